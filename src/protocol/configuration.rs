@@ -1,10 +1,10 @@
-//! A configuration: which process fills which place, and which streams are open, in one epoch.
+//! A configuration: which incarnation each server has, and which streams are open, in one epoch.
 //!
 //! **Why.** Every change to the cluster is a single step from epoch e to e + 1. So the epoch alone makes an
 //! acknowledgement unambiguous.
 //! **Invariants**: each server has at most one open stream. Open rows precede closed ones, in the same order at every
 //! server. Acknowledgements (open rows) and reports (all rows) are indexed by row.
-//! **Limits**: [`SERVERS_MAX`] places, [`ROWS_MAX`] rows.
+//! **Limits**: [`SERVERS_MAX`] servers, [`ROWS_MAX`] rows.
 use crate::types::{
     Epoch, FrameNo, Incarnation, Instance, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, StreamId, Timestamp,
 };
@@ -20,7 +20,7 @@ pub struct Row {
     pub ts0: Timestamp,
     /// Whether the server may still append to the stream. A closed stream ends at `base`.
     pub open: bool,
-    /// The length that a server must hold to enter the epoch. A closed stream ends here.
+    /// The length that a server must hold to install the configuration. A closed stream ends here.
     pub base: FrameNo,
 }
 
@@ -40,7 +40,7 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// A configuration; `None` if there are no places, too many, or more than [`ROWS_MAX`] rows.
+    /// A configuration; `None` if there are no servers, too many, or more than [`ROWS_MAX`] rows.
     #[must_use]
     pub fn new(epoch: Epoch, instance: Instance, incarnations: &[Incarnation], rows: &[Row]) -> Option<Self> {
         if incarnations.is_empty() || incarnations.len() > SERVERS_MAX || rows.len() > ROWS_MAX {
@@ -60,39 +60,39 @@ impl Configuration {
         Some(held)
     }
 
-    /// Creates `C_0`, in which each incarnation has an open stream that starts at time stamp 0. A vacant place
+    /// Creates `C_0`, in which each incarnation has an open stream that starts at time stamp 0. A vacant server
     /// (incarnation 0) has no stream. Returns `None` as [`Configuration::new`] does.
     #[must_use]
     pub fn genesis(instance: Instance, incarnations: &[Incarnation]) -> Option<Self> {
         let mut rows = [Row::default(); SERVERS_MAX];
         let mut count = 0;
-        for (place, _) in incarnations.iter().enumerate().filter(|(_, inc)| inc.get() != 0) {
-            let stream = StreamId { server: ServerId::from_index(place)?, opened: Epoch::new(0) };
+        for (index, _) in incarnations.iter().enumerate().filter(|(_, inc)| inc.get() != 0) {
+            let stream = StreamId { server: ServerId::from_index(index)?, opened: Epoch::new(0) };
             *rows.get_mut(count)? = Row { stream, open: true, ..Row::default() };
             count += 1;
         }
         Self::new(Epoch::new(0), instance, incarnations, rows.get(..count)?)
     }
 
-    /// How many places there are.
+    /// How many servers there are.
     #[must_use]
     pub fn servers(&self) -> usize {
         usize::from(self.servers)
     }
 
-    /// The size of a majority: f + 1 of all n places, including those that are down.
+    /// The size of a majority: f + 1 of all n servers, including those that are down.
     #[must_use]
     pub fn majority(&self) -> usize {
         crate::types::majority_of(self.servers())
     }
 
-    /// The incarnations, by place.
+    /// The incarnations, by server index.
     #[must_use]
     pub fn incarnations(&self) -> &[Incarnation] {
         &self.incarnations[..self.servers()]
     }
 
-    /// The incarnation that fills `server`'s place, if there is such a place.
+    /// The incarnation of `server`, if the cluster has such a server.
     #[must_use]
     pub fn incarnation(&self, server: ServerId) -> Option<Incarnation> {
         self.incarnations().get(server.index()).copied()
@@ -133,7 +133,7 @@ impl Configuration {
     }
 
     /// Whether this is a well-formed successor of `before`, regardless of the reports. It must be the next epoch of the
-    /// same instance and places, and list exactly the previously open streams and those it opens, open rows first.
+    /// same instance and servers, and list exactly the previously open streams and those it opens, open rows first.
     #[must_use]
     pub fn follows(&self, before: &Self) -> bool {
         let same = self.epoch == before.epoch.next()

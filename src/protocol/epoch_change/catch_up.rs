@@ -3,7 +3,7 @@
 //! **Why that is safe.** A configuration that any server has installed is decided (R-LEARN).
 use crate::protocol::configuration::Configuration;
 use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::{Now, Outbox, To};
+use crate::protocol::replica::io::{Now, Outbox, Sender, To};
 use crate::types::{Epoch, LocalTime, ServerId};
 use crate::wire::config::ConfigBody;
 use crate::wire::peer::ConfigRequest;
@@ -40,8 +40,15 @@ impl<W: Copy> Replica<W> {
         self.send_message(To::One(peer), out, |body| request.put(body));
     }
 
+    /// Handles CONFIG_REQ. A peer whose next configuration is no longer kept learns the installed one.
+    pub(crate) fn on_config_request(&mut self, from: Sender, have: Option<Epoch>, out: &mut impl Outbox<W>) {
+        if !have.is_some_and(|have| self.send_next_config(from.server, have, out)) {
+            self.send_exists(from, out);
+        }
+    }
+
     /// Sends the configuration after `have`. Returns false if it is no longer kept.
-    pub(crate) fn send_next_config(&mut self, to: ServerId, have: Epoch, out: &mut impl Outbox<W>) -> bool {
+    pub(super) fn send_next_config(&mut self, to: ServerId, have: Epoch, out: &mut impl Outbox<W>) -> bool {
         let Some(config) = self.kept(have.next()).map(Configuration::body) else { return have >= self.epoch() };
         self.send_message(To::One(to), out, |body| config.put(body));
         true

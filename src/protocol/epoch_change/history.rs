@@ -9,7 +9,7 @@ pub const CHAIN: usize = 16;
 
 /// Whether a peer has sent a header of an epoch after `epoch`.
 pub(super) fn is_past(peer: &Peer, epoch: Epoch) -> bool {
-    peer.later.is_some_and(|later| later.epoch > epoch)
+    peer.future_header.is_some_and(|later| later.epoch > epoch)
 }
 
 #[derive(Debug, Default)]

@@ -58,7 +58,7 @@ impl<W: Copy> Replica<W> {
         self.notify_mechanisms(now, old.as_ref(), &new);
         // Acknowledge now: a ballot may be promised in this same turn, and peers must know that the bases are held here.
         self.acknowledge();
-        self.state.peers.iter_mut().for_each(|peer| peer.news = Default::default());
+        self.state.peers.iter_mut().for_each(|peer| peer.status = Default::default());
 
         self.counters.epochs += 1;
         out.event(Event::Entered { epoch: new.epoch, instance: new.instance, step });
@@ -98,7 +98,7 @@ impl<W: Copy> Replica<W> {
 
     /// This server if it was asked to stop, and the peers that say that they leave.
     fn stopping(&self) -> ServerSet {
-        let leaves = |peer: ServerId| self.state.peers[peer.index()].news.leaves;
+        let leaves = |peer: ServerId| self.state.peers[peer.index()].status.leaves;
         let peers = self.quorum.peers().filter(leaves);
         if self.is_draining() { peers.with(self.quorum.me()) } else { peers }
     }
@@ -125,7 +125,7 @@ impl<W: Copy> Replica<W> {
     fn apply_early_headers(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let epoch = self.epoch();
         for server in self.quorum.all() {
-            let early = self.state.peers[server.index()].later.take_if(|header| header.epoch <= epoch);
+            let early = self.state.peers[server.index()].future_header.take_if(|header| header.epoch <= epoch);
             if let Some(header) = early.filter(|header| header.epoch == epoch) {
                 self.apply_header(now, &header, true, out);
             }

@@ -30,7 +30,7 @@ use super::replica::events::Event;
 use super::replica::io::{Now, Outbox, Sender};
 use super::replica::mutations::RemovedRule;
 use crate::types::{Epoch, FrameNo, LocalTime, ServerId, ServerSet, Span};
-use crate::wire::peer::Reason;
+use crate::wire::peer::{PeerMessage, Reason};
 use alloc::string::String;
 
 mod accept;
@@ -72,6 +72,33 @@ impl<W: Copy> Replica<W> {
         let stall_at = self.poll_stalled_change(now, out);
         let change_at = self.state.change.due().min(self.config_request_due());
         suspect_at.min(change_at).min(stall_at).min(self.reopen_due(now))
+    }
+
+    /// Whether `message` belongs to a run of Paxos in which it does not count: that of another epoch, or one in which
+    /// its sender or this process has no vote. Whichever of the two is behind is helped to catch up.
+    pub(super) fn drops_paxos_message(
+        &mut self,
+        from: Sender,
+        message: &PeerMessage<'_>,
+        out: &mut impl Outbox<W>,
+    ) -> bool {
+        let epoch = match message {
+            PeerMessage::Prepare(got) => got.epoch,
+            PeerMessage::Report(got) => got.epoch,
+            PeerMessage::Refuse(got) => got.epoch,
+            PeerMessage::Accept(got) => got.epoch,
+            PeerMessage::Accepted(got) => got.epoch,
+            PeerMessage::ValueRequest(got) => got.epoch,
+            PeerMessage::Value(got) => got.epoch,
+            _ => return false,
+        };
+        if epoch < self.epoch() {
+            self.send_next_config(from.server, epoch, out);
+        } else if epoch > self.epoch() {
+            self.note_later_epoch(from.server);
+        }
+        let sender_votes = self.is_named(from) || self.settings.plant.is(RemovedRule::LearnerVotes);
+        epoch != self.epoch() || !self.votes() || !sender_votes
     }
 
     /// Sends or retransmits the message of the current phase.

@@ -44,7 +44,7 @@ impl<W: Copy> Replica<W> {
             return;
         }
         let peers = &self.state.peers[..self.quorum.servers()];
-        if self.suspects() == 0 && peers.iter().all(|peer| peer.news.suspects == 0) {
+        if self.suspects() == 0 && peers.iter().all(|peer| peer.status.suspects.is_empty()) {
             return;
         }
         let leader = self.streams.open().iter().find_map(|stream| {
@@ -117,6 +117,14 @@ impl<W: Copy> Replica<W> {
     pub(super) fn send_refuse(&mut self, to: ServerId, out: &mut impl Outbox<W>) {
         let refuse = Refuse { epoch: self.epoch(), ballot: self.fence(), entered: self.epoch() };
         self.send_message(To::One(to), out, |body| refuse.put(body));
+    }
+
+    /// Handles REFUSE: the peer has promised a higher ballot, or is in a later epoch.
+    pub(crate) fn on_refuse(&mut self, from: ServerId, refuse: &Refuse) {
+        self.state.change.note_ballot(refuse.ballot);
+        if refuse.entered > self.epoch() {
+            self.note_later_epoch(from);
+        }
     }
 
     fn own_report(&self) -> Reported {

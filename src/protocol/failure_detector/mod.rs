@@ -147,12 +147,12 @@ impl FailureDetector {
 
     /// When a peer last showed that it hears this server. If it never did, [`since`](Self::since).
     pub(crate) fn last_heard_by(&self, peer: &Peer) -> LocalTime {
-        peer.hears.unwrap_or(self.since)
+        peer.echoed_at.unwrap_or(self.since)
     }
 
     /// How many members are known to suspect `server`, and the union of their suspects.
     pub(crate) fn suspected_by(&self, server: ServerId, quorum: Quorum, peers: &[Peer]) -> (usize, ServerSet) {
-        let reported = quorum.peers().into_iter().map(|peer| ServerSet::from_bits(peers[peer.index()].news.suspects));
+        let reported = quorum.peers().into_iter().map(|peer| peers[peer.index()].status.suspects);
         let accusers = reported.chain([self.suspects]).filter(|suspects| suspects.contains(server));
         accusers.fold((0, ServerSet::EMPTY), |(count, all), suspects| (count + 1, all | suspects))
     }
@@ -163,7 +163,7 @@ impl FailureDetector {
         let Some(timeout) = self.quorum_timeout else { return true };
         let is_in_touch = |server: &ServerId| {
             let peer = &peers[server.index()];
-            now.since(peer.heard.unwrap_or_default().min(peer.hears.unwrap_or_default()).max(self.since)) < timeout
+            now.since(peer.heard.unwrap_or_default().min(peer.echoed_at.unwrap_or_default()).max(self.since)) < timeout
         };
         quorum.peers().into_iter().filter(is_in_touch).count() + 1 >= quorum.majority()
     }

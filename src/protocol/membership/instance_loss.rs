@@ -143,7 +143,8 @@ impl InstanceLoss {
         let overlaps = |at: LocalTime| at.since(last_appeared.plus(round_trip())) >= OVERLAP;
         let together = stateless.filter(|server| applicant(server).last_heard.is_some_and(overlaps));
         // A member of a later epoch may know a successor that was promoted.
-        let is_outdated = || peers.iter().filter_map(|peer| peer.heard_later).any(|at| now.since(at) < STATELESS_TTL);
+        let is_outdated =
+            || peers.iter().filter_map(|peer| peer.heard_in_future).any(|at| now.since(at) < STATELESS_TTL);
         (together | vacant).len() + usize::from(!is_named) >= quorum.majority() && !is_outdated()
     }
 }

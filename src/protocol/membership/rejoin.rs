@@ -19,7 +19,7 @@ use crate::wire::peer::{Challenge, Exists, Join};
 impl<W: Copy> Replica<W> {
     /// Receives or sends a snapshot, or asks for promotion. Returns when to call again.
     pub(crate) fn poll_rejoin(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        if self.state.was_member && !self.has_place() {
+        if self.state.was_member && !self.is_in_configuration() {
             // R-REMOVED: a decided configuration names another incarnation of this server.
             self.reset(SnapshotReason::Replaced, out);
             return now.local;
@@ -35,7 +35,10 @@ impl<W: Copy> Replica<W> {
                 self.state.promotion.sample_progress(now.local, self.ledger.delivered());
             }
             receive_at.min(self.poll_snapshot_sender(now, out))
-        } else if self.state.configuration.is_some() && self.snapshot_receiver.source().is_none() && !self.has_place() {
+        } else if self.state.configuration.is_some()
+            && self.snapshot_receiver.source().is_none()
+            && !self.is_in_configuration()
+        {
             self.poll_join(now, out)
         } else {
             receive_at
@@ -109,6 +112,7 @@ impl<W: Copy> Replica<W> {
 
     /// Handles JOIN: records the learner if it echoes a recent nonce, and otherwise challenges it.
     pub(crate) fn on_join(&mut self, now: Now, from: Sender, join: &Join, out: &mut impl Outbox<W>) {
+        self.note_stateless(now, from, out);
         if !self.is_member() || join.inc != from.incarnation || self.refuses_settings(now, from, &join.terms, out) {
             return;
         }

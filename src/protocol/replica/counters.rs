@@ -1,8 +1,8 @@
-//! The counters of a core, declared once.
+//! The counters of a replica, declared once.
 //!
 //! Each row of the table becomes a field of [`Counters`] and a metric of the block `order` (`stats::metrics`), with its
 //! comment as the metric's help.
-//! **Why a macro.** The core counts in plain integers and does not depend on `stats`. The macro lets `stats` generate
+//! **Why a macro.** The replica counts in plain integers and does not depend on `stats`. The macro lets `stats` generate
 //! its metrics from the same table.
 use crate::protocol::failure_detector::deadline_misses::Cause;
 use crate::types::Refusal;
@@ -38,19 +38,19 @@ macro_rules! with_counters {
         frame_defect: Counter, "";
         /// Headers received and processed.
         headers_taken: Counter, "";
-        /// Own frames sent a second time, to peers that had not acknowledged them in time; counted for every peer.
+        /// Own frames retransmitted to peers that had not acknowledged them in time; counted for every peer.
         frames_again: Counter, "";
         /// Frames relayed for other servers; counted for every peer.
         frames_relayed: Counter, "";
         /// Requests sent for missing frames (PULL).
         pulls_sent: Counter, "";
-        /// Frames sent because they were pulled.
+        /// Frames sent on request (PULL).
         frames_pulled: Counter, "";
         /// Requests sent for missing promises or acknowledgements (ASK).
         asks_sent: Counter, "";
         /// Probes sent, which find out how large a datagram each path carries.
         probes_sent: Counter, "";
-        /// Datagrams sent in pieces, since they were too large for their path; counted for every peer.
+        /// Datagrams sent in fragments, since they were too large for their path; counted for every peer.
         datagrams_cut: Counter, "";
         /// Times that this server saw a slow server, itself included, set aside.
         set_asides: Counter, "";
@@ -64,7 +64,7 @@ macro_rules! with_counters {
         retries_joined: Counter, "";
         /// Retries whose large answer was not sent again, because their principal was above its share.
         repeats_withheld: Counter, "";
-        /// Configurations entered.
+        /// Configurations installed.
         epochs: Counter, "";
         /// Suspicions raised here: a server kept the order waiting for longer than D.
         suspicions: Counter, "";
@@ -72,16 +72,16 @@ macro_rules! with_counters {
         completions: Counter, "";
         /// Delivered entries that took longer than D, and so would have missed the deadline.
         over_d: Counter, "";
-        /// Entries delivered while the paper's rule (order at ts + D + eps) was usable: clock trusted and D known.
+        /// Entries delivered while ordering by deadline (ts + D + eps) was usable: clock trusted and D known.
         judged: Counter, "";
-        /// Entries that the paper's rule would have ordered before a smaller one arrived (Case 2), by cause of the
+        /// Entries that a deadline would have ordered before a smaller one arrived (deadline misses), by cause of the
         /// delay.
         case2: Counter of CAUSES, "";
-        /// The longest time by which the smaller entry of a Case 2 was late.
+        /// The longest time by which the smaller entry of a deadline miss was late.
         case2_late_ns: Gauge, "ns";
         /// Times cluster time was seen to step here, while it was not trusted.
         clock_steps: Counter, "";
-        /// Attempts to change the configuration that this server led.
+        /// Attempts at an epoch change that this server led.
         ballots: Counter, "";
         /// This server's entries that were stamped again because their stream was closed before them.
         restamped: Counter, "";
@@ -97,7 +97,7 @@ macro_rules! with_counters {
         snapshots_taken: Counter, "";
         /// Times this process was too far behind and caught up by a snapshot, without giving up its vote.
         catch_ups: Counter, "";
-        /// Times that the memory for a stream's frames was doubled, since a change of configuration needed more.
+        /// Times that the memory for a stream's frames was doubled, since an epoch change needed more.
         stores_enlarged: Counter, "";
         /// Times this process discarded its state and rejoined: it was replaced or restored, or its first snapshot failed.
         given_up: Counter, "";
@@ -109,7 +109,7 @@ macro_rules! with_counters {
         corrected: Counter, "";
         /// Times the final order differed from the provisional one.
         misorders: Counter, "";
-        /// Requests refused by the core, by reason.
+        /// Requests refused by the replica, by reason.
         refused: Counter of REFUSALS, "";
     } } };
 }
@@ -117,7 +117,7 @@ pub(crate) use with_counters;
 
 macro_rules! declare {
     (and { $($(#[$help:meta])+ $name:ident: $cell:ident $(of $elements:ident)?, $unit:literal;)* }) => {
-        /// The core's counters. They never decrease.
+        /// The replica's counters. They never decrease.
         #[derive(Clone, Copy, Debug, Default)]
         pub struct Counters {
             $($(#[$help])+ pub $name: declare!(@type $($elements)?),)*

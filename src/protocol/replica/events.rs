@@ -1,4 +1,4 @@
-//! The changes of state that a core reports for the log.
+//! The changes of state that a replica reports for the log.
 #[cfg(doc)]
 use crate::protocol::ledger::Limits;
 use crate::types::{Epoch, FrameNo, Incarnation, Instance, OrderNo, ServerId, Span, StreamId};
@@ -12,7 +12,7 @@ use crate::wire::ping::Slow;
 pub struct Step {
     /// The reason for the change. If there are several, the one that delayed the other servers most.
     pub reason: Reason,
-    /// How long the oldest waiting entry had waited here when the configuration was entered; 0 if none waited.
+    /// How long the oldest waiting entry had waited here when the configuration was installed; 0 if none waited.
     pub blocked: Span,
 }
 
@@ -26,7 +26,7 @@ pub enum Event {
         /// The configuration that goes on without it.
         epoch: Epoch,
     },
-    /// A configuration was entered.
+    /// A configuration was installed.
     Entered {
         /// The configuration's number.
         epoch: Epoch,
@@ -35,11 +35,11 @@ pub enum Event {
         /// What changed; `None` for this process's first configuration.
         step: Option<Step>,
     },
-    /// This process has no place in the running instance: it was restarted, and begins as a learner.
+    /// This process is not a member of the running instance: it was restarted, and begins as a learner.
     NotNamed {
         /// The running instance.
         instance: Instance,
-        /// The incarnation that fills this server's place in it.
+        /// The incarnation that the instance has for this server.
         standing: Incarnation,
     },
     /// This process could not continue from its state. It discards the state and rejoins as a new incarnation.
@@ -47,19 +47,19 @@ pub enum Event {
         /// The reason.
         why: SnapshotReason,
     },
-    /// This server is too far behind to pull what it lacks. It copies a snapshot, and keeps its state meanwhile.
+    /// This server is too far behind for retransmissions. It fetches a snapshot, and keeps its state meanwhile.
     CatchesUp {
         /// The reason.
         why: SnapshotReason,
         /// From which server.
         source: ServerId,
     },
-    /// That copy has failed, and will be tried again.
+    /// That transfer has failed, and will be tried again.
     CopyFailed {
         /// The reason.
         why: SnapshotReason,
     },
-    /// That copy is installed.
+    /// That snapshot is installed.
     CaughtUp {
         /// The epoch reached.
         epoch: Epoch,
@@ -78,27 +78,27 @@ pub enum Event {
         /// The running instance.
         living: Instance,
     },
-    /// A peer without a configuration belongs to a different instance, so it takes no part in genesis.
+    /// A peer without a configuration belongs to a different instance, so it takes no part in bootstrap.
     PeerRemembers {
         /// Which server.
         server: ServerId,
         /// Its instance.
         instance: Instance,
     },
-    /// A peer's process is not the one in the configuration: it was restarted, and counts for nothing until admitted.
+    /// A peer's process is not the one in the configuration: it was restarted, and counts for nothing until promoted.
     PeerNotNamed {
         /// Which server.
         server: ServerId,
         /// The incarnation that asked.
         incarnation: Incarnation,
-        /// The member at that place was also heard since, so two processes run as this server.
+        /// The member with that id was also heard since, so two processes run as this server.
         is_second: bool,
     },
     /// A server is configured differently, and so kept out.
     SettingsDiffer {
         /// Which peer differs.
         server: ServerId,
-        /// Which value: its place in [`Terms::settings`], or one of `SettingsMismatch`'s names.
+        /// Which value: its index in [`Terms::settings`], or one of `SettingsMismatch`'s names.
         index: u8,
         /// This server's.
         mine: u64,
@@ -177,7 +177,7 @@ pub enum Event {
 /// Why a process needs a snapshot, or another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotReason {
-    /// A decided configuration names another incarnation in its place.
+    /// A decided configuration names another incarnation of this server.
     Replaced,
     /// No reachable peer still has a frame that is missing here.
     Gone {
@@ -200,7 +200,7 @@ pub enum SnapshotReason {
     Overtaken,
     /// The snapshot's sender fell silent.
     Unanswered,
-    /// The snapshot taken contradicts itself.
+    /// The snapshot received contradicts itself.
     Refused,
     /// Too few members remain in an instance that has ordered nothing.
     Unused,

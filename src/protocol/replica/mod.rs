@@ -1,15 +1,23 @@
-//! The protocol core of one server: datagrams, requests and time in; datagrams, answers and timers out.
+//! The state machine of one server: datagrams, requests and time in; datagrams, answers and timers out.
 //!
-//! **Why.** The core does no I/O, so the same code runs under the engine and under the simulator, and every run can be
-//! replayed. The caller passes in authenticated datagrams and validated requests. It then calls [`Replica::turn`] once per
-//! round of its loop, and no later than the time that the previous call returned.
-//! **Invariants**: the entries stamped in a round are in a closed frame before that round sends a header or delivers,
-//! so a promise never overtakes the entries it covers. Nothing is allocated after [`Replica::new`], unless peers
-//! are configured for more memory than this server.
+//! A [`Replica`] holds the mechanisms of the protocol and polls them once per turn. It does no I/O, so the same code runs
+//! under the engine and under the simulator, and every run can be replayed.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `dispatch` | every message, and its handler |
+//! | `state`, `reset` | what belongs to one incarnation, and how a process discards it |
+//! | `peer` | what the peers' headers have said |
+//! | `wiring/` | calls each mechanism, and sends what it returns |
+//! | `fast_turn` | lets most turns at light load skip the polls |
+//! | `io`, `settings`, `events`, `counters` | inputs and outputs |
+//! | `mutations` | rules that tests can remove |
+//!
+//! **Invariants**: the entries stamped in a turn are in a closed frame before that turn sends a header or delivers, so a
+//! promise never overtakes the entries it covers. Nothing is allocated after [`Replica::new`], unless peers are
+//! configured for more memory than this server.
 //! **Limits**: [`Settings::inflight`] own requests in flight, [`Settings::frames`] bytes of frames. Beyond that,
 //! requests are refused as `overloaded` and counted.
-//! **Not here**: which requests are taken (`admit`); the rules themselves: `normal` (R-STAMP to R-TAKE), `merge` (R-DELIVER), `repair` (PULL, ASK),
-//! `genesis`, `epoch` (what changes when a server falls silent).
 use self::fast_turn::FastTurn;
 use self::state::State;
 use super::configuration::Configuration;
@@ -56,50 +64,62 @@ pub use settings::{Differs, InForce, Insurance, Redundancy, Settings};
 /// One server's protocol state machine. `W` is the caller's type for the destination of an answer.
 ///
 /// # Call order
-/// The caller works in rounds. In each round it:
+/// The caller works in turns. In each turn it:
 /// 1. reads the clocks ([`Now`]);
 /// 2. calls [`datagram`](Self::datagram) for each datagram of a peer and [`request`](Self::request) for each request of a
 ///    client, in any order. Both may reply at once, but neither delivers anything;
 /// 3. calls [`turn`](Self::turn) once. Only this call broadcasts the new entries, delivers, and runs the timers;
 /// 4. sends what the three calls have put into the [`Outbox`].
 ///
-/// The next round begins when there is input, and at the latest at the time that `turn` returned.
+/// The next turn begins when there is input, and at the latest at the time that `turn` returned.
 #[derive(Debug)]
 pub struct Replica<W> {
+    // Who this process is.
     pub(super) settings: Settings,
     pub(super) quorum: Quorum,
-    pub(super) rng: fastrand::Rng,
     pub(super) incarnation: Incarnation,
-    /// What belongs to this incarnation. A reset replaces it whole.
+    /// What belongs to this incarnation. A reset replaces it whole. The other fields either outlive a reset, or own
+    /// memory and are cleared in place.
     pub(super) state: State,
-    /// Allocated at start, so a reset clears them in place.
+
+    // The log, and the replicated state machine that it is delivered to.
     pub(super) streams: Streams,
     pub(super) ledger: Ledger,
+    pub(super) hlc: Hlc,
+    pub(super) peer_clocks: PeerClocks,
+    pub(super) delayed_acks: DelayedAcks,
+
+    // Clients' requests.
+    pub(super) flow: Box<flow::Control>,
+    pub(super) in_flight: InFlight<W>,
+    pub(super) idempotency: Idempotency,
     /// The predicted records behind provisional answers, if those are enabled.
     pub(super) speculation: Option<Box<Overlay>>,
-    pub(super) in_flight: InFlight<W>,
+
+    // The links to the peers, and how fast those respond.
+    pub(super) transport: Box<Transport>,
+    pub(super) delays: Box<DelaySampler>,
+    pub(super) slow_servers: Box<SlowServers>,
+
+    // Joining and leaving.
+    pub(super) instance_loss: InstanceLoss,
     pub(super) snapshot_sender: Box<SnapshotSender>,
     pub(super) snapshot_receiver: SnapshotReceiver,
     /// The configuration came with a snapshot, and its bases are not all held yet (R-JUMP).
     pub(super) lacks_bases: bool,
-    pub(super) instance_loss: InstanceLoss,
-    pub(super) delayed_acks: DelayedAcks,
-    pub(super) delays: Box<DelaySampler>,
-    pub(super) transport: Box<Transport>,
-    pub(super) idempotency: Idempotency,
-    pub(super) hlc: Hlc,
-    pub(super) peer_clocks: PeerClocks,
-    pub(super) flow: Box<flow::Control>,
     pub(super) drain: Drain,
-    pub(super) slow_servers: Box<SlowServers>,
+
+    // Housekeeping.
     pub(super) fast_turn: FastTurn,
-    pub(super) scratch: Box<[u8]>,
+    pub(super) rng: fastrand::Rng,
     pub(super) counters: Counters,
+    /// The body of the datagram being written.
+    scratch: Box<[u8]>,
 }
 
 impl<W: Copy> Replica<W> {
     /// Handles a client's request. Answers at once if the ledger has the answer, attaches a retry to the request in
-    /// flight, and otherwise stamps the request (R-STAMP) into this round's frame.
+    /// flight, and otherwise stamps the request (R-STAMP) into this turn's frame.
     ///
     /// # Panics
     /// If a stamped request does not fit into the in-flight table. That is a bug that endangers the order.
@@ -107,12 +127,12 @@ impl<W: Copy> Replica<W> {
         self.request_since(now, request, None, waiter, out);
     }
 
-    /// Ends a round: closes the round's frame, sends frames and headers, delivers entries, and repairs gaps.
+    /// Ends a turn: closes its frame, sends frames and headers, delivers entries, and repairs gaps.
     /// `more_input` means that more input is waiting, so an acknowledgement may wait for the next frame. Returns the
     /// latest time for the next call.
     pub fn turn(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
-        let again = self.begin_turn(now, more_input, out);
-        self.end_turn(now, again, out)
+        let due = self.begin_turn(now, more_input, out);
+        self.end_turn(now, due, out)
     }
 
     /// The first half of [`turn`](Self::turn): it sends what peers wait for. A caller may put these datagrams on the
@@ -124,26 +144,29 @@ impl<W: Copy> Replica<W> {
         }
         self.streams.close_frame(now.local);
         self.delays.end_turn();
-        self.send_due(now, more_input, out).min(self.fast_turn.due())
+        self.poll_replication(now, more_input, out).min(self.fast_turn.due())
     }
 
+    /// Polls the mechanisms that a fast turn skips. Each `poll_*` that has a timer returns when it is due.
     #[inline(never)]
     fn begin_full_turn(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
         self.poll_instance_loss(now, out);
         if self.state.configuration.is_none() {
             return self.poll_bootstrap(now, out);
         }
-        let join_at = self.poll_rejoin(now, out);
+        let mut due = self.poll_rejoin(now, out);
         if self.state.configuration.is_none() {
-            // The process has discarded its state.
-            return now.local;
+            return now.local; // The process has reset.
         }
-        let offers_at = self.poll_settings_exchange(now, out).min(self.poll_participant_expiry(now));
+        due = due.min(self.poll_settings_exchange(now, out));
+        due = due.min(self.poll_participant_expiry(now));
+        // The polls below may send a header, whose promise must cover all that is stamped.
         self.streams.close_frame(now.local);
-        let measure_at = self.poll_delays(now, out).min(self.poll_slow_servers(now, out));
+        due = due.min(self.poll_delays(now, out));
+        due = due.min(self.poll_slow_servers(now, out));
         self.update_deadline(now);
         self.poll_delayed_acks(now);
-        let change_at = self.poll_epoch_change(now, out);
+        due = due.min(self.poll_epoch_change(now, out));
         if self.state.configuration.is_none() {
             return now.local;
         }
@@ -151,65 +174,62 @@ impl<W: Copy> Replica<W> {
             self.restamp_backlog(now);
         }
         self.streams.close_frame(now.local);
-        let due = change_at.min(join_at).min(measure_at).min(offers_at);
         self.plan_fast_turns(now, due);
-        self.send_due(now, more_input, out).min(due)
+        due.min(self.poll_replication(now, more_input, out))
     }
 
     /// Sends the frames and headers that are due.
-    fn send_due(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
+    fn poll_replication(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
         self.acknowledge();
-        let speak_at = self.poll_broadcast(now, more_input, out);
+        let due = self.poll_broadcast(now, more_input, out);
         self.send_scheduled_headers(now, out);
-        speak_at
+        due
     }
 
     /// The second half of [`turn`](Self::turn): it delivers and repairs.
-    pub fn end_turn(&mut self, now: Now, again: LocalTime, out: &mut impl Outbox<W>) -> LocalTime {
-        if self.state.configuration.is_none() {
-            return again.min(self.poll_transport(now, out));
+    pub fn end_turn(&mut self, now: Now, mut due: LocalTime, out: &mut impl Outbox<W>) -> LocalTime {
+        if self.state.configuration.is_some() {
+            let is_full = self.fast_turn.take_full();
+            if is_full {
+                // Before delivery, so that an observer between turns sees every frame at least once.
+                self.truncate_log();
+            }
+            if !self.deliver(now, out) {
+                self.delayed_acks.note_backlog(now.local);
+                due = due.min(now.local);
+            }
+            self.poll_flow_control(now);
+            let repair_due = if is_full { now.local } else { self.repair_due() };
+            due = due.min(if repair_due > now.local { repair_due } else { self.poll_waiting_frames(now, out) });
+            due = due.min(self.snapshot_receiver.due());
+            self.fast_turn.expect_poll(due);
+            self.state.failure_detector.expect_poll(due.max(now.local));
         }
-        // Discard only frames that earlier rounds delivered, so that an observer between rounds sees every frame at
-        // least once.
-        let is_brief = !self.fast_turn.take_full();
-        if !is_brief {
-            self.truncate_log();
-        }
-        let deliver_at = if self.deliver(now, out) {
-            LocalTime::NEVER
-        } else {
-            self.delayed_acks.note_backlog(now.local);
-            now.local
-        };
-        self.poll_flow_control(now);
-        let rests_until = if is_brief { self.repair_due() } else { now.local };
-        let repair_at = if rests_until > now.local { rests_until } else { self.tend_waiting(now, out) };
-        let again = again.min(repair_at).min(deliver_at).min(self.snapshot_receiver.due());
-        self.fast_turn.expect_poll(again);
-        self.state.failure_detector.expect_poll(again.max(now.local));
-        again.min(self.poll_transport(now, out))
+        due.min(self.poll_transport(now, out))
     }
 
-    /// Does what is due for frames that are missing, unacknowledged or undelivered. Returns when to call again.
+    /// Does what is due for frames that are undelivered, missing or unacknowledged.
     #[inline(never)]
-    fn tend_waiting(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let answer_at = self.poll_provisional(now, out);
-        answer_at.min(self.poll_nacks(now, out)).min(self.poll_retransmit(now, out)).min(self.delayed_acks_due())
+    fn poll_waiting_frames(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        let mut due = self.poll_provisional(now, out);
+        due = due.min(self.poll_nacks(now, out));
+        due = due.min(self.poll_retransmit(now, out));
+        due.min(self.delayed_acks_due())
     }
 
-    /// Creates a fresh core, which has no state, picks a random incarnation and waits for genesis. Allocates all its
+    /// Creates a replica without state, which picks a random incarnation and waits for bootstrap. Allocates all its
     /// memory here.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         let mut rng = fastrand::Rng::with_seed(settings.seed);
         let incarnation = Incarnation::new(rng.u64(1..));
-        let spare = (settings.servers > 1).then(|| planted_ledger(&settings));
+        let spare = (settings.servers > 1).then(|| new_ledger(&settings));
         Self {
             incarnation,
             quorum: Quorum::new(settings.me, settings.servers),
             state: State::default(),
             streams: Streams::new(&settings, frame_max(settings.body_max)),
-            ledger: planted_ledger(&settings),
+            ledger: new_ledger(&settings),
             speculation: (settings.provisional_max > 0)
                 .then(|| Box::new(Overlay::new(settings.provisional_max, settings.table_seed))),
             in_flight: InFlight::new(settings.inflight, settings.table_seed),
@@ -234,7 +254,7 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// The size in bytes of the tables of a core with these settings.
+    /// The size in bytes of the tables of a replica with these settings.
     #[must_use]
     pub fn memory(settings: &Settings) -> usize {
         Streams::memory(settings)
@@ -252,40 +272,38 @@ impl<W: Copy> Replica<W> {
     /// The sender fields that this server puts in every envelope.
     #[must_use]
     pub fn sender(&self) -> Sender {
-        let speaks = self.settings.speaks.without(if self.delayed_acks.consents() {
-            Features::NOTHING
-        } else {
-            Features::QUIET
-        });
-        let speaks = speaks
-            .with(if self.ledger.checks_retries() { Features::ONCE_IN_FORCE } else { Features::NOTHING })
-            .with(if self.is_aside() { Features::ASIDE } else { Features::NOTHING });
+        let flag = |feature, is_set| if is_set { feature } else { Features::NOTHING };
+        let speaks = self
+            .settings
+            .speaks
+            .without(flag(Features::QUIET, !self.delayed_acks.consents()))
+            .with(flag(Features::ONCE_IN_FORCE, self.ledger.checks_retries()))
+            .with(flag(Features::ASIDE, self.is_aside()));
         Sender { server: self.settings.me, incarnation: self.incarnation, instance: self.instance(), speaks }
     }
 
-    /// The instance this server belongs to; none before genesis.
+    /// The instance this server belongs to; none before bootstrap.
     #[must_use]
     pub fn instance(&self) -> Instance {
-        let entered = self.state.configuration.as_ref().map(|configuration| configuration.instance);
-        entered.or_else(|| self.snapshot_receiver.instance()).unwrap_or_else(|| self.remembered())
+        let installed = self.state.configuration.as_ref().map(|configuration| configuration.instance);
+        installed.or_else(|| self.snapshot_receiver.instance()).unwrap_or_else(|| self.remembered())
     }
 
-    /// The configuration entered.
+    /// The installed configuration.
     #[must_use]
     pub fn configuration(&self) -> Option<&Configuration> {
         self.state.configuration.as_ref()
     }
 
-    /// Whether this process has entered a configuration that names it, so that it may acknowledge and order.
+    /// Whether this process has installed a configuration that names it, so that it may acknowledge and order.
     #[must_use]
     pub fn is_member(&self) -> bool {
-        self.has_place() && !self.lacks_bases
+        self.is_in_configuration() && !self.lacks_bases
     }
 
     /// Whether the current configuration names this process.
-    pub(crate) fn has_place(&self) -> bool {
-        let held = self.state.configuration.as_ref();
-        held.is_some_and(|held| held.incarnation(self.settings.me) == Some(self.incarnation))
+    pub(crate) fn is_in_configuration(&self) -> bool {
+        self.configuration().is_some_and(|installed| installed.incarnation(self.settings.me) == Some(self.incarnation))
     }
 
     /// The ledger.
@@ -300,7 +318,7 @@ impl<W: Copy> Replica<W> {
         self.streams.live()
     }
 
-    /// What each place acknowledged in the configuration entered.
+    /// What each server acknowledged in the installed configuration.
     #[must_use]
     pub fn acks(&self) -> Option<&Acks> {
         self.state.acks.as_ref()
@@ -339,18 +357,18 @@ impl<W: Copy> Replica<W> {
         self.send_within(self.settings.body_max, to, out, write);
     }
 
-    /// Like `send`, with a body of at most `most` bytes. Another server's frame may be longer than this server's
+    /// Like `send`, with a body of at most `limit` bytes. Another server's frame may be longer than this server's
     /// datagrams.
     pub(super) fn send_within(
         &mut self,
-        most: usize,
+        limit: usize,
         to: To,
         out: &mut impl Outbox<W>,
         write: impl FnOnce(&mut BodyWriter<'_>, &Self),
     ) {
         let mut scratch = core::mem::take(&mut self.scratch);
-        let most = most.min(scratch.len());
-        let mut body = BodyWriter::new(&mut scratch[..most]);
+        let limit = limit.min(scratch.len());
+        let mut body = BodyWriter::new(&mut scratch[..limit]);
         write(&mut body, self);
         let len = body.len();
         self.send_body(to, scratch.get(..len).unwrap_or_default(), out);
@@ -358,7 +376,7 @@ impl<W: Copy> Replica<W> {
     }
 }
 
-fn planted_ledger(settings: &Settings) -> Ledger {
+fn new_ledger(settings: &Settings) -> Ledger {
     // The tables use a random hash seed, so that no client can choose ids that collide.
     let ledger = Ledger::seeded(settings.limits, settings.table_seed);
     #[cfg(test)]

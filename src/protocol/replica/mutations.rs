@@ -1,7 +1,7 @@
-//! Planted faults: each removes one rule, to test the tests. Outside test builds there are none, and the compiler
+//! Mutations: each removes one rule, to test the tests. Outside test builds there are none, and the compiler
 //! removes the checks.
 //!
-//! **Why.** A simulator that finds nothing may be looking at nothing. Each fault below is a rule of the protocol
+//! **Why.** A simulator that finds nothing may be looking at nothing. Each mutation below is a rule of the protocol
 //! taken away; a scenario or a run of random schedules has to notice.
 //! **Not here**: faults of the environment (loss, crashes, clocks), which the simulator injects.
 
@@ -32,7 +32,7 @@ pub enum RemovedRule {
     AcknowledgeFenced,
     /// R-CHOOSE: a new stream may begin anywhere (S5).
     OpenFromZero,
-    /// Like `OpenFromZero`, and R-ACCEPT does not raise the clock, which alone would mask that fault (S5).
+    /// Like `OpenFromZero`, and R-ACCEPT does not raise the clock, which alone would mask that mutation (S5).
     StampAnywhere,
     /// R-CHOOSE: the cut is what the proposer holds (S6).
     CutAtOwnLength,
@@ -58,11 +58,11 @@ pub enum RemovedRule {
     TakeFramesPastCut,
     /// R-DELIVER: does not wait for closed streams that lack a frame (S39).
     DeliverPastLacking,
-    /// A restarted server takes its predecessor's place as soon as it has a snapshot (S11, S12).
+    /// A restarted server votes for its predecessor as soon as it has a snapshot (S11, S12).
     ResumePlace,
     /// Learners report, accept and propose, and are counted (S17).
     LearnerVotes,
-    /// R-CHOOSE: an admitted learner continues its predecessor's stream (S18).
+    /// R-CHOOSE: a promoted learner continues its predecessor's stream (S18).
     ContinueStream,
     /// GONE is ignored (S20).
     IgnoreGone,
@@ -80,7 +80,7 @@ pub enum RemovedRule {
     LeaveOnOldNews,
     /// The back-off of reopening holds even when too few servers write (S64).
     BackOffAlways,
-    /// The JOIN of a dead learner still counts after another process has got its place (S65).
+    /// The JOIN of a dead learner still counts after another process has been promoted instead (S65).
     KeepOldJoiners,
     /// R-ACCEPT: streams closed by an earlier epoch take no frames (S22).
     RefuseCarried,
@@ -98,15 +98,15 @@ pub enum RemovedRule {
     IgnoreFirstAttempt,
     /// R-ONCE: an entry that is stamped again names the present number (S71).
     RestampAsNew,
-    /// Genesis: a server pledges to every coordinator that asks (S37).
+    /// Bootstrap: a server votes for every coordinator that asks (S37).
     PledgeToAnyone,
-    /// Genesis: the pledges of a majority are enough (S37).
+    /// Bootstrap: the votes of a majority are enough (S37).
     FormByMajority,
     /// R-CONFIRM: a wrong provisional answer is never corrected (S31).
     WithholdCorrections,
-    /// R-FRESH: every authentic datagram reaches the core (S53).
+    /// R-FRESH: every authentic datagram reaches the replica (S53).
     TakeReplays,
 }
 
-/// Which fault, if any, is planted in a server.
+/// Which rule, if any, is removed in a server.
 pub type Mutation = crate::types::Mutated<RemovedRule>;

@@ -1,5 +1,5 @@
 //! What a server has learnt about each of its peers from their headers.
-use crate::types::{Incarnation, LocalTime, Span, Timestamp};
+use crate::types::{Incarnation, LocalTime, ServerSet, Span, Timestamp};
 use crate::wire::header::Header;
 
 /// What this server knows of a peer.
@@ -9,26 +9,26 @@ pub(crate) struct Peer {
     pub(crate) heard: Option<LocalTime>,
     /// The incarnation and `sent` of the newest header that proved the peer alive. The value is not capped, so it may
     /// be far ahead.
-    pub(crate) heard_of: (Incarnation, Timestamp),
+    pub(crate) newest_header: (Incarnation, Timestamp),
     /// When the peer was heard again after being suspected. Acknowledgements of earlier frames do not reflect its
     /// normal delay.
-    pub(crate) back: LocalTime,
+    pub(crate) returned_at: LocalTime,
     /// The newest `sent` of this server that the peer has echoed, and when that value last rose. This detects a peer
     /// that can send but not receive.
     pub(crate) echoed: Timestamp,
-    pub(crate) hears: Option<LocalTime>,
-    /// The newest `sent` of its headers: news older than that is stale.
-    pub(crate) newest: Timestamp,
-    /// Smoothed one-way delay and its mean deviation (RFC 6298's way), for repair waits.
+    pub(crate) echoed_at: Option<LocalTime>,
+    /// The `sent` of the header that `status` came with.
+    pub(crate) status_sent: Timestamp,
+    /// Smoothed one-way delay and its mean deviation (RFC 6298), for retransmission timeouts.
     pub(crate) delay: Option<(Span, Span)>,
     /// Its prefix hash differed from ours at the same number.
     pub(crate) hash_differs: bool,
     /// The status from its newest header in the current configuration.
-    pub(crate) news: News,
-    /// Its newest header of a later epoch, to be processed on entering that epoch.
-    pub(crate) later: Option<Header>,
-    /// When a member of a later epoch was last heard from that place.
-    pub(crate) heard_later: Option<LocalTime>,
+    pub(crate) status: Status,
+    /// Its newest header of a later epoch, to be applied once that epoch is installed.
+    pub(crate) future_header: Option<Header>,
+    /// When a member of a later epoch was last heard from this peer.
+    pub(crate) heard_in_future: Option<LocalTime>,
 }
 
 impl Peer {
@@ -48,11 +48,11 @@ impl Peer {
     pub(crate) fn update_status(&mut self, clock: Timestamp, header: &Header) {
         // A send time far in the future would make all later headers look stale.
         let sent = header.sent.min(clock.plus(Span::secs(1)));
-        if sent >= self.newest {
-            self.newest = sent;
-            self.news = News {
-                suspects: header.suspects,
-                want_open: header.flags.want_open,
+        if sent >= self.status_sent {
+            self.status_sent = sent;
+            self.status = Status {
+                suspects: ServerSet::from_bits(header.suspects),
+                wants_open: header.flags.want_open,
                 leaves: header.flags.draining,
                 lag: header.load,
             };
@@ -61,19 +61,18 @@ impl Peer {
 
     /// Keeps the newest header of an epoch that this server has not installed yet.
     pub(crate) fn on_later_epoch(&mut self, now: LocalTime, header: &Header) {
-        self.heard_later = header.flags.member.then_some(now);
-        if self.later.is_none_or(|held| (held.epoch, held.sent) <= (header.epoch, header.sent)) {
-            self.later = Some(*header);
+        self.heard_in_future = header.flags.member.then_some(now);
+        if self.future_header.is_none_or(|held| (held.epoch, held.sent) <= (header.epoch, header.sent)) {
+            self.future_header = Some(*header);
         }
     }
 }
 
 /// The latest status that a member reported in the current configuration.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct News {
-    /// Bit k: it suspects place k.
-    pub(crate) suspects: u8,
-    pub(crate) want_open: bool,
+pub(crate) struct Status {
+    pub(crate) suspects: ServerSet,
+    pub(crate) wants_open: bool,
     /// It has finished its requests and wants its stream closed.
     pub(crate) leaves: bool,
     /// Its lag, as encoded by [`crate::flow::Control::stated`].

@@ -29,16 +29,19 @@ pub(crate) struct State {
     pub(crate) peers: [Peer; SERVERS_MAX],
     pub(crate) heartbeat: Heartbeat,
 
+    // Loss recovery and failure detection.
     pub(crate) nack: AskTimer,
     pub(crate) retransmit: Retransmitter,
     pub(crate) failure_detector: FailureDetector,
 
+    // Epoch change.
     pub(crate) change: Change,
     pub(crate) history: History,
     pub(crate) reopen: Reopen,
     /// The servers that have stopped gracefully: nobody waits for them, and a successor may be promoted.
     pub(crate) left: ServerSet,
 
+    // Membership.
     pub(crate) bootstrap: Bootstrap,
     /// A running instance that does not name this process, if a member has reported one.
     pub(crate) not_named: Option<Instance>,

@@ -1,8 +1,8 @@
 //! R-TAKE: what a server learns from a peer's header: that the peer is alive, its acknowledgements, its promise and its
 //! status.
 //!
-//! **Why two steps.** [`Replica::on_header`] runs when the header is parsed. [`Replica::apply_header`] runs after the
-//! frames of the same datagram, because the promise refers to them.
+//! **Why two steps.** [`Replica::on_header`] runs when the header is parsed. The rest waits for the frames of the same
+//! datagram, because the promise refers to them.
 use super::heartbeat::IDLE_BEATS;
 use crate::protocol::configuration::Configuration;
 use crate::protocol::log::stream::Stream;
@@ -10,7 +10,7 @@ use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::Event;
 use crate::protocol::replica::io::{Now, Outbox, Sender, Stamps};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::{FrameNo, LocalTime, Span, StreamId, Timestamp};
+use crate::types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
 use crate::wire::header::Header;
 
 impl<W: Copy> Replica<W> {
@@ -24,16 +24,16 @@ impl<W: Copy> Replica<W> {
         let writers = self.state.configuration.as_ref().map(Configuration::writers).unwrap_or_default();
         let one_way = self.round_trip(from.server).unwrap_or_default().get() / 2;
         let Some(peer) = self.state.peers.get_mut(from.server.index()) else { return false };
-        let (of, newest) = peer.heard_of;
+        let (of, newest) = peer.newest_header;
         if of == header.inc && header.sent <= newest {
             return false;
         }
-        peer.heard_of = (header.inc, header.sent);
+        peer.newest_header = (header.inc, header.sent);
         self.delayed_acks.on_header(from);
         self.slow_servers.on_header(from);
         let before = peer.heard.replace(now.local).unwrap_or_default();
         if self.state.failure_detector.suspects().contains(from.server) {
-            peer.back = now.local;
+            peer.returned_at = now.local;
         }
         if now.local.since(before) >= Span::new(self.settings.beat.get() * IDLE_BEATS * 2) {
             // Reset the NACK backoff only when a peer returns from silence. Otherwise failed requests must keep backing
@@ -42,7 +42,7 @@ impl<W: Copy> Replica<W> {
         }
         let echo = header.echo.as_slice().get(self.settings.me.index()).copied().unwrap_or_default();
         if echo > peer.echoed {
-            (peer.echoed, peer.hears) = (echo, Some(now.local));
+            (peer.echoed, peer.echoed_at) = (echo, Some(now.local));
         }
         if header.flags.draining {
             self.drain.on_stop_announced(from, self.state.heartbeat.last_sent());
@@ -57,6 +57,25 @@ impl<W: Copy> Replica<W> {
         }
         peer.sample_delay(now.clock.since(stamps.sent));
         true
+    }
+
+    /// The second step. `stamps` is `None` unless the header is its sender's newest.
+    #[inline]
+    pub(crate) fn on_header_after_frames(
+        &mut self,
+        now: Now,
+        from: ServerId,
+        stamps: Option<Stamps>,
+        header: &Header,
+        out: &mut impl Outbox<W>,
+    ) {
+        if let Some(stamps) = stamps {
+            self.sample_delay(now, from, stamps, header);
+        }
+        if header.epoch != self.epoch() {
+            self.fast_turn.invalidate();
+        }
+        self.apply_header(now, header, header.from == from, out);
     }
 
     /// R-TAKE: a header's acknowledgements count only if its epoch and incarnation match the configuration (I9). Its

@@ -140,10 +140,7 @@ impl<W: Copy> Replica<W> {
     /// Sends a header alone. The frame of the turn must be closed.
     fn send_header(&mut self, now: Now, to: To, out: &mut impl Outbox<W>) {
         let header = self.header(now);
-        self.send(to, out, |body, _| {
-            let fits = header.put(body);
-            assert!(fits.is_ok(), "a header must fit a datagram");
-        });
+        self.send_message(to, out, |body| header.put(body));
         if to == To::Others {
             self.note_broadcast(now, &header);
         }
@@ -164,7 +161,7 @@ impl<W: Copy> Replica<W> {
         let sent = self.state.heartbeat.next_sent(now.clock);
         let mut echo = Few::new();
         for peer in self.state.peers.iter().take(self.quorum.servers()) {
-            let fits = echo.push(peer.heard_of.1);
+            let fits = echo.push(peer.newest_header.1);
             assert!(fits.is_ok(), "more peers than servers");
         }
         Header {

@@ -225,7 +225,7 @@ impl<W: Copy> Replica<W> {
     /// Passes the lags of live members that are not set aside to flow control, at the end of a turn.
     pub(crate) fn poll_flow_control(&mut self, now: Now) {
         let live = self.quorum.peers() - self.state.failure_detector.silent() - self.aside();
-        let lags = live.into_iter().map(|peer| (peer.byte(), self.state.peers[peer.index()].news.lag));
+        let lags = live.into_iter().map(|peer| (peer.byte(), self.state.peers[peer.index()].status.lag));
         let bound = self.bound();
         self.flow.turn(now.local, bound, lags);
     }

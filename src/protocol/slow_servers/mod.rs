@@ -239,7 +239,7 @@ impl SlowServers {
 
     /// What the peers' headers show of them. `target` is the queueing delay that flow control aims for.
     pub(crate) fn observe(&self, now: Now, target: Span, view: &View<'_>) -> Observed {
-        let lag = |peer: ServerId| u64::from(view.peers[peer.index()].news.lag) * UNIT;
+        let lag = |peer: ServerId| u64::from(view.peers[peer.index()].status.lag) * UNIT;
         let silence = |peer: ServerId| now.heard.since(view.failure_detector.last_heard_by(&view.peers[peer.index()]));
         let Policy { interval, rounds, .. } = self.detector.policy;
         // Less than half of the rounds of a verdict, but more than an idle peer is silent.

@@ -369,9 +369,8 @@ impl Order {
             self.clock.turn(now, self.replica.sender(), self.out.anti_replay.marker(), self.replica.is_member());
         self.out.clock_view = self.clock.dial();
         // Only servers with open streams stamp entries.
-        let writers = self.replica.configuration().map_or(u8::MAX, |held| held.open_places());
-        self.replica
-            .set_clock(self.out.clock_view.is_trusted(), self.clock.pairwise_among(now, ServerSet::from_bits(writers)));
+        let writers = self.replica.configuration().map_or(ServerSet::from_bits(u8::MAX), |held| held.writers());
+        self.replica.set_clock(self.out.clock_view.is_trusted(), self.clock.pairwise_among(now, writers));
         again
     }
 

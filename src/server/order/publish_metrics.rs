@@ -171,7 +171,7 @@ fn state(replica: &Replica<Waiter>, is_stopping: bool) -> State {
         (None, true) if is_stopping => State::Draining,
         (None, true) if replica.fence() != 0 => State::Fenced,
         (None, true) => State::Member,
-        (None, false) if replica.has_place() => State::Fenced,
+        (None, false) if replica.is_in_configuration() => State::Fenced,
         (None, false) => State::NoQuorum,
     }
 }

@@ -53,6 +53,7 @@ impl<W: Copy> Replica<W> {
     /// Handles HELLO. A member replies with EXISTS. A stateless process votes, unless it or the coordinator belongs to
     /// an instance.
     pub(crate) fn on_hello(&mut self, now: Now, from: Sender, hello: &Hello, out: &mut impl Outbox<W>) {
+        self.note_stateless(now, from, out);
         if self.refuses_settings(now, from, &hello.terms, out) {
             return;
         }
@@ -72,6 +73,7 @@ impl<W: Copy> Replica<W> {
     }
 
     pub(crate) fn on_pledge(&mut self, now: Now, from: Sender, pledge: &Pledge, out: &mut impl Outbox<W>) {
+        self.note_stateless(now, from, out);
         if self.refuses_settings(now, from, &pledge.terms, out) || self.state.configuration.is_some() {
             return;
         }

@@ -45,7 +45,7 @@ impl<W: Copy> Replica<W> {
 
     /// The servers that say that they [leave](Self::leaves).
     pub(crate) fn leavers(&self) -> ServerSet {
-        let peers = self.quorum.peers().filter(|peer| self.state.peers[peer.index()].news.leaves);
+        let peers = self.quorum.peers().filter(|peer| self.state.peers[peer.index()].status.leaves);
         if self.leaves() { peers.with(self.quorum.me()) } else { peers }
     }
 

@@ -44,7 +44,14 @@ impl<W: Copy> Replica<W> {
         let is_joining = installed.is_none() && self.snapshot_receiver.instance().is_some();
         let round_trip = || self.max_round_trip(now.local);
         if is_joining
-            || !self.instance_loss.detects_loss(now.local, self.quorum, installed, self.has_place(), peers, round_trip)
+            || !self.instance_loss.detects_loss(
+                now.local,
+                self.quorum,
+                installed,
+                self.is_in_configuration(),
+                peers,
+                round_trip,
+            )
         {
             return;
         }

@@ -23,7 +23,7 @@ impl<W: Copy> Replica<W> {
 
     pub(super) fn roster(&self) -> Roster {
         let suspects = self.state.failure_detector.suspects();
-        let asking = (self.quorum.peers() - suspects).filter(|peer| self.state.peers[peer.index()].news.want_open);
+        let asking = (self.quorum.peers() - suspects).filter(|peer| self.state.peers[peer.index()].status.wants_open);
         Roster {
             quorum: self.quorum,
             writers: self.writers(),

@@ -54,7 +54,7 @@ impl<W: Copy> Replica<W> {
     fn members_heard(&self, now: Now) -> ServerSet {
         self.quorum.all().filter(|server| {
             let peer = &self.state.peers[server.index()];
-            peer.heard.max(peer.heard_later).is_some_and(|at| now.heard.since(at) <= self.timeouts().recent())
+            peer.heard.max(peer.heard_in_future).is_some_and(|at| now.heard.since(at) <= self.timeouts().recent())
         })
     }
 

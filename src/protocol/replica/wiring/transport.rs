@@ -3,11 +3,11 @@
 use crate::protocol::configuration::Configuration;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::Event;
-use crate::protocol::replica::io::{Now, Outbox, To};
+use crate::protocol::replica::io::{Now, Outbox, Sender, Stamps, To};
 use crate::protocol::transport::{Measured, frame_max};
 use crate::types::{LocalTime, ServerId, ServerSet, Span};
 use crate::wire::OVERHEAD;
-use crate::wire::path::{PathMessage, Probed};
+use crate::wire::path::{PathMessage, Piece, Probed};
 
 impl<W: Copy> Replica<W> {
     /// The largest datagram that the path to a peer carries, as far as is known.
@@ -76,6 +76,29 @@ impl<W: Copy> Replica<W> {
             self.transport.end_poll();
         }
         self.transport.due()
+    }
+
+    /// Returns true if the fragment completes a datagram that proves its sender alive.
+    pub(crate) fn on_piece(
+        &mut self,
+        now: Now,
+        from: Sender,
+        stamps: Stamps,
+        piece: &Piece<'_>,
+        out: &mut impl Outbox<W>,
+    ) -> bool {
+        let Some(whole) = self.transport.on_fragment(&from, piece) else { return false };
+        // Nested fragments violate the protocol, and would allow unbounded recursion.
+        let is_nested = PathMessage::is_all_of(whole.body());
+        let is_alive = !is_nested && self.datagram(now, from, stamps, whole.body(), out);
+        self.counters.messages_refused += u64::from(is_nested);
+        self.transport.recycle(whole);
+        is_alive
+    }
+
+    pub(crate) fn on_probe(&mut self, from: ServerId, nonce: u64, body_len: usize, out: &mut impl Outbox<W>) {
+        let bytes = u32::try_from(body_len + OVERHEAD).unwrap_or(u32::MAX);
+        self.send_path_message(from, &PathMessage::Probed(Probed { nonce, bytes }), out);
     }
 
     pub(crate) fn on_probed(&mut self, now: Now, from: ServerId, probed: Probed, out: &mut impl Outbox<W>) {
