@@ -11,6 +11,7 @@ pub mod bound {
 }
 
 pub use crate::protocol::configuration as config;
+pub use crate::protocol::log::stream;
 pub use crate::protocol::replication::blocked as merge;
 pub use crate::types::*;
 
@@ -32,11 +33,6 @@ pub mod case2 {
 
 pub mod store {
     pub use crate::protocol::log::frame_ring::{FRAME_BYTES_MIN, FrameMeta as Held, FrameRing as Store};
-}
-
-pub mod stream {
-    pub use crate::protocol::log::reorder_buffer::REORDER_MAX;
-    pub use crate::protocol::log::stream::*;
 }
 
 pub mod fresh {

@@ -18,6 +18,8 @@ use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
 use crate::wire::peer::PULL_MAX;
 use crate::wire::snapshot::StreamRow;
 
+pub use super::reorder_buffer::REORDER_MAX;
+
 /// The result of offering a frame to a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acceptance {
