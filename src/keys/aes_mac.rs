@@ -120,6 +120,7 @@ impl MacChoice {
     }
 
     /// Seals with `key` from now on, if it seals with this MAC at all.
+    #[cfg(feature = "server")]
     pub(crate) fn replace_key(&mut self, key: AesKey) {
         self.key = self.key.is_some().then_some(key);
     }
