@@ -133,7 +133,7 @@ fn no_text(path: &Path) -> Option<Error> {
 /// Number of bytes read to decide whether a file is text.
 const BYTES_LOOKED_AT: u64 = 1 << 20;
 
-/// A configuration with faults: wrong usage, or no permission.
+/// A configuration with errors: wrong usage, or no permission.
 impl From<Faults> for Error {
     fn from(faults: Faults) -> Self {
         let status = if faults.is_denied() { Status::Permission } else { Status::Usage };
@@ -163,7 +163,8 @@ fn check(file: &File) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Looks the hosts up, as a server here would. A name without an address is no fault: it may have one elsewhere, or later.
+/// Resolves the hosts, as a server here would. A name without an address is not an error: it may have one elsewhere,
+/// or later.
 fn check_hosts(config: &Config) -> Result<(), Error> {
     let (path, mut names) = (config.path().display(), names(config.servers(), |server| server.peer_port));
     for (server, found) in config.servers().iter().zip(names.all(LOOKUP_TIMEOUT)) {

@@ -1,7 +1,7 @@
 //! How a command fails: an exit status, and one line for the person who typed it.
 //!
 //! **Why.** Every part has its own error type with values in it; a command only adds which exit status it means.
-//! **Invariants.** The text is one line: what is wrong, where, how to mend it. No backtrace, no `Debug` output.
+//! **Invariants.** The text is one line: what is wrong, where, how to fix it. No backtrace, no `Debug` output.
 //! **Not here**: the texts; they belong to the parts.
 
 use std::fmt;
@@ -82,18 +82,18 @@ impl Error {
     #[must_use]
     pub fn file(flag: &str, path: &Path, source: &std::io::Error) -> Self {
         use std::io::ErrorKind;
-        let (why, mend) = match source.kind() {
+        let (why, fix) = match source.kind() {
             ErrorKind::NotFound => ("no such file or directory", "check the path, and make its directory first"),
-            ErrorKind::PermissionDenied => ("permission denied", "choose a place you may use"),
+            ErrorKind::PermissionDenied => ("permission denied", "choose a path you may use"),
             ErrorKind::IsADirectory => ("is a directory", "give a file"),
             ErrorKind::NotADirectory => ("a file is where a directory should be", "choose another path"),
             ErrorKind::AlreadyExists => ("exists already", "choose another path"),
-            ErrorKind::StorageFull => ("no space left", "make room, or choose another disk"),
+            ErrorKind::StorageFull => ("no space left", "free some space, or choose another disk"),
             ErrorKind::InvalidData => ("not text", "give a file that `ordain` wrote"),
             _ => return Self::io(format_args!("{flag} {}", path.display()), source),
         };
         let status = if source.kind() == ErrorKind::PermissionDenied { Status::Permission } else { Status::Usage };
-        Self::new(status, format!("{flag} {}: {why}; {mend}", path.display()))
+        Self::new(status, format!("{flag} {}: {why}; {fix}", path.display()))
     }
 
     /// The exit status.

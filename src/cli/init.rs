@@ -1,6 +1,6 @@
 //! `ordain init`: a directory with the configuration of a new cluster and its key.
 //!
-//! **Invariants.** Nothing is overwritten; what is written passes `ordain config check`. What root writes belongs to the
+//! **Invariants.** Nothing is overwritten; the result passes `ordain config check`. What root writes belongs to the
 //! owner of the directory, and everybody may read the configuration, whatever the umask.
 
 use std::fs;
@@ -32,10 +32,10 @@ pub struct Args {
     /// How many servers, all on this host's loopback: 1, 3, 5 or 7
     #[arg(long, value_name = "N", default_value_t = 3, conflicts_with = "hosts", value_parser = |text: &str| number(text, 0..=u8::MAX))]
     servers: u8,
-    /// The servers' hosts, with commas between them: addresses, or names of them
+    /// The servers' hosts, separated by commas: IP addresses or host names
     #[arg(long, value_name = "A,B,C", value_delimiter = ',')]
     hosts: Option<Vec<String>>,
-    /// First port; a server uses two, and servers of one host follow each other
+    /// First port; a server uses two, and servers on one host get consecutive ports
     #[arg(long, value_name = "PORT", default_value_t = template::BASE_PORT, value_parser = |text: &str| number(text, 1..=u16::MAX))]
     base_port: u16,
 }
@@ -43,7 +43,7 @@ pub struct Args {
 /// Why the cluster's files were not created.
 #[derive(Debug, thiserror::Error)]
 enum InitError {
-    #[error("{got} servers: allowed is 1, 3, 5 or 7; a cluster of n goes on while more than half are up")]
+    #[error("{got} servers: allowed is 1, 3, 5 or 7; a cluster of n keeps running while more than half are up")]
     Servers { got: usize },
     #[error("--hosts: '{host}' is not allowed: {why}write addresses, or names of them, with commas between")]
     Host { host: String, why: Wrong },
@@ -117,7 +117,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether the servers will use IPv6, as far as this host can look their names up.
+/// Whether the servers will use IPv6, as far as this host can resolve their names.
 fn is_ipv6(hosts: &[String]) -> Result<bool, Error> {
     let hosts: Vec<&str> = hosts.iter().map(|host| host.trim_matches(['[', ']'])).take(SERVERS_MAX).collect();
     let mut names = Resolver::new(hosts.iter().map(|host| ((*host).to_owned(), 0)));

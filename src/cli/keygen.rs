@@ -19,8 +19,8 @@ const EXAMPLES: &str = "Examples:
   ordain keygen --client tx-host-1 --participant 12 --config d/ordain.toml 12.key
   ordain keygen --monitor nagios --config d/ordain.toml nagios.key
 
-The first makes a new cluster key, which the others need. The second's result is for the Tx host, which can then speak for \
-itself and for nobody else; the third's for participant 12, which checks with it what that Tx host forwards. The fourth's is \
+The first makes a new cluster key, from which the others are derived. The second key is for a Tx host, and authenticates \
+that host only. The third is for participant 12, which uses it to verify what that Tx host forwards. The fourth is \
 for `ordain status --key` and `ordain top --key`, and can do nothing else.";
 
 /// What `ordain keygen` takes.
@@ -101,7 +101,7 @@ pub(super) fn created(flag: &str, path: &Path, error: KeyError) -> Error {
     }
 }
 
-/// A key that cannot be read or written is a fault of configuration, or of permission.
+/// A key that cannot be read or written is a configuration or permission error.
 impl From<KeyError> for Error {
     fn from(error: KeyError) -> Self {
         match error.io().map(std::io::Error::kind) {

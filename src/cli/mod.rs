@@ -1,11 +1,14 @@
-//! The commands: one file a subcommand, and this table of them.
+//! The command line: a file or folder for each subcommand, named after it, and the table of commands below.
+//!
+//! Shared by the commands: [`target`] (the flags that select a cluster, and value parsers), [`out`] (printing),
+//! [`error`] (exit statuses) and `core_dumps` (keeps keys out of them).
 //!
 //! A command is a file with `pub struct Args` (a [`clap::Args`]) and `pub fn run(args: &Args) -> Result<ExitCode, Error>`.
 //! To add one, write two lines here: its `pub mod`, and its row in the table, whose comment is its help.
 //!
 //! **Why a table.** Help, dispatch and the list of commands follow from it, so none can be forgotten.
 //! **Invariants.** Results go to stdout, all else to stderr, both through [`out`]; a closed pipe is no error. The exit
-//! statuses are [`Status`]; whatever goes wrong is said in one line: what, where, and how to mend it.
+//! statuses are [`Status`]; every error is one line: what, where, and how to fix it.
 //! **Not here**: what the commands do.
 
 use std::process::ExitCode;
@@ -77,9 +80,9 @@ commands! {
     Serve(serve),
     /// Stop a whole cluster on purpose, and with it the order
     Stop(stop),
-    /// After the loss of all memory: let this host's server help to form a new instance
+    /// After an instance is lost: let this host's server help to form a new one
     NewInstance(new_instance),
-    /// Show whether the cluster orders, and what each server does, or did before it died
+    /// Show whether the cluster orders, and the state of each server, running or dead
     Status(status),
     /// Show the status live
     Top(top),
@@ -87,13 +90,13 @@ commands! {
     Order(order),
     /// Read what was ordered: a transaction, a participant's sequence, the stream
     Query(query),
-    /// Offer requests at a rate and report what became of them
+    /// Generate load, and report throughput and latency
     Load(load),
     /// Show, merge, compare and draw interval logs of latencies
     Hist(hist),
     /// Check that traces taken together keep the contract
     Verify(verify),
-    /// Try to break the order: the real core under simulated faults
+    /// Try to break the order: the real protocol code under simulated faults
     Sim(sim),
     /// Check how this host is tuned, tune it, undo it
     Tune(tune),
@@ -215,16 +218,16 @@ mod tests {
 
     #[test]
     fn every_command_shows_an_example() {
-        fn look(command: &clap::Command) {
+        fn check(command: &clap::Command) {
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             assert!(help.contains("Example"), "`{}` has no example in its help", command.get_name());
-            command.get_subcommands().for_each(look);
+            command.get_subcommands().for_each(check);
         }
-        look(&Cli::command());
+        check(&Cli::command());
     }
 
     #[test]
-    fn who_would_start_a_server_is_told_the_command() {
+    fn start_and_run_suggest_serve() {
         for word in ["start", "run"] {
             let line = guided(Cli::try_parse_from(["ordain", word]).unwrap_err()).render().to_string();
             assert!(line.contains("'serve'") && !line.contains("'status'"), "{line}");
@@ -232,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn mistake_is_told_in_one_line() {
+    fn a_usage_error_is_one_line() {
         for args in [&["ordain", "keygen"][..], &["ordain", "kegen"], &["ordain", "keygen", "--bogus"]] {
             let command = command(args[1..].iter().map(|word| (*word).to_owned()));
             let line = one_line(&Cli::try_parse_from(args).unwrap_err().render().to_string(), &command);

@@ -1,4 +1,4 @@
-//! `ordain new-instance`: after the loss of all memory, on every host: forget the instance this server belonged to.
+//! `ordain new-instance`: makes a server forget a lost instance, so that a new one can form.
 //!
 //! **Invariants.** The instance is forgotten only while the server is stopped, and only if the operator gives its id. A
 //! file of another cluster or server is left alone.
@@ -10,7 +10,7 @@ use super::target::{Ids, OneServer, ids, instance};
 use super::{Error, Status, out};
 use crate::server::config::Config;
 use crate::server::startup::instance_file::{InstanceFile, InstanceFileError, Remembered};
-use crate::types::{Instance, ServerId};
+use crate::types::{Instance, ServerId, ServerSet, majority_of};
 
 const EXAMPLES: &str = "Examples:
   ordain new-instance --config d/ordain.toml --id 1 --yes 00c0ffee00c0ffee
@@ -18,8 +18,8 @@ const EXAMPLES: &str = "Examples:
 
 Only when no majority of the servers remembers the order any more, as every server's log then says (`lost`). First \
 export what a server that was not restarted still holds, because stopping it discards that: `ordain query stream --server N \
---json > order.jsonl`. Then stop all servers, run this for each with the id of the lost instance, and start them. Numbers start again from 1, and clients are told. \
---vacant leaves places out whose hosts are gone for good, the same list for every server; you thereby assert that these \
+--json > order.jsonl`. Then stop all servers, run this for each with the id of the lost instance, and start them. Numbers start again from 1, and clients are notified. \
+--vacant leaves out servers whose hosts are gone for good, the same list for every server; you thereby assert that these \
 hosts remember nothing that matters. They may join later.
 
 Exit status: 0 done; 1 the server runs; 2 not confirmed, or a file that is not this server's; 77 permission.";
@@ -30,7 +30,7 @@ Exit status: 0 done; 1 the server runs; 2 not confirmed, or a file that is not t
 pub struct Args {
     #[command(flatten)]
     server: OneServer,
-    /// Places to leave out, at most as many as may be down: their hosts are gone for good
+    /// Servers to leave out, at most as many as may be down: their hosts are gone for good
     #[arg(long, value_name = "M,...", num_args = 1.., value_parser = |text: &str| ids(text, &(1..=7), 7))]
     vacant: Vec<Ids>,
     /// The id of the instance to forget; without it you are asked, on a terminal
@@ -49,11 +49,11 @@ enum Refused {
     #[error("server {id} belongs to instance {held}, not to {named}; nothing was changed")]
     Other { id: ServerId, held: Instance, named: Instance },
     #[error("--vacant: there is no server {got}; this cluster has servers 1 to {servers}")]
-    NoSuchPlace { got: u32, servers: usize },
+    NoSuchServer { got: u32, servers: usize },
     #[error("--vacant: {0} is this server itself")]
     Itself(u32),
-    #[error("--vacant: {got} places; a cluster of {servers} does without {most} at most")]
-    TooMany { got: u32, servers: usize, most: usize },
+    #[error("--vacant: {got} servers; a cluster of {servers} does without {most} at most")]
+    TooMany { got: usize, servers: usize, most: usize },
 }
 
 impl From<InstanceFileError> for Error {
@@ -67,29 +67,26 @@ impl From<InstanceFileError> for Error {
     }
 }
 
-/// The places left out; bit k: place k.
-fn vacant(places: &[u32], config: &Config, id: ServerId) -> Result<u8, Refused> {
+/// The servers to leave out.
+fn vacant(ids: &[u32], config: &Config, me: ServerId) -> Result<ServerSet, Refused> {
     let servers = config.servers().len();
-    let mut bits = 0_u8;
-    for got in places {
-        let place = *got as usize - 1;
-        if place >= servers {
-            return Err(Refused::NoSuchPlace { got: *got, servers });
+    let mut vacant = ServerSet::EMPTY;
+    for &got in ids {
+        let id = config.servers().get(got as usize - 1).ok_or(Refused::NoSuchServer { got, servers })?.id;
+        if id == me {
+            return Err(Refused::Itself(got));
         }
-        if place == id.index() {
-            return Err(Refused::Itself(*got));
-        }
-        bits |= 1 << place;
+        vacant.insert(id);
     }
-    let (got, most) = (bits.count_ones(), servers / 2);
-    if got as usize > most {
+    let (got, most) = (vacant.len(), servers - majority_of(servers));
+    if got > most {
         return Err(Refused::TooMany { got, servers, most });
     }
-    Ok(bits)
+    Ok(vacant)
 }
 
 /// Asks the user on the terminal for the id of the instance to forget.
-fn asked(id: ServerId, held: Instance) -> Option<Instance> {
+fn prompt(id: ServerId, held: Instance) -> Option<Instance> {
     if !io::stdin().is_terminal() {
         return None;
     }
@@ -108,33 +105,33 @@ fn asked(id: ServerId, held: Instance) -> Option<Instance> {
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let config = args.server.load()?;
     let id = args.server.id(&config)?;
-    let places = Ids::all(&args.vacant);
-    let vacant = vacant(&places, &config, id).map_err(Error::usage)?;
-    let memory = InstanceFile::open(&config.state_dir(id), id, &config.keyring()?).map_err(|error| match error {
+    let left_out = Ids::all(&args.vacant);
+    let vacant = vacant(&left_out, &config, id).map_err(Error::usage)?.bits();
+    let file = InstanceFile::open(&config.state_dir(id), id, &config.keyring()?).map_err(|error| match error {
         InstanceFileError::Running { .. } => Error::no(format!(
             "{error}, after you have exported what it still holds: `ordain query stream --server {id} --json`"
         )),
         other => other.into(),
     })?;
-    let held = match memory.read() {
+    let held = match file.read() {
         Ok(remembered) => remembered.instance,
         // The file is damaged, so trust the instance id that the operator gave.
         Err(InstanceFileError::Damaged { .. }) if args.yes.is_some() => args.yes.unwrap_or_default(),
         Err(error) => return Err(error.into()),
     };
     if held != Instance::NONE {
-        match args.yes.or_else(|| asked(id, held)) {
+        match args.yes.or_else(|| prompt(id, held)) {
             None => return Err(Error::usage(Refused::Unconfirmed { id, held })),
             Some(named) if named != held => return Err(Error::usage(Refused::Other { id, held, named })),
             Some(_) => {}
         }
     }
-    memory.write(&Remembered { instance: Instance::NONE, vacant })?;
-    let without = match places.as_slice() {
+    file.write(&Remembered { instance: Instance::NONE, vacant })?;
+    let without = match left_out.as_slice() {
         [] => String::new(),
-        places => {
-            let places: Vec<String> = places.iter().map(u32::to_string).collect();
-            format!(", without server {}", places.join(", "))
+        left_out => {
+            let left_out: Vec<String> = left_out.iter().map(u32::to_string).collect();
+            format!(", without server {}", left_out.join(", "))
         }
     };
     if held == Instance::NONE {

@@ -20,7 +20,7 @@ const EXAMPLES: &str = "Examples:
   ordain order --config d/ordain.toml --participants 4200000001 --history 16 --json
   ordain order --config d/ordain.toml --participants 4200000001 --tx 000102030405060708090a0b0c0d0e0f
 
-If the request was sent and no answer comes in time, it prints the command to ask again with. That command gets the first place, or a refusal once \
+If the request was sent and no answer comes in time, it prints the command to retry with. That command gets the first place, or a refusal once \
 the servers can no longer tell; never a second place. The same --tx without its --retry-token is safe only while the servers \
 remember the id. Exit status: 0 ordered; 1 refused; 69 no answer in time.";
 
@@ -35,7 +35,7 @@ pub struct Args {
     /// The transaction's id; a random one if not given
     #[arg(long, value_name = "HEX32", value_parser = tx_id)]
     tx: Option<TxId>,
-    /// How far the order had come before the first attempt at --tx: as printed then, or an instance and any earlier number
+    /// Makes a retry of --tx idempotent: the token that the first attempt printed, or an instance and any earlier order number
     #[arg(long, value_name = "INSTANCE-NUMBER", requires = "tx")]
     retry_token: Option<RetryToken>,
     /// The participants: ids from 0 to 4294967295, up to 64 of them, such as 1,2,3 or 1-3; for a test, ids from 4200000001 on
@@ -47,7 +47,7 @@ pub struct Args {
     /// How long to try
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
     timeout: Span,
-    /// Print a provisional place at once (insurance.mode = deadline), and the place again once it is certain
+    /// Print a provisional place at once (insurance.mode = deadline), and the place again once it is final
     #[arg(long)]
     provisional: bool,
     /// Print one trace line; with --provisional, one more before it for a provisional place
@@ -89,11 +89,14 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         Options { in_flight_max: 1, instance, timeout, confirm_wait, insist: false, provisional, ..Options::default() };
     let begun = clock::monotonic();
     let ask = Ask { tx, participants: &ids, depth: args.history, user: 0 };
-    let asked = Client::connect(cluster, options).map_err(|error| not_connected(error, args)).and_then(|mut client| {
-        let token = args.retry_token.map_or_else(|| client.retry_token(), Ok)?;
-        client.try_submit_with(token, &ask).map_err(|error| failed(OrderError::Submit(error), args, tx, token))?;
-        Ok((client, token))
-    });
+    let asked =
+        Client::connect(cluster, options).map_err(|error| explained(error, args, tx, None)).and_then(|mut client| {
+            let token = args.retry_token.map_or_else(|| client.retry_token(), Ok)?;
+            client
+                .try_submit_with(token, &ask)
+                .map_err(|error| explained(OrderError::Submit(error), args, tx, Some(token)))?;
+            Ok((client, token))
+        });
     let (mut client, token) = match asked {
         Ok(asked) => asked,
         Err(error) => {
@@ -106,7 +109,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             return Err(error);
         }
     };
-    let failed = |error| failed(error, args, tx, token);
+    let failed = |error| explained(error, args, tx, Some(token));
     loop {
         client.poll(Span::secs(1)).map_err(|cause| failed(cause.into()))?;
         while let Some(done) = client.next() {
@@ -133,43 +136,31 @@ fn print(done: Done, ids: &[NodeId], args: &Args, failed: impl Fn(OrderError) ->
     Ok(())
 }
 
-/// Names the flag that is wrong, if the cluster runs another instance than the user expects.
-fn not_connected(error: OrderError, args: &Args) -> Error {
-    match (error, args.expected.instance, args.retry_token.zip(args.tx)) {
-        (OrderError::InstanceChanged(running), Some(given), _) => instance::differs(given, running),
-        (error @ OrderError::InstanceChanged(_), _, Some((token, tx))) => failed(error, args, tx, token),
-        (error, ..) => error.into(),
-    }
-}
-
-/// Adds what to do next. After an error that leaves the place open, that is the command to ask again with.
-fn failed(error: OrderError, args: &Args, tx: TxId, token: RetryToken) -> Error {
-    let text = match error {
-        OrderError::Deadline(_) | OrderError::Io(_) => {
+/// Adds what to do next: which flag names the wrong instance, or the command to retry with if the outcome is unknown.
+fn explained(error: OrderError, args: &Args, tx: TxId, token: Option<RetryToken>) -> Error {
+    match (&error, token) {
+        (OrderError::Deadline(_) | OrderError::Io(_), Some(token)) => {
             if args.tx.is_some() && args.retry_token.is_none() {
                 out::note(
                     "ordain: if this id was asked for before, use the --retry-token of that first attempt instead",
                 );
             }
-            format!("{error}: {}", retry_command(std::env::args_os(), args, tx, token))
+            let text = format!("{error}: {}", retry_command(std::env::args_os(), args, tx, token));
+            Error::new(Error::from(error).status(), text)
         }
-        OrderError::InstanceChanged(running) | OrderError::Submit(SubmitError::InstanceChanged(running))
-            if args.expected.instance.is_some_and(|given| given != running) =>
-        {
-            return instance::differs(token.instance(), running);
+        (&OrderError::InstanceChanged(running) | &OrderError::Submit(SubmitError::InstanceChanged(running)), _) => {
+            match (args.expected.instance.filter(|given| *given != running), args.retry_token) {
+                (Some(given), _) => instance::differs(given, running),
+                (None, Some(token)) => Error::no(format!(
+                    "--retry-token is of instance {}, but the cluster runs instance {running}. Check the token. If it is \
+                     right, the cluster began a new order, in which that attempt has no place: ask without --retry-token",
+                    token.instance()
+                )),
+                (None, None) => error.into(),
+            }
         }
-        OrderError::InstanceChanged(running) | OrderError::Submit(SubmitError::InstanceChanged(running))
-            if args.retry_token.is_some() =>
-        {
-            return Error::no(format!(
-                "--retry-token is of instance {}, but the cluster runs instance {running}. Check the token. If it is right, \
-                 the cluster began a new order, in which that attempt has no place: ask without --retry-token",
-                token.instance()
-            ));
-        }
-        _ => return error.into(),
-    };
-    Error::new(Error::from(error).status(), text)
+        _ => error.into(),
+    }
 }
 
 /// The command as it was typed, with the id and the token if it had none, quoted for a shell.

@@ -17,7 +17,7 @@ use super::serve::journald;
 /// Why a write to stdout failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Broken {
-    /// The reader has gone: nothing more to do, and no fault.
+    /// The reader has gone: nothing more to do, and not an error.
     #[error("stdout: the reader has gone")]
     Closed,
     /// Anything else, such as a full disk.
@@ -36,7 +36,7 @@ impl From<io::Error> for Broken {
 /// # Errors
 /// If the write fails; a command should propagate it with `?`.
 pub fn line(text: impl fmt::Display) -> Result<(), Broken> {
-    write(&format!("{}\n", plain(&text.to_string(), &['\t'])))
+    write_stdout(&format!("{}\n", plain(&text.to_string(), &['\t'])))
 }
 
 /// Writes text of any number of lines to stdout.
@@ -44,12 +44,12 @@ pub fn line(text: impl fmt::Display) -> Result<(), Broken> {
 /// # Errors
 /// If the write fails; a command should propagate it with `?`.
 pub fn text(text: impl fmt::Display) -> Result<(), Broken> {
-    write(&plain(&text.to_string(), &['\t', '\n']))
+    write_stdout(&plain(&text.to_string(), &['\t', '\n']))
 }
 
 /// Writes one line to stderr: a warning, progress, what was done. If nobody can read it, it is dropped.
 pub fn note(text: impl fmt::Display) {
-    tell(&plain(&text.to_string(), &['\t']));
+    write_stderr(&plain(&text.to_string(), &['\t']));
 }
 
 /// As [`note`], and the journal of systemd gets it as an error.
@@ -64,7 +64,7 @@ pub(super) fn warning(text: impl fmt::Display) {
 
 fn note_at(level: Level, text: &str) {
     let line = plain(text, &['\t']);
-    tell(&if journald::is_stderr() {
+    write_stderr(&if journald::is_stderr() {
         String::from_utf8_lossy(&journald::marked(level, line.as_bytes())).into_owned()
     } else {
         line.into_owned()
@@ -73,30 +73,43 @@ fn note_at(level: Level, text: &str) {
 
 /// Writes several lines to stderr, as [`note`] does one.
 pub fn notes(text: impl fmt::Display) {
-    tell(&plain(&text.to_string(), &['\t', '\n']));
+    write_stderr(&plain(&text.to_string(), &['\t', '\n']));
 }
 
-fn tell(text: &str) {
-    let _nobody_to_tell = io::stderr().lock().write_all(format!("{text}\n").as_bytes());
+fn write_stderr(text: &str) {
+    let _nowhere_to_report = io::stderr().lock().write_all(format!("{text}\n").as_bytes());
 }
 
-fn write(text: &str) -> Result<(), Broken> {
+fn write_stdout(text: &str) -> Result<(), Broken> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(text.as_bytes())?;
     Ok(stdout.flush()?)
 }
 
+/// Fills lines of at most `width` characters with `words`. A longer word gets a line of its own.
+pub(super) fn wrap(words: impl Iterator<Item = impl AsRef<str>>, width: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in words {
+        let word = word.as_ref();
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + 1 + word.chars().count() <= width => line.extend([" ", word]),
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines
+}
+
 /// Escapes every control character except those in `kept`.
 fn plain<'t>(text: &'t str, kept: &[char]) -> Cow<'t, str> {
-    let is_loud = |c: char| c.is_control() && !kept.contains(&c);
-    if !text.contains(is_loud) {
+    let needs_escape = |c: char| c.is_control() && !kept.contains(&c);
+    if !text.contains(needs_escape) {
         return Cow::Borrowed(text);
     }
     let mut plain = String::with_capacity(text.len() + 16);
     for c in text.chars() {
         match c {
-            '\n' if is_loud(c) => plain.push_str("\\n"),
-            c if is_loud(c) => plain.push_str(&format!("\\u{:04x}", u32::from(c))),
+            '\n' if needs_escape(c) => plain.push_str("\\n"),
+            c if needs_escape(c) => plain.push_str(&format!("\\u{:04x}", u32::from(c))),
             c => plain.push(c),
         }
     }

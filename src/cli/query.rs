@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use super::load::Interrupt;
 use super::target::instance::Expected;
-use super::target::{Target, number, span, tx_id};
+use super::target::{Target, check_server, number, server_id, span, tx_id};
 use super::{Error, Status, out};
 use crate::client::query::{QueryError, Reader, Record};
 use crate::protocol::ledger::ROWS_MAX;
@@ -23,8 +23,8 @@ const EXAMPLES: &str = "Examples:
 
 With --json, `ts` is above 2^53: read it as a whole number of 64 bits, which JavaScript and jq before 1.7 do not.
 
-A server tells what it has delivered: another may be a moment ahead or behind, never in contradiction. Exit status: 0 done; \
-1 there is no such record, or what was asked for is past retention (then it says from where on it can be had); 69 no answer \
+A server returns what it has delivered: another may be a moment ahead or behind, but never contradicts it. Exit status: 0 done; \
+1 there is no such record, or what was asked for is past retention (then it says where the retained records begin); 69 no answer \
 in time.";
 
 /// What `ordain query` takes.
@@ -70,7 +70,7 @@ enum What {
         from: Option<u64>,
         #[command(flatten)]
         limit: Limit,
-        /// Go on with what is ordered from now on, until interrupted or the limit is reached
+        /// Subscribe: keep printing new records, until interrupted or the limit is reached
         #[arg(long)]
         follow: bool,
         #[command(flatten)]
@@ -85,7 +85,7 @@ struct Limit {
     limit: Option<u64>,
 }
 
-/// Whom to ask, and how to print.
+/// Which server to query, and how to print.
 #[derive(Debug, clap::Args)]
 struct At {
     #[command(flatten)]
@@ -93,7 +93,7 @@ struct At {
     #[command(flatten)]
     expected: Expected,
     /// The server to ask; any that answers if not given
-    #[arg(long, value_name = "N", value_parser = server)]
+    #[arg(long, value_name = "N", value_parser = server_id)]
     server: Option<ServerId>,
     /// How long to try
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
@@ -105,11 +105,6 @@ struct At {
 
 fn first(text: &str) -> Result<u64, String> {
     number(text, 1..=u64::MAX)
-}
-
-fn server(text: &str) -> Result<ServerId, String> {
-    let id = text.parse::<usize>().ok().and_then(|id| id.checked_sub(1)).and_then(ServerId::from_index);
-    id.ok_or_else(|| "allowed: a server's id from 1".to_owned())
 }
 
 /// Runs the query and prints the records.
@@ -141,12 +136,7 @@ impl Limit {
 impl At {
     fn reader(&self) -> Result<Reader, Error> {
         let (cluster, config) = self.target.cluster_and_config()?;
-        if let Some(server) = self.server.filter(|server| server.index() >= cluster.servers.len()) {
-            return Err(Error::usage(format!(
-                "--server {server}: the cluster has servers 1..{}",
-                cluster.servers.len()
-            )));
-        }
+        self.server.map_or(Ok(()), |server| check_server(&cluster, server))?;
         self.expected.reader((&cluster, config.as_ref()), self.server, self.timeout)
     }
 }
@@ -171,10 +161,10 @@ fn many(
     let (mut next, mut left) = (from.unwrap_or(1), limit);
     let mut records = Vec::new();
     loop {
-        let looked = lookup(next);
-        let page = reader.page(looked, u16::try_from(left).unwrap_or(u16::MAX), &mut records)?;
+        let query = lookup(next);
+        let page = reader.page(query, u16::try_from(left).unwrap_or(u16::MAX), &mut records)?;
         if next == from.unwrap_or(1) {
-            judge(looked, from, &page, records.len())?;
+            check_first_page(query, from, &page, records.len())?;
         } else if page.gone_below {
             // The next record left retention between two pages.
             return Err(QueryError::Gone { from: page.from }.into());
@@ -190,7 +180,7 @@ fn many(
 }
 
 /// Checks that the first page answers the query, and explains why if it does not.
-fn judge(lookup: Lookup, from: Option<u64>, page: &Page, records: usize) -> Result<(), Error> {
+fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usize) -> Result<(), Error> {
     let (what, of) = match lookup {
         Lookup::Participant(id, _) => ("sequence number", format!("participant {id}")),
         _ => ("order number", "the order".to_owned()),
@@ -225,11 +215,11 @@ fn follow(from: Option<u64>, limit: u64, at: &At) -> Result<(), Error> {
     let mut left = limit;
     let mut records = Vec::new();
     let mut begun = from;
-    let mut follower = reader.follow(from.map(OrderNo::new))?;
+    let mut subscription = reader.follow(from.map(OrderNo::new))?;
     while left > 0 && !stop.is_set() {
-        match follower.poll(&mut records) {
+        match subscription.poll(&mut records) {
             Err(QueryError::Gone { from }) => {
-                let next = follower.next();
+                let next = subscription.next();
                 return Err(Error::no(format!(
                     "order numbers {next}..{} are past retention; go on with --from {from}",
                     from - 1

@@ -1,7 +1,7 @@
-//! `ordain sim`: schedules of the real core and ledger under a simulated network, clocks and clients.
+//! `ordain sim`: schedules of the real replica and ledger under a simulated network, clocks and clients.
 //!
 //! **Why a command.** Users can try to break the order before they trust it, without a network or a cluster.
-//! **Invariants**: a violation, or an assertion of a core, exits with 1 and says which command shows it again.
+//! **Invariants**: a violation, or an assertion of a replica, exits with 1 and prints the command that replays it.
 //! **Not here**: the simulator ([`crate::sim`]).
 
 use std::process::ExitCode;
@@ -22,7 +22,7 @@ const EXAMPLES: &str = "Examples:
   ordain sim --seed 7 --schedules 1 --servers 5 --faults loss
   ordain sim --mode deadline
 
-The second plays one schedule again, bit for bit; in the third, provisional answers are confirmed or corrected.
+The second replays one schedule, bit for bit; in the third, provisional answers are confirmed or corrected.
 
 Exit status 1: an invariant did not hold; the seed and the command that replays it are printed. Or a run of 1000 schedules \
 or more, with --mode deadline and --faults all, had too few provisional answers, or too few wrong ones, to show anything.";
@@ -34,23 +34,23 @@ pub struct Args {
     /// How many servers: 1, 3, 5 or 7
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = servers)]
     servers: usize,
-    /// How many schedules [default: 1000; with --mode deadline 20000, so that enough answers are wrong to tell]
+    /// How many schedules [default: 1000; with --mode deadline 20000, so that enough answers are wrong to prove anything]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     schedules: Option<u64>,
     /// Seed of all schedules; the first uses it unchanged [default: the environment's ORDAIN_SEED, else new]
     #[arg(long, value_name = "S", value_parser = |text: &str| number(text, 0..=u64::MAX))]
     seed: Option<u64>,
-    /// What goes wrong. loss: datagrams are lost, doubled, late, out of order; links are cut one way, or all between some servers
-    /// and the others, servers pause, clocks step back. crash: loss without cuts and pauses, and up to f servers are killed and
-    /// stay away. all: loss, servers are killed and come back with nothing in their memory, some pause again and again, clocks
-    /// step ahead too, D is often too short, so that the living are suspected and several lead a change at once, and clients ask for
-    /// more than the servers can order; servers fall behind the memory for frames, by long pauses, links that flap or leak, or many
-    /// epochs, and are asked to stop at any moment; some are far apart. long: all,
-    /// for longer, with memory that is full again and again, and several servers killed at once. far: all, always with round
+    /// Which faults to inject. loss: datagrams are lost, duplicated, delayed and reordered; links fail one way, the network
+    /// partitions, servers pause, clocks step back. crash: loss without link failures and pauses, and up to f servers are
+    /// killed and stay down. all: loss; servers are killed and restart without state, some pause repeatedly, clocks also
+    /// step ahead; the failure timeout is often too short, so that live servers are suspected and several lead an epoch
+    /// change at once; clients overload the servers; servers fall behind the retained frames, through long pauses, flapping
+    /// or lossy links, or many epochs, and are asked to stop at any moment; some are far apart. long: all, for longer, with
+    /// memory that fills up repeatedly, and several servers killed at once. far: all, always with round
     /// trips of 0.02 to 200 ms [default: loss; with --mode deadline all]
     #[arg(long, value_enum)]
     faults: Option<Faults>,
-    /// How to handle a silent server: change the configuration (quorum), or answer provisionally in time (deadline)
+    /// How to handle a silent server: exclude it by an epoch change (quorum), or answer provisionally in time (deadline)
     #[arg(long, value_enum, default_value_t = Mode::Quorum)]
     mode: Mode,
     /// Print one JSON object
@@ -67,9 +67,9 @@ fn servers(text: &str) -> Result<usize, String> {
 enum Faults {
     // Nothing is lost; clocks are inaccurate.
     None,
-    // Datagrams are lost, doubled, late, out of order; links are cut, servers pause, clocks step back.
+    // Datagrams are lost, duplicated, delayed and reordered; links fail, servers pause, clocks step back.
     Loss,
-    // Servers crash and stay away.
+    // Servers crash and stay down.
     Crash,
     // All of these.
     All,
@@ -81,18 +81,18 @@ enum Faults {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Mode {
-    // Certain answers, after a change of configuration.
+    // Final answers, after an epoch change.
     Quorum,
     // Timely but provisional answers.
     Deadline,
 }
 
 /// To prove anything, a run of `SCHEDULES_FULL` schedules with all faults needs these numbers of provisional and
-/// corrected answers. Shorter runs need proportionally fewer; runs below [`SCHEDULES_TELLING`] need none.
+/// corrected answers. Shorter runs need proportionally fewer; runs below [`SCHEDULES_SIGNIFICANT`] need none.
 const SCHEDULES_FULL: u64 = 20_000;
-const PROVISIONAL_LEAST: u64 = 10_000;
-const CORRECTED_LEAST: u64 = 100;
-const SCHEDULES_TELLING: u64 = 1_000;
+const PROVISIONAL_MIN: u64 = 10_000;
+const CORRECTED_MIN: u64 = 100;
+const SCHEDULES_SIGNIFICANT: u64 = 1_000;
 
 /// A message if the run had too few provisional or corrected answers to prove anything.
 fn lacks(campaign: &Campaign, tally: &Tally) -> Option<String> {
@@ -101,7 +101,7 @@ fn lacks(campaign: &Campaign, tally: &Tally) -> Option<String> {
     }
     let share = campaign.schedules.min(SCHEDULES_FULL);
     let least = |of: u64| of * share / SCHEDULES_FULL;
-    let (provisional, corrected) = (least(PROVISIONAL_LEAST), least(CORRECTED_LEAST));
+    let (provisional, corrected) = (least(PROVISIONAL_MIN), least(CORRECTED_MIN));
     (tally.provisional < provisional || tally.corrected < corrected).then(|| {
         format!(
             "{} provisional answers and {} corrected ones: {} schedules should have at least {provisional} and {corrected}",
@@ -116,7 +116,7 @@ fn lacks(campaign: &Campaign, tally: &Tally) -> Option<String> {
 /// If the seed is invalid, or writing to stdout fails.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let (mode, faults, schedules) = match args.mode {
-        Mode::Quorum => (sim::Mode::Quorum, Faults::Loss, SCHEDULES_TELLING),
+        Mode::Quorum => (sim::Mode::Quorum, Faults::Loss, SCHEDULES_SIGNIFICANT),
         Mode::Deadline => (sim::Mode::Deadline, Faults::All, SCHEDULES_FULL),
     };
     let schedules = args.schedules.unwrap_or(schedules);
@@ -134,7 +134,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     };
     let campaign =
         Campaign { seed, schedules, servers: Some(args.servers), faults, mode, restarts: 0, plant: Mutation::NONE };
-    tell_of_assertions(args.json);
+    report_assertions(args.json);
     let started = clock::monotonic();
     let bar = ProgressBar::new(schedules);
     let report = sim::run_all(&campaign, |done| {
@@ -156,7 +156,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     if let Some(lacking) = lacks(&campaign, &report.tally) {
         out::note(format_args!("ordain: {lacking}"));
-        if campaign.schedules >= SCHEDULES_TELLING {
+        if campaign.schedules >= SCHEDULES_SIGNIFICANT {
             return Ok(Status::No.into());
         }
     }
@@ -171,16 +171,16 @@ fn seed_of_environment() -> Result<Option<u64>, Error> {
     Ok(Some(seed))
 }
 
-/// A failed assertion in a core is a violation. It ends the process at once, so the panic hook prints the report.
-fn tell_of_assertions(as_json: bool) {
+/// A failed assertion in a replica is a violation. It ends the process at once, so the panic hook prints the report.
+fn report_assertions(as_json: bool) {
     std::panic::set_hook(Box::new(move |panic| {
         if as_json {
             let tally = Tally { schedules: 1, ..Tally::default() };
             let report = Report { tally, recovery_ns: sim::recovery_times(), violation: None };
             let seed = sim::playing().map_or(0, |schedule| schedule.seed);
-            let _nobody_to_tell = out::line(json(&Outcome { violations: 1, ..outcome(&report, seed, 0) }));
+            let _nowhere_to_report = out::line(json(&Outcome { violations: 1, ..outcome(&report, seed, 0) }));
         }
-        out::notes(format_args!("ordain: an assertion of a core failed: {panic}"));
+        out::notes(format_args!("ordain: an assertion of a replica failed: {panic}"));
         if let Some(schedule) = sim::playing() {
             out::note(format_args!("replay: {}", sim::replay(&schedule)));
         }
@@ -305,7 +305,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
         sim::Mode::Deadline => {
             let (provisional, corrected) = (outcome.provisional, outcome.corrected);
             format!(
-                "provisional   {provisional:>12}   answers before they were certain; {corrected} wrong, and corrected\n"
+                "provisional   {provisional:>12}   answers before they were final; {corrected} wrong, and corrected\n"
             )
         }
     };
@@ -318,11 +318,11 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
         "seed          {seed:>12}\n\
          schedules     {schedules:>12}   {servers} servers, faults {}, {seconds:.1} s\n\
          entries       {entries:>12}   numbered; {retries} retries\n\
-         datagrams     {losses:>12}   lost; {duplicated} came twice, {reordered} out of order\n\
+         datagrams     {losses:>12}   lost; {duplicated} duplicated, {reordered} reordered\n\
          replays       {replays:>12}   of recorded datagrams; {moves} servers came back at another address\n\
          cuts          {cuts:>12}   of links; {partitions} partitions, {pauses} pauses\n\
-         crashes       {crashes:>12}   {drains} left in good order, {epochs} epochs, {clock_jumps} clocks set\n\
-         catch-ups     {catch_ups:>12}   by a snapshot, of servers that were far behind\n\
+         crashes       {crashes:>12}   {drains} graceful stops, {epochs} epochs, {clock_jumps} clock steps\n\
+         catch-ups     {catch_ups:>12}   by state transfer, of servers that were far behind\n\
          set aside     {set_asides:>12}   times that a server saw a slow one step aside\n\
          recovery ms   {p50:>12.1}   from the faults' end until all is answered, p50; p99 {p99:.1}, at most {max:.1}\n\
          {early}steps         {steps:>12}   checked one by one\n\

@@ -1,6 +1,6 @@
 //! `ordain stop --all`: a planned stop of a whole cluster.
 //!
-//! **Not here**: stopping one server, which is the service manager's (SIGTERM); how servers are told
+//! **Not here**: stopping one server, which is the service manager's (SIGTERM); the stop request
 //! ([`crate::client::stop`]).
 
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use super::config::locate;
 use super::status::report::Report;
-use super::status::{Absence, LOOK_HERE, ask_own, heard_by};
+use super::status::{Absence, CHECK_THIS_HOST, ask_own, heard_by};
 use super::target::Target;
 use super::target::instance::{self, Expected};
 use super::{Error, Status, out};
@@ -50,8 +50,8 @@ pub struct Args {
 /// What is wrong with the configuration; or which servers have not stopped.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if !args.all {
-        let mend = "say --all to stop every server and end the order; to stop one server, end its process (SIGTERM)";
-        return Err(Error::usage(mend));
+        let fix = "say --all to stop every server and end the order; to stop one server, end its process (SIGTERM)";
+        return Err(Error::usage(fix));
     }
     let path = locate(args.config.as_deref())?;
     let target = Target { config: Some(path.clone()), set: args.set.clone(), servers: Vec::new(), key: None };
@@ -71,7 +71,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     // Before a first instance, and once one is lost, there is no order to end.
     if seen.iter().any(|server| server.instance.is_some() && server.state != Some("lost")) {
         out::note(
-            "ordain: the order ends with this stop: servers keep it in memory only. Places told before stay true; numbers \
+            "ordain: the order ends with this stop: servers keep it in memory only. Places already answered stay valid; numbers \
              begin again from 1 after `ordain new-instance`",
         );
     }
@@ -81,8 +81,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     for (id, (outcome, (server, address))) in (1..).zip(outcomes.iter().zip(seen.iter().zip(&cluster.servers))) {
         match outcome {
             Outcome::Stopped => out::line(format_args!("server {id} has stopped"))?,
-            Outcome::StillThere => left.push(format!("server {id} ({address}) still finishes what it holds")),
-            Outcome::Silent if is_own(server, own) => left.push(format!("server {id} ({address}) answers no more")),
+            Outcome::StillThere => left.push(format!("server {id} ({address}) is still draining")),
+            Outcome::Silent if is_own(server, own) => left.push(format!("server {id} ({address}) no longer answers")),
             Outcome::Silent => left.push(passed_over(id, server, address)),
         }
     }
@@ -105,7 +105,7 @@ fn is_own(server: &Report, own: Option<Instance>) -> bool {
     is_of_none || own.is_some_and(|own| server.instance == Some(own.to_string()))
 }
 
-/// Why a server is not told to stop.
+/// Why a server gets no stop request.
 fn passed_over(id: u8, server: &Report, address: &SocketAddr) -> String {
     match server.stranger.as_ref().or(server.instance.as_ref()) {
         Some(other) => format!("server {id} ({address}) is of instance {other}, and was left running"),
@@ -126,9 +126,9 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
                 return Some(format!("server {id} runs an older version: stop each server on its own host (SIGTERM)"));
             }
             (absence, Some(by)) => {
-                let said = if absence == Absence::Stranger { absence.words() } else { "says nothing" };
+                let said = if absence == Absence::Foreign { absence.words() } else { "says nothing" };
                 return Some(format!(
-                    "server {id} {said}, though server {by} heard it a moment ago. If it has just ended, try again. Else {LOOK_HERE}"
+                    "server {id} {said}, though server {by} heard it a moment ago. If it has just ended, try again. Else {CHECK_THIS_HOST}"
                 ));
             }
             (_, None) => {}

@@ -1,6 +1,6 @@
 //! `ordain tune`: how this host is tuned, tuning it, and undoing that.
 //!
-//! **Not here**: what is looked at and why (`tune::stages`).
+//! **Not here**: what is checked and why (`tune::stages`).
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::ExitCode;
@@ -23,7 +23,7 @@ const CHECK_EXAMPLES: &str = "Examples:
   ordain tune check shared --json
   ordain tune check --stage haltpoll,buffers
 
-Exit status: 0 all is as wanted, as far as this host can have it; 1 something can be mended.";
+Exit status: 0 everything that this host supports is set; 1 something can be fixed.";
 const APPLY_EXAMPLES: &str = "Examples:
   ordain tune apply dedicated
   ordain tune apply ./my-profile.toml --stage buffers";
@@ -41,13 +41,13 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// List what this host lacks for steady latency, what that costs, and how to mend it; changes nothing
+    /// List what this host lacks for steady latency, what that costs, and how to fix it; changes nothing
     #[command(after_help = CHECK_EXAMPLES)]
     Check(Check),
-    /// Set what a profile wants, and remember what was there before
+    /// Apply a profile, and save the previous values
     #[command(after_help = APPLY_EXAMPLES)]
     Apply(Apply),
-    /// Put back what was there before
+    /// Restore the previous values
     #[command(after_help = REVERT_EXAMPLES)]
     Revert(Stages),
 }
@@ -146,11 +146,11 @@ fn check(host: &Host, args: &Check) -> Result<ExitCode, Error> {
         found.iter().map(words).filter(|words| !words.is_empty()).try_for_each(|words| out::text(words + "\n"))?;
         let cannot = found.len() - good - short;
         out::line(format_args!(
-            "profile {}: {good} as wanted, {short} to mend, {cannot} that this host cannot have",
+            "profile {}: {good} as wanted, {short} to fix, {cannot} that this host cannot have",
             profile.name
         ))?;
         if found.iter().any(|finding| matches!(finding.verdict, Verdict::Short(..))) {
-            out::note(format_args!("Mend them together: ordain tune apply {}", profile.name));
+            out::note(format_args!("Fix them all with: ordain tune apply {}", profile.name));
         }
     }
     Ok(if short == 0 { Status::Done } else { Status::No }.into())
@@ -166,7 +166,7 @@ fn words(finding: &Finding) -> String {
             let reboot = if finding.reboot { " (needs a reboot)" } else { "" };
             let pad = "";
             format!(
-                "{stage:<10}  to mend      {subject}: {is}; wanted: {want}{reboot}\n{pad:25}{effect}\n{pad:25}{mend}"
+                "{stage:<10}  to fix       {subject}: {is}; wanted: {want}{reboot}\n{pad:25}{effect}\n{pad:25}{mend}"
             )
         }
     }
@@ -251,7 +251,7 @@ fn set_stages(host: &Host, profile: &Profile, wanted: &BTreeSet<String>, record:
     }
     let mut tally = Tally::default();
     for stage in STAGES.into_iter().filter(|stage| wanted.contains(*stage)) {
-        // Look anew for each stage: a device whose rings were changed may have other interrupts.
+        // Check again for each stage: a device whose rings were changed may have other interrupts.
         for Finding { subject, is, want, verdict, .. } in
             look(host, profile)?.iter().filter(|found| found.stage == stage)
         {
@@ -326,7 +326,7 @@ fn revert(host: &Host, stages: &Stages) -> Result<ExitCode, Error> {
     Ok(if refused == 0 { Status::Done } else { Status::No }.into())
 }
 
-/// Does `work`, then has systemd and irqbalance take up the drop-ins that it changed.
+/// Does `work`, then has systemd and irqbalance reload the drop-ins that it changed.
 fn reloading(host: &Host, work: impl FnOnce() -> Result<ExitCode, Error>) -> Result<ExitCode, Error> {
     let drop_ins = || [DROP_IN, IRQBALANCE].map(|path| host.get(&Knob::File(path.to_owned())).ok().flatten());
     let (before, done, after) = (drop_ins(), work(), drop_ins());
@@ -344,7 +344,7 @@ fn systemctl(arguments: &str) -> bool {
     let status = std::process::Command::new("systemctl").args(arguments.split(' ')).status();
     let is_done = status.is_ok_and(|status| status.success());
     if !is_done {
-        out::note(format_args!("ordain: systemd has not taken up the change: run systemctl {arguments}"));
+        out::note(format_args!("ordain: systemd has not loaded the change: run systemctl {arguments}"));
     }
     is_done
 }

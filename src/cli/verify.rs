@@ -51,7 +51,7 @@ pub struct Args {
     json: bool,
 }
 
-/// Reads the traces, judges them, prints what contradicts.
+/// Reads the traces, checks them, and prints the contradictions.
 ///
 /// # Errors
 /// If a trace cannot be read, or writing to stdout fails.
@@ -158,15 +158,15 @@ fn text_among(report: &Report, others: Others) -> String {
         );
     }
     text += &limits(report, others);
-    let is_told = |kind: Kind| !follows(report, others, kind);
-    for contradiction in report.contradictions.iter().filter(|contradiction| is_told(contradiction.kind)) {
+    let is_shown = |kind: Kind| !follows(report, others, kind);
+    for contradiction in report.contradictions.iter().filter(|contradiction| is_shown(contradiction.kind)) {
         text += &format!("{}: {}\n", word(contradiction.kind), contradiction.what);
         for line in &contradiction.lines {
             text += &format!("    {line}\n");
         }
     }
     for (kind, count) in
-        report.contradiction_counts.iter().filter(|(kind, count)| **count > SHOWN_MAX && is_told(**kind))
+        report.contradiction_counts.iter().filter(|(kind, count)| **count > SHOWN_MAX && is_shown(**kind))
     {
         text += &format!("{}: {} more\n", word(*kind), count - SHOWN_MAX);
     }

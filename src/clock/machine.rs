@@ -5,24 +5,24 @@
 //! replies with the most exact readings it has. It may read cluster time at any moment. A send reading that is too
 //! early, or a receive reading that is too late, only widens the bound.
 //! **Invariants**: cluster time never steps while trusted; the rate does not change while this server is the reference.
-//! A trusted server follows only lower places and no server follows an untrusted one, so there are no cycles.
-//! **Limits**: a peer is answered once in [`ANSWER_EVERY`]. **Not here**: the arithmetic of readings (`pair`).
+//! A trusted server follows only lower ids and no server follows an untrusted one, so there are no cycles.
+//! **Limits**: a peer is answered once in [`ANSWER_EVERY`]. **Not here**: the arithmetic of readings (`peer_offset`).
 
 use super::line::{Line, SLEW_MAX_PPB, part};
 use super::mutations::OmittedTerm;
-use super::peer_offset::{Drift, Exchange, Outcome, Pair, half};
+use super::peer_offset::{Drift, Exchange, Outcome, PeerOffset, half};
 use super::requests::Requests;
 pub use super::types::{Counters, Now, Reason, Role, Settings, Standing};
-use crate::types::{Incarnation, Reading, RoundTrip, SERVERS_MAX, ServerId, Span, Timestamp};
+use crate::types::{Incarnation, Reading, RoundTrip, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, majority_of};
 use crate::wire::clock::{DelayRequest, FollowUp, Sync};
 
 /// The interval between requests while the clock is not trusted.
-const HURRY: Span = Span::millis(10);
+const UNTRUSTED_INTERVAL: Span = Span::millis(10);
 /// A peer that asks more often is not answered.
 pub const ANSWER_EVERY: Span = Span::millis(2);
 /// After an inconsistent reading, a peer is not followed for this long, if there are alternatives.
-const DOUBT: Span = Span::secs(2);
-/// A server without any time counts its send stamps from zero, and never gets this far.
+const SUSPECT_FOR: Span = Span::secs(2);
+/// A server without any time counts its tx timestamps from zero, and never gets this far.
 const NO_TIME: Timestamp = Timestamp::new(1_000_000_000);
 /// The allowance for rounding errors in a bound.
 const ROUNDING: u64 = 8;
@@ -44,16 +44,16 @@ struct PeerTime {
 #[derive(Clone, Debug)]
 struct Peer {
     inc: Incarnation,
-    pair: Pair,
+    offset: PeerOffset,
     requests: Requests,
     round_trip: RoundTrip,
     /// The exchange taken last, and its `asked`.
     taken: Option<(Exchange, Reading)>,
-    told: Option<PeerTime>,
+    report: Option<PeerTime>,
     heard: Option<Reading>,
     answered: Option<Reading>,
     /// When the peer's last inconsistent reading arrived.
-    odd_at: Option<Reading>,
+    inconsistent_at: Option<Reading>,
 }
 
 /// One server's clock.
@@ -68,20 +68,20 @@ pub struct Clock {
     distrust: Option<Reason>,
     is_member: bool,
     /// Since when this server has been eligible to start cluster time.
-    able_since: Option<Reading>,
+    eligible_since: Option<Reading>,
     /// While it follows no peer: its last error bound, and the time of that bound.
     carried: (Span, Reading),
-    /// When all live peers last followed this server, and a bit mask of those peers.
-    sure: Option<(Reading, u8)>,
+    /// When all live peers last followed this server, and which peers those were.
+    sure: Option<(Reading, ServerSet)>,
     /// The error bound against the previously followed peer, and when following it ended.
     left: Option<(Span, Reading)>,
     /// When trust was lost last.
     lost_at: Option<Reading>,
     last: Reading,
     ask_at: Reading,
-    /// Something was read that may change whom to follow.
-    stirred: bool,
-    /// The newest send stamp heard from a trusted server, and when that was heard: cluster time is past this.
+    /// A new reading may change which peer to follow.
+    has_new_reading: bool,
+    /// The newest tx timestamp heard from a trusted server, and when that was heard: cluster time is past this.
     floor: Option<(Timestamp, Reading)>,
     /// The time to stamp with while no server has cluster time, and when it was taken.
     guess: Option<(Timestamp, Reading)>,
@@ -95,14 +95,14 @@ impl Clock {
         let drift = Drift::of(settings.drift_ppm, settings.plant);
         let peer = Peer {
             inc: Incarnation::default(),
-            pair: Pair::new(drift),
+            offset: PeerOffset::new(drift),
             requests: Requests::new(),
             round_trip: RoundTrip::default(),
             taken: None,
-            told: None,
+            report: None,
             heard: None,
             answered: None,
-            odd_at: None,
+            inconsistent_at: None,
         };
         Self {
             settings,
@@ -113,14 +113,14 @@ impl Clock {
             role: Role::Free,
             distrust: Some(Reason::Starting),
             is_member: false,
-            able_since: None,
+            eligible_since: None,
             carried: (Span::default(), Reading::default()),
             sure: None,
             left: None,
             lost_at: None,
             last: Reading::default(),
             ask_at: Reading::default(),
-            stirred: false,
+            has_new_reading: false,
             floor: None,
             guess: None,
             counters: Counters::default(),
@@ -142,11 +142,11 @@ impl Clock {
         &self.counters
     }
 
-    /// Records a peer's datagram. `sent` is its send stamp in cluster time, if the peer trusts its clock. A datagram
+    /// Records a peer's datagram. `sent` is its tx timestamp in cluster time, if the peer trusts its clock. A datagram
     /// from a new, unmeasured incarnation does not prove that the followed one is alive.
     pub fn heard(&mut self, now: Reading, from: ServerId, inc: Incarnation, sent: Option<Timestamp>) {
         let Some(peer) = self.peers.get_mut(from.index()) else { return };
-        if peer.told.is_some() && peer.inc != inc {
+        if peer.report.is_some() && peer.inc != inc {
             return;
         }
         peer.heard = Some(now);
@@ -155,7 +155,7 @@ impl Clock {
         }
     }
 
-    /// Records the send stamp of a peer that does not trust its clock. All guesses follow the one that is furthest ahead.
+    /// Records the tx timestamp of a peer that does not trust its clock. All guesses follow the one that is furthest ahead.
     pub fn heard_guess(&mut self, now: Reading, sent: Timestamp) {
         if self.line.is_none() && sent > self.guessed(now).unwrap_or(NO_TIME) {
             self.guess = Some((sent, now));
@@ -171,13 +171,13 @@ impl Clock {
         self.floor.or(self.guess)
     }
 
-    fn round_trip(&self, place: usize) -> Span {
-        self.peers[place].round_trip.get().unwrap_or_default()
+    fn round_trip(&self, index: usize) -> Span {
+        self.peers[index].round_trip.get().unwrap_or_default()
     }
 
     /// The longest round trip to a peer.
     fn farthest(&self) -> Span {
-        self.others().map(|place| self.round_trip(place)).max().unwrap_or_default()
+        self.others().map(|index| self.round_trip(index)).max().unwrap_or_default()
     }
 
     /// The largest error that is tolerated at this distance. A reading may be off by one round trip, and the followed
@@ -190,18 +190,26 @@ impl Clock {
         self.settings.silence
     }
 
-    fn is_live(&self, now: Reading, place: usize) -> bool {
-        place == self.settings.me.index() || self.peers[place].heard.is_some_and(|at| now.since(at) < self.live_for())
+    fn is_live(&self, now: Reading, index: usize) -> bool {
+        index == self.settings.me.index() || self.peers[index].heard.is_some_and(|at| now.since(at) < self.live_for())
     }
 
     fn others(&self) -> impl Iterator<Item = usize> + use<> {
         let me = self.settings.me.index();
-        (0..self.settings.servers).filter(move |place| *place != me)
+        (0..self.settings.servers).filter(move |index| *index != me)
+    }
+
+    /// The peers that were heard recently.
+    fn live_peers(&self, now: Reading) -> impl Iterator<Item = usize> {
+        self.others().filter(move |index| self.is_live(now, *index))
+    }
+
+    fn live_set(&self, now: Reading) -> ServerSet {
+        self.live_peers(now).filter_map(ServerId::from_index).collect()
     }
 
     fn hears_majority(&self, now: Reading) -> bool {
-        let live = 1 + self.others().filter(|place| self.is_live(now, *place)).count();
-        live > self.settings.servers / 2
+        1 + self.live_peers(now).count() >= majority_of(self.settings.servers)
     }
 
     /// Whether cluster time is trusted here.
@@ -250,7 +258,7 @@ impl Clock {
     /// Bounds on this server's oscillator minus a peer's.
     #[must_use]
     pub fn apart(&self, now: Reading, server: ServerId) -> Option<(i64, i64)> {
-        self.peers.get(server.index())?.pair.bounds(now)
+        self.peers.get(server.index())?.offset.bounds(now)
     }
 
     /// Unanswered requests per million recent requests to a peer; `None` if there were too few.
@@ -296,33 +304,32 @@ impl Clock {
     /// Whether it is certain that no live peer follows another server.
     fn is_sure(&self, now: Reading) -> bool {
         let Some((at, who)) = self.sure else { return false };
-        now.since(at) < self.live_for()
-            && self.others().filter(|place| self.is_live(now, *place)).all(|place| who & (1 << place) != 0)
+        now.since(at) < self.live_for() && who.contains_all(self.live_set(now))
     }
 
     /// Bounds on a peer's cluster time at a local reading, according to the line that the peer reported.
-    fn cluster_of(&self, now: Reading, place: usize) -> Option<(u64, u64)> {
-        let peer = &self.peers[place];
-        let (told, (low, high)) = (peer.told?, peer.pair.bounds(now)?);
+    fn cluster_of(&self, now: Reading, index: usize) -> Option<(u64, u64)> {
+        let peer = &self.peers[index];
+        let (report, (low, high)) = (peer.report?, peer.offset.bounds(now)?);
         let at = |apart: i64| {
-            let gone = now.less(told.at).saturating_sub(apart);
-            let gone = gone.saturating_add(part(gone, told.rate_ppb));
-            told.cluster.get().saturating_add_signed(gone)
+            let gone = now.less(report.at).saturating_sub(apart);
+            let gone = gone.saturating_add(part(gone, report.rate_ppb));
+            report.cluster.get().saturating_add_signed(gone)
         };
         Some((at(high), at(low)))
     }
 
-    /// Bounds the difference between this server's cluster time and that of the server at `place`, if that is a
+    /// Bounds the difference between this server's cluster time and that of the server at `index`, if that is a
     /// reference.
-    fn reading_of(&self, now: Reading, place: usize) -> Option<u64> {
-        let (mine, (low, high)) = (self.line?.at(now).get(), self.cluster_of(now, place)?);
+    fn reading_of(&self, now: Reading, index: usize) -> Option<u64> {
+        let (mine, (low, high)) = (self.line?.at(now).get(), self.cluster_of(now, index)?);
         Some(mine.saturating_sub(low).max(high.saturating_sub(mine)))
     }
 
     /// Like `reading_of`, for a peer that follows another, so its line may have bent since its report.
-    fn distance(&self, now: Reading, place: usize) -> Option<u64> {
-        let told = self.peers[place].told?;
-        Some(self.reading_of(now, place)?.saturating_add(self.bent(now.since(told.since))))
+    fn distance(&self, now: Reading, index: usize) -> Option<u64> {
+        let report = self.peers[index].report?;
+        Some(self.reading_of(now, index)?.saturating_add(self.bent(now.since(report.since))))
     }
 
     /// How far a line can deviate within `span`, if it changes from the fastest rate to the slowest.
@@ -331,24 +338,24 @@ impl Clock {
     }
 
     /// Bounds the difference between this server's cluster time and the reference's, when following the server at
-    /// `place`.
-    fn error_against(&self, now: Reading, place: usize) -> Option<Span> {
-        let told = self.peers[place].told?;
-        let (stated, age) = (told.eps?, now.since(told.since));
-        let is_reference = told.reference.is_some_and(|server| server.index() == place);
+    /// `index`.
+    fn error_against(&self, now: Reading, index: usize) -> Option<Span> {
+        let report = self.peers[index].report?;
+        let (stated, age) = (report.eps?, now.since(report.since));
+        let is_reference = report.reference.is_some_and(|server| server.index() == index);
         let mut more = 0;
         if !is_reference || stated.get() > 0 {
             more = stated.get().saturating_add(self.apart_after(age));
         }
-        let reading = if is_reference { self.reading_of(now, place)? } else { self.distance(now, place)? };
+        let reading = if is_reference { self.reading_of(now, index)? } else { self.distance(now, index)? };
         Some(Span::new(reading.saturating_add(more).saturating_add(ROUNDING)))
     }
 
     /// How far two unsteered cluster times can diverge within `span`. In the worst case each oscillator drifts at the
     /// maximum rate, in the same direction as its earlier rate correction.
     fn apart_after(&self, span: Span) -> u64 {
-        let told = |place: usize| self.peers[place].told.map_or(0, |told| told.rate_ppb.abs());
-        let theirs = self.others().map(told).max().unwrap_or(0).min(self.rate_max());
+        let report = |index: usize| self.peers[index].report.map_or(0, |report| report.rate_ppb.abs());
+        let theirs = self.others().map(report).max().unwrap_or(0).min(self.rate_max());
         let rates = theirs + self.line.map_or(0, |line| line.rate_ppb().abs());
         let rates = part(span.get().min(i64::MAX.unsigned_abs()).cast_signed(), rates).unsigned_abs();
         self.drift.over(span).unsigned_abs().saturating_mul(2).saturating_add(rates)
@@ -368,13 +375,13 @@ impl Clock {
         if here < self.last {
             self.distrust(here, Reason::Backwards);
             self.peers.iter_mut().for_each(|peer| {
-                peer.pair.forget();
+                peer.offset.forget();
                 peer.requests.clear();
-                (peer.taken, peer.heard, peer.answered, peer.told) = (None, None, None, None);
+                (peer.taken, peer.heard, peer.answered, peer.report) = (None, None, None, None);
             });
-            (self.floor, self.able_since, self.ask_at) = (None, None, here);
+            (self.floor, self.eligible_since, self.ask_at) = (None, None, here);
         }
-        (self.last, self.stirred) = (here, false);
+        (self.last, self.has_new_reading) = (here, false);
         self.choose(now);
         if self.is_trusted() && self.eps(here).is_none_or(|eps| eps > self.limit(self.farthest())) {
             self.distrust(here, Reason::Uncertain);
@@ -382,8 +389,8 @@ impl Clock {
         if self.settings.servers == 1 || here < self.ask_at {
             return false;
         }
-        let hurries = !self.is_trusted() && self.hears_majority(here);
-        let pause = if hurries { HURRY.min(self.settings.interval) } else { self.settings.interval };
+        let is_urgent = !self.is_trusted() && self.hears_majority(here);
+        let pause = if is_urgent { UNTRUSTED_INTERVAL.min(self.settings.interval) } else { self.settings.interval };
         self.ask_at = here.plus(pause);
         true
     }
@@ -391,7 +398,7 @@ impl Clock {
     /// When to call `turn` again. That is immediately after a new reading.
     #[must_use]
     pub fn due(&self) -> Reading {
-        if self.stirred {
+        if self.has_new_reading {
             return self.last;
         }
         let silent = match self.role {
@@ -402,45 +409,45 @@ impl Clock {
         silent.map_or(next, |silent| silent.max(self.last.plus(Span::millis(1))).min(next))
     }
 
-    /// Whether the server at `place` can be followed.
-    fn is_candidate(&self, now: Reading, place: usize) -> bool {
-        let peer = &self.peers[place];
-        let Some(told) = peer.told else { return false };
+    /// Whether the server at `index` can be followed.
+    fn is_candidate(&self, now: Reading, index: usize) -> bool {
+        let peer = &self.peers[index];
+        let Some(report) = peer.report else { return false };
         let (me, tied) = (self.settings.me, self.is_trusted() && self.is_member);
-        let lower = place < me.index() && told.is_member;
+        let lower = index < me.index() && report.is_member;
         // Do not start following a peer because of a report from before it fell silent.
-        let followed = self.role == ServerId::from_index(place).map_or(Role::Free, Role::Follows);
+        let followed = self.role == ServerId::from_index(index).map_or(Role::Free, Role::Follows);
         let recent = if followed { self.fresh_for() } else { self.settings.interval.max(self.live_for()) };
-        self.is_live(now, place)
-            && self.age(now, place, &told) < recent
-            && told.eps.is_some()
-            && told.reference != Some(me)
-            && told.reference.is_some()
-            && !self.doubts(now, place)
+        self.is_live(now, index)
+            && self.age(now, index, &report) < recent
+            && report.eps.is_some()
+            && report.reference != Some(me)
+            && report.reference.is_some()
+            && !self.suspects(now, index)
             && (lower || !tied)
-            && peer.pair.bounds(now).is_some_and(|bounds| half(bounds) <= self.limit(self.round_trip(place)).get())
+            && peer.offset.bounds(now).is_some_and(|bounds| half(bounds) <= self.limit(self.round_trip(index)).get())
     }
 
     /// Whether a peer recently gave an inconsistent reading. If most live peers did, that is no evidence against them.
-    fn doubts(&self, now: Reading, place: usize) -> bool {
-        let odd = |place: usize| self.peers[place].odd_at.is_some_and(|at| now.since(at) < DOUBT);
-        let live = self.others().filter(|place| self.is_live(now, *place));
-        let (live, all) = live.fold((0, 0), |(live, all), place| (live + 1, all + usize::from(odd(place))));
-        odd(place) && 2 * all <= live
+    fn suspects(&self, now: Reading, index: usize) -> bool {
+        let odd = |index: usize| self.peers[index].inconsistent_at.is_some_and(|at| now.since(at) < SUSPECT_FOR);
+        let live = self.live_peers(now);
+        let (live, all) = live.fold((0, 0), |(live, all), index| (live + 1, all + usize::from(odd(index))));
+        odd(index) && 2 * all <= live
     }
 
     /// Decides whom to follow.
     fn choose(&mut self, now: Now) {
         let here = now.here;
-        let found = self.others().find(|place| self.is_candidate(here, *place));
-        if let Some(place) = found {
-            self.able_since = None;
-            let Some(server) = ServerId::from_index(place) else { return };
+        let found = self.others().find(|index| self.is_candidate(here, *index));
+        if let Some(index) = found {
+            self.eligible_since = None;
+            let Some(server) = ServerId::from_index(index) else { return };
             if self.role != Role::Follows(server) {
                 self.counters.handovers += u64::from(self.line.is_some());
                 self.left = self.eps(here).filter(|_| self.is_trusted()).map(|eps| (eps, here));
                 self.role = Role::Follows(server);
-                self.steer(here, place);
+                self.steer(here, index);
             }
             return;
         }
@@ -448,11 +455,11 @@ impl Clock {
             let before = self.eps(here);
             self.leave(here, before);
         }
-        let able = self.is_member && self.hears_majority(here) && !self.should_follow(here);
+        let eligible = self.is_member && self.hears_majority(here) && !self.should_follow(here);
         if self.is_trusted() {
-            self.lead(here, able);
+            self.lead(here, eligible);
         } else {
-            self.begin(now, able);
+            self.begin(now, eligible);
         }
     }
 
@@ -465,21 +472,21 @@ impl Clock {
         }
     }
 
-    /// Whether a lower place is heard that may be trusted, though it cannot be followed now.
+    /// Whether a server with a lower id is heard that may be trusted, though it cannot be followed now.
     fn should_follow(&self, here: Reading) -> bool {
-        (0..self.settings.me.index()).filter(|place| self.is_live(here, *place)).any(|place| {
-            !self.doubts(here, place)
-                && self.fresh_report(here, place).is_some_and(|told| told.eps.is_some() && told.is_member)
+        (0..self.settings.me.index()).filter(|index| self.is_live(here, *index)).any(|index| {
+            !self.suspects(here, index)
+                && self.fresh_report(here, index).is_some_and(|report| report.eps.is_some() && report.is_member)
         })
     }
 
     /// How long ago a peer's report arrived, if it was quick.
-    fn age(&self, now: Reading, place: usize, told: &PeerTime) -> Span {
-        now.since(told.since.plus(self.round_trip(place)))
+    fn age(&self, now: Reading, index: usize, report: &PeerTime) -> Span {
+        now.since(report.since.plus(self.round_trip(index)))
     }
 
-    fn fresh_report(&self, now: Reading, place: usize) -> Option<PeerTime> {
-        self.peers[place].told.filter(|told| self.age(now, place, told) < self.fresh_for())
+    fn fresh_report(&self, now: Reading, index: usize) -> Option<PeerTime> {
+        self.peers[index].report.filter(|report| self.age(now, index, report) < self.fresh_for())
     }
 
     /// After this time no peer relies on an earlier report of this server, even if it measures a longer round trip.
@@ -493,20 +500,19 @@ impl Clock {
     }
 
     /// For a trusted clock with no peer to follow: becomes the reference if enough peers are heard.
-    fn lead(&mut self, here: Reading, able: bool) {
-        self.counters.handovers += u64::from(self.role != Role::Reference && able);
-        self.role = if able { Role::Reference } else { Role::Free };
-        if able && self.is_followed_by_all(here) {
+    fn lead(&mut self, here: Reading, eligible: bool) {
+        self.counters.handovers += u64::from(self.role != Role::Reference && eligible);
+        self.role = if eligible { Role::Reference } else { Role::Free };
+        if eligible && self.is_followed_by_all(here) {
             // Any next reference is one of these peers, so bound how far they can get from this clock before a switch
             // shows.
             let until = Span::new(self.settings.silence.get() + self.settings.interval.get());
-            let live = self.others().filter(|place| self.is_live(here, *place));
+            let live = self.live_peers(here);
             let far = live
-                .filter_map(|place| self.distance(here, place))
+                .filter_map(|index| self.distance(here, index))
                 .max()
                 .map(|far| far.saturating_add(self.bent(until)));
-            let live = self.others().filter(|place| self.is_live(here, *place));
-            let who = live.fold(0, |who, place| who | (1 << place));
+            let who = self.live_set(here);
             (self.carried, self.sure) = ((Span::new(far.unwrap_or(0)), here), Some((here, who)));
         }
     }
@@ -514,55 +520,54 @@ impl Clock {
     /// Whether a majority recently reported following this server, and no other live peer follows a different one.
     fn is_followed_by_all(&self, here: Reading) -> bool {
         let (mut following, mut all) = (1, true);
-        for place in self.others().filter(|place| self.is_live(here, *place)) {
-            let told = self.fresh_report(here, place);
-            let trusted = told.is_some_and(|told| told.eps.is_some());
-            let follows = told.is_some_and(|told| told.reference == Some(self.settings.me));
+        for index in self.live_peers(here) {
+            let report = self.fresh_report(here, index);
+            let trusted = report.is_some_and(|report| report.eps.is_some());
+            let follows = report.is_some_and(|report| report.reference == Some(self.settings.me));
             following += usize::from(trusted && follows);
-            all &= told.is_some() && (follows || !trusted);
+            all &= report.is_some() && (follows || !trusted);
         }
-        all && following > self.settings.servers / 2
+        all && following >= majority_of(self.settings.servers)
     }
 
-    /// For an untrusted clock with no peer to follow: listens for a while, then starts cluster time unless a lower
-    /// place does.
-    fn begin(&mut self, now: Now, able: bool) {
+    /// For an untrusted clock with no peer to follow: listens for a while, then starts cluster time unless a server
+    /// with a lower id does.
+    fn begin(&mut self, now: Now, eligible: bool) {
         let here = now.here;
-        let lowest = (0..self.settings.me.index()).all(|place| !self.is_live(here, place));
-        if !(able && lowest) {
-            self.able_since = None;
+        let lowest = (0..self.settings.me.index()).all(|index| !self.is_live(here, index));
+        if !(eligible && lowest) {
+            self.eligible_since = None;
             self.distrust = self.distrust.map(|why| if why == Reason::Gathering { Reason::Alone } else { why });
             return;
         }
-        let since = *self.able_since.get_or_insert(here);
+        let since = *self.eligible_since.get_or_insert(here);
         if self.line.is_none() && self.rough().is_none() && here.since(since) >= self.fresh_for() {
             // The peers' readings may never come, and numbering must not wait for them.
             self.guess = Some((now.wall, here));
         }
         let (mut without, mut ever, mut unknown) = (1, self.line.is_some() || self.floor.is_some(), 0);
-        for place in self.others().filter(|place| self.is_live(here, *place)) {
-            let Some(told) = self.peers[place].told else { continue };
-            let none = told.eps.is_none() && self.age(here, place, &told) < self.fresh_for();
+        for index in self.live_peers(here) {
+            let Some(report) = self.peers[index].report else { continue };
+            let none = report.eps.is_none() && self.age(here, index, &report) < self.fresh_for();
             without += usize::from(none);
             unknown += usize::from(!none);
-            ever |= told.cluster.get() > 0;
+            ever |= report.cluster.get() > 0;
         }
         // An untrusted peer may still become trusted through a formerly trusted server's report. Wait until such
         // reports have expired.
         let unheard = if ever || self.settings.me.index() > 0 { self.known_after() } else { Span::default() };
         let settled = self
-            .others()
-            .filter(|place| self.is_live(here, *place))
-            .all(|place| self.peers[place].told.is_none_or(|told| told.since >= since.plus(unheard)));
+            .live_peers(here)
+            .all(|index| self.peers[index].report.is_none_or(|report| report.since >= since.plus(unheard)));
         // A majority must report having no cluster time. Any server that has it is then cut off from a majority.
-        if unknown > 0 || without <= self.settings.servers / 2 || !settled {
+        if unknown > 0 || without < majority_of(self.settings.servers) || !settled {
             return;
         }
         let at = self.safe(here).or(self.cluster(here)).or(self.guessed(here)).unwrap_or(now.wall);
         let rate = self.line.map_or(0, |line| line.rate_ppb());
         self.counters.steps += u64::from(self.line.is_some());
         self.line = Some(Line::through(here, at, rate));
-        (self.role, self.distrust, self.able_since) = (Role::Reference, None, None);
+        (self.role, self.distrust, self.eligible_since) = (Role::Reference, None, None);
         (self.carried, self.sure) = ((Span::default(), here), None);
     }
 
@@ -571,9 +576,9 @@ impl Clock {
             self.counters.losses += 1;
             (self.ask_at, self.lost_at) = (here, Some(here));
             // Earlier readings say nothing about a clock that has changed.
-            self.peers.iter_mut().for_each(|peer| peer.pair.prove_again());
+            self.peers.iter_mut().for_each(|peer| peer.offset.start_probation());
         }
-        (self.distrust, self.able_since, self.guess) = (Some(why), None, None);
+        (self.distrust, self.eligible_since, self.guess) = (Some(why), None, None);
         // Keep the current time as the floor, unless the oscillator itself is unreliable.
         let goes_on = !matches!(why, Reason::Jumped | Reason::Backwards);
         self.floor = self.line.filter(|_| goes_on).map(|line| (line.at(here), here));
@@ -592,7 +597,7 @@ impl Clock {
         DelayRequest { sent: now }
     }
 
-    /// Records the kernel's send stamp of a request.
+    /// Records the kernel's tx timestamp of a request.
     pub fn left(&mut self, server: ServerId, request: DelayRequest, left: Reading) {
         if let Some(peer) = self.peers.get_mut(server.index()) {
             peer.requests.left(request.sent, left);
@@ -648,20 +653,20 @@ impl Clock {
             }
             let peer = &mut self.peers[from.index()];
             peer.inc = inc;
-            peer.pair.forget();
-            peer.told = None;
+            peer.offset.forget();
+            peer.report = None;
         }
         let exchange = Exchange { t1: left, t2: sync.received, t3: sync.sent, t4: received.min(now) };
-        let (before, is_false) = (self.eps(now), self.is_false(from.index(), sync));
+        let (before, is_impossible) = (self.eps(now), self.is_impossible(from.index(), sync));
         let peer = &mut self.peers[from.index()];
-        let outcome = peer.pair.take(&exchange, false);
+        let outcome = peer.offset.take(&exchange, false);
         self.note(outcome);
         if outcome == Outcome::Impossible {
             return;
         }
-        if is_false {
+        if is_impossible {
             // The peer's previous report stays valid until it expires. Meanwhile other peers are preferred.
-            (self.peers[from.index()].odd_at, self.counters.odd) = (Some(now), self.counters.odd + 1);
+            (self.peers[from.index()].inconsistent_at, self.counters.odd) = (Some(now), self.counters.odd + 1);
             return;
         }
         if self.role == Role::Follows(from) && (sync.eps_ns.is_none() || sync.reference.is_none()) {
@@ -671,7 +676,7 @@ impl Clock {
         let peer = &mut self.peers[from.index()];
         peer.round_trip.note(exchange.round_trip());
         peer.taken = Some((exchange, sync.asked));
-        peer.told = Some(PeerTime {
+        peer.report = Some(PeerTime {
             at: sync.sent,
             cluster: sync.cluster,
             rate_ppb: i64::from(sync.rate_ppb),
@@ -681,28 +686,29 @@ impl Clock {
             since: left,
         });
         peer.heard = Some(now);
-        (self.counters.exchanges, self.stirred) = (self.counters.exchanges + 1, true);
+        (self.counters.exchanges, self.has_new_reading) = (self.counters.exchanges + 1, true);
         self.read(now, from.index(), outcome);
     }
 
     /// Whether a peer's report is impossible: a trusted clock neither steps nor exceeds the maximum rate.
-    fn is_false(&self, place: usize, sync: &Sync) -> bool {
+    fn is_impossible(&self, index: usize, sync: &Sync) -> bool {
         if sync.eps_ns.is_none() {
             return false;
         }
         let is_too_fast = i64::from(sync.rate_ppb).abs() > self.rate_max() + SLEW_MAX_PPB;
-        let told = self.peers[place].told.filter(|told| told.eps.is_some());
+        let report = self.peers[index].report.filter(|report| report.eps.is_some());
         // After this time the peer may have lost and regained trust, which allows a step.
         let recent = |gone: &(PeerTime, i64)| gone.1.unsigned_abs() < self.fresh_for().get();
-        let stepped = told.map(|told| (told, sync.sent.less(told.at))).filter(recent).is_some_and(|(told, gone)| {
-            let ran = gone.saturating_add(part(gone, told.rate_ppb));
-            let off = sync.cluster.get().abs_diff(told.cluster.get().saturating_add_signed(ran));
-            off > self.bent(Span::new(gone.unsigned_abs())).saturating_add(ROUNDING)
-        });
+        let stepped =
+            report.map(|report| (report, sync.sent.less(report.at))).filter(recent).is_some_and(|(report, gone)| {
+                let ran = gone.saturating_add(part(gone, report.rate_ppb));
+                let off = sync.cluster.get().abs_diff(report.cluster.get().saturating_add_signed(ran));
+                off > self.bent(Span::new(gone.unsigned_abs())).saturating_add(ROUNDING)
+            });
         is_too_fast || stepped
     }
 
-    /// Refines the last exchange with the send stamp that the peer's kernel took for the reply.
+    /// Refines the last exchange with the tx timestamp that the peer's kernel took for the reply.
     pub fn follow_up(&mut self, now: Reading, from: ServerId, inc: Incarnation, got: &FollowUp) {
         let mine = self.inc;
         let Some(peer) = self.peers.get_mut(from.index()).filter(|peer| peer.inc == inc) else { return };
@@ -715,7 +721,7 @@ impl Clock {
             self.counters.refused += 1;
             return;
         }
-        let outcome = peer.pair.take(&exact, true);
+        let outcome = peer.offset.take(&exact, true);
         self.note(outcome);
         self.read(now, from.index(), outcome);
     }
@@ -723,55 +729,55 @@ impl Clock {
     fn note(&mut self, outcome: Outcome) {
         match outcome {
             Outcome::Fits => {}
-            Outcome::Odd => self.counters.odd += 1,
+            Outcome::Inconsistent => self.counters.odd += 1,
             Outcome::Jumped(_) => self.counters.jumps += 1,
             Outcome::Impossible => self.counters.refused += 1,
         }
     }
 
     /// Updates trust and steering after a reading.
-    fn read(&mut self, now: Reading, place: usize, outcome: Outcome) {
-        let odd = matches!(outcome, Outcome::Odd | Outcome::Jumped(_));
+    fn read(&mut self, now: Reading, index: usize, outcome: Outcome) {
+        let odd = matches!(outcome, Outcome::Inconsistent | Outcome::Jumped(_));
         if odd {
-            self.peers[place].odd_at = Some(now);
+            self.peers[index].inconsistent_at = Some(now);
         }
-        if odd && self.is_trusted() && self.most_are_odd(now) {
+        if odd && self.is_trusted() && self.most_are_inconsistent(now) {
             self.distrust(now, Reason::Jumped);
         }
-        if self.role == ServerId::from_index(place).map_or(Role::Free, Role::Follows) {
-            self.steer(now, place);
+        if self.role == ServerId::from_index(index).map_or(Role::Free, Role::Follows) {
+            self.steer(now, index);
         }
     }
 
     /// Whether more than half of the live peers have inconsistent readings that exceed the error limit.
-    fn most_are_odd(&self, now: Reading) -> bool {
+    fn most_are_inconsistent(&self, now: Reading) -> bool {
         let (mut live, mut odd) = (0, 0);
-        for place in self.others().filter(|place| self.is_live(now, *place)) {
-            let pair = &self.peers[place].pair;
+        for index in self.live_peers(now) {
+            let offset = &self.peers[index].offset;
             live += 1;
-            let wide = pair.bounds(now).is_some_and(|bounds| half(bounds) > self.limit(self.round_trip(place)).get());
-            odd += usize::from(wide && pair.is_odd());
+            let wide = offset.bounds(now).is_some_and(|bounds| half(bounds) > self.limit(self.round_trip(index)).get());
+            odd += usize::from(wide && offset.is_inconsistent());
         }
         2 * odd > live
     }
 
-    /// Slews cluster time towards that of the server at `place`. An untrusted clock steps instead, and becomes trusted
+    /// Slews cluster time towards that of the server at `index`. An untrusted clock steps instead, and becomes trusted
     /// if it qualifies.
-    fn steer(&mut self, now: Reading, place: usize) {
-        let peer = &self.peers[place];
-        let (Some(told), Some((apart, slope))) = (peer.told, peer.pair.estimate(now)) else { return };
-        let gone = now.less(told.at).saturating_sub(apart);
-        let theirs = told.cluster.get().saturating_add_signed(gone.saturating_add(part(gone, told.rate_ppb)));
-        let rate = told.rate_ppb.saturating_sub(slope).saturating_sub(part(told.rate_ppb, slope));
+    fn steer(&mut self, now: Reading, index: usize) {
+        let peer = &self.peers[index];
+        let (Some(report), Some((apart, slope))) = (peer.report, peer.offset.estimate(now)) else { return };
+        let gone = now.less(report.at).saturating_sub(apart);
+        let theirs = report.cluster.get().saturating_add_signed(gone.saturating_add(part(gone, report.rate_ppb)));
+        let rate = report.rate_ppb.saturating_sub(slope).saturating_sub(part(report.rate_ppb, slope));
         let rate = rate.clamp(-self.rate_max(), self.rate_max());
         if let Some(line) = self.line.as_mut().filter(|_| self.distrust.is_none()) {
             let error = line.at(now).get().wrapping_sub(theirs).cast_signed();
             line.bend(now, rate, error);
             return;
         }
-        // Wait until former followers have heard that trust was lost. Only then is a step safe.
+        // Wait until the peers that followed this clock have heard that trust was lost. Only then is a step safe.
         let known = self.lost_at.is_none_or(|at| now.since(at) >= self.known_after());
-        let usable = peer.pair.is_usable() && known;
+        let usable = peer.offset.is_usable() && known;
         self.counters.steps += u64::from(self.line.is_some() && self.distrust != Some(Reason::Gathering));
         self.line = Some(Line::through(now, Timestamp::new(theirs), rate));
         let within = self.eps(now).is_some_and(|eps| eps <= self.limit(self.farthest()));

@@ -6,7 +6,7 @@
 //! server has cluster time. Otherwise it continues from its current value, so a takeover causes no step. System clocks
 //! are never changed. Once cluster time is known nothing depends on them, so they may be set at will.
 //!
-//! **The bound.** A server's eps bounds how far its cluster time is from the reference's. It is the sum of the
+//! **The bound.** A server's clock error bound, *eps*, limits how far its cluster time is from the reference's. It is the sum of the
 //! readings' uncertainty, the possible drift since they were taken, and the distance of the server's line from their
 //! midpoint. A server that follows a peer other than the reference adds that peer's eps, and how far the peer's line
 //! may bend before its next report. A new reference keeps stating its last bound against the old one, growing with
@@ -29,13 +29,14 @@
 //! | file | contents |
 //! |---|---|
 //! | [`machine`] | one server's clock: takes readings and time, produces requests and cluster time |
-//! | `words` | its settings, status and counters |
-//! | `pair` | what is known of one other server's oscillator: bounds, jumps, the fitted line |
+//! | `types` | its settings, status and counters |
+//! | `peer_offset` | what is known of one other server's oscillator: bounds, jumps, the fitted line |
 //! | [`mod@line`] | cluster time as a function of this server's oscillator |
 //! | `requests`, `loss` | the open requests to one peer; the loss rate of that link |
 //! | [`other_clocks`] | converts time stamps of the host's other clocks to oscillator readings |
 //! | [`fault_injection`] | faults of an oscillator, for tests |
 //! | [`mutations`] | parts of the bound left out, in test builds only |
+//! | `tests` | a simulation that checks the bound |
 //!
 //! **Why pure.** As in [`crate::protocol`]: a million readings of a simulated network are tested in seconds.
 //! **Limits**: [`SERVERS_MAX`](crate::types::SERVERS_MAX) servers, a fixed memory of a few KB each.

@@ -1,7 +1,7 @@
-//! Planted faults: each omits one term of the error bound, to test the tests. Outside test builds there are none, and
+//! Mutations: each omits one term of the error bound, to test the tests. Outside test builds there are none, and
 //! the compiler removes the checks.
 //!
-//! **Not here**: faults of the environment (delays, oscillators, lying peers), which `trial` injects.
+//! **Not here**: faults of the environment (delays, oscillators, lying peers), which `tests` injects.
 
 /// What is left out of the bound in test builds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -37,10 +37,11 @@ struct Stretch {
 }
 
 impl Stretch {
-    fn new(look: &Look, (rate_ppb, error_ppb): (i64, i64)) -> Self {
-        let width = look.after.less(look.before);
-        let mut stretch = Self { own: look.middle(), shown: look.shown, rate_ppb, error_ppb, low: 0, high: 0, width };
-        stretch.hold(look);
+    fn new(sample: &Look, (rate_ppb, error_ppb): (i64, i64)) -> Self {
+        let width = sample.after.less(sample.before);
+        let mut stretch =
+            Self { own: sample.middle(), shown: sample.shown, rate_ppb, error_ppb, low: 0, high: 0, width };
+        stretch.hold(sample);
         stretch
     }
 
@@ -50,10 +51,10 @@ impl Stretch {
         Reading::new(self.own.get().saturating_add_signed(own))
     }
 
-    fn hold(&mut self, look: &Look) {
-        let on = self.on(look.shown);
-        self.low = self.low.min(look.before.less(on));
-        self.high = self.high.max(look.after.less(on));
+    fn hold(&mut self, sample: &Look) {
+        let on = self.on(sample.shown);
+        self.low = self.low.min(sample.before.less(on));
+        self.high = self.high.max(sample.after.less(on));
     }
 
     fn date(&self, stamp: Timestamp) -> (Reading, Reading) {
@@ -88,31 +89,31 @@ pub struct ForeignClock {
 
 impl ForeignClock {
     /// Adds a sample.
-    pub fn look(&mut self, look: &Look) {
-        self.last = Some(*look);
+    pub fn look(&mut self, sample: &Look) {
+        self.last = Some(*sample);
         let Some(now) = &mut self.now else {
-            self.now = Some(Stretch::new(look, (0, RATE_MAX_PPB)));
+            self.now = Some(Stretch::new(sample, (0, RATE_MAX_PPB)));
             return;
         };
-        let (low, high, gone) = (now.low, now.high, look.after.since(now.own));
-        now.hold(look);
+        let (low, high, gone) = (now.low, now.high, sample.after.since(now.own));
+        now.hold(sample);
         let off = low.saturating_sub(now.low).max(now.high.saturating_sub(high));
-        let width = look.after.less(look.before);
+        let width = sample.after.less(sample.before);
         let most = part(gone.get().min(i64::MAX.unsigned_abs()).cast_signed(), RATE_MAX_PPB);
         let was_set = now.error_ppb < WILD_PPB && off > SET.saturating_add(width).saturating_add(most);
         self.set += u64::from(was_set);
         // A line through an imprecise sample would be off, so wait a little for one about as precise as the last.
         let is_close = width <= now.width.saturating_mul(2) || gone.get() >= 4 * STRETCH.get();
         if was_set || (gone >= STRETCH && is_close) {
-            let rate = now.rate(look);
-            (self.before, self.now) = (self.now, Some(Stretch::new(look, rate)));
+            let rate = now.rate(sample);
+            (self.before, self.now) = (self.now, Some(Stretch::new(sample, rate)));
         }
     }
 
     /// When the clock was last sampled.
     #[must_use]
     pub fn looked(&self) -> Option<Reading> {
-        self.last.map(|look| look.after)
+        self.last.map(|sample| sample.after)
     }
 
     /// How often the clock was stepped, or changed its rate so much that it counts as a step.
@@ -136,7 +137,7 @@ impl ForeignClock {
     /// The other clock's time at an oscillator reading soon after the last sample.
     #[must_use]
     pub fn shows(&self, own: Reading) -> Timestamp {
-        let shown = |look: Look| look.shown.get().wrapping_add_signed(own.less(look.middle()));
+        let shown = |sample: Look| sample.shown.get().wrapping_add_signed(own.less(sample.middle()));
         Timestamp::new(self.last.map_or(0, shown))
     }
 }
@@ -168,7 +169,7 @@ mod tests {
     fn dated(seed: u64, steps: i64, ppb: i64, age: u64) -> (Vec<u64>, u64) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut clock = Steered { since: 0, ahead: 1_000_000_000_000, ppb: ppb / 2 };
-        let (mut beside, mut now, mut steered_at) = (ForeignClock::default(), 10_000 * MS, 0);
+        let (mut foreign, mut now, mut steered_at) = (ForeignClock::default(), 10_000 * MS, 0);
         let (mut widths, mut none) = (Vec::new(), 0);
         for _ in 0..50_000 {
             now += rng.u64(10 * US..20 * MS);
@@ -184,12 +185,15 @@ mod tests {
             let (before, at) = (now, now + rng.u64(0..=slow));
             now += slow;
             let (before, after) = (Reading::new(before), Reading::new(now));
-            beside.look(&Look { before, shown: Timestamp::new(clock.shows(at)), after });
-            let Some((early, late)) = beside.date(stamp) else {
+            foreign.look(&Look { before, shown: Timestamp::new(clock.shows(at)), after });
+            let Some((early, late)) = foreign.date(stamp) else {
                 none += 1;
                 continue;
             };
-            assert!(early.get() <= stamped + 1 && stamped <= late.get() + 1, "{early:?} {stamped} {late:?} {beside:?}");
+            assert!(
+                early.get() <= stamped + 1 && stamped <= late.get() + 1,
+                "{early:?} {stamped} {late:?} {foreign:?}"
+            );
             widths.push(late.since(early).get());
         }
         widths.sort_unstable();
@@ -216,19 +220,22 @@ mod tests {
 
     #[test]
     fn what_was_set_is_counted_once_and_old_stamps_are_not_dated() {
-        let look = |at: u64, shown: u64| Look {
+        let sample = |at: u64, shown: u64| Look {
             before: Reading::new(at),
             shown: Timestamp::new(shown),
             after: Reading::new(at + 50),
         };
-        let (mut beside, day) = (ForeignClock::default(), 86_400_000 * MS);
-        (100..150).for_each(|ms| beside.look(&look(ms * MS, day + ms * MS)));
-        assert_eq!(beside.set(), 0);
-        (150..400).for_each(|ms| beside.look(&look(ms * MS, ms * MS)));
-        assert_eq!(beside.set(), 1);
-        assert_eq!(beside.date(Timestamp::new(100 * MS)), None, "older than what is known");
-        assert_eq!(beside.date(Timestamp::new(day + 399 * MS)).map(|(early, _)| early > Reading::new(day)), Some(true));
-        let (early, late) = beside.date(Timestamp::new(399 * MS)).expect("dated");
+        let (mut foreign, day) = (ForeignClock::default(), 86_400_000 * MS);
+        (100..150).for_each(|ms| foreign.look(&sample(ms * MS, day + ms * MS)));
+        assert_eq!(foreign.set(), 0);
+        (150..400).for_each(|ms| foreign.look(&sample(ms * MS, ms * MS)));
+        assert_eq!(foreign.set(), 1);
+        assert_eq!(foreign.date(Timestamp::new(100 * MS)), None, "older than what is known");
+        assert_eq!(
+            foreign.date(Timestamp::new(day + 399 * MS)).map(|(early, _)| early > Reading::new(day)),
+            Some(true)
+        );
+        let (early, late) = foreign.date(Timestamp::new(399 * MS)).expect("dated");
         assert!(late.since(early).get() < US && early.get().abs_diff(399 * MS) < US, "{early:?} {late:?}");
     }
 }

@@ -35,20 +35,20 @@ const OLD: Span = Span::secs(10);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Drift {
     pub(super) pair_ppb: i64,
-    pub(super) plant: Mutation,
+    pub(super) mutation: Mutation,
 }
 
 impl Drift {
     /// The drift of two oscillators that are each within r = `ppm` of the true rate: one runs at most (1 + r) / (1 - r)
     /// times as fast as the other. Rounded up by less than 1 ppm.
-    pub(super) fn of(ppm: u32, plant: Mutation) -> Self {
+    pub(super) fn of(ppm: u32, mutation: Mutation) -> Self {
         let one = i64::from(ppm) * 1_000;
-        Self { pair_ppb: 2 * one + 2 * one * one / (BILLION_PPB - one) + 1, plant }
+        Self { pair_ppb: 2 * one + 2 * one * one / (BILLION_PPB - one) + 1, mutation }
     }
 
     /// How far two oscillators can drift apart within `span`.
     pub(super) fn over(self, span: Span) -> i64 {
-        if self.plant.is(OmittedTerm::NoDrift) {
+        if self.mutation.is(OmittedTerm::NoDrift) {
             return 0;
         }
         let drifted = u128::from(span.get()) * u128::from(self.pair_ppb.unsigned_abs()) / BILLION.unsigned_abs();
@@ -115,7 +115,7 @@ impl Exchange {
         self.t4.less(self.t3)
     }
 
-    /// The time that request and reply were under way.
+    /// The time that request and reply were in transit.
     pub(super) fn round_trip(&self) -> Span {
         Span::new(self.t4.since(self.t1).get().saturating_sub(self.t3.since(self.t2).get()))
     }
@@ -128,9 +128,9 @@ impl Exchange {
         Sample { at, offset: middle, half }
     }
 
-    /// The bounds that this exchange gives. The planted fault assumes symmetric delays.
-    fn interval(&self, plant: Mutation) -> Interval {
-        if plant.is(OmittedTerm::Symmetric) {
+    /// The bounds that this exchange gives. The mutation assumes symmetric delays.
+    fn interval(&self, mutation: Mutation) -> Interval {
+        if mutation.is(OmittedTerm::Symmetric) {
             let middle = self.sample().offset;
             return Interval { low: middle - 500, low_at: self.t1, high: middle + 500, high_at: self.t4 };
         }
@@ -159,29 +159,29 @@ pub(super) enum Outcome {
     /// It agrees with what was known.
     Fits,
     /// It is inconsistent with the known bounds.
-    Odd,
+    Inconsistent,
     /// The latest readings show that one of the two clocks jumped by this much.
     Jumped(i64),
     /// It is impossible in itself.
     Impossible,
 }
 
-/// What is known of one pair.
+/// What is known of one peer's oscillator.
 #[derive(Clone, Debug)]
-pub(super) struct Pair {
+pub(super) struct PeerOffset {
     drift: Drift,
     known: Option<Interval>,
     /// The interval of the latest readings that contradict `known`, and their number.
-    odd: Option<(Interval, u8)>,
+    outlier: Option<(Interval, u8)>,
     probation: u8,
     samples: [Sample; SAMPLES],
     len: usize,
     next: usize,
 }
 
-impl Pair {
+impl PeerOffset {
     pub(super) fn new(drift: Drift) -> Self {
-        Self { drift, known: None, odd: None, probation: 0, samples: [Sample::default(); SAMPLES], len: 0, next: 0 }
+        Self { drift, known: None, outlier: None, probation: 0, samples: [Sample::default(); SAMPLES], len: 0, next: 0 }
     }
 
     /// Discards all readings, because the peer restarted or this server's clock has changed.
@@ -190,63 +190,63 @@ impl Pair {
     }
 
     /// A few readings have to agree before it is used again.
-    pub(super) fn prove_again(&mut self) {
+    pub(super) fn start_probation(&mut self) {
         self.probation = PROBATION;
     }
 
-    /// Adds an exchange. `again` means that it is the previous exchange, with more exact readings.
-    pub(super) fn take(&mut self, exchange: &Exchange, again: bool) -> Outcome {
+    /// Adds an exchange. `is_refinement` means that it is the previous exchange, with more exact readings.
+    pub(super) fn take(&mut self, exchange: &Exchange, is_refinement: bool) -> Outcome {
         if !exchange.is_possible(self.drift) {
             return Outcome::Impossible;
         }
-        let (now, fresh) = (exchange.t4, exchange.interval(self.drift.plant));
-        let outcome = self.narrow(now, fresh, again);
-        if outcome == Outcome::Fits && self.odd.is_none() {
-            if again && self.len > 0 {
+        let (now, fresh) = (exchange.t4, exchange.interval(self.drift.mutation));
+        let outcome = self.narrow(now, fresh, is_refinement);
+        if outcome == Outcome::Fits && self.outlier.is_none() {
+            if is_refinement && self.len > 0 {
                 self.next = (self.next + SAMPLES - 1) % SAMPLES;
                 self.len -= 1;
             }
             self.samples[self.next] = exchange.sample();
             self.next = (self.next + 1) % SAMPLES;
             self.len = (self.len + 1).min(SAMPLES);
-            self.probation = self.probation.saturating_sub(u8::from(!again));
+            self.probation = self.probation.saturating_sub(u8::from(!is_refinement));
         }
         outcome
     }
 
-    fn narrow(&mut self, now: Reading, fresh: Interval, again: bool) -> Outcome {
+    fn narrow(&mut self, now: Reading, fresh: Interval, is_refinement: bool) -> Outcome {
         let drift = self.drift;
         let Some(known) = self.known else {
             self.known = Some(fresh);
             return Outcome::Fits;
         };
         let both = known.and(&fresh, now, drift);
-        let Some((odd, count)) = self.odd else {
+        let Some((outlier, count)) = self.outlier else {
             let Some(both) = both else {
-                self.odd = Some((fresh, 1));
-                return Outcome::Odd;
+                self.outlier = Some((fresh, 1));
+                return Outcome::Inconsistent;
             };
             self.known = Some(both);
             return Outcome::Fits;
         };
-        match (both, odd.and(&fresh, now, drift)) {
+        match (both, outlier.and(&fresh, now, drift)) {
             // The reading agrees with both intervals, so it decides nothing.
-            (Some(known), Some(odd)) => {
-                (self.known, self.odd) = (Some(known), Some((odd, count)));
+            (Some(known), Some(outlier)) => {
+                (self.known, self.outlier) = (Some(known), Some((outlier, count)));
                 Outcome::Fits
             }
             (Some(known), None) => {
-                (self.known, self.odd) = (Some(known), None);
+                (self.known, self.outlier) = (Some(known), None);
                 Outcome::Fits
             }
-            (None, Some(odd)) => {
-                let count = count + u8::from(!again);
-                self.odd = Some((odd, count));
-                if count < CONFIRM { Outcome::Odd } else { self.jump(now, known, odd) }
+            (None, Some(outlier)) => {
+                let count = count + u8::from(!is_refinement);
+                self.outlier = Some((outlier, count));
+                if count < CONFIRM { Outcome::Inconsistent } else { self.jump(now, known, outlier) }
             }
             (None, None) => {
-                (self.known, self.odd) = (Some(known.or(&odd, now, drift)), Some((fresh, 1)));
-                Outcome::Odd
+                (self.known, self.outlier) = (Some(known.or(&outlier, now, drift)), Some((fresh, 1)));
+                Outcome::Inconsistent
             }
         }
     }
@@ -262,13 +262,13 @@ impl Pair {
     /// The current bounds on the offset.
     pub(super) fn bounds(&self, now: Reading) -> Option<(i64, i64)> {
         let known = self.known?;
-        let all = self.odd.map_or(known, |(odd, _)| known.or(&odd, now, self.drift));
+        let all = self.outlier.map_or(known, |(outlier, _)| known.or(&outlier, now, self.drift));
         Some(all.at(now, self.drift))
     }
 
     /// Whether the bounds currently include an inconsistent reading.
-    pub(super) fn is_odd(&self) -> bool {
-        self.odd.is_some()
+    pub(super) fn is_inconsistent(&self) -> bool {
+        self.outlier.is_some()
     }
 
     /// Whether readings have agreed for long enough to be used.
@@ -331,8 +331,8 @@ impl Sums {
 
     /// ns per us, in 1e-9: parts in 1e12.
     fn slope_ppt(&self) -> i128 {
-        // No overflow: weights are below 2^23, so 32 samples with times up to 10 s and offsets up to 17 s leave room
-        // for a factor of a thousand.
+        // No overflow: weights are below 2^23, so 32 samples with times up to 10 s and offsets up to 17 s leave a
+        // margin of a factor of a thousand.
         let spread = (self.weight * self.xx - self.x * self.x) / 1_000_000;
         (self.weight * self.xy - self.x * self.y) * 1_000 / spread.max(1)
     }
@@ -362,18 +362,18 @@ mod tests {
 
     #[test]
     fn bounds_contain_the_truth_whatever_the_asymmetry_and_the_estimate_follows_the_drift() {
-        let mut pair = Pair::new(Drift::of(50, Mutation::NONE));
+        let mut peer = PeerOffset::new(Drift::of(50, Mutation::NONE));
         for n in 0..40_u64 {
             let (there, back) = [(3, 3), (900, 3), (3, 700), (4, 2)][usize::try_from(n % 4).expect("small")];
             let at = START + n * 50_000;
-            assert_eq!(pair.take(&exchange(at, there, back, 80), false), Outcome::Fits);
+            assert_eq!(peer.take(&exchange(at, there, back, 80), false), Outcome::Fits);
             let now = Reading::new((at + 1_000) * 1_000);
             let truth = 5_000_000_000 + (at + 1_000).cast_signed() * 80 / 1_000;
-            let (low, high) = pair.bounds(now).expect("bounds");
+            let (low, high) = peer.bounds(now).expect("bounds");
             assert!(low <= truth && truth <= high, "{low} <= {truth} <= {high}");
             assert!(high - low < 60_000, "the short way back and the short way there count, not the long ones");
             if n > 8 {
-                let (offset, slope) = pair.estimate(now).expect("an estimate");
+                let (offset, slope) = peer.estimate(now).expect("an estimate");
                 assert!((offset - truth).abs() < 3_000, "{offset} is not {truth}");
                 assert!((slope - 80_000).abs() < 8_000, "slope {slope}");
             }
@@ -383,39 +383,39 @@ mod tests {
     /// An inconsistent reading widens the bounds at once to cover both intervals. Three that agree are believed.
     #[test]
     fn a_jump_is_held_possible_and_then_believed() {
-        let mut pair = Pair::new(Drift::of(50, Mutation::NONE));
+        let mut peer = PeerOffset::new(Drift::of(50, Mutation::NONE));
         for n in 0..10 {
-            pair.take(&exchange(START + n * 50_000, 5, 5, 0), false);
+            peer.take(&exchange(START + n * 50_000, 5, 5, 0), false);
         }
         let jumped = |n: u64| {
             let plain = exchange(START + n * 50_000, 5, 5, 0);
             Exchange { t2: plain.t2.plus(Span::millis(2)), t3: plain.t3.plus(Span::millis(2)), ..plain }
         };
-        assert_eq!(pair.take(&jumped(10), false), Outcome::Odd);
-        let (low, high) = pair.bounds(jumped(10).t4).expect("bounds");
+        assert_eq!(peer.take(&jumped(10), false), Outcome::Inconsistent);
+        let (low, high) = peer.bounds(jumped(10).t4).expect("bounds");
         assert!(low < 4_998_050_000 && high > 4_999_950_000, "{low} to {high} holds both");
-        assert_eq!(pair.take(&exchange(START + 550_000, 5, 5, 0), false), Outcome::Fits, "it was an outlier");
-        assert!(!pair.is_odd() && pair.is_usable());
-        assert_eq!(pair.take(&jumped(12), false), Outcome::Odd);
-        assert_eq!(pair.take(&jumped(12), true), Outcome::Odd, "the same again confirms nothing");
-        assert_eq!(pair.take(&jumped(13), false), Outcome::Odd);
-        let Outcome::Jumped(by) = pair.take(&jumped(14), false) else { panic!("three agree") };
+        assert_eq!(peer.take(&exchange(START + 550_000, 5, 5, 0), false), Outcome::Fits, "it was an outlier");
+        assert!(!peer.is_inconsistent() && peer.is_usable());
+        assert_eq!(peer.take(&jumped(12), false), Outcome::Inconsistent);
+        assert_eq!(peer.take(&jumped(12), true), Outcome::Inconsistent, "the same again confirms nothing");
+        assert_eq!(peer.take(&jumped(13), false), Outcome::Inconsistent);
+        let Outcome::Jumped(by) = peer.take(&jumped(14), false) else { panic!("three agree") };
         assert!((by + 2_000_000).abs() < 30_000, "{by}");
-        assert!(!pair.is_usable(), "for a while");
+        assert!(!peer.is_usable(), "for a while");
     }
 
     #[test]
     fn readings_that_cannot_be_are_refused() {
-        let mut pair = Pair::new(Drift::of(50, Mutation::NONE));
+        let mut peer = PeerOffset::new(Drift::of(50, Mutation::NONE));
         let plain = exchange(START, 5, 5, 0);
         let longer = Exchange { t3: plain.t3.plus(Span::millis(1)), ..plain };
-        assert_eq!(pair.take(&longer, false), Outcome::Impossible, "held for longer than it was away");
+        assert_eq!(peer.take(&longer, false), Outcome::Impossible, "held for longer than it was away");
         let backwards = Exchange { t3: Reading::new(1), ..plain };
-        assert_eq!(pair.take(&backwards, false), Outcome::Impossible);
+        assert_eq!(peer.take(&backwards, false), Outcome::Impossible);
         let wild =
             Exchange { t1: Reading::new(0), t2: Reading::new(u64::MAX), t3: Reading::new(u64::MAX), t4: plain.t4 };
-        let _any = pair.take(&wild, false);
-        let _any = pair.take(&plain, false);
-        let _no_panic = (pair.bounds(Reading::new(u64::MAX)), pair.estimate(Reading::new(7)));
+        let _any = peer.take(&wild, false);
+        let _any = peer.take(&plain, false);
+        let _no_panic = (peer.bounds(Reading::new(u64::MAX)), peer.estimate(Reading::new(7)));
     }
 }

@@ -44,8 +44,8 @@ impl Oscillator {
 }
 
 #[derive(Clone, Copy)]
-enum Letter {
-    Beat(Option<Timestamp>),
+enum Datagram {
+    Heartbeat(Option<Timestamp>),
     Request(DelayRequest),
     Sync(Sync),
     FollowUp(FollowUp),
@@ -53,14 +53,14 @@ enum Letter {
 
 enum What {
     Turn(usize),
-    Arrive { to: usize, from: usize, inc: u64, letter: Letter, read: u64, stamped: bool },
-    Read { to: usize, from: usize, inc: u64, letter: Letter, stamp: Option<Reading> },
-    Beat(usize),
+    Arrive { to: usize, from: usize, inc: u64, datagram: Datagram, read: u64, stamped: bool },
+    Read { to: usize, from: usize, inc: u64, datagram: Datagram, stamp: Option<Reading> },
+    Heartbeat(usize),
     Wander(usize),
     Routes,
-    Trouble,
+    Fault,
     Wake(usize, u64),
-    Look,
+    Check,
 }
 
 struct Event {
@@ -97,14 +97,14 @@ struct Server {
     /// Its oscillator has jumped, and it has not noticed yet.
     deceived: bool,
     lost: u64,
-    /// Cluster time and losses of trust when last looked at while trusted.
+    /// Cluster time and losses of trust when last checked while trusted.
     seen: Option<(u64, u64, u64)>,
     turn_at: u64,
 }
 
 /// The fault injected in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Trouble {
+enum Fault {
     None,
     StopReference,
     KillReference,
@@ -139,11 +139,11 @@ struct World {
     servers: Vec<Server>,
     /// Least delay by link, and how often a datagram is late.
     routes: Vec<(u64, u32)>,
-    /// A further delay of every datagram that goes to or comes from the server at this place.
+    /// A further delay of every datagram that goes to or comes from the server at this index.
     distances: Vec<u64>,
     /// Whether the clock's own datagrams are lost.
     is_blocked: bool,
-    trouble: Trouble,
+    fault: Fault,
     liar: Option<usize>,
     /// When the reference fell silent; cleared when another takes over.
     vacant: Option<u64>,
@@ -151,10 +151,10 @@ struct World {
 }
 
 impl World {
-    fn new(seed: u64, count: usize, trouble: Trouble, plant: Mutation) -> Self {
+    fn new(seed: u64, count: usize, fault: Fault, mutation: Mutation) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let servers = (0..count).map(|place| Server::new(&mut rng, place, count, plant)).collect();
-        let liar = (trouble == Trouble::Noise).then(|| rng.usize(0..count));
+        let servers = (0..count).map(|index| Server::new(&mut rng, index, count, mutation)).collect();
+        let liar = (fault == Fault::Noise).then(|| rng.usize(0..count));
         let mut world = Self {
             rng,
             now: 1_000 * MS,
@@ -164,27 +164,27 @@ impl World {
             routes: vec![(0, 0); count * count],
             distances: vec![0; count],
             is_blocked: false,
-            trouble,
+            fault,
             liar,
             vacant: None,
             found: Found::default(),
         };
-        if let Some(server) = world.servers.last_mut().filter(|_| trouble == Trouble::Runaway) {
+        if let Some(server) = world.servers.last_mut().filter(|_| fault == Fault::Runaway) {
             // Its stated bound is never checked.
             (server.deceived, server.lost) = (true, u64::MAX);
         }
         world.reroute();
-        for place in 0..count {
+        for index in 0..count {
             let at = world.now + world.rng.u64(0..20 * MS);
-            world.servers[place].turn_at = at;
-            [What::Turn(place), What::Beat(place), What::Wander(place)]
+            world.servers[index].turn_at = at;
+            [What::Turn(index), What::Heartbeat(index), What::Wander(index)]
                 .into_iter()
                 .for_each(|what| world.plan(at, what));
         }
-        let (look, trouble) = (world.now + MS, world.now + world.rng.u64(1_500 * MS..2_500 * MS));
-        world.plan(look, What::Look);
-        world.plan(trouble, What::Trouble);
-        world.plan(look, What::Routes);
+        let (check, fault) = (world.now + MS, world.now + world.rng.u64(1_500 * MS..2_500 * MS));
+        world.plan(check, What::Check);
+        world.plan(fault, What::Fault);
+        world.plan(check, What::Routes);
         world
     }
 
@@ -200,7 +200,7 @@ impl World {
     }
 
     /// Sends a datagram. Usually returns the kernel's send stamp.
-    fn send(&mut self, from: usize, to: usize, letter: Letter) -> Option<u64> {
+    fn send(&mut self, from: usize, to: usize, datagram: Datagram) -> Option<u64> {
         let leaves = self.now + self.rng.u64(200..20 * US);
         let (least, late) = self.routes[from * self.servers.len() + to];
         let mut delay = least + self.rng.u64(0..least / 4 + 2);
@@ -208,19 +208,19 @@ impl World {
             // A heavy tail: up to a thousand times as long.
             delay += (20_000 * US / self.rng.u64(1..1_000)).min(20 * MS);
         }
-        if self.rng.u32(0..100) >= 4 && (!self.is_blocked || matches!(letter, Letter::Beat(_))) {
+        if self.rng.u32(0..100) >= 4 && (!self.is_blocked || matches!(datagram, Datagram::Heartbeat(_))) {
             let arrives = leaves + delay + self.distances[from].max(self.distances[to]);
             let stamped = self.rng.u32(0..10) > 0;
             let read =
                 arrives + if self.rng.u32(0..50) == 0 { self.rng.u64(0..5 * MS) } else { self.rng.u64(500..40 * US) };
             let inc = self.servers[from].inc;
-            self.plan(arrives, What::Arrive { to, from, inc, letter, read, stamped });
+            self.plan(arrives, What::Arrive { to, from, inc, datagram, read, stamped });
         }
         (self.rng.u32(0..10) > 0).then_some(leaves)
     }
 
-    fn here(&self, place: usize, at: u64) -> Reading {
-        self.servers[place].oscillator.read(at)
+    fn here(&self, index: usize, at: u64) -> Reading {
+        self.servers[index].oscillator.read(at)
     }
 
     fn run(&mut self, until: u64) {
@@ -231,28 +231,28 @@ impl World {
             }
             self.now = event.at;
             match event.what {
-                What::Turn(place) => self.turn(place),
-                What::Arrive { to, from, inc, letter, read, stamped } => {
-                    self.arrive(to, from, inc, letter, read, stamped)
+                What::Turn(index) => self.turn(index),
+                What::Arrive { to, from, inc, datagram, read, stamped } => {
+                    self.arrive(to, from, inc, datagram, read, stamped)
                 }
-                What::Read { to, from, inc, letter, stamp } => self.taken(to, from, inc, letter, stamp),
-                What::Beat(place) => self.beat(place),
-                What::Wander(place) => self.wander(place),
+                What::Read { to, from, inc, datagram, stamp } => self.on_datagram(to, from, inc, datagram, stamp),
+                What::Heartbeat(index) => self.heartbeat(index),
+                What::Wander(index) => self.wander(index),
                 What::Routes => {
                     self.reroute();
                     let at = self.now + self.rng.u64(300 * MS..3_000 * MS);
                     self.plan(at, What::Routes);
                 }
-                What::Trouble => self.trouble(),
-                What::Wake(place, inc) => self.wake(place, inc),
-                What::Look => self.look(),
+                What::Fault => self.fault(),
+                What::Wake(index, inc) => self.wake(index, inc),
+                What::Check => self.check(),
             }
         }
     }
 
-    fn wander(&mut self, place: usize) {
+    fn wander(&mut self, index: usize) {
         let most = i64::from(DRIFT_PPM) * 1_000;
-        let runs_away = self.trouble == Trouble::Runaway && place + 1 == self.servers.len();
+        let runs_away = self.fault == Fault::Runaway && index + 1 == self.servers.len();
         let ppb = if runs_away {
             3 * most
         } else if self.rng.bool() {
@@ -261,73 +261,73 @@ impl World {
             [most, -most][self.rng.usize(0..2)]
         };
         let (now, at) = (self.now, self.now + self.rng.u64(20 * MS..3_000 * MS));
-        if !self.servers[place].frozen {
-            self.servers[place].oscillator.bend(now, ppb);
+        if !self.servers[index].frozen {
+            self.servers[index].oscillator.bend(now, ppb);
         }
-        self.plan(at, What::Wander(place));
+        self.plan(at, What::Wander(index));
     }
 
-    fn beat(&mut self, place: usize) {
+    fn heartbeat(&mut self, index: usize) {
         let at = self.now + 10 * MS;
-        self.plan(at, What::Beat(place));
-        if self.servers[place].asleep.is_some() {
+        self.plan(at, What::Heartbeat(index));
+        if self.servers[index].asleep.is_some() {
             return;
         }
-        let here = self.here(place, self.now);
-        let clock = &self.servers[place].clock;
+        let here = self.here(index, self.now);
+        let clock = &self.servers[index].clock;
         let sent = clock.cluster(here).filter(|_| clock.is_trusted());
         for to in 0..self.servers.len() {
-            if to != place {
-                self.send(place, to, Letter::Beat(sent));
+            if to != index {
+                self.send(index, to, Datagram::Heartbeat(sent));
             }
         }
     }
 
-    fn turn(&mut self, place: usize) {
-        if self.servers[place].asleep.is_some() || self.servers[place].turn_at > self.now {
+    fn turn(&mut self, index: usize) {
+        if self.servers[index].asleep.is_some() || self.servers[index].turn_at > self.now {
             return;
         }
-        let here = self.here(place, self.now);
+        let here = self.here(index, self.now);
         let wall = Timestamp::new(1_700_000_000_000_000_000 + here.get());
-        let asks = self.servers[place].clock.turn(Now { here, wall });
-        for to in (0..self.servers.len()).filter(|to| asks && *to != place) {
-            let server = ServerId::from_index(to).expect("a place");
-            let request = self.servers[place].clock.ask(here, server);
-            if let Some(leaves) = self.send(place, to, Letter::Request(request)) {
-                let left = self.here(place, leaves);
-                self.servers[place].clock.left(server, request, left);
+        let asks = self.servers[index].clock.turn(Now { here, wall });
+        for to in (0..self.servers.len()).filter(|to| asks && *to != index) {
+            let server = ServerId::from_index(to).expect("a server index");
+            let request = self.servers[index].clock.ask(here, server);
+            if let Some(leaves) = self.send(index, to, Datagram::Request(request)) {
+                let left = self.here(index, leaves);
+                self.servers[index].clock.left(server, request, left);
             }
         }
-        let server = &mut self.servers[place];
+        let server = &mut self.servers[index];
         if server.deceived && server.clock.counters().losses > server.lost {
             server.deceived = false;
         }
         let late = if self.rng.u32(0..40) == 0 { self.rng.u64(0..6 * MS) } else { self.rng.u64(0..100 * US) };
         let at = server.oscillator.when(server.clock.due()).max(self.now) + late + 1;
         server.turn_at = at;
-        self.plan(at, What::Turn(place));
+        self.plan(at, What::Turn(index));
     }
 
-    fn arrive(&mut self, to: usize, from: usize, inc: u64, letter: Letter, read: u64, stamped: bool) {
+    fn arrive(&mut self, to: usize, from: usize, inc: u64, datagram: Datagram, read: u64, stamped: bool) {
         if self.servers[to].asleep.is_some() {
             return;
         }
         // Read later than it came: the kernel's stamp, if there is one, says when that was.
         let stamp = stamped.then(|| self.here(to, self.now));
-        self.plan(read, What::Read { to, from, inc, letter, stamp });
+        self.plan(read, What::Read { to, from, inc, datagram, stamp });
     }
 
-    fn taken(&mut self, to: usize, from: usize, inc: u64, letter: Letter, stamp: Option<Reading>) {
+    fn on_datagram(&mut self, to: usize, from: usize, inc: u64, datagram: Datagram, stamp: Option<Reading>) {
         if self.servers[to].asleep.is_some() {
             return;
         }
         let here = self.here(to, self.now);
         let received = stamp.unwrap_or(here);
-        let (peer, inc) = (ServerId::from_index(from).expect("a place"), Incarnation::new(inc));
+        let (peer, inc) = (ServerId::from_index(from).expect("a server index"), Incarnation::new(inc));
         let clock = &mut self.servers[to].clock;
-        match letter {
-            Letter::Beat(sent) => clock.heard(here, peer, inc, sent),
-            Letter::Request(request) => {
+        match datagram {
+            Datagram::Heartbeat(sent) => clock.heard(here, peer, inc, sent),
+            Datagram::Request(request) => {
                 let Some(mut sync) = clock.answer(here, peer, inc, request, received) else { return };
                 if self.liar == Some(to) && self.rng.u32(0..4) == 0 {
                     // The lie is large, because one within a reading's uncertainty would be believed.
@@ -341,20 +341,20 @@ impl World {
                     sync.cluster = Timestamp::new(sync.cluster.get().saturating_add_signed(off));
                     sync.rate_ppb = if self.rng.bool() { self.rng.i32(..) } else { sync.rate_ppb };
                 }
-                if let Some(leaves) = self.send(to, from, Letter::Sync(sync)) {
+                if let Some(leaves) = self.send(to, from, Datagram::Sync(sync)) {
                     let sent = self.here(to, leaves);
                     let follow = FollowUp { asker: sync.asker, asked: sync.asked, sent };
                     if self.liar != Some(to) {
-                        self.send(to, from, Letter::FollowUp(follow));
+                        self.send(to, from, Datagram::FollowUp(follow));
                     }
                 }
             }
-            Letter::Sync(sync) => {
+            Datagram::Sync(sync) => {
                 clock.take(here, peer, inc, &sync, received);
                 self.servers[to].turn_at = self.now;
                 self.turn(to);
             }
-            Letter::FollowUp(follow) => clock.follow_up(here, peer, inc, &follow),
+            Datagram::FollowUp(follow) => clock.follow_up(here, peer, inc, &follow),
         }
     }
 
@@ -364,39 +364,39 @@ impl World {
         self.servers.iter().position(leads)
     }
 
-    fn trouble(&mut self) {
+    fn fault(&mut self) {
         let at = self.now + self.rng.u64(700 * MS..2_000 * MS);
-        self.plan(at, What::Trouble);
+        self.plan(at, What::Fault);
         let now = self.now;
-        match self.trouble {
-            Trouble::None | Trouble::Noise | Trouble::Runaway => {}
-            Trouble::StopReference | Trouble::KillReference => {
-                let Some(place) = self.reference() else { return };
+        match self.fault {
+            Fault::None | Fault::Noise | Fault::Runaway => {}
+            Fault::StopReference | Fault::KillReference => {
+                let Some(index) = self.reference() else { return };
                 let (now, inc) = (self.now, self.rng.u64(1..));
-                let kills = self.trouble == Trouble::KillReference;
+                let kills = self.fault == Fault::KillReference;
                 let long = self.now + self.rng.u64(120 * MS..600 * MS);
-                let server = &mut self.servers[place];
+                let server = &mut self.servers[index];
                 server.asleep = Some(now);
                 self.vacant = Some(now);
                 let inc = if kills { inc } else { server.inc };
-                self.plan(long, What::Wake(place, inc));
+                self.plan(long, What::Wake(index, inc));
             }
-            Trouble::Suspends => {
-                let (place, long) = (self.rng.usize(0..self.servers.len()), self.rng.u64(10 * MS..600 * MS));
-                let server = &mut self.servers[place];
+            Fault::Suspends => {
+                let (index, long) = (self.rng.usize(0..self.servers.len()), self.rng.u64(10 * MS..600 * MS));
+                let server = &mut self.servers[index];
                 if server.clock.is_trusted() && !server.deceived {
                     let ppb = server.oscillator.ppb;
                     server.oscillator.bend(now, ppb);
                     (server.asleep, server.frozen) = (Some(now), true);
                     (server.deceived, server.lost, server.seen) = (true, server.clock.counters().losses, None);
                     let inc = server.inc;
-                    self.plan(now + long, What::Wake(place, inc));
+                    self.plan(now + long, What::Wake(index, inc));
                 }
             }
-            Trouble::Jumps => {
-                let place = self.rng.usize(0..self.servers.len());
+            Fault::Jumps => {
+                let index = self.rng.usize(0..self.servers.len());
                 let by = self.rng.u64(3 * MS..10_000 * MS);
-                let server = &mut self.servers[place];
+                let server = &mut self.servers[index];
                 if server.clock.is_trusted() && !server.deceived {
                     let ppb = server.oscillator.ppb;
                     server.oscillator.bend(now, ppb);
@@ -407,36 +407,36 @@ impl World {
         }
     }
 
-    fn wake(&mut self, place: usize, inc: u64) {
+    fn wake(&mut self, index: usize, inc: u64) {
         let now = self.now;
         let count = self.servers.len();
-        let server = &mut self.servers[place];
+        let server = &mut self.servers[index];
         server.asleep = None;
         if std::mem::take(&mut server.frozen) {
             server.oscillator.at = now;
         }
         if server.inc != inc {
             server.inc = inc;
-            server.clock = Server::clock(place, count, Mutation::NONE);
+            server.clock = Server::clock(index, count, Mutation::NONE);
             server.clock.set_member(Incarnation::new(inc), true);
             server.seen = None;
         }
         server.turn_at = now;
-        self.plan(now, What::Turn(place));
+        self.plan(now, What::Turn(index));
     }
 
     /// A server's cluster time and error bound, if that bound is required to hold.
-    fn claim(&self, place: usize) -> Option<(u64, u64)> {
-        let server = &self.servers[place];
-        let here = self.here(place, self.now);
-        let bad = server.asleep.is_some() || server.deceived || self.liar == Some(place) || !server.clock.is_trusted();
+    fn claim(&self, index: usize) -> Option<(u64, u64)> {
+        let server = &self.servers[index];
+        let here = self.here(index, self.now);
+        let bad = server.asleep.is_some() || server.deceived || self.liar == Some(index) || !server.clock.is_trusted();
         let (cluster, eps) = (server.clock.cluster(here)?, server.clock.eps(here)?);
         (!bad).then_some((cluster.get(), eps.get()))
     }
 
-    fn look(&mut self) {
+    fn check(&mut self) {
         let next = self.now + self.rng.u64(10 * US..1_200 * US);
-        self.plan(next, What::Look);
+        self.plan(next, What::Check);
         if let Some(since) = self.vacant.filter(|_| self.reference().is_some()) {
             self.found.takeover = self.found.takeover.max(self.now - since);
             self.vacant = None;
@@ -444,24 +444,24 @@ impl World {
         if self.found.trusted_after == 0 && self.servers.iter().all(|server| server.clock.is_trusted()) {
             self.found.trusted_after = self.now - 1_000 * MS;
         }
-        let claims: Vec<_> = (0..self.servers.len()).map(|place| self.claim(place)).collect();
-        for (place, claim) in claims.iter().enumerate() {
+        let claims: Vec<_> = (0..self.servers.len()).map(|index| self.claim(index)).collect();
+        for (index, claim) in claims.iter().enumerate() {
             let Some((cluster, eps)) = *claim else {
-                self.servers[place].seen = None;
+                self.servers[index].seen = None;
                 continue;
             };
-            for (other, theirs) in claims.iter().enumerate().skip(place + 1) {
+            for (other, theirs) in claims.iter().enumerate().skip(index + 1) {
                 let Some((their_cluster, their_eps)) = *theirs else { continue };
-                self.hold(place, Some(other), cluster.abs_diff(their_cluster), eps + their_eps);
+                self.hold(index, Some(other), cluster.abs_diff(their_cluster), eps + their_eps);
             }
-            self.against_reference(place, cluster, eps);
-            self.no_step(place, cluster);
+            self.against_reference(index, cluster, eps);
+            self.no_step(index, cluster);
         }
     }
 
-    fn against_reference(&mut self, place: usize, cluster: u64, eps: u64) {
-        let here = self.here(place, self.now);
-        let Role::Follows(followed) = self.servers[place].clock.standing(here).role else { return };
+    fn against_reference(&mut self, index: usize, cluster: u64, eps: u64) {
+        let here = self.here(index, self.now);
+        let Role::Follows(followed) = self.servers[index].clock.standing(here).role else { return };
         let reference = &self.servers[followed.index()];
         let there = self.here(followed.index(), self.now);
         let leads = reference.clock.standing(there).role == Role::Reference && reference.clock.is_trusted();
@@ -470,31 +470,31 @@ impl World {
             let error = cluster.abs_diff(truth.get());
             self.found.errors.push(error);
             self.found.eps.push(eps);
-            self.hold(place, None, error, eps);
+            self.hold(index, None, error, eps);
         }
     }
 
-    fn no_step(&mut self, place: usize, cluster: u64) {
-        let (now, losses) = (self.now, self.servers[place].clock.counters().losses);
-        if let Some((then, was, lost)) = self.servers[place].seen
+    fn no_step(&mut self, index: usize, cluster: u64) {
+        let (now, losses) = (self.now, self.servers[index].clock.counters().losses);
+        if let Some((then, was, lost)) = self.servers[index].seen
             && lost == losses
         {
             let (gone, shown) = (now - then, cluster.wrapping_sub(was));
             self.found.steps += u64::from(shown.abs_diff(gone) > gone / 500 + 4);
         }
-        self.servers[place].seen = Some((now, cluster, losses));
+        self.servers[index].seen = Some((now, cluster, losses));
     }
 
-    fn hold(&mut self, place: usize, other: Option<usize>, error: u64, eps: u64) {
+    fn hold(&mut self, index: usize, other: Option<usize>, error: u64, eps: u64) {
         self.found.samples += 1;
         if error > eps {
             self.found.violations += 1;
             if self.found.first.is_none() {
-                let standing = |place: usize| self.servers[place].clock.standing(self.here(place, self.now));
+                let standing = |index: usize| self.servers[index].clock.standing(self.here(index, self.now));
                 let text = format!(
-                    "at {} us: {place} and {other:?} are {error} ns apart, stated {eps}: {:?}, {:?}",
+                    "at {} us: {index} and {other:?} are {error} ns apart, stated {eps}: {:?}, {:?}",
                     self.now / US,
-                    standing(place),
+                    standing(index),
                     other.map(standing)
                 );
                 self.found.first = Some(text);
@@ -504,20 +504,20 @@ impl World {
 }
 
 impl Server {
-    fn clock(place: usize, servers: usize, plant: Mutation) -> Clock {
+    fn clock(index: usize, servers: usize, mutation: Mutation) -> Clock {
         Clock::new(Settings {
-            me: ServerId::from_index(place).expect("a place"),
+            me: ServerId::from_index(index).expect("a server index"),
             servers,
             drift_ppm: DRIFT_PPM,
             interval: Span::millis(if servers == 5 { 100 } else { 50 }),
             silence: Span::millis(70),
             limit: Span::millis(5),
-            plant,
+            plant: mutation,
         })
     }
 
-    fn new(rng: &mut fastrand::Rng, place: usize, count: usize, plant: Mutation) -> Self {
-        let mut clock = Self::clock(place, count, plant);
+    fn new(rng: &mut fastrand::Rng, index: usize, count: usize, mutation: Mutation) -> Self {
+        let mut clock = Self::clock(index, count, mutation);
         let inc = rng.u64(1..);
         clock.set_member(Incarnation::new(inc), true);
         let shows = (1 << 60) + rng.u64(0..20_000 * MS);
@@ -526,10 +526,10 @@ impl Server {
     }
 }
 
-fn run(trouble: Trouble, plant: Mutation, seeds: std::ops::Range<u64>, secs: u64) -> Found {
+fn run(fault: Fault, mutation: Mutation, seeds: std::ops::Range<u64>, secs: u64) -> Found {
     let mut all = Found::default();
     for seed in seeds {
-        let mut world = World::new(seed, [3, 3, 5][usize::try_from(seed % 3).expect("small")], trouble, plant);
+        let mut world = World::new(seed, [3, 3, 5][usize::try_from(seed % 3).expect("small")], fault, mutation);
         world.run(secs * 1_000 * MS);
         let found = world.found;
         all.samples += found.samples;
@@ -553,12 +553,12 @@ fn quantile(values: &mut [u64], percent: usize) -> u64 {
     values[(values.len() - 1) * percent / 100]
 }
 
-fn holds(trouble: Trouble, seeds: std::ops::Range<u64>) -> Found {
-    let mut found = run(trouble, Mutation::NONE, seeds, 12);
+fn holds(fault: Fault, seeds: std::ops::Range<u64>) -> Found {
+    let mut found = run(fault, Mutation::NONE, seeds, 12);
     let eps = [50, 99].map(|percent| quantile(&mut found.eps, percent));
     let errors = [50, 99].map(|percent| quantile(&mut found.errors, percent));
     println!(
-        "{trouble:?}: {} samples, {} violations, {} steps, {} losses, {} odd, trust after {}, takeover {} ns; eps p50, p99 {eps:?}, \
+        "{fault:?}: {} samples, {} violations, {} steps, {} losses, {} odd, trust after {}, takeover {} ns; eps p50, p99 {eps:?}, \
          errors {errors:?} ns; {:?}",
         found.samples,
         found.violations,
@@ -576,7 +576,7 @@ fn holds(trouble: Trouble, seeds: std::ops::Range<u64>) -> Found {
 
 #[test]
 fn truth_is_within_eps_at_every_instant_of_a_million() {
-    let found = holds(Trouble::None, 0..12);
+    let found = holds(Fault::None, 0..12);
     assert!(found.samples > 1_000_000, "{}", found.samples);
     assert_eq!((found.losses, found.odd), (0, 0), "nothing gave reason to distrust");
     assert!(found.trusted_after > 0 && found.trusted_after < 1_500 * MS, "{} ns", found.trusted_after);
@@ -584,33 +584,33 @@ fn truth_is_within_eps_at_every_instant_of_a_million() {
 
 #[test]
 fn truth_is_within_eps_when_the_reference_is_stopped() {
-    let found = holds(Trouble::StopReference, 0..12);
+    let found = holds(Fault::StopReference, 0..12);
     assert!(found.samples > 400_000);
     assert!(found.takeover > 0 && found.takeover < 100 * MS, "another took over after {} ns", found.takeover);
 }
 
 #[test]
 fn truth_is_within_eps_when_the_reference_dies_and_comes_back() {
-    let found = holds(Trouble::KillReference, 0..12);
+    let found = holds(Fault::KillReference, 0..12);
     assert!(found.samples > 400_000);
     assert!(found.takeover > 0 && found.takeover < 100 * MS, "another took over after {} ns", found.takeover);
 }
 
 #[test]
 fn truth_is_within_eps_though_virtual_machines_are_suspended() {
-    let found = holds(Trouble::Suspends, 0..12);
+    let found = holds(Fault::Suspends, 0..12);
     assert!(found.samples > 400_000 && found.losses > 30, "{} {}", found.samples, found.losses);
 }
 
 #[test]
 fn truth_is_within_eps_though_clocks_jump() {
-    let found = holds(Trouble::Jumps, 0..12);
+    let found = holds(Fault::Jumps, 0..12);
     assert!(found.samples > 400_000 && found.losses > 30, "{} {}", found.samples, found.losses);
 }
 
 #[test]
 fn truth_is_within_eps_among_the_honest_though_one_lies() {
-    assert!(holds(Trouble::Noise, 0..12).samples > 100_000);
+    assert!(holds(Fault::Noise, 0..12).samples > 100_000);
 }
 
 /// Round trips of 20 to 200 ms, equal and unequal.
@@ -618,15 +618,15 @@ fn truth_is_within_eps_among_the_honest_though_one_lies() {
 fn distant_clocks_become_trusted_and_truth_is_within_eps() {
     let layouts = [[10; 3], [100; 3], [0, 0, 100], [100, 0, 0], [0, 30, 60]];
     for (seed, millis) in (0..).zip(layouts) {
-        for trouble in [Trouble::None, Trouble::KillReference] {
-            let mut world = World::new(seed, 3, trouble, Mutation::NONE);
+        for fault in [Fault::None, Fault::KillReference] {
+            let mut world = World::new(seed, 3, fault, Mutation::NONE);
             world.distances = millis.map(|millis| millis * MS).to_vec();
             world.run(8_000 * MS);
             let Found { violations, steps, trusted_after, first, .. } = world.found;
-            assert_eq!((violations, steps), (0, 0), "{millis:?}, {trouble:?}: {first:?}");
+            assert_eq!((violations, steps), (0, 0), "{millis:?}, {fault:?}: {first:?}");
             let losses: u64 = world.servers.iter().map(|server| server.clock.counters().losses).sum();
             let is_steady = (1..2_000 * MS).contains(&trusted_after) && losses == 0;
-            assert!(is_steady || trouble != Trouble::None, "{millis:?}: after {trusted_after} ns, {losses} losses");
+            assert!(is_steady || fault != Fault::None, "{millis:?}: after {trusted_after} ns, {losses} losses");
         }
     }
 }
@@ -634,7 +634,7 @@ fn distant_clocks_become_trusted_and_truth_is_within_eps() {
 /// The reference goes on from its guess, so time does not step when the readings come at last.
 #[test]
 fn without_any_reading_the_lowest_server_guesses_the_time() {
-    let mut world = World::new(1, 3, Trouble::None, Mutation::NONE);
+    let mut world = World::new(1, 3, Fault::None, Mutation::NONE);
     world.is_blocked = true;
     world.run(500 * MS);
     let guesses: Vec<_> = world.servers.iter().map(|server| server.clock.rough()).collect();
@@ -654,7 +654,7 @@ fn without_any_reading_the_lowest_server_guesses_the_time() {
 /// One oscillator exceeds the drift limit. The other servers' bounds still hold, and inconsistent readings are counted.
 #[test]
 fn an_oscillator_further_off_than_any_may_be_is_noticed() {
-    let found = holds(Trouble::Runaway, 0..12);
+    let found = holds(Fault::Runaway, 0..12);
     assert!(found.samples > 100_000 && found.odd > 100, "{} {}", found.samples, found.odd);
 }
 
@@ -676,7 +676,7 @@ fn a_wall_clock_that_is_a_day_off_changes_nothing() {
     let mut clock = Server::clock(1, 3, Mutation::NONE);
     clock.set_member(Incarnation::new(5), true);
     let mut here = Reading::new(1 << 60);
-    let (sent, lead) = (1_700_000_000_000_000_000_u64, ServerId::from_index(0).expect("a place"));
+    let (sent, lead) = (1_700_000_000_000_000_000_u64, ServerId::from_index(0).expect("a server index"));
     for n in 1..10_u64 {
         here = here.plus(Span::millis(10));
         clock.turn(Now { here, wall: Timestamp::new(sent + 86_400_000_000_000) });
@@ -704,9 +704,9 @@ fn a_wall_clock_that_is_a_day_off_changes_nothing() {
 }
 
 #[test]
-fn planted_overconfidence_is_caught() {
+fn every_mutation_of_the_bound_is_caught() {
     for fault in [OmittedTerm::HalvedBound, OmittedTerm::NoDrift, OmittedTerm::Symmetric] {
-        let found = run(Trouble::None, Mutation::new(fault), 0..4, 6);
+        let found = run(Fault::None, Mutation::new(fault), 0..4, 6);
         println!("{fault:?}: {} of {}: {:?}", found.violations, found.samples, found.first);
         assert!(found.violations > 0, "{fault:?} was not noticed in {} samples", found.samples);
     }

@@ -8,9 +8,9 @@ use crate::types::{Reading, ServerId, Span, Timestamp};
 /// The settings that a clock is constructed with.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// This server's place.
+    /// This server's id.
     pub me: ServerId,
-    /// How many places there are.
+    /// How many servers there are.
     pub servers: usize,
     /// How far any server's oscillator may be off the true second, in 1e-6.
     pub drift_ppm: u32,

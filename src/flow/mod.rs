@@ -5,12 +5,12 @@
 //! Without that, slowed servers on a busy host collapsed under retries at a third of their capacity, and up to 7 % of
 //! the entries were deadline misses.
 //!
-//! **How.** One figure measures the cluster's load. The *lag* is the age of entries at delivery, plus the time requests
+//! **How.** One number measures the cluster's load. The *lag* is the age of entries at delivery, plus the time requests
 //! waited before processing, minus the same sum at light load. It covers every queue on the way. Each server states its
 //! lag in its headers, and the largest lag of any live server governs, since the order waits for the slowest.
 //! [`window`] turns that into a number of ordinary small requests, and [`shares`] divides the number among principals.
-//! A large request counts as several (`cost`). Every answer carries a *grant*: how many requests like its recent ones
-//! the client may have in flight ([`crate::wire::features`]). Clients hold back the rest; if they do not, the excess is
+//! A large request counts as several (`cost`). Every answer carries a *credit*: how many requests like its recent ones
+//! the client may have in flight ([`crate::wire::features`]). Clients queue the rest; if they do not, the excess is
 //! refused before stamping.
 //!
 //! **The brake.** A learner cannot copy a ledger that changes faster than it is sent. While the order is ahead of what
@@ -20,9 +20,11 @@
 //! with Breakwater", OSDI 2020); the minimum delay of an interval distinguishes a standing queue from a burst (CoDel,
 //! RFC 8289).
 //!
+//! **Files**: [`window`], [`shares`] and `cost`, as above; `tests` runs them against a simulated cluster.
+//!
 //! **Invariants**: a request that nobody else waits behind is always admitted; a principal below its share is never refused
 //! for the sake of another. **Limits**: [`shares::PRINCIPALS`] principals with a share of their own.
-//! **Not here**: what a refusal looks like (`protocol::admit`), what a client does with a grant (`client::machine`).
+//! **Not here**: what a refusal looks like (`protocol::requests`), what a client does with a credit (`client::sans_io`).
 
 use alloc::vec::Vec;
 
@@ -49,7 +51,7 @@ const BRAKE_HOLDS: Span = Span::millis(200);
 /// How flow control is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// If false, every request that there is room for is admitted. Meant for comparisons.
+    /// If false, every request is admitted until the server's queues are full. Meant for comparisons.
     pub is_on: bool,
     /// The target lag; `None` to derive it from D.
     pub target: Option<Span>,
@@ -66,7 +68,7 @@ impl Default for Settings {
 /// The externally visible state of flow control.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct View {
-    /// Ordinary small requests that may be under way.
+    /// Ordinary small requests that may be in flight.
     pub window: u32,
     /// The target lag.
     pub target: Span,
@@ -74,7 +76,7 @@ pub struct View {
     pub lag: Span,
     /// The governing lag: the largest of all live servers.
     pub governing: Span,
-    /// The place of the server whose lag that is.
+    /// The index of the server whose lag that is.
     pub slowest: u8,
     /// The number of recently active principals.
     pub principals: u32,
@@ -86,8 +88,8 @@ pub struct Control {
     is_on: bool,
     window: Window,
     shares: Shares,
-    /// The cost of the requests under way.
-    under_way: u32,
+    /// The cost of the requests in flight.
+    in_flight: u32,
     /// The cost of the large answers that were repeated since the last update.
     repeated: u32,
     /// What the entries delivered since the last [`Control::took`] cost beyond as many ordinary requests.
@@ -99,7 +101,7 @@ pub struct Control {
 }
 
 impl Control {
-    /// Creates flow control for the server at place `me`, for at most `most` requests in flight. Allocates all its
+    /// Creates flow control for the server at index `me`, for at most `most` requests in flight. Allocates all its
     /// memory here.
     #[must_use]
     pub fn new(settings: &Settings, most: usize, me: u8) -> Self {
@@ -108,7 +110,7 @@ impl Control {
             is_on: settings.is_on,
             window: Window::new(settings.target, most, me),
             shares: Shares::new(&settings.weights),
-            under_way: 0,
+            in_flight: 0,
             repeated: 0,
             delivered_extra: 0,
             brakes_until: None,
@@ -125,18 +127,18 @@ impl Control {
         self.admit_costing(now, principal, Cost::ONE)
     }
 
-    /// Like [`Control::admit`], for a request of any cost. Any room will do, or large requests could starve.
+    /// Like [`Control::admit`], for a request of any cost. Any free capacity is enough, or large requests could starve.
     #[inline]
     pub(crate) fn admit_costing(&mut self, now: LocalTime, principal: Principal, cost: Cost) -> Result<Share, Span> {
         let share = self.shares.of(principal, now).costing(cost);
-        if self.under_way >= self.open_to_all() && self.is_on && self.room(share).0 == 0 {
+        if self.in_flight >= self.open_to_all() && self.is_on && self.capacity(share).0 == 0 {
             return Err(self.window.refused(cost.get()));
         }
         self.enter(share);
         Ok(share)
     }
 
-    /// Charges a request under way anew, because a retry has changed what its answer costs.
+    /// Charges a request in flight anew, because a retry has changed what its answer costs.
     #[cold]
     pub(crate) fn recharge(&mut self, share: &mut Share, cost: Cost) {
         self.release(*share);
@@ -171,19 +173,19 @@ impl Control {
         self.size() - self.size() / 4
     }
 
-    /// Returns the room that is left for this principal, and its minimum grant. A principal above its share leaves the
+    /// Returns the capacity that is left for this principal, and its minimum credit. A principal above its share leaves the
     /// last part of the window to the others, which may also exceed the window slightly. A principal far below its share
     /// always has its part of the window, because one that has just shrunk is still full of other principals' requests.
     #[inline(always)]
-    fn room(&self, share: Share) -> (u32, u32) {
+    fn capacity(&self, share: Share) -> (u32, u32) {
         let size = self.size();
-        let room = (size + size / 4 + RESERVE).saturating_sub(self.under_way);
+        let capacity = (size + size / 4 + RESERVE).saturating_sub(self.in_flight);
         if self.shares.has_one_principal() {
-            (room, shares::AHEAD)
+            (capacity, shares::AHEAD)
         } else if self.shares.is_below(share) {
-            (room.max(self.shares.reserved(share, size)), shares::AHEAD)
+            (capacity.max(self.shares.reserved(share, size)), shares::AHEAD)
         } else {
-            (self.open_to_all().saturating_sub(self.under_way), 1)
+            (self.open_to_all().saturating_sub(self.in_flight), 1)
         }
     }
 
@@ -196,12 +198,12 @@ impl Control {
 
     #[inline(always)]
     fn enter(&mut self, share: Share) {
-        self.under_way += share.cost().get();
+        self.in_flight += share.cost().get();
         self.shares.enter(share);
-        self.window.note_used(self.under_way, share.cost().get());
+        self.window.note_used(self.in_flight, share.cost().get());
     }
 
-    /// A request that was admitted is not under way any more.
+    /// A request that was admitted is not in flight any more.
     #[inline]
     pub fn leave(&mut self, share: Share) {
         self.delivered_extra = self.delivered_extra.wrapping_add(share.cost().extra() as usize);
@@ -210,7 +212,7 @@ impl Control {
 
     #[inline(always)]
     fn release(&mut self, share: Share) {
-        self.under_way = self.under_way.saturating_sub(share.cost().get());
+        self.in_flight = self.in_flight.saturating_sub(share.cost().get());
         self.shares.leave(share);
     }
 
@@ -226,7 +228,7 @@ impl Control {
         self.window.delivered(now, age, count);
     }
 
-    /// Excludes earlier entries from the lag, because they waited for a change of configuration that has just ended.
+    /// Excludes earlier entries from the lag, because they waited for an epoch change that has just ended.
     pub fn excuse(&mut self, now: LocalTime) {
         self.window.excuse(now);
     }
@@ -248,18 +250,18 @@ impl Control {
         self.window.took(busy, count.saturating_add(extra));
     }
 
-    /// At the end of a round, updates the window and the shares if that is due. `bound` is D. `lags` are the lags of
-    /// the live servers, by place, as [`Control::stated`] encodes them.
+    /// At the end of a turn, updates the window and the shares if that is due. `bound` is D. `lags` are the lags of
+    /// the live servers, by server index, as [`Control::stated`] encodes them.
     #[inline]
     pub fn turn(&mut self, now: LocalTime, bound: Option<Span>, lags: impl Iterator<Item = (u8, u16)>) {
         if self.window.is_due(now) {
             self.brakes_until.take_if(|until| *until <= now);
             let mut is_braked = self.brakes_until.is_some();
             let lags = lags.inspect(|(_, lag)| is_braked |= *lag == BRAKE).filter(|(_, lag)| *lag != BRAKE);
-            let lags = lags.map(|(place, lag)| (place, Span::new(u64::from(lag) * window::UNIT)));
-            self.window.look(now, bound, lags);
+            let lags = lags.map(|(index, lag)| (index, Span::new(u64::from(lag) * window::UNIT)));
+            self.window.update(now, bound, lags);
             self.cap = if is_braked { BRAKED_WINDOW } else { u32::MAX };
-            self.shares.look(now);
+            self.shares.update(now);
             self.repeated = 0;
         }
     }
@@ -287,16 +289,16 @@ impl Control {
         if self.brakes() { BRAKE } else { lag.min(BRAKE - 1) }
     }
 
-    /// How many requests the clients of this share may have in flight; 0 if unspecified.
+    /// The credit: how many requests the clients of this share may have in flight; 0 if unspecified.
     #[must_use]
     #[inline]
     pub fn grant(&self, share: Share) -> u16 {
         if !self.is_on {
             return 0;
         }
-        let (room, at_once) = self.room(share);
-        let grant = self.shares.requests_with(share, room).max(at_once);
-        u16::try_from(grant).unwrap_or(u16::MAX).min(Notice::FREELY - 1)
+        let (capacity, at_once) = self.capacity(share);
+        let credit = self.shares.requests_with(share, capacity).max(at_once);
+        u16::try_from(credit).unwrap_or(u16::MAX).min(Notice::FREELY - 1)
     }
 
     /// Like `grant`, for a principal that may not have a share yet.
@@ -307,7 +309,7 @@ impl Control {
 
     /// Resets all in-flight counts to zero.
     pub fn clear(&mut self) {
-        self.under_way = 0;
+        self.in_flight = 0;
         self.shares.clear();
     }
 

@@ -1,6 +1,6 @@
-//! Shares: whose requests are under way, and how many each principal may have.
+//! Shares: whose requests are in flight, and how many each principal may have.
 //!
-//! **The rule.** While the window has room, every request is admitted, so unused shares are lent out. Once it is full,
+//! **The rule.** While the window is not full, every request is admitted, so unused shares are lent out. Once it is full,
 //! only principals below their share are admitted. A share is the principal's weighted part of all recent admissions.
 //! So a principal that asks for twenty times its share gets only what the others leave, and does not affect them.
 //! Admissions count by their cost (`cost`), so a few large requests take as much of a share as many small ones.
@@ -24,8 +24,8 @@ pub const PRINCIPALS: usize = 4_096;
 pub const NAME_MAX: usize = 32;
 /// A principal that sends no request for this long loses its row.
 pub const RECENT: Span = Span::millis(500);
-/// Admission counts decay by 1 / `FORGET` at every update, so "recent" means about 250 ms.
-const FORGET: u32 = 64;
+/// Admission counts decay by 1 / `DECAY` at every update, so "recent" means about 250 ms.
+const DECAY: u32 = 64;
 /// One ordinary request, in the fixed-point unit of the admission counts.
 const ONE: u32 = 64;
 /// How many requests a principal may be ahead of its share, because its requests do not arrive evenly.
@@ -55,13 +55,13 @@ impl Share {
 #[derive(Clone, Copy, Debug, Default)]
 struct Row {
     principal: Principal,
-    asked: LocalTime,
-    under_way: u32,
+    last_request: LocalTime,
+    in_flight: u32,
     /// The cost of recent admissions, in which an ordinary request counts as [`ONE`].
-    late: u32,
-    /// What the requests under way, and recent admissions, cost beyond as many ordinary ones.
+    recent: u32,
+    /// What the requests in flight, and recent admissions, cost beyond as many ordinary ones.
     extra: u32,
-    late_extra: u32,
+    recent_extra: u32,
     weight: u32,
 }
 
@@ -69,18 +69,18 @@ impl Row {
     /// How many of this principal's requests cost `cost`, judged by its recent ones.
     #[inline(always)]
     fn requests_for(&self, cost: u32) -> u32 {
-        if self.late_extra == 0 {
+        if self.recent_extra == 0 {
             return cost;
         }
-        let requests = self.late.saturating_sub(self.late_extra).max(1);
-        u32::try_from(u64::from(cost) * u64::from(requests) / u64::from(self.late.max(1))).unwrap_or(cost)
+        let requests = self.recent.saturating_sub(self.recent_extra).max(1);
+        u32::try_from(u64::from(cost) * u64::from(requests) / u64::from(self.recent.max(1))).unwrap_or(cost)
     }
 
     /// Decays the recent admissions, and returns what is left.
     fn decay(&mut self) -> u32 {
-        self.late_extra -= self.late_extra.div_ceil(FORGET);
-        self.late -= self.late.div_ceil(FORGET);
-        self.late
+        self.recent_extra -= self.recent_extra.div_ceil(DECAY);
+        self.recent -= self.recent.div_ceil(DECAY);
+        self.recent
     }
 }
 
@@ -91,7 +91,7 @@ type Named = (Principal, [u8; NAME_MAX]);
 pub struct Asker {
     /// Its name, padded with zeros; its id if this server does not know the name.
     pub name: [u8; NAME_MAX],
-    /// Its requests under way.
+    /// Its requests in flight.
     pub under_way: u32,
     /// Its part of the window, in requests like its recent ones.
     pub part: u32,
@@ -113,7 +113,7 @@ pub struct Shares {
     /// The sum of the weights of recently active principals.
     weights: u32,
     /// The recent admissions of all principals.
-    late: u32,
+    recent: u32,
     /// Weights that are not 1.
     special: Vec<(Principal, u16)>,
     /// Caches the last look-up, because one client's requests arrive together.
@@ -132,7 +132,7 @@ impl Shares {
             free,
             index: vec![FREE; SLOTS].into_boxed_slice(),
             weights: 0,
-            late: 0,
+            recent: 0,
             special: special.to_vec(),
             last: None,
         }
@@ -151,7 +151,7 @@ impl Shares {
         usize::try_from(bits).unwrap_or(0) % SLOTS
     }
 
-    /// The row of a principal that asks now; a new one if it has none and there is room.
+    /// The row of a principal that asks now; a new one if it has none and one is free.
     #[inline]
     pub(super) fn of(&mut self, principal: Principal, now: LocalTime) -> Share {
         let share = match self.last {
@@ -159,7 +159,7 @@ impl Shares {
             _ => self.look_up(principal),
         };
         self.last = Some((principal, share));
-        self.rows[usize::from(share.0)].asked = now;
+        self.rows[usize::from(share.0)].last_request = now;
         share
     }
 
@@ -195,7 +195,7 @@ impl Shares {
     #[inline(always)]
     pub(super) fn enter(&mut self, share: Share) {
         let row = &mut self.rows[usize::from(share.0)];
-        row.under_way += 1;
+        row.in_flight += 1;
         if share.1 != Cost::ONE {
             row.extra += share.1.extra();
         }
@@ -207,17 +207,17 @@ impl Shares {
     pub(super) fn charge(&mut self, share: Share) {
         let row = &mut self.rows[usize::from(share.0)];
         // No row has more than all rows together.
-        self.late += share.1.get() * ONE;
-        row.late = row.late.wrapping_add(share.1.get() * ONE);
+        self.recent += share.1.get() * ONE;
+        row.recent = row.recent.wrapping_add(share.1.get() * ONE);
         if share.1 != Cost::ONE {
-            row.late_extra += share.1.extra() * ONE;
+            row.recent_extra += share.1.extra() * ONE;
         }
     }
 
     #[inline]
     pub(super) fn leave(&mut self, share: Share) {
         let row = &mut self.rows[usize::from(share.0)];
-        row.under_way = row.under_way.saturating_sub(1);
+        row.in_flight = row.in_flight.saturating_sub(1);
         row.extra = row.extra.saturating_sub(share.1.extra());
     }
 
@@ -240,38 +240,38 @@ impl Shares {
     #[inline]
     pub(super) fn is_below(&self, share: Share) -> bool {
         let row = &self.rows[usize::from(share.0)];
-        row.late < self.part(row, self.late) + AHEAD * ONE
+        row.recent < self.part(row, self.recent) + AHEAD * ONE
     }
 
-    /// The room that a principal has however full the window of `size` is: the rest of its part of the window, if its
+    /// The capacity that a principal has however full the window of `size` is: the rest of its part of the window, if its
     /// recent admissions are below half its share.
     #[inline]
     pub(super) fn reserved(&self, share: Share, size: u32) -> u32 {
         let row = &self.rows[usize::from(share.0)];
-        if row.late + ONE > self.part(row, self.late) / 2 {
+        if row.recent + ONE > self.part(row, self.recent) / 2 {
             return 0;
         }
-        let left = self.part(row, size).saturating_sub(row.under_way + row.extra);
+        let left = self.part(row, size).saturating_sub(row.in_flight + row.extra);
         if left > 0 { left.max(AHEAD) } else { 0 }
     }
 
-    /// How many requests a principal has under way, and how many more fit into `room`.
+    /// How many requests a principal has in flight, and how many more fit into `capacity`.
     #[inline]
-    pub(super) fn requests_with(&self, share: Share, room: u32) -> u32 {
+    pub(super) fn requests_with(&self, share: Share, capacity: u32) -> u32 {
         let row = &self.rows[usize::from(share.0)];
-        row.under_way.saturating_add(row.requests_for(room))
+        row.in_flight.saturating_add(row.requests_for(capacity))
     }
 
     /// Decays the admission counts, and removes inactive principals that have nothing in flight.
-    pub(super) fn look(&mut self, now: LocalTime) {
-        self.late = self.rows[REST].decay();
+    pub(super) fn update(&mut self, now: LocalTime) {
+        self.recent = self.rows[REST].decay();
         let mut at = 0;
         while let Some(row) = self.used.get(at).copied() {
             let held = &mut self.rows[usize::from(row)];
-            self.late += held.decay();
-            if held.under_way == 0 && now.since(held.asked) >= RECENT {
+            self.recent += held.decay();
+            if held.in_flight == 0 && now.since(held.last_request) >= RECENT {
                 self.weights -= held.weight;
-                self.late -= held.late;
+                self.recent -= held.recent;
                 self.used.swap_remove(at);
                 self.forget(row);
             } else {
@@ -301,7 +301,7 @@ impl Shares {
     }
 
     pub(super) fn clear(&mut self) {
-        self.rows.iter_mut().for_each(|row| (row.under_way, row.extra) = (0, 0));
+        self.rows.iter_mut().for_each(|row| (row.in_flight, row.extra) = (0, 0));
     }
 
     pub(super) fn active(&self) -> u32 {
@@ -332,13 +332,18 @@ impl Shares {
         let mut count = 0;
         for row in &self.used {
             let row = &self.rows[usize::from(*row)];
-            let at = found[..count].iter().position(|other| other.late < row.late).unwrap_or(count);
+            let at = found[..count].iter().position(|other| other.late < row.recent).unwrap_or(count);
             if at < found.len() {
                 count = (count + 1).min(found.len());
                 found[at..count].rotate_right(1);
-                let Row { principal, under_way, late, .. } = *row;
+                let Row { principal, in_flight, recent, .. } = *row;
                 let name = self.name_of(principal);
-                found[at] = Asker { name, under_way, part: row.requests_for(self.part(row, size)).max(1), late };
+                found[at] = Asker {
+                    name,
+                    under_way: in_flight,
+                    part: row.requests_for(self.part(row, size)).max(1),
+                    late: recent,
+                };
             }
         }
         count
@@ -354,7 +359,7 @@ mod tests {
         let (mut shares, named, later) = (Shares::new(&[]), Principal::new(7 << 32), LocalTime::default().plus(RECENT));
         shares.of(named, LocalTime::default());
         shares.name(named, b"billing");
-        shares.look(later);
+        shares.update(later);
         let mut found = [Asker::default(); 2];
         assert_eq!(shares.largest(64, &mut found), 0);
         shares.of(named, later);
@@ -378,7 +383,7 @@ mod tests {
                 model.len() - 1
             });
             let row = &shares.rows[usize::from(share.0)];
-            assert_eq!((row.principal, row.under_way), (principal, model[at].1));
+            assert_eq!((row.principal, row.in_flight), (principal, model[at].1));
             if model[at].1 > 0 && random.bool() {
                 shares.leave(share);
                 model[at].1 -= 1;
@@ -387,19 +392,19 @@ mod tests {
                 model[at].1 += 1;
             }
             if step % 200 == 0 {
-                shares.look(now);
-                assert!(model.iter().filter(|(_, under_way)| *under_way > 0).count() <= shares.used.len());
+                shares.update(now);
+                assert!(model.iter().filter(|(_, in_flight)| *in_flight > 0).count() <= shares.used.len());
                 assert_eq!(usize::try_from(shares.weights).unwrap(), shares.used.len());
             }
         }
         shares.clear();
-        shares.look(LocalTime::new(u64::MAX));
+        shares.update(LocalTime::new(u64::MAX));
         assert_eq!((shares.used.len(), shares.free.len(), shares.weights), (0, PRINCIPALS, 0));
         assert!(shares.index.iter().all(|slot| *slot == FREE));
     }
 
     #[test]
-    fn who_finds_no_row_shares_one_and_is_not_shut_out() {
+    fn principals_without_a_row_share_one_and_are_admitted() {
         let mut shares = Shares::new(&[]);
         let rows: Vec<Share> = (1..=5_000).map(|id| shares.of(Principal::new(id << 32), LocalTime::new(1))).collect();
         assert_eq!(rows.iter().filter(|row| **row == Share::default()).count(), 5_000 - PRINCIPALS);
@@ -423,7 +428,7 @@ mod tests {
                 }
             }
             if step % 4 == 0 {
-                shares.look(now);
+                shares.update(now);
             }
         }
         assert!(admitted[0] > 2 * admitted[1] && admitted[1] > 500, "{admitted:?}");

@@ -1,9 +1,9 @@
 //! Tests flow control against a simulated cluster: servers in front of one shared queue, and clients that obey their
-//! grants, ignore them, or vanish.
+//! credits, ignore them, or vanish.
 //!
 //! **The queue**: the entries of all servers are ordered one at a time at a cost that their size fixes, and the
 //! processor stalls occasionally. So the queue grows as in an overloaded cluster.
-//! **Bounds** stated here are what users may expect; they have room for other seeds, and every test plays several.
+//! **Bounds** stated here are what users may expect; they leave a margin for other seeds, and every test plays several.
 
 #![expect(
     clippy::cast_possible_truncation,
@@ -25,7 +25,7 @@ const SERVERS: usize = 3;
 /// An entry's latency without queueing.
 const CALM: u64 = 300_000;
 
-/// A client program: how much it asks, and whether it keeps to its grant.
+/// A client program: how much it asks, and whether it keeps to its credit.
 #[derive(Clone, Copy)]
 struct Client {
     principal: Principal,
@@ -59,26 +59,26 @@ struct Flight {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Figures {
+struct Counts {
     offered: u64,
     ordered: u64,
     refused: u64,
-    held: u64,
+    deferred: u64,
     ages: Vec<u64>,
 }
 
-impl Figures {
+impl Counts {
     fn p99_ms(&mut self) -> f64 {
         self.ages.sort_unstable();
         self.ages.get(self.ages.len() * 99 / 100).map_or(0.0, |age| *age as f64 / 1e6)
     }
 }
 
-struct Trial {
+struct Model {
     random: fastrand::Rng,
     controls: Vec<Control>,
     clients: Vec<Client>,
-    grants: Vec<u16>,
+    credits: Vec<u16>,
     in_flight: Vec<u32>,
     queue: VecDeque<Flight>,
     now: u64,
@@ -95,13 +95,13 @@ struct Trial {
     waits: Vec<Span>,
 }
 
-impl Trial {
+impl Model {
     fn new(seed: u64, cost: u64, clients: Vec<Client>) -> Self {
-        let control = |place| Control::new(&Settings::default(), 65_536, place);
+        let control = |index| Control::new(&Settings::default(), 65_536, index);
         Self {
             random: fastrand::Rng::with_seed(seed),
             controls: (0..3).map(control).collect(),
-            grants: vec![u16::MAX; clients.len()],
+            credits: vec![u16::MAX; clients.len()],
             in_flight: vec![0; clients.len()],
             clients,
             queue: VecDeque::new(),
@@ -119,23 +119,23 @@ impl Trial {
         1e9 / self.cost as f64
     }
 
-    /// Runs for `ms` milliseconds with all request rates multiplied by `factor`. Returns figures per client.
-    fn play(&mut self, ms: u64, factor: f64) -> Vec<Figures> {
-        let mut figures = vec![Figures::default(); self.clients.len()];
+    /// Runs for `ms` milliseconds with all request rates multiplied by `factor`. Returns counts per client.
+    fn play(&mut self, ms: u64, factor: f64) -> Vec<Counts> {
+        let mut counts = vec![Counts::default(); self.clients.len()];
         let end = self.now + ms * 1_000_000;
         while self.now < end {
             self.now += STEP;
             if self.random.f64() < self.stalls.0 * STEP as f64 / 1e9 {
                 self.busy_until = self.busy_until.max(self.now) + self.random.u64(0..2 * self.stalls.1);
             }
-            self.order(&mut figures);
-            self.ask(factor, &mut figures);
+            self.order(&mut counts);
+            self.ask(factor, &mut counts);
             self.turn();
         }
-        figures
+        counts
     }
 
-    fn order(&mut self, figures: &mut [Figures]) {
+    fn order(&mut self, counts: &mut [Counts]) {
         let (mut count, mut busy) = (0, [0; SERVERS]);
         while let Some(next) = self.queue.front() {
             let done = self.busy_until.max(next.due) + self.cost * self.clients[next.client].shape.takes;
@@ -158,17 +158,17 @@ impl Trial {
             }
             let control = &mut self.controls[client.server];
             control.leave(flight.share);
-            self.grants[flight.client] = control.grant(flight.share);
+            self.credits[flight.client] = control.grant(flight.share);
             self.in_flight[flight.client] -= 1;
-            figures[flight.client].ordered += 1;
-            figures[flight.client].ages.push(age);
+            counts[flight.client].ordered += 1;
+            counts[flight.client].ages.push(age);
         }
         if count > 0 {
             self.controls.iter_mut().zip(busy).for_each(|(control, busy)| control.took(Span::new(busy), count));
         }
     }
 
-    fn ask(&mut self, factor: f64, figures: &mut [Figures]) {
+    fn ask(&mut self, factor: f64, counts: &mut [Counts]) {
         for (at, client) in self.clients.iter().enumerate() {
             let mean = client.per_second * factor * STEP as f64 / 1e9;
             // Approximate independent arrivals: round half the mean randomly, twice.
@@ -177,9 +177,9 @@ impl Trial {
                 asked += (mean / 2.0 + self.random.f64()) as u64;
             }
             for _ in 0..asked {
-                figures[at].offered += 1;
-                if client.keeps && self.in_flight[at] >= u32::from(self.grants[at].max(1)) {
-                    figures[at].held += 1;
+                counts[at].offered += 1;
+                if client.keeps && self.in_flight[at] >= u32::from(self.credits[at].max(1)) {
+                    counts[at].deferred += 1;
                     continue;
                 }
                 let (now, cost) = (LocalTime::new(self.now), Cost::of(client.shape.participants, client.shape.depth));
@@ -192,8 +192,8 @@ impl Trial {
                     Err(wait) => {
                         assert!(wait >= Span::millis(1) && wait <= Span::secs(1));
                         self.waits.push(wait);
-                        self.grants[at] = self.controls[client.server].grant_of(client.principal);
-                        figures[at].refused += 1;
+                        self.credits[at] = self.controls[client.server].grant_of(client.principal);
+                        counts[at].refused += 1;
                     }
                 }
             }
@@ -227,13 +227,13 @@ fn crowd(count: usize, capacity: f64, keeps: bool) -> Vec<Client> {
     (0..count).map(client).collect()
 }
 
-fn total(figures: &[Figures]) -> Figures {
-    let mut sum = Figures::default();
-    for one in figures {
+fn total(counts: &[Counts]) -> Counts {
+    let mut sum = Counts::default();
+    for one in counts {
         sum.offered += one.offered;
         sum.ordered += one.ordered;
         sum.refused += one.refused;
-        sum.held += one.held;
+        sum.deferred += one.deferred;
         sum.ages.extend(&one.ages);
     }
     sum
@@ -242,20 +242,20 @@ fn total(figures: &[Figures]) -> Figures {
 const COSTS: [u64; 3] = [2_500, 43_000, 150_000];
 
 #[test]
-fn overload_costs_the_excess_whether_clients_keep_to_grants_or_not() {
+fn overload_costs_the_excess_whether_clients_keep_to_credits_or_not() {
     for (seed, cost) in (0..6).flat_map(|seed| COSTS.map(|cost| (seed, cost))) {
         for keeps in [true, false] {
-            let mut trial = Trial::new(seed, cost, crowd(9, 1e9 / cost as f64, keeps));
-            trial.play(200, 0.8);
-            let mut calm = total(&trial.play(500, 0.8));
+            let mut model = Model::new(seed, cost, crowd(9, 1e9 / cost as f64, keeps));
+            model.play(200, 0.8);
+            let mut calm = total(&model.play(500, 0.8));
             for factor in [1.5, 3.0, 10.0] {
-                trial.play(100, factor);
-                let mut busy = total(&trial.play(500, factor));
-                let goodput = busy.ordered as f64 / (trial.capacity() / 2.0);
-                let stalled = 1.0 - trial.stalls.0 * trial.stalls.1 as f64 / 1e9;
-                let told = (seed, cost, keeps, factor, goodput, busy.p99_ms(), calm.p99_ms());
-                assert!(goodput > 0.95 * stalled - 0.04, "{told:?}");
-                assert!(busy.p99_ms() < 40.0_f64.max(2.5 * calm.p99_ms()), "{told:?}");
+                model.play(100, factor);
+                let mut busy = total(&model.play(500, factor));
+                let goodput = busy.ordered as f64 / (model.capacity() / 2.0);
+                let stalled = 1.0 - model.stalls.0 * model.stalls.1 as f64 / 1e9;
+                let case = (seed, cost, keeps, factor, goodput, busy.p99_ms(), calm.p99_ms());
+                assert!(goodput > 0.95 * stalled - 0.04, "{case:?}");
+                assert!(busy.p99_ms() < 40.0_f64.max(2.5 * calm.p99_ms()), "{case:?}");
             }
         }
     }
@@ -264,63 +264,63 @@ fn overload_costs_the_excess_whether_clients_keep_to_grants_or_not() {
 #[test]
 fn a_long_pipe_is_filled_and_overload_adds_little_to_it() {
     for (seed, millis) in (0..2).flat_map(|seed| [5, 20, 100, 200].map(|millis| (seed, millis))) {
-        let mut trial = Trial::new(seed, 5_000, crowd(9, 100_000.0, true));
-        (trial.round_trip, trial.stalls) = (millis * 1_000_000, (5.0, 2_000_000));
-        trial.play(100 + 3 * millis, 1.0);
-        let within = total(&trial.play(1_000, 1.0));
-        assert_eq!(within.refused + within.held, 0, "seed {seed}, {millis} ms");
-        trial.play(500 + 10 * millis, 6.0);
-        let mut busy = total(&trial.play(2_000, 6.0));
-        let goodput = busy.ordered as f64 / (2.0 * trial.capacity());
-        let told = (seed, millis, goodput, busy.p99_ms());
-        assert!(goodput > 0.9 && busy.p99_ms() < 40.0 + 2.5 * millis as f64, "{told:?}");
+        let mut model = Model::new(seed, 5_000, crowd(9, 100_000.0, true));
+        (model.round_trip, model.stalls) = (millis * 1_000_000, (5.0, 2_000_000));
+        model.play(100 + 3 * millis, 1.0);
+        let within = total(&model.play(1_000, 1.0));
+        assert_eq!(within.refused + within.deferred, 0, "seed {seed}, {millis} ms");
+        model.play(500 + 10 * millis, 6.0);
+        let mut busy = total(&model.play(2_000, 6.0));
+        let goodput = busy.ordered as f64 / (2.0 * model.capacity());
+        let case = (seed, millis, goodput, busy.p99_ms());
+        assert!(goodput > 0.9 && busy.p99_ms() < 40.0 + 2.5 * millis as f64, "{case:?}");
     }
 }
 
 #[test]
 fn the_window_follows_a_route_that_becomes_long_under_load() {
-    let mut trial = Trial::new(1, 5_000, crowd(9, 100_000.0, true));
-    trial.stalls = (0.0, 1);
-    trial.play(500, 1.0);
-    trial.round_trip = 100_000_000;
-    trial.play(4_000, 1.0);
-    let after = total(&trial.play(500, 1.0));
-    assert_eq!(after.refused + after.held, 0);
+    let mut model = Model::new(1, 5_000, crowd(9, 100_000.0, true));
+    model.stalls = (0.0, 1);
+    model.play(500, 1.0);
+    model.round_trip = 100_000_000;
+    model.play(4_000, 1.0);
+    let after = total(&model.play(500, 1.0));
+    assert_eq!(after.refused + after.deferred, 0);
 }
 
 #[test]
 fn light_load_is_never_refused_although_the_host_stalls() {
     for seed in 0..10 {
-        let mut trial = Trial::new(seed, 2_500, crowd(6, 4_000.0, true));
-        trial.stalls = (60.0, 8_000_000);
-        let light = total(&trial.play(3_000, 1.0));
-        assert_eq!((light.refused, light.held), (0, 0), "seed {seed}");
+        let mut model = Model::new(seed, 2_500, crowd(6, 4_000.0, true));
+        model.stalls = (60.0, 8_000_000);
+        let light = total(&model.play(3_000, 1.0));
+        assert_eq!((light.refused, light.deferred), (0, 0), "seed {seed}");
     }
 }
 
 #[test]
 fn a_step_of_the_load_settles_soon_each_way() {
     for seed in 0..6 {
-        let mut trial = Trial::new(seed, 43_000, crowd(9, 1e9 / 43_000.0, true));
-        trial.stalls = (0.0, 1);
-        trial.play(500, 0.2);
-        let mut first = total(&trial.play(50, 3.0));
-        let mut then = total(&trial.play(300, 3.0));
-        let target = trial.controls[0].view().target.get() as f64 / 1e6;
+        let mut model = Model::new(seed, 43_000, crowd(9, 1e9 / 43_000.0, true));
+        model.stalls = (0.0, 1);
+        model.play(500, 0.2);
+        let mut first = total(&model.play(50, 3.0));
+        let mut then = total(&model.play(300, 3.0));
+        let target = model.controls[0].view().target.get() as f64 / 1e6;
         assert!(first.p99_ms() < 5.0 * target, "seed {seed}: {} ms at first", first.p99_ms());
         assert!(then.p99_ms() < 3.0 * target, "seed {seed}: {} ms then", then.p99_ms());
-        trial.play(50, 0.2);
-        let after = total(&trial.play(500, 0.2));
-        assert_eq!((after.refused, after.held), (0, 0), "seed {seed}");
+        model.play(50, 0.2);
+        let after = total(&model.play(500, 0.2));
+        assert_eq!((after.refused, after.deferred), (0, 0), "seed {seed}");
     }
 }
 
 #[test]
 fn a_flood_before_anything_is_known_makes_no_long_queue() {
     for (seed, cost) in (0..4).flat_map(|seed| [2_500, 43_000, 400_000].map(|cost| (seed, cost))) {
-        let mut trial = Trial::new(seed, cost, crowd(9, 1e9 / cost as f64, false));
-        trial.stalls = (0.0, 1);
-        let mut first = total(&trial.play(500, 15.0));
+        let mut model = Model::new(seed, cost, crowd(9, 1e9 / cost as f64, false));
+        model.stalls = (0.0, 1);
+        let mut first = total(&model.play(500, 15.0));
         let longest = 50.0_f64.max(cost as f64 * 1e-6 * 400.0);
         assert!(first.p99_ms() < longest, "seed {seed}, {cost} ns an entry: {} ms", first.p99_ms());
     }
@@ -329,16 +329,16 @@ fn a_flood_before_anything_is_known_makes_no_long_queue() {
 #[test]
 fn a_server_that_dies_costs_nobody_a_refusal() {
     for (seed, load) in (0..6).flat_map(|seed| [0.1, 0.3, 0.5].map(|load| (seed, load))) {
-        let mut trial = Trial::new(seed, 43_000, crowd(12, 1e9 / 43_000.0, true));
-        trial.stalls = (0.0, 1);
-        trial.play(2_000, load);
+        let mut model = Model::new(seed, 43_000, crowd(12, 1e9 / 43_000.0, true));
+        model.stalls = (0.0, 1);
+        model.play(2_000, load);
         // The others wait for D, then change the configuration, and go on.
-        trial.busy_until = trial.now + 12_000_000;
-        let waiting = total(&trial.play(12, load));
-        let now = LocalTime::new(trial.now);
-        trial.controls.iter_mut().for_each(|control| control.excuse(now));
-        let after = total(&trial.play(300, load));
-        let refused = waiting.refused + waiting.held + after.refused + after.held;
+        model.busy_until = model.now + 12_000_000;
+        let waiting = total(&model.play(12, load));
+        let now = LocalTime::new(model.now);
+        model.controls.iter_mut().for_each(|control| control.excuse(now));
+        let after = total(&model.play(300, load));
+        let refused = waiting.refused + waiting.deferred + after.refused + after.deferred;
         assert_eq!(refused, 0, "seed {seed}, {load} of the capacity");
     }
 }
@@ -348,16 +348,16 @@ fn a_greedy_principal_takes_nothing_from_the_others() {
     for seed in 0..4 {
         let mut clients = crowd(99, 23_000.0 * 0.7, true);
         clients.push(Client { principal: principal(5_000), per_second: 0.0, keeps: false, ..clients[0] });
-        let mut trial = Trial::new(seed, 43_000, clients);
-        trial.stalls = (20.0, 1_000_000);
-        trial.play(300, 1.0);
-        trial.clients[99].per_second = 50.0 * 230.0;
-        trial.play(100, 1.0);
-        let figures = trial.play(1_000, 1.0);
-        let others = total(&figures[..99]);
+        let mut model = Model::new(seed, 43_000, clients);
+        model.stalls = (20.0, 1_000_000);
+        model.play(300, 1.0);
+        model.clients[99].per_second = 50.0 * 230.0;
+        model.play(100, 1.0);
+        let counts = model.play(1_000, 1.0);
+        let others = total(&counts[..99]);
         let share = others.ordered as f64 / others.offered as f64;
         assert!(share > 0.95, "seed {seed}: the others got {share} of what they asked for");
-        assert!(figures[99].ordered > 1_000 && figures[99].refused > 0, "seed {seed}: {}", figures[99].ordered);
+        assert!(counts[99].ordered > 1_000 && counts[99].refused > 0, "seed {seed}: {}", counts[99].ordered);
     }
 }
 
@@ -369,21 +369,21 @@ fn spread(id: u64, servers: &[usize], per_second: f64, keeps: bool, shape: Shape
 
 #[test]
 fn a_flood_of_the_largest_requests_takes_nothing_from_a_modest_principal() {
-    let places: [(&[usize], &[usize]); 3] = [(&[0, 1, 2], &[0, 1, 2]), (&[0], &[0]), (&[1], &[0])];
-    for (seed, (modest_at, greedy_at)) in (0..3).flat_map(|seed| places.map(|at| (seed, at))) {
+    let layouts: [(&[usize], &[usize]); 3] = [(&[0, 1, 2], &[0, 1, 2]), (&[0], &[0]), (&[1], &[0])];
+    for (seed, (modest_at, greedy_at)) in (0..3).flat_map(|seed| layouts.map(|at| (seed, at))) {
         for (cost, takes, keeps) in [(1_000, 25, true), (1_000, 120, false), (2_500, 57, true), (2_500, 57, false)] {
             let capacity = 1e9 / cost as f64;
             let modest = spread(1, modest_at, capacity / 40.0, true, SMALL);
             let greedy = spread(2, greedy_at, 10.0 * capacity / takes as f64, keeps, largest(takes));
-            let mut trial = Trial::new(seed, cost, modest.chain(greedy).collect());
-            trial.stalls = (20.0, 1_000_000);
-            trial.play(200, 1.0);
-            let figures = trial.play(1_000, 1.0);
-            let (mut modest, greedy) = (total(&figures[..modest_at.len()]), total(&figures[modest_at.len()..]));
+            let mut model = Model::new(seed, cost, modest.chain(greedy).collect());
+            model.stalls = (20.0, 1_000_000);
+            model.play(200, 1.0);
+            let counts = model.play(1_000, 1.0);
+            let (mut modest, greedy) = (total(&counts[..modest_at.len()]), total(&counts[modest_at.len()..]));
             let (kept, lent) =
                 (modest.ordered as f64 / modest.offered as f64, (greedy.ordered * takes) as f64 / capacity);
-            let told = (seed, modest_at, greedy_at, cost, takes, keeps, kept, lent, modest.p99_ms());
-            assert!(kept > 0.99 && lent > 0.85 && modest.p99_ms() < 40.0, "{told:?}");
+            let case = (seed, modest_at, greedy_at, cost, takes, keeps, kept, lent, modest.p99_ms());
+            assert!(kept > 0.99 && lent > 0.85 && modest.p99_ms() < 40.0, "{case:?}");
         }
     }
 }
@@ -393,10 +393,10 @@ fn large_and_small_requests_that_both_flood_get_equal_time() {
     for (seed, keeps) in (0..4).flat_map(|seed| [(seed, true), (seed, false)]) {
         let small = spread(1, &[0, 1, 2], 1_200_000.0, keeps, SMALL);
         let large = spread(2, &[0, 1, 2], 1_200_000.0 / 57.0, keeps, largest(57));
-        let mut trial = Trial::new(seed, 2_500, small.chain(large).collect());
-        trial.play(300, 1.0);
-        let figures = trial.play(1_000, 1.0);
-        let ratio = (57 * total(&figures[3..]).ordered) as f64 / total(&figures[..3]).ordered as f64;
+        let mut model = Model::new(seed, 2_500, small.chain(large).collect());
+        model.play(300, 1.0);
+        let counts = model.play(1_000, 1.0);
+        let ratio = (57 * total(&counts[3..]).ordered) as f64 / total(&counts[..3]).ordered as f64;
         assert!((0.8..1.25).contains(&ratio), "seed {seed}, {keeps}: {ratio}");
     }
 }
@@ -421,18 +421,18 @@ fn a_retry_that_asks_for_a_deeper_history_pays_for_it() {
     let (mut control, now) = (Control::new(&Settings::default(), 8_192, 0), LocalTime::new(1));
     let mut share = control.admit_costing(now, principal(1), Cost::of(64, 0)).unwrap();
     control.recharge(&mut share, Cost::of(64, 16));
-    assert_eq!(control.under_way, 57);
+    assert_eq!(control.in_flight, 57);
     control.leave(share);
-    assert_eq!(control.under_way, 0);
+    assert_eq!(control.in_flight, 0);
 }
 
 #[test]
 fn equal_demands_get_equal_shares_and_nobody_starves() {
     for seed in 0..4 {
-        let mut trial = Trial::new(seed, 43_000, crowd(99, 23_000.0 * 4.0, true));
-        trial.play(200, 1.0);
-        let figures = trial.play(4_000, 1.0);
-        let rates: Vec<f64> = figures.iter().map(|one| one.ordered as f64).collect();
+        let mut model = Model::new(seed, 43_000, crowd(99, 23_000.0 * 4.0, true));
+        model.play(200, 1.0);
+        let counts = model.play(4_000, 1.0);
+        let rates: Vec<f64> = counts.iter().map(|one| one.ordered as f64).collect();
         let sum: f64 = rates.iter().sum();
         let jain = sum * sum / (rates.len() as f64 * rates.iter().map(|rate| rate * rate).sum::<f64>());
         assert!(jain >= 0.98, "seed {seed}: {jain}");
@@ -443,40 +443,40 @@ fn equal_demands_get_equal_shares_and_nobody_starves() {
 #[test]
 fn all_who_are_refused_are_asked_to_wait_about_as_long() {
     for (seed, cost) in (0..4).flat_map(|seed| COSTS.map(|cost| (seed, cost))) {
-        let mut trial = Trial::new(seed, cost, crowd(99, 1e9 / cost as f64, false));
-        trial.play(300, 2.0);
-        trial.waits.clear();
-        trial.play(1_000, 2.0);
-        trial.waits.sort_unstable();
-        let [median, longest] = [50, 99].map(|percent| trial.waits[trial.waits.len() * percent / 100]);
+        let mut model = Model::new(seed, cost, crowd(99, 1e9 / cost as f64, false));
+        model.play(300, 2.0);
+        model.waits.clear();
+        model.play(1_000, 2.0);
+        model.waits.sort_unstable();
+        let [median, longest] = [50, 99].map(|percent| model.waits[model.waits.len() * percent / 100]);
         assert!(longest.get() <= 4 * median.get(), "seed {seed}, {cost} ns an entry: {median:?}, {longest:?}");
     }
 }
 
 #[test]
 fn the_slowest_server_governs_all() {
-    let mut trial = Trial::new(3, 43_000, crowd(9, 23_000.0 * 3.0, true));
-    trial.play(500, 1.0);
-    let before = trial.controls[0].view().window;
-    trial.slow = 2_000;
-    trial.play(100, 1.0);
-    let view = trial.controls[0].view();
+    let mut model = Model::new(3, 43_000, crowd(9, 23_000.0 * 3.0, true));
+    model.play(500, 1.0);
+    let before = model.controls[0].view().window;
+    model.slow = 2_000;
+    model.play(100, 1.0);
+    let view = model.controls[0].view();
     assert!(view.window * 2 < before && view.slowest == 2, "{before}, then {view:?}");
-    trial.slow = 0;
-    trial.play(300, 1.0);
-    assert!(trial.controls[0].view().window * 2 > before);
+    model.slow = 0;
+    model.play(300, 1.0);
+    assert!(model.controls[0].view().window * 2 > before);
 }
 
 #[test]
 fn clients_that_vanish_leave_nothing_behind() {
-    let mut trial = Trial::new(3, 43_000, crowd(60, 23_000.0 * 4.0, true));
-    trial.play(300, 1.0);
-    trial.clients[5..].iter_mut().for_each(|client| client.per_second = 0.0);
-    trial.play(600, 1.0);
-    assert_eq!(trial.controls[0].view().principals, 2);
-    trial.clients.iter_mut().for_each(|client| client.per_second *= 0.1);
-    let few = total(&trial.play(500, 1.0));
-    assert_eq!(few.refused + few.held, 0);
+    let mut model = Model::new(3, 43_000, crowd(60, 23_000.0 * 4.0, true));
+    model.play(300, 1.0);
+    model.clients[5..].iter_mut().for_each(|client| client.per_second = 0.0);
+    model.play(600, 1.0);
+    assert_eq!(model.controls[0].view().principals, 2);
+    model.clients.iter_mut().for_each(|client| client.per_second *= 0.1);
+    let few = total(&model.play(500, 1.0));
+    assert_eq!(few.refused + few.deferred, 0);
 }
 
 #[test]
@@ -507,19 +507,19 @@ fn nothing_that_is_measured_can_stop_a_server() {
 }
 
 #[test]
-fn one_servers_brake_holds_all_back_and_ends_by_itself() {
-    let [mut giver, mut other] = [0, 1].map(|me| Control::new(&Settings::default(), 8_192, me));
-    let admitted_at = |millis: u64, giver: &mut Control, other: &mut Control| {
+fn one_servers_brake_slows_all_and_ends_by_itself() {
+    let [mut sender, mut other] = [0, 1].map(|me| Control::new(&Settings::default(), 8_192, me));
+    let admitted_at = |millis: u64, sender: &mut Control, other: &mut Control| {
         let now = LocalTime::new(millis * 1_000_000);
-        giver.turn(now, None, [(1, other.stated())].into_iter());
-        other.turn(now, None, [(0, giver.stated())].into_iter());
-        [giver, other].map(|control| {
+        sender.turn(now, None, [(1, other.stated())].into_iter());
+        other.turn(now, None, [(0, sender.stated())].into_iter());
+        [sender, other].map(|control| {
             control.clear();
             (0..100).filter(|_| control.admit(now, principal(1)).is_ok()).count()
         })
     };
-    assert_eq!(admitted_at(10, &mut giver, &mut other), [100; 2]);
-    giver.brake(LocalTime::new(10_000_000));
-    assert!(admitted_at(20, &mut giver, &mut other).iter().all(|count| (1..20).contains(count)));
-    assert_eq!(admitted_at(300, &mut giver, &mut other), [100; 2]);
+    assert_eq!(admitted_at(10, &mut sender, &mut other), [100; 2]);
+    sender.brake(LocalTime::new(10_000_000));
+    assert!(admitted_at(20, &mut sender, &mut other).iter().all(|count| (1..20).contains(count)));
+    assert_eq!(admitted_at(300, &mut sender, &mut other), [100; 2]);
 }

@@ -14,7 +14,7 @@
 //! maximum, because the other servers' clients share the same queue.
 //!
 //! **A silent server is not overload.** The others wait D for it, and new requests wait with them. So without overload
-//! the window has room for the requests that arrive in twice that time, and entries delayed in this way are not
+//! the window also covers the requests that arrive in twice that time, and entries delayed in this way are not
 //! measured.
 //!
 //! **A long pipe is no queue.** Between distant servers an entry is in flight for a round trip even at light load. That
@@ -33,7 +33,7 @@ pub const UNIT: u64 = 16_000;
 /// The minimum and maximum of a target that is derived from D.
 const TARGET: (Span, Span) = (Span::micros(500), Span::millis(10));
 /// The absolute minimum of the window.
-const LEAST: u32 = 4;
+const SIZE_MIN: u32 = 4;
 /// The maximum window is at least this, because this many requests at once are a burst, not overload.
 const BURST: u32 = 64;
 /// The ratio of the maximum window to the minimum window.
@@ -41,18 +41,18 @@ const RANGE: u32 = 8;
 /// The initial estimate of an entry's cost, in ns. It is high, so that a server is not flooded before it has measured.
 const COST: u64 = 20_000;
 /// The light-load baseline is the smallest interval mean within the last one to two periods of this length.
-const CALM: Span = Span::secs(5);
+const BASELINE_PERIOD: Span = Span::secs(5);
 /// For this long after the window has limited admissions, the round trip may still include a queue.
 const DRAINED: Span = Span::secs(1);
-/// The counts of admissions and refusals decay by 1 / `FORGET` at every update, so "recent" means about 60 ms.
-const FORGET: u64 = 16;
+/// The counts of admissions and refusals decay by 1 / `DECAY` at every update, so "recent" means about 60 ms.
+const DECAY: u64 = 16;
 /// The minimum and maximum retry delay.
 const RETRY: (u64, u64) = (1_000_000, 1_000_000_000);
 
 /// One request in fixed point, so that rates below one per interval can be represented.
 const PART: u64 = 256;
 /// A batch of at least this many entries gives a reliable cost sample.
-const TELLING: u32 = 8;
+const BATCH_MIN: u32 = 8;
 /// A lag older than this many intervals is not used to estimate growth.
 const RECENT_INTERVALS: u64 = 8;
 /// The cap on an entry's age and cost, so that a long stall does not distort the measurements.
@@ -90,7 +90,7 @@ pub struct Window {
     target: Span,
     size: u32,
     limit: u32,
-    looked: LocalTime,
+    updated: LocalTime,
     rests_until: LocalTime,
     ages: Mean,
     waits: Mean,
@@ -102,16 +102,16 @@ pub struct Window {
     refused: u32,
     /// The mean of the interval before.
     before: Option<u64>,
-    /// The smallest means of the current and the previous [`CALM`] period.
-    calm: [u64; 2],
-    calm_since: LocalTime,
+    /// The smallest means of the current and the previous [`BASELINE_PERIOD`] period.
+    baseline: [u64; 2],
+    baseline_since: LocalTime,
     lag: Span,
     governing: (u8, Span),
     /// How long an entry keeps this server busy, ns.
     cost: u64,
     /// Admissions per interval while the window was not limiting. Each counts as [`PART`].
     rate: u64,
-    /// Entries from before this time were delayed by a change of configuration.
+    /// Entries from before this time were delayed by an epoch change.
     excused: LocalTime,
     /// D.
     bound: Span,
@@ -120,8 +120,8 @@ pub struct Window {
     /// When the window last limited admissions, although it could still shrink.
     pressed: Option<LocalTime>,
     retry: Span,
-    /// Recent admissions and refusals. They decay at every update ([`FORGET`]).
-    late: (u64, u64),
+    /// Recent admissions and refusals. They decay at every update ([`DECAY`]).
+    recent: (u64, u64),
 }
 
 impl Window {
@@ -134,7 +134,7 @@ impl Window {
             target,
             size: 0,
             limit,
-            looked: LocalTime::default(),
+            updated: LocalTime::default(),
             rests_until: LocalTime::default(),
             ages: Mean::default(),
             waits: Mean::default(),
@@ -143,8 +143,8 @@ impl Window {
             admitted: 0,
             refused: 0,
             before: None,
-            calm: [u64::MAX; 2],
-            calm_since: LocalTime::default(),
+            baseline: [u64::MAX; 2],
+            baseline_since: LocalTime::default(),
             lag: Span::default(),
             governing: (me, Span::default()),
             cost: COST,
@@ -154,13 +154,13 @@ impl Window {
             pipe: 0,
             pressed: None,
             retry: Span::new(RETRY.0),
-            late: (0, 0),
+            recent: (0, 0),
         };
         window.size = window.rest();
         window
     }
 
-    /// Requests that may be under way.
+    /// Requests that may be in flight.
     #[inline]
     pub(super) const fn size(&self) -> u32 {
         self.size
@@ -189,19 +189,19 @@ impl Window {
 
     /// The resting size: the window when there is no overload.
     fn rest(&self) -> u32 {
-        // Room for the part of D that is distance would let a surge queue up for many round trips.
+        // Covering the part of D that is distance would let a surge queue up for many round trips.
         let silence = self.bound.get().min(AGE_MAX).saturating_sub(2 * self.pipe);
         let held_up = self.rate.saturating_mul(2 * silence / INTERVAL.get()) / PART;
         u32::try_from(held_up).unwrap_or(u32::MAX).max(self.most() / 2).clamp(1, self.limit)
     }
 
     fn least(&self) -> u32 {
-        (self.most() / RANGE).max(LEAST).min(self.limit)
+        (self.most() / RANGE).max(SIZE_MIN).min(self.limit)
     }
 
     #[inline]
-    pub(super) fn note_used(&mut self, under_way: u32, cost: u32) {
-        self.used = self.used.max(under_way);
+    pub(super) fn note_used(&mut self, in_flight: u32, cost: u32) {
+        self.used = self.used.max(in_flight);
         self.admitted += cost;
     }
 
@@ -218,7 +218,7 @@ impl Window {
         }
     }
 
-    /// Excludes earlier entries from the lag, because they waited for a change of configuration.
+    /// Excludes earlier entries from the lag, because they waited for an epoch change.
     pub(super) const fn excuse(&mut self, now: LocalTime) {
         self.excused = now;
     }
@@ -231,25 +231,25 @@ impl Window {
     pub(super) fn took(&mut self, busy: Span, count: u32) {
         let each = (busy.get() / u64::from(count.max(1))).min(AGE_MAX);
         // Cap the sample, since it may include a stall, and give larger batches more weight.
-        let (old, new) = if count < TELLING { (7, 1) } else { (1, 1) };
+        let (old, new) = if count < BATCH_MIN { (7, 1) } else { (1, 1) };
         self.cost = ((self.cost * old + each.min(self.cost * 8) * new) / (old + new)).max(1);
     }
 
     #[inline]
     pub(super) fn is_due(&self, now: LocalTime) -> bool {
-        now.since(self.looked) >= INTERVAL
+        now.since(self.updated) >= INTERVAL
     }
 
     /// Adjusts the window from the measurements since the last update.
-    pub(super) fn look(&mut self, now: LocalTime, bound: Option<Span>, lags: impl Iterator<Item = (u8, Span)>) {
-        let passed = now.since(self.looked).get() / INTERVAL.get();
-        self.looked = now;
+    pub(super) fn update(&mut self, now: LocalTime, bound: Option<Span>, lags: impl Iterator<Item = (u8, Span)>) {
+        let passed = now.since(self.updated).get() / INTERVAL.get();
+        self.updated = now;
         let was_limit = self.refused > 0 || self.used >= self.size - self.size / 8;
         self.set_target(bound);
         self.bound = bound.unwrap_or_default();
         self.measure(now, was_limit);
         let earlier = self.governing.1;
-        let others = lags.filter(|(place, _)| *place != self.me);
+        let others = lags.filter(|(index, _)| *index != self.me);
         self.governing = others.fold((self.me, self.lag), |most, other| if other.1 > most.1 { other } else { most });
         self.set_retry();
         let (target, lag) = (self.target.get(), self.governing.1.get());
@@ -298,25 +298,25 @@ impl Window {
         let age = self.ages.take();
         let wait = self.waits.take().unwrap_or(0);
         let mean = age.map(|age| age + wait);
-        if now.since(self.calm_since) >= CALM && !was_limit {
-            self.calm = [u64::MAX, self.calm[0]];
-            self.calm_since = now;
+        if now.since(self.baseline_since) >= BASELINE_PERIOD && !was_limit {
+            self.baseline = [u64::MAX, self.baseline[0]];
+            self.baseline_since = now;
         }
         if let Some(mean) = mean {
-            self.calm[0] = self.calm[0].min(mean);
+            self.baseline[0] = self.baseline[0].min(mean);
         }
-        let calm = self.calm[0].min(self.calm[1]).max(self.pipe);
+        let baseline = self.baseline[0].min(self.baseline[1]).max(self.pipe);
         let stands = mean.zip(self.before).map_or(0, |(one, other)| one.min(other));
-        self.lag = Span::new(stands.saturating_sub(calm));
+        self.lag = Span::new(stands.saturating_sub(baseline));
         self.before = mean;
     }
 
     /// Sets the retry delay to about the time needed to order the refused requests. Averages over several intervals: in
     /// a stall every request is refused, and one interval alone would lock clients out long after it.
     fn set_retry(&mut self) {
-        let late = |sum: u64, new: u32| sum - sum / FORGET + u64::from(new) * FORGET;
-        self.late = (late(self.late.0, self.admitted), late(self.late.1, self.refused));
-        let share = self.late.1 / self.late.0.max(1) + 1;
+        let recent = |sum: u64, new: u32| sum - sum / DECAY + u64::from(new) * DECAY;
+        self.recent = (recent(self.recent.0, self.admitted), recent(self.recent.1, self.refused));
+        let share = self.recent.1 / self.recent.0.max(1) + 1;
         let wait = self.target.get().max(self.governing.1.get()).saturating_mul(share);
         self.retry = Span::new(wait.clamp(RETRY.0, RETRY.1));
     }

@@ -18,7 +18,7 @@ pub const CHANCE_MAX: f64 = 0.005;
 /// Minimum number of runs per side for a verdict: 5 and 5 runs can be split in 252 ways.
 pub const RUNS_MIN: usize = 5;
 /// Maximum number of splits to try. If there are more, this many are sampled.
-const DIVISIONS_MAX: usize = 20_000;
+const SPLITS_MAX: usize = 20_000;
 /// Minimum number of values above a percentile for it to be meaningful.
 const BEYOND_MIN: f64 = 20.0;
 /// Outliers are clamped to this many median absolute deviations from the median.
@@ -128,7 +128,7 @@ pub fn judge(measures: &[Measure]) -> Verdict {
     let seen: Vec<bool> = (0..runs).map(|run| run >= before).collect();
     let (slower, faster) = (greatest(&seen, 1.0), greatest(&seen, -1.0));
     let (mut all, mut as_slow, mut as_fast) = (0_usize, 0_usize, 0_usize);
-    divisions(runs, runs - before, &mut |side| {
+    splits(runs, runs - before, &mut |side| {
         all += 1;
         as_slow += usize::from(greatest(side, 1.0).1 >= slower.1 - 1e-9);
         as_fast += usize::from(greatest(side, -1.0).1 >= faster.1 - 1e-9);
@@ -159,13 +159,13 @@ fn scaled(measure: &Measure) -> Vec<f64> {
 }
 
 /// Calls `take` with every way to choose `chosen` of `runs`, or with a random sample if there are too many.
-fn divisions(runs: usize, chosen: usize, take: &mut dyn FnMut(&[bool])) {
+fn splits(runs: usize, chosen: usize, take: &mut dyn FnMut(&[bool])) {
     let ways = (0..chosen).fold(1.0, |ways, at| ways * float(runs - at) / float(at + 1));
     let mut side: Vec<bool> = (0..runs).map(|run| run >= runs - chosen).collect();
-    if ways > float(DIVISIONS_MAX) {
+    if ways > float(SPLITS_MAX) {
         // The seed is fixed, so the same logs get the same verdict. The sample includes the observed split.
         let mut random = fastrand::Rng::with_seed(1);
-        for _ in 0..DIVISIONS_MAX {
+        for _ in 0..SPLITS_MAX {
             take(&side);
             random.shuffle(&mut side);
         }
@@ -173,7 +173,7 @@ fn divisions(runs: usize, chosen: usize, take: &mut dyn FnMut(&[bool])) {
     }
     loop {
         take(&side);
-        // Next combination: move the last movable `true` one place forward, and reset those behind it to the end.
+        // Next combination: move the last movable `true` one position forward, and reset those behind it to the end.
         let Some(at) = (1..runs).rev().find(|at| side[*at] && !side[at - 1]) else { return };
         side.swap(at - 1, at);
         let behind = side[at + 1..].iter().filter(|is| **is).count();
@@ -223,9 +223,9 @@ mod tests {
     }
 
     #[test]
-    fn every_division_comes_once() {
+    fn every_split_comes_once() {
         let mut seen = BTreeSet::new();
-        divisions(8, 3, &mut |side| {
+        splits(8, 3, &mut |side| {
             assert_eq!(side.iter().filter(|is| **is).count(), 3);
             assert!(seen.insert(side.to_vec()), "{side:?} twice");
         });

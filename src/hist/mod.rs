@@ -14,11 +14,11 @@
 //! `BaseTime`. `Tag=` is there in logs that hold several histograms for one time. `#[Event: SECONDS TEXT]` is this project's own;
 //! other readers take it for a comment.
 //!
-//! **Map.** [`mod@write`] writes a log, [`read`] reads it row by row (`decode`: a row's histogram), [`series`] keeps
+//! **Files.** [`mod@write`] writes a log, [`read`] reads it row by row (`decode`: a row's histogram), [`series`] keeps
 //! the data for summaries and plots, `select` chooses a part by `time` and tag (`tee`: from a pipe),
 //! [`merge`] merges logs, [`compare`] tests whether runs differ beyond noise, and [`plot`] draws them.
 //! **Limits.** Latencies up to an hour, to three digits.
-//! **Not here**: what is recorded (`client::stats`, `stats::metrics`).
+//! **Not here**: what is recorded (`workload::load`, `stats::metrics`).
 
 pub mod compare;
 mod decode;

@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_last_row_is_left_out_and_told() {
+    fn cut_last_row_is_left_out_and_reported() {
         let text = log();
         let end = text.len() - b"#[Event: 1.500 epoch 2: server 3  fell silent]\n".len();
         let row = text[..end - 1].iter().rposition(|byte| *byte == b'\n').unwrap() + 1;

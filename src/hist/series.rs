@@ -37,7 +37,7 @@ impl Point {
         self.values[0]
     }
 
-    /// The 99 % point.
+    /// The p99.
     #[must_use]
     pub const fn p99(&self) -> u64 {
         self.values[2]

@@ -122,7 +122,7 @@ impl Writer {
         if !self.is_appended {
             return Ok(());
         }
-        // Where the line went tells of a truncation without a race, unlike a look at the length before the write.
+        // Where the line went reveals a truncation without a race, unlike checking the length before the write.
         let end = self.file.stream_position()?;
         if end < self.whole {
             self.whole = end.saturating_sub(self.line.len() as u64);

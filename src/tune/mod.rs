@@ -1,14 +1,14 @@
 //! Tunes the host: compares it with a profile, applies the changes, and reverts them.
 //!
 //! - [`profile`]: the readable files of `tuning/`;
-//! - `processors`: which of them a profile keeps for the server;
+//! - `processors`: which processors a profile keeps for the server;
 //! - [`stages`]: the independent checks, each of which reports shortfalls with their effects and remedies;
 //! - [`host`]: reads and writes kernel and system files; [`device`]: settings of network devices;
 //! - [`record`]: what was changed, and what was there before.
 //!
 //! **Invariants**: only values that a stage names are changed. Each old value is saved to disk before the change, so a
 //! revert also undoes an interrupted apply.
-//! **Not here**: what is printed (`cli::tune`), and how a server places its own threads (`engine::place`).
+//! **Not here**: what is printed by `ordain tune`, and how a server pins its own threads.
 
 pub mod device;
 pub mod host;

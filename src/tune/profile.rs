@@ -173,9 +173,9 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named_with_their_place() {
-        let told = |text: &str| Profile::parse("mine.toml", text).unwrap_err().to_string();
-        assert!(told("fifo = true\ngovernour = \"performance\"\n").contains("line 2: unknown field `governour`"));
+    fn mistakes_are_named_with_their_line() {
+        let seen = |text: &str| Profile::parse("mine.toml", text).unwrap_err().to_string();
+        assert!(seen("fifo = true\ngovernour = \"performance\"\n").contains("line 2: unknown field `governour`"));
         assert!(Profile::find("dedicatd").unwrap_err().to_string().contains("choose dedicated, shared or laptop"));
         assert!(Profile::find("/no/such.toml").unwrap_err().to_string().contains("/no/such.toml"));
     }

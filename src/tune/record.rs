@@ -134,7 +134,7 @@ impl Record {
         Ok(answer)
     }
 
-    /// Reverts the changes of the stages that `wanted` selects, latest first, and reports each to `tell`.
+    /// Reverts the changes of the stages that `wanted` selects, latest first, and reports each to `report`.
     ///
     /// # Errors
     /// If the remaining changes cannot be saved.
@@ -142,7 +142,7 @@ impl Record {
         &mut self,
         host: &Host,
         wanted: impl Fn(&str) -> bool,
-        mut tell: impl FnMut(&Change, &Undone),
+        mut report: impl FnMut(&Change, &Undone),
     ) -> Result<(), RecordError> {
         self.stages.retain(|stage| !wanted(stage));
         self.managed.retain(|_| !wanted("interrupts"));
@@ -160,7 +160,7 @@ impl Record {
                 Ok(now) => Undone::Foreign(now),
                 Err(error) => Undone::Refused(error),
             };
-            tell(&change, &undone);
+            report(&change, &undone);
             if !matches!(undone, Undone::Refused(_)) {
                 self.changes.remove(at);
                 self.save(host)?;

@@ -715,7 +715,7 @@ fn missed_target_is_told_with_what_was_measured() {
         let output = stand_in.ordain(&flags);
         let text = stderr(&output);
         assert_eq!(output.status.code(), Some(1), "{text}");
-        assert!(text.contains("--target-p99 was missed: the 99 % point is ") && text.contains("target 1 us"), "{text}");
+        assert!(text.contains("--target-p99 was missed: p99 is ") && text.contains("target 1 us"), "{text}");
     });
 }
 

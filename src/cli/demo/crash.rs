@@ -1,6 +1,6 @@
 //! `--crash`: one server is killed under the load and started again, and what that cost is read from the trace.
 //!
-//! **Which.** Server 1: it would also lead the configuration change that closes its place, so its loss costs the most.
+//! **Which.** Server 1: it would also lead the epoch change that excludes it, so its loss costs the most.
 //! **When.** Half-way through the measured time. It restarts with empty memory a second later (or after an eighth of
 //! that time, if that is less).
 //! **Limits**: the reported D is the largest of the survivors' at the time of the kill, and up to 0.1 s old.
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{PATIENCE, Servers};
+use super::{START_STOP_TIMEOUT, Servers};
 use crate::cli::{Error, out};
 use crate::client::trace::Line;
 use crate::engine::clock;
@@ -24,14 +24,14 @@ use crate::workload::longest_gap::{Stalls, of_loss};
 /// The server that is killed.
 const VICTIM: u8 = 1;
 /// Polling interval.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The timing of the kill and the restart.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Crash {
     killed: LocalTime,
     /// The survivors' D at the time of the kill, in ns.
-    bound_ns: u64,
+    failure_timeout_ns: u64,
     /// How long from the restart until it was a member again; none: it was not.
     back: Option<Span>,
 }
@@ -45,7 +45,7 @@ pub(super) struct Cost {
     stall_ms: f64,
     /// The same for clients of the killed server, which had to ask another.
     stall_killed_ms: f64,
-    /// D, when it was killed.
+    /// The failure timeout when it was killed.
     d_ms: f64,
     /// From its restart until it was a member again; null: it was not in time.
     back_ms: Option<f64>,
@@ -65,13 +65,13 @@ impl Crash {
         if !wait_for(is_half, ended) {
             return Ok(None);
         }
-        let bound_ns = survivors(&config).filter_map(|id| order(&config, id, "d_ns")).max();
+        let failure_timeout_ns = survivors(&config).filter_map(|id| order(&config, id, "d_ns")).max();
         // Until they have enough measurements, the servers use the largest allowed D.
-        let bound_ns = bound_ns.unwrap_or(config.settings().bound.ceil.get());
+        let failure_timeout_ns = failure_timeout_ns.unwrap_or(config.settings().bound.ceil.get());
         let killed = clock::monotonic();
         servers.kill(VICTIM)?;
         out::note(format_args!("server {VICTIM} killed with SIGKILL: it loses all its memory"));
-        let mut crash = Self { killed, bound_ns, back: None };
+        let mut crash = Self { killed, failure_timeout_ns, back: None };
         let down = Span::secs(1).min(Span::new(phase.duration.get() / 8));
         if !wait_for(|| clock::monotonic() >= killed.plus(down), ended) {
             return Ok(Some(crash));
@@ -79,13 +79,13 @@ impl Crash {
         let restarted = clock::monotonic();
         let pid = servers.restart(VICTIM)?;
         out::note(format_args!("server {VICTIM} started again: it copies the state of the others"));
-        let give_up = restarted.plus(PATIENCE);
-        while crash.back.is_none() && clock::monotonic() < give_up {
+        let deadline = restarted.plus(START_STOP_TIMEOUT);
+        while crash.back.is_none() && clock::monotonic() < deadline {
             if is_back(&config, pid) {
                 crash.back = Some(clock::monotonic().since(restarted));
                 out::note(format_args!("server {VICTIM} is a member again: it has caught up, and takes requests"));
             } else {
-                std::thread::park_timeout(LOOK);
+                std::thread::park_timeout(POLL_INTERVAL);
             }
         }
         Ok(Some(crash))
@@ -99,7 +99,7 @@ impl Crash {
             killed: VICTIM,
             stall_ms: ms(others),
             stall_killed_ms: ms(own),
-            d_ms: ms(Span::new(self.bound_ns)),
+            d_ms: ms(Span::new(self.failure_timeout_ns)),
             back_ms: self.back.map(ms),
         }
     }
@@ -129,13 +129,13 @@ impl Cost {
     }
 }
 
-/// Waits until `come` is true; returns false if the run ended first.
-fn wait_for(come: impl Fn() -> bool, ended: &dyn Fn() -> bool) -> bool {
-    while !come() {
+/// Waits until `condition` is true; returns false if the run ended first.
+fn wait_for(condition: impl Fn() -> bool, ended: &dyn Fn() -> bool) -> bool {
+    while !condition() {
         if ended() {
             return false;
         }
-        std::thread::park_timeout(LOOK);
+        std::thread::park_timeout(POLL_INTERVAL);
     }
     !ended()
 }

@@ -2,9 +2,9 @@
 //!
 //! **Invariants**: its servers end with it, also when it is interrupted, fails or is killed; nothing is left on disk but
 //! the trace asked for, unless it is killed: then its directory under the system's temporary one stays.
-//! With `--crash` one server is killed half-way and started again (`demo/crash.rs`).
 //!
-//! **Not here**: the servers' processes (`demo/servers.rs`), the load ([`crate::workload::load`]), the judge ([`crate::workload::verify`]).
+//! **Files**: `servers` runs the processes, `crash` kills one and measures the cost.
+//! **Not here**: the load ([`crate::workload::load`]), the checker ([`crate::workload::verify`]).
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::OnceLock;
@@ -26,10 +26,10 @@ use crate::client::{seed, trace};
 use crate::engine::clock;
 use crate::engine::net::Coalesce;
 use crate::types::{OrderNo, Span};
-use crate::workload::load::report::Report;
+use crate::workload::load::report::{self, Report};
 use crate::workload::load::{Arrival, Files, Generator, Phase, Plan, Skew};
 use crate::workload::output_file::{Kind, Output};
-use crate::workload::verify::{Options, Report as Judged, Trace, check};
+use crate::workload::verify::{Options, Report as Checked, Trace, check};
 
 const EXAMPLES: &str = "Examples:
   ordain demo
@@ -38,7 +38,7 @@ const EXAMPLES: &str = "Examples:
   ordain demo --servers 5 --rate 20000 --duration 5s --json";
 
 /// How long servers may take to form an instance, and to end.
-const PATIENCE: Span = Span::secs(15);
+const START_STOP_TIMEOUT: Span = Span::secs(15);
 /// Load before the measured time.
 const WARMUP: Span = Span::secs(1);
 /// Sessions of the load.
@@ -116,12 +116,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let output = output.map_or_else(|| Output::plan("--trace", &trace_path, Kind::Trace), Ok)?;
     let (report, crash) = load(args, &mut servers, output, &stop)?;
     let interrupted = stop.is_set();
-    let ended_well = servers.end()?;
+    let exited_cleanly = servers.end()?;
     let cost = crash.map(|crash| Ok::<_, Error>(crash.cost(&trace::read(&trace_path)?))).transpose()?;
     let traces = [Trace::open(&trace_path)?];
-    let judged = check(&traces, Options { from: Some(OrderNo::new(1)), ..Options::default() })?;
+    let checked = check(&traces, Options { from: Some(OrderNo::new(1)), ..Options::default() })?;
     // The run proves nothing if no request was ordered or a server did not exit cleanly.
-    let verified = judged.verified() && judged.ordered > 0 && ended_well;
+    let verified = checked.verified() && checked.ordered > 0 && exited_cleanly;
     if args.json {
         let json = Json { report: &report, verified, crash: cost, interrupted };
         out::line(serde_json::to_string(&json).unwrap_or_default())?;
@@ -131,12 +131,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             out::text(cost.text())?;
         }
         if verified {
-            out::text(proof(&judged, &report))?;
-        } else if ended_well {
+            out::text(proof(&checked, &report))?;
+        } else if exited_cleanly {
             out::line("the check of all answers, those of the warm-up included, found:")?;
-            out::text(verify::text(&judged))?;
+            out::text(verify::text(&checked))?;
         } else {
-            out::line("order not verified: a server did not end well")?;
+            out::line("order not verified: a server did not exit cleanly")?;
         }
     }
     for warning in show::warnings(&report) {
@@ -153,10 +153,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 }
 
 /// What the check of a verified run has found.
-fn proof(judged: &Judged, report: &Report) -> String {
-    let Judged { ordered, order_first, order_last, participants, history_entries, .. } = judged;
+fn proof(checked: &Checked, report: &Report) -> String {
+    let Checked { ordered, order_first, order_last, participants, history_entries, .. } = checked;
     let (measured, warmup) = (report.ordered, ordered.saturating_sub(report.ordered));
-    let missing = match judged.holes {
+    let missing = match checked.holes {
         0 => "none missing".to_owned(),
         holes => format!("{holes} to requests that got no answer"),
     };
@@ -170,7 +170,7 @@ fn proof(judged: &Judged, report: &Report) -> String {
 }
 
 fn seconds(span: Span) -> String {
-    format!("{} s", crate::workload::load::report::seconds(span))
+    format!("{} s", report::seconds(span))
 }
 
 /// Runs the load, and the crash alongside it if requested.
@@ -203,7 +203,7 @@ fn load(
     let phase = Phase { rate: args.rate, warmup: WARMUP, duration: args.duration };
     let begun = OnceLock::new();
     let load = || -> Result<Report, Error> {
-        let mut generator = Generator::connect(plan, files, PATIENCE, &|| stop.is_set())?;
+        let mut generator = Generator::connect(plan, files, START_STOP_TIMEOUT, &|| stop.is_set())?;
         begun.get_or_init(clock::monotonic);
         Ok(load::one(&mut generator, phase, &processes, stop)?)
     };

@@ -14,7 +14,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::PATIENCE;
+use super::START_STOP_TIMEOUT;
 use crate::cli::config::load;
 use crate::cli::load::Interrupt;
 use crate::cli::target::Target;
@@ -25,7 +25,7 @@ use crate::server::config::{Config, template};
 use crate::types::Span;
 
 /// Servers that stop together have ended by then.
-const HURRY_AFTER: Span = Span::secs(2);
+const SECOND_SIGNAL_AFTER: Span = Span::secs(2);
 
 /// A directory that is removed when dropped.
 pub(super) struct Scratch(pub(super) PathBuf);
@@ -144,7 +144,7 @@ impl Servers {
     }
 
     fn wait_ready(&mut self, stop: &Interrupt) -> Result<(), Error> {
-        let until = clock::monotonic().plus(PATIENCE);
+        let until = clock::monotonic().plus(START_STOP_TIMEOUT);
         for at in 0..self.children.len() {
             let log = self.log(at + 1);
             while !fs::read_to_string(&log).is_ok_and(|text| text.contains("ready: instance")) {
@@ -172,14 +172,14 @@ impl Servers {
     /// returns false.
     pub(super) fn end(&mut self) -> Result<bool, Error> {
         self.terminate_all();
-        // If one is down, the others stay for the order's sake until they get a second signal.
-        let hurry_at = clock::monotonic().plus(HURRY_AFTER);
-        while clock::monotonic() < hurry_at && self.children.iter_mut().any(runs) {
+        // If one is down, the others keep running to preserve the order, until they get a second signal.
+        let again_at = clock::monotonic().plus(SECOND_SIGNAL_AFTER);
+        while clock::monotonic() < again_at && self.children.iter_mut().any(runs) {
             std::thread::park_timeout(Duration::from_millis(5));
         }
         self.terminate_all();
-        let until = clock::monotonic().plus(PATIENCE);
-        let mut well = true;
+        let until = clock::monotonic().plus(START_STOP_TIMEOUT);
+        let mut clean = true;
         for (at, child) in self.children.iter_mut().enumerate() {
             let status = loop {
                 match child.try_wait() {
@@ -190,14 +190,14 @@ impl Servers {
                 }
             };
             if !status.success() {
-                well = false;
+                clean = false;
                 out::note(format_args!("ordain: server {} ended with {status}; its log ends:", at + 1));
                 let log = fs::read_to_string(self.dir.0.join(format!("log-{}", at + 1))).unwrap_or_default();
                 let lines: Vec<&str> = log.lines().collect();
                 lines[lines.len().saturating_sub(10)..].iter().for_each(out::note);
             }
         }
-        Ok(well)
+        Ok(clean)
     }
 }
 

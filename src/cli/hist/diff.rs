@@ -14,8 +14,8 @@ const EXAMPLES: &str = "Examples:
   ordain hist diff a.hlog b.hlog
   ordain hist diff --before old-*.hlog --after new-*.hlog
 
-Two single logs show a difference, but not whether it is more than noise: that takes at least 5 runs a side. Take turns \
-(old, new, old, new, ..), so that whatever else changes on the machine meets both sides alike. Equal sides are called slower \
+Two single logs show a difference, but not whether it is more than noise: that takes at least 5 runs a side. Alternate them \
+(old, new, old, new, ..), so that whatever else changes on the machine affects both sides alike. Equal sides are called slower \
 at most once in 200 times. Exit status 1: the later runs are slower.";
 
 /// Written by hand, because the generated usage would allow more than two logs without a flag.
@@ -115,7 +115,7 @@ fn table(measures: &[Measure], verdict: Verdict) -> String {
     let has_noise = runs.0 + runs.1 > 2;
     let mut text = format!("{:<20} {:>12} {:>12} {:>10} {:>10}\n", "us", "before", "after", "change", "noise");
     for measure in measures {
-        let name = measure.tag.as_ref().map_or(measure.point.to_owned(), |tag| format!("{tag} {}", measure.point));
+        let name = name(measure);
         let noise = if has_noise { format!("{:.1} %", 100.0 * measure.noise()) } else { "unknown".to_owned() };
         text += &format!(
             "{name:<20} {:>12.1} {:>12.1} {:>10} {noise:>10}\n",
@@ -124,17 +124,13 @@ fn table(measures: &[Measure], verdict: Verdict) -> String {
             change(measure)
         );
     }
-    let name = |at: usize| {
-        let measure = &measures[at];
-        measure.tag.as_ref().map_or(measure.point.to_owned(), |tag| format!("{tag} {}", measure.point))
-    };
     let chance = |chance: f64| format!("equal sides differ as much {:.2} times in 100", 100.0 * chance);
     text + &match verdict {
         Verdict::Slower { measure, chance: of } => {
-            format!("slower: {} by {} ({})\n", name(measure), change(&measures[measure]), chance(of))
+            format!("slower: {} by {} ({})\n", name(&measures[measure]), change(&measures[measure]), chance(of))
         }
         Verdict::Faster { measure, chance: of } => {
-            format!("faster: {} by {} ({})\n", name(measure), change(&measures[measure]), chance(of))
+            format!("faster: {} by {} ({})\n", name(&measures[measure]), change(&measures[measure]), chance(of))
         }
         Verdict::Same => "no difference beyond the noise between runs\n".to_owned(),
         Verdict::CannotTell => format!(
@@ -143,6 +139,10 @@ fn table(measures: &[Measure], verdict: Verdict) -> String {
             runs.0, runs.1
         ),
     }
+}
+
+fn name(measure: &Measure) -> String {
+    measure.tag.as_ref().map_or(measure.point.to_owned(), |tag| format!("{tag} {}", measure.point))
 }
 
 fn change(measure: &Measure) -> String {

@@ -1,6 +1,6 @@
 //! `ordain hist`: tools for interval logs, which `ordain load --hist` and servers write in the HdrHistogram format.
 //!
-//! **Not here**: the format, and what is done with it ([`crate::hist`]).
+//! **Files**: `show` and `diff`; `merge` and `plot` are here. **Not here**: the format and the algorithms ([`crate::hist`]).
 
 mod diff;
 mod show;
@@ -42,7 +42,7 @@ enum Command {
     Diff(diff::Args),
     /// Make one log of several that were written at the same time
     Merge(Merge),
-    /// Draw how latencies are distributed, and how they went over time
+    /// Plot the latency distribution, and latency over time
     Plot(Plot),
 }
 
@@ -65,7 +65,7 @@ struct Merge {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   ordain hist plot before.hlog after.hlog -o runs.svg
-  ordain hist plot run.hlog d/state-1/server-1.hlog -o run.svg   changes of configuration are marked
+  ordain hist plot run.hlog d/state-1/server-1.hlog -o run.svg   epoch changes are marked
 
 Logs that overlap in time share their time axis; others each begin at 0. Seconds given to --from and --to are those of this axis.")]
 struct Plot {

@@ -114,7 +114,7 @@ impl Row {
     }
 }
 
-/// Fixed columns of figures, in microseconds.
+/// Fixed columns of numbers, in microseconds.
 fn table(summaries: &[Summary]) -> String {
     let mut text = format!(
         "{:>10} {:>9} {:>10} {:>10} {:>10} {:>10} {:>10} {:>10}  {}\n",

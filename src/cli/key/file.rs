@@ -8,6 +8,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use crate::keys::keyring::Keyring;
+use crate::server::startup::permissions;
 
 /// Returns where the previous file is.
 pub(super) fn replace(path: &Path, before: &Keyring, after: &Keyring) -> io::Result<PathBuf> {
@@ -20,7 +21,7 @@ pub(super) fn replace(path: &Path, before: &Keyring, after: &Keyring) -> io::Res
         }
         opened => opened?,
     };
-    let dir = crate::server::startup::permissions::parent(&path);
+    let dir = permissions::parent(&path);
     let write = || {
         if Keyring::read(&path).map_err(io::Error::other)? != *before {
             return Err(io::Error::other("another command has changed it meanwhile; run this one again"));

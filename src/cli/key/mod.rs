@@ -4,6 +4,8 @@
 //! travels under a key that may be stolen.
 //! **Invariants**: without `--force`, a step is refused if it would split the servers, lock out a client that may still
 //! be at work, or revoke a name that nobody is known to have.
+//! **Files**: `ready` checks that a step is safe, `file` replaces the key file, `reload` hands it to the servers, and
+//! `principals` lists who was given a key.
 //! **Not here**: the file's format, and what a step does to it ([`crate::keys::keyring`]).
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -20,7 +22,7 @@ use crate::types::Span;
 use crate::wire::auth::MONITOR;
 
 mod file;
-pub(crate) mod principals;
+pub(super) mod principals;
 mod ready;
 mod reload;
 
@@ -81,7 +83,7 @@ enum Step {
         #[arg(long)]
         force: bool,
     },
-    /// Put this host's key file in force at its servers, without a restart
+    /// Make this host's servers load its key file, without a restart
     #[command(after_help = HELP)]
     Reload {
         #[command(flatten)]
@@ -89,7 +91,7 @@ enum Step {
         /// Reload only the server with this process id
         #[arg(long, value_name = "PID")]
         pid: Option<u32>,
-        /// Also if that takes a revocation back, or cuts a server off from its peers
+        /// Even if that undoes a revocation, or cuts a server off from its peers
         #[arg(long)]
         force: bool,
     },
@@ -151,7 +153,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         Step::Reload { pid, force, .. } => {
             let servers = match pid {
                 Some(pid) => vec![(format!("process {pid}"), Some(*pid))],
-                None => reload::of_this_host(&config, &source()?.look().servers)?,
+                None => reload::of_this_host(&config, &source()?.collect().servers)?,
             };
             return reload::all(&servers, &before, *force).map(|()| ExitCode::SUCCESS);
         }
@@ -173,7 +175,7 @@ fn known(
     let listed = principals::read(config);
     let mut names: Vec<String> = listed.split_whitespace().chain(ring.revoked()).map(str::to_owned).collect();
     if !names.iter().any(|known| known == name) {
-        let flows = source()?.look().servers.into_iter().filter_map(|server| server.flow);
+        let flows = source()?.collect().servers.into_iter().filter_map(|server| server.flow);
         names.extend(flows.flat_map(|flow| flow.shares).map(|share| share.principal));
     }
     let monitor = format!("{MONITOR}{name}");

@@ -13,7 +13,7 @@ use crate::keys::{decode, regular};
 use crate::server::config::Config;
 use crate::server::startup::permissions;
 
-/// Room for 30,000 of the longest names.
+/// Enough for 30,000 of the longest names.
 const BYTES_MAX: u64 = 1 << 20;
 
 /// Where the file is.

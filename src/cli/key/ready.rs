@@ -14,7 +14,7 @@ use crate::keys::keyring::KeyId;
 use crate::types::Span;
 
 /// How long a server may take to act on a SIGHUP that was sent just before this command.
-const RELOAD_PATIENCE: Span = Span::millis(1_500);
+const RELOAD_TIMEOUT: Span = Span::millis(1_500);
 
 /// Every server must accept the key that they are about to use.
 pub(super) fn to_switch(source: &Source, new: KeyId) -> Result<(), Error> {
@@ -37,7 +37,7 @@ pub(super) fn to_end(source: &Source, new: KeyId, quiet: Span) -> Result<(), Err
             "server {id} does not say for how long it has watched for old keys; run this on its host, or go on with --force"
         ))),
         Some((Some(ms), id)) if ms < quiet_ms => Err(Error::no(format!(
-            "server {id} was started or reloaded {} s ago, and cannot tell who used an old key before; try again in {} s, \
+            "server {id} was started or reloaded {} s ago, and cannot know who used an old key before; try again in {} s, \
              or go on with --force",
             ms / 1_000,
             (quiet_ms - ms).div_ceil(1_000)
@@ -47,15 +47,15 @@ pub(super) fn to_end(source: &Source, new: KeyId, quiet: Span) -> Result<(), Err
 }
 
 fn all_servers(source: &Source, verb: &str, is_ready: impl Fn(&Keys) -> bool) -> Result<Vec<Report>, Error> {
-    let until = clock::monotonic().plus(RELOAD_PATIENCE);
+    let until = clock::monotonic().plus(RELOAD_TIMEOUT);
     loop {
-        let servers = source.look().servers;
+        let servers = source.collect().servers;
         let checked = (1..).zip(&servers).try_for_each(|(id, server)| match held_by(server) {
             Some(keys) if is_ready(keys) => Ok(()),
             Some(_) => Err(Error::no(format!(
                 "server {id} does not {verb} the new key yet; copy this host's key file there, and reload that server"
             ))),
-            None if let Some(other) = &server.stranger => Err(Error::unreachable(instance::stranger(id, other))),
+            None if let Some(other) = &server.stranger => Err(Error::unreachable(instance::foreign(id, other))),
             None => Err(Error::unreachable(format!(
                 "server {id} does not say which keys it has; start or upgrade it, or go on without it with --force"
             ))),

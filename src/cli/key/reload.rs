@@ -62,7 +62,7 @@ fn unanswered(name: &str, cause: &io::Error) -> Error {
              release, restart it instead, once `ordain status --check` succeeds"
         )),
         ErrorKind::WouldBlock | ErrorKind::TimedOut => Error::unreachable(format!(
-            "{name} has not answered in time, and may still take the keys; look at its disk, and at `ordain status`"
+            "{name} has not answered in time, and may still take the keys; check its disk, and `ordain status`"
         )),
         _ => Error::unreachable(format!("{name}: {cause}")),
     }

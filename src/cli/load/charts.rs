@@ -11,7 +11,7 @@ use crate::workload::load::timeline::{Count, Timeline};
 
 const WIDTH: u32 = 1_000;
 const PANEL: u32 = 210;
-/// Room for the labels left of a panel, above it and below it.
+/// Space for the labels left of a panel, above it and below it.
 const LEFT: u32 = 82;
 const ABOVE: u32 = 34;
 const BELOW: u32 = 26;
@@ -115,6 +115,6 @@ fn failovers(area: &Area<'_>, timeline: &Timeline, servers: u32) -> Result<(), P
     for (at, _) in timeline.events.iter().filter(|(at, _)| *at <= timeline.end()) {
         chart.draw_series(LineSeries::new([(seconds(*at), 0.0), (seconds(*at), top)], BLACK.stroke_width(2)))?;
     }
-    names.extend(timeline.events.first().map(|_| ("change of configuration", BLACK.stroke_width(2))));
+    names.extend(timeline.events.first().map(|_| ("epoch change", BLACK.stroke_width(2))));
     heading(area, if names.is_empty() { "failovers: none" } else { "failovers" }, &names)
 }

@@ -99,8 +99,8 @@ mod tests {
     fn holder_of_a_socket_is_found_and_its_time_read() {
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         // The kernel's table can skip a row while other sockets close.
-        let mut looks = (0..10).map(|_| Processes::find(&[socket.local_addr().unwrap()]));
-        let processes = looks.find(|found| found.seconds().len() > 1).expect("the socket's holder");
+        let mut attempts = (0..10).map(|_| Processes::find(&[socket.local_addr().unwrap()]));
+        let processes = attempts.find(|found| found.seconds().len() > 1).expect("the socket's holder");
         let names: Vec<String> = processes.seconds().into_keys().collect();
         assert_eq!(names, ["generator", "server_1"]);
         assert!(processes.since(&processes.seconds()).values().all(|seconds| *seconds < 0.5));

@@ -73,11 +73,11 @@ fn parts(args: &Args) -> f64 {
 
 /// A warning if so many requests may fill more than a tenth of the table of participants.
 fn table(args: &Args, requests: f64, config: &Config) -> Option<String> {
-    let (ids, room) =
+    let (ids, capacity) =
         (f64::from(args.participant_space).min(requests * parts(args)), config.settings().ledger.participants);
-    (10.0 * ids > float(room as u64)).then(|| {
+    (10.0 * ids > float(capacity as u64)).then(|| {
         format!(
-            "up to {ids:.0} of the {room} participant ids that the servers have room for (ledger.participants) stay taken \
+            "up to {ids:.0} of the {capacity} participant ids that the servers can hold (ledger.participants) stay taken \
              after this load; a smaller --participant-space takes fewer"
         )
     })

@@ -1,7 +1,8 @@
-//! `ordain load`: offer a cluster requests at a rate, and report what became of them.
+//! `ordain load`: sends requests at a given rate, and reports throughput and latency.
 //!
-//! **Not here**: the generator ([`crate::workload::load`]), the figures ([`crate::workload::load::report`]), judging them
-//! (`load/targets.rs`), what a load takes from the cluster's users (`load/harm.rs`).
+//! **Files**: `search` finds the highest rate, `targets` decides pass or fail, `harm` warns of side effects, [`cpu`]
+//! measures processor time, [`show`] prints text and JSON, `report` and `charts` write the HTML page.
+//! **Not here**: the generator ([`crate::workload::load`]) and its results ([`crate::workload::load::report`]).
 
 mod charts;
 pub mod cpu;
@@ -25,7 +26,7 @@ use self::show::{Bar, Step, Verdict};
 use self::targets::{Share, Targets};
 use super::serve::count_signals;
 use super::target::instance::{self, Expected};
-use super::target::{Target, confirm_wait, number, rate, span};
+use super::target::{Target, check_server, confirm_wait, number, rate, server_id, span};
 use super::{Error, Status, out};
 use crate::client::sans_io::Choice;
 use crate::client::seed;
@@ -33,7 +34,7 @@ use crate::engine::clock;
 use crate::engine::net::Coalesce;
 use crate::server::config::Config;
 use crate::stats::read::Snapshot;
-use crate::types::{PARTICIPANTS_MAX, Refusal, ServerId, Span, Timestamp};
+use crate::types::{PARTICIPANTS_MAX, Refusal, Span, Timestamp};
 use crate::wire::auth::MONITOR;
 use crate::workload::load::report::{Report, seconds};
 use crate::workload::load::{Arrival, Files, Generator, LoadError, Phase, Plan, Progress, Skew};
@@ -48,7 +49,7 @@ const EXAMPLES: &str = "Examples:
 The transactions of a load are real. They take order numbers, and push older records out of retention. Each participant id \
 stays in the servers' table (ledger.participants), and each of --clients holds a session while the load runs.
 
-Latency counts from when each request was due, so that a stall shows, until its place was told, provisionally or not. \
+Latency counts from when each request was due, so that a stall shows, until it was answered, provisionally or not. \
 Exit status 1: a number was given twice, all was refused, a target was missed, or the run was interrupted; 69: nothing was answered.";
 
 /// What `ordain load` takes.
@@ -59,13 +60,13 @@ pub struct Args {
     target: Target,
     #[command(flatten)]
     expected: Expected,
-    /// Requests a second, or `max`: search for the highest rate that keeps the targets, and confirm it
+    /// Requests a second, or `max`: search for the highest rate that meets the targets, and confirm it
     #[arg(long, value_name = "R|max")]
     rate: Rate,
     /// The measured time; with `max`, of the whole search
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = span)]
     duration: Span,
-    /// Unmeasured time at the same rate before the measured time
+    /// Warm-up at the same rate, which is not measured
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span)]
     warmup: Span,
     /// Sessions; each has up to 64 requests in flight, and those of earlier runs count until ledger.session_ttl
@@ -92,7 +93,7 @@ pub struct Args {
     /// Requests in one datagram at most; `auto`: what fits
     #[arg(long, value_name = "K|auto", default_value = "auto", value_parser = per_datagram)]
     per_datagram: PerDatagram,
-    /// Coalesce datagrams to one server in the network stack: both ways, only when sending, or never
+    /// Coalesce datagrams to one server in the network stack (GSO, GRO): both ways, only when sending, or never
     #[arg(long, value_name = "both|send|off", default_value = "both", value_parser = offload)]
     offload: Coalesce,
     /// How the start times of requests are spread
@@ -107,7 +108,7 @@ pub struct Args {
     /// Write one JSON line a request, for `ordain verify`
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// Write one page with figures, pictures, settings and machine, to send to a colleague
+    /// Write a self-contained HTML page with the results, charts, settings and machine
     #[arg(long, value_name = "FILE.html")]
     report: Option<PathBuf>,
     /// The p99 latency that must not be exceeded [with `max`: 10ms]
@@ -173,11 +174,10 @@ fn skew(text: &str) -> Result<Skew, String> {
 }
 
 fn choice(text: &str) -> Result<Choice, String> {
-    let id = text.parse::<usize>().ok().and_then(|id| id.checked_sub(1)).and_then(ServerId::from_index);
-    match id {
-        Some(server) => Ok(Choice::Server(server)),
-        None if text == "spread" => Ok(Choice::Spread),
-        None => Err("allowed: spread, or a server's id from 1".to_owned()),
+    match server_id(text) {
+        Ok(server) => Ok(Choice::Server(server)),
+        Err(_) if text == "spread" => Ok(Choice::Spread),
+        Err(_) => Err("allowed: spread, or a server's id from 1".to_owned()),
     }
 }
 
@@ -244,13 +244,13 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if last != first {
         warnings.push(format!("the order ended during the run: instance {first} was followed by {last}"));
     }
-    warnings.extend(generator.machine().other_instances().map(|(server, named)| instance::stranger(server, named)));
+    warnings.extend(generator.machine().other_instances().map(|(server, named)| instance::foreign(server, named)));
     if interrupted {
         warnings.push("interrupted: the results are of a part of the run".to_owned());
     }
     warnings.extend(verdict.targets_missed.iter().cloned());
     let lost = generator.files().lost();
-    warnings.extend(lost.iter().map(|error| format!("{error}: it ends there; the figures are of the whole run")));
+    warnings.extend(lost.iter().map(|error| format!("{error}: it ends there; the results are of the whole run")));
     warnings.iter().for_each(|warning| out::note(format_args!("ordain: {warning}")));
     if let (Some(page), Some(log), Some(timeline)) = (page, generator.files().kept(), generator.files().timeline()) {
         let (outcome, config) = (&result, config.as_ref());
@@ -304,10 +304,8 @@ fn plan(args: &Args) -> Result<(Plan, Option<Config>), Error> {
         let space = args.participant_space;
         return Err(Error::usage(format!("--participant-space {space}: fewer than the {most} of --participants")));
     }
-    if let Choice::Server(server) = args.server
-        && server.index() >= cluster.servers.len()
-    {
-        return Err(Error::usage(format!("--server {server}: the cluster has servers 1..{}", cluster.servers.len())));
+    if let Choice::Server(server) = args.server {
+        check_server(&cluster, server)?;
     }
     if args.duration == Span::default() {
         return Err(Error::usage("--duration: nothing can be measured in no time"));
@@ -332,7 +330,7 @@ fn plan(args: &Args) -> Result<(Plan, Option<Config>), Error> {
     Ok((plan, config))
 }
 
-/// The configuration changes known to this host's servers, with wall-clock times, for annotating the latency plot.
+/// The epoch changes known to this host's servers, with wall-clock times, for annotating the latency plot.
 fn changes(config: &Config) -> Vec<(Timestamp, String)> {
     let ids = config.servers().iter().map(|server| server.id);
     let read = ids.filter_map(|id| Snapshot::read(&config.stats_path(id)).ok());

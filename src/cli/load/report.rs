@@ -1,7 +1,7 @@
-//! `ordain load --report`: one page that says it all, for a colleague: figures, pictures, settings, machine.
+//! `ordain load --report`: a self-contained HTML page with results, charts, settings, machine.
 //!
 //! **Why one file.** It is sent by mail and opened years later: nothing in it is fetched from elsewhere, and it has no script.
-//! **Not here**: the figures ([`crate::workload::load::report`]), the pictures ([`crate::hist::plot`], [`charts`]).
+//! **Not here**: the results ([`crate::workload::load::report`]), the charts ([`crate::hist::plot`], [`charts`]).
 
 use std::fmt::Write as _;
 use std::fs;
@@ -33,7 +33,7 @@ pub(super) struct Page<'a> {
     pub(super) log: &'a Log,
     pub(super) timeline: &'a Timeline,
     pub(super) config: Option<&'a Config>,
-    /// Warnings to show with the figures.
+    /// Warnings to show with the results.
     pub(super) warnings: &'a [String],
 }
 
@@ -48,7 +48,7 @@ impl Page<'_> {
                 0 => String::new(),
                 not => format!("; {not} of {} were not ordered", report.offered),
             };
-            format!("{rate:.0} requests a second ordered, 99 % within {p99:.3} ms{not}")
+            format!("{rate:.0} requests a second ordered, p99 {p99:.3} ms{not}")
         } else {
             "No request was ordered".to_owned()
         };
@@ -84,8 +84,8 @@ impl Page<'_> {
     fn steps(&self) -> String {
         let (best, confirmed) = show::best(self.outcome);
         let mut text = format!(
-            "<h2>Search for the highest rate</h2>\n<p>Best: {best}{confirmed}. The pictures show all steps.</p>\n<table><tr><th>kind<th class=\"n\">seconds\
-             <th class=\"n\">offered/s<th class=\"n\">ordered/s<th class=\"n\">99&nbsp;%,&nbsp;ms<th>verdict</tr>\n"
+            "<h2>Search for the highest rate</h2>\n<p>Best: {best}{confirmed}. The charts show all steps.</p>\n<table><tr><th>kind<th class=\"n\">seconds\
+             <th class=\"n\">offered/s<th class=\"n\">ordered/s<th class=\"n\">p99,&nbsp;ms<th>verdict</tr>\n"
         );
         for step in &self.outcome.steps {
             put(
@@ -104,7 +104,7 @@ impl Page<'_> {
         text + "</table>\n"
     }
 
-    /// The longest failovers, and the changes of configuration that servers on this host know, in the order of time.
+    /// The longest failovers, and the epoch changes that servers on this host know, in the order of time.
     fn failovers(&self) -> String {
         let mut longest: Vec<_> = self.timeline.failovers().collect();
         longest.sort_by_key(|failover| std::cmp::Reverse(failover.length));
@@ -155,7 +155,7 @@ fn latencies(report: &Report) -> String {
         "send lag: how late the generator sent it",
     ];
     let mut text = "<table><tr><th>milliseconds".to_owned();
-    for point in ["50 %", "90 %", "99 %", "99.9 %", "99.99 %", "greatest"] {
+    for point in ["p50", "p90", "p99", "p99.9", "p99.99", "max"] {
         put(&mut text, format_args!("<th class=\"n\">{point}"));
     }
     text += "</tr>\n";

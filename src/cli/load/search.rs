@@ -1,4 +1,4 @@
-//! `--rate max`: chooses the steps of a search for the highest rate that keeps the targets, within a given time.
+//! `--rate max`: chooses the steps of a search for the highest rate that meets the targets, within a given time.
 //!
 //! **Short steps estimate.** The rate grows fourfold until a step fails; then the gap between the highest rate that
 //! passed and the lowest that failed is halved, geometrically. Anything else on the host can spoil a short step, so a

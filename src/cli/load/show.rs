@@ -1,6 +1,6 @@
 //! What `ordain load` shows: progress while it runs, then a table for people or JSON for programs.
 //!
-//! **Not here**: what the figures mean ([`crate::workload::load::report`]).
+//! **Not here**: what the results mean ([`crate::workload::load::report`]).
 
 use std::fmt::Write as _;
 
@@ -12,7 +12,7 @@ use super::harm::Ids;
 use super::targets::Targets;
 use crate::types::Refusal;
 use crate::workload::load::Progress;
-use crate::workload::load::report::{HELD_BACK, Report, micros};
+use crate::workload::load::report::{HELD_BACK, Report, micros, seconds};
 
 /// Progress on a terminal; silent elsewhere.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl Bar {
 fn message(progress: &Progress) -> String {
     let mut text = format!(
         "{:.1} s, {:.0}/s, {} ordered, {} in flight, p99 {:.2} ms",
-        crate::workload::load::report::seconds(progress.elapsed),
+        seconds(progress.elapsed),
         progress.rate,
         progress.ordered,
         progress.in_flight,
@@ -77,7 +77,7 @@ pub struct Step {
     pub ordered_per_s: f64,
     /// 99th percentile of the latency.
     pub p99_us: f64,
-    /// Whether it kept the targets.
+    /// Whether it met the targets.
     pub passed: bool,
     /// Why it did not pass.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -103,7 +103,7 @@ impl Step {
     }
 }
 
-/// What is said of a run besides its figures.
+/// What is said of a run besides its results.
 #[derive(Debug, Serialize)]
 pub(super) struct Verdict {
     pub(super) participant_ids: Ids,
@@ -152,9 +152,9 @@ pub(super) fn text(outcome: &Outcome, verdict: &Verdict) -> String {
     for step in &outcome.steps {
         let (kind, p99) = (step.kind(), cell((step.p99_us > 0.0).then_some(step.p99_us)));
         let Step { rate, ordered_per_s, seconds, .. } = step;
-        let figures =
+        let numbers =
             format!("{rate:>10.0}/s offered {ordered_per_s:>10.0}/s ordered in {seconds:>5.2} s   p99 {p99:>9} us");
-        line(&mut text, format_args!("{kind:<13} {figures}   {}", step.verdict()));
+        line(&mut text, format_args!("{kind:<13} {numbers}   {}", step.verdict()));
     }
     if !outcome.steps.is_empty() {
         line(&mut text, format_args!("best step     {:>12}{}", best(outcome).0, best(outcome).1));
@@ -169,14 +169,14 @@ pub(super) fn text(outcome: &Outcome, verdict: &Verdict) -> String {
 /// The result of a search, and the rest of the sentence: what confirmed it.
 pub(super) fn best(outcome: &Outcome) -> (String, String) {
     let Some(best) = outcome.best else {
-        return ("none".to_owned(), ": no rate was confirmed; the figures are of the last step".to_owned());
+        return ("none".to_owned(), ": no rate was confirmed; the results are of the last step".to_owned());
     };
     let failed = outcome.steps.iter().filter(|step| step.confirmation && !step.passed).map(|step| step.rate);
     let above = failed.filter(|rate| *rate > best).reduce(f64::min);
     let above = above.map_or_else(|| "the time allowed no more".to_owned(), |rate| format!("{rate:.0}/s was not"));
     (
         format!("{best:.0}/s"),
-        format!(", confirmed for {:.1} s ({above}); the figures are of that step", outcome.report.seconds),
+        format!(", confirmed for {:.1} s ({above}); the results are of that step", outcome.report.seconds),
     )
 }
 
@@ -253,7 +253,7 @@ pub fn table(report: &Report) -> String {
         line(
             &mut text,
             format_args!(
-                "provisional   {:>10} answers came before they were certain: {} confirmed, {} corrected",
+                "provisional   {:>10} answers came before they were final: {} confirmed, {} corrected",
                 report.provisional, report.confirmed, report.corrected
             ),
         );
@@ -270,10 +270,10 @@ pub fn table(report: &Report) -> String {
     text
 }
 
-/// Warnings to show with the figures.
+/// Warnings to show with the results.
 #[must_use]
 pub fn warnings(report: &Report) -> Vec<String> {
-    // Requests are held back from silent servers too, and a lower rate would not help.
+    // Silent servers cause backpressure too, and a lower rate would not help.
     let refusals = refusals(report).filter(|_| !report.is_unanswered());
     let mut warnings: Vec<String> = refusals.into_iter().chain(silence(report)).collect();
     if report.never_sent > 0 {
@@ -290,7 +290,7 @@ pub fn warnings(report: &Report) -> Vec<String> {
     }
     if report.duplicates + report.contradictions > 0 {
         warnings.push(format!(
-            "{} requests were told two numbers, {} numbers were told of two requests: the order is broken",
+            "{} requests got two numbers, {} numbers went to two requests: the order is broken",
             report.duplicates, report.contradictions
         ));
     }
@@ -308,8 +308,8 @@ pub(super) fn refused_counts(report: &Report) -> Option<String> {
 #[must_use]
 pub fn refusals(report: &Report) -> Option<String> {
     let refused: u64 = report.refused.values().sum();
-    let named = |(name, count): (&&'static str, &u64)| match mend(name) {
-        Some(mend) => format!("{name} {count} ({mend})"),
+    let named = |(name, count): (&&'static str, &u64)| match remedy(name) {
+        Some(remedy) => format!("{name} {count} ({remedy})"),
         None => format!("{name} {count}"),
     };
     let reasons: Vec<String> = report.refused.iter().map(named).collect();
@@ -321,8 +321,8 @@ fn silence(report: &Report) -> Option<String> {
     if report.unanswered == 0 {
         return None;
     }
-    let said = report.said.iter().map(|(name, count)| match mend(name) {
-        Some(mend) => format!("{count} times {name} ({mend})"),
+    let said = report.said.iter().map(|(name, count)| match remedy(name) {
+        Some(remedy) => format!("{count} times {name} ({remedy})"),
         None => format!("{count} times {name}"),
     });
     let said: Vec<String> = said.collect();
@@ -341,7 +341,7 @@ fn silence(report: &Report) -> Option<String> {
 }
 
 /// Advice to the user for a refusal.
-fn mend(refusal: &str) -> Option<&'static str> {
+fn remedy(refusal: &str) -> Option<&'static str> {
     if refusal == HELD_BACK {
         return Some("the servers took no more when these were due, or large answers filled the socket: lower --rate");
     }
@@ -349,7 +349,7 @@ fn mend(refusal: &str) -> Option<&'static str> {
     Some(match refusal {
         Refusal::Overloaded => "lower --rate",
         Refusal::NoQuorum => "start the servers that are down",
-        Refusal::NotMember => "the servers asked are no members: their logs say why",
+        Refusal::NotMember => "the servers asked are not members: their logs say why",
         Refusal::WindowExceeded => "lower --rate, or give more --clients",
         Refusal::SessionUnknown => "sessions had expired: run again",
         Refusal::SessionsFull => SESSIONS_FULL,
@@ -360,7 +360,7 @@ fn mend(refusal: &str) -> Option<&'static str> {
     })
 }
 
-/// What to do when there is no room for sessions.
+/// What to do when the session table is full.
 const SESSIONS_FULL: &str = "fewer --clients than ledger.sessions_per_key, or wait ledger.session_ttl, 60 s if not set, \
                              for sessions of earlier runs to end";
 
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn every_refusal_is_named_with_its_mend() {
+    fn every_refusal_is_named_with_its_remedy() {
         let refused = Refusal::ALL.into_iter().map(|refusal| (refusal.name(), 2)).collect();
         let report = Report { offered: 100, refused, ..Report::default() };
         let text = refusals(&report).unwrap();

@@ -126,7 +126,7 @@ impl Targets {
         }
         if report.latency_us.p99 > micros(target.get()) {
             let (target, measured) = (human(target), report.latency_us.p99 / 1_000.0);
-            return Some(format!("the 99 % point is {measured:.3} ms, the target {target}"));
+            return Some(format!("p99 is {measured:.3} ms, the target {target}"));
         }
         let (took, planned) = (report.seconds, seconds(duration));
         (took > 1.05 * planned + slack_s).then(|| format!("answers took {took:.3} s, the run was {planned} s"))
@@ -173,7 +173,7 @@ mod tests {
         assert!(missed(None, Some("99.9%"), 1, 0).is_empty() && missed(Some(2), Some("90"), 50, 50).is_empty());
         let share = "--target-ordered 99.9% was missed: 2 of 1000 requests unanswered (1 of them never sent)";
         assert_eq!(missed(Some(2), Some("99.9%"), 0, 2), [share]);
-        let p99 = "--target-p99 was missed: the 99 % point is 2.000 ms, the target 1 ms";
+        let p99 = "--target-p99 was missed: p99 is 2.000 ms, the target 1 ms";
         assert_eq!(missed(Some(1), Some("99.9%"), 0, 2), [p99, share]);
     }
 

@@ -1,7 +1,7 @@
 //! `ordain manual`: man pages, and completions for shells, from the definition of the commands.
 //!
 //! **Why a command.** Packagers and users who installed with cargo get the same files from the program itself, so the
-//! files always match it.
+//! files always match it. `page` lays out one man page.
 use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;

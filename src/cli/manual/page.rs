@@ -7,6 +7,8 @@
 use clap::{Arg, Command};
 use roff::{Inline, Roff, bold, italic, roman};
 
+use crate::cli::out::wrap;
+
 /// What man(1) leaves of 80 columns for an example.
 const WIDTH: usize = 71;
 
@@ -136,17 +138,6 @@ fn example(page: &mut Roff, line: &str) {
     }
     let width = if command.len() <= WIDTH { WIDTH } else { WIDTH - 6 };
     page.text([bold(wrap(words.iter().map(String::as_str), width).join(" \\\n    "))]).control("fi", []);
-}
-
-fn wrap<'a>(words: impl Iterator<Item = &'a str>, width: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    for word in words {
-        match lines.last_mut() {
-            Some(line) if line.len() + 1 + word.len() <= width => *line += &format!(" {word}"),
-            _ => lines.push(word.to_owned()),
-        }
-    }
-    lines
 }
 
 fn paragraph(page: &mut Roff, text: &str) {

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn journal_is_told_by_device_and_inode_not_by_the_variable_alone() {
+    fn journal_is_recognised_by_device_and_inode_not_by_the_variable_alone() {
         let dir = tempfile::tempdir().unwrap();
         let (journal, other) =
             (File::create(dir.path().join("a")).unwrap(), File::create(dir.path().join("b")).unwrap());

@@ -1,10 +1,10 @@
 //! A server's log, written by a dedicated thread.
 //!
 //! **Why.** Stderr may be a closed pipe, a file on a full disk or a paused terminal, so a write may block or fail. The
-//! thread that handles a server's figures, instance file and signals must do neither.
+//! thread that handles a server's metrics, instance file and signals must do neither.
 //! **Invariants**: queueing a line never blocks and never fails. Lost lines are counted, and the count is logged once
 //! writing works again.
-//! **Limits**: at most [`LINES_MAX`] queued lines. **Not here**: what is logged (`server::run`).
+//! **Limits**: at most [`LINES_MAX`] queued lines. **Not here**: what is logged (`server::supervisor`).
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use super::journald;
 /// Maximum number of queued lines.
 pub const LINES_MAX: usize = 1_024;
 /// How long the last lines are waited for at the end.
-const PATIENCE: Duration = Duration::from_millis(500);
+const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
 
 enum Message {
     Line(Level, Vec<u8>),
@@ -58,9 +58,9 @@ impl Lines {
 
     /// Waits until all lines handed over so far are written, for half a second at most.
     pub fn finish(&self) {
-        let (done, told) = mpsc::channel();
+        let (done, written) = mpsc::channel();
         if self.to.try_send(Message::Written(done)).is_ok() {
-            let _it_may_never_be = told.recv_timeout(PATIENCE);
+            let _it_may_never_be = written.recv_timeout(FINISH_TIMEOUT);
         }
     }
 
@@ -101,18 +101,18 @@ fn write(from: &Receiver<Message>, lost: &AtomicU64, mut out: impl Write, is_jou
         match message {
             Message::Line(level, line) => {
                 // Relaxed: only a counter; pairs with the add in `lose`.
-                let mut untold = lost.swap(0, Ordering::Relaxed);
-                if untold > 0
-                    && put(Level::WARN, format!("{untold} lines of the log were lost: nobody took them\n").into())
+                let mut unreported = lost.swap(0, Ordering::Relaxed);
+                if unreported > 0
+                    && put(Level::WARN, format!("{unreported} lines of the log were lost: nobody took them\n").into())
                         .is_ok()
                 {
-                    untold = 0;
+                    unreported = 0;
                 }
-                if untold > 0 || put(level, line).is_err() {
-                    untold += 1;
+                if unreported > 0 || put(level, line).is_err() {
+                    unreported += 1;
                 }
                 // Relaxed: as above.
-                lost.fetch_add(untold, Ordering::Relaxed);
+                lost.fetch_add(unreported, Ordering::Relaxed);
             }
             Message::Written(done) => {
                 let _nobody_waits_any_more = done.send(());
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_a_full_disk_refuses_are_counted_and_told_later() {
+    fn lines_that_a_full_disk_refuses_are_counted_and_reported_later() {
         let disk = Disk::default();
         let mut lines = Lines::to(disk.clone()).unwrap();
         lines.write_all(b"one\n").unwrap();
@@ -161,7 +161,7 @@ mod tests {
 
     /// The writer blocks, like a paused terminal.
     #[test]
-    fn who_logs_never_waits_for_a_reader_that_takes_nothing() {
+    fn logging_never_waits_for_a_blocked_writer() {
         let disk = Disk::default();
         let held = disk.0.lock().unwrap();
         let mut lines = Lines::to(disk.clone()).unwrap();

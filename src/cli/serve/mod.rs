@@ -1,8 +1,11 @@
 //! `ordain serve`: one server in the foreground.
+//!
+//! **Files**: [`log`] writes the log on its own thread, `log_rotation` reopens a rotated file, and `journald` adds
+//! priorities for systemd's journal.
 
-pub(crate) mod journald;
+pub(super) mod journald;
 pub mod log;
-pub(crate) mod log_rotation;
+mod log_rotation;
 use std::io;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -15,6 +18,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use self::log::Lines;
 use self::log_rotation::Stderr;
 use super::config::warn_if_open;
+use super::status::keys::of_peers;
 use super::target::OneServer;
 use super::{Error, Status, out};
 use crate::engine::net::SocketError;
@@ -30,7 +34,7 @@ const EXAMPLES: &str = "Examples:
   ordain serve --config d/ordain.toml --id 1
   ordain serve --config d/ordain.toml --id 1 --set engine.waiting=park
 
-Exit status: 0 stopped in good order; 1 it runs already, or failed while it ran; 2 usage or configuration; 77 permission; \
+Exit status: 0 stopped gracefully; 1 it runs already, or failed while it ran; 2 usage or configuration; 77 permission; \
 69 a failure that may pass, such as a busy port or too little free memory, or it stopped with requests unanswered. Starting \
 it again helps after 1 and 69, never after 2 and 77.";
 
@@ -140,7 +144,7 @@ fn end_with(parent: u32) -> Result<(), Error> {
 /// Runs the server until it is asked to end.
 ///
 /// # Errors
-/// What keeps it from starting; status 69 if that may pass, or if it could not finish what it held.
+/// What keeps it from starting; status 69 if that may pass, or if it could not answer the requests in flight.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     sighup::catch().map_err(|cause| Error::io("signal handlers", &cause))?;
     let (since, signals) = (clock::monotonic(), count(&[SIGINT, SIGTERM])?);
@@ -184,7 +188,7 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
         }
         started => started.inspect_err(|_| log.finish())?,
     };
-    server.reload.listen(Arc::new(move |rings| super::status::keys::of_peers(&config, id, rings)));
+    server.reload.listen(Arc::new(move |rings| of_peers(&config, id, rings)));
     huge_pages::lock();
     let end = supervise(server, signals);
     log.finish();
@@ -193,6 +197,6 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
         End::Cut { left } => Err(Error::unreachable(format!(
             "server {id} ended with {left} requests unanswered: too few other servers answered"
         ))),
-        End::Died => Err(Error::no(format!("server {id}: a core ended by itself; the log above says why"))),
+        End::Died => Err(Error::no(format!("server {id}: a worker thread ended unexpectedly; the log above says why"))),
     }
 }

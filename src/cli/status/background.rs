@@ -13,7 +13,7 @@ const THREADS_MAX: usize = 256;
 
 static THREADS: AtomicUsize = AtomicUsize::new(0);
 
-/// Work under way.
+/// Work in progress.
 pub(super) struct Background<T>(Receiver<T>);
 
 impl<T: Send + 'static> Background<T> {

@@ -1,7 +1,7 @@
 //! Collects the status of servers: from their stats files if those are on this host, otherwise by asking them.
 //!
 //! **Why files first.** Reading a file costs the server nothing, gives more than a reply, and shows how a dead server
-//! ended. Unless the file shows a live server, the server is asked too: its disk may stand still, `/proc` may hide
+//! ended. Unless the file shows a live server, the server is asked too: its disk may be stalled, `/proc` may hide
 //! it, or it may run on another host now.
 //! **Invariants**: a cluster always yields one report for each server, in the order of their ids.
 //! **Not here**: what reports mean ([`super::report`], [`super::verdict`]).
@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 
 use super::background::Background;
 use super::report::{Moment, Report};
-use super::verdict::{hearer, is_live};
+use super::verdict::{Verdict, hearer, is_live};
 use super::{keys, other_instances, remote};
 use crate::cli::config::{load, locate};
 use crate::cli::target::{Target, instance};
-use crate::cli::{Error, Status};
+use crate::cli::{Error, Status, out};
 use crate::client::cluster::Cluster;
 use crate::engine::clock;
 use crate::server::config::Config;
@@ -22,8 +22,8 @@ use crate::stats::read::{ReadError, Snapshot};
 use crate::types::Span;
 
 /// How long a stats file is waited for, if its server can be asked instead, and if not.
-const FILE_PATIENCE: Span = Span::secs(2);
-const ONLY_FILE_PATIENCE: Span = Span::secs(10);
+const FILE_TIMEOUT: Span = Span::secs(2);
+const ONLY_FILE_TIMEOUT: Span = Span::secs(10);
 /// A server that others hear this long after its end here runs on another host now.
 const MOVED_MS: f64 = 2_000.0;
 
@@ -91,7 +91,7 @@ impl Source {
         let config = load(path, set)?;
         let target = Target { config: Some(path.to_owned()), set: set.to_vec(), servers: Vec::new(), key: None };
         let cluster = target.cluster().inspect_err(|error| {
-            crate::cli::out::note(format_args!("ordain: {error}; only servers of this host are shown"));
+            out::note(format_args!("ordain: {error}; only servers of this host are shown"));
         });
         Ok(Self::Cluster(Box::new(config), cluster))
     }
@@ -106,20 +106,19 @@ impl Source {
     }
 
     /// Collects the status once.
-    pub(crate) fn look(&self) -> ServerReports {
+    pub(crate) fn collect(&self) -> ServerReports {
         match self {
             Self::Files(files) => {
                 let mut seen = ServerReports { servers: Vec::new(), is_cluster: false, unread: Vec::new() };
-                for (file, read) in files.iter().zip(files.chunks(1).flat_map(|one| read_all(one, ONLY_FILE_PATIENCE)))
-                {
+                for (file, read) in files.iter().zip(files.chunks(1).flat_map(|one| read_all(one, ONLY_FILE_TIMEOUT))) {
                     match read {
                         Ok(report) => seen.servers.push(report),
-                        Err(error) => seen.unread.push(told(file, error)),
+                        Err(error) => seen.unread.push(file_error(file, error)),
                     }
                 }
                 seen
             }
-            Self::Cluster(config, cluster) => look_at(config, cluster),
+            Self::Cluster(config, cluster) => collect_cluster(config, cluster),
             Self::Addresses(cluster) => {
                 ServerReports { servers: super::ask_all(cluster), is_cluster: true, unread: Vec::new() }
             }
@@ -129,7 +128,7 @@ impl Source {
     /// An error if no server answers and none has run on this host.
     pub(crate) fn nobody(&self, seen: &ServerReports) -> Option<Error> {
         if matches!(self, Self::Addresses(_)) && seen.servers.iter().all(|server| server.running.is_none()) {
-            return Some(Error::unreachable(super::verdict::Verdict::of(&seen.servers).line));
+            return Some(Error::unreachable(Verdict::of(&seen.servers).line));
         }
         let Self::Cluster(config, _) = self else { return None };
         let may_run = |server: &Report| {
@@ -155,7 +154,7 @@ impl Source {
         });
         // A closed port is reported at once, so a silent server may still be running.
         let others = if seen.servers.iter().any(|server| server.not_told == Some("no_answer")) {
-            ". If servers run on other hosts, look whether this one reaches their client ports (UDP), and whether the cluster key \
+            ". If servers run on other hosts, check whether this one reaches their client ports (UDP), and whether the cluster key \
              here is theirs"
         } else {
             ""
@@ -175,9 +174,9 @@ fn files(config: &Config) -> impl Iterator<Item = PathBuf> + '_ {
     ids.map(|id| config.stats_path(id))
 }
 
-/// Reads stats files at the same time. A disk that hangs costs `patience`, and the thread that waits for it.
-fn read_all(files: &[PathBuf], patience: Span) -> Vec<Result<Report, ReadError>> {
-    let until = clock::monotonic().plus(patience);
+/// Reads stats files at the same time. A disk that hangs costs `timeout`, and the thread that waits for it.
+fn read_all(files: &[PathBuf], timeout: Span) -> Vec<Result<Report, ReadError>> {
+    let until = clock::monotonic().plus(timeout);
     let readers: Vec<_> = files.iter().cloned().map(|file| Background::start(move || read(&file))).collect();
     let late = |file: &PathBuf| {
         let cause = io::Error::new(io::ErrorKind::TimedOut, "its disk does not answer, which the order does not need");
@@ -191,9 +190,9 @@ fn read(file: &Path) -> Result<Report, ReadError> {
     Snapshot::read(file).map(|snapshot| Report::new(file, &snapshot, moment()))
 }
 
-fn look_at(config: &Config, cluster: &Result<Cluster, Error>) -> ServerReports {
+fn collect_cluster(config: &Config, cluster: &Result<Cluster, Error>) -> ServerReports {
     let files: Vec<PathBuf> = files(config).collect();
-    let local = read_all(&files, FILE_PATIENCE);
+    let local = read_all(&files, FILE_TIMEOUT);
     let remembered =
         instance::agreed(local.iter().flatten().filter_map(|report| instance::parse(report.instance.as_ref()?).ok()));
     let unknown: Vec<usize> = (0..local.len()).filter(|at| !local[*at].as_ref().is_ok_and(is_live)).collect();
@@ -236,17 +235,17 @@ fn combine(answer: Report, found: Result<Report, ReadError>, file: &Path, unread
         }
         Err(ReadError::Io { cause, .. }) if [NotFound, NotADirectory].contains(&cause.kind()) => answer,
         Err(error) => {
-            unread.push(told(file, error));
+            unread.push(file_error(file, error));
             answer
         }
     }
 }
 
-fn id(place: usize) -> u8 {
-    u8::try_from(place + 1).unwrap_or(0)
+fn id(index: usize) -> u8 {
+    u8::try_from(index + 1).unwrap_or(0)
 }
 
-fn told(file: &Path, error: ReadError) -> Error {
+fn file_error(file: &Path, error: ReadError) -> Error {
     match error {
         ReadError::Io { cause, .. } if cause.kind() == io::ErrorKind::PermissionDenied => Error::permission(format!(
             "{}: permission denied; use sudo, or ask its server with --config FILE",

@@ -3,8 +3,13 @@
 //! **Invariants**: the JSON output has one object per server, each on one line, with every documented field; unknown
 //! values are null. An unreadable file is reported on stderr and sets the exit status; the other servers are still
 //! shown.
-//! **Not here**: collecting the status (`look`, `ask`), computing the fields ([`report`], `flow`, `keys`, `metrics`),
-//! judging the cluster's health ([`verdict`]), the tables (`line`, `table`).
+//!
+//! | step | files |
+//! |---|---|
+//! | collect | `collect`, from stats files (`background`) or over the network (`remote`); `other_instances` |
+//! | compute the fields | [`report`], [`flow`], [`keys`], [`limits`], [`retention`], [`slow`], `metrics` |
+//! | judge the cluster's health | [`verdict`] |
+//! | print | `summary` for the cluster, `table` for one server |
 use std::process::ExitCode;
 
 use serde_json::json;
@@ -15,7 +20,7 @@ use crate::engine::clock;
 use crate::types::{Instance, Span};
 
 mod background;
-pub(crate) mod collect;
+mod collect;
 pub mod flow;
 pub mod keys;
 pub mod limits;
@@ -25,16 +30,15 @@ mod remote;
 pub mod report;
 pub mod retention;
 pub mod slow;
-pub(crate) mod summary;
+pub(super) mod summary;
 mod table;
 pub mod verdict;
 
-use self::collect::ServerReports;
 use self::report::Report;
 use self::verdict::Verdict;
-pub(super) use collect::{Files, Source};
+pub(super) use collect::{Files, ServerReports, Source};
 pub(super) use table::{long, micros, or_dash};
-pub(super) use verdict::{Absence, LOOK_HERE, heard_by};
+pub(super) use verdict::{Absence, CHECK_THIS_HOST, heard_by};
 
 const HELP: &str = "Examples:
   ordain status --config d/ordain.toml
@@ -42,105 +46,104 @@ const HELP: &str = "Examples:
   ordain status --config d/ordain.toml --check
   ordain status d/state-1/server-1.stats --json
 
-With --config: whether the cluster orders, and a line a server, wherever it runs:
-ordered, orders and answers a second, latency and D. The times are of the last
-full second, from a request's stamp until it was ordered. Servers of this host
-are read from `server-N.stats` in their `state_dir`; the others are asked, with
-the cluster key. Of one whose process is gone, the figures are its last, at most
-0.1 s older than its end.
+With --config: whether the cluster orders, and a line for each server, wherever
+it runs: its last order number, orders and answers a second, latency, and D (the
+failure timeout). Latencies are of the last full second, from a request's
+timestamp until it was ordered. Servers on this host are read from
+`server-N.stats` in their `state_dir`; the others are queried, with the cluster
+key. A dead server shows its last metrics, at most 0.1 s older than its end.
 
---check prints one line and ends with 0: it orders, and any one server may be
+--check prints one line and exits with 0: it orders, and any one server may be
 stopped; 1: it orders, but something is wrong, which the line names; 69: it does
 not order, or too few servers answer to tell; 77: this user may not read the key
-or the files that would tell. A limit that is near is named, and ends with 0.
+or the stats files. A limit that is near is named, and exits with 0.
 
-What --json prints of each server; a name's end is its unit, null is what is
-not known:
-  state          member; learner: it catches up; fenced: a member in the middle
-                 of a change of configuration; draining: it was asked to stop;
-                 no_quorum: too few others are in touch; lost: too many servers
-                 lost their memory, see `ordain new-instance --help`
+What --json prints for each server; a name's suffix is its unit, and null means
+unknown:
+  state          member; learner: it is catching up; fenced: a member during an
+                 epoch change; draining: it was asked to stop; no_quorum: it
+                 reaches too few others; lost: too many servers lost their
+                 state, see `ordain new-instance --help`
   running        null: it did not answer, and its process cannot be seen here
-  frozen         its process is there, its stats file is over a second old, and
+  frozen         its process exists, its stats file is over a second old, and
                  it has not answered; paused: it is stopped, as by SIGSTOP
-  unwritten_ms   of a server that was asked: how long ago its disk last took
-                 its figures
-  denied         the file that this user may not read, if nothing else tells
-  stranger       the instance of a server that answers at this one's address,
-                 if it is not the cluster's; nothing else is then shown of it
+  unwritten_ms   for a server that was queried: the time since it last wrote
+                 its stats file
+  denied         the file that this user may not read, if no other source exists
+  stranger       the instance of a foreign server, one that answers at this
+                 address for another instance; nothing else is shown of it
   second_process
-                 id and address of a process that it hears with the id of a
-                 peer that is alive
+                 id and address of a process that uses the id of a live peer
   slow           the servers that it finds slow: id; set_aside: the order does
-                 not wait for it; cause: network or host; response_us: how long
-                 it takes to respond; given_up, if it cannot keep up: speed (the
+                 not wait for it; cause: network or host; response_us: its
+                 response time; given_up, if it cannot keep up: speed (the
                  order waits for it) or spare_vote (stop no other server)
   limits         used and limit of participant_ids and sessions, and of the
                  principal that has the most (principal_ids, principal_sessions)
   safe_to_stop   all servers are members and none is suspected: one may be
-                 stopped, and the others go on
-  d_ns           D: how long a silent server is waited for; d_parts: both hops,
-                 the wait for an acknowledgement (which counts twice), omega,
-                 relaying, and this server's own worst delay; over_d: entries
-                 that took longer, out of `completions`
-  insurance      what is done about a silent server now: off, quorum, deadline;
+                 stopped, and the others keep ordering
+  d_ns           D, the failure timeout; d_parts: both hops, the retransmission
+                 timeout (eta_ns, counted twice), the reordering window
+                 (omega_ns), the relay delay, and this server's own worst
+                 delay; over_d: entries that took longer, out of `completions`
+  insurance      the failure handling in force: off, quorum, deadline;
                  deadline_without_clock, deadline_without_bound: no provisional
                  answers while cluster time is not trusted, or D is not known or
                  at bound.ceil
-  provisional    answers given before they were certain; corrected: those that
+  provisional    answers sent before they were final; corrected: those that
                  were wrong; misorders: how often the order they were based on
-                 differed from the certain one
-  case2          what an order by time alone (each entry at its time stamp + D +
-                 eps) would have got wrong here, in any mode: found, out of
-                 judged, as a rate with its bounds at 95 % confidence (rate_min,
-                 rate_max), and by what made the smaller entry late
-  epoch_changes  the last 32 configurations that this process entered after its
-                 first (epoch_changes_total: all): what each was for (suspected,
-                 admit, drain, reopen), how long the oldest entry here had waited
-                 (blocked_ns), and when it was entered (at: wall clock, ns)
-  flow           flow control: window: requests of own clients that may be under
-                 way; how late entries are delivered here (lag_ns), where they are
-                 latest (governing_ns, slowest), and may be (target_ns); shares:
-                 the principals that ask most
+                 differed from the final one
+  case2          deadline misses: entries that ordering by deadline (timestamp +
+                 D + eps_ns) would have misordered here, in any mode: found, out
+                 of judged, as a rate with its 95 % confidence bounds (rate_min,
+                 rate_max), and by what made the earlier entry late
+  epoch_changes  this process's last 32 epoch changes (epoch_changes_total:
+                 all): the reason (suspected, admit, drain, reopen, slow), how
+                 long the oldest entry here had waited (blocked_ns), and when
+                 (at: wall clock, ns)
+  flow           flow control: window: how many requests its clients may have in
+                 flight; the delivery lag here (lag_ns), at the slowest server
+                 (governing_ns, slowest), and its target (target_ns); shares:
+                 the busiest principals
   retention      how many seconds the records cover (records_s), and the
                  transaction ids (ids_s); null while none was dropped;
                  retries_checked: a retry that comes later is refused
   keys           public ids of its cluster keys: current, and next or old during
-                 a change; old_users: the principals that it heard last with an
-                 old key; digest: the same where keys and revocations are;
+                 a rotation; old_users: the principals last seen with an old
+                 key; digest: equal on servers with equal keys and revocations;
                  age_ms: since they were loaded; see `ordain key --help`
   clock          state, and why it is not trusted (distrust); reference: the
                  server that cluster time is taken from; error_ns: how far this
                  server's can be from it; offset_ns: how far this host's wall
-                 clock is ahead of cluster time, which harms nothing; drift_ppb:
-                 how much faster its oscillator runs; stamps, sent_stamps: who
-                 stamps datagrams; hardware_stamps: whether the network device
-                 does, and why not
-  eps_ns         of a peer: the sum of both servers' errors, null if one is not
-                 trusted; of the server: the largest of them, added to D once,
-                 null while its own clock is not trusted
+                 clock is ahead of cluster time, which is harmless; drift_ppb:
+                 how much faster its oscillator runs; stamps, sent_stamps: the
+                 source of rx and tx timestamps; hardware_stamps: whether the
+                 network device provides them, or why not
+  eps_ns         the clock error bound. Of a peer: the sum of both servers'
+                 errors, null if one is not trusted; of the server: the largest
+                 of them, added to D once, null while its clock is not trusted
   peers          heard: how many ms ago, null if never; one_way_fault: it is
                  heard, and has not heard this server for a second; delay_us: by
                  cluster time, where both servers trust it; loss: the share of
                  clock requests to it, or of its replies, that was lost in
-                 the last half minute (0.01: one of a hundred)
+                 the last half minute (0.01 is 1 %)
   rates          of the last full second
-  told_by        file: everything; server: it was asked, and what it does not tell
-                 is null; null: no status, and not_told says why
+  told_by        the source. file: its stats file, which has everything; server:
+                 its reply, which has fewer fields; null: no status, and
+                 not_told says why
   recent_us      stages_us of the last full second
   stages_us      ring_wait: from ingress to order; order: from stamp to delivery;
                  of it majority_wait: until a majority held the request, and
                  promise_wait: from then until every server had promised to put
                  nothing before it; answer_wait: from delivery until packed into
-                 a datagram. The first and the last are 0.0 where one core runs
-                 both roles: it reads the clock once a round, in which both have
-                 their turn
-  loop           turns of each core that were idle, busy, or pressed: more came
-                 in than a turn takes, or something found no room to leave;
+                 a datagram. The first and the last are 0.0 where one worker
+                 thread runs both roles: it reads the clock once a turn
+  loop           each worker thread's turns: idle, busy, or pressed (more came
+                 in than a turn takes, or an output queue was full);
                  longest_turn_us is of the busy ones";
 
-/// How long an unhealthy state must last before `--check` reports it: a change of configuration takes less.
-const CHECK_PATIENCE: Span = Span::millis(1_500);
+/// How long an unhealthy state must last before `--check` reports it: an epoch change takes less.
+const CHECK_TIMEOUT: Span = Span::millis(1_500);
 
 /// What `ordain status` takes.
 #[derive(Debug, clap::Args)]
@@ -169,7 +172,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if args.check {
         return check(&source, args.json);
     }
-    let seen = source.look();
+    let seen = source.collect();
     if let Some(nobody) = source.nobody(&seen) {
         return Err(nobody);
     }
@@ -213,11 +216,11 @@ fn object(report: &Report) -> Result<(), Error> {
     Ok(out::line(text)?)
 }
 
-/// Checks the cluster's health. Polls an unhealthy cluster until it recovers or `CHECK_PATIENCE` has passed.
+/// Checks the cluster's health. Polls an unhealthy cluster until it recovers or `CHECK_TIMEOUT` has passed.
 fn check(source: &Source, json: bool) -> Result<ExitCode, Error> {
-    let until = clock::monotonic().plus(CHECK_PATIENCE);
+    let until = clock::monotonic().plus(CHECK_TIMEOUT);
     let verdict = loop {
-        let verdict = Verdict::of(&source.look().servers);
+        let verdict = Verdict::of(&source.collect().servers);
         if verdict.status == Status::Done || clock::monotonic() >= until {
             break verdict;
         }

@@ -1,7 +1,7 @@
 //! Finds the servers of another instance among those that answer at the cluster's addresses, so that no command takes
 //! their state for the cluster's ([`crate::client::instance_quorum`]).
 //!
-//! **Invariants**: a stranger's report holds nothing but its instance, and whether it has lost that. A lost one may be
+//! **Invariants**: the report of a foreign server holds nothing but its instance, and whether it has lost that. A lost one may be
 //! of this cluster, on a host that has missed `ordain new-instance`.
 use super::report::Report;
 use super::verdict::{is_live, is_member};
@@ -15,7 +15,7 @@ fn named(server: &Report) -> Option<Instance> {
     is_live(server).then(|| instance.unwrap_or(Instance::NONE))
 }
 
-/// Replaces the reports of strangers. Returns the cluster's own instance: the majority's, or else the one that is `known`.
+/// Replaces the reports of foreign servers. Returns the cluster's own instance: the majority's, or else the one that is `known`.
 pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<Instance> {
     let mut votes = InstanceVotes::new(servers.len());
     for (id, server) in (0..).map_while(ServerId::from_index).zip(&*servers) {
@@ -29,8 +29,8 @@ pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<In
         let is_disputed = votes.other_instances(named).next().is_some() || (is_outvoted && is_member(server));
         let state = server.state.filter(|state| *state == "lost");
         if own.is_some() || (is_disputed && state.is_none()) {
-            let stranger = Report::untold(id.id(), servers.len(), "stranger");
-            servers[id.index()] = Report { stranger: Some(named.to_string()), state, ..stranger };
+            let empty = Report::untold(id.id(), servers.len(), "stranger");
+            servers[id.index()] = Report { stranger: Some(named.to_string()), state, ..empty };
         }
     }
     own
@@ -41,8 +41,8 @@ mod tests {
     use super::*;
     use crate::cli::status::verdict::Verdict;
 
-    /// Which servers are strangers, of live ones in these states and instances; 0 is none, and `None` a silent server.
-    fn strangers(all: [Option<(&'static str, u64)>; 3], known: Option<u64>) -> (Vec<u64>, String) {
+    /// Which servers are foreign, of live ones in these states and instances; 0 is none, and `None` a silent server.
+    fn foreign(all: [Option<(&'static str, u64)>; 3], known: Option<u64>) -> (Vec<u64>, String) {
         let report = |(id, server): (u8, Option<(&'static str, u64)>)| {
             let silent = Report::untold(id, 3, "no_answer");
             let Some((state, instance)) = server else { return silent };
@@ -56,8 +56,8 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_never_vouches_for_the_cluster() {
-        let stranger = Some(("member", 8));
+    fn a_foreign_server_never_vouches_for_the_cluster() {
+        let other = Some(("member", 8));
         for (own, known, marked, verdict) in [
             ([Some(("member", 7)), Some(("member", 7))], Some(8), &[3][..], "orders, but"),
             ([Some(("lost", 7)), Some(("lost", 7))], None, &[3], "does not order"),
@@ -66,19 +66,19 @@ mod tests {
             ([Some(("no_quorum", 7)), None], None, &[1, 3], "not known"),
             ([None, None], Some(7), &[3], "not known"),
         ] {
-            let (found, line) = strangers([own[0], own[1], stranger], known);
+            let (found, line) = foreign([own[0], own[1], other], known);
             assert_eq!(found, marked, "{own:?}");
             assert!(line.starts_with(verdict) && line.contains("instance 0000000000000008"), "{own:?}: {line}");
         }
     }
 
     #[test]
-    fn a_survivor_is_no_stranger_and_a_lost_server_may_be_one() {
+    fn a_survivor_is_not_foreign_but_a_lost_server_may_be() {
         let (fresh, member) = (Some(("no_quorum", 0)), Some(("member", 7)));
         for all in [[fresh, fresh, Some(("no_quorum", 7))], [None, None, member], [None, None, Some(("lost", 6))]] {
-            assert_eq!(strangers(all, None).0, [0; 0], "{all:?}");
+            assert_eq!(foreign(all, None).0, [0; 0], "{all:?}");
         }
-        let (found, line) = strangers([member, member, Some(("lost", 6))], None);
+        let (found, line) = foreign([member, member, Some(("lost", 6))], None);
         assert!(found == [3] && line.contains("correct the address") && line.contains("its log says"), "{line}");
     }
 }

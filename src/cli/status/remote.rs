@@ -1,10 +1,10 @@
 //! Asks servers for their status over the network ([`crate::wire::status`]).
 //!
 //! **Why a thread and a socket for each.** All are asked at once, and the kernel tells a connected socket that nobody listens
-//! at the other end, so a server that is down is known at once and not after [`PATIENCE`].
-//! **Sizes.** An answer is no longer than its question, so the question is as long as the path is known to carry. If it
-//! gets no answer, shorter ones follow. If figures may have been cut off, one of full length follows, in fragments.
-//! **Limits**: [`PATIENCE`] in all. **Not here**: what the answers mean ([`super::report`]).
+//! at the other end, so a server that is down is known at once and not after [`TIMEOUT`].
+//! **Sizes.** An answer is no longer than its request, so the request is as long as the path is known to carry. If it
+//! gets no answer, shorter ones follow. If metrics may have been cut off, one of full length follows, in fragments.
+//! **Limits**: [`TIMEOUT`] in all. **Not here**: what the answers mean ([`super::report`]).
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -27,32 +27,32 @@ use crate::wire::{
 };
 
 /// How long an answer is waited for.
-pub(super) const PATIENCE: Span = Span::millis(1_000);
+pub(super) const TIMEOUT: Span = Span::millis(1_000);
 /// Interval between retries.
-const AGAIN: Duration = Duration::from_millis(200);
-/// Limits on the size of the question, attempt by attempt. Every IPv6 path carries 1232 bytes.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Limits on the size of the request, attempt by attempt. Every IPv6 path carries 1232 bytes.
 const SIZES: [usize; 5] = [PAYLOAD_DEFAULT, 1_232, PAYLOAD_DEFAULT, 1_232, PAYLOAD_MIN];
-/// An answer that leaves less of its room than this may lack rows.
+/// An answer that leaves fewer bytes unused than this may lack rows.
 const ROW_MAX: usize = 128;
 
-/// The status of each of these servers; `places` count from 0.
-pub(super) fn all(cluster: &Cluster, places: &[usize]) -> Vec<Report> {
+/// The status of each of these servers; `indexes` count from 0.
+pub(super) fn all(cluster: &Cluster, indexes: &[usize]) -> Vec<Report> {
     std::thread::scope(|scope| {
-        let asked: Vec<_> = places.iter().map(|place| scope.spawn(|| one(cluster, *place))).collect();
-        let untold = |place: usize| untold(cluster, place, "no_answer");
-        asked.into_iter().zip(places).map(|(asked, place)| asked.join().unwrap_or_else(|_| untold(*place))).collect()
+        let asked: Vec<_> = indexes.iter().map(|index| scope.spawn(|| one(cluster, *index))).collect();
+        let silent = |index: usize| unavailable(cluster, index, "no_answer");
+        asked.into_iter().zip(indexes).map(|(asked, index)| asked.join().unwrap_or_else(|_| silent(*index))).collect()
     })
 }
 
-fn untold(cluster: &Cluster, place: usize, why: &'static str) -> Report {
-    Report::untold(u8::try_from(place + 1).unwrap_or(0), cluster.servers.len(), why)
+fn unavailable(cluster: &Cluster, index: usize, why: &'static str) -> Report {
+    Report::untold(u8::try_from(index + 1).unwrap_or(0), cluster.servers.len(), why)
 }
 
-fn one(cluster: &Cluster, place: usize) -> Report {
-    let Some(address) = cluster.servers.get(place) else { return untold(cluster, place, "no_answer") };
+fn one(cluster: &Cluster, index: usize) -> Report {
+    let Some(address) = cluster.servers.get(index) else { return unavailable(cluster, index, "no_answer") };
     match exchange(cluster, *address) {
         Ok(report) => report,
-        Err(why) => untold(cluster, place, why),
+        Err(why) => unavailable(cluster, index, why),
     }
 }
 
@@ -62,10 +62,10 @@ fn exchange(cluster: &Cluster, server: SocketAddr) -> Result<Report, &'static st
     let socket = UdpSocket::bind(Cluster::local_for(server)).map_err(silent)?;
     socket.connect(server).map_err(silent)?;
     let nonce = u32::try_from(clock::monotonic().get() & u64::from(u32::MAX)).unwrap_or(0);
-    let (full, until) = (cluster.payload_max.min(PAYLOAD_DEFAULT), clock::monotonic().plus(PATIENCE));
+    let (full, until) = (cluster.payload_max.min(PAYLOAD_DEFAULT), clock::monotonic().plus(TIMEOUT));
     let ask = |size: usize| {
         let left = Duration::from_nanos(until.since(clock::monotonic()).get());
-        attempt(cluster, &socket, (nonce, size), AGAIN.min(left))
+        attempt(cluster, &socket, (nonce, size), RETRY_INTERVAL.min(left))
     };
     for most in SIZES {
         let size = route::path_payload_max(server).unwrap_or(full).clamp(PAYLOAD_MIN, full).min(most);
@@ -80,15 +80,15 @@ fn exchange(cluster: &Cluster, server: SocketAddr) -> Result<Report, &'static st
     Err("no_answer")
 }
 
-/// Sends one question of `size` bytes. Returns the report and the length of its datagram, if it comes within `wait`.
+/// Sends one request of `size` bytes. Returns the report and the length of its datagram, if it comes within `wait`.
 fn attempt(
     cluster: &Cluster,
     socket: &UdpSocket,
     (nonce, size): (u32, usize),
     wait: Duration,
 ) -> Result<Option<(Report, usize)>, &'static str> {
-    let (question, begun) = (question(cluster, nonce, size).ok_or("no_answer")?, clock::monotonic());
-    if socket.send(&question).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
+    let (request, begun) = (request(cluster, nonce, size).ok_or("no_answer")?, clock::monotonic());
+    if socket.send(&request).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
         return Err("port_closed");
     }
     let mut buffer = [0; PAYLOAD_MAX];
@@ -99,19 +99,19 @@ fn attempt(
         }
         match socket.recv(&mut buffer) {
             Ok(len) => {
-                if let Some(told) = answer(cluster, nonce, &buffer[..len]) {
-                    return told.map(|report| Some((report, len)));
+                if let Some(reply) = answer(cluster, nonce, &buffer[..len]) {
+                    return reply.map(|report| Some((report, len)));
                 }
             }
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Err("port_closed"),
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            // The time is up, or ICMP says that the question was too long.
+            // The time is up, or ICMP says that the request was too long.
             Err(_) => return Ok(None),
         }
     }
 }
 
-fn question(cluster: &Cluster, nonce: u32, size: usize) -> Option<Vec<u8>> {
+fn request(cluster: &Cluster, nonce: u32, size: usize) -> Option<Vec<u8>> {
     let mut datagram = vec![0; size];
     let body_max = body_max(datagram.len());
     let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + body_max]);
@@ -150,8 +150,8 @@ fn report(state: &StateView<'_>) -> Report {
     let labels: Map<_, _> = labels.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
     let read = Snapshot { labels, started_ns: state.started_ns, blocks: unpack(state.figures), ..Snapshot::default() };
     // By the server's own clocks: its wall clock need not agree with this host's.
-    let house = |name: &str| read.block("house").and_then(|house| house.value(name)).unwrap_or(0);
-    let since = state.now_ns.saturating_sub(house("written_local_ns"));
-    let now = Moment { wall_ns: house("written_ns").saturating_add(since), local_ns: state.now_ns };
+    let supervisor = |name: &str| read.block("house").and_then(|block| block.value(name)).unwrap_or(0);
+    let since = state.now_ns.saturating_sub(supervisor("written_local_ns"));
+    let now = Moment { wall_ns: supervisor("written_ns").saturating_add(since), local_ns: state.now_ns };
     Report::asked(&read, now)
 }

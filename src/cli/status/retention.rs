@@ -10,7 +10,7 @@ use crate::stats::warnings::RETENTION_NEAR;
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct Retention {
-    /// The seconds that the records cover. A later retry is not told its place. Null while no record was dropped.
+    /// The seconds that the records cover. A later retry does not get its place. Null while no record was dropped.
     pub records_s: Option<f64>,
     /// The seconds that the remembered ids cover. A later retry is refused even if it has no place. Null while no id was
     /// forgotten.

@@ -4,6 +4,7 @@
 use std::fmt::Display;
 
 use super::report::Report;
+use super::table::or_dash;
 use super::verdict::{Absence, Verdict, is_live};
 
 /// The headings of the columns of [`row`].
@@ -33,7 +34,6 @@ fn aligned(cells: &[impl AsRef<str> + Display]) -> String {
 
 /// A server's cells.
 pub(crate) fn row(server: &Report) -> [String; 9] {
-    let or_dash = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |value| value.to_string());
     let live = is_live(server);
     let rate = |name: &str| or_dash(server.rates.get(name).copied().filter(|_| live));
     let recent = |point: &str| {

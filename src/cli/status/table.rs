@@ -29,7 +29,7 @@ struct Page(String);
 impl Page {
     fn line(&mut self, text: impl std::fmt::Display) {
         let written = writeln!(self.0, "{text}");
-        debug_assert!(written.is_ok(), "text takes text");
+        debug_assert!(written.is_ok(), "writing to a String cannot fail");
     }
 }
 
@@ -60,7 +60,7 @@ fn head(report: &Report, page: &mut Page) {
     let life = match (report.running, report.ended) {
         (Some(true), _) if is_frozen => Absence::of(report).words(),
         (Some(true), _) => "running",
-        (Some(false), Some("drained")) => "ended in good order",
+        (Some(false), Some("drained")) => "stopped gracefully",
         (Some(false), Some("cut")) => "ended with requests unanswered",
         (Some(false), Some(_)) => "ended by a defect",
         (Some(false), None) => "dead: killed, or its host failed",
@@ -97,7 +97,7 @@ fn head(report: &Report, page: &mut Page) {
     let whose = clock.reference.map_or_else(|| "nobody".to_owned(), |server| format!("server {server}"));
     let (error, eps) = (or_dash(clock.error_ns.map(micros)), or_dash(report.eps_ns.map(micros)));
     page.line(format_args!(
-        "  clock      {}, by {whose} within {error} us, eps {eps} us; wall clock {} ms ahead, oscillator {} ppb fast; stamps: {}",
+        "  clock      {}, by {whose} within {error} us, error bound {eps} us; wall clock {} ms ahead, oscillator {} ppb fast; stamps: {}",
         clock.distrust.map_or_else(|| "trusted".to_owned(), |why| format!("not trusted ({why})")),
         or_dash(clock.offset_ns.map(|ns| ns / 1_000_000)),
         or_dash(clock.drift_ppb),
@@ -134,19 +134,19 @@ fn stages(report: &Report, page: &mut Page) {
     for stage in STAGES {
         row(stage, report.stages_us.get(stage).and_then(Option::as_ref));
     }
-    for core in &report.cores {
-        row(&format!("turn {}", core.core), core.turn_us.as_ref());
+    for worker in &report.cores {
+        row(&format!("turn {}", worker.core), worker.turn_us.as_ref());
     }
-    for core in &report.cores {
+    for worker in &report.cores {
         page.line(format_args!(
             "  loop       {}: {} turns: {} idle, {} busy ({}), {} of them pressed; {} sleeps",
-            core.core,
-            core.turns,
-            core.idle,
-            core.busy,
-            long(core.busy_ms),
-            core.pressed,
-            core.sleeps
+            worker.core,
+            worker.turns,
+            worker.idle,
+            worker.busy,
+            long(worker.busy_ms),
+            worker.pressed,
+            worker.sleeps
         ));
     }
 }
@@ -155,7 +155,7 @@ fn peers(report: &Report, page: &mut Page) {
     if report.peers.is_empty() {
         return;
     }
-    page.line("  peer       heard before      delay us p50     p99.99     eps us     lost      frames held");
+    page.line("  peer       heard before      delay us p50     p99.99   clock us     lost      frames held");
     for peer in &report.peers {
         let delay = peer.delay_us.as_ref();
         let frames = report.streams.iter().find(|stream| stream.server == peer.id).map(|stream| stream.frames);
@@ -195,26 +195,26 @@ fn counts(report: &Report, page: &mut Page) {
     if let Some(flow) = &report.flow {
         let [target, lag, governing] = [flow.target_ns, flow.lag_ns, flow.governing_ns].map(micros);
         page.line(format_args!(
-            "  flow       {} requests may be under way; late by {lag} us here, {governing} us at server {}, aimed at {target} us",
+            "  flow       {} requests may be in flight; lag {lag} us here, {governing} us at server {}, target {target} us",
             flow.window,
             or_dash(flow.slowest)
         ));
         if !flow.shares.is_empty() {
             let shares: Vec<String> = flow.shares.iter().map(ToString::to_string).collect();
-            page.line(format_args!("  asks most  {}", shares.join(", ")));
+            page.line(format_args!("  busiest    {}", shares.join(", ")));
         }
     }
     if report.insurance.is_some_and(|insurance| insurance.starts_with("deadline")) {
         let [given, corrected, misorders] = [report.provisional, report.corrected, report.misorders].map(or_dash);
         page.line(format_args!(
-            "  insurance  {}; {given} provisional answers, {corrected} corrected; misordered {misorders} times",
+            "  failures   {}; {given} provisional answers, {corrected} corrected; misordered {misorders} times",
             or_dash(report.insurance)
         ));
     }
     if let Some(case2) = &report.case2 {
         let causes = list(&case2.by_cause);
         page.line(format_args!(
-            "  case 2     {} of {} ({causes}), so at most {:.1e} an entry; latest {:.1} us",
+            "  deadlines  {} of {} missed ({causes}), so at most {:.1e} an entry; latest {:.1} us",
             case2.found, case2.judged, case2.share.rate_max, case2.late_max_us
         ));
     }
@@ -226,7 +226,9 @@ fn bound(report: &Report, page: &mut Page) {
     let parts = report.d_parts.as_ref().map_or_else(String::new, |parts| {
         let [eta, omega, relay] = [parts.eta_ns, parts.omega_ns, parts.relay_ns].map(micros);
         let [hops, own] = [parts.hops_ns, parts.own_d_ns].map(|ns| or_dash(ns.map(micros)));
-        format!(" (both hops {hops}, acknowledgement 2 x {eta}, omega {omega}, relay {relay}; own worst delay {own})")
+        format!(
+            " (both hops {hops}, retransmission 2 x {eta}, reordering {omega}, relay {relay}; own worst delay {own})"
+        )
     });
     let [over, all] = [report.over_d, report.completions].map(or_dash);
     page.line(format_args!("  D          {} us{parts}", or_dash(report.d_ns.map(micros))));
@@ -246,7 +248,7 @@ fn faults(report: &Report, page: &mut Page) {
         let when = if report.running == Some(false) {
             "before the server ended"
         } else if report.running.is_none() {
-            "before its last figures"
+            "before its last metrics"
         } else {
             "ago"
         };

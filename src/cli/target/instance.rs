@@ -10,7 +10,7 @@ use crate::types::{Instance, SERVERS_MAX, ServerId, Span};
 
 /// How long a majority is waited for before this host's own record decides.
 const MAJORITY_WAIT: Span = Span::millis(500);
-/// How long the remaining servers are waited for, so that a stranger among them is named.
+/// How long the remaining servers are waited for, so that a foreign server among them is named.
 const REST_WAIT: Span = Span::millis(20);
 
 /// The flag that names the cluster's instance.
@@ -37,17 +37,17 @@ pub(crate) fn differs(given: Instance, running: Instance) -> Error {
     ))
 }
 
-/// What a stranger is, and the fix.
-pub(crate) fn stranger(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
+/// Describes a server of another instance, and the fix.
+pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
     format!(
         "the address of server {server} answers for instance {named}, which no majority of this cluster names; leave \
          that server running, correct the address, and give the other cluster a key of its own"
     )
 }
 
-/// Warns of each stranger.
-pub(crate) fn warn(strangers: impl Iterator<Item = (ServerId, Instance)>) {
-    strangers.for_each(|(server, named)| out::note(format_args!("ordain: warning: {}", stranger(server, named))));
+/// Warns of each foreign server.
+pub(crate) fn warn(servers: impl Iterator<Item = (ServerId, Instance)>) {
+    servers.for_each(|(server, named)| out::note(format_args!("ordain: warning: {}", foreign(server, named))));
 }
 
 /// The instance that the servers of this host last belonged to, if they agree.
@@ -115,7 +115,7 @@ impl Expected {
         let is_enough = |votes: &InstanceVotes| server.map_or(votes.is_complete(), |server| votes.has_heard(server));
         reader.ask_all(&mut votes, wait, is_enough)?;
         if let Some((server, named)) = votes.other_instances(own).find(|(other, _)| Some(*other) == server) {
-            return Err(Error::unreachable(stranger(server, named)));
+            return Err(Error::unreachable(foreign(server, named)));
         }
         warn(votes.other_instances(own));
         compare(config.filter(|_| self.instance.is_none()), own);

@@ -1,9 +1,9 @@
 //! The flags that select a cluster (`--config FILE`, or `--servers HOST:PORT,.. --key FILE`) or one server of this
 //! host, and parsers for the values of flags.
 //!
-//! **Not here**: talking to the servers ([`crate::client`]).
+//! **Files**: `instance` has the flag `--instance`. **Not here**: talking to the servers ([`crate::client`]).
 
-pub(crate) mod instance;
+pub(super) mod instance;
 use std::fmt::Display;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -144,7 +144,7 @@ fn reachable(found: Vec<io::Result<SocketAddr>>, host: impl Fn(usize) -> String)
         SocketAddr::V4(_) => SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0),
         SocketAddr::V6(_) => SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 0),
     });
-    let told = |at: usize, cause: &io::Error| {
+    let message = |at: usize, cause: &io::Error| {
         format!("server {}: its name {} has no address here ({cause})", at + 1, host(at))
     };
     let mut servers = Vec::with_capacity(found.len());
@@ -152,15 +152,29 @@ fn reachable(found: Vec<io::Result<SocketAddr>>, host: impl Fn(usize) -> String)
         servers.push(match (address, nobody) {
             (Ok(address), _) => address,
             (Err(cause), Some(nobody)) => {
-                out::note(format_args!("ordain: {}; the others are asked", told(at, &cause)));
+                out::note(format_args!("ordain: {}; the others are asked", message(at, &cause)));
                 nobody
             }
             (Err(cause), None) => {
-                return Err(Error::usage(format!("{}: write addresses, or mend the name service", told(at, &cause))));
+                return Err(Error::usage(format!("{}: write addresses, or fix name resolution", message(at, &cause))));
             }
         });
     }
     Ok(servers)
+}
+
+/// Reads a server's id.
+pub(super) fn server_id(text: &str) -> Result<ServerId, String> {
+    let id = text.parse::<usize>().ok().and_then(|id| id.checked_sub(1)).and_then(ServerId::from_index);
+    id.ok_or_else(|| "allowed: a server's id from 1".to_owned())
+}
+
+/// Checks that the cluster has the server that `--server` names.
+pub(super) fn check_server(cluster: &Cluster, server: ServerId) -> Result<(), Error> {
+    match cluster.servers.len() {
+        servers if server.index() < servers => Ok(()),
+        servers => Err(Error::usage(format!("--server {server}: the cluster has servers 1..{servers}"))),
+    }
 }
 
 /// Reads a duration of a flag: a number and its unit.
@@ -279,8 +293,8 @@ mod tests {
             ("1-x", "allowed"),
             ("-1", "allowed"),
         ] {
-            let told = ids(text, &(0..=u32::MAX), 64).unwrap_err();
-            assert!(told.contains(part), "{text}: {told}");
+            let message = ids(text, &(0..=u32::MAX), 64).unwrap_err();
+            assert!(message.contains(part), "{text}: {message}");
         }
     }
 

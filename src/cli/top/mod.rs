@@ -3,7 +3,8 @@
 //! **Why a polling thread.** Polling a server that is down takes up to a second, and keys must work meanwhile.
 //! **Invariants**: the terminal is restored however the command ends. Without a terminal, it prints pages of plain
 //! text.
-//! **Not here**: how servers are looked at ([`super::status`]), what is drawn where (`screen`), what a pane says (`panes`).
+//! **Files**: `screen` is the layout, `panes` the panes' contents, and `narrow` fits them to a small terminal.
+//! **Not here**: collecting the status ([`super::status`]).
 use std::io::{self, IsTerminal as _};
 use std::mem::ManuallyDrop;
 use std::os::fd::AsFd as _;
@@ -19,8 +20,7 @@ use ratatui::layout::Rect;
 use ratatui::{TerminalOptions, Viewport};
 
 use super::serve::count_signals;
-use super::status::collect::ServerReports;
-use super::status::{Files, Source, plain};
+use super::status::{Files, ServerReports, Source, plain};
 use super::target::span;
 use super::{Error, out};
 use crate::engine::affinity::give_way;
@@ -41,14 +41,14 @@ const EXAMPLES: &str = "Examples:
 
 Keys: up and down, or 1 to 7, choose a server; left and right, or Tab, choose what
 is shown of it; q ends. Where there is no terminal, a page follows the other.
-What the figures mean: `ordain status --help`.";
+What the metrics mean: `ordain status --help`.";
 
 /// Maximum number of columns, and of lines, that are drawn.
 const SIZE_MAX: u16 = 1_000;
 /// Minimum time between updates.
 const EVERY_MIN: Span = Span::millis(50);
 /// Longest delay before a key is handled or a page is drawn.
-const KEY_PATIENCE: Span = Span::millis(50);
+const KEY_POLL_INTERVAL: Span = Span::millis(50);
 
 /// The library would draw nothing on a terminal that reports no size.
 const SIZED_BY_US: TerminalOptions = TerminalOptions { viewport: Viewport::Fixed(Rect::ZERO) };
@@ -67,7 +67,7 @@ pub struct Args {
     pages: Option<u64>,
 }
 
-/// Draws until it is told to end, its reader has gone, or as many pages as asked for are drawn.
+/// Draws until it is stopped, its reader has gone, or as many pages as asked for are drawn.
 ///
 /// # Errors
 /// If there is nothing to show, or the terminal cannot be used.
@@ -75,11 +75,11 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let source = args.files.source()?;
     let name = source.name();
     let is_terminal = io::stdout().is_terminal() && io::stdin().is_terminal();
-    let looks = look(source, args.every.max(EVERY_MIN), args.pages.unwrap_or(u64::MAX))?;
+    let updates = start_polling(source, args.every.max(EVERY_MIN), args.pages.unwrap_or(u64::MAX))?;
     if is_terminal {
-        live(&looks, name)?;
+        live(&updates, name)?;
     } else {
-        for seen in &looks {
+        for seen in &updates {
             let seen = seen?;
             out::text(format_args!("{}\n", plain(&seen, false)))?;
         }
@@ -88,10 +88,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 }
 
 /// Polls the servers `pages` times on a separate thread; the first result says whether there is anything to show.
-fn look(source: Source, every: Span, pages: u64) -> Result<Receiver<Result<ServerReports, Error>>, Error> {
+fn start_polling(source: Source, every: Span, pages: u64) -> Result<Receiver<Result<ServerReports, Error>>, Error> {
     // Queue only one result: older ones would be stale.
     let (to, from) = mpsc::sync_channel(1);
-    let looking = move || {
+    let polling = move || {
         // Yield the processor to servers on this host.
         give_way();
         let mut due = clock::monotonic();
@@ -101,7 +101,7 @@ fn look(source: Source, every: Span, pages: u64) -> Result<Receiver<Result<Serve
             }
             // Missed updates are skipped.
             due = due.plus(every).max(clock::monotonic());
-            let mut seen = source.look();
+            let mut seen = source.collect();
             // Later on, a file may be missing only while its server restarts.
             let is_wrong_file = page == 0 && seen.servers.is_empty();
             let wrong = source.nobody(&seen).or_else(|| seen.unread.pop_if(|_| is_wrong_file));
@@ -113,16 +113,16 @@ fn look(source: Source, every: Span, pages: u64) -> Result<Receiver<Result<Serve
         }
     };
     std::thread::Builder::new()
-        .name("look".to_owned())
-        .spawn(looking)
+        .name("poll".to_owned())
+        .spawn(polling)
         .map_err(|cause| Error::io("a thread", &cause))?;
     Ok(from)
 }
 
 /// Draws on the terminal and takes keys.
-fn live(looks: &Receiver<Result<ServerReports, Error>>, name: String) -> Result<(), Error> {
+fn live(updates: &Receiver<Result<ServerReports, Error>>, name: String) -> Result<(), Error> {
     // Wait for the first result before taking over the terminal, so that an error prints normally.
-    let Ok(first) = looks.recv() else { return Ok(()) };
+    let Ok(first) = updates.recv() else { return Ok(()) };
     let mut screen = Screen::new(name, first?);
     let (signals, stdin) = (count_signals()?, io::stdin());
     end_without_terminal(&signals)?;
@@ -148,10 +148,10 @@ fn live(looks: &Receiver<Result<ServerReports, Error>>, name: String) -> Result<
             if signals.load(Ordering::Relaxed) > 0 {
                 return Ok(());
             }
-            readable(stdin.as_fd(), clock::monotonic().plus(KEY_PATIENCE)).map_err(failed)?;
+            readable(stdin.as_fd(), clock::monotonic().plus(KEY_POLL_INTERVAL)).map_err(failed)?;
             // The key reader would block for ever on a terminal that is gone. Handle all keys that it has buffered.
             while !has_gone(stdin.as_fd()) && event::poll(Duration::ZERO).map_err(failed)? {
-                if !takes(&event::read().map_err(failed)?, &mut screen) {
+                if !on_event(&event::read().map_err(failed)?, &mut screen) {
                     return Ok(());
                 }
                 is_new = true;
@@ -159,7 +159,7 @@ fn live(looks: &Receiver<Result<ServerReports, Error>>, name: String) -> Result<
             if has_gone(stdin.as_fd()) {
                 return Ok(());
             }
-            match looks.try_recv() {
+            match updates.try_recv() {
                 Ok(seen) => {
                     screen.show(seen?);
                     is_new = true;
@@ -188,13 +188,13 @@ fn area() -> Rect {
 }
 
 /// Passes a key to the screen; returns false to quit.
-fn takes(event: &Event, screen: &mut Screen) -> bool {
+fn on_event(event: &Event, screen: &mut Screen) -> bool {
     let Event::Key(key) = event else { return true };
     if key.kind == KeyEventKind::Release {
         return true;
     }
     let is_interrupt = key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
-    !is_interrupt && screen.take(key.code)
+    !is_interrupt && screen.on_key(key.code)
 }
 
 /// Forces the process to exit a second after a signal or the loss of its terminal. The key reader never returns if the

@@ -3,6 +3,8 @@
 //! **Rule.** A table first loses its padding, then whole columns from the right, then the ends of its labels, and never
 //! a part of a number. What is still too wide is wrapped.
 
+use crate::cli::out::wrap;
+
 /// Columns of a label that are always kept.
 const LABEL_MIN: usize = 12;
 
@@ -48,13 +50,9 @@ fn table(lines: &[String], width: usize) -> Vec<String> {
 
 /// Wraps a text at its spaces into at most `most` lines; the last ends with `…` if there is more.
 pub(super) fn wrapped(text: &str, width: usize, most: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split(' ') {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + 1 + word.chars().count() <= width => *line += &format!(" {word}"),
-            _ => lines.extend(word.chars().collect::<Vec<_>>().chunks(width.max(1)).map(String::from_iter)),
-        }
-    }
+    let pieces =
+        |word: &str| word.chars().collect::<Vec<_>>().chunks(width.max(1)).map(String::from_iter).collect::<Vec<_>>();
+    let mut lines = wrap(text.split(' ').flat_map(pieces), width);
     if lines.len() > most {
         let rest = lines.split_off(most.saturating_sub(1)).join(" ");
         lines.push(rest.chars().take(width.saturating_sub(1)).chain(['…']).collect());

@@ -4,8 +4,11 @@
 //! **Not here**: where they are drawn ([`super::screen`]), what the fields mean (`ordain status --help`).
 use std::collections::BTreeMap;
 
+use crate::cli::out::wrap;
 use crate::cli::status::report::{Latency, Report};
 use crate::cli::status::{long, micros, or_dash};
+use crate::engine::clock::realtime;
+use crate::stats::read::Share;
 
 /// A pane's lines.
 type Pane = fn(&Report) -> Vec<String>;
@@ -68,7 +71,7 @@ fn latency(server: &Report) -> Vec<String> {
 fn links(server: &Report) -> Vec<String> {
     let mut lines = vec![format!(
         "{:<6}{:>10}{:>16}{:>16}{:>10}{:>8}",
-        "peer", "heard", "delay us, p50", "slowest of late", "eps us", "lost"
+        "peer", "heard", "delay us, p50", "recent max", "clock us", "lost"
     )];
     for peer in &server.peers {
         let recent = peer.recent_delay_us.as_ref();
@@ -85,10 +88,7 @@ fn links(server: &Report) -> Vec<String> {
     }
     if let Some(deaf) = server.peers.iter().find(|peer| peer.one_way_fault == Some(true)) {
         lines.push(String::new());
-        lines.push(format!(
-            "Server {} is heard, and does not hear this one: look at the network between them.",
-            deaf.id
-        ));
+        lines.push(format!("Server {} is heard, and does not hear this one: check the network between them.", deaf.id));
     }
     lines
 }
@@ -98,7 +98,7 @@ fn bound(server: &Report) -> Vec<String> {
     let slowest = slowest.max_by(|one, other| one.0.total_cmp(&other.0));
     let us = |ns: Option<u64>| or_dash(ns.map(micros));
     let mut lines = vec![
-        format!("{:<44}{:>12} us", "D: a silent server is waited for", us(server.d_ns)),
+        format!("{:<44}{:>12} us", "D, the failure timeout", us(server.d_ns)),
         format!(
             "{:<44}{:>12} us",
             "slowest datagram of the last second",
@@ -110,9 +110,9 @@ fn bound(server: &Report) -> Vec<String> {
         lines.push("D is made of".to_owned());
         for (words, ns) in [
             ("both hops through a relaying server", parts.hops_ns),
-            ("twice the wait for an acknowledgement", Some(2 * parts.eta_ns)),
-            ("the wait for frames in transit", Some(parts.omega_ns)),
-            ("how long a relay may be put off", Some(parts.relay_ns)),
+            ("twice the retransmission timeout", Some(2 * parts.eta_ns)),
+            ("the reordering window", Some(parts.omega_ns)),
+            ("how long a relay may be delayed", Some(parts.relay_ns)),
         ] {
             lines.push(format!("  {words:<42}{:>12} us", us(ns)));
         }
@@ -121,28 +121,29 @@ fn bound(server: &Report) -> Vec<String> {
     let (over, all) = (or_dash(server.over_d), or_dash(server.completions));
     lines.push(format!("{over} of {all} entries took longer than D and the clocks' error"));
     let [given, corrected] = [server.provisional, server.corrected].map(or_dash);
-    lines.push(format!("insurance {}: {given} provisional answers, {corrected} corrected", or_dash(server.insurance)));
+    lines.push(format!(
+        "failure handling {}: {given} provisional answers, {corrected} corrected",
+        or_dash(server.insurance)
+    ));
     lines
 }
 
 fn flow(server: &Report) -> Vec<String> {
     let Some(flow) = &server.flow else { return vec!["Flow control is off at this server.".to_owned()] };
     let slowest = flow.slowest.map_or_else(String::new, |server| format!(", at server {server}"));
-    let under_way = server.queues.iter().find(|queue| queue.name == "under_way").and_then(|queue| queue.depth);
+    let in_flight = server.queues.iter().find(|queue| queue.name == "under_way").and_then(|queue| queue.depth);
     let mut lines = vec![
-        format!("{:<44}{:>12}", "requests that may be under way here", flow.window),
-        format!("{:<44}{:>12}", "requests under way", or_dash(under_way)),
-        format!("{:<44}{:>12} us", "how late entries may be delivered", micros(flow.target_ns)),
-        format!("{:<44}{:>12} us", "how late they are here", micros(flow.lag_ns)),
-        format!("{:<44}{:>12} us{slowest}", "... where they are latest, which governs", micros(flow.governing_ns)),
+        format!("{:<44}{:>12}", "requests that may be in flight here", flow.window),
+        format!("{:<44}{:>12}", "requests in flight", or_dash(in_flight)),
+        format!("{:<44}{:>12} us", "target delivery lag", micros(flow.target_ns)),
+        format!("{:<44}{:>12} us", "lag here", micros(flow.lag_ns)),
+        format!("{:<44}{:>12} us{slowest}", "largest lag, which governs", micros(flow.governing_ns)),
         String::new(),
-        format!("{:<34}{:>12}{:>14}", "who asks most", "under way", "of its share"),
+        format!("{:<34}{:>12}{:>14}", "busiest principals", "in flight", "of its share"),
     ];
-    let row = |share: &crate::stats::read::Share| {
-        format!("  {:<32}{:>12}{:>14}", share.principal, share.under_way, share.part)
-    };
+    let row = |share: &Share| format!("  {:<32}{:>12}{:>14}", share.principal, share.under_way, share.part);
     lines.extend(flow.shares.iter().map(row));
-    lines.push(format!("{} principals asked of late", flow.principals));
+    lines.push(format!("{} principals were active recently", flow.principals));
     lines
 }
 
@@ -168,7 +169,7 @@ fn refused(server: &Report) -> Vec<String> {
 fn epochs(server: &Report) -> Vec<String> {
     let (epoch, total) = (or_dash(server.epoch), or_dash(server.epoch_changes_total));
     let mut lines =
-        vec![format!("epoch {epoch} of instance {}; changes entered here: {total}", or_dash(server.instance.as_ref()))];
+        vec![format!("epoch {epoch} of instance {}; epoch changes here: {total}", or_dash(server.instance.as_ref()))];
     if server.epoch_changes.is_empty() {
         if server.told_by != Some("file") {
             lines.push(ONLY_THERE.to_owned());
@@ -177,7 +178,7 @@ fn epochs(server: &Report) -> Vec<String> {
     }
     lines.push(String::new());
     lines.push(format!("{:<8}{:<12}{:>24}{:>20}", "epoch", "reason", "an entry waited, us", "ago"));
-    let now = crate::engine::clock::realtime().get();
+    let now = realtime().get();
     for change in server.epoch_changes.iter().rev() {
         #[expect(clippy::cast_precision_loss, reason = "an age in milliseconds")]
         let ago = long((now.saturating_sub(change.at) / 1_000_000) as f64);
@@ -198,7 +199,7 @@ fn clock(server: &Report) -> Vec<String> {
         row("this host's wall clock is ahead by, ms", or_dash(clock.offset_ns.map(|ns| ns / 1_000_000))),
         row("its oscillator is fast by, ppb", or_dash(clock.drift_ppb)),
         row("its wall clock was set, times", or_dash(clock.wall_set)),
-        row("the network device dates datagrams", or_dash(clock.hardware_stamps)),
+        row("the network device timestamps datagrams", or_dash(clock.hardware_stamps)),
     ];
     if let Some(why) = clock.distrust {
         lines.push(String::new());
@@ -214,10 +215,10 @@ fn queues(server: &Report) -> Vec<String> {
         lines.push(format!("{:<24}{depth:>13}{most:>13}{of:>13}", queue.name));
     }
     lines.push(String::new());
-    for core in &server.cores {
+    for worker in &server.cores {
         lines.push(format!(
-            "core {}: {} turns, {} busy, {} of them pressed; longest {:.0} us",
-            core.core, core.turns, core.busy, core.pressed, core.longest_turn_us
+            "worker {}: {} turns, {} busy, {} of them pressed; longest {:.0} us",
+            worker.core, worker.turns, worker.busy, worker.pressed, worker.longest_turn_us
         ));
     }
     lines
@@ -229,7 +230,7 @@ fn errors(server: &Report) -> Vec<String> {
     }
     let mut errors: Vec<_> = server.last_words.iter().chain(&server.errors).collect();
     errors.sort_by_key(|error| std::cmp::Reverse(error.last_unix_ms));
-    let now = crate::engine::clock::realtime().get() / 1_000_000;
+    let now = realtime().get() / 1_000_000;
     let mut lines = Vec::new();
     for error in errors {
         #[expect(clippy::cast_precision_loss, reason = "an age in milliseconds")]
@@ -238,15 +239,7 @@ fn errors(server: &Report) -> Vec<String> {
             1 => format!("once, {ago} ago:"),
             count => format!("{count} times, last {ago} ago:"),
         });
-        let mut line = String::from(" ");
-        for word in error.text.split(' ') {
-            if line.chars().count() + 1 + word.chars().count() > 79 {
-                lines.push(std::mem::replace(&mut line, String::from(" ")));
-            }
-            line.push(' ');
-            line.push_str(word);
-        }
-        lines.push(line);
+        lines.extend(wrap(error.text.split(' '), 77).iter().map(|line| format!("  {line}")));
     }
     lines
 }

@@ -13,7 +13,7 @@ use ratatui::widgets::{Paragraph, Row, Table, Wrap};
 use super::narrow::{narrowed, wrapped};
 use super::panes::PANES;
 use crate::cli::Status;
-use crate::cli::status::collect::ServerReports;
+use crate::cli::status::ServerReports;
 use crate::cli::status::summary::{HEADINGS, WIDTHS, row};
 use crate::cli::status::verdict::{Verdict, is_live};
 
@@ -49,7 +49,7 @@ impl Screen {
     }
 
     /// Handles a key; returns false to quit.
-    pub(super) fn take(&mut self, key: KeyCode) -> bool {
+    pub(super) fn on_key(&mut self, key: KeyCode) -> bool {
         let (servers, panes) = (self.seen.servers.len().max(1), PANES.len());
         match key {
             KeyCode::Char('q') | KeyCode::Esc => return false,
@@ -152,8 +152,8 @@ impl Screen {
         };
         let tabs: Vec<Span<'_>> = PANES.iter().enumerate().map(tab).collect();
         // Scroll until the chosen tab is in sight.
-        let room = usize::from(area.width).saturating_sub(server.width());
-        let fits = |first: &usize| tabs[*first..=self.pane].iter().map(Span::width).sum::<usize>() <= room;
+        let free = usize::from(area.width).saturating_sub(server.width());
+        let fits = |first: &usize| tabs[*first..=self.pane].iter().map(Span::width).sum::<usize>() <= free;
         let first = (0..self.pane).find(fits).unwrap_or(self.pane);
         let line: Line<'_> = std::iter::once(server).chain(tabs.into_iter().skip(first)).collect();
         frame.render_widget(Paragraph::new(line), area);
@@ -164,11 +164,11 @@ impl Screen {
 fn columns(rows: &[[String; HEADINGS.len()]], width: u16) -> Vec<(usize, u16)> {
     let mut all: Vec<usize> = (0..HEADINGS.len()).collect();
     all.sort_by_key(|at| NEEDED.iter().position(|name| *name == HEADINGS[*at]).unwrap_or(NEEDED.len()));
-    let mut room = width + 1;
+    let mut free = width + 1;
     let fitting = all.into_iter().map_while(|at| {
         let least = if width >= WIDE { WIDTHS[at] } else { HEADINGS[at].len() };
         let wide = u16::try_from(rows.iter().map(|row| row[at].len()).fold(least, usize::max)).ok()?;
-        room = room.checked_sub(wide + 1)?;
+        free = free.checked_sub(wide + 1)?;
         Some((at, wide))
     });
     let mut columns: Vec<_> = fitting.collect();

@@ -1,4 +1,4 @@
-//! Places text in a plot so that none is drawn over other text or beyond the edge.
+//! Lays out text in a plot so that none is drawn over other text or beyond the edge.
 //!
 //! **Limits.** The reader's font is unknown, so widths are generous estimates.
 
@@ -13,7 +13,7 @@ pub(super) struct Label {
     /// The numbers of its marks: `3`, or `3–17`.
     pub(super) text: String,
     /// The pixels that the text takes.
-    pub(super) place: Range<i32>,
+    pub(super) pixels: Range<i32>,
     /// Which marks it names, from 0.
     pub(super) marks: Range<usize>,
 }
@@ -25,14 +25,14 @@ pub(super) fn labels(xs: &[i32], edge: i32) -> Vec<Label> {
             if marks.len() == 1 { marks.end.to_string() } else { format!("{}–{}", marks.start + 1, marks.end) };
         let width = text.chars().map(width).sum::<i32>();
         let left = ((xs[marks.start] + xs[marks.end - 1] - width) / 2).min(edge - width).max(0);
-        Label { text, place: left..left + width, marks }
+        Label { text, pixels: left..left + width, marks }
     };
     let mut labels: Vec<Label> = Vec::new();
     for mark in 0..xs.len() {
         let mut new = label(mark..mark + 1);
-        while let Some(last) = labels
-            .pop_if(|last| last.place.end.max(xs[last.marks.end - 1]) + GAP > new.place.start.min(xs[new.marks.start]))
-        {
+        while let Some(last) = labels.pop_if(|last| {
+            last.pixels.end.max(xs[last.marks.end - 1]) + GAP > new.pixels.start.min(xs[new.marks.start])
+        }) {
             new = label(last.marks.start..new.marks.end);
         }
         labels.push(new);

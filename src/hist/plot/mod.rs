@@ -241,7 +241,7 @@ fn over_time(
         .light_line_style(TRANSPARENT)
         .x_labels(10)
         .x_desc(time_title(curves))
-        .y_desc("latency: 99 % (thick), median (thin)")
+        .y_desc("latency: p99 (thick), median (thin)")
         .x_label_formatter(&|at| format!("{}", (at * 1e3).round() / 1e3))
         .y_label_formatter(&|at| latency(*at))
         .label_style(("sans-serif", 14))
@@ -279,18 +279,18 @@ fn mark(area: &Area<'_>, xs: &[i32], ys: Range<i32>) -> Result<(), PlotError> {
         let (first, last) = (xs[label.marks.start], xs[label.marks.end - 1]);
         let bracket = vec![(first, ys.start), (first, ys.start - 4), (last, ys.start - 4), (last, ys.start)];
         area.draw(&PathElement::new(bracket, grey))?;
-        area.draw(&Text::new(label.text, (label.place.start, ys.start - 17), ("sans-serif", 13)))?;
+        area.draw(&Text::new(label.text, (label.pixels.start, ys.start - 17), ("sans-serif", 13)))?;
     }
     Ok(())
 }
 
 /// Draws the numbered list of events.
 fn happened(area: &Area<'_>, events: &[(f64, String)]) -> Result<(), PlotError> {
-    let places = if events.windows(2).any(|pair| pair[1].0 - pair[0].0 < 0.1) { 3 } else { 1 };
-    let listed = (1..=EVENTS_MAX).zip(events).map(|(number, (at, text))| format!("{number}: {at:.places$} s, {text}"));
+    let decimals = if events.windows(2).any(|pair| pair[1].0 - pair[0].0 < 0.1) { 3 } else { 1 };
+    let listed = (1..=EVENTS_MAX).zip(events).map(|(number, (at, text))| format!("{number}: {at:.decimals$} s, {text}"));
     let more = events.get(EVENTS_MAX).map(|(at, _)| {
         format!(
-            "and {} more from {at:.places$} s on: choose a shorter time with --from and --to",
+            "and {} more from {at:.decimals$} s on: choose a shorter time with --from and --to",
             events.len() - EVENTS_MAX
         )
     });
@@ -379,8 +379,8 @@ fn shares(end: f64) -> Vec<f64> {
 }
 
 fn share(at: f64) -> String {
-    let places = (2..=7).take_while(|nines| f64::from(*nines) < at.round()).count();
-    format!("{:.places$} %", 100.0 - 100.0 * 10_f64.powf(-at))
+    let decimals = (2..=7).take_while(|nines| f64::from(*nines) < at.round()).count();
+    format!("{:.decimals$} %", 100.0 - 100.0 * 10_f64.powf(-at))
 }
 
 fn latency(at: f64) -> String {

@@ -1,11 +1,11 @@
 //! The stage `interrupts`: keeps device interrupts off the server's processors, and irqbalance from moving them back.
 //!
-//! **Managed interrupts.** The kernel itself places some interrupts, such as those of NVMe queues, and refuses to move
+//! **Managed interrupts.** The kernel itself pins some interrupts, such as those of NVMe queues, and refuses to move
 //! them. Newer kernels make their files read-only. Older ones tell only by refusing a write, which the record keeps.
 //! Sources: Documentation/core-api/irq/irq-affinity.rst and managed_irq.rst, kernel/irq/proc.c, irqbalance(1).
 use std::collections::BTreeSet;
 
-use super::{Look, Verdict};
+use super::{Checker, Verdict};
 use crate::tune::profile::{parse_list, show_list};
 use crate::tune::record::Record;
 
@@ -14,7 +14,7 @@ const STAGE: &str = "interrupts";
 pub(crate) const IRQBALANCE: &str = "/etc/systemd/system/irqbalance.service.d/50-ordain-tune.conf";
 const BANNED: &str = "IRQBALANCE_BANNED_CPULIST";
 
-impl Look<'_> {
+impl Checker<'_> {
     pub(super) fn interrupts(&mut self) {
         let reserved = self.processors.reserved.clone();
         if !self.profile.interrupts_away || reserved.is_empty() {

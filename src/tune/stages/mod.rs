@@ -69,7 +69,7 @@ pub struct Finding {
 }
 
 /// Checks a host against a profile.
-struct Look<'a> {
+struct Checker<'a> {
     host: &'a Host,
     profile: &'a Profile,
     cpus: BTreeSet<usize>,
@@ -83,22 +83,22 @@ struct Look<'a> {
 /// If the profile names processors that are not there.
 pub fn look(host: &Host, profile: &Profile) -> Result<Vec<Finding>, ProfileError> {
     let processors = Processors::choose(host, profile)?;
-    let mut look = Look { host, profile, cpus: host.cpus(), processors, found: Vec::new() };
-    look.buffers();
-    look.pages();
-    look.clock();
-    look.realtime();
-    look.governor();
-    look.idle();
-    look.haltpoll();
-    look.devices();
-    look.interrupts();
-    look.service();
-    look.boot();
-    Ok(look.found)
+    let mut checker = Checker { host, profile, cpus: host.cpus(), processors, found: Vec::new() };
+    checker.buffers();
+    checker.pages();
+    checker.clock();
+    checker.realtime();
+    checker.governor();
+    checker.idle();
+    checker.haltpoll();
+    checker.devices();
+    checker.interrupts();
+    checker.service();
+    checker.boot();
+    Ok(checker.found)
 }
 
-impl Look<'_> {
+impl Checker<'_> {
     /// Adds a finding for a value of the running kernel, which should be `want` unless `is_good` accepts it.
     fn kernel(
         &mut self,
@@ -123,10 +123,10 @@ impl Look<'_> {
         [is, want]: [String; 2],
         verdict: Verdict,
         effect: &str,
-        mend: String,
+        fix: String,
     ) {
         let (subject, effect) = (subject.to_owned(), effect.to_owned());
-        self.found.push(Finding { stage, subject, is, want, verdict, effect, mend, reboot: false });
+        self.found.push(Finding { stage, subject, is, want, verdict, effect, mend: fix, reboot: false });
     }
 
     fn impossible(&mut self, stage: &'static str, subject: &str, why: &str) {
@@ -137,7 +137,7 @@ impl Look<'_> {
     fn buffers(&mut self) {
         let Some(want) = self.profile.socket_buffer else { return };
         let enough = |is: &str| is.parse::<u64>().is_ok_and(|is| is >= want);
-        let effect = "documented: a socket gets no larger buffer, so a burst that comes while its server is busy is dropped and sent again";
+        let effect = "documented: a socket gets no larger buffer, so a burst that comes while its server is busy is dropped and retransmitted";
         for path in ["/proc/sys/net/core/rmem_max", "/proc/sys/net/core/wmem_max"] {
             if !self.kernel("buffers", path, &want.to_string(), enough, effect) {
                 self.impossible("buffers", path, "not visible here; set it on the host that runs this container");
@@ -148,10 +148,9 @@ impl Look<'_> {
     fn pages(&mut self) {
         let Some(want) = self.profile.large_pages.clone() else { return };
         let path = "/sys/kernel/mm/transparent_hugepage/enabled";
-        let effect =
-            "documented: the tables of the order lie in pages of 4 KiB, so more of their addresses must be looked up";
+        let effect = "documented: the ledger's tables are in pages of 4 KiB, which causes more TLB misses";
         if !self.kernel("pages", path, &want, |is| is == want || is == "always", effect) {
-            self.impossible("pages", path, "this kernel has no transparent large pages");
+            self.impossible("pages", path, "this kernel has no transparent huge pages");
         }
     }
 
@@ -275,21 +274,21 @@ impl Look<'_> {
             if self.profile.largest_rings {
                 let read = device::rings(name).map(|rings| (rings.now, rings.most));
                 let effect = "documented: a burst longer than the ring is dropped by the device";
-                let mend = |[a, b]: [u32; 2]| format!("ethtool -G {name} rx {a} tx {b}");
-                self.device("rings", name, Knob::Rings(name.clone()), read, effect, mend);
+                let fix = |[a, b]: [u32; 2]| format!("ethtool -G {name} rx {a} tx {b}");
+                self.device("rings", name, Knob::Rings(name.clone()), read, effect, fix);
             }
             if let Some(us) = self.profile.coalesce_us {
                 let read = device::coalescing(name).map(|now| (now, [0, us]));
-                let effect = "documented: the device holds back what it received for up to so many microseconds";
-                let mend = |[_, us]: [u32; 2]| format!("ethtool -C {name} adaptive-rx off rx-usecs {us}");
-                self.device("coalescing", name, Knob::Coalescing(name.clone()), read, effect, mend);
+                let effect = "documented: the device delays received packets by up to this many microseconds";
+                let fix = |[_, us]: [u32; 2]| format!("ethtool -C {name} adaptive-rx off rx-usecs {us}");
+                self.device("coalescing", name, Knob::Coalescing(name.clone()), read, effect, fix);
             }
             if self.profile.hardware_stamps {
                 if device::can_stamp(name) {
                     let read = device::stamps(name).map(|now| (now, stamping(now)));
                     let effect = "documented: clocks are read with the delay of an interrupt, which widens the bound on their error";
-                    let mend = |_| format!("hwstamp_ctl -i {name} -r 1");
-                    self.device("stamps", name, Knob::Stamps(name.clone()), read, effect, mend);
+                    let fix = |_| format!("hwstamp_ctl -i {name} -r 1");
+                    self.device("stamps", name, Knob::Stamps(name.clone()), read, effect, fix);
                 } else {
                     self.impossible(
                         "stamps",
@@ -308,7 +307,7 @@ impl Look<'_> {
         knob: Knob,
         read: std::io::Result<([u32; 2], [u32; 2])>,
         effect: &str,
-        mend: impl Fn([u32; 2]) -> String,
+        fix: impl Fn([u32; 2]) -> String,
     ) {
         let (is, want) = match read {
             Ok(read) => read,
@@ -316,7 +315,7 @@ impl Look<'_> {
         };
         let show = |[a, b]: [u32; 2]| format!("{a} {b}");
         let verdict = if is == want { Verdict::Good } else { Verdict::Short(knob, show(want)) };
-        self.add(stage, name, [show(is), show(want)], verdict, effect, mend(want));
+        self.add(stage, name, [show(is), show(want)], verdict, effect, fix(want));
     }
 
     /// Adds a finding for a drop-in that gives `unit` these lines.
@@ -329,16 +328,7 @@ impl Look<'_> {
     }
 
     #[expect(clippy::too_many_arguments, reason = "the fields of a finding, two of them alike")]
-    fn file(
-        &mut self,
-        stage: &'static str,
-        path: &str,
-        text: &str,
-        want: &str,
-        effect: &str,
-        mend: &str,
-        reboot: bool,
-    ) {
+    fn file(&mut self, stage: &'static str, path: &str, text: &str, want: &str, effect: &str, fix: &str, reboot: bool) {
         let knob = Knob::File(path.to_owned());
         let is = self.host.get(&knob).ok().flatten();
         let verdict = if is.as_deref() == Some(text) { Verdict::Good } else { Verdict::Short(knob, text.to_owned()) };
@@ -356,7 +346,7 @@ impl Look<'_> {
             want: want.to_owned(),
             verdict,
             effect: effect.to_owned(),
-            mend: mend.to_owned(),
+            mend: fix.to_owned(),
             reboot,
         });
     }
@@ -398,7 +388,7 @@ impl Look<'_> {
         let line = self.host.read("/proc/cmdline").unwrap_or_default();
         let all: Vec<&str> = wanted.iter().map(|(parameter, _)| parameter.as_str()).collect();
         let has_grub = self.host.has("/etc/default/grub.d") || self.host.has("/etc/default/grub");
-        let mend =
+        let fix =
             if has_grub { "update-grub, then reboot" } else { "add it to the kernel's command line, then reboot" };
         for (parameter, effect) in &wanted {
             let there = line.split_whitespace().any(|word| word == parameter);
@@ -409,7 +399,7 @@ impl Look<'_> {
                 want: "there".to_owned(),
                 verdict: if there { Verdict::Good } else { Verdict::ByHand },
                 effect: (*effect).to_owned(),
-                mend: mend.to_owned(),
+                mend: fix.to_owned(),
                 reboot: true,
             });
         }
@@ -560,12 +550,12 @@ mod tests {
         let (send, clock) =
             ("/proc/sys/net/core/wmem_max", "/sys/devices/system/clocksource/clocksource0/current_clocksource");
         host.set(&Knob::Kernel(send.to_owned()), Some("7777")).unwrap();
-        let mut told = Vec::new();
-        let mut tell =
-            |change: &Change, undone: &Undone| told.push((change.knob.clone(), matches!(undone, Undone::Foreign(_))));
-        record.revert(&host, |stage| stage == "buffers", &mut tell).unwrap();
+        let mut seen = Vec::new();
+        let mut report =
+            |change: &Change, undone: &Undone| seen.push((change.knob.clone(), matches!(undone, Undone::Foreign(_))));
+        record.revert(&host, |stage| stage == "buffers", &mut report).unwrap();
         let receive = "/proc/sys/net/core/rmem_max";
-        assert_eq!(told, [(Knob::Kernel(send.to_owned()), true), (Knob::Kernel(receive.to_owned()), false)]);
+        assert_eq!(seen, [(Knob::Kernel(send.to_owned()), true), (Knob::Kernel(receive.to_owned()), false)]);
         let read = |path: &str| host.read(path).unwrap();
         assert_eq!(
             (read(send), read(receive), read(clock)),

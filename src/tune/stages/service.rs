@@ -4,14 +4,14 @@
 //! comes after `ORDAIN_TUNING` on the command line, so it can override one setting without erasing the others.
 use std::collections::BTreeMap;
 
-use super::{Look, Verdict};
+use super::{Checker, Verdict};
 use crate::tune::device;
 
 const STAGE: &str = "service";
 /// The drop-in for the servers.
 pub(crate) const DROP_IN: &str = "/etc/systemd/system/ordain@.service.d/50-tune.conf";
 
-impl Look<'_> {
+impl Checker<'_> {
     pub(super) fn service(&mut self) {
         let mut options = Vec::new();
         if self.profile.fifo {

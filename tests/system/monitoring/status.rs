@@ -186,7 +186,7 @@ fn status_shows_no_flow_control_where_it_is_off() {
     let cluster = Cluster::start_with(1, &["ledger.profile=laptop", "flow.enabled=false"]);
     assert_eq!(wait_for("a server", || Some(of(&cluster, 1)))["flow"], Value::Null);
     let page = text(&status(&["--details", "--config", cluster.config().to_str().unwrap()]).stdout);
-    assert!(page.contains("server 1 of 1: running") && !page.contains("may be under way"), "{page}");
+    assert!(page.contains("server 1 of 1: running") && !page.contains("may be in flight"), "{page}");
 }
 
 /// A server's end shows: killed, or in good order; and its figures stay.
@@ -216,7 +216,7 @@ fn status_shows_killed_and_stopped_servers_with_their_last_figures() {
     let ended = of(&cluster, 1);
     assert_eq!((&ended["running"], &ended["ended"]), (&Value::from(false), &Value::from("drained")));
     let page = text(&status(&["--details", "--config", cluster.config().to_str().unwrap()]).stdout);
-    for words in ["server 1 of 3: ended in good order", "server 2 of 3: running", "server 3 of 3: dead: killed"] {
+    for words in ["server 1 of 3: stopped gracefully", "server 2 of 3: running", "server 3 of 3: dead: killed"] {
         assert!(page.contains(words), "no `{words}` in:\n{page}");
     }
     // The one that is left hears too few.

@@ -32,7 +32,7 @@ fn the_cluster_key_is_changed_under_load_without_a_restart() {
 
     expect(&cluster, "key add", 0, "reload each server");
     cluster.signal(1, "-HUP");
-    expect(&cluster, "status --check", 0, "rollout is under way, and has yet to reach server 2, server 3");
+    expect(&cluster, "status --check", 0, "rollout is in progress, and has yet to reach server 2, server 3");
     cluster.ids().for_each(|id| cluster.signal(id, "-HUP"));
     expect(&cluster, "key switch", 0, "switched");
     expect(&cluster, "keygen --client billing new", 0, "");

@@ -137,7 +137,7 @@ fn a_step_needs_force_while_a_server_is_down_and_none_once_all_are_ready() {
     expect(&cluster, "key switch --force", 0, "switched");
     cluster.spawn(1, &[]);
     expect(&cluster, "status", 0, "old keys were used by nobody");
-    expect(&cluster, "key end", 1, "cannot tell who used an old key before");
+    expect(&cluster, "key end", 1, "cannot know who used an old key before");
     cluster.stop(1);
     wait_status(&cluster, 1, |server| server["frozen"] == true);
     expect(&cluster, "key end --quiet-for 1ms", 69, "server 1 does not say");

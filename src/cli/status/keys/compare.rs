@@ -2,7 +2,7 @@
 //!
 //! **Why a rollout is healthy.** Servers that are one step apart work together, and scripts check the cluster between
 //! two servers. Only a rollout that has stalled for [`ROLLOUT_MAX_MS`] counts as a fault.
-//! **Limits**: a server of an older version tells no digest, and is not compared.
+//! **Limits**: a server of an older version reports no digest, and is not compared.
 //! **Not here**: how two digests are compared ([`crate::keys::digest`]).
 use super::{Keys, held_by};
 use crate::cli::Status;
@@ -24,7 +24,7 @@ pub(crate) fn amend(verdict: Verdict, servers: &[Report]) -> Verdict {
     }
 }
 
-/// Describes the rollout that is under way, or the fault.
+/// Describes the rollout that is in progress, or the fault.
 fn compare(held: &[(u64, &Keys)]) -> Result<Option<String>, String> {
     let compared = || held.iter().filter(|(_, keys)| keys.digest.is_some());
     let mut all: Vec<(String, RingDigest)> = compared().map(|(id, keys)| (format!("server {id}"), keys.ring)).collect();
@@ -40,7 +40,7 @@ fn compare(held: &[(u64, &Keys)]) -> Result<Option<String>, String> {
         return Err(format!("the {what} of {a} and of {b} have diverged: {fix}"));
     }
     if let Some((id, _)) = held.iter().find(|(_, keys)| keys.file_refused == Some(true)) {
-        return Err(format!("server {id} has refused its key file: its log says why; put the file right, and reload"));
+        return Err(format!("server {id} has refused its key file: its log says why; fix the file, and reload"));
     }
     let is_behind = |ring: &RingDigest, of: &RingDigest| ring != of && ring.leads_to(of);
     for (ahead, keys) in compared().filter(|(_, keys)| keys.age_ms >= Some(ROLLOUT_MAX_MS)) {
@@ -53,7 +53,8 @@ fn compare(held: &[(u64, &Keys)]) -> Result<Option<String>, String> {
     }
     let behind = all.iter().filter(|(_, ring)| all.iter().any(|(_, of)| is_behind(ring, of)));
     let behind: Vec<&str> = behind.map(|(name, _)| name.as_str()).collect();
-    Ok((!behind.is_empty()).then(|| format!("a key rollout is under way, and has yet to reach {}", behind.join(", "))))
+    Ok((!behind.is_empty())
+        .then(|| format!("a key rollout is in progress, and has yet to reach {}", behind.join(", "))))
 }
 
 #[cfg(test)]
@@ -74,7 +75,7 @@ mod tests {
         let with = |age_ms| compare(&[(1, &keys(&["a"], Some(age_ms))), (2, &behind)]);
         assert_eq!(
             with(ROLLOUT_MAX_MS - 1).unwrap().unwrap(),
-            "a key rollout is under way, and has yet to reach server 2"
+            "a key rollout is in progress, and has yet to reach server 2"
         );
         assert!(with(ROLLOUT_MAX_MS).unwrap_err().starts_with("server 2 lacks keys or revocations that server 1"));
     }

@@ -1,5 +1,5 @@
-//! The keys that servers hold, and who still uses an old one: the field `keys` of `ordain status --json`, and its lines for
-//! people.
+//! The keys that servers hold, and who still uses an old one: the field `keys` of `ordain status --json`, and its text.
+//! `compare` checks that all servers have the same.
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -26,7 +26,7 @@ mod compare;
 
 pub(super) use compare::amend;
 
-/// Figures that are older than this do not show who uses an old key now.
+/// Metrics that are older than this do not show who uses an old key now.
 const FRESH_MS: f64 = 1_000.0;
 
 /// One server's cluster keys, by their public ids.
@@ -42,11 +42,11 @@ pub struct Keys {
     pub revocations: u64,
     /// The principals that it has heard last with an old key.
     pub old_users: Vec<OldUser>,
-    /// The same for servers with the same keys and revocations. An older version tells neither this nor the next two.
+    /// The same for servers with the same keys and revocations. An older version reports neither this nor the next two.
     pub digest: Option<String>,
     /// How long it has had these keys: since its start, or the last reload that changed them.
     pub age_ms: Option<u64>,
-    /// Whether a reload has refused its key file, which has not been put right since.
+    /// Whether a reload has refused its key file, which has not been fixed since.
     pub file_refused: Option<bool>,
     #[serde(skip)]
     pub(crate) ring: RingDigest,
@@ -83,20 +83,21 @@ impl Keys {
         }
     }
 
-    pub(super) fn of(house: &ReadBlock) -> Option<Self> {
+    pub(super) fn of(supervisor: &ReadBlock) -> Option<Self> {
         let key = |id, revocations, digest| {
-            let term = |at| house.metric(digest)?.value(at)?.try_into().ok();
-            let (id, revocations) = (house.value(id).filter(|id| *id != 0)?, house.value(revocations).unwrap_or(0));
+            let term = |at| supervisor.metric(digest)?.value(at)?.try_into().ok();
+            let (id, revocations) =
+                (supervisor.value(id).filter(|id| *id != 0)?, supervisor.value(revocations).unwrap_or(0));
             Some(KeyDigest { id: KeyId(id), revocations, terms: std::array::from_fn(|at| term(at).unwrap_or(0)) })
         };
         let second = |(slot, id)| Some((slot, key(id, "key_second_revocations", "key_second_digest")?));
         let second = [(KeySlot::Next, "key_next"), (KeySlot::Old, "key_old")].into_iter().find_map(second);
         let ring = RingDigest { current: key("key_current", "key_revocations", "key_digest")?, second };
-        let users = house.metric("old_key_user")?.values().zip(house.metric("old_key_idle_ms")?.values());
+        let users = supervisor.metric("old_key_user")?.values().zip(supervisor.metric("old_key_idle_ms")?.values());
         let user = |((_, id), (_, idle_ms))| (id != 0).then(|| OldUser { id: digits(id), name: None, idle_ms });
         // A short datagram cuts an answer off, and this is the last row about keys.
-        let age_ms = house.metric("key_second_digest").and(house.value("key_age_ms"));
-        let file_refused = house.value("key_file_refused").map(|refused| refused == 1);
+        let age_ms = supervisor.metric("key_second_digest").and(supervisor.value("key_age_ms"));
+        let file_refused = supervisor.value("key_file_refused").map(|refused| refused == 1);
         Some(Self { old_users: users.filter_map(user).collect(), file_refused, ..Self::new(ring, age_ms) })
     }
 
@@ -108,14 +109,14 @@ impl Keys {
     /// For how long, up to now, a server would have noticed an old key.
     pub(crate) fn watched_ms(server: &Report) -> Option<u64> {
         let keys = held_by(server).filter(|_| server.written_ago_ms.is_some_and(|ms| ms < FRESH_MS))?;
-        // The release that has no reloads tells no retention either. A newer server's answer may have been cut off.
+        // The release that has no reloads reports no retention either. A newer server's answer may have been cut off.
         let since_start = server.uptime_ms.filter(|_| server.retention.is_none());
         keys.age_ms
             .or(since_start.and_then(|ms| u64::try_from(Duration::try_from_secs_f64(ms / 1e3).ok()?.as_millis()).ok()))
     }
 }
 
-/// Servers leave any other principal's question unanswered, which would look like an outage.
+/// Servers leave any other principal's request unanswered, which would look like an outage.
 pub(super) fn may_read_status(key: &Path, name: &str) -> Result<(), Error> {
     if name == LOCAL || name.starts_with(MONITOR) {
         return Ok(());
@@ -130,16 +131,16 @@ pub(super) fn may_read_status(key: &Path, name: &str) -> Result<(), Error> {
 pub(crate) fn of_peers(config: &Config, me: ServerId, rings: [&Keyring; 2]) -> Vec<(u8, Option<RingDigest>)> {
     let found = addresses(config.servers(), |server| server.client_port);
     let servers: Vec<_> = found.into_iter().map(|address| address.unwrap_or(NOWHERE)).collect();
-    let mut told = vec![None; servers.len()];
+    let mut digests = vec![None; servers.len()];
     for identity in rings.into_iter().filter_map(|ring| ring.identity(LOCAL).ok()) {
         let cluster =
             Cluster { payload_max: config.settings().wire.payload, ..Cluster::new(servers.clone(), &identity) };
-        let silent: Vec<usize> = (0..told.len()).filter(|at| *at != me.index() && told[*at].is_none()).collect();
+        let silent: Vec<usize> = (0..digests.len()).filter(|at| *at != me.index() && digests[*at].is_none()).collect();
         for (at, report) in silent.iter().zip(remote::all(&cluster, &silent)) {
-            told[*at] = report.keys.map(|keys| keys.ring);
+            digests[*at] = report.keys.map(|keys| keys.ring);
         }
     }
-    (1..).zip(told).filter(|(id, _)| *id != me.id()).collect()
+    (1..).zip(digests).filter(|(id, _)| *id != me.id()).collect()
 }
 
 fn digits(principal: u64) -> String {
@@ -181,7 +182,7 @@ pub(crate) fn old_users(servers: &[Report], within_ms: u64) -> Option<String> {
     (!users.is_empty()).then(|| users.join(", "))
 }
 
-/// The lines below the table of servers. There are none unless a change is under way or the servers differ.
+/// The lines below the table of servers. There are none unless a change is in progress or the servers differ.
 pub(super) fn lines(servers: &[Report]) -> String {
     let held: Vec<(u64, &Keys)> = servers.iter().filter_map(|server| server.id.zip(held_by(server))).collect();
     let first = held.iter().find_map(|(_, keys)| keys.digest.as_ref());

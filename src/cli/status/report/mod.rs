@@ -1,4 +1,4 @@
-//! What a server says, in its stats file or when asked, as the fields of `ordain status`.
+//! The fields of `ordain status`, from a server's stats file or its reply. `view` computes the derived ones.
 //!
 //! **Why a struct.** The fields are a promise to scripts; here each is declared, in the order they are printed.
 //! **Invariants**: a field whose part does not exist is null, never an invented number; so is one that the file does not
@@ -23,7 +23,7 @@ use crate::stats::metrics::{Ended, State};
 use crate::stats::poisson_bounds::Share;
 use crate::stats::read::{ReadBlock, Snapshot};
 use crate::stats::warnings::SecondProcess;
-use crate::types::Instance;
+use crate::types::{Instance, majority_of};
 
 mod view;
 
@@ -57,21 +57,21 @@ pub struct Report {
     pub not_told: Option<&'static str>,
     /// The instance of the server that answers at this one's address, if it is not the cluster's.
     pub stranger: Option<String>,
-    /// The file that this user may not read, if nothing else tells how the server is.
+    /// The file that this user may not read, if there is no other source.
     pub denied: Option<String>,
     /// The server, 1..n.
     pub id: Option<u64>,
     /// How many servers there are.
     pub servers: Option<u64>,
-    /// The instance, in hexadecimal digits; null before genesis.
+    /// The instance, in hexadecimal digits; null before bootstrap.
     pub instance: Option<String>,
-    /// The configuration it is in; null before genesis.
+    /// The configuration it is in; null before bootstrap.
     pub epoch: Option<u64>,
     /// Its state; for a dead server, the last one.
     pub state: Option<&'static str>,
     /// Whether its process is running; null if unknown.
     pub running: Option<bool>,
-    /// Whether its process has not updated its figures for a second, and has not replied either; null if it is not
+    /// Whether its process has not updated its metrics for a second, and has not replied either; null if it is not
     /// known to run.
     pub frozen: Option<bool>,
     /// Whether its process is seen to be stopped, as by SIGSTOP.
@@ -94,7 +94,7 @@ pub struct Report {
     pub version: Option<String>,
     /// The I/O backend.
     pub engine: Option<String>,
-    /// How its cores wait.
+    /// How its workers wait.
     pub waiting: Option<String>,
     /// The last order number given here.
     pub n_ordered: Option<u64>,
@@ -102,11 +102,11 @@ pub struct Report {
     pub streams: Vec<Stream>,
     /// The other servers.
     pub peers: Vec<Peer>,
-    /// D: how long it waits for a silent server.
+    /// D, the failure timeout.
     pub d_ns: Option<u64>,
     /// The components of D.
     pub d_parts: Option<BoundReport>,
-    /// By how much cluster time here and at any server heard may differ, added to D once; null while it is not trusted here.
+    /// The largest clock error bound against any live peer, added to D once; null while it is not trusted here.
     pub eps_ns: Option<u64>,
     /// The clock.
     pub clock: Clock,
@@ -126,9 +126,9 @@ pub struct Report {
     pub queues: Vec<Queue>,
     /// Datagrams the kernel dropped.
     pub kernel_drops: Option<u64>,
-    /// The last configurations this process entered after its first, oldest first; at most 32.
+    /// The last configurations that this process installed after its first, oldest first; at most 32.
     pub epoch_changes: Vec<EpochChange>,
-    /// The total number of configurations that it entered after its first.
+    /// The total number of configurations that it installed after its first.
     pub epoch_changes_total: Option<u64>,
     /// Entries delivered later than D after their time stamp.
     pub over_d: Option<u64>,
@@ -137,13 +137,13 @@ pub struct Report {
     /// How a silent server is handled now: `off`, `quorum`, `deadline`; or `deadline_without_clock` or
     /// `deadline_without_bound` while a missing clock or bound prevents provisional answers.
     pub insurance: Option<&'static str>,
-    /// What the paper's rule would have got wrong; null while none was judged.
+    /// Deadline misses; null until an entry was checked.
     pub case2: Option<Case2>,
     /// Provisional answers given.
     pub provisional: Option<u64>,
     /// Provisional answers that were replaced by another answer or a refusal.
     pub corrected: Option<u64>,
-    /// How often the certain order differed from the order used for provisional answers.
+    /// How often the final order differed from the order used for provisional answers.
     pub misorders: Option<u64>,
     /// Settings that can be changed on one server after the other: in force here, and offered by this server. Times in ns.
     pub settings: BTreeMap<String, Setting>,
@@ -157,20 +157,20 @@ pub struct Report {
     pub stages_us: BTreeMap<&'static str, Option<Latency>>,
     /// Latencies by stage in the last full second; 0 where there were no samples.
     pub recent_us: BTreeMap<&'static str, Option<BTreeMap<String, f64>>>,
-    /// The loops of its cores.
+    /// The loops of its workers.
     #[serde(rename = "loop")]
     pub cores: Vec<Loop>,
     /// Datagrams dropped, by socket and reason.
     pub dropped: BTreeMap<String, u64>,
     /// Distinct errors.
     pub errors: Vec<ErrorReport>,
-    /// Why it ended, if by a panic.
+    /// The panic message, if it panicked.
     pub last_words: Option<ErrorReport>,
     /// Everything in the file, by block and name.
     pub metrics: Map<String, Value>,
 }
 
-/// Entries that the paper's rule (order at ts + D + eps) would have ordered before a smaller one was known.
+/// Deadline misses: entries that ordering by deadline (ts + D + eps) would have placed before an earlier one arrived.
 #[derive(Debug, Serialize)]
 pub struct Case2 {
     /// Number of such entries.
@@ -180,9 +180,9 @@ pub struct Case2 {
     /// As a share, with its bounds at 95 % confidence.
     #[serde(flatten)]
     pub share: Share,
-    /// By what made the smaller one late: `sender`, `link` or `crash`.
+    /// By what made the earlier one late: `sender`, `link` or `crash`.
     pub by_cause: BTreeMap<String, u64>,
-    /// The largest lateness of a smaller entry.
+    /// The largest lateness of an earlier entry.
     pub late_max_us: f64,
 }
 
@@ -205,14 +205,14 @@ pub struct Setting {
     pub offered: u64,
 }
 
-/// A change of configuration.
+/// An epoch change.
 #[derive(Debug, Serialize)]
 pub struct EpochChange {
-    /// The configuration entered.
+    /// The new epoch.
     pub epoch: u64,
     /// `suspected`, `admit`, `drain`, `reopen` or `slow`.
     pub reason: String,
-    /// The longest time that any entry at this server had waited when the configuration was entered.
+    /// The longest time that any entry at this server had waited when the configuration was installed.
     pub blocked_ns: u64,
     /// When, by the wall clock, in nanoseconds.
     pub at: u64,
@@ -241,17 +241,17 @@ pub struct Stream {
     pub promise_ns: u64,
 }
 
-/// D by part: both hops, 2 eta, omega, and by how much relaying may be put off.
+/// The parts of D: both hops, two retransmission timeouts, the reordering window, and the relay delay.
 #[derive(Debug, Serialize)]
 pub struct BoundReport {
     /// The delay to a relaying server plus the delay from there to here; null while no delay is known, so that D is the
     /// longest allowed.
     pub hops_ns: Option<u64>,
-    /// The wait for an acknowledgement; counted twice.
+    /// The retransmission timeout; counted twice.
     pub eta_ns: u64,
-    /// The wait for a frame that may still be in transit.
+    /// The reordering window: the wait for a frame that may still be in transit.
     pub omega_ns: u64,
-    /// By how much a relay may be put off.
+    /// How long a relay may be delayed.
     pub relay_ns: u64,
     /// This server's own worst delay, as it tells the others; null: unknown.
     pub own_d_ns: Option<u64>,
@@ -283,7 +283,7 @@ pub struct Peer {
     pub eps_ns: Option<u64>,
     /// The share of requests to it, or of its replies, that was lost in the last half minute.
     pub loss: Option<f64>,
-    /// Time from when it was last heard until the figures were written, in ms.
+    /// Time from when it was last heard until the metrics were written, in ms.
     pub heard: Option<f64>,
     /// It is heard, and has not heard this server for a second; none: it is not heard itself, or has not said yet whom it hears.
     pub one_way_fault: Option<bool>,
@@ -367,7 +367,7 @@ pub struct Latency {
     pub max: f64,
 }
 
-/// A core's loop.
+/// A worker's loop.
 #[derive(Debug, Serialize)]
 pub struct Loop {
     /// Its name.
@@ -447,14 +447,14 @@ impl Report {
     /// The report from a stats file that was read at `now`.
     #[must_use]
     pub fn new(file: &Path, read: &Snapshot, now: Moment) -> Self {
-        let told = Self::of(&View { read, now, is_asked: false });
-        Self { file: Some(file.display().to_string()), told_by: Some("file"), pid: Some(read.process.pid), ..told }
+        let report = Self::of(&View { read, now, is_reply: false });
+        Self { file: Some(file.display().to_string()), told_by: Some("file"), pid: Some(read.process.pid), ..report }
     }
 
     /// The report from a server's reply; `now` is by that server's clocks.
     #[must_use]
     pub fn asked(read: &Snapshot, now: Moment) -> Self {
-        Self { told_by: Some("server"), ..Self::of(&View { read, now, is_asked: true }) }
+        Self { told_by: Some("server"), ..Self::of(&View { read, now, is_reply: true }) }
     }
 
     /// An empty report for server `id` of `servers`, whose status is unavailable.
@@ -462,8 +462,8 @@ impl Report {
     pub fn untold(id: u8, servers: usize, why: &'static str) -> Self {
         let labels = [("id".to_owned(), json!(id)), ("servers".to_owned(), json!(servers))];
         let read = Snapshot { labels: Map::from_iter(labels), ..Snapshot::default() };
-        let told = Self::of(&View { read: &read, now: Moment { wall_ns: 0, local_ns: 0 }, is_asked: true });
-        Self { not_told: Some(why), running: None, frozen: None, started_unix_ms: None, uptime_ms: None, ..told }
+        let report = Self::of(&View { read: &read, now: Moment { wall_ns: 0, local_ns: 0 }, is_reply: true });
+        Self { not_told: Some(why), running: None, frozen: None, started_unix_ms: None, uptime_ms: None, ..report }
     }
 
     fn of(view: &View<'_>) -> Self {
@@ -475,7 +475,7 @@ impl Report {
         let peers = view.peers(id, servers);
         let running = view.is_running();
         let (runs, of_order) = (running == Some(true), read.block("order"));
-        let ended = view.house("ended");
+        let ended = view.supervisor("ended");
         Self {
             schema: 1,
             file: None,
@@ -490,7 +490,7 @@ impl Report {
             state: order("state").and_then(|state| state_name(state, &peers, servers)),
             running,
             frozen: runs.then(|| !view.is_fresh()),
-            paused: !view.is_asked && read.process.is_paused(),
+            paused: !view.is_reply && read.process.is_paused(),
             unwritten_ms: view.unwritten_ms(),
             second_process: of_order.filter(|_| runs).and_then(|order| SecondProcess::read(order, view.as_of())),
             pid: None,
@@ -500,7 +500,7 @@ impl Report {
             written_ago_ms: view.written_ago_ms(),
             version: read.labels.get("version").and_then(Value::as_str).map(str::to_owned),
             engine: view.engine(),
-            waiting: view.of_cores("waiting"),
+            waiting: view.of_workers("waiting"),
             n_ordered: order("ordered"),
             streams: view.streams(servers),
             peers,
@@ -515,7 +515,7 @@ impl Report {
             limits: Usage::all(order),
             keys: read.block("house").and_then(Keys::of),
             queues: view.queues(),
-            // The larger of the sockets' own count, and the count carried by datagrams since `house` read that.
+            // The larger of the sockets' own count, and the count carried by datagrams since the supervisor read that.
             kernel_drops: read.sum("io", "kernel_drops").max(read.sum("house", "kernel_drops")),
             epoch_changes: read.changes.iter().filter_map(EpochChange::of).collect(),
             epoch_changes_total: order("epochs").map(|entered| entered.saturating_sub(1)),
@@ -527,13 +527,13 @@ impl Report {
             corrected: order("corrected"),
             misorders: order("misorders"),
             settings: view.settings(),
-            // A frozen server's stale figures must not justify stopping another.
+            // A frozen server's stale metrics must not justify stopping another.
             safe_to_stop: order("safe_to_stop").filter(|_| runs).map(|safe| safe == 1 && view.is_fresh()),
             slow: of_order.filter(|_| runs).map(SlowServer::all).unwrap_or_default(),
             syscalls: ["enters", "waits"].into_iter().map(|name| (name, read.sum("io", name))).collect(),
             stages_us: view.stages(),
             recent_us: view.recent(),
-            cores: read.of_kind("core").map(core_loop).collect(),
+            cores: read.of_kind("core").map(worker_loop).collect(),
             dropped: view.reasons(&[("order", "peer_dropped", "peer_"), ("ingress", "client_dropped", "client_")]),
             errors: read.errors.iter().map(ErrorReport::from).collect(),
             last_words: read.last_words.as_ref().map(ErrorReport::from),
@@ -547,23 +547,23 @@ fn in_force(number: u64) -> Option<&'static str> {
 }
 
 /// The state's name. A member without two-way contact with a majority shows as `no_quorum`: it can neither order nor
-/// finish a change of configuration.
+/// finish an epoch change.
 fn state_name(state: u64, peers: &[Peer], servers: Option<u64>) -> Option<&'static str> {
     let state = State::ALL.into_iter().find(|known| known.number() == state)?;
     let in_touch = |peer: &&Peer| peer.heard.is_some_and(|ms| ms < HEARD_WITHIN_MS) && peer.one_way_fault != Some(true);
     let heard = peers.iter().filter(in_touch).count();
-    let majority = servers.and_then(|servers| usize::try_from(servers / 2).ok()).unwrap_or(0);
-    Some(if matches!(state, State::Member | State::Fenced) && heard < majority {
+    let majority = majority_of(servers.and_then(|servers| usize::try_from(servers).ok()).unwrap_or(0));
+    Some(if matches!(state, State::Member | State::Fenced) && 1 + heard < majority {
         State::NoQuorum.name()
     } else {
         state.name()
     })
 }
 
-fn core_loop(core: &ReadBlock) -> Loop {
-    let value = |name: &str| core.value(name).unwrap_or(0);
+fn worker_loop(worker: &ReadBlock) -> Loop {
+    let value = |name: &str| worker.value(name).unwrap_or(0);
     Loop {
-        core: core.instance.clone(),
+        core: worker.instance.clone(),
         turns: value("turns"),
         idle: value("turns").saturating_sub(value("busy_turns")),
         busy: value("busy_turns"),
@@ -572,7 +572,7 @@ fn core_loop(core: &ReadBlock) -> Loop {
         pressed_ms: ms(value("pressed_ns")),
         sleeps: value("sleeps"),
         longest_turn_us: us(value("longest_turn_ns")),
-        turn_us: core.distribution("turn_ns").as_ref().and_then(Latency::of),
+        turn_us: worker.distribution("turn_ns").as_ref().and_then(Latency::of),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Computes the fields of a report that take more than one metric, or the time at which the figures were read.
+//! Computes the fields of a report that take more than one metric, or the time at which the metrics were read.
 //!
 //! **Invariants**: a server runs, or has ended, only by evidence. **Not here**: what the fields mean ([`super`]).
 use std::collections::BTreeMap;
@@ -13,9 +13,9 @@ use crate::server::time::rx_timestamps::Device;
 use crate::stats::process::{Life, booted_ns};
 use crate::stats::read::Snapshot;
 
-/// Figures that are older are out of date.
+/// Older metrics are out of date.
 const FRESH_MS: f64 = 1_000.0;
-/// How long a server may take from its start to first writing its figures.
+/// How long a server may take from its start to first writing its metrics.
 const START_MS: f64 = 10_000.0;
 
 /// A stats snapshot and the time at which it was read.
@@ -23,77 +23,77 @@ pub(super) struct View<'a> {
     pub(super) read: &'a Snapshot,
     pub(super) now: Moment,
     /// The snapshot is the server's own reply, so the server is running.
-    pub(super) is_asked: bool,
+    pub(super) is_reply: bool,
 }
 
 impl View<'_> {
-    pub(super) fn house(&self, name: &str) -> Option<u64> {
-        self.read.block("house").and_then(|house| house.value(name))
+    pub(super) fn supervisor(&self, name: &str) -> Option<u64> {
+        self.read.block("house").and_then(|supervisor| supervisor.value(name))
     }
 
     /// `None` if its process cannot be seen from here, and its file is out of date: that may be its disk's fault.
     pub(super) fn is_running(&self) -> Option<bool> {
-        if self.is_asked {
+        if self.is_reply {
             return Some(true);
         }
-        let (process, written) = (&self.read.process, self.house("written_ns").unwrap_or(0));
+        let (process, written) = (&self.read.process, self.supervisor("written_ns").unwrap_or(0));
         // A file that was written since this host's boot, under another boot id, is a container's or another host's.
         let is_foreign = || process.is_of_another_boot() && booted_ns().is_none_or(|booted| written > booted);
         match process.life() {
             Life::Running => Some(true),
             Life::Dead if !is_foreign() => Some(false),
-            _ if self.house("ended").is_some_and(|how| how != 0) => Some(false),
+            _ if self.supervisor("ended").is_some_and(|how| how != 0) => Some(false),
             _ => (ms(self.now.wall_ns.abs_diff(written)) < FRESH_MS).then_some(true),
         }
     }
 
     /// Whether the server is known to work: it has replied, or its file is up to date.
     pub(super) fn is_fresh(&self) -> bool {
-        self.is_asked || self.is_refreshed()
+        self.is_reply || self.is_refreshed()
     }
 
-    /// Whether the figures were refreshed recently. A server that has just started has not done that yet.
+    /// Whether the metrics were refreshed recently. A server that has just started has not done that yet.
     fn is_refreshed(&self) -> bool {
-        match self.house("written_local_ns") {
+        match self.supervisor("written_local_ns") {
             Some(0) => ms(self.now.wall_ns.saturating_sub(self.read.started_ns)) < START_MS,
-            Some(_) if !self.is_asked && self.read.process.life() != Life::Running => self.is_running() == Some(true),
+            Some(_) if !self.is_reply && self.read.process.life() != Life::Running => self.is_running() == Some(true),
             Some(written) => ms(self.now.local_ns.saturating_sub(written)) < FRESH_MS,
             None => false,
         }
     }
 
-    /// The time of the figures by the server's monotonic clock. A reply is read from memory, so it is of now.
+    /// The time of the metrics by the server's monotonic clock. A reply is read from memory, so it is of now.
     pub(super) fn as_of(&self) -> u64 {
-        if self.is_asked { self.now.local_ns } else { self.house("written_local_ns").unwrap_or(0) }
+        if self.is_reply { self.now.local_ns } else { self.supervisor("written_local_ns").unwrap_or(0) }
     }
 
-    /// For how long a server that has replied has not written its file. Older versions only tell their last refresh.
+    /// For how long a server that has replied has not written its file. Older versions only report their last refresh.
     pub(super) fn unwritten_ms(&self) -> Option<f64> {
-        let stored = self.house("stored_local_ns").or_else(|| self.house("written_local_ns"));
-        stored.filter(|stored| self.is_asked && *stored > 0).map(|stored| ms(self.now.local_ns.saturating_sub(stored)))
+        let stored = self.supervisor("stored_local_ns").or_else(|| self.supervisor("written_local_ns"));
+        stored.filter(|stored| self.is_reply && *stored > 0).map(|stored| ms(self.now.local_ns.saturating_sub(stored)))
     }
 
     pub(super) fn written_ago_ms(&self) -> Option<f64> {
-        let written = self.house("written_ns").filter(|written| *written > 0)?;
+        let written = self.supervisor("written_ns").filter(|written| *written > 0)?;
         Some(ms(self.now.wall_ns.saturating_sub(written)))
     }
 
     pub(super) fn uptime_ms(&self, running: bool) -> f64 {
-        let until = if running { self.now.wall_ns } else { self.house("written_ns").unwrap_or(0) };
+        let until = if running { self.now.wall_ns } else { self.supervisor("written_ns").unwrap_or(0) };
         ms(until.saturating_sub(self.read.started_ns))
     }
 
-    /// The cores' I/O backend at start, with a note if GSO was refused since.
+    /// The workers' I/O backend at start, with a note if GSO was refused since.
     pub(super) fn engine(&self) -> Option<String> {
         let refused = self.read.sum("io", "batches_refused").is_some_and(|batches| batches > 0);
-        let began = self.of_cores("engine")?;
+        let began = self.of_workers("engine")?;
         Some(if refused { format!("{began}; gso refused since: datagrams leave singly there") } else { began })
     }
 
-    /// The cores' values of one label: once if they agree, otherwise as a list.
-    pub(super) fn of_cores(&self, name: &str) -> Option<String> {
-        let cores = self.read.labels.get("cores")?.as_array()?;
-        let mut said: Vec<&str> = cores.iter().filter_map(|core| core.get(name)?.as_str()).collect();
+    /// The workers' values of one label: once if they agree, otherwise as a list.
+    pub(super) fn of_workers(&self, name: &str) -> Option<String> {
+        let workers = self.read.labels.get("cores")?.as_array()?;
+        let mut said: Vec<&str> = workers.iter().filter_map(|worker| worker.get(name)?.as_str()).collect();
         said.dedup();
         (!said.is_empty()).then(|| said.join("; "))
     }
@@ -183,8 +183,8 @@ impl View<'_> {
 
     pub(super) fn rates(&self) -> BTreeMap<String, u64> {
         // A server that waits for its disk may reply with rates that are out of date.
-        let house = self.read.block("house").filter(|_| !self.is_asked || self.is_refreshed());
-        let metrics = house.map_or(&[][..], |house| &house.metrics);
+        let supervisor = self.read.block("house").filter(|_| !self.is_reply || self.is_refreshed());
+        let metrics = supervisor.map_or(&[][..], |supervisor| &supervisor.metrics);
         let rates = metrics.iter().filter(|metric| metric.entry.name.ends_with("_per_s"));
         rates.filter_map(|metric| Some((metric.entry.name.clone(), metric.value(0)?))).collect()
     }
@@ -245,7 +245,8 @@ impl View<'_> {
 
     pub(super) fn recent(&self) -> BTreeMap<&'static str, Option<BTreeMap<String, f64>>> {
         let of = |stage: &'static str| {
-            let metric = self.read.block("house").and_then(|house| house.metric(&format!("recent_{stage}_ns")));
+            let metric =
+                self.read.block("house").and_then(|supervisor| supervisor.metric(&format!("recent_{stage}_ns")));
             (stage, metric.map(|metric| metric.values().map(|(point, ns)| (point.to_owned(), us(ns))).collect()))
         };
         STAGES.into_iter().map(of).collect()

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use super::is_live;
 use crate::cli::status::report::Report;
+use crate::cli::target::instance;
 
 /// Why a server is not [live](is_live).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +19,7 @@ pub(crate) enum Absence {
     Older,
     NotAsked,
     Silent,
-    Stranger,
+    Foreign,
 }
 
 impl Absence {
@@ -33,7 +34,7 @@ impl Absence {
             (None, _, Some("port_closed")) => Self::Down,
             (None, _, Some("older_version")) => Self::Older,
             (None, _, Some("no_key")) => Self::NotAsked,
-            (None, _, Some("stranger")) => Self::Stranger,
+            (None, _, Some("stranger")) => Self::Foreign,
             (None, _, None) => Self::Stale,
             (None, ..) => Self::Silent,
         }
@@ -61,7 +62,7 @@ impl Absence {
             Self::Older => "older",
             Self::NotAsked => "not asked",
             Self::Silent => "silent",
-            Self::Stranger => "stranger",
+            Self::Foreign => "foreign",
         }
     }
 
@@ -75,23 +76,23 @@ impl Absence {
             Self::Killed => "was killed",
             Self::Down => "is down: nobody listens at its client port",
             Self::Older => "runs an older version, which does not report its status",
-            Self::NotAsked => "was not asked, for want of the cluster key",
-            Self::Stranger => "answers for another instance",
+            Self::NotAsked => "was not asked, because the cluster key is missing",
+            Self::Foreign => "answers for another instance",
             Self::Silent => "does not answer, since it is not reached or has another cluster key",
         }
     }
 }
 
 /// Describes the server of another instance that answers at this one's address, if there is one.
-pub(crate) fn stranger(server: &Report) -> Option<String> {
-    let words = crate::cli::target::instance::stranger(server.id?, server.stranger.as_ref()?);
+pub(crate) fn foreign(server: &Report) -> Option<String> {
+    let words = instance::foreign(server.id?, server.stranger.as_ref()?);
     let or = "; but if it is this cluster's, and belongs to another instance from before `ordain new-instance`, its log says what to do";
     Some(words + if server.state == Some("lost") { or } else { "" })
 }
 
-/// What to look at on this host when a server does not answer here, and others hear it.
-pub(crate) const LOOK_HERE: &str = "look whether its address in the configuration here is an old one, then at the network \
-                                            from this host, at the firewall of its client port, and whether the cluster key \
+/// What to check on this host when a server does not answer here, and others hear it.
+pub(crate) const CHECK_THIS_HOST: &str = "check whether its address in the configuration here is an old one, then the network \
+                                            from this host, the firewall of its client port, and whether the cluster key \
                                             here is that server's; a server that is overloaded also answers late";
 
 /// The id of a server that hears this one, although this one does not answer here.

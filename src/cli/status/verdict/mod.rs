@@ -2,15 +2,16 @@
 //! one line and an exit status for a monitor.
 //!
 //! **Why from all servers.** One server cannot know why another one is silent, and a server that was just killed still looks
-//! well in the others' figures for a moment.
+//! healthy in the others' metrics for a moment.
 //! **Invariants**: "orders" needs a live member that is in touch, both ways, with a majority. "Does not order" needs
-//! evidence about a majority. Nothing is to be stopped, restarted or given up for want of evidence.
-//! **Not here**: collecting the reports (`status/look.rs`); why a server is not live (`absence`), what is wrong in a
-//! cluster that orders (`trouble`), and why one does not (`outage`).
+//! evidence about a majority. Nothing is to be stopped, restarted or given up without evidence.
+//! **Files**: why a server is not live (`absence`), what is wrong in a cluster that orders (`trouble`), and why one
+//! does not (`outage`).
 use super::limits;
 use super::report::{Peer, Report};
 use super::slow::SlowServer;
 use crate::cli::Status;
+use crate::types::majority_of;
 
 mod absence;
 mod outage;
@@ -18,7 +19,7 @@ mod outage;
 mod tests;
 mod trouble;
 
-pub(crate) use absence::{Absence, LOOK_HERE, heard_by, hearer};
+pub(crate) use absence::{Absence, CHECK_THIS_HOST, heard_by, hearer};
 
 /// How the line begins if too little is known of the servers.
 const NOT_KNOWN: &str = "not known whether it orders";
@@ -44,9 +45,9 @@ impl Verdict {
         let orders = servers.iter().any(|server| is_member(server) && of_order(server, "unready") != Some(1));
         // A member notices only after a while that too few are left.
         let is_out = |server: &&Report| server.running == Some(false) || is_copying(server);
-        if !orders || servers.iter().filter(is_out).count() > servers.len() / 2 {
+        if !orders || servers.iter().filter(is_out).count() >= majority_of(servers.len()) {
             let mut verdict = Self::of_outage(servers);
-            verdict.line.extend(servers.iter().filter_map(absence::stranger).map(|words| format!("; {words}")));
+            verdict.line.extend(servers.iter().filter_map(absence::foreign).map(|words| format!("; {words}")));
             return verdict;
         }
         let mut verdict = Self::of_ordering(servers);
@@ -62,7 +63,7 @@ impl Verdict {
 
     fn of_outage(servers: &[Report]) -> Self {
         let unknown = servers.iter().filter(|server| !is_live(server) && !Absence::of(server).is_certain()).count();
-        if unknown <= servers.len() / 2 {
+        if unknown < majority_of(servers.len()) {
             return Self { status: Status::Unreachable, line: format!("does not order: {}", outage::why_not(servers)) };
         }
         match absence::denial(servers.iter()) {
@@ -92,7 +93,7 @@ impl Verdict {
         if let Some(careful) = trouble::careful(servers) {
             let line = format!(
                 "orders, but no server may be stopped now: server {careful} does not find all others up to date; wait a moment, \
-                 and if this lasts, look in `ordain top` for the one that is behind"
+                 and if this lasts, use `ordain top` to find the one that is behind"
             );
             return Self { status: Status::No, line };
         }

@@ -5,22 +5,23 @@
 //! **Not here**: a cluster that orders (`trouble`).
 use super::{Absence, is_copying, is_live, is_member, is_older, of_order};
 use crate::cli::status::report::Report;
+use crate::types::{ServerId, ServerSet, majority_of};
 
 /// It mentions the key because servers ignore a client with the wrong one.
-const LOOK_AT_WAY: &str =
-    "look whether this host reaches their client ports (UDP), and whether the cluster key here is theirs";
+const CHECK_REACHABILITY: &str =
+    "check whether this host reaches their client ports (UDP), and whether the cluster key here is theirs";
 
 /// Why too little is known of most servers.
 pub(super) fn why_unknown(servers: &[Report]) -> String {
     if servers.iter().all(|server| Absence::of(server) == Absence::Silent) {
-        return format!("no server answers; {LOOK_AT_WAY}; a revoked key gets no answer either");
+        return format!("no server answers; {CHECK_REACHABILITY}; a revoked key gets no answer either");
     }
-    if servers.iter().filter(|server| is_older(server)).count() > servers.len() / 2 {
+    if servers.iter().filter(|server| is_older(server)).count() >= majority_of(servers.len()) {
         return "most servers run an older version, which does not report its status; run `ordain status` on their own hosts"
             .to_owned();
     }
     let has_no_key = servers.iter().any(|server| server.not_told == Some("no_key"));
-    let fix = if has_no_key { "bring the cluster key here" } else { LOOK_AT_WAY };
+    let fix = if has_no_key { "bring the cluster key here" } else { CHECK_REACHABILITY };
     format!("{}; stop no server, but run `ordain status` on their own hosts, or {fix}", absent(servers))
 }
 
@@ -40,7 +41,7 @@ fn of_lost(servers: &[Report]) -> Option<String> {
     let is_lost = |server: &&Report| is_live(server) && server.state == Some("lost");
     let lost = servers.iter().find(is_lost)?;
     let (id, instance) = (lost.id.unwrap_or(0), lost.instance.as_deref().unwrap_or("unknown"));
-    Some(if servers.iter().filter(|server| is_lost(server) || is_gone(server)).count() > servers.len() / 2 {
+    Some(if servers.iter().filter(|server| is_lost(server) || is_gone(server)).count() >= majority_of(servers.len()) {
         format!(
             "the memory of instance {instance} is lost; before you stop a server, export what it holds: see `ordain \
              new-instance --help`"
@@ -53,10 +54,10 @@ fn of_lost(servers: &[Report]) -> Option<String> {
 /// The servers that are not running yet, if another waits for them to form a first instance.
 fn missing_at_the_start(servers: &[Report]) -> Option<String> {
     let waits = |server: &&Report| is_live(server) && of_order(server, "remembered") == Some(0);
-    let awaited = servers.iter().filter(waits).filter_map(|server| of_order(server, "awaited")).reduce(|a, b| a | b)?;
-    let is_missing = |id: &u64| awaited & (1 << (id - 1)) != 0;
-    let missing = servers.iter().filter(|server| !is_live(server)).filter_map(|server| server.id).filter(is_missing);
-    let names: Vec<String> = missing.map(|id| format!("server {id}")).collect();
+    let awaited = |server| Some(ServerSet::from_bits(of_order(server, "awaited")?.try_into().ok()?));
+    let awaited = servers.iter().filter(waits).filter_map(awaited).reduce(|a, b| a | b)?;
+    let is_missing = |id: &ServerId| servers.get(id.index()).is_some_and(|server| !is_live(server));
+    let names: Vec<String> = awaited.into_iter().filter(is_missing).map(|id| format!("server {id}")).collect();
     (!names.is_empty()).then(|| names.join(" and "))
 }
 
@@ -66,11 +67,11 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
     if servers.iter().all(is_gone) {
         "if they have ordered before, the order ended with them: first run `ordain new-instance` for each (its --help says how); \
          then start them"
-    } else if ended > servers.len() / 2 {
+    } else if ended >= majority_of(servers.len()) {
         "start those that do not run, and stop none that does; if too few remember the order, their logs will say how to begin a \
          new one"
     } else {
-        "look at their hosts and at the network, continue those that are paused, and start those that have died"
+        "check their hosts and the network, continue those that are paused, and start those that have died"
     }
 }
 
@@ -82,7 +83,7 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     if let Some(missing) = missing_at_the_start(servers) {
         return format!("no cluster has formed yet: it takes all its servers; start {missing}, too");
     }
-    let (live, needed) = (servers.iter().filter(|server| is_live(server)).count(), servers.len() / 2 + 1);
+    let (live, needed) = (servers.iter().filter(|server| is_live(server)).count(), majority_of(servers.len()));
     let text = absent(servers);
     if live < needed {
         return format!("{text}; {needed} of {} are needed, and {live} runs: {}", servers.len(), too_few_fix(servers));
@@ -93,7 +94,7 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     if let Some(id) = servers.iter().find(|server| is_copying(server)).and_then(|server| server.id) {
         let others = if text.is_empty() { String::new() } else { format!("{text}; ") };
         return format!(
-            "{others}server {id} still copies the order: stop no server, and look at the network between them if this lasts"
+            "{others}server {id} still copies the order: stop no server, and check the network between them if this lasts"
         );
     }
     if servers.iter().any(is_member) {
@@ -101,10 +102,10 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     }
     if text.is_empty() {
         return format!(
-            "{live} servers run, and too few are in touch with each other: look whether UDP gets through between them"
+            "{live} servers run, and too few are in touch with each other: check whether UDP gets through between them"
         );
     }
     format!(
-        "{text}; the {live} that run do not order alone: start the others, too; if all run, look whether UDP gets through"
+        "{text}; the {live} that run do not order alone: start the others, too; if all run, check whether UDP gets through"
     )
 }

@@ -1,5 +1,6 @@
 //! Verdicts on made-up reports.
 use super::*;
+use crate::cli::status::retention::Retention;
 
 fn up(id: u8, state: &'static str) -> Report {
     let untold = Report::untold(id, 3, "no_answer");
@@ -82,7 +83,7 @@ fn a_slow_server_is_named_and_fails_the_check_only_if_its_vote_is_given_up() {
 }
 
 #[test]
-fn who_is_missing_is_named_with_the_mend() {
+fn a_missing_server_is_named_with_the_remedy() {
     let killed = |id| Report { running: Some(false), frozen: None, ..up(id, "member") };
     let (status, line) = said(&[up(1, "member"), up(2, "member"), killed(3)]);
     assert!(status == Status::No && line.contains("server 3 was killed: start it again"), "{line}");
@@ -149,7 +150,7 @@ fn a_cluster_that_is_down_as_a_whole_needs_a_new_instance_first() {
 }
 
 #[test]
-fn older_servers_are_told_from_dead_ones() {
+fn older_servers_are_distinguished_from_dead_ones() {
     let older = |id| Report::untold(id, 3, "older_version");
     let (status, line) = said(&[up(1, "member"), older(2), older(3)]);
     assert!(status == Status::Done && line.contains("may be stopped; upgrade"), "{line}");
@@ -169,7 +170,7 @@ fn a_lost_order_and_a_broken_network_are_told_apart() {
 
 /// Every mix of servers about which nothing is certain, with at most one that has ended or is lost.
 #[test]
-fn nothing_is_to_be_stopped_or_given_up_for_want_of_evidence() {
+fn nothing_is_to_be_stopped_or_given_up_without_evidence() {
     let kinds: [fn(u8) -> Report; 8] = [
         |id| up(id, "member"),
         |id| up(id, "no_quorum"),
@@ -237,14 +238,13 @@ fn a_weak_server_is_named_whatever_it_believes_of_the_network() {
     assert!(line.starts_with("orders, but server 3 cannot keep up: it gets") && !line.contains("network"), "{line}");
     let cut_off = with(up(3, "no_quorum"), 300, 5);
     let (_, line) = said(&[with(up(1, "member"), 9_000, 40), with(up(2, "member"), 9_000, 40), cut_off]);
-    assert!(line.contains("look at the network"), "{line}");
+    assert!(line.contains("check the network"), "{line}");
 }
 
 #[test]
 fn a_short_retention_is_named_and_passes_the_check() {
     let with = |seconds| {
-        let retention =
-            crate::cli::status::retention::Retention { records_s: seconds, ids_s: seconds, retries_checked: true };
+        let retention = Retention { records_s: seconds, ids_s: seconds, retries_checked: true };
         said(&[Report { retention: Some(retention), ..up(1, "member") }])
     };
     let (status, line) = with(Some(15.0));

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::absence::stranger;
-use super::{Absence, LOOK_HERE, heard_by, is_copying, is_live, is_older};
+use super::absence::foreign;
+use super::{Absence, CHECK_THIS_HOST, heard_by, is_copying, is_live, is_older};
 use crate::cli::status::report::Report;
 use crate::cli::status::slow::SlowServer;
 use crate::stats::warnings::DISK_STALL;
@@ -17,7 +17,7 @@ const BUSY_MS: u64 = 500;
 /// Every trouble, the most urgent first.
 pub(super) fn all(servers: &[Report]) -> Vec<String> {
     let of_servers = servers.iter().filter_map(|server| of_server(server, servers));
-    seconds(servers).into_iter().chain(of_servers).chain(disks(servers)).collect()
+    second_processes(servers).into_iter().chain(of_servers).chain(disks(servers)).collect()
 }
 
 /// A server that does not find it safe to stop any one. What a slow server knows of the others is out of date.
@@ -28,9 +28,9 @@ pub(super) fn careful(servers: &[Report]) -> Option<u64> {
 }
 
 /// The ids that two processes claim.
-fn seconds(servers: &[Report]) -> BTreeSet<String> {
-    let seconds = servers.iter().filter(|server| is_live(server)).filter_map(|server| server.second_process);
-    seconds
+fn second_processes(servers: &[Report]) -> BTreeSet<String> {
+    let second_processes = servers.iter().filter(|server| is_live(server)).filter_map(|server| server.second_process);
+    second_processes
         .map(|second| {
             format!(
                 "two processes claim to be server {}: the one at {} is kept out; give it an id of its own, or a key of its own if \
@@ -48,7 +48,7 @@ fn disks(servers: &[Report]) -> Option<String> {
     let ids: Vec<String> = stalled.filter_map(|server| server.id).map(|id| id.to_string()).collect();
     let (plural, ids) = (if ids.len() > 1 { "s" } else { "" }, ids.join(", "));
     (!ids.is_empty()).then(|| {
-        format!("the disk takes no writes at server{plural} {ids}: the order does not need it, so restart nothing, and look at the disk")
+        format!("the disk takes no writes at server{plural} {ids}: the order does not need it, so restart nothing, and check the disk")
     })
 }
 
@@ -60,7 +60,7 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
         return (!is_member).then(|| format!("server {id} runs an older version and may not be a member: stop no other, and read the logs if this lasts"));
     }
     if !is_live(server) {
-        return stranger(server).or_else(|| Some(of_absent(id, server, all)));
+        return foreign(server).or_else(|| Some(of_absent(id, server, all)));
     }
     let weak = of_weak(id, server, all);
     if let Some(slow) = SlowServer::among(id, all).filter(|slow| slow.is_behind() && (slow.is_host() || weak.is_none()))
@@ -80,31 +80,31 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
         }
         _ => {}
     }
-    // A weak server reads late, so that its peers may take it for deaf.
+    // A weak server reads late, so that its peers may think that it does not hear them.
     let is_weak = |id| all.iter().any(|other| other.id == Some(id) && of_weak(id, other, all).is_some());
     let deaf = server.peers.iter().find(|peer| peer.one_way_fault == Some(true) && !is_weak(peer.id))?.id;
     Some(format!("server {deaf} does not hear server {id}, which hears it: {}", network_or_host(deaf)))
 }
 
 fn network_or_host(id: u64) -> String {
-    format!("look at the network between them, and whether server {id} gets enough processor time")
+    format!("check the network between them, and whether server {id} gets enough processor time")
 }
 
 fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
     let (absence, heard_by) = (Absence::of(server), heard_by(server, all));
     if server.not_told == Some("no_key") && !absence.is_certain() {
         let heard = heard_by.map_or_else(String::new, |by| format!(", though server {by} hears it"));
-        let fix = if server.denied.is_some() { "" } else { ": look at it on its own host, or bring the key here" };
+        let fix = if server.denied.is_some() { "" } else { ": check it on its own host, or bring the key here" };
         return format!("server {id} {}{heard}{fix}", Absence::NotAsked.words());
     }
     if let Some(by) = heard_by {
-        return format!("server {id} does not answer here, though server {by} hears it: {LOOK_HERE}");
+        return format!("server {id} does not answer here, though server {by} hears it: {CHECK_THIS_HOST}");
     }
     let fix = match absence {
         Absence::Frozen => "continue it (SIGCONT)",
-        Absence::Stale => "it does not answer either, so look whether its host is overloaded or its container paused",
+        Absence::Stale => "it does not answer either, so check whether its host is overloaded or its container paused",
         _ if absence.has_ended() => "start it again",
-        _ => "look at its host and at the network, and start it again if it has died",
+        _ => "check its host and the network, and start it again if it has died",
     };
     format!("server {id} {}: {fix}", absence.words())
 }
