@@ -362,6 +362,32 @@ struct IngressEnds {
     pages: Consumer<PageSlot>,
 }
 
+impl IngressEnds {
+    fn setup(
+        self,
+        plan: &Plan<'_>,
+        socket: SocketId,
+        keyring: &Keyring,
+        metrics: Owner<metrics::Ingress>,
+        (about, done, stop): (&About, &Done, &Stop),
+    ) -> ingress::IngressSetup {
+        ingress::IngressSetup {
+            socket,
+            keys: ClientKeys::new(keyring),
+            payload_max: plan.payload(),
+            asked: self.requests,
+            told: self.replies,
+            inquiries: self.queries,
+            queries_per_key: plan.config.settings().read.queries_per_key,
+            sheets: self.pages,
+            counts: metrics,
+            about: about.clone(),
+            done: done.clone(),
+            stop: stop.clone(),
+        }
+    }
+}
+
 /// Creates the rings between `order` and an ingress that runs on `worker`, given the sleepers of their two threads.
 fn rings(plan: &Plan<'_>, worker: &WorkerPlan, order: &Sleeper, own: &Sleeper) -> (IngressLink, IngressEnds) {
     // A shared worker needs no wake-up: requests are pushed before the turn begins, and `order` goes first.
@@ -470,20 +496,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let order_worker = plan.map.cores().position(|worker| worker.roles.contains(&Part::Order)).unwrap_or(0);
     let mut reload = Reload::new(config, &keyring);
     let ingress = |ends: IngressEnds, socket, metrics, sleeper: &Sleeper| {
-        let setup = ingress::IngressSetup {
-            socket,
-            keys: ClientKeys::new(&keyring),
-            payload_max: plan.payload(),
-            asked: ends.requests,
-            told: ends.replies,
-            inquiries: ends.queries,
-            queries_per_key: config.settings().read.queries_per_key,
-            sheets: ends.pages,
-            counts: metrics,
-            about: about.clone(),
-            done: done.clone(),
-            stop: stop.clone(),
-        };
+        let setup = ends.setup(&plan, socket, &keyring, metrics, (&about, &done, &stop));
         Ingress::new(setup).reloading(reload.link_ingress(sleeper))
     };
     let (links, ingresses) =
@@ -509,8 +522,8 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let order = order.reloading(reload.link_order(&sleepers[order_worker]));
     let order = order.with_slow_policy(plan.slow_policy()).with_sockets(peer_sockets(&plan));
     let role = Box::new(order.watching(&config.settings().cluster.vm_clock));
-    let (cores, pages) =
-        run(&plan, sleepers, Some(RoleWithSockets { role, sockets: for_peers }), ingresses, blocks.cores, &stop)?;
+    let order = Some(RoleWithSockets { role, sockets: for_peers });
+    let (cores, pages) = run(&plan, sleepers, order, ingresses, blocks.cores, &stop)?;
     blocks.file.publish(&plan.labels(&cores))?;
     blocks.file.watch(drops, LatencyLogs::new(&config.state_dir(id), id.id(), config.settings().hist.disk));
     Ok(Assembly {

@@ -348,7 +348,7 @@ impl Report {
             (true, 2..) => "probably here",
             (true, _) => "on one of the two hosts",
         };
-        self.logged_unverified = self.logged_unverified - heard;
+        self.logged_unverified -= heard;
         for peer in failing - heard {
             let Some(address) = peers[peer.index()] else { continue };
             let text = unverified_message(peer, address, wrong);
