@@ -88,7 +88,10 @@ pub(crate) const PARTS: &[Part] = &[
         budget_in: Some("src/protocol/replica/fast_turn.rs"),
         paths: "cli/ hist/ lib.rs main.rs protocol/compat.rs protocol/epoch_change/ protocol/failure_detector/mod.rs
                 protocol/membership/ protocol/replica/fast_turn.rs protocol/replica/mutations.rs
-                protocol/replica/wiring/fast_turn.rs
+                protocol/replica/wiring/fast_turn.rs protocol/replica/reset.rs protocol/replica/wiring/bootstrap.rs
+                protocol/replica/wiring/drain.rs protocol/replica/wiring/instance_loss.rs
+                protocol/replica/wiring/reopen.rs protocol/replica/wiring/snapshot_receiver.rs
+                protocol/replica/wiring/snapshot_sender.rs
                 protocol/replica/wiring/failure_detector.rs protocol/replica/wiring/settings_exchange.rs
                 protocol/state_transfer/ server/compat.rs server/config/ server/key_rotation/ server/local.rs
                 server/mod.rs server/order/delivery_budget.rs server/order/queries.rs server/order/subscriptions.rs

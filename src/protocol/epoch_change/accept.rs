@@ -69,7 +69,7 @@ impl<W: Copy> Replica<W> {
             let Some(report) = self.state.change.reports()[peer.index()] else { continue };
             for row in self.streams.open_rows() {
                 if base_in(&value, self.streams[row].id) > report.lens[row] {
-                    self.send_frames_after(now, peer, row, report.lens[row], out);
+                    self.send_missing(now, peer, row, report.lens[row], out);
                 }
             }
         }

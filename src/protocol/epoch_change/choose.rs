@@ -114,7 +114,7 @@ mod tests {
         Configuration::genesis(Instance::new(7), &[1, 2, 3].map(Incarnation::new)).unwrap()
     }
 
-    /// R-CHOOSE: the cut is the largest length reported, also of streams that stay open; rows that stay open come first.
+    /// R-CHOOSE: cuts and bases are the largest lengths reported; rows that stay open come first.
     #[test]
     fn s6_s7_cut_and_bases_are_the_largest_lengths_reported() {
         let reports = [None, report([4, 9, 2], 50, 1), report([6, 8, 3], 70, 1)];

@@ -2,10 +2,10 @@
 //!
 //! **How.** It finishes its requests, and announces in its headers that it stops. An epoch then closes its stream, if a
 //! majority of streams stays open. It exits once a majority with open streams has installed its epoch and keeps up.
-//! **Why that keeps the order.** A server with an open stream cannot leave in that epoch, and one that has left installs
-//! no later epoch. So the last to leave has counted only servers that stay, and of two that stop together, one waits
-//! for the other's successor. Each of them has answered a header of this epoch, sent after the request to stop, so
-//! none was dead or deaf then.
+//! **Why that keeps the order.** A server with an open stream cannot leave in that epoch, and one that has left
+//! installs no later epoch. So the last to leave has counted only servers that stay, and of two that stop together, one
+//! waits for the other's successor. Each of them has answered a header of this epoch, sent after the request to stop,
+//! so none was dead or deaf then.
 //! **Why silence never counts.** The order ends only if an operator stops the whole cluster, or if every server has
 //! announced that it stops, and has answered after the last one did. A silent server may only be paused (S62), and one
 //! that has left may have a successor that is not heard here.
@@ -65,22 +65,22 @@ impl Drain {
         }
     }
 
-    /// Whether all servers stop, so that the order ends. The `absent` ones need not announce it.
+    /// Whether all servers stop, so that the order ends. The servers that are `gone` need not announce it.
     pub(crate) fn all_stop(
         &self,
         me: ServerId,
-        installed: Option<&Configuration>,
+        config: Option<&Configuration>,
         peers: &[Peer],
-        absent: ServerSet,
+        gone: ServerSet,
     ) -> bool {
         let all_announced = |installed: &Configuration| {
-            (ServerSet::all(installed.servers()) - absent).into_iter().all(|server| {
+            (ServerSet::all(installed.servers()) - gone).into_iter().all(|server| {
                 !installed.vacant().contains(server)
                     && installed.incarnation(server) == Some(self.announced[server.index()])
                     && (server == me || peers[server.index()].echoed > self.announced_at)
             })
         };
-        self.is_cluster_wide || installed.is_some_and(all_announced)
+        self.is_cluster_wide || config.is_some_and(all_announced)
     }
 
     /// Why this server must keep running, given that the order goes on.

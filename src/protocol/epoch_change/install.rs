@@ -4,7 +4,7 @@
 //! header acknowledges all held frames in the new epoch, which decides those sent during the change.
 //! **Invariants**: the next configuration is installed only when every base is held (I3), so a closed stream is
 //! complete up to its cut; nothing past a cut is delivered or acknowledged again.
-//! **Limits**: twice as many streams as servers. Installing waits while undelivered closed streams fill all spare slots.
+//! **Limits**: twice as many streams as servers. Installing waits while undelivered closed ones fill all spare slots.
 use super::paxos::Change;
 use crate::protocol::configuration::{Configuration, Row};
 use crate::protocol::ledger::Participants;
@@ -56,7 +56,7 @@ impl<W: Copy> Replica<W> {
         self.state.change = Change::default();
         self.state.left = (self.state.left | stopping) - new.writers();
         self.notify_mechanisms(now, old.as_ref(), &new);
-        // Acknowledge now: a ballot may be promised in this same turn, and peers must know that the bases are held here.
+        // Acknowledge now: a ballot may be promised in this turn, and peers must know that the bases are held here.
         self.acknowledge();
         self.state.peers.iter_mut().for_each(|peer| peer.status = Default::default());
 

@@ -146,19 +146,12 @@ impl<W: Copy> Replica<W> {
         self.send_message(To::One(owner), out, |body| report.put(body));
         for row in self.streams.open_rows() {
             let acked = self.acks().and_then(|acks| acks.of(owner).get(row).copied()).unwrap_or_default();
-            self.send_frames_after(now, owner, row, acked, out);
+            self.send_missing(now, owner, row, acked, out);
         }
     }
 
     /// Sends up to [`FRAMES_MAX`] frames of `row` to a peer that holds `len` of them.
-    pub(super) fn send_frames_after(
-        &mut self,
-        now: Now,
-        to: ServerId,
-        row: usize,
-        len: FrameNo,
-        out: &mut impl Outbox<W>,
-    ) {
+    pub(super) fn send_missing(&mut self, now: Now, to: ServerId, row: usize, len: FrameNo, out: &mut impl Outbox<W>) {
         let last = self.streams[row].len().min(FrameNo::new(len.get() + FRAMES_MAX));
         if len < last && self.streams[row].id.server != to {
             self.counters.frames_pulled += self.send_frames(now, to, row, len.next(), last, out);

@@ -62,7 +62,7 @@ impl Bootstrap {
         votes
     }
 
-    /// Abandons this process's vote if it was not renewed. Returns true if so: the process then needs a new incarnation.
+    /// Abandons this process's vote if it was not renewed. Returns true if so: the process needs a new incarnation.
     pub(crate) fn expire_own_vote(&mut self, now: LocalTime) -> bool {
         self.voted_for.take_if(|(_, renewed)| now.since(*renewed) >= PLEDGE_TTL).is_some()
     }

@@ -4,8 +4,8 @@
 //! only that instance, and takes no part in any bootstrap. Once more than f servers are known to be stateless, the
 //! members can never form a majority again. The instance is then lost: every server reports this, and an operator
 //! decides.
-//! **Refinement**: a server remembers an instance only once a majority has installed one of its epochs. Nothing can have
-//! been ordered before that, so a server that loses its peers earlier starts over by itself.
+//! **Refinement**: a server remembers an instance only once a majority has installed one of its epochs. Nothing can
+//! have been ordered before that, so a server that loses its peers earlier starts over by itself.
 //! **Limits**: a process counts as stateless for [`STATELESS_TTL`] after it said so.
 //! **Not here**: the file (`server::startup::instance_file`).
 use crate::protocol::configuration::Configuration;

@@ -41,7 +41,7 @@ impl Promotion {
         replaced.into_iter().for_each(|server| self.learners[server.index()] = None);
     }
 
-    /// When the configuration was installed.
+    /// When the configuration was config.
     pub(crate) fn installed_at(&self) -> LocalTime {
         self.installed_at
     }
@@ -61,23 +61,17 @@ impl Promotion {
         self.learners[from.index()] = Some(Learner { incarnation, delivered, heard_at: now });
     }
 
-    /// The learners that have caught up, and whose server is vacant or `gone`.
-    pub(super) fn candidates(
-        &self,
-        now: LocalTime,
-        installed: &Configuration,
-        gone: ServerSet,
-        min_gap: Span,
-    ) -> Candidates {
+    /// The learners that have caught up, and whose server is vacant or `gone`. `gap` is `epoch.min_gap`.
+    pub(super) fn candidates(&self, now: LocalTime, config: &Configuration, gone: ServerSet, gap: Span) -> Candidates {
         let mut candidates = Candidates::default();
-        for server in (installed.vacant() | gone) & ServerSet::all(installed.servers()) {
+        for server in (config.vacant() | gone) & ServerSet::all(config.servers()) {
             let is_ready = |learner: &Learner| {
                 now.since(learner.heard_at) < NONCE_TTL
                     && learner.delivered >= self.progress[1].1
-                    && Some(learner.incarnation) != installed.incarnation(server)
+                    && Some(learner.incarnation) != config.incarnation(server)
             };
             let learner = self.learners[server.index()].filter(is_ready);
-            candidates[server.index()] = learner.map(|learner| (learner.incarnation, self.installed_at.plus(min_gap)));
+            candidates[server.index()] = learner.map(|learner| (learner.incarnation, self.installed_at.plus(gap)));
         }
         candidates
     }

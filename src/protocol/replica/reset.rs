@@ -1,7 +1,8 @@
 //! The reset: a process discards its state, and rejoins as a new incarnation (R-REMOVED, R-RESTORED).
 //!
 //! **Why it is rare.** To the other servers it looks like a crash. So it is only for a process whose vote counts for
-//! nothing: one that was replaced or restored, a learner without a ledger, or a member of an instance that never ordered.
+//! nothing: one that was replaced or restored, a learner without a ledger, or a member of an instance that never
+//! ordered.
 //! **Invariants**: it allocates nothing.
 use super::Replica;
 use super::events::{Event, SnapshotReason};
@@ -36,8 +37,9 @@ impl<W: Copy> Replica<W> {
         self.incarnation = Incarnation::new(self.rng.u64(1..));
     }
 
-    /// Forgets the clients of all requests in flight: their entries may be delivered within a snapshot, where no answer is
-    /// made. They get no refusal, since that would say that nothing was ordered. A retry finds the answer in the ledger.
+    /// Forgets the clients of all requests in flight: their entries may be delivered within a snapshot, where no answer
+    /// is made. They get no refusal, since that would say that nothing was ordered. A retry finds the answer in the
+    /// ledger.
     pub(crate) fn release_clients(&mut self) {
         while self.in_flight.pop().is_some() {}
         self.flow.clear();

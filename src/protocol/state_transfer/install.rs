@@ -107,8 +107,8 @@ impl<W: Copy> Replica<W> {
         self.streams[row].len() < self.required_len(row) && !self.streams.has_room(row)
     }
 
-    /// The last resort for a change that lacks capacity, when no snapshot helps: a peer's `ledger.frames` may be larger,
-    /// or its frames may lie closer together. No store grows beyond twice what that peer needs.
+    /// The last resort for a change that lacks capacity, when no snapshot helps: a peer's `ledger.frames` may be
+    /// larger, or its frames may lie closer together. No store grows beyond twice what that peer needs.
     fn enlarge_stores(&mut self, out: &mut impl Outbox<W>) {
         for row in 0..self.streams.live().len() {
             if self.is_too_full(row) && out.has_memory(FrameRing::memory(2 * self.streams[row].store.size())) {

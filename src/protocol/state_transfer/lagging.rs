@@ -45,17 +45,11 @@ impl Lagging {
         (candidates - self.failed).into_iter().next()
     }
 
-    /// A change may need capacity that only delivery can free, while delivery waits for that change. Returns when a peer
-    /// that has delivered more has to help: after `timeout` without progress, and again after each further one.
-    pub(crate) fn poll_stall(
-        &mut self,
-        now: LocalTime,
-        lacks_capacity: bool,
-        delivered: u64,
-        timeout: Span,
-    ) -> LocalTime {
-        self.stalled.take_if(|(then, _)| !lacks_capacity || *then != delivered);
-        if !lacks_capacity {
+    /// A change may need capacity that only delivery can free, while delivery waits for that change. Returns when a
+    /// peer that has delivered more has to help: after `timeout` without progress, and again after each further one.
+    pub(crate) fn poll_stall(&mut self, now: LocalTime, is_full: bool, delivered: u64, timeout: Span) -> LocalTime {
+        self.stalled.take_if(|(then, _)| !is_full || *then != delivered);
+        if !is_full {
             return LocalTime::NEVER;
         }
         let (_, since) = self.stalled.get_or_insert((delivered, now));

@@ -1,7 +1,7 @@
 //! Requests the ranges of a snapshot, and buffers those that arrive out of order.
 //!
-//! **Limits**: the buffer takes a [`SHARE`]th of the memory for frames; at least [`SLOTS_MIN`] and at most [`SLOTS_MAX`]
-//! datagrams.
+//! **Limits**: the buffer takes a [`SHARE`]th of the memory for frames; at least [`SLOTS_MIN`] and at most
+//! [`SLOTS_MAX`] datagrams.
 //! **Not here**: which range is due ([`crate::wire::transfer`]), what the rows mean (`receiver`).
 use alloc::boxed::Box;
 use alloc::vec;

@@ -3,8 +3,8 @@
 //! **Why one moment.** A ledger from one moment with streams from another would miss entries or number some twice (S21,
 //! S26). So configuration, clock, streams and ledger all come from the same turn. The receiver pulls later frames in
 //! the normal way.
-//! **How.** A receiver names the ranges that it wants, and each gets one datagram ([`crate::wire::transfer`]). The first
-//! request, and all of an older build, name a position and a credit of bytes instead.
+//! **How.** A receiver names the ranges that it wants, and each gets one datagram ([`crate::wire::transfer`]). The
+//! first request, and all of an older build, name a position and a credit of bytes instead.
 //! **Limits**: one snapshot at a time, and a member's goes before a learner's, since the order may wait for its vote. A
 //! datagram scans a limited number of positions, so that a turn stays short. A transfer ends when its receiver requests
 //! its end, sends JOIN, or requests no more for [`IDLE_TIMEOUT`]. At most [`RANGES_MAX`] ranges wait; the receiver

@@ -4,14 +4,14 @@
 //! snapshot outgrow the stores. So the order has an allowance of both, which grows with the transfer's progress. Flow
 //! control brakes while the order is past it, and no longer. Clients thus keep the rate at which the transfer just
 //! succeeds.
-//! **Limits**: only a transfer that follows a failed one brakes, so a receiver that is merely slow costs clients nothing.
+//! **Limits**: only a transfer that follows a failed one brakes, so a merely slow receiver costs clients nothing.
 //! **Not here**: what the brake does (`flow`).
 use crate::protocol::ledger::{Ledger, Snapshot};
 use crate::protocol::log::Streams;
 use crate::protocol::log::frame_ring::FRAME_BYTES_MIN;
 use crate::wire::snapshot::StreamRow;
 
-/// Records are kept for an eighth past retention, and each that is sent makes room for another. Half of both is allowed.
+/// Records are kept for an eighth past retention, and each that is sent makes room for another. Allows half of both.
 pub(super) fn has_too_many_records(ledger: &Ledger, snapshot: &Snapshot, sent: u64) -> bool {
     let capacity = ledger.limits().retain_entries as u64 / 8 + snapshot.records_before(sent);
     ledger.delivered().saturating_sub(snapshot.delivered()) > capacity / 2

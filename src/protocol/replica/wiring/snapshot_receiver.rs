@@ -83,8 +83,8 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Applies buffered rows and requests more, unless the snapshot is no longer needed or its source has fallen silent.
-    /// Returns when to call again.
+    /// Applies buffered rows and requests more, unless the snapshot is no longer needed or its source has fallen
+    /// silent. Returns when to call again.
     pub(crate) fn poll_snapshot_receiver(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let Some(source) = self.snapshot_receiver.source() else { return LocalTime::NEVER };
         if self.snapshot_receiver.lag().is_some_and(|lag| !self.still_lags(lag)) {
