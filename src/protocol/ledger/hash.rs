@@ -5,13 +5,12 @@
 //! Tables use a different seed in each process, so that nobody can choose colliding ids; no result depends on the seed.
 //! **Not here**: authentication. These hashes do not resist an attacker who knows the seed.
 
-use super::Participants;
-use crate::types::{NodeId, Principal, RequestNo, SessionId, TxId};
+use crate::types::{NodeId, Participants, Principal, RequestNo, SessionId, TxId};
 
 const ODD_A: u64 = 0x2D35_8DCC_AA6C_78A5;
 const ODD_B: u64 = 0x8BB8_4B93_962E_ACC9;
 
-/// Takes one more word into a running digest.
+/// Folds one more word into a running digest.
 #[inline]
 pub(crate) const fn fold(digest: u64, word: u64) -> u64 {
     // The rotated digest keeps a zero factor from wiping out all that came before it.
@@ -45,7 +44,7 @@ pub(super) fn body(tx: TxId, participants: Participants<'_>) -> u64 {
     fold(digest, participants.len() as u64) >> 8
 }
 
-/// Takes participants, in their order, into a running digest.
+/// Folds participants, in their order, into a running digest.
 #[inline]
 pub(crate) fn participants(digest: u64, participants: Participants<'_>) -> u64 {
     participants.iter().fold(digest, |digest, id| fold(digest, u64::from(id.get())))
@@ -108,7 +107,7 @@ const fn top(digest: u64) -> u32 {
 mod tests {
     use super::*;
 
-    /// Clients count their ids up, in any of the bytes. By chance alone a place gets more than 24 once in 10^11 times.
+    /// Clients count their ids up, in any of the bytes. By chance alone a bucket gets more than 24 once in 10^11 times.
     #[test]
     fn ids_that_count_up_spread_over_a_table() {
         for (seed, shift) in (0..8).flat_map(|seed| (0..116).map(move |shift| (seed, shift))) {

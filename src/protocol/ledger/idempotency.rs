@@ -1,18 +1,20 @@
 //! R-ONCE at delivery: a transaction is numbered only if the ledger can tell that it has no place yet.
 //!
-//! **How.** An entry names an order number from before its transaction's first attempt, so every place of the transaction
-//! lies after that number. If the ledger remembers all ids from there on, and this one is not among them, it is new.
+//! **How.** An entry names an order number from before its transaction's first attempt, so every place of the
+//! transaction lies after that number. If the ledger remembers all ids from there on, and this one is not among them,
+//! it is new.
 //! **Ids outlive records.** Wide transactions drop records early (`retain_parts`), but their rows stay in the ring. So
 //! the last `retain_entries` ids are remembered, at no cost in memory.
 //! **In force** from an entry that names a number until one that names none, as older builds write them. That one drops
 //! the ids without a record, which an older build does not have. So all servers decide alike, whatever they are.
-//! **Not here**: when a server writes the number (`protocol::once`).
-use super::Ledger;
+//! **Not here**: when a server writes the number (`requests`).
+
+use super::state::Ledger;
 use crate::types::{OrderNo, Timestamp};
 use crate::wire::frame::Since;
 
 impl Ledger {
-    /// Takes the number that the next entry names, whatever that entry is for.
+    /// Notes the number that the next entry names, whatever that entry is for.
     #[inline(always)]
     pub(crate) fn expect(&mut self, since: Option<Since>) {
         if let Some(since) = since {
@@ -58,7 +60,7 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::ledger::{Entry, Limits, Outcome, Overlay, Participants, Taking};
+    use crate::protocol::ledger::{Entry, Limits, Outcome, Participants, SnapshotLoader, Speculation};
     use crate::types::{Principal, Refusal, RequestNo, ServerId, SessionId, TxId};
     use crate::wire::frame::IdShare;
     use alloc::vec::Vec;
@@ -139,8 +141,8 @@ mod tests {
     /// Retries of all ages and widths, while limits change and the ledger is replaced by its snapshot, which is read
     /// after the order has gone on.
     #[test]
-    fn no_id_is_numbered_twice_and_a_snapshot_and_the_overlay_decide_as_the_ledger_does() {
-        let (mut refused, mut repeated, mut with_ids, mut foreseen) = (0, 0, 0, 0);
+    fn no_id_is_numbered_twice_and_a_snapshot_and_speculation_decide_as_the_ledger_does() {
+        let (mut refused, mut repeated, mut with_ids, mut predicted) = (0, 0, 0, 0);
         for seed in 0..200 {
             let mut random = fastrand::Rng::with_seed(seed);
             let (mut ledger, mut twin) = (Ledger::seeded(SMALL, seed), Ledger::seeded(SMALL, seed + 1));
@@ -158,9 +160,10 @@ mod tests {
                 }
                 let tx = txs.len() - 1 - random.usize(..txs.len().min(100)) * usize::from(random.bool());
                 let (width, since, place) = &mut txs[tx];
-                let (mut overlay, next) = (Overlay::new(4, seed), entry(ledger.delivered() + 1, tx as u64, *width));
-                let can_tell = overlay.can_tell(&ledger, Since::of(OrderNo::new(*since)));
-                let early = overlay.foresee(&ledger, &next, IdShare::ALL, ServerId::default()).filter(|_| can_tell);
+                let (mut speculation, next) =
+                    (Speculation::new(4, seed), entry(ledger.delivered() + 1, tx as u64, *width));
+                let can_tell = speculation.can_tell(&ledger, Since::of(OrderNo::new(*since)));
+                let early = speculation.foresee(&ledger, &next, IdShare::ALL, ServerId::default()).filter(|_| can_tell);
                 let is_remembered = *since + 1 >= ledger.ids_from().get();
                 let outcome = ask(&mut ledger, tx as u64, *width, Some(*since));
                 assert_eq!(ask(&mut twin, tx as u64, *width, Some(*since)), outcome, "seed {seed}");
@@ -172,21 +175,21 @@ mod tests {
                 }
                 refused += u64::from(outcome == CANNOT_TELL);
                 repeated += u64::from(matches!(outcome, Outcome::Repeated(_)));
-                foreseen += u64::from(early.is_some());
+                predicted += u64::from(early.is_some());
                 let Some((limits, snapshot)) = snapshot else { continue };
-                let (mut taker, mut taking) = (Ledger::seeded(SMALL, random.u64(..)), Taking::new());
-                assert!(taker.prepare(&limits));
-                if twin.tell(&snapshot, 0, u64::MAX, |row| taking.row(&mut taker, row).is_ok()).is_ok() {
-                    assert_eq!(taking.finish(&mut taker), Ok(()), "seed {seed}");
-                    with_ids += u64::from(taker.ids_from() < taker.retained_from());
-                    assert_eq!(ask(&mut taker, tx as u64, *width, Some(*since)), outcome, "seed {seed}");
-                    assert_eq!((taker.ids_from(), taker.oldest()), (ledger.ids_from(), ledger.oldest()));
-                    twin = taker;
+                let (mut receiver, mut loader) = (Ledger::seeded(SMALL, random.u64(..)), SnapshotLoader::new());
+                assert!(receiver.prepare(&limits));
+                if twin.tell(&snapshot, 0, u64::MAX, |row| loader.row(&mut receiver, row).is_ok()).is_ok() {
+                    assert_eq!(loader.finish(&mut receiver), Ok(()), "seed {seed}");
+                    with_ids += u64::from(receiver.ids_from() < receiver.retained_from());
+                    assert_eq!(ask(&mut receiver, tx as u64, *width, Some(*since)), outcome, "seed {seed}");
+                    assert_eq!((receiver.ids_from(), receiver.oldest()), (ledger.ids_from(), ledger.oldest()));
+                    twin = receiver;
                 }
             }
             ledger.clear();
             assert_eq!((ledger.checks_retries(), ledger.ids_from()), (false, OrderNo::new(1)));
         }
-        assert!([refused, repeated, with_ids, foreseen].iter().all(|count| *count > 3_000));
+        assert!([refused, repeated, with_ids, predicted].iter().all(|count| *count > 3_000));
     }
 }

@@ -32,7 +32,7 @@ impl Index {
         Self { slots: vec![0; slots(rows)], mask: slots(rows) - 1, len: 0 }
     }
 
-    /// Takes all rows out.
+    /// Removes all rows.
     pub(super) fn clear(&mut self) {
         self.slots.fill(0);
         self.len = 0;
@@ -47,7 +47,7 @@ impl Index {
             if slot == 0 {
                 return None;
             }
-            if tag(slot) == hash && is(row(slot)) {
+            if hash_of(slot) == hash && is(row(slot)) {
                 return Some(row(slot));
             }
             at = (at + 1) & self.mask;
@@ -73,7 +73,7 @@ impl Index {
         self.len += 1;
     }
 
-    /// Takes a row out.
+    /// Removes a row.
     ///
     /// # Panics
     /// If the row is not in the index: the tables are inconsistent.
@@ -93,7 +93,7 @@ impl Index {
                 break;
             }
             // It may move back to the hole if the hole lies between its home and where it stands.
-            let from_home = at.wrapping_sub(self.home(tag(slot))) & self.mask;
+            let from_home = at.wrapping_sub(self.home(hash_of(slot))) & self.mask;
             if from_home >= at.wrapping_sub(hole) & self.mask {
                 self.slots[hole] = slot;
                 hole = at;
@@ -117,7 +117,7 @@ const fn slot(hash: u32, row: u32) -> u64 {
     ((hash as u64) << 32) | (row as u64 + 1)
 }
 
-const fn tag(slot: u64) -> u32 {
+const fn hash_of(slot: u64) -> u32 {
     (slot >> 32) as u32
 }
 
@@ -133,7 +133,7 @@ mod tests {
 
     /// Uses only a few hash values, so that nearly all keys collide, also where the table wraps around.
     #[test]
-    fn index_agrees_with_a_map_whatever_comes_and_goes() {
+    fn index_agrees_with_a_map_under_inserts_and_removals() {
         let mut random = fastrand::Rng::with_seed(7);
         let mut index = Index::new(16);
         let mut model = BTreeMap::new();

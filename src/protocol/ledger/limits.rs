@@ -10,10 +10,12 @@
 use thiserror::Error;
 
 use super::hash::fold;
-use super::{CREATED_AHEAD_MAX, Entry, Participants, participants, quota, records, sessions};
-use crate::types::{PARTICIPANTS_MAX, Principal, RequestNo, SessionId, Span, Timestamp, TxId, WINDOW};
+use crate::types::{PARTICIPANTS_MAX, Participants, Principal, RequestNo, SessionId, Span, Timestamp, TxId, WINDOW};
+use crate::wire::frame::EntryView as Entry;
 use crate::wire::snapshot::LIMITS;
 
+/// How far a session's creation time may be ahead of ledger time. It comes from a server's clock, not from the ledger.
+pub const CREATED_AHEAD_MAX: Span = Span::secs(1);
 /// Maximum number of rows in any table of a ledger.
 pub const ROWS_MAX: usize = 1 << 30;
 
@@ -31,7 +33,7 @@ pub struct Limits {
     pub sessions_per_key: usize,
     /// A session older than this is not created. A session unused for this long plus one second may be evicted.
     pub session_ttl: Span,
-    /// Distinct participant ids. Only `idle` removes any.
+    /// Distinct participant ids. Only an entry that forgets idle participants removes any.
     pub participants: usize,
 }
 
@@ -190,15 +192,6 @@ impl Limits {
         ];
         words.into_iter().fold(0x6C65_6467_6572, fold)
     }
-
-    /// Bytes a ledger of these limits takes, all of them at construction.
-    #[must_use]
-    pub const fn bytes(&self) -> usize {
-        records::bytes(self.retain_entries, self.retain_parts, records::Spare::Eighth)
-            + sessions::bytes(self.sessions)
-            + participants::bytes(self.participants)
-            + quota::BYTES
-    }
 }
 
 const fn wide(count: usize) -> u64 {
@@ -210,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_travel_in_an_entry_and_what_no_ledger_has_is_not_taken() {
+    fn limits_round_trip_through_an_entry_and_invalid_ones_are_rejected() {
         for limits in [Limits::default(), Limits::laptop()] {
             let entry = limits.entry(Timestamp::new(5));
             assert_eq!((Limits::of_entry(&entry), entry.ts), (Some(limits), Timestamp::new(5)));

@@ -7,14 +7,18 @@
 //! **Lowering.** Records beyond the new limit are dropped at once. Excess sessions and participants stay, and no new
 //! ones are added until the count is below the limit.
 //! **Raising.** A longer time to live does not revive a session that was already too old ([`LimitsRow::oldest`]).
-//! Otherwise a late copy of its request would be numbered again.
-//! **Growing.** Members already have room when a limit is raised, since they all offered it, and a learner makes room
-//! before it installs a snapshot. In any other case a server copies its ledger into larger tables while the order
-//! waits. That loses nothing, and takes as long as a snapshot.
-//! **Not here**: who proposes new limits, and when (`protocol::offers`).
+//! Otherwise a late duplicate of its request would be numbered again.
+//! **Growing.** Members already have the capacity when a limit is raised, since they all offered it, and a learner
+//! grows its tables before it installs a snapshot. In any other case a server copies its ledger into larger tables
+//! while the order waits. That loses nothing, and takes as long as a snapshot.
+//! **Not here**: who proposes new limits, and when (`membership::settings_exchange`).
+
+use super::limits::Limits;
+use super::participants::ParticipantTable;
+use super::records::{Records, Spare};
 use super::sessions::Sessions;
-use super::snapshot::Taking;
-use super::{Ledger, Limits, Nodes, Records, Spare};
+use super::snapshot::SnapshotLoader;
+use super::state::Ledger;
 use crate::types::Timestamp;
 use crate::wire::snapshot::{LimitsRow, Row};
 
@@ -25,10 +29,10 @@ impl Ledger {
         &self.limits
     }
 
-    /// What the tables have room for.
+    /// The capacity of the tables.
     #[must_use]
     pub const fn room(&self) -> &Limits {
-        &self.room
+        &self.capacity
     }
 
     /// Delivers an entry that puts `limits` in force; `None` if the entry's limits were invalid.
@@ -40,15 +44,15 @@ impl Ledger {
         self.time = ts;
         self.counters.delivered += 1;
         let Some(limits) = limits.filter(|limits| *limits != self.limits) else { return };
-        if self.room.or_larger(&limits) != self.room {
-            self.move_into(limits.or_larger(&self.room));
+        if self.capacity.or_larger(&limits) != self.capacity {
+            self.move_into(limits.or_larger(&self.capacity));
         }
         self.apply(limits);
     }
 
     pub(super) fn apply(&mut self, limits: Limits) {
         self.counters.records_dropped += self.records.limit(limits.retain_entries, limits.retain_parts);
-        self.nodes.limit(limits.participants);
+        self.participants.limit(limits.participants);
         self.sessions.limit(&limits, self.time);
         self.limits = limits;
     }
@@ -69,8 +73,8 @@ impl Ledger {
         let held = Limits {
             retain_entries: self.records.len(),
             retain_parts: self.records.parts_len(),
-            sessions: self.sessions.len().max(self.sessions.ended().sessions()),
-            participants: self.nodes.len(),
+            sessions: self.sessions.len().max(self.sessions.tombstones().sessions()),
+            participants: self.participants.len(),
             ..self.limits
         };
         let oldest = self.sessions.oldest();
@@ -80,17 +84,17 @@ impl Ledger {
     /// The table sizes needed for the snapshot that `row` announces; `None` if they are invalid.
     #[must_use]
     pub fn room_for(&self, row: &LimitsRow) -> Option<Limits> {
-        Some(Limits::from_words(row.room)?.or_larger(&self.room))
+        Some(Limits::from_words(row.room)?.or_larger(&self.capacity))
     }
 
     /// Prepares an empty ledger for the snapshot that `row` announces. Returns false if the row is invalid.
     pub fn prepare(&mut self, row: &LimitsRow) -> bool {
-        let (Some(limits), Some(room)) = (Limits::from_words(row.limits), self.room_for(row)) else { return false };
-        if self.delivered() > 0 || room.or_larger(&limits) != room {
+        let (Some(limits), Some(capacity)) = (Limits::from_words(row.limits), self.room_for(row)) else { return false };
+        if self.delivered() > 0 || capacity.or_larger(&limits) != capacity {
             return false;
         }
-        if room != self.room {
-            self.make_tables(room);
+        if capacity != self.capacity {
+            self.make_tables(capacity);
         }
         self.apply(limits);
         self.sessions.restore_oldest(row.oldest);
@@ -98,27 +102,27 @@ impl Ledger {
     }
 
     /// Replaces the tables with empty ones of another size. Frees the old ones first, so that both never exist at once.
-    fn make_tables(&mut self, room: Limits) {
-        let least = Limits { retain_entries: 1, retain_parts: 64, sessions: 1, sessions_per_key: 1, ..room };
-        self.sessions = Sessions::new(&least, self.places);
-        self.nodes = Nodes::new(1, self.places);
-        self.records = Records::new(1, 64, Spare::None, self.places);
-        self.sessions = Sessions::new(&room, self.places);
-        self.nodes = Nodes::growing(room.participants, self.places);
-        self.records = Records::new(room.retain_entries, room.retain_parts, Spare::Eighth, self.places);
-        self.room = room;
+    fn make_tables(&mut self, capacity: Limits) {
+        let least = Limits { retain_entries: 1, retain_parts: 64, sessions: 1, sessions_per_key: 1, ..capacity };
+        self.sessions = Sessions::new(&least, self.hasher);
+        self.participants = ParticipantTable::new(1, self.hasher);
+        self.records = Records::new(1, 64, Spare::None, self.hasher);
+        self.sessions = Sessions::new(&capacity, self.hasher);
+        self.participants = ParticipantTable::growing(capacity.participants, self.hasher);
+        self.records = Records::new(capacity.retain_entries, capacity.retain_parts, Spare::Eighth, self.hasher);
+        self.capacity = capacity;
     }
 
     /// Copies the ledger into larger tables. This aborts any snapshot that is being sent.
-    fn move_into(&mut self, room: Limits) {
-        let mut larger = Self::with_places(room, self.places);
+    fn move_into(&mut self, capacity: Limits) {
+        let mut larger = Self::with_hasher(capacity, self.hasher);
         larger.configured = self.configured;
-        let (row, snapshot, mut taking) = (self.limits_row(), self.begin_snapshot(), Taking::new());
+        let (row, snapshot, mut loader) = (self.limits_row(), self.begin_snapshot(), SnapshotLoader::new());
         let prepared = larger.prepare(&row);
-        let mut take = |row: &Row| taking.row(&mut larger, row).is_ok();
-        let told = self.tell(&snapshot, 0, u64::MAX, &mut take);
-        let whole = taking.finish(&mut larger);
-        assert!(prepared && told == Ok(snapshot.end()) && whole.is_ok(), "a ledger takes its own snapshot: {whole:?}");
+        let mut load = |row: &Row| loader.row(&mut larger, row).is_ok();
+        let sent = self.tell(&snapshot, 0, u64::MAX, &mut load);
+        let whole = loader.finish(&mut larger);
+        assert!(prepared && sent == Ok(snapshot.end()) && whole.is_ok(), "a ledger loads its own snapshot: {whole:?}");
         (larger.hashes_from, larger.snapshots) = (self.hashes_from, self.snapshots + 1);
         core::mem::swap(&mut larger.hashes, &mut self.hashes);
         #[cfg(test)]
@@ -167,7 +171,7 @@ mod tests {
 
     /// Table size does not affect decisions, whether the tables were large from the start or grew midway.
     #[test]
-    fn ledgers_with_other_tables_answer_alike_whatever_is_put_in_force() {
+    fn table_sizes_do_not_affect_outcomes_under_any_limits() {
         for seed in 0..200 {
             let mut random = fastrand::Rng::with_seed(seed);
             let wide = Limits { retain_entries: 64, retain_parts: 256, sessions: 32, participants: 40, ..SMALL };
@@ -226,27 +230,27 @@ mod tests {
     }
 
     #[test]
-    fn a_taker_with_small_tables_makes_room_and_goes_on_alike() {
+    fn a_receiver_grows_its_small_tables_and_then_decides_alike() {
         let wide = Limits { retain_entries: 64, retain_parts: 256, sessions: 32, participants: 40, ..SMALL };
-        let (mut giver, mut taker, mut taking) = (Ledger::new(wide), Ledger::new(SMALL), Taking::new());
+        let (mut sender, mut receiver, mut loader) = (Ledger::new(wide), Ledger::new(SMALL), SnapshotLoader::new());
         for at in 1..30 {
-            let outcome = deliver(&mut giver, sec(5) + at, at % 4 + 1, at, u32::try_from(at).unwrap());
+            let outcome = deliver(&mut sender, sec(5) + at, at % 4 + 1, at, u32::try_from(at).unwrap());
             assert_eq!(outcome, Outcome::Numbered(OrderNo::new(at)));
         }
         // Lower the limits, so that some tables hold more than they allow.
-        giver.put_in_force(Timestamp::new(sec(6)), Some(Limits { sessions: 2, sessions_per_key: 1, ..SMALL }));
-        let (row, snapshot) = (giver.limits_row(), giver.begin_snapshot());
-        assert!(taker.prepare(&row));
-        let told = giver.tell(&snapshot, 0, u64::MAX, |row| taking.row(&mut taker, row).is_ok());
-        assert_eq!((told, taking.finish(&mut taker)), (Ok(snapshot.end()), Ok(())));
-        assert_eq!((taker.limits(), taker.room().participants), (giver.limits(), 29));
+        sender.put_in_force(Timestamp::new(sec(6)), Some(Limits { sessions: 2, sessions_per_key: 1, ..SMALL }));
+        let (row, snapshot) = (sender.limits_row(), sender.begin_snapshot());
+        assert!(receiver.prepare(&row));
+        let sent = sender.tell(&snapshot, 0, u64::MAX, |row| loader.row(&mut receiver, row).is_ok());
+        assert_eq!((sent, loader.finish(&mut receiver)), (Ok(snapshot.end()), Ok(())));
+        assert_eq!((receiver.limits(), receiver.room().participants), (sender.limits(), 29));
         for at in 0..200 {
             let (session, participant) = (at / 10 + 1, u32::try_from(at % 40).unwrap());
             let outcomes =
-                [&mut giver, &mut taker].map(|of| deliver(of, sec(7 + at / 4) + at, session, at, participant));
+                [&mut sender, &mut receiver].map(|of| deliver(of, sec(7 + at / 4) + at, session, at, participant));
             assert_eq!(outcomes[0], outcomes[1], "{at}");
         }
-        taker.clear();
-        assert_eq!(taker.limits(), &SMALL, "what begins anew begins with what it was made for");
+        receiver.clear();
+        assert_eq!(receiver.limits(), &SMALL, "a cleared ledger has its configured limits");
     }
 }

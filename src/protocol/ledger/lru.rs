@@ -55,7 +55,7 @@ impl List {
         self.newest = row;
     }
 
-    /// Takes a row out.
+    /// Removes a row.
     pub(super) fn unlink(&mut self, links: &mut [Link], row: u32) {
         let Link { older, newer } = links[row as usize];
         if older == NONE {

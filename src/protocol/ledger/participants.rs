@@ -2,26 +2,25 @@
 //!
 //! **Why lines.** Every delivery looks up participants, so keys and rows are stored together, three per cache line. A
 //! look-up then costs one cache miss instead of two. A full line overflows into the next.
-//! **Why two sizes.** In the full table, a thousand participants lie on as many pages, and most look-ups miss the
-//! processor's translation cache. So the first [`FEW`] share a small table. Beyond that, all move once into the full
-//! table, and the ledger prefetches their lines.
+//! **Why two sizes.** In the full table, a thousand participants lie on as many pages, and most look-ups miss the TLB.
+//! So the first [`FEW`] share a small table. Beyond that, all move once into the full table, and the ledger prefetches
+//! their lines.
 //! **Anchors.** Reading a sequence from a given number requires finding that number, but each part links only to the
 //! previous one. So every 128th part of a participant also links 128 parts back, and every 16,384th links 16,384 back.
 //! The newest anchor of each level is stored outside the lines, and only anchors touch it. Delivery pays almost
 //! nothing, and any number among a million is found in about three hundred steps.
-//! **Invariants**: never shrinks, except by [`Nodes::forget`], since a participant's numbers are dense for ever; a list of participants is counted
-//! whole or not at all. **Limits**: [`Limits::participants`](super::Limits), then `participants_full`. If that is lowered below
-//! how many there are, all of these stay.
+//! **Invariants**: never shrinks, except by [`ParticipantTable::forget`], since a participant's numbers are dense for
+//! ever; a list of participants is counted whole or not at all. **Limits**: [`Limits::participants`](super::Limits),
+//! then `participants_full`. If that is lowered below how many there are, all of these stay.
 //! **Not here**: the parts themselves (`records`).
 
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::Participants;
 use super::hash::TableHasher;
 use super::records::{Link, PartRow};
-use crate::types::{NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, prefetch};
+use crate::types::{NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Participants, prefetch};
 
 /// The size in bytes of a table for this many participants.
 pub(super) const fn bytes(participants: usize) -> usize {
@@ -111,7 +110,7 @@ const NEW: u32 = u32::MAX;
 
 /// All participants ever numbered. A row's `last` names the order number that last touched it.
 #[derive(Debug)]
-pub(super) struct Nodes {
+pub(super) struct ParticipantTable {
     lines: Vec<Line>,
     /// Three per line, one for each row.
     anchors: Vec<Anchors>,
@@ -121,27 +120,28 @@ pub(super) struct Nodes {
     len: usize,
     /// The limit in force, and the table's capacity.
     limit: usize,
-    most: usize,
-    places: TableHasher,
+    capacity: usize,
+    hasher: TableHasher,
     /// The table of the other size. The small one stays here after the move, because delivery frees no memory.
     other: Option<Box<Self>>,
 }
 
-impl Nodes {
-    /// A table that starts small. The caller must call [`Nodes::spread`] after each entry that adds participants.
-    pub(super) fn growing(most: usize, places: TableHasher) -> Self {
-        if most <= FEW {
-            return Self::new(most, places);
+impl ParticipantTable {
+    /// A table that starts small. The caller must call [`ParticipantTable::spread`] after each entry that adds
+    /// participants.
+    pub(super) fn growing(capacity: usize, hasher: TableHasher) -> Self {
+        if capacity <= FEW {
+            return Self::new(capacity, hasher);
         }
-        Self { other: Some(Box::new(Self::new(most, places))), ..Self::of_lines(FEW_LINES, most, places) }
+        Self { other: Some(Box::new(Self::new(capacity, hasher))), ..Self::of_lines(FEW_LINES, capacity, hasher) }
     }
 
     /// A table of one size, whose rows never move to another.
-    pub(super) fn new(most: usize, places: TableHasher) -> Self {
-        Self::of_lines(lines(most), most, places)
+    pub(super) fn new(capacity: usize, hasher: TableHasher) -> Self {
+        Self::of_lines(lines(capacity), capacity, hasher)
     }
 
-    fn of_lines(lines: usize, most: usize, places: TableHasher) -> Self {
+    fn of_lines(lines: usize, capacity: usize, hasher: TableHasher) -> Self {
         let anchors = vec![[0; LEVELS]; lines * ROWS];
         Self {
             lines: vec![Line::EMPTY; lines],
@@ -149,9 +149,9 @@ impl Nodes {
             owners: vec![0; lines * ROWS],
             mask: lines - 1,
             len: 0,
-            limit: most,
-            most,
-            places,
+            limit: capacity,
+            capacity,
+            hasher,
             other: None,
         }
     }
@@ -162,8 +162,8 @@ impl Nodes {
         let is_crowded = self.len > FEW && !self.is_spread();
         let Some(mut other) = self.other.take_if(|_| is_crowded) else { return false };
         for at in 0..self.rows() {
-            if let Some((id, stand)) = self.row(at) {
-                let fits = other.set(id, stand);
+            if let Some((id, end)) = self.row(at) {
+                let fits = other.set(id, end);
                 assert!(fits, "participant {id} had a row");
                 other.set_owner(id, self.owners[at]);
             }
@@ -188,7 +188,7 @@ impl Nodes {
     /// Prefetches the participants' lines.
     #[inline]
     pub(super) fn warm(&self, participants: Participants<'_>) {
-        let line = |id| &self.lines[self.places.node(id) as usize & self.mask];
+        let line = |id| &self.lines[self.hasher.node(id) as usize & self.mask];
         participants.iter().for_each(|id| prefetch(&line(id).seqs[0]));
     }
 
@@ -196,9 +196,9 @@ impl Nodes {
     #[inline(always)]
     pub(super) fn find_all(&self, participants: Participants<'_>) -> Found {
         let mut found = Found { noted: [NEW; NOTED], new: 0 };
-        for (place, id) in participants.iter().enumerate() {
+        for (index, id) in participants.iter().enumerate() {
             let row = self.find(id);
-            if let Some(noted) = found.noted.get_mut(place) {
+            if let Some(noted) = found.noted.get_mut(index) {
                 *noted = row;
             }
             if row == NEW {
@@ -209,10 +209,10 @@ impl Nodes {
         found
     }
 
-    /// Gives the participant at `place` of the list its next sequence number, for the record `order`.
+    /// Gives the participant at `index` of the list its next sequence number, for the record `order`.
     #[inline(always)]
-    pub(super) fn advance(&mut self, found: &Found, place: u8, id: NodeId, order: OrderNo) -> PartRow {
-        let row = match found.noted.get(usize::from(place)) {
+    pub(super) fn advance(&mut self, found: &Found, index: u8, id: NodeId, order: OrderNo) -> PartRow {
+        let row = match found.noted.get(usize::from(index)) {
             None | Some(&NEW) => self.find_or_add(id),
             Some(row) => *row,
         };
@@ -221,7 +221,7 @@ impl Nodes {
         assert!(before.order() < order, "participant {} twice in {}", id.get(), order.get());
         // A sequence is no longer than the order, whose end `Link` checks.
         line.seqs[at] = ParticipantSeq::new(line.seqs[at].get().wrapping_add(1));
-        line.lasts[at] = Link::new(order, place);
+        line.lasts[at] = Link::new(order, index);
         let seq = line.seqs[at];
         let jump = if seq.get() % STRIDES[0] < LEVELS as u64 { self.anchor(row, seq, order) } else { 0 };
         PartRow { id, jump, seq, before }
@@ -231,15 +231,15 @@ impl Nodes {
     #[cold]
     fn anchor(&mut self, row: u32, seq: ParticipantSeq, order: OrderNo) -> u32 {
         level_of(seq)
-            .map_or(0, |level| core::mem::replace(&mut self.anchors[beside(row)][level], Link::new(order, 0).low()))
+            .map_or(0, |level| core::mem::replace(&mut self.anchors[side_index(row)][level], Link::new(order, 0).low()))
     }
 
     /// The participant's latest sequence number, latest record and anchors.
-    pub(super) fn stand(&self, id: NodeId) -> Option<SequenceEnd> {
+    pub(super) fn sequence_end(&self, id: NodeId) -> Option<SequenceEnd> {
         let row = self.find(id);
         let line = self.lines.get(row as usize >> 2).filter(|_| row != NEW)?;
         let at = row as usize & 3;
-        Some(SequenceEnd { seq: line.seqs[at], last: line.lasts[at], anchors: self.anchors[beside(row)] })
+        Some(SequenceEnd { seq: line.seqs[at], last: line.lasts[at], anchors: self.anchors[side_index(row)] })
     }
 
     pub(super) const fn len(&self) -> usize {
@@ -247,7 +247,7 @@ impl Nodes {
     }
 
     /// How many more participants the limit allows.
-    pub(super) const fn room(&self) -> usize {
+    pub(super) const fn available(&self) -> usize {
         self.limit.saturating_sub(self.len)
     }
 
@@ -259,27 +259,27 @@ impl Nodes {
     /// The participant in a row of the table, if any.
     pub(super) fn row(&self, at: usize) -> Option<(NodeId, SequenceEnd)> {
         let (line, row) = (self.lines.get(at / ROWS)?, at % ROWS);
-        let stand = SequenceEnd { seq: line.seqs[row], last: line.lasts[row], anchors: self.anchors[at] };
-        (stand.seq.get() != 0).then_some((line.ids[row], stand))
+        let end = SequenceEnd { seq: line.seqs[row], last: line.lasts[row], anchors: self.anchors[at] };
+        (end.seq.get() != 0).then_some((line.ids[row], end))
     }
 
-    /// Restores a participant from a snapshot. Returns false if it already exists or there is no room.
-    pub(super) fn restore(&mut self, id: NodeId, stand: SequenceEnd) -> bool {
-        let is_added = stand.seq.get() != 0 && self.find(id) == NEW && self.set(id, stand);
+    /// Restores a participant from a snapshot. Returns false if it already exists or the table is full.
+    pub(super) fn restore(&mut self, id: NodeId, end: SequenceEnd) -> bool {
+        let is_added = end.seq.get() != 0 && self.find(id) == NEW && self.set(id, end);
         self.spread();
         is_added
     }
 
-    /// Inserts or overwrites a participant's state. Returns false if there is no room.
-    pub(super) fn set(&mut self, id: NodeId, stand: SequenceEnd) -> bool {
+    /// Inserts or overwrites a participant's state. Returns false if the table is full.
+    pub(super) fn set(&mut self, id: NodeId, end: SequenceEnd) -> bool {
         let row = match self.find(id) {
-            NEW if self.len == self.most => return false,
+            NEW if self.len == self.capacity => return false,
             NEW => self.add(id),
             row => row,
         };
         let (line, at) = (&mut self.lines[row as usize >> 2], row as usize & 3);
-        (line.seqs[at], line.lasts[at]) = (stand.seq, stand.last);
-        self.anchors[beside(row)] = stand.anchors;
+        (line.seqs[at], line.lasts[at]) = (end.seq, end.last);
+        self.anchors[side_index(row)] = end.anchors;
         true
     }
 
@@ -289,7 +289,7 @@ impl Nodes {
 
     /// Sets the owner of a participant that has a row.
     pub(super) fn set_owner(&mut self, id: NodeId, owner: u16) {
-        let at = beside(self.find(id));
+        let at = side_index(self.find(id));
         self.owners[at] = owner;
     }
 
@@ -297,7 +297,7 @@ impl Nodes {
     #[cold]
     pub(super) fn own_new(&mut self, participants: Participants<'_>, owner: u16) {
         for id in participants {
-            if self.stand(id).is_some_and(|stand| stand.seq.get() == 1) {
+            if self.sequence_end(id).is_some_and(|end| end.seq.get() == 1) {
                 self.set_owner(id, owner);
             }
         }
@@ -317,18 +317,18 @@ impl Nodes {
             let line = (last + step) & self.mask;
             let rows: [_; ROWS] = core::array::from_fn(|row| {
                 let at = line * ROWS + row;
-                let (id, stand) = self.row(at)?;
+                let (id, end) = self.row(at)?;
                 self.anchors[at] = [0; LEVELS];
-                Some((id, stand, core::mem::take(&mut self.owners[at])))
+                Some((id, end, core::mem::take(&mut self.owners[at])))
             });
             self.lines[line] = Line::EMPTY;
-            for (id, stand, owner) in rows.into_iter().flatten() {
+            for (id, end, owner) in rows.into_iter().flatten() {
                 self.len -= 1;
-                if stand.last.order() <= through {
+                if end.last.order() <= through {
                     freed(owner);
                     continue;
                 }
-                let fits = self.set(id, stand);
+                let fits = self.set(id, end);
                 assert!(fits, "participant {id} had a row");
                 self.set_owner(id, owner);
             }
@@ -345,7 +345,7 @@ impl Nodes {
 
     #[inline(always)]
     fn find(&self, id: NodeId) -> u32 {
-        let mut at = self.places.node(id) as usize & self.mask;
+        let mut at = self.hasher.node(id) as usize & self.mask;
         loop {
             let line = &self.lines[at];
             for row in 0..ROWS {
@@ -368,12 +368,12 @@ impl Nodes {
         }
     }
 
-    /// A row for a new participant. Its sequence number is zero until [`Nodes::advance`] raises it, at once.
+    /// A row for a new participant. Its sequence number is zero until [`ParticipantTable::advance`] raises it, at once.
     #[cold]
     fn add(&mut self, id: NodeId) -> u32 {
-        assert!(self.len < self.most, "participant {id} over the {} there may be", self.most);
+        assert!(self.len < self.capacity, "participant {id} over the {} there may be", self.capacity);
         self.len += 1;
-        let mut at = self.places.node(id) as usize & self.mask;
+        let mut at = self.hasher.node(id) as usize & self.mask;
         loop {
             let line = &mut self.lines[at];
             if let Some(row) = line.seqs.iter().position(|seq| seq.get() == 0) {
@@ -390,14 +390,14 @@ const fn address(line: usize, row: usize) -> u32 {
     (line << 2 | row) as u32
 }
 
-/// Where the anchors of the row at this address are.
-const fn beside(address: u32) -> usize {
+/// The index into `anchors` and `owners` for the row at this address.
+const fn side_index(address: u32) -> usize {
     (address as usize >> 2) * ROWS + (address as usize & 3)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Nodes, Participants, TableHasher};
+    use super::{ParticipantTable, Participants, TableHasher};
     use crate::types::{NodeId, OrderNo};
 
     /// Each seed spreads the participants differently, so lines overflow, including the last one.
@@ -405,17 +405,19 @@ mod tests {
     fn full_table_keeps_every_participant_apart() {
         for seed in 0..200 {
             for limit in [1_u32, 2, 5, 31] {
-                let mut nodes = Nodes::new(limit as usize, TableHasher::new(seed));
+                let mut nodes = ParticipantTable::new(limit as usize, TableHasher::new(seed));
                 for order in 1..=3 * limit {
                     let id = (order % limit).to_le_bytes();
                     let found = nodes.find_all(Participants::held(&[id]));
                     let id = NodeId::new(order % limit);
                     let part = nodes.advance(&found, 0, id, OrderNo::new(order.into()));
                     assert_eq!(part.seq.get(), u64::from((order - 1) / limit + 1), "{seed} {limit} {order}");
-                    let stand = nodes.stand(id).unwrap();
-                    assert_eq!((stand.seq, stand.last.order()), (part.seq, OrderNo::new(order.into())));
+                    let end = nodes.sequence_end(id).unwrap();
+                    assert_eq!((end.seq, end.last.order()), (part.seq, OrderNo::new(order.into())));
                 }
-                assert!(nodes.find_all(Participants::held(&[u32::MAX.to_le_bytes()])).new == 1 && nodes.room() == 0);
+                assert!(
+                    nodes.find_all(Participants::held(&[u32::MAX.to_le_bytes()])).new == 1 && nodes.available() == 0
+                );
             }
         }
     }

@@ -2,10 +2,10 @@
 //! number.
 //!
 //! **Why.** A client that missed an answer reads the order instead: a participant whose Tx host died, a restarted Tx
-//! host, or a follower. A page is one message whose maximum cost is known in advance, so a role can build it between
+//! host, or a subscriber. A page is one message whose maximum cost is known in advance, so a role can build it between
 //! its other work.
-//! **Reading a sequence forwards.** Parts link only backwards. So the anchors (`nodes`) locate the page's last number,
-//! and the reader walks back from there, one step per record.
+//! **Reading a sequence forwards.** Parts link only backwards. So the anchors (`participants`) locate the page's last
+//! number, and the reader walks back from there, one step per record.
 //! **Invariants**: a page's numbers are consecutive, its records are complete, and `next` follows the last. Only a
 //! record too large for any page is split: it gets a page to itself and continues on the next.
 //! **Limits**: [`PAGE_RECORDS_MAX`] records a page; [`Filled::looked`] says what it cost. Nothing is allocated.
@@ -13,8 +13,8 @@
 
 use super::participants::{LEVELS, anchor_below, stride};
 use super::records::{Link, Part, Record};
-use super::{Ledger, OrderNo, ParticipantSeq, Timestamp, TxId};
-use crate::types::NodeId;
+use super::state::Ledger;
+use crate::types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 use crate::wire::PAYLOAD_MAX;
 use crate::wire::records::{Lookup, Page, RECORD_HEAD_LEN, RECORD_PART_LEN, RecordSource, RecordsWriter};
 
@@ -142,7 +142,7 @@ impl Ledger {
         mut page: RecordsWriter<'_>,
     ) -> Filled {
         let asked = asked.get().max(1);
-        let last = self.nodes.stand(id).map_or(0, |stand| stand.seq.get());
+        let last = self.participants.sequence_end(id).map_or(0, |end| end.seq.get());
         let wanted = usize::from(limit).min(page.records_max()).min(PAGE_RECORDS_MAX);
         let mut links = [Link::NONE; PAGE_RECORDS_MAX];
         let (first, found, looked) = self.links(id, ParticipantSeq::new(asked), &mut links[..wanted]);
@@ -191,16 +191,16 @@ impl Ledger {
     /// Finds the participant's part with number `wanted`, clamped between its oldest retained part and its latest;
     /// `None` if no part at or above `from` is retained. Also returns the number of records examined.
     fn seek(&self, id: NodeId, from: ParticipantSeq, wanted: ParticipantSeq) -> (Option<Spot>, usize) {
-        let Some(stand) = self.nodes.stand(id).filter(|stand| stand.seq >= from) else { return (None, 0) };
-        let Some(part) = self.records.linked(stand.last) else { return (None, 1) };
-        let mut spot = Spot { order: stand.last.order(), part };
+        let Some(end) = self.participants.sequence_end(id).filter(|end| end.seq >= from) else { return (None, 0) };
+        let Some(part) = self.records.linked(end.last) else { return (None, 1) };
+        let mut spot = Spot { order: end.last.order(), part };
         let (mut anchored, mut looked) = (false, 1);
         // Take the widest strides that do not overshoot, then narrower ones, then single steps.
         for level in (0..LEVELS).rev() {
             if !anchored {
-                let seq = anchor_below(stand.seq, level);
+                let seq = anchor_below(end.seq, level);
                 looked += 1;
-                let Some(anchor) = self.anchor(id, stand.anchors[level], seq, wanted) else { continue };
+                let Some(anchor) = self.anchor(id, end.anchors[level], seq, wanted) else { continue };
                 (spot, anchored) = (anchor, true);
             }
             while let Some(anchor) =

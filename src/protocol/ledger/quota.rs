@@ -1,15 +1,17 @@
 //! The quota of participant ids: how many ids each principal has introduced.
 //!
-//! **How.** An id counts for the principal whose transaction names it first; after that, every principal may use it. Each
-//! frame carries the [`IdShare`] that applies to its entries. So all servers decide alike, however they are configured.
-//! **Older builds** count nothing, and their snapshots have no counts. An entry without a quota therefore clears the counts,
-//! and an older build may join only while there are none.
-//! **Forgetting.** An id that the ledger forgets (`protocol::idle`) no longer counts for its principal.
+//! **How.** An id counts for the principal whose transaction names it first; after that, every principal may use it.
+//! Each frame carries the [`IdShare`] that applies to its entries. So all servers decide alike, however they are
+//! configured.
+//! **Older builds** count nothing, and their snapshots have no counts. An entry without a quota therefore clears the
+//! counts, and an older build may join only while there are none.
+//! **Forgetting.** An id that the ledger forgets as idle no longer counts for its principal.
 //! **Limits**: [`PRINCIPALS_MAX`] principals have a count of their own; further ones have one together.
-//! **Not here**: which share a server writes into its frames (`speech`).
+//! **Not here**: which share a server writes into its frames (`membership::features`).
+
 use alloc::vec::Vec;
 
-use super::participants::Nodes;
+use super::participants::ParticipantTable;
 use crate::types::{OrderNo, Principal};
 use crate::wire::frame::IdShare;
 use crate::wire::snapshot::QuotaRow;
@@ -52,7 +54,7 @@ impl Quota {
     }
 
     /// How many of the `free` ids this principal may take.
-    pub(super) fn room(&self, principal: Principal, share: IdShare, free: usize) -> usize {
+    pub(super) fn available(&self, principal: Principal, share: IdShare, free: usize) -> usize {
         share.room(self.find(principal).map_or(0, |at| self.rows[at].ids as usize), free)
     }
 
@@ -67,7 +69,7 @@ impl Quota {
         if new == 0 || share == IdShare::ALL {
             return true;
         }
-        if usize::from(new) > self.room(principal, share, free) {
+        if usize::from(new) > self.available(principal, share, free) {
             return false;
         }
         match self.find(principal) {
@@ -86,7 +88,7 @@ impl Quota {
     }
 
     /// Forgets the participants that no record after `through` names, and takes them off their owners' counts.
-    pub(super) fn forget(&mut self, nodes: &mut Nodes, through: OrderNo) {
+    pub(super) fn forget(&mut self, nodes: &mut ParticipantTable, through: OrderNo) {
         self.rows.sort_unstable_by_key(|row| row.owner);
         nodes.forget(through, |owner| {
             if let Some(row) = usize::from(owner).checked_sub(1).and_then(|at| self.rows.get_mut(at)) {
@@ -96,7 +98,7 @@ impl Quota {
         self.rows.sort_unstable_by_key(|row| row.principal);
     }
 
-    /// The row that counts for a principal, or the place to insert it.
+    /// The row that counts for a principal, or the index at which to insert it.
     fn find(&self, principal: Principal) -> Result<usize, usize> {
         match self.rows.binary_search_by_key(&principal, |row| row.principal) {
             Err(_) if self.rows.len() == ROWS => Ok(0),
@@ -114,7 +116,7 @@ impl Quota {
         self.kept.get(at).copied()
     }
 
-    /// Takes the next row of a snapshot. Returns false if it is out of order, or there is no room.
+    /// Restores the next row of a snapshot. Returns false if it is out of order or the table is full.
     pub(super) fn restore(&mut self, row: QuotaRow) -> bool {
         let is_next = self.rows.last().map_or(row.principal == OTHERS, |last| last.principal < row.principal);
         let fits = is_next && self.rows.len() < ROWS;
@@ -128,7 +130,7 @@ impl Quota {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::ledger::{Entry, Ledger, Limits, Outcome, Overlay, Participants, Taking};
+    use crate::protocol::ledger::{Entry, Ledger, Limits, Outcome, Participants, SnapshotLoader, Speculation};
     use crate::types::{NodeId, Refusal, RequestNo, ServerId, SessionId, Timestamp, TxId};
 
     const FULL: Outcome = Outcome::Refused(Refusal::ParticipantsFull);
@@ -211,7 +213,7 @@ mod tests {
                     1..5 => {
                         let (through, snapshot) = (last.saturating_sub(random.u64(0..60)), ledger.begin_snapshot());
                         let rows = |ledger: &Ledger| {
-                            (0..48).map(|at| ledger.nodes.row(at).map(|row| row.0)).collect::<Vec<_>>()
+                            (0..48).map(|at| ledger.participants.row(at).map(|row| row.0)).collect::<Vec<_>>()
                         };
                         let before = rows(&ledger);
                         forgotten += ledger.forget_idle(ledger.time(), OrderNo::new(through));
@@ -254,10 +256,10 @@ mod tests {
         assert_eq!(quota.rows.len(), ROWS);
     }
 
-    /// The snapshot is read only after the ledger has gone on, and the overlay runs several entries ahead.
+    /// The snapshot is read only after the ledger has gone on, and speculation runs several entries ahead.
     #[test]
-    fn a_snapshot_and_the_overlay_decide_as_the_ledger_does() {
-        let (mut refused, mut foreseen) = (0, 0);
+    fn a_snapshot_and_speculation_decide_as_the_ledger_does() {
+        let (mut refused, mut predicted) = (0, 0);
         for seed in 0..200 {
             let mut random = fastrand::Rng::with_seed(seed);
             let draw = |_| {
@@ -267,31 +269,31 @@ mod tests {
             let asked: Vec<_> = (0..100).map(draw).collect();
             let asked: Vec<_> =
                 asked.iter().zip(1..).map(|((by, ids, share), at)| (entry(at, *by, ids), *share)).collect();
-            let (mut giver, mut overlay) = (Ledger::new(limits(80)), Overlay::new(8, seed));
+            let (mut sender, mut speculation) = (Ledger::new(limits(80)), Speculation::new(8, seed));
             let mut play = |ledger: &mut Ledger, asked: &[(Entry<'_>, IdShare)]| {
                 let mut outcomes = Vec::new();
                 for batch in asked.chunks(8) {
-                    overlay.clear();
-                    let foresee = |(entry, share): &_| overlay.foresee(ledger, entry, *share, ServerId::default());
+                    speculation.clear();
+                    let foresee = |(entry, share): &_| speculation.foresee(ledger, entry, *share, ServerId::default());
                     let early: Vec<_> = batch.iter().map_while(foresee).collect();
                     let certain: Vec<_> =
                         batch.iter().map(|(entry, share)| ledger.deliver_with(entry, *share)).collect();
                     assert!(certain.starts_with(&early), "seed {seed}");
-                    foreseen += early.len();
+                    predicted += early.len();
                     outcomes.extend(certain);
                 }
                 outcomes
             };
             let (before, after) = asked.split_at(random.usize(0..40));
-            play(&mut giver, before);
-            let snapshot = giver.begin_snapshot();
-            let outcomes = play(&mut giver, after);
-            let (mut taker, mut taking) = (Ledger::seeded(limits(80), seed), Taking::new());
-            let end = giver.tell(&snapshot, 0, u64::MAX, |row| taking.row(&mut taker, row).is_ok());
-            assert_eq!((end, taking.finish(&mut taker)), (Ok(snapshot.end()), Ok(())));
-            assert_eq!(play(&mut taker, after), outcomes, "seed {seed}");
+            play(&mut sender, before);
+            let snapshot = sender.begin_snapshot();
+            let outcomes = play(&mut sender, after);
+            let (mut receiver, mut loader) = (Ledger::seeded(limits(80), seed), SnapshotLoader::new());
+            let end = sender.tell(&snapshot, 0, u64::MAX, |row| loader.row(&mut receiver, row).is_ok());
+            assert_eq!((end, loader.finish(&mut receiver)), (Ok(snapshot.end()), Ok(())));
+            assert_eq!(play(&mut receiver, after), outcomes, "seed {seed}");
             refused += outcomes.iter().filter(|outcome| **outcome == FULL).count();
         }
-        assert!(refused > 1_000 && foreseen > 1_000, "{refused} {foreseen}");
+        assert!(refused > 1_000 && predicted > 1_000, "{refused} {predicted}");
     }
 }

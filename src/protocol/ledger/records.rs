@@ -8,18 +8,16 @@
 //! arrive. So the oldest records must outlive their retention until they are sent ([`Records::held`]).
 //! **Invariants**, asserted in release: numbers are dense. Records are dropped oldest first.
 //! **Limits**: `retain_entries` records, `retain_parts` parts; whichever is full first evicts. A record that is
-//! dropped for its parts may leave its id, which counts against `retain_entries` alone (`once`).
-//! **Not here**: which entries get a number (`mod`).
+//! dropped for its parts may leave its id, which counts against `retain_entries` alone (`idempotency`).
+//! **Not here**: which entries get a number (`state`).
 
 use alloc::vec;
 use alloc::vec::Vec;
 use core::iter::FusedIterator;
 
-use super::Participants;
 use super::hash::TableHasher;
-use super::simd::{Plain, Search};
-use super::tx_index::{self, Retained, Txs};
-use crate::types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
+use super::tx_index::{self, Retained, Scalar, Search, TxIndex};
+use crate::types::{NodeId, OrderNo, ParticipantSeq, Participants, Timestamp, TxId};
 
 /// The size in bytes of the rings, including their spare rows, and of the index.
 pub(super) const fn bytes(entries: usize, parts: usize, spare: Spare) -> usize {
@@ -56,9 +54,9 @@ impl Link {
     /// # Panics
     /// At the 2^56th order number, some two thousand years from now at a million a second.
     #[inline]
-    pub(super) fn new(order: OrderNo, place: u8) -> Self {
+    pub(super) fn new(order: OrderNo, index: u8) -> Self {
         assert!(order.get() >> Self::ORDER_BITS == 0, "order number {} is past the last one", order.get());
-        Self((u64::from(place) << Self::ORDER_BITS) | order.get())
+        Self((u64::from(index) << Self::ORDER_BITS) | order.get())
     }
     /// Encodes the link for the wire.
     pub(super) const fn word(self) -> u64 {
@@ -71,7 +69,7 @@ impl Link {
     pub(super) const fn order(self) -> OrderNo {
         OrderNo::new(self.0 & ((1 << Self::ORDER_BITS) - 1))
     }
-    const fn place(self) -> usize {
+    const fn index(self) -> usize {
         (self.0 >> Self::ORDER_BITS) as usize
     }
     /// The low half of the order number.
@@ -87,7 +85,7 @@ pub(super) struct PartRow {
     pub(super) seq: ParticipantSeq,
     pub(super) before: Link,
     pub(super) id: NodeId,
-    /// For an anchor, the low half of the previous anchor's order number (`nodes`); otherwise zero.
+    /// For an anchor, the low half of the previous anchor's order number (`participants`); otherwise zero.
     pub(super) jump: u32,
 }
 
@@ -113,16 +111,16 @@ pub(super) struct HashedTx {
 pub(super) struct Records {
     rows: Vec<Row>,
     parts: Vec<PartRow>,
-    by_tx: Txs,
-    places: TableHasher,
+    by_tx: TxIndex,
+    hasher: TableHasher,
     /// Number of the newest record, and the row it is in.
     last: OrderNo,
     newest: usize,
     /// How many records and parts are retained, and how many may be.
     len: usize,
     parts_len: usize,
-    most: usize,
-    parts_most: usize,
+    len_max: usize,
+    parts_max: usize,
     /// How many ids are remembered: those of the records and, if `keeps_ids`, some before them.
     ids_len: usize,
     keeps_ids: bool,
@@ -133,20 +131,20 @@ pub(super) struct Records {
 }
 
 impl Records {
-    pub(super) fn new(entries: usize, parts: usize, spare: Spare, places: TableHasher) -> Self {
+    pub(super) fn new(entries: usize, parts: usize, spare: Spare, hasher: TableHasher) -> Self {
         let row = Row { ts: Timestamp::new(0), tx: TxId::default(), first_part: 0, parts: 0 };
         let part = PartRow { seq: ParticipantSeq::new(0), before: Link::NONE, id: NodeId::new(0), jump: 0 };
         Self {
             rows: vec![row; spare.with(entries)],
             parts: vec![part; spare.with(parts)],
-            by_tx: Txs::new(entries),
-            places,
+            by_tx: TxIndex::new(entries),
+            hasher,
             last: OrderNo::new(0),
             newest: spare.with(entries) - 1,
             len: 0,
             parts_len: 0,
-            most: entries,
-            parts_most: parts,
+            len_max: entries,
+            parts_max: parts,
             ids_len: 0,
             keeps_ids: false,
             laps: [OrderNo::new(1); 2],
@@ -188,9 +186,9 @@ impl Records {
         }
     }
 
-    /// Makes room for `count` ids before the first record of a snapshot. Returns false if they do not fit.
+    /// Reserves rows for `count` ids before the first record of a snapshot. Returns false if they do not fit.
     pub(super) fn expect_ids(&mut self, count: u64) -> bool {
-        let fits = |count: &usize| *count <= self.most && self.ids_len == 0 && !self.keeps_ids;
+        let fits = |count: &usize| *count <= self.len_max && self.ids_len == 0 && !self.keeps_ids;
         let (Some(ids), Some(before)) = (usize::try_from(count).ok().filter(fits), self.last.get().checked_sub(count))
         else {
             return false;
@@ -207,30 +205,30 @@ impl Records {
         }
         let (row, order) = (self.row(self.ids_len - 1 - index), OrderNo::new(self.first_id().get() + index as u64));
         self.rows[row] = Row { ts, tx, first_part: 0, parts: 0 };
-        self.by_tx.restore(self.places.tx(tx), order, self.retained());
+        self.by_tx.restore(self.hasher.tx(tx), order, self.retained());
         true
     }
 
     #[inline(always)]
     pub(super) const fn hashed(&self, tx: TxId) -> HashedTx {
-        HashedTx { tx, hash: self.places.tx(tx) }
+        HashedTx { tx, hash: self.hasher.tx(tx) }
     }
 
     /// The number of a transaction while its id is remembered. Its record may be gone.
     pub(super) fn find(&self, tx: TxId) -> Option<OrderNo> {
-        self.find_hashed(Plain, self.hashed(tx))
+        self.find_hashed(Scalar, self.hashed(tx))
     }
 
     #[inline(always)]
-    pub(super) fn find_hashed(&self, way: impl Search, HashedTx { tx, hash }: HashedTx) -> Option<OrderNo> {
+    pub(super) fn find_hashed(&self, search: impl Search, HashedTx { tx, hash }: HashedTx) -> Option<OrderNo> {
         let is = move |order| self.held_id(order).is_some_and(|(_, held)| held == tx);
-        self.by_tx.find(way, hash, self.retained(), is)
+        self.by_tx.find(search, hash, self.retained(), is)
     }
 
     /// Prefetches a transaction's line of the index.
     #[inline]
     pub(super) fn warm(&self, tx: TxId) {
-        self.by_tx.warm(self.places.tx(tx));
+        self.by_tx.warm(self.hasher.tx(tx));
     }
 
     /// The record of a number, while it is retained.
@@ -265,7 +263,7 @@ impl Records {
         if wraps { row.wrapping_add(self.rows.len()) } else { row }
     }
 
-    /// Appends the record with the next number, dropping the oldest records to make room. Returns how many were
+    /// Appends the record with the next number, evicting the oldest records if needed. Returns how many were
     /// dropped. `next_part` supplies each participant's part, in request order.
     #[inline(always)]
     pub(super) fn append(
@@ -275,9 +273,9 @@ impl Records {
         participants: Participants<'_>,
         mut next_part: impl FnMut(u8, NodeId) -> PartRow,
     ) -> u64 {
-        let (dropped, first) = (self.make_room(participants.len()), self.parts_next);
-        for (id, place) in participants.iter().zip(0..u8::MAX) {
-            self.put_part(next_part(place, id));
+        let (dropped, first) = (self.evict_for(participants.len()), self.parts_next);
+        for (id, index) in participants.iter().zip(0..u8::MAX) {
+            self.put_part(next_part(index, id));
         }
         self.put_row(ts, tx, first, participants.len());
         dropped
@@ -285,7 +283,7 @@ impl Records {
 
     /// Like [`Records::append`], but with `wanted` ready-made parts, such as those of a snapshot.
     pub(super) fn put(&mut self, ts: Timestamp, tx: TxId, wanted: usize, parts: impl Iterator<Item = PartRow>) -> u64 {
-        let (dropped, first) = (self.make_room(wanted), self.parts_next);
+        let (dropped, first) = (self.evict_for(wanted), self.parts_next);
         parts.for_each(|part| self.put_part(part));
         self.put_row(ts, self.hashed(tx), first, wanted);
         dropped
@@ -293,21 +291,21 @@ impl Records {
 
     /// Drops the oldest records until one with `wanted` parts fits. Returns how many.
     #[inline(always)]
-    fn make_room(&mut self, wanted: usize) -> u64 {
-        let is_full = self.len == self.most;
+    fn evict_for(&mut self, wanted: usize) -> u64 {
+        let is_full = self.len == self.len_max;
         if is_full {
             self.drop_oldest();
         }
-        if self.parts_len.wrapping_add(wanted) > self.parts_most {
-            return u64::from(is_full) + self.make_room_for_parts(wanted);
+        if self.parts_len.wrapping_add(wanted) > self.parts_max {
+            return u64::from(is_full) + self.evict_for_parts(wanted);
         }
         u64::from(is_full)
     }
 
     #[inline(never)]
-    fn make_room_for_parts(&mut self, wanted: usize) -> u64 {
+    fn evict_for_parts(&mut self, wanted: usize) -> u64 {
         let mut dropped = 0;
-        while self.parts_most - self.parts_len < wanted {
+        while self.parts_max - self.parts_len < wanted {
             self.drop_oldest();
             dropped += 1;
         }
@@ -338,7 +336,7 @@ impl Records {
         self.last = self.last.next();
         // These stay within the lengths of the rings, so they cannot wrap.
         (self.len, self.parts_len) = (self.len.wrapping_add(1), self.parts_len.wrapping_add(wanted));
-        self.ids_len = self.ids_len.wrapping_add(1).min(self.most);
+        self.ids_len = self.ids_len.wrapping_add(1).min(self.len_max);
         self.by_tx.insert(hash, retained);
     }
 
@@ -359,7 +357,7 @@ impl Records {
 
     /// Whether a record with `parts` parts fits without dropping another.
     pub(super) const fn has_room(&self, parts: usize) -> bool {
-        self.len < self.most && self.parts_most - self.parts_len >= parts
+        self.len < self.len_max && self.parts_max - self.parts_len >= parts
     }
 
     /// How many records there are from `order` on, which is retained, and how many parts they have.
@@ -376,25 +374,25 @@ impl Records {
 
     /// Whether a record that is `records` records and `parts` parts from the end is retained.
     pub(super) const fn keeps(&self, (records, parts): (usize, usize)) -> bool {
-        records <= self.most && parts <= self.parts_most
+        records <= self.len_max && parts <= self.parts_max
     }
 
     /// Sets the retention limits. Returns how many records that drops.
-    pub(super) fn limit(&mut self, most: usize, parts_most: usize) -> u64 {
-        assert!(most <= self.rows.len() && parts_most <= self.parts.len(), "a retained record would be overwritten");
-        (self.most, self.parts_most) = (most, parts_most);
+    pub(super) fn limit(&mut self, len_max: usize, parts_max: usize) -> u64 {
+        assert!(len_max <= self.rows.len() && parts_max <= self.parts.len(), "a retained record would be overwritten");
+        (self.len_max, self.parts_max) = (len_max, parts_max);
         let parts_since = |len: usize| {
             let first = OrderNo::new(self.last.get() - len as u64 + 1);
             if len == 0 { 0 } else { self.since(first).map_or(0, |(_, parts)| parts) }
         };
         // Binary search for the largest number of records whose parts fit.
-        let (mut fits, mut beyond) = (0, self.len.min(most) + 1);
+        let (mut fits, mut beyond) = (0, self.len.min(len_max) + 1);
         while beyond - fits > 1 {
             let middle = fits + (beyond - fits) / 2;
-            if parts_since(middle) <= parts_most { fits = middle } else { beyond = middle }
+            if parts_since(middle) <= parts_max { fits = middle } else { beyond = middle }
         }
         let (dropped, parts) = (self.len - fits, parts_since(fits));
-        (self.len, self.parts_len, self.ids_len) = (fits, parts, self.ids_len.min(most));
+        (self.len, self.parts_len, self.ids_len) = (fits, parts, self.ids_len.min(len_max));
         self.keep_ids(self.keeps_ids);
         dropped as u64
     }
@@ -420,7 +418,7 @@ impl Records {
     /// The part that a link leads to, while its record is retained.
     pub(super) fn linked(&self, link: Link) -> Option<Part> {
         let record = self.record(link.order())?;
-        (link.place() < usize::from(record.row.parts)).then(|| self.part(record.row, link.place()))
+        (link.index() < usize::from(record.row.parts)).then(|| self.part(record.row, link.index()))
     }
 
     /// The retained record whose number has this low half, if the participant has number `seq` of its sequence there.
@@ -432,8 +430,8 @@ impl Records {
     }
 
     #[inline]
-    fn part(&self, row: &Row, place: usize) -> Part {
-        let at = row.first_part as usize + place;
+    fn part(&self, row: &Row, index: usize) -> Part {
+        let at = row.first_part as usize + index;
         let row = self.parts[if at < self.parts.len() { at } else { at - self.parts.len() }];
         let PartRow { seq, before, id, jump } = row;
         Part { id, jump, seq, before }
@@ -472,7 +470,7 @@ impl<'a> Record<'a> {
     #[must_use]
     #[inline]
     pub fn parts(&self) -> RecordParts<'a> {
-        RecordParts { record: *self, place: 0 }
+        RecordParts { record: *self, index: 0 }
     }
 
     /// How many participants it has.
@@ -487,9 +485,9 @@ impl<'a> Record<'a> {
     /// If the index is out of range.
     #[must_use]
     #[inline]
-    pub fn part_at(&self, place: u8) -> Part {
-        assert!(place < self.row.parts, "part {place} of {}", self.row.parts);
-        self.records.part(self.row, usize::from(place))
+    pub fn part_at(&self, index: u8) -> Part {
+        assert!(index < self.row.parts, "part {index} of {}", self.row.parts);
+        self.records.part(self.row, usize::from(index))
     }
 
     /// The part of participant `id`, if the record has one.
@@ -531,7 +529,7 @@ impl Part {
 #[derive(Clone, Debug)]
 pub struct RecordParts<'a> {
     record: Record<'a>,
-    place: u8,
+    index: u8,
 }
 
 impl Iterator for RecordParts<'_> {
@@ -539,16 +537,16 @@ impl Iterator for RecordParts<'_> {
 
     #[inline(always)]
     fn next(&mut self) -> Option<Part> {
-        if self.place == self.record.row.parts {
+        if self.index == self.record.row.parts {
             return None;
         }
-        let part = self.record.records.part(self.record.row, usize::from(self.place));
-        self.place += 1;
+        let part = self.record.records.part(self.record.row, usize::from(self.index));
+        self.index += 1;
         Some(part)
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        let left = usize::from(self.record.row.parts - self.place);
+        let left = usize::from(self.record.row.parts - self.index);
         (left, Some(left))
     }
 }
@@ -596,7 +594,7 @@ impl Iterator for History<'_> {
         self.left -= 1;
         // Parts are stored elsewhere in memory, so skip that read on the last step, which does not need it.
         if self.left > 0 {
-            self.next = self.records.part(record.row, self.next.place()).before;
+            self.next = self.records.part(record.row, self.next.index()).before;
         }
         Some((record.order, record.row.tx))
     }

@@ -1,8 +1,8 @@
-//! Remembers the sessions that clients have ended, so that a late copy of a request cannot create one again.
+//! Tombstones of the sessions that clients have ended, so that a late duplicate of a request cannot create one again.
 //!
-//! **Why.** A session is created by its first request. After it has ended and its slot is reused, a delayed copy of a
-//! request would create it again and get a second number. So the ids of ended sessions are kept until they are too old
-//! to be created.
+//! **Why.** A session is created by its first request. After it has ended and its slot is reused, a delayed duplicate
+//! of a request would create it again and get a second number. So the ids of ended sessions are kept until they are too
+//! old to be created.
 //! **Why a ring.** Sessions are forgotten in the order in which they ended. So every server drops the same ones, and a
 //! snapshot can read them by position while ordering continues.
 //! **Limits**: [`SPARE`] times the session limit. While the ring is full, no session ends before its time to live.
@@ -14,12 +14,12 @@ use super::hash::TableHasher;
 use super::index::{self, Index};
 use crate::types::SessionId;
 
-/// The capacity for ended sessions, as a multiple of the session limit.
+/// The capacity for tombstones, as a multiple of the session limit.
 const SPARE: usize = 4;
 
 /// The ids of ended sessions, in the order they ended.
 #[derive(Debug)]
-pub(super) struct Ended {
+pub(super) struct Tombstones {
     ids: Vec<SessionId>,
     index: Index,
     /// Positions of the oldest, and one past the newest.
@@ -27,10 +27,10 @@ pub(super) struct Ended {
     next: u64,
 }
 
-impl Ended {
+impl Tombstones {
     pub(super) fn new(sessions: usize) -> Self {
-        let most = sessions * SPARE;
-        Self { ids: vec![SessionId::default(); most], index: Index::new(most), first: 0, next: 0 }
+        let capacity = sessions * SPARE;
+        Self { ids: vec![SessionId::default(); capacity], index: Index::new(capacity), first: 0, next: 0 }
     }
 
     /// Bytes it takes.
@@ -42,37 +42,37 @@ impl Ended {
         usize::try_from(position % self.ids.len() as u64).unwrap_or(0)
     }
 
-    pub(super) fn has(&self, places: TableHasher, id: SessionId) -> bool {
-        self.index.len() > 0 && self.index.find(places.session(id), |row| self.ids[row as usize] == id).is_some()
+    pub(super) fn has(&self, hasher: TableHasher, id: SessionId) -> bool {
+        self.index.len() > 0 && self.index.find(hasher.session(id), |row| self.ids[row as usize] == id).is_some()
     }
 
     /// Forgets the oldest as long as `is_over` says that they can not be created any more.
-    pub(super) fn forget(&mut self, places: TableHasher, is_over: impl Fn(SessionId) -> bool) {
+    pub(super) fn forget(&mut self, hasher: TableHasher, is_over: impl Fn(SessionId) -> bool) {
         while self.first < self.next {
             let at = self.at(self.first);
             let id = self.ids[at];
             if !is_over(id) {
                 return;
             }
-            self.index.remove(places.session(id), row(at));
+            self.index.remove(hasher.session(id), row(at));
             self.first += 1;
         }
     }
 
     /// Adds a session that is not in the ring yet. Returns false if the ring is full for a session limit of `sessions`.
-    pub(super) fn push(&mut self, places: TableHasher, id: SessionId, sessions: usize) -> bool {
+    pub(super) fn push(&mut self, hasher: TableHasher, id: SessionId, sessions: usize) -> bool {
         if self.len() >= (SPARE * sessions).min(self.ids.len()) {
             return false;
         }
         let at = self.at(self.next);
         self.ids[at] = id;
-        self.index.insert(places.session(id), row(at));
+        self.index.insert(hasher.session(id), row(at));
         self.next += 1;
         true
     }
 
     fn len(&self) -> usize {
-        usize::try_from(self.next - self.first).expect("no more than there is room for")
+        usize::try_from(self.next - self.first).expect("within the capacity")
     }
 
     /// The smallest session limit whose ring holds all current ids.
@@ -86,7 +86,7 @@ impl Ended {
     }
 
     /// The session at a position, if it is held still.
-    pub(super) fn told(&self, position: u64) -> Option<SessionId> {
+    pub(super) fn get(&self, position: u64) -> Option<SessionId> {
         (self.first..self.next).contains(&position).then(|| self.ids[self.at(position)])
     }
 
@@ -106,17 +106,17 @@ mod tests {
     use crate::types::Timestamp;
 
     #[test]
-    fn the_oldest_are_forgotten_first_and_a_full_ring_takes_none() {
-        let (places, mut ended) = (TableHasher::new(3), Ended::new(2));
+    fn the_oldest_are_forgotten_first_and_a_full_ring_accepts_none() {
+        let (hasher, mut tombstones) = (TableHasher::new(3), Tombstones::new(2));
         let id = |nonce| SessionId { created: Timestamp::new(nonce), nonce };
-        assert!((0..8).all(|nonce| ended.push(places, id(nonce), 2)) && !ended.push(places, id(8), 2));
-        ended.forget(places, |of| of.nonce < 3 || of.nonce == 5);
-        assert_eq!((ended.held(), ended.told(2), ended.told(3)), ((3, 8), None, Some(id(3))));
-        assert!((8..11).all(|nonce| ended.push(places, id(nonce), 2)) && !ended.push(places, id(11), 2));
+        assert!((0..8).all(|nonce| tombstones.push(hasher, id(nonce), 2)) && !tombstones.push(hasher, id(8), 2));
+        tombstones.forget(hasher, |of| of.nonce < 3 || of.nonce == 5);
+        assert_eq!((tombstones.held(), tombstones.get(2), tombstones.get(3)), ((3, 8), None, Some(id(3))));
+        assert!((8..11).all(|nonce| tombstones.push(hasher, id(nonce), 2)) && !tombstones.push(hasher, id(11), 2));
         for nonce in 0..12 {
-            assert_eq!(ended.has(places, id(nonce)), (3..11).contains(&nonce), "{nonce}");
+            assert_eq!(tombstones.has(hasher, id(nonce)), (3..11).contains(&nonce), "{nonce}");
         }
-        ended.clear();
-        assert!(!ended.has(places, id(5)) && ended.told(5).is_none());
+        tombstones.clear();
+        assert!(!tombstones.has(hasher, id(5)) && tombstones.get(5).is_none());
     }
 }

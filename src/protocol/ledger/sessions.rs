@@ -18,16 +18,16 @@ use alloc::vec::Vec;
 
 use super::hash::TableHasher;
 use super::index::{self, Index};
+use super::limits::{CREATED_AHEAD_MAX, Limits};
 use super::lru::{Link, List};
-use super::session_tombstones::Ended;
-use super::{CREATED_AHEAD_MAX, Limits};
+use super::session_tombstones::Tombstones;
 use crate::types::{OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, WINDOW, prefetch};
 use crate::wire::snapshot::{HALF, SessionRow, Slots};
 
 /// The size in bytes of the tables for this many sessions.
 pub(super) const fn bytes(sessions: usize) -> usize {
     let row = 2 * size_of::<Kept>() + size_of::<u64>() + 2 * size_of::<Link>() + size_of::<KeyRow>();
-    sessions * (row + 3 * size_of::<u32>()) + 2 * index::bytes(sessions) + Ended::bytes(sessions)
+    sessions * (row + 3 * size_of::<u32>()) + 2 * index::bytes(sessions) + Tombstones::bytes(sessions)
 }
 
 const WINDOW_U64: u64 = WINDOW as u64;
@@ -95,27 +95,27 @@ pub(super) struct Sessions {
     keys_free: Vec<u32>,
     keys_index: Index,
     key_links: Vec<Link>,
-    places: TableHasher,
+    hasher: TableHasher,
     /// The session limits: in total and per principal.
-    most: usize,
+    len_max: usize,
     per_key: usize,
     ttl: Span,
     /// A session created before this time is too old, whatever the time to live.
     oldest: Timestamp,
     evicted: u64,
-    ended: Ended,
+    tombstones: Tombstones,
     #[cfg(test)]
     forgets_ends: bool,
-    /// The number of the snapshot in progress, or zero. `kept` holds the original of each row whose mark equals it.
+    /// The number of the snapshot in progress, or zero. `kept` holds the original of each row whose version equals it.
     keeping: u64,
     kept: Vec<Kept>,
-    marks: Vec<u64>,
-    /// Room for sorting.
+    versions: Vec<u64>,
+    /// Scratch space for sorting.
     sorted: Vec<u32>,
 }
 
 impl Sessions {
-    pub(super) fn new(limits: &Limits, places: TableHasher) -> Self {
+    pub(super) fn new(limits: &Limits, hasher: TableHasher) -> Self {
         let rows = limits.sessions;
         let free = || (0..u32::try_from(rows).expect("limits are checked to fit 32 bits")).rev().collect::<Vec<_>>();
         Self {
@@ -129,18 +129,18 @@ impl Sessions {
             keys_free: free(),
             keys_index: Index::new(rows),
             key_links: vec![Link::FREE; rows],
-            places,
-            most: rows,
+            hasher,
+            len_max: rows,
             per_key: limits.sessions_per_key,
             ttl: limits.session_ttl,
             oldest: Timestamp::new(0),
             evicted: 0,
-            ended: Ended::new(rows),
+            tombstones: Tombstones::new(rows),
             #[cfg(test)]
             forgets_ends: false,
             keeping: 0,
             kept: vec![(Row::FREE, [0; WINDOW]); rows],
-            marks: vec![0; rows],
+            versions: vec![0; rows],
             sorted: Vec::with_capacity(rows),
         }
     }
@@ -159,7 +159,7 @@ impl Sessions {
         // not undo that.
         let too_old = now.get().checked_sub(self.ttl.get()).map_or(0, |created| created + 1);
         self.oldest = self.oldest.max(Timestamp::new(too_old));
-        (self.most, self.per_key, self.ttl) = (limits.sessions, limits.sessions_per_key, limits.session_ttl);
+        (self.len_max, self.per_key, self.ttl) = (limits.sessions, limits.sessions_per_key, limits.session_ttl);
     }
 
     /// The earliest creation time that a new session may have.
@@ -219,7 +219,7 @@ impl Sessions {
     /// The session, if there is one: `session_unknown` if it is another principal's. Changes nothing.
     #[inline(always)]
     pub(super) fn find(&self, principal: Principal, id: SessionId) -> Option<Result<u32, Refusal>> {
-        let row = self.index.find(self.places.session(id), |row| self.rows[row as usize].id == id)?;
+        let row = self.index.find(self.hasher.session(id), |row| self.rows[row as usize].id == id)?;
         Some(if self.rows[row as usize].principal == principal { Ok(row) } else { Err(Refusal::SessionUnknown) })
     }
 
@@ -234,26 +234,27 @@ impl Sessions {
         self.rows.len()
     }
 
-    /// A row as it was when the snapshot began, if there was a session in it: the session and both halves of its window.
+    /// A row as it was when the snapshot began, if there was a session in it: the session and both halves of its
+    /// window.
     pub(super) fn row(&self, at: usize) -> Option<(SessionRow, Slots)> {
-        let is_kept = self.marks[at] == self.keeping && self.keeping != 0;
+        let is_kept = self.versions[at] == self.keeping && self.keeping != 0;
         let (row, window) = if is_kept { self.kept[at] } else { (self.rows[at], self.windows[at]) };
         let (first, second) = window.split_at(HALF);
         let mut halves = [[0; HALF]; 2];
         halves[0].copy_from_slice(first);
         halves[1].copy_from_slice(second);
         let Row { id, last_used, highest, principal, touched, used, .. } = row;
-        let told = SessionRow { id, principal, last_used, touched, highest, slots: halves[0] };
-        used.then_some((told, halves[1]))
+        let saved = SessionRow { id, principal, last_used, touched, highest, slots: halves[0] };
+        used.then_some((saved, halves[1]))
     }
 
-    /// Restores a session from a snapshot. Returns `None` if it already exists or there is no room.
-    pub(super) fn restore(&mut self, told: &SessionRow) -> Option<u32> {
-        let SessionRow { id, principal, last_used, touched, highest, slots } = *told;
-        if self.index.find(self.places.session(id), |row| self.rows[row as usize].id == id).is_some() {
+    /// Restores a session from a snapshot. Returns `None` if it already exists or the table is full.
+    pub(super) fn restore(&mut self, saved: &SessionRow) -> Option<u32> {
+        let SessionRow { id, principal, last_used, touched, highest, slots } = *saved;
+        if self.index.find(self.hasher.session(id), |row| self.rows[row as usize].id == id).is_some() {
             return None;
         }
-        if !slots.iter().all(is_memory) {
+        if !slots.iter().all(is_valid_slot) {
             return None;
         }
         let row = self.free.pop()?;
@@ -262,14 +263,14 @@ impl Sessions {
         self.rows[at] = Row { id, last_used, highest, principal, touched, key, used: true };
         self.windows[at] = [0; WINDOW];
         self.windows[at][..HALF].copy_from_slice(&slots);
-        self.index.insert(self.places.session(id), row);
+        self.index.insert(self.hasher.session(id), row);
         Some(row)
     }
 
     /// Restores the second half of a just restored session's window. Returns false if the slots are invalid.
     pub(super) fn restore_slots(&mut self, row: u32, slots: &Slots) -> bool {
         self.windows[row as usize][HALF..].copy_from_slice(slots);
-        slots.iter().all(is_memory)
+        slots.iter().all(is_valid_slot)
     }
 
     /// Rebuilds the least-recently-used lists after all sessions are restored. Returns false if their order of use is
@@ -305,16 +306,16 @@ impl Sessions {
         self.keys_index.clear();
         self.by_use = List::EMPTY;
         self.keys.fill(KeyRow { principal: Principal::new(0), sessions: 0, by_use: List::EMPTY });
-        self.ended.clear();
+        self.tombstones.clear();
         (self.evicted, self.keeping, self.oldest) = (0, 0, Timestamp::new(0));
     }
 
     /// Prefetches the session's probable row, and the request's slot in it.
     #[inline]
     pub(super) fn warm(&self, id: SessionId, request: RequestNo) {
-        if let Some(row) = self.index.warm(self.places.session(id)) {
+        if let Some(row) = self.index.warm(self.hasher.session(id)) {
             prefetch(&self.rows[row as usize].highest);
-            prefetch(&self.windows[row as usize][place(request)]);
+            prefetch(&self.windows[row as usize][slot_of(request)]);
         }
     }
 
@@ -329,47 +330,47 @@ impl Sessions {
         if self.forgets_ends {
             return false;
         }
-        self.ended.has(self.places, id)
+        self.tombstones.has(self.hasher, id)
     }
 
-    /// Planted fault of scenario S50: from now on a session that was ended can be created again.
+    /// The mutation of scenario S50: from now on a session that was ended can be created again.
     #[cfg(test)]
-    pub(super) const fn plant_forget_ends(&mut self, planted: bool) {
-        self.forgets_ends = planted;
+    pub(super) const fn plant_forget_ends(&mut self, enabled: bool) {
+        self.forgets_ends = enabled;
     }
 
-    /// Ends a session by an entry with time `now`: frees its row, and keeps copies of its requests from creating it
-    /// again. Does nothing if the session does not exist or the ring of ended sessions is full.
+    /// Ends a session by an entry with time `now`: frees its row, and leaves a tombstone so that duplicates of its
+    /// requests cannot create it again. Does nothing if the session does not exist or the ring of tombstones is full.
     pub(super) fn end(&mut self, principal: Principal, id: SessionId, now: Timestamp) {
         let Some(Ok(row)) = self.find(principal, id) else { return };
-        self.forget_ended(now);
-        if self.ended.push(self.places, id, self.most) {
+        self.expire_tombstones(now);
+        if self.tombstones.push(self.hasher, id, self.len_max) {
             self.remove(row);
         }
     }
 
-    /// Forgets ended sessions that are too old to be created. This changes no outcome.
-    pub(super) fn forget_ended(&mut self, now: Timestamp) {
+    /// Drops the tombstones of sessions that are too old to be created. This changes no outcome.
+    pub(super) fn expire_tombstones(&mut self, now: Timestamp) {
         let (ttl, oldest) = (self.ttl, self.oldest);
         let is_too_old = |id: SessionId| now.since(id.created) >= ttl || id.created < oldest;
-        self.ended.forget(self.places, |id| id.created <= now && is_too_old(id));
+        self.tombstones.forget(self.hasher, |id| id.created <= now && is_too_old(id));
     }
 
-    /// The ended sessions, by position, for a snapshot.
-    pub(super) const fn ended(&self) -> &Ended {
-        &self.ended
+    /// The tombstones, by position, for a snapshot.
+    pub(super) const fn tombstones(&self) -> &Tombstones {
+        &self.tombstones
     }
 
-    /// Restores an ended session from a snapshot. Returns false if there is no room or it is a duplicate.
-    pub(super) fn restore_ended(&mut self, id: SessionId) -> bool {
-        !self.has_ended(id) && self.ended.push(self.places, id, self.rows.len())
+    /// Restores a tombstone from a snapshot. Returns false if the ring is full or it is a duplicate.
+    pub(super) fn restore_tombstone(&mut self, id: SessionId) -> bool {
+        !self.has_ended(id) && self.tombstones.push(self.hasher, id, self.rows.len())
     }
 
     /// Whether this session could be created at `now` without an eviction, after `others` more sessions.
     pub(super) fn has_room(&self, principal: Principal, id: SessionId, now: Timestamp, others: usize) -> bool {
         let own = self.find_key(principal).map_or(0, |key| self.keys[key as usize].sessions as usize);
         let is_timely = !self.too_old(id.created, now) && id.created.since(now) <= CREATED_AHEAD_MAX;
-        is_timely && !self.has_ended(id) && own + others < self.per_key && self.len() + others < self.most
+        is_timely && !self.has_ended(id) && own + others < self.per_key && self.len() + others < self.len_max
     }
 
     /// Whether a request number is above all that the session has seen.
@@ -388,7 +389,7 @@ impl Sessions {
         if highest.get() - request.get() >= WINDOW_U64 {
             return RequestOutcome::TooOld;
         }
-        let slot = self.windows[row as usize][place(request)];
+        let slot = self.windows[row as usize][slot_of(request)];
         if slot == 0 {
             RequestOutcome::Open
         } else if slot & REFUSED == 0 {
@@ -402,8 +403,8 @@ impl Sessions {
 
     /// Remembers how a request was answered. The caller has seen that it is within the window or above it.
     #[inline(always)]
-    pub(super) fn remember(&mut self, row: u32, request: RequestNo, memory: RequestOutcome) {
-        let slot = match memory {
+    pub(super) fn remember(&mut self, row: u32, request: RequestNo, remembered: RequestOutcome) {
+        let slot = match remembered {
             RequestOutcome::Answered(order) => order.get(),
             RequestOutcome::Refused(refusal, body) => REFUSED | (u64::from(refusal.code()) << BODY_BITS) | body,
             RequestOutcome::Open | RequestOutcome::TooOld => return,
@@ -417,7 +418,7 @@ impl Sessions {
             }
             self.rows[at].highest = request;
         }
-        window[place(request)] = slot;
+        window[slot_of(request)] = slot;
     }
 
     #[cold]
@@ -426,7 +427,7 @@ impl Sessions {
             return Err(Refusal::SessionUnknown);
         }
         // This loops more than once only after the limit was lowered.
-        while let Some(victim) = self.in_the_way(principal) {
+        while let Some(victim) = self.eviction_victim(principal) {
             if self.is_in_use(victim, now) {
                 return Err(Refusal::SessionsFull);
             }
@@ -434,13 +435,13 @@ impl Sessions {
         }
         // Look the principal up again: the evicted session may have been its only one.
         let key = self.find_key(principal).unwrap_or_else(|| self.add_key(principal));
-        let row = self.free.pop().expect("room was made");
+        let row = self.free.pop().expect("below the limit, so a row is free");
         let at = row as usize;
         self.keep(row);
         let used = true;
         self.rows[at] = Row { id, last_used: now, highest: RequestNo::new(0), principal, touched: pos, key, used };
         self.windows[at] = [0; WINDOW];
-        self.index.insert(self.places.session(id), row);
+        self.index.insert(self.hasher.session(id), row);
         self.list(row);
         Ok(row)
     }
@@ -453,18 +454,18 @@ impl Sessions {
     /// How many sessions are in use: in all, and of the principal that has the most. Visits only those.
     pub(super) fn in_use(&self, now: Timestamp) -> (usize, usize) {
         let used = |list: List, links| list.newest_first(links).take_while(move |row| self.is_in_use(*row, now));
-        used(self.by_use, &self.links).fold((0, 0), |(all, most), row| {
+        used(self.by_use, &self.links).fold((0, 0), |(all, len_max), row| {
             let own = self.keys[self.rows[row as usize].key as usize].by_use;
-            (all + 1, if own.newest() == row { most.max(used(own, &self.key_links).count()) } else { most })
+            (all + 1, if own.newest() == row { len_max.max(used(own, &self.key_links).count()) } else { len_max })
         })
     }
 
     /// The session that must be evicted before this principal can create another, if any.
-    fn in_the_way(&self, principal: Principal) -> Option<u32> {
+    fn eviction_victim(&self, principal: Principal) -> Option<u32> {
         let own = self.find_key(principal).map(|key| &self.keys[key as usize]);
         match own.filter(|own| own.sessions as usize >= self.per_key) {
             Some(own) => Some(own.by_use.oldest()),
-            None => (self.len() >= self.most).then(|| self.by_use.oldest()),
+            None => (self.len() >= self.len_max).then(|| self.by_use.oldest()),
         }
     }
 
@@ -480,8 +481,8 @@ impl Sessions {
     #[inline]
     fn keep(&mut self, row: u32) {
         let at = row as usize;
-        if self.keeping != 0 && self.marks[at] != self.keeping {
-            self.marks[at] = self.keeping;
+        if self.keeping != 0 && self.versions[at] != self.keeping {
+            self.versions[at] = self.keeping;
             self.kept[at] = (self.rows[at], self.windows[at]);
         }
     }
@@ -495,27 +496,27 @@ impl Sessions {
         self.keep(row);
         self.rows[row as usize].used = false;
         let Row { id, key, .. } = self.rows[row as usize];
-        self.index.remove(self.places.session(id), row);
+        self.index.remove(self.hasher.session(id), row);
         self.by_use.unlink(&mut self.links, row);
         let own = &mut self.keys[key as usize];
         own.by_use.unlink(&mut self.key_links, row);
         own.sessions -= 1;
         if own.sessions == 0 {
-            self.keys_index.remove(self.places.word(own.principal.get()), key);
+            self.keys_index.remove(self.hasher.word(own.principal.get()), key);
             self.keys_free.push(key);
         }
         self.free.push(row);
     }
 
     fn find_key(&self, principal: Principal) -> Option<u32> {
-        let hash = self.places.word(principal.get());
+        let hash = self.hasher.word(principal.get());
         self.keys_index.find(hash, |key| self.keys[key as usize].principal == principal)
     }
 
     fn add_key(&mut self, principal: Principal) -> u32 {
         let key = self.keys_free.pop().expect("no more principals than sessions");
         self.keys[key as usize] = KeyRow { principal, sessions: 0, by_use: List::EMPTY };
-        self.keys_index.insert(self.places.word(principal.get()), key);
+        self.keys_index.insert(self.hasher.word(principal.get()), key);
         key
     }
 }
@@ -523,14 +524,14 @@ impl Sessions {
 /// Empties the slots of the numbers between `highest` and `request`.
 #[cold]
 fn clear_skipped(window: &mut [u64; WINDOW], highest: RequestNo, request: RequestNo) {
-    (highest.get() + 1..request.get()).take(WINDOW).for_each(|skipped| window[place(RequestNo::new(skipped))] = 0);
+    (highest.get() + 1..request.get()).take(WINDOW).for_each(|skipped| window[slot_of(RequestNo::new(skipped))] = 0);
 }
 
 /// Whether a slot holds a valid value.
-fn is_memory(slot: &u64) -> bool {
+fn is_valid_slot(slot: &u64) -> bool {
     slot & REFUSED == 0 || u8::try_from((slot & !REFUSED) >> BODY_BITS).ok().and_then(Refusal::from_code).is_some()
 }
 
-const fn place(request: RequestNo) -> usize {
+const fn slot_of(request: RequestNo) -> usize {
     (request.get() % WINDOW_U64) as usize
 }

@@ -1,27 +1,8 @@
-//! Searches a line of the transaction index: one slot after the other, or all at once with vector instructions.
+//! Searches all slots of a line of the transaction index at once, with vector instructions.
 //!
-//! **Why a type for each way.** The ledger compiles its whole step once for each, and chooses at run time. The step for
+//! **Why a type.** Delivery is compiled once for each kind of search, and the ledger chooses at run time. The code for
 //! [`Avx2`] also gets the shorter multiplications and rotations of BMI2, which the prefix hash consists of.
-//! **Invariant**: both ways give the same result. **Not here**: what a line holds (`txs`).
-
-use super::tx_index::Line;
-
-/// A way to search a line.
-pub(super) trait Search: Copy {
-    /// Whether any slot of the line has this hash.
-    fn has(self, line: &Line, hash: u32) -> bool;
-}
-
-/// The way of every processor.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Plain;
-
-impl Search for Plain {
-    #[inline(always)]
-    fn has(self, line: &Line, hash: u32) -> bool {
-        line.hashes().any(|held| held == hash)
-    }
-}
+//! **Invariant**: the result equals that of the scalar search. **Not here**: what a line holds (`tx_index`).
 
 #[cfg(target_arch = "x86_64")]
 pub(super) use x86::Avx2;
@@ -31,7 +12,7 @@ pub(super) use x86::Avx2;
 mod x86 {
     use core::arch::x86_64::{__m256i, _mm256_castsi256_ps, _mm256_cmpeq_epi32, _mm256_movemask_ps, _mm256_set1_epi32};
 
-    use super::{Line, Search};
+    use crate::protocol::ledger::tx_index::{Line, Search};
 
     cpufeatures::new!(features, "avx2", "bmi1", "bmi2");
 

@@ -10,14 +10,15 @@
 //!
 //! **How.** [`Ledger::begin_snapshot`] fixes the position in the order. [`Ledger::tell`] produces the rows from any
 //! snapshot position on, as often as asked. The head comes first, then the records (oldest first, because those expire
-//! first), the participants, the sessions, the ids of ended sessions, and the quota's counts. The receiver, [`Taking`],
+//! first), the participants, the sessions, the tombstones, and the quota's counts. The receiver, [`SnapshotLoader`],
 //! fills an empty ledger in that order and checks the totals. The ledger then delivers the entries that follow the
-//! snapshot. Ids without a record (`once`) are spread evenly between the records, because the oldest of both expire first.
+//! snapshot. Ids without a record (`idempotency`) are spread evenly between the records, because the oldest of both
+//! expire first.
 //! **Invariants**: a restored ledger behaves exactly like one that delivered everything itself, except that it lacks
 //! the prefix hashes from before the snapshot.
 //! **Limits**: one snapshot at a time. It is [`Overtaken`] when a record that it still needs is gone. That happens if
 //! records arrive faster than they are sent, or if a full retention's worth arrives before all participants are sent.
-//! **Not here**: which servers send and receive, and the entries after the snapshot (`join`).
+//! **Not here**: which servers send and receive, and the entries after the snapshot (`state_transfer`).
 
 use alloc::boxed::Box;
 use alloc::vec;
@@ -26,7 +27,7 @@ use thiserror::Error;
 
 use super::participants::{SequenceEnd, level_of};
 use super::records::{Link, PartRow};
-use super::{Counters, Ledger, hash_place};
+use super::state::{Counters, INITIAL_HASH, Ledger, hash_slot};
 use crate::types::{OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Refusal};
 use crate::wire::Few;
 use crate::wire::frame::IdShare;
@@ -42,14 +43,14 @@ const RECORD_ROWS: u64 = PARTICIPANTS_MAX.div_ceil(PIECE_PARTS) as u64;
 pub struct Snapshot {
     number: u64,
     head: Head,
-    /// The end positions (exclusive) of the records, the participants, the sessions, and the whole snapshot.
+    /// The end positions (exclusive) of the records, participants, sessions and tombstones, and of the whole snapshot.
     records_end: u64,
-    nodes_end: u64,
+    participants_end: u64,
     sessions_end: u64,
-    ended_end: u64,
+    tombstones_end: u64,
     end: u64,
-    /// The position of the oldest ended session.
-    ended: u64,
+    /// The position of the oldest tombstone.
+    tombstones: u64,
     /// How many ids have no record; `None` unless R-ONCE is in force.
     ids: Option<u64>,
     /// The positions that each record takes, with its part of these ids.
@@ -105,7 +106,7 @@ impl Ledger {
     /// Starts a snapshot of the ledger's current state, and aborts any earlier one.
     pub fn begin_snapshot(&mut self) -> Snapshot {
         self.snapshots += 1;
-        self.sessions.forget_ended(self.time);
+        self.sessions.expire_tombstones(self.time);
         self.sessions.keep_for(self.snapshots);
         let wide = |rows: usize| rows as u64;
         let head = Head {
@@ -114,27 +115,27 @@ impl Ledger {
             hash: self.hash,
             time: self.time,
             parts: wide(self.records.parts_len()),
-            nodes: wide(self.nodes.len()),
+            nodes: wide(self.participants.len()),
             sessions: wide(self.sessions.len()),
             counters: counted(&self.counters, self.sessions.evicted()),
         };
         let ids = self.checks_retries().then(|| head.first.get() - self.ids_from().get());
         let stride = RECORD_ROWS + ids.unwrap_or(0).div_ceil(wide(self.records.len().max(1)));
         let records_end = 1 + u64::from(ids.is_some()) + wide(self.records.len()) * stride;
-        let nodes_end = records_end + wide(self.nodes.rows());
-        let sessions_end = nodes_end + wide(self.sessions.rows()) * SESSION_ROWS;
-        let (ended, next) = self.sessions.ended().held();
-        let ended_end = sessions_end + (next - ended);
-        let end = ended_end + wide(self.quota.keep());
+        let participants_end = records_end + wide(self.participants.rows());
+        let sessions_end = participants_end + wide(self.sessions.rows()) * SESSION_ROWS;
+        let (tombstones, next) = self.sessions.tombstones().held();
+        let tombstones_end = sessions_end + (next - tombstones);
+        let end = tombstones_end + wide(self.quota.keep());
         Snapshot {
             number: self.snapshots,
             head,
             records_end,
-            nodes_end,
+            participants_end,
             sessions_end,
-            ended_end,
+            tombstones_end,
             end,
-            ended,
+            tombstones,
             ids,
             stride,
         }
@@ -152,8 +153,8 @@ impl Ledger {
         core::mem::swap(self, other);
     }
 
-    /// Passes a snapshot's rows to `put`, starting at position `from`, until `put` has no room or `most` positions were
-    /// scanned. Returns the position to continue from.
+    /// Passes a snapshot's rows to `put`, starting at position `from`, until `put` returns false or `most` positions
+    /// were scanned. Returns the position to continue from.
     ///
     /// # Errors
     /// [`Overtaken`], also if another snapshot has begun since.
@@ -189,31 +190,31 @@ impl Ledger {
         if at < snapshot.records_end {
             return self.record_row(snapshot, at - 1);
         }
-        if at < snapshot.nodes_end {
-            let Some((id, stand)) = self.nodes.row(narrow(at - snapshot.records_end)) else { return Ok(None) };
-            return Ok(self.as_it_was(stand, snapshot.head.last)?.map(|stand| {
-                let SequenceEnd { seq, last, anchors } = stand;
+        if at < snapshot.participants_end {
+            let Some((id, end)) = self.participants.row(narrow(at - snapshot.records_end)) else { return Ok(None) };
+            return Ok(self.as_it_was(end, snapshot.head.last)?.map(|end| {
+                let SequenceEnd { seq, last, anchors } = end;
                 let row = NodeRow { id, anchors, seq, last: last.word() };
                 // A later entry may have cleared the owners. The receiver also delivers that entry before it needs an
                 // owner.
-                match self.nodes.owner(narrow(at - snapshot.records_end)) {
+                match self.participants.owner(narrow(at - snapshot.records_end)) {
                     0 => Row::Node(row),
                     owner => Row::OwnedNode(row, owner),
                 }
             }));
         }
-        if at >= snapshot.ended_end {
-            return Ok(self.quota.kept(narrow(at - snapshot.ended_end)).map(Row::Quota));
+        if at >= snapshot.tombstones_end {
+            return Ok(self.quota.kept(narrow(at - snapshot.tombstones_end)).map(Row::Quota));
         }
         if at >= snapshot.sessions_end {
-            let position = snapshot.ended + (at - snapshot.sessions_end);
-            return Ok(self.sessions.ended().told(position).map(Row::Ended));
+            let position = snapshot.tombstones + (at - snapshot.sessions_end);
+            return Ok(self.sessions.tombstones().get(position).map(Row::Ended));
         }
-        let place = at - snapshot.nodes_end;
-        let session = self.sessions.row(narrow(place / SESSION_ROWS));
+        let offset = at - snapshot.participants_end;
+        let session = self.sessions.row(narrow(offset / SESSION_ROWS));
         Ok(session.map(
             |(row, slots)| {
-                if place.is_multiple_of(SESSION_ROWS) { Row::Session(row) } else { Row::Slots(slots) }
+                if offset.is_multiple_of(SESSION_ROWS) { Row::Session(row) } else { Row::Slots(slots) }
             },
         ))
     }
@@ -264,12 +265,12 @@ impl Ledger {
     /// Resets the ledger to its initial, empty state.
     pub fn clear(&mut self) {
         self.sessions.clear();
-        self.nodes.clear();
+        self.participants.clear();
         self.quota.follow(IdShare::ALL);
         self.records.clear(OrderNo::new(0));
-        self.hash = super::HASH_OF_NOTHING;
+        self.hash = INITIAL_HASH;
         self.hashes_from = OrderNo::new(0);
-        self.hashes[hash_place(OrderNo::new(0))] = self.hash;
+        self.hashes[hash_slot(OrderNo::new(0))] = self.hash;
         self.time = Default::default();
         self.counters = Counters::default();
         self.apply(self.configured);
@@ -288,7 +289,7 @@ fn counted(counters: &Counters, evicted: u64) -> [u64; COUNTED] {
 
 /// Restores a snapshot into a ledger that nothing else touches meanwhile.
 #[derive(Clone, Debug, Default)]
-pub struct Taking {
+pub struct SnapshotLoader {
     head: Option<Head>,
     /// The stage of the last row. Rows come in the order head, records, participants, sessions.
     stage: u8,
@@ -302,7 +303,7 @@ pub struct Taking {
     ids: (u64, usize),
 }
 
-impl Taking {
+impl SnapshotLoader {
     /// Before the first row.
     #[must_use]
     pub fn new() -> Self {
@@ -333,13 +334,13 @@ impl Taking {
             }
             Row::Node(row) => {
                 let (seq, last, anchors) = (row.seq, Link::from_word(row.last), row.anchors);
-                let fits =
-                    last.order() <= head.last && ledger.nodes.restore(row.id, SequenceEnd { seq, last, anchors });
+                let fits = last.order() <= head.last
+                    && ledger.participants.restore(row.id, SequenceEnd { seq, last, anchors });
                 fits.then_some(()).ok_or(SnapshotError::DoesNotFit("participant"))
             }
             Row::OwnedNode(row, owner) => {
                 self.row(ledger, &Row::Node(*row))?;
-                ledger.nodes.set_owner(row.id, *owner);
+                ledger.participants.set_owner(row.id, *owner);
                 Ok(())
             }
             Row::Session(row) => {
@@ -361,11 +362,11 @@ impl Taking {
                 fits.then_some(()).ok_or(SnapshotError::DoesNotFit("transaction id"))
             }
             Row::Ended(id) => {
-                let fits = ledger.sessions.restore_ended(*id);
+                let fits = ledger.sessions.restore_tombstone(*id);
                 fits.then_some(()).ok_or(SnapshotError::DoesNotFit("ended session"))
             }
             Row::Quota(row) => {
-                let fits = row.ids as usize <= ledger.nodes.len() && ledger.quota.restore(*row);
+                let fits = row.ids as usize <= ledger.participants.len() && ledger.quota.restore(*row);
                 fits.then_some(()).ok_or(SnapshotError::DoesNotFit("count of ids"))
             }
         }
@@ -375,7 +376,7 @@ impl Taking {
         let Row::Head(head) = row else { return Err(SnapshotError::OutOfTurn) };
         let fits = |before: &u64| *before <= head.last.get() && head.last.get() < 1 << Link::ORDER_BITS;
         let before = head.first.get().checked_sub(1).filter(fits);
-        let empty = ledger.delivered() == 0 && ledger.nodes.len() == 0 && ledger.sessions.len() == 0;
+        let empty = ledger.delivered() == 0 && ledger.participants.len() == 0 && ledger.sessions.len() == 0;
         let Some(before) = before.filter(|_| empty) else { return Err(SnapshotError::DoesNotFit("head")) };
         ledger.records.clear(OrderNo::new(before));
         self.head = Some(*head);
@@ -422,7 +423,7 @@ impl Taking {
         same("transaction ids", wide(self.ids.1), self.ids.0)?;
         same("transaction ids", ledger.ids_from().get().saturating_add(self.ids.0), head.first.get())?;
         same("parts", wide(ledger.records.parts_len()), head.parts)?;
-        same("participants", wide(ledger.nodes.len()), head.nodes)?;
+        same("participants", wide(ledger.participants.len()), head.nodes)?;
         same("sessions", wide(ledger.sessions.len()), head.sessions)?;
         let [delivered, numbered, requests_repeated, txs_repeated, records_dropped, evicted, ..] = head.counters;
         let mut refused = [0; Refusal::ALL.len()];
@@ -433,7 +434,7 @@ impl Taking {
         ledger.counters = Counters { delivered, numbered, requests_repeated, txs_repeated, refused, records_dropped };
         ledger.hash = head.hash;
         ledger.hashes_from = head.last;
-        ledger.hashes[hash_place(head.last)] = head.hash;
+        ledger.hashes[hash_slot(head.last)] = head.hash;
         ledger.time = head.time;
         self.clear();
         Ok(())
@@ -456,7 +457,7 @@ const fn stage_of(row: &Row) -> u8 {
 mod tests {
     use super::*;
     use crate::protocol::ledger::participants::FEW;
-    use crate::protocol::ledger::{Entry, IdShare, Limits, Outcome, Participants};
+    use crate::protocol::ledger::{Entry, Limits, Outcome, Participants};
     use crate::types::{NodeId, Principal, RequestNo, SessionId, Timestamp, TxId};
     use alloc::collections::BTreeMap;
     use alloc::vec::Vec;
@@ -477,7 +478,7 @@ mod tests {
     /// Walking back over later additions recovers a participant's sequence number, newest part, and anchors of both
     /// levels.
     #[test]
-    fn participants_are_told_as_they_were_with_their_anchors() {
+    fn participants_are_sent_as_they_were_with_their_anchors() {
         let limits = Limits { retain_entries: 2_000, retain_parts: 4_000, participants: 10, ..Limits::laptop() };
         let mut ledger = Ledger::new(limits);
         let mut next = 0;
@@ -487,22 +488,22 @@ mod tests {
                 deliver(&mut ledger, next);
                 next += 1;
             }
-            let were = [1, 2, 3, 4, 5].map(|id| ledger.nodes.stand(NodeId::new(id)));
+            let were = [1, 2, 3, 4, 5].map(|id| ledger.participants.sequence_end(NodeId::new(id)));
             let snapshot = ledger.begin_snapshot();
             (0..400).for_each(|more| deliver(&mut ledger, next + more));
             next += 400;
-            let mut told = 0;
-            let nodes = snapshot.nodes_end - snapshot.records_end;
-            let ended = ledger.tell(&snapshot, snapshot.records_end, nodes, |row| {
+            let mut sent = 0;
+            let nodes = snapshot.participants_end - snapshot.records_end;
+            let reached = ledger.tell(&snapshot, snapshot.records_end, nodes, |row| {
                 let Row::Node(row) = row else { panic!("{row:?}") };
                 let were = were[row.id.get() as usize - 1].unwrap();
                 assert_eq!((row.seq, row.last, row.anchors), (were.seq, were.last.word(), were.anchors));
-                told += 1;
+                sent += 1;
                 true
             });
-            assert_eq!((ended, told), (Ok(snapshot.nodes_end), 4));
+            assert_eq!((reached, sent), (Ok(snapshot.participants_end), 4));
         }
-        assert!(ledger.nodes.stand(NodeId::new(1)).unwrap().anchors.iter().all(|anchor| *anchor != 0));
+        assert!(ledger.participants.sequence_end(NodeId::new(1)).unwrap().anchors.iter().all(|anchor| *anchor != 0));
     }
 
     /// Entries of 64 new participants fill the small table as far as it can be filled.
@@ -524,36 +525,40 @@ mod tests {
             assert!(matches!(ledger.deliver_with(&entry, IdShare::percent(80).unwrap()), Outcome::Numbered(_)));
         };
         let rows = |ledger: &Ledger| -> BTreeMap<_, _> {
-            let row = |at| ledger.nodes.row(at).map(|(id, end)| (id.get(), (end, ledger.nodes.owner(at))));
+            let row =
+                |at| ledger.participants.row(at).map(|(id, end)| (id.get(), (end, ledger.participants.owner(at))));
             let comparable =
                 |(id, (end, owner)): (u32, (SequenceEnd, u16))| (id, (end.seq, end.last, end.anchors, owner));
-            (0..ledger.nodes.rows()).filter_map(row).map(comparable).collect()
+            (0..ledger.participants.rows()).filter_map(row).map(comparable).collect()
         };
         (0..200).for_each(|_| name(&mut ledger, 0..1));
         (1..few).for_each(|id| name(&mut ledger, id..id + 1));
         let (before, snapshot) = (rows(&ledger), ledger.begin_snapshot());
-        assert!(!ledger.nodes.is_spread() && before[&0].2 != [0; 2] && before[&0].3 != 0);
+        assert!(!ledger.participants.is_spread() && before[&0].2 != [0; 2] && before[&0].3 != 0);
 
         name(&mut ledger, few..few + 64);
-        assert!(ledger.nodes.is_spread());
+        assert!(ledger.participants.is_spread());
         assert_eq!(ledger.tell(&snapshot, 0, 1, |_| true), Err(Overtaken));
         let mut after = rows(&ledger);
         assert_eq!((after.split_off(&few).len(), after), (64, before));
 
         (1..40).for_each(|step| name(&mut ledger, few + 64 * step..few + 64 * (step + 1)));
-        let (snapshot, mut taken, mut taking) = (ledger.begin_snapshot(), Ledger::new(limits), Taking::new());
-        let told = ledger.tell(&snapshot, 0, u64::MAX, |row| taking.row(&mut taken, row).is_ok());
-        assert_eq!((told, taking.finish(&mut taken)), (Ok(snapshot.end()), Ok(())));
-        assert_eq!((rows(&taken), taken.nodes.room()), (rows(&ledger), ledger.nodes.room()));
+        let (snapshot, mut receiver, mut loader) =
+            (ledger.begin_snapshot(), Ledger::new(limits), SnapshotLoader::new());
+        let sent = ledger.tell(&snapshot, 0, u64::MAX, |row| loader.row(&mut receiver, row).is_ok());
+        assert_eq!((sent, loader.finish(&mut receiver)), (Ok(snapshot.end()), Ok(())));
+        assert_eq!(
+            (rows(&receiver), receiver.participants.available()),
+            (rows(&ledger), ledger.participants.available())
+        );
     }
 
     /// A full ledger drops a record for each new one. Its snapshot must still succeed, even if a quarter of all records
-    /// expires while the other tables are sent. Found on real servers that ran past their retention: a restarted server
-    /// never became a member again.
+    /// expires while the other tables are sent. Otherwise a restarted server would never become a member again.
     #[test]
-    fn a_full_ledger_is_taken_while_the_order_goes_on() {
+    fn a_full_ledger_is_transferred_while_ordering_continues() {
         let limits = Limits { retain_entries: 8_000, participants: 10, sessions: 10_000, ..Limits::laptop() };
-        let (mut ledger, mut taken, mut taking) = (Ledger::new(limits), Ledger::new(limits), Taking::new());
+        let (mut ledger, mut receiver, mut loader) = (Ledger::new(limits), Ledger::new(limits), SnapshotLoader::new());
         let mut next = 0;
         while next < 20_000 {
             deliver(&mut ledger, next);
@@ -562,14 +567,14 @@ mod tests {
         let snapshot = ledger.begin_snapshot();
         let mut at = 0;
         while at < snapshot.end() {
-            at = ledger.tell(&snapshot, at, 10, |row| taking.row(&mut taken, row).is_ok()).unwrap();
+            at = ledger.tell(&snapshot, at, 10, |row| loader.row(&mut receiver, row).is_ok()).unwrap();
             deliver(&mut ledger, next);
             next += 1;
         }
-        taking.finish(&mut taken).unwrap();
+        loader.finish(&mut receiver).unwrap();
         assert!(next > 25_000, "more than half of all records went meanwhile");
-        (20_000..next).for_each(|at| deliver(&mut taken, at));
-        assert_eq!((taken.hash(), taken.records.first()), (ledger.hash(), ledger.records.first()));
+        (20_000..next).for_each(|at| deliver(&mut receiver, at));
+        assert_eq!((receiver.hash(), receiver.records.first()), (ledger.hash(), ledger.records.first()));
     }
 
     #[test]
@@ -586,10 +591,14 @@ mod tests {
         assert_eq!(ledger.tell(&second, 1, 1, |_| true), Ok(2), "held for an eighth more");
         deliver(&mut ledger, 72);
         assert_eq!(ledger.tell(&second, 1, 1, |_| true), Err(Overtaken), "the oldest is gone");
-        let Snapshot { records_end, nodes_end, end, .. } = second;
+        let Snapshot { records_end, participants_end, end, .. } = second;
         assert_eq!(ledger.tell(&second, records_end, end, |_| true), Ok(end));
         (73..200).for_each(|at| deliver(&mut ledger, at));
-        assert_eq!(ledger.tell(&second, records_end, end, |_| true), Err(Overtaken), "nobody knows who stood where");
-        assert_eq!(ledger.tell(&second, nodes_end, end, |_| true), Ok(end), "sessions wait");
+        assert_eq!(
+            ledger.tell(&second, records_end, end, |_| true),
+            Err(Overtaken),
+            "earlier sequence numbers cannot be recovered"
+        );
+        assert_eq!(ledger.tell(&second, participants_end, end, |_| true), Ok(end), "sessions wait");
     }
 }

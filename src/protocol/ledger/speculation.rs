@@ -1,32 +1,33 @@
-//! The overlay predicts the outcomes of the next undelivered entries, assuming that no other entry comes before them.
+//! Speculation predicts the outcomes of the next undelivered entries, assuming that no other entry comes before them.
 //!
-//! **Why not a second ledger.** That would double the memory and the cost per entry. The overlay holds only the
-//! predicted records, numbered on from the ledger's last, and their participants' sequence numbers. Everything else is
-//! read from the ledger.
+//! **Why not a second ledger.** That would double the memory and the cost per entry. The speculative state holds only
+//! the predicted records, numbered on from the ledger's last, and their participants' sequence numbers. Everything else
+//! is read from the ledger.
 //! **It never guesses.** If the ledger would or might refuse an entry (a full table, an eviction, a window, the end of
-//! retention), [`Overlay::foresee`] returns `None`. No later entry is answered until that one is delivered.
+//! retention), [`Speculation::foresee`] returns `None`. No later entry is answered until that one is delivered.
 //! **Invariants**: if exactly these entries are then delivered, the ledger produces the predicted outcomes (a test
 //! checks this). Histories match too, except that retention may have shortened them.
 //! **Limits**: the number of entries given at construction, [`PARTS`] parts per entry, and as many distinct
-//! participants; [`Overlay::new`] allocates all of it. Each prediction scans all predicted entries, which takes half a
-//! microsecond for 1,024.
+//! participants; [`Speculation::new`] allocates all of it. Each prediction scans all predicted entries, which takes
+//! half a microsecond for 1,024.
 //! **Not here**: choosing the next entries, answering clients, and handling wrong predictions (`provisional`).
+
 use alloc::collections::VecDeque;
 
 use super::hash::{self, TableHasher};
-use super::participants::{self, Nodes};
+use super::participants::{self, ParticipantTable};
 use super::records::{self, History, Part, Record, Records, Spare};
 use super::sessions::RequestOutcome;
-use super::{Entry, Ledger, Outcome};
+use super::state::{Ledger, Outcome};
 use crate::types::{OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Timestamp, WINDOW};
-use crate::wire::frame::{IdShare, Since};
+use crate::wire::frame::{EntryView as Entry, IdShare, Since};
 
-/// The average number of participants per entry that there is room for.
+/// The average number of participants per entry that the tables are sized for.
 pub(super) const PARTS: usize = 4;
 
 /// An entry and its predicted outcome.
 #[derive(Clone, Copy, Debug)]
-pub struct Foreseen {
+pub struct Prediction {
     /// Its place in the merge.
     pub place: (Timestamp, ServerId),
     /// What will become of it: never a refusal.
@@ -46,32 +47,32 @@ struct Unsure;
 
 /// The predicted entries and their records.
 #[derive(Debug)]
-pub struct Overlay {
-    most: usize,
-    entries: VecDeque<Foreseen>,
+pub struct Speculation {
+    capacity: usize,
+    entries: VecDeque<Prediction>,
     records: Records,
     /// The participants of these records, and some of earlier ones. If a participant's last record is already in the
     /// ledger, its row here is a copy of the ledger's, possibly stale.
-    nodes: Nodes,
+    participants: ParticipantTable,
     /// Totals over all entries: the sessions they create, and their new participants.
     opened: usize,
     newcomers: usize,
 }
 
-const fn parts(most: usize) -> usize {
-    if most * PARTS < PARTICIPANTS_MAX { PARTICIPANTS_MAX } else { most * PARTS }
+const fn parts(capacity: usize) -> usize {
+    if capacity * PARTS < PARTICIPANTS_MAX { PARTICIPANTS_MAX } else { capacity * PARTS }
 }
 
-impl Overlay {
-    /// Creates an overlay for `most` entries at a time, hashed with `seed`.
+impl Speculation {
+    /// Creates an overlay for `capacity` entries at a time, hashed with `seed`.
     #[must_use]
-    pub fn new(most: usize, seed: u64) -> Self {
-        let places = TableHasher::new(seed);
+    pub fn new(capacity: usize, seed: u64) -> Self {
+        let hasher = TableHasher::new(seed);
         Self {
-            most,
-            entries: VecDeque::with_capacity(most),
-            records: Records::new(most, parts(most), Spare::None, places),
-            nodes: Nodes::new(parts(most), places),
+            capacity,
+            entries: VecDeque::with_capacity(capacity),
+            records: Records::new(capacity, parts(capacity), Spare::None, hasher),
+            participants: ParticipantTable::new(parts(capacity), hasher),
             opened: 0,
             newcomers: 0,
         }
@@ -79,36 +80,38 @@ impl Overlay {
 
     /// Memory it takes.
     #[must_use]
-    pub const fn bytes(most: usize) -> usize {
-        most * size_of::<Foreseen>() + records::bytes(most, parts(most), Spare::None) + participants::bytes(parts(most))
+    pub const fn bytes(capacity: usize) -> usize {
+        capacity * size_of::<Prediction>()
+            + records::bytes(capacity, parts(capacity), Spare::None)
+            + participants::bytes(parts(capacity))
     }
 
-    /// The entry that is delivered next, if all is as foreseen.
+    /// The entry that is delivered next, if the predictions hold.
     #[must_use]
-    pub fn first(&self) -> Option<&Foreseen> {
+    pub fn first(&self) -> Option<&Prediction> {
         self.entries.front()
     }
 
-    /// The last one foreseen.
+    /// The last prediction.
     #[must_use]
-    pub fn last(&self) -> Option<&Foreseen> {
+    pub fn last(&self) -> Option<&Prediction> {
         self.entries.back()
     }
 
     /// Predicts the outcome of the next entry, which `server` stamped. Returns `None`, and changes nothing, if the
-    /// outcome is unpredictable or there is no room.
+    /// outcome is unpredictable or the tables are full.
     ///
     /// # Panics
-    /// If the ledger has diverged from the predictions and [`Overlay::clear`] was not called.
+    /// If the ledger has diverged from the predictions and [`Speculation::clear`] was not called.
     pub fn foresee(&mut self, ledger: &Ledger, entry: &Entry<'_>, share: IdShare, server: ServerId) -> Option<Outcome> {
-        if self.entries.len() == self.most || entry.request.get() == 0 || entry.participants.check().is_err() {
+        if self.entries.len() == self.capacity || entry.request.get() == 0 || entry.participants.check().is_err() {
             return None;
         }
         if self.entries.is_empty() {
             self.begin(ledger.last_order());
         }
         let expected = OrderNo::new(ledger.last_order().get() + self.records.len() as u64);
-        assert_eq!(self.records.last(), expected, "foreseen numbers must follow the ledger's");
+        assert_eq!(self.records.last(), expected, "predicted numbers must follow the ledger's");
         let (answered, opens) = self.recall(ledger, entry).ok()?;
         let (outcome, newcomers) = match answered {
             Some(order) => (Outcome::Repeated(order), 0),
@@ -116,7 +119,16 @@ impl Overlay {
         };
         let Entry { principal, session, request, .. } = *entry;
         let place = (entry.ts, server);
-        self.entries.push_back(Foreseen { place, outcome, told: false, principal, session, request, opens, newcomers });
+        self.entries.push_back(Prediction {
+            place,
+            outcome,
+            told: false,
+            principal,
+            session,
+            request,
+            opens,
+            newcomers,
+        });
         self.opened += usize::from(opens);
         self.newcomers += usize::from(newcomers);
         Some(outcome)
@@ -151,14 +163,14 @@ impl Overlay {
         }
     }
 
-    /// Forgets all that was foreseen.
+    /// Forgets all predictions.
     pub fn clear(&mut self) {
         self.entries.clear();
-        self.nodes.clear();
+        self.participants.clear();
         (self.opened, self.newcomers) = (0, 0);
     }
 
-    /// The record foreseen for a number.
+    /// The record predicted for a number.
     #[must_use]
     pub fn record(&self, order: OrderNo) -> Option<Record<'_>> {
         self.records.record(order)
@@ -172,22 +184,22 @@ impl Overlay {
 
     fn begin(&mut self, last: OrderNo) {
         self.records.clear(last);
-        if self.nodes.room() < self.nodes.len() {
-            self.nodes.clear();
+        if self.participants.available() < self.participants.len() {
+            self.participants.clear();
         }
     }
 
     /// The existing or predicted record that will answer an entry, if any, and whether the entry creates its session.
     fn recall(&self, ledger: &Ledger, entry: &Entry<'_>) -> Result<(Option<OrderNo>, bool), Unsure> {
         let Entry { principal, session, request, .. } = *entry;
-        let (mut copy, mut highest) = (None, None);
+        let (mut duplicate, mut highest) = (None, None);
         for other in self.entries.iter().filter(|other| other.session == session) {
             if other.principal != principal {
                 return Err(Unsure);
             }
             highest = highest.max(Some(other.request));
             if other.request == request {
-                copy = Some(other.outcome);
+                duplicate = Some(other.outcome);
             }
         }
         if highest.is_some_and(|highest| highest.get().saturating_sub(request.get()) >= WINDOW as u64) {
@@ -198,8 +210,8 @@ impl Overlay {
         if opens && !ledger.sessions.has_room(principal, session, entry.ts, self.opened) {
             return Err(Unsure);
         }
-        let memory = row.map_or(RequestOutcome::Open, |row| ledger.sessions.recall(row, request));
-        let of_request = match (copy, memory) {
+        let remembered = row.map_or(RequestOutcome::Open, |row| ledger.sessions.recall(row, request));
+        let of_request = match (duplicate, remembered) {
             (Some(Outcome::Numbered(order) | Outcome::Repeated(order)), _)
             | (None, RequestOutcome::Answered(order)) => Some(order),
             (None, RequestOutcome::Open) => None,
@@ -231,27 +243,27 @@ impl Overlay {
         let participants = entry.participants;
         let mut newcomers = 0;
         for id in participants {
-            // If a predicted record advanced this participant, the overlay is ahead of the ledger.
-            let is_ahead = |stand: participants::SequenceEnd| stand.last.order() > ledger.last_order();
-            if self.nodes.stand(id).is_some_and(is_ahead) {
+            // If a predicted record advanced this participant, its row here is ahead of the ledger.
+            let is_ahead = |end: participants::SequenceEnd| end.last.order() > ledger.last_order();
+            if self.participants.sequence_end(id).is_some_and(is_ahead) {
                 continue;
             }
-            match ledger.nodes.stand(id) {
-                Some(stand) if self.nodes.set(id, stand) => {}
+            match ledger.participants.sequence_end(id) {
+                Some(end) if self.participants.set(id, end) => {}
                 Some(_) => return None,
                 None => newcomers += 1,
             }
         }
-        // All foreseen ids count as this principal's: another principal's id never costs it more than its own.
-        let free = ledger.nodes.room();
-        let room = if newcomers == 0 { free } else { ledger.quota.room(entry.principal, share, free) };
-        if self.newcomers + usize::from(newcomers) > room || !self.records.has_room(participants.len()) {
+        // All predicted ids count as this principal's: another principal's id never costs it more than its own.
+        let free = ledger.participants.available();
+        let available = if newcomers == 0 { free } else { ledger.quota.available(entry.principal, share, free) };
+        if self.newcomers + usize::from(newcomers) > available || !self.records.has_room(participants.len()) {
             return None;
         }
-        let found =
-            Some(self.nodes.find_all(participants)).filter(|found| usize::from(found.new) <= self.nodes.room())?;
-        let (order, nodes) = (self.records.last().next(), &mut self.nodes);
-        let next_part = |place, id| nodes.advance(&found, place, id, order);
+        let found = Some(self.participants.find_all(participants))
+            .filter(|found| usize::from(found.new) <= self.participants.available())?;
+        let (order, nodes) = (self.records.last().next(), &mut self.participants);
+        let next_part = |index, id| nodes.advance(&found, index, id, order);
         self.records.append(entry.ts, self.records.hashed(entry.tx), participants, next_part);
         Some((Outcome::Numbered(order), newcomers))
     }
@@ -278,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_foreseen_is_what_the_ledger_then_says() {
+    fn predictions_match_the_outcomes_of_delivery() {
         let limits = Limits {
             retain_entries: 24,
             retain_parts: 64,
@@ -287,10 +299,10 @@ mod tests {
             session_ttl: Span::secs(60),
             participants: 11,
         };
-        let (mut foreseen, mut repeated, mut deepest) = (0, 0, 0);
+        let (mut predicted, mut repeated, mut deepest) = (0, 0, 0);
         for seed in 0..300 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (mut ledger, mut overlay) = (Ledger::new(limits), Overlay::new(16, seed));
+            let (mut ledger, mut speculation) = (Ledger::new(limits), Speculation::new(16, seed));
             let mut bodies = Vec::new();
             let entries: Vec<_> = (0..400)
                 .map(|at| {
@@ -305,39 +317,39 @@ mod tests {
             for at in 0..entries.len() {
                 next = next.max(at);
                 while next < entries.len() && random.u32(0..8) != 0 {
-                    let Some(outcome) = overlay.foresee(&ledger, &entry(next), IdShare::ALL, ServerId::default())
+                    let Some(outcome) = speculation.foresee(&ledger, &entry(next), IdShare::ALL, ServerId::default())
                     else {
                         break;
                     };
                     if let Outcome::Numbered(order) = outcome {
-                        let record = overlay.record(order).unwrap();
+                        let record = speculation.record(order).unwrap();
                         for part in record.parts() {
-                            deepest = deepest.max(overlay.history(&ledger, part, 16).count());
+                            deepest = deepest.max(speculation.history(&ledger, part, 16).count());
                         }
                     }
                     next += 1;
                 }
-                let first = overlay.first().copied();
-                let told = first.filter(|first| matches!(first.outcome, Outcome::Numbered(_))).map(|first| {
+                let first = speculation.first().copied();
+                let expected = first.filter(|first| matches!(first.outcome, Outcome::Numbered(_))).map(|first| {
                     let Outcome::Numbered(order) = first.outcome else { unreachable!() };
-                    let record = overlay.record(order).unwrap();
+                    let record = speculation.record(order).unwrap();
                     let seqs: Vec<_> = record.parts().map(|part| (part.id, part.seq, part.before())).collect();
                     (record.ts(), record.tx(), seqs)
                 });
                 let outcome = ledger.deliver(&entry(at));
                 let Some(first) = first else { continue };
                 assert_eq!((first.place.0, first.outcome), (entry(at).ts, outcome), "seed {seed}, entry {at}");
-                if let (Outcome::Numbered(order), Some(told)) = (outcome, told) {
+                if let (Outcome::Numbered(order), Some(expected)) = (outcome, expected) {
                     let record = ledger.record(order).unwrap();
                     let seqs: Vec<_> = record.parts().map(|part| (part.id, part.seq, part.before())).collect();
-                    assert_eq!((record.ts(), record.tx(), seqs), told, "seed {seed}, entry {at}");
+                    assert_eq!((record.ts(), record.tx(), seqs), expected, "seed {seed}, entry {at}");
                 }
-                overlay.settle();
-                foreseen += 1;
+                speculation.settle();
+                predicted += 1;
                 repeated += u64::from(matches!(outcome, Outcome::Repeated(_)));
             }
         }
-        assert!(foreseen > 10_000 && repeated > 1_000 && deepest > 4, "{foreseen} {repeated} {deepest}");
+        assert!(predicted > 10_000 && repeated > 1_000 && deepest > 4, "{predicted} {repeated} {deepest}");
     }
 
     /// An entry with a fixed session and participant.
@@ -355,35 +367,35 @@ mod tests {
 
     /// Clients choose their request numbers, so the largest ones must not crash a server.
     #[test]
-    fn the_largest_request_numbers_are_foreseen_as_any() {
-        let (mut ledger, mut overlay) = (Ledger::new(Limits::laptop()), Overlay::new(8, 1));
+    fn the_largest_request_numbers_are_predicted_like_any_other() {
+        let (mut ledger, mut speculation) = (Ledger::new(Limits::laptop()), Speculation::new(8, 1));
         let entries = [entry(1, 1), entry(2, u64::MAX - 1), entry(3, u64::MAX), entry(4, u64::MAX - 63)];
-        let foreseen =
-            entries.map(|entry| overlay.foresee(&ledger, &entry, IdShare::ALL, ServerId::default()).unwrap());
+        let predicted =
+            entries.map(|entry| speculation.foresee(&ledger, &entry, IdShare::ALL, ServerId::default()).unwrap());
         assert_eq!(
-            overlay.foresee(&ledger, &entry(5, u64::MAX - 64), IdShare::ALL, ServerId::default()),
+            speculation.foresee(&ledger, &entry(5, u64::MAX - 64), IdShare::ALL, ServerId::default()),
             None,
             "below the window"
         );
-        assert_eq!(entries.map(|entry| ledger.deliver(&entry)), foreseen);
+        assert_eq!(entries.map(|entry| ledger.deliver(&entry)), predicted);
     }
 
     /// A history continues from the predicted records into the ledger, and cleared predictions leave no trace.
     #[test]
-    fn histories_lead_from_the_foreseen_into_the_ledger() {
-        let (mut ledger, mut overlay) = (Ledger::new(Limits::laptop()), Overlay::new(4, 1));
+    fn histories_lead_from_predicted_records_into_the_ledger() {
+        let (mut ledger, mut speculation) = (Ledger::new(Limits::laptop()), Speculation::new(4, 1));
         (1..=3).for_each(|at| assert_eq!(ledger.deliver(&entry(at, at)), Outcome::Numbered(OrderNo::new(at))));
         for at in [5, 6] {
-            overlay.foresee(&ledger, &entry(at, at), IdShare::ALL, ServerId::default()).unwrap();
+            speculation.foresee(&ledger, &entry(at, at), IdShare::ALL, ServerId::default()).unwrap();
         }
-        let told = |overlay: &Overlay, order| {
-            let part = overlay.record(OrderNo::new(order)).unwrap().part_at(0);
-            let steps = overlay.history(&ledger, part, 16).map(|(order, tx)| (order.get(), tx.bytes()[0]));
+        let expected = |speculation: &Speculation, order| {
+            let part = speculation.record(OrderNo::new(order)).unwrap().part_at(0);
+            let steps = speculation.history(&ledger, part, 16).map(|(order, tx)| (order.get(), tx.bytes()[0]));
             (part.seq.get(), steps.collect::<Vec<_>>())
         };
-        assert_eq!(told(&overlay, 5), (5, [(4, 5), (3, 3), (2, 2), (1, 1)].to_vec()));
-        overlay.clear();
-        overlay.foresee(&ledger, &entry(6, 6), IdShare::ALL, ServerId::default()).unwrap();
-        assert_eq!(told(&overlay, 4), (4, [(3, 3), (2, 2), (1, 1)].to_vec()));
+        assert_eq!(expected(&speculation, 5), (5, [(4, 5), (3, 3), (2, 2), (1, 1)].to_vec()));
+        speculation.clear();
+        speculation.foresee(&ledger, &entry(6, 6), IdShare::ALL, ServerId::default()).unwrap();
+        assert_eq!(expected(&speculation, 4), (4, [(3, 3), (2, 2), (1, 1)].to_vec()));
     }
 }

@@ -6,17 +6,17 @@
 //! overflows into the next and notes the last number that did so. Once that number is stale, searches stop at the line
 //! again.
 //! **Why sweep.** A slot stores only the low 32 bits of a number. So a stale slot would look live again after 2^32
-//! records, and an unused slot whenever the numbers pass a multiple of 2^32. Inserts would then find no room for a
+//! records, and an unused slot whenever the numbers pass a multiple of 2^32. Inserts would then find no free slot for a
 //! whole retention period. So from time to time the stale slots of one line are overwritten with a recently expired
 //! number.
 //! **Invariants**: a retained number is in the line of its hash, or in a later one with all lines between marked with
-//! this number or a later one; no slot is older than 2^31 records and a retention. **Limits**: live slots never above 3/7 of all.
+//! this number or a later one; no slot is older than 2^31 records and a retention. **Limits**: live slots never above
+//! 3/7 of all.
 //! **Not here**: the transactions; the caller compares them.
 
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::simd::Search;
 use crate::types::{OrderNo, prefetch};
 
 const SLOTS: usize = 7;
@@ -41,12 +41,12 @@ struct Slot {
     order: u32,
 }
 
-/// One cache line: slots, the newest first, and the last order number for which there was no room in it.
+/// One cache line: slots, the newest first, and the last order number for which it was full.
 #[derive(Clone, Copy, Debug)]
 #[repr(C, align(64))]
 pub(super) struct Line {
     slots: [Slot; SLOTS],
-    passed_on: u64,
+    overflowed: u64,
 }
 
 const _: () = assert!(size_of::<Line>() == 64);
@@ -58,16 +58,33 @@ impl Line {
         self.slots.iter().map(|slot| slot.hash)
     }
 
-    /// Takes the number after `retained.last`, if a slot is stale. Records leave in the order they came, so then the last
-    /// slot is.
+    /// Stores the number after `retained.last`, if a slot is stale. Records leave in the order they came, so then the
+    /// last slot is.
     #[inline(always)]
     fn put(&mut self, hash: u32, retained: Retained) -> bool {
-        let has_room = retained.back(self.slots[SLOTS - 1]).is_none();
-        if has_room {
+        let has_free_slot = retained.back(self.slots[SLOTS - 1]).is_none();
+        if has_free_slot {
             self.slots.copy_within(..SLOTS - 1, 1);
             self.slots[0] = Slot { hash, order: low(retained.last + 1) };
         }
-        has_room
+        has_free_slot
+    }
+}
+
+/// A way to search a line.
+pub(super) trait Search: Copy {
+    /// Whether any slot of the line has this hash.
+    fn has(self, line: &Line, hash: u32) -> bool;
+}
+
+/// One slot after the other, on any processor.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Scalar;
+
+impl Search for Scalar {
+    #[inline(always)]
+    fn has(self, line: &Line, hash: u32) -> bool {
+        line.hashes().any(|held| held == hash)
     }
 }
 
@@ -94,17 +111,17 @@ impl Retained {
 
 /// Order numbers by the hash of a transaction.
 #[derive(Debug)]
-pub(super) struct Txs {
+pub(super) struct TxIndex {
     lines: Vec<Line>,
     /// How many numbers pass between two sweeps: a power of two.
     apart: u64,
 }
 
-impl Txs {
+impl TxIndex {
     pub(super) fn new(records: usize) -> Self {
         let lines = lines(records);
         Self {
-            lines: vec![Line { slots: [Slot::default(); SLOTS], passed_on: 0 }; lines],
+            lines: vec![Line { slots: [Slot::default(); SLOTS], overflowed: 0 }; lines],
             apart: SWEPT_WITHIN / lines.next_power_of_two() as u64,
         }
     }
@@ -112,21 +129,21 @@ impl Txs {
     /// Forgets all of them; the next number is the one after `last`.
     pub(super) fn clear(&mut self, last: OrderNo) {
         let slot = Retained { last: last.get(), len: 0 }.stale();
-        self.lines.fill(Line { slots: [slot; SLOTS], passed_on: 0 });
+        self.lines.fill(Line { slots: [slot; SLOTS], overflowed: 0 });
     }
 
     /// Finds the retained number with this hash that matches according to `is`.
     #[inline(always)]
     pub(super) fn find(
         &self,
-        way: impl Search,
+        search: impl Search,
         hash: u32,
         retained: Retained,
         is: impl Fn(OrderNo) -> bool,
     ) -> Option<OrderNo> {
         let line = &self.lines[self.home(hash)];
         // Nearly every transaction is new, and its own line says so.
-        if line.passed_on <= retained.last.wrapping_sub(retained.len) && !way.has(line, hash) {
+        if line.overflowed <= retained.last.wrapping_sub(retained.len) && !search.has(line, hash) {
             return None;
         }
         self.search(hash, retained, is)
@@ -142,7 +159,7 @@ impl Txs {
             if let Some(order) = backs.map(|back| OrderNo::new(retained.last - back)).find(|order| is(*order)) {
                 return Some(order);
             }
-            if line.passed_on + retained.len <= retained.last {
+            if line.overflowed + retained.len <= retained.last {
                 return None;
             }
             at = self.after(at);
@@ -153,7 +170,7 @@ impl Txs {
     /// Prefetches the line of a hash.
     #[inline]
     pub(super) fn warm(&self, hash: u32) {
-        prefetch(&self.lines[self.home(hash)].passed_on);
+        prefetch(&self.lines[self.home(hash)].overflowed);
     }
 
     /// Inserts the number after `retained.last` into a stale slot.
@@ -173,7 +190,7 @@ impl Txs {
     pub(super) fn restore(&mut self, hash: u32, order: OrderNo, retained: Retained) {
         let (mut at, back) = (self.home(hash), retained.last - order.get());
         while retained.back(self.lines[at].slots[SLOTS - 1]).is_some() {
-            self.lines[at].passed_on = self.lines[at].passed_on.max(order.get());
+            self.lines[at].overflowed = self.lines[at].overflowed.max(order.get());
             at = self.after(at);
         }
         let slots = &mut self.lines[at].slots;
@@ -189,10 +206,10 @@ impl Txs {
             if self.lines[at].put(hash, retained) {
                 return;
             }
-            self.lines[at].passed_on = order;
+            self.lines[at].overflowed = order;
             at = self.after(at);
         }
-        panic!("no room for transaction {order} among {} lines", self.lines.len());
+        panic!("no free slot for transaction {order} among {} lines", self.lines.len());
     }
 
     /// Refreshes the stale slots of one line, at intervals such that every line has its turn within 2^31 numbers.
@@ -224,44 +241,44 @@ const fn low(word: u64) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Retained, Txs};
-    use crate::protocol::ledger::simd::Plain;
+    use super::{Retained, Scalar, TxIndex};
     use crate::types::OrderNo;
     use alloc::collections::VecDeque;
 
     /// The hash stands in each of a line's 16 words in turn, and only 7 of these are hashes.
     #[test]
     #[cfg(target_arch = "x86_64")]
-    fn vector_instructions_find_what_the_plain_search_finds() {
-        use super::{Line, SLOTS, Slot};
-        use crate::protocol::ledger::simd::{Avx2, Search as _};
+    fn vector_instructions_find_what_the_scalar_search_finds() {
+        use super::{Line, SLOTS, Search as _, Slot};
+        use crate::protocol::ledger::simd::Avx2;
         let Some(avx2) = Avx2::detect() else { return };
         for (at, hash) in (0..16).flat_map(|at| [1, 1 << 31, u32::MAX].map(|hash| (at, hash))) {
-            let word = |place: usize| if place == at { hash } else { 0 };
+            let word = |index: usize| if index == at { hash } else { 0 };
             let slots = core::array::from_fn(|slot| Slot { hash: word(2 * slot), order: word(2 * slot + 1) });
-            let line = Line { slots, passed_on: u64::from(word(14)) | u64::from(word(15)) << 32 };
+            let line = Line { slots, overflowed: u64::from(word(14)) | u64::from(word(15)) << 32 };
             let is_hash = at % 2 == 0 && at < 2 * SLOTS;
-            assert_eq!((Plain.has(&line, hash), avx2.has(&line, hash)), (is_hash, is_hash), "word {at}");
+            assert_eq!((Scalar.has(&line, hash), avx2.has(&line, hash)), (is_hash, is_hash), "word {at}");
         }
     }
 
-    /// With two lines and up to eight retained records, each line in turn is filled with seven and overflows on the eighth.
+    /// With two lines and up to eight retained records, each line in turn is filled with seven and overflows on the
+    /// eighth.
     #[test]
-    fn search_ends_though_every_line_has_passed_on() {
-        let mut txs = Txs::new(6);
+    fn search_ends_though_every_line_has_overflowed() {
+        let mut txs = TxIndex::new(6);
         for order in 0..15_u64 {
             let hash = if order < 8 { 0 } else { u32::MAX };
             txs.insert(hash, Retained { last: order, len: order.min(7) });
         }
-        assert_eq!(txs.find(Plain, 2, Retained { last: 15, len: 8 }, |_| true), None);
+        assert_eq!(txs.find(Scalar, 2, Retained { last: 15, len: 8 }, |_| true), None);
     }
 
-    /// The table is cleared for every received snapshot and for the overlay. No cleared slot may look like a retained
+    /// The table is cleared for every received snapshot and for speculation. No cleared slot may look like a retained
     /// number, at any position of the order.
     #[test]
-    fn numbers_find_room_where_their_low_halves_begin_again() {
+    fn inserts_succeed_where_the_low_halves_wrap() {
         for before in 0..24 {
-            let (mut txs, first) = (Txs::new(16), (3 << 32) - before);
+            let (mut txs, first) = (TxIndex::new(16), (3 << 32) - before);
             txs.clear(OrderNo::new(first - 1));
             for order in first..first + 40 {
                 let len = (order - first).min(15);
@@ -273,8 +290,8 @@ mod tests {
     /// A load with little retention uses few of each line's seven slots. After 2^32 numbers, retention rises to its
     /// maximum.
     #[test]
-    fn slots_that_were_not_used_for_2_to_the_32_records_find_room_again() {
-        let (mut txs, first) = (Txs::new(16), 1_000_000);
+    fn slots_unused_for_2_to_the_32_records_are_free_again() {
+        let (mut txs, first) = (TxIndex::new(16), 1_000_000);
         txs.clear(OrderNo::new(first - 1));
         let apart = usize::try_from(txs.apart).unwrap();
         for last in (first..first + (1 << 32) - 8).step_by(apart / 2) {
@@ -293,7 +310,7 @@ mod tests {
     fn numbers_are_found_while_they_are_retained_and_not_after() {
         let mut random = fastrand::Rng::with_seed(5);
         for records in [1_u64, 7, 24, 100] {
-            let mut txs = Txs::new(usize::try_from(records).unwrap());
+            let mut txs = TxIndex::new(usize::try_from(records).unwrap());
             let mut model = VecDeque::new();
             let mut last = u64::from(u32::MAX) - 5_000;
             for _ in 0..20_000 {
@@ -307,10 +324,10 @@ mod tests {
                 let retained = Retained { last, len: model.len() as u64 };
                 for (back, hash) in (0_u64..).zip(&model) {
                     let wanted = OrderNo::new(last - back);
-                    assert_eq!(txs.find(Plain, *hash, retained, |order| order == wanted), Some(wanted));
+                    assert_eq!(txs.find(Scalar, *hash, retained, |order| order == wanted), Some(wanted));
                 }
                 let gone = OrderNo::new(last - retained.len);
-                assert_eq!(txs.find(Plain, random.u32(0..6).wrapping_sub(3), retained, |order| order == gone), None);
+                assert_eq!(txs.find(Scalar, random.u32(0..6).wrapping_sub(3), retained, |order| order == gone), None);
             }
         }
     }

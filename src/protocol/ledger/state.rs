@@ -1,0 +1,661 @@
+//! The [`Ledger`] itself: its tables, and the steps that deliver an entry (listed in `mod.rs`).
+
+use alloc::boxed::Box;
+
+use super::hash::{self, TableHasher};
+use super::limits::Limits;
+use super::participants::{self, ParticipantTable};
+use super::quota::{self, Quota};
+use super::records::{self, History, Part, Record, Records, Spare};
+use super::sessions::{self, RequestOutcome, Sessions};
+#[cfg(target_arch = "x86_64")]
+use super::simd::Avx2;
+use super::tx_index::{Scalar, Search};
+use crate::types::{
+    NodeId, OrderNo, ParticipantSeq, Participants, Principal, Refusal, RequestNo, SessionId, Timestamp, TxId,
+};
+use crate::wire::frame::{EntryView as Entry, IdShare, Since};
+
+/// How many of the last prefix hashes are kept for comparison with other servers.
+pub const HASHES_KEPT: usize = 1024;
+
+/// Up to this many sessions fit a cache of half a megabyte, so prefetching them gains nothing.
+const CACHED_SESSIONS: usize = 256;
+/// Stands for any number of participants.
+const ANY: usize = 0;
+const HASHES_MASK: u64 = HASHES_KEPT as u64 - 1;
+pub(super) const INITIAL_HASH: u64 = 0x6F72_6461_696E;
+const _: () = assert!(HASHES_KEPT.is_power_of_two());
+
+/// What became of a delivered entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It has got this number, the next one.
+    Numbered(OrderNo),
+    /// The request, or its transaction, had a place already: that record is the answer. No number was used.
+    Repeated(OrderNo),
+    /// No number, no sequence. Final for this body, unless it is `sessions_full` or a session too far ahead.
+    Refused(Refusal),
+}
+
+/// What a ledger already knows of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lookup {
+    /// That record is the answer.
+    Answered(OrderNo),
+    /// It can not be numbered any more: delivering it would refuse it, now and later.
+    Refused(Refusal),
+    /// The outcome is unknown until the request is ordered.
+    Unknown,
+}
+
+/// What a ledger has counted since it was made.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// Entries delivered: the sum of the next three, of the refusals, and of the ends of sessions.
+    pub delivered: u64,
+    /// Entries that got a number.
+    pub numbered: u64,
+    /// Entries whose request was answered before.
+    pub requests_repeated: u64,
+    /// Entries whose transaction had a place under another request.
+    pub txs_repeated: u64,
+    /// Entries refused, by [`Refusal::code`] less one.
+    pub refused: [u64; Refusal::ALL.len()],
+    /// Records dropped at the end of retention.
+    pub records_dropped: u64,
+}
+
+/// The ledger of one server. `mod.rs` lists what it does with an entry.
+#[derive(Debug)]
+pub struct Ledger {
+    /// The limits in force, the capacity of the tables, and the limits given at construction.
+    pub(super) limits: Limits,
+    pub(super) capacity: Limits,
+    pub(super) configured: Limits,
+    pub(super) hasher: TableHasher,
+    pub(super) sessions: Sessions,
+    pub(super) participants: ParticipantTable,
+    pub(super) quota: Quota,
+    pub(super) records: Records,
+    /// The number that the entry being delivered names.
+    pub(super) since: Since,
+    pub(super) hash: u64,
+    pub(super) hashes: Box<[u64; HASHES_KEPT]>,
+    /// Hashes from this number on are known.
+    pub(super) hashes_from: OrderNo,
+    pub(super) time: Timestamp,
+    pub(super) counters: Counters,
+    /// Snapshots begun here.
+    pub(super) snapshots: u64,
+    #[cfg(target_arch = "x86_64")]
+    avx2: Option<Avx2>,
+    #[cfg(test)]
+    pub(super) forget_duplicates: bool,
+}
+
+impl Ledger {
+    /// An empty ledger: no number given, everything allocated.
+    ///
+    /// # Panics
+    /// If the limits do not pass [`Limits::check`].
+    #[must_use]
+    pub fn new(limits: Limits) -> Self {
+        Self::seeded(limits, 0)
+    }
+
+    /// Like [`Ledger::new`], with a hash seed that keeps clients from causing collisions in the tables. Nothing else
+    /// depends on `seed`, and each server has a different one.
+    ///
+    /// # Panics
+    /// If the limits do not pass [`Limits::check`].
+    #[must_use]
+    pub fn seeded(limits: Limits, seed: u64) -> Self {
+        if let Err(error) = limits.check() {
+            panic!("{error}");
+        }
+        Self::with_hasher(limits, TableHasher::new(seed))
+    }
+
+    pub(super) fn with_hasher(limits: Limits, hasher: TableHasher) -> Self {
+        let mut hashes = Box::new([0; HASHES_KEPT]);
+        hashes[0] = INITIAL_HASH;
+        Self {
+            limits,
+            capacity: limits,
+            configured: limits,
+            hasher,
+            sessions: Sessions::new(&limits, hasher),
+            participants: ParticipantTable::growing(limits.participants, hasher),
+            quota: Quota::new(),
+            records: Records::new(limits.retain_entries, limits.retain_parts, Spare::Eighth, hasher),
+            since: Since::default(),
+            hash: INITIAL_HASH,
+            hashes,
+            hashes_from: OrderNo::new(0),
+            time: Timestamp::new(0),
+            counters: Counters::default(),
+            snapshots: 0,
+            #[cfg(target_arch = "x86_64")]
+            avx2: Avx2::detect(),
+            #[cfg(test)]
+            forget_duplicates: false,
+        }
+    }
+
+    /// Delivers the next entry of the total order (R-DELIVER).
+    ///
+    /// # Panics
+    /// If the entry's time stamp is below the previous one: the order can no longer be trusted, so the server must
+    /// stop. (Equal time stamps come from different servers; the merge asserts their order.)
+    pub fn deliver(&mut self, entry: &Entry<'_>) -> Outcome {
+        self.deliver_with(entry, IdShare::ALL)
+    }
+
+    /// As [`Ledger::deliver`], for an entry whose frame limits its principal to `share` of the participant ids.
+    ///
+    /// # Panics
+    /// As [`Ledger::deliver`].
+    #[inline(always)]
+    pub fn deliver_with(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        assert!(entry.ts >= self.time, "delivered {} after {}", entry.ts, self.time);
+        self.time = entry.ts;
+        self.counters.delivered = self.counters.delivered.wrapping_add(1);
+        if self.quota.is_in_force() == (share == IdShare::ALL) {
+            self.switch_quota(share);
+        }
+        match entry.participants.len() {
+            1 => self.evaluate_with::<1>(entry, share),
+            2 => self.evaluate_with::<2>(entry, share),
+            3 => self.evaluate_with::<3>(entry, share),
+            _ => self.evaluate_with::<ANY>(entry, share),
+        }
+    }
+
+    /// Delivers an entry that ends a session. Its slot is freed at once, and later duplicates of its requests are
+    /// refused (`session_unknown`).
+    ///
+    /// # Panics
+    /// As [`Ledger::deliver`].
+    pub fn end_session(&mut self, ts: Timestamp, principal: Principal, session: SessionId) {
+        assert!(ts >= self.time, "delivered {ts} after {}", self.time);
+        self.time = ts;
+        self.counters.delivered += 1;
+        self.sessions.end(principal, session, ts);
+    }
+
+    /// Delivers an entry that forgets idle participants: those named neither in a record after `through` nor in a
+    /// retained record. Their sequences restart at 1. Returns their number.
+    ///
+    /// # Panics
+    /// As [`Ledger::deliver`].
+    pub fn forget_idle(&mut self, ts: Timestamp, through: OrderNo) -> u64 {
+        assert!(ts >= self.time, "delivered {ts} after {}", self.time);
+        self.time = ts;
+        self.counters.delivered += 1;
+        let (before, through) = (self.participants.len(), through.min(OrderNo::new(self.retained_from().get() - 1)));
+        self.quota.forget(&mut self.participants, through);
+        let forgotten = before - self.participants.len();
+        // Rows have moved, so a snapshot that is being sent is overtaken.
+        self.snapshots += u64::from(forgotten > 0);
+        forgotten as u64
+    }
+
+    /// Prefetches the memory that [`Ledger::deliver`] will read for these entries. Affects only speed.
+    ///
+    /// A ledger is larger than the caches, so each entry costs several cache misses in a row. Prefetching lets the
+    /// processor overlap the misses of the next few entries.
+    #[inline]
+    pub fn warm<'a>(&self, entries: impl Iterator<Item = Entry<'a>> + Clone) {
+        entries.clone().for_each(|entry| self.records.warm(entry.tx));
+        if self.participants.is_spread() {
+            entries.clone().for_each(|entry| self.participants.warm(entry.participants));
+        }
+        if self.sessions.len() > CACHED_SESSIONS {
+            entries.for_each(|entry| self.sessions.warm(entry.session, entry.request));
+        }
+    }
+
+    /// Looks up a request's known outcome, so that a server need not order it again. Changes nothing.
+    ///
+    /// Returns only outcomes remembered for this same request. A transaction that got its place under another request
+    /// is [`Lookup::Unknown`]. The request must be ordered so that its session remembers the answer; otherwise it could
+    /// get a new number once the record is past retention.
+    #[must_use]
+    #[inline]
+    pub fn lookup(
+        &self,
+        principal: Principal,
+        session: SessionId,
+        request: RequestNo,
+        tx: TxId,
+        participants: Participants<'_>,
+    ) -> Lookup {
+        if request.get() == 0 || participants.check().is_err() {
+            return Lookup::Refused(Refusal::Malformed);
+        }
+        let row = match self.sessions.find(principal, session) {
+            Some(Ok(row)) => row,
+            Some(Err(refusal)) => return Lookup::Refused(refusal),
+            None if self.sessions.too_old(session.created, self.time) || self.sessions.has_ended(session) => {
+                return Lookup::Refused(Refusal::SessionUnknown);
+            }
+            None => return Lookup::Unknown,
+        };
+        match self.recall(row, request, tx, participants) {
+            Some(Ok(order)) => Lookup::Answered(order),
+            Some(Err(refusal)) => Lookup::Refused(refusal),
+            None => Lookup::Unknown,
+        }
+    }
+
+    /// Whether this session exists and belongs to this principal.
+    #[must_use]
+    pub fn has_session(&self, principal: Principal, session: SessionId) -> bool {
+        matches!(self.sessions.find(principal, session), Some(Ok(_)))
+    }
+
+    /// Whether the client has ended this session, and it is still young enough to be created again.
+    pub(in crate::protocol) fn has_ended(&self, session: SessionId) -> bool {
+        self.sessions.has_ended(session)
+    }
+
+    /// The record of an order number: `None` if there is none yet, or none any more.
+    #[must_use]
+    #[inline]
+    pub fn record(&self, order: OrderNo) -> Option<Record<'_>> {
+        self.records.record(order)
+    }
+
+    /// The participant's transactions before `part`, newest first: at most `depth`, and only within retention.
+    #[must_use]
+    #[inline]
+    pub fn history(&self, part: Part, depth: usize) -> History<'_> {
+        History::new(&self.records, part, depth)
+    }
+
+    /// The number of a transaction, while its record is retained.
+    #[must_use]
+    pub fn by_tx(&self, tx: TxId) -> Option<OrderNo> {
+        self.records.find(tx).filter(|order| *order >= self.retained_from())
+    }
+
+    /// A participant's latest sequence number, and the order number of its record (which may be past retention).
+    #[must_use]
+    pub fn participant(&self, id: NodeId) -> Option<(ParticipantSeq, OrderNo)> {
+        self.participants.sequence_end(id).map(|end| (end.seq, end.last.order()))
+    }
+
+    /// How many entries were delivered, duplicates and refused ones included (`pos`).
+    #[must_use]
+    pub const fn delivered(&self) -> u64 {
+        self.counters.delivered
+    }
+
+    /// The last number given (`N`); zero before the first.
+    #[must_use]
+    pub const fn last_order(&self) -> OrderNo {
+        self.records.last()
+    }
+
+    /// The oldest number whose record is retained; one past [`Ledger::last_order`] if none is.
+    #[must_use]
+    pub const fn retained_from(&self) -> OrderNo {
+        self.records.first()
+    }
+
+    /// Hash of all records so far: equal at equal `N`, or one of the servers is wrong.
+    #[must_use]
+    pub const fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    /// The hash when `order` was the last number, for the last [`HASHES_KEPT`] of them that were given here.
+    #[must_use]
+    pub fn hash_at(&self, order: OrderNo) -> Option<u64> {
+        let back = self.last_order().get().checked_sub(order.get())?;
+        (back <= HASHES_MASK && order >= self.hashes_from).then(|| self.hashes[hash_slot(order)])
+    }
+
+    /// Ledger time: the stamp of the last entry delivered.
+    #[must_use]
+    pub const fn time(&self) -> Timestamp {
+        self.time
+    }
+
+    /// Whether ledgers use vector instructions on this processor.
+    #[must_use]
+    pub fn has_vector_step() -> bool {
+        #[cfg(target_arch = "x86_64")]
+        return Avx2::detect().is_some();
+        #[cfg(not(target_arch = "x86_64"))]
+        false
+    }
+
+    /// How many sessions there are.
+    #[must_use]
+    pub const fn sessions_len(&self) -> usize {
+        self.sessions.len()
+    }
+
+    /// How many sessions could not be evicted at `now`: in all, and of the principal that has the most.
+    pub(crate) fn sessions_in_use(&self, now: Timestamp) -> (usize, usize) {
+        self.sessions.in_use(now.max(self.time()))
+    }
+
+    /// The most participant ids that one principal has introduced, and how many it may have with this share.
+    pub(crate) fn largest_quota(&self, share: IdShare) -> (usize, usize) {
+        let (held, free) = (self.quota.largest(), self.limits().participants.saturating_sub(self.participants.len()));
+        (held, held + share.room(held, free))
+    }
+
+    /// How many sessions were evicted.
+    #[must_use]
+    pub const fn sessions_evicted(&self) -> u64 {
+        self.sessions.evicted()
+    }
+
+    /// How many participants there are.
+    #[must_use]
+    pub fn participants_len(&self) -> usize {
+        self.participants.len()
+    }
+
+    /// Whether a quota of participant ids applied to the last request.
+    #[must_use]
+    pub const fn has_quota(&self) -> bool {
+        self.quota.is_in_force()
+    }
+
+    /// How many records are retained.
+    #[must_use]
+    pub const fn records_len(&self) -> usize {
+        self.records.len()
+    }
+
+    /// What has been counted.
+    #[must_use]
+    pub const fn counters(&self) -> Counters {
+        self.counters
+    }
+
+    /// The mutation of scenario S27: from now on every duplicate of a request gets a number.
+    #[cfg(test)]
+    pub fn plant_forget_duplicates(&mut self, enabled: bool) {
+        self.forget_duplicates = enabled;
+    }
+
+    /// The mutation of scenario S50.
+    #[cfg(test)]
+    pub const fn plant_forget_ends(&mut self, enabled: bool) {
+        self.sessions.plant_forget_ends(enabled);
+    }
+
+    #[cfg(test)]
+    const fn forgets_duplicates(&self) -> bool {
+        self.forget_duplicates
+    }
+
+    #[cfg(not(test))]
+    #[expect(clippy::unused_self, reason = "the same call as under cfg(test)")]
+    const fn forgets_duplicates(&self) -> bool {
+        false
+    }
+
+    #[cold]
+    fn switch_quota(&mut self, share: IdShare) {
+        if self.quota.follow(share) {
+            self.participants.disown_all();
+        }
+    }
+
+    /// Evaluates an entry with the best code for this processor.
+    #[inline(always)]
+    fn evaluate_with<const PARTICIPANTS: usize>(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        #[cfg(target_arch = "x86_64")]
+        if let Some(avx2) = self.avx2 {
+            #[expect(unsafe_code, reason = "code for instructions that not every processor has")]
+            // SAFETY: `avx2` proves that this processor has them.
+            return unsafe { self.evaluate_avx2::<PARTICIPANTS>(avx2, entry, share) };
+        }
+        self.evaluate_scalar::<PARTICIPANTS>(entry, share)
+    }
+
+    #[inline(never)]
+    fn evaluate_scalar<const PARTICIPANTS: usize>(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        self.evaluate_and_count::<PARTICIPANTS>(Scalar, entry, share)
+    }
+
+    #[cfg(target_arch = "x86_64")]
+    #[target_feature(enable = "avx2,bmi1,bmi2")]
+    fn evaluate_avx2<const PARTICIPANTS: usize>(&mut self, search: Avx2, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        self.evaluate_and_count::<PARTICIPANTS>(search, entry, share)
+    }
+
+    #[inline(always)]
+    fn evaluate_and_count<const PARTICIPANTS: usize>(
+        &mut self,
+        search: impl Search,
+        entry: &Entry<'_>,
+        share: IdShare,
+    ) -> Outcome {
+        // Where the compiler knows the length, it unrolls the loops over participants.
+        assert!(PARTICIPANTS == ANY || entry.participants.len() == PARTICIPANTS);
+        let outcome = self.evaluate(search, entry, share);
+        if let Outcome::Refused(refusal) = outcome {
+            core::hint::cold_path();
+            self.counters.refused[usize::from(refusal.code()) - 1] += 1;
+        }
+        outcome
+    }
+
+    /// Steps 1 to 3 of the list in `mod.rs`.
+    #[inline(always)]
+    fn evaluate(&mut self, search: impl Search, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        if entry.request.get() == 0 || entry.participants.check().is_err() {
+            return Outcome::Refused(Refusal::Malformed);
+        }
+        let row = match self.sessions.enter(entry.principal, entry.session, entry.ts, self.counters.delivered) {
+            Ok(row) => row,
+            Err(refusal) => return Outcome::Refused(refusal),
+        };
+        if self.sessions.is_new(row, entry.request) {
+            self.number_and_remember(search, row, entry, share)
+        } else {
+            self.evaluate_earlier(row, entry, share)
+        }
+    }
+
+    /// Step 3 for a request that is not its session's newest.
+    #[inline(never)]
+    fn evaluate_earlier(&mut self, row: u32, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        match self.recall_earlier(row, entry.request, entry.tx, entry.participants) {
+            Some(Ok(order)) => {
+                self.counters.requests_repeated += 1;
+                Outcome::Repeated(order)
+            }
+            Some(Err(refusal)) => Outcome::Refused(refusal),
+            None => self.number_and_remember(Scalar, row, entry, share),
+        }
+    }
+
+    #[inline(always)]
+    fn number_and_remember(&mut self, search: impl Search, row: u32, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        let outcome = self.number(search, entry, share);
+        let remembered = match outcome {
+            Outcome::Numbered(order) | Outcome::Repeated(order) => RequestOutcome::Answered(order),
+            Outcome::Refused(refusal) => RequestOutcome::Refused(refusal, hash::body(entry.tx, entry.participants)),
+        };
+        self.sessions.remember(row, entry.request, remembered);
+        outcome
+    }
+
+    /// The outcome that the session remembers for a request; `None` if it must be evaluated afresh. Changes nothing.
+    #[inline(always)]
+    fn recall(
+        &self,
+        row: u32,
+        request: RequestNo,
+        tx: TxId,
+        participants: Participants<'_>,
+    ) -> Option<Result<OrderNo, Refusal>> {
+        if self.sessions.is_new(row, request) { None } else { self.recall_earlier(row, request, tx, participants) }
+    }
+
+    #[inline(never)]
+    fn recall_earlier(
+        &self,
+        row: u32,
+        request: RequestNo,
+        tx: TxId,
+        participants: Participants<'_>,
+    ) -> Option<Result<OrderNo, Refusal>> {
+        match self.sessions.recall(row, request) {
+            RequestOutcome::Open => None,
+            RequestOutcome::TooOld => Some(Err(Refusal::WindowExceeded)),
+            RequestOutcome::Answered(_) if self.forgets_duplicates() => None,
+            RequestOutcome::Answered(order) => Some(match self.records.record(order) {
+                None => Err(Refusal::WindowExceeded),
+                Some(record) if record.answers(tx, participants) => Ok(order),
+                Some(_) => Err(Refusal::RequestDiffers),
+            }),
+            RequestOutcome::Refused(refusal, body) => (hash::body(tx, participants) == body).then_some(Err(refusal)),
+        }
+    }
+
+    /// Steps 4 to 6 of the list in `mod.rs`.
+    #[inline(always)]
+    fn number(&mut self, search: impl Search, entry: &Entry<'_>, share: IdShare) -> Outcome {
+        let tx = self.records.hashed(entry.tx);
+        let known = if self.forgets_duplicates() { None } else { self.records.find_hashed(search, tx) };
+        if let Some(order) = known {
+            let Some(record) = self.records.record(order) else { return Outcome::Refused(Refusal::WindowExceeded) };
+            if !record.answers(entry.tx, entry.participants) {
+                return Outcome::Refused(Refusal::TxDiffers);
+            }
+            self.counters.txs_repeated += 1;
+            return Outcome::Repeated(order);
+        }
+        if self.may_have_forgotten() {
+            return Outcome::Refused(Refusal::WindowExceeded);
+        }
+        let found = self.participants.find_all(entry.participants);
+        if found.new > 0 && !self.claim_ids(entry.principal, share, found.new) {
+            return Outcome::Refused(Refusal::ParticipantsFull);
+        }
+        let order = self.records.last().next();
+        let mut digest = head_hash(self.hash, order, entry);
+        let nodes = &mut self.participants;
+        let dropped = self.records.append(
+            entry.ts,
+            tx,
+            entry.participants,
+            #[inline(always)]
+            |index, id| {
+                let part = nodes.advance(&found, index, id, order);
+                digest = hash::fold(hash::fold(digest, u64::from(id.get())), part.seq.get());
+                part
+            },
+        );
+        if found.new > 0 {
+            self.participants.own_new(entry.participants, self.quota.owner(entry.principal));
+            // If rows have moved, a snapshot that is being sent is overtaken.
+            self.snapshots += u64::from(self.participants.spread());
+        }
+        self.hash = digest;
+        self.hashes[hash_slot(order)] = digest;
+        self.counters.records_dropped = self.counters.records_dropped.wrapping_add(dropped);
+        self.counters.numbered = self.counters.numbered.wrapping_add(1);
+        Outcome::Numbered(order)
+    }
+
+    /// Counts `new` participant ids for a principal, unless they exceed the table or its share.
+    #[cold]
+    fn claim_ids(&mut self, principal: Principal, share: IdShare, new: u8) -> bool {
+        usize::from(new) <= self.participants.available()
+            && self.quota.take(principal, share, new, self.participants.available())
+    }
+}
+
+impl Limits {
+    /// Bytes a ledger of these limits takes, all of them at construction.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        records::bytes(self.retain_entries, self.retain_parts, records::Spare::Eighth)
+            + sessions::bytes(self.sessions)
+            + participants::bytes(self.participants)
+            + quota::BYTES
+    }
+}
+
+/// The prefix hash covers number, stamp, principal, session, request, transaction; then id and sequence number of
+/// each participant, in their order.
+#[inline(always)]
+fn head_hash(before: u64, order: OrderNo, entry: &Entry<'_>) -> u64 {
+    let [one, two] = hash::tx_words(entry.tx);
+    let words = [
+        order.get(),
+        entry.ts.get(),
+        entry.principal.get(),
+        entry.session.created.get(),
+        entry.session.nonce,
+        entry.request.get(),
+        one,
+        two,
+    ];
+    words.into_iter().fold(before, hash::fold)
+}
+
+pub(super) const fn hash_slot(order: OrderNo) -> usize {
+    (order.get() & HASHES_MASK) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Few transactions and a short retention, so that many entries repeat a transaction or differ from it.
+    #[test]
+    #[cfg(target_arch = "x86_64")]
+    fn scalar_and_vector_code_give_the_same_order() {
+        let limits = Limits { retain_entries: 200, retain_parts: 500, ..Limits::laptop() };
+        let (mut best, mut scalar) = (Ledger::new(limits), Ledger { avx2: None, ..Ledger::new(limits) });
+        let mut random = fastrand::Rng::with_seed(3);
+        for number in 1..=50_000 {
+            let tx = random.u32(..600);
+            let ids = [0, 1, 2, 3, 4].map(|index| (index * 10 + tx % 10_u32).to_le_bytes());
+            let entry = Entry {
+                ts: Timestamp::new(number),
+                principal: Principal::new(1),
+                session: SessionId { created: Timestamp::new(1), nonce: random.u64(..3) },
+                request: RequestNo::new(number),
+                tx: TxId::new(u128::from(tx).to_le_bytes()),
+                participants: Participants::held(&ids[..random.usize(1..=ids.len())]),
+            };
+            assert_eq!((best.deliver(&entry), best.hash()), (scalar.deliver(&entry), scalar.hash()));
+        }
+        assert!(best.counters().txs_repeated > 1_000 && best.counters().records_dropped > 1_000);
+    }
+
+    /// S27's mutation: without deduplication, a duplicate of a request gets a number of its own.
+    #[test]
+    fn s27_mutation_numbers_a_duplicate_again() {
+        let ids = [[1, 0, 0, 0]];
+        let entry = |ts| Entry {
+            ts: Timestamp::new(ts),
+            principal: Principal::new(1),
+            session: SessionId { created: Timestamp::new(1), nonce: 1 },
+            request: RequestNo::new(7),
+            tx: TxId::new([7; 16]),
+            participants: Participants::held(&ids),
+        };
+        for (enabled, second) in
+            [(false, Outcome::Repeated(OrderNo::new(1))), (true, Outcome::Numbered(OrderNo::new(2)))]
+        {
+            let mut ledger = Ledger::new(Limits::laptop());
+            ledger.plant_forget_duplicates(enabled);
+            assert_eq!(ledger.deliver(&entry(10)), Outcome::Numbered(OrderNo::new(1)));
+            assert_eq!(ledger.deliver(&entry(11)), second);
+        }
+    }
+}
