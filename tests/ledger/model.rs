@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ordain::protocol::ledger::{Entry, Ledger, Limits, Lookup, Outcome, Participants, Snapshot, Taking};
+use ordain::protocol::ledger::{Entry, Ledger, Limits, Lookup, Outcome, Participants, Snapshot, SnapshotLoader};
 use ordain::types::{
     NodeId, OrderNo, PARTICIPANTS_MAX, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, TxId, WINDOW,
 };
@@ -297,7 +297,7 @@ struct Bench {
 struct Handing {
     snapshot: Snapshot,
     at: u64,
-    taking: Taking,
+    taking: SnapshotLoader,
     taken: Ledger,
     /// What was asked since it began.
     since: Vec<Ask>,
@@ -306,7 +306,7 @@ struct Handing {
 impl Handing {
     fn begin(from: &mut Ledger, limits: Limits) -> Self {
         let taken = Ledger::seeded(limits, 0xBEEF);
-        Self { snapshot: from.begin_snapshot(), at: 0, taking: Taking::new(), taken, since: Vec::new() }
+        Self { snapshot: from.begin_snapshot(), at: 0, taking: SnapshotLoader::new(), taken, since: Vec::new() }
     }
 
     /// Hands some rows over, as bytes. False if the snapshot was overtaken.
@@ -570,7 +570,7 @@ fn rows_that_are_no_snapshot_are_refused_and_do_no_harm() {
         true
     });
     assert_eq!(end, Ok(snapshot.end()));
-    let (mut taken, mut taking) = (Ledger::seeded(few_parts(), 5), Taking::new());
+    let (mut taken, mut taking) = (Ledger::seeded(few_parts(), 5), SnapshotLoader::new());
     let mut refused = 0;
     for _ in 0..2_000 {
         let mut spoilt = told.clone();

@@ -335,7 +335,7 @@ impl Sessions {
 
     /// The mutation of scenario S50: from now on a session that was ended can be created again.
     #[cfg(test)]
-    pub(super) const fn plant_forget_ends(&mut self, enabled: bool) {
+    pub(super) const fn mutate_forget_ends(&mut self, enabled: bool) {
         self.forgets_ends = enabled;
     }
 

@@ -147,7 +147,7 @@ impl Ledger {
     }
 
     /// Swaps this ledger for `other`. That ends the current snapshot, and the numbers of snapshots go on rising.
-    pub(crate) fn trade_places(&mut self, other: &mut Self) {
+    pub(crate) fn swap_with(&mut self, other: &mut Self) {
         self.end_snapshot();
         other.snapshots = self.snapshots + 1;
         core::mem::swap(self, other);

@@ -381,14 +381,14 @@ impl Ledger {
 
     /// The mutation of scenario S27: from now on every duplicate of a request gets a number.
     #[cfg(test)]
-    pub fn plant_forget_duplicates(&mut self, enabled: bool) {
+    pub fn mutate_forget_duplicates(&mut self, enabled: bool) {
         self.forget_duplicates = enabled;
     }
 
     /// The mutation of scenario S50.
     #[cfg(test)]
-    pub const fn plant_forget_ends(&mut self, enabled: bool) {
-        self.sessions.plant_forget_ends(enabled);
+    pub const fn mutate_forget_ends(&mut self, enabled: bool) {
+        self.sessions.mutate_forget_ends(enabled);
     }
 
     #[cfg(test)]
@@ -581,7 +581,7 @@ impl Limits {
     /// Bytes a ledger of these limits takes, all of them at construction.
     #[must_use]
     pub const fn bytes(&self) -> usize {
-        records::bytes(self.retain_entries, self.retain_parts, records::Spare::Eighth)
+        records::bytes(self.retain_entries, self.retain_parts, Spare::Eighth)
             + sessions::bytes(self.sessions)
             + participants::bytes(self.participants)
             + quota::BYTES
@@ -653,7 +653,7 @@ mod tests {
             [(false, Outcome::Repeated(OrderNo::new(1))), (true, Outcome::Numbered(OrderNo::new(2)))]
         {
             let mut ledger = Ledger::new(Limits::laptop());
-            ledger.plant_forget_duplicates(enabled);
+            ledger.mutate_forget_duplicates(enabled);
             assert_eq!(ledger.deliver(&entry(10)), Outcome::Numbered(OrderNo::new(1)));
             assert_eq!(ledger.deliver(&entry(11)), second);
         }

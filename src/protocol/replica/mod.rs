@@ -23,7 +23,7 @@ use self::state::State;
 use super::configuration::Configuration;
 use super::epoch_change::drain::Drain;
 use super::failure_detector::sampling::DelaySampler;
-use super::ledger::{Ledger, Overlay};
+use super::ledger::{Ledger, Speculation};
 use super::log::Streams;
 use super::log::stream::Stream;
 use super::membership::instance_loss::InstanceLoss;
@@ -94,7 +94,7 @@ pub struct Replica<W> {
     pub(super) in_flight: InFlight<W>,
     pub(super) idempotency: Idempotency,
     /// The predicted records behind provisional answers, if those are enabled.
-    pub(super) speculation: Option<Box<Overlay>>,
+    pub(super) speculation: Option<Box<Speculation>>,
 
     // The links to the peers, and how fast those respond.
     pub(super) transport: Box<Transport>,
@@ -231,7 +231,7 @@ impl<W: Copy> Replica<W> {
             streams: Streams::new(&settings, frame_max(settings.body_max)),
             ledger: new_ledger(&settings),
             speculation: (settings.provisional_max > 0)
-                .then(|| Box::new(Overlay::new(settings.provisional_max, settings.table_seed))),
+                .then(|| Box::new(Speculation::new(settings.provisional_max, settings.table_seed))),
             in_flight: InFlight::new(settings.inflight, settings.table_seed),
             snapshot_sender: Box::new(SnapshotSender::new(&settings)),
             snapshot_receiver: SnapshotReceiver::new(&settings, spare),
@@ -263,7 +263,7 @@ impl<W: Copy> Replica<W> {
             + Transport::memory(settings)
             + InFlight::<W>::memory(settings.inflight)
             + flow::Control::memory()
-            + if settings.provisional_max > 0 { Overlay::bytes(settings.provisional_max) } else { 0 }
+            + if settings.provisional_max > 0 { Speculation::bytes(settings.provisional_max) } else { 0 }
             + SnapshotSender::memory(settings)
             + SnapshotReceiver::memory(settings)
             + body_max(PAYLOAD_MAX)
@@ -382,8 +382,8 @@ fn new_ledger(settings: &Settings) -> Ledger {
     #[cfg(test)]
     let ledger = {
         let mut ledger = ledger;
-        ledger.plant_forget_duplicates(settings.plant.is(mutations::RemovedRule::LedgerKeepsDuplicates));
-        ledger.plant_forget_ends(settings.plant.is(mutations::RemovedRule::LedgerForgetsEnds));
+        ledger.mutate_forget_duplicates(settings.plant.is(mutations::RemovedRule::LedgerKeepsDuplicates));
+        ledger.mutate_forget_ends(settings.plant.is(mutations::RemovedRule::LedgerForgetsEnds));
         ledger
     };
     ledger

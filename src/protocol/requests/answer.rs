@@ -4,7 +4,7 @@
 //! whether these are in the ledger or in the overlay of predicted records.
 //! **Not here**: the encoding (`wire`), when an answer is given (`replication::delivery`, `provisional`).
 use super::in_flight::RequestKey;
-use crate::protocol::ledger::{History, Ledger, Overlay, Part, Record};
+use crate::protocol::ledger::{History, Ledger, Part, Record, Speculation};
 use crate::types::{Instance, OrderNo};
 
 /// How sure an answer is.
@@ -36,7 +36,7 @@ pub struct Answer<'a> {
     /// The certain order.
     pub ledger: &'a Ledger,
     /// The predicted records on top of the ledger, for a provisional answer.
-    pub(crate) overlay: Option<&'a Overlay>,
+    pub(crate) overlay: Option<&'a Speculation>,
 }
 
 impl<'a> Answer<'a> {

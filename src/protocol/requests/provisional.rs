@@ -3,7 +3,7 @@
 //!
 //! **Why.** An entry is certain when every open stream has promised past it. After a crash, that takes an epoch
 //! change. Some users prefer an answer at time stamp + D + the clock error, and a correction in the rare case
-//! that it was wrong. These answers come from an [`Overlay`], which numbers the entries known here in merge order, as
+//! that it was wrong. These answers come from an [`Speculation`], which numbers the entries known here in merge order, as
 //! if no smaller entry could still arrive. The rest of the protocol is unaffected.
 //! **Why errors are always noticed.** Only decided entries are answered, so this same server delivers each of them by
 //! R-DELIVER and compares the result. If it matches the prediction, the client gets CONFIRMED, otherwise the correct
@@ -14,10 +14,10 @@
 //! **Limits**: [`Settings::provisional_max`](crate::protocol::replica::settings::Settings) entries. No provisional answers are given while
 //! the clock is untrusted, while D is unknown or at its ceiling, or while the oldest has waited longer than
 //! [`STUCK_AFTER`] times D, which means that nothing is being decided.
-//! **Not here**: predicting the numbers ([`crate::protocol::ledger::Overlay`]).
+//! **Not here**: predicting the numbers ([`crate::protocol::ledger::Speculation`]).
 use super::answer::{Answer, Standing};
 use super::in_flight::{AnswerState, RequestKey};
-use crate::protocol::ledger::{Outcome, Overlay};
+use crate::protocol::ledger::{Outcome, Speculation};
 use crate::protocol::log::stream::Next;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Outbox};
@@ -56,7 +56,7 @@ impl<W: Copy> Replica<W> {
     }
 
     #[inline(never)]
-    fn speculate(&mut self, now: Now, overlay: &mut Overlay, out: &mut impl Outbox<W>) -> LocalTime {
+    fn speculate(&mut self, now: Now, overlay: &mut Speculation, out: &mut impl Outbox<W>) -> LocalTime {
         let deadline = Span::new(self.bound().unwrap_or_default().get() + self.settings.eps.get());
         // Unread input may hold a smaller entry, so use the time at which all input had been read.
         let unread = now.local.since(now.heard);
@@ -117,7 +117,7 @@ impl<W: Copy> Replica<W> {
 
     fn answer_provisionally(
         &mut self,
-        overlay: &mut Overlay,
+        overlay: &mut Speculation,
         key: RequestKey,
         order: OrderNo,
         out: &mut impl Outbox<W>,

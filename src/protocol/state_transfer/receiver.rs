@@ -11,7 +11,7 @@ use super::lagging::{Lag, RETRY_MIN};
 use super::ranges::{Buffered, RangeRequests, Ranges};
 use super::sender::StreamRows;
 use crate::protocol::configuration::Configuration;
-use crate::protocol::ledger::{Ledger, Taking};
+use crate::protocol::ledger::{Ledger, SnapshotLoader};
 use crate::protocol::replica::io::{Now, Sender};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replica::settings::Settings;
@@ -83,7 +83,7 @@ struct Transfer {
 pub(crate) struct SnapshotReceiver {
     transfer: Option<Transfer>,
     ranges: Box<Ranges>,
-    loader: Box<Taking>,
+    loader: Box<SnapshotLoader>,
     /// The ledger that a snapshot is loaded into; a cluster of one has none.
     spare: Option<Box<Ledger>>,
     is_spare_dirty: bool,
@@ -96,7 +96,7 @@ impl SnapshotReceiver {
         Self {
             transfer: None,
             ranges: Box::new(Ranges::new(settings)),
-            loader: Box::new(Taking::new()),
+            loader: Box::new(SnapshotLoader::new()),
             spare: spare.map(Box::new),
             is_spare_dirty: false,
             backoff_until: LocalTime::default(),
@@ -317,7 +317,7 @@ impl SnapshotReceiver {
 
     /// Puts the spare ledger in service. The old one becomes the spare.
     pub(super) fn swap_ledger(&mut self, ledger: &mut Ledger) {
-        self.spare.iter_mut().for_each(|spare| ledger.trade_places(spare));
+        self.spare.iter_mut().for_each(|spare| ledger.swap_with(spare));
     }
 }
 
