@@ -269,15 +269,49 @@ fn the_map_in_lib_rs_shows_the_layers() {
     }
 }
 
+/// The rules of `docs/protocol.md`: the name of each, and the paragraph after it, which names its code and tests.
+fn rules(page: &str) -> impl Iterator<Item = (&str, &str)> {
+    let paragraphs = page.split("\n\n");
+    paragraphs
+        .clone()
+        .zip(paragraphs.skip(1))
+        .filter(|(rule, _)| rule.starts_with("**R-"))
+        .map(|(rule, after)| (rule.trim_start_matches('*').split('.').next().unwrap(), after))
+}
+
+#[test]
+fn every_rule_names_its_file_and_its_test() {
+    let page = fs::read_to_string(root().join("docs/protocol.md")).unwrap();
+    let all: String = sources().into_iter().map(|(_, text)| text).collect();
+    let quoted = |text: &'_ str| -> Vec<String> { text.split('`').skip(1).step_by(2).map(str::to_owned).collect() };
+    let mut wrong = Vec::new();
+    for (rule, after) in rules(&page) {
+        let (files, tests) = after.split_once("Test:").map(|(a, b)| (quoted(a), quoted(b))).unwrap_or_default();
+        assert!(!files.is_empty() && !tests.is_empty(), "{rule} names no file or no test");
+        for file in files {
+            if !fs::read_to_string(root().join("src/protocol").join(&file)).is_ok_and(|code| code.contains(rule)) {
+                wrong.push(format!("{rule}: {file} is not there, or does not name the rule"));
+            }
+        }
+        // Mutation tests are rows of a table.
+        let exists =
+            |test: &String| all.contains(&format!("#[test]\nfn {test}(")) || all.contains(&format!("    {test}: "));
+        wrong.extend(tests.iter().filter(|test| !exists(test)).map(|test| format!("{rule}: no test {test}")));
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(rules(&page).count() > 20, "rules are not recognised");
+}
+
 /// Every rule, scenario and invariant that the code names is in a table of its documentation, and every document that
 /// it refers to exists.
 #[test]
 fn names_of_rules_scenarios_and_invariants_are_explained() {
     let root = root();
     let head = |file: &str| fs::read_to_string(root.join(file)).unwrap();
-    let table = head("src/protocol/mod.rs") + &head("src/sim/mod.rs");
+    let (table, page) = (head("src/sim/mod.rs"), head("docs/protocol.md"));
     let rows = table.lines().filter_map(|line| line.strip_prefix("//! | ")?.split('|').next());
-    let explained: Vec<&str> = rows.flat_map(|cell| cell.trim().split(", ")).collect();
+    let explained: Vec<&str> =
+        rows.flat_map(|cell| cell.trim().split(", ")).chain(rules(&page).map(|rule| rule.0)).collect();
     let is_name = |word: &str| {
         let rule = word.strip_prefix("R-").is_some_and(|rest| rest.chars().all(|c| c.is_ascii_uppercase()));
         let digits = |rest: &str| !rest.is_empty() && rest.len() < 3 && rest.chars().all(|c| c.is_ascii_digit());

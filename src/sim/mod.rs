@@ -33,7 +33,7 @@
 //! | I12 | no transaction whose requests say when it was first attempted gets two numbers |
 //!
 //! # Scenarios
-//! The rules (R-..) are those of [`crate::protocol`]. Each scenario passes with all rules, and fails with its rule
+//! The rules (R-..) are those of `docs/protocol.md`. Each scenario passes with all rules, and fails with its rule
 //! removed (`protocol::plant`). A script shows this, or random schedules do within a stated number of seeds.
 //!
 //! | | what happens | rule | where |

@@ -228,7 +228,7 @@ impl Lab {
         self
     }
 
-    fn process(&mut self, place: usize, servers: usize) -> Replica<u32> {
+    pub(super) fn process(&mut self, place: usize, servers: usize) -> Replica<u32> {
         self.lives += 1;
         let plant = self.fault.map_or(Mutation::NONE, Mutation::new);
         let settings = self.file.and_then(|limits| Few::from_slice(&limits.words())).unwrap_or_default();

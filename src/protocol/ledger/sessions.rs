@@ -1,4 +1,4 @@
-//! The session table remembers the outcome of each request number, so that a retry gets the original answer.
+//! The session table remembers the outcome of each request number, so that a retry gets the original answer (R-DEDUP).
 //!
 //! **Why a window of slots.** A client has at most [`WINDOW`] requests in flight per session, so 64 slots, indexed by
 //! request number modulo 64, cover every possible retry. A slot is one word. It holds zero (not answered yet), an order

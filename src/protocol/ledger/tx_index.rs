@@ -1,4 +1,4 @@
-//! Retained records by transaction: a hash table that nothing is ever deleted from.
+//! Retained records by transaction: a hash table that nothing is ever deleted from (R-DEDUP).
 //!
 //! **Why.** A slot holds its record's order number, and records expire in order. So the slot alone shows that it is
 //! stale: its number is below the oldest retained. Adding a transaction touches one cache line, and expiring one

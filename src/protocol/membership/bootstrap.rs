@@ -1,4 +1,4 @@
-//! Bootstrap: stateless processes form the first configuration, `C_0`, of a new instance.
+//! Bootstrap (R-BOOTSTRAP): stateless processes form the first configuration, `C_0`, of a new instance.
 //!
 //! **Why all n.** Only all n servers together can know that none of them has state. A stateless server votes (PLEDGE)
 //! for the first incarnation of the coordinator (the lowest server) that asks, and never for another. With all votes,

@@ -1,4 +1,4 @@
-//! Promotion: which learners have caught up, and may become members through an epoch that names them.
+//! Promotion (R-JOIN): which learners have caught up, and may become members through an epoch that names them.
 //!
 //! **Why the predecessor must be gone.** A member proposes a learner only if its server is vacant, has left, or is
 //! suspected by that member. This keeps out a second process of a live server.

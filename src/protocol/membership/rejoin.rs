@@ -1,4 +1,4 @@
-//! How a restarted process becomes a member again (R-SNAP, R-REMOVED).
+//! How a restarted process becomes a member again (R-JOIN, R-SNAP, R-REMOVED).
 //!
 //! 1. It sends HELLO, and a member replies with EXISTS: an instance is running without it.
 //! 2. It fetches a snapshot from that member (`state_transfer`), and follows the order from there as a learner.

@@ -1,4 +1,4 @@
-//! Negative acknowledgements: PULL requests missing frames, and ASK a missing promise or acknowledgement.
+//! Negative acknowledgements (R-REPAIR): PULL requests missing frames, and ASK a missing promise or acknowledgement.
 //!
 //! The frame numbers in the next frame, header or acknowledgement reveal a gap at once. Any server that holds the
 //! frames can fill it. One that has truncated them replies GONE, and frames that nobody has any more come by state

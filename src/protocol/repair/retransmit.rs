@@ -1,4 +1,4 @@
-//! Retransmits this server's frames, and relays the frames of other servers.
+//! Retransmits this server's frames, and relays the frames of other servers (R-REPAIR).
 //!
 //! **Why.** A server that lacks a frame may not know that it exists, and its writer may be down. So the writer
 //! retransmits a frame after eta to each peer that has not acknowledged it. After eta + omega, any other server that

@@ -1,7 +1,7 @@
 //! Scenarios of restarts, snapshots and admissions.
 use super::all_delivered;
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Event, Replica};
+use crate::protocol::replica::{Event, Replica, SnapshotReason};
 use crate::sim::script::{A, B, C, D, E, Lab, Letter};
 use crate::types::{Epoch, FrameNo, Span};
 use crate::wire::peer::PeerMessage;
@@ -419,4 +419,35 @@ fn s54_restored_server_is_another_incarnation_and_takes_the_order_again() {
     assert!(!lab.cores[A].is_lost() && lab.cores[A].sender().incarnation != before);
     lab.settle();
     assert_eq!(lab.cores[A].ledger().last_order().get(), 1);
+}
+
+/// C is paused, and a second process is promoted as C. Then that one dies, and the first resumes.
+#[test]
+fn r_removed_a_member_that_was_replaced_rejoins_as_a_new_incarnation() {
+    let mut lab = Lab::formed(3, None);
+    lab.insure(Span::millis(100));
+    lab.ask(A, 'a', 1);
+    lab.pass_all();
+    let recover = |lab: &mut Lab| {
+        let is_whole = (0..50).any(|_| {
+            lab.settle();
+            lab.cores.iter().all(Replica::is_safe_to_stop)
+        });
+        assert!(is_whole, "{}", lab.cores[C].changing());
+    };
+    let second = lab.process(C, 3);
+    let first = core::mem::replace(&mut lab.cores[C], second);
+    let replaced = first.sender().incarnation;
+    recover(&mut lab);
+    lab.ask(B, 'b', 2);
+    lab.pass_all();
+
+    lab.cores[C] = first;
+    recover(&mut lab);
+    assert!(lab.events.contains(&(C, Event::GaveUp { why: SnapshotReason::Replaced })));
+    assert_ne!(lab.cores[C].sender().incarnation, replaced);
+    lab.ask(C, 'c', 3);
+    lab.settle();
+    assert_eq!(lab.order(A), "abc");
+    assert_eq!(lab.cores[C].ledger().hash(), lab.cores[A].ledger().hash());
 }
