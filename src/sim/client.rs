@@ -1,4 +1,4 @@
-//! Simulated clients: Tx hosts that open a session each, ask, lose answers, and ask again elsewhere.
+//! Simulated clients: Tx hosts that open a session each, send requests, lose answers, and retry elsewhere.
 //!
 //! **What they do wrong on purpose**: another request for the same transaction (a host that restarted), the same
 //! transaction with other participants, the same request number for another transaction.
@@ -6,7 +6,7 @@
 //! them was sent (R-ONCE). The others say nothing, like released clients.
 //! **Invariants**: all attempts at a request carry the same body; only the depth may differ.
 //! **Limits**: at most [`ASKS_MAX`] requests a client, so a session never outruns its window.
-//! **Not here**: whether answers are right (`told`).
+//! **Not here**: whether answers are right (`check::replies`).
 use super::Faults;
 use super::model::{Body, Key};
 use crate::types::{HISTORY_MAX, OrderNo, Refusal, SessionId, TxId, WINDOW};
@@ -59,7 +59,7 @@ pub(super) struct SimulatedClients {
 }
 
 impl SimulatedClients {
-    /// Draws clients and what they will ask.
+    /// Draws clients and their requests.
     pub(super) fn draw(rng: &mut fastrand::Rng, faults: Faults) -> Self {
         let is_long = faults == Faults::Long;
         let clients = rng.usize(if is_long { 6..=14 } else { 1..=5 });

@@ -3,7 +3,7 @@
 //! **Why.** The order must not depend on clocks. So these have offsets, drift and step back. Some are so coarse that
 //! many entries of many servers get the same reading (ties), and some count in other units.
 //! **Invariants**: the local clock never goes back. **Limits**: readings stay within a second of each other, since a
-//! session's creation is judged by that. **Not here**: time itself (`world`).
+//! session's creation is checked against that. **Not here**: time itself (`world`).
 use crate::protocol::replica::Now;
 use crate::types::{LocalTime, Timestamp};
 
@@ -12,14 +12,14 @@ const EPOCH_NS: u64 = 1_000_000_000_000;
 
 /// The unit and resolution of all clocks in a schedule.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Grain {
+pub(super) struct Resolution {
     /// Nanoseconds of true time in one unit of a reading.
     unit_ns: u64,
     /// Readings are rounded down to multiples of this.
     step: u64,
 }
 
-impl Grain {
+impl Resolution {
     /// Draws how clocks count.
     pub(super) fn draw(rng: &mut fastrand::Rng) -> Self {
         match rng.u32(0..8) {
@@ -36,7 +36,7 @@ impl Grain {
 /// The clocks of one server.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
-    grain: Grain,
+    resolution: Resolution,
     offset_ns: i64,
     drift_ppm: i64,
     local_base: u64,
@@ -50,10 +50,10 @@ fn drifted(true_ns: u64, ppm: i64) -> u64 {
 
 impl Clock {
     /// Draws a server's clocks.
-    pub(super) fn draw(rng: &mut fastrand::Rng, grain: Grain) -> Self {
+    pub(super) fn draw(rng: &mut fastrand::Rng, resolution: Resolution) -> Self {
         let most = [1_000, 100_000, 2_000_000, 100_000_000][rng.usize(0..4)];
         Self {
-            grain,
+            resolution,
             offset_ns: rng.i64(-most..=most),
             drift_ppm: rng.i64(-200..=200),
             local_base: rng.u64(0..1 << 40),
@@ -74,10 +74,10 @@ impl Clock {
     /// Both clocks at a true time.
     pub(super) fn read(&self, true_ns: u64) -> Now {
         let cluster = drifted(true_ns, self.drift_ppm) + EPOCH_NS;
-        let units = cluster.saturating_add_signed(self.offset_ns) / self.grain.unit_ns;
+        let units = cluster.saturating_add_signed(self.offset_ns) / self.resolution.unit_ns;
         let local = self.local_base + drifted(true_ns, self.local_ppm);
         let local = LocalTime::new(local);
-        Now { clock: Timestamp::new(units - units % self.grain.step), local, heard: local }
+        Now { clock: Timestamp::new(units - units % self.resolution.step), local, heard: local }
     }
 
     /// The true time at which the local clock will show `local`; a little late rather than early.
@@ -99,8 +99,8 @@ mod tests {
     fn a_deadline_has_passed_when_its_time_has_come() {
         let mut rng = fastrand::Rng::with_seed(7);
         for _ in 0..2_000 {
-            let grain = Grain::draw(&mut rng);
-            let clock = Clock::draw(&mut rng, grain);
+            let resolution = Resolution::draw(&mut rng);
+            let clock = Clock::draw(&mut rng, resolution);
             let now = rng.u64(0..10_000_000_000);
             let deadline = LocalTime::new(clock.read(now).local.get() + rng.u64(0..1_000_000_000));
             let at = clock.when(deadline);

@@ -1,16 +1,16 @@
-//! The simulator: real cores and ledgers under a simulated network, simulated clocks and clients, from one seed.
+//! The simulator: real replicas and ledgers under a simulated network, simulated clocks and clients, from one seed.
 //!
 //! **Why.** A bug caused by loss, duplication, reordering or wrong clocks shows once in thousands of schedules. Here a
 //! schedule takes a millisecond, and a failed one can be replayed bit for bit.
 //! **How.** [`run`] plays one schedule in a [`world`], which is driven by a heap of events. Datagrams travel as bytes.
 //! Servers handle several inputs per turn, pause, crash and restart, and clients retry. After every step of a server,
-//! the simulator checks the invariants (I1 to I11) and then the replies to clients. At the end the faults stop; every
+//! the simulator checks the invariants (I1 to I12) and then the replies to clients. At the end the faults stop; every
 //! request must then be answered, and all servers must agree. Only deaths count against the fault budget, and no
 //! schedule is excused.
-//! **Map.** `net`, `clock` and `client` simulate the environment, and `outbox` collects a core's output. `check`,
-//! `told` and `provisional` check the invariants, certain replies and provisional answers; `model` is their reference
-//! ledger. `runs` plays many schedules. The tests are in `planted` (removed rules), `scenarios` (scripts for the
-//! harness `lab`) and `timed` (scripts that depend on timing).
+//! **Map.** `net`, `clock` and `client` simulate the environment, and `outbox` collects a replica's output. `check`
+//! checks the invariants and the replies to clients; `model` is its reference ledger. `runs` plays many schedules. The
+//! tests are in `mutations` (removed rules), `scenarios` (scripts for the harness in `script`) and `timed` (scripts
+//! that depend on timing).
 //! **Invariants**: all randomness comes from one seed; nothing on the host (time, hash order, floating point) affects a
 //! run.
 //! **Limits**: the cluster sizes in [`SERVERS`], and the faults in [`Faults`].
@@ -21,84 +21,85 @@
 //! |---|---|
 //! | I1 | each epoch has one configuration, and only a snapshot skips epochs; two instances never both have live members |
 //! | I2 | one writer: all copies of a frame are identical; time stamps rise within a stream, and from each of a server's streams to its next |
-//! | I3 | a server that has entered a configuration holds, or has delivered, all its bases |
+//! | I3 | a server that has installed a configuration holds, or has delivered, all its bases |
 //! | I4 | a report covers every frame that its sender acknowledges in that epoch, before or after the report; a fence never falls within an epoch |
 //! | I5 | a decided frame is at or below every later base of its stream, and never past a cut |
 //! | I6 | all servers deliver prefixes of one sequence, which rises by (time stamp, server) |
 //! | I7 | at the same order number, ledgers equal each other and a reference ledger; a request has at most one number |
 //! | I8 | no frame after `last` has a time stamp at or below the promise |
 //! | I9 | a server counts only messages whose incarnation and epoch match its own configuration |
-//! | I10 | no core gets a datagram twice, or one for another server, or one older than its process; no replay changes a server's address, or makes a server believe that it was restored |
+//! | I10 | no replica gets a datagram twice, or one for another server, or one older than its process; no replay changes a server's address, or makes a server believe that it was restored |
 //! | I11 | a member never discards its state, and no process goes on as one that has ended; nobody calls an instance lost that has a majority |
 //! | I12 | no transaction whose requests say when it was first attempted gets two numbers |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/protocol.md`. Each scenario passes with all rules, and fails with its rule
-//! removed (`protocol::plant`). A script shows this, or random schedules do within a stated number of seeds.
+//! removed (`protocol::replica::mutations`). A script shows this, or random schedules do within a stated number of
+//! seeds.
 //!
 //! | | what happens | rule | where |
 //! |---|---|---|---|
 //! | S1, S1t | an entry arrives before one with a smaller or equal time stamp, whose stream has not promised past it | R-DELIVER | `scenarios` |
 //! | S2 | an entry that only one server holds | R-DELIVER | `scenarios` |
-//! | S3 | acknowledgements of another epoch | R-TAKE | `planted`, `scenarios` |
-//! | S4 | acknowledgements after a ballot was promised | R-ACK | `planted` |
-//! | S5 | a new stream that begins below what was accepted | R-CHOOSE, R-ACCEPT | `epoch::choose`, `planted` |
-//! | S6 | a stream is cut at the proposer's length, although another server holds more of it | R-CHOOSE | `planted` |
-//! | S7 | a stream that stays open has no base, and the only other holder dies | R-CHOOSE | `planted` |
-//! | S8 | a configuration is entered without its bases | R-ENTER | `planted` |
-//! | S9 | a value is accepted whose bases only its proposer holds | R-PROPOSE, R-AGREE | `planted` |
-//! | S10 | Paxos: (a) an accepted value is forgotten, (b) a lower ballot is taken, (c) too few reports, (d) ballots are added up, (e) two propose under one ballot | R-CHOOSE, R-AGREE, R-LEARN | `planted`, `scenarios` |
-//! | S11, S12 | a restarted server takes up its predecessor's place, or its votes still count | R-ENTER, R-SNAP | `planted` |
-//! | S13 | a frame past its stream's cut is held, or comes late | R-ENTER, R-ACCEPT | `planted`, `scenarios` |
+//! | S3 | acknowledgements of another epoch | R-TAKE | `mutations`, `scenarios` |
+//! | S4 | acknowledgements after a ballot was promised | R-ACK | `mutations` |
+//! | S5 | a new stream that begins below what was accepted | R-CHOOSE, R-ACCEPT | `epoch_change`, `mutations` |
+//! | S6 | a stream is cut at the proposer's length, although another server holds more of it | R-CHOOSE | `mutations` |
+//! | S7 | a stream that stays open has no base, and the only other holder dies | R-CHOOSE | `mutations` |
+//! | S8 | a configuration is installed without its bases | R-ENTER | `mutations` |
+//! | S9 | a value is accepted whose bases only its proposer holds | R-PROPOSE, R-AGREE | `mutations` |
+//! | S10 | Paxos: (a) an accepted value is forgotten, (b) a lower ballot is accepted, (c) too few reports, (d) ballots are added up, (e) two propose under one ballot | R-CHOOSE, R-AGREE, R-LEARN | `mutations`, `scenarios` |
+//! | S11, S12 | a restarted server resumes as its predecessor, or its votes still count | R-ENTER, R-SNAP | `mutations` |
+//! | S13 | a frame past its stream's cut is held, or comes late | R-ENTER, R-ACCEPT | `mutations`, `scenarios` |
 //! | S14 | a clock set back below a promise | R-STAMP | `scenarios` |
 //! | S15 | a frame arrives before its predecessor | R-ACCEPT | `scenarios` |
 //! | S16 | a promise arrives before the frames that it covers | R-TAKE | `scenarios` |
-//! | S17 | a learner votes | R-SNAP | `planted` |
-//! | S18 | an admitted learner continues its predecessor's stream | R-CHOOSE | `planted` |
+//! | S17 | a learner votes | R-SNAP | `mutations` |
+//! | S18 | a promoted learner continues its predecessor's stream | R-CHOOSE | `mutations` |
 //! | S19 | a frame of a stream that is over everywhere else | R-FINISHED | by construction |
-//! | S20 | a lagging server needs frames that all others have discarded | R-SNAP | `planted` |
+//! | S20 | a lagging server needs frames that all others have truncated | R-SNAP | `mutations` |
 //! | S21 | a member that has promised a ballot installs a snapshot of its own epoch | R-SNAP | `timed` |
 //! | S22 | a stream closed by an epoch before the last still lacks frames | R-ACCEPT | `scenarios` |
 //! | S23 | the only source in a later epoch has delivered no more than the member that lags | R-JUMP | `timed` |
 //! | S24 | a snapshot has time stamps above the receiver's clock | R-SNAP | `scenarios` |
-//! | S25 | a member holds acknowledged frames beyond the position of a snapshot | R-SNAP | `planted` |
-//! | S26 | a snapshot without its sessions, or without how far its streams are delivered | R-SNAP | `planted` |
+//! | S25 | a member holds acknowledged frames beyond the position of a snapshot | R-SNAP | `mutations` |
+//! | S26 | a snapshot without its sessions, or without how far its streams are delivered | R-SNAP | `mutations` |
 //! | S27 | one request is stamped by two servers | the ledger | `scenarios` |
 //! | S28 | a report built from cached values | R-FENCE | by construction |
-//! | S29 | a promise made for an earlier stream of the same server | R-TAKE | `scenarios`, `planted` |
-//! | S30 | a member skips epochs, and lacks the bases of the one that it reaches | R-JUMP | `planted`, `timed` |
-//! | S31 | a wrong provisional answer: (a) a smaller entry arrives late, (b) the answering server dies, (d) that server is cut off | R-PROVISIONAL, R-CONFIRM | `scenarios`, `planted` |
-//! | S32 | all servers are killed and admitted again, one after the other | R-SNAP | `scenarios` |
+//! | S29 | a promise made for an earlier stream of the same server | R-TAKE | `scenarios`, `mutations` |
+//! | S30 | a member skips epochs, and lacks the bases of the one that it reaches | R-JUMP | `mutations`, `timed` |
+//! | S31 | a wrong provisional answer: (a) a smaller entry arrives late, (b) the answering server dies, (d) that server is cut off | R-PROVISIONAL, R-CONFIRM | `scenarios`, `mutations` |
+//! | S32 | all servers are killed and promoted again, one after the other | R-SNAP | `scenarios` |
 //! | S33 | only one server learns that a configuration is decided, passes it to another, and dies | R-CHOOSE | `scenarios` |
 //! | S34 | everybody suspects everybody for a second | R-FENCE | `timed` |
-//! | S35 | a server that flaps for a minute | back-off in `epoch::reopen`; what `measure` leaves out | `timed` |
+//! | S35 | a server that flaps for a minute | back-off in `epoch_change`; what `failure_detector` leaves out | `timed` |
 //! | S36 | a clock a second ahead, a second behind | R-STAMP | `timed` |
-//! | S37 | the first server dies while an instance forms; a majority forgets one | `genesis` | `scenarios` |
-//! | S38 | all servers lose their memory at once | `lost` | `tests/system` |
+//! | S37 | the first server dies while an instance forms; a majority forgets one | `membership::bootstrap` | `scenarios` |
+//! | S38 | all servers lose their state at once | `membership::instance_loss` | `tests/system` |
 //! | S39 | a learner lacks frames of a closed stream while the open ones go on | R-DELIVER | `scenarios` |
-//! | S40 | a joiner dies between its admission and its entering | R-SUSPECT | `timed` |
-//! | S41 | the leader of a change dies in the middle of it | R-FENCE | `timed` |
+//! | S40 | a learner is promoted, and dies before it installs that configuration | R-SUSPECT | `timed` |
+//! | S41 | the leader of an epoch change dies in the middle of it | R-FENCE | `timed` |
 //! | S42 | a server dies just after another's clock stepped | R-SUSPECT | `timed` |
 //! | S43 | two servers do not hear each other, the third hears both | relays | `timed` |
 //! | S44 | a later epoch is heard of before the votes for it | R-LEARN | `timed` |
-//! | S45 | a clock steps | `measure` | `timed` |
-//! | S46 | one peer far away, or all | `copies`, `protocol::distance` | `timed`, [`Faults::Far`] |
+//! | S45 | a clock steps | `failure_detector` | `timed` |
+//! | S46 | one peer far away, or all | `repair`, `failure_detector` | `timed`, [`Faults::Far`] |
 //! | S47 | a snapshot while nothing of an open stream is undelivered | R-SNAP | `scenarios` |
-//! | S48 | a change while a member has no room for the frames it needs first | R-ACK, R-DISCARD | [`Faults::Long`] |
-//! | S49 | a server has no room for the bases of the next configuration | R-DELIVER | [`Faults::Long`] |
-//! | S50 | a copy of a request comes after its client has ended the session | the ledger | `planted` |
+//! | S48 | an epoch change while a member has no capacity for the frames it needs first | R-ACK, R-DISCARD | [`Faults::Long`] |
+//! | S49 | a server has no capacity for the bases of the next configuration | R-DELIVER | [`Faults::Long`] |
+//! | S50 | a duplicate of a request arrives after its client has ended the session | the ledger | `mutations` |
 //! | S51 | servers are reconfigured one by one, or reverted half-way | R-LIMITS | [`Faults::All`] |
-//! | S52 | links silently drop every datagram above a length | `protocol::path` | `timed`, [`Faults::All`] |
-//! | S53 | recorded datagrams of any type, age and addressee are sent again | R-FRESH | `planted`, `scenarios`, [`Faults::All`], `tests/system` |
-//! | S54 | a virtual machine is restored from a snapshot | R-RESTORED | `protocol::fresh`, `tests/system` |
-//! | S55 | a server comes back at another address | `protocol::addresses` | [`Faults::All`] |
-//! | S60 | a member is away until its frames are gone, and then another dies | R-SNAP | `planted`, `timed`, `tests/system` |
-//! | S61 | two members copy from a source that dies | R-SNAP | `timed`, `tests/system` |
-//! | S62 | a server is asked to stop while one peer is dead and the other silent | R-LEAVE | `planted`, `timed`, `tests/system` |
-//! | S63 | a server is asked to stop while a peer is deaf, behind, copying, or has just died | R-LEAVE | `timed`, `tests/system` |
-//! | S64 | a crash while the others are in their back-off | `epoch::reopen` | `timed`, `tests/system` |
-//! | S65 | a learner asks one member for its place and dies; its successor is admitted, and pauses | `join::admit` | `timed` |
-//! | S70 | a retry comes after others have pushed its record out, or its id | R-ONCE | `scenarios`, `planted` |
+//! | S52 | links silently drop every datagram above a length | `transport::path_mtu` | `timed`, [`Faults::All`] |
+//! | S53 | recorded datagrams of any type, age and addressee are sent again | R-FRESH | `mutations`, `scenarios`, [`Faults::All`], `tests/system` |
+//! | S54 | a virtual machine is restored from a snapshot | R-RESTORED | `transport::anti_replay`, `tests/system` |
+//! | S55 | a server comes back at another address | `transport::peer_addresses` | [`Faults::All`] |
+//! | S60 | a member is away until its frames are gone, and then another dies | R-SNAP | `mutations`, `timed`, `tests/system` |
+//! | S61 | two members receive a snapshot from a source that dies | R-SNAP | `timed`, `tests/system` |
+//! | S62 | a server is asked to stop while one peer is dead and the other silent | R-LEAVE | `mutations`, `timed`, `tests/system` |
+//! | S63 | a server is asked to stop while a peer is deaf, behind, in a state transfer, or has just died | R-LEAVE | `timed`, `tests/system` |
+//! | S64 | a crash while the others are in their back-off | `epoch_change` | `timed`, `tests/system` |
+//! | S65 | a learner asks one member to promote it and dies; its successor is promoted, and pauses | `membership::promotion` | `timed` |
+//! | S70 | a retry comes after others have pushed its record out, or its id | R-ONCE | `scenarios`, `mutations` |
 //! | S71 | a first attempt comes last, from a server that was paused | R-ONCE | `scenarios` |
 //! | S80 | one server is far away or stutters; it recovers; it relapses | R-ASIDE | `timed`, [`Faults::All`], `tests/system` |
 //! | S81 | a quick server dies or stops while a slow one is set aside | R-ASIDE | `timed`, [`Faults::All`], `tests/system` |
@@ -150,7 +151,7 @@ pub enum Faults {
     /// In some, servers have slow links or stutter, and are set aside.
     All,
     /// All of the above for longer, under a load that keeps filling the frame memory, so that a returning server needs
-    /// discarded frames; as many servers as can be spared are killed at once.
+    /// truncated frames; as many servers as can be spared are killed at once.
     Long,
     /// [`Faults::All`], always with distances: round trips of 0.02 to 200 ms, equal or unequal.
     Far,
@@ -260,13 +261,13 @@ pub struct Tally {
     pub restarts: u64,
     /// Processes killed.
     pub crashes: u64,
-    /// Processes that shut down gracefully, so that a change of configuration closed their streams.
+    /// Processes that shut down gracefully, so that an epoch change closed their streams.
     pub drains: u64,
     /// Configurations that came after the first.
     pub epochs: u64,
-    /// Snapshots taken whole.
+    /// Snapshots received in full.
     pub snapshots: u64,
-    /// Restarted processes that took a snapshot.
+    /// Restarted processes that received a snapshot.
     pub restored: u64,
     /// Restarted processes that were killed or stopped while they still waited for their first snapshot.
     pub ended_unrestored: u64,
@@ -389,7 +390,7 @@ impl std::error::Error for Violation {}
 /// The first invariant that does not hold.
 ///
 /// # Panics
-/// If a core's own assertion fails: that is a violation too, and the core says which.
+/// If a replica's own assertion fails: that is a violation too, and the replica says which.
 pub fn run(schedule: &Schedule) -> Result<Tally, Box<Violation>> {
     runs::now_playing(schedule);
     let mut world = world::World::new(schedule);

@@ -31,7 +31,7 @@ pub(super) struct Record {
 
 /// What became of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Outcome {
     Numbered(u64),
     Repeated(u64),
     Refused(Refusal),
@@ -44,7 +44,7 @@ struct Session {
     /// Whether its client ended it. It cannot be created again, and its answers are kept only for comparison.
     ended: bool,
     highest: u64,
-    memory: BTreeMap<u64, Result<u64, (Refusal, Body)>>,
+    outcomes: BTreeMap<u64, Result<u64, (Refusal, Body)>>,
 }
 
 /// The reference ledger.
@@ -97,7 +97,7 @@ impl Model {
         (self.last() + 1).saturating_sub(self.limits.retain_entries as u64).max(self.gone).max(1)
     }
 
-    /// Takes the number that the next entry names.
+    /// Notes the number that the next entry names.
     pub(super) fn expect(&mut self, since: Option<u64>) {
         // Ids outlive their records only from one such entry to the next.
         let by_count = self.last().saturating_sub(self.limits.retain_entries as u64).max(self.forgotten);
@@ -132,7 +132,7 @@ impl Model {
 
     /// The number that answers a request, if one was given or found.
     pub(super) fn answer(&self, key: &Key) -> Option<u64> {
-        match self.sessions.get(&(key.0, key.1))?.memory.get(&key.2)? {
+        match self.sessions.get(&(key.0, key.1))?.outcomes.get(&key.2)? {
             Ok(order) => Some(*order),
             Err(_) => None,
         }
@@ -162,92 +162,93 @@ impl Model {
         retained.filter_map(|other| self.record(*other).map(|record| (*other, record.body.tx))).collect()
     }
 
-    /// Takes the next entry of the order. Its principal must leave `leaves` percent of the participant ids to others.
-    pub(super) fn deliver(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Fate {
-        let fate = self.judge(ts, key, body, leaves);
-        if leaves == 0 && fate != Fate::Ended {
+    /// Delivers the next entry of the order. Its principal must leave `leaves` percent of the participant ids to
+    /// others.
+    pub(super) fn deliver(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Outcome {
+        let outcome = self.evaluate(ts, key, body, leaves);
+        if leaves == 0 && outcome != Outcome::Ended {
             self.introduced.clear();
         }
-        if let Fate::Refused(why) = fate {
+        if let Outcome::Refused(why) = outcome {
             self.refusals.insert((key, body.tx, why));
         }
-        fate
+        outcome
     }
 
-    fn judge(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Fate {
+    fn evaluate(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Outcome {
         let (principal, session, request) = key;
         if body.participants.is_empty() && request == 0 && session.created.get() == 0 {
             let through = session.nonce.min(self.retained_from() - 1);
             self.known.retain(|id, _| self.sequences[id].last() > Some(&through));
             self.introduced.retain(|id, _| self.known.contains_key(id));
-            return Fate::Ended;
+            return Outcome::Ended;
         }
         if body.participants.is_empty() && request == 0 {
             let (principal, request, participants) = Default::default();
             let entry = Entry { ts: Timestamp::new(ts), principal, session, request, tx: body.tx, participants };
             Limits::of_entry(&entry).into_iter().for_each(|limits| self.limit(limits));
-            return Fate::Ended;
+            return Outcome::Ended;
         }
         let created = session.created.get();
         let known = self.sessions.get_mut(&(principal, session));
         if body.participants.is_empty() {
             known.into_iter().for_each(|held| held.ended = true);
-            return Fate::Ended;
+            return Outcome::Ended;
         }
         if known.is_some_and(|held| held.ended) {
-            return Fate::Refused(Refusal::SessionUnknown);
+            return Outcome::Refused(Refusal::SessionUnknown);
         }
         let is_new = !self.sessions.contains_key(&(principal, session));
         let too_old = created <= ts && ts - created >= self.limits.session_ttl.get();
         if is_new && (too_old || created.saturating_sub(ts) > 1_000_000_000) {
-            return Fate::Refused(Refusal::SessionUnknown);
+            return Outcome::Refused(Refusal::SessionUnknown);
         }
         let held = self.sessions.entry((principal, session)).or_default();
         if request + WINDOW as u64 <= held.highest {
-            return Fate::Refused(Refusal::WindowExceeded);
+            return Outcome::Refused(Refusal::WindowExceeded);
         }
-        match held.memory.get(&request) {
+        match held.outcomes.get(&request) {
             Some(Ok(order)) => {
                 let order = *order;
                 let same = self.record(order).is_some_and(|record| record.body == *body);
                 return if order < self.retained_from() {
-                    Fate::Refused(Refusal::WindowExceeded)
+                    Outcome::Refused(Refusal::WindowExceeded)
                 } else if same {
-                    Fate::Repeated(order)
+                    Outcome::Repeated(order)
                 } else {
-                    Fate::Refused(Refusal::RequestDiffers)
+                    Outcome::Refused(Refusal::RequestDiffers)
                 };
             }
-            Some(Err((why, refused))) if refused == body => return Fate::Refused(*why),
+            Some(Err((why, refused))) if refused == body => return Outcome::Refused(*why),
             _ => {}
         }
-        let fate = self.place(ts, principal, body, leaves);
-        let memory = match fate {
-            Fate::Numbered(order) | Fate::Repeated(order) => Ok(order),
-            Fate::Refused(why) => Err((why, body.clone())),
-            Fate::Ended => return fate,
+        let outcome = self.number(ts, principal, body, leaves);
+        let outcomes = match outcome {
+            Outcome::Numbered(order) | Outcome::Repeated(order) => Ok(order),
+            Outcome::Refused(why) => Err((why, body.clone())),
+            Outcome::Ended => return outcome,
         };
         if let Some(held) = self.sessions.get_mut(&(principal, session)) {
             held.highest = held.highest.max(request);
-            held.memory.insert(request, memory);
+            held.outcomes.insert(request, outcomes);
         }
-        fate
+        outcome
     }
 
-    fn place(&mut self, ts: u64, principal: u64, body: &Body, leaves: u8) -> Fate {
+    fn number(&mut self, ts: u64, principal: u64, body: &Body, leaves: u8) -> Outcome {
         let known = self.by_tx.get(&body.tx.bytes()).copied();
         if let Some(order) = known.filter(|order| *order >= self.retained_from()) {
             let same = self.record(order).is_some_and(|record| record.body == *body);
-            return if same { Fate::Repeated(order) } else { Fate::Refused(Refusal::TxDiffers) };
+            return if same { Outcome::Repeated(order) } else { Outcome::Refused(Refusal::TxDiffers) };
         }
         if self.since.is_some_and(|since| since < self.forgotten || known.is_some_and(|order| order > self.forgotten)) {
-            return Fate::Refused(Refusal::WindowExceeded);
+            return Outcome::Refused(Refusal::WindowExceeded);
         }
         let new = body.participants.iter().filter(|id| !self.known.contains_key(id)).count();
         let own = self.introduced.values().filter(|by| **by == principal).count();
         let not_of_others = (self.limits.participants + own).saturating_sub(self.known.len());
         if new > 0 && own + new > (not_of_others * usize::from(100 - leaves)).div_ceil(100) {
-            return Fate::Refused(Refusal::ParticipantsFull);
+            return Outcome::Refused(Refusal::ParticipantsFull);
         }
         let order = self.last() + 1;
         let mut seqs = Vec::with_capacity(body.participants.len());
@@ -263,7 +264,7 @@ impl Model {
         self.by_tx.insert(body.tx.bytes(), order);
         self.records.push(Record { ts, body: body.clone(), seqs });
         self.drop_records();
-        Fate::Numbered(order)
+        Outcome::Numbered(order)
     }
 }
 
@@ -272,24 +273,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_retry_is_no_new_record_and_another_body_is_told() {
+    fn a_retry_adds_no_record_and_another_body_is_refused() {
         let mut model = Model::new(Limits { participants: 3, retain_entries: 2, ..Limits::default() });
         let session = SessionId { created: Timestamp::new(5), nonce: 1 };
         let body = |tx, ids: &[u32]| Body { tx: TxId::new([tx; 16]), participants: ids.to_vec() };
-        assert_eq!(model.deliver(6, (1, session, 1), &body(1, &[1, 2]), 0), Fate::Numbered(1));
-        assert_eq!(model.deliver(7, (1, session, 1), &body(1, &[1, 2]), 0), Fate::Repeated(1));
-        assert_eq!(model.deliver(8, (1, session, 1), &body(2, &[1, 2]), 0), Fate::Refused(Refusal::RequestDiffers));
-        assert_eq!(model.deliver(9, (1, session, 2), &body(1, &[1, 2]), 0), Fate::Repeated(1));
-        assert_eq!(model.deliver(10, (1, session, 3), &body(1, &[2]), 0), Fate::Refused(Refusal::TxDiffers));
-        assert_eq!(model.deliver(11, (1, session, 4), &body(4, &[4, 5]), 0), Fate::Refused(Refusal::ParticipantsFull));
-        assert_eq!(model.deliver(12, (1, session, 4), &body(5, &[2]), 0), Fate::Numbered(2));
-        assert_eq!(model.deliver(13, (1, session, 5), &body(6, &[2, 3]), 0), Fate::Numbered(3));
+        assert_eq!(model.deliver(6, (1, session, 1), &body(1, &[1, 2]), 0), Outcome::Numbered(1));
+        assert_eq!(model.deliver(7, (1, session, 1), &body(1, &[1, 2]), 0), Outcome::Repeated(1));
+        assert_eq!(model.deliver(8, (1, session, 1), &body(2, &[1, 2]), 0), Outcome::Refused(Refusal::RequestDiffers));
+        assert_eq!(model.deliver(9, (1, session, 2), &body(1, &[1, 2]), 0), Outcome::Repeated(1));
+        assert_eq!(model.deliver(10, (1, session, 3), &body(1, &[2]), 0), Outcome::Refused(Refusal::TxDiffers));
+        assert_eq!(
+            model.deliver(11, (1, session, 4), &body(4, &[4, 5]), 0),
+            Outcome::Refused(Refusal::ParticipantsFull)
+        );
+        assert_eq!(model.deliver(12, (1, session, 4), &body(5, &[2]), 0), Outcome::Numbered(2));
+        assert_eq!(model.deliver(13, (1, session, 5), &body(6, &[2, 3]), 0), Outcome::Numbered(3));
         assert_eq!(
             model.history(2, 3, 16, model.retained_from()),
             [(2, TxId::new([5; 16]))],
             "number 1 is past retention"
         );
-        assert_eq!(model.deliver(14, (1, session, 1), &body(1, &[1, 2]), 0), Fate::Refused(Refusal::WindowExceeded));
+        assert_eq!(model.deliver(14, (1, session, 1), &body(1, &[1, 2]), 0), Outcome::Refused(Refusal::WindowExceeded));
         assert_eq!(
             (model.answer(&(1, session, 4)), model.record(2).map(|record| record.seqs.clone())),
             (Some(2), Some(vec![2]))

@@ -1,19 +1,19 @@
-//! Tests the tests: within a stated number of random schedules, each removed rule must be caught by the check that is
+//! Mutation tests: within a stated number of random schedules, each removed rule must be caught by the check that is
 //! meant for it. The same schedules with all rules are the control, and must pass.
 //!
 //! **Scripted instead**, in `scenarios`, because random schedules rarely or never trigger them:
 //! - well-timed acknowledgements of another epoch (I9);
 //! - frames past a cut (S13);
 //! - refused frames of a stream carried over from an earlier epoch (S22);
-//! - a snapshot that does not raise the clock (S24: the first time stamp of the stream opened on admission also raises
+//! - a snapshot that does not raise the clock (S24: the first time stamp of the stream opened on promotion also raises
 //!   it);
 //! - delivery past a closed stream that lacks a frame (S39);
-//! - omitting only ts0 (S5, in `epoch::choose`: the logical clock masks it);
+//! - omitting only ts0 (S5, in `epoch_change`: the logical clock masks it);
 //! - proposals under another server's ballot (S10 e);
-//! - pledges to several coordinators, or from only a majority (S37);
+//! - bootstrap votes for several coordinators, or from only a majority (S37);
 //! - a snapshot that lifts the fence (S21, in `timed`);
 //! - a stop on old news of a peer that has just died (S63, in `timed`);
-//! - a dead learner that is admitted over a live member (S65, in `timed`);
+//! - a dead learner that is promoted over a live member (S65, in `timed`);
 //! - a back-off that delays recovery (S64, in `timed`: it costs only time).
 //!
 //! **Rules that hold by construction** cannot be removed. Only a configuration creates a stream, never a frame, so a
@@ -28,7 +28,7 @@ use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 
 const SEED: u64 = 20_260_701;
 
-/// What a schedule violates: the rule and its values, or the message of a core's own assertion.
+/// What a schedule violates: the rule and its values, or the message of a replica's own assertion.
 fn violation(schedule: &Schedule) -> Option<String> {
     match catch_unwind(AssertUnwindSafe(|| run(schedule))) {
         Ok(outcome) => outcome.err().map(|violation| format!("{}: {}", violation.broken.rule, violation.broken.what)),
@@ -40,29 +40,29 @@ fn violation(schedule: &Schedule) -> Option<String> {
 }
 
 /// Plays schedules until one violates `check` with a message that contains `words`.
-fn is_caught(fault: RemovedRule, faults: Faults, most: u64, check: &str, words: &str) {
+fn is_caught(removed: RemovedRule, faults: Faults, most: u64, check: &str, words: &str) {
     let mut others = Vec::new();
     for at in 0..most {
         let seed = schedule_seed(SEED, at);
         let servers = if faults == Faults::Loss { servers_of(seed) } else { [3, 5][usize::from(at % 4 == 3)] };
-        let mode = if fault == RemovedRule::WithholdCorrections { Mode::Deadline } else { Mode::Quorum };
+        let mode = if removed == RemovedRule::WithholdCorrections { Mode::Deadline } else { Mode::Quorum };
         let control = Schedule { mode, ..Schedule::new(seed, servers, faults) };
-        let Some(seen) = violation(&Schedule { plant: Mutation::new(fault), ..control }) else { continue };
+        let Some(seen) = violation(&Schedule { plant: Mutation::new(removed), ..control }) else { continue };
         assert_eq!(violation(&control), None, "the control run of {control:?}");
         if seen.split_once(": ").is_some_and(|(rule, what)| rule == check && what.contains(words)) {
-            return println!("{fault:?}: after {} schedules, {seen:.200}", at + 1);
+            return println!("{removed:?}: after {} schedules, {seen:.200}", at + 1);
         }
         others.push(format!("{at}: {seen:.130}"));
     }
-    panic!("{fault:?} is not caught by {check} ({words}) within {most} schedules, only as {others:#?}");
+    panic!("{removed:?} is not caught by {check} ({words}) within {most} schedules, only as {others:#?}");
 }
 
 /// A test for each row: the rule that is removed, the faults, the most schedules, the check and words of its message.
 macro_rules! caught {
-    ($($test:ident: $fault:ident, $faults:ident, $most:literal, $check:literal, $words:literal;)*) => {
+    ($($test:ident: $removed:ident, $faults:ident, $most:literal, $check:literal, $words:literal;)*) => {
         $(#[test]
         fn $test() {
-            is_caught(RemovedRule::$fault, Faults::$faults, $most, $check, $words);
+            is_caught(RemovedRule::$removed, Faults::$faults, $most, $check, $words);
         })*
     };
 }
@@ -81,25 +81,25 @@ caught! {
     s5_stamps_below_what_was_accepted: StampAnywhere, All, 50, "I6", "stamps";
     s6_cuts_at_the_proposers_length: CutAtOwnLength, All, 500, "I5", "has base";
     s7_open_streams_without_a_base: NoBaseForOpen, All, 50, "I5", "has base";
-    s8_entering_without_the_bases: EnterWithoutBase, All, 500, "I3", "base";
+    s8_installing_without_the_bases: EnterWithoutBase, All, 500, "I3", "base";
     s9_accepting_without_the_bases: AcceptWithoutBase, All, 500, "I5", "held by";
-    s10_accepted_values_forgotten: ForgetAccepted, All, 1_000, "I1", "entered";
-    s10_lower_ballots_taken: TakeLowerBallots, All, 8_000, "I1", "entered";
+    s10_accepted_values_forgotten: ForgetAccepted, All, 1_000, "I1", "installed";
+    s10_lower_ballots_accepted: TakeLowerBallots, All, 8_000, "I1", "installed";
     s10_too_few_reports: TooFewReports, All, 500, "I5", "has base";
-    s10_ballots_added_up: AddUpBallots, All, 4_000, "I1", "entered";
-    s11_s12_a_place_resumed_after_a_snapshot: ResumePlace, All, 10, "I11", "has ended";
+    s10_ballots_added_up: AddUpBallots, All, 4_000, "I1", "installed";
+    s11_s12_a_predecessor_resumed_after_a_snapshot: ResumePlace, All, 10, "I11", "has ended";
     s13_streams_kept_past_their_cut: KeepPastCut, All, 500, "I1", "ends";
     s17_votes_of_learners: LearnerVotes, All, 10, "I9", "votes";
     s18_predecessors_streams_written_on: ContinueStream, All, 500, "defect", "rejects";
-    s20_gone_not_listened_to: IgnoreGone, Long, 500, "stuck", "lacks Some";
+    s20_gone_ignored: IgnoreGone, Long, 500, "stuck", "lacks Some";
     s25_a_snapshot_that_drops_held_frames: SnapshotDropsFrames, Long, 500, "I2", "held";
     s26_snapshots_without_what_is_delivered: SnapshotWithoutDone, All, 10, "assertion", "delivered";
     s26_snapshots_without_sessions: SnapshotWithoutSessions, All, 10, "defect", "rejects";
-    s29_promises_of_another_life_of_the_stream: PromiseOfOtherStream, All, 4_000, "R-TAKE", "promise";
+    s29_promises_of_another_incarnation_of_the_stream: PromiseOfOtherStream, All, 4_000, "R-TAKE", "promise";
     s30_votes_after_a_jump_without_the_bases: JumpWithoutBase, Long, 500, "I3", "base";
     s31_corrections_withheld: WithholdCorrections, All, 100, "a wrong answer stands", "";
     s50_sessions_that_begin_again_after_their_end: LedgerForgetsEnds, All, 200, "I7", "sessions";
-    s53_replays_that_reach_the_core: TakeReplays, All, 100, "I10", "takes";
+    s53_replays_that_reach_the_replica: TakeReplays, All, 100, "I10", "accepts";
     s60_a_member_that_forgets_when_it_is_behind: ForgetWhenBehind, All, 100, "I11", "discards";
-    s62_silence_taken_for_a_stop: SilenceMeansStop, All, 500, "R-LEAVE", "members are left";
+    s62_silence_mistaken_for_a_stop: SilenceMeansStop, All, 500, "R-LEAVE", "members are left";
 }

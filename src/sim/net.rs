@@ -5,11 +5,11 @@
 //! **Limits**: two copies of a datagram. **Not here**: what is in a datagram.
 use super::{Faults, Tally};
 
-/// A place in the network: servers by their place, and one for all clients.
+/// The endpoint of all clients. The endpoint of a server is its index.
 pub(super) const OUTSIDE: usize = crate::types::SERVERS_MAX;
-const PLACES: usize = OUTSIDE + 1;
+const ENDPOINTS: usize = OUTSIDE + 1;
 
-/// One direction between two places.
+/// One direction between two endpoints.
 #[derive(Clone, Copy, Debug, Default)]
 struct Link {
     delay_ns: u64,
@@ -29,7 +29,7 @@ struct Link {
 /// All links.
 #[derive(Debug)]
 pub(super) struct Network {
-    links: [[Link; PLACES]; PLACES],
+    links: [[Link; ENDPOINTS]; ENDPOINTS],
     faulty: bool,
     twice_ppm: u32,
     late_ppm: u32,
@@ -47,7 +47,7 @@ impl Network {
         let scale = [20_000, 20_000, 60_000, 200_000][rng.usize(0..4)];
         let loss_ppm = [10_000, 30_000, 80_000, 200_000][rng.usize(0..4)];
         let jitter = [1, 1, 3][rng.usize(0..3)];
-        let mut links = [[Link::default(); PLACES]; PLACES];
+        let mut links = [[Link::default(); ENDPOINTS]; ENDPOINTS];
         for link in links.iter_mut().flatten() {
             link.delay_ns = scale / 2 + rng.u64(0..scale);
             link.jitter_ns = jitter * scale;
@@ -90,10 +90,10 @@ impl Network {
         self.links[from][to].leak = (loss_ppm, until);
     }
 
-    /// All datagrams to and from `place` take longer before `until`.
-    pub(super) fn slow_down(&mut self, place: usize, delay_ns: u64, until: u64) {
-        for other in 0..PLACES {
-            (self.links[place][other].lag, self.links[other][place].lag) = ((delay_ns, until), (delay_ns, until));
+    /// All datagrams to and from `endpoint` take longer before `until`.
+    pub(super) fn slow_down(&mut self, endpoint: usize, delay_ns: u64, until: u64) {
+        for other in 0..ENDPOINTS {
+            (self.links[endpoint][other].lag, self.links[other][endpoint].lag) = ((delay_ns, until), (delay_ns, until));
         }
     }
 
@@ -140,7 +140,7 @@ impl Network {
 mod tests {
     use super::*;
 
-    /// Found by a schedule in which a link was mute for 2.9 s after the faults had ceased: all waited behind a straggler.
+    /// Otherwise a link could stay silent for seconds after the faults have ended.
     #[test]
     fn once_healed_nothing_waits_behind_a_straggler() {
         let (mut rng, mut tally) = (fastrand::Rng::with_seed(7), Tally::default());

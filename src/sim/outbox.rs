@@ -1,4 +1,4 @@
-//! What a core put out in one step, kept for the checks and for the network.
+//! A replica's output of one step, kept for the checks and for the network.
 use std::rc::Rc;
 
 use crate::protocol::ledger::Ledger;
@@ -29,10 +29,10 @@ pub(super) struct Answered {
     pub(super) record: Option<(u64, TxId, Vec<AnswerPart>)>,
 }
 
-/// A core's output in one step.
+/// A replica's output in one step.
 #[derive(Debug, Default)]
-pub(super) struct CoreOutput {
-    pub(super) letters: Vec<(To, Sender, Rc<[u8]>)>,
+pub(super) struct StepOutput {
+    pub(super) datagrams: Vec<(To, Sender, Rc<[u8]>)>,
     pub(super) answers: Vec<Answered>,
     /// Confirmations of provisional answers.
     pub(super) confirmed: Vec<(u32, RequestKey)>,
@@ -47,9 +47,9 @@ pub(super) struct CoreOutput {
     pub(super) slice: u32,
 }
 
-impl CoreOutput {
+impl StepOutput {
     pub(super) fn clear(&mut self) {
-        self.letters.clear();
+        self.datagrams.clear();
         self.answers.clear();
         self.confirmed.clear();
         self.refusals.clear();
@@ -59,9 +59,9 @@ impl CoreOutput {
     }
 }
 
-impl Outbox<u32> for CoreOutput {
+impl Outbox<u32> for StepOutput {
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]) {
-        self.letters.push((to, sender, body.into()));
+        self.datagrams.push((to, sender, body.into()));
     }
 
     fn answer(&mut self, waiter: u32, answer: &Answer<'_>) {

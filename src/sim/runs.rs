@@ -60,7 +60,7 @@ thread_local! {
     static PLAYING: Cell<Option<Schedule>> = const { Cell::new(None) };
 }
 
-/// The schedule that this thread is playing or played last, for reporting where a core's own assertion failed.
+/// The schedule that this thread is playing or played last, for reporting where a replica's own assertion failed.
 #[must_use]
 pub fn playing() -> Option<Schedule> {
     PLAYING.get()
@@ -70,16 +70,16 @@ pub(super) fn now_playing(schedule: &Schedule) {
     PLAYING.set(Some(*schedule));
 }
 
-/// Says which schedule it was when a core's own assertion unwinds through a run.
-struct TellOfPanic;
+/// Says which schedule it was when a replica's own assertion unwinds through a run.
+struct ReplayOnPanic;
 
-impl Drop for TellOfPanic {
+impl Drop for ReplayOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking()
             && let Some(schedule) = playing()
         {
             let line = format!("replay: {}\n", replay(&schedule));
-            let _nobody_to_tell = std::io::stderr().lock().write_all(line.as_bytes());
+            let _ignored = std::io::stderr().lock().write_all(line.as_bytes());
         }
     }
 }
@@ -117,10 +117,10 @@ pub fn recovery_times() -> Histogram<u64> {
         .expect("the bounds are in order and three digits are few")
 }
 
-/// Plays all schedules of a run on as many threads as there are processors. `progress` is told how many are done.
+/// Plays all schedules of a run on as many threads as there are processors. `progress` receives the number done.
 ///
 /// # Panics
-/// If a core's own assertion fails in a schedule.
+/// If a replica's own assertion fails in a schedule.
 pub fn run_all(campaign: &Campaign, progress: impl Fn(u64) + Sync) -> Report {
     let threads = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     let (next, done) = (AtomicU64::new(0), AtomicU64::new(0));
@@ -136,7 +136,7 @@ pub fn run_all(campaign: &Campaign, progress: impl Fn(u64) + Sync) -> Report {
             if at >= campaign.schedules || at > first_bad.load(Ordering::Relaxed) {
                 break;
             }
-            let told = TellOfPanic;
+            let guard = ReplayOnPanic;
             match run(&campaign.schedule(at)) {
                 Ok(more) => {
                     tally.add(&more);
@@ -151,7 +151,7 @@ pub fn run_all(campaign: &Campaign, progress: impl Fn(u64) + Sync) -> Report {
                     }
                 }
             }
-            drop(told);
+            drop(guard);
             // Relaxed: the count is only displayed.
             progress(done.fetch_add(1, Ordering::Relaxed) + 1);
         }

@@ -1,4 +1,4 @@
-//! A harness for scripted scenarios. The cores' datagrams wait in a queue (`table`) until the script delivers them.
+//! A harness for scripted scenarios. The replicas' datagrams wait in a queue until the script delivers them.
 use std::collections::BTreeMap;
 
 use crate::flow;
@@ -23,7 +23,7 @@ pub(super) const E: usize = 4;
 
 /// A queued datagram, with its sender and receiver.
 #[derive(Clone, Debug)]
-pub(super) struct Letter {
+pub(super) struct Datagram {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) sender: Sender,
@@ -32,7 +32,7 @@ pub(super) struct Letter {
     pub(super) body: Vec<u8>,
 }
 
-impl Letter {
+impl Datagram {
     /// Its header, if it has one.
     pub(super) fn header(&self) -> Option<Header> {
         messages(&self.body).find_map(|message| match message {
@@ -58,8 +58,8 @@ impl Letter {
 }
 
 #[derive(Debug, Default)]
-struct Table {
-    letters: Vec<(To, Sender, Vec<u8>)>,
+struct Output {
+    datagrams: Vec<(To, Sender, Vec<u8>)>,
     answers: Vec<(u32, u64)>,
     ends: Vec<(u32, End)>,
     refusals: Vec<(u32, Refused)>,
@@ -78,9 +78,9 @@ pub(super) enum End {
     Corrected(u64),
 }
 
-impl Outbox<u32> for Table {
+impl Outbox<u32> for Output {
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]) {
-        self.letters.push((to, sender, body.to_vec()));
+        self.datagrams.push((to, sender, body.to_vec()));
     }
     fn answer(&mut self, waiter: u32, answer: &Answer<'_>) {
         let order = answer.order.get();
@@ -107,14 +107,14 @@ impl Outbox<u32> for Table {
     }
 }
 
-/// The cores, their clocks, and all their output.
-pub(super) struct Lab {
-    pub(super) cores: Vec<Replica<u32>>,
+/// The replicas, their clocks, and all their output.
+pub(super) struct Sim {
+    pub(super) replicas: Vec<Replica<u32>>,
     /// What each server's cluster clock shows.
     pub(super) clocks: Vec<u64>,
     /// All servers' local clocks.
     pub(super) local: u64,
-    pub(super) table: Vec<Letter>,
+    pub(super) queue: Vec<Datagram>,
     pub(super) answers: Vec<(u32, u64)>,
     /// Provisional answers, confirmations and corrections, in the order they were sent.
     pub(super) ends: Vec<(u32, End)>,
@@ -123,9 +123,9 @@ pub(super) struct Lab {
     /// Of each server, the transactions it gave numbers to, in order.
     pub(super) delivered: BTreeMap<usize, String>,
     /// When each server asked to be called again.
-    pub(super) again: Vec<u64>,
+    pub(super) wake_at: Vec<u64>,
     /// The rule removed in processes made from now on.
-    pub(super) fault: Option<RemovedRule>,
+    pub(super) removed: Option<RemovedRule>,
     /// D of all servers; none: nobody is suspected.
     pub(super) bound: Option<Span>,
     /// Maximum number of outstanding provisional answers.
@@ -133,13 +133,13 @@ pub(super) struct Lab {
     /// The limits that new processes offer. With `None` they offer nothing and use `LIMITS`.
     pub(super) file: Option<Limits>,
     /// The features of new processes. Path probing is off unless a scenario tests it.
-    pub(super) speaks: Features,
+    pub(super) features: Features,
     /// No host has memory for more than its server took at start.
     pub(super) is_short: bool,
     /// The share of participant ids for servers that start from now on.
     pub(super) id_share: IdShare,
     /// How many requests new processes may have in flight, and their bytes for frames.
-    pub(super) room: (usize, usize),
+    pub(super) capacity: (usize, usize),
     /// Whether new processes have flow control.
     pub(super) has_flow: bool,
     /// The order number that requests name from now on (R-ONCE).
@@ -157,61 +157,61 @@ pub(super) const LIMITS: Limits = Limits {
     participants: 16,
 };
 
-impl Lab {
-    /// Fresh servers before genesis, with a rule removed or none.
-    pub(super) fn fresh(servers: usize, fault: Option<RemovedRule>) -> Self {
-        Self::fresh_with(servers, fault, 0, Features::ALL.without(Features::PATHS).without(Features::QUIET))
+impl Sim {
+    /// Servers before bootstrap, with a rule removed or none.
+    pub(super) fn fresh(servers: usize, removed: Option<RemovedRule>) -> Self {
+        Self::fresh_with(servers, removed, 0, Features::ALL.without(Features::PATHS).without(Features::QUIET))
     }
 
-    fn fresh_with(servers: usize, fault: Option<RemovedRule>, provisional_max: usize, speaks: Features) -> Self {
-        let mut lab = Self {
-            cores: Vec::new(),
+    fn fresh_with(servers: usize, removed: Option<RemovedRule>, provisional_max: usize, features: Features) -> Self {
+        let mut sim = Self {
+            replicas: Vec::new(),
             clocks: vec![1_000; servers],
             local: 1_000_000_000,
-            table: Vec::new(),
+            queue: Vec::new(),
             answers: Vec::new(),
             ends: Vec::new(),
             refusals: Vec::new(),
             events: Vec::new(),
             delivered: (0..servers).map(|server| (server, String::new())).collect(),
-            again: vec![0; servers],
-            fault,
+            wake_at: vec![0; servers],
+            removed,
             bound: None,
             provisional_max,
             file: None,
-            speaks,
+            features,
             is_short: false,
             id_share: IdShare::ALL,
-            room: (16, 60_000),
+            capacity: (16, 60_000),
             has_flow: false,
             since: None,
             lives: 0,
         };
-        for place in 0..servers {
-            let core = lab.process(place, servers);
-            lab.cores.push(core);
+        for index in 0..servers {
+            let replica = sim.process(index, servers);
+            sim.replicas.push(replica);
         }
-        lab
+        sim
     }
 
     /// Servers that have formed an instance, and offer these limits.
     pub(super) fn formed_with(servers: usize, file: Limits) -> Self {
-        let mut lab = Self::fresh(servers, None);
-        lab.file = Some(file);
-        (0..servers).for_each(|server| lab.restart(server));
-        lab.form()
+        let mut sim = Self::fresh(servers, None);
+        sim.file = Some(file);
+        (0..servers).for_each(|server| sim.restart(server));
+        sim.form()
     }
 
-    /// Servers that have formed an instance, all datagrams of it handed over.
-    pub(super) fn formed(servers: usize, fault: Option<RemovedRule>) -> Self {
-        Self::fresh(servers, fault).form()
+    /// Servers that have formed an instance, with all datagrams delivered.
+    pub(super) fn formed(servers: usize, removed: Option<RemovedRule>) -> Self {
+        Self::fresh(servers, removed).form()
     }
 
     /// Like `formed`, with provisional answers at time stamp + `bound`.
-    pub(super) fn formed_to_answer_in(bound: Span, fault: Option<RemovedRule>) -> Self {
-        let mut lab = Self::fresh_with(3, fault, 64, Features::ALL.without(Features::PATHS)).form();
-        lab.insure(bound);
-        lab
+    pub(super) fn formed_to_answer_in(bound: Span, removed: Option<RemovedRule>) -> Self {
+        let mut sim = Self::fresh_with(3, removed, 64, Features::ALL.without(Features::PATHS)).form();
+        sim.set_failure_timeout(bound);
+        sim
     }
 
     /// Like `formed`, with path probing.
@@ -220,22 +220,22 @@ impl Lab {
     }
 
     pub(super) fn form(mut self) -> Self {
-        let servers = self.cores.len();
-        let lab = &mut self;
-        (0..servers).for_each(|server| lab.turn(server));
-        lab.pass_all();
-        assert!(lab.cores.iter().all(Replica::is_member), "genesis needs no luck here");
+        let servers = self.replicas.len();
+        let sim = &mut self;
+        (0..servers).for_each(|server| sim.turn(server));
+        sim.pass_all();
+        assert!(sim.replicas.iter().all(Replica::is_member), "bootstrap succeeds without loss");
         self
     }
 
-    pub(super) fn process(&mut self, place: usize, servers: usize) -> Replica<u32> {
+    pub(super) fn process(&mut self, index: usize, servers: usize) -> Replica<u32> {
         self.lives += 1;
-        let plant = self.fault.map_or(Mutation::NONE, Mutation::new);
+        let plant = self.removed.map_or(Mutation::NONE, Mutation::new);
         let settings = self.file.and_then(|limits| Few::from_slice(&limits.words())).unwrap_or_default();
         let mut differ = [Differs::Never; SETTINGS_MAX];
         (0..settings.len()).for_each(|at| differ[at] = Differs::Limit(at));
         Replica::new(Settings {
-            me: ServerId::from_index(place).unwrap(),
+            me: ServerId::from_index(index).unwrap(),
             servers,
             seed: self.lives,
             table_seed: self.lives,
@@ -249,13 +249,13 @@ impl Lab {
             eps: Span::default(),
             max_ahead: Span::millis(2),
             min_gap: Span::millis(50),
-            inflight: self.room.0,
-            frames: self.room.1,
+            inflight: self.capacity.0,
+            frames: self.capacity.1,
             limits: self.file.unwrap_or(LIMITS),
             id_share: self.id_share,
             participant_ttl: None,
             flow: flow::Settings { is_on: self.has_flow, ..flow::Settings::default() },
-            speaks: self.speaks,
+            speaks: self.features,
             terms: Terms { servers: u8::try_from(servers).unwrap(), settings, ..Terms::default() },
             differ,
             remembered: Instance::NONE,
@@ -263,10 +263,10 @@ impl Lab {
         })
     }
 
-    /// The process at this place is replaced by a fresh one that remembers nothing.
+    /// Replaces a server's process with a stateless one.
     pub(super) fn restart(&mut self, server: usize) {
-        let servers = self.cores.len();
-        self.cores[server] = self.process(server, servers);
+        let servers = self.replicas.len();
+        self.replicas[server] = self.process(server, servers);
     }
 
     pub(super) fn at(&self, server: usize) -> Now {
@@ -274,27 +274,27 @@ impl Lab {
         Now { clock: Timestamp::new(self.clocks[server]), local, heard: local }
     }
 
-    fn with(&mut self, server: usize, act: impl FnOnce(&mut Replica<u32>, Now, &mut Table)) {
-        let (now, mut said) = (self.at(server), Table { is_short: self.is_short, ..Table::default() });
-        act(&mut self.cores[server], now, &mut said);
-        for (to, sender, body) in said.letters {
-            for to in super::check::receivers(to, server, self.cores.len()) {
-                self.table.push(Letter { from: server, to, sender, sent: now.clock, body: body.clone() });
+    fn with(&mut self, server: usize, act: impl FnOnce(&mut Replica<u32>, Now, &mut Output)) {
+        let (now, mut output) = (self.at(server), Output { is_short: self.is_short, ..Output::default() });
+        act(&mut self.replicas[server], now, &mut output);
+        for (to, sender, body) in output.datagrams {
+            for to in super::check::receivers(to, server, self.replicas.len()) {
+                self.queue.push(Datagram { from: server, to, sender, sent: now.clock, body: body.clone() });
             }
         }
-        self.answers.extend(said.answers);
-        self.ends.extend(said.ends);
-        self.refusals.extend(said.refusals);
-        self.events.extend(said.events.into_iter().map(|event| (server, event)));
-        let names = said.delivered.iter().map(|tx| char::from(tx.bytes()[0]));
+        self.answers.extend(output.answers);
+        self.ends.extend(output.ends);
+        self.refusals.extend(output.refusals);
+        self.events.extend(output.events.into_iter().map(|event| (server, event)));
+        let names = output.delivered.iter().map(|tx| char::from(tx.bytes()[0]));
         self.delivered.entry(server).or_default().extend(names);
     }
 
     /// A turn of a server.
     pub(super) fn turn(&mut self, server: usize) {
         let mut again = LocalTime::NEVER;
-        self.with(server, |core, now, said| again = core.turn(now, false, said));
-        self.again[server] = again.get();
+        self.with(server, |replica, now, output| again = replica.turn(now, false, output));
+        self.wake_at[server] = again.get();
     }
 
     /// Advances all clocks.
@@ -303,13 +303,13 @@ impl Lab {
         self.clocks.iter_mut().for_each(|clock| *clock += span.get());
     }
 
-    /// Runs a server's turn one beat later, so that it sends a header.
-    pub(super) fn beat(&mut self, server: usize) {
+    /// Runs a server's turn one heartbeat later, so that it sends a header.
+    pub(super) fn heartbeat(&mut self, server: usize) {
         self.local += Span::millis(10).get();
         self.turn(server);
     }
 
-    /// Request number `request` of the one session, for the transaction named by a letter; then a turn.
+    /// Request number `request` of the one session, for the transaction named by a character; then a turn.
     pub(super) fn ask(&mut self, server: usize, tx: char, request: u64) {
         let waiter = u32::try_from(server).unwrap() * 1_000 + u32::try_from(request).unwrap();
         self.ask_for(server, TxId::new([u8::try_from(tx).unwrap(); 16]), request, waiter);
@@ -321,10 +321,10 @@ impl Lab {
         self.turn(server);
     }
 
-    /// Like `ask_for`, without a turn, so more requests can join the same round.
+    /// Like `ask_for`, without the turn, so that several requests can share one.
     pub(super) fn ask_without_turn(&mut self, server: usize, tx: TxId, request: u64, waiter: u32) {
         let since = self.since;
-        self.with(server, |core, now, said| {
+        self.with(server, |replica, now, output| {
             let request = Request {
                 principal: Principal::new(1),
                 session: SessionId { created: Timestamp::new(900), nonce: 7 },
@@ -335,40 +335,40 @@ impl Lab {
                 instance: Instance::NONE,
                 is_retry: false,
             };
-            core.request_since(now, &request, since, waiter, said);
+            replica.request_since(now, &request, since, waiter, output);
         });
     }
 
     /// Delivers one datagram, then runs its receiver's turn.
-    pub(super) fn hand(&mut self, letter: &Letter) {
-        self.hand_all([letter]);
+    pub(super) fn deliver(&mut self, datagram: &Datagram) {
+        self.deliver_all([datagram]);
     }
 
-    /// Hands several datagrams to one server; then a turn of it.
-    pub(super) fn hand_all<'a>(&mut self, letters: impl IntoIterator<Item = &'a Letter>) {
+    /// Delivers several datagrams to one server; then a turn of it.
+    pub(super) fn deliver_all<'a>(&mut self, datagrams: impl IntoIterator<Item = &'a Datagram>) {
         let mut to = None;
-        for letter in letters {
-            self.with(letter.to, |core, now, said| {
-                let stamps = Stamps { sent: letter.sent, received: now.clock };
-                core.datagram(now, letter.sender, stamps, &letter.body, said);
+        for datagram in datagrams {
+            self.with(datagram.to, |replica, now, output| {
+                let stamps = Stamps { sent: datagram.sent, received: now.clock };
+                replica.datagram(now, datagram.sender, stamps, &datagram.body, output);
             });
-            to = Some(letter.to);
+            to = Some(datagram.to);
         }
-        self.turn(to.expect("something to hand over"));
+        self.turn(to.expect("a datagram to deliver"));
     }
 
     /// Removes and returns all queued datagrams from one server to another.
-    pub(super) fn take(&mut self, from: usize, to: usize) -> Vec<Letter> {
-        let (taken, left) = self.table.drain(..).partition(|letter| (letter.from, letter.to) == (from, to));
-        self.table = left;
+    pub(super) fn take(&mut self, from: usize, to: usize) -> Vec<Datagram> {
+        let (taken, left) = self.queue.drain(..).partition(|datagram| (datagram.from, datagram.to) == (from, to));
+        self.queue = left;
         taken
     }
 
     /// Delivers all queued datagrams from one server to another.
     pub(super) fn pass(&mut self, from: usize, to: usize) {
-        let letters = self.take(from, to);
-        assert!(!letters.is_empty(), "nothing lies there from server {} to {}", from + 1, to + 1);
-        letters.iter().for_each(|letter| self.hand(letter));
+        let datagrams = self.take(from, to);
+        assert!(!datagrams.is_empty(), "nothing is queued from server {} to {}", from + 1, to + 1);
+        datagrams.iter().for_each(|datagram| self.deliver(datagram));
     }
 
     /// Drops all queued datagrams from one server to another.
@@ -383,49 +383,49 @@ impl Lab {
     }
 
     /// Like `pass_all`, but drops the datagrams for which `arrives` is false.
-    pub(super) fn pass_if(&mut self, mut arrives: impl FnMut(&Letter) -> bool) {
+    pub(super) fn pass_if(&mut self, mut arrives: impl FnMut(&Datagram) -> bool) {
         for _ in 0..10_000 {
-            if self.table.is_empty() {
+            if self.queue.is_empty() {
                 return;
             }
-            let letter = self.table.remove(0);
-            if arrives(&letter) {
-                self.hand(&letter);
+            let datagram = self.queue.remove(0);
+            if arrives(&datagram) {
+                self.deliver(&datagram);
             }
         }
-        panic!("the servers never stop talking");
+        panic!("the servers never stop sending");
     }
 
-    /// Advances time by several beats and delivers all datagrams, so that repairs complete.
+    /// Advances time by several heartbeats and delivers all datagrams, so that repairs complete.
     pub(super) fn settle(&mut self) {
         self.settle_if(|_| true);
     }
 
     /// Like `settle`, but drops the datagrams for which `arrives` is false.
-    pub(super) fn settle_if(&mut self, arrives: impl Fn(&Letter) -> bool) {
+    pub(super) fn settle_if(&mut self, arrives: impl Fn(&Datagram) -> bool) {
         for _ in 0..8 {
-            for server in 0..self.cores.len() {
+            for server in 0..self.replicas.len() {
                 self.clocks[server] += 10_000;
-                self.beat(server);
+                self.heartbeat(server);
             }
             self.pass_if(&arrives);
         }
     }
 
     /// Sets D on all servers, so that silent servers are suspected from now on.
-    pub(super) fn insure(&mut self, bound: Span) {
+    pub(super) fn set_failure_timeout(&mut self, bound: Span) {
         self.bound = Some(bound);
-        self.cores.iter_mut().for_each(|core| core.set_insurance(Insurance::Fixed(bound)));
+        self.replicas.iter_mut().for_each(|replica| replica.set_insurance(Insurance::Fixed(bound)));
     }
 
-    /// The epoch that a server has entered.
+    /// The epoch that a server has installed.
     pub(super) fn epoch(&self, server: usize) -> u64 {
-        self.cores[server].configuration().map_or(0, |entered| entered.epoch.get().into())
+        self.replicas[server].configuration().map_or(0, |entered| entered.epoch.get().into())
     }
 
-    /// It has entered or follows a configuration, and its ledger is whole.
+    /// Whether it has installed or follows a configuration, and its ledger is complete.
     pub(super) fn has_ledger(&self, server: usize) -> bool {
-        self.cores[server].configuration().is_some() && !self.cores[server].is_taking()
+        self.replicas[server].configuration().is_some() && !self.replicas[server].is_taking()
     }
 
     /// What a server has given numbers to, in order.
@@ -439,7 +439,7 @@ impl Lab {
         let mut body = crate::wire::BodyWriter::new(&mut bytes);
         write(&mut body);
         let len = body.len();
-        let sender = self.cores[from].sender();
-        self.hand(&Letter { from, to, sender, sent: Timestamp::new(900), body: bytes[..len].to_vec() });
+        let sender = self.replicas[from].sender();
+        self.deliver(&Datagram { from, to, sender, sent: Timestamp::new(900), body: bytes[..len].to_vec() });
     }
 }

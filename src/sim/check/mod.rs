@@ -3,10 +3,10 @@
 //! **Why after every step.** A wrong order is then caught at its origin, with the values that show it.
 //! **Why it is cheap.** A step changes one server, so only its changes are compared: new frames with their author's
 //! originals, new deliveries with one list shared by all servers, and new answers with a reference ledger.
-//! **Invariants**: the reference data comes from the authors' cores, never from what a receiver says about other
+//! **Invariants**: the reference data comes from the authors' replicas, never from what a receiver says about other
 //! servers.
-//! **Limits**: one instance at a time. **Not here**: checking datagrams (`sent`) and answers to clients (`told`), the reference ledger
-//! (`model`).
+//! **Limits**: one instance at a time. **Not here**: checking datagrams (`sent`) and answers to clients (`replies`),
+//! the reference ledger (`model`).
 use std::collections::BTreeMap;
 
 use crate::protocol::configuration::Configuration;
@@ -17,8 +17,8 @@ use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since};
 
 use self::provisional::Given;
 use super::client::SimulatedClients;
-use super::model::{Body, Fate, Key, Model};
-use super::outbox::CoreOutput;
+use super::model::{Body, Key, Model, Outcome};
+use super::outbox::StepOutput;
 
 /// A rule that does not hold, and the values that show it.
 #[derive(Clone, Debug)]
@@ -70,10 +70,10 @@ struct Row {
     frames: Vec<Frame>,
     entries: Vec<Stamped>,
     /// The largest promise that any server has sent for it.
-    said: u64,
+    promised: u64,
     /// How many of its entries are in the common order.
     placed: usize,
-    /// Where it ends, once some server has entered a configuration that closed it.
+    /// Where it ends, once some server has installed a configuration that closed it.
     cut: Option<u64>,
 }
 
@@ -112,7 +112,7 @@ struct View {
     delivered: usize,
     last: u64,
     clock: u64,
-    /// The process, and whether its ledger is whole.
+    /// The process, and whether its ledger is complete.
     inc: Incarnation,
     whole: bool,
     /// Grows whenever it installs a snapshot.
@@ -135,7 +135,7 @@ pub(super) struct Checks {
     pub(super) instances: u32,
     /// The first configuration.
     pub(super) configuration: Option<Configuration>,
-    /// All configurations that any server entered.
+    /// All configurations that any server installed.
     entered: BTreeMap<Epoch, Configuration>,
     rows: Vec<Row>,
     index: BTreeMap<StreamId, usize>,
@@ -146,13 +146,13 @@ pub(super) struct Checks {
     views: [View; SERVERS_MAX],
     /// The processes that have ended.
     ended: Vec<Incarnation>,
-    /// By place and stream: the most frames that any process there ever held.
+    /// By server and stream: the most frames that any process there ever held.
     ever: [Vec<u64>; SERVERS_MAX],
     /// The largest order number answered anywhere.
     pub(super) answered: u64,
     /// Provisional answers.
     pub(super) given: Vec<Given>,
-    pub(super) places: idempotency::Places,
+    pub(super) numbers: idempotency::Numbers,
 }
 
 impl Checks {
@@ -172,7 +172,7 @@ impl Checks {
             ever: Default::default(),
             answered: 0,
             given: Vec::new(),
-            places: Default::default(),
+            numbers: Default::default(),
         }
     }
 
@@ -192,25 +192,25 @@ impl Checks {
         living.all(|view| view.delivered == self.order.len()) && self.rows.iter().all(|row| row.next().is_none())
     }
 
-    /// Records that the process at this place died. Its acknowledgements stay valid.
+    /// Records that the process of this server died. Its acknowledgements stay valid.
     pub(super) fn died(&mut self, server: usize) {
         self.ended.push(std::mem::take(&mut self.views[server]).inc);
     }
 
-    /// Whether a process at this place has entered a configuration and lives.
+    /// Whether a process of this server has installed a configuration and is alive.
     pub(super) fn is_living(&self, server: usize) -> bool {
         self.views[server].living
     }
 
     /// I1: one value per epoch; and never two instances with living members. I5: no configuration cuts off, or leaves
     /// out of its bases, what any server has delivered.
-    fn enter(&mut self, server: usize, configuration: &Configuration) -> Result<(), Broken> {
+    fn install(&mut self, server: usize, configuration: &Configuration) -> Result<(), Broken> {
         if self.configuration.is_some_and(|held| held.instance != configuration.instance) {
             let living = self.views.iter().position(|view| view.living);
             hold!(
                 living.is_none(),
                 "I1",
-                "server {} entered {configuration:?} while a member of {:?} lives (place {living:?})",
+                "server {} installed {configuration:?} while a member of {:?} lives (index {living:?})",
                 server + 1,
                 self.configuration
             );
@@ -227,7 +227,7 @@ impl Checks {
             hold!(
                 held == configuration,
                 "I1",
-                "epoch {}: server {} entered {configuration:?}, another {held:?}",
+                "epoch {}: server {} installed {configuration:?}, another {held:?}",
                 configuration.epoch,
                 server + 1
             );
@@ -259,7 +259,7 @@ impl Checks {
         if let Some(at) = self.index.get(&id) {
             return *at;
         }
-        self.rows.push(Row { id, frames: Vec::new(), entries: Vec::new(), said: 0, placed: 0, cut: None });
+        self.rows.push(Row { id, frames: Vec::new(), entries: Vec::new(), promised: 0, placed: 0, cut: None });
         let at = self.rows.len() - 1;
         self.index.insert(id, at);
         for (view, ever) in self.views.iter_mut().zip(&mut self.ever) {
@@ -273,17 +273,17 @@ impl Checks {
     pub(super) fn after(
         &mut self,
         server: usize,
-        core: &Replica<u32>,
-        said: &CoreOutput,
-        desk: &SimulatedClients,
+        replica: &Replica<u32>,
+        output: &StepOutput,
+        workload: &SimulatedClients,
     ) -> Result<(), Broken> {
-        self.step(server, core, said, desk)?;
-        let is_lost = said.events.iter().any(|event| matches!(event, Event::Lost { .. }));
+        self.step(server, replica, output, workload)?;
+        let is_lost = output.events.iter().any(|event| matches!(event, Event::Lost { .. }));
         let living = self.views.iter().filter(|view| view.living).count();
         let lives =
-            self.configuration.is_some_and(|held| living >= held.majority() && held.instance == core.instance());
+            self.configuration.is_some_and(|held| living >= held.majority() && held.instance == replica.instance());
         hold!(!is_lost || !lives, "I11", "server {} calls an instance with {living} members lost", server + 1);
-        let defect = said.events.iter().find(|event| matches!(event, Event::PeerDefect { .. }));
+        let defect = output.events.iter().find(|event| matches!(event, Event::PeerDefect { .. }));
         hold!(defect.is_none(), "defect", "server {} rejects what a peer has sent: {defect:?}", server + 1);
         Ok(())
     }
@@ -291,52 +291,52 @@ impl Checks {
     fn step(
         &mut self,
         server: usize,
-        core: &Replica<u32>,
-        said: &CoreOutput,
-        desk: &SimulatedClients,
+        replica: &Replica<u32>,
+        output: &StepOutput,
+        workload: &SimulatedClients,
     ) -> Result<(), Broken> {
-        if self.views[server].inc != core.sender().incarnation {
-            let is_new = !self.ended.contains(&core.sender().incarnation);
+        if self.views[server].inc != replica.sender().incarnation {
+            let is_new = !self.ended.contains(&replica.sender().incarnation);
             hold!(is_new, "I11", "server {} goes on as a process that has ended", server + 1);
-            let was_unused = said.events.contains(&Event::GaveUp { why: SnapshotReason::Unused });
+            let was_unused = output.events.contains(&Event::GaveUp { why: SnapshotReason::Unused });
             let is_member = self.views[server].living && !was_unused;
-            hold!(!is_member, "I11", "server {} is a member and discards its state: {:?}", server + 1, said.events);
-            self.views[server] = View { inc: core.sender().incarnation, ..View::default() };
+            hold!(!is_member, "I11", "server {} is a member and discards its state: {:?}", server + 1, output.events);
+            self.views[server] = View { inc: replica.sender().incarnation, ..View::default() };
         }
-        let Some(configuration) = core.configuration() else {
-            hold!(said.answers.is_empty(), "membership", "server {} answers without a configuration", server + 1);
+        let Some(configuration) = replica.configuration() else {
+            hold!(output.answers.is_empty(), "membership", "server {} answers without a configuration", server + 1);
             return Ok(());
         };
-        let installed = core.counters().catch_ups + core.counters().snapshots_taken;
+        let installed = replica.counters().catch_ups + replica.counters().snapshots_taken;
         let has_jumped = std::mem::replace(&mut self.views[server].installed, installed) != installed;
         if has_jumped {
             self.views[server].whole = false;
             self.release(server);
         }
-        if !core.is_member() {
-            return self.learner(server, core, said, desk);
+        if !replica.is_member() {
+            return self.learner(server, replica, output, workload);
         }
         let first = self.views[server].epoch.map_or(0, |epoch| epoch.get() + 1);
         for epoch in first..=configuration.epoch.get() {
-            match core.kept(Epoch::new(epoch)) {
-                Some(entered) => self.enter(server, entered)?,
+            match replica.kept(Epoch::new(epoch)) {
+                Some(entered) => self.install(server, entered)?,
                 None => hold!(has_jumped, "I1", "server {} skipped epoch {epoch}", server + 1),
             }
         }
         self.views[server].living = true;
         self.views[server].lens.resize(self.rows.len(), 0);
-        let (fence, before) = ((configuration.epoch, core.fence()), self.views[server].fence);
+        let (fence, before) = ((configuration.epoch, replica.fence()), self.views[server].fence);
         hold!(fence >= before, "I4", "the fence of server {} falls from {before:?} to {fence:?}", server + 1);
         self.views[server].fence = fence;
-        self.own_frames(server, core)?;
-        self.frames_held(server, core)?;
+        self.own_frames(server, replica)?;
+        self.frames_held(server, replica)?;
         self.bases_held(server, configuration)?;
-        self.letters(server, said)?;
-        self.promises_held(server, core)?;
-        self.acknowledgements(server, core, configuration)?;
-        self.follow(server, core, said, desk)?;
-        self.told(server, said, core.ledger().retained_from().get(), desk)?;
-        self.provisional(server, core.sender().incarnation, said, desk)
+        self.datagrams(server, output)?;
+        self.promises_held(server, replica)?;
+        self.acknowledgements(server, replica, configuration)?;
+        self.follow(server, replica, output, workload)?;
+        self.replies(server, output, replica.ledger().retained_from().get(), workload)?;
+        self.provisional(server, replica.sender().incarnation, output, workload)
     }
 
     /// Checks that a learner, or a member that lacks its bases after a jump, neither answers nor acknowledges, and that
@@ -344,68 +344,68 @@ impl Checks {
     fn learner(
         &mut self,
         server: usize,
-        core: &Replica<u32>,
-        said: &CoreOutput,
-        desk: &SimulatedClients,
+        replica: &Replica<u32>,
+        output: &StepOutput,
+        workload: &SimulatedClients,
     ) -> Result<(), Broken> {
-        hold!(said.answers.is_empty(), "membership", "server {} answers as a learner", server + 1);
-        let Some(configuration) = core.configuration() else { return Ok(()) };
+        hold!(output.answers.is_empty(), "membership", "server {} answers as a learner", server + 1);
+        let Some(configuration) = replica.configuration() else { return Ok(()) };
         if self.configuration.is_none_or(|held| held.instance != configuration.instance) {
             return Ok(());
         }
         let held = self.entered.get(&configuration.epoch);
         hold!(held == Some(configuration), "I1", "server {} follows {configuration:?}, not {held:?}", server + 1);
         if self.views[server].living {
-            self.own_frames(server, core)?;
+            self.own_frames(server, replica)?;
         }
         self.views[server].epoch = Some(configuration.epoch);
         self.views[server].lens.resize(self.rows.len(), 0);
-        self.frames_held(server, core)?;
-        self.letters(server, said)?;
-        self.promises_held(server, core)?;
-        self.acknowledgements(server, core, configuration)?;
-        if core.is_taking() {
-            hold!(said.merged.is_empty(), "I6", "server {} delivers before its ledger is whole", server + 1);
+        self.frames_held(server, replica)?;
+        self.datagrams(server, output)?;
+        self.promises_held(server, replica)?;
+        self.acknowledgements(server, replica, configuration)?;
+        if replica.is_taking() {
+            hold!(output.merged.is_empty(), "I6", "server {} delivers before its ledger is complete", server + 1);
             return Ok(());
         }
-        self.follow(server, core, said, desk)
+        self.follow(server, replica, output, workload)
     }
 
     /// Checks a step's deliveries, counting from the position of the last snapshot that the process installed.
     fn follow(
         &mut self,
         server: usize,
-        core: &Replica<u32>,
-        said: &CoreOutput,
-        desk: &SimulatedClients,
+        replica: &Replica<u32>,
+        output: &StepOutput,
+        workload: &SimulatedClients,
     ) -> Result<(), Broken> {
-        let Some(configuration) = core.configuration() else { return Ok(()) };
+        let Some(configuration) = replica.configuration() else { return Ok(()) };
         if !self.views[server].whole {
-            let told = said.merged.len() as u64;
-            let taken = core.ledger().delivered() - told;
-            let last = self.order.get(index(taken)).map_or(0, |at| at.last);
+            let reported = output.merged.len() as u64;
+            let restored = replica.ledger().delivered() - reported;
+            let last = self.order.get(index(restored)).map_or(0, |at| at.last);
             let view = &mut self.views[server];
-            hold!(taken >= view.delivered as u64, "I6", "server {} goes back to entry {taken}", server + 1);
+            hold!(restored >= view.delivered as u64, "I6", "server {} goes back to entry {restored}", server + 1);
             view.whole = true;
             // Its last record and hash are compared below.
-            (view.delivered, view.last) = (usize::try_from(taken).unwrap_or(usize::MAX), last.saturating_sub(1));
+            (view.delivered, view.last) = (usize::try_from(restored).unwrap_or(usize::MAX), last.saturating_sub(1));
         }
-        for (stream, ts) in &said.merged {
-            self.delivery(server, *stream, ts.get(), configuration, desk)?;
+        for (stream, ts) in &output.merged {
+            self.delivery(server, *stream, ts.get(), configuration, workload)?;
         }
-        let (told, seen) = (core.ledger().delivered(), self.views[server].delivered);
-        hold!(seen as u64 == told, "I6", "server {} delivered {told} entries, and told of {seen}", server + 1);
-        self.ledger(server, core)?;
-        self.places.check(server, said, desk)
+        let (reported, seen) = (replica.ledger().delivered(), self.views[server].delivered);
+        hold!(seen as u64 == reported, "I6", "server {} delivered {reported} entries, but reported {seen}", server + 1);
+        self.ledger(server, replica)?;
+        self.numbers.check(server, output, workload)
     }
 
     /// I2 and I8 at the author: a new frame's time stamps are above all earlier ones in its stream, above every promise
     /// and, while the stream is open, above everything delivered anywhere.
-    fn own_frames(&mut self, server: usize, core: &Replica<u32>) -> Result<(), Broken> {
-        let clock = core.hlc().get();
+    fn own_frames(&mut self, server: usize, replica: &Replica<u32>) -> Result<(), Broken> {
+        let clock = replica.hlc().get();
         hold!(clock >= self.views[server].clock, "hlc", "of server {} fell to {clock}", server + 1);
         self.views[server].clock = clock;
-        for stream in core.streams().iter().filter(|stream| stream.id.server.index() == server) {
+        for stream in replica.streams().iter().filter(|stream| stream.id.server.index() == server) {
             let at = self.row(stream.id);
             let row = &mut self.rows[at];
             // Frames of an earlier incarnation were checked when it made them.
@@ -419,11 +419,11 @@ impl Checks {
                 hold!(named, "I2", "frame {s} of {} names another", stream.id);
                 let first = frame.first_ts().get();
                 hold!(
-                    first > row.said,
+                    first > row.promised,
                     "I8",
                     "frame {s} of {} begins at {first}, though {} was promised",
                     stream.id,
-                    row.said
+                    row.promised
                 );
                 let mut offset = FRAME_HEAD_LEN;
                 while let Some((entry, next)) = EntryView::at(frame.bytes(), offset) {
@@ -457,9 +457,9 @@ impl Checks {
         Ok(())
     }
 
-    /// I2 at receivers: they hold exactly the author's frames, without a gap, and have discarded only delivered frames.
-    fn frames_held(&mut self, server: usize, core: &Replica<u32>) -> Result<(), Broken> {
-        for stream in core.streams() {
+    /// I2 at receivers: they hold exactly the author's frames, without a gap, and have truncated only delivered frames.
+    fn frames_held(&mut self, server: usize, replica: &Replica<u32>) -> Result<(), Broken> {
+        for stream in replica.streams() {
             let at = self.row(stream.id);
             let row = &self.rows[at];
             let view = &mut self.views[server];
@@ -474,7 +474,7 @@ impl Checks {
             );
             hold!(len <= row.frames.len() as u64, "I2", "server {} holds {len} frames of {}", server + 1, stream.id);
             view.lens[at] = len;
-            if core.is_member() {
+            if replica.is_member() {
                 self.ever[server][at] = self.ever[server][at].max(len);
             }
             for s in before + 1..=len {
@@ -499,7 +499,7 @@ impl Checks {
         Ok(())
     }
 
-    /// I3: a server that has entered a configuration holds, or held, all its bases.
+    /// I3: a server that has installed a configuration holds, or held, all its bases.
     fn bases_held(&mut self, server: usize, configuration: &Configuration) -> Result<(), Broken> {
         for of in configuration.rows() {
             let at = self.row(of.stream);
@@ -518,8 +518,8 @@ impl Checks {
     }
 
     /// R-TAKE: the promise that a server holds for a stream is below the first frame it lacks.
-    fn promises_held(&self, server: usize, core: &Replica<u32>) -> Result<(), Broken> {
-        for stream in core.streams().iter().filter(|stream| stream.fin().is_none()) {
+    fn promises_held(&self, server: usize, replica: &Replica<u32>) -> Result<(), Broken> {
+        for stream in replica.streams().iter().filter(|stream| stream.fin().is_none()) {
             let row = self.index.get(&stream.id).and_then(|at| self.rows.get(*at));
             let next = usize::try_from(stream.len().get()).ok();
             let next = row.zip(next).and_then(|(row, next)| row.frames.get(next));
@@ -541,10 +541,10 @@ impl Checks {
     fn acknowledgements(
         &mut self,
         server: usize,
-        core: &Replica<u32>,
+        replica: &Replica<u32>,
         configuration: &Configuration,
     ) -> Result<(), Broken> {
-        let Some(acks) = core.acks() else { return Ok(()) };
+        let Some(acks) = replica.acks() else { return Ok(()) };
         for id in (0..configuration.servers()).filter_map(ServerId::from_index) {
             for (counted, of) in acks.of(id).iter().zip(configuration.rows()) {
                 let at = self.row(of.stream);
@@ -568,7 +568,7 @@ impl Checks {
         stream: StreamId,
         ts: u64,
         configuration: &Configuration,
-        desk: &SimulatedClients,
+        workload: &SimulatedClients,
     ) -> Result<(), Broken> {
         let row = self.row(stream);
         let at = self.views[server].delivered;
@@ -582,7 +582,7 @@ impl Checks {
                 server + 1
             );
         } else {
-            self.place(server, row, ts, configuration, desk)?;
+            self.extend_order(server, row, ts, configuration, workload)?;
         }
         self.views[server].delivered += 1;
         let Placed { row, server: owner, ts, entry, .. } = self.order[at];
@@ -594,13 +594,13 @@ impl Checks {
     }
 
     /// Extends the common order with an entry that this server is the first to deliver.
-    fn place(
+    fn extend_order(
         &mut self,
         server: usize,
         row: usize,
         ts: u64,
         configuration: &Configuration,
-        desk: &SimulatedClients,
+        workload: &SimulatedClients,
     ) -> Result<(), Broken> {
         let next = |row: &Row| row.next().map(|entry| (entry.ts, row.id.server.index()));
         let smallest = self.rows.iter().filter_map(next).min();
@@ -622,8 +622,14 @@ impl Checks {
         hold!(before < Some((ts, owner)), "I6", "server {} delivers {ts} of {stream} after {before:?}", server + 1);
         for of in configuration.rows().iter().filter(|of| of.open && of.stream.server.index() != server) {
             let other = self.row(of.stream);
-            let said = self.rows[other].said.max(of.ts0.get());
-            hold!(said >= ts, "R-DELIVER", "server {} delivers {ts}; {} has promised {said}", server + 1, of.stream);
+            let promised = self.rows[other].promised.max(of.ts0.get());
+            hold!(
+                promised >= ts,
+                "R-DELIVER",
+                "server {} delivers {ts}; {} has promised {promised}",
+                server + 1,
+                of.stream
+            );
         }
         let entry = &self.rows[row].entries[self.rows[row].placed];
         let frame = entry.frame;
@@ -632,9 +638,9 @@ impl Checks {
         hold!(holders * 2 > servers, "I5", "frame {frame} of {stream}: delivered, held by {holders} of {servers}");
         let last = self.model.last();
         self.model.expect(entry.since.map(|since| last.saturating_sub(since.behind(OrderNo::new(last)))));
-        let fate = self.model.deliver(ts, entry.key, &entry.body, entry.leaves);
-        if let Fate::Numbered(order) = fate {
-            let floor = desk.floor(&entry.key, entry.body.tx);
+        let outcome = self.model.deliver(ts, entry.key, &entry.body, entry.leaves);
+        if let Outcome::Numbered(order) = outcome {
+            let floor = workload.floor(&entry.key, entry.body.tx);
             hold!(
                 floor.is_some_and(|floor| order > floor),
                 "real time",
@@ -655,9 +661,9 @@ impl Checks {
     }
 
     /// I7: at equal N the ledgers are equal, record by record and by their hash.
-    fn ledger(&mut self, server: usize, core: &Replica<u32>) -> Result<(), Broken> {
+    fn ledger(&mut self, server: usize, replica: &Replica<u32>) -> Result<(), Broken> {
         let (delivered, before) = (self.views[server].delivered, self.views[server].last);
-        let ledger = core.ledger();
+        let ledger = replica.ledger();
         let last = ledger.last_order().get();
         let expected = delivered.checked_sub(1).map_or(0, |at| self.order[at].last);
         hold!(last == expected, "I7", "server {} gave {last} of {expected} numbers to {delivered} entries", server + 1);
@@ -691,11 +697,11 @@ impl Checks {
             && parts
                 .iter()
                 .zip(known.body.participants.iter().zip(&known.seqs))
-                .all(|(told, (id, seq))| *told == (*id, *seq));
+                .all(|(reported, (id, seq))| *reported == (*id, *seq));
         hold!(
             known.ts == ts && known.body.tx == tx && same_parts,
             "I7",
-            "number {order} is told as {tx} at {ts} with {parts:?}; it is {known:?}"
+            "number {order} is reported as {tx} at {ts} with {parts:?}; it is {known:?}"
         );
         Ok(())
     }
@@ -706,10 +712,10 @@ fn index(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX).wrapping_sub(1)
 }
 
-/// The places that a datagram goes to.
+/// The indices of the servers that a datagram goes to.
 pub(super) fn receivers(to: To, from: usize, servers: usize) -> impl Iterator<Item = usize> {
-    (0..servers).filter(move |place| match to {
-        To::Others => *place != from,
-        To::One(one) => one.index() == *place,
+    (0..servers).filter(move |index| match to {
+        To::Others => *index != from,
+        To::One(one) => one.index() == *index,
     })
 }

@@ -3,14 +3,14 @@
 //! **Why separate.** A provisional answer cannot be judged when it is given. So it is stored until the same server
 //! delivers the entry. In that step, the server must confirm or correct it.
 //! **Invariants**: a request gets at most one provisional answer, across all servers and incarnations.
-//! **Not here**: certain answers (`told`), what a client does meanwhile (`client`).
+//! **Not here**: certain answers (`replies`), what a client does meanwhile (`client`).
 use super::replies::plain;
 use super::{Broken, Checks};
 use crate::protocol::replica::Standing;
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::sim::client::{Done, SimulatedClients};
 use crate::sim::model::Key;
-use crate::sim::outbox::{Answered, CoreOutput};
+use crate::sim::outbox::{Answered, StepOutput};
 use crate::sim::{STANDS, Tally};
 use crate::types::Incarnation;
 
@@ -36,7 +36,7 @@ impl Checks {
         self.given.iter_mut().filter(is_it).for_each(|given| given.due = true);
     }
 
-    /// A server has installed a snapshot. As after a crash, its clients must ask again for what is certain.
+    /// A server has installed a snapshot. As after a crash, its clients must retry to get a certain answer.
     pub(crate) fn release(&mut self, server: usize) {
         self.given.iter_mut().filter(|given| given.server == server).for_each(|given| given.ended = true);
     }
@@ -46,33 +46,33 @@ impl Checks {
         &mut self,
         server: usize,
         inc: Incarnation,
-        said: &CoreOutput,
-        desk: &SimulatedClients,
+        output: &StepOutput,
+        workload: &SimulatedClients,
     ) -> Result<(), Broken> {
-        for answer in said.answers.iter().filter(|answer| answer.standing == Standing::Provisional) {
-            let ask = desk.ask_of(answer.waiter);
+        for answer in output.answers.iter().filter(|answer| answer.standing == Standing::Provisional) {
+            let ask = workload.ask_of(answer.waiter);
             let before = self.given.iter().find(|given| given.ask == ask);
             hold!(before.is_none(), "R-PROVISIONAL", "server {} gives {answer:?} after {before:?}", server + 1);
             self.given.push(Given { server, inc, ask, answer: answer.clone(), due: false, ended: false });
         }
-        for (_, key) in &said.confirmed {
-            let right = self.end(server, inc, key, desk);
+        for (_, key) in &output.confirmed {
+            let right = self.end(server, inc, key, workload);
             hold!(right == Some(true), STANDS, "server {} confirms {key:?}: {right:?}", server + 1);
         }
-        for answer in said.answers.iter().filter(|answer| answer.standing != Standing::Provisional) {
-            let ended = self.end(server, inc, &answer.key, desk);
+        for answer in output.answers.iter().filter(|answer| answer.standing != Standing::Provisional) {
+            let ended = self.end(server, inc, &answer.key, workload);
             let corrects = answer.standing == Standing::Corrected;
             hold!(!corrects || ended.is_some(), "R-CONFIRM", "server {} corrects {answer:?}, never given", server + 1);
         }
-        for (_, refused) in &said.refusals {
-            self.end(server, inc, &refused.key, desk);
+        for (_, refused) in &output.refusals {
+            self.end(server, inc, &refused.key, workload);
         }
         let left =
             self.given.iter().find(|given| (given.server, given.inc, given.due) == (server, inc, true) && !given.ended);
         hold!(
             left.is_none(),
             STANDS,
-            "server {} has delivered what it answered, and does not say: {left:?}",
+            "server {} has delivered what it answered, but neither confirms nor corrects it: {left:?}",
             server + 1
         );
         Ok(())
@@ -80,24 +80,24 @@ impl Checks {
 
     /// Marks the provisional answer of a delivered entry as resolved. Returns whether it was right; `None` if there was
     /// none.
-    fn end(&mut self, server: usize, inc: Incarnation, key: &RequestKey, desk: &SimulatedClients) -> Option<bool> {
+    fn end(&mut self, server: usize, inc: Incarnation, key: &RequestKey, workload: &SimulatedClients) -> Option<bool> {
         let is_it = |given: &Given| given.due && !given.ended && given.answer.key == *key;
         let at = self.given.iter().position(|given| (given.server, given.inc) == (server, inc) && is_it(given))?;
         self.given[at].ended = true;
-        Some(self.is_right(&self.given[at].answer, desk))
+        Some(self.is_right(&self.given[at].answer, workload))
     }
 
-    fn is_right(&self, answer: &Answered, desk: &SimulatedClients) -> bool {
-        self.judge(answer, desk).is_ok()
+    fn is_right(&self, answer: &Answered, workload: &SimulatedClients) -> bool {
+        self.judge(answer, workload).is_ok()
     }
 
     /// At the end of a schedule, counts the provisional answers and the wrong ones that reached clients. Each of those
     /// must have been corrected.
-    pub(crate) fn count_provisional(&self, tally: &mut Tally, desk: &SimulatedClients) -> Result<(), Broken> {
+    pub(crate) fn count_provisional(&self, tally: &mut Tally, workload: &SimulatedClients) -> Result<(), Broken> {
         tally.provisional = self.given.len() as u64;
         for given in &self.given {
-            let ask = &desk.asks[given.ask];
-            if ask.held_until.is_some() && !self.is_right(&given.answer, desk) {
+            let ask = &workload.asks[given.ask];
+            if ask.held_until.is_some() && !self.is_right(&given.answer, workload) {
                 hold!(ask.done != Some(Done::Confirmed), STANDS, "a client believes {given:?}");
                 tally.corrected += 1;
             }

@@ -8,7 +8,7 @@ use crate::protocol::replica::{Refused, Standing};
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::sim::client::SimulatedClients;
 use crate::sim::model::Key;
-use crate::sim::outbox::{Answered, CoreOutput};
+use crate::sim::outbox::{Answered, StepOutput};
 use crate::types::Refusal;
 
 /// Converts a request key to the reference ledger's form.
@@ -18,43 +18,43 @@ pub(crate) fn plain(key: &RequestKey) -> Key {
 
 impl Checks {
     /// Checks the answers and refusals of one step.
-    pub(crate) fn told(
+    pub(crate) fn replies(
         &mut self,
         server: usize,
-        said: &CoreOutput,
+        output: &StepOutput,
         from: u64,
-        desk: &SimulatedClients,
+        workload: &SimulatedClients,
     ) -> Result<(), Broken> {
-        for answer in said.answers.iter().filter(|answer| answer.standing != Standing::Provisional) {
-            self.judge(answer, desk)
+        for answer in output.answers.iter().filter(|answer| answer.standing != Standing::Provisional) {
+            self.judge(answer, workload)
                 .map_err(|broken| Broken { what: format!("server {}: {}", server + 1, broken.what), ..broken })?;
             self.answered = self.answered.max(answer.order);
         }
-        for (waiter, refused) in &said.refusals {
-            self.refusal(server, *waiter, refused, from, desk)?;
+        for (waiter, refused) in &output.refusals {
+            self.refusal(server, *waiter, refused, from, workload)?;
         }
         Ok(())
     }
 
     /// Checks an answer against the entries delivered so far at any server.
-    pub(crate) fn judge(&self, answer: &Answered, desk: &SimulatedClients) -> Result<(), Broken> {
-        let (key, body, depth) = desk.attempt(answer.waiter);
-        hold!(plain(&answer.key) == key, "answers", "{:?} is answered to who asked {key:?}", answer.key);
+    pub(crate) fn judge(&self, answer: &Answered, workload: &SimulatedClients) -> Result<(), Broken> {
+        let (key, body, depth) = workload.attempt(answer.waiter);
+        hold!(plain(&answer.key) == key, "answers", "{:?} is answered to the sender of {key:?}", answer.key);
         let known = self.model.answer(&key);
         let order = answer.order;
         hold!(known == Some(order), "I7", "{key:?} is answered with number {order}; its number is {known:?}");
         hold!(answer.depth == depth, "answers", "asked for depth {depth} by {key:?}, answered to {}", answer.depth);
         let instance = self.configuration.map(|held| held.instance);
         hold!(Some(answer.instance) == instance, "answers", "an answer of instance {}", answer.instance);
-        let Some((ts, tx, told)) = &answer.record else {
+        let Some((ts, tx, answered)) = &answer.record else {
             return Err(Broken { rule: "answers", what: format!("there is no record of number {order}") });
         };
-        let parts: Vec<(u32, u64)> = told.iter().map(|part| (part.id, part.seq)).collect();
+        let parts: Vec<(u32, u64)> = answered.iter().map(|part| (part.id, part.seq)).collect();
         self.record(order, *ts, *tx, &parts)?;
         hold!(*tx == body.tx, "answers", "{key:?} asked for {}, is answered with {tx}", body.tx);
         let same = parts.iter().map(|(id, _)| *id).eq(body.participants.iter().copied());
         hold!(same, "answers", "{key:?} asked for participants {:?}, is answered with {parts:?}", body.participants);
-        for part in told {
+        for part in answered {
             let expected = self.model.history(part.id, order, usize::from(depth), answer.from);
             hold!(
                 part.history == expected,
@@ -74,32 +74,27 @@ impl Checks {
         waiter: u32,
         refused: &Refused,
         from: u64,
-        desk: &SimulatedClients,
+        workload: &SimulatedClients,
     ) -> Result<(), Broken> {
-        let (key, body, _) = desk.attempt(waiter);
-        let place = server + 1;
-        hold!(plain(&refused.key) == key, "answers", "server {place} refuses {:?} to who asked {key:?}", refused.key);
+        let (key, body, _) = workload.attempt(waiter);
+        let id = server + 1;
+        hold!(plain(&refused.key) == key, "answers", "server {id} refuses {:?} to the sender of {key:?}", refused.key);
         let why = refused.why;
         let has_cause = match why {
             Refusal::Overloaded | Refusal::NotMember | Refusal::NoQuorum => !refused.is_final,
             // No simulated session outgrows the window of 64, so only retention can cause this refusal.
             Refusal::WindowExceeded => {
                 let left = self.model.answer(&key).is_some_and(|order| order < from);
-                let is_late = desk.since(body.tx).is_some_and(|since| since.get() + 1 < from);
+                let is_late = workload.since(body.tx).is_some_and(|since| since.get() + 1 < from);
                 (left || is_late || self.model.was_refused(&key, body.tx, why)) && !refused.is_final
             }
             Refusal::WrongInstance => self.instances > 1,
-            Refusal::RequestDiffers => desk.bodies(&key) > 1,
+            Refusal::RequestDiffers => workload.bodies(&key) > 1,
             Refusal::TxDiffers | Refusal::ParticipantsFull => self.model.was_refused(&key, body.tx, why),
             Refusal::SessionUnknown => refused.is_final && self.model.has_ended(&key),
             _ => false,
         };
-        hold!(
-            has_cause,
-            "refusals",
-            "server {place} refuses {key:?} as {why} (final: {}) for no cause",
-            refused.is_final
-        );
+        hold!(has_cause, "refusals", "server {id} refuses {key:?} as {why} (final: {}) for no cause", refused.is_final);
         Ok(())
     }
 }

@@ -1,22 +1,22 @@
 //! Checks what a server sends to its peers: frames, promises, acknowledgements and votes (I2, I4, I8, I9).
 use super::{Broken, Checks, index};
-use crate::sim::outbox::CoreOutput;
+use crate::sim::outbox::StepOutput;
 use crate::types::{FrameNo, ROWS_MAX, SERVERS_MAX, StreamId, Timestamp};
 use crate::wire::header::Header;
 use crate::wire::path::PathMessage;
 use crate::wire::peer::{PeerMessage, Report, messages};
 
 impl Checks {
-    /// Checks the datagrams of a step. A datagram that left in pieces is also checked whole, since its receiver acts on
-    /// the promises and acknowledgements in it. A server sends all its pieces in one step, in order.
-    pub(super) fn letters(&mut self, server: usize, said: &CoreOutput) -> Result<(), Broken> {
+    /// Checks the datagrams of a step. A datagram that left in fragments is also checked whole, since its receiver acts
+    /// on the promises and acknowledgements in it. A server sends all its fragments in one step, in order.
+    pub(super) fn datagrams(&mut self, server: usize, output: &StepOutput) -> Result<(), Broken> {
         let mut joined = Vec::new();
-        for (_, _, letter) in &said.letters {
-            self.letter(server, letter)?;
-            if let Some(Ok(PeerMessage::Path(PathMessage::Piece(piece)))) = messages(letter).next() {
+        for (_, _, datagram) in &output.datagrams {
+            self.datagram(server, datagram)?;
+            if let Some(Ok(PeerMessage::Path(PathMessage::Piece(piece)))) = messages(datagram).next() {
                 joined.extend_from_slice(piece.bytes);
                 if piece.part + 1 == piece.parts {
-                    self.letter(server, &std::mem::take(&mut joined))?;
+                    self.datagram(server, &std::mem::take(&mut joined))?;
                 }
             }
         }
@@ -24,8 +24,8 @@ impl Checks {
     }
 
     /// Checks an outgoing datagram: frames are unaltered, promises hold, and acknowledged frames are held.
-    fn letter(&mut self, server: usize, letter: &[u8]) -> Result<(), Broken> {
-        for message in messages(letter) {
+    fn datagram(&mut self, server: usize, datagram: &[u8]) -> Result<(), Broken> {
+        for message in messages(datagram) {
             let Ok(message) = message else {
                 return Err(Broken { rule: "wire", what: format!("server {} sent {message:?}", server + 1) });
             };
@@ -70,7 +70,7 @@ impl Checks {
 
     fn header(&mut self, server: usize, header: &Header) -> Result<(), Broken> {
         let Some(configuration) = self.entered.get(&header.epoch).copied() else { return Ok(()) };
-        hold!(header.from.index() == server, "I9", "server {} speaks for {}", server + 1, header.from);
+        hold!(header.from.index() == server, "I9", "server {} sends a header as {}", server + 1, header.from);
         let named = configuration.incarnation(header.from) == Some(header.inc);
         hold!(named || header.acks.is_empty(), "R-ACK", "server {} acknowledges unnamed", server + 1);
         let reported = self.views[server].reported.filter(|(epoch, _)| *epoch == header.epoch);
@@ -119,7 +119,7 @@ impl Checks {
     fn promise(&mut self, of: StreamId, last: FrameNo, promise: Timestamp) -> Result<(), Broken> {
         let at = self.row(of);
         let row = &mut self.rows[at];
-        hold!(last.get() <= row.frames.len() as u64, "I8", "a promise speaks of frame {last} of {of}, never made");
+        hold!(last.get() <= row.frames.len() as u64, "I8", "a promise covers frame {last} of {of}, never made");
         let next = usize::try_from(last.get()).ok().and_then(|next| row.frames.get(next));
         hold!(
             next.is_none_or(|next| next.first_ts > promise.get()),
@@ -127,7 +127,7 @@ impl Checks {
             "{of} promised {promise} past frame {last}, the next begins at {:?}",
             next.map(|next| next.first_ts)
         );
-        row.said = row.said.max(promise.get());
+        row.promised = row.promised.max(promise.get());
         Ok(())
     }
 }

@@ -1,40 +1,40 @@
 //! Scenarios of a change of epoch.
 use crate::protocol::configuration::{Configuration, Row};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::sim::script::{A, B, C, Lab};
+use crate::sim::script::{A, B, C, Sim};
 use crate::types::{Epoch, Span};
 use crate::wire::config::CONFIG_LEN_MAX;
 use crate::wire::peer::Accept;
 
 /// S13. A stamps a, which all get, and b, which nobody gets before A is closed; then b comes to C after all.
-fn s13(fault: Option<RemovedRule>) -> u64 {
-    let mut lab = Lab::formed(3, fault);
-    lab.insure(Span::millis(100));
-    lab.ask(A, 'a', 1);
-    lab.pass_all();
-    lab.ask(A, 'b', 2);
-    let late = lab.take(A, C);
-    assert!(late.iter().any(|letter| !letter.frames().is_empty()));
-    lab.table.clear();
-    while lab.epoch(C) == 0 {
-        lab.settle_if(|letter| letter.from != A && letter.to != A);
+fn s13(removed: Option<RemovedRule>) -> u64 {
+    let mut sim = Sim::formed(3, removed);
+    sim.set_failure_timeout(Span::millis(100));
+    sim.ask(A, 'a', 1);
+    sim.pass_all();
+    sim.ask(A, 'b', 2);
+    let late = sim.take(A, C);
+    assert!(late.iter().any(|datagram| !datagram.frames().is_empty()));
+    sim.queue.clear();
+    while sim.epoch(C) == 0 {
+        sim.settle_if(|datagram| datagram.from != A && datagram.to != A);
     }
-    late.iter().for_each(|letter| lab.hand(letter));
+    late.iter().for_each(|datagram| sim.deliver(datagram));
     let of_a =
-        lab.cores[C].streams().iter().find(|stream| stream.id.server.index() == A).map(|stream| stream.store.len());
-    assert_eq!((lab.order(B), lab.order(C)), ("a", "a"));
+        sim.replicas[C].streams().iter().find(|stream| stream.id.server.index() == A).map(|stream| stream.store.len());
+    assert_eq!((sim.order(B), sim.order(C)), ("a", "a"));
     of_a.unwrap().get()
 }
 
-/// R-ACCEPT: past its cut a stream takes nothing any more.
+/// R-ACCEPT: a stream accepts nothing past its cut.
 #[test]
 fn s13_a_frame_past_the_cut_is_refused() {
     assert_eq!(s13(None), 1);
 }
 
-/// The same with such frames taken.
+/// The same with such frames accepted.
 #[test]
-fn s13_with_late_frames_taken_a_closed_stream_grows() {
+fn s13_with_late_frames_accepted_a_closed_stream_grows() {
     assert_eq!(s13(Some(RemovedRule::TakeFramesPastCut)), 2);
 }
 
@@ -42,44 +42,44 @@ fn s13_with_late_frames_taken_a_closed_stream_grows() {
 /// as anybody on the network could do. A still suspects both and has no quorum. A new header from B ends the suspicion,
 /// and the next shows that B also hears A.
 #[test]
-fn r_suspect_a_replay_says_nothing_of_who_lives() {
-    let mut lab = Lab::formed(3, None);
-    lab.insure(Span::millis(100));
+fn r_suspect_a_replay_does_not_prove_a_server_alive() {
+    let mut sim = Sim::formed(3, None);
+    sim.set_failure_timeout(Span::millis(100));
     let mut kept = Vec::new();
     for (server, tx) in [(A, 'a'), (B, 'b'), (C, 'c')] {
-        lab.ask(server, tx, 1);
-        while !lab.table.is_empty() {
-            let letter = lab.table.remove(0);
-            lab.hand(&letter);
-            kept.extend((letter.to == A).then_some(letter));
+        sim.ask(server, tx, 1);
+        while !sim.queue.is_empty() {
+            let datagram = sim.queue.remove(0);
+            sim.deliver(&datagram);
+            kept.extend((datagram.to == A).then_some(datagram));
         }
     }
-    assert!(kept.iter().any(|letter| letter.from == B) && kept.iter().any(|letter| letter.from == C));
-    let words = |lab: &Lab| (lab.cores[A].suspects(), lab.cores[A].has_quorum(lab.at(A)));
-    assert_eq!(words(&lab), (0, true));
+    assert!(kept.iter().any(|datagram| datagram.from == B) && kept.iter().any(|datagram| datagram.from == C));
+    let words = |sim: &Sim| (sim.replicas[A].suspects(), sim.replicas[A].has_quorum(sim.at(A)));
+    assert_eq!(words(&sim), (0, true));
     // Longer than twenty times D.
     for _ in 0..250 {
-        lab.clocks[A] += 10_000_000;
-        lab.beat(A);
-        kept.iter().for_each(|letter| lab.hand(letter));
-        lab.table.clear();
+        sim.clocks[A] += 10_000_000;
+        sim.heartbeat(A);
+        kept.iter().for_each(|datagram| sim.deliver(datagram));
+        sim.queue.clear();
     }
-    assert_eq!(words(&lab), (0b110, false));
-    lab.beat(B);
-    lab.pass(B, A);
-    assert_eq!(words(&lab), (0b100, false));
+    assert_eq!(words(&sim), (0b110, false));
+    sim.heartbeat(B);
+    sim.pass(B, A);
+    assert_eq!(words(&sim), (0b100, false));
     for (from, to) in [(A, B), (B, A)] {
-        lab.beat(from);
-        lab.pass(from, to);
+        sim.heartbeat(from);
+        sim.pass(from, to);
     }
-    assert_eq!(words(&lab), (0b100, true));
+    assert_eq!(words(&sim), (0b100, true));
 }
 
 /// S10 (e). Under the first ballot, which A owns, A proposes to B that nothing changes, and C proposes to A that C's
 /// stream closes.
-fn s10e(fault: Option<RemovedRule>) -> Lab {
-    let mut lab = Lab::formed(3, fault);
-    let entered = *lab.cores[A].configuration().unwrap();
+fn s10e(removed: Option<RemovedRule>) -> Sim {
+    let mut sim = Sim::formed(3, removed);
+    let entered = *sim.replicas[A].configuration().unwrap();
     let next =
         |rows: &[Row]| Configuration::new(Epoch::new(1), entered.instance, entered.incarnations(), rows).unwrap();
     let [a, b, c] = entered.rows() else { panic!("three streams") };
@@ -87,25 +87,25 @@ fn s10e(fault: Option<RemovedRule>) -> Lab {
     for (from, to, value) in [(A, B, next(entered.rows())), (C, A, closed)] {
         let mut buf = [0; CONFIG_LEN_MAX];
         let accept = Accept { epoch: Epoch::new(0), ballot: 3, value: value.body().view_in(&mut buf) };
-        lab.forge(from, to, |body| accept.put(body).unwrap());
+        sim.forge(from, to, |body| accept.put(body).unwrap());
     }
-    lab
+    sim
 }
 
 /// R-AGREE: a ballot has one owner, and nobody else proposes under it.
 #[test]
-fn s10_what_another_than_the_ballots_owner_proposes_is_not_accepted() {
-    let mut lab = s10e(None);
-    assert_eq!((lab.epoch(A), lab.epoch(B)), (0, 1));
-    lab.settle();
-    let first = |server: usize| lab.cores[server].kept(Epoch::new(1)).copied();
+fn s10_only_the_ballots_owner_may_propose() {
+    let mut sim = s10e(None);
+    assert_eq!((sim.epoch(A), sim.epoch(B)), (0, 1));
+    sim.settle();
+    let first = |server: usize| sim.replicas[server].kept(Epoch::new(1)).copied();
     assert!(first(A).is_some() && first(A) == first(B) && first(B) == first(C));
 }
 
 /// If any server may propose under a ballot, one epoch gets two configurations.
 #[test]
 fn s10_under_one_ballot_of_two_owners_there_are_two_configurations() {
-    let lab = s10e(Some(RemovedRule::TakeForeignBallots));
-    assert_eq!((lab.epoch(A), lab.epoch(B)), (1, 1));
-    assert_ne!(lab.cores[A].kept(Epoch::new(1)), lab.cores[B].kept(Epoch::new(1)));
+    let sim = s10e(Some(RemovedRule::TakeForeignBallots));
+    assert_eq!((sim.epoch(A), sim.epoch(B)), (1, 1));
+    assert_ne!(sim.replicas[A].kept(Epoch::new(1)), sim.replicas[B].kept(Epoch::new(1)));
 }

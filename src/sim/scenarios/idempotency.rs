@@ -2,7 +2,7 @@
 use crate::protocol::ledger::Limits;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::sim::script::{A, B, C, LIMITS, Lab, Letter};
+use crate::sim::script::{A, B, C, Datagram, LIMITS, Sim};
 use crate::types::{OrderNo, Refusal, Span, TxId};
 use crate::wire::Features;
 
@@ -12,17 +12,17 @@ const WIDE: Limits = Limits { retain_entries: 100, retain_parts: 64, ..LIMITS };
 const CANNOT_TELL: Result<u64, Refusal> = Err(Refusal::WindowExceeded);
 
 /// A cluster, and the last request number of its one session.
-struct Trial(Lab, u32);
+struct Trial(Sim, u32);
 
 impl Trial {
-    fn new(limits: Limits, fault: Option<RemovedRule>) -> Self {
-        let mut lab = Lab::fresh(3, fault);
-        lab.file = Some(limits);
-        (0..3).for_each(|server| lab.restart(server));
-        let mut lab = lab.form();
-        lab.insure(Span::millis(100));
-        lab.settle();
-        Self(lab, 0)
+    fn new(limits: Limits, removed: Option<RemovedRule>) -> Self {
+        let mut sim = Sim::fresh(3, removed);
+        sim.file = Some(limits);
+        (0..3).for_each(|server| sim.restart(server));
+        let mut sim = sim.form();
+        sim.set_failure_timeout(Span::millis(100));
+        sim.settle();
+        Self(sim, 0)
     }
 
     /// Sends a new request for a transaction, and returns its number.
@@ -59,7 +59,7 @@ impl Trial {
         self.0.restart(server);
         let is_whole = (0..100).any(|_| {
             self.0.settle();
-            self.0.cores.iter().all(Replica::is_safe_to_stop)
+            self.0.replicas.iter().all(Replica::is_safe_to_stop)
         });
         assert!(is_whole, "server {} is kept out", server + 1);
     }
@@ -67,20 +67,21 @@ impl Trial {
     /// Lets seconds pass, and returns whether the servers then check retries.
     fn checks_retries(&mut self) -> [bool; 3] {
         (0..20).for_each(|_| self.0.settle());
-        let stands = |server: usize| (self.0.cores[server].ledger().hash(), self.0.cores[server].ledger().ids_from());
+        let stands =
+            |server: usize| (self.0.replicas[server].ledger().hash(), self.0.replicas[server].ledger().ids_from());
         assert_eq!([stands(B), stands(C)], [stands(A); 2]);
-        [A, B, C].map(|server| self.0.cores[server].ledger().checks_retries())
+        [A, B, C].map(|server| self.0.replicas[server].ledger().checks_retries())
     }
 }
 
-type Arrives = fn(&Letter) -> bool;
+type Arrives = fn(&Datagram) -> bool;
 
 fn id(tx: char) -> TxId {
     TxId::new([u8::try_from(tx).unwrap(); 16])
 }
 
-fn s70(fault: Option<RemovedRule>) -> Result<u64, Refusal> {
-    let mut trial = Trial::new(FEW, fault);
+fn s70(removed: Option<RemovedRule>) -> Result<u64, Refusal> {
+    let mut trial = Trial::new(FEW, removed);
     assert_eq!(trial.ask(A, 'x', Some(0)), Ok(1));
     trial.others(7, |_| true);
     assert_eq!(trial.ask(B, 'x', Some(0)), Ok(1));
@@ -100,18 +101,18 @@ fn s70_ids_outlive_their_records_also_in_a_snapshot_and_go_when_the_limit_is_low
     assert_eq!(trial.ask(A, 'x', None), Ok(1));
     trial.others(80, |_| true);
     trial.restart(C);
-    assert_eq!(trial.0.cores[C].ledger().retained_from().get(), 18);
+    assert_eq!(trial.0.replicas[C].ledger().retained_from().get(), 18);
     assert_eq!((trial.ask(C, 'x', None), trial.ask(C, 'y', Some(0))), (CANNOT_TELL, Ok(82)));
     trial.0.file = Some(FEW);
     (0..3).for_each(|server| trial.restart(server));
-    assert_eq!((trial.checks_retries(), trial.0.cores[A].ledger().ids_from().get()), ([true; 3], 75));
+    assert_eq!((trial.checks_retries(), trial.0.replicas[A].ledger().ids_from().get()), ([true; 3], 75));
     assert_eq!((trial.ask(B, 'x', Some(0)), trial.ask(B, 'y', Some(0))), (CANNOT_TELL, Ok(82)));
 }
 
 /// C stamps the first attempt and is cut off. The retry is ordered and forgotten, and then C stamps its entry again.
-fn s71(fault: Option<RemovedRule>, since: Option<u64>) -> Result<u64, Refusal> {
-    let without_c: Arrives = |letter| letter.from != C && letter.to != C;
-    let mut trial = Trial::new(FEW, fault);
+fn s71(removed: Option<RemovedRule>, since: Option<u64>) -> Result<u64, Refusal> {
+    let without_c: Arrives = |datagram| datagram.from != C && datagram.to != C;
+    let mut trial = Trial::new(FEW, removed);
     let first = trial.send(C, id('x'), since);
     while trial.0.epoch(A) == 0 {
         trial.0.settle_if(without_c);
@@ -119,7 +120,7 @@ fn s71(fault: Option<RemovedRule>, since: Option<u64>) -> Result<u64, Refusal> {
     assert_eq!(trial.ask_if(A, id('x'), since, without_c), Ok(1));
     trial.others(8, without_c);
     assert_eq!(trial.checks_retries(), [true; 3]);
-    assert!(trial.0.cores[C].counters().restamped > 0);
+    assert!(trial.0.replicas[C].counters().restamped > 0);
     trial.reply(first)
 }
 
@@ -135,14 +136,14 @@ fn an_older_build_ends_the_rule_even_in_an_idle_cluster_and_the_last_upgrade_bri
     let mut trial = Trial::new(WIDE, None);
     assert_eq!(trial.ask(A, 'x', Some(0)), Ok(1));
     trial.others(70, |_| true);
-    let newer = trial.0.speaks;
-    trial.0.speaks = newer.without(Features::ONCE);
+    let newer = trial.0.features;
+    trial.0.features = newer.without(Features::ONCE);
     trial.restart(C);
-    assert_eq!((trial.checks_retries(), trial.0.cores[A].ledger().ids_from().get()), ([false; 3], 8));
+    assert_eq!((trial.checks_retries(), trial.0.replicas[A].ledger().ids_from().get()), ([false; 3], 8));
     assert_eq!((trial.ask(C, 'y', Some(0)), trial.ask(A, 'z', Some(70))), (Ok(72), Ok(73)));
-    assert_eq!(trial.ask(A, 'x', Some(0)), CANNOT_TELL, "a new server checks the token when it takes the request");
+    assert_eq!(trial.ask(A, 'x', Some(0)), CANNOT_TELL, "a new server checks the token when it receives the request");
     assert_eq!(trial.checks_retries(), [false; 3]);
-    trial.0.speaks = newer;
+    trial.0.features = newer;
     trial.restart(C);
     assert_eq!(trial.checks_retries(), [true; 3]);
     assert_eq!((trial.ask(C, 'x', Some(0)), trial.ask(B, 'y', Some(0))), (CANNOT_TELL, Ok(72)));
@@ -152,11 +153,11 @@ fn an_older_build_ends_the_rule_even_in_an_idle_cluster_and_the_last_upgrade_bri
 #[test]
 fn limits_change_while_a_member_lacks_only_this_rule() {
     let mut trial = Trial::new(WIDE, None);
-    trial.0.speaks = trial.0.speaks.without(Features::ONCE);
+    trial.0.features = trial.0.features.without(Features::ONCE);
     trial.restart(C);
     trial.0.file = Some(FEW);
     trial.restart(C);
-    trial.0.speaks = trial.0.speaks.with(Features::ONCE);
+    trial.0.features = trial.0.features.with(Features::ONCE);
     [A, B].into_iter().for_each(|server| trial.restart(server));
-    assert_eq!((trial.checks_retries(), trial.0.cores[A].ledger().limits()), ([false; 3], &FEW));
+    assert_eq!((trial.checks_retries(), trial.0.replicas[A].ledger().limits()), ([false; 3], &FEW));
 }

@@ -1,22 +1,22 @@
 //! S52: links that silently drop every datagram above a length.
 use super::{MS, Timed, US};
 use crate::protocol::replica::Event;
-use crate::sim::script::{A, B, C, Lab};
+use crate::sim::script::{A, B, C, Sim};
 use crate::types::{ServerId, Span};
 
-/// Requests of one round: their frame is longer than [`CARRIES`], and so is its datagram.
+/// Requests of one turn: their frame is longer than [`CARRIES`], and so is its datagram.
 const TOGETHER: usize = 14;
 const CARRIES: usize = 700;
 
 impl Timed {
-    /// Requests in one round, so that they share a frame.
+    /// Requests in one turn, so that they share a frame.
     fn ask_together(&mut self, server: usize) {
         for _ in 0..TOGETHER {
             let waiter = u32::try_from(self.asked.len()).unwrap();
             self.asked.push((self.now, server));
-            self.lab.ask_without_turn(server, Self::tx(waiter), u64::from(waiter) + 1, waiter);
+            self.sim.ask_without_turn(server, Self::tx(waiter), u64::from(waiter) + 1, waiter);
         }
-        self.lab.turn(server);
+        self.sim.turn(server);
         self.collect();
     }
 
@@ -29,7 +29,7 @@ impl Timed {
     }
 
     fn probing() -> Self {
-        let mut timed = Self::of(Lab::formed_to_probe(3), 50 * US);
+        let mut timed = Self::of(Sim::formed_to_probe(3), 50 * US);
         timed.rounds(300);
         timed
     }
@@ -41,11 +41,12 @@ impl Timed {
             Event::PathCarries { server, bytes, .. } if *at == from && *server == to => Some(*bytes),
             _ => None,
         };
-        self.lab.events.iter().filter_map(of).collect()
+        self.sim.events.iter().filter_map(of).collect()
     }
 }
 
-/// All links become narrow at once, under load. Frames that were built too long still arrive, and ordering continues.
+/// The MTU of all links drops at once, under load. Frames that were built too long still arrive, and ordering
+/// continues.
 #[test]
 fn s52_order_goes_on_when_no_link_carries_its_frames_any_more() {
     let mut timed = Timed::probing();
@@ -67,9 +68,9 @@ fn s52_order_goes_on_when_no_link_carries_its_frames_any_more() {
     assert_eq!(timed.took.len() - last, 100 * TOGETHER, "all is well again");
 }
 
-/// One link becomes narrow. All servers continue, and only that link is reported. Its repair is detected too.
+/// The MTU of one link drops. All servers continue, and only that link is reported. Its repair is detected too.
 #[test]
-fn s52_one_narrow_link_is_found_and_so_is_its_mend() {
+fn s52_one_low_mtu_is_detected_and_so_is_its_repair() {
     let mut timed = Timed::probing();
     timed.longest[A][B] = CARRIES;
     timed.rounds(300);
@@ -77,7 +78,7 @@ fn s52_one_narrow_link_is_found_and_so_is_its_mend() {
     timed.longest[A][B] = usize::MAX;
     timed.run(timed.now + Span::secs(11).get());
     assert_eq!(timed.found(A, B).len(), 2);
-    assert_eq!(timed.lab.cores[A].narrow_paths(), 0);
+    assert_eq!(timed.sim.replicas[A].narrow_paths(), 0);
 }
 
 /// A healthy, idle cluster sends no probes.

@@ -1,19 +1,20 @@
-//! R-QUIET: what it saves, and that nobody pays for it. Most tests play one schedule with the rule and without it.
+//! Delayed acknowledgements (R-QUIET): what they save, and that nobody pays for it. Most tests play one schedule with
+//! the rule and without it.
 use super::{MS, Timed, US};
 use crate::protocol::replica::{Answer, Event, Outbox, Refused, Replica, Sender, Stamps, To};
 use crate::protocol::requests::in_flight::RequestKey;
-use crate::sim::script::{A, B, C, Lab};
+use crate::sim::script::{A, B, C, Sim};
 use crate::types::Span;
 use crate::wire::Features;
 
 const WAY: u64 = 50 * US;
 
 /// A cluster that knows its delays from a light load at `authors`. The first `older` servers do not know the rule.
-fn cluster(servers: usize, older: usize, authors: &[usize]) -> Timed {
-    let mut lab = Lab::fresh(servers, None);
-    lab.speaks = Features::ALL.without(Features::PATHS);
-    (older..servers).for_each(|server| lab.restart(server));
-    let mut timed = Timed::of(lab.form(), WAY);
+fn warmed_up(servers: usize, older: usize, authors: &[usize]) -> Timed {
+    let mut sim = Sim::fresh(servers, None);
+    sim.features = Features::ALL.without(Features::PATHS);
+    (older..servers).for_each(|server| sim.restart(server));
+    let mut timed = Timed::of(sim.form(), WAY);
     timed.load(authors, MS, 1_503 * MS);
     timed.took.clear();
     timed.sent = 0;
@@ -21,7 +22,7 @@ fn cluster(servers: usize, older: usize, authors: &[usize]) -> Timed {
 }
 
 fn with_and_without<T>(servers: usize, authors: &[usize], play: impl Fn(&mut Timed) -> T) -> [T; 2] {
-    [0, servers].map(|older| play(&mut cluster(servers, older, authors)))
+    [0, servers].map(|older| play(&mut warmed_up(servers, older, authors)))
 }
 
 fn slowest(timed: &Timed) -> u64 {
@@ -33,7 +34,7 @@ fn troubles(timed: &Timed) -> u64 {
 }
 
 fn behind(timed: &Timed, server: usize) -> u64 {
-    timed.asked.len() as u64 - timed.lab.cores[server].ledger().last_order().get()
+    timed.asked.len() as u64 - timed.sim.replicas[server].ledger().last_order().get()
 }
 
 #[test]
@@ -43,7 +44,7 @@ fn an_entry_costs_two_datagrams_a_peer_and_one_round_trip_and_d_stays() {
             let before = troubles(timed);
             timed.load(authors, MS, 1_000 * MS);
             assert_eq!((timed.took.len(), slowest(timed), troubles(timed)), (1_000, 2 * WAY, before));
-            (timed.sent, timed.lab.cores.iter().map(Replica::bound).collect::<Vec<_>>())
+            (timed.sent, timed.sim.replicas.iter().map(Replica::bound).collect::<Vec<_>>())
         });
         println!("{servers} servers, asked {authors:?}: {} datagrams against {}", with.0, without.0);
         assert!(with.0 <= most && without.0 >= (1_000 * servers * (servers - 1)) as u64);
@@ -53,7 +54,7 @@ fn an_entry_costs_two_datagrams_a_peer_and_one_round_trip_and_d_stays() {
 
 #[test]
 fn one_older_server_makes_all_broadcast() {
-    let mut timed = cluster(3, 1, &[B]);
+    let mut timed = warmed_up(3, 1, &[B]);
     let before = troubles(&timed);
     for author in [A, B, C, B] {
         timed.load(&[author], 2 * WAY, 2 * WAY);
@@ -63,8 +64,8 @@ fn one_older_server_makes_all_broadcast() {
 }
 
 #[test]
-fn the_others_deliver_within_a_beat() {
-    let mut timed = cluster(3, 0, &[A]);
+fn the_others_deliver_within_a_heartbeat() {
+    let mut timed = warmed_up(3, 0, &[A]);
     let mut most = 0;
     for _ in 0..200 {
         timed.load(&[A], MS, MS);
@@ -78,9 +79,10 @@ fn the_others_deliver_within_a_beat() {
 #[test]
 fn acknowledgements_serve_as_heartbeats_only_if_every_peer_gets_them() {
     for (authors, beats) in [(&[A, B][..], 0..=10), (&[A], 90..=100)] {
-        let mut timed = cluster(3, 0, authors);
-        let broadcasts =
-            |timed: &Timed| timed.lab.cores[C].counters().headers_beat + timed.lab.cores[C].counters().headers_alone;
+        let mut timed = warmed_up(3, 0, authors);
+        let broadcasts = |timed: &Timed| {
+            timed.sim.replicas[C].counters().headers_beat + timed.sim.replicas[C].counters().headers_alone
+        };
         let before = broadcasts(&timed);
         // The limit on frames held back still forces one broadcast between two sketches.
         timed.load(authors, 4 * MS, 1_000 * MS);
@@ -94,7 +96,7 @@ fn waiting_on_purpose_is_no_lag() {
     let [with, without] = with_and_without(3, &[A], |timed| {
         let lags = (0..200).map(|turn| {
             timed.load(&[turn % 2], MS, (1 + turn as u64 / 100) * MS);
-            timed.lab.cores.iter_mut().map(|core| core.flow().stated()).max()
+            timed.sim.replicas.iter_mut().map(|replica| replica.flow().stated()).max()
         });
         lags.max().flatten()
     });
@@ -117,27 +119,33 @@ impl Outbox<u32> for Busy {
 }
 
 #[test]
-fn a_server_that_cannot_keep_up_withdraws_its_consent() {
-    let mut lab = cluster(3, 0, &[A]).lab;
-    lab.wait(Span::millis(10));
-    lab.turn(B);
-    let (letter, now) = (lab.table.iter().find(|letter| letter.to == C).unwrap(), lab.at(C));
-    let core = &mut lab.cores[C];
-    core.datagram(now, letter.sender, Stamps { sent: letter.sent, received: now.clock }, &letter.body, &mut Busy);
+fn a_server_that_cannot_keep_up_stops_delaying_acknowledgements() {
+    let mut sim = warmed_up(3, 0, &[A]).sim;
+    sim.wait(Span::millis(10));
+    sim.turn(B);
+    let (datagram, now) = (sim.queue.iter().find(|datagram| datagram.to == C).unwrap(), sim.at(C));
+    let replica = &mut sim.replicas[C];
+    replica.datagram(
+        now,
+        datagram.sender,
+        Stamps { sent: datagram.sent, received: now.clock },
+        &datagram.body,
+        &mut Busy,
+    );
     let consents = [(); 2].map(|()| {
-        core.turn(now, false, &mut Busy);
-        core.sender().speaks.has(Features::QUIET)
+        replica.turn(now, false, &mut Busy);
+        replica.sender().speaks.has(Features::QUIET)
     });
     assert_eq!(consents, [true, false]);
 }
 
 #[test]
 fn a_reader_waits_one_round_trip_and_then_sees_entries_at_once() {
-    let mut timed = cluster(3, 0, &[A]);
-    let waits = |timed: &Timed| timed.lab.cores[C].catches_up_until(timed.lab.at(C).local).is_some();
-    let (now, before) = (timed.lab.at(C).local, troubles(&timed));
-    timed.lab.cores[C].note_reader(now);
-    timed.lab.turn(C);
+    let mut timed = warmed_up(3, 0, &[A]);
+    let waits = |timed: &Timed| timed.sim.replicas[C].catches_up_until(timed.sim.at(C).local).is_some();
+    let (now, before) = (timed.sim.at(C).local, troubles(&timed));
+    timed.sim.replicas[C].note_reader(now);
+    timed.sim.turn(C);
     timed.collect();
     assert!(behind(&timed, C) > 0 && waits(&timed));
     timed.run(timed.now + 2 * WAY);
@@ -149,8 +157,8 @@ fn a_reader_waits_one_round_trip_and_then_sees_entries_at_once() {
 }
 
 #[test]
-fn a_heavy_load_ends_the_quiet_while_it_lasts() {
-    let mut timed = cluster(3, 0, &[A]);
+fn a_heavy_load_suspends_delayed_acknowledgements_while_it_lasts() {
+    let mut timed = warmed_up(3, 0, &[A]);
     let mut single = |every, length| {
         timed.load(&[A, B, C], every, length);
         let before = timed.counters(|of| of.headers_to_author);
@@ -162,7 +170,8 @@ fn a_heavy_load_ends_the_quiet_while_it_lasts() {
     assert!(single(MS, 150 * MS) > 30);
 }
 
-/// B needs a majority for A's entry before it can deliver its own. Three servers get A's entry after they have answered B.
+/// B needs a majority for A's entry before it can deliver its own. Three servers get A's entry after they have answered
+/// B.
 #[test]
 fn entries_that_cross_do_not_wait_longer() {
     let [with, without] = with_and_without(5, &[A, B], |timed| {
@@ -181,7 +190,7 @@ fn a_crash_costs_no_more() {
         let [with, without] = with_and_without(servers, authors, |timed| {
             (0..servers).for_each(|other| timed.cut(C, other));
             timed.load(&[A], 20 * MS, 20 * MS);
-            assert_eq!(timed.lab.epoch(A), 1);
+            assert_eq!(timed.sim.epoch(A), 1);
             slowest(timed)
         });
         assert!(with <= without, "{servers} servers: {with} ns against {without}");
@@ -192,10 +201,10 @@ fn a_crash_costs_no_more() {
 fn a_cut_link_costs_no_epoch_and_answers_come_within_d() {
     for cuts in [&[(A, B)][..], &[(B, A)], &[(A, B), (B, A)], &[(B, C), (C, B)]] {
         let [with, without] = with_and_without(3, &[A], |timed| {
-            let bound = timed.lab.cores[A].bound().unwrap().get();
+            let bound = timed.sim.replicas[A].bound().unwrap().get();
             cuts.iter().for_each(|(from, to)| timed.delay[*from][*to] = None);
             timed.load(&[A], 3 * MS, 300 * MS);
-            assert_eq!((timed.took.len(), timed.lab.epoch(A), behind(timed, B)), (100, 0, 0));
+            assert_eq!((timed.took.len(), timed.sim.epoch(A), behind(timed, B)), (100, 0, 0));
             (slowest(timed), bound)
         });
         println!("{cuts:?}: {with:?} against {without:?}");
@@ -204,8 +213,8 @@ fn a_cut_link_costs_no_epoch_and_answers_come_within_d() {
 }
 
 #[test]
-fn the_entry_of_an_author_that_died_after_one_copy_is_delivered_a_beat_later() {
-    let mut timed = cluster(3, 0, &[A]);
+fn the_entry_of_an_author_that_died_after_one_send_is_delivered_a_heartbeat_later() {
+    let mut timed = warmed_up(3, 0, &[A]);
     timed.cut(A, C);
     timed.ask(A);
     timed.cut(A, B);

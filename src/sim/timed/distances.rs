@@ -2,21 +2,21 @@
 use super::{MS, Timed, US};
 use crate::protocol::ledger::Limits;
 use crate::protocol::replica::{Insurance, Replica};
-use crate::sim::script::{A, B, C, LIMITS, Lab};
+use crate::sim::script::{A, B, C, LIMITS, Sim};
 use crate::types::Span;
 use crate::wire::Features;
 
 impl Timed {
     /// A cluster that has formed over links with these round trips, by sender and receiver.
     fn formed_apart(servers: usize, round_trip: impl Fn(usize, usize) -> u64) -> Self {
-        let mut lab = Lab::fresh(servers, None);
-        (lab.speaks, lab.room) = (Features::ALL, (8_192, 16 << 20));
-        lab.file = Some(Limits { retain_entries: 8_192, retain_parts: 8_192, ..LIMITS });
-        (0..servers).for_each(|server| lab.restart(server));
-        let mut timed = Self::of(lab, 0);
+        let mut sim = Sim::fresh(servers, None);
+        (sim.features, sim.capacity) = (Features::ALL, (8_192, 16 << 20));
+        sim.file = Some(Limits { retain_entries: 8_192, retain_parts: 8_192, ..LIMITS });
+        (0..servers).for_each(|server| sim.restart(server));
+        let mut timed = Self::of(sim, 0);
         timed.delay =
             (0..servers).map(|from| (0..servers).map(|to| Some(round_trip(from, to) / 2)).collect()).collect();
-        timed.until("all are members", 2_000 * MS, 0, |timed| timed.lab.cores.iter().all(Replica::is_member));
+        timed.until("all are members", 2_000 * MS, 0, |timed| timed.sim.replicas.iter().all(Replica::is_member));
         timed
     }
 
@@ -24,7 +24,7 @@ impl Timed {
     fn until(&mut self, what: &str, within: u64, per_ms: u64, is_done: impl Fn(&Self) -> bool) {
         let until = self.now + within;
         while !is_done(self) {
-            assert_eq!(self.lab.refusals.first(), None);
+            assert_eq!(self.sim.refusals.first(), None);
             assert!(self.now < until, "not within {within} ns: {what}");
             match MS.checked_div(per_ms) {
                 Some(every) => self.load(&[A, B], every, 2 * MS),
@@ -54,7 +54,7 @@ fn assert_steady(servers: usize, longest: u64, round_trip: impl Fn(usize, usize)
     // An idle cluster sends heartbeats more rarely.
     timed.run(timed.now + 2_000 * MS);
     assert_eq!(timed.counters(|counters| counters.suspicions), 0, "at a round trip of {longest} ns");
-    assert!(timed.lab.cores.iter().all(Replica::is_safe_to_stop) && timed.lab.epoch(A) == 0);
+    assert!(timed.sim.replicas.iter().all(Replica::is_safe_to_stop) && timed.sim.epoch(A) == 0);
 }
 
 /// From the first moment on: an entry takes one round trip, hardly a frame is resent, and nobody is suspected.
@@ -79,14 +79,14 @@ fn a_crash_costs_a_few_round_trips_and_the_server_rejoins_under_load() {
     timed.load(&[A, B], 250 * US, 1_000 * MS);
     let links = timed.delay.clone();
     (0..3).for_each(|other| timed.cut(C, other));
-    timed.until("its stream is closed", 8 * TRIP, 4, |timed| timed.lab.epoch(A).min(timed.lab.epoch(B)) == 1);
-    timed.lab.restart(C);
-    timed.lab.cores[C].set_insurance(Insurance::Measured);
-    (timed.delay, timed.lab.again[C]) = (links, 0);
-    timed.until("it rejoins", 40 * TRIP, 4, |timed| timed.lab.cores.iter().all(Replica::is_safe_to_stop));
+    timed.until("its stream is closed", 8 * TRIP, 4, |timed| timed.sim.epoch(A).min(timed.sim.epoch(B)) == 1);
+    timed.sim.restart(C);
+    timed.sim.replicas[C].set_insurance(Insurance::Measured);
+    (timed.delay, timed.sim.wake_at[C]) = (links, 0);
+    timed.until("it rejoins", 40 * TRIP, 4, |timed| timed.sim.replicas.iter().all(Replica::is_safe_to_stop));
     let took = timed.latencies(0);
     assert!(took[took.len() - 1] <= 8 * TRIP, "{:?} ns", took.last());
-    assert_eq!(timed.lab.epoch(A), 2);
+    assert_eq!(timed.sim.epoch(A), 2);
 }
 
 /// One lost datagram makes its receiver drop all frames beyond the reorder buffer.
@@ -100,7 +100,7 @@ fn a_loss_in_a_full_pipe_is_repaired_while_the_load_goes_on() {
     timed.delay[A][B] = link;
     timed.load(&[A], 100 * US, 8 * TRIP);
     let last = timed.took.last().unwrap().1;
-    assert!(last <= TRIP * 13 / 10 && timed.lab.epoch(A) == 0, "{last} ns");
+    assert!(last <= TRIP * 13 / 10 && timed.sim.epoch(A) == 0, "{last} ns");
 }
 
 #[test]
@@ -109,15 +109,16 @@ fn timeouts_follow_a_route_that_has_become_long() {
     timed.load(&[A, B, C], MS, 500 * MS);
     timed.delay = vec![vec![Some(100 * MS); 3]; 3];
     timed.run(timed.now + 8_000 * MS);
-    let (epoch, asked) = (timed.lab.epoch(A), timed.asked.len());
+    let (epoch, asked) = (timed.sim.epoch(A), timed.asked.len());
     timed.latencies(0);
     timed.load(&[A, B, C], MS, 1_000 * MS);
-    assert!(timed.latencies(asked).last() <= Some(&(260 * MS)) && timed.lab.epoch(A) == epoch);
-    let far = timed.lab.cores[B].sender().server;
-    assert_eq!(timed.lab.cores[A].round_trip(far), Some(Span::millis(200)));
+    assert!(timed.latencies(asked).last() <= Some(&(260 * MS)) && timed.sim.epoch(A) == epoch);
+    let far = timed.sim.replicas[B].sender().server;
+    assert_eq!(timed.sim.replicas[A].round_trip(far), Some(Span::millis(200)));
 }
 
-/// A shorter round trip makes entries late sooner, which a brief round must not miss (`protocol::chores` asserts it).
+/// A shorter round trip makes entries late sooner, which a turn that skips its timers must not miss (the replica
+/// asserts it).
 #[test]
 fn timeouts_follow_a_route_that_has_become_short_while_entries_wait() {
     for (before, after) in [(40 * MS, 4 * MS), (30 * MS, 2 * MS), (20 * MS, 6 * MS)] {
@@ -126,7 +127,7 @@ fn timeouts_follow_a_route_that_has_become_short_while_entries_wait() {
         timed.delay = vec![vec![Some(after / 2); 3]; 3];
         timed.load(&[A, B, C], MS, 500 * MS);
         timed.latencies(0);
-        let near = timed.lab.cores[B].sender().server;
-        assert_eq!((timed.lab.cores[A].round_trip(near), timed.lab.epoch(A)), (Some(Span::new(after)), 0));
+        let near = timed.sim.replicas[B].sender().server;
+        assert_eq!((timed.sim.replicas[A].round_trip(near), timed.sim.epoch(A)), (Some(Span::new(after)), 0));
     }
 }

@@ -2,7 +2,7 @@
 use super::{MS, Timed, US};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replica::{Event, Insurance, Replica};
-use crate::sim::script::{A, B, C, D, E, Lab};
+use crate::sim::script::{A, B, C, D, E, Sim};
 use crate::types::Refusal;
 
 /// The one-way delay of all links.
@@ -10,13 +10,13 @@ pub(super) const WAY: u64 = 25 * US;
 pub(super) const ROUND_TRIP: u64 = 2 * WAY;
 /// Requests of [`Timed::settled`].
 const SETTLED: usize = 5_000;
-/// The minimum time after which a client considers a server silent (`client::machine`).
+/// The minimum time after which a client considers a server silent (`client`).
 const NOTICE: u64 = 5 * MS;
 
 impl Timed {
     /// Some load at all servers, so that delays are known; all of it answered.
-    pub(super) fn settled(servers: usize, fault: Option<RemovedRule>) -> Self {
-        let mut timed = Self::of(Lab::formed(servers, fault), WAY);
+    pub(super) fn settled(servers: usize, removed: Option<RemovedRule>) -> Self {
+        let mut timed = Self::of(Sim::formed(servers, removed), WAY);
         let all: Vec<usize> = (0..servers).collect();
         timed.load(&all, 200 * US, 1_000 * MS);
         timed.run(timed.now + 5 * MS);
@@ -39,10 +39,10 @@ impl Timed {
 
     /// Restarts a server without state.
     pub(super) fn replace(&mut self, server: usize) {
-        self.lab.restart(server);
-        self.lab.cores[server].set_insurance(Insurance::Measured);
-        self.lab.again[server] = self.lab.local;
-        self.flying.retain(|_, letter| letter.to != server);
+        self.sim.restart(server);
+        self.sim.replicas[server].set_insurance(Insurance::Measured);
+        self.sim.wake_at[server] = self.sim.local;
+        self.flying.retain(|_, datagram| datagram.to != server);
         self.connect(server);
     }
 
@@ -57,12 +57,12 @@ impl Timed {
                 self.run(self.now + 5 * US);
             }
         }
-        panic!("it does not happen: {:?}", self.lab.cores.iter().map(Replica::changing).collect::<Vec<_>>());
+        panic!("it does not happen: {:?}", self.sim.replicas.iter().map(Replica::changing).collect::<Vec<_>>());
     }
 
     /// The longest D of these.
     pub(super) fn bound(&self, of: &[usize]) -> u64 {
-        of.iter().map(|server| self.lab.cores[*server].bound().unwrap().get()).max().unwrap()
+        of.iter().map(|server| self.sim.replicas[*server].bound().unwrap().get()).max().unwrap()
     }
 
     /// The highest latency of any request sent to these servers.
@@ -71,12 +71,12 @@ impl Timed {
     }
 
     fn has_quorum(&self) -> Vec<bool> {
-        (0..self.lab.cores.len()).map(|server| self.lab.cores[server].has_quorum(self.lab.at(server))).collect()
+        (0..self.sim.replicas.len()).map(|server| self.sim.replicas[server].has_quorum(self.sim.at(server))).collect()
     }
 
     /// All are members, and may be stopped.
     pub(super) fn is_whole(&self) -> bool {
-        self.lab.cores.iter().all(Replica::is_safe_to_stop)
+        self.sim.replicas.iter().all(Replica::is_safe_to_stop)
     }
 }
 
@@ -94,7 +94,7 @@ fn on_dedicated_hosts_a_crash_costs_less_than_ten_milliseconds() {
         timed.ask(victim);
         timed.load(&rest, 200 * US, NOTICE);
         let (again, waiter) = (rest[0], u32::try_from(request).unwrap());
-        timed.lab.ask_for(again, Timed::tx(waiter), u64::from(waiter) + 1, waiter);
+        timed.sim.ask_for(again, Timed::tx(waiter), u64::from(waiter) + 1, waiter);
         timed.collect();
         timed.load(&rest, 200 * US, 200 * MS);
         timed.run(timed.now + 5 * MS);
@@ -108,15 +108,15 @@ fn on_dedicated_hosts_a_crash_costs_less_than_ten_milliseconds() {
     }
 }
 
-/// An admission waits for the gap after the last change, however early the new process has caught up.
+/// A promotion waits for the gap after the last change, however early the new process has caught up.
 #[test]
-fn an_admission_keeps_its_distance_from_the_last_change() {
+fn a_promotion_keeps_its_distance_from_the_last_change() {
     let mut timed = Timed::settled(3, None);
     timed.lose(C);
-    timed.load_until(&[A, B], |timed| timed.lab.epoch(A) == 1);
+    timed.load_until(&[A, B], |timed| timed.sim.epoch(A) == 1);
     let changed = timed.now;
     timed.replace(C);
-    timed.load_until(&[A, B], |timed| timed.lab.epoch(A) == 2);
+    timed.load_until(&[A, B], |timed| timed.sim.epoch(A) == 2);
     let gap = timed.now - changed;
     assert!((49 * MS..60 * MS).contains(&gap), "{gap} ns");
 }
@@ -132,15 +132,15 @@ fn servers_that_hear_each_other_one_way_only_have_no_quorum_and_say_so() {
     }
     timed.load(&[A, B, C], 5 * MS, 500 * MS);
     assert_eq!(timed.has_quorum(), [false; 3]);
-    assert!(timed.lab.cores.iter().all(|core| core.configuration().unwrap().epoch.get() == 0));
+    assert!(timed.sim.replicas.iter().all(|replica| replica.configuration().unwrap().epoch.get() == 0));
     // A hears B, which does not hear A.
-    let of_b = timed.lab.cores[B].sender().server;
-    let deaf_for = timed.lab.local - timed.lab.cores[A].heard_by(of_b).get();
+    let of_b = timed.sim.replicas[B].sender().server;
+    let deaf_for = timed.sim.local - timed.sim.replicas[A].heard_by(of_b).get();
     assert!(deaf_for > 400 * MS, "{deaf_for} ns");
-    timed.lab.refusals.clear();
+    timed.sim.refusals.clear();
     for server in [A, B, C] {
         timed.ask(server);
-        let (_, refused) = timed.lab.refusals.last().expect("told at once");
+        let (_, refused) = timed.sim.refusals.last().expect("answered at once");
         assert_eq!(refused.why, Refusal::NoQuorum);
     }
     [A, B, C].into_iter().for_each(|server| timed.connect(server));
@@ -163,13 +163,13 @@ fn one_link_that_fails_one_way_costs_no_epoch() {
     timed.load(&[A, B, C], 500 * US, 500 * MS);
     timed.run(timed.now + 5 * MS);
     assert_eq!((timed.took.len(), timed.has_quorum()), (1_000, vec![true; 3]));
-    assert!(timed.lab.cores.iter().all(|core| core.configuration().unwrap().epoch.get() == 0), "an epoch");
+    assert!(timed.sim.replicas.iter().all(|replica| replica.configuration().unwrap().epoch.get() == 0), "an epoch");
     assert!(timed.longest(&[A, B, C]) <= bound, "{} ns with D {bound} ns", timed.longest(&[A, B, C]));
 }
 
 /// R-DISCARD: for half a second nobody hears C, while C hears one or both others. Its stream is closed and it makes no
 /// progress, but it is alive. Keeping frames for it must not stop the order when the others' memory is full. C finds
-/// that frames are gone, and installs a snapshot. Found on real servers at 20,000 requests a second.
+/// that frames are gone, and installs a snapshot.
 #[test]
 fn a_server_that_nobody_hears_stops_nobody_and_is_a_member_again() {
     for hears_a in [Some(WAY), None] {
@@ -180,8 +180,8 @@ fn a_server_that_nobody_hears_stops_nobody_and_is_a_member_again() {
         timed.load_until(&[A, B], Timed::is_whole);
         timed.run(timed.now + 5 * MS);
         assert_eq!(timed.took.len(), timed.asked.len() - SETTLED, "all answered");
-        let last = timed.lab.cores[A].ledger().last_order();
-        assert!(timed.lab.cores.iter().all(|core| core.ledger().last_order() == last));
+        let last = timed.sim.replicas[A].ledger().last_order();
+        assert!(timed.sim.replicas.iter().all(|replica| replica.ledger().last_order() == last));
     }
 }
 
@@ -189,8 +189,8 @@ fn a_server_that_nobody_hears_stops_nobody_and_is_a_member_again() {
 /// lacks. A dies, then C returns. Only B holds the whole order, and keeps it for C however full its memory is, so that
 /// the order does not wait for a snapshot.
 #[test]
-fn who_lacks_what_one_other_holds_gets_it_though_memory_is_full() {
-    // There is room for 102 frames. Frames discarded before A is suspected are lost.
+fn the_last_holder_keeps_frames_for_a_lagging_member_though_memory_is_full() {
+    // The log holds 102 frames. Frames truncated before A is suspected are lost.
     for (held, is_heard) in [(50, true), (70, true), (90, true), (50, false), (70, false)] {
         let mut timed = Timed::settled(3, None);
         timed.lose(C);
@@ -198,7 +198,7 @@ fn who_lacks_what_one_other_holds_gets_it_though_memory_is_full() {
             (timed.delay[C][A], timed.delay[C][B]) = (Some(WAY), Some(WAY));
         }
         let frames = |timed: &Timed| {
-            let of_b = timed.lab.cores[B].streams().iter().filter(|stream| stream.fin().is_none());
+            let of_b = timed.sim.replicas[B].streams().iter().filter(|stream| stream.fin().is_none());
             of_b.map(|stream| stream.store.len().get() + 1 - stream.store.first().get()).max().unwrap()
         };
         timed.load_until(&[A, B], |timed| frames(timed) >= held);
@@ -206,7 +206,7 @@ fn who_lacks_what_one_other_holds_gets_it_though_memory_is_full() {
         timed.load(&[B], 100 * US, 20 * MS);
         (timed.delay[B][C], timed.delay[C][B]) = (Some(WAY), Some(WAY));
         timed.run(timed.now + 50 * MS);
-        let [of_b, of_c] = [B, C].map(|server| timed.lab.cores[server].is_member());
+        let [of_b, of_c] = [B, C].map(|server| timed.sim.replicas[server].is_member());
         let snapshots = timed.counters(|counters| counters.snapshots_given);
         assert!(of_b && of_c && snapshots == 0, "{held} frames held, C was heard: {is_heard}");
         timed.replace(A);
@@ -215,10 +215,10 @@ fn who_lacks_what_one_other_holds_gets_it_though_memory_is_full() {
 }
 
 /// R-SNAP: a restarted server repeats its snapshot request while the first still waits at a busy host, which reads both
-/// in one round. It gets one snapshot and rejoins at the first try, even if a stream's owner has discarded frames that
+/// in one turn. It gets one snapshot and rejoins at the first try, even if a stream's owner has truncated frames that
 /// the snapshot's source still held.
 #[test]
-fn who_looks_late_at_what_came_gives_one_snapshot_all_the_same() {
+fn a_busy_source_sends_one_snapshot_for_a_repeated_request() {
     for every in [1, 3, 10, 30] {
         let mut timed = Timed::settled(3, None);
         timed.lose(C);
@@ -227,14 +227,14 @@ fn who_looks_late_at_what_came_gives_one_snapshot_all_the_same() {
         timed.every = vec![every * MS, every * MS, 0];
         timed.load_until(&[A, B], Timed::is_whole);
         let gave_up = |(_, event): &&(usize, Event)| matches!(event, Event::GaveUp { .. });
-        let begun_anew: Vec<_> = timed.lab.events.iter().filter(gave_up).collect();
+        let begun_anew: Vec<_> = timed.sim.events.iter().filter(gave_up).collect();
         assert!(begun_anew.is_empty(), "looked at every {every} ms: {begun_anew:?}");
         assert_eq!(timed.counters(|counters| counters.snapshots_given), 1, "looked at every {every} ms");
     }
 }
 
-/// S34: for a second nobody hears anybody, so that all suspect all, and several lead a change when they meet again. Delivery
-/// goes on within 10 D of the first beat that is heard, and there is one configuration an epoch.
+/// S34: for a second nobody hears anybody, so that all suspect all, and several lead a change when they meet again.
+/// Delivery goes on within 10 D of the first heartbeat that is heard, and there is one configuration an epoch.
 #[test]
 fn s34_after_everybody_suspected_everybody_the_order_goes_on_at_once() {
     let mut timed = Timed::settled(3, None);
@@ -243,7 +243,7 @@ fn s34_after_everybody_suspected_everybody_the_order_goes_on_at_once() {
     [A, B, C].into_iter().for_each(|server| timed.ask(server));
     timed.run(timed.now + 1_000 * MS);
     assert_eq!((timed.took.len(), timed.has_quorum()), (0, vec![false; 3]));
-    assert!([A, B, C].iter().all(|server| timed.lab.cores[*server].suspects() == 0b111 & !(1 << server)));
+    assert!([A, B, C].iter().all(|server| timed.sim.replicas[*server].suspects() == 0b111 & !(1 << server)));
     [A, B, C].into_iter().for_each(|server| timed.connect(server));
     let healed = timed.now;
     while timed.took.len() < 3 {
@@ -252,12 +252,12 @@ fn s34_after_everybody_suspected_everybody_the_order_goes_on_at_once() {
     }
     timed.run(timed.now + 200 * MS);
     assert!(timed.is_whole());
-    let [of_a, of_b, of_c] = [A, B, C].map(|server| *timed.lab.cores[server].configuration().unwrap());
+    let [of_a, of_b, of_c] = [A, B, C].map(|server| *timed.sim.replicas[server].configuration().unwrap());
     assert!(of_a == of_b && of_b == of_c);
 }
 
-/// S35: C is heard for 20 ms, and not heard for 20 ms, for a minute. Its re-openings back off, so the others lose less than a
-/// fiftieth of their time.
+/// S35: C is heard for 20 ms, and not heard for 20 ms, for a minute. Its re-openings back off, so the others lose less
+/// than a fiftieth of their time.
 #[test]
 fn s35_a_server_that_flaps_costs_the_others_little() {
     let mut timed = Timed::settled(3, None);
@@ -271,27 +271,31 @@ fn s35_a_server_that_flaps_costs_the_others_little() {
     assert_eq!(timed.took.len(), timed.asked.len() - SETTLED, "all answered");
     let stalled = timed.took.iter().filter(|(_, took)| *took > 10 * ROUND_TRIP).count();
     assert!(stalled * 50 < timed.took.len(), "{stalled} of {}", timed.took.len());
-    assert!(timed.lab.cores[A].counters().epochs > 5, "it was closed and opened");
+    assert!(timed.sim.replicas[A].counters().epochs > 5, "it was closed and opened");
 }
 
 /// A's clock steps under load. Returns how far anybody's time went past true time, at most, and the longest answer.
-fn s36(fault: Option<RemovedRule>, step: u64) -> (u64, u64) {
-    let mut timed = Timed::settled(3, fault);
+fn s36(removed: Option<RemovedRule>, step: u64) -> (u64, u64) {
+    let mut timed = Timed::settled(3, removed);
     timed.off[A] = step;
     let mut past = 0;
     for _ in 0..100 {
         timed.load(&[A, B, C], 500 * US, 1_500 * US);
         let truth = 20_000 * MS + timed.now;
-        let furthest = timed.lab.cores.iter().map(|core| core.hlc().get()).max().unwrap();
+        let furthest = timed.sim.replicas.iter().map(|replica| replica.hlc().get()).max().unwrap();
         past = past.max(furthest.saturating_sub(truth));
     }
     timed.run(timed.now + 5 * MS);
     assert_eq!(timed.took.len(), 300, "all answered");
-    assert!(timed.lab.cores.iter().all(|core| core.configuration().unwrap().epoch.get() == 0), "nobody is closed");
+    assert!(
+        timed.sim.replicas.iter().all(|replica| replica.configuration().unwrap().epoch.get() == 0),
+        "nobody is closed"
+    );
     (past, timed.longest(&[A, B, C]))
 }
 
-/// S36, R-STAMP: one clock that runs ahead takes nobody's time further than `max_ahead` past the others', and costs nothing.
+/// S36, R-STAMP: one clock that runs ahead takes nobody's time further than `max_ahead` past the others', and costs
+/// nothing.
 #[test]
 fn s36_a_clock_a_second_ahead_takes_the_order_no_further_than_max_ahead() {
     let (past, longest) = s36(None, 1_000 * MS);
@@ -324,19 +328,20 @@ fn s42_a_crash_just_after_a_clock_stepped_is_survived() {
     assert!(timed.longest(&[A, B]) < 110 * MS, "{} ns", timed.longest(&[A, B]));
 }
 
-/// S40: C' is admitted and dies before it enters. As with any crash, the others wait for D and a change. Their delay
-/// statistics are unaffected.
+/// S40: C' is promoted and dies before it installs that configuration. As with any crash, the others wait for D and a
+/// change. Their delay statistics are unaffected.
 #[test]
-fn s40_a_joiner_that_dies_before_it_has_entered_costs_one_more_wait() {
+fn s40_a_learner_that_dies_just_after_its_promotion_costs_one_more_wait() {
     let mut timed = Timed::settled(3, None);
     let bound = timed.bound(&[A, B]);
     timed.lose(C);
     timed.load(&[A, B], 200 * US, 100 * MS);
     timed.replace(C);
-    let joiner = timed.lab.cores[C].sender().incarnation;
-    let is_named = |core: &Replica<u32>| core.configuration().is_some_and(|held| held.incarnations()[C] == joiner);
-    timed.load_until(&[A, B], |timed| is_named(&timed.lab.cores[A]) || is_named(&timed.lab.cores[B]));
-    assert!(!timed.lab.cores[C].is_member(), "it has not entered");
+    let joiner = timed.sim.replicas[C].sender().incarnation;
+    let is_named =
+        |replica: &Replica<u32>| replica.configuration().is_some_and(|held| held.incarnations()[C] == joiner);
+    timed.load_until(&[A, B], |timed| is_named(&timed.sim.replicas[A]) || is_named(&timed.sim.replicas[B]));
+    assert!(!timed.sim.replicas[C].is_member(), "it has not installed it");
     timed.lose(C);
     timed.took.clear();
     timed.load(&[A, B], 200 * US, 100 * MS);
@@ -354,78 +359,78 @@ fn s41_the_leader_of_a_change_dies_in_the_middle_of_it() {
     let rest = [B, C, D];
     let bound = timed.bound(&rest);
     timed.lose(E);
-    timed.load_until(&rest, |timed| timed.lab.cores[A].fence() != 0);
+    timed.load_until(&rest, |timed| timed.sim.replicas[A].fence() != 0);
     timed.lose(A);
     timed.load(&rest, 200 * US, 100 * MS);
     timed.run(timed.now + 5 * MS);
     assert_eq!(timed.took.len(), timed.asked.len() - SETTLED, "all answered");
     assert!(timed.longest(&rest) <= 2 * bound + 20 * ROUND_TRIP, "{} ns with D {bound} ns", timed.longest(&rest));
-    let open = timed.lab.cores[B].configuration().unwrap().open_places();
+    let open = timed.sim.replicas[B].configuration().unwrap().open_places();
     assert_eq!(open, 0b01110);
 }
 
-/// S44: A has entered the next epoch, and B hears of it before it hears who accepted: it asks, and enters a round trip later,
-/// not at a beat; and A's acknowledgements of that epoch count at once.
+/// S44: A has installed the next epoch, and B hears of it before it hears who accepted: it asks, and installs it a
+/// round trip later, not at a heartbeat; and A's acknowledgements of that epoch count at once.
 #[test]
-fn s44_who_hears_a_later_epoch_before_the_votes_does_not_wait_for_a_beat() {
+fn s44_a_server_that_hears_a_later_epoch_before_its_votes_waits_for_no_heartbeat() {
     let mut timed = Timed::settled(5, None);
     timed.lose(E);
-    timed.load_until(&[A, B, C, D], |timed| timed.lab.cores[B].fence() != 0);
+    timed.load_until(&[A, B, C, D], |timed| timed.sim.replicas[B].fence() != 0);
     for voter in [C, D] {
         timed.delay[voter][B] = Some(50 * MS);
     }
-    let epoch = |timed: &Timed, server| timed.lab.epoch(server) == 1;
+    let epoch = |timed: &Timed, server| timed.sim.epoch(server) == 1;
     timed.load_until(&[A], |timed| epoch(timed, A));
     let entered = timed.now;
     timed.load_until(&[A], |timed| epoch(timed, B));
     assert!(timed.now <= entered + 4 * ROUND_TRIP, "{} ns", timed.now - entered);
-    assert!(timed.lab.cores[B].acks().unwrap().entered() & 1 != 0, "A's header was kept for it");
+    assert!(timed.sim.replicas[B].acks().unwrap().entered() & 1 != 0, "A's header was kept for it");
 }
 
 /// B and C are asked to leave at the same time. One is closed and stops. The other stays until the
-/// first is back, because A alone could admit nobody, and then stops too. Both rejoin, and the order is preserved.
+/// first is back, because A alone could promote nobody, and then stops too. Both rejoin, and the order is preserved.
 #[test]
 fn of_two_that_leave_at_once_the_second_stays_until_the_first_is_back() {
     use crate::protocol::epoch_change::Stays;
     let mut timed = Timed::settled(3, None);
-    let stays = |timed: &Timed, server: usize| timed.lab.cores[server].stays(timed.lab.at(server));
-    [B, C].into_iter().for_each(|server| timed.lab.cores[server].drain());
+    let stays = |timed: &Timed, server: usize| timed.sim.replicas[server].stays(timed.sim.at(server));
+    [B, C].into_iter().for_each(|server| timed.sim.replicas[server].drain());
     timed.load(&[A], 200 * US, 50 * MS);
     assert_eq!((stays(&timed, B), stays(&timed, C)), (Stays::No, Stays::UntilReplaced));
     timed.replace(B);
     timed.load_until(&[A], |timed| stays(timed, C) == Stays::No);
-    assert!(timed.lab.cores[B].is_member(), "the first is back");
+    assert!(timed.sim.replicas[B].is_member(), "the first is back");
     timed.replace(C);
     timed.load_until(&[A], Timed::is_whole);
     timed.run(timed.now + 5 * MS);
     assert_eq!(timed.took.len(), timed.asked.len() - SETTLED, "A answered all the time");
-    let last = timed.lab.cores[A].ledger().last_order();
-    assert!(timed.lab.cores.iter().all(|core| core.ledger().last_order() == last && !core.is_lost()));
+    let last = timed.sim.replicas[A].ledger().last_order();
+    assert!(timed.sim.replicas.iter().all(|replica| replica.ledger().last_order() == last && !replica.is_lost()));
     // If all leave at once, none has a reason to stay.
-    (0..3).for_each(|server| timed.lab.cores[server].drain());
+    (0..3).for_each(|server| timed.sim.replicas[server].drain());
     timed.run(timed.now + 50 * MS);
     assert!((0..3).all(|server| stays(&timed, server) == Stays::No));
 }
 
-/// A is asked to leave just after C died, so its stream is closed before anybody suspects C. B alone could neither order
-/// nor admit, so A stays until C is back.
+/// A is asked to leave just after C died, so its stream is closed before anybody suspects C. B alone could neither
+/// order nor promote, so A stays until C is back.
 #[test]
 fn one_that_leaves_just_after_another_died_stays_until_that_one_is_back() {
     use crate::protocol::epoch_change::Stays;
     let mut timed = Timed::settled(3, None);
-    let stays = |timed: &Timed| timed.lab.cores[A].stays(timed.lab.at(A));
+    let stays = |timed: &Timed| timed.sim.replicas[A].stays(timed.sim.at(A));
     timed.lose(C);
-    timed.lab.cores[A].drain();
+    timed.sim.replicas[A].drain();
     for _ in 0..1_000 {
         timed.run(timed.now + MS);
         assert_ne!(stays(&timed), Stays::No);
     }
-    assert_eq!(timed.lab.cores[A].configuration().unwrap().open_places(), 1 << A | 1 << B, "A writes again");
+    assert_eq!(timed.sim.replicas[A].configuration().unwrap().open_places(), 1 << A | 1 << B, "A writes again");
     timed.load(&[B], 200 * US, 50 * MS);
     assert_eq!(stays(&timed), Stays::UntilReplaced);
     timed.replace(C);
     timed.load_until(&[B], |timed| stays(timed) == Stays::No);
-    assert!(timed.lab.cores[C].is_member());
+    assert!(timed.sim.replicas[C].is_member());
     timed.replace(A);
     timed.load_until(&[B], Timed::is_whole);
     timed.run(timed.now + 5 * MS);

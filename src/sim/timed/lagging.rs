@@ -3,7 +3,7 @@ use super::failover::{ROUND_TRIP, WAY};
 use super::{MS, Timed, US};
 use crate::protocol::epoch_change::CHAIN;
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::sim::script::{A, B, C, D, E, Letter};
+use crate::sim::script::{A, B, C, D, Datagram, E};
 use crate::types::Span;
 use crate::wire::peer::PeerMessage;
 
@@ -32,17 +32,17 @@ impl Timed {
     /// Asserts that these servers come to the same ledger, each as the process that it was from the start.
     fn assert_level(&mut self, servers: &[usize]) {
         self.run(self.now + 50 * MS);
-        let first = self.lab.cores[servers[0]].ledger();
-        for core in servers.iter().map(|server| &self.lab.cores[*server]) {
-            assert_eq!((core.ledger().last_order(), core.ledger().hash()), (first.last_order(), first.hash()));
-            assert!(core.is_member() && core.counters().given_up == 0, "{}", core.changing());
+        let first = self.sim.replicas[servers[0]].ledger();
+        for replica in servers.iter().map(|server| &self.sim.replicas[*server]) {
+            assert_eq!((replica.ledger().last_order(), replica.ledger().hash()), (first.last_order(), first.hash()));
+            assert!(replica.is_member() && replica.counters().given_up == 0, "{}", replica.changing());
         }
     }
 }
 
-/// S60. C is away while A and B discard the frames that it lacks. A dies, and C returns.
-fn s60(fault: Option<RemovedRule>) -> (Timed, Option<u64>) {
-    let mut timed = Timed::settled(3, fault);
+/// S60. C is away while A and B truncate the frames that it lacks. A dies, and C returns.
+fn s60(removed: Option<RemovedRule>) -> (Timed, Option<u64>) {
+    let mut timed = Timed::settled(3, removed);
     timed.ask(C);
     timed.lose(C);
     timed.load(&[A, B], 200 * US, 200 * MS);
@@ -53,13 +53,13 @@ fn s60(fault: Option<RemovedRule>) -> (Timed, Option<u64>) {
     (timed, outage)
 }
 
-/// R-SNAP: a pause and one crash cost a copy, and not the order.
+/// R-SNAP: a pause and one crash cost a state transfer, and not the order.
 #[test]
-fn s60_a_member_whose_frames_are_gone_copies_the_order_and_votes() {
+fn s60_a_member_whose_frames_are_gone_installs_a_snapshot_and_votes() {
     let (mut timed, outage) = s60(None);
     assert!(outage.is_some_and(|outage| outage < 30 * MS), "{outage:?}");
     timed.assert_level(&[B, C]);
-    assert_eq!(timed.lab.cores[C].counters().catch_ups, 1);
+    assert_eq!(timed.sim.replicas[C].counters().catch_ups, 1);
     timed.replace(A);
     timed.load_until(&[B, C], Timed::is_whole);
 }
@@ -70,27 +70,27 @@ fn s60_if_it_forgets_who_it_is_nothing_is_ordered_any_more() {
     assert_eq!(s60(Some(RemovedRule::ForgetWhenBehind)).1, None);
 }
 
-/// S21. No frames reach C, but its promises keep its stream open. A dies, and C promises a ballot whose bases it can get
-/// only by a snapshot of its own epoch. Returns whether its fence stands until it enters the next.
-fn s21(fault: Option<RemovedRule>) -> bool {
-    let mut timed = Timed::settled(3, fault);
-    timed.lab.insure(Span::millis(100));
+/// S21. No frames reach C, but its promises keep its stream open. A dies, and C promises a ballot whose bases it can
+/// get only by a snapshot of its own epoch. Returns whether its fence stands until it installs the next.
+fn s21(removed: Option<RemovedRule>) -> bool {
+    let mut timed = Timed::settled(3, removed);
+    timed.sim.set_failure_timeout(Span::millis(100));
     (timed.longest[A][C], timed.longest[B][C]) = (200, 200);
     timed.load(&[A, B], MS, 400 * MS);
     timed.lose(A);
-    let fence = |timed: &Timed| timed.lab.cores[C].fence();
+    let fence = |timed: &Timed| timed.sim.replicas[C].fence();
     // A first ballot would be promised again at once.
     timed.load_until(&[B], |timed| fence(timed) >= 6);
     timed.longest[B][C] = usize::MAX;
-    while timed.lab.epoch(C) == 0 {
-        assert!(timed.now < 5_000 * MS, "{}", timed.lab.cores[C].changing());
+    while timed.sim.epoch(C) == 0 {
+        assert!(timed.now < 5_000 * MS, "{}", timed.sim.replicas[C].changing());
         let before = fence(&timed);
         timed.run(timed.now + 5 * US);
-        if timed.lab.epoch(C) == 0 && fence(&timed) < before {
+        if timed.sim.epoch(C) == 0 && fence(&timed) < before {
             return false;
         }
     }
-    assert_eq!(timed.lab.cores[C].counters().catch_ups, 1);
+    assert_eq!(timed.sim.replicas[C].counters().catch_ups, 1);
     true
 }
 
@@ -101,17 +101,17 @@ fn s21_a_snapshot_of_its_own_epoch_leaves_a_member_fenced() {
 }
 
 /// R-JUMP: C misses more epochs than anybody keeps, and then A dies. With no entry in between, B's ledger is no further
-/// than C's, and C takes only the configuration (S23).
+/// than C's, and C installs only the configuration (S23).
 #[test]
 fn s23_s30_a_member_that_missed_many_epochs_jumps_with_or_without_a_new_ledger() {
     for has_entries in [false, true] {
         let mut timed = Timed::settled(3, None);
         timed.run(timed.now + 30 * MS);
         timed.lose(C);
-        while timed.lab.epoch(B) < CHAIN as u64 + 2 {
-            let now = timed.lab.at(A);
-            timed.lab.cores[A].change_for_nothing(now);
-            timed.lab.again[A] = 0;
+        while timed.sim.epoch(B) < CHAIN as u64 + 2 {
+            let now = timed.sim.at(A);
+            timed.sim.replicas[A].change_for_nothing(now);
+            timed.sim.wake_at[A] = 0;
             if has_entries {
                 timed.ask(B);
             }
@@ -122,47 +122,48 @@ fn s23_s30_a_member_that_missed_many_epochs_jumps_with_or_without_a_new_ledger()
         let outage = timed.outage(&[B]);
         assert!(outage.is_some_and(|outage| outage < 30 * MS), "{outage:?}");
         timed.assert_level(&[B, C]);
-        let counters = timed.lab.cores[C].counters();
+        let counters = timed.sim.replicas[C].counters();
         assert_eq!((counters.catch_ups, counters.snapshots_taken), (1, u64::from(has_entries)));
     }
 }
 
-/// S61. D and E are far behind, and both ask A for a snapshot. A dies in the middle of the first, and B with it. D and E
-/// still have their old ledgers, copy from C instead, and the three go on.
+/// S61. D and E are far behind, and both ask A for a snapshot. A dies in the middle of the first, and B with it. D and
+/// E still have their old ledgers, get a snapshot from C instead, and the three go on.
 #[test]
-fn s61_two_members_copy_from_a_source_that_dies() {
+fn s61_two_members_outlive_the_source_of_their_snapshots() {
     let mut timed = Timed::settled(5, None);
     [D, E].into_iter().for_each(|server| timed.lose(server));
     timed.load(&[A, B, C], 200 * US, 200 * MS);
-    let ledgers = |timed: &Timed| [D, E].map(|server| timed.lab.cores[server].ledger().last_order().get());
-    let is_later_part = |letter: &Letter| letter.has(|got| matches!(got, PeerMessage::Snap(snap) if snap.from > 0));
+    let ledgers = |timed: &Timed| [D, E].map(|server| timed.sim.replicas[server].ledger().last_order().get());
+    let is_later_part =
+        |datagram: &Datagram| datagram.has(|got| matches!(got, PeerMessage::Snap(snap) if snap.from > 0));
     timed.link(&[A, B, C, D, E]);
-    let are_both_copying = |timed: &Timed| [D, E].iter().all(|server| timed.lab.cores[*server].is_catching_up());
+    let are_both_copying = |timed: &Timed| [D, E].iter().all(|server| timed.sim.replicas[*server].is_catching_up());
     for _ in 0..100_000 {
         timed.run(timed.now + 5 * US);
-        let lost = timed.flying.extract_if(.., |_, letter| is_later_part(letter)).next();
-        if lost.is_some_and(|(_, letter)| letter.from == A) && are_both_copying(&timed) {
+        let lost = timed.flying.extract_if(.., |_, datagram| is_later_part(datagram)).next();
+        if lost.is_some_and(|(_, datagram)| datagram.from == A) && are_both_copying(&timed) {
             break;
         }
-        timed.flying.retain(|_, letter| !is_later_part(letter));
+        timed.flying.retain(|_, datagram| !is_later_part(datagram));
     }
     assert!(are_both_copying(&timed));
     let before = ledgers(&timed);
     assert!(before.iter().all(|last| *last >= 5_000), "{before:?}");
     [A, B].into_iter().for_each(|server| timed.lose(server));
-    timed.flying.retain(|_, letter| !is_later_part(letter));
+    timed.flying.retain(|_, datagram| !is_later_part(datagram));
     timed.run(timed.now + 200 * US);
     assert_eq!(ledgers(&timed), before);
     let outage = timed.outage(&[C]);
-    // A source is given up after 160 ms of silence, and the two copy one after the other.
+    // A source is abandoned after 160 ms of silence, and the two transfers run one after the other.
     assert!(outage.is_some_and(|outage| outage < 250 * MS), "{outage:?}");
     timed.assert_level(&[C, D, E]);
 }
 
 /// S64. B and C are away again and again, never both at once, until their back-offs are seconds long. Then A dies.
 /// Returns the outage, and D.
-fn s64(fault: Option<RemovedRule>) -> (Option<u64>, u64) {
-    let mut timed = Timed::settled(3, fault);
+fn s64(removed: Option<RemovedRule>) -> (Option<u64>, u64) {
+    let mut timed = Timed::settled(3, removed);
     let hiccup = |timed: &mut Timed, server| {
         timed.lose(server);
         timed.load(&[A], 2 * MS, 30 * MS);
@@ -195,26 +196,26 @@ fn s64_with_a_back_off_that_always_holds_it_costs_seconds() {
     assert!(outage.is_none_or(|outage| outage > 1_000 * MS), "{outage:?}");
 }
 
-/// S65. A learner asks only B for C's place, and dies. A admits its successor, which then pauses. Returns whether that
-/// successor still has the place afterwards.
-fn s65(fault: Option<RemovedRule>) -> bool {
-    let mut timed = Timed::settled(3, fault);
+/// S65. A learner asks only B to promote it in place of C, and dies. A promotes its successor, which then pauses.
+/// Returns whether that successor is still the member afterwards.
+fn s65(removed: Option<RemovedRule>) -> bool {
+    let mut timed = Timed::settled(3, removed);
     timed.lose(C);
-    timed.load_until(&[A], |timed| timed.lab.epoch(A) == 1);
+    timed.load_until(&[A], |timed| timed.sim.epoch(A) == 1);
     timed.run(timed.now + 5 * MS);
     for unheard_by in [A, B] {
         timed.replace(C);
         timed.cut(C, unheard_by);
         timed.run(timed.now + 15 * MS);
     }
-    while !timed.lab.cores[C].is_member() {
-        assert!(timed.now < 2_000 * MS, "C is not admitted");
+    while !timed.sim.replicas[C].is_member() {
+        assert!(timed.now < 2_000 * MS, "C is not promoted");
         timed.run(timed.now + MS);
     }
-    let member = timed.lab.cores[C].sender();
+    let member = timed.sim.replicas[C].sender();
     timed.lose(C);
     timed.run(timed.now + 400 * MS);
-    timed.lab.cores[A].configuration().unwrap().incarnation(member.server) == Some(member.incarnation)
+    timed.sim.replicas[A].configuration().unwrap().incarnation(member.server) == Some(member.incarnation)
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! its link's delay or never, and servers are called when they asked to be.
 use std::collections::BTreeMap;
 
-use super::script::{A, B, C, End, Lab, Letter};
+use super::script::{A, B, C, Datagram, End, Sim};
 use crate::protocol::replica::{Insurance, Replica};
 use crate::types::{Span, TxId};
 
@@ -22,7 +22,7 @@ const US: u64 = 1_000;
 
 /// A cluster with simulated time.
 struct Timed {
-    lab: Lab,
+    sim: Sim,
     now: u64,
     /// By sender, by receiver; none: the link is cut.
     delay: Vec<Vec<Option<u64>>>,
@@ -30,11 +30,11 @@ struct Timed {
     longest: Vec<Vec<usize>>,
     /// This percentage of the datagrams is lost. As many are duplicated, and as many are late.
     faults: (u32, fastrand::Rng),
-    flying: BTreeMap<(u64, u64), Letter>,
+    flying: BTreeMap<(u64, u64), Datagram>,
     count: u64,
     /// By how much each server's clock is ahead; wraps.
     off: Vec<u64>,
-    /// How often each server reads its input, all in one round, as on a host with too few cores. Zero: immediately.
+    /// How often each server reads its input, all in one turn, as on a host with too few cores. Zero: immediately.
     every: Vec<u64>,
     /// A period, and for how long at its start a server runs. It is stopped for the rest.
     stutter: Vec<Option<(u64, u64)>>,
@@ -48,16 +48,16 @@ struct Timed {
 impl Timed {
     /// A formed cluster whose links all take `delay`, and that measures D.
     fn formed(servers: usize, delay: u64) -> Self {
-        Self::of(Lab::formed(servers, None), delay)
+        Self::of(Sim::formed(servers, None), delay)
     }
 
     /// Like `formed`, with existing servers.
-    fn of(mut lab: Lab, delay: u64) -> Self {
-        let servers = lab.cores.len();
-        lab.cores.iter_mut().for_each(|core| core.set_insurance(Insurance::Measured));
-        lab.again = vec![0; servers];
+    fn of(mut sim: Sim, delay: u64) -> Self {
+        let servers = sim.replicas.len();
+        sim.replicas.iter_mut().for_each(|replica| replica.set_insurance(Insurance::Measured));
+        sim.wake_at = vec![0; servers];
         Self {
-            lab,
+            sim,
             now: 0,
             delay: vec![vec![Some(delay); servers]; servers],
             longest: vec![vec![usize::MAX; servers]; servers],
@@ -81,31 +81,31 @@ impl Timed {
     /// Sets all clocks.
     fn at(&mut self, now: u64) {
         self.now = self.now.max(now);
-        self.lab.local = 10_000 * MS + self.now;
-        for (clock, off) in self.lab.clocks.iter_mut().zip(&self.off) {
+        self.sim.local = 10_000 * MS + self.now;
+        for (clock, off) in self.sim.clocks.iter_mut().zip(&self.off) {
             *clock = (20_000 * MS + self.now).wrapping_add(*off);
         }
     }
 
     /// Puts sent datagrams in flight, and records answers.
     fn collect(&mut self) {
-        for letter in std::mem::take(&mut self.lab.table) {
+        for datagram in std::mem::take(&mut self.sim.queue) {
             self.sent += 1;
-            let Some(delay) = self.delay[letter.from][letter.to] else { continue };
-            if letter.body.len() + crate::wire::OVERHEAD > self.longest[letter.from][letter.to] {
+            let Some(delay) = self.delay[datagram.from][datagram.to] else { continue };
+            if datagram.body.len() + crate::wire::OVERHEAD > self.longest[datagram.from][datagram.to] {
                 continue;
             }
             let [is_lost, is_twice, is_late] = [(); 3].map(|()| self.faults.1.u32(0..100) < self.faults.0);
             let delay = delay + if is_late { self.faults.1.u64(0..=delay.min(MS)) } else { 0 };
-            let arrival = (self.now + delay).next_multiple_of(self.every[letter.to].max(1));
-            for letter in std::iter::repeat_n(letter, usize::from(!is_lost) << u8::from(is_twice)) {
+            let arrival = (self.now + delay).next_multiple_of(self.every[datagram.to].max(1));
+            for datagram in std::iter::repeat_n(datagram, usize::from(!is_lost) << u8::from(is_twice)) {
                 self.count += 1;
-                self.flying.insert((self.runs_at(letter.to, arrival), self.count), letter);
+                self.flying.insert((self.runs_at(datagram.to, arrival), self.count), datagram);
             }
         }
-        let early = std::mem::take(&mut self.lab.ends).into_iter();
+        let early = std::mem::take(&mut self.sim.ends).into_iter();
         let early = early.filter(|(_, end)| matches!(end, End::Provisional(_))).map(|(waiter, _)| waiter);
-        let certain = std::mem::take(&mut self.lab.answers).into_iter().map(|(waiter, _)| waiter);
+        let certain = std::mem::take(&mut self.sim.answers).into_iter().map(|(waiter, _)| waiter);
         for waiter in early.chain(certain) {
             let (since, server) = self.asked[waiter as usize];
             self.took.push((server, self.now - since));
@@ -126,23 +126,23 @@ impl Timed {
             let arrival = self.flying.first_key_value().map(|((at, _), _)| *at);
             let base = 10_000 * MS;
             let wake = |(server, at): (usize, &u64)| (self.runs_at(server, at.saturating_sub(base)), server);
-            let (wake, server) = self.lab.again.iter().enumerate().map(wake).min().unwrap();
+            let (wake, server) = self.sim.wake_at.iter().enumerate().map(wake).min().unwrap();
             let next = arrival.unwrap_or(u64::MAX).min(wake);
             if next > until {
                 break self.at(until);
             }
             self.at(next);
             match self.flying.pop_first() {
-                Some(((at, _), letter)) if at <= wake => {
-                    let waits = self.every[letter.to] > 0 || self.stutter[letter.to].is_some();
+                Some(((at, _), datagram)) if at <= wake => {
+                    let waits = self.every[datagram.to] > 0 || self.stutter[datagram.to].is_some();
                     let round = (at, 0)..(at + u64::from(waits), 0);
-                    let together = self.flying.extract_if(round, |_, other| other.to == letter.to);
-                    let more: Vec<Letter> = together.map(|(_, letter)| letter).collect();
-                    self.lab.hand_all(std::iter::once(&letter).chain(&more));
+                    let together = self.flying.extract_if(round, |_, other| other.to == datagram.to);
+                    let more: Vec<Datagram> = together.map(|(_, datagram)| datagram).collect();
+                    self.sim.deliver_all(std::iter::once(&datagram).chain(&more));
                 }
                 kept => {
                     self.flying.extend(kept);
-                    self.lab.turn(server);
+                    self.sim.turn(server);
                 }
             }
             self.collect();
@@ -152,7 +152,7 @@ impl Timed {
     fn ask(&mut self, server: usize) {
         let waiter = u32::try_from(self.asked.len()).unwrap();
         self.asked.push((self.now, server));
-        self.lab.ask_for(server, Self::tx(waiter), u64::from(waiter) + 1, waiter);
+        self.sim.ask_for(server, Self::tx(waiter), u64::from(waiter) + 1, waiter);
         self.collect();
     }
 
@@ -176,7 +176,7 @@ impl Timed {
     }
 
     fn counters(&self, of: impl Fn(&crate::protocol::replica::Counters) -> u64) -> u64 {
-        self.lab.cores.iter().map(|core| of(core.counters())).sum()
+        self.sim.replicas.iter().map(|replica| of(replica.counters())).sum()
     }
 }
 
@@ -186,15 +186,15 @@ impl Timed {
 fn d_is_the_ceiling_until_delays_are_known_and_then_follows_them() {
     let mut timed = Timed::formed(3, 50 * US);
     timed.run(50 * MS);
-    assert!(timed.lab.cores.iter().all(|core| core.bound() == Some(Span::millis(100))));
+    assert!(timed.sim.replicas.iter().all(|replica| replica.bound() == Some(Span::millis(100))));
     timed.load(&[A, B, C], 500 * US, 1_000 * MS);
-    for core in &timed.lab.cores {
-        let parts = core.bound_parts();
+    for replica in &timed.sim.replicas {
+        let parts = replica.bound_parts();
         let hops = parts.hops.unwrap().get();
         assert!((100 * US..=110 * US).contains(&hops), "two ways of 50 us each: {parts:?}");
-        assert_eq!(core.bound(), Some(parts.d));
+        assert_eq!(replica.bound(), Some(parts.d));
         assert!(parts.d < Span::millis(1), "{parts:?}");
-        let counters = core.counters();
+        let counters = replica.counters();
         assert!(counters.completions > 1_000 && counters.over_d == 0 && counters.suspicions == 0, "{counters:?}");
     }
 }
@@ -204,11 +204,11 @@ fn d_is_the_ceiling_until_delays_are_known_and_then_follows_them() {
 fn d_follows_a_link_that_has_become_slow() {
     let mut timed = Timed::formed(3, 50 * US);
     timed.load(&[A, B, C], 500 * US, 1_000 * MS);
-    let before = timed.lab.cores[B].bound().unwrap();
+    let before = timed.sim.replicas[B].bound().unwrap();
     timed.delay[A][C] = Some(3 * MS);
     timed.load(&[A, B, C], 500 * US, 2_000 * MS);
     // B waits for what A sends to C and C passes on.
-    let after = timed.lab.cores[B].bound().unwrap();
+    let after = timed.sim.replicas[B].bound().unwrap();
     assert!(after.get() > before.get() + 2 * MS, "{before} then {after}");
 }
 
@@ -217,17 +217,17 @@ fn d_follows_a_link_that_has_become_slow() {
 fn s45_d_is_back_within_a_second_of_a_clock_that_stepped() {
     let mut timed = Timed::formed(3, 50 * US);
     timed.load(&[A, B, C], 500 * US, 1_000 * MS);
-    let before: Vec<_> = timed.lab.cores.iter().map(|core| core.bound().unwrap().get()).collect();
+    let before: Vec<_> = timed.sim.replicas.iter().map(|replica| replica.bound().unwrap().get()).collect();
     assert!(before.iter().all(|bound| *bound < MS), "{before:?}");
     timed.off[A] = 10 * MS;
     timed.load(&[A, B, C], 500 * US, 50 * MS);
     timed.off[A] = 0;
     timed.load(&[A, B, C], 500 * US, 1_000 * MS);
-    for (core, before) in timed.lab.cores.iter().zip(before) {
-        let after = core.bound().unwrap().get();
+    for (replica, before) in timed.sim.replicas.iter().zip(before) {
+        let after = replica.bound().unwrap().get();
         assert!(after <= before + 100 * US, "{before} ns then {after} ns");
     }
-    assert!(timed.lab.cores[A].counters().clock_steps >= 2);
+    assert!(timed.sim.replicas[A].counters().clock_steps >= 2);
 }
 
 /// S43 (relays and ASK): A and B cannot hear each other, both reach C, for half a second. Nobody is suspected by a
@@ -237,7 +237,7 @@ fn s43_two_that_do_not_hear_each_other_cost_no_epoch_and_answers_come_within_d()
     let mut timed = Timed::formed(3, 50 * US);
     timed.load(&[A, B, C], 500 * US, 1_500 * MS);
     timed.run(timed.now + 5 * MS);
-    let bounds: Vec<u64> = timed.lab.cores.iter().map(|core| core.bound().unwrap().get()).collect();
+    let bounds: Vec<u64> = timed.sim.replicas.iter().map(|replica| replica.bound().unwrap().get()).collect();
     assert!(bounds.iter().all(|bound| *bound < MS), "{bounds:?}");
     timed.took.clear();
     timed.cut(A, B);
@@ -245,14 +245,14 @@ fn s43_two_that_do_not_hear_each_other_cost_no_epoch_and_answers_come_within_d()
     timed.run(timed.now + 5 * MS);
     assert!(timed.took.len() >= 990, "{} answers", timed.took.len());
     assert!(timed.counters(|counters| counters.frames_relayed) > 0);
-    assert!(timed.lab.cores.iter().all(|core| core.configuration().unwrap().epoch.get() == 0), "an epoch");
+    assert!(timed.sim.replicas.iter().all(|replica| replica.configuration().unwrap().epoch.get() == 0), "an epoch");
     let longest = timed.took.iter().map(|(server, took)| (*took, *server)).max().unwrap();
     let bound = bounds[longest.1];
     assert!(longest.0 < bound, "{longest:?} of {bounds:?}");
 }
 
-/// S46: eta is each peer's own: one peer whose round trip is above the others' eta gets no second copy of every
-/// frame; at most 7 datagrams an entry.
+/// S46: each peer has its own retransmission timeout, so frames to one distant peer are not all sent twice; at most 7
+/// datagrams an entry.
 #[test]
 fn s46_one_distant_peer_costs_at_most_seven_datagrams_an_entry() {
     let mut timed = Timed::formed(3, 50 * US);
@@ -262,8 +262,8 @@ fn s46_one_distant_peer_costs_at_most_seven_datagrams_an_entry() {
         timed.delay[C][near] = Some(2 * MS);
     }
     timed.load(&[A, B], 5 * MS, 1_500 * MS);
-    assert!(timed.lab.cores[A].eta_of(timed.lab.cores[B].sender().server) < Span::millis(1));
-    assert!(timed.lab.cores[A].eta_of(timed.lab.cores[C].sender().server) > Span::millis(4));
+    assert!(timed.sim.replicas[A].eta_of(timed.sim.replicas[B].sender().server) < Span::millis(1));
+    assert!(timed.sim.replicas[A].eta_of(timed.sim.replicas[C].sender().server) > Span::millis(4));
     let (sent, asked) = (timed.sent, timed.asked.len() as u64);
     timed.load(&[A, B], 5 * MS, 1_000 * MS);
     let (sent, entries) = (timed.sent - sent, timed.asked.len() as u64 - asked);
@@ -271,16 +271,16 @@ fn s46_one_distant_peer_costs_at_most_seven_datagrams_an_entry() {
     assert!(sent <= 7 * entries, "{sent} datagrams, {entries} entries");
 }
 
-/// Case 2 of the paper. A's entry takes 3 ms to reach B, directly or via C. B's D is below 1 ms, so the rule would have
-/// ordered B's next entry too early. There is no miss for the entry that B stamps less than D before A's arrives, or at
-/// C, which had A's entry in time.
+/// A deadline miss. A's entry takes 3 ms to reach B, directly or via C. B's D is below 1 ms, so ordering by deadline
+/// would have ordered B's next entry too early. There is no miss for the entry that B stamps less than D before A's
+/// arrives, or at C, which had A's entry in time.
 #[test]
-fn what_the_papers_rule_would_have_ordered_too_early_is_counted_where_it_would() {
+fn a_deadline_miss_is_counted_only_where_it_happens() {
     let mut timed = Timed::formed(3, 50 * US);
     timed.load(&[A, B, C], 500 * US, 1_000 * MS);
     timed.run(timed.now + 5 * MS);
-    assert!(timed.lab.cores.iter().all(|core| core.bound().unwrap() < Span::millis(1)));
-    let before = timed.lab.cores[B].counters().judged;
+    assert!(timed.sim.replicas.iter().all(|replica| replica.bound().unwrap() < Span::millis(1)));
+    let before = timed.sim.replicas[B].counters().judged;
     assert!(before > 1_000 && timed.counters(|counters| counters.case2.iter().sum()) == 0);
     (timed.delay[A][B], timed.delay[C][B]) = (Some(3 * MS), Some(3 * MS));
     timed.ask(A);
@@ -291,16 +291,16 @@ fn what_the_papers_rule_would_have_ordered_too_early_is_counted_where_it_would()
     (timed.delay[A][B], timed.delay[C][B]) = (Some(50 * US), Some(50 * US));
     timed.run(timed.now + 10 * MS);
     assert_eq!(timed.took.len(), timed.asked.len());
-    let found: Vec<_> = timed.lab.cores.iter().map(|core| core.counters().case2).collect();
+    let found: Vec<_> = timed.sim.replicas.iter().map(|replica| replica.counters().case2).collect();
     assert_eq!(found, [[0, 0, 0], [0, 1, 0], [0, 0, 0]]);
-    let of_b = timed.lab.cores[B].counters();
+    let of_b = timed.sim.replicas[B].counters();
     assert_eq!(of_b.judged, before + 3);
     assert!((MS..3 * MS).contains(&of_b.case2_late_ns), "{} ns", of_b.case2_late_ns);
 }
 
-/// A frame that one peer has not acknowledged goes to it a second time, eta after the first copy, once.
+/// A frame that one peer has not acknowledged is retransmitted to it once, after the retransmission timeout.
 #[test]
-fn a_lost_first_copy_is_followed_by_a_second_one_to_who_lacks_it() {
+fn a_lost_frame_is_retransmitted_once_to_the_peer_that_lacks_it() {
     let mut timed = Timed::formed(3, 50 * US);
     timed.load(&[A], 500 * US, 500 * MS);
     timed.run(timed.now + 5 * MS);
@@ -310,14 +310,14 @@ fn a_lost_first_copy_is_followed_by_a_second_one_to_who_lacks_it() {
     timed.ask(A);
     timed.delay[A][B] = Some(50 * US);
     timed.run(timed.now + 5 * MS);
-    let of_a = timed.lab.cores[A].counters();
+    let of_a = timed.sim.replicas[A].counters();
     assert_eq!((of_a.frames_again, timed.took.len()), (1, timed.asked.len()));
 }
 
 /// If a sender dies after reaching some peers, one of them relays to the rest. Ranking ensures that only
 /// one does.
 #[test]
-fn one_speaks_for_a_sender_that_died_after_its_first_copy() {
+fn one_peer_relays_for_a_sender_that_died_after_its_first_send() {
     let mut timed = Timed::formed(5, 10 * US);
     timed.load(&[A, B, C, 3, 4], 500 * US, 1_000 * MS);
     timed.run(timed.now + 5 * MS);
@@ -325,32 +325,32 @@ fn one_speaks_for_a_sender_that_died_after_its_first_copy() {
     timed.delay[A][4] = None;
     timed.ask(A);
     (0..5).for_each(|other| timed.cut(A, other));
-    // The copies to B, C and the fourth are under way: only what A would say next is lost.
+    // The datagrams to B, C and the fourth are in flight: only what A would send next is lost.
     timed.run(timed.now + 300 * US);
     assert_eq!(timed.counters(|counters| counters.frames_relayed) - before, 1);
-    let relayed: Vec<u64> = timed.lab.cores.iter().map(|core| core.counters().frames_relayed).collect();
-    assert!(relayed[B] > 0, "the next after A speaks: {relayed:?}");
-    assert!(timed.lab.cores.iter().all(Replica::is_member));
+    let relayed: Vec<u64> = timed.sim.replicas.iter().map(|replica| replica.counters().frames_relayed).collect();
+    assert!(relayed[B] > 0, "the next after A relays: {relayed:?}");
+    assert!(timed.sim.replicas.iter().all(Replica::is_member));
 }
 
 /// R-SUSPECT: a suspicion ends when the awaited message arrives, not when D grows. Otherwise a change that it started
 /// would find no stream to close.
 #[test]
 fn a_suspicion_ends_with_what_is_heard_and_not_with_a_longer_d() {
-    let mut lab = Lab::formed(3, None);
-    lab.insure(Span::millis(50));
+    let mut sim = Sim::formed(3, None);
+    sim.set_failure_timeout(Span::millis(50));
     for _ in 0..19 {
-        lab.local += 5 * MS;
-        lab.turn(A);
+        sim.local += 5 * MS;
+        sim.turn(A);
     }
-    assert_eq!(lab.cores[A].suspects(), 0b110);
-    lab.cores[A].set_insurance(Insurance::Fixed(Span::millis(500)));
-    lab.local += 5 * MS;
-    lab.turn(A);
-    assert_eq!(lab.cores[A].suspects(), 0b110);
-    lab.beat(B);
-    lab.pass(B, A);
-    assert_eq!(lab.cores[A].suspects(), 0b100);
+    assert_eq!(sim.replicas[A].suspects(), 0b110);
+    sim.replicas[A].set_insurance(Insurance::Fixed(Span::millis(500)));
+    sim.local += 5 * MS;
+    sim.turn(A);
+    assert_eq!(sim.replicas[A].suspects(), 0b110);
+    sim.heartbeat(B);
+    sim.pass(B, A);
+    assert_eq!(sim.replicas[A].suspects(), 0b100);
 }
 
 /// A leaving server finishes its requests. One change then closes its stream at full length, without
@@ -360,15 +360,15 @@ fn a_server_that_leaves_is_closed_by_one_change_and_nobody_waits_for_it() {
     let mut timed = Timed::formed(3, 50 * US);
     timed.load(&[A, B, C], 500 * US, 1_000 * MS);
     timed.ask(C);
-    timed.lab.cores[C].drain();
-    timed.lab.turn(C);
+    timed.sim.replicas[C].drain();
+    timed.sim.turn(C);
     timed.collect();
-    assert!(!timed.lab.cores[C].is_drained(), "its last entry is under way");
+    assert!(!timed.sim.replicas[C].is_drained(), "its last entry is in flight");
     let before = timed.took.len();
     timed.load(&[A, B], 100 * US, 5 * MS);
-    let me = timed.lab.cores[C].sender().server;
-    for core in &timed.lab.cores {
-        let held = core.configuration().unwrap();
+    let me = timed.sim.replicas[C].sender().server;
+    for replica in &timed.sim.replicas {
+        let held = replica.configuration().unwrap();
         assert_eq!((held.epoch.get(), held.open_row(me)), (1, None));
         let cut = held.rows().iter().find(|row| !row.open).unwrap();
         assert_eq!(
@@ -376,7 +376,7 @@ fn a_server_that_leaves_is_closed_by_one_change_and_nobody_waits_for_it() {
             (me, timed.asked.iter().filter(|(_, at)| *at == C).count() as u64)
         );
     }
-    assert!(timed.lab.cores[C].is_drained());
+    assert!(timed.sim.replicas[C].is_drained());
     assert_eq!(timed.counters(|counters| counters.suspicions), 0);
     (0..3).for_each(|other| timed.cut(C, other));
     timed.load(&[A, B], 500 * US, 200 * MS);
@@ -392,23 +392,24 @@ fn a_server_that_leaves_is_closed_by_one_change_and_nobody_waits_for_it() {
 fn of_servers_that_leave_at_once_only_as_many_are_closed_as_leave_a_majority() {
     let mut timed = Timed::formed(3, 50 * US);
     timed.load(&[A, B, C], 500 * US, 1_000 * MS);
-    [B, C].into_iter().for_each(|server| timed.lab.cores[server].drain());
+    [B, C].into_iter().for_each(|server| timed.sim.replicas[server].drain());
     timed.run(timed.now + 50 * MS);
-    let held = *timed.lab.cores[A].configuration().unwrap();
+    let held = *timed.sim.replicas[A].configuration().unwrap();
     assert_eq!((held.epoch.get(), held.open_places()), (1, 0b101));
     timed.load(&[A], 500 * US, 10 * MS);
     timed.run(timed.now + 5 * MS);
     assert_eq!(timed.took.len(), timed.asked.len(), "whoever is not closed helps until it goes");
 }
 
-/// R-PROVISIONAL: after a crash clients of the survivors wait for D, and not for the change of configuration that then begins.
+/// R-PROVISIONAL: after a crash clients of the survivors wait for D, and not for the epoch change that then begins.
 #[test]
 fn at_the_deadline_a_crash_costs_d_and_no_more() {
-    let mut timed = Timed::of(Lab::formed_to_answer_in(Span::millis(50), None), 25 * US);
+    let mut timed = Timed::of(Sim::formed_to_answer_in(Span::millis(50), None), 25 * US);
     timed.load(&[A, B, C], 200 * US, 1_000 * MS);
     assert_eq!(timed.counters(|counters| counters.provisional), 0, "nothing took longer than D");
     (0..3).for_each(|other| timed.cut(C, other));
-    let (before, bound) = (timed.took.len(), timed.lab.cores[A].bound().max(timed.lab.cores[B].bound()).unwrap().get());
+    let (before, bound) =
+        (timed.took.len(), timed.sim.replicas[A].bound().max(timed.sim.replicas[B].bound()).unwrap().get());
     timed.load(&[A, B], 20 * US, 100 * MS);
     timed.run(timed.now + 5 * MS);
     let longest = timed.took[before..].iter().map(|(_, took)| *took).max().unwrap();

@@ -13,11 +13,11 @@ fn rejoined(to_a: u64) -> Timed {
     let links = timed.delay.clone();
     (0..3).for_each(|other| timed.cut(C, other));
     timed.load(&[A, B], 500 * US, 300 * MS);
-    timed.lab.restart(C);
-    timed.lab.cores[C].set_insurance(Insurance::Measured);
-    timed.lab.cores[C].set_clock(false, Span::default());
-    (timed.delay, timed.lab.again[C]) = (links, 0);
-    while !timed.lab.cores.iter().all(Replica::is_safe_to_stop) {
+    timed.sim.restart(C);
+    timed.sim.replicas[C].set_insurance(Insurance::Measured);
+    timed.sim.replicas[C].set_clock(false, Span::default());
+    (timed.delay, timed.sim.wake_at[C]) = (links, 0);
+    while !timed.sim.replicas.iter().all(Replica::is_safe_to_stop) {
         assert!(timed.now < 5_000 * MS, "C does not rejoin");
         timed.load(&[A, B], 500 * US, MS);
     }
@@ -29,17 +29,17 @@ fn rejoined(to_a: u64) -> Timed {
 fn a_newcomer_takes_d_from_its_slowest_peer() {
     let mut timed = rejoined(2 * MS);
     timed.load(&[A, B], 500 * US, 10 * MS);
-    let hops = timed.lab.cores[C].bound_parts().hops.unwrap();
+    let hops = timed.sim.replicas[C].bound_parts().hops.unwrap();
     assert!((4 * MS..5 * MS).contains(&hops.get()), "{hops}");
 }
 
-/// Both survivors must suspect the third server, so the newcomer's D decides the pause. It has measured nothing yet, and
-/// discards its measurements once more when it begins to trust its clock.
+/// Both survivors must suspect the third server, so the newcomer's D decides the pause. It has measured nothing yet,
+/// and discards its measurements once more when it begins to trust its clock.
 #[test]
 fn a_crash_soon_after_a_rejoin_costs_milliseconds() {
     for (after, is_trusted) in [0, 2, 30, 90].into_iter().flat_map(|after| [(after, false), (after, true)]) {
         let mut timed = rejoined(50 * US);
-        timed.lab.cores[C].set_clock(is_trusted, Span::default());
+        timed.sim.replicas[C].set_clock(is_trusted, Span::default());
         timed.load(&[B], 500 * US, after * MS);
         (0..3).for_each(|other| timed.cut(A, other));
         let before = timed.took.len();

@@ -5,7 +5,7 @@ use crate::protocol::epoch_change::Stays;
 use crate::protocol::replica::Event;
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::slow_servers::{GivenUp, Policy};
-use crate::sim::script::{A, B, C, D, E, Lab};
+use crate::sim::script::{A, B, C, D, E, Sim};
 use crate::types::{Refusal, ServerId, Span};
 use crate::wire::Features;
 use crate::wire::ping::Slow;
@@ -15,18 +15,18 @@ const FAR: u64 = 20 * MS;
 
 impl Timed {
     /// A cluster with these features that has carried a light load.
-    fn warm(servers: usize, fault: Option<RemovedRule>, speaks: Features) -> Self {
-        let mut lab = Lab::fresh(servers, fault);
-        (lab.speaks, lab.room) = (speaks, (2_048, 1 << 20));
-        (0..servers).for_each(|server| lab.restart(server));
-        let mut timed = Self::of(lab.form(), WAY);
+    fn warm(servers: usize, removed: Option<RemovedRule>, features: Features) -> Self {
+        let mut sim = Sim::fresh(servers, removed);
+        (sim.features, sim.capacity) = (features, (2_048, 1 << 20));
+        (0..servers).for_each(|server| sim.restart(server));
+        let mut timed = Self::of(sim.form(), WAY);
         timed.load(&[A, B], MS, SECOND);
         timed
     }
 
     /// Three servers, of which C is far away and set aside.
-    fn with_c_aside(fault: Option<RemovedRule>) -> Self {
-        let mut timed = Self::warm(3, fault, Features::ALL);
+    fn with_c_aside(removed: Option<RemovedRule>) -> Self {
+        let mut timed = Self::warm(3, removed, Features::ALL);
         timed.move_to(C, FAR);
         timed.until_aside(&[A], C);
         timed.load(&[A], MS, SECOND);
@@ -35,7 +35,10 @@ impl Timed {
 
     /// From now on, a slow server keeps its stream.
     pub(super) fn wait_for_the_slowest(&mut self) {
-        self.lab.cores.iter_mut().for_each(|core| core.set_slow_policy(Policy { margin: None, ..Policy::default() }));
+        self.sim
+            .replicas
+            .iter_mut()
+            .for_each(|replica| replica.set_slow_policy(Policy { margin: None, ..Policy::default() }));
     }
 
     fn move_to(&mut self, server: usize, delay: u64) {
@@ -45,7 +48,7 @@ impl Timed {
     }
 
     fn writers(&self, seen_by: usize) -> u8 {
-        self.lab.cores[seen_by].configuration().unwrap().open_places()
+        self.sim.replicas[seen_by].configuration().unwrap().open_places()
     }
 
     /// The median latency of requests at these servers during the next second.
@@ -62,7 +65,7 @@ impl Timed {
     }
 
     fn until_aside(&mut self, servers: &[usize], slow: usize) -> u64 {
-        self.time_until(servers, |timed| timed.lab.cores[servers[0]].why_set_aside(id(slow)).is_some())
+        self.time_until(servers, |timed| timed.sim.replicas[servers[0]].why_set_aside(id(slow)).is_some())
     }
 
     /// Loads these servers until the condition holds, and returns how long that took.
@@ -76,8 +79,8 @@ impl Timed {
     }
 }
 
-fn id(place: usize) -> ServerId {
-    ServerId::from_index(place).unwrap()
+fn id(index: usize) -> ServerId {
+    ServerId::from_index(index).unwrap()
 }
 
 /// It may be any server, and only one other needs to have clients.
@@ -89,21 +92,21 @@ fn s80_a_far_server_costs_the_others_nothing_and_stays_a_voter() {
         timed.move_to(far, FAR);
         assert!(timed.until_aside(&[asked], far) < 3 * SECOND);
         timed.load(&[asked], MS, SECOND);
-        let epoch = timed.lab.epoch(asked);
+        let epoch = timed.sim.epoch(asked);
         for _ in 0..20 {
             assert!(timed.median_at(&[asked]) <= usual);
-            assert!(timed.lab.cores.iter().all(|core| core.is_safe_to_stop()));
+            assert!(timed.sim.replicas.iter().all(|replica| replica.is_safe_to_stop()));
         }
-        assert_eq!(timed.lab.epoch(asked), epoch, "it does not flap");
-        assert_eq!(timed.lab.cores[asked].why_set_aside(id(far)), Some(Slow::Network));
-        assert_eq!(timed.lab.cores[asked].given_up_for(id(far)), None);
+        assert_eq!(timed.sim.epoch(asked), epoch, "it does not flap");
+        assert_eq!(timed.sim.replicas[asked].why_set_aside(id(far)), Some(Slow::Network));
+        assert_eq!(timed.sim.replicas[asked].given_up_for(id(far)), None);
         let names_it =
             |event: &Event| matches!(event, Event::SetAside { server, cause: Slow::Network, .. } if *server == id(far));
-        assert!((0..3).all(|server| timed.lab.events.iter().any(|(by, event)| *by == server && names_it(event))));
+        assert!((0..3).all(|server| timed.sim.events.iter().any(|(by, event)| *by == server && names_it(event))));
         timed.run(timed.now + 100 * MS);
-        assert_eq!(timed.lab.order(far), timed.lab.order(asked));
+        assert_eq!(timed.sim.order(far), timed.sim.order(asked));
         timed.ask(far);
-        assert_eq!(timed.lab.refusals.last().unwrap().1.why, Refusal::NotMember);
+        assert_eq!(timed.sim.refusals.last().unwrap().1.why, Refusal::NotMember);
     }
 }
 
@@ -116,16 +119,16 @@ fn s80_a_server_that_is_stopped_most_of_the_time_costs_the_others_nothing() {
         timed.load(&[A, B], MS, 5 * SECOND);
         assert!(timed.median_at(&[A, B]) <= 2 * usual, "every {period} ns");
         timed.load(&[A, B], MS, 5 * SECOND);
-        let epoch = timed.lab.epoch(A);
+        let epoch = timed.sim.epoch(A);
         for _ in 0..500 {
             timed.load(&[A, B], MS, 20 * MS);
-            assert!(timed.lab.cores[A].is_safe_to_stop(), "every {period} ns");
+            assert!(timed.sim.replicas[A].is_safe_to_stop(), "every {period} ns");
         }
-        assert_eq!((timed.lab.epoch(A), timed.writers(A)), (epoch, 0b011), "every {period} ns");
+        assert_eq!((timed.sim.epoch(A), timed.writers(A)), (epoch, 0b011), "every {period} ns");
     }
 }
 
-/// Its requests that are under way when it steps aside are answered.
+/// Its requests that are in flight when it steps aside are answered.
 #[test]
 fn s80_it_returns_without_any_load_and_later_after_each_relapse() {
     let mut timed = Timed::warm(3, None, Features::ALL);
@@ -143,7 +146,7 @@ fn s80_it_returns_without_any_load_and_later_after_each_relapse() {
         before = away;
         timed.run(timed.now + SECOND);
     }
-    assert_eq!(timed.took.len() + timed.lab.refusals.len(), timed.asked.len());
+    assert_eq!(timed.took.len() + timed.sim.refusals.len(), timed.asked.len());
 }
 
 #[test]
@@ -155,9 +158,9 @@ fn nobody_is_set_aside_for_one_pause_one_bad_link_or_a_distance_that_all_share()
         |timed| timed.every = vec![3 * MS, 4 * MS, 5 * MS],
         |timed| timed.stutter[C] = Some((8 * SECOND, 3 * SECOND)),
     ];
-    for (at, fault) in faults.into_iter().enumerate() {
+    for (at, removed) in faults.into_iter().enumerate() {
         let mut timed = Timed::warm(3, None, Features::ALL);
-        fault(&mut timed);
+        removed(&mut timed);
         timed.load(&[A, B], MS, 20 * SECOND);
         assert_eq!(timed.counters(|counters| counters.set_asides), 0, "fault {at}");
     }
@@ -192,7 +195,7 @@ fn at_most_a_minority_is_set_aside_and_only_as_many_as_can_be_spared() {
 #[test]
 fn s81_after_a_crash_it_votes_at_once_and_takes_clients_again() {
     let mut timed = Timed::with_c_aside(None);
-    // C's timeout, two changes of configuration, and the entry's own round trip.
+    // C's timeout, two epoch changes, and the entry's own round trip.
     let longest = timed.bound(&[C]) + 6 * 2 * FAR;
     timed.lose(B);
     timed.took.clear();
@@ -220,11 +223,11 @@ fn s81_a_server_that_stutters_still_notices_a_crash() {
 }
 
 /// Whether B may stop within a second.
-fn s81(fault: Option<RemovedRule>) -> bool {
-    let mut timed = Timed::with_c_aside(fault);
+fn s81(removed: Option<RemovedRule>) -> bool {
+    let mut timed = Timed::with_c_aside(removed);
     timed.stop(B);
     timed.run(timed.now + SECOND);
-    timed.lab.cores[B].stays(timed.lab.at(B)) == Stays::No && timed.writers(A) == 0b101
+    timed.sim.replicas[B].stays(timed.sim.at(B)) == Stays::No && timed.writers(A) == 0b101
 }
 
 #[test]
@@ -238,7 +241,7 @@ fn a_server_that_dies_while_set_aside_is_missed_and_its_successor_starts_afresh(
     let mut timed = Timed::with_c_aside(None);
     timed.lose(C);
     timed.load(&[A], MS, 1_500 * MS);
-    assert!(!timed.lab.cores[A].is_safe_to_stop() && timed.lab.cores[A].why_set_aside(id(C)).is_none());
+    assert!(!timed.sim.replicas[A].is_safe_to_stop() && timed.sim.replicas[A].why_set_aside(id(C)).is_none());
     timed.replace(C);
     assert!(timed.until_writers(&[A], 0b111) < 500 * MS);
     timed.load(&[A], MS, 3 * SECOND);
@@ -250,21 +253,25 @@ fn a_server_that_dies_while_set_aside_is_missed_and_its_successor_starts_afresh(
 fn a_server_that_cannot_keep_up_costs_speed_or_its_stream_as_the_setting_says() {
     for keeps_vote in [true, false] {
         let mut timed = Timed::warm(3, None, Features::ALL);
-        timed.lab.cores.iter_mut().for_each(|core| core.set_slow_policy(Policy { keeps_vote, ..Policy::default() }));
+        timed
+            .sim
+            .replicas
+            .iter_mut()
+            .for_each(|replica| replica.set_slow_policy(Policy { keeps_vote, ..Policy::default() }));
         for _ in 0..3_000 {
             timed.load(&[A], MS, MS);
             for (server, cost) in [(A, US), (B, US), (C, 50 * US)] {
-                timed.lab.cores[server].note_work(Span::new(cost), 1);
+                timed.sim.replicas[server].note_work(Span::new(cost), 1);
             }
-            let now = timed.lab.at(C).local;
-            timed.lab.cores[C].flow().delivered(now, Span::new(timed.now / 100), 1);
+            let now = timed.sim.at(C).local;
+            timed.sim.replicas[C].flow().delivered(now, Span::new(timed.now / 100), 1);
         }
-        let core = &timed.lab.cores[A];
-        let seen = (core.given_up_for(id(C)), core.why_set_aside(id(C)));
+        let replica = &timed.sim.replicas[A];
+        let seen = (replica.given_up_for(id(C)), replica.why_set_aside(id(C)));
         assert_eq!(
             seen,
             if keeps_vote { (Some(GivenUp::Speed), None) } else { (Some(GivenUp::SpareVote), Some(Slow::Host)) }
         );
-        assert_eq!(timed.lab.cores[A].flow().view().slowest == 2, keeps_vote);
+        assert_eq!(timed.sim.replicas[A].flow().view().slowest == 2, keeps_vote);
     }
 }

@@ -2,7 +2,7 @@
 use super::{MS, Timed, US};
 use crate::protocol::ledger::Limits;
 use crate::protocol::replica::Replica;
-use crate::sim::script::{A, B, C, LIMITS, Lab};
+use crate::sim::script::{A, B, C, LIMITS, Sim};
 use crate::types::Span;
 use crate::wire::Features;
 
@@ -10,21 +10,21 @@ const RECORDS: u64 = 60_000;
 const FRAMES: usize = 32 << 20;
 
 /// A cluster with full ledgers whose server C has died. Its links take `way`. `set` changes the servers' settings.
-fn bereaved(way: u64, set: impl FnOnce(&mut Lab)) -> Timed {
-    let mut lab = Lab::fresh(3, None);
+fn after_crash(way: u64, set: impl FnOnce(&mut Sim)) -> Timed {
+    let mut sim = Sim::fresh(3, None);
     let retain_entries = usize::try_from(RECORDS).unwrap();
-    lab.file = Some(Limits { retain_entries, retain_parts: 8 * retain_entries, ..LIMITS });
-    (lab.speaks, lab.room) = (Features::ALL, (8_192, FRAMES));
-    set(&mut lab);
-    [A, B, C].into_iter().for_each(|server| lab.restart(server));
-    let mut timed = Timed::of(lab.form(), 25 * US);
-    while timed.lab.cores[A].ledger().last_order().get() < RECORDS {
+    sim.file = Some(Limits { retain_entries, retain_parts: 8 * retain_entries, ..LIMITS });
+    (sim.features, sim.capacity) = (Features::ALL, (8_192, FRAMES));
+    set(&mut sim);
+    [A, B, C].into_iter().for_each(|server| sim.restart(server));
+    let mut timed = Timed::of(sim.form(), 25 * US);
+    while timed.sim.replicas[A].ledger().last_order().get() < RECORDS {
         for _ in 0..16 {
             let waiter = u32::try_from(timed.asked.len()).unwrap();
             timed.asked.push((timed.now, A));
-            timed.lab.ask_without_turn(A, Timed::tx(waiter), u64::from(waiter) + 1, waiter);
+            timed.sim.ask_without_turn(A, Timed::tx(waiter), u64::from(waiter) + 1, waiter);
         }
-        timed.lab.again[A] = 0;
+        timed.sim.wake_at[A] = 0;
         timed.run(timed.now + 100 * US);
     }
     timed.delay = vec![vec![Some(way); 3]; 3];
@@ -41,18 +41,18 @@ impl Timed {
         let (begun, way) = (self.now, self.delay[A][B]);
         self.replace(C);
         self.delay = vec![vec![way; 3]; 3];
-        while !self.lab.cores[C].is_member() {
-            let states = || self.lab.cores.iter().map(Replica::changing).collect::<Vec<_>>();
-            assert!(self.now < begun + 20_000 * MS, "{:?}, {:?}", states(), self.lab.cores[C].counters());
+        while !self.sim.replicas[C].is_member() {
+            let states = || self.sim.replicas.iter().map(Replica::changing).collect::<Vec<_>>();
+            assert!(self.now < begun + 20_000 * MS, "{:?}, {:?}", states(), self.sim.replicas[C].counters());
             self.load(&[A], every, 1);
         }
         let took = self.now - begun;
         self.faults.0 = 0;
         self.run(self.now + 100 * MS + 20 * way.unwrap());
-        let [there, here] = [A, C].map(|server| self.lab.cores[server].ledger());
+        let [there, here] = [A, C].map(|server| self.sim.replicas[server].ledger());
         assert_eq!((here.last_order(), here.hash()), (there.last_order(), there.hash()));
         let records = |server: usize| {
-            let ledger = self.lab.cores[server].ledger();
+            let ledger = self.sim.replicas[server].ledger();
             let orders = (ledger.retained_from().get()..=ledger.last_order().get()).map(crate::types::OrderNo::new);
             orders.map(|order| ledger.record(order).map(|record| (record.ts(), record.tx())))
         };
@@ -64,24 +64,24 @@ impl Timed {
 #[test]
 fn loss_costs_a_rejoin_little() {
     let [none, some, much] = [0, 2, 10].map(|percent| {
-        let mut timed = bereaved(100 * US, |_| {});
+        let mut timed = after_crash(100 * US, |_| {});
         timed.faults.0 = percent;
         let took = timed.rejoin(50 * US);
-        let counters = timed.lab.cores[C].counters();
+        let counters = timed.sim.replicas[C].counters();
         assert_eq!((counters.given_up, counters.snapshots_taken), (0, 1));
         (took, counters.snapshot_retransmits)
     });
-    let told = format!("{none:?}, {some:?}, {much:?}");
-    assert!(some.0 <= 2 * none.0 && much.0 <= 5 * none.0, "{told}");
+    let summary = format!("{none:?}, {some:?}, {much:?}");
+    assert!(some.0 <= 2 * none.0 && much.0 <= 5 * none.0, "{summary}");
     // About 3,500 datagrams are needed, and a fifth of the requests or their answers are lost.
-    assert!(none.1 == 0 && (1..1_000).contains(&much.1), "only what was lost is sent again: {told}");
+    assert!(none.1 == 0 && (1..1_000).contains(&much.1), "only what was lost is sent again: {summary}");
 }
 
 /// The stream grows by up to 2,000 frames a round trip, many more than one PULL brings.
 #[test]
 fn a_rejoin_ends_at_any_distance() {
     for (way, percent, every) in [(10, 0, 50), (10, 10, 50), (100, 0, 100), (100, 2, 500)] {
-        let mut timed = bereaved(way * MS, |_| {});
+        let mut timed = after_crash(way * MS, |_| {});
         timed.faults.0 = percent;
         let round_trips = timed.rejoin(every * US) / (2 * way * MS);
         assert!(
@@ -91,33 +91,33 @@ fn a_rejoin_ends_at_any_distance() {
     }
 }
 
-/// An older build gives or takes a snapshot by credit.
+/// An older build sends or receives a snapshot by credit.
 #[test]
 fn a_snapshot_passes_between_builds_in_both_directions() {
     for old_gives in [true, false] {
         let (new, old) = (Features::ALL, Features::ALL.without(Features::RANGES));
-        let mut timed = bereaved(25 * US, |lab| lab.speaks = if old_gives { old } else { new });
-        timed.lab.speaks = if old_gives { new } else { old };
+        let mut timed = after_crash(25 * US, |sim| sim.features = if old_gives { old } else { new });
+        timed.sim.features = if old_gives { new } else { old };
         timed.faults.0 = 1;
         timed.rejoin(MS);
-        assert_eq!(timed.lab.cores[C].counters().snapshot_retransmits, 0);
+        assert_eq!(timed.sim.replicas[C].counters().snapshot_retransmits, 0);
     }
 }
 
-/// The stores hold far fewer frames than are written during a copy over a slow link. The first copy fails, and clients
-/// are then slowed down for a part of the time.
+/// The logs hold far fewer frames than are written during a state transfer over a slow link. The first one fails, and
+/// clients are then slowed down for a part of the time.
 #[test]
-fn clients_are_slowed_down_only_while_the_copy_needs_it() {
-    let mut timed = bereaved(5 * MS, |lab| (lab.has_flow, lab.room.1) = (true, 800_000));
-    timed.lab.insure(Span::millis(100));
+fn clients_are_slowed_down_only_while_the_transfer_needs_it() {
+    let mut timed = after_crash(5 * MS, |sim| (sim.has_flow, sim.capacity.1) = (true, 800_000));
+    timed.sim.set_failure_timeout(Span::millis(100));
     let (begun, mut braked) = (timed.now, Vec::new());
     timed.replace(C);
     timed.delay = vec![vec![Some(5 * MS); 3]; 3];
-    while !timed.lab.cores[C].is_member() {
-        assert!(timed.now < begun + 10_000 * MS, "{:?}", timed.lab.cores[C].counters());
+    while !timed.sim.replicas[C].is_member() {
+        assert!(timed.now < begun + 10_000 * MS, "{:?}", timed.sim.replicas[C].counters());
         timed.load(&[A], 100 * US, MS);
-        let is_copying = timed.lab.cores[C].is_taking() || timed.lab.cores[C].is_catching_up();
-        braked.extend(is_copying.then(|| [A, B].iter().any(|server| timed.lab.cores[*server].flow().brakes())));
+        let is_copying = timed.sim.replicas[C].is_taking() || timed.sim.replicas[C].is_catching_up();
+        braked.extend(is_copying.then(|| [A, B].iter().any(|server| timed.sim.replicas[*server].flow().brakes())));
     }
     let releases = braked.windows(2).filter(|pair| pair[0] && !pair[1]).count();
     assert!(!braked[0] && releases > 0, "{braked:?}");

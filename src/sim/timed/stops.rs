@@ -6,14 +6,14 @@ use crate::sim::script::{A, B, C};
 
 impl Timed {
     pub(super) fn stop(&mut self, server: usize) {
-        self.lab.cores[server].drain();
-        self.lab.again[server] = 0;
+        self.sim.replicas[server].drain();
+        self.sim.wake_at[server] = 0;
     }
 
     /// After how long a stopping server may end, if that is within `length`.
     fn ends_within(&mut self, server: usize, length: u64) -> Option<u64> {
         let began = self.now;
-        while self.lab.cores[server].stays(self.lab.at(server)) != Stays::No {
+        while self.sim.replicas[server].stays(self.sim.at(server)) != Stays::No {
             if self.now - began >= length {
                 return None;
             }
@@ -22,17 +22,17 @@ impl Timed {
         Some(self.now - began)
     }
 
-    /// Three servers whose streams are open, with nothing under way.
-    fn idle(fault: Option<RemovedRule>) -> Self {
-        let mut timed = Self::settled(3, fault);
+    /// Three servers whose streams are open, with nothing in flight.
+    fn idle(removed: Option<RemovedRule>) -> Self {
+        let mut timed = Self::settled(3, removed);
         timed.run(timed.now + 30 * MS);
         timed
     }
 }
 
 /// S62. A is dead, C is asked to stop, and B is silent for a while. Returns whether C ends then.
-fn s62(fault: Option<RemovedRule>) -> (Timed, bool) {
-    let mut timed = Timed::idle(fault);
+fn s62(removed: Option<RemovedRule>) -> (Timed, bool) {
+    let mut timed = Timed::idle(removed);
     timed.lose(A);
     timed.stop(C);
     assert_eq!(timed.ends_within(C, 1_000 * MS), None);
@@ -47,8 +47,8 @@ fn s62_a_stopping_server_outlasts_any_silence_and_ends_when_the_dead_one_is_back
     assert!(!ends);
     timed.connect(B);
     timed.replace(A);
-    assert!(timed.ends_within(C, 500 * MS).is_some() && timed.lab.cores[A].is_member());
-    assert!(!timed.lab.cores[C].ends_order());
+    assert!(timed.ends_within(C, 500 * MS).is_some() && timed.sim.replicas[A].is_member());
+    assert!(!timed.sim.replicas[C].ends_order());
 }
 
 #[test]
@@ -57,8 +57,8 @@ fn s62_if_silence_counts_as_stopping_it_ends_the_order() {
 }
 
 /// S63. C's stream is closed already, since it is in its back-off. A dies, and C is asked to stop before it suspects A.
-fn s63(fault: Option<RemovedRule>) -> bool {
-    let mut timed = Timed::idle(fault);
+fn s63(removed: Option<RemovedRule>) -> bool {
+    let mut timed = Timed::idle(removed);
     for _ in 0..4 {
         timed.load_until(&[A], Timed::is_whole);
         timed.lose(C);
@@ -66,7 +66,7 @@ fn s63(fault: Option<RemovedRule>) -> bool {
         timed.connect(C);
         timed.run(timed.now + 25 * MS);
     }
-    assert_eq!(timed.lab.cores[C].configuration().unwrap().open_places(), 0b011);
+    assert_eq!(timed.sim.replicas[C].configuration().unwrap().open_places(), 0b011);
     timed.lose(A);
     timed.flying.clear();
     timed.stop(C);
@@ -85,7 +85,7 @@ fn s63_a_deaf_server_is_not_counted_on_and_nobody_is_safe_to_stop() {
     let mut timed = Timed::idle(None);
     (timed.delay[A][B], timed.delay[C][B]) = (None, None);
     timed.run(timed.now + 200 * MS);
-    assert!(timed.lab.cores.iter().all(|core| !core.is_safe_to_stop()));
+    assert!(timed.sim.replicas.iter().all(|replica| !replica.is_safe_to_stop()));
     timed.stop(C);
     assert_eq!(timed.ends_within(C, 2_000 * MS), None);
     timed.connect(B);
@@ -98,16 +98,17 @@ fn s63_a_server_that_does_not_acknowledge_is_not_counted_on() {
     let mut timed = Timed::idle(None);
     (timed.longest[A][B], timed.longest[C][B]) = (200, 200);
     timed.load(&[A], 50 * MS, 300 * MS);
-    assert!(!timed.lab.cores[A].is_safe_to_stop() && timed.lab.cores[A].suspects() == 0);
+    assert!(!timed.sim.replicas[A].is_safe_to_stop() && timed.sim.replicas[A].suspects() == 0);
     timed.stop(C);
     assert_eq!(timed.ends_within(C, 1_000 * MS), None);
     (timed.longest[A][B], timed.longest[C][B]) = (usize::MAX, usize::MAX);
     assert!(timed.ends_within(C, 100 * MS).is_some());
 }
 
-/// A has left and is restarted, but cannot finish its copy. B and C are asked to stop, and leave one after the other.
+/// A has left and is restarted, but cannot finish its state transfer. B and C are asked to stop, and leave one after
+/// the other.
 #[test]
-fn servers_that_stop_wait_for_one_that_is_still_copying_and_then_for_each_other() {
+fn servers_that_stop_wait_for_one_that_is_still_rejoining_and_then_for_each_other() {
     let mut timed = Timed::idle(None);
     timed.stop(A);
     assert!(timed.ends_within(A, 30 * MS).is_some());
@@ -121,7 +122,7 @@ fn servers_that_stop_wait_for_one_that_is_still_copying_and_then_for_each_other(
     timed.lose(B);
     assert_eq!(timed.ends_within(C, 5_000 * MS), None);
     timed.replace(B);
-    assert!(timed.ends_within(C, 1_000 * MS).is_some() && !timed.lab.cores[C].ends_order());
+    assert!(timed.ends_within(C, 1_000 * MS).is_some() && !timed.sim.replicas[C].ends_order());
 }
 
 #[test]
@@ -130,7 +131,7 @@ fn when_all_say_that_they_stop_the_order_ends_at_once() {
     [A, B, C].into_iter().for_each(|server| timed.stop(server));
     timed.run(timed.now + 30 * MS);
     for server in [A, B, C] {
-        assert!(timed.ends_within(server, 0).is_some() && timed.lab.cores[server].ends_order());
+        assert!(timed.ends_within(server, 0).is_some() && timed.sim.replicas[server].ends_order());
     }
 }
 
@@ -145,5 +146,5 @@ fn s62_a_server_that_has_left_does_not_count_as_stopping() {
     [B, C].into_iter().for_each(|server| timed.stop(server));
     assert_eq!([B, C].map(|server| timed.ends_within(server, 10_000 * MS)), [None; 2]);
     timed.connect(A);
-    assert!(timed.ends_within(B, 1_000 * MS).is_some() && !timed.lab.cores[B].ends_order());
+    assert!(timed.ends_within(B, 1_000 * MS).is_some() && !timed.sim.replicas[B].ends_order());
 }

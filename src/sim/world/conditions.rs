@@ -3,16 +3,17 @@
 //!
 //! **Load.** Each delivered entry keeps its server busy for a while, so the clients ask for more than the servers can
 //! order. The overload ends with the faults, and recovery must be as fast as after any other fault.
-//! **Ends.** A client that has all its answers ends its session; copies of its requests are still on their way then.
+//! **Ended sessions.** A client that has all its answers ends its session; duplicates of its requests are still in
+//! flight then.
 //! **Older builds.** Every server starts as a build that does not support ending sessions, and restarts as one that
 //! does. No process may ever be sent something it does not understand.
-//! **Settings.** An operator edits the file, and restarts one server after the other; sometimes half-way the file is edited once
-//! more. In the end the limits in it must be in force.
+//! **Settings.** An operator edits the file, and restarts one server after the other; sometimes half-way the file is
+//! edited once more. In the end the limits in it must be in force.
 //! **Quota.** In a quarter of the schedules principals have a share of the participant ids; a restart changes it.
 //! Idle participants are forgotten there.
 //! **Why separate generators.** These conditions use their own random generators, so that the schedules that once found
 //! a bug stay unchanged.
-use super::{Happening, Input, Letter, Server, World};
+use super::{Datagram, Event, Input, Server, World};
 use crate::protocol::ledger::Limits;
 use crate::protocol::replica::{Differs, Settings};
 use crate::sim::check::Broken;
@@ -25,8 +26,8 @@ use crate::wire::{Features, Few, PAYLOAD_MIN, body_max};
 
 /// The extra conditions of one schedule.
 #[derive(Debug)]
-pub(super) struct Burden {
-    /// How long a delivered entry keeps its server busy, by place; zero: no time at all.
+pub(super) struct Conditions {
+    /// How long a delivered entry keeps its server busy, by server index; zero: no time at all.
     cost_ns: Vec<u64>,
     /// Maximum number of entries delivered per step; zero for no limit.
     slice: u32,
@@ -68,14 +69,14 @@ impl File {
     }
 }
 
-impl Burden {
+impl Conditions {
     pub(super) fn draw(schedule: &Schedule, settings: &mut Settings) -> Self {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x6275_7264_656e);
         let can_be = matches!(schedule.faults, Faults::All | Faults::Long) && schedule.restarts == 0;
         let is_loaded = can_be && random.u32(0..4) == 0;
         // Sometimes one server alone is slow.
         let (cost, alone) = (random.u64(50_000..2_000_000), random.usize(0..3 * schedule.servers));
-        let cost_of = |place| if is_loaded && (alone >= schedule.servers || alone == place) { cost } else { 0 };
+        let cost_of = |index| if is_loaded && (alone >= schedule.servers || alone == index) { cost } else { 0 };
         let has_quota = can_be && fastrand::Rng::with_seed(!schedule.seed).u32(0..4) == 0;
         settings.id_share = IdShare::percent(20).filter(|_| has_quota).unwrap_or(IdShare::ALL);
         settings.participant_ttl = has_quota.then_some(Span::millis(20));
@@ -117,7 +118,7 @@ impl Burden {
     }
 
     /// The features of each server's first incarnation.
-    pub(super) fn first_speech(&self) -> Features {
+    pub(super) fn first_features(&self) -> Features {
         if self.is_upgrade { Features::NOTHING } else { Features::ALL }
     }
 
@@ -146,11 +147,11 @@ impl Burden {
 impl World {
     /// The operator goes on, if no server is missing: restarts the next one, or edits the file once more.
     pub(super) fn change_settings(&mut self) {
-        let next = self.burden.file.as_ref().map_or(usize::MAX, |file| file.next);
+        let next = self.conditions.file.as_ref().map_or(usize::MAX, |file| file.next);
         let all_there = next < self.servers.len() && self.checks.ordered() > 0 && self.all_back();
         if all_there
             && self.can_spare(next)
-            && let Some(file) = &mut self.burden.file
+            && let Some(file) = &mut self.conditions.file
         {
             if file.edits == 0 || (file.edits < 3 && file.random.u32(0..8) == 0) {
                 file.edit();
@@ -159,47 +160,48 @@ impl World {
             file.next = if file.next == next { next + 1 } else { 0 };
             if file.random.bool() { self.ask_to_leave(next) } else { self.kill(next) }
         }
-        self.put(self.now + 5_000_000, Happening::Change);
+        self.enqueue(self.now + 5_000_000, Event::Change);
     }
 
     /// Whether all servers have read the file and its limits are in force.
     pub(super) fn is_settled(&self) -> bool {
         let goes_by = |file: &File| {
-            let limits = |server: &Server| *server.core.ledger().limits() == file.limits;
+            let limits = |server: &Server| *server.replica.ledger().limits() == file.limits;
             file.next == self.servers.len() && self.servers.iter().all(limits)
         };
-        self.burden.file.as_ref().is_none_or(goes_by)
+        self.conditions.file.as_ref().is_none_or(goes_by)
     }
 
     /// Until when a server is busy with the `delivered` entries of a step.
     pub(super) fn busy_until(&mut self, server: usize, delivered: usize) -> u64 {
-        let cost = self.burden.cost_ns[server];
+        let cost = self.conditions.cost_ns[server];
         if cost == 0 || delivered == 0 {
             return self.now;
         }
         let count = u32::try_from(delivered).unwrap_or(u32::MAX);
         let busy = cost * u64::from(count);
-        self.servers[server].core.note_work(Span::new(busy), count);
+        self.servers[server].replica.note_work(Span::new(busy), count);
         self.now + busy
     }
 
     /// A client that has all its answers ends its session, at any server.
     pub(super) fn end_session(&mut self, ask: usize) {
-        let client = self.desk.asks[ask].client;
+        let client = self.workload.asks[ask].client;
         let is_open = |ask: &crate::sim::client::Ask| ask.client == client && ask.done.is_none();
-        if !self.burden.ends || self.desk.asks.iter().any(is_open) {
+        if !self.conditions.ends || self.workload.asks.iter().any(is_open) {
             return;
         }
-        if let Some(session) = self.desk.clients[client].session {
+        if let Some(session) = self.workload.clients[client].session {
             let server = self.rng.usize(0..self.servers.len());
             self.ask_server(server, &Input::End { client, session });
         }
     }
 
-    /// A process is never sent a quota, a number in an entry, the end of a session or a PING that it would not understand.
+    /// A process is never sent a quota, a number in an entry, the end of a session or a PING that it would not
+    /// understand.
     pub(super) fn understands(&self, server: usize, input: &Input) -> Result<(), Broken> {
-        let Input::Letter(Letter { body, .. }) = input else { return Ok(()) };
-        if self.servers[server].core.sender().speaks.has(Features::SESSION_END) {
+        let Input::Datagram(Datagram { body, .. }) = input else { return Ok(()) };
+        if self.servers[server].replica.sender().speaks.has(Features::SESSION_END) {
             return Ok(());
         }
         for message in messages(body) {
@@ -215,7 +217,7 @@ impl World {
             if is_new {
                 let server = ServerId::from_index(server).unwrap_or_default();
                 return Err(Broken {
-                    rule: "speech",
+                    rule: "features",
                     what: format!("server {server} is sent a message of a newer build"),
                 });
             }

@@ -1,17 +1,18 @@
 //! Crashes or gracefully stops simulated servers, and restarts them without state.
 //!
-//! **The fault budget.** Only a death counts: a place is down from the end of its process until a successor has entered
-//! a configuration. A server that is paused, cut off or far behind is up. Within that budget no schedule may be stuck.
-//! **Stops are not budgeted.** A member may be asked to stop at any moment, and ends when its core says that it may.
+//! **The fault budget.** Only a death counts: a server is down from the end of its process until a successor has
+//! installed a configuration. A server that is paused, cut off or far behind is up. Within that budget no schedule may
+//! be stuck.
+//! **Stops are not budgeted.** A member may be asked to stop at any moment, and ends when its replica says that it may.
 //! **Not here**: when that happens (`world`), and other faults.
-use super::{Happening, World};
+use super::{Event, World};
 use crate::protocol::epoch_change::Stays;
 use crate::protocol::replica::{Now, Replica, Settings};
 use crate::sim::check::{Broken, hold};
 use crate::types::ServerId;
 
 impl World {
-    /// Kills a server for good, if a majority is left and all of it has entered; sometimes only sets its clock back.
+    /// Kills a server for good, if a majority is left and all of it has installed; sometimes only sets its clock back.
     pub(super) fn crash(&mut self, server: usize) {
         if self.rng.u32(0..3) == 0 {
             self.servers[server].clock.step_back(&mut self.rng);
@@ -48,23 +49,23 @@ impl World {
 
     /// Asks a server to stop, unless all others are stopping: that would ask for the end of the order.
     pub(super) fn ask_to_leave(&mut self, server: usize) {
-        let is_stopping = |at: usize| !self.servers[at].dead && self.servers[at].core.is_draining();
+        let is_stopping = |at: usize| !self.servers[at].dead && self.servers[at].replica.is_draining();
         let is_last = (0..self.servers.len()).all(|at| at == server || is_stopping(at));
         // Any process but a member ends at once, as in a crash.
         if !is_last && (self.checks.is_living(server) || self.can_spare(server)) {
-            self.servers[server].core.drain();
+            self.servers[server].replica.drain();
             self.wake(server, self.now + 1_000);
         }
     }
 
-    /// Ends a stopping server at some step after its core has allowed that, now and then with requests left. R-LEAVE: a
-    /// majority of members must remain.
+    /// Ends a stopping server at some step after its replica has allowed that, now and then with requests left.
+    /// R-LEAVE: a majority of members must remain.
     pub(super) fn leave_if_free(&mut self, server: usize, now: Now) -> Result<(), Broken> {
-        let core = &self.servers[server].core;
-        if !core.is_draining() || core.stays(now) != Stays::No {
+        let replica = &self.servers[server].replica;
+        if !replica.is_draining() || replica.stays(now) != Stays::No {
             return Ok(());
         }
-        if self.rng.u32(0..if core.is_drained() { 2 } else { 32 }) == 0 {
+        if self.rng.u32(0..if replica.is_drained() { 2 } else { 32 }) == 0 {
             let left = (0..self.servers.len()).filter(|at| *at != server && self.checks.is_living(*at)).count();
             let is_enough = left * 2 > self.servers.len() || !self.checks.is_living(server);
             hold!(is_enough, "R-LEAVE", "server {} ends, and {left} members are left", server + 1);
@@ -76,26 +77,27 @@ impl World {
 
     /// Whether a majority is up without this server. One that is stopping may end at any moment, so it does not count.
     pub(super) fn can_spare(&self, server: usize) -> bool {
-        let is_up = |at: &usize| *at != server && self.checks.is_living(*at) && !self.servers[*at].core.is_draining();
+        let is_up =
+            |at: &usize| *at != server && self.checks.is_living(*at) && !self.servers[*at].replica.is_draining();
         (0..self.servers.len()).filter(is_up).count() * 2 > self.servers.len() && !self.servers[server].dead
     }
 
     pub(super) fn end(&mut self, server: usize) {
         self.servers[server].dead = true;
         self.servers[server].inbox.clear();
-        self.count_life(server);
+        self.add_counters(server);
         self.checks.died(server);
         let at = self.now + self.rng.u64(100_000..40_000_000);
-        self.put(at, Happening::Restart { server });
+        self.enqueue(at, Event::Restart { server });
     }
 
     /// Adds a process's counters to the tally.
-    pub(super) fn count_life(&mut self, server: usize) {
+    pub(super) fn add_counters(&mut self, server: usize) {
         let life = &self.servers[server];
-        let counters = life.core.counters();
+        let counters = life.replica.counters();
         if life.is_restarted && counters.snapshots_taken > 0 {
             self.tally.restored += 1;
-        } else if life.is_restarted && life.dead && !life.core.is_member() {
+        } else if life.is_restarted && life.dead && !life.replica.is_member() {
             self.tally.ended_unrestored += 1;
         }
         self.tally.snapshots += counters.snapshots_taken;
@@ -111,9 +113,9 @@ impl World {
         let mut settings = Settings { me, seed, table_seed: seed, frames, ..self.settings.clone() };
         // All servers need the same settings to form an instance.
         if self.checks.ordered() > 0 {
-            self.burden.configure(&mut settings);
+            self.conditions.configure(&mut settings);
         }
-        self.servers[server].core = Replica::new(settings);
+        self.servers[server].replica = Replica::new(settings);
         self.set_slow_policies();
         self.servers[server].dead = false;
         self.servers[server].is_restarted = true;
@@ -122,7 +124,7 @@ impl World {
         self.tally.restarts += 1;
         if let Some(replays) = &mut self.replays {
             // Only servers that check freshness learn addresses here.
-            let may_move = self.healed_at.is_none() && !self.burden.is_upgrade();
+            let may_move = self.healed_at.is_none() && !self.conditions.is_upgrade();
             self.tally.moves += u64::from(replays.restart(server, self.now, may_move));
         }
         self.wake(server, self.now + 1_000);

@@ -14,7 +14,7 @@ use crate::wire::Features;
 /// The longest round trip of a schedule is one of these, in ns.
 const ROUND_TRIPS: [u64; 8] = [20_000, 300_000, 2_000_000, 8_000_000, 20_000_000, 50_000_000, 100_000_000, FARTHEST];
 const FARTHEST: u64 = 200_000_000;
-/// An older build does not measure distances, and bears only the first few.
+/// An older build does not measure distances, and tolerates only the first few.
 const OF_OLDER_BUILDS: usize = 3;
 /// One in so many schedules with all faults has distances.
 const ONE_IN: u32 = 16;
@@ -39,7 +39,7 @@ impl Distances {
         is_upgrade: bool,
         network: &mut Network,
         settings: &mut Settings,
-        desk: &mut SimulatedClients,
+        workload: &mut SimulatedClients,
     ) -> Self {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x6661_7261_7761);
         let is_drawn = random.u32(0..ONE_IN) == 0 && schedule.faults == Faults::All && schedule.restarts == 0;
@@ -49,7 +49,7 @@ impl Distances {
         let choices = if is_upgrade { OF_OLDER_BUILDS } else { ROUND_TRIPS.len() };
         let drawn = Self { round_trip: ROUND_TRIPS[random.usize(0..choices)] };
         drawn.lay_out(&mut random, schedule.servers, network);
-        desk.asks.iter_mut().for_each(|ask| ask.start_ns = drawn.stretch(ask.start_ns));
+        workload.asks.iter_mut().for_each(|ask| ask.start_ns = drawn.stretch(ask.start_ns));
         (settings.speaks, settings.beat) = (Features::ALL, Span::millis(10));
         settings.insurance = match (settings.insurance, random.u64(0..8)) {
             (_, 4..) if schedule.mode == Mode::Quorum => Insurance::Measured,

@@ -1,23 +1,23 @@
 //! One schedule: servers, network, clients, faults, and the heap of future events.
 //!
-//! **Why like an engine.** A server takes some of the inputs that wait, then has its turn, and is called again at the
+//! **Why like an engine.** A server handles some of its queued inputs, then has its turn, and is called again at the
 //! time it asked for, as under the real engine; so batching, `more_input` and timers are tried too.
 //! **Invariants**: simultaneous events run in the order they were created; all random values come from one generator.
-//! **Limits**: [`STEPS_MAX`], which a core that never idles would exceed; [`FAULTS_END_NS`]; [`LIVENESS_NS`]. **Not
-//! here**: the checks (`check`, `told`).
+//! **Limits**: [`STEPS_MAX`], which a replica that never idles would exceed; [`FAULTS_END_NS`]; [`LIVENESS_NS`]. **Not
+//! here**: the checks (`check`).
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
-use self::conditions::Burden;
-use self::datagrams::{Holes, Letter};
+use self::conditions::Conditions;
+use self::datagrams::{BlackHoles, Datagram};
 use self::distances::Distances;
 pub(super) use self::distances::LIVENESS_MORE_NS;
 use self::replays::Replays;
 use super::check::{Broken, Checks};
 use super::client::{Done, SimulatedClients};
-use super::clock::{Clock, Grain};
+use super::clock::{Clock, Resolution};
 use super::net::{Network, OUTSIDE, chance};
-use super::outbox::CoreOutput;
+use super::outbox::StepOutput;
 use super::{Faults, Mode, Schedule, Tally};
 use crate::flow;
 use crate::protocol::failure_detector::timeout;
@@ -41,9 +41,9 @@ mod stuck;
 pub const FAULTS_END_NS: u64 = 2_000_000_000;
 /// After the faults stop, every request must be answered within this time. Distances add to it.
 pub const LIVENESS_NS: u64 = 3_000_000_000;
-/// The insurance settings to draw from. The shortest D (listed twice) is below many datagrams' delay, so all servers
+/// The failure timeouts to draw from. The shortest D (listed twice) is below many datagrams' delay, so all servers
 /// are suspected and many lead changes at once.
-const INSURANCES: [Insurance; 8] = [
+const FAILURE_TIMEOUTS: [Insurance; 8] = [
     Insurance::Fixed(Span::micros(300)),
     Insurance::Fixed(Span::micros(300)),
     Insurance::Fixed(Span::millis(2)),
@@ -53,7 +53,7 @@ const INSURANCES: [Insurance; 8] = [
     Insurance::Measured,
     Insurance::Measured,
 ];
-/// The insurance settings for deadline mode. D is more often short, and rarely measured, because a schedule ends before
+/// The failure timeouts for deadline mode. D is more often short, and rarely measured, because a schedule ends before
 /// a link has enough samples.
 const DEADLINES: [Insurance; 8] = [
     Insurance::Fixed(Span::micros(300)),
@@ -69,7 +69,7 @@ const DEADLINES: [Insurance; 8] = [
 const CALM: Span = Span::millis(10);
 /// How long a client waits for a provisional answer's confirmation before it asks another server.
 const CONFIRM_WAIT_NS: u64 = 20_000_000;
-/// How long a schedule continues after restarts. Sometimes that is long enough for pledges to expire.
+/// How long a schedule continues after restarts. Sometimes that is long enough for bootstrap votes to expire.
 const AFTER_RESTARTS_NS: [u64; 4] = [300_000_000, 300_000_000, 300_000_000, 7_000_000_000];
 /// More steps than any schedule needs.
 pub const STEPS_MAX: u64 = 1_000_000;
@@ -77,7 +77,7 @@ pub const STEPS_MAX: u64 = 1_000_000;
 /// A queued input of a server.
 #[derive(Clone, Debug)]
 enum Input {
-    Letter(Letter),
+    Datagram(Datagram),
     Open { client: usize },
     End { client: usize, session: SessionId },
     Ask { waiter: u32, depth: u8, session: SessionId, instance: Instance, is_retry: bool },
@@ -93,7 +93,7 @@ enum Reply {
 }
 
 #[derive(Clone, Debug)]
-enum Happening {
+enum Event {
     Arrive {
         server: usize,
         input: Input,
@@ -114,7 +114,7 @@ enum Happening {
     Restart {
         server: usize,
     },
-    Storm(storms::Gust),
+    Storm(storms::StormStep),
     Slow(slow::Slowdown),
     /// An operator changes settings.
     Change,
@@ -123,24 +123,24 @@ enum Happening {
 }
 
 #[derive(Debug)]
-struct Next {
+struct Scheduled {
     at: u64,
     made: u64,
-    what: Happening,
+    what: Event,
 }
 
-impl PartialEq for Next {
+impl PartialEq for Scheduled {
     fn eq(&self, other: &Self) -> bool {
         (self.at, self.made) == (other.at, other.made)
     }
 }
-impl Eq for Next {}
-impl PartialOrd for Next {
+impl Eq for Scheduled {}
+impl PartialOrd for Scheduled {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
-impl Ord for Next {
+impl Ord for Scheduled {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (self.at, self.made).cmp(&(other.at, other.made))
     }
@@ -148,7 +148,7 @@ impl Ord for Next {
 
 #[derive(Debug)]
 struct Server {
-    core: Replica<u32>,
+    replica: Replica<u32>,
     clock: Clock,
     /// The queued inputs, each with the server's clocks at its arrival.
     inbox: VecDeque<(Now, Input)>,
@@ -163,10 +163,10 @@ struct Server {
 }
 
 impl Server {
-    fn draw(settings: Settings, rng: &mut fastrand::Rng, grain: Grain) -> Self {
+    fn draw(settings: Settings, rng: &mut fastrand::Rng, resolution: Resolution) -> Self {
         Self {
-            core: Replica::new(settings),
-            clock: Clock::draw(rng, grain),
+            replica: Replica::new(settings),
+            clock: Clock::draw(rng, resolution),
             inbox: VecDeque::new(),
             wake_at: 0,
             paused_until: 0,
@@ -177,21 +177,21 @@ impl Server {
     }
 }
 
-/// A schedule under way.
+/// A running schedule.
 #[derive(Debug)]
 pub struct World {
     schedule: Schedule,
     rng: fastrand::Rng,
     now: u64,
     made: u64,
-    heap: BinaryHeap<Reverse<Next>>,
+    heap: BinaryHeap<Reverse<Scheduled>>,
     network: Network,
     servers: Vec<Server>,
     settings: Settings,
-    desk: SimulatedClients,
+    workload: SimulatedClients,
     checks: Checks,
     tally: Tally,
-    said: CoreOutput,
+    output: StepOutput,
     key: PeerKey,
     sealed: Vec<u8>,
     healed_at: Option<u64>,
@@ -200,9 +200,9 @@ pub struct World {
     /// With restarts: when the schedule ends, answered or not.
     ends_at: u64,
     instances: u32,
-    burden: Burden,
+    conditions: Conditions,
     distances: Distances,
-    holes: Holes,
+    holes: BlackHoles,
     replays: Option<Replays>,
     /// The generator of a stormy schedule.
     storm: Option<fastrand::Rng>,
@@ -217,16 +217,16 @@ impl World {
         let schedule =
             &Schedule { faults: if asked.faults == Faults::Far { Faults::All } else { asked.faults }, ..*asked };
         let mut rng = fastrand::Rng::with_seed(schedule.seed);
-        let (holes, mut settings) = (Holes::draw(schedule), draw_settings(&mut rng, schedule));
-        settings.speaks = holes.speech();
+        let (holes, mut settings) = (BlackHoles::draw(schedule), draw_settings(&mut rng, schedule));
+        settings.speaks = holes.features();
         let mut network = Network::draw(&mut rng, schedule.faults);
-        let grain = Grain::draw(&mut rng);
-        let mut desk = SimulatedClients::draw(&mut rng, schedule.faults);
-        let storm = storms::draw(schedule, &mut settings, &mut desk);
-        let slowdowns = slow::Slowdowns::draw(schedule, &mut desk);
-        let burden = Burden::draw(schedule, &mut settings);
-        desk.meets_older = burden.is_upgrade();
-        let distances = Distances::draw(asked, burden.is_upgrade(), &mut network, &mut settings, &mut desk);
+        let resolution = Resolution::draw(&mut rng);
+        let mut workload = SimulatedClients::draw(&mut rng, schedule.faults);
+        let storm = storms::draw(schedule, &mut settings, &mut workload);
+        let slowdowns = slow::Slowdowns::draw(schedule, &mut workload);
+        let conditions = Conditions::draw(schedule, &mut settings);
+        workload.meets_older = conditions.is_upgrade();
+        let distances = Distances::draw(asked, conditions.is_upgrade(), &mut network, &mut settings, &mut workload);
         let servers = (0..schedule.servers).filter_map(ServerId::from_index).map(|me| {
             let seed = rng.u64(..);
             let settings = Settings {
@@ -234,10 +234,10 @@ impl World {
                 seed,
                 table_seed: seed,
                 frames: storms::frames(&settings, storm.is_some(), seed),
-                speaks: burden.first_speech().and(settings.speaks),
+                speaks: conditions.first_features().and(settings.speaks),
                 ..settings.clone()
             };
-            Server::draw(settings, &mut rng, grain)
+            Server::draw(settings, &mut rng, resolution)
         });
         let mut world = Self {
             schedule: *schedule,
@@ -248,20 +248,20 @@ impl World {
             servers: servers.collect(),
             checks: Checks::new(settings.limits),
             settings,
-            desk,
+            workload,
             tally: Tally {
                 schedules: 1,
-                overloads: u64::from(burden.is_loaded()),
+                overloads: u64::from(conditions.is_loaded()),
                 distances: u64::from(distances.are_drawn()),
                 ..Tally::default()
             },
-            said: CoreOutput::default(),
+            output: StepOutput::default(),
             key: ClusterKey::PUBLIC.peer(),
             sealed: vec![0; OVERHEAD],
             healed_at: None,
             ends_at: u64::MAX,
             instances: 0,
-            burden,
+            conditions,
             distances,
             holes,
             replays: Replays::draw(schedule),
@@ -288,45 +288,45 @@ impl World {
             let at = self.rng.u64(0..2_000_000);
             self.wake(server, at);
         }
-        for client in 0..self.desk.clients.len() {
+        for client in 0..self.workload.clients.len() {
             let at = self.rng.u64(0..4_000_000);
-            self.put(at, Happening::Open { client });
+            self.enqueue(at, Event::Open { client });
         }
         if self.schedule.faults != Faults::None {
             let at = self.rng.u64(0..4_000_000);
-            self.put(at, Happening::Fault);
+            self.enqueue(at, Event::Fault);
         }
         if self.replays.is_some() {
-            self.put(0, Happening::Replay);
+            self.enqueue(0, Event::Replay);
         }
         if self.storm.is_some() {
-            self.put(5_000_000, Happening::Storm(storms::Gust::Begin));
+            self.enqueue(5_000_000, Event::Storm(storms::StormStep::Begin));
         }
         if self.slowdowns.is_some() {
             self.set_slow_policies();
-            self.put(3_000_000, Happening::Slow(slow::Slowdown::Begin));
+            self.enqueue(3_000_000, Event::Slow(slow::Slowdown::Begin));
         }
-        if self.burden.edits_settings() {
-            self.put(10_000_000, Happening::Change);
+        if self.conditions.edits_settings() {
+            self.enqueue(10_000_000, Event::Change);
         }
         let latest = [2_000_000, 100_000_000, 5_500_000_000][self.rng.usize(0..3)];
         self.ends_at = latest + AFTER_RESTARTS_NS[self.rng.usize(0..4)];
         for _ in 0..self.schedule.restarts {
             let server = self.rng.usize(0..self.servers.len());
             let at = self.rng.u64(0..latest);
-            self.put(at, Happening::Restart { server });
+            self.enqueue(at, Event::Restart { server });
         }
     }
 
-    fn put(&mut self, at: u64, what: Happening) {
+    fn enqueue(&mut self, at: u64, what: Event) {
         self.made += 1;
-        self.heap.push(Reverse(Next { at, made: self.made, what }));
+        self.heap.push(Reverse(Scheduled { at, made: self.made, what }));
     }
 
     fn wake(&mut self, server: usize, at: u64) {
         let at = at.max(self.servers[server].paused_until).max(self.now);
         self.servers[server].wake_at = at;
-        self.put(at, Happening::Wake { server });
+        self.enqueue(at, Event::Wake { server });
     }
 
     /// Plays until every request is answered and all servers have caught up, or until an invariant is violated.
@@ -339,34 +339,34 @@ impl World {
                 return Err(self.stuck("nothing is left to happen"));
             };
             self.now = next.at;
-            self.happen(next.what)?;
+            self.handle(next.what)?;
         }
         (0..self.servers.len())
             .filter(|at| !self.servers[*at].dead)
             .collect::<Vec<_>>()
             .into_iter()
-            .for_each(|at| self.count_life(at));
+            .for_each(|at| self.add_counters(at));
         self.tally.entries = self.checks.model.last();
         self.tally.epochs = self.checks.epochs();
         self.tally.settings = self.checks.model.changes();
         self.tally.recovery_ns = self.healed_at.map_or(0, |at| self.now - at);
         self.tally.instances = u64::from(self.checks.instances);
-        self.checks.count_provisional(&mut self.tally, &self.desk)?;
+        self.checks.count_provisional(&mut self.tally, &self.workload)?;
         Ok(self.tally)
     }
 
-    /// Whether the schedule has come to its end; ends the faults when everything was asked.
+    /// Whether the schedule has come to its end; ends the faults when all requests were sent.
     fn is_over(&mut self) -> Result<bool, Broken> {
         if self.schedule.restarts > 0 {
-            return Ok(self.now >= self.ends_at || (self.desk.open == 0 && self.checks.is_level()));
+            return Ok(self.now >= self.ends_at || (self.workload.open == 0 && self.checks.is_level()));
         }
         let all_back = !self.schedule.faults.come_back() || (self.all_back() && !self.is_any_aside());
-        if self.desk.open == 0 && self.checks.is_level() && all_back && self.is_settled() {
+        if self.workload.open == 0 && self.checks.is_level() && all_back && self.is_settled() {
             return Ok(true);
         }
         match self.healed_at {
             None => {
-                let all_sent = self.desk.asks.iter().all(|ask| ask.floor.is_some());
+                let all_sent = self.workload.asks.iter().all(|ask| ask.floor.is_some());
                 if all_sent || self.now >= self.distances.faults_end() {
                     self.heal();
                 }
@@ -380,20 +380,21 @@ impl World {
 
     /// Every server is a member again.
     fn all_back(&self) -> bool {
-        let is_back = |core: &Replica<u32>| self.servers.len() == 1 || (core.is_safe_to_stop() && !core.is_draining());
-        self.servers.iter().all(|server| !server.dead && is_back(&server.core))
+        let is_back =
+            |replica: &Replica<u32>| self.servers.len() == 1 || (replica.is_safe_to_stop() && !replica.is_draining());
+        self.servers.iter().all(|server| !server.dead && is_back(&server.replica))
     }
 
     fn heal(&mut self) {
         self.healed_at = Some(self.now);
         self.network.heal();
-        self.burden.end();
+        self.conditions.end();
         self.set_slow_policies();
-        self.holes.heal(self.burden.is_upgrade());
+        self.holes.heal(self.conditions.is_upgrade());
         // A fixed D that is too short for the delays is also a fault, so raise it.
         if let Insurance::Fixed(bound) = self.settings.insurance {
             self.settings.insurance = Insurance::Fixed(bound.max(Span::new(CALM.get() + self.distances.trips(4))));
-            self.servers.iter_mut().for_each(|server| server.core.set_insurance(self.settings.insurance));
+            self.servers.iter_mut().for_each(|server| server.replica.set_insurance(self.settings.insurance));
         }
         for server in 0..self.servers.len() {
             if self.servers[server].paused_until > self.now {
@@ -403,10 +404,10 @@ impl World {
         }
     }
 
-    fn happen(&mut self, what: Happening) -> Result<(), Broken> {
+    fn handle(&mut self, what: Event) -> Result<(), Broken> {
         match what {
-            Happening::Arrive { server, .. } | Happening::Wake { server } if self.servers[server].dead => {}
-            Happening::Arrive { server, input } => {
+            Event::Arrive { server, .. } | Event::Wake { server } if self.servers[server].dead => {}
+            Event::Arrive { server, input } => {
                 self.understands(server, &input)?;
                 let node = &mut self.servers[server];
                 node.inbox.push_back((node.clock.read(self.now), input));
@@ -415,29 +416,29 @@ impl World {
                     self.wake(server, soon);
                 }
             }
-            Happening::Wake { server } => {
+            Event::Wake { server } => {
                 if self.servers[server].wake_at == self.now {
                     self.step(server)?;
                 }
             }
-            Happening::Reply(reply) => self.reply(reply),
-            Happening::Open { client } => self.open(client),
-            Happening::Send { ask } => self.send(ask),
-            Happening::Fault => self.fault(),
-            Happening::Restart { server } => self.restart(server),
-            Happening::Storm(gust) => self.blow(gust),
-            Happening::Slow(what) => self.slow_down(what),
-            Happening::Replay => self.replay(),
-            Happening::Change => self.change_settings(),
+            Event::Reply(reply) => self.reply(reply),
+            Event::Open { client } => self.open(client),
+            Event::Send { ask } => self.send(ask),
+            Event::Fault => self.fault(),
+            Event::Restart { server } => self.restart(server),
+            Event::Storm(step) => self.advance_storm(step),
+            Event::Slow(what) => self.slow_down(what),
+            Event::Replay => self.replay(),
+            Event::Change => self.change_settings(),
         }
         Ok(())
     }
 
-    /// One round of a server's loop, and all checks.
+    /// One turn of a server's loop, and all checks.
     fn step(&mut self, server: usize) -> Result<(), Broken> {
         self.tally.steps += 1;
-        self.said.clear();
-        self.said.slice = self.burden.slice();
+        self.output.clear();
+        self.output.slice = self.conditions.slice();
         let node = &mut self.servers[server];
         let now = node.clock.read(self.now);
         let batch = self.rng.usize(1..=node.batch_max);
@@ -447,12 +448,14 @@ impl World {
             let Some((came, input)) = node.inbox.pop_front() else { break };
             match input {
                 Input::End { client, session } => {
-                    node.core.end_session(now, Principal::new(SimulatedClients::principal(client)), session);
+                    node.replica.end_session(now, Principal::new(SimulatedClients::principal(client)), session);
                 }
-                Input::Letter(letter) => self.read(server, now, came, &letter)?,
-                Input::Open { client } => opened.extend(node.core.open_session(now).map(|session| (client, session))),
+                Input::Datagram(datagram) => self.receive(server, now, came, &datagram)?,
+                Input::Open { client } => {
+                    opened.extend(node.replica.open_session(now).map(|session| (client, session)))
+                }
                 Input::Ask { waiter, depth, session, instance, is_retry } => {
-                    let ask = &self.desk.asks[self.desk.ask_of(waiter)];
+                    let ask = &self.workload.asks[self.workload.ask_of(waiter)];
                     let mut ids = [[0; 4]; PARTICIPANTS_MAX];
                     ids.iter_mut().zip(&ask.body.participants).for_each(|(to, id)| *to = id.to_le_bytes());
                     let request = Request {
@@ -465,7 +468,13 @@ impl World {
                         instance,
                         is_retry,
                     };
-                    node.core.request_since(now, &request, self.desk.since(request.tx), waiter, &mut self.said);
+                    node.replica.request_since(
+                        now,
+                        &request,
+                        self.workload.since(request.tx),
+                        waiter,
+                        &mut self.output,
+                    );
                 }
             }
         }
@@ -473,135 +482,135 @@ impl World {
         // Usually accurate, but a real loop may also expect input that does not come.
         let more_input = !node.inbox.is_empty() || chance(&mut self.rng, 50_000);
         let heard = node.inbox.front().map_or(now.local, |(came, _)| came.local);
-        let again = node.core.turn(Now { heard, ..now }, more_input, &mut self.said);
+        let again = node.replica.turn(Now { heard, ..now }, more_input, &mut self.output);
         let waits = !node.inbox.is_empty();
         let at = node.clock.when(again).max(self.now + 1);
         let at = if waits { self.now + self.rng.u64(500..10_000) } else { at.saturating_add(self.rng.u64(0..50_000)) };
-        let at = at.max(self.busy_until(server, self.said.merged.len()));
+        let at = at.max(self.busy_until(server, self.output.merged.len()));
         self.wake(server, at);
-        self.checks.after(server, &self.servers[server].core, &self.said, &self.desk)?;
+        self.checks.after(server, &self.servers[server].replica, &self.output, &self.workload)?;
         if self.checks.instances > self.instances {
             self.instances = self.checks.instances;
             if self.instances > 1 {
-                self.desk.forget();
+                self.workload.forget();
                 self.checks.answered = 0;
             }
         }
-        self.post(server, now.clock, opened);
+        self.send_output(server, now.clock, opened);
         self.leave_if_free(server, now)
     }
 
-    /// Hands what a step put out to the network.
-    fn post(&mut self, server: usize, sent: Timestamp, opened: Vec<(usize, SessionId)>) {
-        let said = std::mem::take(&mut self.said);
+    /// Passes the output of a step to the network.
+    fn send_output(&mut self, server: usize, sent: Timestamp, opened: Vec<(usize, SessionId)>) {
+        let output = std::mem::take(&mut self.output);
         self.renew_proofs(server);
-        self.post_letters(server, sent, &said.letters);
+        self.send_datagrams(server, sent, &output.datagrams);
         let opened = opened.into_iter().map(|(client, session)| Reply::Opened { client, session });
         let answers =
-            said.answers.iter().map(|answer| Reply::Answered { waiter: answer.waiter, standing: answer.standing });
-        let confirmed = said.confirmed.iter().map(|(waiter, _)| Reply::Confirmed { waiter: *waiter });
-        let refusals = said.refusals.iter().map(|(waiter, refused)| Reply::Refused {
+            output.answers.iter().map(|answer| Reply::Answered { waiter: answer.waiter, standing: answer.standing });
+        let confirmed = output.confirmed.iter().map(|(waiter, _)| Reply::Confirmed { waiter: *waiter });
+        let refusals = output.refusals.iter().map(|(waiter, refused)| Reply::Refused {
             waiter: *waiter,
             why: refused.why,
             is_final: refused.is_final,
         });
-        self.tally.refusals += said.refusals.len() as u64;
+        self.tally.refusals += output.refusals.len() as u64;
         for reply in opened.chain(answers).chain(refusals).chain(confirmed) {
             let arrivals = self.network.send(&mut self.rng, &mut self.tally, server, OUTSIDE, self.now);
             for at in arrivals {
-                self.put(at, Happening::Reply(reply));
+                self.enqueue(at, Event::Reply(reply));
             }
         }
-        self.said = said;
+        self.output = output;
     }
 
     fn ask_server(&mut self, server: usize, input: &Input) {
         let arrivals = self.network.send(&mut self.rng, &mut self.tally, OUTSIDE, server, self.now);
         for at in arrivals {
-            self.put(at, Happening::Arrive { server, input: input.clone() });
+            self.enqueue(at, Event::Arrive { server, input: input.clone() });
         }
-        if self.burden.ends_sessions() && self.healed_at.is_none() && self.rng.u32(0..16) == 0 {
-            // A copy that may come after the end of its session (S50).
+        if self.conditions.ends_sessions() && self.healed_at.is_none() && self.rng.u32(0..16) == 0 {
+            // A duplicate that may arrive after the end of its session (S50).
             let at = self.now + self.rng.u64(0..40_000_000);
-            self.put(at, Happening::Arrive { server, input: input.clone() });
+            self.enqueue(at, Event::Arrive { server, input: input.clone() });
         }
     }
 
     fn open(&mut self, client: usize) {
-        if self.desk.clients[client].session.is_some() {
+        if self.workload.clients[client].session.is_some() {
             return;
         }
         let server = self.rng.usize(0..self.servers.len());
         self.ask_server(server, &Input::Open { client });
-        self.desk.clients[client].tries += 1;
-        let wait = self.patience(self.desk.clients[client].tries);
-        self.put(self.now + wait, Happening::Open { client });
+        self.workload.clients[client].tries += 1;
+        let wait = self.retry_timeout(self.workload.clients[client].tries);
+        self.enqueue(self.now + wait, Event::Open { client });
     }
 
     /// A client's retry timeout. It is longer in deadline mode, because a retry never gets a provisional answer.
-    fn patience(&mut self, tries: u32) -> u64 {
+    fn retry_timeout(&mut self, tries: u32) -> u64 {
         let doublings = if self.schedule.mode == Mode::Deadline { tries.max(3) } else { tries };
         ((500_000 + self.rng.u64(0..2_000_000)) << doublings.min(5)) + self.distances.trips(2)
     }
 
     fn send(&mut self, at: usize) {
-        let ask = &mut self.desk.asks[at];
+        let ask = &mut self.workload.asks[at];
         if ask.done.is_some() {
             return;
         }
         if let Some(until) = ask.held_until.filter(|until| *until > self.now) {
-            return self.put(until, Happening::Send { ask: at });
+            return self.enqueue(until, Event::Send { ask: at });
         }
         let first = ask.floor.is_none();
         ask.floor.get_or_insert(self.checks.answered);
         let tries = ask.tries;
-        let Some(session) = self.desk.clients[ask.client].session else { return };
+        let Some(session) = self.workload.clients[ask.client].session else { return };
         self.tally.retries += u64::from(!first);
-        let (waiter, depth) = self.desk.try_again(at, &mut self.rng);
+        let (waiter, depth) = self.workload.try_again(at, &mut self.rng);
         let instance = self.checks.configuration.map_or(Instance::NONE, |held| held.instance);
         let instance = if self.rng.bool() { instance } else { Instance::NONE };
         let server = self.rng.usize(0..self.servers.len());
         self.ask_server(server, &Input::Ask { waiter, depth, session, instance, is_retry: !first });
-        let wait = self.patience(tries);
-        self.put(self.now + wait, Happening::Send { ask: at });
+        let wait = self.retry_timeout(tries);
+        self.enqueue(self.now + wait, Event::Send { ask: at });
     }
 
     fn reply(&mut self, reply: Reply) {
         match reply {
             Reply::Opened { client, session } => {
-                if self.desk.clients[client].session.is_some() {
+                if self.workload.clients[client].session.is_some() {
                     return;
                 }
-                self.desk.clients[client].session = Some(session);
-                for ask in 0..self.desk.asks.len() {
-                    if self.desk.asks[ask].client == client {
-                        let at = self.now + self.desk.asks[ask].start_ns;
-                        self.put(at, Happening::Send { ask });
+                self.workload.clients[client].session = Some(session);
+                for ask in 0..self.workload.asks.len() {
+                    if self.workload.asks[ask].client == client {
+                        let at = self.now + self.workload.asks[ask].start_ns;
+                        self.enqueue(at, Event::Send { ask });
                     }
                 }
             }
             Reply::Answered { waiter, standing: Standing::Provisional } => {
-                let ask = self.desk.ask_of(waiter);
-                if self.desk.asks[ask].done.is_none() {
-                    self.desk.asks[ask].held_until = Some(self.now + CONFIRM_WAIT_NS + self.distances.trips(4));
+                let ask = self.workload.ask_of(waiter);
+                if self.workload.asks[ask].done.is_none() {
+                    self.workload.asks[ask].held_until = Some(self.now + CONFIRM_WAIT_NS + self.distances.trips(4));
                 }
             }
             Reply::Answered { waiter, .. } => {
-                let ask = self.desk.ask_of(waiter);
-                self.desk.finish(ask, Done::Answered);
+                let ask = self.workload.ask_of(waiter);
+                self.workload.finish(ask, Done::Answered);
                 self.end_session(ask);
             }
             Reply::Confirmed { waiter } => {
-                let ask = self.desk.ask_of(waiter);
+                let ask = self.workload.ask_of(waiter);
                 // Ignore a confirmation whose provisional answer has not arrived.
-                if self.desk.asks[ask].held_until.is_some() {
-                    self.desk.finish(ask, Done::Confirmed);
+                if self.workload.asks[ask].held_until.is_some() {
+                    self.workload.finish(ask, Done::Confirmed);
                 }
             }
             Reply::Refused { waiter, why, is_final } => {
                 // A request past retention was numbered once, and further retries would get the same refusal.
                 if is_final || why == crate::types::Refusal::WindowExceeded {
-                    self.desk.finish(self.desk.ask_of(waiter), Done::Refused(why));
+                    self.workload.finish(self.workload.ask_of(waiter), Done::Refused(why));
                 }
             }
         }
@@ -618,7 +627,7 @@ impl World {
         if let Some(server) = self.flapping.filter(|_| self.rng.bool()) {
             self.pause(server, until);
             let again = until + self.distances.stretch(self.rng.u64(100_000..10_000_000));
-            self.put(again, Happening::Fault);
+            self.enqueue(again, Event::Fault);
             return;
         }
         match self.rng.u32(0..4) {
@@ -632,7 +641,7 @@ impl World {
                 }
             }
             // Only for some seeds, so that the schedules that once found a bug stay unchanged.
-            _ if self.schedule.seed.is_multiple_of(5) && self.rng.u32(0..3) == 0 => self.part(),
+            _ if self.schedule.seed.is_multiple_of(5) && self.rng.u32(0..3) == 0 => self.partition(),
             0 => self.pause(server, until),
             1 => {
                 let ahead = self.schedule.faults.come_back() && self.rng.bool();
@@ -653,7 +662,7 @@ impl World {
         // The others must get on, or nobody falls behind in a storm, and no slow server can be spared.
         let is_sparse = self.storm.is_some() || self.slowdowns.is_some();
         let pause = self.rng.u64(500_000..8_000_000) * if is_sparse { 16 } else { 1 };
-        self.put(self.now + self.distances.stretch(pause), Happening::Fault);
+        self.enqueue(self.now + self.distances.stretch(pause), Event::Fault);
     }
 
     fn pause(&mut self, server: usize, until: u64) {
@@ -663,7 +672,7 @@ impl World {
     }
 
     /// Partitions the servers into two sides for a while.
-    fn part(&mut self) {
+    fn partition(&mut self) {
         let (count, until) =
             (self.servers.len(), self.now + self.distances.stretch(self.rng.u64(1_000_000..60_000_000)));
         let side = self.rng.u32(0..1 << count);
@@ -708,8 +717,8 @@ fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
         redundancy: if schedule.seed.is_multiple_of(8) { Redundancy::Always } else { Redundancy::Missing },
         insurance: match schedule.faults {
             _ if is_early => DEADLINES[rng.usize(0..DEADLINES.len())],
-            Faults::Crash => INSURANCES[rng.usize(2..INSURANCES.len())],
-            Faults::All | Faults::Long | Faults::Far => INSURANCES[rng.usize(0..INSURANCES.len())],
+            Faults::Crash => FAILURE_TIMEOUTS[rng.usize(2..FAILURE_TIMEOUTS.len())],
+            Faults::All | Faults::Long | Faults::Far => FAILURE_TIMEOUTS[rng.usize(0..FAILURE_TIMEOUTS.len())],
             Faults::None | Faults::Loss => Insurance::Off,
         },
         provisional_max: if is_early { [4, 64][rng.usize(0..2)] } else { 0 },

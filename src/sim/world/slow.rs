@@ -3,7 +3,7 @@
 //! **How.** In such a schedule servers pass their verdicts within milliseconds, so that they step aside and return amid
 //! all other faults. Once the faults end, none may stay aside.
 //! **Why a separate generator.** The other schedules then draw the same values.
-use super::{Happening, World};
+use super::{Event, World};
 use crate::protocol::slow_servers::Policy;
 use crate::sim::Schedule;
 use crate::sim::client::SimulatedClients;
@@ -27,29 +27,29 @@ pub(super) struct Slowdowns {
 
 impl Slowdowns {
     /// Whether a schedule has slow servers. If so, spreads its requests over a longer time.
-    pub(super) fn draw(schedule: &Schedule, desk: &mut SimulatedClients) -> Option<Self> {
+    pub(super) fn draw(schedule: &Schedule, workload: &mut SimulatedClients) -> Option<Self> {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x736c_6f77);
         if !schedule.faults.come_back() || schedule.restarts > 0 || schedule.servers == 1 || random.u32(0..8) > 0 {
             return None;
         }
-        desk.asks.iter_mut().for_each(|ask| ask.start_ns = ask.start_ns.max(random.u64(0..250_000_000)));
+        workload.asks.iter_mut().for_each(|ask| ask.start_ns = ask.start_ns.max(random.u64(0..250_000_000)));
         let (margin, keeps_vote) = (Some(Span::micros(100)), random.bool());
         Some(Self { policy: Policy { margin, keeps_vote, interval: Span::millis(1), rounds: 3 }, random })
     }
 }
 
 impl World {
-    /// Gives all processes the schedule's policy. A margin below the network's jitter is a fault too, so it ends with the
-    /// others.
+    /// Gives all processes the schedule's policy. A margin below the network's jitter is a fault too, so it ends with
+    /// the others.
     pub(super) fn set_slow_policies(&mut self) {
         let Some(Slowdowns { policy, .. }) = self.slowdowns else { return };
         let margin = if self.healed_at.is_some() { Some(Span::secs(1)) } else { policy.margin };
-        self.servers.iter_mut().for_each(|server| server.core.set_slow_policy(Policy { margin, ..policy }));
+        self.servers.iter_mut().for_each(|server| server.replica.set_slow_policy(Policy { margin, ..policy }));
     }
 
     /// Whether a server of a schedule with slowdowns has yet to return.
     pub(super) fn is_any_aside(&self) -> bool {
-        self.slowdowns.is_some() && self.servers.iter().any(|server| server.core.steps_aside())
+        self.slowdowns.is_some() && self.servers.iter().any(|server| server.replica.steps_aside())
     }
 
     pub(super) fn slow_down(&mut self, what: Slowdown) {
@@ -64,14 +64,14 @@ impl World {
                 if random.bool() {
                     self.network.slow_down(victim, delay, until);
                 } else {
-                    self.put(self.now, Happening::Slow(Slowdown::Stutter { victim, until }));
+                    self.enqueue(self.now, Event::Slow(Slowdown::Stutter { victim, until }));
                 }
-                self.put(next, Happening::Slow(Slowdown::Begin));
+                self.enqueue(next, Event::Slow(Slowdown::Begin));
             }
             Slowdown::Stutter { victim, until } if self.now < until => {
                 let (stopped, runs) = (random.u64(1_000_000..3_000_000), random.u64(50_000..500_000));
                 self.pause(victim, self.servers[victim].paused_until.max(self.now + stopped));
-                self.put(self.now + stopped + runs, Happening::Slow(what));
+                self.enqueue(self.now + stopped + runs, Event::Slow(what));
             }
             Slowdown::Stutter { .. } => {}
         }

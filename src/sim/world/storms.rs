@@ -1,10 +1,10 @@
 //! Storms: faults that leave a live server far behind, and stops at the worst moments (S60 to S63).
 //!
 //! **How.** In a stormy schedule there is memory for few frames, and there are many requests to fill it. One
-//! server after another is paused for long, or has links that flap, leak or fail one way, or misses many epochs. When it
-//! returns, others are often killed or asked to stop, so that the order needs it.
+//! server after another is paused for long, or has links that flap, leak or fail one way, or misses many epochs. When
+//! it returns, others are often killed or asked to stop, so that the order needs it.
 //! **Why a separate generator.** The other schedules then draw the same values with and without storms.
-use super::{Happening, World};
+use super::{Event, World};
 use crate::protocol::replica::Settings;
 use crate::sim::client::SimulatedClients;
 use crate::sim::{Faults, Schedule};
@@ -12,19 +12,23 @@ use crate::wire::{PAYLOAD_MIN, body_max};
 
 /// What happens next in a storm.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Gust {
+pub(super) enum StormStep {
     /// A server is chosen to fall behind.
     Begin,
     /// It returns.
     End { victim: usize },
     /// Its links fail for a moment, again and again.
     Flap { victim: usize, until: u64 },
-    /// A member begins a change of configuration, again and again.
+    /// A member begins an epoch change, again and again.
     Change { until: u64 },
 }
 
 /// Whether a schedule is stormy. If so, adapts its settings and requests, and returns the storm's generator.
-pub(super) fn draw(schedule: &Schedule, settings: &mut Settings, desk: &mut SimulatedClients) -> Option<fastrand::Rng> {
+pub(super) fn draw(
+    schedule: &Schedule,
+    settings: &mut Settings,
+    workload: &mut SimulatedClients,
+) -> Option<fastrand::Rng> {
     let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x73_746f_726d);
     let is_drawn = random.u32(0..if schedule.faults == Faults::Long { 2 } else { 8 }) == 0;
     if !schedule.faults.come_back() || schedule.restarts > 0 || schedule.servers == 1 || !is_drawn {
@@ -33,9 +37,9 @@ pub(super) fn draw(schedule: &Schedule, settings: &mut Settings, desk: &mut Simu
     settings.body_max = body_max(PAYLOAD_MIN);
     settings.frames = 2 * schedule.servers * settings.body_max * [3, 3, 4, 8][random.usize(0..4)];
     if schedule.faults == Faults::All {
-        *desk = SimulatedClients::draw(&mut random, Faults::Long);
+        *workload = SimulatedClients::draw(&mut random, Faults::Long);
         let span = [40_000_000, 100_000_000, 250_000_000][random.usize(0..3)];
-        desk.asks.iter_mut().for_each(|ask| ask.start_ns = random.u64(0..span));
+        workload.asks.iter_mut().for_each(|ask| ask.start_ns = random.u64(0..span));
     }
     Some(random)
 }
@@ -47,15 +51,15 @@ pub(super) const fn frames(settings: &Settings, is_stormy: bool, seed: u64) -> u
 
 impl World {
     /// The storm goes on, until the faults end.
-    pub(super) fn blow(&mut self, gust: Gust) {
+    pub(super) fn advance_storm(&mut self, step: StormStep) {
         let Some(mut random) = self.storm.take_if(|_| self.healed_at.is_none()) else { return };
-        match gust {
+        match step {
             // Mostly wait until a majority can go on without the next victim.
-            Gust::Begin if !self.all_back() && random.u32(0..32) > 0 => {
-                self.put(self.now + 5_000_000, Happening::Storm(gust));
+            StormStep::Begin if !self.all_back() && random.u32(0..32) > 0 => {
+                self.enqueue(self.now + 5_000_000, Event::Storm(step));
             }
-            Gust::Begin => self.set_back(&mut random),
-            Gust::End { victim } => {
+            StormStep::Begin => self.set_back(&mut random),
+            StormStep::End { victim } => {
                 for other in (0..self.servers.len()).filter(|other| *other != victim) {
                     match random.u32(0..5) {
                         0 | 1 => self.kill(other),
@@ -63,23 +67,23 @@ impl World {
                         _ => {}
                     }
                 }
-                self.put(self.now + random.u64(1..60_000_000), Happening::Storm(Gust::Begin));
+                self.enqueue(self.now + random.u64(1..60_000_000), Event::Storm(StormStep::Begin));
             }
-            Gust::Flap { victim, until } if self.now < until => {
+            StormStep::Flap { victim, until } if self.now < until => {
                 let back = self.now + random.u64(200_000..15_000_000);
                 self.isolate(victim, random.u8(1..4), 1_000_000, back);
-                self.put(back + random.u64(100_000..5_000_000), Happening::Storm(gust));
+                self.enqueue(back + random.u64(100_000..5_000_000), Event::Storm(step));
             }
-            Gust::Change { until } if self.now < until => {
+            StormStep::Change { until } if self.now < until => {
                 let server = random.usize(0..self.servers.len());
                 let node = &mut self.servers[server];
                 if !node.dead && node.paused_until <= self.now {
-                    node.core.change_for_nothing(node.clock.read(self.now));
+                    node.replica.change_for_nothing(node.clock.read(self.now));
                     self.wake(server, self.now + 1_000);
                 }
-                self.put(self.now + random.u64(200_000..2_000_000), Happening::Storm(gust));
+                self.enqueue(self.now + random.u64(200_000..2_000_000), Event::Storm(step));
             }
-            Gust::Flap { .. } | Gust::Change { .. } => {}
+            StormStep::Flap { .. } | StormStep::Change { .. } => {}
         }
         self.storm = Some(random);
     }
@@ -90,7 +94,7 @@ impl World {
         let longest = if random.u32(0..16) == 0 { 1_500_000_000 } else { 150_000_000 };
         let until = self.now + random.u64(10_000_000..longest);
         match random.u32(0..4) {
-            0 => self.put(self.now, Happening::Storm(Gust::Flap { victim, until })),
+            0 => self.enqueue(self.now, Event::Storm(StormStep::Flap { victim, until })),
             1 => self.isolate(victim, random.u8(1..4), random.u32(300_000..1_000_000), until),
             2 => self.isolate(victim, random.u8(1..4), 1_000_000, until),
             _ => {
@@ -100,11 +104,11 @@ impl World {
             }
         }
         if random.u32(0..4) == 0 {
-            self.put(self.now, Happening::Storm(Gust::Change { until: until.min(self.now + 100_000_000) }));
+            self.enqueue(self.now, Event::Storm(StormStep::Change { until: until.min(self.now + 100_000_000) }));
         }
         // The others may also be hit before it returns.
         let end = if random.u32(0..4) > 0 { until } else { random.u64(self.now..until) };
-        self.put(end, Happening::Storm(Gust::End { victim }));
+        self.enqueue(end, Event::Storm(StormStep::End { victim }));
     }
 
     /// Loses a share of the datagrams to a server (bit 1 of `ways`), from it (bit 2), or both.

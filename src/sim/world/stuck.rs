@@ -5,7 +5,7 @@ use crate::protocol::log::stream::Stream;
 impl World {
     /// Builds the violation report for a stuck schedule.
     pub(super) fn stuck(&self, why: &str) -> Broken {
-        let open = self.desk.asks.iter().filter(|ask| ask.done.is_none()).map(|ask| (ask.client, ask.request));
+        let open = self.workload.asks.iter().filter(|ask| ask.done.is_none()).map(|ask| (ask.client, ask.request));
         let open: Vec<_> = open.collect();
         let held = |stream: &Stream| {
             let (first, last, next) = (stream.store.first(), stream.len(), stream.head_frame());
@@ -17,21 +17,21 @@ impl World {
             .iter()
             .map(|server| {
                 (
-                    server.core.ledger().delivered(),
-                    server.core.blocked(),
-                    server.core.under_way(),
-                    server.core.changing(),
-                    server.core.streams().iter().map(held).collect::<Vec<_>>(),
+                    server.replica.ledger().delivered(),
+                    server.replica.blocked(),
+                    server.replica.under_way(),
+                    server.replica.changing(),
+                    server.replica.streams().iter().map(held).collect::<Vec<_>>(),
                 )
             })
             .collect();
         Broken {
             rule: "stuck",
             what: format!(
-                "{why}, yet of {} entries delivered somewhere, servers have (delivered, blocked, under way, change, streams) {blocked:?}; \
+                "{why}, yet of {} entries delivered somewhere, servers have (delivered, blocked, in flight, change, streams) {blocked:?}; \
                  {} requests are open: {open:?}",
                 self.checks.ordered(),
-                self.desk.open,
+                self.workload.open,
             ),
         }
     }
