@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
 #[path = "../tests/support/counting_allocator.rs"]
-mod counting;
+mod counting_allocator;
 
 fn count() {
     // Relaxed: only a counter, read by the thread that increments it.

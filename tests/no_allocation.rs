@@ -15,7 +15,7 @@ static ARMED: AtomicBool = AtomicBool::new(false);
 static COUNTED: AtomicU64 = AtomicU64::new(0);
 
 #[path = "support/counting_allocator.rs"]
-mod counting;
+mod counting_allocator;
 
 /// Whether the calling thread is a core's, by the name the kernel has for it. Allocates nothing.
 fn on_a_core() -> bool {

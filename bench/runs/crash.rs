@@ -26,8 +26,8 @@ use serde_json::{Map, Value, json};
 use crate::support::cluster::{Cluster, PATIENCE};
 use crate::support::figures::{Figures, Spread, count, judged, spread, spreads};
 use crate::support::floor::Floor;
-use crate::support::links::Links;
 use crate::support::load::{self, PLAIN, Shape};
+use crate::support::network_namespace::Links;
 use crate::support::process;
 use crate::support::{Args, Failure, Found};
 

@@ -20,7 +20,7 @@ use self::cases::{Case, Fault};
 use self::rig::{DidNotEnd, Rig};
 use crate::support::figures::{Figures, count, spread, spreads};
 use crate::support::floor::Floor;
-use crate::support::links::Links;
+use crate::support::network_namespace::Links;
 use crate::support::targets::Targets;
 use crate::support::wan::Wan;
 use crate::support::{self, Args, Failure, Found};

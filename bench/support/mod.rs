@@ -16,9 +16,9 @@ mod duties;
 pub(crate) mod figures;
 pub(crate) mod floor;
 pub(crate) mod gauges;
-#[path = "../../tests/support/network_namespace.rs"]
-pub(crate) mod links;
 pub(crate) mod load;
+#[path = "../../tests/support/network_namespace.rs"]
+pub(crate) mod network_namespace;
 pub(crate) mod plot;
 pub(crate) mod process;
 pub(crate) mod settling;

@@ -112,7 +112,7 @@ fn crash_with_answers_in_time_is_verified_too() {
 /// After a stall of the host, flow control refuses requests, and clients may have left the server before it is killed.
 fn crash(mode: &str) -> Value {
     let mut report = Value::Null;
-    crate::again::until_undisturbed(|| {
+    crate::retry::until_undisturbed(|| {
         report = crash_once(mode);
         let figure = |name: &str| report[name].as_f64().unwrap();
         let is_felt = figure("stall_ms") > 0.0 && figure("stall_killed_ms") > 0.0;

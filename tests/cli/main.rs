@@ -1,9 +1,9 @@
 //! The commands, run as users run them.
 #![cfg(test)]
 
-#[path = "../support/retry.rs"]
-mod again;
 mod config;
 mod demo;
 mod order_and_load;
+#[path = "../support/retry.rs"]
+mod retry;
 mod verify;

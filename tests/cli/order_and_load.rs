@@ -23,7 +23,7 @@ use ordain::wire::client::{Confirmed, OpenedSession, Refused, RequestView, ToSer
 use ordain::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Opened, open_client, seal_server};
 use serde_json::{Value, json};
 
-use crate::again::until_undisturbed;
+use crate::retry::until_undisturbed;
 
 const PAYLOAD: usize = 1472;
 const INSTANCE: Instance = Instance::new(0x0123_4567_89ab_cdef);

@@ -14,7 +14,7 @@ use ordain::engine::clock;
 use ordain::server::local::LocalCluster;
 use ordain::types::{Instance, NodeId, ServerId, Span, TxId};
 
-use crate::again::until_undisturbed;
+use crate::retry::until_undisturbed;
 
 /// The longest anything may take on a loaded machine.
 const PATIENCE: Span = Span::secs(20);

@@ -2,7 +2,7 @@
 #![cfg(test)]
 
 #[path = "../support/retry.rs"]
-mod again;
+mod retry;
 mod ring;
 #[path = "../support/untested.rs"]
 mod untested;

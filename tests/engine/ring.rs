@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use proptest::prelude::*;
+use proptest::test_runner::FileFailurePersistence;
 
 use ordain::engine::ring::ring;
 
@@ -23,6 +24,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
+    // Beside a main.rs, proptest would look for the saved failures in another directory.
+    #![proptest_config(ProptestConfig::with_failure_persistence(FileFailurePersistence::WithSource("proptest-regressions")))]
+
     #[test]
     fn ring_behaves_like_a_bounded_queue(steps in steps(), log_capacity in 0_u32..4) {
         let capacity = 1_usize << log_capacity;

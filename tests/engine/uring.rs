@@ -10,7 +10,7 @@ use ordain::engine::uring::{Uring, UringConfig};
 use ordain::engine::waker::{Sleeper, Waker};
 use ordain::types::{LocalTime, Span};
 
-use crate::again::until_undisturbed;
+use crate::retry::until_undisturbed;
 
 const FIRST: SocketId = SocketId::new(0);
 

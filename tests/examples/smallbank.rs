@@ -521,12 +521,12 @@ fn main() -> ExitCode {
 
 #[cfg(test)]
 #[path = "../support/retry.rs"]
-mod again;
+mod retry;
 
 /// Balances are right whatever the machine does meanwhile. Deeper histories spare waits, unless a stall makes a burst.
 #[test]
 fn balances_equal_serial_execution_and_histories_spare_waits() {
-    again::until_undisturbed(|| {
+    retry::until_undisturbed(|| {
         let mut out = Vec::new();
         let shares = shares(300, &mut out).expect("a run");
         let text = String::from_utf8(out).expect("text");

@@ -28,7 +28,7 @@ use std::thread::{self, JoinHandle};
 use ordain::engine::{affinity, clock, poll};
 use ordain::types::{LocalTime, Span};
 
-use super::links::{Links, run};
+use super::network_namespace::{Links, run};
 
 /// The host of all clients. The host of a server is its id.
 pub(crate) const CLIENTS: u8 = 0;

@@ -4,31 +4,31 @@
 //!
 //! | | failure | where |
 //! |---|---|---|
-//! | 1 | receive buffers run dry | `flood` |
-//! | 2 | the kernel's receive stamps do not come | `sockets` |
-//! | 3 | a server pauses for 20 ms to 20 s | `losses` |
-//! | 4 | the kernel cuts socket buffers | `sockets` |
-//! | 5 | readers would wait at a gap in the numbers: there is none, across crashes, retries and rejoins | `losses` |
-//! | 6 | one noisy client | `flood` |
-//! | 7 | each server is killed in turn | `losses` |
-//! | 8 | peers cannot be reached at boot, and can be later | `links` |
-//! | 9 | a clock is a day off at boot, then set | `clock` |
-//! | 10 | a copied configuration makes a test server speak to production | `strangers` |
-//! | 11 | two processes with one id | `strangers` |
-//! | 12 | the configuration was edited on one host only | `changes` |
+//! | 1 | receive buffers run dry | `security::flood` |
+//! | 2 | the kernel's receive stamps do not come | `faults::socket_limits` |
+//! | 3 | a server pauses for 20 ms to 20 s | `faults::kill_pause_partition` |
+//! | 4 | the kernel cuts socket buffers | `faults::socket_limits` |
+//! | 5 | readers would wait at a gap in the numbers: there is none, across crashes, retries and rejoins | `faults::kill_pause_partition` |
+//! | 6 | one noisy client | `security::flood` |
+//! | 7 | each server is killed in turn | `faults::kill_pause_partition` |
+//! | 8 | peers cannot be reached at boot, and can be later | `faults::partitions` |
+//! | 9 | a clock is a day off at boot, then set | `faults::clock` |
+//! | 10 | a copied configuration makes a test server speak to production | `security::misconfigured_peer` |
+//! | 11 | two processes with one id | `security::misconfigured_peer` |
+//! | 12 | the configuration was edited on one host only | `operations::rolling_settings` |
 #![cfg(test)]
 
-#[path = "../support/retry.rs"]
-mod again;
 #[path = "../support/counted.rs"]
 mod counted;
 mod faults;
-#[path = "../support/network_namespace.rs"]
-mod links;
 mod load;
 mod monitoring;
 mod network;
+#[path = "../support/network_namespace.rs"]
+mod network_namespace;
 mod operations;
+#[path = "../support/retry.rs"]
+mod retry;
 mod security;
 mod support;
 #[path = "../support/untested.rs"]

@@ -10,10 +10,10 @@ use ordain::stats::clock_probe::ClockState;
 use ordain::stats::read::Live;
 use serde_json::Value;
 
-use crate::again::until_undisturbed;
-use crate::monitoring::status::{fresh, of, wait_status};
+use crate::retry::until_undisturbed;
 use crate::support::load::Load;
-use crate::support::{Cluster, PATIENCE, RawClient, ordain, wait_for};
+use crate::support::status::{fresh, of, wait_status};
+use crate::support::{Cluster, RawClient, TIMEOUT, ordain, wait_for};
 
 const FAULTS: [&[&str]; 3] = [
     &["clock.test.enabled=true", "clock.test.drift_ppm=200"],
@@ -47,7 +47,7 @@ fn hold(lives: &[Live], places: &[usize], mut over: impl FnMut() -> bool) -> u64
     let begun = clock::monotonic();
     while !over() {
         let waited = Duration::from_nanos(clock::monotonic().since(begun).get());
-        assert!(waited < PATIENCE, "{:?}", lives.iter().map(ClockState::read).collect::<Vec<_>>());
+        assert!(waited < TIMEOUT, "{:?}", lives.iter().map(ClockState::read).collect::<Vec<_>>());
         let read = clock::oscillator().get();
         let shown: Vec<Option<ClockState>> = lives.iter().map(ClockState::read).collect();
         let now = clock::oscillator().get();

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use ordain::types::Refusal;
 
-use super::partitions::in_own_network;
+use crate::support::network::in_own_network;
 use crate::support::{Cluster, RawClient, Said, wait_for};
 
 /// Starts server 3 with its state directory, and what is in there, on a disk of its own, which is full.

@@ -2,8 +2,8 @@
 use ordain::engine::clock;
 use ordain::types::Span;
 
-use crate::again::until_no_stall_explains;
-use crate::monitoring::status::fresh;
+use crate::retry::until_no_stall_explains;
+use crate::support::status::fresh;
 use crate::support::survival::Survival;
 
 /// After so many hiccups a back-off that doubles from 10 ms is longer than [`RECOVERY_MAX`].

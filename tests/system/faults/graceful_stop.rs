@@ -1,8 +1,8 @@
 //! Servers are terminated or paused, and the others continue.
 use std::time::Duration;
 
-use crate::monitoring::status::of;
 use crate::support::load::{Load, assert_served};
+use crate::support::status::of;
 use crate::support::{Cluster, RawClient, STEADY, Said, assert_verified, wait_for};
 
 /// SIGTERM to each server in turn, under load at all three: it finishes what it holds, has its stream closed by a change that

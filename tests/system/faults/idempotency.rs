@@ -15,10 +15,8 @@ use ordain::{
     Ask, AsyncClient, Client, Identity, Instance, NodeId, Options, OrderError, OrderNo, RetryToken, Span, TxId,
 };
 
-use crate::monitoring::status::{fresh, wait_status};
-use crate::operations::rolling_upgrade::{is_safe, replace};
-use crate::security::peer_replay::metric;
-use crate::support::{Cluster, RawClient, Said, ordain, tx_id, wait_for};
+use crate::support::status::{fresh, is_safe, metric, wait_status};
+use crate::support::{Cluster, RawClient, Said, ordain, replace, tx_id, wait_for};
 
 const SMALL: [&str; 2] = ["ledger.retain_entries=1000", "ledger.retain_parts=1000"];
 const MINE: [NodeId; 1] = [NodeId::new(5_001)];

@@ -5,7 +5,7 @@ use std::process::Output;
 
 use ordain::types::{Instance, Refusal};
 
-use crate::monitoring::status::{of, wait_status};
+use crate::support::status::{of, wait_status};
 use crate::support::{Cluster, RawClient, Said, ordain, wait_for};
 
 fn new_instance(cluster: &Cluster, id: u8, more: &[&str]) -> (Option<i32>, String) {

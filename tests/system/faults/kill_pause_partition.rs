@@ -11,9 +11,9 @@ use ordain::engine::clock;
 use ordain::types::Span;
 use serde_json::Value;
 
-use super::partitions::{Network, in_own_network};
-use crate::monitoring::status::{of, wait_whole};
 use crate::support::load::{Load, assert_each_ordered_or_shed, assert_served};
+use crate::support::network::{Network, in_own_network};
+use crate::support::status::{of, wait_whole};
 use crate::support::{Cluster, assert_verified, keep_checking, ordain, wait_for};
 
 /// Three servers, and two generators that ask all of them.

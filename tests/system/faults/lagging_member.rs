@@ -2,8 +2,8 @@
 use ordain::protocol::epoch_change::CHAIN;
 use ordain::types::Span;
 
-use super::partitions::in_own_network;
-use crate::security::peer_replay::metric;
+use crate::support::network::in_own_network;
+use crate::support::status::metric;
 use crate::support::survival::{Survival, TWO_MIB};
 use crate::support::{Cluster, keep_checking};
 

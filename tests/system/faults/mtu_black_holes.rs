@@ -3,9 +3,9 @@
 //! Offloads are off, so that the rule judges every datagram by itself, as a tunnel does.
 use serde_json::Value;
 
-use super::partitions::{in_own_network, lose};
-use crate::monitoring::status::{of, wait_status};
 use crate::support::load::Load;
+use crate::support::network::{in_own_network, lose};
+use crate::support::status::{of, wait_status};
 use crate::support::{Cluster, wait_for};
 
 /// Longest IPv4 packet that gets through, and the payload of a datagram in it.

@@ -2,9 +2,9 @@
 use ordain::types::Span;
 use serde_json::Value;
 
-use crate::again::until_no_stall_explains;
-use crate::monitoring::status::{fresh, wait_whole};
+use crate::retry::until_no_stall_explains;
 use crate::support::load::Load;
+use crate::support::status::{fresh, wait_whole};
 use crate::support::{Cluster, keep_checking};
 
 /// Checks that no epoch begins during `work`. Only a stall of at least half of D excuses one: D covers two hops, and

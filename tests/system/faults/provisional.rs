@@ -6,8 +6,8 @@ use ordain::client::trace::Line;
 use ordain::types::OrderNo;
 use ordain::wire::client::ToClient;
 
-use crate::monitoring::status::of;
 use crate::support::load::Load;
+use crate::support::status::of;
 use crate::support::{Cluster, RawClient, Said, ordain, wait_for};
 
 /// The replies that a client got to one request.

@@ -4,9 +4,9 @@ use std::process::Command;
 use ordain::engine::clock;
 use ordain::types::Span;
 
-use super::partitions::in_own_network;
-use crate::again::until_no_stall_explains;
-use crate::monitoring::status::wait_status;
+use crate::retry::until_no_stall_explains;
+use crate::support::network::in_own_network;
+use crate::support::status::wait_status;
 use crate::support::survival::{Survival, TWO_MIB};
 use crate::support::{Cluster, keep_checking, wait_for};
 

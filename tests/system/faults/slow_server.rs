@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use ordain::types::Span;
 
-use super::partitions::on_wan;
-use crate::again::until_undisturbed;
-use crate::monitoring::status::{wait_status, wait_whole};
+use crate::retry::until_undisturbed;
 use crate::support::load::{Load, assert_each_ordered_or_shed};
+use crate::support::network::on_wan;
+use crate::support::status::{wait_status, wait_whole};
 use crate::support::{Cluster, assert_verified, ordain, wait_for};
 use crate::wan::CLIENTS;
 

@@ -1,5 +1,5 @@
 //! At light load, real servers acknowledge to the author alone, and the others still deliver everything.
-use crate::security::peer_replay::metric;
+use crate::support::status::metric;
 use crate::support::{Cluster, RawClient, Said, wait_for};
 
 #[test]

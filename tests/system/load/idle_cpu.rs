@@ -3,7 +3,7 @@ use std::fs;
 
 use ordain::types::Span;
 
-use crate::again::until_no_stall_explains;
+use crate::retry::until_no_stall_explains;
 use crate::support::{Cluster, wait_for};
 
 /// The length of one measurement.

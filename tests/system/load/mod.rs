@@ -1,8 +1,8 @@
 //! Idle, light and excessive load.
 
-pub(crate) mod burst;
-pub(crate) mod command;
-pub(crate) mod delayed_acks;
-pub(crate) mod idle_cpu;
-pub(crate) mod memory;
-pub(crate) mod overload;
+mod burst;
+mod command;
+mod delayed_acks;
+mod idle_cpu;
+mod memory;
+mod overload;

@@ -1,7 +1,7 @@
 //! Overload: what is beyond a server's capacity is refused at once, and nothing else suffers.
 use std::process::Stdio;
 
-use crate::again::until_undisturbed;
+use crate::retry::until_undisturbed;
 use crate::support::{Cluster, ordain};
 
 /// Slows every entry down, so that the servers order only some thousand a second on any machine.

@@ -11,11 +11,11 @@ use ordain::server::supervisor::prometheus::CONNECTIONS_MAX;
 use ordain::types::Span;
 use serde_json::Value;
 
-use super::prometheus_and_alerts::{Running, check, get, metrics_port, wait_check};
-use super::status::{of, wait_status};
-use crate::operations::systemd::Manager;
 use crate::support::load::Load;
-use crate::support::{Cluster, RawClient, STEADY, Said, free_ports, keep_checking, ordain, wait_for};
+use crate::support::probes::{check, get, metrics_port, wait_check};
+use crate::support::service_manager::Manager;
+use crate::support::status::{of, wait_status};
+use crate::support::{Cluster, RawClient, Running, STEADY, Said, free_ports, keep_checking, ordain, wait_for};
 use crate::untested::not_tested;
 
 const LAPTOP: &str = "ledger.profile=laptop";

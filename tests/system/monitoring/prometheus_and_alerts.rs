@@ -3,52 +3,20 @@
 //! **Where `promtool` and `prometheus` are missing** (Debian: `prometheus`), tests that need them say so aloud and check nothing;
 //! with `ORDAIN_TEST_PROMETHEUS=required` in the environment, as `.ci/run` sets it, they fail.
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::Duration;
+use std::process::{Command, Stdio};
 
 use ordain::types::Refusal;
 use ordain::wire::client::ToClient;
 use ordain::wire::status::{Look, STATE_HEAD_LEN};
 use serde_json::Value;
 
-use crate::security::peer_replay::metric;
-use crate::support::{Cluster, RawClient, STEADY, Said, ordain, wait_for};
+use crate::support::probes::{check, get, metrics_port, status, wait_check};
+use crate::support::status::{metric, text};
+use crate::support::{Cluster, RawClient, Running, STEADY, Said, ordain, wait_for};
 use crate::untested::not_tested;
-
-/// Runs `ordain status` for a whole cluster; with `from_afar`, without access to its stats files.
-fn status(cluster: &Cluster, words: &[&str], from_afar: bool) -> Output {
-    let mut command = ordain();
-    command.arg("status").arg("--config").arg(cluster.config()).args(words);
-    if from_afar {
-        command.args(["--set", "state_dir=/nowhere"]);
-    }
-    command.output().unwrap()
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8(bytes.to_vec()).unwrap()
-}
-
-/// The exit status and the line of `status --check`.
-pub(crate) fn check(cluster: &Cluster, from_afar: bool) -> (i32, String) {
-    let output = status(cluster, &["--check"], from_afar);
-    let line = text(&output.stdout);
-    assert_eq!((line.lines().count(), text(&output.stderr)), (1, String::new()), "{line}");
-    (output.status.code().unwrap(), line)
-}
-
-/// Waits until `status --check` ends with `code` and says all of `words`.
-#[track_caller]
-pub(crate) fn wait_check(cluster: &Cluster, from_afar: bool, code: i32, words: &[&str]) {
-    wait_for(&format!("the check to end with {code} and say {words:?}"), || {
-        let (ended, line) = check(cluster, from_afar);
-        (ended == code && words.iter().all(|words| line.contains(words))).then_some(())
-    });
-}
 
 /// The configuration is enough to see all servers, also on other hosts. As they are killed one by one, the check says
 /// what is missing, and the last server logs it once, with advice.
@@ -236,17 +204,6 @@ fn only_an_operator_is_told_and_no_more_than_was_asked() {
     assert!(!client.receive(|_, _| ()), "a client learns nothing of other clients' load");
 }
 
-/// A page by HTTP: its status and its body.
-pub(crate) fn get(port: u16, path: &str) -> Option<(u16, String)> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
-}
-
 /// Runs a test if Prometheus and its tool are there.
 fn with_prometheus(test: impl FnOnce()) {
     let is_there = |program: &str| Command::new(program).arg("--version").output().is_ok();
@@ -275,16 +232,6 @@ fn promtool(words: &[&str], stdin: &str) {
     let said = text(&output.stdout) + &text(&output.stderr);
     assert!(output.status.success(), "promtool {words:?}: {said}");
     assert!(!words.contains(&"metrics") || said.is_empty(), "promtool {words:?}: {said}");
-}
-
-/// A process that ends with the test.
-pub(crate) struct Running(pub(crate) Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
 }
 
 /// What a scrape gives is clean by Prometheus' own tool, the alerts fire when they should and not otherwise, and every query
@@ -328,7 +275,7 @@ fn prometheus_takes_the_figures_and_every_query_of_the_dashboard_has_an_answer()
             wait_for(&format!("an answer to {query}"), || value_of(own, &query));
             asked += 1;
         }
-        let instance = super::status::of(&cluster, 1)["instance"].to_string();
+        let instance = crate::support::status::of(&cluster, 1)["instance"].to_string();
         assert_eq!(value_of(own, &format!("count(ordain_info{{order_instance={instance}}})")), Some(3.0));
         assert!(asked >= 20, "only {asked} queries");
         assert!(value_of(own, "ALERTS{alertstate=\"firing\"}").is_none(), "a healthy cluster wakes nobody");
@@ -349,13 +296,4 @@ fn value_of(port: u16, query: &str) -> Option<f64> {
 fn port_of_metrics(from: u16) -> u16 {
     let is_free = |port: u16| std::net::TcpListener::bind(("127.0.0.1", port)).is_ok();
     (from..from + 400).step_by(4).find(|port| (*port..*port + 4).all(is_free)).expect("four free ports in a row")
-}
-
-/// The metrics port that a server has logged.
-pub(crate) fn metrics_port(cluster: &Cluster, id: u8) -> u16 {
-    wait_for("its word of where its figures are", || {
-        let log = cluster.log(id);
-        let (_, rest) = log.split_once("metrics: http://127.0.0.1:")?;
-        rest.split_once("/metrics")?.0.parse().ok()
-    })
 }

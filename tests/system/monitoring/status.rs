@@ -1,10 +1,10 @@
 //! `ordain status`: servers as their stats files show them, running, stopped, killed, restarted.
 use std::path::PathBuf;
-use std::process::Output;
 
 use serde_json::Value;
 
-use crate::support::{Cluster, RawClient, STEADY, ordain, wait_for, within_patience};
+use crate::support::status::{file, fresh, objects, of, status, text, wait_status};
+use crate::support::{Cluster, RawClient, STEADY, ordain, wait_for};
 
 /// The fields that scripts rely on.
 const FIELDS: &[&str] = &[
@@ -32,54 +32,6 @@ const FIELDS: &[&str] = &[
     "misorders",
     "safe_to_stop",
 ];
-
-fn file(cluster: &Cluster, id: u8) -> PathBuf {
-    cluster.config().with_file_name(format!("state-{id}/server-{id}.stats"))
-}
-
-fn status(arguments: &[&str]) -> Output {
-    ordain().arg("status").args(arguments).output().unwrap()
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8(bytes.to_vec()).unwrap()
-}
-
-/// One object a line.
-fn objects(output: &Output) -> Vec<Value> {
-    text(&output.stdout).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
-}
-
-pub(crate) fn of(cluster: &Cluster, id: u8) -> Value {
-    let output = status(&[file(cluster, id).to_str().unwrap(), "--json"]);
-    assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
-    let [object] = &objects(&output)[..] else { panic!("{}", text(&output.stdout)) };
-    object.clone()
-}
-
-/// Waits until the status of a running server meets `condition`, and returns it.
-#[track_caller]
-pub(crate) fn wait_status(cluster: &Cluster, id: u8, condition: impl Fn(&Value) -> bool) -> Value {
-    let met = within_patience(|| Some(of(cluster, id)).filter(|server| server["running"] == true && condition(server)));
-    let Some(server) = met else { panic!("waited in vain for server {id}: {}", of(cluster, id)) };
-    server
-}
-
-/// Waits until every server says that any one may be stopped.
-#[track_caller]
-pub(crate) fn wait_whole(cluster: &Cluster) {
-    let is_whole = || cluster.ids().all(|id| of(cluster, id)["safe_to_stop"] == true);
-    wait_for("all servers to be members", || is_whole().then_some(()));
-}
-
-/// A status that includes all that the server did before this call.
-pub(crate) fn fresh(cluster: &Cluster, id: u8) -> Value {
-    let written = |server: &Value| server["metrics"]["house"]["written_local_ns"].as_u64().unwrap();
-    let now = ordain::engine::clock::monotonic().get();
-    // The first copy to the file is complete once the next has begun.
-    let first = written(&wait_status(cluster, id, |server| written(server) > now));
-    wait_status(cluster, id, |server| written(server) > first)
-}
 
 fn all(cluster: &Cluster) -> Vec<Value> {
     let output = status(&["--json", "--config", cluster.config().to_str().unwrap()]);

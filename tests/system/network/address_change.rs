@@ -1,6 +1,6 @@
 //! Hosts that come back with another address, and names that do not resolve.
-use crate::monitoring::status::{wait_status, wait_whole};
 use crate::support::load::Load;
+use crate::support::status::{wait_status, wait_whole};
 use crate::support::{Cluster, RawClient, Said, assert_verified, ordain};
 
 /// A host dies under load and is replaced at an address that the others' configuration does not have. They accept it

@@ -1,9 +1,9 @@
 //! Addresses as hosts have them: several on a host or for a name, the loopback for a host's own name, zones, families.
 use std::process::Command;
 
-use crate::monitoring::status::wait_status;
 use crate::support::releases::{FIRST, each_since};
 use crate::support::routed::{CLIENT, HOSTS, Routed, on_routed, printed, router};
+use crate::support::status::wait_status;
 use crate::support::{Cluster, ordain};
 
 fn name(n: u8) -> String {

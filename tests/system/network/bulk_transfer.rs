@@ -1,10 +1,9 @@
 //! Snapshots and readers on a network with loss and delay. Time is not judged, except by the patience of the waits.
 use ordain::types::Span;
 
-use crate::faults::partitions::on_wan;
-use crate::monitoring::status::{fresh, wait_status};
-use crate::security::peer_replay::metric;
 use crate::support::load::Load;
+use crate::support::network::on_wan;
+use crate::support::status::{fresh, metric, wait_status};
 use crate::support::{Cluster, STEADY, ordain, wait_for};
 use crate::wan::{CLIENTS, Wan};
 

@@ -1,9 +1,9 @@
 //! Servers and clients that are far apart, with the default timeouts.
 use ordain::types::{Refusal, Span};
 
-use crate::faults::partitions::{in_own_network, lose, on_wan};
-use crate::monitoring::status::of;
 use crate::support::load::{Load, assert_each_ordered_or_shed};
+use crate::support::network::{in_own_network, lose, on_wan};
+use crate::support::status::of;
 use crate::support::{Cluster, RawClient, Said, assert_verified, wait_for};
 use crate::wan::CLIENTS;
 

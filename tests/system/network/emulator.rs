@@ -5,10 +5,10 @@ use std::time::Duration;
 use ordain::engine::clock;
 use ordain::types::Span;
 
-use crate::again::until_undisturbed;
-use crate::faults::partitions::on_wan;
+use crate::retry::until_undisturbed;
 use crate::support::load::{Load, assert_each_ordered_or_shed};
-use crate::support::{Cluster, PATIENCE, STEADY};
+use crate::support::network::on_wan;
+use crate::support::{Cluster, STEADY, TIMEOUT};
 use crate::wan::{CLIENTS, Wan};
 
 /// An answer needs one round trip between the servers, and the client's own.
@@ -35,7 +35,7 @@ fn round_trips_show_in_the_latency() {
 /// A socket of a client that is bound to no address, and one of server 1.
 fn sockets() -> (UdpSocket, UdpSocket) {
     let server = UdpSocket::bind((Wan::address(1), 0)).unwrap();
-    server.set_read_timeout(Some(PATIENCE)).unwrap();
+    server.set_read_timeout(Some(TIMEOUT)).unwrap();
     (UdpSocket::bind("0.0.0.0:0").unwrap(), server)
 }
 

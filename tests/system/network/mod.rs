@@ -1,8 +1,8 @@
 //! Networks with distance, loss, small MTUs and changing addresses.
 
-pub(crate) mod address_change;
-pub(crate) mod addresses_and_names;
-pub(crate) mod bulk_transfer;
-pub(crate) mod distance;
-pub(crate) mod emulator;
-pub(crate) mod mtu;
+mod address_change;
+mod addresses_and_names;
+mod bulk_transfer;
+mod distance;
+mod emulator;
+mod mtu;

@@ -3,7 +3,7 @@ use std::net::SocketAddr;
 
 use ordain::{Ask, Client, Identity, NodeId, Options, Span};
 
-use crate::faults::partitions::run;
+use crate::support::network::run;
 use crate::support::releases::{FIRST, each_since};
 use crate::support::routed::{CLIENT, HOSTS, Routed, on_routed, router};
 use crate::support::{Cluster, ordain, tx_id, wait_for};

@@ -2,7 +2,7 @@
 use ordain::wire::client::ToClient;
 use ordain::wire::stop::Stop;
 
-use super::rolling_upgrade::is_safe;
+use crate::support::status::is_safe;
 use crate::support::{Cluster, RawClient, Said, ordain, wait_for};
 
 /// All servers stop together and cleanly; the command warns of the consequences before and after.

@@ -9,7 +9,7 @@ use ordain::wire::clock::{ClockMessage, Sync};
 use ordain::wire::peer::{PeerMessage, Pull, messages};
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, PeerEnvelope, open_peer, seal_peer};
 
-use crate::monitoring::status::{fresh, of, wait_status};
+use crate::support::status::{fresh, of, wait_status};
 use crate::support::{Cluster, RawClient, Said, ordain, tx_id, wait_for};
 
 fn order_of(said: &Said) -> u64 {

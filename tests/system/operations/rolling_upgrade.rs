@@ -3,18 +3,8 @@ use std::process::Command;
 
 use crate::support::load::{self, Load};
 use crate::support::releases::{FIRST, each_since};
-use crate::support::{Cluster, assert_verified, ordain, wait_for};
-
-pub(crate) fn is_safe(cluster: &Cluster) -> bool {
-    let status = ordain().args(["status", "--json", "--config"]).arg(cluster.config()).output().unwrap();
-    String::from_utf8_lossy(&status.stdout).matches("\"safe_to_stop\":true").count() == 3
-}
-
-pub(crate) fn replace(cluster: &mut Cluster, id: u8, by: Command, settings: &[&str]) {
-    assert!(cluster.terminate(id).success(), "server {id} did not end in good order:\n{}", cluster.log(id));
-    cluster.spawn_by(by, id, settings);
-    wait_for("all to be members again", || is_safe(cluster).then_some(()));
-}
+use crate::support::status::is_safe;
+use crate::support::{Cluster, assert_verified, ordain, replace, wait_for};
 
 #[test]
 fn a_cluster_is_upgraded_server_by_server_under_load_and_can_go_back() {

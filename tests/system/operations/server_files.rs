@@ -7,7 +7,7 @@ use std::process::Command;
 use ordain::hist::series::Log;
 use ordain::types::Span;
 
-use crate::monitoring::status::wait_status;
+use crate::support::status::wait_status;
 use crate::support::{Cluster, keep_checking, ordain, wait_for};
 use crate::untested::not_tested;
 

@@ -3,10 +3,9 @@ use std::process::Command;
 
 use ordain::keys::aes_mac::is_accelerated;
 
-use super::peer_replay::metric;
-use crate::operations::rolling_upgrade::{is_safe, replace};
 use crate::support::releases::{FIRST, each_since};
-use crate::support::{Cluster, RawClient, Said, ordain, wait_for};
+use crate::support::status::{is_safe, metric};
+use crate::support::{Cluster, RawClient, Said, ordain, replace, wait_for};
 
 /// Orders an entry at server 1 that makes a long datagram by itself.
 fn order_long(cluster: &Cluster, client: &mut RawClient, request: &mut u64) {

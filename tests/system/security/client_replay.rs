@@ -15,11 +15,11 @@ use ordain::wire::client::{RequestView, ToClient, ToServer, parse_to_server};
 use ordain::wire::records::{Follow, Lookup, Page, Query, RecordsWriter};
 use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, Opened, Participants, open_client, seal_server};
 
-use crate::monitoring::status::of;
 use crate::support::releases::{FIRST, each_since};
-use crate::support::{Cluster, PATIENCE, RawClient, Said, ordain, tx_id, wait_for};
+use crate::support::status::of;
+use crate::support::{Cluster, RawClient, Said, TIMEOUT, ordain, tx_id, wait_for};
 
-const TIMEOUT: Span = Span::secs(60);
+const CALL_TIMEOUT: Span = Span::secs(60);
 
 fn socket(wait_ms: u64) -> UdpSocket {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -83,14 +83,15 @@ fn library_proves_each_new_address_and_its_recorded_datagrams_bring_only_challen
         // Relaxed: a number alone, which the NAT loads.
         let choose = |which| chosen.store(which, Ordering::Relaxed);
         let servers = Servers::new(vec![nat], &identity);
-        let mut client = Client::connect(servers.clone(), Options { timeout: TIMEOUT, ..Options::default() }).unwrap();
+        let mut client =
+            Client::connect(servers.clone(), Options { timeout: CALL_TIMEOUT, ..Options::default() }).unwrap();
         let ids: Vec<_> = (0..64).map(NodeId::new).collect();
         for number in 1..=10 {
             choose(usize::from(number > 5));
             assert_eq!(client.order(tx_id(number), &ids, 16).unwrap().order.get(), number);
         }
         choose(2);
-        let mut reader = Reader::new(servers, None, TIMEOUT).unwrap();
+        let mut reader = Reader::new(servers, None, CALL_TIMEOUT).unwrap();
         assert!(reader.tx(tx_id(3)).unwrap().is_some());
         let (mut follower, mut records) = (reader.follow(None).unwrap(), Vec::new());
         while records.len() < 10 {
@@ -182,7 +183,7 @@ fn copy_of_a_request_under_way_does_not_take_its_answer() {
     stranger.send_to(&datagram, to).unwrap();
     wait_for("the copy to be ignored", || counted("copies_from_elsewhere"));
     cluster.signal(3, "-CONT");
-    while !matches!(client.said_within(1, PATIENCE).unwrap(), Said::Ordered { .. }) {}
+    while !matches!(client.said_within(1, TIMEOUT).unwrap(), Said::Ordered { .. }) {}
     assert_eq!(receive(&stranger), None);
 }
 
@@ -190,7 +191,8 @@ fn copy_of_a_request_under_way_does_not_take_its_answer() {
 fn reader_ignores_a_recorded_page_of_an_earlier_instance() {
     let (server, key) = (socket(10), ClusterKey::PUBLIC);
     let identity = Identity::derive(&key, "audit").unwrap();
-    let mut reader = Reader::new(Servers::new(vec![server.local_addr().unwrap()], &identity), None, TIMEOUT).unwrap();
+    let mut reader =
+        Reader::new(Servers::new(vec![server.local_addr().unwrap()], &identity), None, CALL_TIMEOUT).unwrap();
     std::thread::scope(|scope| {
         let asking = scope.spawn(|| reader.tx(tx_id(1)).unwrap());
         while !asking.is_finished() {
@@ -242,7 +244,7 @@ fn library_reads_at_an_older_server() {
         cluster.wait_log(1, "ready: instance");
         let servers =
             Servers::new(vec![cluster.client_address(1)], &Identity::derive(&cluster.key(), "audit").unwrap());
-        let mut reader = Reader::new(servers, None, TIMEOUT).unwrap();
+        let mut reader = Reader::new(servers, None, CALL_TIMEOUT).unwrap();
         assert_eq!(reader.tx(tx_id(1)).unwrap(), None);
     });
 }

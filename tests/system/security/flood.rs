@@ -7,9 +7,9 @@ use ordain::types::{Incarnation, Instance, ServerId, Span, Timestamp};
 use ordain::wire::auth::{ClusterKey, principal_id};
 use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, PeerEnvelope, seal_client, seal_peer};
 
-use crate::again::until_undisturbed;
-use crate::monitoring::status::{fresh, of, wait_status};
+use crate::retry::until_undisturbed;
 use crate::support::load::{Load, assert_each_ordered_or_shed};
+use crate::support::status::{fresh, of, wait_status};
 use crate::support::{Cluster, RawClient, STEADY, Said, assert_verified, keep_checking, ordain, wait_for};
 
 /// What each ring of the default configuration holds.

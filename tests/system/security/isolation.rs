@@ -9,7 +9,7 @@ use ordain::types::{NodeId, OrderNo, ParticipantSeq, Refusal, Span};
 use ordain::wire::client::ToClient;
 use ordain::wire::records::{Follow, Lookup, Query};
 
-use crate::again::until_undisturbed;
+use crate::retry::until_undisturbed;
 use crate::support::load::{Load, assert_each_ordered_or_shed};
 use crate::support::{Cluster, RawClient, Said, ordain, tx_id, wait_for};
 

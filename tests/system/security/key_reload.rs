@@ -9,9 +9,9 @@ use ordain::wire::client::{Fault, ToClient};
 use ordain::wire::records::Follow;
 use ordain::wire::stop::Stop;
 
-use super::key_rotation::{REMOTE, assert_refused, assert_served, client, command, expect, has_dropped, load, orders};
-use crate::monitoring::status::{of, wait_status};
+use crate::support::keys::{REMOTE, assert_refused, assert_served, client, command, expect, has_dropped, load, orders};
 use crate::support::releases::each_since;
+use crate::support::status::{of, wait_status};
 use crate::support::{Cluster, RawClient, STEADY, Said, assert_verified, keep_checking, ordain, wait_for};
 
 const SMALL: &str = "ledger.profile=laptop";

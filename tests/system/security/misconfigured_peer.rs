@@ -8,7 +8,7 @@ use ordain::types::{Incarnation, Instance, ServerId, Timestamp};
 use ordain::wire::auth::ClusterKey;
 use ordain::wire::{PeerEnvelope, seal_peer};
 
-use crate::monitoring::status::of;
+use crate::support::status::of;
 use crate::support::{Cluster, RawClient, STEADY, Said, free_ports, ordain, wait_for};
 
 /// A process that ends with the test.

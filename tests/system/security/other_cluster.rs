@@ -6,11 +6,11 @@ use ordain::types::{Instance, NodeId, OrderNo, ServerId, Span};
 use ordain::{Choice, Client, Identity, Options, OrderError, QueryError, Reader};
 use serde_json::Value;
 
-use crate::monitoring::status::of;
+use crate::support::status::of;
 use crate::support::{Cluster, STEADY, ordain, tx_id, wait_for};
 
 const SETTINGS: &[&str] = &["ledger.profile=laptop", STEADY];
-const PATIENCE: Span = Span::secs(20);
+const TIMEOUT: Span = Span::secs(20);
 
 struct Two {
     own: Cluster,
@@ -74,7 +74,7 @@ fn programs_order_and_read_only_their_own_instance() {
     for (number, (choice, given)) in
         (1..).zip([Choice::Server(third), Choice::Spread].into_iter().flat_map(|it| [(it, Instance::NONE), (it, own)]))
     {
-        let options = Options { choice, instance: given, timeout: PATIENCE, ..Options::default() };
+        let options = Options { choice, instance: given, timeout: TIMEOUT, ..Options::default() };
         let mut client = Client::connect(two.addresses(), options).unwrap();
         for step in 0..10 {
             let place = client.order(tx_id(100 * number + step), &[NodeId::new(1)], 0).unwrap();
@@ -85,7 +85,7 @@ fn programs_order_and_read_only_their_own_instance() {
             client.other_instances().eq([(third, other)]).then_some(())
         });
     }
-    let mut reader = Reader::new(two.addresses(), None, PATIENCE).unwrap();
+    let mut reader = Reader::new(two.addresses(), None, TIMEOUT).unwrap();
     assert_eq!(reader.tx(tx_id(100)).unwrap().unwrap().order, OrderNo::new(1));
     let mut at_stranger = Reader::new(two.addresses(), Some(third), Span::secs(2)).unwrap();
     assert!(matches!(at_stranger.tx(tx_id(100)), Err(QueryError::NotMember(server)) if server == third));
@@ -96,7 +96,7 @@ fn programs_order_and_read_only_their_own_instance() {
     assert!([own, other].iter().all(|named| error.to_string().contains(&named.to_string())), "{error}");
     let survivor = |timeout| Reader::new(two.addresses(), None, timeout).unwrap();
     assert!(matches!(survivor(Span::secs(1)).tx(tx_id(100)), Err(QueryError::Unreachable)));
-    assert!(survivor(PATIENCE).with_instance(own).tx(tx_id(100)).unwrap().is_some());
+    assert!(survivor(TIMEOUT).with_instance(own).tx(tx_id(100)).unwrap().is_some());
     two.assert_other_is_untouched();
 }
 

@@ -12,7 +12,7 @@ use ordain::wire::envelope::KIND_PEER_AES;
 use ordain::wire::peer::{Exists, Hello, Join, PeerMessage, Pledge, Prepare, Snap, messages};
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, Features, Kind, open_peer, seal_peer_with};
 
-use crate::monitoring::status::{fresh, of, wait_whole};
+use crate::support::status::{fresh, metric, of, wait_whole};
 use crate::support::{Cluster, RawClient, Said, ordain, wait_for};
 
 const SMALL: [&str; 1] = ["ledger.profile=laptop"];
@@ -86,10 +86,6 @@ impl Recorder {
     fn tape(&self) -> Tape {
         self.tape.lock().unwrap().clone()
     }
-}
-
-pub(crate) fn metric(cluster: &Cluster, id: u8, name: &str) -> u64 {
-    of(cluster, id)["metrics"]["order"][name].as_u64().unwrap()
 }
 
 /// Between whom a datagram travels, whichever tag it has.

@@ -2,7 +2,7 @@
 use ordain::client::gate::{Participant, Place};
 use ordain::types::{Instance, NodeId, OrderNo, ParticipantSeq, Refusal};
 
-use crate::operations::rolling_upgrade::is_safe;
+use crate::support::status::is_safe;
 use crate::support::{Cluster, RawClient, Said, tx_id, wait_for};
 
 /// A session, and the number of its last request.

@@ -10,7 +10,7 @@ use ordain::types::{LocalTime, Span};
 use serde_json::Value;
 
 use super::{Cluster, ordain, wait_for};
-use crate::again::until_undisturbed;
+use crate::retry::until_undisturbed;
 
 /// Service is judged in slices of this length.
 const SLICE: Span = Span::millis(250);

@@ -8,8 +8,8 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 
+use super::network::{in_own_network, run};
 use super::{Cluster, ordain, wait_for};
-use crate::faults::partitions::{in_own_network, run};
 
 /// The host of the clients.
 pub(crate) const CLIENT: u8 = 4;

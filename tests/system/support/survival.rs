@@ -12,9 +12,8 @@ use ordain::wire::open_peer;
 use serde_json::Value;
 
 use super::load::Load;
+use super::status::{fresh, metric, of, wait_whole};
 use super::{Cluster, assert_verified, wait_for};
-use crate::monitoring::status::{fresh, of, wait_whole};
-use crate::security::peer_replay::metric;
 
 /// Transactions that make 2 MiB of frames: each has 64 participants.
 pub(crate) const TWO_MIB: u64 = 8_000;

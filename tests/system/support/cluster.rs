@@ -1,0 +1,274 @@
+//! A cluster of real server processes.
+use std::fs::{self, File};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::path::PathBuf;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use ordain::wire::auth::ClusterKey;
+
+use super::status::{is_safe, wait_status};
+use super::{TIMEOUT, ordain, poll_until, wait_for};
+use crate::counted::assert_is_counter;
+use crate::wan::Wan;
+
+/// A D so long that no stall of the host changes the configuration or costs the quorum.
+pub(crate) const STEADY: &str = "insurance.fixed_d=2s";
+/// For tests that need all of their load ordered.
+pub(crate) const UNLIMITED: &str = "flow.enabled=false";
+
+/// A cluster of real processes on the loopback; its processes end with it.
+pub(crate) struct Cluster {
+    dir: tempfile::TempDir,
+    base_port: u16,
+    /// The address of a server, by its id.
+    host: fn(u8) -> Ipv4Addr,
+    servers: Vec<Option<Child>>,
+    settings: Vec<String>,
+}
+
+/// Finds ports that no other test of this process and no other process uses. All are below the ephemeral range (32768
+/// on), so a killed server finds its ports free when it restarts.
+pub(crate) fn free_ports(count: u16) -> u16 {
+    const RANGE: std::ops::Range<u16> = 20_000..32_000;
+    static NEXT: AtomicU16 = AtomicU16::new(0);
+    let start = u16::try_from(std::process::id() % 20).unwrap() * 600;
+    for _ in 0..100 {
+        // Relaxed: a counter alone, shared by the tests of this process.
+        let base = RANGE.start + (start + NEXT.fetch_add(count, Ordering::Relaxed)) % (RANGE.end - RANGE.start - count);
+        if (base..base + count).all(|port| UdpSocket::bind(("127.0.0.1", port)).is_ok()) {
+            return base;
+        }
+    }
+    panic!("no {count} free ports in a row");
+}
+
+impl Cluster {
+    /// `n` servers, started and ready.
+    pub(crate) fn start(n: u8) -> Self {
+        Self::start_with(n, &[])
+    }
+
+    /// `n` servers with settings overridden, started and ready. Their figures show that they count on each other.
+    pub(crate) fn start_with(n: u8, settings: &[&str]) -> Self {
+        Self::prepare(n, settings).started()
+    }
+
+    /// The same on an emulated network, where each server is the host of its id.
+    pub(crate) fn start_on(wan: &Wan, n: u8, settings: &[&str]) -> Self {
+        Self::prepare(n, settings).moved_to(wan).started()
+    }
+
+    /// Gives each server of a prepared cluster its own host. It keeps its ports, by which links are cut.
+    pub(crate) fn moved_to(mut self, _: &Wan) -> Self {
+        let line = |host: Ipv4Addr| format!("host = \"{host}\"");
+        let mut text = fs::read_to_string(self.config()).unwrap();
+        for id in self.ids() {
+            text = text.replacen(&line(Ipv4Addr::LOCALHOST), &line(Wan::address(id)), 1);
+        }
+        fs::write(self.config(), text).unwrap();
+        self.host = Wan::address;
+        self
+    }
+
+    fn started(mut self) -> Self {
+        self.ids().for_each(|id| self.spawn(id, &[]));
+        self.ids().for_each(|id| self.wait_log(id, "ready: instance"));
+        let is_insured = self.servers.len() > 1 && !self.settings.iter().any(|set| set == "insurance.mode=off");
+        for id in self.ids() {
+            wait_status(&self, id, |server| server["state"] == "member" && server["safe_to_stop"] == is_insured);
+        }
+        self
+    }
+
+    /// A configuration, and nothing started.
+    pub(crate) fn prepare(n: u8, settings: &[&str]) -> Self {
+        Self::prepare_by(ordain(), n, settings)
+    }
+
+    /// The same, written by another build.
+    pub(crate) fn prepare_by(mut program: Command, n: u8, settings: &[&str]) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let base_port = free_ports(2 * u16::from(n));
+        let config = dir.path().join("c");
+        let status = program
+            .args([
+                "init",
+                config.to_str().unwrap(),
+                "--servers",
+                &n.to_string(),
+                "--base-port",
+                &base_port.to_string(),
+            ])
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .status()
+            .unwrap();
+        assert!(status.success());
+        let settings = settings.iter().map(|text| (*text).to_owned()).collect();
+        Self { dir, base_port, host: |_| Ipv4Addr::LOCALHOST, servers: (0..n).map(|_| None).collect(), settings }
+    }
+
+    /// Starts one server; its log is a file of its own, made anew.
+    pub(crate) fn spawn(&mut self, id: u8, more: &[&str]) {
+        self.spawn_by(ordain(), id, more);
+    }
+
+    /// As [`Cluster::spawn`], by a command that ends in the program's name.
+    pub(crate) fn spawn_by(&mut self, mut command: Command, id: u8, more: &[&str]) {
+        let log = File::create(self.log_path(id)).unwrap();
+        command.args(["serve", "--id", &id.to_string(), "--config"]).arg(self.config());
+        for setting in self.settings.iter().map(String::as_str).chain(more.iter().copied()) {
+            command.args(["--set", setting]);
+        }
+        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
+        self.servers[usize::from(id) - 1] = Some(child);
+    }
+
+    /// The ids of all servers, running or not.
+    pub(crate) fn ids(&self) -> std::ops::RangeInclusive<u8> {
+        1..=u8::try_from(self.servers.len()).unwrap()
+    }
+
+    pub(crate) fn config(&self) -> PathBuf {
+        self.dir.path().join("c/ordain.toml")
+    }
+
+    pub(crate) fn key(&self) -> ClusterKey {
+        let text = fs::read_to_string(self.dir.path().join("c/cluster.key")).unwrap();
+        let mut bytes = [0; 32];
+        for (at, byte) in bytes.iter_mut().enumerate() {
+            *byte = u8::from_str_radix(&text.trim()[2 * at..2 * at + 2], 16).unwrap();
+        }
+        ClusterKey::from_bytes(bytes)
+    }
+
+    /// The key file of the principal `name`, which is made if it is not there.
+    pub(crate) fn key_file(&self, name: &str) -> PathBuf {
+        let file = self.config().with_file_name(format!("{name}.key"));
+        if !file.exists() {
+            let made = ordain().args(["keygen", "--client", name, "--config"]).arg(self.config()).arg(&file).output();
+            assert!(made.unwrap().status.success());
+        }
+        file
+    }
+
+    pub(crate) fn peer_address(&self, id: u8) -> SocketAddr {
+        SocketAddr::from(((self.host)(id), self.base_port + 2 * (u16::from(id) - 1)))
+    }
+
+    pub(crate) fn client_address(&self, id: u8) -> SocketAddr {
+        SocketAddr::from(((self.host)(id), self.base_port + 2 * (u16::from(id) - 1) + 1))
+    }
+
+    fn log_path(&self, id: u8) -> PathBuf {
+        self.dir.path().join(format!("log-{id}"))
+    }
+
+    pub(crate) fn log(&self, id: u8) -> String {
+        fs::read_to_string(self.log_path(id)).unwrap_or_default()
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_log(&self, id: u8, text: &str) {
+        let found = poll_until(|| self.log(id).contains(text).then_some(()));
+        assert!(found.is_some(), "waited {TIMEOUT:?} for `{text}` in the log of server {id}:\n{}", self.log(id));
+    }
+
+    /// One figure of the `counted:` line a server writes when it ends.
+    #[track_caller]
+    pub(crate) fn counted(&self, id: u8, name: &str) -> u64 {
+        assert_is_counter(name);
+        let log = self.log(id);
+        let line = log.lines().rfind(|line| line.contains("counted:"));
+        let line = line.unwrap_or_else(|| panic!("server {id} has not said what it counted:\n{log}"));
+        let mut fields = line.split_whitespace().filter_map(|word| word.strip_prefix(&format!("{name}=")));
+        let value = fields.next().map_or(0, |value| value.parse().unwrap());
+        assert_eq!(fields.next(), None, "two figures are named {name}: {line}");
+        value
+    }
+
+    pub(crate) fn pid(&self, id: u8) -> u32 {
+        self.servers[usize::from(id) - 1].as_ref().unwrap().id()
+    }
+
+    pub(crate) fn signal(&self, id: u8, signal: &str) {
+        let status = Command::new("kill").args([signal, &self.pid(id).to_string()]).status().unwrap();
+        assert!(status.success());
+    }
+
+    /// Sends SIGSTOP and waits until every thread has stopped, which takes the kernel a moment.
+    pub(crate) fn stop(&self, id: u8) {
+        self.signal(id, "-STOP");
+        let tasks = format!("/proc/{}/task", self.pid(id));
+        let stopped = |task: fs::DirEntry| {
+            let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
+            stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with('T'))
+        };
+        wait_for("every thread to stop", || fs::read_dir(&tasks).unwrap().flatten().all(stopped).then_some(()));
+    }
+
+    /// Sends SIGKILL and waits for the exit.
+    pub(crate) fn kill(&mut self, id: u8) {
+        let mut child = self.servers[usize::from(id) - 1].take().unwrap();
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
+
+    /// Sends SIGTERM and returns the exit status.
+    pub(crate) fn terminate(&mut self, id: u8) -> ExitStatus {
+        self.signal(id, "-TERM");
+        self.ended(id)
+    }
+
+    /// Whether it has ended by now.
+    pub(crate) fn has_ended(&mut self, id: u8) -> bool {
+        self.servers[usize::from(id) - 1].as_mut().unwrap().try_wait().unwrap().is_some()
+    }
+
+    /// The exit status, once it has ended.
+    pub(crate) fn ended(&mut self, id: u8) -> ExitStatus {
+        wait_for(&format!("server {id} to end"), || self.has_ended(id).then_some(()));
+        self.servers[usize::from(id) - 1].take().unwrap().wait().unwrap()
+    }
+
+    /// Resident memory, in KiB.
+    pub(crate) fn resident_kib(&self, id: u8) -> u64 {
+        self.status_kib(id, "VmRSS:")
+    }
+
+    /// Memory of a server's own: without pages of files, such as the program, which all servers of a host share.
+    pub(crate) fn own_kib(&self, id: u8) -> u64 {
+        self.status_kib(id, "RssAnon:") + self.status_kib(id, "RssShmem:")
+    }
+
+    fn status_kib(&self, id: u8, name: &str) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid(id))).unwrap();
+        let line = status.lines().find(|line| line.starts_with(name)).unwrap();
+        line.split_whitespace().nth(1).unwrap().parse().unwrap()
+    }
+}
+
+/// Also prints the end of the servers' logs when a test fails.
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for child in self.servers.iter_mut().flatten() {
+            drop(child.kill());
+            drop(child.wait());
+        }
+        if std::thread::panicking() {
+            for (id, _) in (1..).zip(&self.servers) {
+                let log = self.log(id);
+                let lines: Vec<&str> = log.lines().rev().take(30).collect();
+                println!("server {id}, latest first:\n{}\n", lines.join("\n"));
+            }
+        }
+    }
+}
+
+/// Restarts a server with another program or other settings, and waits until it has rejoined.
+pub(crate) fn replace(cluster: &mut Cluster, id: u8, by: Command, settings: &[&str]) {
+    assert!(cluster.terminate(id).success(), "server {id} did not end in good order:\n{}", cluster.log(id));
+    cluster.spawn_by(by, id, settings);
+    wait_for("all to be members again", || is_safe(cluster).then_some(()));
+}

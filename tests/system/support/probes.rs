@@ -1,0 +1,55 @@
+//! What a monitoring system asks of a cluster: `ordain status --check`, and the HTTP endpoints.
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::Output;
+use std::time::Duration;
+
+use super::status::text;
+use super::{Cluster, ordain, wait_for};
+
+/// Runs `ordain status` for a whole cluster; with `from_afar`, without access to its stats files.
+pub(crate) fn status(cluster: &Cluster, words: &[&str], from_afar: bool) -> Output {
+    let mut command = ordain();
+    command.arg("status").arg("--config").arg(cluster.config()).args(words);
+    if from_afar {
+        command.args(["--set", "state_dir=/nowhere"]);
+    }
+    command.output().unwrap()
+}
+
+/// The exit status and the line of `status --check`.
+pub(crate) fn check(cluster: &Cluster, from_afar: bool) -> (i32, String) {
+    let output = status(cluster, &["--check"], from_afar);
+    let line = text(&output.stdout);
+    assert_eq!((line.lines().count(), text(&output.stderr)), (1, String::new()), "{line}");
+    (output.status.code().unwrap(), line)
+}
+
+/// Waits until `status --check` ends with `code` and says all of `words`.
+#[track_caller]
+pub(crate) fn wait_check(cluster: &Cluster, from_afar: bool, code: i32, words: &[&str]) {
+    wait_for(&format!("the check to end with {code} and say {words:?}"), || {
+        let (ended, line) = check(cluster, from_afar);
+        (ended == code && words.iter().all(|words| line.contains(words))).then_some(())
+    });
+}
+
+/// A page by HTTP: its status and its body.
+pub(crate) fn get(port: u16, path: &str) -> Option<(u16, String)> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
+    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).ok()?;
+    let (head, body) = answer.split_once("\r\n\r\n")?;
+    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
+}
+
+/// The metrics port that a server has logged.
+pub(crate) fn metrics_port(cluster: &Cluster, id: u8) -> u16 {
+    wait_for("its word of where its figures are", || {
+        let log = cluster.log(id);
+        let (_, rest) = log.split_once("metrics: http://127.0.0.1:")?;
+        rest.split_once("/metrics")?.0.parse().ok()
+    })
+}

@@ -1,0 +1,35 @@
+//! Waits for a condition, with a deadline that fails the test.
+use std::time::{Duration, Instant};
+
+use ordain::engine::clock;
+use ordain::types::Span;
+
+/// The longest any condition may take on a loaded machine.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Waits until `condition` gives something.
+#[track_caller]
+pub(crate) fn wait_for<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
+    poll_until(condition).unwrap_or_else(|| panic!("waited {TIMEOUT:?} for {what}"))
+}
+
+#[expect(clippy::disallowed_methods, reason = "a poll between two looks at a condition, with a deadline")]
+pub(crate) fn poll_until<T>(mut condition: impl FnMut() -> Option<T>) -> Option<T> {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let got = condition();
+        if got.is_some() || Instant::now() >= deadline {
+            return got;
+        }
+        std::thread::sleep(Duration::from_millis(2));
+    }
+}
+
+/// Runs `check` again and again for this long, for what must stay as it is.
+pub(crate) fn keep_checking(long: Span, mut check: impl FnMut()) {
+    let until = clock::monotonic().plus(long);
+    wait_for("the time to pass", || {
+        check();
+        (clock::monotonic() >= until).then_some(())
+    });
+}
