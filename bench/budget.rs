@@ -1,7 +1,8 @@
-//! `cargo run --release -p ordain-bench --example budget`: fails if an entry costs more instructions than the code states.
+//! `cargo run --release -p ordain-bench --example budget`: fails if an entry costs more instructions than the code
+//! states.
 //!
-//! **Why a program of its own.** It replaces the system's clocks by a counter. So beats, timers and batches are the same in
-//! every run, however busy the machine is.
+//! **Why a program of its own.** It replaces the system's clocks by a counter. So heartbeats, timers and batches are
+//! the same in every run, however busy the machine is.
 //! **Not here**: the budgets and their check (`runs/budget.rs`).
 #![expect(unsafe_code, reason = "takes the place of the C library's clock_gettime")]
 

@@ -1,5 +1,5 @@
-//! `cargo bench --bench case2 -- --json [--quick] [--plot FILE.svg]`: how often the paper's rule would be wrong, by
-//! load, by the quantile that D covers, and with and without resent frames. Also measures what a crash costs in each
+//! `cargo bench --bench case2 -- --json [--quick] [--plot FILE.svg]`: the rate of deadline misses, by
+//! load, by the quantile that D covers, and with and without retransmission. Also measures what a crash costs in each
 //! case, and simulates the rule with the recorded delays.
 //!
 //! **Not here**: the measurement (`runs/case2.rs`), what benchmarks share (`support`).

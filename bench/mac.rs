@@ -4,7 +4,7 @@
 //! all of them. A run is short (a hundred MACs), so that most runs are not interrupted. The result is the median of the
 //! runs, with the first and third quartiles.
 //!
-//! **Why.** `wire::auth` and `keys::aes_mac` choose by these figures. **Not here**: MACs that need C.
+//! **Why.** `wire::auth` and `keys::aes_mac` choose by these results. **Not here**: MACs that need C.
 
 use std::hint::black_box;
 use std::io::Write as _;
@@ -32,7 +32,7 @@ const CANDIDATES: [Candidate; 6] = [
     Candidate { name: "siphash_1_3_128", tag: siphash_1_3 },
     Candidate { name: "blake3_keyed", tag: blake3_keyed },
     Candidate { name: "wire_auth", tag: wire_auth },
-    Candidate { name: "aes_tag", tag: aes_tag },
+    Candidate { name: "aes_tag", tag: aes_mac },
 ];
 
 /// The floor: reading every byte once.
@@ -68,13 +68,13 @@ fn wire_auth(bytes: &[u8]) -> u64 {
 }
 
 /// What servers put on long datagrams.
-fn aes_tag(bytes: &[u8]) -> u64 {
+fn aes_mac(bytes: &[u8]) -> u64 {
     static AES: LazyLock<AesKey> = LazyLock::new(|| AesKey::new(&ClusterKey::from_bytes(KEY)));
     xor(&AES.tag(bytes))
 }
 
 /// First quartile, median, third quartile of one candidate at one size, in ns a MAC.
-struct Figure {
+struct Timing {
     size: usize,
     name: &'static str,
     quartiles_ns: [f64; 3],
@@ -97,8 +97,8 @@ fn run(candidate: &Candidate, input: &mut [u8], rounds: u32) -> f64 {
     start.elapsed().as_secs_f64() * 1e9 / f64::from(rounds)
 }
 
-fn measure(runs: usize, rounds: u32) -> Vec<Figure> {
-    let mut figures = Vec::new();
+fn measure(runs: usize, rounds: u32) -> Vec<Timing> {
+    let mut timings = Vec::new();
     for size in SIZES {
         let mut input = vec![0x5a; size];
         let mut samples: Vec<Vec<f64>> = CANDIDATES.iter().map(|_| Vec::new()).collect();
@@ -110,10 +110,10 @@ fn measure(runs: usize, rounds: u32) -> Vec<Figure> {
         for (candidate, mut samples) in CANDIDATES.iter().zip(samples) {
             samples.sort_by(f64::total_cmp);
             let at = |quarter: usize| samples[(samples.len() - 1) * quarter / 4];
-            figures.push(Figure { size, name: candidate.name, quartiles_ns: [at(1), at(2), at(3)] });
+            timings.push(Timing { size, name: candidate.name, quartiles_ns: [at(1), at(2), at(3)] });
         }
     }
-    figures
+    timings
 }
 
 fn output_of(program: &str, arguments: &[&str]) -> String {
@@ -121,13 +121,13 @@ fn output_of(program: &str, arguments: &[&str]) -> String {
     output.map_or_else(|_| String::new(), |output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-fn json(figures: &[Figure]) -> serde_json::Value {
-    let figures: Vec<_> = figures
+fn json(timings: &[Timing]) -> serde_json::Value {
+    let timings: Vec<_> = timings
         .iter()
-        .map(|figure| {
-            let [low, median, high] = figure.quartiles_ns;
+        .map(|timing| {
+            let [low, median, high] = timing.quartiles_ns;
             serde_json::json!({
-                "bytes": figure.size, "mac": figure.name, "median_ns": median, "q1_ns": low, "q3_ns": high,
+                "bytes": timing.size, "mac": timing.name, "median_ns": median, "q1_ns": low, "q3_ns": high,
             })
         })
         .collect();
@@ -140,13 +140,13 @@ fn json(figures: &[Figure]) -> serde_json::Value {
         "engine": "none",
         "waiting": "none",
         "floor": "floor_xor: every byte read once",
-        "tags": figures,
+        "tags": timings,
     })
 }
 
-fn table(figures: &[Figure]) -> String {
+fn table(timings: &[Timing]) -> String {
     let head = format!("{:<18}{:>8}{:>12}{:>20}\n", "mac", "bytes", "median ns", "quartiles ns");
-    figures.iter().fold(head, |text, Figure { size, name, quartiles_ns: [low, median, high] }| {
+    timings.iter().fold(head, |text, Timing { size, name, quartiles_ns: [low, median, high] }| {
         text + &format!("{name:<18}{size:>8}{median:>12.1}{:>20}\n", format!("{low:.1} .. {high:.1}"))
     })
 }
@@ -154,7 +154,7 @@ fn table(figures: &[Figure]) -> String {
 fn main() -> std::io::Result<()> {
     let flag = |name: &str| std::env::args().any(|argument| argument == name);
     let (runs, rounds) = if flag("--quick") { (801, 100) } else { (8_001, 100) };
-    let figures = measure(runs, rounds);
-    let text = if flag("--json") { format!("{}\n", json(&figures)) } else { table(&figures) };
+    let timings = measure(runs, rounds);
+    let text = if flag("--json") { format!("{}\n", json(&timings)) } else { table(&timings) };
     std::io::stdout().lock().write_all(text.as_bytes())
 }

@@ -50,7 +50,7 @@ type Beyond = fn(f64) -> f64;
 /// With few samples or many, the bound on the 99.99th percentile is rarely below the true value and never far above it.
 /// With slices, the tail bends just where its estimate begins, so a few thousand samples may give half the true value.
 #[test]
-fn bounded_point_is_rarely_too_short_and_never_far_too_long() {
+fn quantile_bound_is_rarely_too_short_and_never_far_too_long() {
     let cases: [(&str, Draw, Beyond, f64); 2] =
         [("exponential", exponential, beyond_exponential, 0.9), ("with slices", with_slices, beyond_with_slices, 0.4)];
     for (name, draw, beyond, least) in cases {
@@ -111,7 +111,7 @@ fn convolution_equals_the_sum_over_all_pairs() {
 }
 
 #[test]
-fn ninety_nine_samples_say_nothing_and_points_never_fall() {
+fn ninety_nine_samples_say_nothing_and_quantiles_never_fall() {
     assert_eq!(points(&sampled(99, 1, exponential), false), None);
     for count in [100, 150, 299, 300, 1_000, 29_955, 29_957, 100_000] {
         for largest_counts in [false, true] {

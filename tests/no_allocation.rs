@@ -17,8 +17,8 @@ static COUNTED: AtomicU64 = AtomicU64::new(0);
 #[path = "support/counting_allocator.rs"]
 mod counting_allocator;
 
-/// Whether the calling thread is a core's, by the name the kernel has for it. Allocates nothing.
-fn on_a_core() -> bool {
+/// Whether the calling thread is a worker's, by the name the kernel has for it. Allocates nothing.
+fn on_a_worker() -> bool {
     let mut name = [0_u8; 16];
     // SAFETY: the kernel writes at most 16 bytes, including the terminating zero.
     unsafe { libc::prctl(libc::PR_GET_NAME, name.as_mut_ptr()) };
@@ -26,8 +26,8 @@ fn on_a_core() -> bool {
 }
 
 fn count() {
-    // Relaxed: figures; the test reads them once the load has ended.
-    if ARMED.load(Ordering::Relaxed) && on_a_core() {
+    // Relaxed: counters; the test reads them once the load has ended.
+    if ARMED.load(Ordering::Relaxed) && on_a_worker() {
         COUNTED.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -86,7 +86,7 @@ fn ordered(servers: &[Assembly]) -> u64 {
     servers.iter().map(|server| server.counts.ordered()).min().unwrap()
 }
 
-/// Checks the test itself: an allocation on a thread with a core's name must be counted. Resets the count.
+/// Checks the test itself: an allocation on a thread with a worker's name must be counted. Resets the count.
 fn canary_is_counted() -> bool {
     let canary = || drop(std::hint::black_box(vec![1_u8; 100]));
     std::thread::Builder::new().name("order-canary".to_owned()).spawn(canary).unwrap().join().unwrap();
@@ -95,26 +95,26 @@ fn canary_is_counted() -> bool {
 }
 
 #[test]
-fn cores_allocate_nothing_over_a_hundred_thousand_requests() {
+fn workers_allocate_nothing_over_a_hundred_thousand_requests() {
     let dir = tempfile::tempdir().unwrap();
     let path = configuration(&dir.path().join("c"));
     let set =
         ["ledger.profile=laptop", "engine.map=order | ingress+ingress", "insurance.mode=deadline"].map(str::to_owned);
     let config = Config::load(&path, &set).unwrap();
     let servers: Vec<Assembly> =
-        (0..3).map(|place| start(&config, ServerId::from_index(place).unwrap()).unwrap()).collect();
-    // Do the house thread's job: a server admits nothing before it has stored which instance it belongs to.
+        (0..3).map(|index| start(&config, ServerId::from_index(index).unwrap()).unwrap()).collect();
+    // Do the supervisor's job: a server admits nothing before it has stored which instance it belongs to.
     while !servers.iter().map(Assembly::keep).all(Result::unwrap) {
         std::thread::yield_now();
     }
-    // Warm-up: genesis, sessions, and whatever is made when it is first needed.
+    // Warm-up: bootstrap, sessions, and whatever is made when it is first needed.
     load(&path, "1s");
     let begun = ordered(&servers);
     assert!(begun > 0);
     let mut followers = ["1", "2"].map(|server| follow(&path, server));
-    // Relaxed: the load that follows starts a process, long after every core sees it.
+    // Relaxed: the load that follows starts a process, long after every worker sees it.
     ARMED.store(true, Ordering::Relaxed);
-    assert!(canary_is_counted(), "a thread with a core's name allocated and was not counted");
+    assert!(canary_is_counted(), "a thread with a worker's name allocated and was not counted");
     let of_readers =
         |server: &Assembly| server.counts.order.look(|order| (order.queries.get(), order.pages_followed.get()));
     let is_read = || {
@@ -138,8 +138,8 @@ fn cores_allocate_nothing_over_a_hundred_thousand_requests() {
         follower.wait().unwrap();
     }
     servers.iter().for_each(|server| server.stop.request());
-    for core in servers.into_iter().flat_map(|server| server.cores) {
-        let report = core.join().unwrap();
+    for worker in servers.into_iter().flat_map(|server| server.cores) {
+        let report = worker.join().unwrap();
         assert!(report.io.received > 0, "{report:?}");
     }
 }

@@ -135,7 +135,7 @@ fn every_declared_metric_stands_in_the_file_with_its_help() {
     assert_eq!(directory["blocks"][0]["at"].as_u64().unwrap() % 128, 0);
 }
 
-/// One thread rapidly writes words with equal halves and figures that only grow; another copies them to the file; a
+/// One thread rapidly writes words with equal halves and metrics that only grow; another copies them to the file; a
 /// third reads it.
 #[test]
 fn a_reader_sees_no_torn_word_and_nothing_going_back() {
@@ -243,7 +243,7 @@ fn no_altered_byte_of_the_front_passes() {
 }
 
 #[test]
-fn what_is_no_stats_file_is_told_and_blocks_nobody() {
+fn what_is_no_stats_file_is_reported_and_blocks_nobody() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("foreign");
     rewrite(&path, b"[package]\nname = \"ordain\"\n");
@@ -324,7 +324,7 @@ fn a_file_being_replaced_is_read_whole() {
 
 /// A reader that holds the old file keeps it: a start does not touch it.
 #[test]
-fn the_file_of_an_earlier_life_is_left_as_it_was() {
+fn the_file_of_an_earlier_process_is_left_as_it_was() {
     let dir = tempfile::tempdir().unwrap();
     let first = published(dir.path());
     first.order.ordered.set(11);

@@ -1,4 +1,4 @@
-/* A node of a corosync closed process group: multicasts, counts what is delivered, prints figures as JSON.
+/* A node of a corosync closed process group: multicasts, counts what is delivered, prints metrics as JSON.
  *
  *   cpg GROUP NODES WINDOW RATE SECONDS DAEMON
  *
@@ -132,8 +132,8 @@ int main(int argc, char **argv) {
             else if (error == CS_ERR_TRY_AGAIN) refused++;
             else return fprintf(stderr, "cpg_mcast_joined: %d\n", error), 1;
         }
-        int patience = !gap ? (sent - own < window ? 0 : 10) : (due > now + 1000000 ? (int)((due - now) / 1000000) : 0);
-        if (poll(&wait, 1, patience) > 0) cpg_dispatch(handle, CS_DISPATCH_ALL);
+        int timeout_ms = !gap ? (sent - own < window ? 0 : 10) : (due > now + 1000000 ? (int)((due - now) / 1000000) : 0);
+        if (poll(&wait, 1, timeout_ms) > 0) cpg_dispatch(handle, CS_DISPATCH_ALL);
     }
     getrusage(RUSAGE_SELF, &after);
     daemon = used_us(argv[6]) - daemon;

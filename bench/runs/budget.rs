@@ -1,7 +1,7 @@
 //! `budget`: compares the instructions that an entry costs with the budgets at the heads of the source files.
 //!
 //! **The entry.** Three servers and the client together, requests packed, 2 participants, history 1, full ledgers.
-//! **Why tags and copying have no budget.** Their libraries choose their code by the processor.
+//! **Why MACs and copying have no budget.** Their libraries choose their code by the processor.
 //! **Limits**: the budgets hold for [`COMPILER`] on x86-64 with AVX2 and BMI2. Elsewhere the counts are only printed,
 //! with a warning.
 //! **Not here**: the driver (`stages`), and which file belongs to which part (`parts`).
@@ -82,7 +82,7 @@ pub(crate) fn run(_: &Args) -> Result<Found, Failure> {
     if is_judged && !faults.is_empty() {
         return Err(faults.join("\n").into());
     }
-    let figures = [
+    let metrics = [
         ("judged", json!(is_judged)),
         ("budgets", budgets.into()),
         ("instructions_an_entry", counted),
@@ -90,5 +90,5 @@ pub(crate) fn run(_: &Args) -> Result<Found, Failure> {
         ("neighbours_cores", json!(null)),
         ("stolen_cores", json!(null)),
     ];
-    Ok(stages::found(figures.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()))
+    Ok(stages::found(metrics.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()))
 }

@@ -1,9 +1,9 @@
-//! `case2`: how often the paper's rule (order at ts + D + eps) would have been wrong, from light load to past
-//! saturation. The variants have D at several delay quantiles or fixed, with and without resent frames. Also measures
+//! `case2`: how often ordering by deadline (at ts + D + eps) would have been wrong, from light load to past
+//! saturation. The variants have D at several delay quantiles or fixed, with and without retransmission. Also measures
 //! what a crash costs with each.
 //!
-//! **What is counted.** The servers' own counter (`protocol::case2`): for each entry delivered at each server, would that rule
-//! have ordered it there before a smaller one was known? Nothing is answered by that rule here.
+//! **What is counted.** The servers' own counter (`deadline_misses`): for each entry delivered at each server, would
+//! that rule have ordered it there before a smaller one was known? Nothing is answered by that rule here.
 //! **Two sweeps.** The first runs normal servers at up to 80 % of their capacity, for the millions of entries needed to
 //! measure a rate of one in a million. The second compares the variants on slowed servers (`--slow-us`), which a
 //! generator on the same host can push far past saturation. Loads are fractions of each kind's capacity.
@@ -29,10 +29,10 @@ use ordain::workload::output_file::{Kind, Output};
 use serde_json::{Map, Value, json};
 
 use super::replay::{self, Recorded};
-use crate::support::cluster::{Cluster, PATIENCE};
-use crate::support::figures::{Figures, Spread, count, round, spread, spreads};
+use crate::support::cluster::{Cluster, WAIT_MAX};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
+use crate::support::metrics::{Metrics, Spread, count, round, spread, spreads};
 use crate::support::plot::{self, Axes, Line};
 use crate::support::process::wait_for;
 use crate::support::{Args, Failure, Found};
@@ -98,7 +98,7 @@ impl Counted {
         let mut sum = Self::default();
         for id in servers {
             let snapshot = fresh(cluster, id)?;
-            let order = snapshot.block("order").ok_or("no figures of the order")?;
+            let order = snapshot.block("order").ok_or("no metrics of the order role")?;
             let value = |name: &str| order.value(name).ok_or_else(|| format!("no {name} in its stats"));
             let found = order.metric("case2").ok_or("no case2 in its stats")?;
             sum.found.iter_mut().zip(found.values()).for_each(|(sum, (_, count))| *sum += count);
@@ -171,12 +171,12 @@ impl Counted {
 fn fresh(cluster: &Cluster, id: u8) -> Result<Snapshot, Failure> {
     let (file, now) = (cluster.stats(id), clock::monotonic().get());
     let mut read = None;
-    let is_fresh = wait_for(PATIENCE, || {
+    let is_fresh = wait_for(WAIT_MAX, || {
         let written = |held: &Snapshot| held.block("house").and_then(|house| house.value("written_local_ns"));
         read = Snapshot::read(&file).ok().filter(|held| written(held).is_some_and(|written| written > now));
         read.is_some()
     });
-    read.filter(|_| is_fresh).ok_or_else(|| format!("server {id} does not keep up its figures").into())
+    read.filter(|_| is_fresh).ok_or_else(|| format!("server {id} does not update its metrics").into())
 }
 
 /// One load of one variant.
@@ -269,16 +269,16 @@ fn record(cluster: &Cluster, counted: &Counted) -> Result<Recorded, Failure> {
     let mut delays = Vec::new();
     for id in 1..=SERVERS {
         let snapshot = fresh(cluster, id)?;
-        let order = snapshot.block("order").ok_or("no figures of the order")?;
+        let order = snapshot.block("order").ok_or("no metrics of the order role")?;
         let metric = order.metric("delay_ns").ok_or("no delay_ns in its stats")?;
-        let of = |place: usize| metric.distribution(place).filter(|delays| delays.count() > 0);
+        let of = |index: usize| metric.distribution(index).filter(|delays| delays.count() > 0);
         delays.push((0..usize::from(SERVERS)).map(of).collect());
     }
     Ok(Recorded { delays, eta: Span::new(counted.eta_ns), eps: Span::new(counted.eps_ns) })
 }
 
 /// Kills one server of a cluster at half load. Measures the gap in answers, and what the rule would have done.
-fn crash(pace: &Pace, variant: &Variant, settle: Span) -> Result<(Figures, Counted), Failure> {
+fn crash(pace: &Pace, variant: &Variant, settle: Span) -> Result<(Metrics, Counted), Failure> {
     let cluster = pace.cluster(variant)?;
     let path = cluster.config().with_file_name("trace");
     let begun = OnceLock::new();
@@ -305,12 +305,12 @@ fn crash(pace: &Pace, variant: &Variant, settle: Span) -> Result<(Figures, Count
     let (struck, before) = struck?;
     let counted = Counted::now(&cluster, 2..=SERVERS)?.since(&before);
     let stalls = of_loss(&trace::read(&path)?, VICTIM, struck);
-    let figures = Figures::from([
+    let metrics = Metrics::from([
         ("stall_ms", count(stalls.others.get()) / 1e6),
         ("d_before_ms", count(before.d_ns) / 1e6),
         ("unanswered", count(report.unanswered)),
     ]);
-    Ok((figures, counted))
+    Ok((metrics, counted))
 }
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
@@ -345,7 +345,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     }
     let shown =
         swept.iter().map(|(variant, points)| (variant.name.to_owned(), points.iter().map(Point::json).collect()));
-    let figures = Map::from_iter([
+    let metrics = Map::from_iter([
         ("slow_us".to_owned(), json!(args.slow_us)),
         ("saturation_per_s".to_owned(), json!(round(plain.saturation))),
         ("saturation_slowed_per_s".to_owned(), json!(round(slowed.saturation))),
@@ -355,7 +355,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         ("crash".to_owned(), Value::Object(crashes)),
         ("variants".to_owned(), Value::Object(shown.collect())),
     ]);
-    Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&[bare])}), figures })
+    Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&[bare])}), metrics })
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "some seconds, in nanoseconds")]
@@ -367,8 +367,8 @@ fn seconds(of: f64) -> Span {
 fn crashed(pace: &Pace, variant: &Variant, args: &Args) -> Result<Value, Failure> {
     let (mut runs, mut counted) = (Vec::new(), Counted::default());
     for _ in 0..args.rounds(1, 3) {
-        let (figures, found) = crash(pace, variant, Span::millis(if args.quick { 1_000 } else { 2_500 }))?;
-        runs.push(figures);
+        let (metrics, found) = crash(pace, variant, Span::millis(if args.quick { 1_000 } else { 2_500 }))?;
+        runs.push(metrics);
         counted = counted.plus(&found);
     }
     let stall: Spread = spread(&runs, "stall_ms");
@@ -404,7 +404,8 @@ fn steady(points: &[Point]) -> Value {
 /// The lines of a table for people: each variant up to [`STEADY`] and past it, and what a crash costs.
 fn table(swept: &[(&Variant, Vec<Point>)], crashes: &Map<String, Value>) -> Value {
     let head = [
-        "| variant | D, ms | Case 2 up to 80 % of saturation | beyond | a server killed: longest gap, ms |".to_owned(),
+        "| variant | D, ms | deadline misses up to 80 % of saturation | beyond | a server killed: longest gap, ms |"
+            .to_owned(),
         "|---|---|---|---|---|".to_owned(),
     ];
     let rows = swept.iter().map(|(variant, points)| {
@@ -432,5 +433,5 @@ fn drawn(swept: &[(&Variant, Vec<Point>)]) -> String {
         points: points.iter().filter_map(|point| Some((point.load, point.counted.case2()?))).collect(),
     };
     let lines: Vec<Line> = swept.iter().map(line).collect();
-    plot::svg(&Axes { across: "load, of what the cluster carries at most", up: "Case 2, an entry" }, &lines)
+    plot::svg(&Axes { across: "load, relative to capacity", up: "deadline misses per entry" }, &lines)
 }

@@ -19,8 +19,8 @@ use serde_json::{Map, Value, json};
 
 use super::timekeepers::Timekeepers;
 use crate::support::cluster::Cluster;
-use crate::support::figures::{Figures, count, round};
 use crate::support::load::{self, PLAIN, Shape};
+use crate::support::metrics::{Metrics, count, round};
 use crate::support::process::wait_for;
 use crate::support::{Args, Failure, Found};
 
@@ -53,13 +53,13 @@ impl Seen {
         }
     }
 
-    fn figures(&mut self) -> Value {
+    fn metrics(&mut self) -> Value {
         let quantiles = |values: &mut Vec<u64>| {
             values.sort_unstable();
             let at = |share: f64| {
-                #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a place in a list")]
-                let place = (count(values.len().saturating_sub(1) as u64) * share) as usize;
-                values.get(place).map_or(0.0, |ns| round(count(*ns) / 1e3))
+                #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "an index in a list")]
+                let index = (count(values.len().saturating_sub(1) as u64) * share) as usize;
+                values.get(index).map_or(0.0, |ns| round(count(*ns) / 1e3))
             };
             json!({"p50": at(0.5), "p99": at(0.99), "p99_9": at(0.999), "max": at(1.0)})
         };
@@ -133,7 +133,7 @@ impl Watch {
             self.look(None);
             std::thread::park_timeout(Duration::from_micros(30));
         }
-        self.seen.figures()
+        self.seen.metrics()
     }
 
     fn all_trust(&self) -> bool {
@@ -184,7 +184,7 @@ fn steady(waiting: &str, args: &Args, engine: &mut String) -> Result<Value, Fail
         let loaded = watch.until(&|| over.load(Ordering::Acquire));
         (loaded, loading.join())
     });
-    let carried: Figures = carried.map_err(|_| "the load panicked")??;
+    let carried: Metrics = carried.map_err(|_| "the load panicked")??;
     Ok(json!({
         "trusted_after_start_ms": trusted_ms,
         "idle": idle,
@@ -222,34 +222,34 @@ fn lose(signal: &str) -> Result<Value, Failure> {
         back = json!(watch.look(None));
     }
     let after = taken.map(|at| round(count(at.since(struck).get()) / 1e6));
-    let mut figures = watch.seen.figures();
-    if let Some(object) = figures.as_object_mut() {
+    let mut metrics = watch.seen.metrics();
+    if let Some(object) = metrics.as_object_mut() {
         object.insert("new_reference_after_ms".to_owned(), json!(after));
         object.insert("references_after".to_owned(), back);
     }
-    Ok(figures)
+    Ok(metrics)
 }
 
-fn at_most(figures: &Value, path: &str, most: f64) -> Value {
-    let found = figures.pointer(path).and_then(Value::as_f64);
+fn at_most(metrics: &Value, path: &str, most: f64) -> Value {
+    let found = metrics.pointer(path).and_then(Value::as_f64);
     json!({"of": path, "target_max": most, "found": found, "reached": found.map(|found| found <= most)})
 }
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let mut engine = String::new();
-    let mut figures = Map::new();
-    figures.insert("drift_ppm".to_owned(), json!(DRIFT_PPM));
-    figures.insert("faults".to_owned(), json!(FAULTS));
+    let mut metrics = Map::new();
+    metrics.insert("drift_ppm".to_owned(), json!(DRIFT_PPM));
+    metrics.insert("faults".to_owned(), json!(FAULTS));
     for waiting in ["park", "hybrid"] {
-        figures.insert(waiting.to_owned(), steady(waiting, args, &mut engine)?);
+        metrics.insert(waiting.to_owned(), steady(waiting, args, &mut engine)?);
     }
     // The daemons converge meanwhile, at sixteen datagrams a second.
     let beside = Timekeepers::start();
     for (name, signal) in [("reference_killed", "-KILL"), ("reference_stopped", "-STOP")] {
-        figures.insert(name.to_owned(), lose(signal)?);
+        metrics.insert(name.to_owned(), lose(signal)?);
     }
-    figures.insert("beside".to_owned(), beside.told(if args.quick { 3 } else { 20 }));
-    let all = Value::Object(figures.clone());
+    metrics.insert("beside".to_owned(), beside.told(if args.quick { 3 } else { 20 }));
+    let all = Value::Object(metrics.clone());
     let parts = [
         "/park/idle",
         "/park/under_load",
@@ -269,9 +269,9 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         at_most(&all, "/reference_killed/new_reference_after_ms", 100.0),
         at_most(&all, "/reference_stopped/new_reference_after_ms", 100.0),
     ];
-    figures.insert("samples".to_owned(), json!(total("samples")));
-    figures.insert("violations".to_owned(), json!(total("violations")));
-    figures.insert("steps".to_owned(), json!(total("steps")));
-    figures.insert("targets".to_owned(), Value::Array(targets));
-    Ok(Found { engine, waiting: "park and hybrid", floor: Value::Null, figures })
+    metrics.insert("samples".to_owned(), json!(total("samples")));
+    metrics.insert("violations".to_owned(), json!(total("violations")));
+    metrics.insert("steps".to_owned(), json!(total("steps")));
+    metrics.insert("targets".to_owned(), Value::Array(targets));
+    Ok(Found { engine, waiting: "park and hybrid", floor: Value::Null, metrics })
 }

@@ -1,9 +1,9 @@
 //! corosync's closed process groups over udpu: three daemons, a client at each, on a loopback of their own.
 //!
-//! **What is compared.** A message of 64 bytes is answered when the sender's own daemon has placed it (agreed delivery):
-//! it may be held by one node only. The order is the delivered sequence; there are no numbers, no query, no exactly-once.
-//! The daemons put themselves in the real-time class, so their clients are given it too. The token circulates all the
-//! time, and accounts for the processor time at low rates.
+//! **What is compared.** A message of 64 bytes is answered when the sender's own daemon has placed it (agreed
+//! delivery): it may be held by one node only. The order is the delivered sequence; there are no numbers, no query, no
+//! exactly-once. The daemons put themselves in the real-time class, so their clients are given it too. The token
+//! circulates all the time, and accounts for the processor time at low rates.
 //! **How.** `bench/peers/corosync.sh` makes the namespaces, `bench/peers/cpg.c` is the client, built here.
 
 use std::path::Path;
@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use ordain::types::Span;
 
 use crate::support::Failure;
-use crate::support::figures::{Figures, Spread};
+use crate::support::metrics::{Metrics, Spread};
 use crate::support::process::{self, Process};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/corosync.sh");
@@ -51,15 +51,15 @@ impl Corosync {
     }
 
     /// One run of three nodes. Each sends `rate` messages a second, or keeps `window` outstanding if `rate` is 0.
-    pub(super) fn run(&self, window: u32, rate: u32, seconds: f64) -> Result<Figures, Failure> {
+    pub(super) fn run(&self, window: u32, rate: u32, seconds: f64) -> Result<Metrics, Failure> {
         let dir = self.0.path();
         let mut command = process::command("unshare");
         command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", SCRIPT]);
         command.arg(dir).args([window.to_string(), rate.to_string(), seconds.to_string()]);
         let mut run = Process::start(&mut command, &dir.join("log"))?;
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a few seconds")]
-        let patience = Span::new(EXTRA.get() + (seconds * 1.25e9) as u64);
-        if !process::wait_for(patience, || run.ended().is_some()) {
+        let timeout = Span::new(EXTRA.get() + (seconds * 1.25e9) as u64);
+        if !process::wait_for(timeout, || run.ended().is_some()) {
             return Err("it did not end in time".into());
         }
         let nodes: Result<Vec<_>, _> = (1..=3).map(|node| self.read(node)).collect();
@@ -67,7 +67,7 @@ impl Corosync {
         let of = |name: &str| nodes.iter().filter_map(|node| node[name].as_f64()).collect::<Vec<_>>();
         let ordered = of("own").iter().sum::<f64>().max(1.0);
         let (clients, daemons) = (of("cpu_us").iter().sum::<f64>(), of("daemon_cpu_us").iter().sum::<f64>());
-        Ok(Figures::from([
+        Ok(Metrics::from([
             ("per_s", Spread::of(of("per_s")).median),
             ("p50_us", Spread::of(of("p50_us")).median),
             ("p90_us", Spread::of(of("p90_us")).median),
@@ -83,7 +83,7 @@ impl Corosync {
         serde_json::from_str(&text("out")).map_err(|_| {
             let log = text("log");
             let last: Vec<&str> = log.lines().rev().take(3).collect();
-            format!("node {node} gave no figures: {} {} {}", file(self.0.path(), "log"), text("error"), last.join("; "))
+            format!("node {node} gave no metrics: {} {} {}", file(self.0.path(), "log"), text("error"), last.join("; "))
                 .into()
         })
     }

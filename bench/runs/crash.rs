@@ -23,10 +23,10 @@ use ordain::workload::output_file::{Kind, Output};
 use ordain::workload::verify::{Options, Trace, check};
 use serde_json::{Map, Value, json};
 
-use crate::support::cluster::{Cluster, PATIENCE};
-use crate::support::figures::{Figures, Spread, count, judged, spread, spreads};
+use crate::support::cluster::{Cluster, WAIT_MAX};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
+use crate::support::metrics::{Metrics, Spread, count, judged, spread, spreads};
 use crate::support::network_namespace::Links;
 use crate::support::process;
 use crate::support::{Args, Failure, Found};
@@ -83,8 +83,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let rounds = args.rounds(1, 10);
     let settle = if args.quick { Span::secs(2) } else { SETTLE };
     let mut floor = Floor::commit(u16::from(SERVERS))?;
-    let mut floors: Vec<Figures> = Vec::new();
-    let mut runs: [Vec<Figures>; 3] = Default::default();
+    let mut floors: Vec<Metrics> = Vec::new();
+    let mut runs: [Vec<Metrics>; 3] = Default::default();
     let mut engine = String::new();
     for round in 0..rounds {
         for at in 0..Loss::ALL.len() {
@@ -105,22 +105,22 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
             runs[at].push(lost);
         }
     }
-    let mut figures = Map::from_iter([
+    let mut metrics = Map::from_iter([
         ("rate_per_s".to_owned(), json!(rate)),
         ("rounds".to_owned(), json!(rounds)),
         ("verified".to_owned(), json!(true)),
     ]);
     for (loss, runs) in Loss::ALL.iter().zip(&runs) {
-        figures.insert(loss.name().to_owned(), judge(*loss, runs));
+        metrics.insert(loss.name().to_owned(), judge(*loss, runs));
     }
-    Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&floors)}), figures })
+    Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&floors)}), metrics })
 }
 
 /// Compares the runs of one kind with their targets.
-fn judge(loss: Loss, runs: &[Figures]) -> Value {
-    let at_most = |figure: &str, most: f64| {
-        let found: Spread = spread(runs, figure);
-        json!({"of": figure, "target_max": most, "median": found.median, "reached": judged(found, found.median <= most)})
+fn judge(loss: Loss, runs: &[Metrics]) -> Value {
+    let at_most = |metric: &str, most: f64| {
+        let found: Spread = spread(runs, metric);
+        json!({"of": metric, "target_max": most, "median": found.median, "reached": judged(found, found.median <= most)})
     };
     let mut value = spreads(runs);
     if let Some(object) = value.as_object_mut() {
@@ -134,7 +134,7 @@ fn judge(loss: Loss, runs: &[Figures]) -> Value {
 }
 
 /// One cluster, one load, one loss.
-fn lose(loss: Loss, rate: f64, settle: Span, engine: &mut String) -> Result<Figures, Failure> {
+fn lose(loss: Loss, rate: f64, settle: Span, engine: &mut String) -> Result<Metrics, Failure> {
     let cluster = Cluster::start(SERVERS, &[("engine.waiting", "park"), ("ledger.profile", "laptop")])?;
     *engine = cluster.engine();
     let path = cluster.config().with_file_name("trace");
@@ -157,14 +157,14 @@ fn lose(loss: Loss, rate: f64, settle: Span, engine: &mut String) -> Result<Figu
         (loading.join(), seen)
     });
     let report = done.map_err(|_| "the load panicked")??;
-    let (struck, mut figures) = seen?;
+    let (struck, mut metrics) = seen?;
     let lines = trace::read(&path)?;
     let stalls = of_loss(&lines, VICTIM, struck);
     let judged = check(&[Trace::open(&path)?], Options { from: Some(OrderNo::new(1)), ..Options::default() })?;
     if !judged.verified() {
         return Err(format!("{}: the order is broken: {:?}", loss.name(), judged.contradictions).into());
     }
-    figures.extend([
+    metrics.extend([
         ("stall_ms", count(stalls.others.get()) / 1e6),
         ("stall_own_ms", count(stalls.own.get()) / 1e6),
         ("slowest_ms", report.latency_us.max / 1e3),
@@ -173,13 +173,13 @@ fn lose(loss: Loss, rate: f64, settle: Span, engine: &mut String) -> Result<Figu
         ("refused", count(report.refused.values().sum())),
         ("noticed_after_ms", report.silent.notice_max_ms),
     ]);
-    Ok(figures)
+    Ok(metrics)
 }
 
 /// Isolates a server under load, in this thread's own network namespace, and lets it come back.
 fn cut(args: &Args, long: Span) -> Result<Found, Failure> {
     let rate = f64::from(args.rate.unwrap_or(CUT_RATE));
-    let mut runs: Vec<Figures> = Vec::new();
+    let mut runs: Vec<Metrics> = Vec::new();
     let mut engine = String::new();
     let links = Links::make()?;
     for _ in 0..args.rounds(1, 1) {
@@ -196,17 +196,17 @@ fn cut(args: &Args, long: Span) -> Result<Found, Failure> {
         runs.push(found);
     }
     let back = spread(&runs, "back_after_ms");
-    let mut figures = Map::from_iter([("rate_per_s".to_owned(), json!(rate)), ("cut".to_owned(), spreads(&runs))]);
+    let mut metrics = Map::from_iter([("rate_per_s".to_owned(), json!(rate)), ("cut".to_owned(), spreads(&runs))]);
     let reached = judged(back, back.median <= BACK_MS);
-    figures.insert(
+    metrics.insert(
         "targets".to_owned(),
         json!([{"of": "back_after_ms", "target_max": BACK_MS, "median": back.median, "reached": reached}]),
     );
-    Ok(Found { engine, waiting: "park", floor: Value::Null, figures })
+    Ok(Found { engine, waiting: "park", floor: Value::Null, metrics })
 }
 
 /// Cuts all links of the server for `long`, then measures how long it takes until all servers are safe to stop.
-fn cut_off(cluster: &Cluster, links: &Links, long: Span) -> Result<Figures, Failure> {
+fn cut_off(cluster: &Cluster, links: &Links, long: Span) -> Result<Metrics, Failure> {
     let whole = || cluster.is_whole();
     let (settled, first) = (clock::monotonic().plus(SETTLE), cluster.peer_port(VICTIM));
     while clock::monotonic() < settled {
@@ -225,19 +225,19 @@ fn cut_off(cluster: &Cluster, links: &Links, long: Span) -> Result<Figures, Fail
     }
     links.heal()?;
     let healed = clock::monotonic();
-    if !process::wait_for(PATIENCE, whole) {
-        return Err(format!("the server cut off was no member again within {PATIENCE}").into());
+    if !process::wait_for(WAIT_MAX, whole) {
+        return Err(format!("the server cut off was no member again within {WAIT_MAX}").into());
     }
     let back = clock::monotonic().since(healed);
-    Ok(Figures::from([("cut_s", count(long.get()) / 1e9), ("back_after_ms", count(back.get()) / 1e6)]))
+    Ok(Metrics::from([("cut_s", count(long.get()) / 1e9), ("back_after_ms", count(back.get()) / 1e6)]))
 }
 
 /// Reads the survivors' timeouts, then signals the server. Also returns the time just before the signal.
-fn strike(cluster: &Cluster, loss: Loss) -> Result<(LocalTime, Figures), Failure> {
-    let mut figures = Figures::new();
+fn strike(cluster: &Cluster, loss: Loss) -> Result<(LocalTime, Metrics), Failure> {
+    let mut metrics = Metrics::new();
     for id in (1..=SERVERS).filter(|id| *id != VICTIM) {
         for (name, value) in waits(&cluster.stats(id))? {
-            let most = figures.entry(name).or_insert(0.0);
+            let most = metrics.entry(name).or_insert(0.0);
             *most = value.max(*most);
         }
     }
@@ -251,18 +251,18 @@ fn strike(cluster: &Cluster, loss: Loss) -> Result<(LocalTime, Figures), Failure
             cluster.signal(VICTIM, "-CONT")?;
         }
     }
-    Ok((struck, figures))
+    Ok((struck, metrics))
 }
 
 /// One server's timeouts and delays, from its stats file.
-fn waits(stats: &Path) -> Result<Figures, Failure> {
+fn waits(stats: &Path) -> Result<Metrics, Failure> {
     let snapshot = Snapshot::read(stats)?;
-    let order = snapshot.block("order").ok_or("no figures of the order")?;
+    let order = snapshot.block("order").ok_or("no metrics of the order role")?;
     let ms = |name: &str| order.value(name).map(|ns| count(ns) / 1e6).ok_or_else(|| format!("no {name} in its stats"));
     let delays = order.metric("delay_ns").ok_or("no delay_ns in its stats")?;
     let medians = (0..usize::from(SERVERS)).filter_map(|at| delays.distribution(at)?.quantile(0.5));
     let one_way = medians.max().map_or(0.0, |ns| count(ns) / 1e6);
-    Ok(Figures::from([
+    Ok(Metrics::from([
         ("d_ms", ms("d_ns")?),
         ("d_hops_ms", ms("d_hops_ns")?),
         ("eta_ms", ms("eta_ns")?),

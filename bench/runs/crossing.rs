@@ -38,8 +38,8 @@ use serde_json::json;
 use self::rig::Rig;
 use self::stall::Case;
 use self::sweep::Sweep;
-use crate::support::figures::spreads;
 use crate::support::floor::Floor;
+use crate::support::metrics::spreads;
 use crate::support::{Args, Failure, Found};
 
 /// A quick run begins no round that would end after this.
@@ -73,6 +73,6 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         engine,
         waiting: "park",
         floor: json!({"pair": spreads(&floors)}),
-        figures: report::figures(&sweeps, &cases),
+        metrics: report::metrics(&sweeps, &cases),
     })
 }

@@ -5,8 +5,8 @@
 use ordain::types::Span;
 use serde_json::{Map, Value, json};
 
-use crate::support::figures::{Figures, spreads};
 use crate::support::floor::{BYTES, Floor};
+use crate::support::metrics::{Metrics, spreads};
 use crate::support::{Args, Failure, Found};
 
 /// The numbers of requests in flight that are tried with the echo server. The best result counts.
@@ -16,7 +16,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let rounds = args.rounds(3, 7);
     let duration = Span::millis(if args.quick { 1_500 } else { 5_000 });
     let (mut pair, mut commit) = (Floor::pair()?, Floor::commit(3)?);
-    let (mut pairs, mut commits): (Vec<Figures>, Vec<Figures>) = Default::default();
+    let (mut pairs, mut commits): (Vec<Metrics>, Vec<Metrics>) = Default::default();
     let mut echoes = WINDOWS.map(|window| (window, Vec::new()));
     for _ in 0..rounds {
         pairs.push(pair.open(1_000.0, duration)?);
@@ -31,7 +31,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         "commit": spreads(&commits),
         "echo": Value::Object(echoes.collect()),
     });
-    let figures =
+    let metrics =
         Map::from_iter([("datagram_bytes".to_owned(), json!(BYTES)), ("rate_per_s".to_owned(), json!(1_000))]);
-    Ok(Found { engine: commit.engine(), waiting: "park", floor, figures })
+    Ok(Found { engine: commit.engine(), waiting: "park", floor, metrics })
 }

@@ -14,7 +14,7 @@ use ordain::engine::clock;
 use ordain::types::{Instance, NodeId, OrderNo, ParticipantSeq, TxId};
 use serde_json::{Map, Value, json};
 
-use crate::support::figures::{Figures, count, judged, spread, spreads};
+use crate::support::metrics::{Metrics, count, judged, spread, spreads};
 use crate::support::{ALLOCATIONS, Args, Failure, Found};
 
 const RESPONSES: u64 = 1_000_000;
@@ -39,7 +39,7 @@ fn arrivals() -> Vec<usize> {
     places
 }
 
-fn through(sequence: &[(OrderNo, TxId)], arrivals: &[usize], depth: usize) -> Result<Figures, Failure> {
+fn through(sequence: &[(OrderNo, TxId)], arrivals: &[usize], depth: usize) -> Result<Metrics, Failure> {
     let mut gate = Participant::new(NodeId::new(1), WINDOW);
     let (mut released, mut early) = (0_u64, 0_u64);
     let mut begun = clock::monotonic();
@@ -68,7 +68,7 @@ fn through(sequence: &[(OrderNo, TxId)], arrivals: &[usize], depth: usize) -> Re
         return Err(format!("{released} of {RESPONSES} were released").into());
     }
     let measured = count(u64::try_from(arrivals.len() - WARM)?);
-    Ok(Figures::from([
+    Ok(Metrics::from([
         ("ns_a_response", count(took) / measured),
         ("s_a_million", count(took) / measured / 1e3),
         ("allocations", count(allocated)),
@@ -77,7 +77,7 @@ fn through(sequence: &[(OrderNo, TxId)], arrivals: &[usize], depth: usize) -> Re
 }
 
 /// The baseline: writes every place once and reads its predecessors.
-fn floor(sequence: &[(OrderNo, TxId)], arrivals: &[usize]) -> Figures {
+fn floor(sequence: &[(OrderNo, TxId)], arrivals: &[usize]) -> Metrics {
     let mut ring = vec![(OrderNo::default(), TxId::new([0; 16])); 2 * WINDOW];
     let begun = clock::monotonic();
     for index in arrivals {
@@ -86,12 +86,12 @@ fn floor(sequence: &[(OrderNo, TxId)], arrivals: &[usize]) -> Figures {
     }
     black_box(&ring);
     let took = clock::monotonic().since(begun).get();
-    Figures::from([("ns_a_response", count(took) / count(RESPONSES))])
+    Metrics::from([("ns_a_response", count(took) / count(RESPONSES))])
 }
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let (sequence, arrivals) = (sequence(), arrivals());
-    let mut runs: [Vec<Figures>; DEPTHS.len()] = Default::default();
+    let mut runs: [Vec<Metrics>; DEPTHS.len()] = Default::default();
     let mut floors = Vec::new();
     for _ in 0..args.rounds(3, 9) {
         floors.push(floor(&sequence, &arrivals));
@@ -102,7 +102,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     // Relaxed: only a counter; zero means that this program does not count.
     let counts = ALLOCATIONS.load(Ordering::Relaxed) > 0;
     let by_depth = DEPTHS.iter().zip(&runs).map(|(depth, runs)| (depth.to_string(), spreads(runs)));
-    let figures = Map::from_iter([
+    let metrics = Map::from_iter([
         ("responses".to_owned(), json!(RESPONSES)),
         ("shuffled_within".to_owned(), json!(SHUFFLED)),
         ("by_history_depth".to_owned(), Value::Object(by_depth.collect())),
@@ -116,5 +116,5 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
             json!({"found": counts.then_some(most), "target_max": 0, "reached": counts.then_some(most == 0.0)})
         }),
     ]);
-    Ok(Found { engine: "none".to_owned(), waiting: "none", floor: spreads(&floors), figures })
+    Ok(Found { engine: "none".to_owned(), waiting: "none", floor: spreads(&floors), metrics })
 }

@@ -1,7 +1,7 @@
 //! `growth`: the processor time of an entry against rate, servers, participants and the size of the ledger.
 //!
-//! **How.** Each point of the first three has a real cluster of its own. The size is measured on one full ledger in this
-//! process, since three servers with ten million records need 4 GB. Points run in rounds, one after the other.
+//! **How.** Each point of the first three has a real cluster of its own. The size is measured on one full ledger in
+//! this process, since three servers with ten million records need 4 GB. Points run in rounds, one after the other.
 //! **Limits**: 1.3 GB of memory. Without `--rounds`, no round begins that would end after [`RUN_MAX`].
 
 use std::io::Write as _;
@@ -13,16 +13,17 @@ use serde_json::{Map, Value, json};
 
 use crate::support::cluster::Cluster;
 use crate::support::curves::{self, Curve, Panel};
-use crate::support::figures::{Figures, count, round, spread};
 use crate::support::load::{self, PLAIN, Shape};
+use crate::support::metrics::{Metrics, count, round, spread};
 use crate::support::process::thread_ns;
 use crate::support::{Args, Failure, Found};
 
 const RUN_MAX: Span = Span::secs(160);
-/// Refusals would count as the cost of entries. So flow control is off, and all requests in flight fit the ring of one server.
+/// Refusals would count as the cost of entries. So flow control is off, and all requests in flight fit the ring of one
+/// server.
 const SETTINGS: [(&str, &str); 2] = [("engine.waiting", "park"), ("flow.enabled", "false")];
 const SESSIONS: usize = 48;
-/// The figure that is compared.
+/// The metric that is compared.
 const COST: &str = "server_cpu_us";
 /// Entries of two participants in a full frame.
 const FRAME: usize = 20;
@@ -67,7 +68,7 @@ impl Cause {
 struct Point {
     cause: Cause,
     value: u32,
-    runs: Vec<Figures>,
+    runs: Vec<Metrics>,
 }
 
 impl Point {
@@ -102,7 +103,7 @@ impl Point {
 }
 
 /// Fills a ledger, then measures entries that each push out a record.
-fn full_ledger(records: usize) -> Result<Figures, Failure> {
+fn full_ledger(records: usize) -> Result<Metrics, Failure> {
     const MEASURED: u64 = 500_000;
     let mut ledger =
         Ledger::seeded(Limits { retain_entries: records, retain_parts: 2 * records, ..Limits::default() }, 1);
@@ -113,7 +114,7 @@ fn full_ledger(records: usize) -> Result<Figures, Failure> {
     if ledger.records_len() != records || ledger.last_order().get() != ledger.delivered() {
         return Err(format!("the ledger did not number every entry: {:?}", ledger.counters()).into());
     }
-    Ok(Figures::from([(COST, us), ("ordered_per_s", 1e6 / us)]))
+    Ok(Metrics::from([(COST, us), ("ordered_per_s", 1e6 / us)]))
 }
 
 /// Delivers new transactions frame by frame, as the merge does.
@@ -164,18 +165,18 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     if let Some(path) = &args.plot {
         std::fs::write(path, plot(&series))?;
     }
-    let mut figures: Map<_, _> =
-        series.iter().map(|points| (points[0].cause.names().0.to_owned(), figures(points))).collect();
-    figures.insert("failed".to_owned(), json!(failed));
+    let mut metrics: Map<_, _> =
+        series.iter().map(|points| (points[0].cause.names().0.to_owned(), metrics(points))).collect();
+    metrics.insert("failed".to_owned(), json!(failed));
     Ok(Found {
         engine,
         waiting: "park",
         floor: json!("none: each point is compared with the first of its series"),
-        figures,
+        metrics,
     })
 }
 
-fn figures(points: &[Point]) -> Value {
+fn metrics(points: &[Point]) -> Value {
     let each = points.iter().map(|point| {
         let (cause, cost) = point.growth(&points[0]);
         json!({
@@ -214,7 +215,7 @@ fn plot(series: &[Vec<Point>]) -> String {
         };
         let in_step = |point: &Point| points[0].cost() * point.growth(&points[0]).0;
         let curves = vec![curve("measured", 1, &Point::cost), curve("if it grew like its cause", 0, &in_step)];
-        let panel = Panel { title: "servers' processor time an entry, us", is_logarithmic: true, curves };
+        let panel = Panel { title: "servers' processor time per entry, us", is_logarithmic: true, curves };
         let drawing = curves::svg(points[0].cause.names().1, &[panel]);
         out.push_str(&drawing.replacen("<svg ", &format!("<svg y=\"{}\" height=\"{HEIGHT}\" ", at * HEIGHT), 1));
     }

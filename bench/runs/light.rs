@@ -11,10 +11,10 @@ use ordain::client::tx_host::{Client, Options};
 use ordain::types::{NodeId, Span, TxId};
 use serde_json::{Map, Value, json};
 
-use crate::support::cluster::{Cluster, PATIENCE};
-use crate::support::figures::{Figures, Spread, against_before, judged, ratios, round, spreads};
+use crate::support::cluster::{Cluster, WAIT_MAX};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
+use crate::support::metrics::{Metrics, Spread, against_before, judged, ratios, round, spreads};
 use crate::support::{Args, Failure, Found, calm};
 
 const RATE: f64 = 1_000.0;
@@ -49,7 +49,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         }
     }
     let singly = singly()?;
-    let (floors, runs): (Vec<Figures>, Vec<Figures>) = pairs.iter().cloned().unzip();
+    let (floors, runs): (Vec<Metrics>, Vec<Metrics>) = pairs.iter().cloned().unzip();
     let compared = [
         ("p50", "latency_p50_us", Some(1.25)),
         ("p90", "latency_p90_us", Some(2.0)),
@@ -57,14 +57,14 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         ("cpu", "cpu_us", Some(1.4)),
         ("longest_gap", "longest_gap_ms", None),
     ];
-    let between = |base: &[Figures], runs: &[Figures]| -> Value {
+    let between = |base: &[Metrics], runs: &[Metrics]| -> Value {
         let pairs: Vec<_> = base.iter().cloned().zip(runs.iter().cloned()).collect();
-        compared.iter().map(|(name, figure, _)| (*name, json!(ratios(&pairs, figure)))).collect()
+        compared.iter().map(|(name, metric, _)| (*name, json!(ratios(&pairs, metric)))).collect()
     };
     let calm_pairs = pairs.iter().filter(|(bare, run)| calm::is_calm(bare) && calm::is_calm(run));
-    let (calm_floors, calm_runs): (Vec<Figures>, Vec<Figures>) = calm_pairs.cloned().unzip();
+    let (calm_floors, calm_runs): (Vec<Metrics>, Vec<Metrics>) = calm_pairs.cloned().unzip();
     // A run's p99 rests on a few dozen requests, so readers need the scatter, and may pool several invocations.
-    let p99 = |run: &Figures| run.get("latency_p99_us").copied().map(round);
+    let p99 = |run: &Metrics| run.get("latency_p99_us").copied().map(round);
     let p99_pairs: Vec<_> = calm_floors.iter().zip(&calm_runs).map(|(bare, run)| [p99(bare), p99(run)]).collect();
     let calm = json!({
         "p99_us_of_floor_and_ordain": p99_pairs,
@@ -74,9 +74,9 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     });
     let ratios: Map<String, Value> = compared
         .iter()
-        .map(|(name, figure, target)| ((*name).to_owned(), against(ratios(&pairs, figure), *target)))
+        .map(|(name, metric, target)| ((*name).to_owned(), against(ratios(&pairs, metric), *target)))
         .collect();
-    let figures = Map::from_iter([
+    let metrics = Map::from_iter([
         ("rate_per_s".to_owned(), json!(RATE)),
         ("pairs".to_owned(), json!(pairs.len())),
         ("calm".to_owned(), calm),
@@ -91,7 +91,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         engine,
         waiting: "park",
         floor: json!({"commit": spreads(&floors), "dutiful": spreads(&dutiful)}),
-        figures,
+        metrics,
     })
 }
 
@@ -105,26 +105,26 @@ fn against(spread: Spread, target: Option<f64>) -> Value {
     value
 }
 
-fn ordain(program: &Path, duration: Span, may_repeat: bool, engine: &mut String) -> Result<Figures, Failure> {
+fn ordain(program: &Path, duration: Span, may_repeat: bool, engine: &mut String) -> Result<Metrics, Failure> {
     let cluster = Cluster::start_program(program, SERVERS, &[("engine.waiting", "park")])?;
     *engine = cluster.engine();
-    let mut figures = calm::run(may_repeat, || load::open(&cluster, Shape { sessions: 12, ..PLAIN }, RATE, duration))?;
+    let mut metrics = calm::run(may_repeat, || load::open(&cluster, Shape { sessions: 12, ..PLAIN }, RATE, duration))?;
     // The servers' counters cover the repeated runs too.
-    figures.extend(load::per_entry(&cluster.end()?, SERVERS));
-    Ok(figures)
+    metrics.extend(load::per_entry(&cluster.end()?, SERVERS));
+    Ok(metrics)
 }
 
 /// One request at a time: what an entry costs in datagrams when nothing shares them.
 fn singly() -> Result<Value, Failure> {
     let cluster = Cluster::start(SERVERS, &[("engine.waiting", "park")])?;
-    let mut client = Client::connect(cluster.addresses().clone(), Options { timeout: PATIENCE, ..Options::default() })?;
+    let mut client = Client::connect(cluster.addresses().clone(), Options { timeout: WAIT_MAX, ..Options::default() })?;
     let run = u128::from(seed()) << 64;
     for number in 0..SINGLY {
         let participants = [NodeId::new(1), NodeId::new(2 + u32::try_from(number % 7)?)];
         client.order(TxId::new((run | u128::from(number)).to_be_bytes()), &participants, 1)?;
     }
-    let figures = load::per_entry(&cluster.end()?, SERVERS);
-    let (datagrams, alone) = (figures["peer_datagrams"], figures["headers_alone"]);
+    let metrics = load::per_entry(&cluster.end()?, SERVERS);
+    let (datagrams, alone) = (metrics["peer_datagrams"], metrics["headers_alone"]);
     // Each peer sends one acknowledgement per entry. More would mean that acknowledgements are acknowledged.
     let owed = f64::from(SERVERS) - 1.0;
     Ok(json!({
@@ -135,6 +135,6 @@ fn singly() -> Result<Value, Failure> {
         "within": datagrams <= DATAGRAMS_MAX * SLACK,
         "headers_alone_an_entry": round(alone),
         "acknowledgement_acknowledged": alone > owed * SLACK,
-        "beats": figures["beats"],
+        "beats": metrics["beats"],
     }))
 }

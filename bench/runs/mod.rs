@@ -1,6 +1,6 @@
 //! What each benchmark measures: one file a program.
 //!
-//! **Not here**: processes, the floor, figures (`support`).
+//! **Not here**: processes, the floor, metrics (`support`).
 
 pub(super) mod budget;
 pub(super) mod callgrind;

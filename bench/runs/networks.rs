@@ -2,7 +2,7 @@
 //!
 //! **Rounds.** Each round runs every case on a new network and cluster, and the sides of a ratio follow each other on
 //! that cluster. `--before` adds an older program to each round. A table of the medians goes to stderr.
-//! **Time limits.** Every wait has one. A figure that is missing from any round "did not end", and misses its target.
+//! **Time limits.** Every wait has one. A metric that is missing from any round "did not end", and misses its target.
 //! **Limits**: one host; a round takes two minutes. **Not here**: each case (`cases`), its processes (`rig`).
 
 mod cases;
@@ -18,8 +18,8 @@ use serde_json::{Map, Value, json};
 
 use self::cases::{Case, Fault};
 use self::rig::{DidNotEnd, Rig};
-use crate::support::figures::{Figures, count, spread, spreads};
 use crate::support::floor::Floor;
+use crate::support::metrics::{Metrics, count, spread, spreads};
 use crate::support::network_namespace::Links;
 use crate::support::targets::Targets;
 use crate::support::wan::Wan;
@@ -51,8 +51,8 @@ const CASES: [(Part, &str, Case); 10] = [
     (Part::Cost, "costly_neighbour", Case::Cost),
 ];
 
-/// A case's name, the case, and its figures round by round.
-type Runs = (&'static str, Case, Vec<Figures>);
+/// A case's name, the case, and its metrics round by round.
+type Runs = (&'static str, Case, Vec<Metrics>);
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let wanted = CASES.iter().filter(|(part, ..)| args.only.is_empty() || args.only.contains(part));
@@ -71,26 +71,26 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         }
         floors.push(bare);
     }
-    let mut figures = judge(sides[0].0, &sides[0].1)?;
+    let mut metrics = judge(sides[0].0, &sides[0].1)?;
     if let Some((program, runs)) = sides.get(1) {
-        figures.insert("before".to_owned(), judge(program, runs)?.into());
+        metrics.insert("before".to_owned(), judge(program, runs)?.into());
     }
-    Ok(Found { engine, waiting: "park", floor: json!({"pair": spreads(&floors)}), figures })
+    Ok(Found { engine, waiting: "park", floor: json!({"pair": spreads(&floors)}), metrics })
 }
 
-/// One case in one round. If it does not end, returns the figures that it had by then.
+/// One case in one round. If it does not end, returns the metrics that it had by then.
 fn measure(
     program: &Path,
     (name, case): (&str, Case),
     round: u32,
     client_ms: f64,
     engine: &mut String,
-) -> Result<Figures, Failure> {
+) -> Result<Metrics, Failure> {
     let wan = Wan::make(&Links::make()?, u64::from(round))?;
-    let (mut figures, begun) = (Figures::new(), clock::monotonic());
+    let (mut metrics, begun) = (Metrics::new(), clock::monotonic());
     let done = Rig::start(program, &wan, case.round_trip()).and_then(|mut rig| {
         *engine = rig.cluster.engine();
-        case.measure(&mut rig, client_ms, &mut figures)
+        case.measure(&mut rig, client_ms, &mut metrics)
     });
     let end = match done {
         Ok(()) => "done".to_owned(),
@@ -98,26 +98,26 @@ fn measure(
     };
     let took_s = clock::monotonic().since(begun).get() / Span::secs(1).get();
     writeln!(io::stderr(), "round {}, {name}, {}, after {took_s} s: {end}", round + 1, program.display())?;
-    figures.insert("emulator_overflows", count(wan.overflows()));
-    Ok(figures)
+    metrics.insert("emulator_overflows", count(wan.overflows()));
+    Ok(metrics)
 }
 
-/// Compares one program's figures with their targets, and prints the table.
+/// Compares one program's metrics with their targets, and prints the table.
 fn judge(program: &Path, all: &[Runs]) -> Result<Map<String, Value>, Failure> {
     let (mut cases, mut targets, mut table) = (Map::new(), Targets::default(), io::stderr().lock());
-    writeln!(table, "\n{}\n{:24}{:32}{:>12}  target", program.display(), "case", "figure", "median")?;
+    writeln!(table, "\n{}\n{:24}{:32}{:>12}  target", program.display(), "case", "metric", "median")?;
     for (name, case, runs) in all {
         let aims = case.targets();
-        let names = runs.iter().flat_map(Figures::keys).chain(aims.iter().map(|(figure, _)| figure));
-        for figure in names.collect::<BTreeSet<_>>() {
-            let (found, key) = (spread(runs, figure), format!("{name}.{figure}"));
+        let names = runs.iter().flat_map(Metrics::keys).chain(aims.iter().map(|(metric, _)| metric));
+        for metric in names.collect::<BTreeSet<_>>() {
+            let (found, key) = (spread(runs, metric), format!("{name}.{metric}"));
             let has_ended = found.runs == runs.len();
-            let verdict = aims.iter().find(|(of, _)| of == figure).map_or_else(String::new, |(_, target)| {
+            let verdict = aims.iter().find(|(of, _)| of == metric).map_or_else(String::new, |(_, target)| {
                 targets.judge_all(&key, found, runs.len(), *target);
                 format!("{target}: {}", if targets.missed().contains(&key.as_str()) { "MISSED" } else { "met" })
             });
             let median = if has_ended { found.median.to_string() } else { "did not end".to_owned() };
-            writeln!(table, "{}", format!("{name:24}{figure:32}{median:>12}  {verdict}").trim_end())?;
+            writeln!(table, "{}", format!("{name:24}{metric:32}{median:>12}  {verdict}").trim_end())?;
         }
         cases.insert((*name).to_owned(), spreads(runs));
     }

@@ -3,7 +3,8 @@
 //! **Slow servers.** Each entry keeps each server busy for an extra [`SLOW`], so that a generator on the same host can
 //! offer many times their capacity. Loads are fractions of the closed-loop capacity, which is measured again in each
 //! round.
-//! **Parts** are independent of each other; `--samples` keeps the rounds of all, so that a long run can be made in pieces.
+//! **Parts** are independent of each other; `--samples` keeps the rounds of all, so that a long run can be made in
+//! pieces.
 //! **Limits**: one host. **Not here**: each part (`sweep`, `step`, `principals`, `slow_server`, `cost`).
 
 mod cost;
@@ -21,8 +22,8 @@ use serde_json::{Map, Value, json};
 use self::samples::Samples;
 use self::sweep::Kind;
 use crate::support::curves::{self, Panel};
-use crate::support::figures::spreads;
 use crate::support::floor::Floor;
+use crate::support::metrics::spreads;
 use crate::support::targets::Targets;
 use crate::support::{Args, Failure, Found, load};
 
@@ -77,7 +78,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     slow_server::judge(&samples, &mut targets);
     cost::judge(&samples, &mut targets);
     let sweeps: Map<String, Value> = kinds.iter().filter_map(|kind| kind.value(&samples)).collect();
-    let figures = Map::from_iter([
+    let metrics = Map::from_iter([
         ("slowed_by".to_owned(), json!(SLOW)),
         ("capacity_per_s".to_owned(), json!(samples.spread(CAPACITY, "per_s"))),
         ("missed".to_owned(), json!(targets.missed())),
@@ -90,7 +91,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         ("table".to_owned(), table(&kinds, &samples)),
     ]);
     let engine = "uring".to_owned();
-    Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&[bare])}), figures })
+    Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&[bare])}), metrics })
 }
 
 /// Runs one round of all selected parts.
@@ -132,8 +133,8 @@ fn drawn(kinds: &[Kind], samples: &Samples) -> String {
     let capacity = samples.spread(CAPACITY, "per_s").median;
     let (goodput, latency) = kinds.iter().map(|kind| kind.curves(samples, capacity)).unzip();
     let panels = [
-        Panel { title: "ordered, of what the servers carry", is_logarithmic: false, curves: goodput },
-        Panel { title: "99 % point of the latency of what is ordered, ms", is_logarithmic: true, curves: latency },
+        Panel { title: "goodput, relative to capacity", is_logarithmic: false, curves: goodput },
+        Panel { title: "p99 latency of ordered requests, ms", is_logarithmic: true, curves: latency },
     ];
-    curves::svg("offered, of what the servers carry", &panels)
+    curves::svg("offered load, relative to capacity", &panels)
 }

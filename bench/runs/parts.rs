@@ -1,7 +1,7 @@
-//! The parts of an entry's way: which source files each has, and which file states its budget.
+//! The parts of the per-entry path: which source files each has, and which file states its budget.
 //!
-//! **Invariants**: every file of `src/` belongs to a part, and every path here exists. `tests/tidy.rs` and `budget` check
-//! both, so no cost leaves its budget when a file is added, split or renamed.
+//! **Invariants**: every file of `src/` belongs to a part, and every path here exists. `tests/tidy.rs` and `budget`
+//! check both, so no cost leaves its budget when a file is added, split or renamed.
 //! **Not here**: counting (`stages`), judging (`budget`).
 use std::path::Path;
 
@@ -14,7 +14,7 @@ pub(crate) struct Part {
     paths: &'static str,
 }
 
-/// The part that also has the other crates on an entry's way, since they all work on its tags.
+/// The part that also has the other crates on the per-entry path, since they all compute its MACs.
 pub(crate) const TAGS: &str = "seal_and_open";
 
 pub(crate) const PARTS: &[Part] = &[
@@ -115,7 +115,7 @@ pub(crate) fn of(file: &str) -> Option<&'static Part> {
 pub(crate) fn faults(src: &Path) -> std::io::Result<Vec<String>> {
     let missing = paths().filter(|(_, path)| !src.join(path).exists());
     let mut faults: Vec<String> = missing
-        .map(|(part, path)| format!("src/{path} is not there: mend {} in bench/runs/parts.rs", part.name))
+        .map(|(part, path)| format!("src/{path} is not there: fix {} in bench/runs/parts.rs", part.name))
         .collect();
     let mut folders = vec![String::new()];
     while let Some(folder) = folders.pop() {

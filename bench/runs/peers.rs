@@ -1,7 +1,7 @@
 //! `peers`: Redis, corosync and Ordain, round after round in one run, at saturation and at 1,000 a second.
 //!
 //! **Comparability.** Ordain answers with the order number and two participants' numbers, held by a majority of three
-//! servers. If another system provides less, its `answers` field says so, and its figures are not adjusted.
+//! servers. If another system provides less, its `answers` field says so, and its metrics are not adjusted.
 //! **Not here**: the peers themselves (`redis`, `corosync`), the floor ([`crate::support::floor`]).
 
 use ordain::types::Span;
@@ -10,9 +10,9 @@ use serde_json::{Map, Value, json};
 use super::corosync::Corosync;
 use super::redis::{Asked, Redis};
 use crate::support::cluster::Cluster;
-use crate::support::figures::{Figures, Spread, against_before, count, judged, spreads};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
+use crate::support::metrics::{Metrics, Spread, against_before, count, judged, spreads};
 use crate::support::{Args, Failure, Found};
 
 /// Sessions of 64 requests in flight at saturation.
@@ -21,17 +21,17 @@ const RATE: f64 = 1_000.0;
 
 /// Runs of one kind, by name; the first of each name says what it is.
 #[derive(Default)]
-struct Runs(Vec<(String, Vec<Figures>)>);
+struct Runs(Vec<(String, Vec<Metrics>)>);
 
 impl Runs {
-    fn add(&mut self, name: &str, figures: Figures) {
+    fn add(&mut self, name: &str, metrics: Metrics) {
         match self.0.iter_mut().find(|(held, _)| held == name) {
-            Some((_, runs)) => runs.push(figures),
-            None => self.0.push((name.to_owned(), vec![figures])),
+            Some((_, runs)) => runs.push(metrics),
+            None => self.0.push((name.to_owned(), vec![metrics])),
         }
     }
 
-    fn of(&self, name: &str) -> &[Figures] {
+    fn of(&self, name: &str) -> &[Metrics] {
         self.0.iter().find(|(held, _)| held == name).map_or(&[], |(_, runs)| runs)
     }
 
@@ -68,21 +68,21 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
             redises.add("script_single", redis.run(Asked::Script, 1, seconds)?);
         }
     }
-    let mut figures = Map::new();
-    figures.insert(
+    let mut metrics = Map::new();
+    metrics.insert(
         "ordain".to_owned(),
         json!({
             "answers": "order number and two participants' numbers with a history of one, held by a majority of three",
             "runs": ordains.json(),
         }),
     );
-    figures.insert("redis".to_owned(), redis.as_ref().map_or_else(unavailable, |redis| json!({
+    metrics.insert("redis".to_owned(), redis.as_ref().map_or_else(unavailable, |redis| json!({
         "version": redis.version(),
         "answers": "one process in memory, no disk: INCR one number; script: a number and two participants', no history",
         "load": "redis-benchmark, 50 connections, closed loop",
         "runs": redises.json(),
     })));
-    figures.insert(
+    metrics.insert(
         "corosync".to_owned(),
         corosync.as_ref().map_or_else(unavailable, |corosync| {
             json!({
@@ -94,9 +94,9 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         }),
     );
     let compared = ["ordered_per_s", "cpu_us", "server_cpu_us"];
-    figures.insert("before".to_owned(), against_before(&before, ordains.of("saturation_16384"), &compared));
-    figures.insert("ratios".to_owned(), ratios(&ordains, &redises, &corosyncs));
-    Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&floors)}), figures })
+    metrics.insert("before".to_owned(), against_before(&before, ordains.of("saturation_16384"), &compared));
+    metrics.insert("ratios".to_owned(), ratios(&ordains, &redises, &corosyncs));
+    Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&floors)}), metrics })
 }
 
 fn unavailable(why: &Failure) -> Value {
@@ -118,7 +118,7 @@ fn ordain(runs: &mut Runs, duration: Span, engine: &mut String) -> Result<(), Fa
     Ok(())
 }
 
-/// The ratios of Ordain's figures to each other system's, round by round.
+/// The ratios of Ordain's metrics to each other system's, round by round.
 fn ratios(ordain: &Runs, redis: &Runs, corosync: &Runs) -> Value {
     let ratio = |ours: (&str, &str), theirs: (&Runs, &str, &str)| {
         let pairs = ordain.of(ours.0).iter().zip(theirs.0.of(theirs.1));
@@ -126,7 +126,7 @@ fn ratios(ordain: &Runs, redis: &Runs, corosync: &Runs) -> Value {
     };
     let best_corosync = {
         let (large, small) = (corosync.of("saturation_1024"), corosync.of("saturation_64"));
-        let per_s = |runs: &[Figures], at: usize| runs.get(at).map_or(0.0, |run| run["per_s"]);
+        let per_s = |runs: &[Metrics], at: usize| runs.get(at).map_or(0.0, |run| run["per_s"]);
         let pairs = ordain.of("saturation_16384").iter().enumerate();
         Spread::of(pairs.filter_map(|(at, run)| {
             let best = per_s(large, at).max(per_s(small, at));

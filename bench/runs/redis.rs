@@ -10,8 +10,8 @@ use std::process::{Command, Stdio};
 use ordain::types::Span;
 
 use crate::support::Failure;
-use crate::support::cluster::{PATIENCE, free_ports};
-use crate::support::figures::Figures;
+use crate::support::cluster::{WAIT_MAX, free_ports};
+use crate::support::metrics::Metrics;
 use crate::support::process::{self, Meter, Process};
 
 /// A global number, then the next number of each participant.
@@ -53,7 +53,7 @@ impl Redis {
         command.args(["--daemonize", "no", "--dir"]).arg(dir.path());
         let server = Process::start(&mut command, &dir.path().join("log"))?;
         let mut redis = Self { server, port, script: String::new(), dir };
-        if !process::wait_for(PATIENCE, || redis.server.ended().is_some() || redis.cli(&["PING"]) == "PONG") {
+        if !process::wait_for(WAIT_MAX, || redis.server.ended().is_some() || redis.cli(&["PING"]) == "PONG") {
             return Err("redis-server did not answer".into());
         }
         redis.script = redis.cli(&["SCRIPT", "LOAD", SCRIPT]);
@@ -78,14 +78,14 @@ impl Redis {
 
     /// Runs for about `seconds` over fifty connections, with `pipelined` requests in flight on each. A short run first
     /// determines how many requests that takes.
-    pub(super) fn run(&self, asked: Asked, pipelined: u32, seconds: f64) -> Result<Figures, Failure> {
+    pub(super) fn run(&self, asked: Asked, pipelined: u32, seconds: f64) -> Result<Metrics, Failure> {
         let first = self.requests(asked, pipelined, FIRST)?;
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "requests of some seconds")]
         let requests = (first["per_s"] * seconds) as u64;
         self.requests(asked, pipelined, requests.max(FIRST))
     }
 
-    fn requests(&self, asked: Asked, pipelined: u32, requests: u64) -> Result<Figures, Failure> {
+    fn requests(&self, asked: Asked, pipelined: u32, requests: u64) -> Result<Metrics, Failure> {
         let log: PathBuf = self.dir.path().join("run");
         let mut command = process::command("redis-benchmark");
         command.args(["-p", &self.port.to_string(), "-c", CLIENTS, "-P", &pipelined.to_string()]);
@@ -102,21 +102,21 @@ impl Redis {
         drop(load);
         let (_, server_us) = meter.used_us();
         let client_us = process::children_us() - children;
-        let mut figures = read(&std::fs::read_to_string(&log)?)?;
-        let requests = crate::support::figures::count(requests);
-        figures.extend([
+        let mut metrics = read(&std::fs::read_to_string(&log)?)?;
+        let requests = crate::support::metrics::count(requests);
+        metrics.extend([
             ("server_cpu_us", server_us / requests),
             ("client_cpu_us", client_us / requests),
             ("cpu_us", (server_us + client_us) / requests),
         ]);
-        Ok(figures)
+        Ok(metrics)
     }
 }
 
 /// The last row of its table: test, requests a second, then latencies in ms: mean, least, median, 95 %, 99 %, greatest.
-fn read(csv: &str) -> Result<Figures, Failure> {
+fn read(csv: &str) -> Result<Metrics, Failure> {
     let failed = || format!("redis-benchmark said: {csv}");
-    // The name of the test may hold commas; the seven figures are the last seven fields.
+    // The name of the test may hold commas; the seven metrics are the last seven fields.
     let row = csv.lines().rfind(|line| line.starts_with('"')).ok_or_else(failed)?;
     let fields: Vec<f64> = row
         .rsplit(',')
@@ -125,5 +125,5 @@ fn read(csv: &str) -> Result<Figures, Failure> {
         .collect::<Result<_, _>>()
         .map_err(|_| failed())?;
     let [_, p99, _, p50, _, _, per_s] = fields[..] else { return Err(failed().into()) };
-    Ok(Figures::from([("per_s", per_s), ("p50_us", p50 * 1e3), ("p99_us", p99 * 1e3)]))
+    Ok(Metrics::from([("per_s", per_s), ("p50_us", p50 * 1e3), ("p99_us", p99 * 1e3)]))
 }

@@ -1,11 +1,11 @@
-//! Simulates the paper's rule with resampled real delays, over enough entries to measure one error in a million.
+//! Simulates ordering by deadline with resampled real delays, over enough entries to measure one error in a million.
 //!
 //! **Why.** Real sockets carry millions of entries a minute, but a rate of 1e-6 needs hundreds of millions. So each
 //! entry's delay on each link is drawn at random from delays that real servers recorded. The servers' own estimator
 //! computes D from them, and their own counter judges it. The only unrealistic part is that delays are independent.
-//! **Copies.** An entry in flight for longer than eta is resent by its sender, and relayed by the others after their
-//! own wait; the first copy to arrive counts. A stream is read in order, so an entry that overtakes another waits for
-//! it.
+//! **Retransmission.** An entry in flight for longer than eta is resent by its sender, and relayed by the others after
+//! their own wait; the first copy to arrive counts. A stream is read in order, so an entry that overtakes another waits
+//! for it.
 //! **The true value is known**: the 99.99th percentile of the schedule that D bounds follows from the sampled
 //! distributions.
 //! **Limits**: three servers; no delay is longer than the longest recorded. **Not here**: recording (`case2`).
@@ -18,7 +18,7 @@ use ordain::types::{LocalTime, ServerId, Span};
 use serde_json::{Value, json};
 
 use crate::support::Failure;
-use crate::support::figures::{count, round};
+use crate::support::metrics::{count, round};
 use crate::support::process::thread_ns;
 
 const SERVERS: usize = 3;
@@ -176,9 +176,9 @@ impl Tally {
 }
 
 impl World {
-    /// The arrival time of an entry whose first copy is late: the earliest of all copies.
+    /// The arrival time of an entry whose first transmission is late: the earliest of all transmissions.
     #[cold]
-    fn with_copies(&self, rng: &mut fastrand::Rng, from: usize, to: usize, first: u64) -> u64 {
+    fn with_retransmissions(&self, rng: &mut fastrand::Rng, from: usize, to: usize, first: u64) -> u64 {
         let eta = self.eta.get();
         let mut earliest = first.min(eta + self.links[from][to].draw(rng));
         for relay in (0..SERVERS).filter(|relay| *relay != from && *relay != to) {
@@ -199,7 +199,7 @@ impl World {
             let told: Vec<_> = servers[from].bound.sketches().map(|(link, n, points)| (link, n, *points)).collect();
             for (to, server) in servers.iter_mut().enumerate().filter(|(to, _)| *to != from) {
                 for (link, samples, points) in told.iter().filter(|(link, ..)| link.index() != to) {
-                    let taken = server.bound.take_sketch(place(from), *link, *samples, points, now);
+                    let taken = server.bound.take_sketch(server_id(from), *link, *samples, points, now);
                     assert!(taken.is_ok(), "a server's own sketch is refused: {taken:?}");
                 }
             }
@@ -207,8 +207,8 @@ impl World {
         for (server, d) in servers.iter_mut().zip(&mut tally.d) {
             let parts = server.bound.parts(0b111, self.eta, now);
             server.d = parts.d;
-            let patience = Span::new(parts.d.get() + self.eps.get());
-            server.counter.set(now, parts.hops.map(|_| patience));
+            let timeout = Span::new(parts.d.get() + self.eps.get());
+            server.counter.set(now, parts.hops.map(|_| timeout));
             if parts.hops.is_some() {
                 *d = (d.0 + parts.d.get(), d.1 + 1, d.2.max(parts.d.get()));
             }
@@ -218,7 +218,7 @@ impl World {
     fn replay(&self, entries: u64, seed: u64) -> Tally {
         let (begun, mut rng, mut tally) = (thread_ns(), fastrand::Rng::with_seed(seed), Tally::new());
         let mut servers: [Server; SERVERS] = std::array::from_fn(|me| Server {
-            bound: Bound::new(place(me), SERVERS, self.limits, Hops::Independent),
+            bound: Bound::new(server_id(me), SERVERS, self.limits, Hops::Independent),
             counter: DeadlineMisses::default(),
             d: self.limits.ceil,
             read: [0; SERVERS],
@@ -237,9 +237,9 @@ impl World {
                 let mut at = ts;
                 if to != from {
                     let mut delay = self.links[from][to].draw(&mut rng);
-                    server.bound.sample(place(from), Span::new(delay), None, LocalTime::new(ts));
+                    server.bound.sample(server_id(from), Span::new(delay), None, LocalTime::new(ts));
                     if self.copies && delay > self.eta.get() {
-                        delay = self.with_copies(&mut rng, from, to, delay);
+                        delay = self.with_retransmissions(&mut rng, from, to, delay);
                     }
                     at = server.read[from].max(ts + delay);
                     server.read[from] = at;
@@ -267,9 +267,9 @@ impl World {
         tally
     }
 
-    /// The 99.99 % point of the schedule that D bounds at a receiver: both hops of the worst pair, and the waits.
+    /// The p99.99 of the schedule that D bounds at a receiver: both hops of the worst pair, and the waits.
     fn truth(&self, to: usize) -> u64 {
-        let others = || (0..SERVERS).filter(|place| *place != to);
+        let others = || (0..SERVERS).filter(|index| *index != to);
         let pairs =
             others().flat_map(|relay| others().filter(move |from| *from != relay).map(move |from| (from, relay)));
         let hops = pairs.map(|(from, relay)| sum_point(&self.links[from][relay], &self.links[relay][to])).max();
@@ -278,7 +278,7 @@ impl World {
     }
 }
 
-fn place(at: usize) -> ServerId {
+fn server_id(at: usize) -> ServerId {
     ServerId::from_index(at).expect("there are three servers")
 }
 
@@ -313,10 +313,10 @@ pub(super) fn run(recorded: &Recorded, entries: u64, copies: bool) -> Result<Val
         running.into_iter().try_fold(Tally::new(), |sum, thread| thread.join().map(|found| sum.plus(&found)))
     });
     let tally = found.map_err(|_| "a thread of the simulation panicked")?;
-    Ok(figures(&world, &tally))
+    Ok(metrics(&world, &tally))
 }
 
-fn figures(world: &World, tally: &Tally) -> Value {
+fn metrics(world: &World, tally: &Tally) -> Value {
     let us = |ns: u64| round(count(ns) / 1e3);
     let per_10000 = |share: f64| round(share * 1e4);
     let (case2, over) = (Share::of(tally.found, tally.judged), Share::of(tally.over_d, tally.entries));

@@ -13,9 +13,9 @@ use serde_json::{Map, Value, json};
 
 use super::floor::WINDOWS;
 use crate::support::cluster::Cluster;
-use crate::support::figures::{Figures, Spread, against_before, judged, ratios, spread, spreads};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
+use crate::support::metrics::{Metrics, Spread, against_before, judged, ratios, spread, spreads};
 use crate::support::{Args, Failure, Found};
 
 /// How much is offered.
@@ -33,7 +33,7 @@ struct Point {
     servers: u8,
     shape: Shape,
     offer: Offer,
-    runs: Vec<Figures>,
+    runs: Vec<Metrics>,
 }
 
 impl Point {
@@ -45,12 +45,12 @@ impl Point {
         let offload = if self.shape.offload == Coalesce::Off { "off" } else { "both" };
         let cluster = Cluster::start(self.servers, &[("engine.waiting", "park"), ("engine.offload", offload)])?;
         *engine = cluster.engine();
-        let mut figures = match self.offer {
+        let mut metrics = match self.offer {
             Offer::Closed(sessions) => load::closed(&cluster, Shape { sessions, ..self.shape }, duration)?,
             Offer::Rate(rate) => load::open(&cluster, self.shape, rate, duration)?,
         };
-        figures.extend(load::per_entry(&cluster.end()?, self.servers));
-        self.runs.push(figures);
+        metrics.extend(load::per_entry(&cluster.end()?, self.servers));
+        self.runs.push(metrics);
         Ok(())
     }
 
@@ -140,25 +140,25 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
             point.run(duration, &mut engine)?;
         }
     }
-    let mut figures = summary(&points, &below, &echoes);
+    let mut metrics = summary(&points, &below, &echoes);
     let today = named(&points, &format!("window_{}", WINDOW * 64)).map_or(&[][..], |point| &point.runs);
-    figures.insert("before".to_owned(), against_before(&before, today, &["ordered_per_s", "cpu_us", "server_cpu_us"]));
+    metrics.insert("before".to_owned(), against_before(&before, today, &["ordered_per_s", "cpu_us", "server_cpu_us"]));
     let skipped = points.iter().chain(&below).filter(|point| point.runs.is_empty()).map(|point| point.name.clone());
-    figures.insert("skipped_for_time".to_owned(), skipped.collect());
+    metrics.insert("skipped_for_time".to_owned(), skipped.collect());
     let named = points
         .iter()
         .chain(&below)
         .filter(|point| !point.runs.is_empty())
         .map(|point| (point.name.clone(), point.json()));
-    figures.insert("points".to_owned(), Value::Object(named.collect()));
-    Ok(Found { engine, waiting: "park", floor: echo_json(&echoes), figures })
+    metrics.insert("points".to_owned(), Value::Object(named.collect()));
+    Ok(Found { engine, waiting: "park", floor: echo_json(&echoes), metrics })
 }
 
 /// An echo server, the point that it is the baseline for, and their runs as (echo, cluster) pairs.
 struct Echo {
     floor: Floor,
     point: &'static str,
-    pairs: Vec<(Figures, Figures)>,
+    pairs: Vec<(Metrics, Metrics)>,
 }
 
 impl Echo {
@@ -169,14 +169,14 @@ impl Echo {
 
 fn echo_json(echoes: &[Echo; 2]) -> Value {
     let [together, singly] = echoes.each_ref().map(|echo| {
-        let runs: Vec<Figures> = echo.pairs.iter().map(|(echo, _)| echo.clone()).collect();
+        let runs: Vec<Metrics> = echo.pairs.iter().map(|(echo, _)| echo.clone()).collect();
         spreads(&runs)
     });
     json!({"echo": together, "echo_singly": singly})
 }
 
-fn best_echo(echo: &mut Floor, duration: Span) -> Result<Figures, Failure> {
-    let mut best = Figures::new();
+fn best_echo(echo: &mut Floor, duration: Span) -> Result<Metrics, Failure> {
+    let mut best = Metrics::new();
     for window in WINDOWS {
         let run = echo.closed(window, duration)?;
         if best.get("per_s").is_none_or(|held| run["per_s"] > *held) {

@@ -4,7 +4,7 @@
 //! host its datagrams and then runs its roles' turns, as a worker does.
 //! **How.** A native run measures time by stage. If valgrind is installed, a callgrind run counts instructions by stage
 //! and, more usefully, by part of the source. Results are per entry, summed over all servers. A second run with
-//! insurance gives its cost as a ratio.
+//! failure handling gives its cost as a ratio.
 //! **Limits**: one address space, warm caches, no contention; times include the clock reads around stages (some
 //! nanoseconds).
 
@@ -47,7 +47,7 @@ use ordain::wire::{Features, Few, PAYLOAD_DEFAULT, body_max};
 use serde_json::{Map, Value, json};
 
 use super::{callgrind, parts};
-use crate::support::figures::{Figures, count, round, spreads};
+use crate::support::metrics::{Metrics, count, round, spreads};
 use crate::support::process;
 use crate::support::{Args, Failure, Found};
 
@@ -59,8 +59,8 @@ const BURST: usize = 32;
 const RETAINED: usize = 4_000;
 /// Timeout for forming an instance, opening sessions and finishing open requests, even under callgrind.
 const SETTLING_MAX: Span = Span::secs(120);
-/// The maximum allowed ratio of instructions per entry with insurance to those without.
-const INSURED: f64 = 1.10;
+/// The maximum allowed ratio of instructions per entry with failure handling to those without.
+const FAILURE_HANDLING_MAX: f64 = 1.10;
 const PEERS: SocketId = SocketId::new(0);
 const CLIENTS: SocketId = SocketId::new(1);
 const CLIENT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(10, 0, 0, 100)), 9);
@@ -78,7 +78,7 @@ struct Plan {
     participants: usize,
     history: u8,
     /// Whether silent servers are suspected, after a D that is measured.
-    insured: bool,
+    handles_failures: bool,
 }
 
 /// Datagrams on their way; buffers are used again.
@@ -133,8 +133,8 @@ struct Driver {
     datagrams: u64,
 }
 
-fn peer_address(place: usize) -> SocketAddr {
-    SocketAddr::from((Ipv4Addr::new(10, 0, 0, u8::try_from(place + 1).unwrap_or(0)), 1))
+fn peer_address(index: usize) -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::new(10, 0, 0, u8::try_from(index + 1).unwrap_or(0)), 1))
 }
 
 /// A timekeeper for a single host, which needs to read no other clock.
@@ -153,7 +153,7 @@ fn clock_alone(me: ServerId) -> time::TimekeeperSetup {
     time::TimekeeperSetup { settings, hook: Hook::default(), stamps, socket: None, shown: None }
 }
 
-fn protocol_settings(me: ServerId, servers: usize, insured: bool) -> Result<Settings, Failure> {
+fn protocol_settings(me: ServerId, servers: usize, handles_failures: bool) -> Result<Settings, Failure> {
     Ok(Settings {
         me,
         servers,
@@ -163,7 +163,7 @@ fn protocol_settings(me: ServerId, servers: usize, insured: bool) -> Result<Sett
         beat: Span::millis(10),
         ack_delay: Span::micros(20),
         redundancy: Redundancy::Missing,
-        insurance: if insured { Insurance::Measured } else { Insurance::Off },
+        insurance: if handles_failures { Insurance::Measured } else { Insurance::Off },
         provisional_max: 0,
         delays: timeout::Limits { omega: Span::millis(100), ..timeout::Limits::DEFAULT },
         eps: Span::default(),
@@ -185,7 +185,7 @@ fn protocol_settings(me: ServerId, servers: usize, insured: bool) -> Result<Sett
     })
 }
 
-fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
+fn host(me: ServerId, servers: usize, handles_failures: bool) -> Result<Host, Failure> {
     let keyring = Keyring::new(ClusterKey::PUBLIC);
     let (done, stop) = (Done::default(), Stop::new());
     let counted = Owner::<metrics::Order>::in_memory();
@@ -196,9 +196,9 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
     let (inquiries_in, inquiries) = link(queries::QUERY_SLOTS, order_sleeper.waker());
     let (sheets_in, sheets) = link(queries::PAGE_SLOTS, ingress_sleeper.waker());
     let (events_in, events) = ring(64);
-    let settings = protocol_settings(me, servers, insured)?;
-    let is_peer = |place: usize| place < servers && place != me.index();
-    let peers: [_; SERVERS_MAX] = std::array::from_fn(|place| is_peer(place).then(|| peer_address(place)));
+    let settings = protocol_settings(me, servers, handles_failures)?;
+    let is_peer = |index: usize| index < servers && index != me.index();
+    let peers: [_; SERVERS_MAX] = std::array::from_fn(|index| is_peer(index).then(|| peer_address(index)));
     let kept = SavedInstance::of(Instance::NONE);
     let order = Order::new(order::OrderSetup {
         settings,
@@ -246,7 +246,7 @@ fn host(me: ServerId, servers: usize, insured: bool) -> Result<Host, Failure> {
 impl Driver {
     fn new(plan: Plan) -> Result<Self, Failure> {
         let places = (0..plan.servers).filter_map(ServerId::from_index);
-        let hosts: Result<Vec<_>, _> = places.map(|me| host(me, plan.servers, plan.insured)).collect();
+        let hosts: Result<Vec<_>, _> = places.map(|me| host(me, plan.servers, plan.handles_failures)).collect();
         let identity = Identity::derive(&ClusterKey::PUBLIC, LOCAL)?;
         let mut config = Config::new(plan.servers, identity.name().to_owned(), *identity.key(), 11);
         config.choice = Choice::Spread;
@@ -268,7 +268,7 @@ impl Driver {
         })
     }
 
-    /// Genesis, then sessions, then enough requests to fill the ledgers.
+    /// Bootstrap, then sessions, then enough requests to fill the ledgers.
     fn prepare(&mut self) -> Result<(), Failure> {
         let end = clock::monotonic().plus(SETTLING_MAX);
         while self.client.sessions_open() < self.client.sessions() {
@@ -309,21 +309,21 @@ impl Driver {
         client_ask(self, start, requests);
         let mut at = self.spend(0, start);
         self.route(0);
-        for place in 0..self.hosts.len() {
+        for index in 0..self.hosts.len() {
             at = clock::monotonic();
-            let (now, host, net) = (Now::read(), &mut self.hosts[place], &mut self.net);
+            let (now, host, net) = (Now::read(), &mut self.hosts[index], &mut self.net);
             ingress_datagram(host, now, net);
             at = self.spend(1, at);
-            let (host, net) = (&mut self.hosts[place], &mut self.net);
+            let (host, net) = (&mut self.hosts[index], &mut self.net);
             order_datagram(host, now, net);
             at = self.spend(2, at);
-            let (host, net) = (&mut self.hosts[place], &mut self.net);
+            let (host, net) = (&mut self.hosts[index], &mut self.net);
             ingress_turn(host, now, net);
             at = self.spend(4, at);
-            let (host, net) = (&mut self.hosts[place], &mut self.net);
+            let (host, net) = (&mut self.hosts[index], &mut self.net);
             order_turn(host, now, net);
             self.spend(3, at);
-            self.route(place);
+            self.route(index);
         }
         at = at.max(clock::monotonic());
         client_answer(self, at);
@@ -342,7 +342,7 @@ impl Driver {
             self.datagrams += 1;
             if to == CLIENT {
                 self.answers.push((sender, datagram));
-            } else if let Some(host) = (0..self.hosts.len()).find(|place| peer_address(*place).ip() == to.ip()) {
+            } else if let Some(host) = (0..self.hosts.len()).find(|index| peer_address(*index).ip() == to.ip()) {
                 if socket == PEERS {
                     self.hosts[host].from_peers.push((peer_address(sender), datagram));
                 } else {
@@ -409,8 +409,8 @@ fn order_turn(host: &mut Host, now: Now, net: &mut Net) {
 #[inline(never)]
 fn client_answer(driver: &mut Driver, now: LocalTime) {
     let Driver { client, answers, net, answered, plan, .. } = driver;
-    for (place, datagram) in answers.drain(..) {
-        let server = ServerId::from_index(place % plan.servers).expect("at most seven servers");
+    for (index, datagram) in answers.drain(..) {
+        let server = ServerId::from_index(index % plan.servers).expect("at most seven servers");
         client.receive(now, server, &datagram, &mut |event| *answered += usize::from(matches!(event, Event::Done(_))));
         net.spare.push(datagram);
     }
@@ -426,14 +426,15 @@ fn measured_rounds(driver: &mut Driver) {
     }
 }
 
-/// Runs the driver process. Arguments: entries, servers, requests per datagram, participants, history, 1 if insured.
+/// Runs the driver process. Arguments: entries, servers, requests per datagram, participants, history, 1 for failure
+/// handling.
 pub(crate) fn driver(arguments: &[String]) -> Result<(), Failure> {
     let numbers: Vec<usize> = arguments.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
-    let [entries, servers, per_datagram, participants, history, insured] = numbers[..] else {
+    let [entries, servers, per_datagram, participants, history, handles_failures] = numbers[..] else {
         return Err("six numbers".into());
     };
-    let (history, insured) = (u8::try_from(history)?, insured == 1);
-    let plan = Plan { entries, servers, per_datagram, participants, history, insured };
+    let (history, handles_failures) = (u8::try_from(history)?, handles_failures == 1);
+    let plan = Plan { entries, servers, per_datagram, participants, history, handles_failures };
     let mut driver = Driver::new(plan)?;
     driver.prepare()?;
     measured_rounds(&mut driver);
@@ -450,24 +451,24 @@ pub(crate) fn driver(arguments: &[String]) -> Result<(), Failure> {
 
 impl Plan {
     fn arguments(self) -> Vec<String> {
-        let (history, insured) = (usize::from(self.history), usize::from(self.insured));
-        let numbers = [self.entries, self.servers, self.per_datagram, self.participants, history, insured];
+        let (history, handles_failures) = (usize::from(self.history), usize::from(self.handles_failures));
+        let numbers = [self.entries, self.servers, self.per_datagram, self.participants, history, handles_failures];
         std::iter::once(DRIVER.to_owned()).chain(numbers.map(|number| number.to_string())).collect()
     }
 
     /// Nanoseconds per entry by stage, and datagrams.
-    fn times(self) -> Result<Figures, Failure> {
+    fn times(self) -> Result<Metrics, Failure> {
         let output = Command::new(std::env::current_exe()?).args(self.arguments()).output()?;
         let said = String::from_utf8_lossy(&output.stdout);
         let object: Value = serde_json::from_str(&said)
             .map_err(|_| format!("the driver said: {said} {}", String::from_utf8_lossy(&output.stderr)))?;
-        let number = |value: &Value| value.as_f64().unwrap_or_else(|| panic!("the driver left a figure out: {said}"));
+        let number = |value: &Value| value.as_f64().unwrap_or_else(|| panic!("the driver left a metric out: {said}"));
         let ns = |name: &str| number(&object["ns"][name]);
-        let mut figures: Figures = STAGES.iter().map(|name| (*name, ns(name))).collect();
+        let mut metrics: Metrics = STAGES.iter().map(|name| (*name, ns(name))).collect();
         let servers: f64 = STAGES[1..5].iter().map(|name| ns(name)).sum();
-        figures.extend([("servers", servers), ("all", servers + ns(STAGES[0]) + ns(STAGES[5]))]);
-        figures.insert("datagrams", number(&object["datagrams"]));
-        Ok(figures)
+        metrics.extend([("servers", servers), ("all", servers + ns(STAGES[0]) + ns(STAGES[5]))]);
+        metrics.insert("datagrams", number(&object["datagrams"]));
+        Ok(metrics)
     }
 
     /// Instructions per entry, by stage and by part; `None` without valgrind.
@@ -520,9 +521,9 @@ fn by_stage_and_part(counted: &callgrind::Counted, entries: f64) -> Value {
     json!({"total": per_entry(counted.total), "by_stage": stages, "by_part": parts})
 }
 
-/// Requests packed into datagrams, three servers, without insurance.
+/// Requests packed into datagrams, three servers, without failure handling.
 const PACKED: Plan =
-    Plan { entries: 0, servers: 3, per_datagram: 1 << 20, participants: 2, history: 1, insured: false };
+    Plan { entries: 0, servers: 3, per_datagram: 1 << 20, participants: 2, history: 1, handles_failures: false };
 
 /// Instructions that an entry costs in a benchmark program, of this commit or an older one; `None` without valgrind.
 pub(super) fn instructions_in(program: &Path, entries: usize) -> Result<Option<f64>, Failure> {
@@ -541,7 +542,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let plain = Plan { entries, ..PACKED };
     let mut shapes = vec![
         ("packed", plain),
-        ("packed_insured", Plan { insured: true, ..plain }),
+        ("packed_insured", Plan { handles_failures: true, ..plain }),
         ("one_a_datagram", Plan { per_datagram: 1, ..plain }),
         ("three_four", Plan { participants: 3, history: 4, ..plain }),
         ("servers_5", Plan { servers: 5, ..plain }),
@@ -550,20 +551,20 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     if args.quick {
         shapes.truncate(4);
     }
-    let mut times: Vec<Vec<Figures>> = vec![Vec::new(); shapes.len()];
+    let mut times: Vec<Vec<Metrics>> = vec![Vec::new(); shapes.len()];
     for _ in 0..rounds {
         for ((_, plan), times) in shapes.iter().zip(&mut times) {
             times.push(plan.times()?);
         }
     }
-    let mut figures = Map::new();
+    let mut metrics = Map::new();
     let mut totals = BTreeMap::new();
     for ((name, plan), times) in shapes.iter().zip(&times) {
         let instructions = Plan { entries: counted, ..*plan }.instructions()?;
         if let Some(total) = instructions.as_ref().and_then(|counted| counted["total"].as_f64()) {
             totals.insert(*name, total);
         }
-        figures.insert(
+        metrics.insert(
             (*name).to_owned(),
             json!({
                 "servers": plan.servers, "participants": plan.participants, "history": plan.history,
@@ -575,17 +576,17 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     }
     if let (Some(off), Some(on)) = (totals.get("packed"), totals.get("packed_insured")) {
         let ratio = round(on / off);
-        let against = json!({"instructions_ratio": ratio, "target_max": INSURED, "reached": ratio <= INSURED});
-        figures.insert("insured_against_off".to_owned(), against);
+        let against = json!({"instructions_ratio": ratio, "target_max": FAILURE_HANDLING_MAX, "reached": ratio <= FAILURE_HANDLING_MAX});
+        metrics.insert("insured_against_off".to_owned(), against);
     }
     if let Some(program) = &args.before_stages {
-        figures.insert("packed_before".to_owned(), json!({"instructions_an_entry": counted_in(program, counted)?}));
+        metrics.insert("packed_before".to_owned(), json!({"instructions_an_entry": counted_in(program, counted)?}));
     }
-    Ok(found(figures))
+    Ok(found(metrics))
 }
 
-/// Figures of the driver, with their conditions.
-pub(super) fn found(figures: Map<String, Value>) -> Found {
+/// Metrics of the driver, with their conditions.
+pub(super) fn found(metrics: Map<String, Value>) -> Found {
     let floor = json!("none: no sockets, no sleep");
-    Found { engine: "memory: the roles without sockets".to_owned(), waiting: "none", floor, figures }
+    Found { engine: "memory: the roles without sockets".to_owned(), waiting: "none", floor, metrics }
 }

@@ -3,7 +3,7 @@
 //!
 //! **What is compared.** Both ends share one clock, so the true offset is zero and any reported offset is an error.
 //! Neither daemon adjusts the system's clock (`free_running`, `-x`), so their filters and stamps are measured, but not
-//! their servos. Ordain's own figures include its servo, with drifting oscillators.
+//! their servos. Ordain's own metrics include its servo, with drifting oscillators.
 //! **Limits**: needs root, `ip netns`, and Debian's linuxptp and chrony; says plainly what is missing.
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use ordain::types::{LocalTime, Span};
 use serde_json::{Value, json};
 
 use crate::support::Failure;
-use crate::support::figures::{count, round};
+use crate::support::metrics::{count, round};
 use crate::support::output_of;
 use crate::support::process::{self, Process};
 

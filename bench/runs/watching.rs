@@ -18,9 +18,9 @@ use ordain::types::Span;
 use serde_json::{Map, Value, json};
 
 use crate::support::cluster::Cluster;
-use crate::support::figures::{Figures, count, judged, ratios, round, spreads};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN};
+use crate::support::metrics::{Metrics, count, judged, ratios, round, spreads};
 use crate::support::process::{self, children_us};
 use crate::support::{Args, Failure, Found};
 
@@ -47,17 +47,17 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let sessions = ("ledger.sessions_per_key", "16384");
     let port = METRICS_PORT.to_string();
     let cluster = Cluster::start(SERVERS, &[("engine.waiting", "park"), sessions, ("metrics.port", port.as_str())])?;
-    let mut figures = Map::from_iter([
+    let mut metrics = Map::from_iter([
         ("rate_per_s".to_owned(), json!(RATE)),
         ("pairs".to_owned(), json!(rounds)),
         ("seconds".to_owned(), json!(round(seconds(duration)))),
     ]);
     for (name, watcher, target) in WATCHERS {
-        figures.insert((*name).to_owned(), watched(&cluster, (*watcher, *target), rounds, duration)?);
+        metrics.insert((*name).to_owned(), watched(&cluster, (*watcher, *target), rounds, duration)?);
     }
     let engine = cluster.engine();
     cluster.end()?;
-    Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&[bare])}), figures })
+    Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&[bare])}), metrics })
 }
 
 fn seconds(span: Span) -> f64 {
@@ -71,7 +71,7 @@ fn watched(
     rounds: u32,
     duration: Span,
 ) -> Result<Value, Failure> {
-    let mut pairs: Vec<(Figures, Figures)> = Vec::new();
+    let mut pairs: Vec<(Metrics, Metrics)> = Vec::new();
     for round in 0..rounds {
         let alone = || load::open(cluster, PLAIN, RATE, duration);
         pairs.push(if round % 2 == 0 {
@@ -81,7 +81,7 @@ fn watched(
             (alone()?, watched)
         });
     }
-    let (off, on): (Vec<Figures>, Vec<Figures>) = pairs.iter().cloned().unzip();
+    let (off, on): (Vec<Metrics>, Vec<Metrics>) = pairs.iter().cloned().unzip();
     let cpu = ratios(&pairs, "cpu_us");
     let mut against = json!(cpu);
     if let Some(object) = against.as_object_mut() {
@@ -99,27 +99,27 @@ fn watched(
 }
 
 /// A run with the watcher, whose processor time is added to the cost of the entries.
-fn beside(cluster: &Cluster, watcher: Watcher, duration: Span) -> Result<Figures, Failure> {
+fn beside(cluster: &Cluster, watcher: Watcher, duration: Span) -> Result<Metrics, Failure> {
     let before = children_us();
     let done = AtomicBool::new(false);
-    let (figures, looks) = std::thread::scope(|scope| {
+    let (metrics, looks) = std::thread::scope(|scope| {
         let watching = scope.spawn(|| watcher(cluster, &done));
-        let figures = load::open(cluster, PLAIN, RATE, duration);
+        let metrics = load::open(cluster, PLAIN, RATE, duration);
         // Relaxed: a flag alone; its partner is the watcher's load.
         done.store(true, Ordering::Relaxed);
-        (figures, watching.join())
+        (metrics, watching.join())
     });
-    let mut figures = figures?;
+    let mut metrics = metrics?;
     let looks = looks.map_err(|_| "the watcher panicked")??;
     // The watcher also ran during the warm-up, which is a quarter as long as the measured phase.
-    let entries = figures["ordered_per_s"] * seconds(duration) * 1.25;
+    let entries = metrics["ordered_per_s"] * seconds(duration) * 1.25;
     let own = (children_us() - before) / entries;
-    figures.insert("watcher_cpu_us", own);
-    figures.insert("looks", count(looks));
-    if let Some(cpu) = figures.get_mut("cpu_us") {
+    metrics.insert("watcher_cpu_us", own);
+    metrics.insert("looks", count(looks));
+    if let Some(cpu) = metrics.get_mut("cpu_us") {
         *cpu += own;
     }
-    Ok(figures)
+    Ok(metrics)
 }
 
 /// A scrape of every server once a second, and `ordain top` beside it.
@@ -144,7 +144,7 @@ fn scrape_and_top(cluster: &Cluster, done: &AtomicBool) -> Result<u64, String> {
                 let mut page = String::new();
                 stream.read_to_string(&mut page).map_err(words)?;
                 if !page.contains("ordain_orders") {
-                    return Err(format!("no figures at port {port}: {page}"));
+                    return Err(format!("no metrics at port {port}: {page}"));
                 }
                 looks += 1;
             }
@@ -204,15 +204,15 @@ fn follow(cluster: &Cluster, done: &AtomicBool) -> Result<u64, String> {
         by_itself = child.try_wait().map_err(words)?;
     }
     if let Some(ended) = by_itself {
-        return Err(format!("the follower ended by itself, with {ended}"));
+        return Err(format!("the subscriber ended by itself, with {ended}"));
     }
-    // The follower treats SIGINT as a normal end.
+    // The subscriber treats SIGINT as a normal end.
     let interrupted = Command::new("kill").args(["-INT", &child.id().to_string()]).status().map_err(words)?;
     let ended = child.wait().map_err(words)?;
     let records = std::fs::read(&path).map_err(words)?.iter().filter(|byte| **byte == b'\n').count();
     std::fs::remove_file(&path).map_err(words)?;
     if !interrupted.success() || !ended.success() || records == 0 {
-        return Err(format!("the follower, interrupted, ended with {ended}; it had read {records} records"));
+        return Err(format!("the subscriber, interrupted, ended with {ended}; it had read {records} records"));
     }
     Ok(u64::try_from(records).unwrap_or(u64::MAX))
 }

@@ -19,12 +19,12 @@ use ordain::stats::read::Snapshot;
 use ordain::types::Span;
 
 use super::Failure;
-use super::figures::count;
+use super::metrics::count;
 use super::process::{self, Process};
 use super::wan::Wan;
 
 /// How long servers may take to get ready, and to end.
-pub(crate) const PATIENCE: Span = Span::secs(10);
+pub(crate) const WAIT_MAX: Span = Span::secs(10);
 
 /// Maximum number of attempts to start a cluster, since another process may take its ports first.
 const STARTS: u32 = 3;
@@ -115,7 +115,7 @@ impl Cluster {
         Self::start_anew(program, n, settings, &[])
     }
 
-    /// Like `start`, with extra settings for each server (`section.key=value`), by place. If another process takes the
+    /// Like `start`, with extra settings for each server (`section.key=value`), by index. If another process takes the
     /// chosen ports first, it retries with others.
     pub(crate) fn start_each(n: u8, settings: &[(&str, &str)], each: &[Vec<String>]) -> Result<Self, Failure> {
         Self::start_anew(super::ordain(), n, settings, each)
@@ -205,7 +205,7 @@ impl Cluster {
         let logs: Vec<PathBuf> = (1..=self.servers.len()).map(|id| self.log(id)).collect();
         let is_ready = |log: &PathBuf| fs::read_to_string(log).is_ok_and(|text| text.contains("ready: instance"));
         let mut ended = None;
-        process::wait_for(PATIENCE, || {
+        process::wait_for(WAIT_MAX, || {
             // A server that ended keeps the others waiting, and its log has the reason.
             ended = self.servers.iter_mut().position(|server| server.ended().is_some());
             ended.is_some() || logs.iter().all(is_ready)
@@ -261,7 +261,7 @@ impl Cluster {
         servers.iter().for_each(Process::ask);
         let mut counts = Counts::default();
         for (id, server) in (1..).zip(servers) {
-            let status = server.wait(PATIENCE);
+            let status = server.wait(WAIT_MAX);
             let said = self.said(id);
             if !said.contains("counted: ") {
                 return Err(format!("server {id} ended with {status:?}; it said: {said}").into());

@@ -1,9 +1,10 @@
 //! Many clients in one thread: each is a principal of its own, and its rate changes when its plan says so.
 //!
-//! **Why not a [`Generator`](ordain::workload::load::Generator) each.** A hundred of them would be a hundred threads and rings on
-//! the processors that they measure. Here all share one ring and one socket; a datagram names the principal that it is for.
+//! **Why not a [`Generator`](ordain::workload::load::Generator) each.** A hundred of them would be a hundred threads
+//! and rings on the processors that they measure. Here all share one ring and one socket; a datagram names the
+//! principal that it is for.
 //! **Why every request is recorded.** The settling time shows in the sequence of answers, not in their median.
-//! **Requests that are held back** are dropped by their client, as a program would do when told to wait.
+//! **Requests that meet backpressure** are dropped by their client, as a program would do when told to wait.
 //! **Limits**: retries are checked every [`TICK`]. **Not here**: evaluating the requests (`settling`, the benchmark).
 
 use std::collections::HashMap;
@@ -24,7 +25,7 @@ use ordain::types::{LocalTime, NodeId, ServerId, Span, TxId};
 use ordain::workload::load::{Arrival, IN_FLIGHT_MAX, Participants, Schedule, Skew};
 
 use super::Failure;
-use super::cluster::{Cluster, PATIENCE};
+use super::cluster::{Cluster, WAIT_MAX};
 
 /// How often retries and timeouts are looked at.
 const TICK: Span = Span::millis(1);
@@ -132,9 +133,9 @@ impl Crowd {
         let key = Configuration::load(&cluster.config(), &[])?.cluster_key()?;
         let run = seed();
         let (mut clients, mut places) = (Vec::new(), HashMap::new());
-        for (place, name) in principals.iter().enumerate() {
+        for (index, name) in principals.iter().enumerate() {
             let identity = Identity::derive(&key, name)?;
-            let own = run.wrapping_add(u64::try_from(place)?);
+            let own = run.wrapping_add(u64::try_from(index)?);
             let mut config = Config::new(servers.len(), name.clone(), *identity.key(), own);
             config.sessions = sessions;
             if sessions == 1 {
@@ -146,7 +147,7 @@ impl Crowd {
             config.payload_max = payload_max;
             config.timeout = TIMEOUT;
             clients.push(Machine::new(config)?);
-            places.insert(identity.principal().get(), place);
+            places.insert(identity.principal().get(), index);
         }
         let options = SocketOptions {
             receive_bytes: Some(4 << 20),
@@ -165,7 +166,7 @@ impl Crowd {
     }
 
     fn open(&mut self) -> Result<(), Failure> {
-        let give_up = clock::monotonic().plus(PATIENCE);
+        let give_up = clock::monotonic().plus(WAIT_MAX);
         while self.clients.iter().any(|client| client.sessions_open() < client.sessions()) {
             let now = self.take(&mut |_, _| ());
             self.clients.iter_mut().for_each(|client| client.tick(now, &mut |_| ()));

@@ -11,7 +11,7 @@ pub(crate) struct Curve {
     pub(crate) colour: usize,
     pub(crate) is_dashed: bool,
     pub(crate) points: Vec<(f64, f64)>,
-    /// Vertical bars: a place, and the least and the greatest value there.
+    /// Vertical bars: a position, and the least and the greatest value there.
     pub(crate) ranges: Vec<(f64, f64, f64)>,
 }
 
@@ -140,7 +140,7 @@ fn draw(out: &mut Drawing, panel: &Panel, top: f64, places: &[f64], x: &dyn Fn(f
     out.put(&format!("<path d=\"M{LEFT} {top}V{bottom}H{RIGHT}\" fill=\"none\" stroke=\"black\"/>"));
     for (number, curve) in (0_u8..).zip(&panel.curves).filter(|(_, curve)| !curve.points.is_empty()) {
         for (at, least, most) in &curve.ranges {
-            // Side by side, where several curves have a bar at one place.
+            // Side by side, where several curves have a bar at one position.
             let (x, low, high) = (x(*at) + 2.0 * f64::from(number) - 2.0, y(*least), y(*most));
             out.put(&format!("<path d=\"M{x:.1} {low:.1}V{high:.1}\" stroke=\"{}\"/>", curve.colour()));
         }

@@ -2,7 +2,7 @@
 //!
 //! | duty | because of |
 //! |---|---|
-//! | datagrams have their real lengths and a tag; those between servers have a header | wire version 1 |
+//! | datagrams have their real lengths and a MAC; those between servers have a header | wire version 1 |
 //! | each server's ledger numbers each transaction | the answer |
 //! | a timer for a lost frame, heartbeats | crashes |
 //! | the delay of each datagram is sampled, and sketches are exchanged | D |
@@ -22,13 +22,13 @@ use ordain::wire::peer::messages;
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, Few};
 
 /// The servers' default heartbeat.
-const BEAT: Span = Span::millis(10);
+const HEARTBEAT: Span = Span::millis(10);
 /// About when a server on this kind of host sends a frame again.
 const RESEND: Span = Span::micros(500);
 const SESSIONS: u64 = 12;
 
-/// Does the work of making or checking the tag of a datagram.
-pub(super) fn tag(datagram: &[u8]) {
+/// Does the work of making or checking the MAC of a datagram.
+pub(super) fn mac(datagram: &[u8]) {
     black_box(auth::tag(&PeerKey::from_bytes([7; 32]), &datagram[..datagram.len().saturating_sub(TAG_LEN)]));
 }
 
@@ -112,7 +112,7 @@ impl Duties {
             self.bound.refresh(now);
             self.spoke = now;
             Some(Periodic::Sketches)
-        } else if now >= self.spoke.plus(BEAT) {
+        } else if now >= self.spoke.plus(HEARTBEAT) {
             (self.spoke, self.is_waiting) = (now, false);
             Some(Periodic::Beat)
         } else {
@@ -122,7 +122,7 @@ impl Duties {
 
     /// When the node wakes at the latest.
     pub(super) fn wake(&self, now: LocalTime) -> LocalTime {
-        let timer = if self.is_waiting { now.plus(RESEND) } else { self.spoke.plus(BEAT) };
+        let timer = if self.is_waiting { now.plus(RESEND) } else { self.spoke.plus(HEARTBEAT) };
         timer.min(self.clock_at).min(self.bound.due())
     }
 }

@@ -10,10 +10,11 @@
 //!
 //! **Why these.** *commit* is the one exchange between servers that ordering needs. Its client schedules requests,
 //! wakes and spins like the generator, and its nodes time their sleeps like the servers. So a ratio to it reflects only
-//! the servers' work. *pair* with many requests in flight is an echo server, which shows the stack's throughput with one
-//! request per datagram.
+//! the servers' work. *pair* with many requests in flight is an echo server, which shows the stack's throughput with
+//! one request per datagram.
 //! **Invariants**: a node ends when its time is up, or with its parent.
-//! **Limits**: [`SLOTS`] requests in flight. **Not here**: authentication, loss (what is lost is counted as unanswered).
+//! **Limits**: [`SLOTS`] requests in flight. **Not here**: authentication, loss (what is lost is counted as
+//! unanswered).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -28,17 +29,17 @@ use ordain::workload::load::report::{Recorder, Report, Times};
 use ordain::workload::load::{Arrival, Schedule};
 
 use super::Failure;
-use super::cluster::{PATIENCE, free_ports};
+use super::cluster::{WAIT_MAX, free_ports};
 use super::duties::{self, Duties, Periodic};
-use super::figures::{Figures, count};
 use super::load::latencies;
+use super::metrics::{Metrics, count};
 use super::process::{self, Meter, Process};
 
 /// First argument of a node.
 pub(crate) const NODE: &str = "floor-node";
 /// Requests in flight at most.
 pub(crate) const SLOTS: usize = 4_096;
-/// Bytes of every bare datagram: an ordering request of two or three participants with its envelope and tag.
+/// Bytes of every bare datagram: an ordering request of two or three participants with its envelope and MAC.
 pub(crate) const BYTES: usize = 104;
 /// Nodes live no longer than this, whatever happens.
 const LIFE: Span = Span::secs(600);
@@ -54,7 +55,7 @@ const REQUEST: u8 = 1;
 const FRAME: u8 = 2;
 const ACK: u8 = 3;
 const RESPONSE: u8 = 4;
-const BEAT: u8 = 5;
+const HEARTBEAT: u8 = 5;
 const SKETCHES: u8 = 6;
 const CLOCK_REQUEST: u8 = 7;
 const CLOCK_ANSWER: u8 = 8;
@@ -70,7 +71,7 @@ struct Message {
 impl Message {
     fn read(bytes: &[u8], mode: &str) -> Option<Self> {
         if mode == DUTIFUL {
-            duties::tag(bytes);
+            duties::mac(bytes);
         }
         let (head, _) = bytes.split_first_chunk::<11>()?;
         let [kind, slot_low, slot_high, number @ ..] = *head;
@@ -79,14 +80,14 @@ impl Message {
     }
 
     const fn has_header(self) -> bool {
-        matches!(self.kind, FRAME | ACK | BEAT | SKETCHES)
+        matches!(self.kind, FRAME | ACK | HEARTBEAT | SKETCHES)
     }
 
     /// Its length among three real servers, with two participants and a history of one.
     const fn real_len(self) -> usize {
         match self.kind {
             FRAME => 272,
-            ACK | BEAT => 180,
+            ACK | HEARTBEAT => 180,
             RESPONSE => 170,
             SKETCHES => 450,
             _ => 96,
@@ -103,7 +104,7 @@ impl Message {
             if self.has_header() {
                 duties::put_header(bytes);
             }
-            duties::tag(bytes);
+            duties::mac(bytes);
         }
         bytes.len()
     }
@@ -173,7 +174,7 @@ pub(crate) fn node(arguments: &[String]) -> Result<(), Failure> {
         }
         while let Some(due) = duties.as_mut().and_then(|duties| duties.due(now)) {
             let kind = match due {
-                Periodic::Beat => BEAT,
+                Periodic::Beat => HEARTBEAT,
                 Periodic::Sketches => SKETCHES,
                 Periodic::Clock => CLOCK_REQUEST,
             };
@@ -327,14 +328,14 @@ impl Floor {
     }
 
     /// `rate` requests a second for `duration`, each when it is due, after a quarter of that as a warm-up.
-    pub(crate) fn open(&mut self, rate: f64, duration: Span) -> Result<Figures, Failure> {
+    pub(crate) fn open(&mut self, rate: f64, duration: Span) -> Result<Metrics, Failure> {
         self.run_open(rate, Span::new(duration.get() / 4))?;
         let meter = self.meter();
         let report = self.run_open(rate, duration)?;
         if report.ordered == 0 {
             return Err("the floor answered nothing: its nodes have ended; start a new floor for each round".into());
         }
-        Ok(figures(&report, &meter))
+        Ok(metrics(&report, &meter))
     }
 
     fn run_open(&mut self, rate: f64, duration: Span) -> Result<Report, Failure> {
@@ -368,11 +369,11 @@ impl Floor {
     }
 
     /// Measures throughput with `window` requests in flight for `duration`, after a warm-up of a quarter of that.
-    pub(crate) fn closed(&mut self, window: usize, duration: Span) -> Result<Figures, Failure> {
+    pub(crate) fn closed(&mut self, window: usize, duration: Span) -> Result<Metrics, Failure> {
         self.run_closed(window, Span::new(duration.get() / 4))?;
         let meter = self.meter();
         let report = self.run_closed(window, duration)?;
-        Ok(figures(&report, &meter))
+        Ok(metrics(&report, &meter))
     }
 
     fn run_closed(&mut self, window: usize, duration: Span) -> Result<Report, Failure> {
@@ -413,13 +414,13 @@ impl Floor {
 }
 
 fn server(number: u64, servers: usize) -> ServerId {
-    let place = usize::try_from(number).unwrap_or(0) % servers;
-    ServerId::from_index(place).expect("the floor has at most seven servers")
+    let index = usize::try_from(number).unwrap_or(0) % servers;
+    ServerId::from_index(index).expect("the floor has at most seven servers")
 }
 
 fn ready(log: &Path) -> Result<(), Failure> {
     let said = || std::fs::read_to_string(log).unwrap_or_default();
-    let ready = process::wait_for(PATIENCE, || said().contains("ready") || said().contains("floor-node:"));
+    let ready = process::wait_for(WAIT_MAX, || said().contains("ready") || said().contains("floor-node:"));
     if ready && said().contains("ready") {
         Ok(())
     } else {
@@ -428,16 +429,16 @@ fn ready(log: &Path) -> Result<(), Failure> {
 }
 
 /// Rate, latencies, longest gap, processor time.
-fn figures(report: &Report, meter: &Meter) -> Figures {
+fn metrics(report: &Report, meter: &Meter) -> Metrics {
     let (client, servers) = meter.used_us();
     let ordered = count(report.ordered.max(1));
-    let mut figures = latencies(report);
-    figures.extend([
+    let mut metrics = latencies(report);
+    metrics.extend([
         ("per_s", report.ordered_per_s),
         ("client_cpu_us", client / ordered),
         ("server_cpu_us", servers / ordered),
         ("cpu_us", (client + servers) / ordered),
         ("lost", count(report.offered - report.ordered)),
     ]);
-    figures
+    metrics
 }

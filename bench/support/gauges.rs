@@ -14,12 +14,12 @@ use ordain::types::Span;
 
 use super::Failure;
 use super::cluster::Cluster;
-use super::figures::count;
+use super::metrics::count;
 
 /// How often flow control is looked at.
 const EVERY: Duration = Duration::from_millis(5);
 
-/// The figures of all servers of a cluster.
+/// The metrics of all servers of a cluster.
 pub(crate) struct Gauges {
     servers: Vec<Live>,
     peer_ports: Vec<u16>,

@@ -17,8 +17,8 @@ use ordain::workload::load::{Arrival, Files, Generator, HELD_BACK, Phase, Plan, 
 use ordain::workload::output_file::Output;
 
 use super::Failure;
-use super::cluster::{Cluster, Counts, PATIENCE};
-use super::figures::{Figures, count};
+use super::cluster::{Cluster, Counts, WAIT_MAX};
+use super::metrics::{Metrics, count};
 use super::process::{self, Meter, resident_mb};
 
 /// Requests of the first phase when servers may be slow.
@@ -76,11 +76,11 @@ fn connect(cluster: &Cluster, shape: Shape, files: Files) -> Result<Generator, F
         seed: run,
         run,
     };
-    Ok(Generator::connect(plan, files, PATIENCE, &|| false)?)
+    Ok(Generator::connect(plan, files, WAIT_MAX, &|| false)?)
 }
 
 /// `rate` a second for `duration`, each request when it is due.
-pub(crate) fn open(cluster: &Cluster, shape: Shape, rate: f64, duration: Span) -> Result<Figures, Failure> {
+pub(crate) fn open(cluster: &Cluster, shape: Shape, rate: f64, duration: Span) -> Result<Metrics, Failure> {
     let mut generator = generator(cluster, shape)?;
     run(&mut generator, Phase { rate, warmup: Span::default(), duration: Span::new(duration.get() / 4) })?;
     measured(cluster, &mut generator, Phase { rate, warmup: Span::default(), duration })
@@ -100,18 +100,19 @@ pub(crate) fn traced(
 }
 
 /// Runs for `duration`, as fast as a window of `sessions` times 64 or the servers allow. Latency is the service time.
-pub(crate) fn closed(cluster: &Cluster, shape: Shape, duration: Span) -> Result<Figures, Failure> {
+pub(crate) fn closed(cluster: &Cluster, shape: Shape, duration: Span) -> Result<Metrics, Failure> {
     let mut generator = generator(cluster, shape)?;
     checked(generator.run_closed(Span::new(duration.get() / 4))?)?;
-    let mut figures = metered(cluster, || checked(generator.run_closed(duration)?))?;
+    let mut metrics = metered(cluster, || checked(generator.run_closed(duration)?))?;
     for name in ["latency_p50_us", "latency_p90_us", "latency_p99_us", "latency_max_us", "longest_gap_ms"] {
-        figures.remove(name);
+        metrics.remove(name);
     }
-    Ok(figures)
+    Ok(metrics)
 }
 
-/// The highest rate of another `ordain` with the [`PLAIN`] shape: its own `load` works off a backlog at its own servers.
-pub(crate) fn closed_by(program: &Path, duration: Span) -> Result<Figures, Failure> {
+/// The highest rate of another `ordain` with the [`PLAIN`] shape: its own `load` works off a backlog at its own
+/// servers.
+pub(crate) fn closed_by(program: &Path, duration: Span) -> Result<Metrics, Failure> {
     let cluster = Cluster::start_program(program, 3, &[("engine.waiting", "park")])?;
     let load = |rate: f64, duration: Span| -> Result<(f64, f64), Failure> {
         let arguments = format!(
@@ -128,7 +129,7 @@ pub(crate) fn closed_by(program: &Path, duration: Span) -> Result<Figures, Failu
     let (meter, children) = (Meter::start(cluster.pids()), process::children_us());
     let (ordered, per_s) = load(first * OFFER, scaled(duration, 1.0 / OFFER))?;
     let (servers, generator) = (meter.used_us().1 / ordered, (process::children_us() - children) / ordered);
-    Ok(Figures::from([
+    Ok(Metrics::from([
         ("ordered_per_s", per_s),
         ("server_cpu_us", servers),
         ("generator_cpu_us", generator),
@@ -180,11 +181,11 @@ fn checked(report: Report) -> Result<Report, Failure> {
 }
 
 /// One phase, and what it cost.
-pub(crate) fn measured(cluster: &Cluster, generator: &mut Generator, phase: Phase) -> Result<Figures, Failure> {
+pub(crate) fn measured(cluster: &Cluster, generator: &mut Generator, phase: Phase) -> Result<Metrics, Failure> {
     metered(cluster, || run(generator, phase))
 }
 
-fn metered(cluster: &Cluster, run: impl FnOnce() -> Result<Report, Failure>) -> Result<Figures, Failure> {
+fn metered(cluster: &Cluster, run: impl FnOnce() -> Result<Report, Failure>) -> Result<Metrics, Failure> {
     let pids = cluster.pids();
     let meter = Meter::start(pids.clone());
     let report = run()?;
@@ -196,8 +197,8 @@ fn metered(cluster: &Cluster, run: impl FnOnce() -> Result<Report, Failure>) -> 
     if refused - report.refused.get("overloaded").copied().unwrap_or(0) > report.ordered / 10 {
         return Err(format!("{refused} requests were refused, {} ordered: {:?}", report.ordered, report.refused).into());
     }
-    let mut figures = latencies(&report);
-    figures.extend([
+    let mut metrics = latencies(&report);
+    metrics.extend([
         ("ordered_per_s", report.ordered_per_s),
         ("service_p50_us", report.service_us.p50),
         ("service_p99_us", report.service_us.p99),
@@ -211,11 +212,11 @@ fn metered(cluster: &Cluster, run: impl FnOnce() -> Result<Report, Failure>) -> 
         ("retries", count(report.retries)),
         ("resident_mb", pids.iter().filter_map(|pid| resident_mb(*pid)).fold(0.0, f64::max)),
     ]);
-    Ok(figures)
+    Ok(metrics)
 }
 
 /// Latency from the intended start, and the longest gap.
-pub(crate) fn latencies(report: &Report) -> Figures {
+pub(crate) fn latencies(report: &Report) -> Metrics {
     BTreeMap::from([
         ("latency_p50_us", report.latency_us.p50),
         ("latency_p90_us", report.latency_us.p90),
@@ -228,7 +229,7 @@ pub(crate) fn latencies(report: &Report) -> Figures {
 /// The cost per entry by the servers' own counters: datagrams between them, acknowledgements and system calls.
 ///
 /// Heartbeats are counted separately, because they depend on time, not on entries.
-pub(crate) fn per_entry(counts: &Counts, n: u8) -> Figures {
+pub(crate) fn per_entry(counts: &Counts, n: u8) -> Metrics {
     let entries = counts.of("stamped").max(1.0);
     let (riding, alone) = (counts.of("frame_datagrams"), counts.of("headers_alone"));
     let single = counts.of("headers_to_author");

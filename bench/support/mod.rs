@@ -1,6 +1,6 @@
 //! What the benchmarks share: command line, header, rounds, processes and the bare floor.
 //!
-//! **Why.** A figure means nothing without its conditions, so every printed object states the commit, kernel, cores,
+//! **Why.** A result means nothing without its conditions, so every printed object states the commit, kernel, cores,
 //! engine, waiting mode, and the results of bare sockets on the same host at the same time. Compared runs are
 //! interleaved, so that a disturbance hits both sides. Each result is a median with its minimum and maximum.
 //! **Invariants**: every process started ends with its owner, and with this program even if that is killed.
@@ -13,10 +13,10 @@ mod counted;
 pub(crate) mod crowd;
 pub(crate) mod curves;
 mod duties;
-pub(crate) mod figures;
 pub(crate) mod floor;
 pub(crate) mod gauges;
 pub(crate) mod load;
+pub(crate) mod metrics;
 #[path = "../../tests/support/network_namespace.rs"]
 pub(crate) mod network_namespace;
 pub(crate) mod plot;
@@ -92,7 +92,7 @@ pub(crate) struct Args {
     /// Measure these parts alone (networks) [default: all]
     #[arg(long, value_name = "PART,..", value_enum, value_delimiter = ',')]
     pub(crate) only: Vec<runs::networks::Part>,
-    /// Append each round's figures to this file, to split a long run into pieces (overload)
+    /// Append each round's metrics to this file, to split a long run into pieces (overload)
     #[arg(long, value_name = "FILE")]
     pub(crate) samples: Option<PathBuf>,
     /// An older `ordain`, which is measured in the same rounds (light, networks, overload, peers, saturation)
@@ -126,8 +126,8 @@ pub(crate) struct Found {
     pub(crate) waiting: &'static str,
     /// What bare sockets did in the same run.
     pub(crate) floor: Value,
-    /// Its own figures, by name.
-    pub(crate) figures: Map<String, Value>,
+    /// Its own results, by name.
+    pub(crate) metrics: Map<String, Value>,
 }
 
 /// A benchmark from its command line to its object on stdout. The same program also serves as a process of the floor
@@ -162,14 +162,14 @@ fn run(bench: &str, measure: Measure, args: &Args) -> Result<(), Failure> {
         "processor": processor(),
         "cores": std::thread::available_parallelism().map_or(0, std::num::NonZero::get),
         "date": output_of("date", &["-u", "+%Y-%m-%dT%H:%M:%SZ"]),
-        "neighbours_cores": machine.others().map(figures::round),
-        "stolen_cores": machine.stolen().map(figures::round),
+        "neighbours_cores": machine.others().map(metrics::round),
+        "stolen_cores": machine.stolen().map(metrics::round),
         "engine": found.engine,
         "waiting": found.waiting,
         "floor": found.floor,
     });
     if let Some(object) = object.as_object_mut() {
-        object.extend(found.figures);
+        object.extend(found.metrics);
     }
     let text = if args.json { object.to_string() } else { format!("{object:#}") };
     writeln!(io::stdout().lock(), "{text}")?;

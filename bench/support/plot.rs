@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 
 use ordain::stats::poisson_bounds::Share;
 
-/// One line: its name, and the rates found at each place of the horizontal axis.
+/// One line: its name, and the rates found at each position on the horizontal axis.
 pub(crate) struct Line {
     pub(crate) name: String,
     pub(crate) points: Vec<(f64, Share)>,
@@ -35,7 +35,7 @@ const COLOURS: [&str; 7] = ["#000000", "#0072b2", "#56b4e9", "#009e73", "#d55e00
 /// The drawing, as a file's text.
 pub(crate) fn svg(axes: &Axes, lines: &[Line]) -> String {
     let places = lines.iter().flat_map(|line| &line.points).map(|(at, _)| *at);
-    // Some room, since points stand side by side.
+    // A margin, since points stand side by side.
     let most = places.fold(1.0, f64::max) + 0.05;
     let x = |at: f64| LEFT + at / most * (RIGHT - LEFT);
     let y = |rate: f64| TOP - rate.log10().clamp(-f64::from(DECADES), 0.0) / f64::from(DECADES) * (BOTTOM - TOP);
@@ -67,7 +67,7 @@ pub(crate) fn svg(axes: &Axes, lines: &[Line]) -> String {
         axes.up
     ));
     for ((number, line), colour) in (0_u32..).zip(lines).zip(COLOURS.iter().cycle()) {
-        // Side by side, where several lines have a point at one place.
+        // Side by side, where several lines have a point at one position.
         let aside = f64::from(number) * 4.0 - 12.0;
         let shown = |share: &Share| if share.rate > 0.0 { share.rate } else { share.rate_max };
         let path: Vec<String> =

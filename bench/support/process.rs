@@ -14,7 +14,7 @@ use std::time::Duration;
 use ordain::engine::clock;
 use ordain::types::Span;
 
-use super::figures::count;
+use super::metrics::count;
 
 /// Ticks a second in `/proc`: part of the kernel's interface.
 const TICKS_PER_S: f64 = 100.0;
@@ -50,9 +50,9 @@ impl Process {
         self.0.try_wait().ok().flatten()
     }
 
-    /// Waits for the process to end, and kills it after `patience`.
-    pub(crate) fn wait(mut self, patience: Span) -> Option<ExitStatus> {
-        let until = clock::monotonic().plus(patience);
+    /// Waits for the process to end, and kills it after `timeout`.
+    pub(crate) fn wait(mut self, timeout: Span) -> Option<ExitStatus> {
+        let until = clock::monotonic().plus(timeout);
         while clock::monotonic() < until {
             if let Some(status) = self.ended() {
                 return Some(status);
@@ -76,9 +76,9 @@ impl Drop for Process {
     }
 }
 
-/// Waits until `done` returns true, for at most `patience`.
-pub(crate) fn wait_for(patience: Span, mut done: impl FnMut() -> bool) -> bool {
-    let until = clock::monotonic().plus(patience);
+/// Waits until `done` returns true, for at most `timeout`.
+pub(crate) fn wait_for(timeout: Span, mut done: impl FnMut() -> bool) -> bool {
+    let until = clock::monotonic().plus(timeout);
     while !done() {
         if clock::monotonic() >= until {
             return false;

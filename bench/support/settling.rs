@@ -8,7 +8,7 @@
 use ordain::types::Span;
 
 use super::crowd::{Asked, Fate};
-use super::figures::count;
+use super::metrics::count;
 
 /// The width of a window.
 const WINDOW: Span = Span::millis(5);
@@ -40,8 +40,8 @@ pub(crate) fn level<'a>(asked: impl IntoIterator<Item = &'a Asked>, from: Span, 
     took.sort_unstable();
     let seconds = count(to.get() - from.get()) / 1e9;
     let at = |percent: usize| {
-        let place = (took.len() * percent / 100).min(took.len().saturating_sub(1));
-        took.get(place).map_or(0.0, |took| count(took.get()) / 1e3)
+        let index = (took.len() * percent / 100).min(took.len().saturating_sub(1));
+        took.get(index).map_or(0.0, |took| count(took.get()) / 1e3)
     };
     Level {
         offered_per_s: f64::from(offered) / seconds,
@@ -53,7 +53,8 @@ pub(crate) fn level<'a>(asked: impl IntoIterator<Item = &'a Asked>, from: Span, 
     }
 }
 
-/// How long after `from` clients were served as at `level`, in milliseconds; the whole time until `to` if they never were.
+/// How long after `from` clients were served as at `level`, in milliseconds; the whole time until `to` if they never
+/// were.
 pub(crate) fn settled_ms(asked: &[Asked], from: Span, to: Span, level: &Level) -> f64 {
     let windows = usize::try_from((to.get() - from.get()) / WINDOW.get()).unwrap_or(0);
     let mut took: Vec<Vec<Span>> = vec![Vec::new(); windows];

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde_json::{Map, Value, json};
 
-use super::figures::Spread;
+use super::metrics::Spread;
 
 /// A lower or upper limit for a result.
 #[derive(Clone, Copy, Debug)]

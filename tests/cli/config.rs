@@ -98,7 +98,7 @@ fn init_refuses_what_cannot_be() {
 }
 
 #[test]
-fn check_tells_every_fault_with_file_line_range_and_mend() {
+fn check_tells_every_fault_with_file_line_range_and_fix() {
     let dir = cluster();
     let file = dir.path().join("d/ordain.toml");
     let text = fs::read_to_string(&file).unwrap();
@@ -258,7 +258,7 @@ fn check_looks_at_the_key() {
 }
 
 #[test]
-fn auth_none_is_said_aloud() {
+fn auth_none_is_warned_about() {
     let dir = cluster();
     let run = ordain(dir.path(), &["config", "check", "d/ordain.toml", "--set", "auth=none"]);
     assert_eq!((run.status, run.out.as_str()), (0, "d/ordain.toml: ok: 3 servers, auth none\n"));
@@ -480,15 +480,15 @@ fn values_that_are_not_allowed_are_answered_with_what_is() {
 }
 
 #[test]
-fn files_that_cannot_be_are_named_with_their_flag_and_a_mend() {
+fn files_that_cannot_be_are_named_with_their_flag_and_a_fix() {
     let dir = cluster();
     let load = ["load", "--config", "d/ordain.toml", "--rate", "10", "--duration", "1s"];
-    let mend = "no such file or directory; check the path, and make its directory first";
+    let fix = "no such file or directory; check the path, and make its directory first";
     for flag in ["--trace", "--hist"] {
-        refused(dir.path(), &[&load[..], &[flag, "none/x"]].concat(), 2, &[flag, "none/x: ", mend]);
+        refused(dir.path(), &[&load[..], &[flag, "none/x"]].concat(), 2, &[flag, "none/x: ", fix]);
     }
-    refused(dir.path(), &["demo", "--trace", "none/x"], 2, &["--trace none/x: ", mend]);
-    refused(dir.path(), &["keygen", "none/k"], 2, &["FILE none/k: ", mend]);
+    refused(dir.path(), &["demo", "--trace", "none/x"], 2, &["--trace none/x: ", fix]);
+    refused(dir.path(), &["keygen", "none/k"], 2, &["FILE none/k: ", fix]);
     refused(dir.path(), &["init", "d/ordain.toml/e"], 2, &["DIR d/ordain.toml/e: ", "choose another path"]);
     refused(dir.path(), &["verify", "none"], 2, &["TRACE none: ", "check the path"]);
     refused(dir.path(), &["verify", "d"], 2, &["TRACE d: is a directory"]);

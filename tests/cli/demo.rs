@@ -13,9 +13,9 @@ use ordain::types::Span;
 use serde_json::Value;
 
 /// How long anything may take.
-const PATIENCE: Span = Span::secs(40);
+const TIMEOUT: Span = Span::secs(40);
 
-/// A demonstration under way, and its servers; both are killed if a test fails.
+/// A running demo, and its servers; both are killed if a test fails.
 struct Demo {
     process: Child,
     servers: Vec<u32>,
@@ -44,7 +44,7 @@ impl Demo {
 
     /// Waits until no server is left.
     fn wait_for_servers(&mut self) {
-        let deadline = clock::monotonic().plus(PATIENCE);
+        let deadline = clock::monotonic().plus(TIMEOUT);
         while let Some(server) = self.servers.iter().find(|pid| is_running(**pid)) {
             assert!(clock::monotonic() < deadline, "server with pid {server} goes on without its demo");
             std::thread::park_timeout(Duration::from_millis(10));
@@ -114,9 +114,9 @@ fn crash(mode: &str) -> Value {
     let mut report = Value::Null;
     crate::retry::until_undisturbed(|| {
         report = crash_once(mode);
-        let figure = |name: &str| report[name].as_f64().unwrap();
-        let is_felt = figure("stall_ms") > 0.0 && figure("stall_killed_ms") > 0.0;
-        (is_felt && figure("ordered") > 0.8 * figure("offered"), report.to_string())
+        let number = |name: &str| report[name].as_f64().unwrap();
+        let is_felt = number("stall_ms") > 0.0 && number("stall_killed_ms") > 0.0;
+        (is_felt && number("ordered") > 0.8 * number("offered"), report.to_string())
     });
     report
 }

@@ -374,7 +374,7 @@ fn stderr(output: &Output) -> String {
 }
 
 #[test]
-fn blocking_client_orders_again_and_again_and_tells_one_place() {
+fn blocking_client_orders_again_and_again_and_gets_one_place() {
     StandIn::new(Manners::default()).during(|stand_in| {
         let mut client = Client::connect(stand_in.cluster(), Options::default()).unwrap();
         let ids = [NodeId::new(7), NodeId::new(9)];
@@ -434,7 +434,7 @@ fn three_hundred(client: &mut Client) -> Vec<Vec<Done>> {
 }
 
 #[test]
-fn places_that_are_not_certain_are_held_back() {
+fn provisional_places_are_withheld() {
     guessing().during(|stand_in| {
         let mut client = Client::connect(stand_in.cluster(), Options::default()).unwrap();
         let told = three_hundred(&mut client);
@@ -452,7 +452,7 @@ fn places_that_are_not_certain_are_held_back() {
 }
 
 #[test]
-fn places_that_are_not_certain_are_passed_on_if_asked_for_and_settled_once() {
+fn provisional_places_are_passed_on_if_asked_for_and_settled_once() {
     guessing().during(|stand_in| {
         let options = Options { provisional: Provisional::PassOn, in_flight_max: 300, ..Options::default() };
         let mut client = Client::connect(stand_in.cluster(), options).unwrap();
@@ -518,7 +518,7 @@ fn load_counts_provisional_answers_and_its_trace_has_the_certain_ones() {
 }
 
 #[test]
-fn nobody_there_is_said_in_time() {
+fn unreachable_servers_are_reported_in_time() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let stand_in = StandIn::new(Manners::default());
     let cluster = Cluster { servers: vec![silent.local_addr().unwrap()], ..stand_in.cluster() };
@@ -709,7 +709,7 @@ fn search_reports_its_best_step() {
 }
 
 #[test]
-fn missed_target_is_told_with_what_was_measured() {
+fn missed_target_is_reported_with_what_was_measured() {
     StandIn::new(Manners::default()).during(|stand_in| {
         let flags = ["load", "--rate", "500", "--duration", "300ms", "--warmup", "0s", "--target-p99", "1us"];
         let output = stand_in.ordain(&flags);

@@ -16,7 +16,7 @@ fn tx(number: u64) -> TxId {
     TxId::new(u128::from(number).to_be_bytes())
 }
 
-fn patient() -> Options {
+fn long_timeout() -> Options {
     Options { timeout: Span::secs(30), ..Options::default() }
 }
 
@@ -46,7 +46,7 @@ fn poll_and_drop<T>(future: impl Future<Output = T>) -> Poll<T> {
 #[test]
 fn more_tasks_than_fit_in_flight_each_get_their_own_places() {
     let local = LocalCluster::start(3).unwrap();
-    let client = AsyncClient::open(cluster(&local), Options { in_flight_max: 8, ..patient() }).unwrap();
+    let client = AsyncClient::open(cluster(&local), Options { in_flight_max: 8, ..long_timeout() }).unwrap();
     let ask = async |client: AsyncClient, task: u64| {
         let mut orders = Vec::new();
         for number in 20 * task..20 * (task + 1) {
@@ -75,7 +75,7 @@ fn more_tasks_than_fit_in_flight_each_get_their_own_places() {
 #[test]
 fn dropped_call_and_bad_call_leave_the_client_working_and_no_second_place() {
     let local = LocalCluster::start(1).unwrap();
-    let client = AsyncClient::open(cluster(&local), patient()).unwrap();
+    let client = AsyncClient::open(cluster(&local), long_timeout()).unwrap();
     drop(poll_and_drop(client.order(tx(1), &NODES, 0)));
     run(async move {
         let bad = client.order(tx(9), &[], 0).await;
@@ -89,14 +89,14 @@ fn dropped_call_and_bad_call_leave_the_client_working_and_no_second_place() {
 #[test]
 fn call_ends_when_no_server_answers() {
     let (_socket, cluster) = silent();
-    let client = AsyncClient::open(cluster, Options { timeout: Span::millis(50), ..patient() }).unwrap();
+    let client = AsyncClient::open(cluster, Options { timeout: Span::millis(50), ..long_timeout() }).unwrap();
     run(async move { assert!(matches!(client.order(tx(1), &NODES, 0).await, Err(OrderError::Unreachable))) });
 }
 
 #[test]
 fn call_ends_when_the_servers_have_gone() {
     let local = LocalCluster::start(1).unwrap();
-    let client = AsyncClient::open(cluster(&local), Options { timeout: Span::millis(500), ..patient() }).unwrap();
+    let client = AsyncClient::open(cluster(&local), Options { timeout: Span::millis(500), ..long_timeout() }).unwrap();
     run(async move {
         // The timeout is short for the sake of the second call, and may pass before the server has begun.
         while let Err(error) = client.order(tx(1), &NODES, 0).await {
@@ -110,7 +110,7 @@ fn call_ends_when_the_servers_have_gone() {
 #[test]
 fn calls_beyond_the_queue_are_refused_at_once_and_counted() {
     let (_socket, cluster) = silent();
-    let options = Options { in_flight_max: 4, timeout: Span::secs(3_600), ..patient() };
+    let options = Options { in_flight_max: 4, timeout: Span::secs(3_600), ..long_timeout() };
     let client = AsyncClient::open(cluster, options).unwrap();
     let calls = (0..20).map(|number| poll_and_drop(client.order(tx(number), &NODES, 0)));
     let refused = calls.filter(|call| matches!(call, Poll::Ready(Err(OrderError::Submit(SubmitError::Full))))).count();
@@ -121,7 +121,7 @@ fn calls_beyond_the_queue_are_refused_at_once_and_counted() {
 #[test]
 fn last_clone_ends_the_thread_which_frees_the_port() {
     let (socket, cluster) = silent();
-    let client = AsyncClient::open(cluster, patient()).unwrap();
+    let client = AsyncClient::open(cluster, long_timeout()).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     let (_, address) = socket.recv_from(&mut [0; 8]).unwrap();
     drop(client.clone());
@@ -137,7 +137,7 @@ fn last_clone_ends_the_thread_which_frees_the_port() {
 #[test]
 fn async_client_orders_in_another_instance_only_once_it_is_accepted() {
     let local = LocalCluster::start(1).unwrap();
-    let client = AsyncClient::open(cluster(&local), Options { instance: Instance::new(77), ..patient() }).unwrap();
+    let client = AsyncClient::open(cluster(&local), Options { instance: Instance::new(77), ..long_timeout() }).unwrap();
     run(async move {
         let Err(OrderError::InstanceChanged(to)) = client.order(tx(1), &NODES, 0).await else { panic!("not 77") };
         assert!(client.instance() == to && client.accept_instance(to));
@@ -149,7 +149,7 @@ fn async_client_orders_in_another_instance_only_once_it_is_accepted() {
 fn place_reaches_the_gates_with_its_deepest_history_although_one_participant_is_down() {
     let local = LocalCluster::start(1).unwrap();
     let identity = local.identity("bank-3").unwrap();
-    let mut client = Client::connect(cluster(&local), patient()).unwrap();
+    let mut client = Client::connect(cluster(&local), long_timeout()).unwrap();
     let places: Vec<_> = (1..=17).map(|number| client.order(tx(number), &NODES, 16).unwrap()).collect();
     let mut served = Vec::new();
     let sent = places[16].forward(&identity, |id, bytes| {

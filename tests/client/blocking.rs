@@ -17,7 +17,7 @@ use ordain::types::{Instance, NodeId, ServerId, Span, TxId};
 use crate::retry::until_undisturbed;
 
 /// The longest anything may take on a loaded machine.
-const PATIENCE: Span = Span::secs(20);
+const TIMEOUT: Span = Span::secs(20);
 
 fn tx(number: u64) -> TxId {
     TxId::new(u128::from(number).to_be_bytes())
@@ -31,13 +31,13 @@ fn cluster(local: &LocalCluster) -> Cluster {
     Cluster::new(local.addresses(), &local.identity("bank-3").unwrap())
 }
 
-fn patient() -> Options {
-    Options { timeout: PATIENCE, ..Options::default() }
+fn long_timeout() -> Options {
+    Options { timeout: TIMEOUT, ..Options::default() }
 }
 
 /// Submits a request as soon as the servers take it: flow control may hold any burst back.
 fn submit(client: &mut Client, ask: &Ask<'_>) {
-    let deadline = clock::monotonic().plus(PATIENCE);
+    let deadline = clock::monotonic().plus(TIMEOUT);
     while let Err(error) = client.try_submit(ask) {
         assert!(error == SubmitError::Full && clock::monotonic() < deadline, "{error}");
         std::thread::park_timeout(Duration::from_millis(1));
@@ -47,7 +47,7 @@ fn submit(client: &mut Client, ask: &Ask<'_>) {
 
 /// Waits for `count` results and takes them.
 fn take(client: &mut Client, count: usize) -> Vec<Done> {
-    let deadline = clock::monotonic().plus(PATIENCE);
+    let deadline = clock::monotonic().plus(TIMEOUT);
     let mut taken = Vec::new();
     while taken.len() < count {
         assert!(clock::monotonic() < deadline, "{} of {count} ended", taken.len());
@@ -81,9 +81,9 @@ fn assert_dense(done: &[Done]) {
 fn thousands_in_flight_over_many_sessions_are_each_ordered_once() {
     until_undisturbed(|| {
         let local = LocalCluster::start(3).unwrap();
-        let mut client = Client::connect(cluster(&local), Options { in_flight_max: 6_000, ..patient() }).unwrap();
+        let mut client = Client::connect(cluster(&local), Options { in_flight_max: 6_000, ..long_timeout() }).unwrap();
         let (mut submitted, mut most, mut done) = (0_u64, 0, Vec::new());
-        let deadline = clock::monotonic().plus(PATIENCE);
+        let deadline = clock::monotonic().plus(TIMEOUT);
         while done.len() < 20_000 {
             assert!(clock::monotonic() < deadline, "{} of 20000 ended", done.len());
             let ids = nodes(&[1, 2 + u32::try_from(submitted % 50).unwrap()]);
@@ -109,18 +109,18 @@ fn thousands_in_flight_over_many_sessions_are_each_ordered_once() {
 #[test]
 fn backpressure_counts_what_is_in_flight_and_what_was_not_taken() {
     let local = LocalCluster::start(1).unwrap();
-    let mut client = Client::connect(cluster(&local), Options { in_flight_max: 40, ..patient() }).unwrap();
+    let mut client = Client::connect(cluster(&local), Options { in_flight_max: 40, ..long_timeout() }).unwrap();
     let ids = nodes(&[1]);
     let ask = |number| Ask { tx: tx(number), participants: &ids, depth: 0, user: number };
     (0..40).for_each(|number| submit(&mut client, &ask(number)));
     assert_eq!(client.try_submit(&ask(40)), Err(SubmitError::Full));
-    let deadline = clock::monotonic().plus(PATIENCE);
+    let deadline = clock::monotonic().plus(TIMEOUT);
     while client.in_flight() > 0 {
         assert!(clock::monotonic() < deadline);
         client.drive().unwrap();
         std::thread::park_timeout(Duration::from_millis(1));
     }
-    assert_eq!(client.poll(PATIENCE).unwrap(), 40, "with results there it does not wait");
+    assert_eq!(client.poll(TIMEOUT).unwrap(), 40, "with results there it does not wait");
     assert_eq!(client.try_submit(&ask(40)), Err(SubmitError::Full));
     assert!(client.next().is_some());
     submit(&mut client, &ask(41));
@@ -132,13 +132,13 @@ fn backpressure_counts_what_is_in_flight_and_what_was_not_taken() {
 #[test]
 fn loop_of_poll_2_drives_two_clients() {
     let local = LocalCluster::start(3).unwrap();
-    let mut clients = [1, 2].map(|_| Client::open(cluster(&local), patient()).unwrap());
+    let mut clients = [1, 2].map(|_| Client::open(cluster(&local), long_timeout()).unwrap());
     let ids = nodes(&[5, 6]);
     let (mut submitted, mut done) = ([0_u64, 10_000], Vec::new());
-    let deadline = clock::monotonic().plus(PATIENCE);
+    let deadline = clock::monotonic().plus(TIMEOUT);
     loop {
         assert!(clock::monotonic() < deadline, "{} ended", done.len());
-        let mut sleep = PATIENCE.get();
+        let mut sleep = TIMEOUT.get();
         for (client, next) in clients.iter_mut().zip(&mut submitted) {
             // A few at a time, so that there are many turns.
             for _ in 0..7 {
@@ -166,7 +166,7 @@ fn loop_of_poll_2_drives_two_clients() {
     assert_dense(&done);
 }
 
-/// A Tx host died with requests in flight, and asks again with the same ids after its restart.
+/// A Tx host died with requests in flight, and retries with the same ids after its restart.
 #[test]
 fn restarted_tx_host_gets_the_same_places_for_the_same_ids() {
     let local = LocalCluster::start(3).unwrap();
@@ -176,13 +176,13 @@ fn restarted_tx_host_gets_the_same_places_for_the_same_ids() {
             submit(client, &Ask { tx: tx(number), participants: &ids, depth: 3, user: number });
         }
     };
-    let mut first = Client::connect(cluster(&local), patient()).unwrap();
+    let mut first = Client::connect(cluster(&local), long_timeout()).unwrap();
     submit_all(&mut first);
     // It sends, hears one answer at least, and is gone.
-    first.poll(PATIENCE).unwrap();
+    first.poll(TIMEOUT).unwrap();
     let heard = first.next().unwrap();
     drop(first);
-    let mut second = Client::connect(cluster(&local), patient()).unwrap();
+    let mut second = Client::connect(cluster(&local), long_timeout()).unwrap();
     submit_all(&mut second);
     let done = take(&mut second, 300);
     assert_dense(&done);
@@ -199,13 +199,13 @@ fn restarted_tx_host_gets_the_same_places_for_the_same_ids() {
 #[test]
 fn another_instance_is_an_explicit_error_until_it_is_accepted() {
     let local = LocalCluster::start(1).unwrap();
-    let options = Options { instance: Instance::new(77), ..patient() };
+    let options = Options { instance: Instance::new(77), ..long_timeout() };
     let Err(OrderError::InstanceChanged(to)) = Client::connect(cluster(&local), options) else {
         panic!("the cluster is not instance 77");
     };
     let mut client = Client::open(cluster(&local), options).unwrap();
     let ids = nodes(&[1]);
-    let deadline = clock::monotonic().plus(PATIENCE);
+    let deadline = clock::monotonic().plus(TIMEOUT);
     while client.instance() != to {
         assert!(clock::monotonic() < deadline);
         client.poll(Span::millis(20)).unwrap();
@@ -215,7 +215,7 @@ fn another_instance_is_an_explicit_error_until_it_is_accepted() {
     assert!(matches!(client.order(tx(1), &ids, 0), Err(OrderError::InstanceChanged(now)) if now == to));
     assert!(!client.accept_instance(Instance::new(78)) && client.accept_instance(to));
     assert_eq!(client.order(tx(1), &ids, 0).unwrap().order.get(), 1);
-    assert!(Client::connect(cluster(&local), Options { instance: to, ..patient() }).is_ok());
+    assert!(Client::connect(cluster(&local), Options { instance: to, ..long_timeout() }).is_ok());
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn impossible_clients_are_refused_by_name() {
         let error = Client::open(good.clone(), options).unwrap_err();
         assert!(matches!(error, OpenError::Limit { .. }) && error.to_string().contains("allowed: "), "{error}");
     }
-    let mut client = Client::connect(good, Options { participants_max: 2, ..patient() }).unwrap();
+    let mut client = Client::connect(good, Options { participants_max: 2, ..long_timeout() }).unwrap();
     let error = client.order(tx(1), &nodes(&[1, 2, 3]), 0).unwrap_err();
     assert!(matches!(error, OrderError::Submit(SubmitError::Participants { got: 3, most: 2 })), "{error}");
 }
@@ -351,15 +351,15 @@ fn hostile_datagrams_change_nothing_but_counters() {
     let network = Network::before(&local);
     (0..3).for_each(|relay| network.behave(relay, HOSTILE));
     network.during(|network| {
-        let mut client = Client::connect(network.cluster(&local), patient()).unwrap();
-        let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let mut client = Client::connect(network.cluster(&local), long_timeout()).unwrap();
+        let outsider = UdpSocket::bind("127.0.0.1:0").unwrap();
         let port = client_port(&client);
         let ids = nodes(&[1, 2]);
         let mut done = Vec::new();
         for round in 0..20 {
             for number in round * 50..(round + 1) * 50 {
                 submit(&mut client, &Ask { tx: tx(number), participants: &ids, depth: 4, user: number });
-                stranger.send_to(&[7; 1_472], ("127.0.0.1", port)).unwrap();
+                outsider.send_to(&[7; 1_472], ("127.0.0.1", port)).unwrap();
             }
             done.extend(take(&mut client, 50));
         }
@@ -391,7 +391,7 @@ fn silent_server_is_noticed_and_its_requests_ask_another_with_the_same_number() 
         network.during(|network| {
             let nearest = Choice::Server(ServerId::from_index(0).unwrap());
             let mut client =
-                Client::connect(network.cluster(&local), Options { choice: nearest, ..patient() }).unwrap();
+                Client::connect(network.cluster(&local), Options { choice: nearest, ..long_timeout() }).unwrap();
             let ids = nodes(&[1]);
             // So that it knows how long answers take.
             (1..=50).for_each(|order| assert_eq!(client.order(tx(order), &ids, 0).unwrap().order.get(), order));
@@ -413,7 +413,7 @@ fn silent_server_is_noticed_and_its_requests_ask_another_with_the_same_number() 
             assert!(counters.noticed >= 1 && counters.notice_longest >= Span::millis(5), "{counters:?}");
             // Once it is heard again, it is asked first again.
             network.behave(0, HONEST);
-            let deadline = clock::monotonic().plus(PATIENCE);
+            let deadline = clock::monotonic().plus(TIMEOUT);
             for number in 61.. {
                 assert!(clock::monotonic() < deadline);
                 client.order(tx(number), &ids, 0).unwrap();
@@ -432,7 +432,7 @@ fn server_that_moved_is_found_by_its_name() {
     let local = LocalCluster::start(1).unwrap();
     let nobody = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let identity = local.identity("tx-host").unwrap();
-    let mut client = Client::open(Cluster::new(vec![nobody], &identity), patient()).unwrap();
+    let mut client = Client::open(Cluster::new(vec![nobody], &identity), long_timeout()).unwrap();
     client.follow_names([("127.0.0.1".to_owned(), local.addresses()[0].port())]);
     assert_eq!(client.order(tx(1), &nodes(&[1]), 0).unwrap().order.get(), 1);
 }
@@ -454,7 +454,7 @@ fn deadline_is_undecided_and_asking_again_decides() {
         client.give_up(handle);
         assert!(matches!(client.next(), Some(Done { user: 9, result: Err(OrderError::Deadline(None)), .. })));
         network.behave(0, HONEST);
-        let deadline = clock::monotonic().plus(PATIENCE);
+        let deadline = clock::monotonic().plus(TIMEOUT);
         let place = loop {
             assert!(clock::monotonic() < deadline);
             match client.order(tx(1), &nodes(&[1]), 0) {
@@ -462,7 +462,7 @@ fn deadline_is_undecided_and_asking_again_decides() {
                 Err(error) => assert!(error.is_undecided(), "{error}"),
             }
         };
-        let mut other = Client::connect(cluster(&local), patient()).unwrap();
+        let mut other = Client::connect(cluster(&local), long_timeout()).unwrap();
         assert_eq!(other.order(tx(1), &nodes(&[1]), 0).unwrap(), place);
     });
 }

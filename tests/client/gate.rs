@@ -255,7 +255,7 @@ proptest! {
     /// One false response about any remembered place stops the gate, whether it comes before or after the true one.
     /// Nothing is released after that.
     #[test]
-    fn every_false_telling_is_noticed(at in 1_u64..=40, kind in 0..4, order in prop::collection::vec(0_u64..1_000, 40)) {
+    fn every_false_response_is_noticed(at in 1_u64..=40, kind in 0..4, order in prop::collection::vec(0_u64..1_000, 40)) {
         let mut gate = Participant::new(ME, WINDOW);
         let mut numbers: Vec<u64> = (1..=40).collect();
         numbers.sort_by_key(|number| order[usize::try_from(*number - 1).unwrap_or(0)]);
@@ -265,8 +265,8 @@ proptest! {
         prop_assert_eq!(released(&mut gate).len(), 40);
         let mut lie = response(41, 0);
         match kind {
-            // Another transaction at a place; another order number for a transaction; a place for another's transaction;
-            // an order number below what precedes it.
+            // Another transaction at a place; another order number for a transaction; a place for another's
+            // transaction; an order number below what precedes it.
             0 => lie.place = Place { tx: tx(1_000), ..place(at) },
             1 => lie.place = Place { order: OrderNo::new(10 * at + 1), ..place(at) },
             2 => lie.place = Place { tx: tx(at), ..place(41) },
@@ -316,8 +316,8 @@ fn far_ahead_is_refused_and_taken_once_the_gate_has_come_nearer() {
     gate.offer(&response(window + 1, 0)).expect("now within");
 }
 
-/// Order numbers rise along the sequence: a place is compared with the nearest known ones, however far away, so that nothing
-/// that contradicts them is released first.
+/// Order numbers rise along the sequence: a place is compared with the nearest known ones, however far away, so that
+/// nothing that contradicts them is released first.
 #[test]
 fn order_number_that_falls_across_a_gap_stops_the_gate_before_the_release() {
     let told = |number, order| {
@@ -363,7 +363,7 @@ fn impossible_responses_are_refused_whole() {
 }
 
 #[test]
-fn past_retention_is_said_and_a_late_response_still_helps() {
+fn past_retention_is_reported_and_a_late_response_still_helps() {
     let mut gate = Participant::resume(ME, WINDOW, INSTANCE, seq(4));
     assert_eq!(gate.retained_from(seq(5)), Ok(()));
     let error = gate.retained_from(seq(9)).unwrap_err();

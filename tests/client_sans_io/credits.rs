@@ -1,4 +1,4 @@
-//! A client keeps to its grants, retries a slow request at the same server, leaves a silent server, and ends its
+//! A client keeps to its credits, retries a slow request at the same server, leaves a silent server, and ends its
 //! sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,13 +7,13 @@ use ordain::client::sans_io::{Choice, Config, SubmitError};
 use ordain::types::{Refusal, ServerId, Span};
 use ordain::wire::Notice;
 
-use super::fake_cluster::{Ended, Rig, Seen, place};
+use super::fake_cluster::{Ended, Rig, Seen, server_id};
 
 fn grant(grant: u16) -> Notice {
     Notice { grant, ends_sessions: true }
 }
 
-/// Configures a client that uses all servers in turn, up to their grants.
+/// Configures a client that uses all servers in turn, up to their credits.
 fn many(config: &mut Config) {
     (config.choice, config.sessions, config.in_flight_max) = (Choice::Spread, 30, 1_920);
 }
@@ -53,7 +53,7 @@ fn submit_to_all(rig: &mut Rig) -> Vec<Seen> {
 }
 
 #[test]
-fn requests_fill_what_every_server_grants_and_the_next_is_told_to_wait() {
+fn requests_use_every_servers_credit_and_the_next_meets_backpressure() {
     let mut rig = Rig::open_with(grant(10), many);
     assert_eq!(rig.machine.held_back(), None);
     let seen = fill(&mut rig);
@@ -94,26 +94,26 @@ fn large_answers_in_flight_fit_the_socket_and_small_ones_are_not_counted() {
 }
 
 #[test]
-fn own_limit_is_no_grant() {
+fn own_limit_is_no_credit() {
     let mut rig = Rig::open_with(grant(Notice::FREELY), |config| config.sessions = 1);
     assert_eq!(fill(&mut rig).len(), 64);
     assert_eq!(rig.machine.held_back(), None);
 }
 
 #[test]
-fn grants_are_followed_down_and_up() {
+fn credits_are_followed_down_and_up() {
     let mut rig = Rig::open_with(grant(100), many);
-    let mut under_way = fill(&mut rig);
-    assert_eq!(under_way.len(), 300);
+    let mut in_flight = fill(&mut rig);
+    assert_eq!(in_flight.len(), 300);
     let mut order = 0;
     for (granted, want) in [(20, 60), (5, 15), (200, 600)] {
         rig.notice = grant(granted);
-        for seen in std::mem::take(&mut under_way) {
+        for seen in std::mem::take(&mut in_flight) {
             order += 1;
             rig.answer(seen.server, &seen, order);
         }
-        under_way = fill(&mut rig);
-        assert_eq!((under_way.len(), rig.machine.in_flight()), (want, want), "{granted} granted");
+        in_flight = fill(&mut rig);
+        assert_eq!((in_flight.len(), rig.machine.in_flight()), (want, want), "{granted} granted");
     }
 }
 
@@ -121,7 +121,7 @@ fn grants_are_followed_down_and_up() {
 fn light_load_never_waits() {
     let mut rig = Rig::open_with(grant(1), many);
     for order in 1..=1_000 {
-        let user = rig.submit_with(&[1], 0).expect("nothing is under way");
+        let user = rig.submit_with(&[1], 0).expect("nothing is in flight");
         let seen = rig.seen().remove(0);
         rig.pass(Span::micros(100));
         rig.answer(seen.server, &seen, order);
@@ -131,14 +131,14 @@ fn light_load_never_waits() {
 
 /// The server was overloaded when it was last heard, long ago.
 #[test]
-fn old_grant_holds_nobody_back() {
+fn stale_credit_causes_no_backpressure() {
     let mut rig = Rig::open_with(grant(2), many);
     rig.pass(Span::millis(100));
     assert_eq!(count(&fill(&mut rig)), BTreeMap::from([(1, 64), (2, 64), (3, 64)]));
 }
 
 #[test]
-fn servers_that_grant_nothing_are_served_as_ever() {
+fn servers_that_send_no_credit_set_no_limit() {
     let mut rig = Rig::open(many);
     let seen = fill(&mut rig);
     assert_eq!((seen.len(), rig.machine.held_back()), (1_920, None));
@@ -149,7 +149,7 @@ fn servers_that_grant_nothing_are_served_as_ever() {
 
 /// Others of the same principal use the share too.
 #[test]
-fn refused_client_sends_less_and_asks_again_when_it_was_advised_to() {
+fn refused_client_sends_less_and_retries_when_it_was_advised_to() {
     let mut rig = Rig::open_with(grant(100), |config| {
         (config.sessions, config.in_flight_max, config.servers, config.insist) = (30, 1_920, 1, true);
     });
@@ -157,19 +157,19 @@ fn refused_client_sends_less_and_asks_again_when_it_was_advised_to() {
     assert_eq!(seen.len(), 100);
     seen[10..].iter().for_each(|seen| rig.refuse(seen, Refusal::Overloaded, false, 5_000));
     assert!(rig.notes.ended.is_empty());
-    assert!(fill(&mut rig).is_empty(), "ten are under way: that is its own limit now");
+    assert!(fill(&mut rig).is_empty(), "ten are in flight: that is its own limit now");
     rig.pass(Span::micros(4_999));
     assert!(rig.seen().is_empty(), "sooner than advised");
     // Each answer makes room for two: those that were refused come first.
     rig.pass(Span::micros(2_501));
-    (1..=10).for_each(|order| rig.answer(place(1), &seen[usize::try_from(order).unwrap() - 1], order));
+    (1..=10).for_each(|order| rig.answer(server_id(1), &seen[usize::try_from(order).unwrap() - 1], order));
     rig.pass(Span::default());
     let again = rig.seen();
     assert!(again.len() == 20 && again.iter().all(|seen| seen.retry), "{}", again.len());
 }
 
 #[test]
-fn refused_client_with_nothing_under_way_waits_as_advised() {
+fn refused_client_with_nothing_in_flight_waits_as_advised() {
     let mut rig = Rig::open_with(grant(1), |config| config.servers = 1);
     rig.submit();
     let seen = rig.seen().remove(0);
@@ -184,7 +184,7 @@ fn refused_client_with_nothing_under_way_waits_as_advised() {
 
 /// A retry at the same server is merged with the first attempt; at another it would add an entry for all servers.
 #[test]
-fn slow_answer_is_asked_for_again_at_the_same_server_while_that_one_lives() {
+fn slow_answer_is_retried_at_the_same_server_while_that_one_lives() {
     let mut rig = Rig::open_with(grant(Notice::FREELY), |config| config.in_flight_max = 64);
     order(&mut rig, 50);
     rig.submit();
@@ -195,7 +195,7 @@ fn slow_answer_is_asked_for_again_at_the_same_server_while_that_one_lives() {
         let mut seen = rig.seen();
         asked.extend(seen.extract_if(.., |seen| seen.retry));
         rig.pass(Span::micros(500));
-        rig.answer(place(1), &seen[0], number);
+        rig.answer(server_id(1), &seen[0], number);
         rig.pass(Span::default());
     }
     asked.extend(rig.seen());
@@ -205,7 +205,7 @@ fn slow_answer_is_asked_for_again_at_the_same_server_while_that_one_lives() {
 
 /// Its server answers everybody else: perhaps it cannot answer this one.
 #[test]
-fn another_server_is_asked_after_several_attempts_in_vain() {
+fn another_server_is_asked_after_several_failed_attempts() {
     let mut rig = Rig::open_with(grant(Notice::FREELY), |config| config.sessions = 9);
     order(&mut rig, 50);
     rig.submit();
@@ -216,7 +216,7 @@ fn another_server_is_asked_after_several_attempts_in_vain() {
         let mut seen = rig.seen();
         asked.extend(seen.extract_if(.., |seen| seen.tx == slow.tx).map(|seen| seen.server.id()));
         rig.pass(Span::micros(500));
-        rig.answer(place(1), &seen[0], number);
+        rig.answer(server_id(1), &seen[0], number);
     }
     assert_eq!(asked[..4], [1, 1, 1, 2]);
 }
@@ -253,26 +253,26 @@ fn requests_of_a_silent_server_move_at_once() {
         (config.sessions, config.in_flight_max) = (30, 1_920);
     });
     order(&mut rig, 50);
-    let notice = rig.machine.peer(place(1)).notice;
+    let notice = rig.machine.peer(server_id(1)).notice;
     assert_eq!(notice, Span::millis(5));
     (0..200).for_each(|_| assert!(rig.submit_with(&[1], 0).is_ok()));
     let lost = rig.seen();
     rig.pass(Span::millis(1));
-    rig.answer(place(1), &lost[0], 51);
+    rig.answer(server_id(1), &lost[0], 51);
     (0..200).for_each(|_| assert!(rig.submit_with(&[1], 0).is_ok()));
     assert_eq!(rig.seen().len(), 200);
     rig.pass(Span::new(notice.get() - 1));
     let early = rig.seen();
-    assert!(early.iter().all(|seen| seen.server == place(1)));
+    assert!(early.iter().all(|seen| seen.server == server_id(1)));
     rig.pass(Span::new(1));
     let moved = rig.seen();
     assert_eq!(count(&moved), BTreeMap::from([(2, 399)]));
-    assert!(rig.machine.peer(place(1)).silent);
+    assert!(rig.machine.peer(server_id(1)).silent);
 }
 
 /// Nobody answers for a while, as when a server died and the others find out: asking elsewhere would help nobody.
 #[test]
-fn stall_of_all_servers_makes_few_copies_elsewhere() {
+fn stall_of_all_servers_makes_few_retries_elsewhere() {
     let mut rig = Rig::open_with(grant(Notice::FREELY), many);
     order(&mut rig, 60);
     let sent = submit_to_all(&mut rig);
@@ -282,7 +282,7 @@ fn stall_of_all_servers_makes_few_copies_elsewhere() {
         copies.extend(rig.seen());
     }
     assert!(copies.len() < 30, "{} copies", copies.len());
-    // They speak again, one after the other, and answer what they have.
+    // They come back, one after the other, and answer what they have.
     for (number, seen) in (61..).zip(&sent) {
         rig.answer(seen.server, seen, number);
         if number % 100 == 0 {
@@ -297,7 +297,7 @@ fn stall_of_all_servers_makes_few_copies_elsewhere() {
 
 /// The network lost all that was in flight: once the servers are heard again, everything is asked for soon.
 #[test]
-fn requests_lost_in_an_outage_are_asked_for_soon_after_it() {
+fn requests_lost_in_an_outage_are_retried_soon_after_it() {
     let mut rig = Rig::open_with(grant(Notice::FREELY), many);
     order(&mut rig, 60);
     submit_to_all(&mut rig);

@@ -1,4 +1,4 @@
-//! A test rig: the client's machine and a scripted cluster that speaks the wire protocol.
+//! A test rig: the sans-I/O client and a scripted cluster that speaks the wire protocol.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use ordain::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice, Opened, ope
 pub(crate) const PAYLOAD: usize = 1472;
 pub(crate) const INSTANCE: Instance = Instance::new(0xabc);
 
-pub(crate) fn place(id: usize) -> ServerId {
+pub(crate) fn server_id(id: usize) -> ServerId {
     ServerId::from_index(id - 1).unwrap()
 }
 
@@ -75,7 +75,7 @@ pub(crate) struct Rig {
     /// The last order number, if the servers are of a build that tells it.
     pub(crate) last: Option<u64>,
     pub(crate) now: LocalTime,
-    /// Datagrams the machine sent and nobody looked at yet.
+    /// Datagrams that the client sent and the test has not read yet.
     pub(crate) sent: Vec<(ServerId, Vec<u8>)>,
     /// Sessions for which the client sent END.
     pub(crate) over: Vec<(ServerId, SessionId)>,
@@ -89,7 +89,7 @@ impl Rig {
         let key = ClusterKey::from_bytes([7; 32]);
         let principal = ordain::wire::auth::principal_id("local").unwrap();
         let mut config = Config::new(3, "local".to_owned(), key.principal(principal), 1);
-        (config.choice, config.instance) = (Choice::Server(place(1)), INSTANCE);
+        (config.choice, config.instance) = (Choice::Server(server_id(1)), INSTANCE);
         change(&mut config);
         Self {
             machine: Machine::new(config).unwrap(),
@@ -164,7 +164,7 @@ impl Rig {
     }
 
     /// Submits a request that its first server does not answer; returns both attempts.
-    pub(crate) fn submit_in_vain(&mut self) -> (u64, Seen, Seen) {
+    pub(crate) fn submit_unanswered(&mut self) -> (u64, Seen, Seen) {
         let user = self.submit();
         let first = self.seen().remove(0);
         self.pass(Span::millis(50));
@@ -208,7 +208,7 @@ impl Rig {
         requests
     }
 
-    /// Everything sent since the last look.
+    /// Everything sent since the last call.
     pub(crate) fn seen(&mut self) -> Vec<Seen> {
         self.flush();
         self.serve_opens()

@@ -5,7 +5,7 @@ use ordain::client::sans_io::{Ask, Machine, SubmitError};
 use ordain::types::{Instance, NodeId, OrderNo, Refusal, RequestNo, SessionId, Span};
 use ordain::wire::client::Refused;
 
-use super::fake_cluster::{Ended, INSTANCE, Rig, place, tx};
+use super::fake_cluster::{Ended, INSTANCE, Rig, server_id, tx};
 
 /// A client whose servers have given 500 numbers, and say so.
 fn told() -> Rig {
@@ -29,7 +29,7 @@ fn a_request_keeps_the_number_of_its_first_attempt_and_later_ones_name_newer_one
     let _both = [rig.submit(), rig.submit()];
     let seen = rig.seen();
     assert_eq!([seen[0].since, seen[1].since], [Some(500); 2]);
-    rig.answer(place(1), &seen[1], 700);
+    rig.answer(server_id(1), &seen[1], 700);
     rig.pass(Span::millis(20));
     rig.submit();
     submit_with(&mut rig.machine, rig.now, RetryToken::new(INSTANCE, OrderNo::new(3))).unwrap();
@@ -39,13 +39,13 @@ fn a_request_keeps_the_number_of_its_first_attempt_and_later_ones_name_newer_one
 }
 
 #[test]
-fn an_idle_client_first_asks_all_servers_for_a_number_and_asks_again_if_that_is_lost() {
+fn an_idle_client_first_asks_all_servers_for_a_number_and_retries_if_that_is_lost() {
     let mut rig = told();
     rig.pass(Span::secs(3_600));
     rig.last = Some(9_000_000);
     let _both = [rig.submit(), rig.submit()];
     rig.flush();
-    assert_eq!(rig.sent.drain(..).map(|(server, _)| server).collect::<Vec<_>>(), [1, 2, 3].map(place));
+    assert_eq!(rig.sent.drain(..).map(|(server, _)| server).collect::<Vec<_>>(), [1, 2, 3].map(server_id));
     rig.pass(rig.machine.deadline().since(rig.now));
     assert_eq!((named(&mut rig), named(&mut rig)), (vec![], vec![Some(9_000_000); 2]));
     assert_eq!((rig.counters().late, rig.counters().retries, rig.machine.sessions_open()), (0, 0, 1));
@@ -57,7 +57,7 @@ fn an_answer_that_waited_in_the_socket_is_no_recent_number() {
     rig.submit();
     let seen = rig.seen().remove(0);
     rig.now = rig.now.plus(Span::secs(1));
-    rig.answer(place(1), &seen, 501);
+    rig.answer(server_id(1), &seen, 501);
     rig.last = Some(800_000);
     assert_eq!(rig.machine.retry_token(rig.now), None);
     assert!(rig.seen().is_empty());
@@ -78,7 +78,7 @@ fn requests_go_if_all_servers_refuse_a_number_and_the_asking_ends_with_the_last_
     };
     rig.flush();
     rig.sent.clear();
-    (1..=3).for_each(|id| rig.say(place(id), SessionId::default(), |body| refused.put(body).unwrap()));
+    (1..=3).for_each(|id| rig.say(server_id(id), SessionId::default(), |body| refused.put(body).unwrap()));
     assert_eq!(named(&mut rig), [Some(500)]);
     (0..60).for_each(|_| rig.pass(Span::millis(100)));
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Which instance the machine believes: the majority's, never a stranger's or a replayed one.
+//! Which instance the client trusts: the majority's, never a foreign server's or a replayed one.
 
 use ordain::Choice;
 use ordain::types::{Instance, Refusal, RequestNo, SessionId, Span, Timestamp};
@@ -6,11 +6,11 @@ use ordain::wire::DropReason;
 use ordain::wire::answer::{AnswerKind, put_answer};
 use ordain::wire::client::Refused;
 
-use super::fake_cluster::{Ended, INSTANCE, Rig, place};
+use super::fake_cluster::{Ended, INSTANCE, Rig, server_id};
 
 const OTHER: Instance = Instance::new(0xdef);
 
-/// A rig whose machine was given no instance, and has sent its first OPENs.
+/// A rig whose client was given no instance, and has sent its first OPENs.
 fn unknowing() -> Rig {
     let mut rig = Rig::new(|config| config.instance = Instance::NONE);
     rig.flush();
@@ -20,7 +20,7 @@ fn unknowing() -> Rig {
 
 /// One server answers the OPENs that it was sent, as a server of `instance`.
 fn serve(rig: &mut Rig, id: usize, instance: Instance) {
-    let (its, others) = std::mem::take(&mut rig.sent).into_iter().partition(|(server, _)| *server == place(id));
+    let (its, others) = std::mem::take(&mut rig.sent).into_iter().partition(|(server, _)| *server == server_id(id));
     (rig.sent, rig.instance) = (its, instance);
     assert!(rig.serve_opens().is_empty());
     (rig.sent, rig.instance) = (others, INSTANCE);
@@ -37,20 +37,20 @@ fn first_instance_takes_a_majority_in_whatever_order_the_servers_answer() {
             assert_eq!(rig.machine.instance(), if own == 2 { INSTANCE } else { Instance::NONE });
             assert_eq!(rig.machine.sessions_open(), own / 2);
         }
-        assert!(rig.machine.peer(place(1)).silent && rig.notes.instances.is_empty(), "{turn:?}");
+        assert!(rig.machine.peer(server_id(1)).silent && rig.notes.instances.is_empty(), "{turn:?}");
     }
 }
 
 /// All servers were heard when the session was opened, but only one is known to have delivered its request.
 #[test]
 fn session_is_ended_at_the_server_that_answered() {
-    let mut rig = Rig::new(|config| (config.instance, config.choice) = (Instance::NONE, Choice::Server(place(3))));
+    let mut rig = Rig::new(|config| (config.instance, config.choice) = (Instance::NONE, Choice::Server(server_id(3))));
     rig.notice.ends_sessions = true;
     rig.seen();
     rig.submit();
     let seen = rig.seen().remove(0);
-    rig.answer(place(3), &seen, 1);
-    assert_eq!(rig.machine.ends_at(), Some(place(3)));
+    rig.answer(server_id(3), &seen, 1);
+    assert_eq!(rig.machine.ends_at(), Some(server_id(3)));
 }
 
 #[test]
@@ -71,13 +71,13 @@ fn server_that_refuses_a_session_counts_towards_the_majority() {
     let mut rig = unknowing();
     let (request, reason) = (RequestNo::default(), Refusal::NotMember);
     let refused = Refused { request, retry_after_us: 0, reason, is_final: false, detail: 0 };
-    rig.say(place(2), SessionId::default(), |body| refused.put(body).unwrap());
+    rig.say(server_id(2), SessionId::default(), |body| refused.put(body).unwrap());
     serve(&mut rig, 1, INSTANCE);
     assert_eq!((rig.machine.instance(), rig.machine.sessions_open()), (INSTANCE, 1));
 }
 
 #[test]
-fn stranger_that_takes_an_address_ends_no_request() {
+fn foreign_server_that_takes_an_address_ends_no_request() {
     // A real server's refusal names no instance.
     for named in [Instance::NONE, OTHER] {
         let mut rig = Rig::open(|_| ());
@@ -87,13 +87,13 @@ fn stranger_that_takes_an_address_ends_no_request() {
         rig.instance = named;
         rig.refuse(&first, Refusal::WrongInstance, true, 0);
         rig.instance = OTHER;
-        rig.answer(place(1), &first, 77);
+        rig.answer(server_id(1), &first, 77);
         rig.pass(Span::millis(1));
         assert!(rig.notes.ended.is_empty());
         rig.instance = INSTANCE;
         let mut again = rig.seen();
         again.extend(rig.seen());
-        assert_ne!(again[0].server, place(1));
+        assert_ne!(again[0].server, server_id(1));
         rig.answer(again[0].server, &again[0], 5);
         assert!(matches!(rig.notes.ended[&user], Ended::Ordered(5, _)) && rig.notes.instances.is_empty());
     }
@@ -114,7 +114,7 @@ fn another_instance_ends_everything_and_the_old_one_is_not_listened_to() {
     rig.refuse(&seen[1], Refusal::WrongInstance, true, 0);
     rig.flush();
     serve(&mut rig, 1, OTHER);
-    assert!(rig.notes.ended.is_empty(), "one server may be a stranger");
+    assert!(rig.notes.ended.is_empty(), "one server may be of another cluster");
     serve(&mut rig, 2, OTHER);
     rig.instance = OTHER;
     for user in users {
@@ -122,14 +122,14 @@ fn another_instance_ends_everything_and_the_old_one_is_not_listened_to() {
     }
     assert_eq!(rig.notes.instances, [(INSTANCE, rig.instance)]);
     assert_eq!(rig.counters().dropped[DropReason::Instance.index()], 1, "the OPENED before the majority");
-    (1..=3).for_each(|id| rig.hear(place(id), &stale));
+    (1..=3).for_each(|id| rig.hear(server_id(id), &stale));
     assert_eq!(rig.counters().dropped[DropReason::Instance.index()], 4);
     assert!(rig.seen().is_empty());
     assert_eq!(rig.machine.sessions_open(), 3, "sessions are opened anew");
     let user = rig.submit();
     let seen = rig.seen().remove(0);
     assert_eq!(seen.request, RequestNo::new(1));
-    rig.answer(place(1), &seen, 1);
+    rig.answer(server_id(1), &seen, 1);
     assert!(matches!(rig.notes.ended[&user], Ended::Ordered(1, _)));
 }
 
@@ -145,17 +145,17 @@ fn instance_is_believed_only_of_what_concerns_this_client() {
         put_answer(body, AnswerKind::Answer, &head, &places, 0).unwrap();
     });
     let mut fresh = unknowing();
-    (1..=3).for_each(|id| fresh.hear(place(id), &replayed));
+    (1..=3).for_each(|id| fresh.hear(server_id(id), &replayed));
     assert_eq!(fresh.machine.instance(), Instance::NONE);
     fresh.flush();
     fresh.serve_opens();
     assert_eq!(fresh.machine.instance(), INSTANCE);
     let user = fresh.submit();
-    (1..=3).for_each(|id| fresh.hear(place(id), &replayed));
+    (1..=3).for_each(|id| fresh.hear(server_id(id), &replayed));
     assert_eq!((fresh.machine.instance(), fresh.notes.ended.len()), (INSTANCE, 0));
     assert_eq!(fresh.counters().dropped[DropReason::Instance.index()], 3);
     let seen = fresh.seen().remove(0);
-    fresh.answer(place(1), &seen, 1);
+    fresh.answer(server_id(1), &seen, 1);
     assert!(matches!(fresh.notes.ended[&user], Ended::Ordered(1, _)));
 }
 
@@ -164,7 +164,7 @@ fn instance_is_believed_only_of_what_concerns_this_client() {
 fn instance_other_than_the_one_expected_is_told() {
     let mut rig = Rig::new(|config| config.instance = Instance::new(5));
     rig.seen();
-    assert!(rig.notes.instances.is_empty(), "one server may be a stranger");
+    assert!(rig.notes.instances.is_empty(), "one server may be of another cluster");
     rig.pass(Span::millis(10));
     rig.seen();
     assert_eq!(rig.notes.instances, [(Instance::new(5), INSTANCE)]);

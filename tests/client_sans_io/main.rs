@@ -1,4 +1,4 @@
-//! The client's machine against a scripted cluster that speaks the wire: packing, retries, refusals, endings.
+//! The sans-I/O client against a scripted cluster: packing, retries, refusals, endings.
 #![cfg(test)]
 
 mod credits;
@@ -10,7 +10,7 @@ mod retry_storms;
 
 use std::collections::{BTreeMap, HashMap};
 
-use fake_cluster::{Ended, Rig, Seen, place, tx};
+use fake_cluster::{Ended, Rig, Seen, server_id, tx};
 use ordain::client::sans_io::{Choice, SubmitError};
 use ordain::types::{LocalTime, NodeId, Refusal, SessionId, Span, TxId};
 use ordain::wire::answer::{AnswerKind, put_answer};
@@ -56,7 +56,7 @@ fn sessions_take_turns_and_full_is_backpressure() {
     seen.iter().for_each(|seen| *sessions.entry(seen.session).or_default() += 1);
     assert_eq!(sessions.into_values().collect::<Vec<_>>(), [64, 64]);
     assert_eq!(rig.submit_with(&[1], 0), Err(SubmitError::Full));
-    rig.answer(place(1), &seen[0], 1);
+    rig.answer(server_id(1), &seen[0], 1);
     assert!(rig.submit_with(&[1], 0).is_ok());
 }
 
@@ -71,11 +71,11 @@ fn answer_ends_a_request_and_another_number_for_it_is_noticed() {
     let mut rig = Rig::open(|_| ());
     let user = rig.submit_with(&[5, 6], 2).unwrap();
     let seen = rig.seen().remove(0);
-    rig.answer(place(1), &seen, 41);
+    rig.answer(server_id(1), &seen, 41);
     assert_eq!(rig.notes.ended[&user], Ended::Ordered(41, vec![(5, 9, 2), (6, 9, 2)]));
-    rig.answer(place(2), &seen, 41);
+    rig.answer(server_id(2), &seen, 41);
     assert_eq!((rig.counters().late, rig.counters().duplicates), (1, 0));
-    rig.answer(place(2), &seen, 42);
+    rig.answer(server_id(2), &seen, 42);
     assert_eq!(rig.counters().duplicates, 1);
     assert_eq!(rig.machine.deadline(), LocalTime::NEVER);
 }
@@ -103,7 +103,7 @@ fn silence_is_retried_with_the_same_number_at_the_next_server_after_pauses_that_
     rig.pass(Span::secs(5));
     assert_eq!(rig.notes.ended[&user], Ended::Unanswered);
     assert_eq!(rig.machine.in_flight(), 0);
-    rig.answer(place(2), &first, 7);
+    rig.answer(server_id(2), &first, 7);
     assert_eq!((rig.notes.ended.len(), rig.counters().late), (1, 1));
 }
 
@@ -119,7 +119,7 @@ fn lone_attempt_refused_is_final_and_carries_the_advice() {
 #[test]
 fn refusal_is_not_final_while_another_attempt_may_have_been_admitted() {
     let mut rig = Rig::open(|_| ());
-    let (user, lost, second) = rig.submit_in_vain();
+    let (user, lost, second) = rig.submit_unanswered();
     rig.refuse(&second, Refusal::Overloaded, true, 0);
     assert!(rig.notes.ended.is_empty(), "the first attempt may be in the order");
     rig.refuse(&lost, Refusal::Overloaded, false, 0);
@@ -129,7 +129,7 @@ fn refusal_is_not_final_while_another_attempt_may_have_been_admitted() {
 #[test]
 fn refusal_of_one_of_two_attempts_at_a_server_proves_nothing() {
     let mut rig = Rig::open(|config| config.servers = 1);
-    let (user, _, second) = rig.submit_in_vain();
+    let (user, _, second) = rig.submit_unanswered();
     assert!(second.retry);
     rig.refuse(&second, Refusal::Overloaded, true, 0);
     assert!(rig.notes.ended.is_empty());
@@ -142,7 +142,7 @@ fn refusal_of_one_of_two_attempts_at_a_server_proves_nothing() {
 #[test]
 fn request_whose_place_is_forgotten_ends_at_once_and_undecided() {
     let mut rig = Rig::open(|_| ());
-    let (user, _, second) = rig.submit_in_vain();
+    let (user, _, second) = rig.submit_unanswered();
     rig.refuse(&second, Refusal::WindowExceeded, false, 0);
     assert_eq!(rig.notes.ended[&user], Ended::Unanswered);
 }
@@ -171,7 +171,7 @@ fn refusals_do_not_undo_backoff() {
 fn content_no_server_takes_is_final_however_often_it_was_sent() {
     for refusal in [Refusal::Malformed, Refusal::RequestDiffers, Refusal::TxDiffers, Refusal::ParticipantsFull] {
         let mut rig = Rig::open(|config| config.servers = 1);
-        let (user, _, second) = rig.submit_in_vain();
+        let (user, _, second) = rig.submit_unanswered();
         rig.refuse(&second, refusal, true, 0);
         assert_eq!(rig.notes.ended[&user], Ended::Refused(refusal, Span::default()));
     }
@@ -207,18 +207,18 @@ fn answer_in_parts_is_put_together_in_any_order_and_twice() {
     assert!(datagrams.len() > 10);
     fastrand::Rng::with_seed(3).shuffle(&mut datagrams);
     for datagram in &datagrams[1..] {
-        rig.hear(place(1), datagram);
-        rig.hear(place(2), datagram);
+        rig.hear(server_id(1), datagram);
+        rig.hear(server_id(2), datagram);
     }
     assert!(rig.notes.ended.is_empty());
-    rig.hear(place(1), &datagrams[0]);
+    rig.hear(server_id(1), &datagrams[0]);
     let Ended::Ordered(12, parts) = &rig.notes.ended[&user] else { panic!("{:?}", rig.notes.ended) };
     assert_eq!(*parts, ids.iter().map(|id| (*id, 9, 16)).collect::<Vec<_>>());
 }
 
 /// If no server admitted a request, it survives the loss of its session and gets a number in the next one.
 #[test]
-fn session_a_server_does_not_know_is_opened_anew_and_its_requests_move() {
+fn session_a_server_does_not_know_is_reopened_and_its_requests_move() {
     let mut rig = Rig::open(|_| ());
     let users = [rig.submit(), rig.submit()];
     let seen = rig.seen();
@@ -233,7 +233,7 @@ fn session_a_server_does_not_know_is_opened_anew_and_its_requests_move() {
     for (order, (before, after)) in (1..).zip(seen.iter().zip(&again)) {
         assert_eq!((before.tx, &before.ids), (after.tx, &after.ids));
         assert_ne!(before.session, after.session);
-        rig.answer(place(1), after, order);
+        rig.answer(server_id(1), after, order);
     }
     assert!(users.iter().all(|user| matches!(rig.notes.ended[user], Ended::Ordered(..))), "{:?}", rig.notes.ended);
 }
@@ -276,11 +276,12 @@ fn request_after_a_long_rest_does_not_try_every_forgotten_session() {
     assert_eq!(old, 2, "sessions known from before");
 }
 
-/// Had the server that is silent admitted it, its session would be known: no server forgets one within a second of its use.
+/// Had the server that is silent admitted it, its session would be known: no server forgets one within a second of its
+/// use.
 #[test]
 fn request_moves_from_a_forgotten_session_though_the_server_first_asked_is_lost() {
     let mut rig = Rig::open(|_| ());
-    let (user, lost, second) = rig.submit_in_vain();
+    let (user, lost, second) = rig.submit_unanswered();
     rig.refuse(&second, Refusal::SessionUnknown, true, 0);
     rig.seen();
     rig.pass(Span::default());
@@ -306,7 +307,7 @@ fn request_that_may_be_admitted_keeps_its_number_when_its_session_is_unknown() {
 }
 
 #[test]
-fn insistent_client_asks_again_after_the_advice_and_tells_what_was_said_in_the_end() {
+fn refusals_are_retried_as_advised_if_enabled_and_the_last_one_is_reported() {
     let mut rig = Rig::open(|config| (config.insist, config.timeout) = (true, Span::millis(700)));
     let (lucky, unlucky) = (rig.submit(), rig.submit());
     let mut seen = rig.seen();
@@ -318,8 +319,8 @@ fn insistent_client_asks_again_after_the_advice_and_tells_what_was_said_in_the_e
     // A random part of the advice is added.
     rig.pass(Span::millis(46));
     seen = rig.seen();
-    assert!(seen.len() == 2 && seen.iter().all(|seen| seen.server == place(2) && seen.retry));
-    rig.answer(place(2), &seen[0], 1);
+    assert!(seen.len() == 2 && seen.iter().all(|seen| seen.server == server_id(2) && seen.retry));
+    rig.answer(server_id(2), &seen[0], 1);
     rig.refuse(&seen[1], Refusal::Overloaded, false, 600_000);
     rig.pass(Span::millis(700));
     assert!(matches!(rig.notes.ended[&lucky], Ended::Ordered(1, _)));
@@ -332,15 +333,15 @@ fn insistent_client_asks_again_after_the_advice_and_tells_what_was_said_in_the_e
 
 /// What a quick server does not answer is asked elsewhere after a few of its round trips, not after a fixed pause.
 #[test]
-fn time_to_notice_a_silent_server_follows_its_answers_and_is_counted() {
+fn failover_timeout_follows_a_servers_answers_and_is_counted() {
     let mut rig = Rig::open(|_| ());
     for order in 1..=50 {
         rig.submit();
         let seen = rig.seen().remove(0);
         rig.pass(Span::micros(300));
-        rig.answer(place(1), &seen, order);
+        rig.answer(server_id(1), &seen, order);
     }
-    let peer = rig.machine.peer(place(1));
+    let peer = rig.machine.peer(server_id(1));
     assert_eq!((peer.notice, peer.silent), (Span::millis(5), false));
     rig.submit();
     let first = rig.seen().remove(0);
@@ -348,16 +349,17 @@ fn time_to_notice_a_silent_server_follows_its_answers_and_is_counted() {
     assert!(rig.seen().is_empty() && rig.counters().noticed == 0);
     rig.pass(Span::new(1));
     let second = rig.seen().remove(0);
-    assert_eq!((second.server, second.session, second.request), (place(2), first.session, first.request));
+    assert_eq!((second.server, second.session, second.request), (server_id(2), first.session, first.request));
     let counters = rig.counters();
     assert_eq!(
         (counters.noticed, counters.notice_last, counters.notice_longest),
         (1, Span::millis(5), Span::millis(5))
     );
-    assert!(rig.machine.peer(place(1)).silent);
+    assert!(rig.machine.peer(server_id(1)).silent);
 }
 
-/// A quick server answers all requests but every twentieth. Of every hundredth it gets no attempt, so another must help.
+/// A quick server answers all requests but every twentieth. Of every hundredth it gets no attempt, so another must
+/// help.
 #[test]
 fn lost_datagrams_do_not_lengthen_the_timeout_but_a_slow_answer_does() {
     let mut rig = Rig::open(|config| (config.sessions, config.in_flight_max) = (16, 1_024));
@@ -371,22 +373,22 @@ fn lost_datagrams_do_not_lengthen_the_timeout_but_a_slow_answer_does() {
             if datagrams % 100 == 0 {
                 doomed.push(seen.tx);
             }
-            if datagrams % 20 != 0 && !(seen.server == place(1) && doomed.contains(&seen.tx)) {
+            if datagrams % 20 != 0 && !(seen.server == server_id(1) && doomed.contains(&seen.tx)) {
                 rig.answer(seen.server, &seen, datagrams);
             }
         }
     }
     assert!(rig.counters().retries > 50);
-    assert_eq!(rig.machine.peer(place(1)).notice, Span::millis(5));
+    assert_eq!(rig.machine.peer(server_id(1)).notice, Span::millis(5));
 
     let mut rig = Rig::open(|_| ());
     let [quick, slow] = [(), ()].map(|()| (rig.submit(), rig.seen().remove(0)).1);
     rig.pass(Span::millis(20));
-    rig.answer(place(1), &quick, 1);
+    rig.answer(server_id(1), &quick, 1);
     rig.pass(Span::millis(35));
-    assert_eq!(rig.seen().remove(0).server, place(1), "the retry");
-    rig.answer(place(1), &slow, 2);
-    assert_eq!(rig.machine.peer(place(1)).notice, Span::millis(110));
+    assert_eq!(rig.seen().remove(0).server, server_id(1), "the retry");
+    rig.answer(server_id(1), &slow, 2);
+    assert_eq!(rig.machine.peer(server_id(1)).notice, Span::millis(110));
 }
 
 /// While all servers are silent, thousands of requests in flight are not retried endlessly; the first reply lifts the
@@ -398,24 +400,24 @@ fn retries_to_silent_servers_are_bounded_until_one_is_heard() {
     assert_eq!(rig.seen().len(), 2_560);
     rig.pass(Span::millis(50));
     let retried = rig.seen();
-    assert!(retried.len() == 512 && retried.iter().all(|seen| seen.server == place(2)), "{}", retried.len());
+    assert!(retried.len() == 512 && retried.iter().all(|seen| seen.server == server_id(2)), "{}", retried.len());
     let held = rig.machine.deadline().since(rig.now);
     assert!(held > Span::millis(10), "the machine does not spin meanwhile: {held:?}");
     rig.pass(Span::millis(1));
     assert!(rig.seen().is_empty());
-    rig.answer(place(2), &retried[0], 1);
+    rig.answer(server_id(2), &retried[0], 1);
     rig.pass(Span::default());
     assert_eq!(rig.seen().len(), 512);
 }
 
 #[test]
-fn sessions_are_asked_for_again_elsewhere_until_opened() {
+fn sessions_are_retried_elsewhere_until_opened() {
     let mut rig = Rig::new(|config| config.sessions = 200);
     rig.flush();
     assert!(rig.sent.len() < 5, "many OPENs to a datagram");
     rig.sent.clear();
     rig.pass(Span::millis(100));
-    assert!(rig.sent.iter().all(|(server, _)| *server == place(2)));
+    assert!(rig.sent.iter().all(|(server, _)| *server == server_id(2)));
     rig.serve_opens();
     assert_eq!(rig.machine.sessions_open(), 200);
 }
@@ -431,7 +433,7 @@ fn silent_server_is_passed_over_and_probed_by_one_request_a_second() {
         rig.submit();
         rig.pass(Span::millis(1));
         for seen in rig.seen() {
-            if seen.server == place(1) {
+            if seen.server == server_id(1) {
                 asked_of_one += u64::from(!seen.retry);
             } else {
                 order += 1;
@@ -458,12 +460,12 @@ fn garbage_and_other_keys_are_dropped_and_counted() {
         bad[at] ^= 1 << random.u8(0..8);
         bad.truncate(random.usize(0..=bad.len() * 2).min(bad.len()));
         if bad != good {
-            rig.hear(place(1), &bad);
+            rig.hear(server_id(1), &bad);
         }
     }
     assert!(rig.notes.ended.is_empty());
     assert!(rig.counters().dropped.iter().sum::<u64>() >= 1_900);
-    rig.hear(place(1), &good);
+    rig.hear(server_id(1), &good);
     assert_eq!(rig.notes.ended.len(), 1);
 }
 
@@ -526,7 +528,7 @@ fn session_switches_within_a_datagram_are_followed() {
             put_answer(body, AnswerKind::Answer, head, &Rig::places(seen), 0).unwrap();
         }
     });
-    rig.hear(place(1), &datagram);
+    rig.hear(server_id(1), &datagram);
     assert!(
         matches!(rig.notes.ended[&one], Ended::Ordered(1, _)) && matches!(rig.notes.ended[&two], Ended::Ordered(2, _))
     );

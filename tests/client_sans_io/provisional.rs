@@ -7,7 +7,7 @@ use ordain::types::{LocalTime, ParticipantSeq, Refusal, ServerId, Span};
 use ordain::wire::answer::{AnswerHead, AnswerKind, AnswerSource as _, put_answer};
 use ordain::wire::client::Confirmed;
 
-use super::fake_cluster::{Ended, Rig, Seen, place, tx};
+use super::fake_cluster::{Ended, Rig, Seen, server_id, tx};
 
 /// An answer: its order number, and the sequence number of all its participants.
 type Told = (u64, u64);
@@ -42,7 +42,7 @@ fn confirm(rig: &mut Rig, from: ServerId, seen: &Seen) {
 fn told(rig: &mut Rig) -> (u64, Seen) {
     let user = rig.submit_with(&[5, 6], 2).unwrap();
     let seen = rig.seen().remove(0);
-    provisional(rig, place(1), &seen, (5, 9));
+    provisional(rig, server_id(1), &seen, (5, 9));
     assert_eq!((rig.notes.told[&user], rig.notes.ended.len(), rig.machine.in_flight()), (5, 0, 1));
     (user, seen)
 }
@@ -56,13 +56,13 @@ fn confirmed_answer_ends_its_request_whole_and_once() {
     let mut rig = Rig::open(|_| ());
     let (user, seen) = told(&mut rig);
     // A duplicate is not reported again.
-    provisional(&mut rig, place(1), &seen, (5, 9));
-    confirm(&mut rig, place(1), &seen);
+    provisional(&mut rig, server_id(1), &seen, (5, 9));
+    confirm(&mut rig, server_id(1), &seen);
     assert_eq!((&rig.notes.ended[&user], rig.notes.proofs[&user]), (&ended(5, 9), Proof::Confirmed));
     assert_eq!((rig.machine.in_flight(), rig.machine.deadline()), (0, LocalTime::NEVER));
     // Late messages change nothing, and a provisional answer is never a contradiction.
-    confirm(&mut rig, place(1), &seen);
-    provisional(&mut rig, place(2), &seen, (4, 8));
+    confirm(&mut rig, server_id(1), &seen);
+    provisional(&mut rig, server_id(2), &seen, (4, 8));
     let counters = rig.counters();
     assert_eq!((counters.late, counters.duplicates, counters.provisional, counters.corrected), (2, 0, 1, 0));
 }
@@ -73,7 +73,7 @@ fn corrected_answer_ends_its_request_with_the_truth() {
     for truth in [(6, 10), (5, 10)] {
         let mut rig = Rig::open(|_| ());
         let (user, seen) = told(&mut rig);
-        correct(&mut rig, place(1), &seen, truth);
+        correct(&mut rig, server_id(1), &seen, truth);
         assert_eq!(rig.notes.ended[&user], ended(truth.0, truth.1));
         assert_eq!((rig.notes.proofs[&user], rig.counters().corrected), (Proof::Corrected, 1));
         assert_eq!(rig.counters().duplicates, 0, "a correction is no second number");
@@ -86,7 +86,7 @@ fn certain_answer_of_any_server_settles_a_provisional_one() {
         let mut rig = Rig::open(|_| ());
         let (user, seen) = told(&mut rig);
         for datagram in datagrams(&rig, &seen, AnswerKind::Answer, false, truth) {
-            rig.hear(place(2), &datagram);
+            rig.hear(server_id(2), &datagram);
         }
         assert_eq!((&rig.notes.ended[&user], rig.notes.proofs[&user]), (&ended(truth.0, truth.1), proof));
     }
@@ -100,10 +100,10 @@ fn request_that_is_not_certain_keeps_its_place_in_the_window() {
     for order in 10..73 {
         rig.submit();
         let seen = rig.seen().remove(0);
-        rig.answer(place(1), &seen, order);
+        rig.answer(server_id(1), &seen, order);
     }
     assert_eq!((rig.submit_with(&[1], 0), rig.machine.in_flight()), (Err(SubmitError::Full), 1));
-    confirm(&mut rig, place(1), &first);
+    confirm(&mut rig, server_id(1), &first);
     assert!(rig.submit_with(&[1], 0).is_ok());
 }
 
@@ -116,10 +116,10 @@ fn another_server_is_asked_when_nobody_settles_it_in_time() {
     assert!(rig.seen().is_empty());
     rig.pass(Span::new(1));
     let again = rig.seen().remove(0);
-    assert_eq!(again, Seen { server: place(2), retry: true, ..seen });
+    assert_eq!(again, Seen { server: server_id(2), retry: true, ..seen });
     // That server also answers provisionally, and then corrects its answer.
-    provisional(&mut rig, place(2), &again, (6, 9));
-    correct(&mut rig, place(2), &again, (7, 9));
+    provisional(&mut rig, server_id(2), &again, (6, 9));
+    correct(&mut rig, server_id(2), &again, (7, 9));
     assert_eq!((&rig.notes.ended[&user], rig.notes.proofs[&user]), (&ended(7, 9), Proof::Corrected));
 }
 
@@ -132,31 +132,31 @@ fn server_that_fell_silent_is_not_waited_for() {
     assert_eq!(rig.seen().len(), 1);
     rig.pass(Span::millis(50));
     let asked = rig.seen();
-    assert!(asked.len() == 2 && asked.iter().all(|seen| seen.server == place(2)), "{asked:?}");
+    assert!(asked.len() == 2 && asked.iter().all(|seen| seen.server == server_id(2)), "{asked:?}");
     let again = asked.iter().find(|again| again.tx == seen.tx).unwrap();
-    provisional(&mut rig, place(2), again, (5, 9));
-    confirm(&mut rig, place(2), again);
+    provisional(&mut rig, server_id(2), again, (5, 9));
+    confirm(&mut rig, server_id(2), again);
     assert_eq!((&rig.notes.ended[&user], rig.notes.proofs[&user]), (&ended(5, 9), Proof::Confirmed));
 }
 
 /// CONFIRMED names a request, not an answer: it must not make a place certain that its server did not mean.
 #[test]
 fn confirmation_of_an_answer_that_was_not_told_makes_the_client_ask_for_it() {
-    let told_another = |rig: &mut Rig, seen: &Seen| provisional(rig, place(2), seen, (6, 9));
+    let told_another = |rig: &mut Rig, seen: &Seen| provisional(rig, server_id(2), seen, (6, 9));
     let told_two = |rig: &mut Rig, seen: &Seen| {
-        provisional(rig, place(2), seen, (6, 9));
-        provisional(rig, place(2), seen, (5, 9));
+        provisional(rig, server_id(2), seen, (6, 9));
+        provisional(rig, server_id(2), seen, (5, 9));
     };
     let said_nothing = |_: &mut Rig, _: &Seen| ();
     for before in [&told_another as &dyn Fn(&mut Rig, &Seen), &told_two, &said_nothing] {
         let mut rig = Rig::open(|_| ());
         let (user, seen) = told(&mut rig);
         before(&mut rig, &seen);
-        confirm(&mut rig, place(2), &seen);
+        confirm(&mut rig, server_id(2), &seen);
         assert!(rig.notes.ended.is_empty());
         let again = rig.seen().remove(0);
-        assert_eq!(again, Seen { server: place(2), retry: true, ..seen });
-        rig.answer(place(2), &again, 6);
+        assert_eq!(again, Seen { server: server_id(2), retry: true, ..seen });
+        rig.answer(server_id(2), &again, 6);
         assert_eq!((&rig.notes.ended[&user], rig.notes.proofs[&user]), (&ended(6, 9), Proof::Corrected));
     }
 }
@@ -169,11 +169,11 @@ fn confirmation_of_a_server_that_was_asked_twice_is_not_enough() {
     rig.flush();
     rig.pass(Span::millis(50));
     let seen = rig.seen().remove(1);
-    provisional(&mut rig, place(1), &seen, (5, 9));
-    confirm(&mut rig, place(1), &seen);
+    provisional(&mut rig, server_id(1), &seen, (5, 9));
+    confirm(&mut rig, server_id(1), &seen);
     assert!(rig.notes.ended.is_empty());
     assert_eq!(rig.seen().len(), 1);
-    rig.answer(place(1), &seen, 6);
+    rig.answer(server_id(1), &seen, 6);
     assert_eq!(rig.notes.ended[&user], ended(6, 9));
 }
 
@@ -189,7 +189,7 @@ fn refusal_is_the_truth_about_a_provisional_place_only_if_it_is_final() {
     let (user, seen) = told(&mut rig);
     rig.refuse(&seen, Refusal::NotMember, false, 0);
     let again = rig.seen().remove(0);
-    assert_eq!((again.server, rig.notes.ended.len()), (place(2), 0));
+    assert_eq!((again.server, rig.notes.ended.len()), (server_id(2), 0));
     rig.refuse(&again, Refusal::NoQuorum, false, 0);
     rig.pass(Span::secs(5));
     assert_eq!((&rig.notes.ended[&user], rig.notes.proofs[&user]), (&Ended::Unanswered, Proof::Open));
@@ -208,41 +208,41 @@ fn answers_in_parts_are_not_mixed() {
     let truth = datagrams(&rig, &seen, AnswerKind::Corrected, false, (5, 10));
     assert!(early.len() > 10 && early.len() == truth.len());
     // Halves from two different servers do not make an answer.
-    other[..6].iter().for_each(|datagram| rig.hear(place(2), datagram));
-    early[6..].iter().for_each(|datagram| rig.hear(place(1), datagram));
+    other[..6].iter().for_each(|datagram| rig.hear(server_id(2), datagram));
+    early[6..].iter().for_each(|datagram| rig.hear(server_id(1), datagram));
     assert!(rig.notes.told.is_empty());
-    early[..6].iter().for_each(|datagram| rig.hear(place(1), datagram));
+    early[..6].iter().for_each(|datagram| rig.hear(server_id(1), datagram));
     assert_eq!(rig.notes.told[&user], 5);
-    truth[6..].iter().for_each(|datagram| rig.hear(place(1), datagram));
-    early[..6].iter().for_each(|datagram| rig.hear(place(1), datagram));
+    truth[6..].iter().for_each(|datagram| rig.hear(server_id(1), datagram));
+    early[..6].iter().for_each(|datagram| rig.hear(server_id(1), datagram));
     assert!(rig.notes.ended.is_empty());
-    truth[..6].iter().for_each(|datagram| rig.hear(place(1), datagram));
+    truth[..6].iter().for_each(|datagram| rig.hear(server_id(1), datagram));
     assert_eq!((&rig.notes.ended[&user], rig.notes.proofs[&user]), (&whole(5, 10), Proof::Corrected));
     // The true one overtakes a provisional one that is not whole yet.
     let user = rig.submit_with(&ids, 16).unwrap();
     let seen = rig.seen().remove(0);
     let early = datagrams(&rig, &seen, AnswerKind::Answer, true, (6, 9));
     let truth = datagrams(&rig, &seen, AnswerKind::Answer, false, (6, 10));
-    early[1..].iter().chain(&truth[1..]).chain(&early).for_each(|datagram| rig.hear(place(1), datagram));
+    early[1..].iter().chain(&truth[1..]).chain(&early).for_each(|datagram| rig.hear(server_id(1), datagram));
     assert!(!rig.notes.told.contains_key(&user));
-    rig.hear(place(1), &truth[0]);
+    rig.hear(server_id(1), &truth[0]);
     assert_eq!(rig.notes.ended[&user], whole(6, 10));
     assert_eq!(rig.counters().duplicates, 0);
 }
 
 /// An answer too long to store is still reported provisionally, and is requested again once confirmed.
 #[test]
-fn long_answer_is_asked_for_again_when_it_is_confirmed() {
+fn long_answer_is_retried_when_it_is_confirmed() {
     let ids: Vec<u32> = (0..64).collect();
     let mut rig = Rig::open(|_| ());
     let user = rig.submit_with(&ids, 16).unwrap();
     let seen = rig.seen().remove(0);
-    provisional(&mut rig, place(1), &seen, (5, 9));
-    confirm(&mut rig, place(1), &seen);
+    provisional(&mut rig, server_id(1), &seen, (5, 9));
+    confirm(&mut rig, server_id(1), &seen);
     assert!(rig.notes.told.contains_key(&user) && rig.notes.ended.is_empty());
     let again = rig.seen().remove(0);
     for datagram in datagrams(&rig, &again, AnswerKind::Answer, false, (5, 9)) {
-        rig.hear(place(1), &datagram);
+        rig.hear(server_id(1), &datagram);
     }
     assert_eq!(rig.notes.proofs[&user], Proof::Confirmed);
 }
@@ -256,7 +256,7 @@ struct Said {
 
 /// Servers that guess, often wrongly, and say the truth later, behind a network that loses, repeats and reorders.
 #[test]
-fn every_request_ends_once_and_truly_whatever_was_told_early() {
+fn every_request_ends_once_and_truly_whatever_was_answered_provisionally() {
     let (mut told, mut wrong) = (0, 0);
     for seed in 0..30 {
         let mut random = fastrand::Rng::with_seed(seed);

@@ -16,7 +16,7 @@ const STEP: Span = Span::micros(250);
 const STEPS_PER_S: usize = 4_000;
 /// Requests ordered in a step: 40,000 a second.
 const CAPACITY: usize = 10;
-/// Requests under way at a server: 4.5 ms of work in all.
+/// Requests in flight at a server: 4.5 ms of work in all.
 const WINDOW: usize = 60;
 
 /// One client, and what became of its requests.
@@ -32,7 +32,7 @@ struct Crowd {
     random: fastrand::Rng,
     /// Entries that wait to be ordered, and whose they are.
     order: VecDeque<(usize, Seen)>,
-    under_way: [HashSet<TxIdOf>; 3],
+    in_flight: [HashSet<TxIdOf>; 3],
     /// Refusals in each of the latest steps.
     refusals: VecDeque<usize>,
     is_stalled: bool,
@@ -63,7 +63,7 @@ impl Crowd {
             sites: (0..clients).map(site).collect(),
             random: fastrand::Rng::with_seed(5),
             order: VecDeque::new(),
-            under_way: Default::default(),
+            in_flight: Default::default(),
             refusals: VecDeque::from(vec![0; 40]),
             is_stalled: false,
             unread: Vec::new(),
@@ -75,23 +75,23 @@ impl Crowd {
         }
     }
 
-    /// A client's grant: its share of the window among the clients with requests in flight.
+    /// A client's credit: its share of the window among the clients with requests in flight.
     fn grant(&self, server: ServerId) -> Notice {
-        let busy: HashSet<usize> = self.under_way[server.index()].iter().map(|(site, _)| *site).collect();
+        let busy: HashSet<usize> = self.in_flight[server.index()].iter().map(|(site, _)| *site).collect();
         let grant = u16::try_from(WINDOW / busy.len().max(1)).unwrap().max(1);
         Notice { grant, ends_sessions: true }
     }
 
     fn take(&mut self, at: usize, seen: Seen) {
         let (server, tx) = (seen.server, (at, seen.tx));
-        let under_way = &mut self.under_way[server.index()];
-        if under_way.contains(&tx) {
+        let in_flight = &mut self.in_flight[server.index()];
+        if in_flight.contains(&tx) {
             return; // It joins the first.
         }
         let notice = self.grant(server);
         self.sites[at].rig.notice = notice;
-        if self.under_way[server.index()].len() < WINDOW {
-            self.under_way[server.index()].insert(tx);
+        if self.in_flight[server.index()].len() < WINDOW {
+            self.in_flight[server.index()].insert(tx);
             return self.order.push_back((at, seen));
         }
         self.refused += 1;
@@ -124,7 +124,7 @@ impl Crowd {
         }
         for _ in 0..CAPACITY {
             let Some((at, seen)) = self.order.pop_front() else { break };
-            self.under_way[seen.server.index()].remove(&(at, seen.tx));
+            self.in_flight[seen.server.index()].remove(&(at, seen.tx));
             if !self.known.insert((at, seen.tx)) {
                 self.copies += 1;
                 continue;
@@ -162,7 +162,7 @@ fn jain(of: impl Iterator<Item = u64> + Clone) -> f64 {
 }
 
 #[test]
-fn crowd_beyond_capacity_is_served_evenly_without_waves_or_copies() {
+fn crowd_beyond_capacity_is_served_evenly_without_waves_or_duplicates() {
     // Fewer clients than the windows have places, and many more; each asks for 3 times its share or more.
     for clients in [12, 300] {
         let eagerness = if clients == 12 { 2_500 } else { 100 };
@@ -200,7 +200,7 @@ fn stall_of_the_servers_is_followed_by_no_storm() {
         crowd.copies,
         crowd.wave()
     );
-    // Each of them has something under way at three servers, and asks again a few times.
+    // Each of them has something in flight at three servers, and retries a few times.
     assert!(during < crowd.sites.len() * 10, "{report}");
     assert!(after * 100 > usual * 85 && crowd.copies < 100 && crowd.wave() < 3.0, "{report}");
 }

@@ -103,7 +103,7 @@ fn echo_brings_every_byte_back_over_ipv6() {
 }
 
 #[test]
-fn datagrams_carry_the_kernels_stamp() {
+fn datagrams_carry_the_rx_timestamp() {
     let (mut uring, _) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);
     let peer = peer();
     // Stamping is switched on for the whole host a moment after it was asked for: the first few may lack it.
@@ -290,7 +290,7 @@ fn sleep_ends_with_a_datagram() {
 }
 
 #[test]
-fn sleep_ends_when_another_thread_rings_every_time() {
+fn sleep_ends_when_another_thread_wakes_it_every_time() {
     let (mut uring, waker) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);
     let (ask, asked) = std::sync::mpsc::channel::<()>();
     let end = clock::monotonic().plus(Span::secs(60));
@@ -310,7 +310,7 @@ fn sleep_ends_when_another_thread_rings_every_time() {
 }
 
 #[test]
-fn ring_before_sleep_prevents_it() {
+fn wake_before_sleep_prevents_it() {
     let (mut uring, waker) = uring(UringConfig::default(), vec![socket("127.0.0.1", SocketOptions::default())]);
     uring.receive(8, &mut |_| ());
     waker.wake();
@@ -321,7 +321,7 @@ fn ring_before_sleep_prevents_it() {
 }
 
 #[test]
-fn sockets_of_one_core_keep_their_datagrams_apart() {
+fn sockets_of_one_worker_keep_their_datagrams_apart() {
     let sockets = vec![socket("127.0.0.1", SocketOptions::default()), socket("127.0.0.1", SocketOptions::default())];
     let addresses: Vec<_> = sockets.iter().map(Socket::local).collect();
     let config = UringConfig { receive_buffers: 16, ..UringConfig::default() };

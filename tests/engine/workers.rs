@@ -1,4 +1,4 @@
-//! Cores and roles: messages between roles on one core and on two, stopping, idling, answering datagrams.
+//! Workers and roles: messages between roles on one worker and on two, stopping, idling, answering datagrams.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -70,17 +70,17 @@ fn players(last: u64, sleepers: [&Sleeper; 2]) -> ([Box<dyn Role>; 2], [Arc<Atom
 }
 
 #[test]
-fn roles_on_one_core_exchange_messages_without_sleeping() {
+fn roles_on_one_worker_exchange_messages_without_sleeping() {
     let sleeper = Sleeper::new().expect("an event descriptor");
     let ([left, right], reached) = players(10_000, [&sleeper, &sleeper]);
-    let core = Worker::new(config(Waiting::Park), backend(Vec::new(), sleeper)).with(left, &[]).with(right, &[]);
-    let report = core.run(&Stop::new()).expect("the core starts");
+    let worker = Worker::new(config(Waiting::Park), backend(Vec::new(), sleeper)).with(left, &[]).with(right, &[]);
+    let report = worker.run(&Stop::new()).expect("the worker starts");
     assert_eq!(reached.map(|ball| ball.load(Ordering::Relaxed)).into_iter().max(), Some(10_000));
     assert_eq!(report.io.waits, 0, "{report:?}");
     assert!(report.io.enters < 100, "no system calls between roles: {report:?}");
 }
 
-fn across_two_cores(waiting: Waiting, last: u64) {
+fn across_two_workers(waiting: Waiting, last: u64) {
     let sleepers = [Sleeper::new().expect("an event descriptor"), Sleeper::new().expect("an event descriptor")];
     let ([left, right], reached) = players(last, [&sleepers[0], &sleepers[1]]);
     let stop = Stop::new();
@@ -91,20 +91,20 @@ fn across_two_cores(waiting: Waiting, last: u64) {
             Worker::new(config(waiting), backend(Vec::new(), sleeper)).with(role, &[]).spawn(&stop).expect("it starts")
         })
         .collect();
-    for core in running {
-        core.join().expect("the core ends");
+    for worker in running {
+        worker.join().expect("the worker ends");
     }
     assert_eq!(reached.map(|ball| ball.load(Ordering::Relaxed)).into_iter().max(), Some(last));
 }
 
 #[test]
-fn roles_on_two_cores_exchange_messages_parked() {
-    across_two_cores(Waiting::Park, 2_000);
+fn roles_on_two_workers_exchange_messages_parked() {
+    across_two_workers(Waiting::Park, 2_000);
 }
 
 #[test]
-fn roles_on_two_cores_exchange_messages_hybrid() {
-    across_two_cores(Waiting::Hybrid { spin: Span::micros(20) }, 2_000);
+fn roles_on_two_workers_exchange_messages_hybrid() {
+    across_two_workers(Waiting::Hybrid { spin: Span::micros(20) }, 2_000);
 }
 
 /// Answers every datagram with its bytes, and ends when asked to.
@@ -139,8 +139,8 @@ fn echo(waiting: Waiting) -> (Running, SocketAddr, Stop) {
     let socket = Socket::bind("127.0.0.1:0".parse().expect("an address"), SocketOptions::default()).expect("a port");
     let address = socket.local();
     let role = Echo { socket: SocketId::new(0), stop: stop.clone(), waiting: Vec::new() };
-    let core = Worker::new(config(waiting), backend(vec![socket], sleeper)).with(Box::new(role), &[SocketId::new(0)]);
-    (core.spawn(&stop).expect("the core starts"), address, stop)
+    let worker = Worker::new(config(waiting), backend(vec![socket], sleeper)).with(Box::new(role), &[SocketId::new(0)]);
+    (worker.spawn(&stop).expect("the worker starts"), address, stop)
 }
 
 fn peer(to: SocketAddr) -> std::net::UdpSocket {
@@ -152,9 +152,9 @@ fn peer(to: SocketAddr) -> std::net::UdpSocket {
 
 #[test]
 fn light_load_costs_one_system_call_a_datagram() {
-    let (core, address, stop) = echo(Waiting::Park);
+    let (worker, address, stop) = echo(Waiting::Park);
     let peer = peer(address);
-    let before = core.report();
+    let before = worker.report();
     let mut buffer = [0; 64];
     for number in 0..1000_u64 {
         peer.send(&number.to_ne_bytes()).expect("a send");
@@ -162,7 +162,7 @@ fn light_load_costs_one_system_call_a_datagram() {
         assert_eq!(buffer[..8], number.to_ne_bytes());
     }
     stop.request();
-    let report = core.join().expect("the core ends");
+    let report = worker.join().expect("the worker ends");
     assert_eq!(report.io.received, 1000);
     let enters = report.io.enters - before.io.enters;
     assert!(enters <= 1100, "{enters} system calls for 1000 datagrams: {report:?}");
@@ -170,7 +170,7 @@ fn light_load_costs_one_system_call_a_datagram() {
 
 #[test]
 fn burst_is_answered_with_few_system_calls() {
-    let (core, address, stop) = echo(Waiting::Park);
+    let (worker, address, stop) = echo(Waiting::Park);
     let peer = peer(address);
     let mut buffer = [0; 64];
     for _ in 0..50 {
@@ -182,21 +182,21 @@ fn burst_is_answered_with_few_system_calls() {
         }
     }
     stop.request();
-    let report = core.join().expect("the core ends");
+    let report = worker.join().expect("the worker ends");
     assert_eq!((report.io.received, report.io.send_failed), (3200, 0));
 }
 
 #[test]
-fn idle_core_sleeps() {
-    let (core, _, stop) = echo(Waiting::Park);
+fn idle_worker_sleeps() {
+    let (worker, _, stop) = echo(Waiting::Park);
     let begun = clock::monotonic();
-    let turns = core.report().core.turns;
+    let turns = worker.report().core.turns;
     while clock::monotonic().since(begun) < Span::millis(50) {
         thread::yield_now();
     }
-    assert!(core.report().core.turns - turns <= 3, "{:?}", core.report());
+    assert!(worker.report().core.turns - turns <= 3, "{:?}", worker.report());
     stop.request();
-    let report = core.join().expect("the core ends");
+    let report = worker.join().expect("the worker ends");
     assert!(report.core.turns < 10 && report.core.overdue == 0, "{report:?}");
 }
 
@@ -212,16 +212,16 @@ fn forced_stop_ends_a_role_that_does_not_listen() {
             Turn::IDLE
         }
     }
-    // Many times: the second ring must not be lost while the core is between its turn and its sleep.
+    // Many times: the second wake-up must not be lost while the worker is between its turn and its sleep.
     for _ in 0..100 {
         let (stop, sleeper) = (Stop::new(), Sleeper::new().expect("an event descriptor"));
         stop.watch(sleeper.waker());
-        let core = Worker::new(config(Waiting::Park), backend(Vec::new(), sleeper)).with(Box::new(Deaf), &[]);
-        let core = core.spawn(&stop).expect("the core starts");
-        assert!(core.to_string().starts_with("core test: any processor, park, io_uring"), "{core}");
+        let worker = Worker::new(config(Waiting::Park), backend(Vec::new(), sleeper)).with(Box::new(Deaf), &[]);
+        let worker = worker.spawn(&stop).expect("the worker starts");
+        assert!(worker.to_string().starts_with("core test: any processor, park, io_uring"), "{worker}");
         stop.request();
         stop.force();
-        core.join().expect("the core ends");
+        worker.join().expect("the worker ends");
     }
 }
 
@@ -246,9 +246,9 @@ fn timer_of_a_role_fires_on_time_and_does_not_spin() {
     }
     let sleeper = Sleeper::new().expect("an event descriptor");
     let role = Timer { due: LocalTime::new(0), fired: 0 };
-    let core = Worker::new(config(Waiting::Park), backend(Vec::new(), sleeper)).with(Box::new(role), &[]);
+    let worker = Worker::new(config(Waiting::Park), backend(Vec::new(), sleeper)).with(Box::new(role), &[]);
     let begun = clock::monotonic();
-    let report = core.run(&Stop::new()).expect("the core starts");
+    let report = worker.run(&Stop::new()).expect("the worker starts");
     assert!(clock::monotonic().since(begun) >= Span::millis(18));
     assert!(report.core.turns <= 30 && report.core.overdue == 0, "{report:?}");
 }

@@ -1,5 +1,5 @@
-//! SmallBank (Alomari, Cahill, Fekete, Röhm: The Cost of Serializability on Platforms That Use Snapshot Isolation, 2008) on
-//! eight participants and four Tx hosts, committed in Ordain's order.
+//! SmallBank (Alomari, Cahill, Fekete, Röhm: The Cost of Serializability on Platforms That Use Snapshot Isolation,
+//! 2008) on eight participants and four Tx hosts, committed in Ordain's order.
 //!
 //! ```text
 //! cargo run --release --example smallbank
@@ -11,13 +11,13 @@
 //!          --- that place, forwarded with a delay of about 1 ms ---->  participant: its gate, then the accounts
 //! ```
 //!
-//! Every participant holds an eighth of the customers and applies its transactions in its own sequence's order, as its gate
-//! releases them; of a transaction at two participants, the first tells the second what it read. No locks, no votes: all
-//! participants agree on the order, so all of them come to the same result. At the end the balances must equal those of a
-//! serial execution in Ordain's order, and money must be conserved.
+//! Every participant holds an eighth of the customers and applies its transactions in its own sequence's order, as its
+//! gate releases them; of a transaction at two participants, the first tells the second what it read. No locks, no
+//! votes: all participants agree on the order, so all of them come to the same result. At the end the balances must
+//! equal those of a serial execution in Ordain's order, and money must be conserved.
 //!
-//! Run with histories of depth 0, 1, 4 and 16, it shows what histories are for: how many transactions had to wait, after
-//! their own place had been forwarded, for the place of a predecessor that another Tx host had not forwarded yet.
+//! Run with histories of depth 0, 1, 4 and 16, it shows what histories are for: how many transactions had to wait,
+//! after their own place had been forwarded, for the place of a predecessor that another Tx host had not forwarded yet.
 
 #![expect(clippy::disallowed_methods, reason = "a user's program, with threads and times of its own")]
 
@@ -325,12 +325,12 @@ impl TxHost {
         let mut asked: HashMap<TxId, Transaction> = HashMap::new();
         let mut ordered = Vec::new();
         // Forwards in transit, by due time, each with its participant.
-        let mut under_way: BinaryHeap<Reverse<(Instant, usize, Vec<u8>)>> = BinaryHeap::new();
+        let mut in_flight: BinaryHeap<Reverse<(Instant, usize, Vec<u8>)>> = BinaryHeap::new();
         let exponential = |rng: &mut fastrand::Rng, mean: Duration| mean.mul_f64(-(1.0 - rng.f64()).ln());
         let between = Duration::from_secs_f64(1.0 / RATE);
         let mut due = Instant::now();
         let mut submitted = 0;
-        while u64::try_from(ordered.len())? < self.count || !under_way.is_empty() {
+        while u64::try_from(ordered.len())? < self.count || !in_flight.is_empty() {
             let now = Instant::now();
             while submitted < self.count && due <= now {
                 let id =
@@ -352,13 +352,13 @@ impl TxHost {
                 submitted += 1;
                 due += exponential(&mut rng, between);
             }
-            while let Some(Reverse((at, ..))) = under_way.peek()
+            while let Some(Reverse((at, ..))) = in_flight.peek()
                 && *at <= now
-                && let Some(Reverse((_, to, bytes))) = under_way.pop()
+                && let Some(Reverse((_, to, bytes))) = in_flight.pop()
             {
                 self.participants[to].send(Message::Forwarded(bytes))?;
             }
-            let next = under_way.peek().map(|Reverse((at, ..))| *at).into_iter();
+            let next = in_flight.peek().map(|Reverse((at, ..))| *at).into_iter();
             let next = next.chain((submitted < self.count).then_some(due)).min();
             let wait = next.map_or(Duration::from_millis(10), |next| next.saturating_duration_since(Instant::now()));
             self.client.poll(Span::new(u64::try_from(wait.as_nanos())?))?;
@@ -367,7 +367,7 @@ impl TxHost {
                 let transaction = asked.remove(&done.tx).ok_or("a place for nobody's transaction")?;
                 place.forward(&self.me, |participant, bytes| {
                     let at = Instant::now() + exponential(&mut rng, JITTER);
-                    under_way.push(Reverse((at, (participant.get() - self.base) as usize, bytes.to_vec())));
+                    in_flight.push(Reverse((at, (participant.get() - self.base) as usize, bytes.to_vec())));
                     Ok(())
                 })?;
                 ordered.push((place.order, transaction));

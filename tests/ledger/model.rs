@@ -521,21 +521,21 @@ fn ledger_taken_in_a_snapshot_goes_on_as_the_one_it_was_taken_from() {
         for _ in 0..250 {
             let draw = (random.u8(..), random.u8(..), random.u16(..), random.u8(..), random.u8(..));
             bench.step(draw);
-            let Some(under_way) = handing.as_mut() else {
+            let Some(transfer) = handing.as_mut() else {
                 if random.u8(..) < 60 {
                     handing = Some(Handing::begin(&mut bench.ledger, limits));
                 }
                 continue;
             };
-            under_way.since.push(bench.asked.last().unwrap().clone());
+            transfer.since.push(bench.asked.last().unwrap().clone());
             if random.u8(..) < 100 {
                 continue;
             }
             // Some transfers are slower than the ordering.
-            if !under_way.go_on(&bench.ledger, random.u64(1..if round % 2 == 0 { 3 } else { 40 })) {
+            if !transfer.go_on(&bench.ledger, random.u64(1..if round % 2 == 0 { 3 } else { 40 })) {
                 overtaken += 1;
                 handing = None;
-            } else if under_way.at == under_way.snapshot.end() {
+            } else if transfer.at == transfer.snapshot.end() {
                 let mut whole = handing.take().unwrap();
                 whole.taking.finish(&mut whole.taken).unwrap();
                 assert_eq!(whole.taken.delivered(), whole.snapshot.delivered());

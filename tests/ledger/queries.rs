@@ -274,7 +274,7 @@ fn a_number_of_a_long_sequence_is_found_in_few_steps() {
     }
     // Two searches at worst, each of 60,000 / 16,384 + 2 x 128 steps, and the page.
     assert!(most <= 2 * (4 + 2 * 128 + 4) + 2 * PAGE_RECORDS_MAX, "{most} records looked at for a page");
-    assert!(most > 100, "{most}: the figure counts nothing");
+    assert!(most > 100, "{most}: the counter counts nothing");
 }
 
 /// A record whose parts fill several pages comes in order, each page saying where to go on.

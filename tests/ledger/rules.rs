@@ -91,9 +91,9 @@ fn cluster_time_near_zero_knows_new_sessions() {
 fn session_of_another_principal_is_unknown_and_stays_its_owners() {
     let mut ledger = Ledger::new(limits());
     assert_eq!(Ask::default().to(&mut ledger), numbered(1));
-    let stranger = Ask { principal: 2, request: 2, tx: 2, ..Ask::default() };
-    assert_eq!(stranger.known(&ledger), Lookup::Refused(Refusal::SessionUnknown));
-    assert_eq!(stranger.to(&mut ledger), Outcome::Refused(Refusal::SessionUnknown));
+    let outsider = Ask { principal: 2, request: 2, tx: 2, ..Ask::default() };
+    assert_eq!(outsider.known(&ledger), Lookup::Refused(Refusal::SessionUnknown));
+    assert_eq!(outsider.to(&mut ledger), Outcome::Refused(Refusal::SessionUnknown));
     assert_eq!(Ask::default().to(&mut ledger), repeated(1));
 }
 

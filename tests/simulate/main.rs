@@ -1,8 +1,8 @@
 #![cfg(test)]
-//! Thousands of schedules of the real core and ledger under faults, and the seeds that once found a bug.
+//! Thousands of schedules of the real replica and ledger under faults, and the seeds that once found a bug.
 //!
-//! The seed is `ORDAIN_SEED`, else made from the test's name, so that the same source gives the same result everywhere. New
-//! schedules are tried with `ordain sim`.
+//! The seed is `ORDAIN_SEED`, else made from the test's name, so that the same source gives the same result everywhere.
+//! New schedules are tried with `ordain sim`.
 
 use std::path::Path;
 
@@ -69,7 +69,8 @@ fn ten_thousand_schedules_with_losses_violate_nothing() {
     assert!(tally.retries >= tally.schedules && tally.pauses >= tally.schedules, "{tally:?}");
 }
 
-/// Up to f servers of each schedule are killed under load and stay away: the others go on, and nothing is ordered twice.
+/// Up to f servers of each schedule are killed under load and stay away: the others go on, and nothing is ordered
+/// twice.
 #[test]
 fn crashes_cost_the_survivors_nothing_but_time() {
     let seed = seed("crashes_cost_the_survivors_nothing_but_time");
@@ -78,8 +79,9 @@ fn crashes_cost_the_survivors_nothing_but_time() {
     assert!(tally.crashes >= tally.schedules / 2 && tally.epochs >= tally.crashes * 9 / 10, "{tally:?}");
 }
 
-/// All faults at once: servers pause and go on with what they had, are killed and come back with nothing, are cut off and
-/// cannot hear; after the faults everything is answered and every server is a member again (I1 to I9 after every step).
+/// All faults at once: servers pause and go on with what they had, are killed and come back with nothing, are cut off
+/// and cannot hear; after the faults everything is answered and every server is a member again (I1 to I9 after every
+/// step).
 #[test]
 fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
     let seed = seed("twenty_thousand_schedules_with_all_faults_violate_nothing");
@@ -114,8 +116,8 @@ fn full_memory_stops_nobody() {
     assert!(tally.restarts >= tally.schedules / 2 && tally.catch_ups >= tally.schedules / 5, "{tally:?}");
 }
 
-/// Answers at the deadline, with a D that is often too short: every wrong one is corrected at its client, or found by asking
-/// another server; and all else holds as without them.
+/// Answers at the deadline, with a D that is often too short: every wrong one is corrected at its client, or found by
+/// asking another server; and all else holds as without them.
 #[test]
 fn wrong_answers_at_the_deadline_are_corrected() {
     let seed = seed("wrong_answers_at_the_deadline_are_corrected");
@@ -144,8 +146,8 @@ fn schedule_gives_the_same_again() {
     }
 }
 
-/// Without insurance nobody closes the stream of a restarted server, so it stays a learner; what was answered stays right,
-/// and no two instances live at once.
+/// Without failure handling nobody closes the stream of a restarted server, so it stays a learner; what was answered
+/// stays right, and no two instances live at once.
 #[test]
 fn restarts_while_the_cluster_forms_and_later_misorder_nothing() {
     let seed = seed("restarts_while_the_cluster_forms_and_later_misorder_nothing");

@@ -1,7 +1,7 @@
 //! The one way in which a test may leave out what this machine cannot do.
 use std::io::Write as _;
 
-/// Says that a check is left out, and how to mend that. Fails instead if `ORDAIN_TEST_REQUIRED` is set, as in `.ci/run`.
+/// Says that a check is left out, and how to fix that. Fails instead if `ORDAIN_TEST_REQUIRED` is set, as in `.ci/run`.
 #[track_caller]
 pub(crate) fn not_tested(why: &str) {
     assert!(std::env::var_os("ORDAIN_TEST_REQUIRED").is_none(), "ORDAIN_TEST_REQUIRED is set, but {why}");

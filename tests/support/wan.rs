@@ -12,7 +12,7 @@
 //! **How.** Each host is a loopback address: see [`Wan::address`]. Routing rules send what one host says to another,
 //! from any socket, into a tun device. A real-time thread reads it there, and drops it or writes it back when it is
 //! due. The device has no offloads, so datagrams pass one by one. Pairs without delay and loss stay on the loopback.
-//! **Limits**: needs `/dev/net/tun`; IPv4; an MTU of 1500; no limit of bandwidth; [`HELD_MAX`] packets under way.
+//! **Limits**: needs `/dev/net/tun`; IPv4; an MTU of 1500; no limit of bandwidth; [`HELD_MAX`] packets in flight.
 //! **Also used** by the benchmarks.
 #![expect(unsafe_code, reason = "the ioctl that makes a tun device, which has no safe name")]
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ pub(crate) const CLIENTS: u8 = 0;
 
 const DEVICE: &str = "wan";
 const MTU: usize = 1_500;
-/// Packets under way at most. More are dropped, and counted.
+/// The most packets in flight. More are dropped, and counted.
 const HELD_MAX: usize = 1 << 16;
 /// The same for those that wait in the device.
 const UNREAD_MAX: usize = 1 << 14;
@@ -98,7 +98,7 @@ impl Wan {
     }
 
     /// From now on, packets between each of `these` hosts and each of `those` take `delay` each way, and the share
-    /// `loss` of them is lost each way. Packets under way keep their time.
+    /// `loss` of them is lost each way. Packets in flight keep their time.
     pub(crate) fn set(&self, these: &[u8], those: &[u8], delay: Span, loss: f64) -> Result<(), String> {
         let pairs = these.iter().flat_map(|one| those.iter().flat_map(move |other| [(*one, *other), (*other, *one)]));
         pairs.filter(|(from, to)| from != to).try_for_each(|(from, to)| self.set_one_way(from, to, delay, loss))

@@ -1,4 +1,4 @@
-//! Whole-system tests: real processes on the loopback, spoken to as clients and as enemies do.
+//! Whole-system tests: real processes on the loopback, with valid and invalid traffic.
 //!
 //! Failures that operators of such systems have reported in public, each tested here:
 //!
@@ -13,7 +13,7 @@
 //! | 7 | each server is killed in turn | `faults::kill_pause_partition` |
 //! | 8 | peers cannot be reached at boot, and can be later | `faults::partitions` |
 //! | 9 | a clock is a day off at boot, then set | `faults::clock` |
-//! | 10 | a copied configuration makes a test server speak to production | `security::misconfigured_peer` |
+//! | 10 | a copied configuration makes a test server contact production | `security::misconfigured_peer` |
 //! | 11 | two processes with one id | `security::misconfigured_peer` |
 //! | 12 | the configuration was edited on one host only | `operations::rolling_settings` |
 #![cfg(test)]

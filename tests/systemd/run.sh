@@ -135,7 +135,7 @@ on 1 systemd-analyze verify --man=no ordain@1.service ordain-tune.service 2>"$wo
 on 1 systemd-analyze security --no-pager --offline=true --threshold=20 /usr/lib/systemd/system/ordain@.service \
   >"$work/security" 2>&1 || fail "$(tail -1 "$work/security")"
 
-# ---- what goes wrong is said in the log, with its mend ----
+# ---- what goes wrong is logged, with its fix ----
 told() {
   on "$1" systemctl start "ordain@$2" 2>/dev/null && fail "ordain@$2 started although: $3"
   until_true 60 "the log of ordain@$2 has the error '$3'" log_has "$1" "$2" "$3" err

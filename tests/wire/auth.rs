@@ -1,4 +1,4 @@
-//! Who can speak as whom: every tag that is not the sender's own is refused, before anything is parsed.
+//! Who can send as whom: every MAC that is not the sender's own is refused, before anything is parsed.
 
 use ordain::types::{Incarnation, Instance, Principal, ServerId, SessionId, Timestamp};
 use ordain::wire::auth::{ClusterKey, KEY_CACHE_SLOTS, KeyCache, NameError, PeerKey, PrincipalKey, principal_id, tag};
@@ -144,7 +144,7 @@ fn other_cluster_is_refused() {
 }
 
 #[test]
-fn cheap_reasons_come_before_the_tag() {
+fn cheap_reasons_come_before_the_mac() {
     let change = |at: usize, byte: u8| {
         let mut changed = peer_datagram();
         changed[at] = byte;
@@ -166,7 +166,7 @@ fn of_version(mut datagram: Vec<u8>, version: u8, key: &PrincipalKey) -> Vec<u8>
 }
 
 #[test]
-fn other_version_is_told_only_under_a_valid_tag() {
+fn other_version_is_told_only_under_a_valid_mac() {
     let alpha = principal_id("alpha").unwrap();
     let key = cluster().principal(alpha);
     let mut keys = KeyCache::new(&cluster());
@@ -208,7 +208,7 @@ fn names_are_checked() {
 
 /// Written down once, so that clients in other languages can check their own.
 #[test]
-fn keys_and_tags_are_golden() {
+fn keys_and_macs_are_golden() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let alpha = principal_id("alpha").unwrap();
     assert_eq!(alpha.to_string(), "fc4c7e05f5a64712");

@@ -53,8 +53,8 @@ fn sealed(told: &[Told]) -> Vec<u8> {
     buf
 }
 
-/// Gives these bytes a valid tag, as if the Tx host had written them.
-fn tagged(mut bytes: Vec<u8>) -> Vec<u8> {
+/// Gives these bytes a valid MAC, as if the Tx host had written them.
+fn with_valid_mac(mut bytes: Vec<u8>) -> Vec<u8> {
     let end = bytes.len() - TAG_LEN;
     let new = tag(&key(), &bytes[..end]);
     bytes[end..].copy_from_slice(&new);
@@ -63,7 +63,7 @@ fn tagged(mut bytes: Vec<u8>) -> Vec<u8> {
 
 fn with_responses(responses: &[u8]) -> Vec<u8> {
     let empty = sealed(&[]);
-    tagged([&empty[..FORWARD_HEAD_LEN], responses, &[0; TAG_LEN]].concat())
+    with_valid_mac([&empty[..FORWARD_HEAD_LEN], responses, &[0; TAG_LEN]].concat())
 }
 
 fn open(bytes: &[u8]) -> Result<Vec<Told>, ForwardError> {
@@ -192,7 +192,7 @@ fn what_no_service_answers_is_not_written() {
     }
 }
 
-/// Under a valid tag, every field outside its range is named.
+/// Under a valid MAC, every field outside its range is named.
 #[test]
 fn responses_that_cannot_be_are_refused_by_name() {
     let cases = [
@@ -238,7 +238,7 @@ fn forwards_of_others_are_refused_before_they_are_parsed() {
     let changed = |at: usize, to: u8| {
         let mut bytes = good.clone();
         bytes[at] = to;
-        open(&tagged(bytes)).unwrap_err()
+        open(&with_valid_mac(bytes)).unwrap_err()
     };
     assert_eq!(changed(0, 0), ForwardError::NotForward);
     assert_eq!(changed(3, 3), ForwardError::NotForward);
@@ -247,7 +247,7 @@ fn forwards_of_others_are_refused_before_they_are_parsed() {
     assert_eq!(open(&good[..39]), Err(ForwardError::Length(39)));
 }
 
-/// A forward key differs from the Tx host's own key, so its tags verify nowhere else.
+/// A forward key differs from the Tx host's own key, so its MACs verify nowhere else.
 #[test]
 fn key_to_a_participant_is_not_the_principals() {
     let own = cluster().principal(principal());
@@ -277,7 +277,7 @@ fn hold(bytes: &[u8]) {
 }
 
 #[test]
-fn every_truncation_and_flip_under_a_valid_tag_is_refused_or_canonical() {
+fn every_truncation_and_flip_under_a_valid_mac_is_refused_or_canonical() {
     let good = sealed(&[told(5, 2_000, &[7, 300]), told(6, 2_001, &[1, 7, 300])]);
     let responses = &good[FORWARD_HEAD_LEN..good.len() - TAG_LEN];
     for len in 0..responses.len() {
@@ -317,7 +317,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_under_a_valid_tag_is_refused_or_canonical(
+    fn garbage_under_a_valid_mac_is_refused_or_canonical(
         garbage in prop::collection::vec(prop_oneof![0_u8..6, any::<u8>()], 0..200)
     ) {
         hold(&with_responses(&garbage));

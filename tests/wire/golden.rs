@@ -177,7 +177,7 @@ fn every_client_message_has_its_bytes() {
 }
 
 #[test]
-fn envelopes_have_their_bytes_and_the_tag_comes_last() {
+fn envelopes_have_their_bytes_and_the_mac_comes_last() {
     let key = ClusterKey::from_bytes([7; 32]);
     let mut buf = [0xee; ENVELOPE_LEN + 3 + 16];
     buf[ENVELOPE_LEN..ENVELOPE_LEN + 3].copy_from_slice(b"abc");
@@ -267,7 +267,7 @@ fn frame_ends_where_its_buffer_or_its_span_does() {
 }
 
 /// Sends an answer in datagrams with `room` bytes of body; checks that the parts come back whole and in order.
-fn send_in_pieces(sample: &Sample, room: usize) -> usize {
+fn send_fragmented(sample: &Sample, room: usize) -> usize {
     let mut assembly: Option<Assembly> = None;
     let (mut pieces, mut next) = (0, 0);
     let mut parts = Vec::new();
@@ -286,7 +286,7 @@ fn send_in_pieces(sample: &Sample, room: usize) -> usize {
                 None => assembly = Some(Assembly::new(&view)),
                 Some(assembly) => {
                     assert_eq!(assembly.take(&view).unwrap(), view.bits());
-                    assert_eq!(assembly.take(&view).unwrap(), 0, "a piece twice brings nothing");
+                    assert_eq!(assembly.take(&view).unwrap(), 0, "a duplicate fragment adds nothing");
                 }
             }
             assert_eq!(assembly.unwrap().is_whole(), usize::from(next) == sample.depths.len());
@@ -306,10 +306,10 @@ fn send_in_pieces(sample: &Sample, room: usize) -> usize {
 
 #[test]
 fn answers_too_big_for_a_datagram_are_sent_in_parts() {
-    assert_eq!(send_in_pieces(&Sample { depths: vec![16; 64] }, body_max(PAYLOAD_DEFAULT)), 22);
-    assert_eq!(send_in_pieces(&Sample { depths: vec![16; 64] }, body_max(PAYLOAD_MIN)), 64);
-    assert_eq!(send_in_pieces(&Sample { depths: vec![0; 64] }, body_max(PAYLOAD_DEFAULT)), 1);
-    assert_eq!(send_in_pieces(&Sample { depths: (0..64).map(|at| at % 17).collect() }, body_max(PAYLOAD_DEFAULT)), 10);
+    assert_eq!(send_fragmented(&Sample { depths: vec![16; 64] }, body_max(PAYLOAD_DEFAULT)), 22);
+    assert_eq!(send_fragmented(&Sample { depths: vec![16; 64] }, body_max(PAYLOAD_MIN)), 64);
+    assert_eq!(send_fragmented(&Sample { depths: vec![0; 64] }, body_max(PAYLOAD_DEFAULT)), 1);
+    assert_eq!(send_fragmented(&Sample { depths: (0..64).map(|at| at % 17).collect() }, body_max(PAYLOAD_DEFAULT)), 10);
     let mut small = [0; 40];
     let put = put_answer(
         &mut BodyWriter::new(&mut small),

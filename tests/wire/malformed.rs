@@ -1,5 +1,5 @@
-//! Bytes that no sender of ours writes, under a tag that would be valid: every truncation, flipped bits, garbage. Parsing
-//! never panics, and what it accepts can be read to its end.
+//! Bytes that no sender of ours writes, under a MAC that would be valid: every truncation, flipped bits, garbage.
+//! Parsing never panics, and what it accepts can be read to its end.
 
 use crate::samples::{config, each_peer_message, frame, header, to_client, to_server};
 use fastrand::Rng;
@@ -146,7 +146,7 @@ fn payload_cut_or_grown_with_its_length_is_refused() {
             let fault = matches!(cut[0], 0x42);
             // What follows a SNAP's head is read row by row, and each row is refused by itself.
             let snap = cut[0] == 0x17 && length >= 32;
-            // LOOK and PROBE have padding of any length, and a STATE's figures run to its end.
+            // LOOK and PROBE have padding of any length, and a STATE's metrics run to its end.
             let long = [(0x4f, 4), (0x28, 8), (0x6f, 28)];
             let open = long.into_iter().any(|(kind, least)| cut[0] == kind && length >= least);
             assert_eq!(read(&cut).is_ok(), fault || snap || open, "{length} of {body:02x?}");
@@ -244,7 +244,7 @@ fn frame_rules_are_checked_and_the_error_says_what_clashes() {
     assert!(frame(|p| p[8] = 0).is_err(), "frame number 0");
     assert!(frame(|p| p[52] = 0).is_err(), "request number 0");
     assert!(frame(|p| p[16..24].fill(0xff)).is_err(), "time beyond the end");
-    assert!(frame(|p| p[0] = 7).is_err(), "a place that no server has");
+    assert!(frame(|p| p[0] = 7).is_err(), "an index that no server has");
 }
 
 #[test]
@@ -310,7 +310,7 @@ fn what_a_clock_cannot_say_is_refused() {
     let sync = |change: fn(&mut Vec<u8>)| changed(&syncs[0], 26, change);
     assert_eq!(sync(|_| ()), Ok(1));
     assert_eq!(sync(|p| p[32..40].fill(0xff)).map_err(|error| matches!(error, WireError::Range { .. })), Err(true));
-    assert!(sync(|p| p[48] = 7).is_err(), "a place that no server has");
+    assert!(sync(|p| p[48] = 7).is_err(), "an index that no server has");
     assert!(sync(|p| p[49] = 2).is_err(), "a flag that is none");
     assert!(sync(|p| p[51] = 1).is_err(), "reserved");
 }

@@ -1,6 +1,6 @@
 //! One sample of every message, with fields that are all different, for the tests of `wire`.
 //!
-//! **Not here**: what the bytes must be (`wire_golden.rs`).
+//! **Not here**: what the bytes must be (`golden.rs`).
 
 use ordain::types::{
     Epoch, FrameNo, Incarnation, Instance, NodeId, OrderNo, ParticipantSeq, Principal, Reading, Refusal, RequestNo,
@@ -26,12 +26,12 @@ use ordain::wire::status::{Look, StateView};
 use ordain::wire::stop::{Stop, StopWord};
 use ordain::wire::{BodyWriter, Few, PAYLOAD_DEFAULT, PAYLOAD_MAX, Participants, body_max};
 
-pub(crate) fn server(place: usize) -> ServerId {
-    ServerId::from_index(place).unwrap()
+pub(crate) fn server(index: usize) -> ServerId {
+    ServerId::from_index(index).unwrap()
 }
 
-pub(crate) fn stream(place: usize, opened: u32) -> StreamId {
-    StreamId { server: server(place), opened: Epoch::new(opened) }
+pub(crate) fn stream(index: usize, opened: u32) -> StreamId {
+    StreamId { server: server(index), opened: Epoch::new(opened) }
 }
 
 pub(crate) fn session(created: u64, nonce: u64) -> SessionId {
@@ -63,8 +63,8 @@ pub(crate) fn header() -> Header {
 }
 
 pub(crate) fn config() -> ConfigBody {
-    let row = |place, opened, state, ts0, base| ConfigRow {
-        stream: stream(place, opened),
+    let row = |index, opened, state, ts0, base| ConfigRow {
+        stream: stream(index, opened),
         state,
         ts0: Timestamp::new(ts0),
         base: FrameNo::new(base),

@@ -109,7 +109,7 @@ impl Link {
         peers.map(|peer| peer.ack_at.min(peer.retransmit_at)).min().unwrap_or(LocalTime::NEVER)
     }
 
-    /// Makes the next flush send every node something. Returns the nodes heard since the last beat.
+    /// Makes the next flush send every node something. Returns the nodes heard since the last heartbeat.
     pub(super) fn beat(&mut self) -> Nodes {
         self.peers.iter_mut().for_each(|peer| peer.ack_at = LocalTime::default());
         std::mem::take(&mut self.heard)

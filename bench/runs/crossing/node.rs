@@ -12,12 +12,12 @@ use ordain::types::{LocalTime, Span};
 
 use super::Failure;
 use super::link::Link;
-use super::plan::{Death, MISSED_BEATS, Plan};
+use super::plan::{Death, MISSED_HEARTBEATS, Plan};
 use super::replica::{Protocol, Replica};
 use super::tx::{IN_FLIGHT, NODES, Nodes, Tx};
 
 /// How long the last transactions may take after the end.
-const PATIENCE: Span = Span::secs(10);
+const WAIT_MAX: Span = Span::secs(10);
 /// How often a node looks whether all are done, after the end.
 const LOOK_EVERY: Span = Span::millis(2);
 
@@ -66,7 +66,7 @@ pub(super) struct Node<P> {
     /// When the next transaction is due, and when the one in each slot was.
     due: LocalTime,
     dues: [LocalTime; IN_FLIGHT as usize],
-    beat_at: LocalTime,
+    heartbeat_at: LocalTime,
     missed: [u8; NODES as usize],
     acknowledged: Vec<Vec<u8>>,
 }
@@ -82,7 +82,7 @@ impl<P: Protocol> Node<P> {
             rng: Rng::with_seed(plan.seed << 8 | u64::from(me)),
             due: LocalTime::NEVER,
             dues: Default::default(),
-            beat_at: if plan.crash.is_some() { LocalTime::default() } else { LocalTime::NEVER },
+            heartbeat_at: if plan.crash.is_some() { LocalTime::default() } else { LocalTime::NEVER },
             missed: Default::default(),
             acknowledged: Vec::new(),
         }
@@ -111,7 +111,7 @@ impl<P: Protocol> Node<P> {
                 is_working = false;
                 course.leave();
             }
-            if now > course.end.plus(PATIENCE) {
+            if now > course.end.plus(WAIT_MAX) {
                 return if is_working { Err("its transactions did not finish".into()) } else { Ok(()) };
             }
             self.sleep(now, course)?;
@@ -153,13 +153,13 @@ impl<P: Protocol> Node<P> {
     }
 
     fn detect(&mut self, now: LocalTime) -> Result<(), Failure> {
-        let Some(crash) = self.plan.crash.filter(|_| self.beat_at <= now) else { return Ok(()) };
-        self.beat_at = now.plus(crash.beat);
+        let Some(crash) = self.plan.crash.filter(|_| self.heartbeat_at <= now) else { return Ok(()) };
+        self.heartbeat_at = now.plus(crash.beat);
         let heard = self.link.beat();
         for node in self.replica.local.others.iter() {
             let missed = &mut self.missed[usize::from(node)];
             *missed = if heard.has(node) { 0 } else { *missed + 1 };
-            if *missed >= MISSED_BEATS {
+            if *missed >= MISSED_HEARTBEATS {
                 if self.plan.victim() != Some(node) {
                     return Err(format!("it took the living node {node} for dead: the machine is too busy").into());
                 }
@@ -191,7 +191,7 @@ impl<P: Protocol> Node<P> {
         let (servers, due) = self.replica.protocol.awaits();
         let look = if now < course.end { course.end } else { now.plus(LOOK_EVERY) };
         let link = self.link.deadline(self.replica.local.others);
-        let until = due.min(look).min(link).min(self.beat_at).min(self.next_begin(course));
+        let until = due.min(look).min(link).min(self.heartbeat_at).min(self.next_begin(course));
         match servers {
             Some(servers) => poll::any_readable([self.link.fd(), servers], until),
             None => poll::readable(self.link.fd(), until),

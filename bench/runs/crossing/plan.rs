@@ -10,7 +10,7 @@ pub(super) const IDLE_RATE: f64 = 1_000.0;
 /// The node that is killed, if one is.
 pub(super) const VICTIM: u8 = 0;
 /// A node is taken for dead when nothing has come from it during this many heartbeats in a row.
-pub(super) const MISSED_BEATS: u8 = 10;
+pub(super) const MISSED_HEARTBEATS: u8 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Load {

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::support::figures::{Spread, round};
+use crate::support::metrics::{Spread, round};
 
 /// Numbers of nodes, rising, each with Ordain's rate as a multiple of the baseline's.
 type Curve = [(f64, f64)];

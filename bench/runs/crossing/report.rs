@@ -10,10 +10,10 @@ use super::stall::{self, Case};
 use super::sweep::{DEDICATED, MEASURED, Point, Sweep};
 use super::tx::{CONTENT_LEN, IN_FLIGHT, NODES};
 use crate::support::curves::{self, Curve, Panel};
-use crate::support::figures::{Spread, spread, spreads};
+use crate::support::metrics::{Spread, spread, spreads};
 
 const LATENCY: &str = "latency_p50_us";
-/// The columns that show both sides: figure, heading, digits after the point.
+/// The columns that show both sides: metric, heading, digits after the point.
 const COLUMNS: [(&str, &str, usize); 8] = [
     (MEASURED, "a second", 0),
     (LATENCY, "median, us", 0),
@@ -29,14 +29,14 @@ fn saturated(sweeps: &[Sweep]) -> impl Iterator<Item = &Sweep> {
     sweeps.iter().filter(|sweep| sweep.load.is_saturated)
 }
 
-/// The figures of a sweep that are compared as ratios.
+/// The metrics of a sweep that are compared as ratios.
 fn compared(sweep: &Sweep) -> [&'static str; 2] {
     if sweep.load.is_saturated { [MEASURED, DEDICATED] } else { [LATENCY, "nodes_cpu_us"] }
 }
 
-pub(super) fn figures(sweeps: &[Sweep], cases: &[Case]) -> Map<String, Value> {
+pub(super) fn metrics(sweeps: &[Sweep], cases: &[Case]) -> Map<String, Value> {
     let row = |sweep: &Sweep, point: &Point| {
-        let ratios: Value = compared(sweep).map(|figure| (figure, json!(point.ratio(figure)))).into_iter().collect();
+        let ratios: Value = compared(sweep).map(|metric| (metric, json!(point.ratio(metric)))).into_iter().collect();
         json!({
             "sweep": sweep.name, "nodes": point.nodes, "ordain_to_skeen": ratios,
             "skeen": spreads(&point.runs(Side::Skeen)), "ordain": spreads(&point.runs(Side::Ordain)),
@@ -47,7 +47,7 @@ pub(super) fn figures(sweeps: &[Sweep], cases: &[Case]) -> Map<String, Value> {
     let side = |case: &Case| format!("{:?}", case.side).to_lowercase();
     let stall = |case: &Case| json!({"killed": case.name, "side": side(case), "figures": spreads(&case.runs)});
     let crossing = sweeps[0].crossing(DEDICATED);
-    let figures = [
+    let metrics = [
         ("crossing_nodes", json!(crossing.nodes)),
         ("crossing_reason", json!(format!("{}, on dedicated machines: {}", sweeps[0].name, crossing.reason))),
         ("crossings", saturated(sweeps).map(|sweep| (sweep.name, both(sweep))).collect()),
@@ -64,7 +64,7 @@ pub(super) fn figures(sweeps: &[Sweep], cases: &[Case]) -> Map<String, Value> {
             }),
         ),
     ];
-    figures.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    metrics.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
 fn ranged(Spread { median, min, max, .. }: Spread, digits: usize) -> String {
@@ -79,10 +79,10 @@ pub(super) fn tables(out: &mut impl Write, sweeps: &[Sweep], cases: &[Case]) -> 
         writeln!(out, "{}|", "|---".repeat(COLUMNS.len() + 3))?;
         for point in &sweep.points {
             let sides = [Side::Skeen, Side::Ordain].map(|side| point.runs(side));
-            let cells = COLUMNS.map(|(figure, _, digits)| {
-                sides.each_ref().map(|runs| format!("{:.digits$}", spread(runs, figure).median)).join(" / ")
+            let cells = COLUMNS.map(|(metric, _, digits)| {
+                sides.each_ref().map(|runs| format!("{:.digits$}", spread(runs, metric).median)).join(" / ")
             });
-            let ratios = compared(sweep).map(|figure| ranged(point.ratio(figure), 2));
+            let ratios = compared(sweep).map(|metric| ranged(point.ratio(metric), 2));
             writeln!(out, "| {} | {} | {} |", point.nodes, cells.join(" | "), ratios.join(" | "))?;
         }
     }
@@ -101,7 +101,7 @@ pub(super) fn tables(out: &mut impl Write, sweeps: &[Sweep], cases: &[Case]) -> 
     writeln!(out, "|---|---|---|---|---|")?;
     for case in cases {
         let cells = ["longest_before_ms", "longest_ms", "median_within_timeout_ms"];
-        let cells = cells.map(|figure| ranged(spread(&case.runs, figure), 1));
+        let cells = cells.map(|metric| ranged(spread(&case.runs, metric), 1));
         writeln!(out, "| {} | {:?} | {} |", case.name, case.side, cells.join(" | "))?;
     }
     Ok(())

@@ -10,8 +10,8 @@ use super::service::{Access, Service};
 use super::skeen::Skeen;
 use super::trial::{self, Outcome, Servers};
 use super::tx::NODES;
-use crate::support::cluster::{Cluster, PATIENCE};
-use crate::support::figures::count;
+use crate::support::cluster::{Cluster, WAIT_MAX};
+use crate::support::metrics::count;
 use crate::support::process;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Rig {
     }
 
     pub(super) fn run(&mut self, side: Side, plan: &Plan) -> Result<Outcome, Failure> {
-        if plan.crash.is_some() && !process::wait_for(PATIENCE, || self.cluster.is_whole()) {
+        if plan.crash.is_some() && !process::wait_for(WAIT_MAX, || self.cluster.is_whole()) {
             return Err("not all servers are members".into());
         }
         self.trials += 1;

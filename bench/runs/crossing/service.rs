@@ -33,7 +33,7 @@ use super::tx::{IN_FLIGHT, NODES, Nodes, ROWS, Tx};
 const FETCH_EVERY: Span = Span::millis(10);
 /// The depth of histories when the content goes first.
 const DEPTH: u8 = 4;
-const PATIENCE: Span = Span::secs(5);
+const WAIT_MAX: Span = Span::secs(5);
 
 /// How the nodes of one trial reach a cluster.
 pub(super) struct Access<'a> {
@@ -55,8 +55,8 @@ pub(super) struct Service {
     unconfirmed: [(Tx, Nodes); IN_FLIGHT as usize],
     /// The keys of forwards to each node, and from each.
     keys: Vec<(ForwardKey, ForwardKey)>,
-    /// Transactions that the client has had no room for. The oldest is last.
-    unasked: Vec<Tx>,
+    /// Transactions that wait because of the client's backpressure. The oldest is last.
+    backlog: Vec<Tx>,
     /// Released by the gate, and still without its content.
     head: Option<Tx>,
     /// The dead node once the flush has ended, and when to fetch next.
@@ -80,12 +80,12 @@ impl Service {
             trial,
             principal: identity.principal(),
             client: Client::connect(cluster.clone(), options)?,
-            reader: Reader::new(cluster, None, PATIENCE)?,
+            reader: Reader::new(cluster, None, WAIT_MAX)?,
             gate: Participant::new(participant(trial, me), 2 * ROWS),
             load,
             unconfirmed: Default::default(),
             keys: (0..).zip(identities).map(|(node, other)| (key(identity, node), key(other, me))).collect(),
-            unasked: Vec::new(),
+            backlog: Vec::new(),
             head: None,
             settled: None,
             answers: 0,
@@ -97,13 +97,13 @@ impl Service {
         if awaited.has(node) {
             *awaited = awaited.without(node);
             if awaited.is_empty() {
-                self.unasked.insert(0, *tx);
+                self.backlog.insert(0, *tx);
             }
         }
     }
 
     fn ask(&mut self) -> Result<(), Failure> {
-        while let Some(&tx) = self.unasked.last() {
+        while let Some(&tx) = self.backlog.last() {
             let (mut ids, mut len) = ([NodeId::default(); NODES as usize], 0);
             for node in tx.participants().iter() {
                 ids[len] = participant(self.trial, node);
@@ -112,7 +112,7 @@ impl Service {
             let id = TxId::new((u128::from(self.trial) << 64 | u128::from(tx.0)).to_le_bytes());
             let depth = if self.load.is_content_first { DEPTH } else { 0 };
             match self.client.try_submit(&Ask { tx: id, participants: &ids[..len], depth, user: tx.0 }) {
-                Ok(_) => self.unasked.pop(),
+                Ok(_) => self.backlog.pop(),
                 Err(SubmitError::Full | SubmitError::NoSession) => break,
                 Err(error) => return Err(error.into()),
             };
@@ -159,7 +159,7 @@ impl Protocol for Service {
             self.unconfirmed[usize::from(tx.slot())] = (tx, tx.participants());
             self.confirm(tx.slot(), local.me);
         } else {
-            self.unasked.insert(0, tx);
+            self.backlog.insert(0, tx);
         }
         Ok(())
     }
@@ -234,7 +234,7 @@ impl Protocol for Service {
     }
 
     fn awaits(&self) -> (Option<BorrowedFd<'_>>, LocalTime) {
-        let is_asking = self.client.in_flight() > 0 || !self.unasked.is_empty();
+        let is_asking = self.client.in_flight() > 0 || !self.backlog.is_empty();
         let fetch = self.settled.map_or(LocalTime::NEVER, |(_, due)| due);
         (is_asking.then(|| self.client.as_fd()), self.client.deadline().min(fetch))
     }

@@ -7,13 +7,13 @@ use ordain::types::Span;
 
 use super::Failure;
 use super::node::Finished;
-use super::plan::{Crash, Death, Load, MISSED_BEATS, Plan};
+use super::plan::{Crash, Death, Load, MISSED_HEARTBEATS, Plan};
 use super::rig::{Rig, Side};
-use crate::support::figures::{Figures, count};
+use crate::support::metrics::{Metrics, count};
 
-const BEAT: Span = Span::millis(25);
+const HEARTBEAT: Span = Span::millis(25);
 /// The failure detector's timeout, the same on both sides.
-pub(super) const TIMEOUT: Span = Span::new(BEAT.get() * MISSED_BEATS as u64);
+pub(super) const TIMEOUT: Span = Span::new(HEARTBEAT.get() * MISSED_HEARTBEATS as u64);
 /// Nodes of a transaction.
 pub(super) const SIZE: f64 = 4.0;
 
@@ -22,7 +22,7 @@ pub(super) struct Case {
     pub(super) side: Side,
     death: Death,
     load: Load,
-    pub(super) runs: Vec<Figures>,
+    pub(super) runs: Vec<Metrics>,
 }
 
 impl Case {
@@ -46,7 +46,7 @@ impl Case {
             nodes: SIZE,
             warm_up: Span::millis(50),
             measured: Span::new(TIMEOUT.get() * 5 / 2),
-            crash: Some(Crash { death: self.death, after: TIMEOUT, beat: BEAT }),
+            crash: Some(Crash { death: self.death, after: TIMEOUT, beat: HEARTBEAT }),
             seed: round,
         };
         let d_ms = rig.d_ms()?;
@@ -57,7 +57,7 @@ impl Case {
         let [.., longest] = outcome.latencies_us(|done| is_apart(done) && done.at >= crash);
         let undetected = crash..crash.plus(TIMEOUT);
         let [median, ..] = outcome.latencies_us(|done| is_apart(done) && undetected.contains(&done.due));
-        self.runs.push(Figures::from([
+        self.runs.push(Metrics::from([
             ("longest_before_ms", before / 1e3),
             ("longest_ms", longest / 1e3),
             ("median_within_timeout_ms", median / 1e3),

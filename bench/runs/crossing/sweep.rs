@@ -11,26 +11,26 @@ use super::Failure;
 use super::plan::{Load, Plan};
 use super::point::Crossing;
 use super::rig::{Rig, Side};
-use crate::support::figures::{Figures, Spread, ratios};
+use crate::support::metrics::{Metrics, Spread, ratios};
 
 pub(super) const MEASURED: &str = "per_s";
 pub(super) const DEDICATED: &str = "dedicated_per_s";
 
 pub(super) struct Point {
     pub(super) nodes: f64,
-    /// For each round, the figures of Skeen's protocol and of Ordain.
-    pub(super) pairs: Vec<(Figures, Figures)>,
+    /// For each round, the metrics of Skeen's protocol and of Ordain.
+    pub(super) pairs: Vec<(Metrics, Metrics)>,
 }
 
 impl Point {
-    /// One side's figures in each round.
-    pub(super) fn runs(&self, side: Side) -> Vec<Figures> {
+    /// One side's metrics in each round.
+    pub(super) fn runs(&self, side: Side) -> Vec<Metrics> {
         self.pairs.iter().map(|(skeen, ordain)| if side == Side::Skeen { skeen } else { ordain }).cloned().collect()
     }
 
-    /// Ordain's figure as a multiple of the baseline's.
-    pub(super) fn ratio(&self, figure: &str) -> Spread {
-        ratios(&self.pairs, figure)
+    /// Ordain's metric as a multiple of the baseline's.
+    pub(super) fn ratio(&self, metric: &str) -> Spread {
+        ratios(&self.pairs, metric)
     }
 }
 
@@ -67,13 +67,13 @@ impl Sweep {
         for (turn, point) in (round..).zip(&mut self.points) {
             let warm_up = Span::new(measured.get() / 8);
             let plan = Plan { load: self.load, nodes: point.nodes, warm_up, measured, crash: None, seed: round };
-            let mut pair = <(Figures, Figures)>::default();
+            let mut pair = <(Metrics, Metrics)>::default();
             for side in Side::both(turn) {
-                let mut figures = rig.run(side, &plan)?.figures();
+                let mut metrics = rig.run(side, &plan)?.metrics();
                 if self.load.is_saturated {
-                    figures.insert(DEDICATED, 1e6 / figures["busiest_node_cpu_us"]);
+                    metrics.insert(DEDICATED, 1e6 / metrics["busiest_node_cpu_us"]);
                 }
-                *(if side == Side::Skeen { &mut pair.0 } else { &mut pair.1 }) = figures;
+                *(if side == Side::Skeen { &mut pair.0 } else { &mut pair.1 }) = metrics;
             }
             point.pairs.push(pair);
         }

@@ -23,7 +23,7 @@ fn plan(nodes: f64) -> Plan {
     Plan { load: Load::SATURATED, nodes, warm_up: Span::default(), measured: Span::millis(200), crash: None, seed: 1 }
 }
 
-/// Nodes of the baseline, and the datagrams under way from each to each.
+/// Nodes of the baseline, and the datagrams in flight from each to each.
 struct World {
     replicas: Vec<Replica<Skeen>>,
     wires: Vec<VecDeque<Vec<u8>>>,

@@ -1,7 +1,7 @@
 //! One trial: ten nodes with one protocol, each a thread with sockets of its own. Its deliveries are checked.
 //!
-//! **Why whole trials.** Under full load transactions finish in waves, which a window would cut. So rate, processor time
-//! and counts run from the start until the last transaction has finished. Only latencies leave out the warm-up.
+//! **Why whole trials.** Under full load transactions finish in waves, which a window would cut. So rate, processor
+//! time and counts run from the start until the last transaction has finished. Only latencies leave out the warm-up.
 
 use std::thread;
 
@@ -16,7 +16,7 @@ use super::node::{Course, Finished, Node};
 use super::plan::{Death, Plan};
 use super::replica::Protocol;
 use super::tx::NODES;
-use crate::support::figures::{Figures, count};
+use crate::support::metrics::{Metrics, count};
 use crate::support::process::{self, thread_ns};
 
 /// The servers that run beside a trial.
@@ -30,7 +30,7 @@ pub(super) struct Outcome {
     pub(super) course: Course,
     pub(super) finished: Vec<Finished>,
     /// Costs of a transaction.
-    pub(super) costs: Figures,
+    pub(super) costs: Metrics,
     /// Deliveries of a dead node's transactions that survivors dropped.
     pub(super) dropped: u64,
 }
@@ -59,7 +59,7 @@ pub(super) fn run<P: Protocol + Send>(
     let each = |total: u64| count(total) / count(finished.len() as u64);
     let sum = |of: &dyn Fn(&Node<P>) -> u64| nodes.iter().map(of).sum::<u64>();
     let busiest = |ns: &[u64]| each(ns.iter().copied().max().unwrap_or(0)) / 1e3;
-    let costs = Figures::from([
+    let costs = Metrics::from([
         ("nodes_cpu_us", each(nodes_ns.iter().sum()) / 1e3),
         ("busiest_node_cpu_us", busiest(&nodes_ns)),
         ("servers_cpu_us", each(servers_ns.iter().sum()) / 1e3),
@@ -101,7 +101,7 @@ fn play<P: Protocol + Send>(
 }
 
 impl Outcome {
-    /// The median, the 99 % point and the maximum of the latency of the chosen transactions, in microseconds.
+    /// The median, p99 and the maximum of the latency of the chosen transactions, in microseconds.
     pub(super) fn latencies_us(&self, is_chosen: impl Fn(&Finished) -> bool) -> [f64; 3] {
         let chosen = self.finished.iter().filter(|finished| is_chosen(finished));
         let mut ns: Vec<u64> = chosen.map(|finished| finished.at.since(finished.due).get()).collect();
@@ -111,16 +111,16 @@ impl Outcome {
     }
 
     /// Its costs, its rate and its latency.
-    pub(super) fn figures(&self) -> Figures {
+    pub(super) fn metrics(&self) -> Metrics {
         let Course { start, warm, end, .. } = self.course;
         let last = self.finished.iter().map(|finished| finished.at).fold(end, LocalTime::max);
         let [p50, p99, _] = self.latencies_us(|finished| finished.due >= warm);
-        let mut figures = self.costs.clone();
-        figures.extend([
+        let mut metrics = self.costs.clone();
+        metrics.extend([
             ("per_s", count(self.finished.len() as u64) * 1e9 / count(last.since(start).get())),
             ("latency_p50_us", p50),
             ("latency_p99_us", p99),
         ]);
-        figures
+        metrics
     }
 }

@@ -1,4 +1,4 @@
-//! The cases of `networks`: what each does, and the targets of its figures.
+//! The cases of `networks`: what each does, and the targets of its metrics.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use ordain::types::Span;
 
 use super::rig::{Job, Report, Rig, set_round_trip, within};
 use crate::support::Failure;
-use crate::support::cluster::PATIENCE;
-use crate::support::figures::{Figures, count};
+use crate::support::cluster::WAIT_MAX;
 use crate::support::gauges::Gauges;
+use crate::support::metrics::{Metrics, count};
 use crate::support::process;
 use crate::support::stalls::with_longest_stall;
 use crate::support::targets::Target::{self, Least, Most, Never};
@@ -75,16 +75,16 @@ impl Case {
         }
     }
 
-    /// Adds figures as it finds them. `client_ms` is a client's own round trip to its server.
-    pub(super) fn measure(self, rig: &mut Rig<'_>, client_ms: f64, figures: &mut Figures) -> Result<(), Failure> {
+    /// Adds metrics as it finds them. `client_ms` is a client's own round trip to its server.
+    pub(super) fn measure(self, rig: &mut Rig<'_>, client_ms: f64, metrics: &mut Metrics) -> Result<(), Failure> {
         match self {
             Self::Distance(round_trip) => {
-                distance(rig, round_trip, client_ms, figures).and_then(|()| crash(rig, figures))
+                distance(rig, round_trip, client_ms, metrics).and_then(|()| crash(rig, metrics))
             }
-            Self::LongPipe(_) => long_pipe(rig, figures),
-            Self::SlowServer(fault) => slow_server(rig, fault, figures),
-            Self::Loss => loss(rig, figures),
-            Self::Cost => cost(rig, figures),
+            Self::LongPipe(_) => long_pipe(rig, metrics),
+            Self::SlowServer(fault) => slow_server(rig, fault, metrics),
+            Self::Loss => loss(rig, metrics),
+            Self::Cost => cost(rig, metrics),
         }
     }
 }
@@ -97,13 +97,13 @@ fn seconds(span: Span) -> f64 {
     count(span.get()) / 1e9
 }
 
-/// Adds the ratio of two figures, if both are there.
-fn add_ratio(figures: &mut Figures, name: &'static str, of: &str, to: &str) {
-    let ratio = figures.get(of).zip(figures.get(to)).map(|(of, to)| (name, of / to));
-    figures.extend(ratio);
+/// Adds the ratio of two metrics, if both are there.
+fn add_ratio(metrics: &mut Metrics, name: &'static str, of: &str, to: &str) {
+    let ratio = metrics.get(of).zip(metrics.get(to)).map(|(of, to)| (name, of / to));
+    metrics.extend(ratio);
 }
 
-fn distance(rig: &Rig<'_>, round_trip: Span, client_ms: f64, figures: &mut Figures) -> Result<(), Failure> {
+fn distance(rig: &Rig<'_>, round_trip: Span, client_ms: f64, metrics: &mut Metrics) -> Result<(), Failure> {
     let gauges = Gauges::open(&rig.cluster)?;
     let resent = || gauges.sum("frames_again") + gauges.sum("frames_relayed");
     let (resent_before, epochs_before, d_before) = (resent(), gauges.most("epochs"), gauges.most("d_ns"));
@@ -113,7 +113,7 @@ fn distance(rig: &Rig<'_>, round_trip: Span, client_ms: f64, figures: &mut Figur
     let d_ms = d_before.min(gauges.most("d_ns")) / 1e6;
     // A stall explains a change if it makes a datagram later than D allows.
     let is_explained = ms(stall) + ms(round_trip) / 2.0 >= d_ms.max(ms(round_trip));
-    figures.extend([
+    metrics.extend([
         ("above_client_ms", above_ms),
         ("above_client_round_trips", above_ms / ms(round_trip)),
         ("served", report.served()),
@@ -127,32 +127,32 @@ fn distance(rig: &Rig<'_>, round_trip: Span, client_ms: f64, figures: &mut Figur
 }
 
 /// Kills server 1, whose loss costs the most, under load.
-fn crash(rig: &Rig<'_>, figures: &mut Figures) -> Result<(), Failure> {
-    within(PATIENCE, "all servers to be members", || rig.cluster.is_whole())?;
+fn crash(rig: &Rig<'_>, metrics: &mut Metrics) -> Result<(), Failure> {
+    within(WAIT_MAX, "all servers to be members", || rig.cluster.is_whole())?;
     let load = rig.load("load", "--rate 1000 --warmup 0s --duration 1500ms")?;
     rig.wait_ordered(200)?;
     rig.cluster.signal(1, "-KILL")?;
     // This needs the survivors to order again, however long that takes.
     rig.load("after", "--rate 10 --warmup 0s --duration 1s --arrival uniform --clients 1 --server 2")?.report()?;
     let report = load.report()?;
-    figures.extend([
+    metrics.extend([
         ("crash_pause_ms", report.of("/longest_gap_ms/overall")),
         ("crash_unanswered", report.of("/unanswered")),
     ]);
     Ok(())
 }
 
-fn long_pipe(rig: &Rig<'_>, figures: &mut Figures) -> Result<(), Failure> {
+fn long_pipe(rig: &Rig<'_>, metrics: &mut Metrics) -> Result<(), Failure> {
     for name in ["ordered_per_s", "loopback_ordered_per_s"] {
         let load = rig.load("load", "--rate 500000 --clients 256 --history 1 --warmup 1s --duration 1s")?;
-        figures.insert(name, load.report()?.of("/ordered_per_s"));
+        metrics.insert(name, load.report()?.of("/ordered_per_s"));
         set_round_trip(rig.wan, Span::default(), 0.0)?;
     }
-    add_ratio(figures, "rate_to_loopback", "ordered_per_s", "loopback_ordered_per_s");
+    add_ratio(metrics, "rate_to_loopback", "ordered_per_s", "loopback_ordered_per_s");
     Ok(())
 }
 
-fn slow_server(rig: &Rig<'_>, fault: Fault, figures: &mut Figures) -> Result<(), Failure> {
+fn slow_server(rig: &Rig<'_>, fault: Fault, metrics: &mut Metrics) -> Result<(), Failure> {
     let start = |warmup: &str| -> Result<Vec<Job>, Failure> {
         let load = |id| format!("--rate 500 --server {id} --warmup {warmup} --duration 1500ms");
         (1..=2).map(|id| rig.load(&format!("load-{id}"), &load(id))).collect()
@@ -167,34 +167,34 @@ fn slow_server(rig: &Rig<'_>, fault: Fault, figures: &mut Figures) -> Result<(),
         Fault::Stopped(run) => throttle(rig.cluster.pids()[2], Duration::from_nanos(run.get()), 5, Span::millis(6_600)),
     }
     let slow = reports(loads)?;
-    figures.extend([("median_ms", median(&slow)), ("served", slow.iter().map(Report::served).fold(1.0, f64::min))]);
+    metrics.extend([("median_ms", median(&slow)), ("served", slow.iter().map(Report::served).fold(1.0, f64::min))]);
     rig.cluster.signal(3, "-KILL")?;
-    figures.insert("dead_median_ms", median(&reports(start("1s")?)?));
-    add_ratio(figures, "median_to_dead", "median_ms", "dead_median_ms");
+    metrics.insert("dead_median_ms", median(&reports(start("1s")?)?));
+    add_ratio(metrics, "median_to_dead", "median_ms", "dead_median_ms");
     Ok(())
 }
 
-fn loss(rig: &mut Rig<'_>, figures: &mut Figures) -> Result<(), Failure> {
+fn loss(rig: &mut Rig<'_>, metrics: &mut Metrics) -> Result<(), Failure> {
     let filling = rig.load("filling", "--rate 300000 --history 0 --warmup 0s --duration 60s")?;
     within(Span::secs(60), "a full ledger", || rig.ordered() >= RECORDS)?;
     drop(filling);
-    within(PATIENCE, "all servers to be members", || rig.cluster.is_whole())?;
+    within(WAIT_MAX, "all servers to be members", || rig.cluster.is_whole())?;
     // It asks server 2, so what the reader loses at server 1 does not touch it.
     let _steady = rig.load("steady", "--rate 20000 --server 2 --warmup 0s --duration 300s")?;
     rig.wait_ordered(10_000)?;
     for (name, loss) in [("reader_0%_per_s", 0.0), ("reader_2%_per_s", 0.02)] {
-        figures.extend(read(rig, loss)?.map(|rate| (name, rate)));
+        metrics.extend(read(rig, loss)?.map(|rate| (name, rate)));
     }
-    add_ratio(figures, "reader_2%_to_0%", "reader_2%_per_s", "reader_0%_per_s");
-    let Some(lossless) = rejoin(rig, 0.0, REJOIN_LIMIT, ["rejoin_0%_s", "rejoin_0%_ordered_per_s"], figures)? else {
+    add_ratio(metrics, "reader_2%_to_0%", "reader_2%_per_s", "reader_0%_per_s");
+    let Some(lossless) = rejoin(rig, 0.0, REJOIN_LIMIT, ["rejoin_0%_s", "rejoin_0%_ordered_per_s"], metrics)? else {
         return Ok(());
     };
     // These limits are beyond the targets, however slow the host is.
-    let limit = |times: u64| Span::new(lossless.get() * times).max(PATIENCE);
-    rejoin(rig, 0.02, limit(3), ["rejoin_2%_s", "rejoin_2%_ordered_per_s"], figures)?;
-    add_ratio(figures, "rejoin_2%_to_0%", "rejoin_2%_s", "rejoin_0%_s");
-    rejoin(rig, 0.1, limit(6), ["rejoin_10%_s", "rejoin_10%_ordered_per_s"], figures)?;
-    add_ratio(figures, "rejoin_10%_to_0%", "rejoin_10%_s", "rejoin_0%_s");
+    let limit = |times: u64| Span::new(lossless.get() * times).max(WAIT_MAX);
+    rejoin(rig, 0.02, limit(3), ["rejoin_2%_s", "rejoin_2%_ordered_per_s"], metrics)?;
+    add_ratio(metrics, "rejoin_2%_to_0%", "rejoin_2%_s", "rejoin_0%_s");
+    rejoin(rig, 0.1, limit(6), ["rejoin_10%_s", "rejoin_10%_ordered_per_s"], metrics)?;
+    add_ratio(metrics, "rejoin_10%_to_0%", "rejoin_10%_s", "rejoin_0%_s");
     Ok(())
 }
 
@@ -217,23 +217,23 @@ fn rejoin(
     loss: f64,
     limit: Span,
     [time, rate]: [&'static str; 2],
-    figures: &mut Figures,
+    metrics: &mut Metrics,
 ) -> Result<Option<Span>, Failure> {
     rig.cluster.signal(3, "-KILL")?;
-    within(PATIENCE, "the crash to be noticed", || rig.witness.value("safe_to_stop") == 0)?;
+    within(WAIT_MAX, "the crash to be noticed", || rig.witness.value("safe_to_stop") == 0)?;
     set_round_trip(rig.wan, NEAR, loss)?;
     rig.wait_ordered(10_000)?;
     let (ordered, begun) = (rig.ordered(), clock::monotonic());
     rig.cluster.restart(3)?;
     let has_ended = process::wait_for(limit, || rig.witness.value("safe_to_stop") == 1 && rig.cluster.is_whole());
     let took = clock::monotonic().since(begun);
-    figures.insert(time, if has_ended { seconds(took) } else { f64::INFINITY });
-    figures.insert(rate, count(rig.ordered() - ordered) / seconds(took));
+    metrics.insert(time, if has_ended { seconds(took) } else { f64::INFINITY });
+    metrics.insert(rate, count(rig.ordered() - ordered) / seconds(took));
     Ok(has_ended.then_some(took))
 }
 
-fn cost(rig: &Rig<'_>, figures: &mut Figures) -> Result<(), Failure> {
-    rig.command("keygen", "keygen --client modest --config ordain.toml modest.key")?.output(PATIENCE)?;
+fn cost(rig: &Rig<'_>, metrics: &mut Metrics) -> Result<(), Failure> {
+    rig.command("keygen", "keygen --client modest --config ordain.toml modest.key")?.output(WAIT_MAX)?;
     let servers: Vec<String> = rig.cluster.addresses().servers.iter().map(ToString::to_string).collect();
     let load = format!("load --json --key modest.key --rate 10000 --duration 2s --servers {}", servers.join(","));
     let modest = || rig.command("modest", &load)?.report();
@@ -241,12 +241,12 @@ fn cost(rig: &Rig<'_>, figures: &mut Figures) -> Result<(), Failure> {
     let flood = rig.load("flood", "--rate 100000 --participants 64..64 --history 16 --warmup 0s --duration 4s")?;
     rig.wait_ordered(1_000)?;
     let beside = modest()?;
-    figures.extend([
+    metrics.extend([
         ("modest_alone_per_s", alone.of("/ordered_per_s")),
         ("modest_per_s", beside.of("/ordered_per_s")),
         ("modest_median_ms", beside.median_ms()),
     ]);
-    add_ratio(figures, "modest_rate_kept", "modest_per_s", "modest_alone_per_s");
-    figures.insert("flood_per_s", flood.report()?.of("/ordered_per_s"));
+    add_ratio(metrics, "modest_rate_kept", "modest_per_s", "modest_alone_per_s");
+    metrics.insert("flood_per_s", flood.report()?.of("/ordered_per_s"));
     Ok(())
 }

@@ -12,7 +12,7 @@ use ordain::types::Span;
 use serde_json::Value;
 
 use crate::support::Failure;
-use crate::support::cluster::{Cluster, NotReady, PATIENCE};
+use crate::support::cluster::{Cluster, NotReady, WAIT_MAX};
 use crate::support::process::{self, Process};
 use crate::support::wan::Wan;
 
@@ -50,7 +50,7 @@ impl<'a> Rig<'a> {
         let cluster = Cluster::start_on(wan, program, 3, &[("engine.waiting", "park")]).map_err(|failure| {
             if failure.is::<NotReady>() { DidNotEnd("the start of the cluster".to_owned()).into() } else { failure }
         })?;
-        within(PATIENCE, "all servers to be members", || cluster.is_whole())?;
+        within(WAIT_MAX, "all servers to be members", || cluster.is_whole())?;
         Ok(Self { wan, witness: Live::open(&cluster.stats(2), "order")?, cluster, program })
     }
 
@@ -72,10 +72,10 @@ impl<'a> Rig<'a> {
         self.witness.value("ordered")
     }
 
-    /// Waits until a load is under way: `more` requests are ordered from now on.
+    /// Waits until a load is running: `more` requests are ordered from now on.
     pub(super) fn wait_ordered(&self, more: u64) -> Result<(), Failure> {
         let until = self.ordered() + more;
-        within(PATIENCE, "requests to be ordered", || self.ordered() >= until)
+        within(WAIT_MAX, "requests to be ordered", || self.ordered() >= until)
     }
 }
 
@@ -84,7 +84,7 @@ pub(super) fn set_round_trip(wan: &Wan, round_trip: Span, loss: f64) -> Result<(
     wan.set(&SERVERS, &SERVERS, Span::new(round_trip.get() / 2), loss)
 }
 
-/// A command under way. It ends with its owner.
+/// A running command. It ends with its owner.
 pub(super) struct Job {
     process: Process,
     output: PathBuf,

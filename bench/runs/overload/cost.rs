@@ -15,8 +15,8 @@ use super::super::stages;
 use super::samples::Samples;
 use super::{SERVERS, slowed};
 use crate::support::cluster::Cluster;
-use crate::support::figures::{Figures, Spread, count, round};
 use crate::support::load::{self, PLAIN, Shape};
+use crate::support::metrics::{Metrics, Spread, count, round};
 use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure};
 
@@ -25,7 +25,7 @@ const INSTRUCTIONS: &str = "instructions";
 /// Pairs in a round: five rounds make the twenty that are wanted.
 const IN_A_ROUND: u32 = 4;
 const SHAPE: Shape = Shape { sessions: 96, ..PLAIN };
-/// The figures that are compared.
+/// The metrics that are compared.
 const COMPARED: [(&str, &str); 2] = [("latency_p50_us", "p50"), ("server_cpu_us", "processor time")];
 
 struct Side {
@@ -43,7 +43,7 @@ impl Side {
         Ok(Self { cluster, generator })
     }
 
-    fn ask(&mut self, rate: f64, duration: Span) -> Result<Figures, Failure> {
+    fn ask(&mut self, rate: f64, duration: Span) -> Result<Metrics, Failure> {
         let settle = Phase { rate, warmup: Span::default(), duration: Span::new(duration.get() / 4) };
         load::run(&mut self.generator, settle)?;
         load::measured(&self.cluster, &mut self.generator, Phase { rate, warmup: Span::default(), duration })
@@ -64,14 +64,14 @@ pub(super) fn measure(before: &Path, capacity: f64, args: &Args, samples: &mut S
                 let is = new.ask(rate, duration)?;
                 (old.ask(rate, duration)?, is)
             };
-            let figures = COMPARED.iter().flat_map(|(figure, _)| {
+            let metrics = COMPARED.iter().flat_map(|(metric, _)| {
                 [
-                    (format!("{figure}_before"), was[figure]),
-                    (format!("{figure}_now"), is[figure]),
-                    (format!("{figure}_ratio"), is[figure] / was[figure]),
+                    (format!("{metric}_before"), was[metric]),
+                    (format!("{metric}_now"), is[metric]),
+                    (format!("{metric}_ratio"), is[metric] / was[metric]),
                 ]
             });
-            samples.add(format!("{PAIRS} at {name}"), figures.collect::<Vec<_>>())?;
+            samples.add(format!("{PAIRS} at {name}"), metrics.collect::<Vec<_>>())?;
         }
     }
     Ok(())
@@ -102,9 +102,9 @@ fn places(pairs: usize) -> Option<(usize, usize)> {
 /// Compares the results with their targets.
 pub(super) fn judge(samples: &Samples, targets: &mut Targets) {
     for name in ["1,000/s", "80 %"] {
-        for (figure, people) in COMPARED {
-            let (of, figure) = (format!("{PAIRS} at {name}"), format!("{figure}_ratio"));
-            let mut ratios: Vec<f64> = samples.each(&of, &figure).collect();
+        for (metric, people) in COMPARED {
+            let (of, metric) = (format!("{PAIRS} at {name}"), format!("{metric}_ratio"));
+            let mut ratios: Vec<f64> = samples.each(&of, &metric).collect();
             ratios.sort_by(f64::total_cmp);
             let Some((low, high)) = places(ratios.len()) else { continue };
             let (low, high) = (ratios[low], ratios[high]);
@@ -116,13 +116,13 @@ pub(super) fn judge(samples: &Samples, targets: &mut Targets) {
             targets.put(format!("{people} at {name}, of that before"), value);
         }
     }
-    if samples.rounds(INSTRUCTIONS).any(|figures| figures.contains_key("ratio")) {
+    if samples.rounds(INSTRUCTIONS).any(|metrics| metrics.contains_key("ratio")) {
         let found = samples.spread(INSTRUCTIONS, "ratio");
         targets.judge("instructions an entry, of those before", found, Target::Most(1.02));
     }
 }
 
-/// All figures.
+/// All metrics.
 pub(super) fn value(samples: &Samples) -> Value {
     json!({
         "at_1000_per_s": samples.spreads(&format!("{PAIRS} at 1,000/s")),

@@ -11,16 +11,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::support::Failure;
-use crate::support::figures::Spread;
+use crate::support::metrics::Spread;
 
-/// Figures by name.
+/// Metrics by name.
 pub(super) type Named = BTreeMap<String, f64>;
 
 /// One round of one measurement.
 #[derive(Debug, Deserialize, Serialize)]
 struct Sample {
     of: String,
-    figures: Named,
+    #[serde(rename = "figures")]
+    metrics: Named,
 }
 
 /// All samples, in the order in which they were measured.
@@ -44,10 +45,10 @@ impl Samples {
     pub(super) fn add<N: Into<String>>(
         &mut self,
         of: impl Into<String>,
-        figures: impl IntoIterator<Item = (N, f64)>,
+        metrics: impl IntoIterator<Item = (N, f64)>,
     ) -> Result<(), Failure> {
-        let figures = figures.into_iter().map(|(name, value)| (name.into(), value)).collect();
-        let sample = Sample { of: of.into(), figures };
+        let metrics = metrics.into_iter().map(|(name, value)| (name.into(), value)).collect();
+        let sample = Sample { of: of.into(), metrics };
         if let Some(path) = &self.file {
             let mut file = OpenOptions::new().create(true).append(true).open(path)?;
             writeln!(file, "{}", serde_json::to_string(&sample)?)?;
@@ -56,22 +57,22 @@ impl Samples {
         Ok(())
     }
 
-    /// The figures of `of`, round by round.
+    /// The metrics of `of`, round by round.
     pub(super) fn rounds<'a>(&'a self, of: &'a str) -> impl Iterator<Item = &'a Named> {
-        self.held.iter().filter(move |sample| sample.of == of).map(|sample| &sample.figures)
+        self.held.iter().filter(move |sample| sample.of == of).map(|sample| &sample.metrics)
     }
 
-    /// One figure from every round; 0 for a round that lacks it.
+    /// One metric from every round; 0 for a round that lacks it.
     pub(super) fn each<'a>(&'a self, of: &'a str, name: &'a str) -> impl Iterator<Item = f64> + 'a {
-        self.rounds(of).map(move |figures| figures.get(name).copied().unwrap_or(0.0))
+        self.rounds(of).map(move |metrics| metrics.get(name).copied().unwrap_or(0.0))
     }
 
-    /// The median and range of one figure.
+    /// The median and range of one metric.
     pub(super) fn spread(&self, of: &str, name: &str) -> Spread {
         Spread::of(self.each(of, name))
     }
 
-    /// All figures of `of`.
+    /// All metrics of `of`.
     pub(super) fn spreads(&self, of: &str) -> Value {
         let mut names: Vec<&String> = self.rounds(of).flat_map(BTreeMap::keys).collect();
         names.sort_unstable();

@@ -7,8 +7,8 @@ use super::{SERVERS, slowed};
 use crate::support::Failure;
 use crate::support::cluster::Cluster;
 use crate::support::crowd::{Crowd, Stretch};
-use crate::support::figures::Spread;
 use crate::support::gauges::{Gauges, watched};
+use crate::support::metrics::Spread;
 use crate::support::settling::{level, settled_ms};
 use crate::support::targets::{Target, Targets};
 

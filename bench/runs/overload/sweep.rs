@@ -14,9 +14,9 @@ use super::samples::Samples;
 use super::{SERVERS, slowed};
 use crate::support::cluster::Cluster;
 use crate::support::curves::Curve;
-use crate::support::figures::{Spread, count};
 use crate::support::gauges::{Gauges, Troubles};
 use crate::support::load::{self, PLAIN, Shape};
+use crate::support::metrics::{Spread, count};
 use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure};
 
@@ -67,7 +67,7 @@ impl Kind {
             let before = gauges.troubles();
             let report = load::run(&mut generator, Phase { rate: capacity * load, warmup: SETTLE, duration })?;
             let troubles = gauges.troubles().since(before);
-            samples.add(self.point(*load), figures(&report, troubles))?;
+            samples.add(self.point(*load), metrics(&report, troubles))?;
         }
         Ok(())
     }
@@ -126,16 +126,16 @@ impl Kind {
         targets.judge(name("goodput at 3x, of the peak"), self.to_peak(samples, 3.0), Target::Least(0.97));
         targets.judge(name("goodput at 10x, of the peak"), self.to_peak(samples, 10.0), Target::Least(0.90));
         targets.judge(name("p99 at 3x, of that at 0.8x"), self.to_calm(samples, 3.0), Target::Most(2.0));
-        for (what, figure) in [
+        for (what, metric) in [
             ("changes of configuration", "epochs"),
             ("peer datagrams dropped", "peer_drops"),
             ("requests unanswered", "unanswered"),
         ] {
-            targets.judge(name(what), self.at_any(samples, figure), Target::Most(0.0));
+            targets.judge(name(what), self.at_any(samples, metric), Target::Most(0.0));
         }
     }
 
-    /// Every point with all its figures.
+    /// Every point with all its metrics.
     pub(super) fn value(self, samples: &Samples) -> Option<(String, Value)> {
         let points: Vec<Value> = self
             .loads(samples)
@@ -191,7 +191,7 @@ impl Kind {
     }
 }
 
-fn figures(report: &Report, troubles: Troubles) -> BTreeMap<String, f64> {
+fn metrics(report: &Report, troubles: Troubles) -> BTreeMap<String, f64> {
     let refused = report.refused.iter().map(|(why, number)| (format!("refused_{why}"), count(*number)));
     let others = [
         ("offered", count(report.offered)),

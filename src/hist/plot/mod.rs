@@ -287,7 +287,8 @@ fn mark(area: &Area<'_>, xs: &[i32], ys: Range<i32>) -> Result<(), PlotError> {
 /// Draws the numbered list of events.
 fn happened(area: &Area<'_>, events: &[(f64, String)]) -> Result<(), PlotError> {
     let decimals = if events.windows(2).any(|pair| pair[1].0 - pair[0].0 < 0.1) { 3 } else { 1 };
-    let listed = (1..=EVENTS_MAX).zip(events).map(|(number, (at, text))| format!("{number}: {at:.decimals$} s, {text}"));
+    let listed =
+        (1..=EVENTS_MAX).zip(events).map(|(number, (at, text))| format!("{number}: {at:.decimals$} s, {text}"));
     let more = events.get(EVENTS_MAX).map(|(at, _)| {
         format!(
             "and {} more from {at:.decimals$} s on: choose a shorter time with --from and --to",

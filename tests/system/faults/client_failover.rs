@@ -20,8 +20,8 @@ fn take(client: &mut Client, done: &mut Vec<Done>) {
     done.extend(std::iter::from_fn(|| client.next()));
 }
 
-/// SIGSTOP of the server that a Tx host asks first, with requests of it in flight: it is found silent, all of them are asked
-/// of another server with the number they had, none is lost and none has two places, before and after SIGCONT.
+/// SIGSTOP of the server that a Tx host asks first, with requests of it in flight: it is found silent, all of them are
+/// asked of another server with the number they had, none is lost and none has two places, before and after SIGCONT.
 #[test]
 fn stopped_server_is_noticed_and_costs_no_answer() {
     let cluster = Cluster::start_with(3, &[UNLIMITED]);
@@ -57,7 +57,7 @@ fn stopped_server_is_noticed_and_costs_no_answer() {
     orders.sort_unstable();
     assert!(orders.into_iter().eq(1..=ALL), "each has one place");
     assert!(done.iter().filter(|done| done.user >= 200).any(|done| done.attempts >= 2));
-    // After a restart it asks again, and gets the same places from any server.
+    // After a restart it retries, and gets the same places from any server.
     let spread = Options { timeout: Span::secs(20), ..Options::default() };
     let mut again = Client::connect(target(&cluster), spread).unwrap();
     for told in done.iter().step_by(19) {

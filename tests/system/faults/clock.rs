@@ -1,5 +1,5 @@
-//! Real servers whose clocks are wrong in a known way: their cluster times stay within their bounds, whatever happens to the
-//! reference, and a wall clock that is set changes nothing.
+//! Real servers whose clocks are wrong in a known way: their cluster times stay within their bounds, whatever happens
+//! to the reference, and a wall clock that is set changes nothing.
 //!
 //! All processes share this host's clock, and each publishes its cluster time as a linear function of it, so the true
 //! error is known.
@@ -149,12 +149,12 @@ fn day_off(set_at: &str) -> (Cluster, Option<Value>) {
 
 /// How many more wall-clock steps a server saw than server 1. This excludes real steps of the machine's clock, which
 /// may happen at any time.
-fn planted_sets(cluster: &Cluster, told: &Value) -> i64 {
+fn injected_steps(cluster: &Cluster, told: &Value) -> i64 {
     told["wall_set"].as_i64().unwrap() - of(cluster, 1)["clock"]["wall_set"].as_i64().unwrap()
 }
 
-/// One host's wall clock is a day off at boot, and is then set right: cluster time, trust and the order are as they were, and
-/// status tells both.
+/// One host's wall clock is a day off at boot, and is then set right: cluster time, trust and the order are as they
+/// were, and status tells both.
 #[test]
 fn a_wall_clock_a_day_off_at_boot_and_then_set_changes_nothing() {
     // On a busy machine it takes longer until the clock is trusted; it is to be set after that.
@@ -170,17 +170,17 @@ fn a_wall_clock_a_day_off_at_boot_and_then_set_changes_nothing() {
         };
         let off = |ts: u64| ts.abs_diff(clock::realtime().get());
         assert!(off(order(1)) < 10_000_000_000, "stamped a day off");
-        let planted = planted_sets(&cluster, &told);
+        let injected = injected_steps(&cluster, &told);
         // Until it was trusted first it may have stepped.
         let before = of(&cluster, 3)["metrics"]["order"].clone();
         wait_status(&cluster, 3, |server| {
             let told = &server["clock"];
-            planted_sets(&cluster, told) == 1 && told["offset_ns"].as_i64().is_some_and(|ns| ns.abs() < 1_000_000_000)
+            injected_steps(&cluster, told) == 1 && told["offset_ns"].as_i64().is_some_and(|ns| ns.abs() < 1_000_000_000)
         });
         assert!(off(order(2)) < 10_000_000_000);
         let metrics = &fresh(&cluster, 3)["metrics"]["order"];
         let counts = ["clock_losses", "clock_steps_made", "clock_odd", "clock_steps"];
         let is_same = counts.iter().all(|count| metrics[count] == before[count]);
-        (planted == 0 && is_same, format!("{told}: {before}, then {metrics}"))
+        (injected == 0 && is_same, format!("{told}: {before}, then {metrics}"))
     });
 }

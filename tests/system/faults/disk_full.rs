@@ -5,7 +5,7 @@ use std::process::Command;
 use ordain::types::Refusal;
 
 use crate::support::network::in_own_network;
-use crate::support::{Cluster, RawClient, Said, wait_for};
+use crate::support::{Cluster, RawClient, Reply, wait_for};
 
 /// Starts server 3 with its state directory, and what is in there, on a disk of its own, which is full.
 fn spawn_on_full_disk(cluster: &mut Cluster) {
@@ -23,25 +23,25 @@ fn spawn_on_full_disk(cluster: &mut Cluster) {
 
 /// After a restart it knows its instance, reuses the space of its old stats file, and is a member again.
 #[test]
-fn started_anew_on_a_full_disk_a_server_serves() {
+fn restarted_on_a_full_disk_a_server_serves() {
     in_own_network(|_| {
         let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
         let mut client = RawClient::new(&cluster, "local");
         client.open(cluster.client_address(1));
-        assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Said::Ordered { .. }));
+        assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
         cluster.kill(3);
         spawn_on_full_disk(&mut cluster);
         cluster.wait_log(3, "server 3 ready");
         assert!(!cluster.log(3).contains("metrics are kept in memory only"), "{}", cluster.log(3));
         let said = client.order(cluster.client_address(3), 2, 2, &[9], 0);
-        assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == 2), "{said:?}");
+        assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == 2), "{said:?}");
     });
 }
 
 /// A server that is new to an instance takes no request until it has stored the instance's id; then it does, without a
-/// restart. It keeps its figures in memory only, and logs that.
+/// restart. It keeps its metrics in memory only, and logs that.
 #[test]
-fn a_server_that_cannot_write_down_its_instance_takes_no_request_until_there_is_room() {
+fn a_server_that_cannot_store_its_instance_takes_no_request_until_there_is_room() {
     in_own_network(|_| {
         let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
         [1, 2].into_iter().for_each(|id| cluster.spawn(id, &[]));
@@ -50,17 +50,17 @@ fn a_server_that_cannot_write_down_its_instance_takes_no_request_until_there_is_
         cluster.wait_log(3, "free some disk space; until then this server takes no requests");
         let mut client = RawClient::new(&cluster, "local");
         client.open(cluster.client_address(1));
-        assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Said::Ordered { .. }));
+        assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
         let said = client.order(cluster.client_address(3), 2, 2, &[9], 0);
-        assert_eq!(said, Said::Refused { why: Refusal::NotMember, is_final: false, detail: 0 });
+        assert_eq!(said, Reply::Refused { why: Refusal::NotMember, is_final: false, detail: 0 });
         assert!(!cluster.log(3).contains("server 3 ready"), "{}", cluster.log(3));
         let dir = cluster.config().with_file_name("state-3");
         fs::remove_file(format!("/proc/{}/root{}/filler", cluster.pid(3), dir.display())).unwrap();
         cluster.wait_log(3, "server 3 ready");
         let said = wait_for("a place", || {
             let said = client.order(cluster.client_address(3), 2, 2, &[9], 0);
-            matches!(said, Said::Ordered { .. }).then_some(said)
+            matches!(said, Reply::Ordered { .. }).then_some(said)
         });
-        assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == 2), "{said:?}");
+        assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == 2), "{said:?}");
     });
 }

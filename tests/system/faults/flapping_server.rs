@@ -34,7 +34,7 @@ fn a_crash_after_many_hiccups_of_the_other_two_costs_no_back_off() {
             for _ in 0..HICCUPS {
                 hiccup(&survival, id);
                 // The next back-off is twice as long, which is enough.
-                if time_of(|| survival.wait_whole()) > Span::secs(1) {
+                if time_of(|| survival.wait_all_safe()) > Span::secs(1) {
                     break;
                 }
             }

@@ -3,12 +3,13 @@ use std::time::Duration;
 
 use crate::support::load::{Load, assert_served};
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, STEADY, Said, assert_verified, wait_for};
+use crate::support::{Cluster, RawClient, Reply, STEADY, assert_verified, wait_for};
 
-/// SIGTERM to each server in turn, under load at all three: it finishes what it holds, has its stream closed by a change that
-/// is for that alone, and ends with 0; started again, it is a member again. Nothing is lost, as `ordain verify` sees.
+/// SIGTERM to each server in turn, under load at all three: it finishes what it holds, has its stream closed by an
+/// epoch change that is for that alone, and ends with 0; started again, it is a member again. Nothing is lost, as
+/// `ordain verify` sees.
 #[test]
-fn told_to_stop_under_load_a_server_leaves_by_a_change_and_comes_back() {
+fn sigterm_under_load_makes_a_server_leave_by_an_epoch_change_and_it_can_rejoin() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
     let scratch = tempfile::tempdir().unwrap();
     let trace = scratch.path().join("trace.jsonl");
@@ -33,26 +34,26 @@ fn of_two_told_to_stop_at_once_the_second_stays_until_the_first_is_back() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(1));
-    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Said::Ordered { .. }));
+    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
     [2, 3].into_iter().for_each(|id| cluster.signal(id, "-TERM"));
     // Which of them goes first is a matter of milliseconds.
     let first = wait_for("one to end", || [2, 3].into_iter().find(|id| cluster.has_ended(*id)));
     let second = 5 - first;
     assert_eq!(cluster.ended(first).code(), Some(0), "{}", cluster.log(first));
     cluster.wait_log(second, &format!("server {second} stays for now"));
-    assert!(matches!(client.order(cluster.client_address(1), 2, 2, &[9], 0), Said::Ordered { .. }));
+    assert!(matches!(client.order(cluster.client_address(1), 2, 2, &[9], 0), Reply::Ordered { .. }));
     cluster.spawn(first, &[]);
     assert_eq!(cluster.ended(second).code(), Some(0), "{}", cluster.log(second));
     wait_for("it to be a member", || (of(&cluster, first)["state"] == "member").then_some(()));
     cluster.spawn(second, &[]);
     wait_for("all to be members", || (1..=3).all(|id| of(&cluster, id)["safe_to_stop"] == true).then_some(()));
     let said = client.order(cluster.client_address(second), 3, 3, &[9], 0);
-    assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == 3), "{said:?}");
+    assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == 3), "{said:?}");
 }
 
-/// SIGTERM to all three at once: all end with 0, none waits for a change that no majority is left to make.
+/// SIGTERM to all three at once: all end with 0, none waits for an epoch change that no majority is left to make.
 #[test]
-fn told_to_stop_at_once_all_servers_end_in_good_order() {
+fn all_servers_exit_cleanly_on_a_simultaneous_sigterm() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     (1..=3).for_each(|id| cluster.signal(id, "-TERM"));
     for id in 1..=3 {
@@ -67,27 +68,27 @@ fn stopped_for_longer_than_d_a_server_is_closed_and_opened_again() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(1));
-    assert!(matches!(client.order(cluster.client_address(3), 1, 1, &[9], 0), Said::Ordered { .. }));
+    assert!(matches!(client.order(cluster.client_address(3), 1, 1, &[9], 0), Reply::Ordered { .. }));
     for (round, stopped) in [(2, 3), (4, 1), (6, 2)] {
         cluster.stop(stopped);
         let other = if stopped == 1 { 2 } else { 1 };
         let datagram = client.request(round, round, &[9], 0);
         client.send(cluster.client_address(stopped), &datagram);
         let said = client.order(cluster.client_address(other), round, round, &[9], 0);
-        assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == round), "{said:?}");
+        assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == round), "{said:?}");
         cluster.signal(stopped, "-CONT");
         let said = wait_for("an answer of the one that goes on", || {
             client.send(cluster.client_address(stopped), &datagram);
-            client.said_within(round, Duration::from_millis(500)).filter(|said| matches!(said, Said::Ordered { .. }))
+            client.reply_within(round, Duration::from_millis(500)).filter(|said| matches!(said, Reply::Ordered { .. }))
         });
-        assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == round), "{said:?}");
+        assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == round), "{said:?}");
         // Something new, ordered by it alone: it has a stream again.
         let new = round + 1;
         let said = wait_for("an order of its own", || {
             let datagram = client.request(new, new, &[9], 0);
             client.send(cluster.client_address(stopped), &datagram);
-            client.said_within(new, Duration::from_millis(500)).filter(|said| matches!(said, Said::Ordered { .. }))
+            client.reply_within(new, Duration::from_millis(500)).filter(|said| matches!(said, Reply::Ordered { .. }))
         });
-        assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == new), "{said:?}");
+        assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == new), "{said:?}");
     }
 }

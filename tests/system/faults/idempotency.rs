@@ -16,7 +16,7 @@ use ordain::{
 };
 
 use crate::support::status::{fresh, is_safe, metric, wait_status};
-use crate::support::{Cluster, RawClient, Said, ordain, replace, tx_id, wait_for};
+use crate::support::{Cluster, RawClient, Reply, ordain, replace, tx_id, wait_for};
 
 const SMALL: [&str; 2] = ["ledger.retain_entries=1000", "ledger.retain_parts=1000"];
 const MINE: [NodeId; 1] = [NodeId::new(5_001)];
@@ -53,27 +53,27 @@ fn cannot_tell<T: std::fmt::Debug>(result: Result<T, OrderError>) {
     assert!(matches!(error, OrderError::WindowExceeded), "{error}");
 }
 
-/// Stands before a server, and loses its answers until it is mended.
+/// A proxy that drops a server's answers until it is healed.
 struct Lossy {
     address: SocketAddr,
-    is_mended: Arc<AtomicBool>,
+    is_healed: Arc<AtomicBool>,
 }
 
 impl Lossy {
     fn before(server: SocketAddr) -> Self {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-        let lossy = Self { address: socket.local_addr().unwrap(), is_mended: Arc::default() };
-        let (shared, mut client, mut buf) = (Arc::downgrade(&lossy.is_mended), server, [0; 2_048]);
+        let lossy = Self { address: socket.local_addr().unwrap(), is_healed: Arc::default() };
+        let (shared, mut client, mut buf) = (Arc::downgrade(&lossy.is_healed), server, [0; 2_048]);
         let relay = move || {
-            while let Some(is_mended) = shared.upgrade() {
+            while let Some(is_healed) = shared.upgrade() {
                 let Ok((len, from)) = socket.recv_from(&mut buf) else { continue };
                 let body = &buf[ENVELOPE_LEN..ENVELOPE_LEN + len - OVERHEAD];
                 let is_answer = parse_to_client(body, Default::default())
                     .is_ok_and(|mut messages| messages.any(|(_, message)| matches!(message, ToClient::Answer(_))));
                 client = if from == server { client } else { from };
                 // Relaxed: a flag alone.
-                if !is_answer || is_mended.load(Ordering::Relaxed) {
+                if !is_answer || is_healed.load(Ordering::Relaxed) {
                     socket.send_to(&buf[..len], if from == server { client } else { server }).unwrap();
                 }
             }
@@ -82,9 +82,9 @@ impl Lossy {
         lossy
     }
 
-    fn mend(&self) {
+    fn heal(&self) {
         // Relaxed: a flag alone.
-        self.is_mended.store(true, Ordering::Relaxed);
+        self.is_healed.store(true, Ordering::Relaxed);
     }
 }
 
@@ -109,7 +109,7 @@ fn the_command_that_order_prints_gets_the_first_place_and_later_a_refusal() {
     let command = stderr(&first).split_once("with the same id: ").unwrap().1.to_owned();
     let again = || Command::new("sh").args(["-c", &command]).output().unwrap();
     ordered(&cluster, 1, 1);
-    lossy.mend();
+    lossy.heal();
     others(&cluster, 2, 999, 1);
     let retry = again();
     assert!(String::from_utf8_lossy(&retry.stdout).contains("number      1\n"), "{command}: {}", stderr(&retry));
@@ -129,7 +129,7 @@ fn clients_name_the_first_attempt_by_themselves_and_a_restarted_program_by_its_s
     let tasks = AsyncClient::open(target(&cluster, vec![lossy[1].address]), options).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     assert!(matches!(runtime.block_on(tasks.order(tx_id(2), &MINE, 0)), Err(OrderError::Deadline(_))));
-    lossy.iter().for_each(Lossy::mend);
+    lossy.iter().for_each(Lossy::heal);
     // One future is dropped at once, and one when its transaction is ordered.
     drop(pin!(tasks.order(tx_id(3), &MINE, 0)).poll(&mut Context::from_waker(Waker::noop())));
     let mut unread = Box::pin(tasks.order(tx_id(4), &MINE, 0));
@@ -158,7 +158,7 @@ fn wide_transactions_leave_the_ids_at_a_rejoined_server_too_and_the_log_says_wha
     let mut cluster = start(&SMALL);
     let mut silent = RawClient::new(&cluster, "released");
     silent.open(cluster.client_address(1));
-    assert!(matches!(silent.order(cluster.client_address(1), 1, 1, &[5_001], 0), Said::Ordered { .. }));
+    assert!(matches!(silent.order(cluster.client_address(1), 1, 1, &[5_001], 0), Reply::Ordered { .. }));
     let token = client(&cluster, 1).retry_token().unwrap();
     assert!(fresh(&cluster, 1)["retention"]["records_s"].is_null());
     others(&cluster, 1, 900, 64);
@@ -167,7 +167,7 @@ fn wide_transactions_leave_the_ids_at_a_rejoined_server_too_and_the_log_says_wha
     assert!(retention["records_s"].as_f64().unwrap() > 0.0 && retention["ids_s"].is_null(), "{retention}");
     replace(&mut cluster, 3, ordain(), &[]);
     let said = silent.order(cluster.client_address(3), 2, 1, &[5_001], 0);
-    assert_eq!(said, Said::Refused { why: ordain::types::Refusal::WindowExceeded, is_final: false, detail: 0 });
+    assert_eq!(said, Reply::Refused { why: ordain::types::Refusal::WindowExceeded, is_final: false, detail: 0 });
     assert_eq!(client(&cluster, 3).order_with(token, tx_id(2), &MINE, 0).unwrap().order.get(), 902);
     assert_eq!(places(&cluster), 2);
     others(&cluster, 1, 100, 64);

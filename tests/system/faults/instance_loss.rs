@@ -1,4 +1,5 @@
-//! Never renumber unasked: servers that lose all memory say so and wait for an operator; `ordain new-instance`.
+//! Numbering never restarts by itself: servers that lose all state report it and wait for an operator;
+//! `ordain new-instance`.
 use std::fs;
 use std::path::PathBuf;
 use std::process::Output;
@@ -6,7 +7,7 @@ use std::process::Output;
 use ordain::types::{Instance, Refusal};
 
 use crate::support::status::{of, wait_status};
-use crate::support::{Cluster, RawClient, Said, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, ordain, wait_for};
 
 fn new_instance(cluster: &Cluster, id: u8, more: &[&str]) -> (Option<i32>, String) {
     let mut command = ordain();
@@ -35,7 +36,7 @@ fn lost() -> (Cluster, RawClient, Instance) {
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(1));
     for number in 1..=3 {
-        assert!(matches!(client.order(cluster.client_address(2), number, number, &[9], 0), Said::Ordered { .. }));
+        assert!(matches!(client.order(cluster.client_address(2), number, number, &[9], 0), Reply::Ordered { .. }));
     }
     let instance = client.instance;
     (1..=3).for_each(|id| cluster.kill(id));
@@ -44,8 +45,8 @@ fn lost() -> (Cluster, RawClient, Instance) {
 }
 
 #[track_caller]
-fn assert_first(said: &Said) {
-    assert!(matches!(said, Said::Ordered { order, .. } if order.get() == 1), "{said:?}");
+fn assert_first(said: &Reply) {
+    assert!(matches!(said, Reply::Ordered { order, .. } if order.get() == 1), "{said:?}");
 }
 
 /// S38: all servers are power-cycled. None forms an instance, nothing is ordered, and every server logs why and what to
@@ -62,7 +63,7 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
         state(&cluster, id, "lost");
         assert_eq!(of(&cluster, id)["instance"], id_of.as_str());
         let refused = client.order(cluster.client_address(id), 4, 4, &[9], 0);
-        assert_eq!(refused, Said::Refused { why: Refusal::NotMember, is_final: false, detail: 1 });
+        assert_eq!(refused, Reply::Refused { why: Refusal::NotMember, is_final: false, detail: 1 });
     }
     let mut order = ordain();
     order.args(["order", "--participants", "1", "--timeout", "2s", "--config"]).arg(cluster.config());
@@ -101,17 +102,17 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
     // The client still uses the old instance.
     client.instance = before;
     let refused = client.order(cluster.client_address(1), 4, 4, &[9], 0);
-    assert_eq!(refused, Said::Refused { why: Refusal::WrongInstance, is_final: true, detail: 0 });
+    assert_eq!(refused, Reply::Refused { why: Refusal::WrongInstance, is_final: true, detail: 0 });
 }
 
-/// The runbook's export: a survivor can be read while the others are down, and after they are back without memory.
+/// The runbook's export: a survivor can be read while the others are down, and after they are back without state.
 #[test]
 fn the_survivor_of_a_lost_instance_can_be_exported() {
     let mut cluster = Cluster::start(3);
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(3));
     for number in 1..=3 {
-        assert!(matches!(client.order(cluster.client_address(3), number, number, &[9], 0), Said::Ordered { .. }));
+        assert!(matches!(client.order(cluster.client_address(3), number, number, &[9], 0), Reply::Ordered { .. }));
     }
     let exported = |cluster: &Cluster, more: &[&str]| {
         let query = ordain().args(["query", "stream", "--json", "--config"]).arg(cluster.config()).args(more).output();
@@ -132,7 +133,7 @@ fn the_survivor_of_a_lost_instance_can_be_exported() {
 /// A host that is gone for good is left out, by the same list everywhere. A server of an old instance logs that, does
 /// not join, and does no harm. After `new-instance` it takes its place.
 #[test]
-fn vacant_places_are_left_out_and_filled_later() {
+fn vacant_server_slots_are_left_out_and_filled_later() {
     let (mut cluster, _, before) = lost();
     let id_of = before.to_string();
     (1..=3).for_each(|id| state(&cluster, id, "lost"));
@@ -166,10 +167,10 @@ fn vacant_places_are_left_out_and_filled_later() {
     cluster.wait_log(3, &format!("this server belongs to instance {before}, and the other servers to {living}"));
     state(&cluster, 3, "lost");
     let refused = client.order(cluster.client_address(3), 2, 2, &[9], 0);
-    assert_eq!(refused, Said::Refused { why: Refusal::NotMember, is_final: false, detail: 1 });
+    assert_eq!(refused, Reply::Refused { why: Refusal::NotMember, is_final: false, detail: 1 });
     // A lost server's refusal names its instance, which this simple client adopts.
     client.instance = living;
-    assert!(matches!(client.order(cluster.client_address(1), 2, 2, &[9], 0), Said::Ordered { .. }));
+    assert!(matches!(client.order(cluster.client_address(1), 2, 2, &[9], 0), Reply::Ordered { .. }));
     assert_eq!(cluster.terminate(3).code(), Some(0));
     forget(&cluster, 3, &["--yes", &id_of]);
     cluster.spawn(3, &[]);
@@ -177,9 +178,9 @@ fn vacant_places_are_left_out_and_filled_later() {
     // A member admits requests once it has stored its instance.
     let said = wait_for("server 3 to admit", || {
         let said = client.order(cluster.client_address(3), 3, 3, &[9], 0);
-        (said != Said::Refused { why: Refusal::NotMember, is_final: false, detail: 0 }).then_some(said)
+        (said != Reply::Refused { why: Refusal::NotMember, is_final: false, detail: 0 }).then_some(said)
     });
-    assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == 3), "{said:?}");
+    assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == 3), "{said:?}");
 }
 
 /// A state file that is damaged, unreadable, or of another cluster or server stops the start with an error and advice.

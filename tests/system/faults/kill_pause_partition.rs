@@ -1,8 +1,8 @@
 //! Real servers under load are killed, paused or cut off.
 //!
-//! Each time the others serve the whole load, and the server rejoins by itself. In the end every request has a result, `ordain
-//! verify` accepts the traces of all generators together (numbers are dense), and every server returns every answered
-//! transaction under its number.
+//! Each time the others serve the whole load, and the server rejoins by itself. In the end every request has a result,
+//! `ordain verify` accepts the traces of all generators together (numbers are dense), and every server returns every
+//! answered transaction under its number.
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::support::load::{Load, assert_each_ordered_or_shed, assert_served};
 use crate::support::network::{Network, in_own_network};
-use crate::support::status::{of, wait_whole};
+use crate::support::status::{of, wait_all_safe};
 use crate::support::{Cluster, assert_verified, keep_checking, ordain, wait_for};
 
 /// Three servers, and two generators that ask all of them.
@@ -51,7 +51,7 @@ impl Trial {
         }
         keep_checking(until.since(clock::monotonic()), || ());
         self.cluster.signal(id, "-CONT");
-        wait_whole(&self.cluster);
+        wait_all_safe(&self.cluster);
         self.goes_on();
     }
 
@@ -96,7 +96,7 @@ fn killed_in_turn(rate: u64) {
         trial.goes_on();
         trial.cluster.spawn(id, &[]);
         trial.cluster.wait_log(id, &format!("server {id} ready"));
-        wait_whole(&trial.cluster);
+        wait_all_safe(&trial.cluster);
     }
     trial.goes_on();
     trial.end();
@@ -154,13 +154,13 @@ fn cut_off(rate: u64, links: &Network) {
     links.heal();
     wait_for("1 to know that 2 hears it", || (!is_deaf(cluster, 1, 2)).then_some(()));
     for (id, cuts) in [(3, &[(3, 1), (3, 2)][..]), (1, &[(1, 2), (1, 3), (2, 1), (3, 1)])] {
-        wait_whole(&trial.cluster);
+        wait_all_safe(&trial.cluster);
         cuts.iter().for_each(|(from, to)| links.cut(cluster, *from, *to));
         wait_for("it to say that it has no quorum", || (of(cluster, id)["state"] == "no_quorum").then_some(()));
         trial.goes_on();
         links.heal();
     }
-    wait_whole(&trial.cluster);
+    wait_all_safe(&trial.cluster);
     trial.goes_on();
     trial.end();
 }

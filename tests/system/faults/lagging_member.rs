@@ -64,9 +64,10 @@ fn a_member_that_skipped_more_epochs_than_are_kept_keeps_its_incarnation() {
     survival.end();
 }
 
-/// Without the source only two servers are up to date, so the order goes on only if a lagging member still has its vote.
+/// Without the source only two servers are up to date, so the order goes on only if a lagging member still has its
+/// vote.
 #[test]
-fn two_lagging_members_of_five_outlive_the_server_that_they_copy_from() {
+fn two_lagging_members_of_five_outlive_the_server_that_sends_their_snapshot() {
     in_own_network(|links| {
         let mut survival = Survival::begin(5, &[SMALL_SOCKET, FEW_FRAMES, "engine.offload=off"]);
         leave_behind(&mut survival, &[4, 5]);
@@ -75,10 +76,10 @@ fn two_lagging_members_of_five_outlive_the_server_that_they_copy_from() {
             survival.cluster.signal(id, "-CONT");
         }
         let source = |cluster: &Cluster| (1..=3).find(|id| metric(cluster, *id, "snapshots_given") > 0);
-        survival.wait_for("a copy to begin", |cluster| source(cluster).is_some());
+        survival.wait_for("a state transfer to begin", |cluster| source(cluster).is_some());
         keep_checking(Span::millis(300), || {
             let taken = [4, 5].map(|id| metric(&survival.cluster, id, "snapshots_taken"));
-            assert_eq!(taken, [0, 0], "the copies are not slow enough for this test");
+            assert_eq!(taken, [0, 0], "the state transfers are not slow enough for this test");
         });
         let source = source(&survival.cluster).unwrap();
         survival.cluster.kill(source);

@@ -35,7 +35,7 @@ fn goes_on(cluster: &Cluster) {
     wait_for("the order to go on", || (ordered(cluster) > before + 1_000).then_some(()));
 }
 
-/// Asserts that few requests went unanswered, although a narrow path is detected only after it drops datagrams. (The
+/// Asserts that few requests went unanswered, although a low path MTU is detected only after it drops datagrams. (The
 /// number of refusals depends on the machine.)
 #[track_caller]
 fn few_are_unanswered(report: &Value) {

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::retry::until_no_stall_explains;
 use crate::support::load::Load;
-use crate::support::status::{fresh, wait_whole};
+use crate::support::status::{fresh, wait_all_safe};
 use crate::support::{Cluster, keep_checking};
 
 /// Checks that no epoch begins during `work`. Only a stall of at least half of D excuses one: D covers two hops, and
@@ -14,7 +14,7 @@ fn keeps_its_epoch(cluster: &Cluster, work: impl Fn()) {
     let look = || [1, 2, 3].map(|id| fresh(cluster, id));
     let epochs = |servers: &[Value; 3]| servers.each_ref().map(|server| server["epoch"].as_u64().unwrap());
     until_no_stall_explains(|| {
-        wait_whole(cluster);
+        wait_all_safe(cluster);
         let before = look();
         work();
         let after = look();

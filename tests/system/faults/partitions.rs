@@ -6,7 +6,7 @@ use ordain::types::Refusal;
 
 use crate::support::network::in_own_network;
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, Said, wait_for};
+use crate::support::{Cluster, RawClient, Reply, wait_for};
 
 /// A firewall separates a server from its peers at boot, and all log which servers they miss. Once it opens, they form
 /// an instance without a restart.
@@ -34,15 +34,15 @@ fn servers_that_hear_each_other_in_a_ring_refuse_for_want_of_a_quorum() {
         let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
         let mut client = RawClient::new(&cluster, "local");
         client.open(cluster.client_address(1));
-        assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Said::Ordered { .. }));
+        assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
         [(1, 2), (2, 3), (3, 1)].into_iter().for_each(|(from, to)| links.cut(&cluster, from, to));
         for id in 1..=3 {
             wait_for("the status to say it", || (of(&cluster, id)["state"] == "no_quorum").then_some(()));
             let said = client.ask(cluster.client_address(id), 2, 2, &[9], 0);
-            assert_eq!(said, Said::Refused { why: Refusal::NoQuorum, is_final: false, detail: 0 }, "server {id}");
+            assert_eq!(said, Reply::Refused { why: Refusal::NoQuorum, is_final: false, detail: 0 }, "server {id}");
         }
         links.heal();
         let said = client.order(cluster.client_address(2), 2, 2, &[9], 0);
-        assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == 2), "{said:?}");
+        assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == 2), "{said:?}");
     });
 }

@@ -8,7 +8,7 @@ use ordain::wire::client::ToClient;
 
 use crate::support::load::Load;
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, Said, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, ordain, wait_for};
 
 /// The replies that a client got to one request.
 #[derive(Debug, Default)]
@@ -68,7 +68,7 @@ fn a_stopped_server_is_not_waited_for_and_the_answer_is_confirmed() {
         let order = heard.provisional?;
         assert!(heard.confirmed && heard.certain.is_none(), "{heard:?}");
         let said = client.order(cluster.client_address(2), request, request, &[1, 2], 4);
-        assert!(matches!(said, Said::Ordered { order: certain, .. } if certain == order), "{said:?}, not {order}");
+        assert!(matches!(said, Reply::Ordered { order: certain, .. } if certain == order), "{said:?}, not {order}");
         Some(())
     });
     let server = wait_for("the status to show it", || {

@@ -27,7 +27,7 @@ fn assert_stay(cluster: &mut Cluster, ids: &[u8], long: Span) {
     });
 }
 
-/// Waits until one of these servers has ended in good order, and returns it.
+/// Waits until one of these servers has ended cleanly, and returns it.
 #[track_caller]
 fn first_to_end(cluster: &mut Cluster, ids: &[u8]) -> u8 {
     let id = wait_for("a server to end", || ids.iter().copied().find(|id| cluster.has_ended(*id)));
@@ -83,11 +83,11 @@ fn a_server_stays_while_a_peer_is_heard_but_deaf() {
 }
 
 #[test]
-fn two_servers_stay_while_the_third_still_copies_the_order() {
+fn two_servers_stay_while_the_third_is_still_in_state_transfer() {
     in_own_network(|links| {
         let mut survival = Survival::begin(3, &["engine.offload=off"]);
         survival.orders(1, TWO_MIB / 2);
-        survival.wait_whole();
+        survival.wait_all_safe();
         let cluster = &mut survival.cluster;
         assert_eq!(cluster.terminate(1).code(), Some(0));
         links.throttle(cluster, 1);

@@ -7,7 +7,7 @@ use ordain::types::Span;
 use crate::retry::until_undisturbed;
 use crate::support::load::{Load, assert_each_ordered_or_shed};
 use crate::support::network::on_wan;
-use crate::support::status::{wait_status, wait_whole};
+use crate::support::status::{wait_all_safe, wait_status};
 use crate::support::{Cluster, assert_verified, ordain, wait_for};
 use crate::wan::CLIENTS;
 
@@ -40,7 +40,7 @@ fn a_far_server_is_set_aside_and_returns_when_it_is_near_or_needed() {
         cluster.wait_log(1, "server 3 is set aside: its network is slow");
         move_to(0);
         wait_status(&cluster, 1, |server| server["slow"][0].is_null());
-        wait_whole(&cluster);
+        wait_all_safe(&cluster);
         assert_each_ordered_or_shed(&load.finish());
         assert_verified(&[trace]);
 

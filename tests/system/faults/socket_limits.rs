@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use nix::sys::socket::{TimestampingFlag, setsockopt, sockopt};
 
-use crate::support::{Cluster, RawClient, Said, wait_for};
+use crate::support::{Cluster, RawClient, Reply, wait_for};
 
 /// A duplicate of another process's descriptor.
 fn steal(pid: u32, descriptor: i32) -> Option<OwnedFd> {
@@ -39,7 +39,7 @@ fn unstamp(pid: u32) -> usize {
 
 /// Without receive time stamps, datagrams are stamped when they are read. One log line says so, and ordering continues.
 #[test]
-fn without_receive_stamps_order_goes_on_and_one_line_says_so() {
+fn without_rx_timestamps_order_goes_on_and_one_line_says_so() {
     const LINE: &str = "without the kernel's receive stamps";
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     assert!(!cluster.log(1).contains(LINE), "{}", cluster.log(1));
@@ -49,7 +49,7 @@ fn without_receive_stamps_order_goes_on_and_one_line_says_so() {
     client.open(to);
     for number in 1..=20 {
         let said = client.order(to, number, number, &[7], 0);
-        assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == number), "{said:?}");
+        assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == number), "{said:?}");
     }
     cluster.wait_log(1, LINE);
     assert_eq!(cluster.log(1).matches(LINE).count(), 1, "{}", cluster.log(1));

@@ -1,4 +1,4 @@
-//! Many requests at once: a burst that is larger than the ring, with padded datagrams and AES tags, loses nothing.
+//! Many requests at once: a burst that is larger than the ring, with padded datagrams and AES MACs, loses nothing.
 use std::process::Stdio;
 
 use ordain::keys::aes_mac::is_accelerated;
@@ -7,7 +7,7 @@ use crate::support::{Cluster, ordain};
 
 #[test]
 fn a_burst_waits_for_the_ring_and_every_long_datagram_is_read() {
-    // Without flow control and insurance, only the ring can refuse.
+    // Without flow control and failure handling, only the ring can refuse.
     let mut cluster = Cluster::start_with(3, &["limits.ring_depth=128", "flow.enabled=false", "insurance.mode=off"]);
     let trace = cluster.config().with_file_name("trace");
     let mut load = ordain();

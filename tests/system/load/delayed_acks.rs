@@ -1,6 +1,6 @@
 //! At light load, real servers acknowledge to the author alone, and the others still deliver everything.
 use crate::support::status::metric;
-use crate::support::{Cluster, RawClient, Said, wait_for};
+use crate::support::{Cluster, RawClient, Reply, wait_for};
 
 #[test]
 fn only_the_author_is_answered_at_once_and_all_deliver() {
@@ -12,7 +12,7 @@ fn only_the_author_is_answered_at_once_and_all_deliver() {
         for _ in 0..10 {
             request += 1;
             let said = client.order(author, request, request, &[5], 0);
-            let Said::Ordered { order, .. } = said else { panic!("{said:?}") };
+            let Reply::Ordered { order, .. } = said else { panic!("{said:?}") };
             last = order.get();
         }
         (2..=3).all(|id| metric(&cluster, id, "headers_to_author") > 0).then_some(())

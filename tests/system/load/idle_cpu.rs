@@ -1,4 +1,4 @@
-//! What a cluster costs when nobody asks anything.
+//! The processor time of an idle cluster.
 use std::fs;
 
 use ordain::types::Span;
@@ -32,8 +32,8 @@ fn share_of_a_window(cluster: &Cluster) -> [f64; 3] {
     [0, 1, 2].map(|place| (after[place] - before[place]) as f64 / elapsed as f64)
 }
 
-/// An idle server costs at most 2 % of a processor, and no role spins: none reports work it has not done, or asks for a turn
-/// at a time that is past.
+/// An idle server costs at most 2 % of a processor, and no role spins: none reports work it has not done, or asks for a
+/// turn at a time that is past.
 #[test]
 fn an_idle_cluster_of_three_costs_at_most_two_percent_a_server() {
     let mut cluster = Cluster::start(3);

@@ -1,5 +1,5 @@
-//! What `ordain status` and `/metrics` say when a disk is frozen, `/proc` hides the servers, a permission is missing, two
-//! processes claim one id, a limit is near, a server is weak, or connections lie idle.
+//! What `ordain status` and `/metrics` say when a disk is frozen, `/proc` hides the servers, a permission is missing,
+//! two processes claim one id, a limit is near, a server is weak, or connections lie idle.
 use std::fs::{self, Permissions};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -15,7 +15,7 @@ use crate::support::load::Load;
 use crate::support::probes::{check, get, metrics_port, wait_check};
 use crate::support::service_manager::Manager;
 use crate::support::status::{of, wait_status};
-use crate::support::{Cluster, RawClient, Running, STEADY, Said, free_ports, keep_checking, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, Running, STEADY, free_ports, keep_checking, ordain, wait_for};
 use crate::untested::not_tested;
 
 const LAPTOP: &str = "ledger.profile=laptop";
@@ -71,7 +71,7 @@ impl Drop for Disk {
 }
 
 #[test]
-fn a_frozen_disk_is_named_and_holds_up_no_figure_and_no_watchdog() {
+fn a_frozen_disk_is_named_and_holds_up_no_metric_and_no_watchdog() {
     let mut cluster = Cluster::prepare(3, &[LAPTOP, STEADY, &metrics_setting(3)]);
     let Some(mut disk) = Disk::new(cluster.config().parent().unwrap()) else {
         return not_tested("no disk can be frozen (run as root, with loop devices, e2fsprogs and util-linux)");
@@ -89,15 +89,15 @@ fn a_frozen_disk_is_named_and_holds_up_no_figure_and_no_watchdog() {
 
     disk.fsfreeze("-f");
     let named = "orders, but the disk takes no writes at servers 1, 2, 3: the order does not need it";
-    for from_afar in [false, true] {
+    for is_remote in [false, true] {
         manager.hears("WATCHDOG=1");
-        wait_check(&cluster, from_afar, 1, &[named]);
-        assert_harmless(&check(&cluster, from_afar).1);
+        wait_check(&cluster, is_remote, 1, &[named]);
+        assert_harmless(&check(&cluster, is_remote).1);
     }
     cluster.wait_log(2, "takes no writes");
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(2));
-    assert!(matches!(client.order(cluster.client_address(2), 1, 1, &[9], 0), Said::Ordered { .. }));
+    assert!(matches!(client.order(cluster.client_address(2), 1, 1, &[9], 0), Reply::Ordered { .. }));
     let port = metrics_port(&cluster, 2);
     wait_for("the scrape to show the entry", || gauge(port, "ordain_ordered_total").filter(|count| *count > 0.0));
     assert!(gauge(port, "ordain_stats_file_age_seconds") > Some(2.0) && gauge(port, "ordain_orders{") == Some(1.0));
@@ -247,7 +247,7 @@ fn limits_are_warned_of_before_anything_is_refused() {
         let mut client = RawClient::new(&cluster, principal);
         client.open(to);
         let ids: Vec<u32> = (10 * session..10 * session + 10).collect();
-        assert!(matches!(client.order(to, 1, session.into(), &ids, 0), Said::Ordered { .. }));
+        assert!(matches!(client.order(to, 1, session.into(), &ids, 0), Reply::Ordered { .. }));
     }
     let used = ["40 of 45 participant ids of one principal", "5 of 5 sessions are", "4 of 4 sessions of one principal"];
     wait_check(&cluster, true, 0, &used);

@@ -1,4 +1,5 @@
-//! Latencies as files: what `ordain load` and servers write, what other programs read of it, and what a full disk or a kill leaves.
+//! Latency logs: what `ordain load` and servers write, what other programs read of it, and what a full disk or a kill
+//! leaves.
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -62,7 +63,8 @@ fn shown(path: &Path) -> BTreeMap<String, (u64, u64, f64)> {
     json["logs"].as_array().unwrap().iter().map(of).collect()
 }
 
-/// A load and the servers write logs that the format's reader in Python reads alike; they are merged, compared, drawn, reported.
+/// A load and the servers write logs that the format's reader in Python reads alike; they are merged, compared, drawn,
+/// reported.
 #[test]
 fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
     let cluster = Cluster::start_with(1, &[]);
@@ -143,19 +145,19 @@ fn what_a_killed_load_had_measured_is_there() {
 }
 
 /// Runs a command with files limited to `blocks` blocks of 512 bytes, as on a full disk.
-fn with_little_room(command: &Command, blocks: u32) -> Output {
+fn with_file_size_limit(command: &Command, blocks: u32) -> Output {
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(format!("trap '' XFSZ; ulimit -f {blocks}; exec \"$@\"")).arg("sh").arg(command.get_program());
     shell.args(command.get_args()).current_dir(command.get_current_dir().unwrap()).output().unwrap()
 }
 
-/// A full disk truncates the trace but leaves the run's figures intact; a key file is complete or absent.
+/// A full disk truncates the trace but leaves the run's metrics intact; a key file is complete or absent.
 #[test]
 fn a_full_disk_spoils_only_what_is_written_to_it() {
     let cluster = Cluster::start_with(1, &[UNLIMITED]);
     let dir = cluster.config().parent().unwrap().to_owned();
     let flags = ["--rate", "1000", "--warmup", "0s", "--duration", "1500ms", "--trace", "f.trace"];
-    let output = with_little_room(&load(&cluster, &flags), 64);
+    let output = with_file_size_limit(&load(&cluster, &flags), 64);
     let (json, told) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     let report: Value = serde_json::from_str(&json).unwrap_or_else(|_| panic!("{json}{told}"));
     assert!(report["ordered"].as_u64().unwrap() > 1_000 && told.contains("--trace f.trace: "), "{json}{told}");
@@ -165,7 +167,7 @@ fn a_full_disk_spoils_only_what_is_written_to_it() {
 
     let mut keygen = ordain();
     keygen.current_dir(&dir).args(["keygen", "new.key"]);
-    assert!(!with_little_room(&keygen, 0).status.success());
+    assert!(!with_file_size_limit(&keygen, 0).status.success());
     assert!(!dir.join("new.key").exists());
     done(keygen);
 }

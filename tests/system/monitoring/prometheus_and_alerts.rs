@@ -1,7 +1,8 @@
-//! A cluster watched as its operators do: one look from anywhere, a health check, the log, Prometheus with alerts and dashboard.
+//! A cluster watched as its operators do: status from any host, a health check, the log, Prometheus with alerts and
+//! dashboard.
 //!
-//! **Where `promtool` and `prometheus` are missing** (Debian: `prometheus`), tests that need them say so aloud and check nothing;
-//! with `ORDAIN_TEST_PROMETHEUS=required` in the environment, as `.ci/run` sets it, they fail.
+//! **Limits**: needs `promtool` and `prometheus` (Debian: `prometheus`); without them a test reports that it did not
+//! run.
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -15,19 +16,19 @@ use serde_json::Value;
 
 use crate::support::probes::{check, get, metrics_port, status, wait_check};
 use crate::support::status::{metric, text};
-use crate::support::{Cluster, RawClient, Running, STEADY, Said, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, Running, STEADY, ordain, wait_for};
 use crate::untested::not_tested;
 
 /// The configuration is enough to see all servers, also on other hosts. As they are killed one by one, the check says
 /// what is missing, and the last server logs it once, with advice.
 #[test]
-fn a_look_from_afar_shows_every_server_and_a_lost_majority_is_said_once() {
+fn remote_status_shows_every_server_and_a_lost_majority_is_reported_once() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(1));
-    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Said::Ordered { .. }));
+    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
     wait_for("a healthy cluster", || {
-        let looks = [false, true].map(|from_afar| check(&cluster, from_afar));
+        let looks = [false, true].map(|is_remote| check(&cluster, is_remote));
         looks.iter().all(|(code, line)| *code == 0 && line.starts_with("orders; any one server")).then_some(())
     });
     let lines = wait_for("all to have delivered", || {
@@ -60,7 +61,7 @@ fn a_look_from_afar_shows_every_server_and_a_lost_majority_is_said_once() {
     cluster.wait_log(1, "orders nothing");
     // Refusals for the same reason add no line of their own.
     for request in 2..300 {
-        cluster_says_no(&mut client, &cluster, request);
+        assert_no_quorum(&mut client, &cluster, request);
     }
     // After a stall of its own, a server gives its peers time again, and admits requests that it can never finish.
     cluster.signal(1, "-TERM");
@@ -75,18 +76,18 @@ fn a_look_from_afar_shows_every_server_and_a_lost_majority_is_said_once() {
 }
 
 #[track_caller]
-fn cluster_says_no(client: &mut RawClient, cluster: &Cluster, request: u64) {
+fn assert_no_quorum(client: &mut RawClient, cluster: &Cluster, request: u64) {
     let said = client.ask(cluster.client_address(1), request, request, &[9], 0);
-    assert_eq!(said, Said::Refused { why: Refusal::NoQuorum, is_final: false, detail: 0 });
+    assert_eq!(said, Reply::Refused { why: Refusal::NoQuorum, is_final: false, detail: 0 });
 }
 
-/// Once most servers have lost their memory, no log may promise that they will catch up or take requests again.
+/// Once most servers have lost their state, no log may promise that they will catch up or take requests again.
 #[test]
-fn a_lost_instance_is_said_once_and_nothing_is_promised_after_it() {
+fn a_lost_instance_is_reported_once_and_nothing_is_promised_after_it() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(1));
-    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Said::Ordered { .. }));
+    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
     [2, 3].into_iter().for_each(|id| cluster.kill(id));
     cluster.wait_log(1, "orders nothing");
     [2, 3].into_iter().for_each(|id| cluster.spawn(id, &[]));
@@ -104,7 +105,7 @@ fn a_lost_instance_is_said_once_and_nothing_is_promised_after_it() {
 
 /// A user with the wrong key gets no reply, and the error names the key as a possible cause.
 #[test]
-fn a_wrong_key_is_thought_of_when_no_server_answers() {
+fn a_wrong_key_is_suggested_when_no_server_answers() {
     let cluster = Cluster::start_with(1, &["ledger.profile=laptop"]);
     let other = cluster.config().with_file_name("other.key");
     fs::write(&other, "5".repeat(64)).unwrap();
@@ -157,7 +158,7 @@ fn processes_of(line: &str) -> Vec<PathBuf> {
 /// Losing and regaining a majority are each logged once. (The second server is paused; the third is not there at
 /// first.)
 #[test]
-fn a_majority_that_comes_back_is_said_too() {
+fn a_majority_that_comes_back_is_reported_too() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     [2, 3].into_iter().for_each(|id| cluster.stop(id));
     cluster.wait_log(1, "orders nothing");
@@ -234,10 +235,10 @@ fn promtool(words: &[&str], stdin: &str) {
     assert!(!words.contains(&"metrics") || said.is_empty(), "promtool {words:?}: {said}");
 }
 
-/// What a scrape gives is clean by Prometheus' own tool, the alerts fire when they should and not otherwise, and every query
-/// of the dashboard has an answer once a real Prometheus has watched a load.
+/// What a scrape gives is clean by Prometheus' own tool, the alerts fire when they should and not otherwise, and every
+/// query of the dashboard has an answer once a real Prometheus has watched a load.
 #[test]
-fn prometheus_takes_the_figures_and_every_query_of_the_dashboard_has_an_answer() {
+fn prometheus_takes_the_metrics_and_every_query_of_the_dashboard_has_an_answer() {
     let base = 9_464;
     let cluster =
         Cluster::start_with(3, &["ledger.profile=laptop", STEADY, &format!("metrics.port={}", port_of_metrics(base))]);
@@ -292,7 +293,7 @@ fn value_of(port: u16, query: &str) -> Option<f64> {
     series.iter().find_map(|series| series["value"][1].as_str()?.parse().ok().filter(|value: &f64| value.is_finite()))
 }
 
-/// A port for the figures of the first server, such that the next three are free too.
+/// A port for the metrics of the first server, such that the next three are free too.
 fn port_of_metrics(from: u16) -> u16 {
     let is_free = |port: u16| std::net::TcpListener::bind(("127.0.0.1", port)).is_ok();
     (from..from + 400).step_by(4).find(|port| (*port..*port + 4).all(is_free)).expect("four free ports in a row")

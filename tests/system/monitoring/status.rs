@@ -132,7 +132,7 @@ fn status_states_no_error_of_a_clock_that_is_not_trusted() {
     wait_for("all three to know their clocks", || (1..=3).all(|id| known(&of(&cluster, id))).then_some(()));
 }
 
-/// Disabled flow control shows no figures, because users would take its window for a real limit.
+/// Disabled flow control shows no metrics, because users would take its window for a real limit.
 #[test]
 fn status_shows_no_flow_control_where_it_is_off() {
     let cluster = Cluster::start_with(1, &["ledger.profile=laptop", "flow.enabled=false"]);
@@ -141,9 +141,9 @@ fn status_shows_no_flow_control_where_it_is_off() {
     assert!(page.contains("server 1 of 1: running") && !page.contains("may be in flight"), "{page}");
 }
 
-/// A server's end shows: killed, or in good order; and its figures stay.
+/// A server's end shows: killed, or stopped cleanly; and its metrics stay.
 #[test]
-fn status_shows_killed_and_stopped_servers_with_their_last_figures() {
+fn status_shows_killed_and_stopped_servers_with_their_last_metrics() {
     let mut cluster = Cluster::start_with(3, &[STEADY]);
     drop(order_ten(&cluster));
     wait_for("server 3 to have delivered", || (of(&cluster, 3)["n_ordered"] == 10).then_some(()));
@@ -209,7 +209,7 @@ fn a_restart_replaces_the_file_and_is_a_distinct_error() {
 }
 
 #[test]
-fn what_cannot_be_read_is_told_and_the_rest_is_shown() {
+fn what_cannot_be_read_is_reported_and_the_rest_is_shown() {
     let cluster = Cluster::start(1);
     let good = file(&cluster, 1);
     let (cut, foreign) = (good.with_file_name("cut"), good.with_file_name("foreign"));

@@ -1,7 +1,7 @@
 //! Hosts that come back with another address, and names that do not resolve.
 use crate::support::load::Load;
-use crate::support::status::{wait_status, wait_whole};
-use crate::support::{Cluster, RawClient, Said, assert_verified, ordain};
+use crate::support::status::{wait_all_safe, wait_status};
+use crate::support::{Cluster, RawClient, Reply, assert_verified, ordain};
 
 /// A host dies under load and is replaced at an address that the others' configuration does not have. They accept it
 /// because its datagrams verify. Nothing is lost, and it is a member again.
@@ -16,7 +16,7 @@ fn host_is_replaced_by_one_with_another_address_under_load() {
     cluster.spawn(3, &["server.3.host=127.0.0.9"]);
     cluster.wait_log(3, "server 3 ready");
     cluster.wait_log(1, "server 3 is at 127.0.0.9:");
-    wait_whole(&cluster);
+    wait_all_safe(&cluster);
     load.assert_nothing_lost();
     assert_verified(&[trace]);
 }
@@ -37,7 +37,7 @@ fn name_without_an_address_costs_only_its_own_server() {
     }
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(2));
-    assert!(matches!(client.order(cluster.client_address(2), 1, 1, &[9], 0), Said::Ordered { .. }));
+    assert!(matches!(client.order(cluster.client_address(2), 1, 1, &[9], 0), Reply::Ordered { .. }));
     let order = ["order", "--participants", "1-3", "--set", "server.3.host=no-such-host.invalid", "--config"];
     let output = ordain().args(order).arg(cluster.config()).output().unwrap();
     let told = String::from_utf8(output.stderr).unwrap();

@@ -1,4 +1,4 @@
-//! Snapshots and readers on a network with loss and delay. Time is not judged, except by the patience of the waits.
+//! Snapshots and readers on a network with loss and delay. Time is not judged, except by the timeouts of the waits.
 use ordain::types::Span;
 
 use crate::support::load::Load;

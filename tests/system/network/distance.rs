@@ -4,14 +4,14 @@ use ordain::types::{Refusal, Span};
 use crate::support::load::{Load, assert_each_ordered_or_shed};
 use crate::support::network::{in_own_network, lose, on_wan};
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, Said, assert_verified, wait_for};
+use crate::support::{Cluster, RawClient, Reply, assert_verified, wait_for};
 use crate::wan::CLIENTS;
 
 fn wait_until_whole(cluster: &Cluster) {
     wait_for("all to be members", || cluster.ids().all(|id| of(cluster, id)["safe_to_stop"] == true).then_some(()));
 }
 
-/// Under load, the reference of cluster time is killed and rejoins. Then another server leaves in good order.
+/// Under load, the reference of cluster time is killed and rejoins. Then another server leaves cleanly.
 fn survives_at(round_trip_ms: u64) {
     on_wan(|wan| {
         wan.set(&[1, 2, 3], &[1, 2, 3, CLIENTS], Span::millis(round_trip_ms / 2), 0.0).unwrap();
@@ -63,9 +63,9 @@ fn without_the_clocks_datagrams_a_cluster_orders_all_the_same() {
             cluster.wait_log(id, "ready: instance");
             let said = wait_for("a place", || {
                 let said = client.order(cluster.client_address(id), id.into(), id.into(), &[9], 0);
-                (!matches!(said, Said::Refused { why: Refusal::NoQuorum, .. })).then_some(said)
+                (!matches!(said, Reply::Refused { why: Refusal::NoQuorum, .. })).then_some(said)
             });
-            assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == u64::from(id)), "{said:?}");
+            assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == u64::from(id)), "{said:?}");
             assert_eq!(of(&cluster, id)["clock"]["state"], "not_trusted");
         }
     });

@@ -1,4 +1,4 @@
-//! Devices and routers with a small MTU: narrow paths are found, and what needs fragments still gets them.
+//! Devices and routers with a small MTU: the path MTU is discovered, and what needs fragments still gets them.
 use std::net::SocketAddr;
 
 use ordain::{Ask, Client, Identity, NodeId, Options, Span};
@@ -24,7 +24,7 @@ fn set_mtu(net: &Routed, hosts: &[u8], mtu: usize) {
 }
 
 /// The router forwards nothing longer than 1300 bytes, and says so by ICMP.
-fn narrow_the_router() {
+fn lower_router_mtu() {
     for n in HOSTS {
         router(&format!(
             "ip route add 10.7.{n}.2 dev v{n} mtu lock 1300; ip route add fd07:{n}::2 dev v{n} mtu lock 1300"
@@ -68,11 +68,11 @@ fn small_mtu_of_the_hosts_is_found_and_nothing_is_fragmented() {
 }
 
 #[test]
-fn narrow_router_is_found_with_and_without_icmp_where_fragments_are_dropped() {
+fn router_with_a_low_mtu_is_found_with_and_without_icmp_where_fragments_are_dropped() {
     for (host, payload) in [(ipv4 as fn(u8) -> String, 1_272), (ipv6, 1_252)] {
         for has_icmp in [true, false] {
             on_routed(|net| {
-                narrow_the_router();
+                lower_router_mtu();
                 drop_fragments();
                 if !has_icmp {
                     drop_icmp();
@@ -84,7 +84,7 @@ fn narrow_router_is_found_with_and_without_icmp_where_fragments_are_dropped() {
 }
 
 #[test]
-fn library_learns_that_its_path_has_become_narrow_and_loses_nothing() {
+fn library_learns_that_its_path_mtu_has_fallen_and_loses_nothing() {
     on_routed(|net| {
         let cluster = net.start(ipv4, &[]);
         let address = |id| SocketAddr::new(ipv4(id).parse().unwrap(), cluster.client_address(id).port());
@@ -133,14 +133,14 @@ fn clients_whose_path_carries_less_than_the_least_payload_get_fragments() {
 }
 
 #[test]
-fn older_clients_on_a_narrow_path_are_served_and_soon_without_fragments() {
+fn older_clients_with_a_low_path_mtu_are_served_and_soon_without_fragments() {
     each_since(FIRST, |old| {
         for is_local in [true, false] {
             on_routed_with(old, |net, old| {
                 if is_local {
                     set_mtu(net, &HOSTS, 1_460)
                 } else {
-                    narrow_the_router()
+                    lower_router_mtu()
                 }
                 let _cluster = net.start(ipv4, &[]);
                 net.load(old());
@@ -155,10 +155,10 @@ fn older_clients_on_a_narrow_path_are_served_and_soon_without_fragments() {
 }
 
 #[test]
-fn older_servers_on_a_narrow_path_get_what_they_need_until_they_are_upgraded() {
+fn older_servers_with_a_low_path_mtu_get_what_they_need_until_they_are_upgraded() {
     each_since(FIRST, |old| {
         on_routed_with(old, |net, old| {
-            narrow_the_router();
+            lower_router_mtu();
             let mut cluster = net.start_by(|id| if id == 1 { old() } else { ordain() }, ipv4, &[]);
             net.load(ordain());
             net.assert_serves(CLIENT, &ordain);

@@ -3,7 +3,7 @@ use ordain::wire::client::ToClient;
 use ordain::wire::stop::Stop;
 
 use crate::support::status::is_safe;
-use crate::support::{Cluster, RawClient, Said, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, ordain, wait_for};
 
 /// All servers stop together and cleanly; the command warns of the consequences before and after.
 #[test]
@@ -11,7 +11,7 @@ fn one_command_stops_all_servers_and_says_that_the_order_ends() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(1));
-    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Said::Ordered { .. }));
+    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
     let output = ordain().args(["stop", "--all", "--config"]).arg(cluster.config()).output().unwrap();
     let (out, told) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
     assert_eq!((output.status.code(), out.lines().count()), (Some(0), 3), "{out}{told}");
@@ -63,11 +63,11 @@ fn server_is_stopped_by_no_other_principal_and_by_no_old_datagram() {
             told
         })
     };
-    let (mut stranger, mut operator) = (RawClient::new(&cluster, "tx-host"), RawClient::new(&cluster, "local"));
+    let (mut outsider, mut operator) = (RawClient::new(&cluster, "tx-host"), RawClient::new(&cluster, "local"));
     let word = ask(&mut operator, 0);
     assert_ne!(word, 0);
-    stranger.send(address, &stranger.seal(|body| Stop { word }.put(body).unwrap()));
-    stranger.receive(|_, message| assert!(!matches!(message, ToClient::StopWord(_))));
+    outsider.send(address, &outsider.seal(|body| Stop { word }.put(body).unwrap()));
+    outsider.receive(|_, message| assert!(!matches!(message, ToClient::StopWord(_))));
     // Tokens from eleven seconds ago, and from the future.
     for other in [word - 11_000_000_000, word + 5_000_000_000] {
         assert_ne!(ask(&mut operator, other), 0);

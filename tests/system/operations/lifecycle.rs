@@ -1,4 +1,4 @@
-//! Servers as an operator meets them: started, stopped, killed, restarted.
+//! A server's life cycle: started, stopped, killed, restarted.
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
@@ -10,12 +10,12 @@ use ordain::wire::peer::{PeerMessage, Pull, messages};
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, PeerEnvelope, open_peer, seal_peer};
 
 use crate::support::status::{fresh, of, wait_status};
-use crate::support::{Cluster, RawClient, Said, ordain, tx_id, wait_for};
+use crate::support::{Cluster, RawClient, Reply, ordain, tx_id, wait_for};
 
-fn order_of(said: &Said) -> u64 {
+fn order_of(said: &Reply) -> u64 {
     match said {
-        Said::Ordered { order, .. } => order.get(),
-        Said::Refused { .. } => panic!("refused: {said:?}"),
+        Reply::Ordered { order, .. } => order.get(),
+        Reply::Refused { .. } => panic!("refused: {said:?}"),
     }
 }
 
@@ -33,7 +33,7 @@ fn any_server_takes_requests_and_all_give_one_order() {
     let said = client.order(cluster.client_address(2), 4, 4, &[5, 6], 16);
     let before = |n| (OrderNo::new(n), tx_id(n));
     let part = |id| (NodeId::new(id), ParticipantSeq::new(4), vec![before(3), before(2), before(1)]);
-    assert_eq!(said, Said::Ordered { order: OrderNo::new(4), parts: vec![part(5), part(6)] });
+    assert_eq!(said, Reply::Ordered { order: OrderNo::new(4), parts: vec![part(5), part(6)] });
 }
 
 #[test]
@@ -76,10 +76,10 @@ fn a_server_that_holds_nothing_ends_at_once() {
     }
 }
 
-/// With insurance off, while any one server is stopped nothing new is answered anywhere, and everything is once it goes on:
-/// an entry needs the promise of every open stream (R-DELIVER), and nobody is suspected.
+/// Without failure handling, while any one server is stopped nothing new is answered anywhere, and everything is once
+/// it goes on: an entry needs the promise of every open stream (R-DELIVER), and nobody is suspected.
 #[test]
-fn with_insurance_off_one_stopped_server_stops_the_order_until_it_goes_on() {
+fn without_failure_handling_one_stopped_server_stops_the_order_until_it_goes_on() {
     let cluster = Cluster::start_with(3, &["insurance.mode=off"]);
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(1));
@@ -89,33 +89,33 @@ fn with_insurance_off_one_stopped_server_stops_the_order_until_it_goes_on() {
         for id in (1..=3).filter(|id| *id != stopped) {
             let datagram = client.request(request, request, &[9], 0);
             client.send(cluster.client_address(id), &datagram);
-            let said = client.said_within(request, Duration::from_millis(400));
+            let said = client.reply_within(request, Duration::from_millis(400));
             assert_eq!(said, None, "server {stopped} stopped, asked at {id}");
         }
         // Repeating an earlier answer needs no other server.
         let other = if stopped == 1 { 2 } else { 1 };
         assert_eq!(order_of(&client.order(cluster.client_address(other), 1, 1, &[9], 0)), 1);
         cluster.signal(stopped, "-CONT");
-        let said = wait_for("the answer after it goes on", || client.said_within(request, Duration::from_millis(500)));
-        // Two copies, stamped at two servers: one number.
+        let said = wait_for("the answer after it goes on", || client.reply_within(request, Duration::from_millis(500)));
+        // Two attempts, stamped at two servers: one number.
         assert_eq!(order_of(&said), request);
     }
 }
 
-/// A process that has a server's key, in the place of a server that was killed. It speaks as an older build.
-struct InItsPlace {
+/// A process that has a server's key, in the place of a server that was killed. It acts as an older build.
+struct Impostor {
     socket: UdpSocket,
     key: ordain::wire::auth::PeerKey,
-    place: ServerId,
+    id: ServerId,
 }
 
-impl InItsPlace {
+impl Impostor {
     fn send(&self, to: std::net::SocketAddr, instance: Instance, write: impl FnOnce(&mut BodyWriter<'_>)) {
         let mut buf = vec![0; 1472];
         let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..1400]);
         write(&mut body);
         let len = body.len();
-        let (from, inc, sent) = (self.place, Incarnation::new(1), Timestamp::new(1));
+        let (from, inc, sent) = (self.id, Incarnation::new(1), Timestamp::new(1));
         let envelope = PeerEnvelope { from, instance, inc, sent, eps_ns: 0 };
         let len = seal_peer(&mut buf, &envelope, len, &self.key);
         self.socket.send_to(&buf[..len], to).unwrap();
@@ -150,11 +150,11 @@ fn what_a_killed_server_answered_is_in_a_survivors_streams() {
     cluster.kill(1);
     let socket = wait_for("the killed server's port", || UdpSocket::bind(cluster.peer_address(1)).ok());
     socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-    let place = ServerId::from_index(0).unwrap();
-    let survivors = InItsPlace { socket, key: cluster.key().peer(), place };
+    let killed = ServerId::from_index(0).unwrap();
+    let survivors = Impostor { socket, key: cluster.key().peer(), id: killed };
     let instance = wait_for("a survivor's header", || survivors.receive(|envelope, _| Some(envelope.instance)));
     let mut found = std::collections::BTreeSet::new();
-    let stream = StreamId { server: place, opened: Epoch::new(0) };
+    let stream = StreamId { server: killed, opened: Epoch::new(0) };
     wait_for("the answered entries at the survivors", || {
         for id in [2, 3] {
             let pull = Pull { stream, from: FrameNo::new(1), to: FrameNo::new(64) };
@@ -170,12 +170,12 @@ fn what_a_killed_server_answered_is_in_a_survivors_streams() {
         let mut said = |number| client.order(cluster.client_address(2), number, 100 + number, &[3], 0);
         let held = |number: &u64| found.contains(&tx(*number));
         let delivered =
-            (1..=10).filter(|number| !held(number)).all(|number| matches!(said(number), Said::Ordered { .. }));
+            (1..=10).filter(|number| !held(number)).all(|number| matches!(said(number), Reply::Ordered { .. }));
         delivered.then_some(())
     });
 }
 
-/// Servers that are killed one after the other restart with empty memory, rejoin, know the earlier answers, and order.
+/// Servers that are killed one after the other restart without state, rejoin, know the earlier answers, and order.
 /// If two restart at once, the one remaining member can never form a majority: all report that the instance is lost,
 /// and nothing new is ordered.
 #[test]
@@ -231,20 +231,20 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
     }
     for id in [3, 1] {
         let said = client.order(cluster.client_address(id), 1, 1, &[9], 0);
-        assert_eq!(said, Said::Refused { why: Refusal::NotMember, is_final: false, detail: 1 });
+        assert_eq!(said, Reply::Refused { why: Refusal::NotMember, is_final: false, detail: 1 });
     }
     // The one that remembers still answers what was ordered, and nothing new.
     assert_eq!(order_of(&client.order(cluster.client_address(2), 1, 1, &[9], 0)), 1);
     let datagram = client.request(asked + 1, asked + 1, &[9], 0);
     let refused = wait_for("no majority is left", || {
         client.send(cluster.client_address(2), &datagram);
-        client.said_within(asked + 1, Duration::from_millis(300))
+        client.reply_within(asked + 1, Duration::from_millis(300))
     });
-    assert_eq!(refused, Said::Refused { why: Refusal::NoQuorum, is_final: false, detail: 0 });
+    assert_eq!(refused, Reply::Refused { why: Refusal::NoQuorum, is_final: false, detail: 0 });
 }
 
-/// A second SIGTERM speeds up the stop. A server without requests still exits with 0, whenever the signal arrives. If the
-/// order needs it, its log says so as an error.
+/// A second SIGTERM speeds up the stop. A server without requests still exits with 0, whenever the signal arrives. If
+/// the order needs it, its log says so as an error.
 #[test]
 fn a_server_that_holds_nothing_and_is_hurried_ends_at_once_and_says_what_is_at_stake() {
     for n in [1, 3] {
@@ -262,7 +262,8 @@ fn a_server_that_holds_nothing_and_is_hurried_ends_at_once_and_says_what_is_at_s
     }
 }
 
-/// SIGTERM stops admitting, finishes what is held, exits 0; a server that cannot finish says how much it left, exits 69.
+/// SIGTERM stops admitting, finishes what is held, exits 0; a server that cannot finish says how much it left, exits
+/// 69.
 #[test]
 fn sigterm_finishes_what_is_held() {
     let mut cluster = Cluster::start_with(3, &["insurance.mode=off"]);
@@ -273,21 +274,21 @@ fn sigterm_finishes_what_is_held() {
     cluster.stop(3);
     let datagram = client.request(2, 2, &[9], 0);
     client.send(cluster.client_address(1), &datagram);
-    assert_eq!(client.said_within(2, Duration::from_millis(200)), None);
+    assert_eq!(client.reply_within(2, Duration::from_millis(200)), None);
     wait_status(&cluster, 1, |server| server["metrics"]["order"]["stamped"] == 2);
     cluster.signal(1, "-TERM");
     cluster.wait_log(1, "finishing what is held");
     wait_status(&cluster, 1, |server| server["state"] == "draining");
     let refused = client.order(cluster.client_address(1), 3, 3, &[9], 0);
-    assert_eq!(refused, Said::Refused { why: Refusal::NotMember, is_final: false, detail: 0 });
+    assert_eq!(refused, Reply::Refused { why: Refusal::NotMember, is_final: false, detail: 0 });
     cluster.signal(3, "-CONT");
-    let said = wait_for("the answer of the ending server", || client.said_within(2, Duration::from_millis(200)));
+    let said = wait_for("the answer of the ending server", || client.reply_within(2, Duration::from_millis(200)));
     assert_eq!(order_of(&said), 2);
     assert_eq!(cluster.ended(1).code(), Some(0), "{}", cluster.log(1));
     // Without server 1 nothing new can be finished: told to end, server 2 leaves it, and says so.
     let datagram = client.request(4, 4, &[9], 0);
     client.send(cluster.client_address(2), &datagram);
-    assert_eq!(client.said_within(4, Duration::from_millis(200)), None);
+    assert_eq!(client.reply_within(4, Duration::from_millis(200)), None);
     wait_status(&cluster, 2, |server| server["metrics"]["order"]["stamped"] == 1);
     assert_eq!(cluster.terminate(2).code(), Some(69), "{}", cluster.log(2));
     assert!(cluster.log(2).contains("1 requests unanswered"), "{}", cluster.log(2));
@@ -315,13 +316,13 @@ fn servers_wait_for_each_other_and_name_who_is_missing() {
     cluster.wait_log(1, "waiting for server 2");
     let mut client = RawClient::new(&cluster, "local");
     let said = client.order(cluster.client_address(1), 1, 1, &[9], 0);
-    assert_eq!(said, Said::Refused { why: Refusal::NotMember, is_final: false, detail: 0 });
+    assert_eq!(said, Reply::Refused { why: Refusal::NotMember, is_final: false, detail: 0 });
     cluster.spawn(2, &[]);
     (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
 }
 
 #[test]
-fn a_port_in_use_is_named_with_its_mend() {
+fn a_port_in_use_is_named_with_its_fix() {
     let cluster = Cluster::start(1);
     let config = cluster.config();
     let output = ordain().args(["serve", "--id", "1", "--config"]).arg(&config).output().unwrap();

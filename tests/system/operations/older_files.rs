@@ -60,7 +60,7 @@ fn files_say_the_same(old: &dyn Fn() -> Command) {
     let load = "load --config ordain.toml --rate 200 --duration 1s --timeout 30s --trace run.trace --hist run.hlog";
     run(old(), &cluster, load);
     let status = "status --json state-1/server-1.stats";
-    wait_for("figures", || json(&run(old(), &cluster, status))["n_ordered"].as_u64().filter(|count| *count > 0));
+    wait_for("metrics", || json(&run(old(), &cluster, status))["n_ordered"].as_u64().filter(|count| *count > 0));
     assert!(cluster.terminate(1).success());
 
     same(old, &cluster, "verify --json run.trace", "/ordered");

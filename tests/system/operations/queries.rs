@@ -13,7 +13,7 @@ use ordain::wire::records::{Follow, Lookup, Page, Query};
 
 use serde_json::Value;
 
-use crate::support::{Cluster, RawClient, STEADY, Said, UNLIMITED, ordain, tx_id, wait_for};
+use crate::support::{Cluster, RawClient, Reply, STEADY, UNLIMITED, ordain, tx_id, wait_for};
 
 /// Order number and parts of a record.
 type Record = (u64, Vec<(u32, u64)>);
@@ -67,7 +67,7 @@ fn order_twenty(cluster: &Cluster) -> (RawClient, Vec<Record>) {
     for number in 1..=20 {
         let ids: &[u32] = if number % 2 == 0 { &[5, 6] } else { &[5] };
         let said = client.order(cluster.client_address(1), number, number, ids, 0);
-        let Said::Ordered { order, parts } = said else { panic!("{said:?}") };
+        let Reply::Ordered { order, parts } = said else { panic!("{said:?}") };
         records.push((order.get(), parts.iter().map(|part| (part.0.get(), part.1.get())).collect()));
     }
     (client, records)
@@ -114,16 +114,16 @@ fn a_learner_refuses_queries_and_a_member_again_tells_all() {
     let datagram = client.seal(|body| Query { id: 1, limit: 1, lookup: order(1) }.put(body).unwrap());
     let said = wait_for("a refusal", || {
         client.send(cluster.client_address(3), &datagram);
-        client.said_within(0, Duration::from_millis(500))
+        client.reply_within(0, Duration::from_millis(500))
     });
-    assert_eq!(said, Said::Refused { why: Refusal::NotMember, is_final: false, detail: 0 });
+    assert_eq!(said, Reply::Refused { why: Refusal::NotMember, is_final: false, detail: 0 });
     cluster.signal(2, "-CONT");
     cluster.wait_log(3, "server 3 ready");
     assert_eq!(ask(&cluster, &mut client, 3, order(1)).records, records);
 }
 
 #[test]
-fn follower_gets_what_was_ordered_and_what_comes_while_it_looks() {
+fn subscriber_gets_what_was_ordered_and_what_comes_later() {
     let cluster = Cluster::start(3);
     let (mut client, mut records) = order_twenty(&cluster);
     let mut reader = RawClient::new(&cluster, "local");
@@ -135,7 +135,7 @@ fn follower_gets_what_was_ordered_and_what_comes_while_it_looks() {
     let (mut got, mut next) = (Vec::new(), 5);
     let more = |client: &mut RawClient, number: u64| {
         let said = client.order(cluster.client_address(1), number, number, &[7], 0);
-        let Said::Ordered { order, parts } = said else { panic!("{said:?}") };
+        let Reply::Ordered { order, parts } = said else { panic!("{said:?}") };
         (order.get(), parts.iter().map(|part| (part.0.get(), part.1.get())).collect::<Vec<_>>())
     };
     for number in 21..=60 {
@@ -164,7 +164,7 @@ fn hostile_queries_are_refused_or_answered_and_the_order_goes_on() {
     let mut cluster = Cluster::start(3);
     let (mut client, records) = order_twenty(&cluster);
     let to = cluster.client_address(1);
-    let unreadable = Said::Refused {
+    let unreadable = Reply::Refused {
         why: Refusal::Malformed,
         is_final: true,
         detail: ordain::wire::client::Fault::Unreadable.code(),
@@ -190,7 +190,7 @@ fn hostile_queries_are_refused_or_answered_and_the_order_goes_on() {
     for (kind, payload) in payloads {
         let datagram = client.seal(|body| body.put_payload(kind, 0, payload).unwrap());
         client.send(to, &datagram);
-        let said = client.said_within(0, Duration::from_secs(5));
+        let said = client.reply_within(0, Duration::from_secs(5));
         assert_eq!(said.as_ref(), Some(&unreadable), "{kind:#x} {payload:?}");
     }
     // The extreme numbers.
@@ -217,13 +217,13 @@ fn hostile_queries_are_refused_or_answered_and_the_order_goes_on() {
     for number in 21..=60 {
         (0..40).for_each(|_| flood.send(to, &datagram));
         let said = client.order(to, number, number, &[5], 0);
-        assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == number), "{said:?}");
+        assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == number), "{said:?}");
     }
     let refused = wait_for("a refusal of what is too many", || {
         (0..40).for_each(|_| flood.send(to, &datagram));
-        flood.said_within(0, Duration::from_millis(50))
+        flood.reply_within(0, Duration::from_millis(50))
     });
-    assert_eq!(refused, Said::Refused { why: Refusal::Overloaded, is_final: false, detail: 0 });
+    assert_eq!(refused, Reply::Refused { why: Refusal::Overloaded, is_final: false, detail: 0 });
     assert_eq!(ask(&cluster, &mut client, 1, participant(5, 58)).records.len(), 3);
     assert_eq!(cluster.terminate(1).code(), Some(0));
     assert!(cluster.counted(1, "queries") > 100, "{}", cluster.log(1));
@@ -309,17 +309,17 @@ fn commands_agree_with_a_loads_trace_at_every_server() {
     let cluster = Cluster::start_with(3, &[STEADY, UNLIMITED]);
     let dir = tempfile::tempdir().unwrap();
     let followed = dir.path().join("followed");
-    let mut follower = following(&cluster, &followed, &["--server", "2"]);
+    let mut subscriber = following(&cluster, &followed, &["--server", "2"]);
     let trace = load(&cluster, &dir.path().join("trace"), "2s");
     let all: Vec<Value> = trace.iter().map(told).collect();
     let last = all.len() as u64;
     assert!(last > 3_000 && trace[0].order.get() == 1 && trace.last().unwrap().order.get() == last);
-    wait_for("the follower to have all", || {
+    wait_for("the subscriber to have all", || {
         (std::fs::read(&followed).unwrap().split(|byte| *byte == b'\n').count() as u64 > last).then_some(())
     });
     assert_eq!(objects(&std::fs::read(&followed).unwrap()), all);
-    signal(&follower, "-INT");
-    assert_eq!(wait_for("the follower to end", || follower.try_wait().unwrap()).code(), Some(0));
+    signal(&subscriber, "-INT");
+    assert_eq!(wait_for("the subscriber to end", || subscriber.try_wait().unwrap()).code(), Some(0));
     for server in ["1", "2", "3"] {
         let stream = wait_for("the order to be delivered", || {
             let stream = lines(&query(&cluster, &["stream", "--json", "--server", server]));
@@ -348,7 +348,7 @@ fn commands_agree_with_a_loads_trace_at_every_server() {
 }
 
 #[test]
-fn what_can_not_be_answered_is_told_in_a_line() {
+fn what_can_not_be_answered_is_reported_in_a_line() {
     let mut cluster = Cluster::start(1);
     let says = |cluster: &Cluster, args: &[&str], status, words: &[&str]| {
         let said = refused(cluster, args, status);
@@ -385,7 +385,7 @@ fn what_can_not_be_answered_is_told_in_a_line() {
 
 /// Time during which the client itself was paused does not count as the servers' silence, so it keeps asking.
 #[test]
-fn an_asker_that_was_stopped_for_longer_than_its_patience_asks_again() {
+fn a_reader_that_was_stopped_for_longer_than_its_timeout_retries() {
     let mut cluster = Cluster::prepare(1, &[]);
     let silent = UdpSocket::bind(cluster.client_address(1)).unwrap();
     let mut command = ordain();
@@ -397,35 +397,35 @@ fn an_asker_that_was_stopped_for_longer_than_its_patience_asks_again() {
     drop(silent);
     cluster.spawn(1, &[]);
     cluster.wait_log(1, "ready: instance");
-    wait_for("its patience to be over", || (clock::monotonic().since(stopped) > Span::millis(1_500)).then_some(()));
+    wait_for("its timeout to pass", || (clock::monotonic().since(stopped) > Span::millis(1_500)).then_some(()));
     signal(&asker, "-CONT");
     let output = asker.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
 }
 
-/// A query past retention gets the first available number, and so does a follower that was paused too long. A silent
-/// follower is dropped.
+/// A query past retention gets the first available number, and so does a subscriber that was paused too long. A silent
+/// subscriber is dropped.
 #[test]
-fn retention_and_silence_end_a_reading_with_a_word() {
+fn retention_and_silence_end_a_subscription_with_a_reason() {
     let cluster = Cluster::start_with(1, &["ledger.retain_entries=1000", UNLIMITED]);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("followed");
     let mut behind = following(&cluster, &out, &[]);
     let all: Vec<Value> = load(&cluster, &dir.path().join("a"), "200ms").iter().map(told).collect();
     let has = |count: usize| std::fs::read(&out).unwrap().split(|byte| *byte == b'\n').count() > count;
-    wait_for("the follower to be up to date", || has(all.len()).then_some(()));
+    wait_for("the subscriber to be up to date", || has(all.len()).then_some(()));
     signal(&behind, "-STOP");
     let more = load(&cluster, &dir.path().join("b"), "3s");
     let metric = |name: &str| {
         let status = ordain().args(["status", "--json", "--config"]).arg(cluster.config()).output().unwrap();
         objects(&status.stdout)[0]["metrics"]["order"][name].clone()
     };
-    // If the machine stalled, the follower may have been dropped earlier and subscribed again.
-    wait_for("the silent follower to be dropped", || {
+    // If the machine stalled, the subscriber may have been dropped earlier and subscribed again.
+    wait_for("the silent subscriber to be dropped", || {
         (metric("follower_silent").as_u64() >= Some(1) && metric("followers") == 0).then_some(())
     });
     signal(&behind, "-CONT");
-    assert_eq!(wait_for("the follower to end", || behind.try_wait().unwrap()).code(), Some(1));
+    assert_eq!(wait_for("the subscriber to end", || behind.try_wait().unwrap()).code(), Some(1));
     let last = more.last().unwrap().order.get();
     let oldest = last - 999;
     let said = std::fs::read_to_string(out.with_extension("err")).unwrap();
@@ -441,7 +441,7 @@ fn retention_and_silence_end_a_reading_with_a_word() {
     assert!(text(&output.stderr).contains(&format!("order numbers below {oldest} are past retention")));
     let early = more[0].tx.to_string();
     assert!(refused(&cluster, &["tx", &early], 1).contains("past retention"));
-    // A follower that starts there gets all retained records.
+    // A subscriber that starts there gets all retained records.
     let limit = "1000";
     let output = query(&cluster, &["stream", "--follow", "--json", "--limit", limit]);
     assert_eq!(lines(&output), whole[whole.len() - 1_000..]);

@@ -30,7 +30,7 @@ fn refusing(call: libc::c_long, errno: i32) -> Command {
 }
 
 #[test]
-fn without_io_uring_the_cause_and_the_fix_are_told() {
+fn without_io_uring_the_cause_and_the_fix_are_reported() {
     for errno in [libc::EPERM, libc::ENOSYS] {
         let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop"]);
         cluster.spawn_by(refusing(libc::SYS_io_uring_setup, errno), 1, &[]);

@@ -1,4 +1,5 @@
-//! Settings are changed on one server after the other, under load: nothing is lost, and in the end all go by the new ones.
+//! Settings are changed on one server after the other, under load: nothing is lost, and in the end all use the new
+//! ones.
 use std::path::Path;
 
 use crate::support::load::Load;
@@ -21,7 +22,7 @@ fn values(cluster: &Cluster, key: &str) -> Vec<(u64, u64)> {
         let setting = &report["settings"][key];
         setting["in_force"].as_u64().zip(setting["offered"].as_u64())
     };
-    // The first figures of a new process have no settings yet.
+    // The first metrics of a new process have no settings yet.
     wait_for("all servers to answer", || reports(&cluster.config())?.iter().map(value).collect())
 }
 

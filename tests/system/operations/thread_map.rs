@@ -1,7 +1,7 @@
-//! Roles on cores as an operator maps them: every mapping orders, says what runs where, and ends in good order.
+//! Roles on workers as an operator maps them: every mapping orders, says what runs where, and ends cleanly.
 use std::process::Command;
 
-use crate::support::{Cluster, RawClient, Said, ordain};
+use crate::support::{Cluster, RawClient, Reply, ordain};
 
 fn orders_and_ends(map: &str) -> String {
     let mut cluster = Cluster::start_with(3, &[&format!("engine.map={map}"), "ledger.profile=laptop"]);
@@ -13,7 +13,7 @@ fn orders_and_ends(map: &str) -> String {
             let number = u64::try_from(session).unwrap() * 5 + step;
             let to = cluster.client_address(1 + u8::try_from(number % 3).unwrap());
             let said = client.order(to, step, number, &[1, 2], 4);
-            assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == number), "{map}: {said:?}");
+            assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == number), "{map}: {said:?}");
         }
     }
     (1..=3).for_each(|id| cluster.signal(id, "-TERM"));
@@ -24,7 +24,7 @@ fn orders_and_ends(map: &str) -> String {
     cluster.log(1)
 }
 
-/// The rows of the table for a role: core, processor and priority of each.
+/// The rows of the table for a role: worker, processor and priority of each.
 fn rows(log: &str, role: &str) -> Vec<[String; 3]> {
     let lines = log.lines().filter_map(|line| line.split_once("INFO ").map(|(_, text)| text.trim_start()));
     let rows = lines.filter(|line| line.starts_with(&format!("{role} ")) && !line.contains("ready"));
@@ -36,7 +36,7 @@ fn rows(log: &str, role: &str) -> Vec<[String; 3]> {
 }
 
 #[test]
-fn one_core_takes_all_roles() {
+fn one_worker_takes_all_roles() {
     let log = orders_and_ends("order+ingress@0");
     assert_eq!(rows(&log, "order"), [["order-1", "0", "normal"]], "{log}");
     assert_eq!(rows(&log, "ingress"), [["order-1", "0", "normal"]], "{log}");
@@ -45,7 +45,7 @@ fn one_core_takes_all_roles() {
 }
 
 #[test]
-fn order_and_ingress_have_a_core_each() {
+fn order_and_ingress_have_a_worker_each() {
     let log = orders_and_ends("order@0 | ingress | house@0");
     assert_eq!(rows(&log, "order"), [["order-1", "0", "normal"]], "{log}");
     assert_eq!(rows(&log, "ingress"), [["ingress-1", "any", "normal"]], "{log}");
@@ -53,19 +53,19 @@ fn order_and_ingress_have_a_core_each() {
 }
 
 #[test]
-fn two_ingresses_share_one_core_with_order() {
+fn two_ingresses_share_one_worker_with_order() {
     let log = orders_and_ends("order+ingress+ingress");
     assert_eq!(rows(&log, "ingress").len(), 2, "{log}");
 }
 
 #[test]
-fn two_ingresses_have_a_core_each() {
+fn two_ingresses_have_a_worker_each() {
     let log = orders_and_ends("ingress | order | ingress");
-    let cores: Vec<_> = rows(&log, "ingress").into_iter().map(|[core, _, _]| core).collect();
-    assert_eq!(cores, ["ingress-1", "ingress2-1"], "{log}");
+    let workers: Vec<_> = rows(&log, "ingress").into_iter().map(|[worker, _, _]| worker).collect();
+    assert_eq!(workers, ["ingress-1", "ingress2-1"], "{log}");
 }
 
-/// Real-time priority where it is allowed, and said aloud where it is not.
+/// Real-time priority where it is allowed, and a warning where it is not.
 #[test]
 fn priority_asked_for_is_granted_or_its_refusal_explained() {
     let cluster =

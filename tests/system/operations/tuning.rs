@@ -197,7 +197,7 @@ fn a_unit_that_would_drop_the_tuning_is_named() {
 }
 
 #[test]
-fn a_device_counts_while_its_link_comes_up_and_having_none_is_said() {
+fn a_device_counts_while_its_link_comes_up_and_having_none_is_reported() {
     let Some(mock) = Mock::with_four_cores() else { return };
     mock.write("sys/class/net/mock0/device/vendor", "");
     mock.write("sys/class/net/mock0/operstate", "down\n");

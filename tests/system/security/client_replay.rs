@@ -17,7 +17,7 @@ use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, Opened, Participants, open_clie
 
 use crate::support::releases::{FIRST, each_since};
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, Said, TIMEOUT, ordain, tx_id, wait_for};
+use crate::support::{Cluster, RawClient, Reply, TIMEOUT, ordain, tx_id, wait_for};
 
 const CALL_TIMEOUT: Span = Span::secs(60);
 
@@ -33,16 +33,16 @@ fn receive(socket: &UdpSocket) -> Option<(Vec<u8>, SocketAddr)> {
 }
 
 /// Sends datagrams, and returns what comes back: one datagram at least, and all that follow it closely.
-fn replay(stranger: &UdpSocket, to: SocketAddr, datagrams: &[Vec<u8>]) -> Vec<Vec<u8>> {
+fn replay(replayer: &UdpSocket, to: SocketAddr, datagrams: &[Vec<u8>]) -> Vec<Vec<u8>> {
     for datagram in datagrams {
-        stranger.send_to(datagram, to).unwrap();
+        replayer.send_to(datagram, to).unwrap();
     }
-    let first = wait_for("something to come back", || receive(stranger));
-    std::iter::successors(Some(first), |_| receive(stranger)).map(|(datagram, _)| datagram).collect()
+    let first = wait_for("something to come back", || receive(replayer));
+    std::iter::successors(Some(first), |_| receive(replayer)).map(|(datagram, _)| datagram).collect()
 }
 
-/// Runs `client` behind a NAT, which shows the server the one of `outside` that the client's second argument chooses. With
-/// `echo`, each datagram arrives again after that many others. Returns what the client sent.
+/// Runs `client` behind a NAT, which shows the server the one of `outside` that the client's second argument chooses.
+/// With `echo`, each datagram arrives again after that many others. Returns what the client sent.
 fn behind_nat(
     server: SocketAddr,
     outside: &[UdpSocket],
@@ -75,7 +75,7 @@ fn behind_nat(
 }
 
 #[test]
-fn library_proves_each_new_address_and_its_recorded_datagrams_bring_only_challenges() {
+fn library_validates_each_new_address_and_its_recorded_datagrams_bring_only_challenges() {
     let cluster = Cluster::start(1);
     let (to, identity) = (cluster.client_address(1), Identity::derive(&cluster.key(), "billing").unwrap());
     let outside = [1; 3].map(socket);
@@ -104,7 +104,7 @@ fn library_proves_each_new_address_and_its_recorded_datagrams_bring_only_challen
 }
 
 #[test]
-fn refused_request_gets_no_place_from_a_copy_that_the_network_made() {
+fn refused_request_gets_no_place_from_a_duplicate_that_the_network_made() {
     let slow = ["engine.test.enabled=true", "engine.test.slow=150us", "limits.requests_in_flight=64"];
     let cluster = Cluster::start_with(1, &slow);
     let (to, mut report) = (cluster.client_address(1), serde_json::Value::Null);
@@ -117,7 +117,7 @@ fn refused_request_gets_no_place_from_a_copy_that_the_network_made() {
     assert!(report["refused"]["overloaded"].as_u64() > Some(0) && report["unanswered"] == 0, "{report}");
     let mut last = RawClient::new(&cluster, "last");
     last.open(to);
-    let Said::Ordered { order, .. } = last.order(to, 1, 1, &[1], 0) else { panic!("refused") };
+    let Reply::Ordered { order, .. } = last.order(to, 1, 1, &[1], 0) else { panic!("refused") };
     assert_eq!(report["ordered"], order.get() - 1, "places that nobody was told of: {report}");
 }
 
@@ -155,8 +155,8 @@ fn version_1_gets_long_answers_whole_and_its_recorded_datagrams_bring_one_for_on
         client.seal(|body| Follow { id: 1, credit: 100_000, from }.put(body).unwrap()),
         client.seal(|body| (0..5).for_each(|_| query.put(body).unwrap())),
     ];
-    for (datagram, stranger) in recorded.into_iter().zip(&[200; 3].map(socket)) {
-        let back = replay(stranger, to, &vec![datagram; 3]);
+    for (datagram, replayer) in recorded.into_iter().zip(&[200; 3].map(socket)) {
+        let back = replay(replayer, to, &vec![datagram; 3]);
         assert!(back.len() <= 3, "{} datagrams for 3", back.len());
     }
     // A retry gets all of its answer at a server that has never heard of this client.
@@ -168,23 +168,23 @@ fn version_1_gets_long_answers_whole_and_its_recorded_datagrams_bring_one_for_on
 }
 
 #[test]
-fn copy_of_a_request_under_way_does_not_take_its_answer() {
-    // Without insurance the request stays under way for as long as one server stands still.
+fn duplicate_of_a_request_in_flight_does_not_take_its_answer() {
+    // Without failure handling the request stays in flight for as long as one server is paused.
     let cluster = Cluster::start_with(3, &["insurance.mode=off"]);
     let (to, mut client) = (cluster.client_address(1), RawClient::new(&cluster, "billing"));
     client.open(to);
     cluster.stop(3);
     let counted = |name: &str| (of(&cluster, 1)["metrics"]["order"][name].as_u64().unwrap() > 0).then_some(());
-    let (datagram, stranger) = (client.request(1, 1, &[7], 0), socket(100));
-    wait_for("the request to be under way", || {
+    let (datagram, replayer) = (client.request(1, 1, &[7], 0), socket(100));
+    wait_for("the request to be in flight", || {
         client.send(to, &datagram);
         counted("retries_joined")
     });
-    stranger.send_to(&datagram, to).unwrap();
-    wait_for("the copy to be ignored", || counted("copies_from_elsewhere"));
+    replayer.send_to(&datagram, to).unwrap();
+    wait_for("the duplicate to be ignored", || counted("copies_from_elsewhere"));
     cluster.signal(3, "-CONT");
-    while !matches!(client.said_within(1, TIMEOUT).unwrap(), Said::Ordered { .. }) {}
-    assert_eq!(receive(&stranger), None);
+    while !matches!(client.reply_within(1, TIMEOUT).unwrap(), Reply::Ordered { .. }) {}
+    assert_eq!(receive(&replayer), None);
 }
 
 #[test]

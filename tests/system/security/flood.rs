@@ -10,19 +10,19 @@ use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, PeerEnvelope, seal_client, seal
 use crate::retry::until_undisturbed;
 use crate::support::load::{Load, assert_each_ordered_or_shed};
 use crate::support::status::{fresh, of, wait_status};
-use crate::support::{Cluster, RawClient, STEADY, Said, assert_verified, keep_checking, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, STEADY, assert_verified, keep_checking, ordain, wait_for};
 
 /// What each ring of the default configuration holds.
 const RING: u64 = 1_024;
 
 /// Two datagrams for each port that a server must drop: garbage, and one that is right in everything but its key.
-struct Enemy {
+struct Flooder {
     socket: UdpSocket,
     targets: [(SocketAddr, [Vec<u8>; 2]); 2],
     sent: u64,
 }
 
-impl Enemy {
+impl Flooder {
     fn of(cluster: &Cluster, id: u8) -> Self {
         let key = ClusterKey::from_bytes([9; 32]);
         let garbage: Vec<u8> = (0..200_u8).collect();
@@ -65,8 +65,8 @@ fn number(report: &serde_json::Value, field: &str) -> u64 {
     report[field].as_u64().unwrap_or_else(|| panic!("no {field} in {report}"))
 }
 
-/// Garbage and mis-keyed datagrams, ten times the receive ring and more at both ports of a server, while 5,000 requests a
-/// second are ordered there: none is lost, memory does not grow, each drop is counted by its reason.
+/// Garbage and mis-keyed datagrams, ten times the receive ring and more at both ports of a server, while 5,000 requests
+/// a second are ordered there: none is lost, memory does not grow, each drop is counted by its reason.
 #[test]
 fn a_flood_while_ordering_costs_no_request_and_no_memory() {
     until_undisturbed(|| {
@@ -81,9 +81,9 @@ fn flood_while_ordering() -> serde_json::Value {
     assert!(number(&warm.report(), "ordered") > 0);
     let before = cluster.resident_kib(1);
     let mut load = Load::start(&cluster, &["--rate", "5000", "--duration", "4s", "--warmup", "100ms", "--server", "1"]);
-    let mut enemy = Enemy::of(&cluster, 1);
-    while enemy.sent < 2 * 10 * RING || (load.is_running() && enemy.sent < 8 * 10 * RING) {
-        enemy.flood(RING);
+    let mut flooder = Flooder::of(&cluster, 1);
+    while flooder.sent < 2 * 10 * RING || (load.is_running() && flooder.sent < 8 * 10 * RING) {
+        flooder.flood(RING);
     }
     let report = load.report();
     assert_each_ordered_or_shed(&report);
@@ -94,8 +94,8 @@ fn flood_while_ordering() -> serde_json::Value {
     let (dropped, kernel) = (dropped(&cluster, 1), cluster.counted(1, "kernel_drops"));
     assert!(cluster.counted(1, "client_dropped_tag") > 100, "{}", cluster.log(1));
     assert!(cluster.counted(1, "peer_dropped_tag") > 100, "{}", cluster.log(1));
-    assert!(dropped <= enemy.sent, "{dropped} dropped of {}", enemy.sent);
-    assert!(dropped + kernel + 64 >= enemy.sent, "{dropped} and {kernel} by the kernel of {}", enemy.sent);
+    assert!(dropped <= flooder.sent, "{dropped} dropped of {}", flooder.sent);
+    assert!(dropped + kernel + 64 >= flooder.sent, "{dropped} and {kernel} by the kernel of {}", flooder.sent);
     report
 }
 
@@ -107,19 +107,19 @@ fn receive_buffers_that_run_dry_do_not_silence_a_server() {
     let to = cluster.client_address(1);
     let mut client = RawClient::new(&cluster, "local");
     client.open(to);
-    let mut enemy = Enemy::of(&cluster, 1);
+    let mut flooder = Flooder::of(&cluster, 1);
     let mut round = 0;
     // A fast server refills buffers while the kernel uses them, so repeat until they have run out.
     wait_for("the buffers to run dry", || {
         until_undisturbed(|| {
             round += 1;
             cluster.stop(1);
-            enemy.flood(640);
+            flooder.flood(640);
             cluster.signal(1, "-CONT");
             let begun = clock::monotonic();
             let said = client.order(to, round, round, &[7], 0);
             let took = clock::monotonic().since(begun);
-            assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == round), "{said:?}");
+            assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == round), "{said:?}");
             (took < Span::millis(100), format!("ordering resumed after {took}"))
         });
         (round >= 5 && of(&cluster, 1)["metrics"]["io.order"]["no_buffers"].as_u64().unwrap() >= 2).then_some(())
@@ -127,7 +127,7 @@ fn receive_buffers_that_run_dry_do_not_silence_a_server() {
     assert_eq!(cluster.terminate(1).code(), Some(0));
     let [dry, rearmed, lost] = ["no_buffers", "rearmed", "kernel_drops"].map(|name| cluster.counted(1, name));
     assert!(dry >= 2 && rearmed >= dry && lost == 0, "{}", cluster.log(1));
-    assert_eq!(dropped(&cluster, 1), enemy.sent);
+    assert_eq!(dropped(&cluster, 1), flooder.sent);
 }
 
 /// A socket whose own queue overflows: the kernel's drops are seen and counted.
@@ -136,16 +136,16 @@ fn drops_by_the_kernel_are_counted() {
     let settings = ["engine.socket_buffer=65536", "engine.receive_buffers=64", "ledger.profile=laptop"];
     let mut cluster = Cluster::start_with(3, &settings);
     cluster.stop(1);
-    let mut enemy = Enemy::of(&cluster, 1);
-    enemy.flood(RING);
+    let mut flooder = Flooder::of(&cluster, 1);
+    flooder.flood(RING);
     cluster.signal(1, "-CONT");
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(1));
-    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[7], 0), Said::Ordered { .. }));
+    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[7], 0), Reply::Ordered { .. }));
     assert_eq!(cluster.terminate(1).code(), Some(0));
     let (dropped, kernel) = (dropped(&cluster, 1), cluster.counted(1, "kernel_drops"));
     assert!(kernel > 100, "{}", cluster.log(1));
-    assert!(dropped < enemy.sent && dropped + kernel >= enemy.sent, "{dropped} + {kernel} of {}", enemy.sent);
+    assert!(dropped < flooder.sent && dropped + kernel >= flooder.sent, "{dropped} + {kernel} of {}", flooder.sent);
 }
 
 /// What the kernel says it dropped at a UDP port.
@@ -177,8 +177,9 @@ fn drops_by_the_kernel_show_though_nothing_comes_after_them() {
     assert_eq!(drops_at(to.port()), dropped, "nothing came after");
 }
 
-/// Situation 6: a principal that sends 20 times as much as another, within what the servers carry, costs it nothing: all that
-/// the calm one asks meanwhile is ordered. A stall of the host can turn its requests into a burst, too.
+/// Failure 6 in main.rs: a principal that sends 20 times as much as another, within what the servers carry, costs it
+/// nothing: all that the calm one asks meanwhile is ordered. A stall of the host can turn its requests into a burst,
+/// too.
 #[test]
 fn a_noisy_principal_within_capacity_leaves_a_calm_one_its_answers() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
@@ -219,7 +220,7 @@ fn numbers_have_no_gap_across_pauses_retries_and_a_flood() {
     let scratch = tempfile::tempdir().unwrap();
     let trace = scratch.path().join("trace.jsonl");
     let load = Load::endless(&cluster, 3_000, &trace, &["--history", "4"]);
-    let mut enemy = Enemy::of(&cluster, 2);
+    let mut flooder = Flooder::of(&cluster, 2);
     let goes_on = |id| {
         let before = fresh(&cluster, id)["n_ordered"].as_u64().unwrap();
         wait_status(&cluster, id, |server| server["n_ordered"].as_u64() > Some(before + 1_000));
@@ -227,7 +228,7 @@ fn numbers_have_no_gap_across_pauses_retries_and_a_flood() {
     goes_on(1);
     for id in [1, 2, 3] {
         cluster.stop(id);
-        enemy.flood(640);
+        flooder.flood(640);
         keep_checking(Span::millis(200), || ());
         cluster.signal(id, "-CONT");
         goes_on(id);

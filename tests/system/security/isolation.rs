@@ -11,7 +11,7 @@ use ordain::wire::records::{Follow, Lookup, Query};
 
 use crate::retry::until_undisturbed;
 use crate::support::load::{Load, assert_each_ordered_or_shed};
-use crate::support::{Cluster, RawClient, Said, ordain, tx_id, wait_for};
+use crate::support::{Cluster, RawClient, Reply, ordain, tx_id, wait_for};
 
 const TIMEOUT: Span = Span::secs(60);
 const START: Lookup = Lookup::Order(OrderNo::new(1));
@@ -37,7 +37,7 @@ fn next_page(client: &mut RawClient) -> Result<u64, Refusal> {
     })
 }
 
-/// Takes a follower's place, without a retry that would hide a refusal.
+/// Takes a subscription slot, without a retry that would hide a refusal.
 fn follow(cluster: &Cluster, name: &str) -> Result<RawClient, Refusal> {
     let (mut client, mut from) = (RawClient::new(cluster, name), 1);
     for _ in 0..2 {
@@ -54,7 +54,7 @@ fn greedy_principal_is_refused_and_another_notices_nothing() {
     let cluster = Cluster::start_with(1, &small);
     let (to, mut greedy) = (cluster.client_address(1), RawClient::new(&cluster, "greedy"));
     greedy.open(to);
-    let is_refused = |said: Said, reason| matches!(said, Said::Refused { why, .. } if why == reason);
+    let is_refused = |said: Reply, reason| matches!(said, Reply::Refused { why, .. } if why == reason);
 
     // It asks for more participant ids and more sessions than the cluster has.
     let refused = (1..=60).filter(|id: &u32| {
@@ -68,7 +68,7 @@ fn greedy_principal_is_refused_and_another_notices_nothing() {
     assert!(refused.count() > 0);
     connect(&cluster, "modest").order(tx_id(1_000), &[NodeId::new(1_000_000)], 0).unwrap();
 
-    // It takes followers' places until it is refused.
+    // It takes subscription slots until it is refused.
     let mut places = Vec::new();
     let why = wait_for("a refusal", || follow(&cluster, "greedy").map(|place| places.push(place)).err());
     assert_eq!((why, follow(&cluster, "modest").err()), (Refusal::Overloaded, None));
@@ -82,7 +82,7 @@ fn greedy_principal_is_refused_and_another_notices_nothing() {
         modest.send(to, &modest.seal(|body| query.put(body).unwrap()));
         cluster.signal(1, "-CONT");
         assert_eq!(next_page(&mut modest), Ok(2));
-        is_refused(greedy.said_within(0, Duration::from_secs(1))?, Refusal::Overloaded).then_some(())
+        is_refused(greedy.reply_within(0, Duration::from_secs(1))?, Refusal::Overloaded).then_some(())
     });
 }
 

@@ -12,7 +12,7 @@ use ordain::wire::stop::Stop;
 use crate::support::keys::{REMOTE, assert_refused, assert_served, client, command, expect, has_dropped, load, orders};
 use crate::support::releases::each_since;
 use crate::support::status::{of, wait_status};
-use crate::support::{Cluster, RawClient, STEADY, Said, assert_verified, keep_checking, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, STEADY, assert_verified, keep_checking, ordain, wait_for};
 
 const SMALL: &str = "ledger.profile=laptop";
 
@@ -57,15 +57,15 @@ fn the_cluster_key_is_changed_under_load_without_a_restart() {
 }
 
 #[test]
-fn a_revoked_follower_gets_nothing_more_and_no_reload_brings_its_key_back() {
+fn a_revoked_subscriber_gets_nothing_more_and_no_reload_brings_its_key_back() {
     let cluster = Cluster::start_with(1, &[SMALL]);
     let (to, mut thief) = (cluster.client_address(1), RawClient::new(&cluster, "billing"));
     expect(&cluster, "keygen --client billing stolen", 0, "");
     expect(&cluster, "keygen --client shop other", 0, "");
     assert_served(&cluster, "stolen");
     let mut next = 1;
-    // It gets a follower's slot by asking on from where its first page ended.
-    wait_for("a follower", || {
+    // It gets a subscription slot by asking on from where its first page ended.
+    wait_for("a subscriber", || {
         let from = next;
         thief
             .send(to, &thief.seal(|body| Follow { id: 1, credit: 1_000, from: OrderNo::new(next) }.put(body).unwrap()));
@@ -211,11 +211,11 @@ fn a_monitor_reads_status_and_servers_refuse_it_everything_else() {
     run(cluster.key_file("billing").to_str().unwrap(), "status", 77, "keygen --monitor");
 
     let (to, mut raw) = (cluster.client_address(1), RawClient::new(&cluster, "monitor:nagios"));
-    let refused = Said::Refused { why: Refusal::Malformed, is_final: true, detail: Fault::Monitor.code() };
+    let refused = Reply::Refused { why: Refusal::Malformed, is_final: true, detail: Fault::Monitor.code() };
     let stop = raw.seal(|body| Stop { word: 0 }.put(body).unwrap());
     let said = wait_for("an answer to STOP", || {
         raw.send(to, &stop);
-        raw.said_within(0, std::time::Duration::from_secs(1))
+        raw.reply_within(0, std::time::Duration::from_secs(1))
     });
     assert_eq!(said, refused);
 

@@ -1,4 +1,4 @@
-//! What enemies and defective clients send: dropped and counted, or refused by name; nothing else happens.
+//! What attackers and defective clients send: dropped and counted, or refused by name; nothing else happens.
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use ordain::wire::auth::{ClusterKey, principal_id};
 use ordain::wire::client::{Fault, RequestView, SESSION};
 use ordain::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Participants, PeerEnvelope, seal_client, seal_peer};
 
-use crate::support::{Cluster, RawClient, Said};
+use crate::support::{Cluster, RawClient, Reply};
 
-fn malformed(fault: Fault) -> Said {
-    Said::Refused { why: Refusal::Malformed, is_final: true, detail: fault.code() }
+fn malformed(fault: Fault) -> Reply {
+    Reply::Refused { why: Refusal::Malformed, is_final: true, detail: fault.code() }
 }
 
 /// A valid key and invalid content: an explicit refusal that names the fault.
@@ -31,23 +31,23 @@ fn invalid_content_under_a_valid_key_is_refused_by_name() {
     for (request, participants, depth, fault) in cases {
         assert_eq!(client.order(to, request, 1, participants, depth), malformed(fault), "{fault:?}");
     }
-    // Bytes that are no messages, under a valid tag.
+    // Bytes that are no messages, under a valid MAC.
     let junk = client.seal(|body| body.put_payload(0x99, 0, &[1, 2, 3]).unwrap());
     client.send(to, &junk);
-    assert_eq!(client.said_within(0, Duration::from_secs(5)), Some(malformed(Fault::Unreadable)));
+    assert_eq!(client.reply_within(0, Duration::from_secs(5)), Some(malformed(Fault::Unreadable)));
     // None of it used a number.
     let said = client.order(to, 9, 9, &[7], 0);
-    assert!(matches!(said, Said::Ordered { order, .. } if order.get() == 1), "{said:?}");
+    assert!(matches!(said, Reply::Ordered { order, .. } if order.get() == 1), "{said:?}");
 }
 
-/// A client of another version with a valid tag gets the server's version in reply.
+/// A client of another version with a valid MAC gets the server's version in reply.
 #[test]
 fn another_version_is_refused_as_such() {
     let cluster = Cluster::start(1);
     let to = cluster.client_address(1);
     let mut client = RawClient::new(&cluster, "local");
     client.open(to);
-    // The tag covers the version, so it has to be made anew.
+    // The MAC covers the version, so it has to be computed again.
     let mut datagram = client.request(1, 1, &[7], 0);
     datagram[2] = 2;
     let covered = datagram.len() - 16;
@@ -55,8 +55,8 @@ fn another_version_is_refused_as_such() {
     let tag = ordain::wire::auth::tag(&key, &datagram[..covered]);
     datagram[covered..].copy_from_slice(&tag);
     client.send(to, &datagram);
-    let said = client.said_within(0, Duration::from_secs(5));
-    assert_eq!(said, Some(Said::Refused { why: Refusal::Version, is_final: true, detail: ordain::wire::VERSION }));
+    let said = client.reply_within(0, Duration::from_secs(5));
+    assert_eq!(said, Some(Reply::Refused { why: Refusal::Version, is_final: true, detail: ordain::wire::VERSION }));
 }
 
 /// One of each kind of bad datagram, to one port.
@@ -133,7 +133,7 @@ fn hostile_datagrams_are_dropped_and_counted_and_nothing_else() {
     let to = cluster.client_address(1);
     let mut client = RawClient::new(&cluster, "local");
     client.open(to);
-    assert!(matches!(client.order(to, 1, 1, &[7], 0), Said::Ordered { .. }));
+    assert!(matches!(client.order(to, 1, 1, &[7], 0), Reply::Ordered { .. }));
     let before = cluster.resident_kib(1);
     let (key, other_key) = (cluster.key(), ClusterKey::from_bytes([9; 32]));
     let local = principal_id("local").unwrap();
@@ -163,7 +163,7 @@ fn hostile_datagrams_are_dropped_and_counted_and_nothing_else() {
     let replay = client.request(1, 1, &[7], 0);
     (0..1000).for_each(|_| client.send(to, &replay));
     let said = client.order(to, 2, 2, &[7], 1);
-    assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == 2), "{said:?}");
+    assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == 2), "{said:?}");
     let mut buf = [0; 64];
     for volley in [&clients, &peers] {
         volley.socket.set_nonblocking(true).unwrap();
@@ -201,6 +201,6 @@ fn a_flood_at_both_ports_does_not_silence_a_server() {
     cluster.signal(1, "-CONT");
     for number in 1..=50 {
         let said = client.order(to, number, number, &[7], 0);
-        assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == number), "{said:?}");
+        assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == number), "{said:?}");
     }
 }

@@ -9,12 +9,12 @@ use ordain::wire::auth::ClusterKey;
 use ordain::wire::{PeerEnvelope, seal_peer};
 
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, STEADY, Said, free_ports, ordain, wait_for};
+use crate::support::{Cluster, RawClient, Reply, STEADY, free_ports, ordain, wait_for};
 
 /// A process that ends with the test.
-struct Stranger(Child);
+struct Impostor(Child);
 
-impl Stranger {
+impl Impostor {
     /// A server by a configuration of its own.
     fn start(config: &Path, id: u8, log: &Path) -> Self {
         let mut command = ordain();
@@ -23,7 +23,7 @@ impl Stranger {
     }
 }
 
-impl Drop for Stranger {
+impl Drop for Impostor {
     fn drop(&mut self) {
         drop(self.0.kill());
         drop(self.0.wait());
@@ -33,7 +33,7 @@ impl Drop for Stranger {
 /// One server has another cluster key. Both sides name, by its address, the server whose datagrams do not verify, and
 /// say where the key is probably wrong. Datagrams from other addresses blame no server, whatever sender they claim.
 #[test]
-fn a_wrong_cluster_key_is_told_on_both_sides_with_the_server_that_has_it() {
+fn a_wrong_cluster_key_is_reported_on_both_sides_with_the_server_that_has_it() {
     let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
     let key = cluster.config().with_file_name("other.key");
     fs::copy(cluster.config().with_file_name("cluster.key"), &key).unwrap();
@@ -69,7 +69,7 @@ fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_sa
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(3));
-    assert!(matches!(client.order(cluster.client_address(3), 1, 1, &[9], 0), Said::Ordered { .. }));
+    assert!(matches!(client.order(cluster.client_address(3), 1, 1, &[9], 0), Reply::Ordered { .. }));
     let copy = tempfile::tempdir().unwrap();
     let mut text = fs::read_to_string(cluster.config()).unwrap();
     for address in [cluster.peer_address(3), cluster.client_address(3)] {
@@ -79,7 +79,7 @@ fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_sa
     let (config, log) = (copy.path().join("ordain.toml"), copy.path().join("log"));
     fs::write(&config, text).unwrap();
     fs::copy(cluster.config().with_file_name("cluster.key"), copy.path().join("cluster.key")).unwrap();
-    let _ends = Stranger::start(&config, 3, &log);
+    let _ends = Impostor::start(&config, 3, &log);
     let said = || fs::read_to_string(&log).unwrap();
     for id in [1, 2] {
         cluster.wait_log(id, "says that it is server 3, which is alive: it is kept out");
@@ -90,7 +90,7 @@ fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_sa
     wait_for("all three to be members", || (1..=3).all(|id| of(&cluster, id)["safe_to_stop"] == true).then_some(()));
     assert!(!cluster.log(3).contains("begins anew"), "{}", cluster.log(3));
     let said = client.order(cluster.client_address(3), 2, 2, &[9], 0);
-    assert!(matches!(&said, Said::Ordered { order, .. } if order.get() == 2), "{said:?}");
+    assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == 2), "{said:?}");
 }
 
 /// A host has a file with more servers than the cluster, and an id that the others do not know. Both sides log the
@@ -107,7 +107,7 @@ fn a_server_that_the_others_do_not_have_is_named_by_both_sides() {
     let (config, log) = (copy.path().join("ordain.toml"), copy.path().join("log"));
     fs::write(&config, text).unwrap();
     fs::copy(cluster.config().with_file_name("cluster.key"), copy.path().join("cluster.key")).unwrap();
-    let _ends = Stranger::start(&config, 4, &log);
+    let _ends = Impostor::start(&config, 4, &log);
     for id in 1..=3 {
         cluster.wait_log(id, "server 4 is configured differently: the number of servers is 3 here and 5 there");
     }
@@ -116,5 +116,5 @@ fn a_server_that_the_others_do_not_have_is_named_by_both_sides() {
     wait_for("it to name all three", || (1..=3).all(|id| said().contains(&words(id))).then_some(()));
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(3));
-    assert!(matches!(client.order(cluster.client_address(3), 1, 1, &[9], 0), Said::Ordered { .. }));
+    assert!(matches!(client.order(cluster.client_address(3), 1, 1, &[9], 0), Reply::Ordered { .. }));
 }

@@ -80,15 +80,15 @@ fn programs_order_and_read_only_their_own_instance() {
             let place = client.order(tx_id(100 * number + step), &[NodeId::new(1)], 0).unwrap();
             assert_eq!((place.instance, place.order.get()), (own, 10 * (number - 1) + step + 1));
         }
-        wait_for("the stranger to be named", || {
+        wait_for("the foreign server to be named", || {
             client.order(tx_id(100 * number), &[NodeId::new(1)], 0).unwrap();
             client.other_instances().eq([(third, other)]).then_some(())
         });
     }
     let mut reader = Reader::new(two.addresses(), None, TIMEOUT).unwrap();
     assert_eq!(reader.tx(tx_id(100)).unwrap().unwrap().order, OrderNo::new(1));
-    let mut at_stranger = Reader::new(two.addresses(), Some(third), Span::secs(2)).unwrap();
-    assert!(matches!(at_stranger.tx(tx_id(100)), Err(QueryError::NotMember(server)) if server == third));
+    let mut at_foreign = Reader::new(two.addresses(), Some(third), Span::secs(2)).unwrap();
+    assert!(matches!(at_foreign.tx(tx_id(100)), Err(QueryError::NotMember(server)) if server == third));
 
     two.own.kill(2);
     let hasty = Options { timeout: Span::secs(1), ..Options::default() };
@@ -101,17 +101,17 @@ fn programs_order_and_read_only_their_own_instance() {
 }
 
 #[test]
-fn commands_name_the_stranger_and_leave_it_alone() {
+fn commands_name_the_foreign_server_and_leave_it_alone() {
     let mut two = Two::start();
     let (own, other) = (instance(&two.own), instance(&two.other));
-    let stranger = format!("the address of server 3 answers for instance {other}");
+    let foreign = format!("the address of server 3 answers for instance {other}");
     for number in 1..=8 {
         let line: Value = serde_json::from_slice(&two.run_remote("order --participants 1 --json").stdout).unwrap();
         assert_eq!((&line["instance"], &line["order"]), (&own.to_string().into(), &number.into()));
     }
-    assert_said(&two.run_remote("query stream --server 3"), 69, &stranger);
-    assert_said(&two.run_remote("load --server 3 --rate 50 --duration 1s --warmup 0s"), 0, &stranger);
-    assert_said(&two.run("status --check"), 1, &stranger);
+    assert_said(&two.run_remote("query stream --server 3"), 69, &foreign);
+    assert_said(&two.run_remote("load --server 3 --rate 50 --duration 1s --warmup 0s"), 0, &foreign);
+    assert_said(&two.run("status --check"), 1, &foreign);
     let last = two.run("status --json").stdout.split(|byte| *byte == b'\n').nth(2).map(serde_json::from_slice::<Value>);
     let last = last.unwrap().unwrap();
     assert_eq!((&last["stranger"], &last["instance"]), (&other.to_string().into(), &Value::Null));
@@ -125,7 +125,7 @@ fn commands_name_the_stranger_and_leave_it_alone() {
     assert_said(&two.run_remote("query stream --timeout 1s"), 69, "--instance");
     assert_said(&two.run_remote(&format!("query stream --json --instance {own}")), 0, "\"order\":8,");
     assert_said(&two.run("query stream --json"), 0, "\"order\":8,");
-    assert_said(&two.run("status --check"), 69, &stranger);
+    assert_said(&two.run("status --check"), 69, &foreign);
     // As on a host that has never run a server.
     assert_said(&two.run("stop --all --set state_dir=elsewhere"), 69, "nothing was stopped: no majority");
     let stopped = two.run("stop --all");
@@ -136,7 +136,7 @@ fn commands_name_the_stranger_and_leave_it_alone() {
 }
 
 #[test]
-fn host_that_remembers_its_instance_notices_a_majority_of_strangers() {
+fn host_that_remembers_its_instance_notices_a_majority_of_foreign_servers() {
     let mut two = Two::start();
     let (own, other) = (instance(&two.own), instance(&two.other));
     assert_said(&two.run("order --participants 1"), 0, &own.to_string());

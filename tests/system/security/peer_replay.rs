@@ -1,4 +1,4 @@
-//! Recorded datagrams that are sent again, and servers that come back with an old memory.
+//! Recorded datagrams that are sent again, and servers that come back with old state.
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::FileExt as _;
@@ -12,11 +12,11 @@ use ordain::wire::envelope::KIND_PEER_AES;
 use ordain::wire::peer::{Exists, Hello, Join, PeerMessage, Pledge, Prepare, Snap, messages};
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, Features, Kind, open_peer, seal_peer_with};
 
-use crate::support::status::{fresh, metric, of, wait_whole};
-use crate::support::{Cluster, RawClient, Said, ordain, wait_for};
+use crate::support::status::{fresh, metric, of, wait_all_safe};
+use crate::support::{Cluster, RawClient, Reply, ordain, wait_for};
 
 const SMALL: [&str; 1] = ["ledger.profile=laptop"];
-/// Where an envelope has its kind, and the place of a sending server.
+/// Where an envelope has its kind, and the index of a sending server.
 const KIND: usize = 3;
 const FROM: usize = 4;
 
@@ -88,7 +88,7 @@ impl Recorder {
     }
 }
 
-/// Between whom a datagram travels, whichever tag it has.
+/// The kind of a datagram, whichever MAC it has.
 fn kind_of(datagram: &[u8]) -> u8 {
     if datagram[KIND] == KIND_PEER_AES { Kind::Peer as u8 } else { datagram[KIND] }
 }
@@ -98,12 +98,13 @@ fn order(cluster: &Cluster, at: SocketAddr, tx: u64) -> u64 {
     let mut client = RawClient::new(cluster, "local");
     client.open(at);
     wait_for("a number", || match client.order(at, 1, tx, &[9], 4) {
-        Said::Ordered { order, .. } => Some(order.get()),
-        Said::Refused { .. } => None,
+        Reply::Ordered { order, .. } => Some(order.get()),
+        Reply::Refused { .. } => None,
     })
 }
 
-/// A whole life of an instance: it forms, orders for clients of both kinds, loses a server, admits it again, and ends.
+/// The lifetime of an instance: it forms, orders for clients of both kinds, loses a server, promotes it again, and
+/// ends.
 fn record_an_instance(cluster: &mut Cluster) -> (Tape, String) {
     let recorder = Recorder::before(cluster);
     recorder.start(cluster, &[]);
@@ -112,7 +113,7 @@ fn record_an_instance(cluster: &mut Cluster) -> (Tape, String) {
     library.args(["order", "--participants", "9", "--timeout", "60s", "--config"]).arg(cluster.config());
     library.args((1..=3).map(|id| format!("--set=server.{id}.client_port={}", recorder.front(id + 2).port())));
     assert!(library.output().unwrap().status.success());
-    wait_whole(cluster);
+    wait_all_safe(cluster);
     cluster.kill(3);
     recorder.spawn(cluster, 3, &[]);
     cluster.wait_log(3, "ready: instance");
@@ -127,14 +128,14 @@ fn record_an_instance(cluster: &mut Cluster) -> (Tape, String) {
 }
 
 /// Has a recording and no key. Counts what comes back for what the servers could take.
-struct Stranger {
+struct Replayer {
     socket: UdpSocket,
     /// Datagrams and bytes, at the peer ports and at the client ports.
     sent: [(usize, usize); 2],
     got: [(usize, usize); 2],
 }
 
-impl Stranger {
+impl Replayer {
     fn new() -> Self {
         let socket = socket();
         socket.set_nonblocking(true).unwrap();
@@ -149,7 +150,7 @@ impl Stranger {
         let mut buf = [0; 2_048];
         while let Ok(len) = self.socket.recv(&mut buf) {
             let is_peer = kind_of(&buf) == Kind::Peer as u8;
-            assert!(!is_peer || buf[ENVELOPE_LEN] == Check::KIND, "a stranger is sent message {}", buf[ENVELOPE_LEN]);
+            assert!(!is_peer || buf[ENVELOPE_LEN] == Check::KIND, "a replayer is sent message {}", buf[ENVELOPE_LEN]);
             let (count, bytes) = &mut self.got[usize::from(!is_peer)];
             (*count, *bytes) = (*count + 1, *bytes + len);
         }
@@ -164,18 +165,19 @@ fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
     let rare = [Hello::KIND, Pledge::KIND, Exists::KIND, Join::KIND, Snap::KIND, Check::KIND, DelayRequest::KIND];
     let rare: Vec<_> =
         rare.map(|kind| first(kind).expect("every type was said")).into_iter().chain(first(Prepare::KIND)).collect();
-    let (mut stranger, ports) = (Stranger::new(), ports(&cluster));
+    let (mut replayer, ports) = (Replayer::new(), ports(&cluster));
     let (mut all, mut rare) = (tape.iter().cycle(), rare.into_iter().cycle());
     // Plays the whole tape at least once, with the rare types in between, so that they come in the first milliseconds.
     let mut play_until = |what: &str, is_done: &dyn Fn() -> bool| {
         let (mut left, step) = (tape.len(), tape.len().div_ceil(500));
         wait_for(what, || {
-            all.by_ref().take(step).chain(rare.next()).for_each(|(_, datagram)| stranger.send(datagram, &ports));
+            all.by_ref().take(step).chain(rare.next()).for_each(|(_, datagram)| replayer.send(datagram, &ports));
             left = left.saturating_sub(step);
             (left == 0 && is_done()).then_some(())
         });
     };
-    // Without insurance no stall of this machine changes the configuration, so every change would be the stranger's doing.
+    // Without failure handling no stall of this machine changes the configuration, so every change would be the
+    // replayer's doing.
     [2, 3].into_iter().for_each(|id| cluster.spawn(id, &["insurance.mode=off"]));
     play_until("two servers that hear nothing else", &|| [2, 3].iter().all(|id| !cluster.log(*id).is_empty()));
     cluster.spawn(1, &["insurance.mode=off"]);
@@ -187,7 +189,7 @@ fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
 
     for id in 1..=3 {
         assert_eq!(order(&cluster, cluster.client_address(id), 100 + u64::from(id)), u64::from(id));
-        wait_for("replays among the figures", || (metric(&cluster, id, "peer_stale") > 100).then_some(()));
+        wait_for("replays among the metrics", || (metric(&cluster, id, "peer_stale") > 100).then_some(()));
         let (status, log) = (fresh(&cluster, id), cluster.log(id));
         assert_eq!((&status["state"], &status["epoch"]), (&"member".into(), &0.into()), "{log}");
         for name in ["given_up", "snapshots_given", "messages_refused", "clock_refused"] {
@@ -198,23 +200,23 @@ fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
             assert!(!told.contains(words), "{words}: {told}");
         }
     }
-    let Stranger { sent, got, .. } = stranger;
+    let Replayer { sent, got, .. } = replayer;
     assert!(got[0].0 > 0 && got[0].1 <= 2 * sent[0].1, "{got:?} for {sent:?}");
     assert!(got[0].0 <= sent[0].0 && got[1].0 <= sent[1].0, "{got:?} for {sent:?}");
 }
 
-/// Each answer to a copy would cost the peer one of its own.
+/// Each answer to a replay would cost the peer one of its own.
 #[test]
 fn clock_answers_each_question_of_this_instance_once() {
     let mut cluster = Cluster::prepare(3, &SMALL);
-    let (recorder, stranger, key) = (Recorder::before(&cluster), socket(), cluster.key().peer());
+    let (recorder, replayer, key) = (Recorder::before(&cluster), socket(), cluster.key().peer());
     recorder.start(&mut cluster, &[]);
     let before = metric(&cluster, 1, "peer_stale");
-    wait_for("copies to be refused", || {
+    wait_for("replays to be refused", || {
         for (_, datagram) in
             recorder.tape().iter().rev().filter(|(_, it)| it[ENVELOPE_LEN] == DelayRequest::KIND).take(20)
         {
-            (1..=3).for_each(|id| drop(stranger.send_to(datagram, cluster.peer_address(id))));
+            (1..=3).for_each(|id| drop(replayer.send_to(datagram, cluster.peer_address(id))));
         }
         (metric(&cluster, 1, "peer_stale") > before + 300).then_some(())
     });
@@ -232,7 +234,7 @@ fn clock_answers_each_question_of_this_instance_once() {
 fn begins_anew(cluster: &Cluster, words: &str) {
     cluster.wait_log(3, words);
     wait_for("its snapshot", || (metric(cluster, 3, "snapshots_taken") > 0).then_some(()));
-    wait_whole(cluster);
+    wait_all_safe(cluster);
     assert_eq!([2, 1].map(|tx| order(cluster, cluster.client_address(3), tx)), [2, 1]);
 }
 
@@ -248,7 +250,7 @@ fn s54_server_begins_anew_when_the_generation_of_its_machine_changes() {
     cluster.spawn(3, &[&format!("vm_clock={}", page.path().display())]);
     (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
     assert_eq!(order(&cluster, cluster.client_address(3), 1), 1);
-    wait_whole(&cluster);
+    wait_all_safe(&cluster);
     assert!(!cluster.log(3).contains("restored"), "{}", cluster.log(3));
     page.as_file().write_all_at(&[8], 104).unwrap();
     begins_anew(&cluster, "restored from a snapshot, as the hypervisor says");
@@ -261,7 +263,7 @@ fn s54_server_begins_anew_when_a_peer_has_heard_more_than_it_remembers() {
     let (recorder, key, to) = (Recorder::before(&cluster), cluster.key().peer(), cluster.peer_address(3));
     recorder.start(&mut cluster, &[]);
     assert_eq!(order(&cluster, cluster.client_address(3), 1), 1);
-    wait_whole(&cluster);
+    wait_all_safe(&cluster);
     let words = "has heard more from this process than it remembers";
     wait_for("it to notice", || {
         let is_check = |(at, it): &(SocketAddr, Vec<u8>)| *at == to && it[ENVELOPE_LEN] == Check::KIND;

@@ -3,7 +3,7 @@ use ordain::client::gate::{Participant, Place};
 use ordain::types::{Instance, NodeId, OrderNo, ParticipantSeq, Refusal};
 
 use crate::support::status::is_safe;
-use crate::support::{Cluster, RawClient, Said, tx_id, wait_for};
+use crate::support::{Cluster, RawClient, Reply, tx_id, wait_for};
 
 /// A session, and the number of its last request.
 struct Session(RawClient, u64);
@@ -20,9 +20,9 @@ impl Session {
         self.1 += 1;
         let (to, tx) = (cluster.client_address(server), self.0.session.nonce ^ self.1);
         wait_for("the ledger's decision", || match self.0.order(to, self.1, tx, participants, 0) {
-            Said::Ordered { parts, .. } => Some(Ok(parts[0].1.get())),
-            Said::Refused { why: Refusal::NotMember, .. } => None,
-            Said::Refused { why, .. } => Some(Err(why)),
+            Reply::Ordered { parts, .. } => Some(Ok(parts[0].1.get())),
+            Reply::Refused { why: Refusal::NotMember, .. } => None,
+            Reply::Refused { why, .. } => Some(Err(why)),
         })
     }
 }
@@ -87,7 +87,7 @@ fn a_gate_stops_when_its_sequence_begins_again() {
             running.next().unwrap();
         }
         for mut gate in [running, Participant::resume_after(me, 32, instance, place(last, last))] {
-            assert_eq!(gate.record(instance, place(1, 1)), Ok(()), "a late copy");
+            assert_eq!(gate.record(instance, place(1, 1)), Ok(()), "a late duplicate");
             assert!(gate.record(instance, place(1, 1_000)).unwrap_err().stops());
         }
     }

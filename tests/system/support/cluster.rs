@@ -49,7 +49,7 @@ impl Cluster {
         Self::start_with(n, &[])
     }
 
-    /// `n` servers with settings overridden, started and ready. Their figures show that they count on each other.
+    /// `n` servers with settings overridden, started and ready. Their status shows that they are members.
     pub(crate) fn start_with(n: u8, settings: &[&str]) -> Self {
         Self::prepare(n, settings).started()
     }
@@ -74,9 +74,9 @@ impl Cluster {
     fn started(mut self) -> Self {
         self.ids().for_each(|id| self.spawn(id, &[]));
         self.ids().for_each(|id| self.wait_log(id, "ready: instance"));
-        let is_insured = self.servers.len() > 1 && !self.settings.iter().any(|set| set == "insurance.mode=off");
+        let tolerates_faults = self.servers.len() > 1 && !self.settings.iter().any(|set| set == "insurance.mode=off");
         for id in self.ids() {
-            wait_status(&self, id, |server| server["state"] == "member" && server["safe_to_stop"] == is_insured);
+            wait_status(&self, id, |server| server["state"] == "member" && server["safe_to_stop"] == tolerates_faults);
         }
         self
     }
@@ -109,7 +109,7 @@ impl Cluster {
         Self { dir, base_port, host: |_| Ipv4Addr::LOCALHOST, servers: (0..n).map(|_| None).collect(), settings }
     }
 
-    /// Starts one server; its log is a file of its own, made anew.
+    /// Starts one server; its log is a new file of its own.
     pub(crate) fn spawn(&mut self, id: u8, more: &[&str]) {
         self.spawn_by(ordain(), id, more);
     }
@@ -175,7 +175,7 @@ impl Cluster {
         assert!(found.is_some(), "waited {TIMEOUT:?} for `{text}` in the log of server {id}:\n{}", self.log(id));
     }
 
-    /// One figure of the `counted:` line a server writes when it ends.
+    /// One counter of the `counted:` line a server writes when it ends.
     #[track_caller]
     pub(crate) fn counted(&self, id: u8, name: &str) -> u64 {
         assert_is_counter(name);
@@ -184,7 +184,7 @@ impl Cluster {
         let line = line.unwrap_or_else(|| panic!("server {id} has not said what it counted:\n{log}"));
         let mut fields = line.split_whitespace().filter_map(|word| word.strip_prefix(&format!("{name}=")));
         let value = fields.next().map_or(0, |value| value.parse().unwrap());
-        assert_eq!(fields.next(), None, "two figures are named {name}: {line}");
+        assert_eq!(fields.next(), None, "two counters are named {name}: {line}");
         value
     }
 

@@ -20,7 +20,7 @@ const STAYS_FOR: usize = 4;
 /// The share of a slice's requests, in percent, that must be ordered. The rest allows for a generator that is late.
 const SERVED: u64 = 95;
 
-/// A load under way; it ends with the test.
+/// A running load; it ends with the test.
 pub(crate) struct Load {
     child: Child,
     /// The trace and the rate of an endless load.

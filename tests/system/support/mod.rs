@@ -3,7 +3,8 @@
 //! Nothing here relies on fixed sleeps: everything waits on a condition, with a deadline that fails the test.
 //!
 //! Any thread may stall for half a second at any time. Then healthy servers are passed over ([`STEADY`] prevents that),
-//! and flow control refuses requests ([`UNLIMITED`]). The stats file and the log lag behind events, and behind each other.
+//! and flow control refuses requests ([`UNLIMITED`]). The stats file and the log lag behind events, and behind each
+//! other.
 
 mod cluster;
 pub(crate) mod keys;
@@ -22,7 +23,7 @@ use std::ffi::OsStr;
 use std::process::{Child, Command};
 
 pub(crate) use cluster::{Cluster, STEADY, UNLIMITED, free_ports, replace};
-pub(crate) use raw_client::{RawClient, Said, tx_id};
+pub(crate) use raw_client::{RawClient, Reply, tx_id};
 pub(crate) use wait::{TIMEOUT, keep_checking, poll_until, wait_for};
 
 pub(crate) fn ordain() -> Command {

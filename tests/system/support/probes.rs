@@ -7,19 +7,19 @@ use std::time::Duration;
 use super::status::text;
 use super::{Cluster, ordain, wait_for};
 
-/// Runs `ordain status` for a whole cluster; with `from_afar`, without access to its stats files.
-pub(crate) fn status(cluster: &Cluster, words: &[&str], from_afar: bool) -> Output {
+/// Runs `ordain status` for a whole cluster; with `is_remote`, without access to its stats files.
+pub(crate) fn status(cluster: &Cluster, words: &[&str], is_remote: bool) -> Output {
     let mut command = ordain();
     command.arg("status").arg("--config").arg(cluster.config()).args(words);
-    if from_afar {
+    if is_remote {
         command.args(["--set", "state_dir=/nowhere"]);
     }
     command.output().unwrap()
 }
 
 /// The exit status and the line of `status --check`.
-pub(crate) fn check(cluster: &Cluster, from_afar: bool) -> (i32, String) {
-    let output = status(cluster, &["--check"], from_afar);
+pub(crate) fn check(cluster: &Cluster, is_remote: bool) -> (i32, String) {
+    let output = status(cluster, &["--check"], is_remote);
     let line = text(&output.stdout);
     assert_eq!((line.lines().count(), text(&output.stderr)), (1, String::new()), "{line}");
     (output.status.code().unwrap(), line)
@@ -27,9 +27,9 @@ pub(crate) fn check(cluster: &Cluster, from_afar: bool) -> (i32, String) {
 
 /// Waits until `status --check` ends with `code` and says all of `words`.
 #[track_caller]
-pub(crate) fn wait_check(cluster: &Cluster, from_afar: bool, code: i32, words: &[&str]) {
+pub(crate) fn wait_check(cluster: &Cluster, is_remote: bool, code: i32, words: &[&str]) {
     wait_for(&format!("the check to end with {code} and say {words:?}"), || {
-        let (ended, line) = check(cluster, from_afar);
+        let (ended, line) = check(cluster, is_remote);
         (ended == code && words.iter().all(|words| line.contains(words))).then_some(())
     });
 }
@@ -47,7 +47,7 @@ pub(crate) fn get(port: u16, path: &str) -> Option<(u16, String)> {
 
 /// The metrics port that a server has logged.
 pub(crate) fn metrics_port(cluster: &Cluster, id: u8) -> u16 {
-    wait_for("its word of where its figures are", || {
+    wait_for("its log line about the stats file", || {
         let log = cluster.log(id);
         let (_, rest) = log.split_once("metrics: http://127.0.0.1:")?;
         rest.split_once("/metrics")?.0.parse().ok()

@@ -21,7 +21,7 @@ pub(crate) type Part = (NodeId, ParticipantSeq, Vec<(OrderNo, TxId)>);
 
 /// A server's reply to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Said {
+pub(crate) enum Reply {
     /// Its place, and for each participant id, sequence number and history.
     Ordered { order: OrderNo, parts: Vec<Part> },
     /// No number, and why.
@@ -113,38 +113,41 @@ impl RawClient {
         })
     }
 
-    /// The reply to `request`, if one comes within `patience`.
+    /// The reply to `request`, if one comes within `timeout`.
     #[expect(clippy::disallowed_methods, reason = "a deadline of the test")]
-    pub(crate) fn said_within(&mut self, request: u64, patience: Duration) -> Option<Said> {
-        let deadline = Instant::now() + patience;
-        let mut said = None;
-        while said.is_none() && Instant::now() < deadline {
+    pub(crate) fn reply_within(&mut self, request: u64, timeout: Duration) -> Option<Reply> {
+        let deadline = Instant::now() + timeout;
+        let mut reply = None;
+        while reply.is_none() && Instant::now() < deadline {
             let session = self.session;
             self.receive(|of, message| match message {
                 ToClient::Answer(answer) if of == session && answer.head().request.get() == request => {
                     let parts = answer.parts().map(|part| (part.id, part.seq, part.history.iter().collect())).collect();
-                    said = Some(Said::Ordered { order: answer.head().order, parts });
+                    reply = Some(Reply::Ordered { order: answer.head().order, parts });
                 }
                 ToClient::Refused(refused) if refused.request.get() == request => {
-                    said =
-                        Some(Said::Refused { why: refused.reason, is_final: refused.is_final, detail: refused.detail });
+                    reply = Some(Reply::Refused {
+                        why: refused.reason,
+                        is_final: refused.is_final,
+                        detail: refused.detail,
+                    });
                 }
                 _ => {}
             });
         }
-        said
+        reply
     }
 
     /// Sends a request until there is a reply other than the refusals that a stall of the host can cause.
-    pub(crate) fn order(&mut self, to: SocketAddr, request: u64, tx: u64, participants: &[u32], depth: u8) -> Said {
+    pub(crate) fn order(&mut self, to: SocketAddr, request: u64, tx: u64, participants: &[u32], depth: u8) -> Reply {
         wait_for("room and a quorum", || match self.ask(to, request, tx, participants, depth) {
-            Said::Refused { why: Refusal::Overloaded | Refusal::NoQuorum, is_final: false, .. } => None,
-            said => Some(said),
+            Reply::Refused { why: Refusal::Overloaded | Refusal::NoQuorum, is_final: false, .. } => None,
+            reply => Some(reply),
         })
     }
 
     /// Sends a request until there is a reply.
-    pub(crate) fn ask(&mut self, to: SocketAddr, request: u64, tx: u64, participants: &[u32], depth: u8) -> Said {
+    pub(crate) fn ask(&mut self, to: SocketAddr, request: u64, tx: u64, participants: &[u32], depth: u8) -> Reply {
         // A second reply to an earlier attempt must not pass for the reply to this one.
         self.socket.set_nonblocking(true).unwrap();
         while self.socket.recv(&mut [0]).is_ok() {}
@@ -152,7 +155,7 @@ impl RawClient {
         let datagram = self.request(request, tx, participants, depth);
         wait_for("an answer", || {
             self.send(to, &datagram);
-            self.said_within(request, Duration::from_secs(1))
+            self.reply_within(request, Duration::from_secs(1))
         })
     }
 }

@@ -1,6 +1,7 @@
 //! The programs of the released commits, which `tests/releases.txt` lists, oldest first.
 //!
-//! `ORDAIN_TEST_RELEASES` names a directory that has each program under the name of its commit; `.ci/releases` fills it.
+//! `ORDAIN_TEST_RELEASES` names a directory that has each program under the name of its commit; `.ci/releases` fills
+//! it.
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -16,8 +17,8 @@ pub(crate) fn each_since(first: &str, test: impl Fn(&dyn Fn() -> Command)) {
     let commits: Vec<&str> = COMMITS.lines().skip_while(|commit| *commit != first).collect();
     assert!(!commits.is_empty(), "{first} is not in tests/releases.txt");
     let Some(dir) = std::env::var_os("ORDAIN_TEST_RELEASES").map(PathBuf::from) else {
-        let mend = "run .ci/releases, and set ORDAIN_TEST_RELEASES=target/releases";
-        return not_tested(&format!("there is no program of {}: {mend}", commits.join(" and ")));
+        let fix = "run .ci/releases, and set ORDAIN_TEST_RELEASES=target/releases";
+        return not_tested(&format!("there is no program of {}: {fix}", commits.join(" and ")));
     };
     for commit in commits {
         let path = dir.join(commit);

@@ -40,7 +40,7 @@ pub(crate) fn wait_status(cluster: &Cluster, id: u8, condition: impl Fn(&Value) 
 
 /// Waits until every server says that any one may be stopped.
 #[track_caller]
-pub(crate) fn wait_whole(cluster: &Cluster) {
+pub(crate) fn wait_all_safe(cluster: &Cluster) {
     let is_whole = || cluster.ids().all(|id| of(cluster, id)["safe_to_stop"] == true);
     wait_for("all servers to be members", || is_whole().then_some(()));
 }

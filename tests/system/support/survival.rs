@@ -12,7 +12,7 @@ use ordain::wire::open_peer;
 use serde_json::Value;
 
 use super::load::Load;
-use super::status::{fresh, metric, of, wait_whole};
+use super::status::{fresh, metric, of, wait_all_safe};
 use super::{Cluster, assert_verified, wait_for};
 
 /// Transactions that make 2 MiB of frames: each has 64 participants.
@@ -36,7 +36,7 @@ impl Survival {
         let incarnations = incarnations(&cluster);
         cluster.spawn(1, &[]);
         (1..=n).for_each(|id| cluster.wait_log(id, "ready: instance"));
-        wait_whole(&cluster);
+        wait_all_safe(&cluster);
         let instance = of(&cluster, 1)["instance"].clone();
         let founders = cluster.ids().map(|id| (id, cluster.pid(id))).collect();
         let mut survival = Self { cluster, instance, founders, incarnations, traces: Vec::new() };
@@ -55,7 +55,7 @@ impl Survival {
 
     /// Waits until every server says that any one may be stopped.
     #[track_caller]
-    pub(crate) fn wait_whole(&self) {
+    pub(crate) fn wait_all_safe(&self) {
         self.wait_for("all to be members", |cluster| cluster.ids().all(|id| of(cluster, id)["safe_to_stop"] == true));
     }
 
@@ -103,7 +103,7 @@ impl Survival {
 
     /// Checks that all servers are members again and order, and then the invariants.
     pub(crate) fn end(mut self) {
-        self.wait_whole();
+        self.wait_all_safe();
         self.cluster.ids().for_each(|id| self.orders(id, 100));
         assert_verified(&self.traces);
         self.cluster.kill(1);

@@ -13,7 +13,7 @@ pub(crate) fn wait_for<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T
     poll_until(condition).unwrap_or_else(|| panic!("waited {TIMEOUT:?} for {what}"))
 }
 
-#[expect(clippy::disallowed_methods, reason = "a poll between two looks at a condition, with a deadline")]
+#[expect(clippy::disallowed_methods, reason = "a pause between two checks of a condition, with a deadline")]
 pub(crate) fn poll_until<T>(mut condition: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + TIMEOUT;
     loop {

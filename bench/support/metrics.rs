@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// Figures of one run, by name.
-pub(crate) type Figures = BTreeMap<&'static str, f64>;
+/// Metrics of one run, by name.
+pub(crate) type Metrics = BTreeMap<&'static str, f64>;
 
 /// The median and range of several runs.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -52,8 +52,8 @@ pub(crate) fn round(value: f64) -> f64 {
     text.parse().unwrap_or(value)
 }
 
-/// Every figure of these runs with its spread.
-pub(crate) fn spreads(runs: &[Figures]) -> Value {
+/// Every metric of these runs with its spread.
+pub(crate) fn spreads(runs: &[Metrics]) -> Value {
     let mut names: Vec<&str> = runs.iter().flat_map(|run| run.keys().copied()).collect();
     names.sort_unstable();
     names.dedup();
@@ -61,19 +61,19 @@ pub(crate) fn spreads(runs: &[Figures]) -> Value {
     names.into_iter().map(|name| (name.to_owned(), json!(spread(name)))).collect::<serde_json::Map<_, _>>().into()
 }
 
-/// One figure of these runs.
-pub(crate) fn spread(runs: &[Figures], name: &str) -> Spread {
+/// One metric of these runs.
+pub(crate) fn spread(runs: &[Metrics], name: &str) -> Spread {
     Spread::of(runs.iter().filter_map(|run| run.get(name).copied()))
 }
 
-/// The spread of the ratios of each pair's second figure to its first.
-pub(crate) fn ratios(pairs: &[(Figures, Figures)], name: &str) -> Spread {
-    let ratio = |(base, run): &(Figures, Figures)| Some(run.get(name)? / base.get(name).filter(|base| **base > 0.0)?);
+/// The spread of the ratios of each pair's second metric to its first.
+pub(crate) fn ratios(pairs: &[(Metrics, Metrics)], name: &str) -> Spread {
+    let ratio = |(base, run): &(Metrics, Metrics)| Some(run.get(name)? / base.get(name).filter(|base| **base > 0.0)?);
     Spread::of(pairs.iter().filter_map(ratio))
 }
 
-/// The runs of an older build, and today's figures `names` as multiples of its own, round by round.
-pub(crate) fn against_before(before: &[Figures], today: &[Figures], names: &[&str]) -> Value {
+/// The runs of an older build, and today's metrics `names` as multiples of its own, round by round.
+pub(crate) fn against_before(before: &[Metrics], today: &[Metrics], names: &[&str]) -> Value {
     if before.is_empty() {
         return Value::Null;
     }
@@ -83,7 +83,7 @@ pub(crate) fn against_before(before: &[Figures], today: &[Figures], names: &[&st
     json!({"figures": spreads(before), "today_to_before": ratios})
 }
 
-/// A count as a figure: exact up to 2^53.
+/// A count as a float: exact up to 2^53.
 #[expect(clippy::cast_precision_loss, reason = "counts of a run are far below 2^53")]
 pub(crate) fn count(value: u64) -> f64 {
     value as f64
