@@ -1,4 +1,5 @@
-//! `ordain keygen`: makes a cluster key, or derives the key of a principal, of a monitor, or of a principal and a participant.
+//! `ordain keygen`: makes a cluster key, or derives the key of a principal, of a monitor, or of a principal and a
+//! participant.
 //!
 //! **Invariants.** No key is ever printed; a key file is created with mode 600 and never overwritten.
 

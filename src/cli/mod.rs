@@ -3,8 +3,9 @@
 //! Shared by the commands: [`target`] (the flags that select a cluster, and value parsers), [`out`] (printing),
 //! [`error`] (exit statuses) and `core_dumps` (keeps keys out of them).
 //!
-//! A command is a file with `pub struct Args` (a [`clap::Args`]) and `pub fn run(args: &Args) -> Result<ExitCode, Error>`.
-//! To add one, write two lines here: its `pub mod`, and its row in the table, whose comment is its help.
+//! A command is a file with `pub struct Args` (a [`clap::Args`]) and
+//! `pub fn run(args: &Args) -> Result<ExitCode, Error>`. To add one, write two lines here: its `pub mod`, and its row
+//! in the table, whose comment is its help.
 //!
 //! **Why a table.** Help, dispatch and the list of commands follow from it, so none can be forgotten.
 //! **Invariants.** Results go to stdout, all else to stderr, both through [`out`]; a closed pipe is no error. The exit

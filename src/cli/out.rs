@@ -3,8 +3,8 @@
 //! **Why not `println!`.** It panics when the pipe is closed (`ordain config show .. | head -1`). Here the caller gets
 //! [`Broken`], which `?` turns into a silent, successful exit, so that destructors still run (and stop a demo's
 //! servers).
-//! **Invariants.** A line is written whole, with its newline, in one call. No control character of a name, an argument or a
-//! file reaches a terminal: it is written as JSON writes it, `\u001b`, so that JSON stays JSON.
+//! **Invariants.** A line is written whole, with its newline, in one call. No control character of a name, an argument
+//! or a file reaches a terminal: it is written as JSON writes it, `\u001b`, so that JSON stays JSON.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -34,23 +34,24 @@ pub struct Args {
     /// How many servers: 1, 3, 5 or 7
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = servers)]
     servers: usize,
-    /// How many schedules [default: 1000; with --mode deadline 20000, so that enough answers are wrong to prove anything]
+    /// How many schedules [default: 1000; with --mode deadline 20000, so that enough answers need correcting]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     schedules: Option<u64>,
     /// Seed of all schedules; the first uses it unchanged [default: the environment's ORDAIN_SEED, else new]
     #[arg(long, value_name = "S", value_parser = |text: &str| number(text, 0..=u64::MAX))]
     seed: Option<u64>,
-    /// Which faults to inject. loss: datagrams are lost, duplicated, delayed and reordered; links fail one way, the network
-    /// partitions, servers pause, clocks step back. crash: loss without link failures and pauses, and up to f servers are
-    /// killed and stay down. all: loss; servers are killed and restart without state, some pause repeatedly, clocks also
-    /// step ahead; the failure timeout is often too short, so that live servers are suspected and several lead an epoch
-    /// change at once; clients overload the servers; servers fall behind the retained frames, through long pauses, flapping
-    /// or lossy links, or many epochs, and are asked to stop at any moment; some are far apart. long: all, for longer, with
-    /// memory that fills up repeatedly, and several servers killed at once. far: all, always with round
-    /// trips of 0.02 to 200 ms [default: loss; with --mode deadline all]
+    /// Which faults to inject. loss: datagrams are lost, duplicated, delayed and reordered; links fail one way, the
+    /// network partitions, servers pause, clocks step back. crash: loss without link failures and pauses, and up to f
+    /// servers are killed and stay down. all: loss; servers are killed and restart without state, some pause
+    /// repeatedly, clocks also step ahead; the failure timeout is often too short, so that live servers are suspected
+    /// and several lead an epoch change at once; clients overload the servers; servers fall behind the retained frames,
+    /// through long pauses, flapping or lossy links, or many epochs, and are asked to stop at any moment; some are far
+    /// apart. long: all, for longer, with memory that fills up repeatedly, and several servers killed at once. far:
+    /// all, always with round trips of 0.02 to 200 ms [default: loss; with --mode deadline all]
     #[arg(long, value_enum)]
     faults: Option<Faults>,
-    /// How to handle a silent server: exclude it by an epoch change (quorum), or answer provisionally in time (deadline)
+    /// How to handle a silent server: exclude it by an epoch change (quorum), or answer provisionally in time
+    /// (deadline)
     #[arg(long, value_enum, default_value_t = Mode::Quorum)]
     mode: Mode,
     /// Print one JSON object

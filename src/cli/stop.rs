@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use super::config::locate;
 use super::status::report::Report;
-use super::status::{Absence, CHECK_THIS_HOST, ask_own, heard_by};
+use super::status::{Absence, CHECK_THIS_HOST, ask_all, heard_by};
 use super::target::Target;
 use super::target::instance::{self, Expected};
 use super::{Error, Status, out};
@@ -54,10 +54,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         return Err(Error::usage(fix));
     }
     let path = locate(args.config.as_deref())?;
-    let target = Target { config: Some(path.clone()), set: args.set.clone(), servers: Vec::new(), key: None };
-    let (cluster, config) = target.cluster_and_config()?;
+    let (cluster, config) = Target::of_config(&path, &args.set).cluster_and_config()?;
     let known = args.expected.instance.or_else(|| instance::remembered(config.as_ref()?));
-    let (seen, own) = ask_own(&cluster, known);
+    let (seen, own) = ask_all(&cluster, known);
     if let Some((known, running)) = known.zip(own).filter(|(known, own)| known != own) {
         if args.expected.instance.is_some() {
             return Err(instance::differs(known, running));

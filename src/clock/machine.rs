@@ -155,7 +155,8 @@ impl Clock {
         }
     }
 
-    /// Records the tx timestamp of a peer that does not trust its clock. All guesses follow the one that is furthest ahead.
+    /// Records the tx timestamp of a peer that does not trust its clock. All guesses follow the one that is furthest
+    /// ahead.
     pub fn heard_guess(&mut self, now: Reading, sent: Timestamp) {
         if self.line.is_none() && sent > self.guessed(now).unwrap_or(NO_TIME) {
             self.guess = Some((sent, now));

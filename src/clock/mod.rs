@@ -6,11 +6,11 @@
 //! server has cluster time. Otherwise it continues from its current value, so a takeover causes no step. System clocks
 //! are never changed. Once cluster time is known nothing depends on them, so they may be set at will.
 //!
-//! **The bound.** A server's clock error bound, *eps*, limits how far its cluster time is from the reference's. It is the sum of the
-//! readings' uncertainty, the possible drift since they were taken, and the distance of the server's line from their
-//! midpoint. A server that follows a peer other than the reference adds that peer's eps, and how far the peer's line
-//! may bend before its next report. A new reference keeps stating its last bound against the old one, growing with
-//! time, until all reachable servers follow it. A server that hears no majority states no less.
+//! **The bound.** A server's clock error bound, *eps*, limits how far its cluster time is from the reference's. It is
+//! the sum of the readings' uncertainty, the possible drift since they were taken, and the distance of the server's
+//! line from their midpoint. A server that follows a peer other than the reference adds that peer's eps, and how far
+//! the peer's line may bend before its next report. A new reference keeps stating its last bound against the old one,
+//! growing with time, until all reachable servers follow it. A server that hears no majority states no less.
 //!
 //! So for two servers with trusted clocks, **the sum of both eps bounds how far their cluster times are apart**. A
 //! server lengthens its timeouts by the largest such sum over its peers. The bound depends on [`Settings::drift_ppm`],
@@ -19,11 +19,11 @@
 //! **Trust.** A clock becomes trusted once a few consecutive readings agree and eps is below [`Settings::limit`]. It
 //! loses trust when eps exceeds that limit, when the readings of most peers are inconsistent at once (so its own clock
 //! has jumped), or when it goes backwards. It recovers by itself. Cluster time steps while the clock is untrusted, and
-//! is slewed once it is trusted. No reading is more exact than its round trip, so between distant servers the limit is two
-//! round trips.
-//! If no clock becomes trusted at all, the servers share a *guess*: the wall clock of the one that would be the reference.
-//! A jump of a server's own oscillator shows only at the next reading. Until then that server's eps is wrong, but no
-//! other server's is. (Oscillators do not normally jump, but that of a suspended virtual machine stands still.)
+//! is slewed once it is trusted. No reading is more exact than its round trip, so between distant servers the limit is
+//! two round trips. If no clock becomes trusted at all, the servers share a *guess*: the wall clock of the one that
+//! would be the reference. A jump of a server's own oscillator shows only at the next reading. Until then that server's
+//! eps is wrong, but no other server's is. (Oscillators do not normally jump, but that of a suspended virtual machine
+//! stands still.)
 //!
 //! # Files
 //! | file | contents |

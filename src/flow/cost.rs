@@ -1,8 +1,8 @@
 //! What a request costs the servers, in ordinary small requests. The window and the shares count in this unit.
 //!
 //! **Why bytes.** The time for a request grows with the bytes that it brings in and takes out: each participant is
-//! replicated and recorded at every server, and each step of a history is looked up, encoded and sent. Both are known on
-//! arrival, so a request is charged before any work is done for it.
+//! replicated and recorded at every server, and each step of a history is looked up, encoded and sent. Both are known
+//! on arrival, so a request is charged before any work is done for it.
 //! **Limits**: a history counts as deep as it is asked for, even if the participant has fewer transactions.
 use crate::wire::answer::STEP_LEN;
 use crate::wire::frame::entry_len;

@@ -14,7 +14,8 @@
 //! refused before stamping.
 //!
 //! **The brake.** A learner cannot copy a ledger that changes faster than it is sent. While the order is ahead of what
-//! the copy allows, the server that sends it states the highest lag, and all servers admit only a few requests at a time.
+//! the copy allows, the server that sends it states the highest lag, and all servers admit only a few requests at a
+//! time.
 //!
 //! **Source of the idea**: credits based on measured queueing delay (Cho et al., "Overload Control for us-scale RPCs
 //! with Breakwater", OSDI 2020); the minimum delay of an interval distinguishes a standing queue from a burst (CoDel,
@@ -22,9 +23,10 @@
 //!
 //! **Files**: [`window`], [`shares`] and `cost`, as above; `tests` runs them against a simulated cluster.
 //!
-//! **Invariants**: a request that nobody else waits behind is always admitted; a principal below its share is never refused
-//! for the sake of another. **Limits**: [`shares::PRINCIPALS`] principals with a share of their own.
-//! **Not here**: what a refusal looks like (`protocol::requests`), what a client does with a credit (`client::sans_io`).
+//! **Invariants**: a request that nobody else waits behind is always admitted; a principal below its share is never
+//! refused for the sake of another. **Limits**: [`shares::PRINCIPALS`] principals with a share of their own.
+//! **Not here**: what a refusal looks like (`protocol::requests`), what a client does with a credit
+//! (`client::sans_io`).
 
 use alloc::vec::Vec;
 
@@ -147,7 +149,8 @@ impl Control {
     }
 
     /// Whether an answer that the ledger already has may be sent again now. A small one costs no more than a refusal.
-    /// A large one counts towards its principal's share, and those above their share get one window between two updates.
+    /// A large one counts towards its principal's share, and those above their share get one window between two
+    /// updates.
     pub(crate) fn may_repeat(&mut self, now: LocalTime, principal: Principal, cost: Cost) -> bool {
         if cost == Cost::ONE || !self.is_on {
             return true;
@@ -173,9 +176,10 @@ impl Control {
         self.size() - self.size() / 4
     }
 
-    /// Returns the capacity that is left for this principal, and its minimum credit. A principal above its share leaves the
-    /// last part of the window to the others, which may also exceed the window slightly. A principal far below its share
-    /// always has its part of the window, because one that has just shrunk is still full of other principals' requests.
+    /// Returns the capacity that is left for this principal, and its minimum credit. A principal above its share leaves
+    /// the last part of the window to the others, which may also exceed the window slightly. A principal far below its
+    /// share always has its part of the window, because one that has just shrunk is still full of other principals'
+    /// requests.
     #[inline(always)]
     fn capacity(&self, share: Share) -> (u32, u32) {
         let size = self.size();

@@ -1,9 +1,9 @@
 //! Shares: whose requests are in flight, and how many each principal may have.
 //!
-//! **The rule.** While the window is not full, every request is admitted, so unused shares are lent out. Once it is full,
-//! only principals below their share are admitted. A share is the principal's weighted part of all recent admissions.
-//! So a principal that asks for twenty times its share gets only what the others leave, and does not affect them.
-//! Admissions count by their cost (`cost`), so a few large requests take as much of a share as many small ones.
+//! **The rule.** While the window is not full, every request is admitted, so unused shares are lent out. Once it is
+//! full, only principals below their share are admitted. A share is the principal's weighted part of all recent
+//! admissions. So a principal that asks for twenty times its share gets only what the others leave, and does not affect
+//! them. Admissions count by their cost (`cost`), so a few large requests take as much of a share as many small ones.
 //!
 //! **Why recent admissions, not requests in flight.** With a hundred principals and a short queue, each share of the
 //! requests in flight is about one. A principal that sends two at once would be refused even if it rarely sends any.
@@ -243,8 +243,8 @@ impl Shares {
         row.recent < self.part(row, self.recent) + AHEAD * ONE
     }
 
-    /// The capacity that a principal has however full the window of `size` is: the rest of its part of the window, if its
-    /// recent admissions are below half its share.
+    /// The capacity that a principal has however full the window of `size` is: the rest of its part of the window, if
+    /// its recent admissions are below half its share.
     #[inline]
     pub(super) fn reserved(&self, share: Share, size: u32) -> u32 {
         let row = &self.rows[usize::from(share.0)];

@@ -18,8 +18,8 @@
 //! measured.
 //!
 //! **A long pipe is no queue.** Between distant servers an entry is in flight for a round trip even at light load. That
-//! time, the *pipe*, is no lag. The window covers it on top of the target, and grows more slowly, since each step shows only
-//! a pipe later.
+//! time, the *pipe*, is no lag. The window covers it on top of the target, and grows more slowly, since each step shows
+//! only a pipe later.
 //!
 //! **Not here**: whose requests they are (`shares`).
 

@@ -2,8 +2,8 @@
 //!
 //! For several generators or servers that ran at once; logs of different times simply follow each other.
 //!
-//! **Why by the middle of a row.** Logs begin at different fractions of a second, and a histogram cannot be divided: a row
-//! belongs to the second that its middle lies in.
+//! **Why by the middle of a row.** Logs begin at different fractions of a second, and a histogram cannot be divided: a
+//! row belongs to the second that its middle lies in.
 //! **Limits.** Rows are merged as they are read. If a log's rows jump back in time, a second may get several rows.
 
 use std::collections::BTreeMap;

@@ -10,9 +10,9 @@
 //! #[Event: 0.612 epoch 2: server 3 fell silent]
 //! ```
 //!
-//! Values are nanoseconds, the third number of a row milliseconds; histograms are V2, deflated, in base64. Times count from
-//! `BaseTime`. `Tag=` is there in logs that hold several histograms for one time. `#[Event: SECONDS TEXT]` is this project's own;
-//! other readers take it for a comment.
+//! Values are nanoseconds, the third number of a row milliseconds; histograms are V2, deflated, in base64. Times count
+//! from `BaseTime`. `Tag=` is there in logs that hold several histograms for one time. `#[Event: SECONDS TEXT]` is this
+//! project's own; other readers take it for a comment.
 //!
 //! **Files.** [`mod@write`] writes a log, [`read`] reads it row by row (`decode`: a row's histogram), [`series`] keeps
 //! the data for summaries and plots, `select` chooses a part by `time` and tag (`tee`: from a pipe),

@@ -1,11 +1,11 @@
 //! Writes an interval log, row by row.
 //!
-//! **Why unbuffered.** A log is of use while it is written, and most of all after its writer was killed: so each row goes to
-//! the kernel whole, in one call, as soon as its interval is over.
+//! **Why unbuffered.** A log is of use while it is written, and most of all after its writer was killed: so each row
+//! goes to the kernel whole, in one call, as soon as its interval is over.
 //! **Why rows are formatted here.** The crate's log writer borrows its file for its whole lifetime. A row is only one
 //! line, and the crate still encodes its histogram.
-//! **Invariants.** After a partial write, the file is truncated to its last complete row. If somebody else truncates it,
-//! as logrotate's `copytruncate` does, the next row comes after a new header.
+//! **Invariants.** After a partial write, the file is truncated to its last complete row. If somebody else truncates
+//! it, as logrotate's `copytruncate` does, the next row comes after a new header.
 
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};

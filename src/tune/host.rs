@@ -47,7 +47,8 @@ impl Host {
         self.root.join(path.trim_start_matches('/'))
     }
 
-    /// A file's text without the white space around it. Where the kernel lists choices, the one in brackets is the value.
+    /// A file's text without the white space around it. Where the kernel lists choices, the one in brackets is the
+    /// value.
     #[must_use]
     pub fn read(&self, path: &str) -> Option<String> {
         let text = fs::read_to_string(self.path(path)).ok()?;
@@ -86,8 +87,8 @@ impl Host {
         self.read("/sys/devices/system/cpu/online").and_then(|list| parse_list(&list)).unwrap_or_default()
     }
 
-    /// Network devices that are hardware, or a hypervisor's, and in use. That includes one whose link is still coming up, as
-    /// after a change of its rings.
+    /// Network devices that are hardware, or a hypervisor's, and in use. That includes one whose link is still coming
+    /// up, as after a change of its rings.
     #[must_use]
     pub fn devices(&self) -> Vec<String> {
         let mut devices = self.list("/sys/class/net");

@@ -112,7 +112,8 @@ impl Profile {
         Ok(Self { name: name.to_owned(), ..read })
     }
 
-    /// The processors reserved for the server, out of those in `there`, if each is a core; empty if the host has too few.
+    /// The processors reserved for the server, out of those in `there`, if each is a core; empty if the host has too
+    /// few.
     ///
     /// # Errors
     /// If a named processor does not exist, or none would be left for other work.

@@ -1,7 +1,7 @@
 //! `ordain demo`: servers as processes on the loopback, a load, and the order verified. Nothing to prepare.
 //!
-//! **Invariants**: its servers end with it, also when it is interrupted, fails or is killed; nothing is left on disk but
-//! the trace asked for, unless it is killed: then its directory under the system's temporary one stays.
+//! **Invariants**: its servers end with it, also when it is interrupted, fails or is killed; nothing is left on disk
+//! but the trace asked for, unless it is killed: then its directory under the system's temporary one stays.
 //!
 //! **Files**: `servers` runs the processes, `crash` kills one and measures the cost.
 //! **Not here**: the load ([`crate::workload::load`]), the checker ([`crate::workload::verify`]).

@@ -102,7 +102,7 @@ impl Servers {
 
     /// The target with which a client reaches these servers.
     pub(super) fn target(&self) -> Target {
-        Target { config: Some(self.config()), set: self.set.clone(), servers: Vec::new(), key: None }
+        Target::of_config(&self.config(), &self.set)
     }
 
     fn log(&self, id: usize) -> PathBuf {

@@ -1,6 +1,7 @@
 //! `ordain hist`: tools for interval logs, which `ordain load --hist` and servers write in the HdrHistogram format.
 //!
-//! **Files**: `show` and `diff`; `merge` and `plot` are here. **Not here**: the format and the algorithms ([`crate::hist`]).
+//! **Files**: `show` and `diff`; `merge` and `plot` are here. **Not here**: the format and the algorithms
+//! ([`crate::hist`]).
 
 mod diff;
 mod show;

@@ -110,7 +110,8 @@ struct Which {
 /// Takes one step.
 ///
 /// # Errors
-/// If the step is out of turn, the cluster is not ready for it, the key file cannot be replaced, or a server refuses it.
+/// If the step is out of turn, the cluster is not ready for it, the key file cannot be replaced, or a server refuses
+/// it.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let (Step::Add(which)
     | Step::Switch { which, .. }

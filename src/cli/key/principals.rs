@@ -1,4 +1,5 @@
-//! The names of the principals that were given keys: `cluster.principals`, beside the cluster key, with one name a line.
+//! The names of the principals that were given keys: `cluster.principals`, beside the cluster key, with one name a
+//! line.
 //!
 //! **Why.** Datagrams carry a digest of the name. With this file `ordain status` turns digests back into names, and the
 //! operator knows who needs a new key; `ordain key revoke` checks the spelling with it.

@@ -1,7 +1,7 @@
 //! Checks that the servers and clients are ready for a step of `ordain key`.
 //!
-//! **Invariants**: only what a running server has seen counts. One that is silent, or was restarted or reloaded a moment
-//! ago, does not show that nobody uses the old key.
+//! **Invariants**: only what a running server has seen counts. One that is silent, or was restarted or reloaded a
+//! moment ago, does not show that nobody uses the old key.
 use std::time::Duration;
 
 use crate::cli::status::Source;

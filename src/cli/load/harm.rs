@@ -1,6 +1,7 @@
 //! What a load takes from the real users of a cluster, said before it begins.
 //!
-//! **Why.** Its transactions are real, but nobody forwards them. A participant whose sequence they joined waits for them.
+//! **Why.** Its transactions are real, but nobody forwards them. A participant whose sequence they joined waits for
+//! them.
 //! **Not here**: drawing the ids ([`crate::workload::load`]).
 
 use std::fmt;

@@ -78,7 +78,8 @@ pub struct Args {
     /// How many participants there are
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = |text: &str| number(text, 1..=1_u32 << 24))]
     participant_space: u32,
-    /// Name participants reserved for tests, from 4200000001 on, not from 1; load.test_ids in the configuration does so too
+    /// Name participants reserved for tests, from 4200000001 on, not from 1; load.test_ids in the configuration does so
+    /// too
     #[arg(long)]
     test_ids: bool,
     /// How participants are drawn: all alike, or the k-th with weight 1 / k^S
@@ -114,7 +115,8 @@ pub struct Args {
     /// The p99 latency that must not be exceeded [with `max`: 10ms]
     #[arg(long, value_name = "TIME", value_parser = span)]
     target_p99: Option<Span>,
-    /// The share of the offered requests that must be ordered, such as 99.9% [with --target-p99: 99% and none unanswered; with `max`: 100%]
+    /// The share of the offered requests that must be ordered, such as 99.9% [with --target-p99: 99% and none
+    /// unanswered; with `max`: 100%]
     #[arg(long, value_name = "PERCENT")]
     target_ordered: Option<Share>,
     /// Repeats starts and participants of an earlier run; sessions and transactions are new in every run

@@ -1,9 +1,9 @@
 //! `ordain load --report`: a self-contained HTML page with results, charts, settings, machine.
 //!
-//! **Why one file.** It is sent by mail and opened years later: nothing in it is fetched from elsewhere, and it has no script.
+//! **Why one file.** It is sent by mail and opened years later: nothing in it is fetched from elsewhere, and it has no
+//! script.
 //! **Not here**: the results ([`crate::workload::load::report`]), the charts ([`crate::hist::plot`], [`charts`]).
 
-use std::fmt::Write as _;
 use std::fs;
 
 use tracing_subscriber::fmt::format::Writer;
@@ -60,7 +60,7 @@ impl Page<'_> {
             command = escaped(&command.join(" ")),
         );
         for warning in self.warnings {
-            put(&mut page, format_args!("<p class=\"bad\">{}</p>\n", escaped(warning)));
+            page += &format!("<p class=\"bad\">{}</p>\n", escaped(warning));
         }
         page += &latencies(report);
         page += &counts(report, self.verdict);
@@ -88,17 +88,14 @@ impl Page<'_> {
              <th class=\"n\">offered/s<th class=\"n\">ordered/s<th class=\"n\">p99,&nbsp;ms<th>verdict</tr>\n"
         );
         for step in &self.outcome.steps {
-            put(
-                &mut text,
-                format_args!(
-                    "<tr><td>{}<td class=\"n\">{:.2}<td class=\"n\">{:.0}<td class=\"n\">{:.0}<td class=\"n\">{}<td>{}</tr>\n",
-                    step.kind(),
-                    step.seconds,
-                    step.rate,
-                    step.ordered_per_s,
-                    millis((step.p99_us > 0.0).then_some(step.p99_us)),
-                    escaped(&step.verdict())
-                ),
+            text += &format!(
+                "<tr><td>{}<td class=\"n\">{:.2}<td class=\"n\">{:.0}<td class=\"n\">{:.0}<td class=\"n\">{}<td>{}</tr>\n",
+                step.kind(),
+                step.seconds,
+                step.rate,
+                step.ordered_per_s,
+                millis((step.p99_us > 0.0).then_some(step.p99_us)),
+                escaped(&step.verdict())
             );
         }
         text + "</table>\n"
@@ -156,13 +153,13 @@ fn latencies(report: &Report) -> String {
     ];
     let mut text = "<table><tr><th>milliseconds".to_owned();
     for point in ["p50", "p90", "p99", "p99.9", "p99.99", "max"] {
-        put(&mut text, format_args!("<th class=\"n\">{point}"));
+        text += &format!("<th class=\"n\">{point}");
     }
     text += "</tr>\n";
     for (name, row) in names.into_iter().zip(report.percentiles()) {
-        put(&mut text, format_args!("<tr><td>{name}"));
+        text += &format!("<tr><td>{name}");
         for at in 0..6 {
-            put(&mut text, format_args!("<td class=\"n\">{}", millis(row.map(|row| row[at]))));
+            text += &format!("<td class=\"n\">{}", millis(row.map(|row| row[at])));
         }
         text += "</tr>\n";
     }
@@ -222,7 +219,7 @@ fn machine() -> Vec<(String, String)> {
 fn table(title: &str, rows: &[(String, String)]) -> String {
     let mut text = format!("<h2>{title}</h2>\n<table>\n");
     for (name, value) in rows.iter().filter(|(_, value)| !value.is_empty()) {
-        put(&mut text, format_args!("<tr><td>{}<td>{}</tr>\n", escaped(name), escaped(value)));
+        text += &format!("<tr><td>{}<td>{}</tr>\n", escaped(name), escaped(value));
     }
     text + "</table>\n"
 }
@@ -237,10 +234,6 @@ fn now() -> String {
 
 fn escaped(text: &str) -> String {
     plot::plain(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
-}
-
-fn put(text: &mut String, arguments: std::fmt::Arguments<'_>) {
-    text.write_fmt(arguments).expect("a String takes all");
 }
 
 #[cfg(test)]

@@ -46,8 +46,8 @@ pub(super) fn confirmed(tried: &[Tried]) -> Option<f64> {
     bounds(tried, true).0
 }
 
-/// The step after those `tried`, and whether it is a long one; `None` if the search is over. It fits into what is `left`
-/// of the `whole` time.
+/// The step after those `tried`, and whether it is a long one; `None` if the search is over. It fits into what is
+/// `left` of the `whole` time.
 pub(super) fn next(tried: &[Tried], whole: Span, left: Span) -> Option<(Phase, bool)> {
     let [whole, left] = [whole, left].map(|span| Duration::from_nanos(span.get()).as_secs_f64());
     let short = (whole * SHORT).max(SHORT_MIN);

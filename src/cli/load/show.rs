@@ -2,8 +2,6 @@
 //!
 //! **Not here**: what the results mean ([`crate::workload::load::report`]).
 
-use std::fmt::Write as _;
-
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 
@@ -154,14 +152,14 @@ pub(super) fn text(outcome: &Outcome, verdict: &Verdict) -> String {
         let Step { rate, ordered_per_s, seconds, .. } = step;
         let numbers =
             format!("{rate:>10.0}/s offered {ordered_per_s:>10.0}/s ordered in {seconds:>5.2} s   p99 {p99:>9} us");
-        line(&mut text, format_args!("{kind:<13} {numbers}   {}", step.verdict()));
+        text += &format!("{kind:<13} {numbers}   {}\n", step.verdict());
     }
     if !outcome.steps.is_empty() {
-        line(&mut text, format_args!("best step     {:>12}{}", best(outcome).0, best(outcome).1));
+        text += &format!("best step     {:>12}{}\n", best(outcome).0, best(outcome).1);
     }
     text += &table(&outcome.report);
     if let Some(targets) = verdict.text() {
-        line(&mut text, format_args!("targets       {targets}"));
+        text += &format!("targets       {targets}\n");
     }
     text
 }
@@ -194,9 +192,9 @@ fn counted(report: &Report) -> String {
     let refused: u64 = report.refused.values().sum();
     let Report { offered, ordered, unanswered, seconds, .. } = report;
     let ends = format!("{ordered} ordered, {refused} refused, {unanswered} unanswered{}", never_sent(report));
-    line(&mut text, format_args!("requests      {offered:>10} offered, {ends} in {seconds:.3} s"));
+    text += &format!("requests      {offered:>10} offered, {ends} in {seconds:.3} s\n");
     for (reason, count) in &report.refused {
-        line(&mut text, format_args!("  refused     {count:>10} {}", reason_text(reason)));
+        text += &format!("  refused     {count:>10} {}\n", reason_text(reason));
     }
     text
 }
@@ -223,7 +221,7 @@ fn points(report: &Report) -> String {
     for (name, [p50, p90, p99, p999, p9999, max]) in
         [head].into_iter().chain(["latency", "service", "send lag"].into_iter().zip(cells))
     {
-        line(&mut text, format_args!("{name:<13} {p50:>10} {p90:>10} {p99:>10} {p999:>10} {p9999:>10} {max:>10}"));
+        text += &format!("{name:<13} {p50:>10} {p90:>10} {p99:>10} {p999:>10} {p9999:>10} {max:>10}\n");
     }
     text + "              latency: from when a request was due until its answer, in two parts:\n              \
             send lag until the load generator sent it, service from then on\n"
@@ -239,33 +237,25 @@ pub(super) fn processor_time(report: &Report) -> String {
 #[must_use]
 pub fn table(report: &Report) -> String {
     let mut text = counted(report);
-    line(&mut text, format_args!("throughput    {:>10.0} ordered/s", report.ordered_per_s));
+    text += &format!("throughput    {:>10.0} ordered/s\n", report.ordered_per_s);
     text += &points(report);
     let gaps = &report.longest_gap_ms;
-    line(&mut text, format_args!("longest gap   {:>10.3} ms without any answer, anywhere in the run", gaps.overall));
+    text += &format!("longest gap   {:>10.3} ms without any answer, anywhere in the run\n", gaps.overall);
     for (id, gap) in gaps.by_server.iter().filter(|_| gaps.by_server.len() > 1) {
-        line(&mut text, format_args!("              {gap:>10.3} ms among the requests for server {id}"));
+        text += &format!("              {gap:>10.3} ms among the requests for server {id}\n");
     }
     if !report.cpu_seconds.is_empty() {
-        line(&mut text, format_args!("processor     time used: {}", processor_time(report)));
+        text += &format!("processor     time used: {}\n", processor_time(report));
     }
     if report.provisional > 0 {
-        line(
-            &mut text,
-            format_args!(
-                "provisional   {:>10} answers came before they were final: {} confirmed, {} corrected",
-                report.provisional, report.confirmed, report.corrected
-            ),
+        text += &format!(
+            "provisional   {:>10} answers came before they were final: {} confirmed, {} corrected\n",
+            report.provisional, report.confirmed, report.corrected
         );
     }
     if report.duplicates + report.contradictions > 0 {
-        line(
-            &mut text,
-            format_args!(
-                "numbers       {:>10} duplicates, {} contradictions",
-                report.duplicates, report.contradictions
-            ),
-        );
+        text +=
+            &format!("numbers       {:>10} duplicates, {} contradictions\n", report.duplicates, report.contradictions);
     }
     text
 }
@@ -363,10 +353,6 @@ fn remedy(refusal: &str) -> Option<&'static str> {
 /// What to do when the session table is full.
 const SESSIONS_FULL: &str = "fewer --clients than ledger.sessions_per_key, or wait ledger.session_ttl, 60 s if not set, \
                              for sessions of earlier runs to end";
-
-fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
-    writeln!(text, "{arguments}").expect("a String takes all");
-}
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,7 @@
 //! The thresholds that decide a load's exit status, and whether a step of a search has passed.
 //!
-//! **Why a latency target implies a share.** Latency is of the answered requests, so it would improve with every refusal.
+//! **Why a latency target implies a share.** Latency is of the answered requests, so it would improve with every
+//! refusal.
 //! **Not here**: which rates are tried ([`super::search`]).
 
 use std::str::FromStr;

@@ -1,7 +1,7 @@
 //! Lays out the man page of one command, from its definition and the text after its help.
 //!
-//! **Why our own layout.** clap_mangen omits the values of options from the synopsis, and fills examples and tables like
-//! prose, so that they cannot be read or copied at 80 columns.
+//! **Why our own layout.** clap_mangen omits the values of options from the synopsis, and fills examples and tables
+//! like prose, so that they cannot be read or copied at 80 columns.
 //! **The text after the help** has paragraphs. An indented line in one is an example, or a row of a table: a term and,
 //! after two spaces or more, what it means.
 use clap::{Arg, Command};

@@ -45,7 +45,8 @@ impl Write for Stderr {
     }
 }
 
-/// Makes `path` the process's stderr, so that a panic and the last error get there too. A new file is like the `old` one.
+/// Makes `path` the process's stderr, so that a panic and the last error get there too. A new file is like the `old`
+/// one.
 fn reopen(old: &File, path: &Path) -> io::Result<File> {
     let like = old.metadata()?;
     let mut options = File::options();

@@ -68,8 +68,8 @@ impl From<StartError> for Error {
     }
 }
 
-/// Counts the signals that end a process, SIGINT, SIGTERM and SIGHUP, from now on; SIGHUP stays ignored where it was, as
-/// under `nohup`.
+/// Counts the signals that end a process, SIGINT, SIGTERM and SIGHUP, from now on; SIGHUP stays ignored where it was,
+/// as under `nohup`.
 ///
 /// # Errors
 /// If the handlers cannot be installed.

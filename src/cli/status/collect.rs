@@ -89,8 +89,7 @@ impl Source {
     /// The cluster of the configuration at `path`, with the overrides in `set`.
     pub(crate) fn cluster(path: &Path, set: &[String]) -> Result<Self, Error> {
         let config = load(path, set)?;
-        let target = Target { config: Some(path.to_owned()), set: set.to_vec(), servers: Vec::new(), key: None };
-        let cluster = target.cluster().inspect_err(|error| {
+        let cluster = Target::of_config(path, set).cluster().inspect_err(|error| {
             out::note(format_args!("ordain: {error}; only servers of this host are shown"));
         });
         Ok(Self::Cluster(Box::new(config), cluster))
@@ -120,7 +119,7 @@ impl Source {
             }
             Self::Cluster(config, cluster) => collect_cluster(config, cluster),
             Self::Addresses(cluster) => {
-                ServerReports { servers: super::ask_all(cluster), is_cluster: true, unread: Vec::new() }
+                ServerReports { servers: super::ask_all(cluster, None).0, is_cluster: true, unread: Vec::new() }
             }
         }
     }

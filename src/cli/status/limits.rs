@@ -1,4 +1,5 @@
-//! How near a server is to the limits beyond which requests are refused, as the field `limits` of `ordain status --json`.
+//! How near a server is to the limits beyond which requests are refused, as the field `limits` of
+//! `ordain status --json`.
 //!
 //! **Not here**: which limits these are, and what is near ([`crate::stats::warnings`]).
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Every metric that a server publishes, as `ordain status --json` prints them.
 //!
-//! **Invariants**: what is not known is null, never an invented number. **Not here**: the fields with a meaning of their own
-//! ([`super::report`]).
+//! **Invariants**: what is not known is null, never an invented number. **Not here**: the fields with a meaning of
+//! their own ([`super::report`]).
 use serde_json::{Map, Value, json};
 
 use crate::stats::cells::Kind;

@@ -188,13 +188,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     last.map_or(Ok(if is_denied { Status::Permission.into() } else { ExitCode::SUCCESS }), Err)
 }
 
-/// Asks every server of a cluster for its status.
-pub(super) fn ask_all(cluster: &Cluster) -> Vec<Report> {
-    ask_own(cluster, None).0
-}
-
-/// The same, and the cluster's own instance: the majority's, or else the one that is `known`.
-pub(super) fn ask_own(cluster: &Cluster, known: Option<Instance>) -> (Vec<Report>, Option<Instance>) {
+/// Asks every server for its status. Also returns the cluster's instance: the majority's, or else the `known` one.
+pub(super) fn ask_all(cluster: &Cluster, known: Option<Instance>) -> (Vec<Report>, Option<Instance>) {
     let mut servers = remote::all(cluster, &(0..cluster.servers.len()).collect::<Vec<_>>());
     let own = other_instances::mark(&mut servers, known);
     (servers, own)

@@ -1,8 +1,8 @@
 //! Finds the servers of another instance among those that answer at the cluster's addresses, so that no command takes
 //! their state for the cluster's ([`crate::client::instance_quorum`]).
 //!
-//! **Invariants**: the report of a foreign server holds nothing but its instance, and whether it has lost that. A lost one may be
-//! of this cluster, on a host that has missed `ordain new-instance`.
+//! **Invariants**: the report of a foreign server holds nothing but its instance, and whether it has lost that. A lost
+//! one may be of this cluster, on a host that has missed `ordain new-instance`.
 use super::report::Report;
 use super::verdict::{is_live, is_member};
 use crate::cli::target::instance;
@@ -15,7 +15,8 @@ fn named(server: &Report) -> Option<Instance> {
     is_live(server).then(|| instance.unwrap_or(Instance::NONE))
 }
 
-/// Replaces the reports of foreign servers. Returns the cluster's own instance: the majority's, or else the one that is `known`.
+/// Blanks the reports of foreign servers. Returns the cluster's own instance: the majority's, or else the one that is
+/// `known`.
 pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<Instance> {
     let mut votes = InstanceVotes::new(servers.len());
     for (id, server) in (0..).map_while(ServerId::from_index).zip(&*servers) {

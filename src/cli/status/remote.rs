@@ -1,7 +1,7 @@
 //! Asks servers for their status over the network ([`crate::wire::status`]).
 //!
-//! **Why a thread and a socket for each.** All are asked at once, and the kernel tells a connected socket that nobody listens
-//! at the other end, so a server that is down is known at once and not after [`TIMEOUT`].
+//! **Why a thread and a socket for each.** All are asked at once, and the kernel tells a connected socket that nobody
+//! listens at the other end, so a server that is down is known at once and not after [`TIMEOUT`].
 //! **Sizes.** An answer is no longer than its request, so the request is as long as the path is known to carry. If it
 //! gets no answer, shorter ones follow. If metrics may have been cut off, one of full length follows, in fragments.
 //! **Limits**: [`TIMEOUT`] in all. **Not here**: what the answers mean ([`super::report`]).
@@ -38,22 +38,16 @@ const ROW_MAX: usize = 128;
 /// The status of each of these servers; `indexes` count from 0.
 pub(super) fn all(cluster: &Cluster, indexes: &[usize]) -> Vec<Report> {
     std::thread::scope(|scope| {
-        let asked: Vec<_> = indexes.iter().map(|index| scope.spawn(|| one(cluster, *index))).collect();
-        let silent = |index: usize| unavailable(cluster, index, "no_answer");
-        asked.into_iter().zip(indexes).map(|(asked, index)| asked.join().unwrap_or_else(|_| silent(*index))).collect()
+        let ask = |index: &usize| {
+            let address = cluster.servers.get(*index).copied();
+            scope.spawn(move || exchange(cluster, address.ok_or("no_answer")?))
+        };
+        let asked: Vec<_> = indexes.iter().map(ask).collect();
+        let replies = asked.into_iter().map(|asked| asked.join().unwrap_or(Err("no_answer")));
+        let unavailable =
+            |index: usize, why| Report::untold(u8::try_from(index + 1).unwrap_or(0), cluster.servers.len(), why);
+        replies.zip(indexes).map(|(reply, index)| reply.unwrap_or_else(|why| unavailable(*index, why))).collect()
     })
-}
-
-fn unavailable(cluster: &Cluster, index: usize, why: &'static str) -> Report {
-    Report::untold(u8::try_from(index + 1).unwrap_or(0), cluster.servers.len(), why)
-}
-
-fn one(cluster: &Cluster, index: usize) -> Report {
-    let Some(address) = cluster.servers.get(index) else { return unavailable(cluster, index, "no_answer") };
-    match exchange(cluster, *address) {
-        Ok(report) => report,
-        Err(why) => unavailable(cluster, index, why),
-    }
 }
 
 /// Asks until the server replies, or returns why it did not.

@@ -12,8 +12,8 @@ use crate::stats::warnings::RETENTION_NEAR;
 pub struct Retention {
     /// The seconds that the records cover. A later retry does not get its place. Null while no record was dropped.
     pub records_s: Option<f64>,
-    /// The seconds that the remembered ids cover. A later retry is refused even if it has no place. Null while no id was
-    /// forgotten.
+    /// The seconds that the remembered ids cover. A later retry is refused even if it has no place. Null while no id
+    /// was forgotten.
     pub ids_s: Option<f64>,
     /// Whether a retry that comes too late is refused. Not while a server of an older version takes part.
     pub retries_checked: bool,

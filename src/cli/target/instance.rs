@@ -1,4 +1,5 @@
-//! The flag `--instance`, and what commands say about a server of another instance ([`crate::client::instance_quorum`]).
+//! The flag `--instance`, and what commands say about a server of another instance
+//! ([`crate::client::instance_quorum`]).
 
 use crate::cli::{Error, out};
 use crate::client::cluster::Cluster;
@@ -16,8 +17,8 @@ const REST_WAIT: Span = Span::millis(20);
 /// The flag that names the cluster's instance.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Expected {
-    /// The cluster's instance, as `ordain status --details` shows it; one server of it is then enough. Without it, a majority of the
-    /// servers must name one
+    /// The cluster's instance, as `ordain status --details` shows it; one server of it is then enough. Without it, a
+    /// majority of the servers must name one
     #[arg(long, value_name = "ID", value_parser = parse)]
     pub(crate) instance: Option<Instance>,
 }

@@ -8,7 +8,7 @@ use std::fmt::Display;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use super::config::{load, locate};
@@ -27,7 +27,8 @@ use crate::wire::PAYLOAD_DEFAULT;
 /// The flags that select a cluster.
 #[derive(Debug, clap::Args)]
 pub struct Target {
-    /// The configuration; its cluster key gives the key of principal `local` [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    /// The configuration; its cluster key gives the key of principal `local` [default: $ORDAIN_CONFIG, or
+    /// /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE", conflicts_with = "servers")]
     pub config: Option<PathBuf>,
     /// Override a setting of the configuration; may be given several times
@@ -74,6 +75,11 @@ impl OneServer {
 }
 
 impl Target {
+    /// The cluster of the configuration at `path`, with the overrides in `set`.
+    pub(super) fn of_config(path: &Path, set: &[String]) -> Self {
+        Self { config: Some(path.to_owned()), set: set.to_vec(), servers: Vec::new(), key: None }
+    }
+
     /// The cluster.
     ///
     /// # Errors

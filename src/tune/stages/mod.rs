@@ -115,7 +115,7 @@ impl Checker<'_> {
         true
     }
 
-    /// Adds a finding that needs no reboot.
+    /// Adds a finding. Only those of the stage `boot` need a reboot.
     fn add(
         &mut self,
         stage: &'static str,
@@ -126,7 +126,7 @@ impl Checker<'_> {
         fix: String,
     ) {
         let (subject, effect) = (subject.to_owned(), effect.to_owned());
-        self.found.push(Finding { stage, subject, is, want, verdict, effect, mend: fix, reboot: false });
+        self.found.push(Finding { stage, subject, is, want, verdict, effect, mend: fix, reboot: stage == "boot" });
     }
 
     fn impossible(&mut self, stage: &'static str, subject: &str, why: &str) {
@@ -324,31 +324,20 @@ impl Checker<'_> {
             "# Written by `ordain tune apply`; `ordain tune revert` removes it.\n[Service]\n{}\n",
             lines.join("\n")
         );
-        self.file(stage, path, &text, &lines.join("; "), effect, &format!("systemctl edit {unit}"), false);
+        self.file(stage, path, &text, &lines.join("; "), effect, &format!("systemctl edit {unit}"));
     }
 
-    #[expect(clippy::too_many_arguments, reason = "the fields of a finding, two of them alike")]
-    fn file(&mut self, stage: &'static str, path: &str, text: &str, want: &str, effect: &str, fix: &str, reboot: bool) {
+    /// Adds a finding for a file that should hold `text`.
+    fn file(&mut self, stage: &'static str, path: &str, text: &str, want: &str, effect: &str, fix: &str) {
         let knob = Knob::File(path.to_owned());
         let is = self.host.get(&knob).ok().flatten();
         let verdict = if is.as_deref() == Some(text) { Verdict::Good } else { Verdict::Short(knob, text.to_owned()) };
-        self.found.push(Finding {
-            stage,
-            subject: path.to_owned(),
-            is: if is.is_none() {
-                "not there"
-            } else if verdict == Verdict::Good {
-                "there"
-            } else {
-                "something else"
-            }
-            .to_owned(),
-            want: want.to_owned(),
-            verdict,
-            effect: effect.to_owned(),
-            mend: fix.to_owned(),
-            reboot,
-        });
+        let is = match (is, &verdict) {
+            (None, _) => "not there",
+            (_, Verdict::Good) => "there",
+            _ => "something else",
+        };
+        self.add(stage, path, [is, want].map(str::to_owned), verdict, effect, fix.to_owned());
     }
 
     /// Checks the settings that need the kernel's command line.
@@ -392,16 +381,8 @@ impl Checker<'_> {
             if has_grub { "update-grub, then reboot" } else { "add it to the kernel's command line, then reboot" };
         for (parameter, effect) in &wanted {
             let there = line.split_whitespace().any(|word| word == parameter);
-            self.found.push(Finding {
-                stage: "boot",
-                subject: parameter.clone(),
-                is: if there { "there" } else { "not there" }.to_owned(),
-                want: "there".to_owned(),
-                verdict: if there { Verdict::Good } else { Verdict::ByHand },
-                effect: (*effect).to_owned(),
-                mend: fix.to_owned(),
-                reboot: true,
-            });
+            let (is, verdict) = if there { ("there", Verdict::Good) } else { ("not there", Verdict::ByHand) };
+            self.add("boot", parameter, [is, "there"].map(str::to_owned), verdict, effect, fix.to_owned());
         }
         if has_grub && !all.is_empty() {
             let text = format!(
@@ -417,7 +398,6 @@ impl Checker<'_> {
                 &all.join(" "),
                 effect,
                 "update-grub, then reboot",
-                true,
             );
         }
     }

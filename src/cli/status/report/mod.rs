@@ -1,8 +1,8 @@
 //! The fields of `ordain status`, from a server's stats file or its reply. `view` computes the derived ones.
 //!
 //! **Why a struct.** The fields are a promise to scripts; here each is declared, in the order they are printed.
-//! **Invariants**: a field whose part does not exist is null, never an invented number; so is one that the file does not
-//! have (it may be of another version of this program).
+//! **Invariants**: a field whose part does not exist is null, never an invented number; so is one that the file does
+//! not have (it may be of another version of this program).
 //! **Not here**: reading files ([`crate::stats::read`]).
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -145,7 +145,8 @@ pub struct Report {
     pub corrected: Option<u64>,
     /// How often the final order differed from the order used for provisional answers.
     pub misorders: Option<u64>,
-    /// Settings that can be changed on one server after the other: in force here, and offered by this server. Times in ns.
+    /// Settings that can be changed on one server after the other: in force here, and offered by this server. Times in
+    /// ns.
     pub settings: BTreeMap<String, Setting>,
     /// Whether it may be stopped without holding up the others; null of a dead server.
     pub safe_to_stop: Option<bool>,
@@ -285,7 +286,8 @@ pub struct Peer {
     pub loss: Option<f64>,
     /// Time from when it was last heard until the metrics were written, in ms.
     pub heard: Option<f64>,
-    /// It is heard, and has not heard this server for a second; none: it is not heard itself, or has not said yet whom it hears.
+    /// It is heard, and has not heard this server for a second; none: it is not heard itself, or has not said yet whom
+    /// it hears.
     pub one_way_fault: Option<bool>,
     /// The largest datagram that arrives there, in bytes.
     pub path_bytes: Option<u64>,

@@ -1,8 +1,8 @@
 //! Decides whether a cluster orders and whether it could lose a server; if not, says why and what to do. The result is
 //! one line and an exit status for a monitor.
 //!
-//! **Why from all servers.** One server cannot know why another one is silent, and a server that was just killed still looks
-//! healthy in the others' metrics for a moment.
+//! **Why from all servers.** One server cannot know why another one is silent, and a server that was just killed still
+//! looks healthy in the others' metrics for a moment.
 //! **Invariants**: "orders" needs a live member that is in touch, both ways, with a majority. "Does not order" needs
 //! evidence about a majority. Nothing is to be stopped, restarted or given up without evidence.
 //! **Files**: why a server is not live (`absence`), what is wrong in a cluster that orders (`trouble`), and why one
