@@ -10,6 +10,7 @@ use std::fs::File;
 use std::hash::{BuildHasher as _, Hash};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread;
 
 use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
@@ -117,7 +118,7 @@ pub(super) enum End {
 pub(super) struct Lines<'a> {
     traces: &'a [Trace],
     /// The text of each trace.
-    sources: Vec<Source<'a>>,
+    sources: Vec<Arc<Source<'a>>>,
     pub(super) entries: Vec<Entry>,
     ids: Vec<NodeId>,
     seqs: Vec<ParticipantSeq>,
@@ -159,7 +160,9 @@ impl<'a> Lines<'a> {
             lines.starts.push(start);
             lines.shifts.push((start, 0));
             let mut last_session = None;
-            let source = trace.source();
+            // Stored first, because `visit` may quote a line of this trace.
+            let source = Arc::new(trace.source());
+            lines.sources.push(Arc::clone(&source));
             let is_cut = source.each_line(trace.path(), false, &mut |position, line| {
                 let session = match last_session {
                     Some((id, session)) if id == line.session => session,
@@ -182,7 +185,6 @@ impl<'a> Lines<'a> {
                 visit(&lines, at, line);
                 Ok(true)
             })?;
-            lines.sources.push(source);
             if is_cut {
                 lines.cut.push(trace.name.clone());
             }
