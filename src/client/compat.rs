@@ -6,15 +6,7 @@ pub mod machine {
     pub use crate::client::sans_io::{ServerView as PeerView, *};
 }
 #[cfg(feature = "server")]
-pub use crate::workload::load;
-#[cfg(feature = "server")]
-pub use crate::workload::load::interval_log;
-#[cfg(feature = "server")]
-pub use crate::workload::longest_gap as stall;
-#[cfg(feature = "server")]
-pub use crate::workload::output_file as output;
-#[cfg(feature = "server")]
-pub use crate::workload::verify;
+pub use crate::workload::{load, load::interval_log, longest_gap as stall, output_file as output, verify};
 
 /// The released name of a load's report.
 #[cfg(feature = "server")]

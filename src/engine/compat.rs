@@ -12,23 +12,14 @@ pub mod names {
 mod server {
     pub use crate::engine::{huge_pages as pages, sleep_state as doze, vm_generation as generation};
 
-    pub mod cores {
-        pub use crate::engine::worker::{
+    crate::types::macros::released_modules! {
+        cores = engine::worker {
             Worker as Core, WorkerConfig as CoreConfig, WorkerError as CoreError, WorkerReport as CoreReport,
-            WorkerStats as CoreStats, *,
-        };
-    }
-
-    pub mod place {
-        pub use crate::engine::affinity::{Placement as Placed, *};
-    }
-
-    pub mod stamped {
-        pub use crate::engine::tx_timestamps::{TxTimestampSocket as Stamped, *};
-    }
-
-    pub mod wake {
-        pub use crate::engine::waker::{Sleeper as Bell, *};
+            WorkerStats as CoreStats, *
+        }
+        place = engine::affinity { Placement as Placed, * }
+        stamped = engine::tx_timestamps { TxTimestampSocket as Stamped, * }
+        wake = engine::waker { Sleeper as Bell, * }
     }
 
     #[doc(hidden)]

@@ -235,7 +235,6 @@ pub struct Worker<B> {
 
 struct RoleSlot {
     role: Box<dyn Role>,
-    wake: LocalTime,
     finished: bool,
 }
 
@@ -278,7 +277,7 @@ impl<B: Backend> Worker<B> {
             assert_eq!(*owner, usize::MAX, "{socket} has two owners, the second is {}", role.name());
             *owner = self.roles.len();
         }
-        self.roles.push(RoleSlot { role, wake: LocalTime::NEVER, finished: false });
+        self.roles.push(RoleSlot { role, finished: false });
         self
     }
 
@@ -351,7 +350,7 @@ impl<B: Backend> Worker<B> {
         let mut round = Round { may_continue: false, work: 0, wake: LocalTime::NEVER, finished: true };
         for slot in self.roles.iter_mut().filter(|slot| !slot.finished) {
             let turn = slot.role.turn(now, more, &mut self.backend);
-            (slot.wake, slot.finished) = (turn.wake, turn.finished);
+            slot.finished = turn.finished;
             round.work += turn.work;
             if turn.finished {
                 // Another role may be waiting for this one to end, and must see that before the worker sleeps.

@@ -69,7 +69,6 @@ impl KeyDigest {
     }
 }
 
-/// The digest of a whole keyring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RingDigest {
     pub(crate) current: KeyDigest,
@@ -82,7 +81,6 @@ impl RingDigest {
         Self { current: KeyDigest::of(&ring.current), second }
     }
 
-    /// The id of the key in `slot`.
     pub(crate) fn second_id(&self, slot: KeySlot) -> Option<KeyId> {
         self.second.filter(|(held, _)| *held == slot).map(|(_, key)| key.id)
     }

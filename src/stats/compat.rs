@@ -4,8 +4,7 @@
 pub use crate::stats::poisson_bounds as rare;
 
 pub mod dial {
-    pub use crate::stats::clock_probe::ClockState as Shown;
-    pub use crate::stats::clock_probe::*;
+    pub use crate::stats::clock_probe::{ClockState as Shown, *};
 }
 
 pub(super) mod old_metrics {

@@ -191,13 +191,11 @@ impl Front {
         if wants > FILE_MAX {
             return Err(FrontError::Damaged("it claims to be longer than any stats file"));
         }
-        if has != wants {
-            let longer = has > wants;
-            return Err(if longer {
-                FrontError::Damaged("it goes on after its end")
-            } else {
-                FrontError::Truncated { has, wants }
-            });
+        if has > wants {
+            return Err(FrontError::Damaged("it goes on after its end"));
+        }
+        if has < wants {
+            return Err(FrontError::Truncated { has, wants });
         }
         let lens = word_at(head, 24).checked_add(word_at(head, 32)).and_then(|sum| sum.checked_add(HEADER_LEN as u64));
         let len = lens.filter(|len| *len <= wants).and_then(|len| usize::try_from(len).ok());

@@ -72,7 +72,7 @@ impl Slot {
     /// Writes the whole slot. Only the single writer may call this.
     fn write(&self, noted: &Noted) {
         let key = &noted.key.as_bytes()[..noted.key.len().min(TEXT_MAX / 2)];
-        let text = cut(&noted.text, TEXT_MAX - key.len());
+        let text = &noted.text[..noted.text.floor_char_boundary(TEXT_MAX - key.len())];
         // Relaxed: only this writer stores it. It is odd in a file that was copied during a write.
         let version = self.version.load(Ordering::Relaxed) & !1;
         // Relaxed, and the fence after it: no word below is seen before the odd version; partner: the fence in `read`.
@@ -128,12 +128,6 @@ fn noted(count: u64, first_ns: u64, last_ns: u64, lens: u64, text: &[u8]) -> Not
     let words =
         |range: core::ops::Range<usize>| String::from_utf8_lossy(text.get(range).unwrap_or_default()).into_owned();
     Noted { key: words(0..key_len), text: words(key_len..end), count, first_ns, last_ns }
-}
-
-/// Truncates a text to at most `most` bytes, at a character boundary.
-fn cut(text: &str, most: usize) -> &str {
-    let end = (0..=most.min(text.len())).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
-    &text[..end]
 }
 
 /// The table of errors: written by the thread that logs.

@@ -8,7 +8,6 @@
 //! exact.
 //! **Left out**: rates and percentiles of the last second, which Prometheus computes itself; names and times that are
 //! not measurements. **Not here**: HTTP (`server::supervisor::prometheus`).
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use serde_json::Value;
@@ -110,15 +109,12 @@ pub(crate) fn page_at(read: &Snapshot, now_ns: u64) -> String {
         }
     }
     // Skip families without a series, whose values are unknown.
-    page.families.iter().filter(|family| !family.series.is_empty()).fold(
-        String::new(),
-        |mut text, Family { name, kind, help, series }| {
-            let help = help.replace('\\', "\\\\").replace('\n', " ");
-            let written = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{series}");
-            debug_assert!(written.is_ok(), "text takes text");
-            text
-        },
-    )
+    let known = page.families.iter().filter(|family| !family.series.is_empty());
+    let text = |Family { name, kind, help, series }: &Family| {
+        let help = help.replace('\\', "\\\\").replace('\n', " ");
+        format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{series}")
+    };
+    known.map(text).collect()
 }
 
 fn is_left_out(block: &ReadBlock, entry: &MetricEntry) -> bool {
@@ -137,28 +133,20 @@ fn help(entry: &MetricEntry, lead: &mut String) -> String {
     }
 }
 
-/// A unit's base unit in Prometheus, and the divisor that converts to it.
-fn base_unit(unit: &str) -> Option<(&'static str, f64)> {
-    match unit {
-        "ns" => Some(("seconds", 1e9)),
-        "bytes" => Some(("bytes", 1.0)),
-        "ppb" => Some(("ratio", 1e9)),
-        _ => None,
-    }
-}
-
 fn metric_of(block: &ReadBlock, metric: &Read, help: String, page: &mut Page) {
     let entry = &metric.entry;
     let name = SPELT_OUT.iter().find(|(short, _)| *short == entry.name).map_or(entry.name.as_str(), |(_, long)| long);
     let (name, unit) = name.strip_suffix("_ppm").map_or((name, entry.unit.as_str()), |bare| (bare, "ppm"));
-    let (unit, per) = if unit == "ppm" {
-        (Some("ratio"), 1e6)
-    } else {
-        base_unit(unit).map_or((None, 1.0), |(unit, per)| (Some(unit), per))
+    // The base unit in Prometheus, and the divisor that converts to it.
+    let (unit, per) = match unit {
+        "ns" => ("_seconds", 1e9),
+        "bytes" => ("_bytes", 1.0),
+        "ppb" => ("_ratio", 1e9),
+        "ppm" => ("_ratio", 1e6),
+        _ => ("", 1.0),
     };
     let bare = name.strip_suffix(entry.unit.as_str()).map_or(name, |bare| bare.trim_end_matches('_'));
     let part = if matches!(block.name.as_str(), "core" | "io") { format!("{}_", block.name) } else { String::new() };
-    let unit = unit.map_or_else(String::new, |unit| format!("_{unit}"));
     let grows = entry.kind == Kind::Counter || GROWING.contains(&entry.name.as_str());
     let (kind, total) = match entry.kind {
         Kind::Histogram => ("histogram", ""),
@@ -174,10 +162,8 @@ fn metric_of(block: &ReadBlock, metric: &Read, help: String, page: &mut Page) {
     let family = page.family(&name, kind, help);
     let server = page.server.clone();
     for at in 0..entry.elements.len().max(1) {
-        let element = entry
-            .elements
-            .get(at)
-            .map_or_else(String::new, |element| format!(",{}=\"{element}\"", element_label(entry)));
+        let label = |element| format!(",{}=\"{element}\"", element_label(entry));
+        let element = entry.elements.get(at).map_or_else(String::new, label);
         let labels = format!("server=\"{server}\"{which}{element}");
         let series = &mut page.families[family].series;
         if let Some(times) = metric.distribution(at) {
@@ -195,7 +181,6 @@ fn metric_of(block: &ReadBlock, metric: &Read, help: String, page: &mut Page) {
     }
 }
 
-/// The name of the label that distinguishes a metric's elements.
 fn element_label(entry: &MetricEntry) -> &'static str {
     let is_number = entry.elements.iter().all(|element| element.parse::<u8>().is_ok());
     match entry.name.as_str() {
@@ -267,21 +252,13 @@ fn derived(read: &Snapshot, page: &mut Page) {
         &format!(",version=\"{}\",instance=\"{instance}\",order_instance=\"{instance}\"", word("version")),
         1.0,
     );
-    page.gauge(
-        "ordain_start_time_seconds",
-        "When the server started, in seconds since 1970.",
-        "",
-        real(read.started_ns) / 1e9,
-    );
+    let help = "When the server started, in seconds since 1970.";
+    page.gauge("ordain_start_time_seconds", help, "", real(read.started_ns) / 1e9);
     let state = order("state");
     for known in State::ALL {
         let is_it = f64::from(u8::from(state == Some(known.number())));
-        page.gauge(
-            "ordain_state",
-            "1 for the server's current state, 0 for the other states.",
-            &format!(",state=\"{}\"", known.name()),
-            is_it,
-        );
+        let help = "1 for the server's current state, 0 for the other states.";
+        page.gauge("ordain_state", help, &format!(",state=\"{}\"", known.name()), is_it);
     }
     if let Some(why) = order("clock_distrust") {
         page.gauge("ordain_clock_trusted", "1 while cluster time is trusted here.", "", f64::from(u8::from(why == 0)));
@@ -320,7 +297,7 @@ fn in_touch(read: &Snapshot, now_ns: u64, page: &mut Page) {
         let since = read.block("order")?.metric(name)?.value(at).filter(|since| *since > 0)?;
         Some(real(now_ns.saturating_sub(since)) / 1e9)
     };
-    let mut touched = BTreeSet::new();
+    let mut together = 1;
     for peer in (1..=servers).filter(|peer| Some(*peer) != me) {
         let label = format!(",peer=\"{peer}\"");
         let (heard, hears) = (age("heard_ns", peer), age("hears_ns", peer));
@@ -328,37 +305,24 @@ fn in_touch(read: &Snapshot, now_ns: u64, page: &mut Page) {
             page.gauge("ordain_peer_silence_seconds", "How long ago this peer was heard.", &label, heard);
         }
         if let Some(hears) = hears {
-            page.gauge(
-                "ordain_peer_deafness_seconds",
-                "How long ago this peer showed that it hears this server.",
-                &label,
-                hears,
-            );
+            let help = "How long ago this peer showed that it hears this server.";
+            page.gauge("ordain_peer_deafness_seconds", help, &label, hears);
         }
-        if heard.is_some_and(|s| s < IN_TOUCH_S) && hears.is_some_and(|s| s < IN_TOUCH_S) {
-            touched.insert(peer);
-        }
+        together += usize::from(heard.is_some_and(|s| s < IN_TOUCH_S) && hears.is_some_and(|s| s < IN_TOUCH_S));
     }
-    let together = u64::try_from(touched.len() + 1).unwrap_or(0);
     page.gauge("ordain_servers", "How many servers the cluster has.", "", real(servers));
-    page.gauge(
-        "ordain_servers_in_touch",
-        "How many servers are in touch with this one, both ways, itself included.",
-        "",
-        real(together),
-    );
+    let help = "How many servers are in touch with this one, both ways, itself included.";
+    page.gauge("ordain_servers_in_touch", help, "", real(together as u64));
     let is_member = [State::Member, State::Fenced].iter().any(|known| state == Some(known.number()));
-    let orders = is_member && touched.len() + 1 >= majority_of(usize::try_from(servers).unwrap_or(usize::MAX));
-    page.gauge(
-        "ordain_orders",
-        "1 while this server is a member and in touch with a majority, so that it takes requests.",
-        "",
-        f64::from(u8::from(orders)),
-    );
+    let orders = is_member && together >= majority_of(usize::try_from(servers).unwrap_or(usize::MAX));
+    let help = "1 while this server is a member and in touch with a majority, so that it takes requests.";
+    page.gauge("ordain_orders", help, "", f64::from(u8::from(orders)));
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::stats::file::Builder;
     use crate::stats::metrics::{Ingress, Io, Order, Supervisor};

@@ -12,6 +12,7 @@
 use super::cells::{Cell, Counter, Gauge, Histogram, Kind, Scalar};
 use crate::protocol::replica::counters::{CAUSES, Counters, REFUSALS, with_counters};
 use crate::types::SERVERS_MAX;
+use crate::types::macros::enum_with_text;
 use crate::wire::DropReason;
 use crate::wire::snapshot::LIMITS;
 
@@ -100,29 +101,30 @@ const DROPS: [&str; DropReason::COUNT] = {
     names
 };
 
-/// A server's state, as far as it knows: the gauge `state`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[repr(u64)]
-pub enum State {
-    /// No instance has formed yet: it waits for the other servers.
-    #[default]
-    NoQuorum = 0,
-    /// It orders.
-    Member = 1,
-    /// It finishes what it holds and admits nothing.
-    Draining = 2,
-    /// The server was restarted and is catching up with a running instance of which it is not a member yet.
-    Learner = 3,
-    /// The state of its instance is lost, or another instance is running. An operator must decide.
-    Lost = 4,
-    /// A member during an epoch change: it acknowledges nothing until the next configuration is installed.
-    Fenced = 5,
+enum_with_text! {
+    /// A server's state, as far as it knows: the gauge `state`.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    #[repr(u64)]
+    pub enum State {
+        /// No instance has formed yet: it waits for the other servers.
+        #[default]
+        NoQuorum = 0 => "no_quorum",
+        /// It orders.
+        Member = 1 => "member",
+        /// It finishes what it holds and admits nothing.
+        Draining = 2 => "draining",
+        /// The server was restarted and is catching up with a running instance of which it is not a member yet.
+        Learner = 3 => "learner",
+        /// The state of its instance is lost, or another instance is running. An operator must decide.
+        Lost = 4 => "lost",
+        /// A member during an epoch change: it acknowledges nothing until the next configuration is installed.
+        Fenced = 5 => "fenced",
+    }
+    /// The word in `ordain status`.
+    pub const fn name;
 }
 
 impl State {
-    /// All of them, by number.
-    pub const ALL: [Self; 6] = [Self::NoQuorum, Self::Member, Self::Draining, Self::Learner, Self::Lost, Self::Fenced];
-
     /// The number in the file.
     #[must_use]
     pub const fn number(self) -> u64 {
@@ -134,51 +136,29 @@ impl State {
     pub const fn takes_part(state: u64) -> bool {
         state == Self::Member.number() || state == Self::Fenced.number() || state == Self::Draining.number()
     }
-
-    /// The word in `ordain status`.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::NoQuorum => "no_quorum",
-            Self::Member => "member",
-            Self::Draining => "draining",
-            Self::Learner => "learner",
-            Self::Lost => "lost",
-            Self::Fenced => "fenced",
-        }
-    }
 }
 
-/// How a server ended: the gauge `ended`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u64)]
-pub enum Ended {
-    /// All it held was finished.
-    Drained = 1,
-    /// It was forced to stop, and left requests unanswered.
-    Cut = 2,
-    /// A worker thread ended unexpectedly.
-    Died = 3,
+enum_with_text! {
+    /// How a server ended: the gauge `ended`.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    #[repr(u64)]
+    pub enum Ended {
+        /// All it held was finished.
+        Drained = 1 => "drained",
+        /// It was forced to stop, and left requests unanswered.
+        Cut = 2 => "cut",
+        /// A worker thread ended unexpectedly.
+        Died = 3 => "died",
+    }
+    /// The word in `ordain status`.
+    pub const fn name;
 }
 
 impl Ended {
-    /// All of them.
-    pub const ALL: [Self; 3] = [Self::Drained, Self::Cut, Self::Died];
-
     /// The number in the file, where 0 means that no end was recorded.
     #[must_use]
     pub const fn number(self) -> u64 {
         self as u64
-    }
-
-    /// The word in `ordain status`.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Drained => "drained",
-            Self::Cut => "cut",
-            Self::Died => "died",
-        }
     }
 }
 

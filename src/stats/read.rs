@@ -362,17 +362,7 @@ enum Unread {
     Front(FrontError),
 }
 
-impl From<io::Error> for Unread {
-    fn from(cause: io::Error) -> Self {
-        Self::Io(cause)
-    }
-}
-
-impl From<FrontError> for Unread {
-    fn from(what: FrontError) -> Self {
-        Self::Front(what)
-    }
-}
+error_from!(Unread: Io(io::Error), Front(FrontError));
 
 /// The front does not change once the file has its name.
 fn read_front(file: &File, has: u64) -> Result<Front, Unread> {

@@ -14,10 +14,8 @@ use std::sync::OnceLock;
 
 use nix::unistd::{SysconfVar, sysconf};
 
-/// Mappings watched at a time.
 const WATCHED_MAX: usize = 64;
 
-/// A watched range of addresses.
 struct Range {
     taken: AtomicBool,
     start: AtomicUsize,
@@ -42,7 +40,6 @@ static BEFORE: OnceLock<libc::sigaction> = OnceLock::new();
 pub(super) struct Watch(Option<usize>);
 
 impl Watch {
-    /// Watches `len` bytes from `start` on.
     pub(super) fn new(start: NonNull<u8>, len: usize) -> Self {
         install();
         let free = RANGES.iter().position(|range| {

@@ -28,7 +28,6 @@ pub(crate) struct Limit {
     setting: &'static str,
 }
 
-/// All such limits.
 pub(crate) const LIMITS: [Limit; 4] = [
     Limit { name: "participant_ids", what: "participant ids", setting: "ledger.participants" },
     Limit {
@@ -47,7 +46,6 @@ impl Limit {
         used.zip(limit.filter(|limit| *limit > 0))
     }
 
-    /// The warning, if the limit is near.
     pub(crate) fn warning(&self, (used, limit): (u64, u64)) -> Option<String> {
         let is_near = used.saturating_mul(100) >= limit.saturating_mul(NEAR_PERCENT);
         is_near.then(|| format!("{used} of {limit} {} are in use: raise {}", self.what, self.setting))

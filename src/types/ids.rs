@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-use super::numbers::number;
+use super::numbers::numbers;
 use super::{Epoch, SERVERS_MAX, Timestamp};
 
 /// Identifies a server of a cluster. Its [id](ServerId::id) is 1 to n, as in `ordain.toml` and in `Display`; its
@@ -39,17 +39,17 @@ impl fmt::Display for ServerId {
     }
 }
 
-number!(
+numbers! {
     /// Identifies one run of a server process: a random non-zero number. In a configuration, zero means that the server
     /// is absent.
-    Incarnation(u64), "{:016x}"
-);
-
-number!(
+    Incarnation(u64), "{:016x}";
     /// Identifies one lifetime of the order: a random number that is chosen when the cluster bootstraps. In a new
     /// instance, numbering restarts at 1.
-    Instance(u64), "{:016x}"
-);
+    Instance(u64), "{:016x}";
+    /// Identifies a client: a 64-bit hash of the name in its key. Servers authenticate clients, and share their
+    /// capacity, by principal.
+    Principal(u64), "{:016x}";
+}
 
 impl Instance {
     /// No instance: the cluster has not bootstrapped, or the client does not know its instance yet.
@@ -70,12 +70,6 @@ impl fmt::Display for StreamId {
         write!(f, "({},{})", self.server, self.opened)
     }
 }
-
-number!(
-    /// Identifies a client: a 64-bit hash of the name in its key. Servers authenticate clients, and share their
-    /// capacity, by principal.
-    Principal(u64), "{:016x}"
-);
 
 /// Identifies a client's session by its creation time (the cluster time of the contacted server) and a random part. It
 /// takes 16 bytes on the wire: both fields little-endian, creation time first.

@@ -3,6 +3,7 @@
 //! | file | holds |
 //! |---|---|
 //! | `ids`, `numbers` | ids; times and counters |
+//! | `macros` | enums with a text for each variant; released module paths |
 //! | `participants` | a transaction's list of participants |
 //! | `refusal` | why a server refuses a request |
 //! | `server_set` | sets of servers, and the size of a majority |
@@ -11,6 +12,7 @@
 //! **Budget**: 275 instructions an entry for numbers, ids and lists of participants (`bench/budget.rs`).
 
 mod ids;
+pub(crate) mod macros;
 mod mutation;
 mod numbers;
 mod participants;

@@ -2,8 +2,8 @@
 
 use core::fmt;
 
-macro_rules! number {
-    ($(#[$doc:meta])* $name:ident($inner:ty), $format:literal) => {
+macro_rules! numbers {
+    ($($(#[$doc:meta])* $name:ident($inner:ty), $format:literal;)+) => {$(
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $name($inner);
@@ -26,52 +26,34 @@ macro_rules! number {
                 write!(f, $format, self.0)
             }
         }
-    };
+    )+};
 }
-pub(super) use number;
+pub(super) use numbers;
 
-number!(
+numbers! {
     /// A point in cluster time, in nanoseconds. Cluster time is the clock that the servers synchronise among
     /// themselves; timestamps never fall along the order.
-    Timestamp(u64), "{} ns"
-);
-number!(
+    Timestamp(u64), "{} ns";
     /// Nanoseconds of this host's monotonic clock; never compared with another host's, nor with a [`Timestamp`].
-    LocalTime(u64), "{} ns (local)"
-);
-number!(
+    LocalTime(u64), "{} ns (local)";
     /// Nanoseconds of a server's own oscillator, from an arbitrary origin. Only the clock module compares readings of
     /// different servers, to measure their offset.
-    Reading(u64), "{} ns (oscillator)"
-);
-number!(
+    Reading(u64), "{} ns (oscillator)";
     /// A duration in nanoseconds, such as `Span::millis(250)`.
-    Span(u64), "{} ns"
-);
-number!(
+    Span(u64), "{} ns";
     /// A transaction's position in the total order. Order numbers are consecutive from 1; zero means none.
-    OrderNo(u64), "{}"
-);
-number!(
+    OrderNo(u64), "{}";
     /// A transaction's position in one participant's sequence. These numbers are consecutive from 1; zero means none.
-    ParticipantSeq(u64), "{}"
-);
-number!(
+    ParticipantSeq(u64), "{}";
     /// Number of a frame in its stream, dense from 1. As a length: how many frames are held without a gap.
-    FrameNo(u64), "{}"
-);
-number!(
+    FrameNo(u64), "{}";
     /// Number of a configuration.
-    Epoch(u32), "{}"
-);
-number!(
+    Epoch(u32), "{}";
     /// A request's number in its session, from 1.
-    RequestNo(u64), "{}"
-);
-number!(
+    RequestNo(u64), "{}";
     /// A participant's id, which you choose. Ids from [`NodeId::FIRST_TEST`] on are reserved for tests.
-    NodeId(u32), "{}"
-);
+    NodeId(u32), "{}";
+}
 
 impl NodeId {
     /// The ids from this one, 4,200,000,001, up to `u32::MAX` are reserved for tests, such as `ordain load --test-ids`.

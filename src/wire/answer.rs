@@ -216,24 +216,11 @@ impl<'a> AnswerView<'a> {
         if flags & !PROVISIONAL != 0 {
             return Err(r.not_zero("reserved flags"));
         }
-        if order.get() == 0 {
-            return Err(r.range("order", 0_u64, 1, usize::MAX));
-        }
-        if total == 0 || usize::from(total) > PARTICIPANTS_MAX {
-            return Err(r.range("total", total, 1, PARTICIPANTS_MAX));
-        }
-        if first >= total {
-            return Err(r.range("first", first, 0, usize::from(total) - 1));
-        }
-        if count == 0 || count > total - first {
-            return Err(r.range("parts", count, 1, usize::from(total - first)));
-        }
+        r.check_parts(order, [total, first, count])?;
         let parts = r.rest();
         for _ in 0..count {
             let part = PartView::read(&mut r)?;
-            if part.seq.get() == 0 {
-                return Err(r.range("seq", 0_u64, 1, usize::MAX));
-            }
+            r.within("seq", part.seq.get(), 1, usize::MAX)?;
         }
         r.end()?;
         let head = AnswerHead { request, order, ts, instance, provisional: flags & PROVISIONAL != 0 };
@@ -324,9 +311,7 @@ impl<'a> PartView<'a> {
     fn read(r: &mut Reader<'a>) -> Result<Self, WireError> {
         let (id, seq) = (r.field("id")?, r.field("seq")?);
         let depth: u8 = r.field("depth")?;
-        if usize::from(depth) > HISTORY_MAX {
-            return Err(r.range("depth", depth, 0, HISTORY_MAX));
-        }
+        r.within("depth", depth.into(), 0, HISTORY_MAX)?;
         Ok(Self { id, seq, history: History(r.slice(usize::from(depth) * STEP_LEN)?) })
     }
 }

@@ -78,8 +78,8 @@ const MONITOR_BITS: u64 = 0xffff_ffff_0000_0000;
 
 const _: () = assert!(KEY_CACHE_SLOTS.is_power_of_two() && KEY_LEN == blake3::KEY_LEN);
 
-macro_rules! key {
-    ($(#[$doc:meta])* $name:ident) => {
+macro_rules! keys {
+    ($($(#[$doc:meta])* $name:ident,)+) => {$(
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq)]
         pub struct $name([u8; KEY_LEN]);
@@ -102,26 +102,25 @@ macro_rules! key {
                 f.write_str(concat!(stringify!($name), "(..)"))
             }
         }
-    };
+
+        impl sealed::Sealed for $name {
+            fn bytes(&self) -> &[u8; KEY_LEN] {
+                &self.0
+            }
+        }
+    )+};
 }
 
-key!(
+keys! {
     /// The secret of a cluster: every other key is derived from it.
-    ClusterKey
-);
-key!(
+    ClusterKey,
     /// The key that authenticates datagrams between servers.
-    PeerKey
-);
-key!(
+    PeerKey,
     /// The key that authenticates datagrams between one principal and the servers, in both directions.
-    PrincipalKey
-);
-
-key!(
+    PrincipalKey,
     /// The key that authenticates forwarded responses from one Tx host to one participant ([`super::forward`]).
-    ForwardKey
-);
+    ForwardKey,
+}
 
 impl ClusterKey {
     /// The key that everybody knows: `auth = "none"`. MACs are then checksums.
@@ -251,23 +250,7 @@ impl Mac for ForwardKey {}
 mod sealed {
     /// The bytes of a key, for the two functions of this module.
     pub trait Sealed {
-        /// All 32 bytes.
         fn bytes(&self) -> &[u8; super::KEY_LEN];
-    }
-    impl Sealed for super::PeerKey {
-        fn bytes(&self) -> &[u8; super::KEY_LEN] {
-            &self.0
-        }
-    }
-    impl Sealed for super::PrincipalKey {
-        fn bytes(&self) -> &[u8; super::KEY_LEN] {
-            &self.0
-        }
-    }
-    impl Sealed for super::ForwardKey {
-        fn bytes(&self) -> &[u8; super::KEY_LEN] {
-            &self.0
-        }
     }
 }
 

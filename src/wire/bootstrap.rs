@@ -4,7 +4,7 @@
 //!
 //! **Limits**: [`SETTINGS_MAX`] settings.
 
-use super::bytes::{BodyWriter, Few, Field, Fields, Full, HEAD_LEN, Reader, fixed_message};
+use super::bytes::{Few, Fields, HEAD_LEN, Reader, fixed_message};
 use super::{PAYLOAD_MIN, WireError, body_max};
 use crate::types::{Epoch, Incarnation, Instance, SERVERS_MAX};
 
@@ -70,9 +70,7 @@ impl Terms {
 
     fn read(r: &mut Reader<'_>) -> Result<Self, WireError> {
         let [servers, vacant, count, reserved] = r.array()?;
-        if servers == 0 || usize::from(servers) > SERVERS_MAX {
-            return Err(r.range("n", servers, 1, SERVERS_MAX));
-        }
+        r.within("n", servers.into(), 1, SERVERS_MAX)?;
         if reserved != 0 {
             return Err(r.not_zero("reserved"));
         }
@@ -82,47 +80,7 @@ impl Terms {
 
 const _: () = assert!(HEAD_LEN + 24 + Terms::LEN_MAX <= body_max(PAYLOAD_MIN));
 
-macro_rules! with_terms {
-    ($(#[$doc:meta])* $name:ident = $kind:literal, $fixed:literal {
-        $($(#[$field_doc:meta])* $field:ident: $ty:ty),* $(,)?
-    }) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub struct $name {
-            $($(#[$field_doc])* pub $field: $ty,)*
-            /// What the sender has configured.
-            pub terms: Terms,
-        }
-
-        impl $name {
-            /// Message type.
-            pub const KIND: u8 = $kind;
-
-            /// Appends it to a body.
-            ///
-            /// # Errors
-            /// [`Full`] if it does not fit; nothing is written then.
-            pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
-                let mut f = body.message($kind, 0, $fixed + self.terms.len())?;
-                $(f.field(self.$field);)*
-                self.terms.write(&mut f);
-                f.done();
-                Ok(())
-            }
-
-            pub(super) fn read(payload: &[u8]) -> Result<Self, WireError> {
-                let mut r = Reader::new($kind, payload);
-                let message = Self { $($field: r.field(stringify!($field))?,)* terms: Terms::read(&mut r)? };
-                r.end()?;
-                Ok(message)
-            }
-        }
-
-        const _: () = assert!($fixed == 0 $(+ <$ty as Field>::LEN)*);
-    };
-}
-
-with_terms! {
+fixed_message! {
     /// HELLO: the lowest server that is not vacant asks the others to vote for its incarnation.
     ///
     /// ```text
@@ -134,10 +92,10 @@ with_terms! {
     Hello = 9, 8 {
         /// The sender's incarnation.
         inc: Incarnation,
-    }
+    } then terms: Terms
 }
 
-with_terms! {
+fixed_message! {
     /// PLEDGE: the sender's incarnation votes for the incarnation `to`, and for no other.
     ///
     /// ```text
@@ -152,10 +110,10 @@ with_terms! {
         inc: Incarnation,
         /// The incarnation that it votes for.
         to: Incarnation,
-    }
+    } then terms: Terms
 }
 
-with_terms! {
+fixed_message! {
     /// JOIN: a learner asks to be promoted to a member.
     ///
     /// ```text
@@ -172,10 +130,10 @@ with_terms! {
         nonce: u64,
         /// Entries delivered.
         pos: u64,
-    }
+    } then terms: Terms
 }
 
-with_terms! {
+fixed_message! {
     /// OFFER: a member's settings, sent to another member that supports this message ([`super::features`]).
     ///
     /// ```text
@@ -189,7 +147,7 @@ with_terms! {
         inc: Incarnation,
         /// 1: the receiver should reply with its own OFFER.
         wanted: u8,
-    }
+    } then terms: Terms
 }
 
 fixed_message! {

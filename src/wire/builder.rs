@@ -39,16 +39,8 @@ impl FrameBuilder {
         assert!(capacity >= FRAME_HEAD_LEN + ENTRY_LEN_MAX, "frames of {capacity} bytes cannot hold every entry");
         let zero = Timestamp::new(0);
         let buf = vec![0; capacity].into_boxed_slice();
-        Self {
-            buf,
-            limit: capacity,
-            stream: StreamId::default(),
-            s: FrameNo::default(),
-            len: 0,
-            count: 0,
-            base: zero,
-            last: zero,
-        }
+        let (stream, s) = Default::default();
+        Self { buf, limit: capacity, stream, s, len: 0, count: 0, base: zero, last: zero }
     }
 
     /// The largest size that a frame can ever have. Callers reserve this much whatever the current limit is, because

@@ -25,8 +25,8 @@ use core::fmt;
 
 use super::WireError;
 use crate::types::{
-    Epoch, FrameNo, Incarnation, Instance, NodeId, OrderNo, ParticipantSeq, Principal, Reading, RequestNo, ServerId,
-    SessionId, StreamId, Timestamp, TxId,
+    Epoch, FrameNo, Incarnation, Instance, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Principal, Reading,
+    RequestNo, ServerId, SessionId, StreamId, Timestamp, TxId,
 };
 
 /// Bytes of a message head.
@@ -136,7 +136,6 @@ impl<'a> Reader<'a> {
     fn short(&self, wanted: usize) -> WireError {
         WireError::Short { kind: self.kind, need: self.len - self.left.len() + wanted, got: self.len }
     }
-    /// The next `N` bytes.
     #[inline]
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], WireError> {
         self.chunk().copied()
@@ -164,6 +163,16 @@ impl<'a> Reader<'a> {
     pub(super) fn zeros<const N: usize>(&mut self) -> Result<(), WireError> {
         if self.array::<N>()? == [0; N] { Ok(()) } else { Err(self.not_zero("reserved")) }
     }
+    pub(super) fn fields<T: Field + Default, const N: usize>(
+        &mut self,
+        name: &'static str,
+    ) -> Result<[T; N], WireError> {
+        let mut all = [T::default(); N];
+        for item in &mut all {
+            *item = self.field(name)?;
+        }
+        Ok(all)
+    }
     /// `count` fields, at most `N`.
     pub(super) fn few<T: Field + Default, const N: usize>(
         &mut self,
@@ -177,7 +186,6 @@ impl<'a> Reader<'a> {
         }
         Ok(list)
     }
-    /// What is left.
     pub(super) const fn rest(&self) -> &'a [u8] {
         self.left
     }
@@ -203,13 +211,26 @@ impl<'a> Reader<'a> {
         }
         Err(WireError::Long { kind: self.kind, want: self.len - self.left.len(), got: self.len })
     }
+    /// Checks that a field's value is in `low..=high`.
+    #[inline(always)]
+    pub(super) fn within(&self, field: &'static str, value: u64, low: u64, high: usize) -> Result<(), WireError> {
+        let is_within = value >= low && usize::try_from(value).unwrap_or(usize::MAX) <= high;
+        if is_within { Ok(()) } else { Err(self.range(field, value, low, high)) }
+    }
+    /// Checks the head of an answer or a record that carries `count` of its `total` parts, from part `first` on.
+    #[inline(always)]
+    pub(super) fn check_parts(&self, order: OrderNo, [total, first, count]: [u8; 3]) -> Result<(), WireError> {
+        self.within("order", order.get(), 1, usize::MAX)?;
+        self.within("total", total.into(), 1, PARTICIPANTS_MAX)?;
+        self.within("first", first.into(), 0, usize::from(total) - 1)?;
+        self.within("parts", count.into(), 1, usize::from(total - first))
+    }
     /// The error of a field outside its range.
     #[inline]
     pub(super) fn range(&self, field: &'static str, value: impl Into<u64>, low: u64, high: usize) -> WireError {
         let high = u64::try_from(high).unwrap_or(u64::MAX);
         WireError::Range { kind: self.kind, field, value: value.into(), low, high }
     }
-    /// The error of a field that must be zero.
     pub(super) const fn not_zero(&self, field: &'static str) -> WireError {
         WireError::NotZero { kind: self.kind, field }
     }
@@ -222,11 +243,9 @@ pub(super) struct Fields<'b> {
 }
 
 impl<'b> Fields<'b> {
-    /// Over exactly `bytes`.
     pub(super) const fn new(bytes: &'b mut [u8]) -> Self {
         Self { left: bytes }
     }
-    /// Appends bytes.
     #[inline]
     pub(super) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         let (head, rest) = core::mem::take(&mut self.left).split_at_mut(bytes.len());
@@ -234,13 +253,15 @@ impl<'b> Fields<'b> {
         self.left = rest;
         self
     }
-    /// Appends a field.
     #[inline]
     pub(super) fn field<T: Field>(&mut self, value: T) -> &mut Self {
         value.write(self);
         self
     }
-    /// Appends a list of fields.
+    pub(super) fn zeros(&mut self, count: usize) -> &mut Self {
+        self.left.split_off_mut(..count).expect("the bytes were reserved").fill(0);
+        self
+    }
     pub(super) fn all<T: Field>(&mut self, values: &[T]) -> &mut Self {
         for value in values {
             value.write(self);
@@ -339,6 +360,13 @@ pub(super) struct Raw<'a> {
     pub(super) payload: &'a [u8],
 }
 
+impl Raw<'_> {
+    /// Checks that `aux` is zero.
+    pub(super) const fn without_aux(self) -> Result<Self, WireError> {
+        if self.aux == 0 { Ok(self) } else { Err(WireError::Aux { kind: self.kind, aux: self.aux }) }
+    }
+}
+
 /// Splits a body into messages.
 #[derive(Clone, Debug)]
 pub(super) struct RawMessages<'a> {
@@ -378,7 +406,6 @@ pub(super) trait Field: Copy {
     const LEN: usize;
     /// Reads it; `name` is for errors.
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError>;
-    /// Writes it.
     fn write(self, f: &mut Fields<'_>);
 }
 
@@ -480,21 +507,22 @@ impl Field for TxId {
 }
 
 /// Declares a message whose payload is its fields in the order written, without padding. It gets `KIND`, `LEN`, `put`
-/// and `read`.
+/// and `read`. A last field of variable length may follow after `then`; its type needs `len`, `write` and `read`.
 macro_rules! fixed_message {
     ($(#[$doc:meta])* $name:ident = $kind:literal, $len:literal {
         $($(#[$field_doc:meta])* $field:ident: $ty:ty),* $(,)?
-    }) => {
+    } $(then $tail:ident: $tail_ty:ty)?) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub struct $name {
             $($(#[$field_doc])* pub $field: $ty,)*
+            $(#[doc = concat!("The sender's ", stringify!($tail), ".")] pub $tail: $tail_ty,)?
         }
 
         impl $name {
             /// Message type.
             pub const KIND: u8 = $kind;
-            /// Bytes of the payload.
+            /// Bytes of the payload's fixed fields.
             pub const LEN: usize = $len;
 
             /// Appends it to a body.
@@ -502,8 +530,9 @@ macro_rules! fixed_message {
             /// # Errors
             /// [`Full`]($crate::wire::Full) if it does not fit; nothing is written then.
             pub fn put(&self, body: &mut $crate::wire::BodyWriter<'_>) -> Result<(), $crate::wire::Full> {
-                let mut fields = body.message($kind, 0, $len)?;
+                let mut fields = body.message($kind, 0, $len $(+ self.$tail.len())?)?;
                 $(fields.field(self.$field);)*
+                $(self.$tail.write(&mut fields);)?
                 fields.done();
                 Ok(())
             }
@@ -511,7 +540,10 @@ macro_rules! fixed_message {
             #[inline]
             pub(super) fn read(payload: &[u8]) -> Result<Self, $crate::wire::WireError> {
                 let mut reader = $crate::wire::bytes::Reader::new($kind, payload);
-                let message = Self { $($field: reader.field(stringify!($field))?,)* };
+                let message = Self {
+                    $($field: reader.field(stringify!($field))?,)*
+                    $($tail: <$tail_ty>::read(&mut reader)?,)?
+                };
                 reader.end()?;
                 Ok(message)
             }

@@ -98,6 +98,7 @@ use super::since::of_session;
 use super::status::{Look, StateView};
 use super::stop::{Stop, StopWord};
 use super::{WireError, body_max};
+use crate::types::macros::enum_with_text;
 use crate::types::{HISTORY_MAX, OrderNo, PARTICIPANTS_MAX, Refusal, RequestNo, SessionId, Timestamp, TxId};
 
 /// Message type of SESSION, in both directions.
@@ -303,43 +304,35 @@ fixed_message! {
     }
 }
 
-/// What is wrong with the content of a REQUEST: the detail of REFUSED `malformed`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Fault {
-    /// No participants.
-    NoParticipants = 1,
-    /// More than 64 participants.
-    TooManyParticipants = 2,
-    /// A participant twice.
-    DuplicateParticipant = 3,
-    /// A history deeper than 16.
-    DepthTooLarge = 4,
-    /// Request number 0.
-    RequestZero = 5,
-    /// The payload is not as long as its fields say.
-    BadLength = 6,
-    /// A flag or reserved byte that this version does not have.
-    BadFlags = 7,
-    /// The datagram's messages cannot be split or parsed; concerns no single request (REFUSED with request 0).
-    Unreadable = 8,
-    /// The principal is a monitor. It also gets this for a query and for STOP, with request 0.
-    Monitor = 10,
+enum_with_text! {
+    /// What is wrong with the content of a REQUEST: the detail of REFUSED `malformed`.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    #[repr(u8)]
+    pub enum Fault {
+        /// No participants.
+        NoParticipants = 1 => "no participants: 1 to 64 are allowed",
+        /// More than 64 participants.
+        TooManyParticipants = 2 => "more than 64 participants",
+        /// A participant twice.
+        DuplicateParticipant = 3 => "a participant twice",
+        /// A history deeper than 16.
+        DepthTooLarge = 4 => "history deeper than 16",
+        /// Request number 0.
+        RequestZero = 5 => "request number 0: they start from 1",
+        /// The payload is not as long as its fields say.
+        BadLength = 6 => "length does not match the participants",
+        /// A flag or reserved byte that this version does not have.
+        BadFlags = 7 => "a flag or reserved byte that this version does not have",
+        /// The datagram's messages cannot be split or parsed; concerns no single request (REFUSED with request 0).
+        Unreadable = 8 => "the messages of the datagram cannot be read",
+        /// The principal is a monitor. It also gets this for a query and for STOP, with request 0.
+        Monitor = 10 => "a monitor's key can only read status; use a key from `ordain keygen --client`",
+    }
+    /// A description for error messages.
+    pub const fn text;
 }
 
 impl Fault {
-    /// All of them, by code.
-    pub const ALL: [Self; 9] = [
-        Self::NoParticipants,
-        Self::TooManyParticipants,
-        Self::DuplicateParticipant,
-        Self::DepthTooLarge,
-        Self::RequestZero,
-        Self::BadLength,
-        Self::BadFlags,
-        Self::Unreadable,
-        Self::Monitor,
-    ];
     /// The code on the wire.
     #[must_use]
     pub const fn code(self) -> u8 {
@@ -349,21 +342,6 @@ impl Fault {
     #[must_use]
     pub fn from_code(code: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|fault| fault.code() == code)
-    }
-    /// A description for error messages.
-    #[must_use]
-    pub const fn text(self) -> &'static str {
-        match self {
-            Self::NoParticipants => "no participants: 1 to 64 are allowed",
-            Self::TooManyParticipants => "more than 64 participants",
-            Self::DuplicateParticipant => "a participant twice",
-            Self::DepthTooLarge => "history deeper than 16",
-            Self::RequestZero => "request number 0: they start from 1",
-            Self::BadLength => "length does not match the participants",
-            Self::BadFlags => "a flag or reserved byte that this version does not have",
-            Self::Unreadable => "the messages of the datagram cannot be read",
-            Self::Monitor => "a monitor's key can only read status; use a key from `ordain keygen --client`",
-        }
     }
 }
 
@@ -532,19 +510,11 @@ enum Step<T> {
     Message(T),
 }
 
-fn read_empty(kind: u8, payload: &[u8]) -> Result<(), WireError> {
-    Reader::new(kind, payload).end()
-}
-
 fn read_session(payload: &[u8]) -> Result<SessionId, WireError> {
     let mut r = Reader::new(SESSION, payload);
     let session = r.field("session")?;
     r.end()?;
     Ok(session)
-}
-
-const fn no_aux(raw: Raw<'_>) -> Result<Raw<'_>, WireError> {
-    if raw.aux == 0 { Ok(raw) } else { Err(WireError::Aux { kind: raw.kind, aux: raw.aux }) }
 }
 
 impl<'a> ToServer<'a> {
@@ -561,16 +531,16 @@ impl<'a> ToServer<'a> {
     }
 
     fn read(raw: Raw<'a>) -> Result<Step<Self>, WireError> {
-        let Raw { kind, payload, .. } = no_aux(raw)?;
+        let Raw { kind, payload, .. } = raw.without_aux()?;
         let message = match kind {
             SESSION => return read_session(payload).map(Step::Switch),
             Open::KIND => Self::Open(Open::read(payload)?),
             RequestView::KIND => RequestView::read(payload).map_or_else(Self::Fault, Self::Request),
             Query::KIND => Self::Query(Query::read(payload)?),
             Follow::KIND => Self::Follow(Follow::read(payload)?),
-            CLOSE => read_empty(kind, payload).map(|()| Self::Close)?,
+            CLOSE => Reader::new(kind, payload).end().map(|()| Self::Close)?,
             Look::KIND => Self::Look(Look::read(payload)?),
-            END => read_empty(kind, payload).map(|()| Self::End)?,
+            END => Reader::new(kind, payload).end().map(|()| Self::End)?,
             Stop::KIND => Self::Stop(Stop::read(payload)?),
             _ => return Err(WireError::Unknown { kind }),
         };
@@ -592,7 +562,7 @@ impl<'a> ToClient<'a> {
     }
 
     fn read(raw: Raw<'a>) -> Result<Step<Self>, WireError> {
-        let Raw { kind, payload, .. } = no_aux(raw)?;
+        let Raw { kind, payload, .. } = raw.without_aux()?;
         let message = match kind {
             SESSION => return read_session(payload).map(Step::Switch),
             OpenedSession::KIND => Self::Opened(OpenedSession::read(payload)?),
@@ -602,7 +572,7 @@ impl<'a> ToClient<'a> {
             Refused::KIND => Self::Refused(Refused::read(payload)?),
             Credit::KIND => Self::Credit(Credit::read(payload)?),
             RECORDS => Self::Records(RecordsView::parse(payload)?),
-            DRAINING => read_empty(kind, payload).map(|()| Self::Draining)?,
+            DRAINING => Reader::new(kind, payload).end().map(|()| Self::Draining)?,
             StopWord::KIND => Self::StopWord(StopWord::read(payload)?),
             StateView::KIND => Self::State(StateView::read(payload)?),
             _ => return Err(WireError::Unknown { kind }),

@@ -15,7 +15,7 @@
 use super::WireError;
 use super::bytes::{BodyWriter, Full, Raw, Reader, fixed_message};
 use super::frame::TS_MAX;
-use crate::types::{Incarnation, Reading, ServerId, Timestamp};
+use crate::types::{Incarnation, Reading, SERVERS_MAX, ServerId, Timestamp};
 
 fixed_message! {
     /// DELAY_REQ: requests a SYNC.
@@ -65,7 +65,6 @@ pub struct Sync {
     pub is_member: bool,
 }
 
-/// No server.
 const NOBODY: u8 = u8::MAX;
 /// No bound.
 const UNTRUSTED: u32 = u32::MAX;
@@ -93,27 +92,17 @@ impl Sync {
         let (asker, asked, received) = (r.field("asker")?, r.field("t1")?, r.field("t2")?);
         let (sent, cluster) = (r.field("t3")?, r.field::<Timestamp>("cluster")?);
         if cluster.get() > TS_MAX {
-            return Err(WireError::Range {
-                kind: Self::KIND,
-                field: "cluster",
-                value: cluster.get(),
-                low: 0,
-                high: TS_MAX,
-            });
+            let value = cluster.get();
+            return Err(WireError::Range { kind: Self::KIND, field: "cluster", value, low: 0, high: TS_MAX });
         }
         let rate_ppb = r.field::<u32>("rate")?.cast_signed();
         let eps_ns = Some(r.field("eps")?).filter(|eps| *eps != UNTRUSTED);
         let reference = match r.field::<u8>("ref")? {
             NOBODY => None,
-            index => match ServerId::from_index(usize::from(index)) {
-                Some(server) => Some(server),
-                None => return Err(r.range("ref", index, 0, crate::types::SERVERS_MAX - 1)),
-            },
+            index => Some(ServerId::from_index(index.into()).ok_or_else(|| r.range("ref", index, 0, SERVERS_MAX - 1))?),
         };
         let flags: u8 = r.field("flags")?;
-        if flags > 1 {
-            return Err(r.range("flags", flags, 0, 1));
-        }
+        r.within("flags", flags.into(), 0, 1)?;
         r.zeros::<2>()?;
         r.end()?;
         Ok(Self { asker, asked, received, sent, cluster, rate_ppb, eps_ns, reference, is_member: flags == 1 })

@@ -125,12 +125,8 @@ impl ConfigBody {
         let epoch: Epoch = r.field("e")?;
         let (n, rows): (u8, u8) = (r.field("servers")?, r.field("rows")?);
         r.zeros::<2>()?;
-        if n == 0 || usize::from(n) > SERVERS_MAX {
-            return Err(r.range("servers", n, 1, SERVERS_MAX));
-        }
-        if rows > 2 * n {
-            return Err(r.range("rows", rows, 0, 2 * usize::from(n)));
-        }
+        r.within("servers", n.into(), 1, SERVERS_MAX)?;
+        r.within("rows", rows.into(), 0, 2 * usize::from(n))?;
         let mut config = Self { epoch, instance: r.field("instance")?, incs: r.few("inc", n)?, rows: Few::new() };
         for _ in 0..rows {
             let row = read_row(r, n, epoch)?;
@@ -196,19 +192,14 @@ impl<'a> ConfigView<'a> {
 
 fn read_row(r: &mut Reader<'_>, n: u8, epoch: Epoch) -> Result<ConfigRow, WireError> {
     let server: ServerId = r.field("row k")?;
-    if server.byte() >= n {
-        return Err(r.range("row k", server.byte(), 0, usize::from(n) - 1));
-    }
+    r.within("row k", server.byte().into(), 0, usize::from(n) - 1)?;
     let state = match r.field::<u8>("row state")? {
         0 => RowState::Open,
         1 => RowState::Closed,
         other => return Err(r.range("row state", other, 0, 1)),
     };
     let opened: Epoch = r.field("row g")?;
-    if opened > epoch {
-        let high = usize::try_from(epoch.get()).unwrap_or(usize::MAX);
-        return Err(r.range("row g", opened.get(), 0, high));
-    }
+    r.within("row g", opened.get().into(), 0, usize::try_from(epoch.get()).unwrap_or(usize::MAX))?;
     let stream = StreamId { server, opened };
     Ok(ConfigRow { stream, state, ts0: r.field("row ts0")?, base: r.field("row base")? })
 }

@@ -267,11 +267,9 @@ fn split(datagram: &[u8], kind: u8) -> Result<Sealed<'_>, DropReason> {
     if datagram.len() < OVERHEAD {
         return Err(DropReason::TooShort);
     }
-    let Some((covered, mac)) = datagram.split_last_chunk::<TAG_LEN>() else { return Err(DropReason::TooShort) };
-    let Some((&[low, high, version, claimed], rest)) = covered.split_first_chunk::<4>() else {
-        return Err(DropReason::TooShort);
-    };
-    let Some((envelope, body)) = rest.split_first_chunk() else { return Err(DropReason::TooShort) };
+    let (covered, mac) = datagram.split_last_chunk::<TAG_LEN>().ok_or(DropReason::TooShort)?;
+    let (&[low, high, version, claimed], rest) = covered.split_first_chunk().ok_or(DropReason::TooShort)?;
+    let (envelope, body) = rest.split_first_chunk().ok_or(DropReason::TooShort)?;
     if u16::from_le_bytes([low, high]) != MAGIC {
         return Err(DropReason::Magic);
     }

@@ -7,6 +7,7 @@
 use super::bytes::{BodyWriter, Few, Field, Fields, Full, HEAD_LEN, Reader, fixed_message};
 use super::config::{CONFIG_LEN_MAX, ConfigView};
 use super::{PAYLOAD_MIN, WireError, body_max};
+use crate::types::macros::enum_with_text;
 use crate::types::{Epoch, FrameNo, ROWS_MAX, Timestamp};
 
 fixed_message! {
@@ -83,34 +84,24 @@ fixed_message! {
     }
 }
 
-/// Why a configuration is proposed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Reason {
-    /// A majority suspects an open stream.
-    Suspected = 1,
-    /// A learner has caught up.
-    Admit = 2,
-    /// A member leaves gracefully.
-    Drain = 3,
-    /// A member wants a stream again.
-    Reopen = 4,
-    /// A slow member steps aside. This is never sent: its PREPARE says [`Self::Drain`].
-    Slow = 5,
-}
-
-impl Reason {
-    /// The reason's name.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Suspected => "suspected",
-            Self::Admit => "admit",
-            Self::Drain => "drain",
-            Self::Reopen => "reopen",
-            Self::Slow => "slow",
-        }
+enum_with_text! {
+    /// Why a configuration is proposed.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    #[repr(u8)]
+    pub enum Reason {
+        /// A majority suspects an open stream.
+        Suspected = 1 => "suspected",
+        /// A learner has caught up.
+        Admit = 2 => "admit",
+        /// A member leaves gracefully.
+        Drain = 3 => "drain",
+        /// A member wants a stream again.
+        Reopen = 4 => "reopen",
+        /// A slow member steps aside. This is never sent: its PREPARE says [`Self::Drain`].
+        Slow = 5 => "slow",
     }
+    /// The reason's name.
+    pub const fn name;
 }
 
 impl Field for Reason {

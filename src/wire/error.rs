@@ -7,6 +7,8 @@
 use core::error::Error;
 use core::fmt;
 
+use crate::types::macros::enum_with_text;
+
 /// Why an authenticated body cannot be parsed. It indicates a bug in the sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WireError {
@@ -149,75 +151,46 @@ impl fmt::Display for WireError {
 
 impl Error for WireError {}
 
-/// Why a datagram was dropped without an answer. [`DropReason::index`] is stable: counters are kept by it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[repr(u8)]
-pub enum DropReason {
-    /// Shorter than envelope and MAC.
-    TooShort = 0,
-    /// Longer than [`super::PAYLOAD_MAX`].
-    TooLong = 1,
-    /// Does not begin with [`super::MAGIC`].
-    Magic = 2,
-    /// Another version (of a peer; a client's version is answered once its MAC is verified).
-    Version = 3,
-    /// Not of the kind that this socket accepts.
-    Kind = 4,
-    /// The sender's index is out of range.
-    Place = 5,
-    /// A server's datagram for another principal than this client's.
-    Principal = 6,
-    /// The MAC does not verify.
-    Tag = 7,
-    /// Valid, but its sender is the receiver itself: a reflection.
-    Own = 8,
-    /// Valid, but of another instance of the cluster.
-    Instance = 9,
-    /// Valid, but its messages cannot be read ([`WireError`]).
-    Malformed = 10,
+enum_with_text! {
+    /// Why a datagram was dropped without an answer. [`DropReason::index`] is stable: counters are kept by it.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    #[repr(u8)]
+    pub enum DropReason {
+        /// Shorter than envelope and MAC.
+        TooShort = 0 => "too_short",
+        /// Longer than [`super::PAYLOAD_MAX`].
+        TooLong = 1 => "too_long",
+        /// Does not begin with [`super::MAGIC`].
+        Magic = 2 => "magic",
+        /// Another version (of a peer; a client's version is answered once its MAC is verified).
+        Version = 3 => "version",
+        /// Not of the kind that this socket accepts.
+        Kind = 4 => "kind",
+        /// The sender's index is out of range.
+        Place = 5 => "place",
+        /// A server's datagram for another principal than this client's.
+        Principal = 6 => "principal",
+        /// The MAC does not verify.
+        Tag = 7 => "tag",
+        /// Valid, but its sender is the receiver itself: a reflection.
+        Own = 8 => "own",
+        /// Valid, but of another instance of the cluster.
+        Instance = 9 => "instance",
+        /// Valid, but its messages cannot be read ([`WireError`]).
+        Malformed = 10 => "malformed",
+    }
+    /// The word in metrics and JSON.
+    pub const fn name;
 }
 
 impl DropReason {
     /// How many there are: the size of a table of counters.
     pub const COUNT: usize = Self::ALL.len();
 
-    /// All of them, by index.
-    pub const ALL: [Self; 11] = [
-        Self::TooShort,
-        Self::TooLong,
-        Self::Magic,
-        Self::Version,
-        Self::Kind,
-        Self::Place,
-        Self::Principal,
-        Self::Tag,
-        Self::Own,
-        Self::Instance,
-        Self::Malformed,
-    ];
-
     /// Its index in a table of counters.
     #[must_use]
     pub const fn index(self) -> usize {
         self as usize
-    }
-
-    /// The word in metrics and JSON.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::TooShort => "too_short",
-            Self::TooLong => "too_long",
-            Self::Magic => "magic",
-            Self::Version => "version",
-            Self::Kind => "kind",
-            Self::Place => "place",
-            Self::Principal => "principal",
-            Self::Tag => "tag",
-            Self::Own => "own",
-            Self::Instance => "instance",
-            Self::Malformed => "malformed",
-        }
     }
 }
 

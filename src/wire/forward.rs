@@ -115,14 +115,7 @@ impl fmt::Display for PutError {
     }
 }
 
-impl Error for PutError {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        match self {
-            Self::Full(error) => error.source(),
-            _ => None,
-        }
-    }
-}
+impl Error for PutError {}
 
 impl From<Full> for PutError {
     fn from(error: Full) -> Self {
@@ -196,9 +189,7 @@ impl<H: Clone + IntoIterator<Item = (OrderNo, TxId)>> Forwarded<H> {
     /// The depth of its history and its length in bytes.
     fn measure(&self) -> Result<(u8, usize), WireError> {
         let r = Reader::new(RESPONSE, &[]);
-        if self.order.get() == 0 {
-            return Err(r.range("order", 0_u64, 1, usize::MAX));
-        }
+        r.within("order", self.order.get(), 1, usize::MAX)?;
         let mut depth = 0;
         let mut len = 1 + number_len(self.seq.get()) + number_len(self.order.get()) + Timestamp::LEN + TxId::LEN;
         let mut before = self.order;
@@ -423,9 +414,7 @@ fn read_response<'a>(r: &mut Reader<'a>) -> Result<Forwarded<Steps<'a>>, WireErr
     let depth = flags & DEPTH;
     let seq = ParticipantSeq::new(read_number(r, "seq")?);
     let order = OrderNo::new(read_number(r, "order")?);
-    if order.get() == 0 {
-        return Err(r.range("order", 0_u64, 1, usize::MAX));
-    }
+    r.within("order", order.get(), 1, usize::MAX)?;
     check_depth(r, depth, seq)?;
     let (ts, tx) = (r.field("ts")?, r.field("tx")?);
     let history = Steps { before: order, depth, left: r.rest() };

@@ -24,7 +24,6 @@ use super::bytes::{BodyWriter, Full, HEAD_LEN, Raw, Reader, fixed_message};
 
 /// The maximum number of fragments of a body.
 pub const PARTS_MAX: usize = 32;
-const ZEROS: [u8; 64] = [0; 64];
 
 /// The size limit for replies in a client's opened datagram, if it sets one.
 #[must_use]
@@ -56,14 +55,7 @@ impl Probe {
     /// [`Full`] if it does not fit; nothing is written then.
     pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
         let mut f = body.message(Self::KIND, 0, 8 + self.padding)?;
-        f.field(self.nonce);
-        let mut left = self.padding;
-        while left > 0 {
-            let now = left.min(ZEROS.len());
-            f.bytes(&ZEROS[..now]);
-            left -= now;
-        }
-        f.done();
+        f.field(self.nonce).zeros(self.padding).done();
         Ok(())
     }
 
@@ -135,12 +127,8 @@ impl<'a> Piece<'a> {
         let mut r = Reader::new(Self::KIND, payload);
         let id = r.field("id")?;
         let (part, parts, whole): (u8, u8, u16) = (r.field("part")?, r.field("parts")?, r.field("whole")?);
-        if !(2..=PARTS_MAX).contains(&usize::from(parts)) {
-            return Err(r.range("parts", parts, 2, PARTS_MAX));
-        }
-        if part >= parts {
-            return Err(r.range("part", part, 0, usize::from(parts) - 1));
-        }
+        r.within("parts", parts.into(), 2, PARTS_MAX)?;
+        r.within("part", part.into(), 0, usize::from(parts) - 1)?;
         let len = Self::place(part.into(), parts.into(), whole.into()).len();
         let bytes = r.slice(len)?;
         r.end()?;

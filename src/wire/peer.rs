@@ -295,32 +295,45 @@ impl Sketch {
         let mut r = Reader::new(Self::KIND, payload);
         let link = r.field("link")?;
         r.zeros::<3>()?;
-        let samples = r.field("samples")?;
-        let mut points = [0; SKETCH_POINTS];
-        for point in &mut points {
-            *point = r.field("points")?;
-        }
+        let (samples, points) = (r.field("samples")?, r.fields("points")?);
         r.end()?;
         Ok(Self { link, samples, points })
     }
 }
 
+/// Declares [`PeerMessage`]. A variant in the first list has the name of its type, which has `KIND` and `read`.
 macro_rules! peer_messages {
-    ($($(#[$doc:meta])* $variant:ident($ty:ty)),* $(,)?) => {
+    ([$($plain:ident $(<$life:lifetime>)?),+ $(,)?] $($(#[$doc:meta])* $variant:ident($ty:ty),)+) => {
         /// A message of a server to a server.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum PeerMessage<'a> {
-            $($(#[$doc])* $variant($ty),)*
+            $(#[doc = concat!("See [`", stringify!($plain), "`].")] $plain($plain $(<$life>)?),)+
+            $($(#[$doc])* $variant($ty),)+
         }
 
-        impl PeerMessage<'_> {
+        impl<'a> PeerMessage<'a> {
             /// Appends it to a body.
             ///
             /// # Errors
             /// [`Full`] if it does not fit; nothing is written then.
             pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
                 match self {
-                    $(Self::$variant(message) => message.put(body),)*
+                    $(Self::$plain(message) => message.put(body),)+
+                    $(Self::$variant(message) => message.put(body),)+
+                }
+            }
+
+            fn read(raw: Raw<'a>) -> Result<Self, WireError> {
+                let Raw { kind, payload, .. } = raw.without_aux()?;
+                match kind {
+                    $($plain::KIND => $plain::read(payload).map(Self::$plain),)+
+                    FRAME => FrameView::parse(payload).map(Self::Frame),
+                    Pull::KIND => read_pull(payload).map(Self::Pull),
+                    ConfigView::KIND => ConfigView::read(&mut Reader::new(kind, payload)).map(Self::Config),
+                    _ => match PathMessage::read(&raw) {
+                        Some(read) => read.map(Self::Path),
+                        None => ClockMessage::read(&raw).map(Self::Clock),
+                    },
                 }
             }
         }
@@ -328,109 +341,22 @@ macro_rules! peer_messages {
 }
 
 peer_messages! {
-    /// HDR.
-    Header(Header),
+    [
+        Header, Gone, Ask, Own, Sketch, Ping, Pong,
+        Hello, Pledge, Exists, SettingsMismatch, Challenge, Join, Offer, ConfigRequest,
+        Prepare, Report<'a>, Accept<'a>, Accepted, ValueRequest, Value<'a>, Refuse,
+        SnapRequest, SnapRange, Snap<'a>,
+    ]
     /// FRAME.
     Frame(FrameView<'a>),
     /// PULL.
     Pull(Pull),
-    /// GONE.
-    Gone(Gone),
-    /// ASK.
-    Ask(Ask),
-    /// OWN.
-    Own(Own),
-    /// CONFIG_REQ.
-    ConfigRequest(ConfigRequest),
     /// CONFIG.
     Config(ConfigView<'a>),
-    /// HELLO.
-    Hello(Hello),
-    /// PLEDGE.
-    Pledge(Pledge),
-    /// EXISTS.
-    Exists(Exists),
-    /// SETTINGS_MISMATCH.
-    SettingsMismatch(SettingsMismatch),
-    /// CHALLENGE.
-    Challenge(Challenge),
-    /// JOIN.
-    Join(Join),
-    /// PREPARE.
-    Prepare(Prepare),
-    /// REPORT.
-    Report(Report<'a>),
-    /// ACCEPT.
-    Accept(Accept<'a>),
-    /// ACCEPTED.
-    Accepted(Accepted),
-    /// VALUE_REQ.
-    ValueRequest(ValueRequest),
-    /// VALUE.
-    Value(Value<'a>),
-    /// REFUSE.
-    Refuse(Refuse),
-    /// SNAP_REQ.
-    SnapRequest(SnapRequest),
-    /// SNAP_RANGE.
-    SnapRange(SnapRange),
-    /// SNAP.
-    Snap(Snap<'a>),
-    /// SKETCH.
-    Sketch(Sketch),
-    /// OFFER.
-    Offer(Offer),
-    /// PING.
-    Ping(Ping),
-    /// PONG.
-    Pong(Pong),
     /// DELAY_REQ, SYNC or FOLLOW_UP.
     Clock(ClockMessage),
     /// PROBE, PROBED or PIECE.
     Path(PathMessage<'a>),
-}
-
-impl<'a> PeerMessage<'a> {
-    fn read(raw: Raw<'a>) -> Result<Self, WireError> {
-        let Raw { kind, aux, payload } = raw;
-        if aux != 0 {
-            return Err(WireError::Aux { kind, aux });
-        }
-        match kind {
-            Header::KIND => Header::read(payload).map(Self::Header),
-            FRAME => FrameView::parse(payload).map(Self::Frame),
-            Pull::KIND => read_pull(payload).map(Self::Pull),
-            Gone::KIND => Gone::read(payload).map(Self::Gone),
-            Ask::KIND => Ask::read(payload).map(Self::Ask),
-            Own::KIND => Own::read(payload).map(Self::Own),
-            ConfigRequest::KIND => ConfigRequest::read(payload).map(Self::ConfigRequest),
-            ConfigView::KIND => ConfigView::read(&mut Reader::new(kind, payload)).map(Self::Config),
-            Hello::KIND => Hello::read(payload).map(Self::Hello),
-            Pledge::KIND => Pledge::read(payload).map(Self::Pledge),
-            Exists::KIND => Exists::read(payload).map(Self::Exists),
-            SettingsMismatch::KIND => SettingsMismatch::read(payload).map(Self::SettingsMismatch),
-            Challenge::KIND => Challenge::read(payload).map(Self::Challenge),
-            Join::KIND => Join::read(payload).map(Self::Join),
-            Prepare::KIND => Prepare::read(payload).map(Self::Prepare),
-            Report::KIND => Report::read(payload).map(Self::Report),
-            Accept::KIND => Accept::read(payload).map(Self::Accept),
-            Accepted::KIND => Accepted::read(payload).map(Self::Accepted),
-            ValueRequest::KIND => ValueRequest::read(payload).map(Self::ValueRequest),
-            Value::KIND => Value::read(payload).map(Self::Value),
-            Refuse::KIND => Refuse::read(payload).map(Self::Refuse),
-            SnapRequest::KIND => SnapRequest::read(payload).map(Self::SnapRequest),
-            SnapRange::KIND => SnapRange::read(payload).map(Self::SnapRange),
-            Snap::KIND => Snap::read(payload).map(Self::Snap),
-            Sketch::KIND => Sketch::read(payload).map(Self::Sketch),
-            Offer::KIND => Offer::read(payload).map(Self::Offer),
-            Ping::KIND => Ping::read(payload).map(Self::Ping),
-            Pong::KIND => Pong::read(payload).map(Self::Pong),
-            _ => match PathMessage::read(&raw) {
-                Some(read) => read.map(Self::Path),
-                None => ClockMessage::read(&raw).map(Self::Clock),
-            },
-        }
-    }
 }
 
 fn read_pull(payload: &[u8]) -> Result<Pull, WireError> {

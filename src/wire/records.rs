@@ -136,9 +136,7 @@ impl Query {
         let (id, what): (u32, u8) = (r.field("id")?, r.field("what")?);
         r.zeros::<1>()?;
         let limit: u16 = r.field("limit")?;
-        if limit == 0 {
-            return Err(r.range("limit", limit, 1, usize::from(u16::MAX)));
-        }
+        r.within("limit", limit.into(), 1, usize::from(u16::MAX))?;
         let lookup = match what {
             1 => Lookup::Tx(r.field("tx")?),
             2 => {
@@ -394,18 +392,7 @@ impl<'a> RecordView<'a> {
     fn read(r: &mut Reader<'a>) -> Result<Self, WireError> {
         let (order, ts, tx) = (r.field::<OrderNo>("order")?, r.field("ts")?, r.field("tx")?);
         let [total, first, count, reserved] = r.array()?;
-        if order.get() == 0 {
-            return Err(r.range("order", 0_u64, 1, usize::MAX));
-        }
-        if total == 0 || usize::from(total) > PARTICIPANTS_MAX {
-            return Err(r.range("total", total, 1, PARTICIPANTS_MAX));
-        }
-        if first >= total {
-            return Err(r.range("first", first, 0, usize::from(total) - 1));
-        }
-        if count == 0 || count > total - first {
-            return Err(r.range("parts", count, 1, usize::from(total - first)));
-        }
+        r.check_parts(order, [total, first, count])?;
         if reserved != 0 {
             return Err(r.not_zero("reserved"));
         }

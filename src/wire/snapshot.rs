@@ -80,7 +80,6 @@ pub struct Head {
 }
 
 impl Head {
-    /// How many entries were delivered.
     #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers take snapshots"))]
     pub(crate) const fn delivered(&self) -> u64 {
         self.counters[0]
@@ -256,66 +255,47 @@ impl Row {
     pub fn write(&self, buf: &mut [u8]) -> Option<usize> {
         let len = self.bytes();
         let mut f = Fields::new(buf.get_mut(..len)?);
-        match self {
+        let f = match self {
             Self::Head(row) => {
                 f.field(1_u8).field(row.last).field(row.first).field(row.hash).field(row.time).field(row.parts);
-                f.field(row.nodes).field(row.sessions).all(&row.counters);
+                f.field(row.nodes).field(row.sessions).all(&row.counters)
             }
-            Self::Node(row) => {
-                f.field(2_u8).field(row.id).all(&row.anchors).field(row.seq).field(row.last);
-            }
+            Self::Node(row) => f.field(2_u8).field(row.id).all(&row.anchors).field(row.seq).field(row.last),
             Self::Session(row) => {
                 f.field(3_u8).field(row.id).field(row.principal).field(row.last_used).field(row.touched);
-                f.field(row.highest);
-                write_slots(&mut f, &row.slots);
+                write_slots(f.field(row.highest), &row.slots)
             }
-            Self::Slots(slots) => {
-                f.field(5_u8);
-                write_slots(&mut f, slots);
-            }
+            Self::Slots(slots) => write_slots(f.field(5_u8), slots),
             Self::Configuration(body) => {
-                f.field(6_u8);
-                body.write(&mut f);
+                body.write(f.field(6_u8));
+                &mut f
             }
-            Self::Moment(row) => {
-                let (ts, server) = row.merged;
-                f.field(7_u8).field(row.hlc).field(row.max_ts).field(ts).field(server);
-            }
+            Self::Moment(row) => f.field(7_u8).field(row.hlc).field(row.max_ts).field(row.merged.0).field(row.merged.1),
             Self::Stream(row) => {
                 f.field(8_u8).field(row.stream).field(row.ts0).field(u8::from(row.fin.is_some())).field(0_u8);
-                f.field(row.fin.unwrap_or_default()).field(row.next).field(row.offset).field(row.done_ts);
+                f.field(row.fin.unwrap_or_default()).field(row.next).field(row.offset).field(row.done_ts)
             }
-            Self::Ended(id) => {
-                f.field(9_u8).field(*id);
-            }
-            Self::Limits(row) => {
-                f.field(10_u8).all(&row.limits).all(&row.room).field(row.oldest);
-            }
-            Self::Quota(row) => {
-                f.field(11_u8).field(row.principal).field(row.ids).field(row.owner);
-            }
+            Self::Ended(id) => f.field(9_u8).field(*id),
+            Self::Limits(row) => f.field(10_u8).all(&row.limits).all(&row.room).field(row.oldest),
+            Self::Quota(row) => f.field(11_u8).field(row.principal).field(row.ids).field(row.owner),
             Self::OwnedNode(row, owner) => {
-                f.field(12_u8).field(row.id).all(&row.anchors).field(row.seq).field(row.last).field(*owner);
+                f.field(12_u8).field(row.id).all(&row.anchors).field(row.seq).field(row.last).field(*owner)
             }
-            Self::Ids(count) => {
-                f.field(13_u8).field(*count);
-            }
-            Self::Id(ts, tx) => {
-                f.field(14_u8).field(*ts).field(*tx);
-            }
+            Self::Ids(count) => f.field(13_u8).field(*count),
+            Self::Id(ts, tx) => f.field(14_u8).field(*ts).field(*tx),
             Self::Record(row) => {
                 f.field(4_u8).field(row.ts).field(row.tx).field(row.total).field(row.from).field(row.parts.count());
                 for part in row.parts.as_slice() {
                     f.field(part.id).field(part.jump).field(part.seq).field(part.before);
                 }
+                &mut f
             }
-        }
+        };
         f.done();
         Some(len)
     }
 }
 
-/// Which slots are in use.
 fn mask(slots: &Slots) -> u32 {
     slots.iter().enumerate().filter(|(_, slot)| **slot != 0).fold(0, |mask, (at, _)| mask | (1 << at))
 }
@@ -326,11 +306,8 @@ fn slots_len(slots: &Slots) -> usize {
     8 * mask(slots).count_ones() as usize
 }
 
-fn write_slots(f: &mut Fields<'_>, slots: &Slots) {
-    f.field(mask(slots));
-    for slot in slots.iter().filter(|slot| **slot != 0) {
-        f.field(*slot);
-    }
+fn write_slots<'f, 'b>(f: &'f mut Fields<'b>, slots: &Slots) -> &'f mut Fields<'b> {
+    slots.iter().filter(|slot| **slot != 0).fold(f.field(mask(slots)), |f, slot| f.field(*slot))
 }
 
 fn read_slots(r: &mut Reader<'_>) -> Result<Slots, WireError> {
@@ -379,39 +356,24 @@ fn read_stream(r: &mut Reader<'_>) -> Result<StreamRow, WireError> {
 fn read_node(r: &mut Reader<'_>) -> Result<NodeRow, WireError> {
     Ok(NodeRow {
         id: r.field("node")?,
-        anchors: [r.field("anchors")?, r.field("anchors")?],
+        anchors: r.fields("anchors")?,
         seq: r.field("node seq")?,
         last: r.field("node last")?,
     })
 }
 
-fn read_limits(r: &mut Reader<'_>) -> Result<LimitsRow, WireError> {
-    let mut row = LimitsRow::default();
-    for limit in row.limits.iter_mut().chain(&mut row.room) {
-        *limit = r.field("limit")?;
-    }
-    row.oldest = r.field("oldest")?;
-    Ok(row)
-}
-
 fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
     Ok(match r.field::<u8>("row type")? {
-        1 => {
-            let mut head = Head {
-                last: r.field("last")?,
-                first: r.field("first")?,
-                hash: r.field("hash")?,
-                time: r.field("time")?,
-                parts: r.field("parts")?,
-                nodes: r.field("nodes")?,
-                sessions: r.field("sessions")?,
-                counters: [0; COUNTED],
-            };
-            for counter in &mut head.counters {
-                *counter = r.field("counters")?;
-            }
-            Row::Head(head)
-        }
+        1 => Row::Head(Head {
+            last: r.field("last")?,
+            first: r.field("first")?,
+            hash: r.field("hash")?,
+            time: r.field("time")?,
+            parts: r.field("parts")?,
+            nodes: r.field("nodes")?,
+            sessions: r.field("sessions")?,
+            counters: r.fields("counters")?,
+        }),
         2 => Row::Node(read_node(r)?),
         3 => Row::Session(SessionRow {
             id: r.field("session")?,
@@ -425,9 +387,7 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         4 => {
             let (ts, tx) = (r.field("ts")?, r.field("tx")?);
             let (total, from, count): (u8, u8, u8) = (r.field("total")?, r.field("from")?, r.field("count")?);
-            if total == 0 || usize::from(total) > PARTICIPANTS_MAX {
-                return Err(r.range("total", total, 1, PARTICIPANTS_MAX));
-            }
+            r.within("total", total.into(), 1, PARTICIPANTS_MAX)?;
             if count == 0 || u16::from(from) + u16::from(count) > u16::from(total) {
                 return Err(r.range("count", count, 1, usize::from(total)));
             }
@@ -451,7 +411,9 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         }),
         8 => Row::Stream(read_stream(r)?),
         9 => Row::Ended(r.field("ended session")?),
-        10 => Row::Limits(read_limits(r)?),
+        10 => {
+            Row::Limits(LimitsRow { limits: r.fields("limit")?, room: r.fields("limit")?, oldest: r.field("oldest")? })
+        }
         11 => Row::Quota(QuotaRow { principal: r.field("principal")?, ids: r.field("ids")?, owner: r.field("owner")? }),
         12 => Row::OwnedNode(read_node(r)?, r.field("owner")?),
         13 => Row::Ids(r.field("ids")?),

@@ -31,8 +31,6 @@ use super::{PAYLOAD_MAX, WireError};
 
 /// Bytes of a STATE before its metrics.
 pub const STATE_HEAD_LEN: usize = 28;
-/// Zeros to pad a request with.
-const ZEROS: [u8; PAYLOAD_MAX] = [0; PAYLOAD_MAX];
 
 /// LOOK: requests the server's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +51,7 @@ impl Look {
     /// [`Full`] if it does not fit; nothing is written then.
     pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
         let zeros = self.room.clamp(4, PAYLOAD_MAX) - 4;
-        body.message(Self::KIND, 0, 4 + zeros)?.field(self.nonce).bytes(&ZEROS[..zeros]).done();
+        body.message(Self::KIND, 0, 4 + zeros)?.field(self.nonce).zeros(zeros).done();
         Ok(())
     }
 

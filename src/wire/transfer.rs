@@ -126,7 +126,6 @@ impl Density {
     }
 }
 
-/// The state of one transfer at its receiver.
 #[derive(Debug)]
 pub(crate) struct Transfer {
     /// The first position that was not delivered, and the end of what may be requested.
@@ -156,7 +155,6 @@ pub(crate) struct Transfer {
 }
 
 impl Transfer {
-    /// The bytes allocated for each slot.
     #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers state their memory"))]
     pub(crate) const SLOT_BYTES: usize = size_of::<Segment>() + size_of::<Request>() + size_of::<usize>();
 

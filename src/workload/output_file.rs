@@ -99,6 +99,10 @@ pub enum OutputError {
     },
 }
 
+fn directory(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
 /// A file to be written.
 #[derive(Clone, Debug)]
 pub struct Output {
@@ -116,12 +120,12 @@ impl Output {
         let output = Self { flag, path: path.to_owned(), kind };
         match fs::metadata(path) {
             Ok(found) if found.is_file() => drop(output.lock(false)?),
-            Ok(found) if found.is_dir() => return Err(output.io(io::ErrorKind::IsADirectory.into())),
+            Ok(found) if found.is_dir() => return Err(output.failed(io::ErrorKind::IsADirectory.into())),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                tempfile::tempfile_in(output.directory()).map_err(|source| output.io(source))?;
+                tempfile::tempfile_in(directory(&output.path)).map_err(|source| output.failed(source))?;
             }
-            Err(source) => return Err(output.io(source)),
+            Err(source) => return Err(output.failed(source)),
         }
         Ok(output)
     }
@@ -149,11 +153,7 @@ impl Output {
 
     /// The canonical directory and the name of a file that does not exist yet.
     fn location(&self) -> (Option<PathBuf>, Option<&std::ffi::OsStr>) {
-        (self.directory().canonicalize().ok(), self.path.file_name())
-    }
-
-    fn directory(&self) -> &Path {
-        self.path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+        (directory(&self.path).canonicalize().ok(), self.path.file_name())
     }
 
     /// The file's path.
@@ -162,25 +162,21 @@ impl Output {
         &self.path
     }
 
-    fn io(&self, source: io::Error) -> OutputError {
-        OutputError::Io { flag: self.flag, path: self.path.clone(), source }
-    }
-
-    /// The error for a failed write to this file.
+    /// The error for a failed access to this file.
     #[must_use]
     pub fn failed(&self, source: io::Error) -> OutputError {
-        self.io(source)
+        OutputError::Io { flag: self.flag, path: self.path.clone(), source }
     }
 
     /// Opens and locks a regular file without truncating it, and checks its kind.
     fn lock(&self, create: bool) -> Result<File, OutputError> {
         let open = OpenOptions::new().read(true).write(true).create(create).truncate(false).open(&self.path);
-        let file = open.map_err(|source| self.io(source))?;
+        let file = open.map_err(|source| self.failed(source))?;
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
             return Err(OutputError::InUse { flag: self.flag, path: self.path.clone() });
         }
         let mut head = vec![0; HEAD];
-        let len = file.read_at(&mut head, 0).map_err(|source| self.io(source))?;
+        let len = file.read_at(&mut head, 0).map_err(|source| self.failed(source))?;
         let is_blank = head[..len].iter().all(u8::is_ascii_whitespace) && len < HEAD;
         if is_blank || self.kind.matches(&head[..len]) {
             Ok(file)
@@ -196,10 +192,10 @@ impl Output {
     pub fn open(&self) -> Result<File, OutputError> {
         let is_other = fs::metadata(&self.path).is_ok_and(|found| !found.is_file());
         if is_other {
-            return OpenOptions::new().write(true).open(&self.path).map_err(|source| self.io(source));
+            return OpenOptions::new().write(true).open(&self.path).map_err(|source| self.failed(source));
         }
         let file = self.lock(true)?;
-        file.set_len(0).map_err(|source| self.io(source))?;
+        file.set_len(0).map_err(|source| self.failed(source))?;
         Ok(file)
     }
 
@@ -213,19 +209,18 @@ impl Output {
         }
         // Replace the target of a symbolic link, not the link.
         let path = self.path.canonicalize().unwrap_or_else(|_| self.path.clone());
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mode = fs::metadata(&path).map_or(0o666, |found| found.permissions().mode() & 0o777);
         let named = tempfile::Builder::new()
             .prefix(".ordain-")
             .permissions(fs::Permissions::from_mode(mode))
-            .tempfile_in(directory)
-            .map_err(|source| self.io(source))?;
-        let done = write(named.reopen().map_err(|source| self.io(source))?)?;
+            .tempfile_in(directory(&path))
+            .map_err(|source| self.failed(source))?;
+        let done = write(named.reopen().map_err(|source| self.failed(source))?)?;
         if path.exists() {
             // Somebody may have put another file there meanwhile.
             drop(self.lock(false)?);
         }
-        named.persist(&path).map_err(|error| self.io(error.error))?;
+        named.persist(&path).map_err(|error| self.failed(error.error))?;
         Ok(done)
     }
 }

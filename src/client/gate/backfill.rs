@@ -64,10 +64,7 @@ impl Participant {
     /// # Errors
     /// If the query fails, or the records are past retention or contradict the gate.
     pub fn fetch(&mut self, reader: &mut Reader) -> Result<Fetched, FetchError> {
-        self.fetch_by(&mut |lookup, limit, records| {
-            let page = reader.page(lookup, limit, records)?;
-            Ok((page, reader.instance()))
-        })
+        self.fetch_by(&mut |lookup, limit, records| Ok((reader.page(lookup, limit, records)?, reader.instance())))
     }
 
     /// Fetches all places after the last released one, up to the end of the window. Use it after a restart.
@@ -103,10 +100,7 @@ impl Participant {
     /// # Errors
     /// As [`Participant::fetch`].
     pub fn catch_up(&mut self, reader: &mut Reader) -> Result<Fetched, FetchError> {
-        self.catch_up_by(&mut |lookup, limit, records| {
-            let page = reader.page(lookup, limit, records)?;
-            Ok((page, reader.instance()))
-        })
+        self.catch_up_by(&mut |lookup, limit, records| Ok((reader.page(lookup, limit, records)?, reader.instance())))
     }
 
     fn fetch_by(&mut self, ask: FetchPage<'_>) -> Result<Fetched, FetchError> {

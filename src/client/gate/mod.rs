@@ -370,13 +370,10 @@ impl Participant {
                 return None;
             }
             let first = at;
-            let mut last = at;
-            at = at.next();
             while at < self.highest && self.slot(at).is_none() {
-                last = at;
                 at = at.next();
             }
-            Some(first..=last)
+            Some(first..=ParticipantSeq::new(at.get() - 1))
         })
     }
 

@@ -212,7 +212,6 @@ enum Received {
     Pages,
 }
 
-/// Handles a page.
 type OnPage<'a> = &'a mut dyn FnMut(&mut RangeRead, &RecordsView<'_>);
 
 impl Reader {
@@ -304,15 +303,8 @@ impl Reader {
         let (now, id) = (clock::monotonic(), self.next_id());
         let subscription = Subscription::new(&mut self.range_read, id, from.map(OrderNo::get));
         let (silent, waited) = (Span::default(), Span::default());
-        Ok(Subscriber {
-            reader: self,
-            subscription,
-            polled: now,
-            silent,
-            waited,
-            last: QueryError::Unreachable,
-            gone: None,
-        })
+        let last = QueryError::Unreachable;
+        Ok(Subscriber { reader: self, subscription, polled: now, silent, waited, last, gone: None })
     }
 
     const fn next_id(&mut self) -> u32 {
@@ -363,14 +355,10 @@ impl Reader {
             let heard = self.receive(until.min(due), &mut |_, view| {
                 if view.id() == id && done.is_none() && joiner.join(view, records).is_ok() {
                     let page = view.page();
-                    let whole = *first.get_or_insert(page);
                     // If a record is split across pages, take the start from the first page and the continuation from
                     // the last.
-                    done = (!joiner.is_partial()).then_some(Page {
-                        from: whole.from,
-                        gone_below: whole.gone_below,
-                        ..page
-                    });
+                    let Page { from, gone_below, .. } = *first.get_or_insert(page);
+                    done = (!joiner.is_partial()).then_some(Page { from, gone_below, ..page });
                 }
                 // Half a record without the other must come again.
                 first = first.filter(|_| joiner.is_partial());
@@ -490,7 +478,6 @@ impl Reader {
         Ok(heard)
     }
 
-    /// Handles the datagram in the buffer.
     fn on_datagram(&mut self, len: usize, from: SocketAddr, take: OnPage<'_>) -> Result<Received, QueryError> {
         if from != self.address() {
             return Ok(Received::Nothing);
@@ -537,7 +524,6 @@ const fn sum(one: Span, other: Span) -> Span {
     Span::new(one.get() + other.get())
 }
 
-/// Whether a receive error is temporary.
 const fn is_transient(kind: ErrorKind) -> bool {
     use ErrorKind::{ConnectionRefused, Interrupted, TimedOut, WouldBlock};
     matches!(kind, ConnectionRefused | Interrupted | TimedOut | WouldBlock)
@@ -549,7 +535,6 @@ const fn is_transient(kind: ErrorKind) -> bool {
 pub struct Subscriber<'a> {
     reader: &'a mut Reader,
     subscription: Subscription,
-    /// When it last polled.
     polled: LocalTime,
     /// How long the current server, and how long all servers, have sent no page. Time during which this process was
     /// stopped or busy does not count.

@@ -17,7 +17,6 @@ const TAIL_PROBE: Span = Span::millis(25);
 /// Pages of credit beyond the window of queries. They wait in no queue of the server.
 const PAGES_AHEAD: u64 = 64;
 
-/// The state of a subscription.
 #[derive(Debug)]
 pub(super) struct Subscription {
     /// The id of its pages. Its queries have the complement.

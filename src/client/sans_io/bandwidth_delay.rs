@@ -23,7 +23,6 @@ pub(super) struct BandwidthDelay {
 }
 
 impl BandwidthDelay {
-    /// An OPEN is sent.
     pub(super) fn opens(&mut self, now: LocalTime, nonce: u64) {
         self.timed = self.timed.filter(|(_, sent)| now.since(*sent) < RoundTrip::MAX).or(Some((nonce, now)));
     }

@@ -99,7 +99,6 @@ impl Credits {
         self.answers -= answer_bytes as usize;
     }
 
-    /// The server answered a request.
     pub(super) const fn answered(&mut self) {
         self.limit = self.limit.saturating_add(1);
         self.bdp.answered();
@@ -129,7 +128,6 @@ impl Credits {
         }
     }
 
-    /// Whether the server sends credit.
     pub(super) const fn has_credit(&self) -> bool {
         self.credit.is_some()
     }

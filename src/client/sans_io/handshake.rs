@@ -32,7 +32,6 @@ impl Machine {
         self.sessions.begin().map(|session| self.start_open(session)).is_some()
     }
 
-    /// Queues an OPEN for the session.
     pub(super) fn start_open(&mut self, session: u32) {
         let nonce = (u64::from(self.random.u32(1..)) << 32) | u64::from(session);
         self.sessions.get_mut(session).nonce = nonce;
@@ -53,7 +52,6 @@ impl Machine {
         (self.sessions.all().contains(&session) && self.sessions.get(session).nonce == nonce).then_some(session)
     }
 
-    /// The timeout of an OPEN.
     pub(super) fn open_timeout(&self) -> Span {
         let most = backoff(self.config.retry_after, 1);
         backoff(self.config.notice_min, 1 + self.open_attempts).min(most)

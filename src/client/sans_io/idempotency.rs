@@ -35,7 +35,6 @@ struct Probe {
     refused: ServerSet,
 }
 
-/// The latest order number that this client knows.
 #[derive(Debug, Default)]
 pub(super) struct LatestOrder {
     pub(super) last: OrderNo,
@@ -83,7 +82,6 @@ impl LatestOrder {
         nonce & NO_SESSION == NO_SESSION
     }
 
-    /// Whether the latest probe had this nonce.
     pub(super) fn is_latest_probe(&self, nonce: u64) -> bool {
         self.nonce == Some(nonce)
     }

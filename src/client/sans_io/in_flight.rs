@@ -10,7 +10,6 @@ use super::provisional::Provisional;
 use super::types::Verdict;
 use crate::types::{LocalTime, NodeId, OrderNo, RequestNo, ServerId, ServerSet, TxId};
 
-/// No slot.
 pub(super) const NONE: u32 = u32::MAX;
 
 /// The two ends of a list of slots.
@@ -69,18 +68,15 @@ impl Links {
     }
 }
 
-/// Converts an index to a slot number.
 #[expect(clippy::cast_possible_truncation, reason = "a pool has at most u32::MAX slots")]
 pub(super) const fn slot(index: usize) -> u32 {
     index as u32
 }
 
-/// Converts a slot number to an index.
 pub(super) const fn index(slot: u32) -> usize {
     slot as usize
 }
 
-/// Which queue a request is in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Queue {
     /// None: it is being moved.
@@ -104,7 +100,6 @@ impl Queue {
     }
 }
 
-/// A request in flight.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct InFlight {
     pub(super) session: u32,
@@ -138,9 +133,7 @@ pub(super) struct InFlight {
     pub(super) once: ServerSet,
     /// Servers asked more than once: which attempt a refusal answers is not known.
     pub(super) again: ServerSet,
-    /// Servers that refused.
     pub(super) refused: ServerSet,
-    /// The latest refusal.
     pub(super) last_refusal: Option<Verdict>,
     /// How often it was moved to another session.
     pub(super) moves: u8,
@@ -172,7 +165,6 @@ impl InFlight {
     }
 }
 
-/// All requests in flight.
 #[derive(Debug)]
 pub(super) struct Pool {
     flights: Box<[InFlight]>,
@@ -235,7 +227,6 @@ impl Pool {
         &mut self.flights[index(slot)]
     }
 
-    /// The participants' bytes.
     #[inline]
     pub(super) fn participants(&self, slot: u32) -> &[u8] {
         let at = index(slot) * self.stride;

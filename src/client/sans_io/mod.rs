@@ -740,17 +740,14 @@ impl Machine {
     }
 }
 
-/// The server with this index.
 fn server(index: usize) -> ServerId {
     ServerId::from_index(index).expect("below SERVERS_MAX")
 }
 
-/// The server after this one.
 fn next(after: ServerId, servers: usize) -> ServerId {
     server((after.index() + 1) % servers)
 }
 
-/// The timeout of an attempt at this backoff level.
 const fn backoff(first: Span, level: u8) -> Span {
     let wide = first.get().saturating_mul(1 << level);
     match (wide < BACKOFF_MAX.get(), first.get() < BACKOFF_MAX.get()) {

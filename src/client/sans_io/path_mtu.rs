@@ -93,7 +93,6 @@ impl SizeLimit {
     }
 }
 
-/// Both directions of a path.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PathMtu {
     pub(super) outbound: SizeLimit,

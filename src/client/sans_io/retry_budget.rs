@@ -35,7 +35,6 @@ impl Default for RetryBudget {
 }
 
 impl RetryBudget {
-    /// Adds the tokens for an answer.
     pub(super) fn answered(&mut self) {
         self.tokens = (self.tokens + ANSWER).min(CAPACITY);
     }

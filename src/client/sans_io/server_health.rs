@@ -34,7 +34,6 @@ pub(super) const RETRIES_MAX: u32 = 512;
 /// See [`RETRIES_MAX`].
 pub(super) const RETRIES_SPAN: Span = Span::millis(50);
 
-/// What is known of a server.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ServerHealth {
     /// When it was last heard.
@@ -62,7 +61,6 @@ pub(super) struct ServerHealth {
 }
 
 impl ServerHealth {
-    /// Records a datagram from the server.
     pub(super) fn on_datagram(&mut self, now: LocalTime) {
         (self.heard, self.avoid, self.silent_since, self.retries) = (now, false, None, 0);
     }
@@ -82,13 +80,11 @@ impl ServerHealth {
         (self.recovered, self.steady) = (now, now.plus(Span::new(timeout.get() / 2)));
     }
 
-    /// Marks the server as silent.
     pub(super) fn mark_silent(&mut self, now: LocalTime) {
         self.silent_since = Some(now);
         self.avoid(now);
     }
 
-    /// Avoids the server from now on.
     pub(super) fn avoid(&mut self, now: LocalTime) {
         self.avoid = true;
         self.probe_at = now.plus(PROBE);
@@ -103,7 +99,6 @@ impl ServerHealth {
         due
     }
 
-    /// Records a response time.
     pub(super) fn measure(&mut self, now: LocalTime, took: Span) {
         let took = took.max(Span::new(1));
         let mean = if self.mean == Span::default() { took.get() } else { self.mean.get() };

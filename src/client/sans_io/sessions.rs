@@ -10,7 +10,6 @@ use std::collections::{HashMap, VecDeque};
 use super::in_flight::{NONE, index, slot};
 use crate::types::{LocalTime, OrderNo, RequestNo, ServerId, SessionId, WINDOW};
 
-/// The state of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     /// Not needed yet.
@@ -22,7 +21,6 @@ pub(super) enum State {
     Open,
     /// A server has forgotten it; it is reopened once its last request has finished.
     Lost,
-    /// It is over.
     Ended,
 }
 
@@ -42,7 +40,6 @@ pub(super) struct Session {
     is_ready: bool,
 }
 
-/// All sessions of a client.
 #[derive(Debug)]
 pub(super) struct Sessions {
     all: Vec<Session>,
@@ -215,7 +212,6 @@ impl Sessions {
         Some(OrderNo::new(*earlier))
     }
 
-    /// Records that a server has opened the session.
     pub(super) fn opened(&mut self, session: u32, id: SessionId, window: u16) {
         self.by_id.insert(id, session);
         self.found = None;

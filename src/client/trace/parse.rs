@@ -488,29 +488,21 @@ struct Raw<'a> {
     req: Whole<u64>,
     #[serde(borrow)]
     tx: Cow<'a, str>,
-    #[serde(default)]
     server: Option<Whole<u8>>,
-    #[serde(borrow, default)]
+    #[serde(borrow)]
     instance: Option<Cow<'a, str>>,
     sent_ns: Whole<u64>,
     done_ns: Whole<u64>,
-    #[serde(default)]
     told_ns: Option<Whole<u64>>,
     #[serde(borrow)]
     status: Cow<'a, str>,
-    #[serde(default)]
     provisional: Option<bool>,
-    #[serde(default)]
     order: Option<Whole<u64>>,
-    #[serde(default)]
     ts: Option<Whole<u64>>,
-    #[serde(borrow, default)]
+    #[serde(borrow)]
     parts: Option<Vec<RawPart<'a>>>,
-    #[serde(default)]
     asked: Option<Vec<Whole<u32>>>,
-    #[serde(default)]
     h: Option<Whole<u8>>,
-    #[serde(default)]
     warmup: Option<bool>,
 }
 

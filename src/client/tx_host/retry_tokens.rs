@@ -5,7 +5,6 @@
 //! **Limits**: [`TOKENS_MAX`] transactions. Beyond that the oldest token is dropped and counted: refusing requests
 //! instead would stop a program that never retries.
 
-use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 
 use super::{Ask, Client, Handle, IN_FLIGHT_MAX, OrderError, Place, SubmitError};
@@ -27,13 +26,12 @@ pub(super) struct Undecided {
 impl Undecided {
     /// Keeps a token, unless the transaction has an earlier one.
     pub(super) fn keep(&mut self, tx: TxId, token: RetryToken) {
-        match self.tokens.entry(tx) {
-            Entry::Occupied(kept) if kept.get().order() <= token.order() => {}
-            Entry::Occupied(mut kept) => drop(kept.insert(token)),
-            Entry::Vacant(free) => {
-                free.insert(token);
-                self.by_age.push_back(tx);
-            }
+        let kept = self.tokens.entry(tx).or_insert_with(|| {
+            self.by_age.push_back(tx);
+            token
+        });
+        if token.order() < kept.order() {
+            *kept = token;
         }
         if self.by_age.len() > TOKENS_MAX {
             self.by_age.pop_front().and_then(|oldest| self.tokens.remove(&oldest));

@@ -64,7 +64,6 @@ impl BufferRing {
         Ok(buffers)
     }
 
-    /// The memory needed for `count` buffers, in bytes.
     pub(super) fn bytes(count: u16, buffer_len: usize) -> usize {
         let count = usize::from(count);
         (count * size_of::<types::BufRingEntry>()).next_multiple_of(PAGE) + (count * buffer_len).next_multiple_of(PAGE)

@@ -81,7 +81,6 @@ impl Layout {
         &raw const *self.0
     }
 
-    /// Length of a buffer for payloads of up to `payload_max`.
     pub(super) fn buffer_len(&self, payload_max: usize) -> usize {
         (HEADER + ADDRESS + self.0.msg_controllen + payload_max).next_multiple_of(64)
     }
@@ -126,7 +125,6 @@ impl Message<'_> {
     }
 }
 
-/// The parsed control messages.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Control {
     stamp: Option<Timestamp>,

@@ -402,12 +402,7 @@ impl Io for Uring {
         to: SocketAddr,
         fill: &mut dyn FnMut(&mut [u8]) -> usize,
     ) -> Result<(), SendRefused> {
-        if socket.index() >= self.ports.len() {
-            self.counters.send_refused += 1;
-            return Err(SendRefused::NoSocket(socket));
-        }
-        let batch_below = self.ports[socket.index()].gso.below(clock::monotonic);
-        self.queue(socket, to, batch_below, fill)
+        self.queue(socket, to, true, fill)
     }
 
     fn send_alone(
@@ -416,11 +411,7 @@ impl Io for Uring {
         to: SocketAddr,
         fill: &mut dyn FnMut(&mut [u8]) -> usize,
     ) -> Result<(), SendRefused> {
-        if socket.index() >= self.ports.len() {
-            self.counters.send_refused += 1;
-            return Err(SendRefused::NoSocket(socket));
-        }
-        self.queue(socket, to, 0, fill)
+        self.queue(socket, to, false, fill)
     }
 
     fn hurry(&mut self) {
@@ -450,15 +441,20 @@ impl Io for Uring {
 }
 
 impl Uring {
-    /// Queues one datagram, with others to the same destination if it is shorter than `batch_below`.
-    #[inline]
+    /// Queues one datagram; if `may_batch`, with others to the same destination.
+    #[inline(always)]
     fn queue(
         &mut self,
         socket: SocketId,
         to: SocketAddr,
-        batch_below: usize,
+        may_batch: bool,
         fill: &mut dyn FnMut(&mut [u8]) -> usize,
     ) -> Result<(), SendRefused> {
+        let Some(port) = self.ports.get_mut(socket.index()) else {
+            self.counters.send_refused += 1;
+            return Err(SendRefused::NoSocket(socket));
+        };
+        let batch_below = if may_batch { port.gso.below(clock::monotonic) } else { 0 };
         if self.sends.is_full() {
             self.enter(None);
         }

@@ -308,12 +308,6 @@ fn hash_slot(socket: SocketId, to: SocketAddr) -> usize {
     usize::try_from(hash).unwrap_or(0)
 }
 
-impl std::fmt::Debug for Outbox {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Outbox").field("used", &self.used).field("batches", &self.begun).finish_non_exhaustive()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{BYTES_MAX, Outbox, Sent, hash_slot};

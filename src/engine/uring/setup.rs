@@ -221,9 +221,7 @@ impl UringError {
             _ => Self::Other { what, cause },
         }
     }
-}
 
-impl UringError {
     /// Returns `TooOld` if the kernel is too old.
     fn missing() -> Option<Self> {
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();

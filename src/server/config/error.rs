@@ -246,14 +246,6 @@ impl Faults {
         self.0.iter()
     }
 
-    /// `value` if nothing is wrong.
-    ///
-    /// # Errors
-    /// The faults, if there are any.
-    pub fn none_or<T>(self, value: T) -> Result<T, Self> {
-        if self.0.is_empty() { Ok(value) } else { Err(self) }
-    }
-
     /// True if the system denied access.
     #[must_use]
     pub fn is_denied(&self) -> bool {

@@ -222,7 +222,6 @@ impl Config {
         self.resolve(Path::new(&dir))
     }
 
-    /// Where a server's stats file is.
     pub(crate) fn stats_path(&self, id: ServerId) -> PathBuf {
         self.state_dir(id).join(file_name(id.id()))
     }
@@ -318,7 +317,6 @@ impl SharedSettings {
     }
 }
 
-/// Reads one file.
 struct Reader<'t> {
     path: &'t Path,
     text: &'t str,
@@ -339,7 +337,7 @@ impl Reader<'_> {
             check_constraints(path, &values, &mut faults);
             check_fault_injection(path, &values, &mut faults);
         }
-        faults.none_or(Config { path: path.to_owned(), settings, servers, values })
+        if faults.is_empty() { Ok(Config { path: path.to_owned(), settings, servers, values }) } else { Err(faults) }
     }
 
     /// Takes the file apart into written values and server entries.
@@ -492,7 +490,6 @@ const ORDERED: &[(&str, &str)] = &[
     ("bound.floor", "bound.ceil"),
 ];
 
-/// Checks the constraints between settings.
 fn check_constraints(path: &Path, values: &[(Value, Origin)], faults: &mut Faults) {
     for (key, bound) in ORDERED {
         let (Some((low, lower)), Some((high, upper))) = (find(key), find(bound)) else { continue };

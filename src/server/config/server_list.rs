@@ -130,7 +130,6 @@ pub(crate) type ServerKey = (String, Result<String, &'static str>, ValueSource);
 pub(crate) struct ServerRows(Vec<Entry>);
 
 impl ServerRows {
-    /// Adds one `[[server]]`.
     pub(crate) fn add(&mut self, place: ValueSource, keys: Vec<ServerKey>, faults: &mut Faults) {
         let mut entry = Entry { place, values: [const { None }; KEYS.len()], wrong: false };
         for (name, text, place) in keys {

@@ -12,35 +12,26 @@
 use std::fmt;
 
 use super::value::{Field, Value};
+use crate::types::macros::enum_with_text;
 
 /// Maximum number of ingress roles, each with its own socket.
 pub const INGRESS_MAX: usize = 8;
 /// Highest number of a processor.
 pub const CPU_MAX: usize = 1_023;
 
-/// A role that the map assigns to a thread.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
-    /// The protocol and the peer socket.
-    Order,
-    /// A client socket.
-    Ingress,
-    /// The supervisor: the log, readiness and signals.
-    House,
-}
-
-impl Part {
-    const ALL: [Self; 3] = [Self::Order, Self::Ingress, Self::House];
-
-    /// Its name in the map and the table.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Order => "order",
-            Self::Ingress => "ingress",
-            Self::House => "house",
-        }
+enum_with_text! {
+    /// A role that the map assigns to a thread.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum Part {
+        /// The protocol and the peer socket.
+        Order => "order",
+        /// A client socket.
+        Ingress => "ingress",
+        /// The supervisor: the log, readiness and signals.
+        House => "house",
     }
+    /// Its name in the map and the table.
+    pub const fn name;
 }
 
 /// One worker thread: its roles and its processor.

@@ -31,7 +31,6 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// The memory that it takes.
     pub(super) const BYTES: usize = 448 << 10;
 
     pub(super) fn new(body_max: usize) -> Self {

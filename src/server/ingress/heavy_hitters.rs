@@ -40,7 +40,6 @@ impl HeavyHitters {
         self.is_heavy(principal)
     }
 
-    /// Whether a principal is a heavy sender.
     pub(crate) fn is_heavy(&self, principal: Principal) -> bool {
         self.metrics[counter_of(principal)] > self.all / MANY
     }

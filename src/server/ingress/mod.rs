@@ -82,7 +82,6 @@ pub const LOOKS_MAX: usize = 8;
 const DATAGRAMS: usize = 256 + 64;
 /// Maximum number of messages taken from the ring in one turn.
 const TAKE_MAX: usize = 4_096;
-/// This program's version.
 const PROGRAM: [u16; 3] = [
     number(env!("CARGO_PKG_VERSION_MAJOR")),
     number(env!("CARGO_PKG_VERSION_MINOR")),
@@ -102,7 +101,6 @@ pub const fn refusals_max(payload: usize) -> usize {
     DATAGRAMS * (requests_max(body_max(payload)) + 1)
 }
 
-/// Maximum number of requests in a body of this length.
 const fn requests_max(body_len: usize) -> usize {
     body_len / (HEAD_LEN + REQUEST_HEAD_LEN + 4)
 }

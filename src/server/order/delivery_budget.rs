@@ -34,7 +34,6 @@ pub(crate) const fn slots(parts: usize, depth: usize) -> usize {
     parts.div_ceil(if each == 0 { 1 } else { each })
 }
 
-/// The deliveries of one turn.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Slice {
     /// How long a turn may deliver.

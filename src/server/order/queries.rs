@@ -109,7 +109,6 @@ impl Default for ReadRules {
     }
 }
 
-/// All readers.
 #[derive(Debug)]
 pub(crate) struct Readers {
     links: Vec<ReaderLink>,
@@ -132,6 +131,17 @@ struct Addressee {
     instance: Instance,
 }
 
+impl Addressee {
+    /// Queues the message that `write` puts into a slot; `write` returns its length.
+    fn send(self, pages: &mut Outlet<PageSlot>, write: impl FnOnce(&mut [u8]) -> usize) {
+        let pushed = pages.push_with(|slot| {
+            (slot.reply, slot.instance) = (self.reply, self.instance);
+            slot.len = write(&mut slot.bytes);
+        });
+        debug_assert!(pushed.is_ok(), "the caller checked for space");
+    }
+}
+
 impl Readers {
     pub(crate) fn new(links: Vec<ReaderLink>, payload_max: usize, rules: ReadRules) -> Self {
         let page_max = body_max(payload_max);
@@ -141,7 +151,6 @@ impl Readers {
         Self { links, rules, subscribers, link: 0, first: 0, counters: ReadCounters::default(), page_max, full }
     }
 
-    /// The number of subscribers.
     pub(crate) fn subscribers(&self) -> usize {
         self.subscribers.iter().filter(|subscriber| subscriber.has_slot()).count()
     }
@@ -151,7 +160,6 @@ impl Readers {
         self.subscribers.is_empty() && self.links.iter().all(|link| link.inquiries.is_empty())
     }
 
-    /// The counters so far.
     pub(crate) const fn counters(&self) -> ReadCounters {
         self.counters
     }
@@ -268,14 +276,12 @@ fn refusal(source: Source<'_>, instance: Instance) -> Option<Refused> {
 }
 
 fn refuse(pages: &mut Outlet<PageSlot>, to: Addressee, refused: &Refused) {
-    let pushed = pages.push_with(|slot| {
-        (slot.reply, slot.instance) = (to.reply, to.instance);
-        let mut body = BodyWriter::new(&mut slot.bytes);
+    to.send(pages, |bytes| {
+        let mut body = BodyWriter::new(bytes);
         let fits = refused.put(&mut body);
         debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
-        slot.len = body.len();
+        body.len()
     });
-    debug_assert!(pushed.is_ok(), "the caller checked for space");
 }
 
 /// Sends the page for a query, or several pages if its only record does not fit into one.
@@ -304,14 +310,8 @@ fn send_page(
     subscriber.awaits_reply = false;
     let credit = subscriber.until.saturating_sub(subscriber.next);
     if credit == 0 {
-        let pushed = pages.push_with(|slot| {
-            (slot.reply, slot.instance) = (to.reply, to.instance);
-            let at =
-                Page { more: subscriber.next < end, gone_below: false, from: subscriber.next, next: subscriber.next };
-            slot.len = RecordsWriter::message(&mut slot.bytes[..page_max], subscriber.id).finish(&at);
-        });
-        debug_assert!(pushed.is_ok(), "the caller checked for space");
-        return;
+        let at = Page { more: subscriber.next < end, gone_below: false, from: subscriber.next, next: subscriber.next };
+        return to.send(pages, |bytes| RecordsWriter::message(&mut bytes[..page_max], subscriber.id).finish(&at));
     }
     let limit = u16::try_from(credit).unwrap_or(u16::MAX);
     let lookup = Lookup::Order(OrderNo::new(subscriber.next));
@@ -339,13 +339,10 @@ fn page(
         0 => page_max,
         capacity => page_max.min(body_max(capacity.max(PAYLOAD_MIN))),
     };
-    let pushed = pages.push_with(|slot| {
-        (slot.reply, slot.instance) = (to.reply, to.instance);
-        let made = ledger.page(lookup, part, limit, RecordsWriter::message(&mut slot.bytes[..page_max], id));
-        slot.len = made.len;
-        filled = Some(made);
+    to.send(pages, |bytes| {
+        let writer = RecordsWriter::message(&mut bytes[..page_max], id);
+        filled.insert(ledger.page(lookup, part, limit, writer)).len
     });
-    debug_assert!(pushed.is_ok(), "the caller checked for space");
     filled
 }
 

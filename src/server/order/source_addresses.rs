@@ -13,11 +13,9 @@ use crate::server::time::Timekeeper;
 use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet};
 use crate::wire::Features;
 
-/// One of the role's sockets.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PeerSocket {
     pub(crate) id: SocketId,
-    /// The address that it is bound to.
     pub(crate) address: IpAddr,
     /// Whether the host had that address when the server started.
     pub(crate) is_here: bool,

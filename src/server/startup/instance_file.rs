@@ -160,7 +160,6 @@ impl InstanceFile {
         Ok(is_gone)
     }
 
-    /// The state directory.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }

@@ -19,7 +19,6 @@ use crate::server::order::peer_resolver::NOWHERE;
 /// Each address costs a socket, with its buffers, for `order` and for each ingress.
 const ADDRESSES_MAX: usize = 8;
 
-/// An address to listen at.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OwnAddress {
     /// With its zone, and the peer port.

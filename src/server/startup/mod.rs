@@ -397,10 +397,8 @@ fn rings(plan: &Plan<'_>, worker: &WorkerPlan, order: &Sleeper, own: &Sleeper) -
     let (order, own) = (!worker.roles.contains(&Part::Order)).then_some((order, own)).unzip();
     let ((requests, asked), (told, replies)) = (to(order, plan.depth()), to(own, plan.depth()));
     let ((queries, inquiries), (sheets, pages)) = (to(order, queries::QUERY_SLOTS), to(own, queries::PAGE_SLOTS));
-    (
-        IngressLink { asked, told, desk: ReaderLink { inquiries, sheets } },
-        IngressEnds { requests, replies, queries, pages },
-    )
+    let link = IngressLink { asked, told, desk: ReaderLink { inquiries, sheets } };
+    (link, IngressEnds { requests, replies, queries, pages })
 }
 
 /// Creates every ingress of the map with `make`, each with its sockets, its metrics and its link to `order`.
@@ -416,13 +414,8 @@ fn ingresses(
     });
     let roles = workers.zip(parts).map(|((worker, sleeper, at), (sockets, metrics))| {
         let (link, ends) = rings(plan, worker, &sleepers[order_worker], sleeper);
-        (
-            link,
-            RoleWithSockets {
-                role: Box::new(make(ends, SocketId::new(first_socket(plan, at)), metrics, sleeper)),
-                sockets,
-            },
-        )
+        let role = Box::new(make(ends, SocketId::new(first_socket(plan, at)), metrics, sleeper));
+        (link, RoleWithSockets { role, sockets })
     });
     roles.unzip()
 }

@@ -11,7 +11,6 @@ use std::path::Path;
 
 use nix::unistd::geteuid;
 
-/// The directory that holds `path`.
 pub(crate) fn parent(path: &Path) -> &Path {
     path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

@@ -245,12 +245,8 @@ impl<'a> Plan<'a> {
         let mut names = names(servers, |server| server.peer_port);
         let found = names.all(LOOKUP_TIMEOUT);
         mixed_families(&names).inspect(|text| tracing::warn!("{text}"));
-        for (server, address) in servers.iter().zip(found) {
-            if server.id != self.id
-                && let Some(peer) = peers.get_mut(server.id.index())
-            {
-                *peer = Some(address.unwrap_or(NOWHERE));
-            }
+        for (server, address) in servers.iter().zip(found).filter(|(server, _)| server.id != self.id) {
+            peers[server.id.index()] = Some(address.unwrap_or(NOWHERE));
         }
         peers
     }

@@ -55,7 +55,6 @@ struct Lasting {
     is_logged: bool,
 }
 
-/// What to log now.
 #[derive(Debug, PartialEq, Eq)]
 enum Change {
     Nothing,
@@ -82,7 +81,6 @@ impl Lasting {
     }
 }
 
-/// The alarm conditions of one server.
 #[derive(Debug, Default)]
 pub(crate) struct Alarms {
     id: ServerId,
@@ -235,20 +233,18 @@ impl Alarms {
         }
         let is_lost = metrics.order.state.get() == State::Lost.number();
         let is_stale = now.since(self.resumed) < STALE;
+        let is_news = |why: &Refusal| match why {
+            // A missing majority gets its own log line a moment later, and so does a lost instance.
+            Refusal::NoQuorum => false,
+            Refusal::NotMember => !is_lost,
+            Refusal::WindowExceeded => !is_stale,
+            _ => true,
+        };
         let more: Vec<(Refusal, u64)> = Refusal::ALL
             .into_iter()
             .zip(refused.iter().zip(then))
             .map(|(why, (now, then))| (why, now.saturating_sub(then)))
-            .filter(|(why, more)| {
-                *more > 0
-                    && match why {
-                        // A missing majority gets its own log line a moment later, and so does a lost instance.
-                        Refusal::NoQuorum => false,
-                        Refusal::NotMember => !is_lost,
-                        Refusal::WindowExceeded => !is_stale,
-                        _ => true,
-                    }
-            })
+            .filter(|(why, more)| *more > 0 && is_news(why))
             .collect();
         let all: u64 = more.iter().map(|(_, more)| more).sum();
         let requests = all.saturating_add(stamped.saturating_sub(stamped_then));
@@ -409,8 +405,8 @@ fn grown(then: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> Option<(u
         let more = value.saturating_sub(then.get(name).copied().unwrap_or(0));
         (more > 0).then(|| (more, format!("{name}={more}")))
     };
-    let (metrics, words): (Vec<u64>, Vec<String>) = now.iter().filter_map(more).unzip();
-    (!words.is_empty()).then(|| (metrics.iter().sum(), words.join(" ")))
+    let (counts, words): (Vec<u64>, Vec<String>) = now.iter().filter_map(more).unzip();
+    (!words.is_empty()).then(|| (counts.iter().sum(), words.join(" ")))
 }
 
 /// What to do about datagrams dropped for these reasons.
@@ -455,7 +451,6 @@ fn alone_message(id: ServerId, servers: usize, silent: &[u8]) -> String {
     )
 }
 
-/// The log message for an untrusted clock.
 fn clock_message(why: Option<Reason>) -> String {
     let fix = match why {
         Some(Reason::Jumped | Reason::Backwards) => {
@@ -508,7 +503,6 @@ fn refused_message(all: u64, more: &[(Refusal, u64)], shares: &[Share]) -> Strin
     text
 }
 
-/// The remedy for one kind of refusal.
 const fn fix(why: Refusal) -> &'static str {
     match why {
         Refusal::Overloaded => {

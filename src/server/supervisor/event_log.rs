@@ -22,7 +22,6 @@ pub const ALIKE_MAX: u32 = 3;
 /// Catch-up events are not logged for this long after an instance was lost: each attempt is a new incarnation.
 const LOST_FOR: Span = Span::secs(3);
 
-/// The log level of an event.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
     Info,
@@ -59,17 +58,15 @@ impl LogLine {
                 Self::new(Info, "entered", entered_message(epoch, instance, step))
             }
             Event::NotNamed { instance, standing } => Self::new(Kept, "started_anew", anew_message(instance, standing)),
-            Event::GaveUp { why } => Self::new(
-                Warn,
-                "gave_up",
-                format!("this process resets and rejoins by state transfer: {}", reason_message(why)),
-            ),
+            Event::GaveUp { why } => {
+                let text = format!("this process resets and rejoins by state transfer: {}", reason_message(why));
+                Self::new(Warn, "gave_up", text)
+            }
             Event::CatchesUp { why, source } => Self::new(Warn, "catches_up", catches_up_message(why, source)),
-            Event::CopyFailed { why } => Self::new(
-                Warn,
-                "copy_failed",
-                format!("this server retries the state transfer: {}", reason_message(why)),
-            ),
+            Event::CopyFailed { why } => {
+                let text = format!("this server retries the state transfer: {}", reason_message(why));
+                Self::new(Warn, "copy_failed", text)
+            }
             Event::CaughtUp { epoch, order } => {
                 Self::new(Info, "caught_up", format!("this server has caught up to number {order}, in epoch {epoch}"))
             }
@@ -217,12 +214,10 @@ fn entered_message(epoch: Epoch, instance: Instance, step: Option<Step>) -> Stri
     format!("entered epoch {epoch} of instance {instance}{why}")
 }
 
-/// The log message for a server that stopped on request.
 fn left_message(server: ServerId, epoch: Epoch) -> String {
     format!("server {server} has left in good order: epoch {epoch} goes on without it")
 }
 
-/// The log message for a slow server that goes without a stream.
 fn set_aside_message(server: ServerId, epoch: Epoch, cause: Slow, responses: Option<[Span; 2]>) -> String {
     let times = responses.map_or_else(String::new, |times| {
         let [its, quickest] = times.map(|time| time.get() / 1_000);
@@ -235,7 +230,6 @@ fn set_aside_message(server: ServerId, epoch: Epoch, cause: Slow, responses: Opt
     )
 }
 
-/// The log message for a lost instance.
 fn lost_message(instance: Instance) -> String {
     format!(
         "instance {instance} is lost: more servers have lost their state than it can do without, so nothing is ordered any \
@@ -300,7 +294,6 @@ fn differ_message(
     format!("server {server} is configured differently: {name} is {mine} here and {theirs} there; {fix}")
 }
 
-/// The log message for a changed ledger limit.
 fn in_force_message(limit: usize, value: u64) -> String {
     let key = CHANGEABLE.get(limit).copied().unwrap_or("a limit");
     format!("{key} = {} is in force from now on, at all servers", as_written(key, value))

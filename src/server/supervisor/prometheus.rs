@@ -40,7 +40,6 @@ use crate::types::LocalTime;
 pub const CONNECTIONS_MAX: usize = 64;
 /// How long a connection may last. Prometheus makes a new one then.
 pub const CONNECTION_MAX: Duration = Duration::from_secs(600);
-/// Timeout for reading a request's headers.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a request's headers.
 pub const HEAD_MAX: usize = 16 << 10;
@@ -88,7 +87,6 @@ fn spawn(listeners: Vec<TcpListener>, page: Page, metrics: Owner<Scrapes>) -> io
     Ok(())
 }
 
-/// An open connection.
 struct Connection {
     task: JoinHandle<()>,
     opened: LocalTime,

@@ -30,7 +30,6 @@ impl FileRestorer {
         }
     }
 
-    /// Checks the files now.
     pub(crate) fn check(&mut self, server: &mut Assembly) {
         let mut restored = Vec::new();
         let failure = restore(server, &mut restored).err();

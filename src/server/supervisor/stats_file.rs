@@ -28,7 +28,6 @@ use crate::stats::read::InMemory;
 use crate::stats::recent::{Recent, put};
 use crate::types::{Epoch, LocalTime, SERVERS_MAX, Span, Timestamp};
 
-/// How often rates are computed.
 const RATES_EVERY: Span = Span::secs(1);
 
 /// The blocks of a server's file, before it is made.
@@ -69,7 +68,6 @@ impl Planned {
         Self { builder, order, probe, ingresses, workers, supervisor, scrapes, errors, changes, panic }
     }
 
-    /// Memory it takes, in bytes.
     pub(crate) fn memory(&self) -> usize {
         self.builder.memory()
     }
@@ -320,7 +318,6 @@ impl StatsFile {
         error!("{text}");
     }
 
-    /// Notes an epoch change.
     pub(crate) fn changed(&mut self, epoch: Epoch, step: Step) {
         let words = format!("{} {}", step.reason.name(), step.blocked.get());
         let now = clock::realtime().get();
@@ -352,23 +349,16 @@ fn per_second(count: u64, over: Span) -> u64 {
 
 /// Read-only views of the roles' metrics, for other threads.
 pub(crate) fn views(order: &Owner<metrics::Order>, ingresses: &[Owner<metrics::Ingress>]) -> RoleMetrics {
-    let ingresses: Vec<View<metrics::Ingress>> = ingresses.iter().map(Owner::view).collect();
-    RoleMetrics { order: order.view(), ingresses }
+    RoleMetrics { order: order.view(), ingresses: ingresses.iter().map(Owner::view).collect() }
 }
 
 /// Describes a server's workers, for the labels of its stats file.
 pub(crate) fn worker_labels(workers: &[Running]) -> Vec<Value> {
-    workers
-        .iter()
-        .map(|worker| {
-            json!({
-                "name": worker.name(),
-                "engine": worker.engine(),
-                "waiting": worker.waiting().to_string(),
-                "placed": worker.placed().to_string(),
-            })
-        })
-        .collect()
+    let label = |worker: &Running| {
+        let (waiting, placed) = (worker.waiting().to_string(), worker.placed().to_string());
+        json!({ "name": worker.name(), "engine": worker.engine(), "waiting": waiting, "placed": placed })
+    };
+    workers.iter().map(label).collect()
 }
 
 #[cfg(test)]

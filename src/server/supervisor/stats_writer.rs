@@ -92,7 +92,6 @@ impl StatsWriter {
         }
     }
 
-    /// The number of jobs that were dropped.
     pub(crate) const fn dropped(&self) -> u64 {
         self.dropped
     }

@@ -161,7 +161,6 @@ pub struct Timekeeper {
 }
 
 impl Timekeeper {
-    /// Seals with `key` from now on.
     pub(super) const fn replace_key(&mut self, key: PeerKey) {
         self.key = key;
     }
@@ -338,7 +337,6 @@ impl Timekeeper {
         self.again
     }
 
-    /// Updates the view from the clock.
     fn update_view(&mut self, now: Reading) {
         let here = self.hook.reading(now);
         let trusted = self.clock.is_trusted();
@@ -393,8 +391,9 @@ impl Timekeeper {
     fn pair(&self, now: EngineNow, index: usize) -> Option<Span> {
         let (eps, at) = self.stated.get(index).copied()?;
         let (mine, age) = (self.view.eps_at(now.oscillator), now.local.since(at));
-        let metrics = mine != UNTRUSTED && eps != UNTRUSTED && age < self.live_for && at != LocalTime::default();
-        metrics.then(|| Span::new((u64::from(mine) + u64::from(eps)).saturating_add(aged(age, self.clock.aging_ppb()))))
+        let is_known = mine != UNTRUSTED && eps != UNTRUSTED && age < self.live_for && at != LocalTime::default();
+        is_known
+            .then(|| Span::new((u64::from(mine) + u64::from(eps)).saturating_add(aged(age, self.clock.aging_ppb()))))
     }
 
     /// Maximum difference between cluster time here and at any peer heard: the sum of both bounds. Zero while this

@@ -13,6 +13,7 @@
 use crate::clock::other_clocks::ForeignClock;
 use crate::engine::clock;
 use crate::engine::device::DeviceClock;
+use crate::types::macros::enum_with_text;
 use crate::types::{Look, Reading, Span, Timestamp};
 
 /// The other clocks are sampled at this interval, and whenever one of their stamps must be exact.
@@ -22,41 +23,29 @@ const LEAD_MAX: Span = Span::micros(500);
 /// Allowance for the resolution of a device's clock and the delay in its circuits.
 const CIRCUITS: Span = Span::new(100);
 
-/// The status of the network device's timestamps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Device {
-    /// It offers no stamps.
-    None = 1,
-    /// They are disabled by a setting.
-    Off = 2,
-    /// Its clock cannot be opened.
-    Closed = 3,
-    /// Receive stamps are not enabled on the device, or nothing has arrived yet.
-    Silent = 4,
-    /// Its last stamp contradicted the kernel's.
-    Refused = 5,
-    /// Its receive stamps are in use.
-    Used = 6,
+enum_with_text! {
+    /// The status of the network device's timestamps.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    #[repr(u8)]
+    pub enum Device {
+        /// It offers no stamps.
+        None = 1 => "not offered",
+        /// They are disabled by a setting.
+        Off = 2 => "off (clock.hardware)",
+        /// Its clock cannot be opened.
+        Closed = 3 => "offered, but its clock (/dev/ptpN) may not be read",
+        /// Receive stamps are not enabled on the device, or nothing has arrived yet.
+        Silent = 4 => "offered, but not switched on (hwstamp_ctl -i DEVICE -r 1)",
+        /// Its last stamp contradicted the kernel's.
+        Refused = 5 => "refused: they contradict the kernel's",
+        /// Its receive stamps are in use.
+        Used = 6 => "used",
+    }
+    /// A short description.
+    pub const fn words;
 }
 
 impl Device {
-    /// All, by number.
-    pub const ALL: [Self; 6] = [Self::None, Self::Off, Self::Closed, Self::Silent, Self::Refused, Self::Used];
-
-    /// A short description.
-    #[must_use]
-    pub const fn words(self) -> &'static str {
-        match self {
-            Self::None => "not offered",
-            Self::Off => "off (clock.hardware)",
-            Self::Closed => "offered, but its clock (/dev/ptpN) may not be read",
-            Self::Silent => "offered, but not switched on (hwstamp_ctl -i DEVICE -r 1)",
-            Self::Refused => "refused: they contradict the kernel's",
-            Self::Used => "used",
-        }
-    }
-
     /// From its number.
     #[must_use]
     pub fn from_number(number: u64) -> Option<Self> {

@@ -114,7 +114,6 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// The flag byte on the wire.
     pub(super) const fn flag(self) -> u8 {
         match self {
             Self::Order => 0,
@@ -286,12 +285,8 @@ impl<'a> FrameView<'a> {
         let opened = r.field("g")?;
         let s: FrameNo = r.field("s")?;
         let base: u64 = r.field("base ts")?;
-        if count == 0 {
-            return Err(r.range("entries", count, 1, usize::from(u16::MAX)));
-        }
-        if s.get() == 0 {
-            return Err(r.range("s", s.get(), 1, usize::MAX));
-        }
+        r.within("entries", count.into(), 1, usize::from(u16::MAX))?;
+        r.within("s", s.get(), 1, usize::MAX)?;
         let mut before = None;
         let mut last = Timestamp::new(base);
         for index in 0..count {
@@ -378,7 +373,6 @@ impl<'a> Entries<'a> {
         }
     }
 
-    /// The timestamp of the next entry.
     #[inline(always)]
     #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers deliver"))]
     pub(crate) fn next_ts(&self) -> Option<Timestamp> {

@@ -67,7 +67,6 @@ const PACE_RATE_MIN: f64 = 5_000.0;
 const PACE: Span = Span::micros(64);
 /// Interval between progress reports.
 const PROGRESS: Span = Span::millis(200);
-/// Requested size of the socket buffers.
 const SOCKET_BYTES: usize = 4 << 20;
 
 /// The settings of a load run.
@@ -184,7 +183,8 @@ const fn remedy(refusal: Refusal) -> &'static str {
 pub struct Generator {
     plan: Plan,
     machine: Machine,
-    backend: Ring,
+    /// It has one socket for each server.
+    backend: Uring,
     participants: Participants,
     ids: Vec<NodeId>,
     transactions: u64,
@@ -195,7 +195,6 @@ pub struct Generator {
 /// Whether due requests are still waiting to be submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Backlog {
-    /// None are waiting.
     None,
     /// Some wait until an answer frees capacity.
     Blocked,
@@ -203,19 +202,10 @@ enum Backlog {
     More,
 }
 
-/// The backend, with one socket for each server.
-struct Ring(Uring);
-
-impl std::fmt::Debug for Ring {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0.describe())
-    }
-}
-
 /// Ends the sessions, so that they do not count against the next run's.
 impl Drop for Generator {
     fn drop(&mut self) {
-        let Self { machine, backend: Ring(backend), plan, .. } = self;
+        let Self { machine, backend, plan, .. } = self;
         while let Some(server) = machine.ends_at() {
             let (socket, address) = (SocketId::new(u16::from(server.byte())), plan.cluster.servers[server.index()]);
             if backend.send(socket, address, &mut |buf| machine.fill_ends(buf)).is_err() {
@@ -273,8 +263,7 @@ impl Generator {
         let (least, most) = plan.participants;
         let participants = Participants::new(plan.seed, least, most, plan.participant_space, plan.skew);
         let ids = Vec::with_capacity(most);
-        let mut generator =
-            Self { plan, machine, backend: Ring(backend), participants, ids, transactions: 0, phases: 0, files };
+        let mut generator = Self { plan, machine, backend, participants, ids, transactions: 0, phases: 0, files };
         generator.open_sessions(timeout, stop)?;
         Ok(generator)
     }
@@ -304,12 +293,12 @@ impl Generator {
     /// A description of the I/O backend.
     #[must_use]
     pub fn engine(&self) -> String {
-        self.backend.0.describe()
+        self.backend.describe()
     }
 
     /// Datagrams sent and received since the start.
     fn datagrams(&self) -> Datagrams {
-        let counters = self.backend.0.counters();
+        let counters = self.backend.counters();
         Datagrams { sent: counters.sent, received: counters.received, syscalls: counters.enters }
     }
 
@@ -343,7 +332,7 @@ impl Generator {
                 return Err(LoadError::Interrupted);
             }
             self.send(now);
-            self.backend.0.wait(Some(self.machine.deadline().min(now.plus(PROGRESS))));
+            self.backend.wait(Some(self.machine.deadline().min(now.plus(PROGRESS))));
         }
     }
 
@@ -460,19 +449,18 @@ impl Generator {
             until = until.min(end);
         }
         if rate <= SPIN_RATE_MAX && start.since(now) <= SPIN {
-            return self.backend.0.flush();
+            return self.backend.flush();
         }
         if rate <= SPIN_RATE_MAX && start != LocalTime::NEVER {
             until = until.min(LocalTime::new(start.get() - SPIN.get()));
         }
-        if until <= now || self.machine.output().is_some() || self.backend.0.more() {
-            self.backend.0.flush();
+        if until <= now || self.machine.output().is_some() || self.backend.more() {
+            self.backend.flush();
         } else {
-            self.backend.0.wait(Some(until));
+            self.backend.wait(Some(until));
         }
     }
 
-    /// Submits the requests that are due.
     fn submit_due(
         &mut self,
         now: LocalTime,
@@ -525,7 +513,7 @@ impl Generator {
     /// Handles received datagrams and the machine's timers. Reads the clock after each datagram has arrived, so that no
     /// answer is dated too early.
     fn receive(&mut self, sink: &mut impl FnMut(LocalTime, Event<'_>)) -> LocalTime {
-        let Self { machine, backend: Ring(backend), plan, .. } = self;
+        let Self { machine, backend, plan, .. } = self;
         backend.fetch();
         let mut now = clock::monotonic();
         while backend.receive(RECEIVE_BATCH, &mut |got: Received<'_>| {
@@ -540,9 +528,8 @@ impl Generator {
         now
     }
 
-    /// Queues all there is to send.
     fn send(&mut self, now: LocalTime) {
-        let Self { machine, backend: Ring(backend), plan, .. } = self;
+        let Self { machine, backend, plan, .. } = self;
         if std::iter::from_fn(|| backend.narrow_path(u64::MAX)).count() > 0 {
             plan.cluster.measure_paths(machine);
         }

@@ -99,7 +99,6 @@ impl Files {
         self.timeline.as_mut()
     }
 
-    /// Counts a request in the timeline.
     #[inline]
     pub(super) fn count(&mut self, what: Count, at: LocalTime) {
         if let Some(timeline) = &mut self.timeline {
@@ -143,7 +142,6 @@ impl Files {
         self.log_sink.open(&mut self.log, |file| Writer::begin(file, wall).map(interval_log::Writer))
     }
 
-    /// Whether a trace is being written.
     pub(super) fn is_traced(&self) -> bool {
         self.trace.is_some()
     }

@@ -409,9 +409,8 @@ impl Gap {
     }
 
     fn answered(&mut self, now: LocalTime) {
-        self.longest = self.longest.max(now.since(self.since));
+        self.ended(now);
         self.since = now;
-        self.outstanding = self.outstanding.saturating_sub(1);
     }
 
     fn ended(&mut self, now: LocalTime) {

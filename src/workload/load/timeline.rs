@@ -25,7 +25,6 @@ pub(crate) enum Count {
     NeverSent,
 }
 
-/// The number of kinds in [`Count`].
 const KINDS: usize = Count::NeverSent as usize + 1;
 
 /// A time in which the generator asked other servers instead of one.

@@ -80,7 +80,6 @@ impl Trace {
 /// The index of a line among the lines of all traces.
 pub(super) type LineIndex = u32;
 
-/// No line.
 const NONE: LineIndex = LineIndex::MAX;
 
 /// A line without its histories.
@@ -114,7 +113,6 @@ pub(super) enum End {
     Refused,
 }
 
-/// All lines.
 pub(super) struct Lines<'a> {
     traces: &'a [Trace],
     /// The text of each trace.
@@ -277,7 +275,6 @@ impl<'a> Lines<'a> {
         self.entry(first).next == NONE
     }
 
-    /// Every line.
     pub(super) fn all(&self) -> std::ops::Range<LineIndex> {
         0..self.end()
     }

@@ -42,7 +42,6 @@ fn participants(checker: &mut Checker<'_>, at: LineIndex, line: &Line) {
     }
 }
 
-/// Checks that each request has one transaction and one number.
 pub(super) fn requests(checker: &mut Checker<'_>) {
     for (first, again) in checker.lines.requests_twice.iter().copied() {
         let (one, two) = (checker.lines.entry(first), checker.lines.entry(again));
