@@ -71,6 +71,7 @@ pub use snapshot::{Overtaken, Snapshot, SnapshotError, SnapshotLoader};
 pub use speculation::{Prediction, Speculation};
 pub use state::{Counters, HASHES_KEPT, Ledger, Lookup, Outcome};
 
-// Names that released programs use.
+// Names that released programs use. Unit tests are built without them, so our own code cannot.
+#[cfg(not(test))]
 #[doc(hidden)]
 pub use {Prediction as Foreseen, RecordParts as Parts, SnapshotLoader as Taking, Speculation as Overlay};

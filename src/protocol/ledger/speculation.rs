@@ -28,7 +28,7 @@ pub(super) const PARTS: usize = 4;
 /// An entry and its predicted outcome.
 #[derive(Clone, Copy, Debug)]
 pub struct Prediction {
-    /// Its place in the merge.
+    /// Its position in the merge.
     pub place: (Timestamp, ServerId),
     /// What will become of it: never a refusal.
     pub outcome: Outcome,
@@ -64,7 +64,7 @@ const fn parts(capacity: usize) -> usize {
 }
 
 impl Speculation {
-    /// Creates an overlay for `capacity` entries at a time, hashed with `seed`.
+    /// Creates the speculative state for `capacity` entries at a time, hashed with `seed`.
     #[must_use]
     pub fn new(capacity: usize, seed: u64) -> Self {
         let hasher = TableHasher::new(seed);

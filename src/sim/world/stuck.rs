@@ -28,7 +28,8 @@ impl World {
         Broken {
             rule: "stuck",
             what: format!(
-                "{why}, yet of {} entries delivered somewhere, servers have (delivered, blocked, in flight, change, streams) {blocked:?}; \
+                "{why}, yet of {} entries delivered somewhere, servers have \
+                 (delivered, blocked, in flight, change, streams) {blocked:?}; \
                  {} requests are open: {open:?}",
                 self.checks.ordered(),
                 self.workload.open,
