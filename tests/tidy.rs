@@ -423,3 +423,47 @@ fn documentation_fits_a_reader() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
+
+/// Words that the project once made up, and the field's term for each. They remain only in released names.
+const RETIRED: &[(&str, &str)] = &[
+    ("% point", "percentile"),
+    ("chores", "timers"),
+    ("genesis", "bootstrap"),
+    ("held back", "backpressure, or withheld"),
+    ("in good order", "gracefully"),
+    ("large pages", "huge pages"),
+    ("last words", "panic message"),
+    ("lookout", "resolver"),
+    ("mend", "fix"),
+    ("mended", "fixed"),
+    ("patience", "timeout"),
+    ("planted", "mutation"),
+    ("remedy", "fix"),
+    ("second copy", "retransmission"),
+    ("stranger", "server of another instance"),
+    ("time stamp", "timestamp"),
+    ("time stamps", "timestamps"),
+    ("under way", "in flight"),
+    ("whereabouts", "peer addresses"),
+];
+
+#[test]
+fn comments_and_pages_use_the_terms_of_the_field() {
+    let (sources, pages) = (sources(), pages());
+    let comments = sources.iter().filter(|(path, _)| !path.ends_with("compat.rs")).flat_map(|(path, text)| {
+        (1..).zip(text.lines()).filter_map(move |(number, line)| Some((path, number, line.split_once("//")?.1)))
+    });
+    // The glossary explains the released names.
+    let pages = pages.iter().filter(|(path, _)| !path.ends_with("glossary.md"));
+    let lines = pages.flat_map(|(path, text)| prose(text).map(move |(number, line)| (path, number, line)));
+    let mut wrong = Vec::new();
+    for (path, number, line) in comments.chain(lines) {
+        let unquoted: String = line.split('`').step_by(2).collect();
+        let words =
+            format!(" {} ", unquoted.to_lowercase().replace(|c: char| !c.is_alphanumeric() && !"%_".contains(c), " "));
+        for (word, term) in RETIRED.iter().filter(|(word, _)| words.contains(&format!(" {word} "))) {
+            wrong.push(format!("{}:{number}: \"{word}\": say {term}", path.display()));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}

@@ -76,7 +76,7 @@ impl fmt::Display for StepError {
         match self {
             Self::OutOfTurn(Some(KeySlot::Next)) => write!(f, "has a new key; the next step is `ordain key switch`"),
             Self::OutOfTurn(Some(_)) => write!(f, "has switched to a new key; the next step is `ordain key end`"),
-            Self::OutOfTurn(None) => write!(f, "no key change is under way; `ordain key add` starts one"),
+            Self::OutOfTurn(None) => write!(f, "no key change is in progress; `ordain key add` starts one"),
             Self::Name(error) => write!(f, "{error}"),
             Self::Local => write!(f, "the operator's principal `{LOCAL}` cannot be revoked; {INSTEAD}"),
             Self::Full => write!(f, "the list of revoked principals is full ({REVOKED_MAX} names); {INSTEAD}"),

@@ -1,6 +1,6 @@
 //! A hash index from keys to table rows: open addressing, fixed size, backward-shift deletion.
 //!
-//! **Why our own.** The core has no std, nothing may grow after start, and tables with constant turnover must not fill
+//! **Why our own.** The replica has no std, nothing may grow after start, and tables with constant turnover must not fill
 //! with tombstones. A slot stores 32 bits of the hash beside the row number, so looking up an absent key rarely touches
 //! a row (Knuth, TAOCP 3, 6.4, algorithms L and R).
 //! **Invariants**: never more than half full; a probe from a key's home meets no empty slot before the key.

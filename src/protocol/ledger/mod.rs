@@ -17,7 +17,7 @@
 //!    differ, the outcome is `tx_differs`. If only its id is remembered, or may have been forgotten (`idempotency`), it
 //!    is `window_exceeded`. The session remembers each of these outcomes.
 //! 5. Participants: all new ones must fit the table and the principal's share (`quota`). Else `participants_full`,
-//! remembered.
+//!    remembered.
 //! 6. The entry gets the next order number, and the next sequence number of each participant.
 //!
 //! Without a session, a refusal cannot be remembered, and need not be. A session that was too old stays too old.

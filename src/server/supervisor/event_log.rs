@@ -215,7 +215,7 @@ fn entered_message(epoch: Epoch, instance: Instance, step: Option<Step>) -> Stri
 }
 
 fn left_message(server: ServerId, epoch: Epoch) -> String {
-    format!("server {server} has left in good order: epoch {epoch} goes on without it")
+    format!("server {server} has left gracefully: epoch {epoch} goes on without it")
 }
 
 fn set_aside_message(server: ServerId, epoch: Epoch, cause: Slow, responses: Option<[Span; 2]>) -> String {

@@ -14,7 +14,7 @@
 //! **Not here**: what the roles do.
 
 mod alarms;
-pub(super) mod event_log;
+pub mod event_log;
 pub mod latency_logs;
 pub mod metrics_view;
 pub mod prometheus;
@@ -157,7 +157,7 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
         return End::Cut { left };
     }
     if needed == 0 || needed == ENDS_ORDER {
-        info!("ended in good order");
+        info!("stopped gracefully");
     }
     stats_file.ended(Ended::Drained, &metrics);
     End::Drained

@@ -18,7 +18,7 @@ fn sigterm_under_load_makes_a_server_leave_by_an_epoch_change_and_it_can_rejoin(
         assert_served(std::slice::from_ref(&load));
         assert_eq!(cluster.terminate(leaving).code(), Some(0), "{}", cluster.log(leaving));
         for id in (1..=3).filter(|id| *id != leaving) {
-            cluster.wait_log(id, &format!("server {leaving} has left in good order"));
+            cluster.wait_log(id, &format!("server {leaving} has left gracefully"));
         }
         cluster.spawn(leaving, &[]);
         cluster.wait_log(leaving, &format!("server {leaving} ready"));

@@ -48,7 +48,7 @@ fn a_far_server_is_set_aside_and_returns_when_it_is_near_or_needed() {
         move_to(20);
         assert_set_aside(&cluster, "network");
         assert_eq!(cluster.terminate(2).code(), Some(0), "{}", cluster.log(2));
-        cluster.wait_log(1, "server 2 has left in good order");
+        cluster.wait_log(1, "server 2 has left gracefully");
         assert_each_ordered_or_shed(&load.finish());
     });
 }

@@ -45,7 +45,7 @@ fn answers_from_the_address_that_was_asked(second: fn(u8) -> String) {
         router("nft flush chain inet router forward");
         net.assert_serves(2, &ordain);
         printed(&mut net.client(CLIENT, ordain(), "stop --all"));
-        cluster.ids().for_each(|id| cluster.wait_log(id, "ended in good order"));
+        cluster.ids().for_each(|id| cluster.wait_log(id, "stopped gracefully"));
     });
 }
 

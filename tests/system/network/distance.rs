@@ -32,7 +32,7 @@ fn survives_at(round_trip_ms: u64) {
         cluster.wait_log(1, "server 1 ready");
         wait_until_whole(&cluster);
         assert_eq!(cluster.terminate(2).code(), Some(0), "{}", cluster.log(2));
-        cluster.wait_log(3, "server 2 has left in good order");
+        cluster.wait_log(3, "server 2 has left gracefully");
         orders_on(&cluster);
         assert_each_ordered_or_shed(&load.finish());
         assert_verified(&[trace]);

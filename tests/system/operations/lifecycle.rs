@@ -255,7 +255,7 @@ fn a_server_that_holds_nothing_and_is_hurried_ends_at_once_and_says_what_is_at_s
             assert_eq!(cluster.ended(id).code(), Some(0), "{}", cluster.log(id));
             let log = cluster.log(id);
             let is_at_stake = log.contains("ERROR this server ends although too few others");
-            assert_ne!(log.contains("ended in good order"), is_at_stake, "{log}");
+            assert_ne!(log.contains("stopped gracefully"), is_at_stake, "{log}");
             // The first of three may or may not have heard its peers in time.
             assert!(is_at_stake == (id > 1) || (n, id) == (3, 1), "{log}");
         }

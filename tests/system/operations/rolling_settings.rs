@@ -27,7 +27,7 @@ fn values(cluster: &Cluster, key: &str) -> Vec<(u64, u64)> {
 }
 
 fn restart_with(cluster: &mut Cluster, id: u8, settings: &[&str]) {
-    assert!(cluster.terminate(id).success(), "server {id} did not end in good order:\n{}", cluster.log(id));
+    assert!(cluster.terminate(id).success(), "server {id} did not stop gracefully:\n{}", cluster.log(id));
     cluster.spawn(id, settings);
     let is_safe = |report: &serde_json::Value| report["safe_to_stop"] == true;
     wait_for(&format!("all to be members with {settings:?} at {id}"), || all_say(cluster, is_safe).then_some(()));

@@ -19,7 +19,7 @@ fn orders_and_ends(map: &str) -> String {
     (1..=3).for_each(|id| cluster.signal(id, "-TERM"));
     for id in 1..=3 {
         assert_eq!(cluster.ended(id).code(), Some(0), "{map}: {}", cluster.log(id));
-        assert!(cluster.log(id).contains("ended in good order"), "{map}: {}", cluster.log(id));
+        assert!(cluster.log(id).contains("stopped gracefully"), "{map}: {}", cluster.log(id));
     }
     cluster.log(1)
 }

@@ -268,7 +268,7 @@ impl Drop for Cluster {
 
 /// Restarts a server with another program or other settings, and waits until it has rejoined.
 pub(crate) fn replace(cluster: &mut Cluster, id: u8, by: Command, settings: &[&str]) {
-    assert!(cluster.terminate(id).success(), "server {id} did not end in good order:\n{}", cluster.log(id));
+    assert!(cluster.terminate(id).success(), "server {id} did not stop gracefully:\n{}", cluster.log(id));
     cluster.spawn_by(by, id, settings);
     wait_for("all to be members again", || is_safe(cluster).then_some(()));
 }
