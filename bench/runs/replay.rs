@@ -132,7 +132,7 @@ struct Tally {
     judged: u64,
     found: u64,
     late_max: u64,
-    /// The number of entries, and how many of them some server still lacked D + eps after their time stamp.
+    /// The number of entries, and how many of them some server still lacked D + eps after their timestamp.
     entries: u64,
     over_d: u64,
     /// Processor time it took.

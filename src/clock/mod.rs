@@ -33,14 +33,14 @@
 //! | `peer_offset` | what is known of one other server's oscillator: bounds, jumps, the fitted line |
 //! | [`mod@line`] | cluster time as a function of this server's oscillator |
 //! | `requests`, `loss` | the open requests to one peer; the loss rate of that link |
-//! | [`other_clocks`] | converts time stamps of the host's other clocks to oscillator readings |
+//! | [`other_clocks`] | converts timestamps of the host's other clocks to oscillator readings |
 //! | [`fault_injection`] | faults of an oscillator, for tests |
 //! | [`mutations`] | parts of the bound left out, in test builds only |
 //! | `tests` | a simulation that checks the bound |
 //!
 //! **Why pure.** As in [`crate::protocol`]: a million readings of a simulated network are tested in seconds.
 //! **Limits**: [`SERVERS_MAX`](crate::types::SERVERS_MAX) servers, a fixed memory of a few KB each.
-//! **Not here**: sockets, kernel time stamps and taking readings (`server`); the hybrid logical clock that stamps
+//! **Not here**: sockets, kernel timestamps and taking readings (`server`); the hybrid logical clock that stamps
 //! entries (`protocol`), which never goes back, whatever cluster time does.
 
 pub mod fault_injection;

@@ -1,12 +1,12 @@
-//! Converts time stamps of another clock on this host (the wall clock, or a network device's) to oscillator readings.
+//! Converts timestamps of another clock on this host (the wall clock, or a network device's) to oscillator readings.
 //!
 //! **Why.** The kernel stamps datagrams with the wall clock, and a device with its own clock. Other programs step and
 //! slew both, so neither can be assumed steady. Each is therefore sampled repeatedly, between two readings of the
-//! oscillator. A time stamp is converted by a line through the surrounding samples, with an error bound that covers
+//! oscillator. A timestamp is converted by a line through the surrounding samples, with an error bound that covers
 //! their largest deviation from the line. A step between samples widens the bound by the size of the step.
-//! **Invariants**: a time stamp's true time lies within the bound, unless its clock was adjusted twice between two
+//! **Invariants**: a timestamp's true time lies within the bound, unless its clock was adjusted twice between two
 //! samples.
-//! **Limits**: time stamps older than the last two stretches of 50 ms are not converted.
+//! **Limits**: timestamps older than the last two stretches of 50 ms are not converted.
 //! **Not here**: reading the clocks (`engine`), which events are stamped (`server`).
 
 use super::line::{BILLION, part};
@@ -123,7 +123,7 @@ impl ForeignClock {
     }
 
     /// The earliest and latest oscillator reading at which the clock showed `stamp`; `None` if unknown. The last sample
-    /// must be later than the time stamp.
+    /// must be later than the timestamp.
     #[must_use]
     pub fn date(&self, stamp: Timestamp) -> Option<(Reading, Reading)> {
         let now = self.now?;
@@ -163,7 +163,7 @@ mod tests {
         }
     }
 
-    /// Converts time stamps up to `age` old while the clock is stepped by up to `steps` ns, slewed by up to `ppb`, and
+    /// Converts timestamps up to `age` old while the clock is stepped by up to `steps` ns, slewed by up to `ppb`, and
     /// sometimes sampled slowly. Asserts that every bound contains the truth. Returns the sorted widths of the bounds,
     /// and the number of failed conversions.
     fn dated(seed: u64, steps: i64, ppb: i64, age: u64) -> (Vec<u64>, u64) {
@@ -176,7 +176,7 @@ mod tests {
             let stamped = now - rng.u64(0..age.min(now - steered_at));
             let stamp = Timestamp::new(clock.shows(stamped));
             if rng.u32(0..20) == 0 && now - steered_at > 300 * MS {
-                // Adjust the clock between the time stamp and the sample.
+                // Adjust the clock between the timestamp and the sample.
                 let ahead = clock.shows(now).wrapping_sub(now).cast_signed() + rng.i64(-steps..=steps);
                 clock = Steered { since: now, ahead, ppb: rng.i64(-ppb..=ppb) };
                 steered_at = now;

@@ -1,6 +1,6 @@
 //! Tests, with a simulated network and oscillators, that the clock's true error is always within its stated bound.
 //!
-//! Delays are asymmetric, heavy-tailed and change over time. Datagrams are lost and reordered, and kernel time stamps
+//! Delays are asymmetric, heavy-tailed and change over time. Datagrams are lost and reordered, and kernel timestamps
 //! are sometimes missing. Oscillators wander within the drift limit. Servers are paused, killed and restarted, or
 //! suspended together with their oscillators. A clock jumps, or a server lies.
 //!

@@ -169,7 +169,7 @@ pub trait Backend: Io + Send {
     /// Initialises the backend on the thread that will use it. Called once, before any other method.
     ///
     /// # Errors
-    /// The kernel's [`io::Error`], with the cause and the remedy in its text.
+    /// The kernel's [`io::Error`], with the cause and the fix in its text.
     fn start(&mut self) -> io::Result<()>;
 
     /// Makes received datagrams visible. Makes a system call only if none is visible and the kernel has some pending.

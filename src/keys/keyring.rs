@@ -183,7 +183,7 @@ impl Keyring {
                 Some((label @ ("next" | "old"), value)) => {
                     let key = parse_hex(path, value).map(ClusterKey::from_bytes);
                     let key = key.map_err(|_| invalid("a key has 64 hexadecimal digits; copy the file again"))?;
-                    // A second copy of the key would let its revoked principals in again.
+                    // A duplicate of the key would let its revoked principals in again.
                     if key == ring.current.key {
                         return Err(surplus("the second key is the same as the first"));
                     }

@@ -16,7 +16,7 @@ use crate::wire::config::{ConfigBody, ConfigRow, RowState};
 pub struct Row {
     /// The stream's writer, and the epoch that opened it.
     pub stream: StreamId,
-    /// Every time stamp in the stream is above this.
+    /// Every timestamp in the stream is above this.
     pub ts0: Timestamp,
     /// Whether the server may still append to the stream. A closed stream ends at `base`.
     pub open: bool,
@@ -60,7 +60,7 @@ impl Configuration {
         Some(held)
     }
 
-    /// Creates `C_0`, in which each incarnation has an open stream that starts at time stamp 0. A vacant server
+    /// Creates `C_0`, in which each incarnation has an open stream that starts at timestamp 0. A vacant server
     /// (incarnation 0) has no stream. Returns `None` as [`Configuration::new`] does.
     #[must_use]
     pub fn genesis(instance: Instance, incarnations: &[Incarnation]) -> Option<Self> {

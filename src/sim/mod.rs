@@ -20,13 +20,13 @@
 //! | | checked after every step of a server |
 //! |---|---|
 //! | I1 | each epoch has one configuration, and only a snapshot skips epochs; two instances never both have live members |
-//! | I2 | one writer: all copies of a frame are identical; time stamps rise within a stream, and from each of a server's streams to its next |
+//! | I2 | one writer: all copies of a frame are identical; timestamps rise within a stream, and from each of a server's streams to its next |
 //! | I3 | a server that has installed a configuration holds, or has delivered, all its bases |
 //! | I4 | a report covers every frame that its sender acknowledges in that epoch, before or after the report; a fence never falls within an epoch |
 //! | I5 | a decided frame is at or below every later base of its stream, and never past a cut |
-//! | I6 | all servers deliver prefixes of one sequence, which rises by (time stamp, server) |
+//! | I6 | all servers deliver prefixes of one sequence, which rises by (timestamp, server) |
 //! | I7 | at the same order number, ledgers equal each other and a reference ledger; a request has at most one number |
-//! | I8 | no frame after `last` has a time stamp at or below the promise |
+//! | I8 | no frame after `last` has a timestamp at or below the promise |
 //! | I9 | a server counts only messages whose incarnation and epoch match its own configuration |
 //! | I10 | no replica gets a datagram twice, or one for another server, or one older than its process; no replay changes a server's address, or makes a server believe that it was restored |
 //! | I11 | a member never discards its state, and no process goes on as one that has ended; nobody calls an instance lost that has a majority |
@@ -39,7 +39,7 @@
 //!
 //! | | what happens | rule | where |
 //! |---|---|---|---|
-//! | S1, S1t | an entry arrives before one with a smaller or equal time stamp, whose stream has not promised past it | R-DELIVER | `scenarios` |
+//! | S1, S1t | an entry arrives before one with a smaller or equal timestamp, whose stream has not promised past it | R-DELIVER | `scenarios` |
 //! | S2 | an entry that only one server holds | R-DELIVER | `scenarios` |
 //! | S3 | acknowledgements of another epoch | R-TAKE | `mutations`, `scenarios` |
 //! | S4 | acknowledgements after a ballot was promised | R-ACK | `mutations` |
@@ -61,7 +61,7 @@
 //! | S21 | a member that has promised a ballot installs a snapshot of its own epoch | R-SNAP | `timed` |
 //! | S22 | a stream closed by an epoch before the last still lacks frames | R-ACCEPT | `scenarios` |
 //! | S23 | the only source in a later epoch has delivered no more than the member that lags | R-JUMP | `timed` |
-//! | S24 | a snapshot has time stamps above the receiver's clock | R-SNAP | `scenarios` |
+//! | S24 | a snapshot has timestamps above the receiver's clock | R-SNAP | `scenarios` |
 //! | S25 | a member holds acknowledged frames beyond the position of a snapshot | R-SNAP | `mutations` |
 //! | S26 | a snapshot without its sessions, or without how far its streams are delivered | R-SNAP | `mutations` |
 //! | S27 | one request is stamped by two servers | the ledger | `scenarios` |

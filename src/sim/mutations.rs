@@ -5,7 +5,7 @@
 //! - well-timed acknowledgements of another epoch (I9);
 //! - frames past a cut (S13);
 //! - refused frames of a stream carried over from an earlier epoch (S22);
-//! - a snapshot that does not raise the clock (S24: the first time stamp of the stream opened on promotion also raises
+//! - a snapshot that does not raise the clock (S24: the first timestamp of the stream opened on promotion also raises
 //!   it);
 //! - delivery past a closed stream that lacks a frame (S39);
 //! - omitting only ts0 (S5, in `epoch_change`: the logical clock masks it);

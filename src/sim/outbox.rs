@@ -25,7 +25,7 @@ pub(super) struct Answered {
     pub(super) standing: Standing,
     /// The oldest number the server retained.
     pub(super) from: u64,
-    /// Time stamp, transaction and parts; `None` if the record was not there.
+    /// Timestamp, transaction and parts; `None` if the record was not there.
     pub(super) record: Option<(u64, TxId, Vec<AnswerPart>)>,
 }
 

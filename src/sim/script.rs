@@ -46,7 +46,7 @@ impl Datagram {
         messages(&self.body).flatten().any(|message| such(&message))
     }
 
-    /// Numbers and first time stamps of the frames in it.
+    /// Numbers and first timestamps of the frames in it.
     pub(super) fn frames(&self) -> Vec<(u64, u64)> {
         let frame = |frame: FrameView<'_>| (frame.number().get(), frame.first_ts().get());
         let found = messages(&self.body).filter_map(|message| match message {
@@ -207,7 +207,7 @@ impl Sim {
         Self::fresh(servers, removed).form()
     }
 
-    /// Like `formed`, with provisional answers at time stamp + `bound`.
+    /// Like `formed`, with provisional answers at timestamp + `bound`.
     pub(super) fn formed_to_answer_in(bound: Span, removed: Option<RemovedRule>) -> Self {
         let mut sim = Self::fresh_with(3, removed, 64, Features::ALL.without(Features::PATHS)).form();
         sim.set_failure_timeout(bound);

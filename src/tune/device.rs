@@ -1,5 +1,5 @@
 #![expect(unsafe_code, reason = "two ioctls, for settings of network devices that no file has")]
-//! Settings of network devices: rings, coalescing of interrupts, hardware time stamps.
+//! Settings of network devices: rings, coalescing of interrupts, hardware timestamps.
 //!
 //! **Why not the program `ethtool`.** A host need not have it, and its output is for people.
 //! Sources: linux/ethtool.h, linux/net_tstamp.h.
@@ -94,7 +94,7 @@ pub fn can_stamp(device: &str) -> bool {
     is_known && words[1] & receives == receives && words[2] != u32::MAX && words[7] & 2 != 0
 }
 
-/// The device's time stamping modes, for sending and for receiving.
+/// The device's timestamping modes, for sending and for receiving.
 ///
 /// # Errors
 /// If it cannot be asked.
@@ -103,7 +103,7 @@ pub fn stamps(device: &str) -> io::Result<[u32; 2]> {
     request(device, SIOCGHWTSTAMP, &mut words).map(|()| [words[1], words[2]])
 }
 
-/// Sets the device's time stamping modes.
+/// Sets the device's timestamping modes.
 ///
 /// # Errors
 /// If the device refuses.

@@ -602,7 +602,7 @@ fn command_says_in_one_line_that_there_are_two_orders() {
     assert!(text.ends_with("; `grep 000000000000004d run.trace` prints the lines of one\n"), "{text}");
 }
 
-/// `jq` 1.6 and JavaScript round time stamps, which exceed 2^53: in binary, and again when they print them.
+/// `jq` 1.6 and JavaScript round timestamps, which exceed 2^53: in binary, and again when they print them.
 #[test]
 fn trace_whose_timestamps_were_rounded_is_verified_and_a_falling_one_is_still_found() {
     // Ten transactions fall within the 256 ns that round to one value.

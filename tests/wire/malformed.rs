@@ -285,7 +285,7 @@ fn unknown_messages_are_named() {
     assert_eq!(read_peer(&[5, 0, 9, 0, 1]), Err(WireError::Overrun { kind: 5, length: 9, left: 1 }));
 }
 
-/// A server that accepted a time stamp near the maximum would run out of time stamps.
+/// A server that accepted a timestamp near the maximum would run out of timestamps.
 #[test]
 fn time_stamps_near_the_end_of_time_are_refused() {
     let mut payload = frame();

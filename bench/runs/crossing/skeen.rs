@@ -2,12 +2,12 @@
 //!
 //! 1. The Tx host sends the transaction and its own proposal to each other participant.
 //! 2. Each queues it under a new value of its logical clock, and proposes that value to the host.
-//! 3. The host sends the largest proposal to each: the final time stamp.
+//! 3. The host sends the largest proposal to each: the final timestamp.
 //! 4. Each raises its clock to it, moves the transaction there, and delivers while the head of its queue is final.
 //!
 //! With the replies that makes four messages for each other participant. A node sends nothing to itself.
 //! **After a death** hosts do without the dead node's proposals. A transaction of the dead node is completed if any
-//! survivor has its final time stamp: then all participants have proposed, so all have its content.
+//! survivor has its final timestamp: then all participants have proposed, so all have its content.
 
 use std::collections::VecDeque;
 
@@ -16,7 +16,7 @@ use super::message::{Kind, Message};
 use super::replica::{Local, Protocol};
 use super::tx::{IN_FLIGHT, Nodes, ROWS, Tx};
 
-/// A time stamp is a value of a clock, followed by this many bits for the node. So no two are equal.
+/// A timestamp is a value of a clock, followed by this many bits for the node. So no two are equal.
 const NODE_BITS: u32 = 8;
 
 #[derive(Clone, Copy, Default)]
@@ -38,7 +38,7 @@ pub(super) struct Skeen {
     clock: u64,
     /// The latest transaction of each row.
     rows: Vec<Stamped>,
-    /// What is not delivered yet, by rising time stamp.
+    /// What is not delivered yet, by rising timestamp.
     queue: VecDeque<Stamped>,
     ballots: [Ballot; IN_FLIGHT as usize],
 }
@@ -58,7 +58,7 @@ impl Skeen {
         stamped.stamp
     }
 
-    /// Counts a proposal. After the last one, it announces the final time stamp.
+    /// Counts a proposal. After the last one, it announces the final timestamp.
     fn count(&mut self, slot: u8, node: u8, proposal: u64, local: &mut Local) {
         let ballot = &mut self.ballots[usize::from(slot)];
         if !ballot.awaited.has(node) {
@@ -74,7 +74,7 @@ impl Skeen {
 
     fn finalise(&mut self, tx: Tx, stamp: u64) {
         let row = &mut self.rows[tx.row()];
-        // A flush repeats final time stamps.
+        // A flush repeats final timestamps.
         if row.tx == tx && !row.is_final {
             self.queue.remove(self.queue.partition_point(|queued| queued.stamp < row.stamp));
             *row = Stamped { tx, stamp, is_final: true };

@@ -173,7 +173,7 @@ fn both_sides_finish_in_one_order_on_sockets_also_when_a_tx_host_dies() {
     // No participant gets the dying host's first contents, so their places are skipped.
     let [_, ordain] = both(2, Plan { crash, seed: 2, ..plan(10.0) });
     assert!(ordain.dropped >= 9, "{}", ordain.dropped);
-    // One participant gets them. Ordain's side relays them; the baseline has no final time stamp, and drops them.
+    // One participant gets them. Ordain's side relays them; the baseline has no final timestamp, and drops them.
     let [skeen, _] = both(3, Plan { crash, seed: 3, ..plan(10.0) });
     assert!(skeen.dropped > 0);
     let load = Load { is_content_first: true, ..Load::SATURATED };

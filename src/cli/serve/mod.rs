@@ -106,7 +106,7 @@ fn register(signal: i32, count: Arc<AtomicUsize>) -> io::Result<()> {
     unsafe { signal_hook::low_level::register(signal, add) }.map(|_| ())
 }
 
-/// Sets up logging to stderr, with time stamps unless the journal adds them. Lines that cannot be written are dropped.
+/// Sets up logging to stderr, with timestamps unless the journal adds them. Lines that cannot be written are dropped.
 fn log() -> io::Result<Lines> {
     let under_manager = journald::is_stderr();
     let to = Lines::start(Stderr::new(), under_manager)?;

@@ -2,7 +2,7 @@
 //!
 //! **Why any choice is safe.** A majority acknowledged every decided frame of this epoch before fencing, so at least
 //! one report includes it. Hence no decided frame lies past the largest reported length, which becomes the base or cut.
-//! A new stream begins above every time stamp that any reporter ever accepted.
+//! A new stream begins above every timestamp that any reporter ever accepted.
 //! **Policy**: close the stream of a server that a majority of reports suspects, that asked to leave, or that is
 //! replaced. Never close the stream of a server that reported, unless it asked. Open streams for members that ask.
 //! **Not here**: values adopted from an earlier ballot (`accept`).
@@ -138,7 +138,7 @@ mod tests {
         assert!(is_idle(&first(), &choose(&first(), &one, &Wishes::default(), 1, Mutation::NONE).unwrap()));
     }
 
-    /// S5: a stream opened anew begins above every time stamp that any reporter accepted.
+    /// S5: a stream opened anew begins above every timestamp that any reporter accepted.
     #[test]
     fn s5_a_new_stream_begins_above_all_that_was_accepted() {
         let closed = choose(

@@ -32,7 +32,7 @@ pub(super) fn base_in(value: &Configuration, stream: StreamId) -> FrameNo {
 pub struct Reported {
     /// Frames held, by row.
     pub lens: [FrameNo; ROWS_MAX],
-    /// The largest time stamp it ever accepted.
+    /// The largest timestamp it ever accepted.
     pub max_ts: Timestamp,
     /// Whom it suspects; bit k is the server with index k.
     pub suspects: u8,

@@ -5,8 +5,8 @@
 //! one in a million. Ordain waits for promises instead, so it is never wrong. But the delivered entries show afterwards
 //! what the rule would have done with the same datagrams, so its error rate on real traffic is known in every mode.
 //!
-//! **How.** Entries are delivered in time stamp order. The rule would have ordered an entry when the clock first
-//! reached its time stamp + D + eps, and would have been wrong if a smaller entry was read after that. So only the
+//! **How.** Entries are delivered in timestamp order. The rule would have ordered an entry when the clock first
+//! reached its timestamp + D + eps, and would have been wrong if a smaller entry was read after that. So only the
 //! smaller entry that was read last matters, and only if it was late itself. All other entries cost one comparison.
 //! **Not counted as errors**: entries that had arrived but were still unread. A server reads its input before it acts
 //! on a deadline, so after a short stall it orders nothing until it has caught up ([`FrameArrival::unread_ns`]).
@@ -125,7 +125,7 @@ impl Default for DeadlineMisses {
 }
 
 impl DeadlineMisses {
-    /// From `now` on an entry is ordered `deadline` (D + eps) after its time stamp; `None`: the rule cannot be used.
+    /// From `now` on an entry is ordered `deadline` (D + eps) after its timestamp; `None`: the rule cannot be used.
     pub fn set(&mut self, now: LocalTime, deadline: Option<Span>) {
         let Some(deadline) = deadline else {
             (self.held, self.least) = (0, Span::new(u64::MAX));
@@ -151,7 +151,7 @@ impl DeadlineMisses {
         self.held > 0
     }
 
-    /// Whether an entry that is delivered `after` its time stamp must be checked. A faster entry can neither be
+    /// Whether an entry that is delivered `after` its timestamp must be checked. A faster entry can neither be
     /// misordered nor cause a misorder.
     #[inline]
     #[must_use]
@@ -160,7 +160,7 @@ impl DeadlineMisses {
     }
 
     /// Checks a [late](Self::is_late) entry on delivery, after all smaller ones. `stamped` is the local time at which
-    /// cluster time reached its time stamp.
+    /// cluster time reached its timestamp.
     pub fn delivered(&mut self, stamped: LocalTime, arrival: FrameArrival) -> Option<Miss> {
         let latest = self.latest;
         if arrival.at > latest.at {
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// A frame of one entry: its time stamp, and the index of the read that received it.
+    /// A frame of one entry: its timestamp, and the index of the read that received it.
     type Sent = (u64, usize);
 
     /// Reference model: when the rule orders an entry stamped `ts`, given the changes of D + eps.

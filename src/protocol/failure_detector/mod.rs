@@ -308,7 +308,7 @@ impl FailureDetector {
     fn promise_due(&self, now: Now, awaited: &Stream, timeouts: Timeouts<'_>, view: &View<'_>) -> LocalTime {
         let Some(since) = view.awaits_promises_since else { return LocalTime::NEVER };
         let Settings { max_ahead, eps, .. } = timeouts.settings;
-        // The wait begins at the entry's time stamp, in local time. If the clock is not trusted, at its arrival.
+        // The wait begins at the entry's timestamp, in local time. If the clock is not trusted, at its arrival.
         let ahead_max = Span::new(if timeouts.clock_is_trusted { max_ahead.get() + eps.get() } else { 0 });
         let waiting = view.streams.live().iter().filter_map(|stream| stream.undelivered_above(awaited.promise()));
         let begins = waiting.map(|(accepted, ts)| {

@@ -1,4 +1,4 @@
-//! The failure timeout D: how long after its time stamp an entry's broadcast may take if its sender dies midway.
+//! The failure timeout D: how long after its timestamp an entry's broadcast may take if its sender dies midway.
 //!
 //! **Why.** The failure detector acts when an entry is still waiting at ts + D + eps. If D is too short, healthy
 //! servers are suspected (or, in deadline mode, answers are wrong). If it is too long, every crash stalls the order for

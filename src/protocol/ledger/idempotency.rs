@@ -47,7 +47,7 @@ impl Ledger {
         self.records.first_id()
     }
 
-    /// The time stamps of the oldest record and of the oldest id; `None` while all of them are there.
+    /// The timestamps of the oldest record and of the oldest id; `None` while all of them are there.
     #[must_use]
     pub fn oldest(&self) -> [Option<Timestamp>; 2] {
         [self.retained_from(), self.ids_from()].map(|first| {

@@ -1,7 +1,7 @@
 //! The ledger derives order numbers, answers to retries, sequences and histories from the delivered entries alone.
 //!
 //! **Why here.** Every server feeds its ledger the same entries in the same order, so all give the same answers without
-//! further messages. The ledger's only time is the entries' time stamps. It is deterministic: a table's seed affects
+//! further messages. The ledger's only time is the entries' timestamps. It is deterministic: a table's seed affects
 //! only where rows are stored.
 //!
 //! **An entry passes these steps in order.** The first that yields an outcome decides, and only the last uses a number:

@@ -246,7 +246,7 @@ impl Records {
         is_whole.then_some(Record { records: self, row, order })
     }
 
-    /// The time stamp and id of a number that was remembered, while its row is in the ring.
+    /// The timestamp and id of a number that was remembered, while its row is in the ring.
     pub(super) fn held_id(&self, order: OrderNo) -> Option<(Timestamp, TxId)> {
         self.held_row(order).map(|row| (row.ts, row.tx))
     }
@@ -454,7 +454,7 @@ impl<'a> Record<'a> {
         self.order
     }
 
-    /// Its time stamp.
+    /// Its timestamp.
     #[must_use]
     pub const fn ts(&self) -> Timestamp {
         self.row.ts

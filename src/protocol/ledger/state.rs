@@ -146,8 +146,8 @@ impl Ledger {
     /// Delivers the next entry of the total order (R-DELIVER).
     ///
     /// # Panics
-    /// If the entry's time stamp is below the previous one: the order can no longer be trusted, so the server must
-    /// stop. (Equal time stamps come from different servers; the merge asserts their order.)
+    /// If the entry's timestamp is below the previous one: the order can no longer be trusted, so the server must
+    /// stop. (Equal timestamps come from different servers; the merge asserts their order.)
     pub fn deliver(&mut self, entry: &Entry<'_>) -> Outcome {
         self.deliver_with(entry, IdShare::ALL)
     }

@@ -18,7 +18,7 @@ pub const FRAME_BYTES_MIN: usize = 96;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FrameMeta {
     start: usize,
-    /// Time stamp of its last entry.
+    /// Timestamp of its last entry.
     pub last_ts: Timestamp,
     /// When it was accepted here.
     pub accepted: LocalTime,

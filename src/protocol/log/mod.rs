@@ -1,6 +1,6 @@
 //! The log: the frames that one server holds, in one stream for each writer, and the frame that it is writing.
 //!
-//! Unlike a Raft log it has no single sequence: delivery merges the streams by time stamp. `Streams` arranges them by
+//! Unlike a Raft log it has no single sequence: delivery merges the streams by timestamp. `Streams` arranges them by
 //! the rows of the installed configuration:
 //!
 //! ```text
@@ -11,7 +11,7 @@
 //!
 //! **Why by row.** Acknowledgements and reports name a stream by its row, so a row is also an index here.
 //! **Invariants**: streams change their rows only when the server installs a configuration; `max_ts` covers every frame
-//! that was written or accepted; delivered entries rise by (time stamp, server).
+//! that was written or accepted; delivered entries rise by (timestamp, server).
 //! **Limits**: twice as many streams as servers.
 //!
 //! | file | contents |
@@ -53,10 +53,10 @@ pub(crate) struct Streams {
     /// The frame of this turn.
     building: FrameBuilder,
     backlog: bool,
-    /// No client waits here for own entries up to this time stamp.
+    /// No client waits here for own entries up to this timestamp.
     released: Timestamp,
     max_ts: Timestamp,
-    /// The time stamp and server of the last delivered entry.
+    /// The timestamp and server of the last delivered entry.
     last_delivered: (Timestamp, ServerId),
     mutation: Mutation,
 }
@@ -151,7 +151,7 @@ impl Streams {
         self.open_rows..self.live
     }
 
-    /// The largest time stamp of any entry ever held.
+    /// The largest timestamp of any entry ever held.
     #[inline]
     pub(super) fn max_ts(&self) -> Timestamp {
         self.max_ts
@@ -163,7 +163,7 @@ impl Streams {
         self.live().iter().any(|stream| stream.head().is_some())
     }
 
-    /// The time stamp and server of the last delivered entry.
+    /// The timestamp and server of the last delivered entry.
     #[inline]
     pub(super) fn last_delivered(&self) -> (Timestamp, ServerId) {
         self.last_delivered
@@ -193,7 +193,7 @@ impl Streams {
         lens
     }
 
-    /// The smallest undelivered entry, by (time stamp, server): its row and time stamp.
+    /// The smallest undelivered entry, by (timestamp, server): its row and timestamp.
     #[inline]
     pub(super) fn smallest(&self) -> Option<(usize, Timestamp)> {
         let mut best: Option<(usize, Timestamp)> = None;

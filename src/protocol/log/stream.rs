@@ -2,7 +2,7 @@
 //!
 //! **Why.** Frames are accepted without gaps, so one number says which frames a server holds. Acknowledgements,
 //! promises and NACKs need only that number (R-ACCEPT, R-TAKE).
-//! **Invariants**, asserted where the order depends on them: time stamps rise along the stream; the promise never
+//! **Invariants**, asserted where the order depends on them: timestamps rise along the stream; the promise never
 //! falls; truncation never drops an undelivered frame (R-DISCARD).
 //! **Limits**: the sizes of its frame ring and its reorder buffer.
 //! **Not here**: which streams there are (`configuration`), when an entry may be delivered (`replication::delivery`).
@@ -31,14 +31,14 @@ pub enum Acceptance {
     Early,
     /// The ring or the reorder buffer is full. The frame will be pulled later.
     NoRoom,
-    /// Its time stamps do not rise above what the stream holds: its author is defective.
+    /// Its timestamps do not rise above what the stream holds: its author is defective.
     NotRising,
 }
 
 /// What comes next in a stream, when looking ahead of delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// An entry of this time stamp.
+    /// An entry of this timestamp.
     Entry(Timestamp),
     /// A missing frame of a closed stream. It may hold the smallest entry of all.
     Lacking,
@@ -65,15 +65,15 @@ pub struct Stream {
     /// Whether this holds a stream, as opposed to being a free slot.
     used: bool,
     repair: SelectiveRepeat,
-    /// All its time stamps are above this one.
+    /// All its timestamps are above this one.
     ts0: Timestamp,
-    /// Time stamp of the last frame that is delivered whole.
+    /// Timestamp of the last frame that is delivered whole.
     done_ts: Timestamp,
     promise: Timestamp,
     /// A promise that takes effect once the stream is held up to this frame.
     deferred_promise: Option<(FrameNo, Timestamp)>,
     last_ts: Timestamp,
-    /// The first undelivered entry: its frame, its offset there, and its time stamp if it is held.
+    /// The first undelivered entry: its frame, its offset there, and its timestamp if it is held.
     next: FrameNo,
     offset: usize,
     head: Option<Timestamp>,
@@ -86,7 +86,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// An empty stream whose time stamps will be above `ts0`, with `bytes` of room for frames of at most `frame_max`.
+    /// An empty stream whose timestamps will be above `ts0`, with `bytes` of room for frames of at most `frame_max`.
     #[must_use]
     pub fn new(id: StreamId, ts0: Timestamp, bytes: usize, frame_max: usize, mutation: Mutation) -> Self {
         Self {
@@ -250,7 +250,7 @@ impl Stream {
         self.pending = to;
     }
 
-    /// When the first undelivered entry above `ts` was accepted, and the time stamp of its frame.
+    /// When the first undelivered entry above `ts` was accepted, and the timestamp of its frame.
     #[must_use]
     pub fn undelivered_above(&self, ts: Timestamp) -> Option<(LocalTime, Timestamp)> {
         let held = self.store.first_above(self.next, ts)?;
@@ -270,19 +270,19 @@ impl Stream {
         self.len() == FrameNo::default()
     }
 
-    /// The stream's promise: no entry at or below this time stamp will follow.
+    /// The stream's promise: no entry at or below this timestamp will follow.
     #[must_use]
     pub fn promise(&self) -> Timestamp {
         self.promise
     }
 
-    /// Time stamp of the last entry held.
+    /// Timestamp of the last entry held.
     #[must_use]
     pub fn last_ts(&self) -> Timestamp {
         self.last_ts
     }
 
-    /// Time stamp of the first entry not delivered.
+    /// Timestamp of the first entry not delivered.
     #[must_use]
     pub fn head(&self) -> Option<Timestamp> {
         self.head
@@ -386,7 +386,7 @@ impl Stream {
         self.head = EntryView::ts_at(bytes, self.offset);
     }
 
-    /// R-ACCEPT: stores the frame if and only if it is the stream's next one and its time stamps are above those held.
+    /// R-ACCEPT: stores the frame if and only if it is the stream's next one and its timestamps are above those held.
     /// The caller must check that the stream accepts frames at all. `Early` and `NoRoom` never affect acknowledgements
     /// (S15).
     pub fn accept(&mut self, frame: &FrameView<'_>, arrival: FrameArrival, omega: Span) -> Acceptance {
@@ -423,7 +423,7 @@ impl Stream {
         Acceptance::Accepted
     }
 
-    /// I8: no frame after the promised prefix has a time stamp at or below the promise. Mutations that break this
+    /// I8: no frame after the promised prefix has a timestamp at or below the promise. Mutations that break this
     /// rule bypass the check, so that their effect shows in the order.
     fn promise_bound(&self) -> Timestamp {
         let mutations = [
@@ -453,7 +453,7 @@ impl Stream {
         }
     }
 
-    /// Updates the stream after a frame was stored. The frame also acts as a promise, since time stamps rise. Otherwise
+    /// Updates the stream after a frame was stored. The frame also acts as a promise, since timestamps rise. Otherwise
     /// a server with no room for the next frame would wait for that frame's promise, although it could deliver what it
     /// holds and make room.
     fn grow(&mut self, last_ts: Timestamp) {
@@ -505,7 +505,7 @@ impl Stream {
     /// Appends a frame of this server's own. False if there is no room.
     ///
     /// # Panics
-    /// If its time stamps do not rise above all before: the server's own order is broken, so it must stop.
+    /// If its timestamps do not rise above all before: the server's own order is broken, so it must stop.
     pub fn append_own(&mut self, frame: &FrameView<'_>, now: LocalTime) -> bool {
         assert_eq!(frame.number(), self.store.len().next(), "own frame out of turn in stream {}", self.id);
         match self.append(frame, FrameArrival::own(now)) {

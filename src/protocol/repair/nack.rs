@@ -80,7 +80,7 @@ pub(crate) struct BlockedEntry {
 /// The timer of ASK. It runs for one blocked entry at a time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AskTimer {
-    /// The entry's time stamp and row.
+    /// The entry's timestamp and row.
     entry: (Timestamp, usize),
     due: LocalTime,
     tries: u32,

@@ -127,7 +127,7 @@ pub trait Outbox<W> {
     fn merged(&mut self, _stream: StreamId, _ts: Timestamp) {}
 }
 
-/// The time stamps of a datagram, in cluster time.
+/// The timestamps of a datagram, in cluster time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamps {
     /// When it was sent, by its sender's clock.

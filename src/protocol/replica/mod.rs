@@ -330,7 +330,7 @@ impl<W: Copy> Replica<W> {
         &self.counters
     }
 
-    /// The largest time stamp given, accepted or promised.
+    /// The largest timestamp given, accepted or promised.
     #[must_use]
     pub fn hlc(&self) -> Timestamp {
         self.hlc.last()

@@ -90,7 +90,7 @@ pub enum RemovedRule {
     SnapshotWithoutDone,
     /// A snapshot comes without the sessions (S26).
     SnapshotWithoutSessions,
-    /// The ledger numbers a second copy of a request (S27).
+    /// The ledger numbers a duplicate of a request (S27).
     LedgerKeepsDuplicates,
     /// The ledger forgets that a session was ended (S50).
     LedgerForgetsEnds,

@@ -36,7 +36,7 @@ pub struct Settings {
     pub provisional_max: usize,
     /// How far two clocks may be apart: added to D once.
     pub eps: Span,
-    /// How far, beyond eps, time stamps may lie ahead of the others' clocks.
+    /// How far, beyond eps, timestamps may lie ahead of the others' clocks.
     pub max_ahead: Span,
     /// Minimum time between an epoch change and the next promotion of a learner.
     pub min_gap: Span,

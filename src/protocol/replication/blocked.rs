@@ -15,7 +15,7 @@ pub enum Blocked {
     Head {
         /// Whose stream the entry is in.
         row: usize,
-        /// Its time stamp.
+        /// Its timestamp.
         ts: Timestamp,
         /// Bit r: the stream of row r has not promised past it.
         unpromised: u16,

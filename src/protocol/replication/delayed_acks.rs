@@ -5,7 +5,7 @@
 //! covers all earlier entries. At 100,000 requests a second this saves 13 % of the median latency and 15 % of CPU time.
 //! **Consent.** Every datagram says whether its sender can wait for acknowledgements ([`Features::QUIET`]). The delay is
 //! on while all servers can. A server that withdraws its consent broadcasts that, and its peers then broadcast the
-//! headers that they have held back.
+//! headers that they have withheld.
 //! **Timers.** While it is on, only an entry's author expects prompt promises. So a missing promise causes no ASK, relay
 //! or suspicion. The author turns it off when its entry is late, and its ASK makes the others backdate their timeouts by
 //! its wait. So they suspect a dead server as early as without this rule.
@@ -29,7 +29,7 @@ const FRAMES_MAX: u32 = 16;
 const AFTER_LATE: Span = Span::millis(2);
 const AFTER_LOAD: Span = Span::millis(100);
 const AFTER_READER: Span = Span::secs(1);
-/// The longest that a reader waits for the headers that were held back, beyond the round trip.
+/// The longest that a reader waits for the headers that were withheld, beyond the round trip.
 const CATCH_UP: Span = Span::millis(100);
 
 /// Which peers need this server's next header at once.
@@ -75,7 +75,7 @@ impl DelayedAcks {
         self.waits_from
     }
 
-    /// Whether peers may have held back their acknowledgements of a frame that was accepted at this time.
+    /// Whether peers may have withheld their acknowledgements of a frame that was accepted at this time.
     #[inline]
     pub(crate) fn covers(&self, accepted: LocalTime) -> bool {
         self.is_on || accepted < self.ended
@@ -94,7 +94,7 @@ impl DelayedAcks {
         self.is_on && delivered.saturating_sub(self.period.1) <= SPARSE
     }
 
-    /// Until when readers should wait, if entries whose acknowledgements were held back are still undelivered.
+    /// Until when readers should wait, if entries whose acknowledgements were withheld are still undelivered.
     pub(crate) fn readers_wait_until(&self, now: LocalTime, round_trip: Span, streams: &Streams) -> Option<LocalTime> {
         let until = self.ended.plus(CATCH_UP).plus(round_trip);
         (now < until && oldest_waiting(streams).is_some_and(|accepted| accepted <= self.ended)).then_some(until)

@@ -1,10 +1,10 @@
-//! R-DELIVER: the total order is the merge of the streams by (time stamp, server).
+//! R-DELIVER: the total order is the merge of the streams by (timestamp, server).
 //!
 //! **Why it is right.** An entry is delivered when every open stream has promised past it, so nothing smaller can
 //! follow, and when it is decided, so no crash of a minority can lose it. Both together are one round trip.
 //! **Why in runs.** Neither promises nor acknowledgements change during delivery. So the rule is applied in full to one
 //! entry, and those behind it in its frame need one comparison each (`run_end`).
-//! **Invariants**, asserted in release: delivered time stamps rise strictly by (ts, server).
+//! **Invariants**, asserted in release: delivered timestamps rise strictly by (ts, server).
 //! It stops at the first entry that may not be delivered, and when [`Outbox::goes_on`] says so.
 //!
 //! **Budget**: 2,100 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
@@ -33,7 +33,7 @@ impl<W: Copy> Replica<W> {
         open.map(|(at, stream)| if Some(at) == self.streams.own_row() { self.hlc.last() } else { stream.promise() })
     }
 
-    /// Up to this time stamp, the entries of `row` are promised by every open stream and precede those of all other streams.
+    /// Up to this timestamp, the entries of `row` are promised by every open stream and precede those of all other streams.
     fn run_end(&self, row: usize) -> Timestamp {
         let others = self.streams.live().iter().enumerate().filter(|(at, _)| *at != row);
         let before_heads =
@@ -119,7 +119,7 @@ impl<W: Copy> Replica<W> {
         let (mut entries, mut so_far, has_overlay) =
             (Entries::from(frame, first), *delivered, self.speculation.is_some());
         let is_own = self.streams.is_awaited(id, oldest);
-        // Time stamps rise within a frame, so the ends of a run stand for all of it.
+        // Timestamps rise within a frame, so the ends of a run stand for all of it.
         self.streams.note_delivered((oldest, id.server));
         let goes_on = loop {
             let since = Since::at(entries.rest(), 0);

@@ -16,7 +16,7 @@ use crate::wire::{Features, Few};
 
 impl<W: Copy> Replica<W> {
     /// Broadcasts unsent own frames together with a header. Without frames, sends a header *now* if acknowledgements or
-    /// flags changed since the last broadcast, or if an accepted undelivered time stamp exceeds the last broadcast
+    /// flags changed since the last broadcast, or if an accepted undelivered timestamp exceeds the last broadcast
     /// promise; otherwise at the next beat. So an acknowledgement is never itself acknowledged. Under load
     /// (`more_input`), a due header waits up to `ack_delay` for a frame to travel with. Returns when to call again.
     ///

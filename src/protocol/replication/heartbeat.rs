@@ -48,7 +48,7 @@ pub(crate) struct Heartbeat {
     scheduled: ServerSet,
     /// A peer's header has woken this server since the last call of `poll`.
     woken: bool,
-    /// Since when the cluster has been idle, as far as this server knows, and the last time stamp delivered by then.
+    /// Since when the cluster has been idle, as far as this server knows, and the last timestamp delivered by then.
     idle_since: (LocalTime, Timestamp),
 }
 

@@ -1,13 +1,13 @@
 //! The hybrid logical clock: cluster time, but always above everything this server has stamped, accepted or promised.
 //!
 //! **Why.** The order must survive clocks that stand still or step back; only its speed may depend on them
-//! (Kulkarni et al., *Logical Physical Clocks*, 2014; here with one word, since a time stamp has nanoseconds to spare).
+//! (Kulkarni et al., *Logical Physical Clocks*, 2014; here with one word, since a timestamp has nanoseconds to spare).
 //! **Invariants**: the value never falls (S14: a promise is kept when the clock is set back); one clock that runs ahead
 //! moves nobody's value further than `max_ahead` past the others' clocks ([`PeerClocks`], S36).
 use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 
-/// The largest time stamp given, accepted or promised.
+/// The largest timestamp given, accepted or promised.
 #[derive(Debug, Default)]
 pub struct Hlc {
     last: Timestamp,
@@ -21,7 +21,7 @@ impl Hlc {
         Self { last: Timestamp::default(), mutation }
     }
 
-    /// The largest time stamp given, accepted or promised so far.
+    /// The largest timestamp given, accepted or promised so far.
     #[must_use]
     pub fn last(&self) -> Timestamp {
         self.last
@@ -44,7 +44,7 @@ impl Hlc {
         self.last
     }
 
-    /// R-ACCEPT: an accepted time stamp raises the clock.
+    /// R-ACCEPT: an accepted timestamp raises the clock.
     pub fn raise(&mut self, seen: Timestamp) {
         self.last = self.last.max(seen);
     }
@@ -56,11 +56,11 @@ const VALID_FOR: Span = Span::secs(1);
 /// the difference, because most of the difference is delay.
 const LATE_PART: i64 = 64;
 
-/// Estimates the peers' clocks, so that one fast clock cannot drag the order's time stamps ahead.
+/// Estimates the peers' clocks, so that one fast clock cannot drag the order's timestamps ahead.
 ///
-/// **Why the sender checks.** Receivers could refuse time stamps from far ahead. But that would block the sender's
+/// **Why the sender checks.** Receivers could refuse timestamps from far ahead. But that would block the sender's
 /// frames, and so the order, until the sender was notified and its stream closed and reopened. A sender that caps its
-/// clock by its peers' clocks never produces such time stamps, so the order continues and no stream is closed.
+/// clock by its peers' clocks never produces such timestamps, so the order continues and no stream is closed.
 /// **Limits**: at most f of n clocks are wrong at a time, so the cap is the peer clock that is f-th furthest ahead.
 /// While fewer than f are known, there is no cap.
 #[derive(Clone, Copy, Debug, Default)]

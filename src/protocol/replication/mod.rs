@@ -1,7 +1,7 @@
-//! Replication, the normal path: leaderless atomic broadcast by time stamps.
+//! Replication, the normal path: leaderless atomic broadcast by timestamps.
 //!
 //! Each server appends entries to a stream of its own and broadcasts them in frames. Headers carry acknowledgements and
-//! a promise (a watermark) for the sender's stream. Every server merges the streams by time stamp, and delivers an entry
+//! a promise (a watermark) for the sender's stream. Every server merges the streams by timestamp, and delivers an entry
 //! once a majority holds it and every open stream has promised past it.
 //!
 //! | file | what it does |

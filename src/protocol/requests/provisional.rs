@@ -2,13 +2,13 @@
 //! correction.
 //!
 //! **Why.** An entry is certain when every open stream has promised past it. After a crash, that takes an epoch
-//! change. Some users prefer an answer at time stamp + D + the clock error, and a correction in the rare case
+//! change. Some users prefer an answer at timestamp + D + the clock error, and a correction in the rare case
 //! that it was wrong. These answers come from an [`Speculation`], which numbers the entries known here in merge order, as
 //! if no smaller entry could still arrive. The rest of the protocol is unaffected.
 //! **Why errors are always noticed.** Only decided entries are answered, so this same server delivers each of them by
 //! R-DELIVER and compares the result. If it matches the prediction, the client gets CONFIRMED, otherwise the correct
 //! answer. If this server dies or installs a snapshot first, the client asks another, which answers once the place is certain.
-//! **A retry gets only a certain answer**, and so does a second copy of a request. So no two servers or incarnations
+//! **A retry gets only a certain answer**, and so does a duplicate of a request. So no two servers or incarnations
 //! ever answer one request provisionally, and confirmations cannot be confused.
 //! **Invariants**, asserted in release: a provisionally answered entry is never cut off or skipped.
 //! **Limits**: [`Settings::provisional_max`](crate::protocol::replica::settings::Settings) entries. No provisional answers are given while
@@ -98,7 +98,7 @@ impl<W: Copy> Replica<W> {
         LocalTime::NEVER
     }
 
-    /// The smallest entry, by (time stamp, server), that is neither delivered nor predicted. As in R-DELIVER, there is
+    /// The smallest entry, by (timestamp, server), that is neither delivered nor predicted. As in R-DELIVER, there is
     /// none while a closed stream lacks a frame.
     fn next_known(&self) -> Option<(usize, Timestamp)> {
         let mut best: Option<(Timestamp, ServerId, usize)> = None;

@@ -3,7 +3,7 @@ use std::fmt;
 
 use crate::engine::net::{Granted, Socket};
 
-/// One warning, with its remedy, for all of a server's sockets whose buffers are smaller than requested.
+/// One warning, with its fix, for all of a server's sockets whose buffers are smaller than requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortage {
     wanted: usize,

@@ -399,7 +399,7 @@ impl Checks {
         self.numbers.check(server, output, workload)
     }
 
-    /// I2 and I8 at the author: a new frame's time stamps are above all earlier ones in its stream, above every promise
+    /// I2 and I8 at the author: a new frame's timestamps are above all earlier ones in its stream, above every promise
     /// and, while the stream is open, above everything delivered anywhere.
     fn own_frames(&mut self, server: usize, replica: &Replica<u32>) -> Result<(), Broken> {
         let clock = replica.hlc().get();

@@ -115,7 +115,7 @@ impl Checks {
         self.promise(stream, own.last, own.promise)
     }
 
-    /// I8: no frame after `last` has a time stamp at or below the promise. Later frames are compared when made.
+    /// I8: no frame after `last` has a timestamp at or below the promise. Later frames are compared when made.
     fn promise(&mut self, of: StreamId, last: FrameNo, promise: Timestamp) -> Result<(), Broken> {
         let at = self.row(of);
         let row = &mut self.rows[at];

@@ -51,7 +51,7 @@ fn s1_without_promises_a_smaller_entry_is_passed_over() {
     assert_eq!(s1(Some(RemovedRule::DeliverWithoutPromise)).order(A), "c");
 }
 
-/// S1t. B has promised one nanosecond less than c's time stamp, then stamps b with the very same one: b comes first.
+/// S1t. B has promised one nanosecond less than c's timestamp, then stamps b with the very same one: b comes first.
 fn s1t(removed: Option<RemovedRule>) -> Sim {
     let mut sim = Sim::formed(3, removed);
     sim.clocks = vec![1_000, 2_000, 2_001];

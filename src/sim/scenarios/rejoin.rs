@@ -314,14 +314,14 @@ fn s24(removed: Option<RemovedRule>) -> u64 {
     reported.expect("C' reported")
 }
 
-/// R-SNAP: a snapshot carries its source's largest time stamp. The receiver reports at least that, whatever its own
+/// R-SNAP: a snapshot carries its source's largest timestamp. The receiver reports at least that, whatever its own
 /// clock shows.
 #[test]
 fn s24_a_snapshot_raises_the_clock_of_its_receiver() {
     assert!(s24(None) >= 900_000);
 }
 
-/// The same with a snapshot that omits that time stamp.
+/// The same with a snapshot that omits that timestamp.
 #[test]
 fn s24_without_it_less_is_reported_than_was_delivered() {
     assert!(s24(Some(RemovedRule::SnapshotWithoutClock)) < 900_000);

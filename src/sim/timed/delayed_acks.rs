@@ -84,7 +84,7 @@ fn acknowledgements_serve_as_heartbeats_only_if_every_peer_gets_them() {
             timed.sim.replicas[C].counters().headers_beat + timed.sim.replicas[C].counters().headers_alone
         };
         let before = broadcasts(&timed);
-        // The limit on frames held back still forces one broadcast between two sketches.
+        // The limit on frames withheld still forces one broadcast between two sketches.
         timed.load(authors, 4 * MS, 1_000 * MS);
         let sent = broadcasts(&timed) - before;
         assert!(beats.contains(&sent), "asked {authors:?}: {sent}");

@@ -120,7 +120,7 @@ fn wrong_oscillators_stay_within_their_bounds_though_the_reference_is_stopped_an
     assert_eq!(verify.status.code(), Some(0), "{}", String::from_utf8_lossy(&verify.stdout));
 }
 
-/// The time stamp of an order number.
+/// The timestamp of an order number.
 fn stamp(cluster: &Cluster, number: u64) -> u64 {
     let from = number.to_string();
     let mut command = ordain();

@@ -1,4 +1,4 @@
-//! `insurance.mode = "deadline"`: answers at the time stamp + D, and how each of them ends.
+//! `insurance.mode = "deadline"`: answers at the timestamp + D, and how each of them ends.
 use std::fs;
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
 #![expect(unsafe_code, reason = "system calls that take another process's socket and change it")]
-//! Sockets that the kernel restricts: small buffers, no receive time stamps.
+//! Sockets that the kernel restricts: small buffers, no receive timestamps.
 use std::fs::{self, File};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::process::{Child, Command, Stdio};
@@ -37,7 +37,7 @@ fn unstamp(pid: u32) -> usize {
         .count()
 }
 
-/// Without receive time stamps, datagrams are stamped when they are read. One log line says so, and ordering continues.
+/// Without receive timestamps, datagrams are stamped when they are read. One log line says so, and ordering continues.
 #[test]
 fn without_rx_timestamps_order_goes_on_and_one_line_says_so() {
     const LINE: &str = "without the kernel's receive stamps";

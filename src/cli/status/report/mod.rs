@@ -130,7 +130,7 @@ pub struct Report {
     pub epoch_changes: Vec<EpochChange>,
     /// The total number of configurations that it installed after its first.
     pub epoch_changes_total: Option<u64>,
-    /// Entries delivered later than D after their time stamp.
+    /// Entries delivered later than D after their timestamp.
     pub over_d: Option<u64>,
     /// The number of entries that `over_d` was counted among.
     pub completions: Option<u64>,
@@ -238,7 +238,7 @@ pub struct Stream {
     pub server: u64,
     /// Frames held without a gap.
     pub frames: u64,
-    /// Nothing at or below this time stamp follows in it.
+    /// Nothing at or below this timestamp follows in it.
     pub promise_ns: u64,
 }
 
@@ -328,10 +328,10 @@ pub struct Clock {
     pub offset_ns: Option<i64>,
     /// How much faster than cluster time this host's oscillator runs.
     pub drift_ppb: Option<i64>,
-    /// Source of receive time stamps: `hardware` (the network device), `kernel`, `read` (when a datagram is read), or
+    /// Source of receive timestamps: `hardware` (the network device), `kernel`, `read` (when a datagram is read), or
     /// `mixed`.
     pub stamps: Option<&'static str>,
-    /// Source of send time stamps for clock messages: `kernel`, or `written` (when they are written).
+    /// Source of send timestamps for clock messages: `kernel`, or `written` (when they are written).
     pub sent_stamps: Option<&'static str>,
     /// Whether the network device stamps received datagrams, or why it does not.
     pub hardware_stamps: Option<&'static str>,

@@ -21,7 +21,7 @@ impl<W: Copy> Replica<W> {
         self.delayed_acks.is_nearly_idle(self.counters.completions)
     }
 
-    /// Until when readers should wait, if entries whose acknowledgements were held back are still undelivered.
+    /// Until when readers should wait, if entries whose acknowledgements were withheld are still undelivered.
     #[must_use]
     pub fn catches_up_until(&self, now: LocalTime) -> Option<LocalTime> {
         self.delayed_acks.readers_wait_until(now, self.ordering_round_trip(now), &self.streams)

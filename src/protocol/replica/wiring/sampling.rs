@@ -160,8 +160,8 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Counts delivered entries of one frame: those that took longer than D (by time stamp or by the local clock), and
-    /// deadline misses. They were stamped in one turn, so the oldest time stamp `ts` stands for all.
+    /// Counts delivered entries of one frame: those that took longer than D (by timestamp or by the local clock), and
+    /// deadline misses. They were stamped in one turn, so the oldest timestamp `ts` stands for all.
     #[inline]
     pub(crate) fn count_completions(&mut self, now: Now, ts: Timestamp, count: u32, timing: &Timing) {
         let age = timing.clock.since(ts);
