@@ -83,7 +83,7 @@ pub fn set_coalescing(device: &str, [adaptive, us]: [u32; 2]) -> io::Result<()> 
     request(device, SIOCETHTOOL, &mut words)
 }
 
-/// Whether the device can time-stamp all received packets with its own clock.
+/// Whether the device can timestamp all received packets with its own clock.
 #[must_use]
 pub fn can_stamp(device: &str) -> bool {
     let mut words = [0; 11];

@@ -26,7 +26,7 @@ pub enum Knob {
     Rings(String),
     /// How a network device coalesces interrupts.
     Coalescing(String),
-    /// Which packets a network device time-stamps.
+    /// Which packets a network device timestamps.
     Stamps(String),
 }
 

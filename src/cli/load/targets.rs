@@ -2,7 +2,7 @@
 //!
 //! **Why a latency target implies a share.** Latency is of the answered requests, so it would improve with every
 //! refusal.
-//! **Not here**: which rates are tried ([`super::search`]).
+//! **Not here**: which rates are tried (`search`).
 
 use std::str::FromStr;
 

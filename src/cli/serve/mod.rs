@@ -1,6 +1,6 @@
 //! `ordain serve`: one server in the foreground.
 //!
-//! **Files**: [`log`] writes the log on its own thread, `log_rotation` reopens a rotated file, and `journald` adds
+//! **Files**: `log` writes the log on its own thread, `log_rotation` reopens a rotated file, and `journald` adds
 //! priorities for systemd's journal.
 
 pub(super) mod journald;

@@ -1,6 +1,6 @@
 //! The links between servers: path MTU discovery, fragmentation, and round-trip times.
 //!
-//! Every body for a peer passes [`Transport`], so no other code needs to know about sizes. New frames are built and
+//! Every body for a peer passes `Transport`, so no other code needs to know about sizes. New frames are built and
 //! packed to fit every path whole. A body that does not (an existing frame, a snapshot, a report) is fragmented, into
 //! PIECE messages. Smaller frames alone would not do: a frame has the same bytes for all servers, and a server that
 //! lacks one cannot continue. A peer without [`Features::PATHS`] is sent no probes and no fragments.

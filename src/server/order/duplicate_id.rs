@@ -2,7 +2,7 @@
 //!
 //! **Why it waits.** A restarted server is also a process that the configuration does not name. It is a second one only
 //! if the member is still heard well after it appeared.
-//! **Not here**: keeping it out, which the replica does ([`crate::protocol::membership::rejoin`]).
+//! **Not here**: keeping it out, which the replica does (`protocol::membership::rejoin`).
 use std::net::SocketAddr;
 
 use super::Order;
