@@ -49,3 +49,14 @@ impl crate::server::time::ClockView {
         (self.at(now), self.eps_at(now))
     }
 }
+
+#[doc(hidden)]
+impl crate::server::config::error::Faults {
+    /// `value` if nothing is wrong.
+    ///
+    /// # Errors
+    /// The faults, if there are any.
+    pub fn none_or<T>(self, value: T) -> Result<T, Self> {
+        if self.is_empty() { Ok(value) } else { Err(self) }
+    }
+}
