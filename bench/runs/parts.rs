@@ -41,7 +41,7 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: "accept_frame",
         budget_in: Some("src/protocol/log/stream.rs"),
-        paths: "protocol/log/ protocol/repair/selective_repeat.rs wire/frame/",
+        paths: "protocol/journal/ protocol/log/ protocol/repair/selective_repeat.rs wire/frame/",
     },
     Part {
         name: "header_make_and_take",

@@ -25,6 +25,7 @@
 pub mod configuration;
 pub mod epoch_change;
 pub mod failure_detector;
+pub(crate) mod journal;
 pub mod ledger;
 pub mod log;
 pub mod membership;

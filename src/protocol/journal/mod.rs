@@ -1,0 +1,3 @@
+//! The journal's records, and when they are written.
+
+pub(crate) mod record;
