@@ -132,6 +132,17 @@ pub const ROWS: &[(&str, &str)] = &[
     ("house", "key_digest"),
     ("house", "key_second_revocations"),
     ("house", "key_second_digest"),
+    ("order", "journal_state"),
+    ("order", "survives_power_cut"),
+    ("order", "heir"),
+    ("order", "one_more_wait_ns"),
+    ("order", "journal_patience_ns"),
+    ("order", "journal_durable"),
+    ("order", "journal_no_vote"),
+    ("order", "journal_unsynced_bytes"),
+    ("order", "journal_unsynced_ns"),
+    ("order", "journal_recovered"),
+    ("house", "recent_journal_sync_ns"),
 ];
 
 /// Packs the metrics of a running server.

@@ -532,6 +532,32 @@ with_counters! {
         share_part: Gauge of BUSIEST, "";
         /// The busiest principals' names, 8 bytes per word, padded with zeros.
         share_name: Gauge of NAMES, "";
+        /// This server's journal: 0: off; 1: synced; 2: being rewritten; 3: its disk is stalled; 4: it has failed.
+        journal_state: Gauge, "";
+        /// How much of the journal waits for the disk.
+        journal_unsynced_bytes: Gauge, "bytes";
+        /// How long the oldest record that is not synced has waited for the disk.
+        journal_unsynced_ns: Gauge, "ns";
+        /// Checkpoints written to the journal.
+        journal_checkpoints: Counter, "";
+        /// Syncs of the journal.
+        journal_syncs: Counter, "";
+        /// Bytes written to the journal.
+        journal_bytes: Counter, "bytes";
+        /// The members whose journals are whole and current, as a bit mask: bit 0 is server 1.
+        journal_durable: Gauge, "";
+        /// The members that cannot vote now because of their disks, as a bit mask: bit 0 is server 1.
+        journal_no_vote: Gauge, "";
+        /// The last order number that this server read from its disk at its start; 0: none.
+        journal_recovered: Gauge, "";
+        /// How long a bare majority of restarted servers waits for one more (`journal.patience`); all ones: for ever.
+        journal_patience_ns: Gauge, "ns";
+        /// 1 if the order would survive a power cut of all servers now.
+        survives_power_cut: Gauge, "";
+        /// 1 while this server has read its state from disk after a restart, and is not a member again yet.
+        heir: Gauge, "";
+        /// How long a bare majority of restarted servers has waited for one more; 0: it does not wait.
+        one_more_wait_ns: Gauge, "ns";
         /// Datagrams dropped at the peer socket, by reason.
         peer_dropped: Counter of DROPS, "";
         /// Stage: from a client's datagram being handed to ingress until `order` takes the request from the ring.
@@ -542,6 +568,8 @@ with_counters! {
         majority_wait_ns: Histogram, "ns";
         /// The second part of the ordering time: until every server had promised to put nothing before the request.
         promise_wait_ns: Histogram, "ns";
+        /// How long it takes to write and sync a batch of the journal.
+        journal_sync_ns: Histogram, "ns";
         /// One-way delay of a peer's datagrams, by server; measured while both trust cluster time, so it is off by at
         /// most `eps_ns`; negative delays count as 0.
         delay_ns: Histogram of SERVERS, "ns";
@@ -687,6 +715,8 @@ blocks! {
         recent_promise_wait_ns: Gauge of QUANTILES, "ns";
         /// How long answers waited to be packed into a datagram, in the last full second; 0: no samples.
         recent_answer_wait_ns: Gauge of QUANTILES, "ns";
+        /// How long a sync of the journal took, in the last second that had one; 0: none yet.
+        recent_journal_sync_ns: Gauge of QUANTILES, "ns";
         /// The median delay of a peer's datagrams in the last full second, by server; 0: no samples.
         recent_delay_ns: Gauge of SERVERS, "ns";
         /// The maximum delay of a peer's datagrams in the last full second, by server; 0: no samples.

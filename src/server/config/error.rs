@@ -180,6 +180,16 @@ pub enum ConfigFault {
         /// The value of that bound.
         most: String,
     },
+    /// A journal directory that has other uses.
+    #[error("{place}: journal.dir = {}: {problem}; give each journal a directory of its own, like /mnt/ordain/journal-{{id}}", .dir.display())]
+    JournalDir {
+        /// Where it is, or the file.
+        place: ValueSource,
+        /// The directory, as written.
+        dir: PathBuf,
+        /// What else uses it.
+        problem: String,
+    },
     /// No server of that id.
     #[error("--id {id}: {} has servers 1 to {servers}; choose one of them", .path.display())]
     NoSuchId {

@@ -39,7 +39,7 @@ use toml::de::{DeTable, DeValue};
 use self::error::{ConfigFault, Faults, ValueSource};
 use self::schema::{Auth, SETTINGS, Scope, Settings, find, nearest};
 use self::server_list::{Server, ServerRows};
-use self::value::{Kind, Value, literal};
+use self::value::{Kind, Value, is_loopback, literal};
 use super::startup::permissions::explain_public;
 use crate::keys::keyring::Keyring;
 use crate::keys::{KeyError, regular};
@@ -218,8 +218,14 @@ impl Config {
     /// The directory for a server's state that must survive a restart.
     #[must_use]
     pub fn state_dir(&self, id: ServerId) -> PathBuf {
-        let dir = self.settings.cluster.state_dir.to_string_lossy().replace("{id}", &id.to_string());
-        self.resolve(Path::new(&dir))
+        self.resolve(&with_id(&self.settings.cluster.state_dir, id))
+    }
+
+    /// The directory of a server's journal, and of the state that it writes at a clean stop.
+    #[must_use]
+    pub fn journal_dir(&self, id: ServerId) -> PathBuf {
+        let dir = with_id(&self.settings.journal.dir, id);
+        dir.strip_prefix("{state_dir}").map_or_else(|_| self.resolve(&dir), |rest| self.state_dir(id).join(rest))
     }
 
     pub(crate) fn stats_path(&self, id: ServerId) -> PathBuf {
@@ -249,6 +255,10 @@ impl Config {
         pairs.extend(rows.map(|(setting, (value, _))| (setting.key, as_number(value))));
         SharedSettings { pairs }
     }
+}
+
+fn with_id(path: &Path, id: ServerId) -> PathBuf {
+    path.to_string_lossy().replace("{id}", &id.to_string()).into()
 }
 
 /// Converts the number that servers compare back to the shared setting's value as written in a file.
@@ -333,11 +343,13 @@ impl Reader<'_> {
         let Self { path, mut faults, servers, .. } = self;
         let servers = servers.check(path, &mut faults);
         let settings = Settings::from_values(values.iter().map(|(value, _)| value));
+        let config = Config { path: path.to_owned(), settings, servers, values };
         if faults.is_empty() {
-            check_constraints(path, &values, &mut faults);
-            check_fault_injection(path, &values, &mut faults);
+            check_constraints(path, &config.values, &mut faults);
+            check_fault_injection(path, &config.values, &mut faults);
+            check_journal_dir(&config, &mut faults);
         }
-        if faults.is_empty() { Ok(Config { path: path.to_owned(), settings, servers, values }) } else { Err(faults) }
+        if faults.is_empty() { Ok(config) } else { Err(faults) }
     }
 
     /// Takes the file apart into written values and server entries.
@@ -515,6 +527,31 @@ fn check_fault_injection(path: &Path, values: &[(Value, Origin)], faults: &mut F
                 faults.push(ConfigFault::NotAloud { place, key: setting.key, value, aloud: switch });
             }
         }
+    }
+}
+
+/// Rejects a journal directory that holds a state directory, since it is moved aside as a whole, and one that two
+/// servers of a host share.
+fn check_journal_dir(config: &Config, faults: &mut Faults) {
+    let Some((at, _)) = find("journal.dir") else { return };
+    let (origin, servers) = (&config.values[at].1, config.servers());
+    let fault = |problem| ConfigFault::JournalDir {
+        place: source_of(&config.path, origin),
+        dir: config.settings.journal.dir.clone(),
+        problem,
+    };
+    let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
+    let dir = |server: &Server| absolute(config.journal_dir(server.id));
+    let is_neighbour = |a: &Server, b: &Server| a.host == b.host || (is_loopback(&a.host) && is_loopback(&b.host));
+    let mut pairs = servers.iter().flat_map(|a| servers.iter().map(move |b| (a, b)));
+    // `--set` holds for one process, and a state directory has a lock.
+    let is_for_all = matches!(origin, Origin::File(_)) && !config.settings.journal.dir.starts_with("{state_dir}");
+    if servers.iter().any(|server| absolute(config.state_dir(server.id)).starts_with(dir(server))) {
+        faults.push(fault("it is state_dir, or contains it".to_owned()));
+    } else if let Some((a, b)) =
+        pairs.find(|(a, b)| is_for_all && a.id < b.id && is_neighbour(a, b) && dir(a) == dir(b))
+    {
+        faults.push(fault(format!("servers {} and {} are on one host and would share it", a.id, b.id)));
     }
 }
 
@@ -700,6 +737,41 @@ mod tests {
         assert_eq!((config.key_path(), config.state_dir(id)), ("d/cluster.key".into(), "d/state-1".into()));
         let config = parse(ONE, &["key=/etc/k", "state_dir=/var/lib/ordain"]).unwrap();
         assert_eq!((config.key_path(), config.state_dir(id)), ("/etc/k".into(), "/var/lib/ordain".into()));
+    }
+
+    #[test]
+    fn journal_is_off_and_in_the_state_directory_unless_set() {
+        let config = parse(ONE, &[]).unwrap();
+        let (id, journal) = (config.servers()[0].id, &config.settings().journal);
+        assert_eq!((journal.on, journal.size, journal.patience), (false, 256 << 20, Some(crate::Span::secs(30))));
+        let dir = |set: &[&str]| parse(ONE, set).unwrap().journal_dir(id);
+        assert_eq!(dir(&[]), Path::new("d/state-1/journal"));
+        assert_eq!(dir(&["state_dir=/var/s{id}"]), Path::new("/var/s1/journal"));
+        assert_eq!(dir(&["journal.dir=j-{id}"]), Path::new("d/j-1"));
+        assert_eq!(dir(&["journal.dir=/mnt/{id}/j"]), Path::new("/mnt/1/j"));
+        let text = format!("{ONE}[journal]\non = true\npatience = \"never\"\n");
+        let changed = parse(&text, &["journal.on=false", "journal.size=1MiB"]).unwrap();
+        assert_eq!((changed.settings().journal.on, changed.settings().journal.patience), (false, None));
+        assert_eq!(parse(&text, &[]).unwrap().shared(), config.shared(), "servers may differ");
+        assert!(faults(ONE, &["journal.size=1023KiB"])[0].contains("allowed is 1MiB to"));
+        assert!(faults(ONE, &["journal.patience=none"])[0].contains("allowed is never, or 0ns to"));
+    }
+
+    #[test]
+    fn journal_has_a_directory_of_its_own() {
+        let file = |hosts: [&str; 3], dir: &str| {
+            let entries = template::entries(&hosts.map(str::to_owned), 7100).unwrap();
+            template::render(&entries, &[("journal.dir", dir)])
+        };
+        let shared = faults(&file(["a", "b", "b"], "/j"), &[]);
+        assert!(shared[0].contains("journal.dir = /j: servers 2 and 3 are on one host"), "{shared:?}");
+        assert!(parse(&file(["127.0.0.1", "127.0.0.2", "localhost"], "/j"), &[]).is_err());
+        assert!(parse(&file(["a", "b", "c"], "/j"), &[]).is_ok());
+        assert!(parse(&file(["a", "a", "a"], "/j/{id}"), &[]).is_ok());
+        assert!(parse(&file(["a", "a", "a"], "/j/{id}"), &["journal.dir=/mine"]).is_ok());
+        for dir in ["{state_dir}", "state-{id}", ".", "/"] {
+            assert!(faults(ONE, &[&format!("journal.dir={dir}")])[0].contains("is state_dir, or contains it"), "{dir}");
+        }
     }
 
     #[test]

@@ -59,7 +59,9 @@ fn paragraph(text: &str) -> String {
 fn values(kind: Kind) -> String {
     let name = match kind {
         Kind::Count { .. } | Kind::Power { .. } | Kind::AutoOr { .. } | Kind::Signed { .. } => "Integer",
-        Kind::Duration { .. } | Kind::DurationOrNone { .. } | Kind::Shift { .. } => "Duration",
+        Kind::Duration { .. } | Kind::DurationOrNone { .. } | Kind::DurationOrNever { .. } | Kind::Shift { .. } => {
+            "Duration"
+        }
         Kind::Bytes { .. } => "Size",
         Kind::Flag => return "Boolean".to_owned(),
         Kind::Path => return "Path".to_owned(),
@@ -68,7 +70,7 @@ fn values(kind: Kind) -> String {
     };
     let allowed = kind.allowed();
     let range = allowed.split(" with its unit").next().and_then(|range| range.split(" (").next());
-    format!("{name}: {}", range.unwrap_or_default().replacen("none,", "`none`,", 1))
+    format!("{name}: {}", range.unwrap_or_default().replacen("none,", "`none`,", 1).replacen("never,", "`never`,", 1))
 }
 
 fn entry(setting: &Setting) -> String {

@@ -403,6 +403,20 @@ settings! {
         /// When ids run short, forget participants that were idle for this long. Their sequences begin at 1 again.
         participant_ttl: Option<Span> = "none", Local, Kind::DurationOrNone { min: SECOND, max: 365 * 86_400 * SECOND };
     }
+    /// The journal: an order that survives a power cut of all servers.
+    journal("journal."): Journal {
+        /// Whether a server syncs what it votes on to its disk first. A power cut of all servers is survived if a
+        /// majority does. With `false`, a server writes its state only at a clean stop.
+        on: bool = "false", Local, Kind::Flag;
+        /// The directory of a server's journal, or of the state that it writes at a clean stop. `{id}` stands for its
+        /// id, and a leading `{state_dir}` for that setting. To change it, stop the server and move the directory.
+        dir: PathBuf = "{state_dir}/journal", Local, Kind::Path;
+        /// How much is written between two checkpoints. More takes more disk space, and longer to read at a start.
+        size: u64 = "256MiB" / "16MiB", Local, Kind::Bytes { min: MIB, max: 1 << 40 };
+        /// After a restart of most servers, how long a bare majority waits for one more server, which would expose a
+        /// journal that was restored from a backup. It then trusts its journals. `never`: it waits until one comes.
+        patience: Option<Span> = "30s", Local, Kind::DurationOrNever { min: 0, max: 86_400 * SECOND };
+    }
     /// Latency logs in `state_dir`: where requests spend their time, second by second (`ordain hist show`).
     hist("hist."): Hist {
         /// Maximum disk space; the oldest logs are deleted first. A busy server writes about 30 MiB a day. `0`: no

@@ -54,7 +54,13 @@ pub fn render(entries: &[Entry], set: &[(&str, &str)]) -> String {
         if name.is_empty() {
             comment(&mut out, help);
         } else {
-            section(&mut out, name, help);
+            // Releases without a journal refuse even its empty section.
+            let is_unused = *name == "journal" && !set.iter().any(|(key, _)| key.starts_with("journal."));
+            let mark = if is_unused { "# " } else { "" };
+            line(&mut out, format_args!("{mark}[{name}] #{}", help.concat()));
+            if is_unused {
+                out.push_str("# To use this section, remove the `#` before its name too. Releases without a journal refuse it.\n");
+            }
         }
         for setting in SETTINGS.iter().filter(|setting| setting.section == *name) {
             let value = set.iter().find(|(key, _)| *key == setting.key).map(|(_, value)| *value);
@@ -65,11 +71,6 @@ pub fn render(entries: &[Entry], set: &[(&str, &str)]) -> String {
         }
     }
     out
-}
-
-fn section(out: &mut String, name: &str, help: &[&str]) {
-    let help: String = help.concat();
-    line(out, format_args!("[{name}] #{help}"));
 }
 
 fn comment(out: &mut String, help: &[&str]) {
@@ -123,6 +124,18 @@ mod tests {
         names.iter().map(ToString::to_string).collect()
     }
 
+    /// Whether a line is a setting or a section that is commented out.
+    fn is_setting(line: &str) -> bool {
+        line.starts_with("# [") || SETTINGS.iter().any(|s| line.starts_with(&format!("# {} = ", s.name)))
+    }
+
+    #[test]
+    fn journal_section_is_commented_out_unless_used() {
+        let entries = entries(&hosts(&["a"]), 7100).unwrap();
+        assert!(render(&entries, &[]).contains("\n# [journal] #"));
+        assert!(render(&entries, &[("journal.on", "true")]).contains("\n[journal] #"));
+    }
+
     #[test]
     fn written_file_reads_back_as_all_defaults() {
         let text = render(&entries(&hosts(&["a", "b", "a"]), 7100).unwrap(), &[]);
@@ -135,7 +148,6 @@ mod tests {
     #[test]
     fn every_comment_of_a_default_is_itself_valid() {
         let text = render(&entries(&hosts(&["a"]), 7100).unwrap(), &[]);
-        let is_setting = |line: &str| SETTINGS.iter().any(|s| line.starts_with(&format!("# {} = ", s.name)));
         let bare: String = text
             .lines()
             .map(|line| if is_setting(line) { &line[2..] } else { line })
@@ -159,7 +171,6 @@ mod tests {
         for profile in ["standard", "laptop"] {
             let text = render(&entries, &[("ledger.profile", profile)]);
             let in_force = Config::parse(Path::new("ordain.toml"), &text, &[]).unwrap();
-            let is_setting = |line: &str| SETTINGS.iter().any(|s| line.starts_with(&format!("# {} = ", s.name)));
             let bare: Vec<&str> = text.lines().map(|line| if is_setting(line) { &line[2..] } else { line }).collect();
             let shown = Config::parse(Path::new("ordain.toml"), &bare.join("\n"), &[]).unwrap();
             assert_eq!(format!("{:?}", shown.settings()), format!("{:?}", in_force.settings()), "{profile}");

@@ -75,6 +75,13 @@ pub enum Kind {
         /// The longest.
         max: u64,
     },
+    /// `never`, or how long to wait; limits in nanoseconds.
+    DurationOrNever {
+        /// The shortest.
+        min: u64,
+        /// The longest.
+        max: u64,
+    },
     /// A whole number of things called `unit`, which may be below zero.
     Signed {
         /// The maximum absolute value.
@@ -132,12 +139,15 @@ impl Kind {
         match *self {
             Self::AutoOr { .. } | Self::Map if is("auto") => Ok(word("auto")),
             Self::DurationOrNone { .. } if is("none") => Ok(word("none")),
+            Self::DurationOrNever { .. } if is("never") => Ok(word("never")),
             Self::Count { min, max, .. } | Self::AutoOr { min, max, .. } => within(number(Measure::Count)?, min, max),
             Self::Power { min, max, .. } => match number(Measure::Count)? {
                 power if power.is_power_of_two() => within(power, min, max),
                 _ => Err(Wrong::NotAllowed),
             },
-            Self::Duration { min, max } | Self::DurationOrNone { min, max } => within(number(Measure::Time)?, min, max),
+            Self::Duration { min, max } | Self::DurationOrNone { min, max } | Self::DurationOrNever { min, max } => {
+                within(number(Measure::Time)?, min, max)
+            }
             Self::Signed { most, .. } => signed(text, most, Measure::Count),
             Self::Shift { most } => signed(text, most, Measure::Time),
             Self::Bytes { min, max } => within(number(Measure::Size)?, min, max),
@@ -161,7 +171,9 @@ impl Kind {
     pub fn show(&self, value: &Value) -> String {
         match (self, value) {
             (_, Value::Word(word)) => word.clone(),
-            (Self::Duration { .. } | Self::DurationOrNone { .. }, Value::Number(ns)) => largest_unit(*ns, &TIMES),
+            (Self::Duration { .. } | Self::DurationOrNone { .. } | Self::DurationOrNever { .. }, Value::Number(ns)) => {
+                largest_unit(*ns, &TIMES)
+            }
             (Self::Signed { .. } | Self::Shift { .. }, Value::Number(number)) => {
                 let (number, sign) = (number.cast_signed(), if number.cast_signed() < 0 { "-" } else { "" });
                 let size = number.unsigned_abs();
@@ -183,9 +195,8 @@ impl Kind {
             Self::Power { min, max, unit } => format!("a power of two, {min} to {max} {unit}"),
             Self::AutoOr { min, max, unit } => format!("auto, or {min} to {max} ({unit})"),
             Self::Duration { min, max } => format!("{} to {} with its unit (ns, us, ms, s, min)", show(min), show(max)),
-            Self::DurationOrNone { min, max } => {
-                format!("none, or {} to {} with its unit (ns, us, ms, s, min)", show(min), show(max))
-            }
+            Self::DurationOrNone { min, max } => format!("none, or {}", Self::Duration { min, max }.allowed()),
+            Self::DurationOrNever { min, max } => format!("never, or {}", Self::Duration { min, max }.allowed()),
             Self::Signed { most, unit } => format!("-{most} to {most} {unit}"),
             Self::Shift { most } => {
                 format!("-{0} to {0} with its unit (ns, us, ms, s, min)", largest_unit(most, &TIMES))
@@ -218,7 +229,9 @@ impl Kind {
             | Self::Power { unit, .. }
             | Self::AutoOr { unit, .. }
             | Self::Signed { unit, .. } => unit,
-            Self::Duration { .. } | Self::DurationOrNone { .. } | Self::Shift { .. } => "time",
+            Self::Duration { .. } | Self::DurationOrNone { .. } | Self::DurationOrNever { .. } | Self::Shift { .. } => {
+                "time"
+            }
             Self::Bytes { .. } => "bytes",
             Self::Flag => "true or false",
             Self::Choice(_) => "word",
@@ -300,6 +313,12 @@ fn host(text: &str) -> Result<&str, Wrong> {
     if is_name { Ok(text) } else { Err(Wrong::NotAllowed) }
 }
 
+/// Whether a host, as written, is the loopback.
+pub(crate) fn is_loopback(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.to_canonical().is_loopback())
+}
+
 /// Why a text is not a valid value of a kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wrong {
@@ -373,7 +392,7 @@ impl Field for Span {
 impl Field for Option<Span> {
     fn from_value(value: &Value) -> Option<Self> {
         match value {
-            Value::Word(word) if word == "none" => Some(None),
+            Value::Word(word) if word == "none" || word == "never" => Some(None),
             _ => Span::from_value(value).map(Some),
         }
     }

@@ -163,7 +163,7 @@ pub struct StatsFile {
     since: LocalTime,
     then: Sums,
     /// Latencies of the last second: ring wait, ordering, its waits for a majority and for promises, and answer wait.
-    recent: [Recent; 5],
+    recent: [Recent; 6],
     /// Delays of each peer's datagrams.
     delays: [Recent; SERVERS_MAX],
 }
@@ -275,12 +275,17 @@ impl StatsFile {
 
     /// Computes the percentiles of the past second.
     fn update_percentiles(&mut self, metrics: &RoleMetrics) {
-        let Self { block, recent: [ring, order, majority, promise, answer], delays, .. } = self;
+        let Self { block, recent: [ring, order, majority, promise, answer, syncs], delays, .. } = self;
         let of = &metrics.order;
         put(&ring.look([&of.ring_wait_ns].into_iter()), &block.recent_ring_wait_ns);
         put(&order.look([&of.order_ns].into_iter()), &block.recent_order_ns);
         put(&majority.look([&of.majority_wait_ns].into_iter()), &block.recent_majority_wait_ns);
         put(&promise.look([&of.promise_wait_ns].into_iter()), &block.recent_promise_wait_ns);
+        // An idle server syncs nothing, and its disk's speed is still of interest.
+        let syncs = syncs.look([&of.journal_sync_ns].into_iter());
+        if syncs.iter().any(|ns| *ns > 0) {
+            put(&syncs, &block.recent_journal_sync_ns);
+        }
         for (at, (delay, of)) in delays.iter_mut().zip(&of.delay_ns).enumerate() {
             let [half, .., most] = delay.look([of].into_iter());
             block.recent_delay_ns[at].set(half);
