@@ -85,6 +85,10 @@ pub struct Clock {
     floor: Option<(Timestamp, Reading)>,
     /// The time to stamp with while no server has cluster time, and when it was taken.
     guess: Option<(Timestamp, Reading)>,
+    /// Since when the guess has been this server's to make.
+    guesser_since: Option<Reading>,
+    /// The order's latest timestamp. No time is taken from a wall clock that is behind it.
+    not_before: Timestamp,
     counters: Counters,
 }
 
@@ -123,6 +127,8 @@ impl Clock {
             has_new_reading: false,
             floor: None,
             guess: None,
+            guesser_since: None,
+            not_before: Timestamp::default(),
             counters: Counters::default(),
         }
     }
@@ -134,6 +140,12 @@ impl Clock {
             self.peers.iter_mut().for_each(|peer| peer.requests.clear());
         }
         self.is_member = is_member;
+    }
+
+    /// Records a timestamp that the order has reached. After a restart of all servers their wall clocks may be behind
+    /// it, even at 1970, and the order's time would stand still until they had caught up.
+    pub(crate) fn not_before(&mut self, reached: Timestamp) {
+        self.not_before = self.not_before.max(reached);
     }
 
     /// The counters.
@@ -534,7 +546,8 @@ impl Clock {
     /// For an untrusted clock with no peer to follow: listens for a while, then starts cluster time unless a server
     /// with a lower id does.
     fn begin(&mut self, now: Now, eligible: bool) {
-        let here = now.here;
+        let (here, wall) = (now.here, now.wall.max(self.not_before));
+        self.guess_if_late(here, wall, eligible);
         let lowest = (0..self.settings.me.index()).all(|index| !self.is_live(here, index));
         if !(eligible && lowest) {
             self.eligible_since = None;
@@ -542,10 +555,6 @@ impl Clock {
             return;
         }
         let since = *self.eligible_since.get_or_insert(here);
-        if self.line.is_none() && self.rough().is_none() && here.since(since) >= self.fresh_for() {
-            // The peers' readings may never come, and numbering must not wait for them.
-            self.guess = Some((now.wall, here));
-        }
         let (mut without, mut ever, mut unknown) = (1, self.line.is_some() || self.floor.is_some(), 0);
         for index in self.live_peers(here) {
             let Some(report) = self.peers[index].report else { continue };
@@ -564,12 +573,24 @@ impl Clock {
         if unknown > 0 || without < majority_of(self.settings.servers) || !settled {
             return;
         }
-        let at = self.safe(here).or(self.cluster(here)).or(self.guessed(here)).unwrap_or(now.wall);
+        let at = self.safe(here).or(self.cluster(here)).or(self.guessed(here)).unwrap_or(wall);
         let rate = self.line.map_or(0, |line| line.rate_ppb());
         self.counters.steps += u64::from(self.line.is_some());
         self.line = Some(Line::through(here, at, rate));
         (self.role, self.distrust, self.eligible_since) = (Role::Reference, None, None);
         (self.carried, self.sure) = ((Span::default(), here), None);
+    }
+
+    /// The lowest live member guesses the time if cluster time is slow to start. Numbering must not wait for readings
+    /// that may never come, nor for a server with a lower id that has yet to catch up.
+    fn guess_if_late(&mut self, here: Reading, wall: Timestamp, eligible: bool) {
+        let is_learner = |index| self.fresh_report(here, index).is_some_and(|report| !report.is_member);
+        let lowest = (0..self.settings.me.index()).all(|index| !self.is_live(here, index) || is_learner(index));
+        self.guesser_since = (eligible && lowest).then(|| self.guesser_since.unwrap_or(here));
+        let is_late = self.guesser_since.is_some_and(|since| here.since(since) >= self.fresh_for());
+        if is_late && self.line.is_none() && self.rough().is_none() {
+            self.guess = Some((wall, here));
+        }
     }
 
     fn distrust(&mut self, here: Reading, why: Reason) {

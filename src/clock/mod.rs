@@ -3,8 +3,9 @@
 //! **Cluster time** is the time of one server, the *reference*: that server's oscillator, at a rate that stays fixed
 //! while it is the reference. Each other server follows it by steering a [`line::Line`] over its own oscillator. The
 //! reference is the lowest live member with a trusted clock. It starts from its host's wall clock only if no reachable
-//! server has cluster time. Otherwise it continues from its current value, so a takeover causes no step. System clocks
-//! are never changed. Once cluster time is known nothing depends on them, so they may be set at will.
+//! server has cluster time, and never below the timestamps of a recovered order. Otherwise it continues from its
+//! current value, so a takeover causes no step. System clocks are never changed. Once cluster time is known nothing
+//! depends on them, so they may be set at will.
 //!
 //! **The bound.** A server's clock error bound, *eps*, limits how far its cluster time is from the reference's. It is
 //! the sum of the readings' uncertainty, the possible drift since they were taken, and the distance of the server's

@@ -651,6 +651,33 @@ fn without_any_reading_the_lowest_server_guesses_the_time() {
     assert_eq!(world.servers[0].clock.cluster(here), Some(time.plus(here.since(at))));
 }
 
+/// All hosts boot with wall clocks that are behind the recovered order, with readings and without any.
+#[test]
+fn neither_cluster_time_nor_a_guess_starts_below_a_recovered_order() {
+    let reached = Timestamp::new(9_000_000_000_000_000_000);
+    for (count, is_blocked) in [(1, false), (3, false), (3, true)] {
+        let mut world = World::new(1, count, Fault::None, Mutation::NONE);
+        world.is_blocked = is_blocked;
+        world.servers.iter_mut().for_each(|server| server.clock.not_before(reached));
+        world.run(500 * MS);
+        let clock = &world.servers[0].clock;
+        assert_eq!(clock.is_trusted(), !is_blocked);
+        let time = clock.cluster(world.here(0, world.now)).or(clock.rough().map(|(time, _)| time)).expect("a time");
+        assert!(reached <= time && time < reached.plus(Span::secs(1)), "{time}");
+    }
+}
+
+/// Server 1 has lost its journal, and may take long to catch up.
+#[test]
+fn the_lowest_member_guesses_the_time_while_a_lower_server_catches_up() {
+    let mut world = World::new(1, 3, Fault::None, Mutation::NONE);
+    let learner = &mut world.servers[0];
+    learner.clock.set_member(Incarnation::new(learner.inc), false);
+    world.run(600 * MS);
+    let guesses: Vec<_> = world.servers.iter().map(|server| server.clock.rough().is_some()).collect();
+    assert_eq!(guesses, [false, true, false]);
+}
+
 /// One oscillator exceeds the drift limit. The other servers' bounds still hold, and inconsistent readings are counted.
 #[test]
 fn an_oscillator_further_off_than_any_may_be_is_noticed() {

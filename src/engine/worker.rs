@@ -95,6 +95,9 @@ pub trait Role: Send {
     fn may_have_work(&self) -> bool {
         true
     }
+
+    /// Called once after the worker's last turn, also if that was forced, but never after a panic.
+    fn end(self: Box<Self>) {}
 }
 
 /// How a worker waits when there is nothing to do.
@@ -300,6 +303,7 @@ impl<B: Backend> Worker<B> {
         while !self.turn(stop) {}
         self.backend.flush();
         self.publish();
+        self.roles.into_iter().for_each(|slot| slot.role.end());
         WorkerReport { core: self.metrics, io: *self.backend.counters() }
     }
 

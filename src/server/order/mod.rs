@@ -366,6 +366,7 @@ impl Order {
         if let Some(again) = self.clock.rests_until(now) {
             return again;
         }
+        self.clock.not_before(self.replica.hlc().max(self.replica.ledger().time()));
         let again =
             self.clock.turn(now, self.replica.sender(), self.out.anti_replay.marker(), self.replica.is_member());
         self.out.clock_view = self.clock.dial();

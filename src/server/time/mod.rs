@@ -202,6 +202,11 @@ impl Timekeeper {
         self.known
     }
 
+    /// Keeps cluster time from starting below a timestamp that the order has reached.
+    pub(super) fn not_before(&mut self, reached: Timestamp) {
+        self.clock.not_before(reached);
+    }
+
     pub(super) fn send_from(&mut self, sources: [Option<IpAddr>; SERVERS_MAX]) {
         self.sources = sources;
     }
