@@ -42,10 +42,11 @@
 // | `stats` | the metrics, and the mapped file that they live in | `protocol`, `types`, `wire` |
 // | `hist` | interval logs of latencies: write, read, merge, compare, plot | `types` |
 // | `engine` | pinned workers, rings, io_uring; the only reader of clocks | `stats`, `types` |
-// | `sim` | deterministic simulation of the replica, with checkers | `flow`, `protocol`, `types`, `wire` |
+// | `journal` | the journal on disk: blocks, files, and the thread that syncs them | `engine`, `hist`, `protocol`, `types`, `wire` |
+// | `sim` | deterministic simulation of the replica, with checkers | `flow`, `journal`, `protocol`, `types`, `wire` |
 // | `client` | the client library: sessions, retries, failover, queries, the participant's gate | `engine`, `keys`, `types`, `wire` |
 // | `workload` | the load generator, and the verifier of traces | `client`, `engine`, `hist`, `types`, `wire` |
-// | `server` | configuration, start-up, and the roles of a running server | `clock`, `engine`, `flow`, `hist`, `keys`, `protocol`, `stats`, `types`, `wire` |
+// | `server` | configuration, start-up, and the roles of a running server | `clock`, `engine`, `flow`, `hist`, `journal`, `keys`, `protocol`, `stats`, `types`, `wire` |
 // | `tune` | host tuning: inspect, apply and revert profiles | |
 // | `cli` | the commands | all |
 //
@@ -92,6 +93,8 @@ pub mod flow;
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod hist;
+#[cfg(feature = "server")]
+mod journal;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod keys;
 #[cfg(feature = "server")]

@@ -28,16 +28,17 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("stats", &["protocol", "types", "wire"]),
     ("hist", &["types"]),
     ("engine", &["stats", "types"]),
-    ("sim", &["flow", "protocol", "types", "wire"]),
+    ("journal", &["engine", "hist", "protocol", "types", "wire"]),
+    ("sim", &["flow", "journal", "protocol", "types", "wire"]),
     ("client", &["engine", "keys", "types", "wire"]),
     ("workload", &["client", "engine", "hist", "types", "wire"]),
-    ("server", &["clock", "engine", "flow", "hist", "keys", "protocol", "stats", "types", "wire"]),
+    ("server", &["clock", "engine", "flow", "hist", "journal", "keys", "protocol", "stats", "types", "wire"]),
     ("tune", &[]),
     (
         "cli",
         &[
-            "client", "clock", "engine", "flow", "hist", "keys", "protocol", "server", "sim", "stats", "tune", "types",
-            "wire", "workload",
+            "client", "clock", "engine", "flow", "hist", "journal", "keys", "protocol", "server", "sim", "stats",
+            "tune", "types", "wire", "workload",
         ],
     ),
 ];

@@ -80,7 +80,7 @@ pub(crate) const fn is_dated(at: Timestamp) -> bool {
 }
 
 /// Writes a time as [`Time::of_clock`] reads it.
-pub(super) fn utc(at: Timestamp) -> String {
+pub(crate) fn utc(at: Timestamp) -> String {
     let (mut year, mut month, mut day) = (YEARS.start, 1, at.get() / DAY);
     while day >= days(year, month) {
         day -= days(year, month);

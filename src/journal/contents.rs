@@ -1,0 +1,51 @@
+//! Sums up the records of a journal, without replaying them.
+
+use crate::protocol::journal::record::{Kind, Record};
+use crate::types::{Epoch, Instance, OrderNo};
+use crate::wire::frame::FrameView;
+use crate::wire::snapshot::{Row, rows};
+
+/// A checkpoint, and what follows its beginning.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Contents {
+    pub(crate) instance: Option<Instance>,
+    /// The latest epoch that was installed.
+    pub(crate) epoch: Option<Epoch>,
+    /// The last order number in the checkpoint's ledger.
+    pub(crate) last_order: Option<OrderNo>,
+    pub(crate) frames: u64,
+    pub(crate) entries: u64,
+    /// The bytes that block headers and padding take.
+    pub(crate) padding: u64,
+}
+
+impl Contents {
+    pub(super) fn note(&mut self, Record { kind, body }: Record<'_>) {
+        match kind {
+            Kind::Frame => {
+                self.frames += 1;
+                self.entries += FrameView::again(body).map_or(0, |frame| frame.count().into());
+            }
+            Kind::Checkpoint | Kind::CheckpointAfterGap => {
+                let incarnations = body.first().map_or(0, |&count| 1 + 8 * usize::from(count));
+                self.note_rows(body.get(incarnations..).unwrap_or_default());
+            }
+            Kind::Install => self.note_rows(body),
+            Kind::Rows if self.last_order.is_none() => self.note_rows(body),
+            _ => {}
+        }
+    }
+
+    fn note_rows(&mut self, bytes: &[u8]) {
+        for row in rows(bytes).flatten() {
+            match row {
+                Row::Head(head) => self.last_order = Some(head.last),
+                Row::Configuration(configuration) => {
+                    self.instance = Some(configuration.instance);
+                    self.epoch = self.epoch.max(Some(configuration.epoch));
+                }
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,322 @@
+//! A journal's files on a real file system.
+//!
+//! **Why a subdirectory.** `journal.dir` may be a mount point with other things in it. Our files are in `segments/`
+//! below it, so one atomic rename discards them all, or moves them aside.
+//! **Why `fdatasync`.** O_DIRECT measured no faster (`docs/journal-format.md`), and not every file system has it.
+//! **Invariants**: only the owner has access. No link below `journal.dir` is followed. What root creates gets the owner
+//! of its directory, so the service can use it.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, PosixFadviseAdvice, openat, posix_fadvise, posix_fallocate, renameat};
+use nix::sys::stat::Mode;
+use nix::sys::statvfs::statvfs;
+use nix::unistd::{UnlinkatFlags, geteuid, unlinkat};
+
+use super::error::JournalError;
+use super::format::{file_name, file_number};
+use super::storage::Storage;
+use crate::engine::clock;
+use crate::hist::time::utc;
+
+const SEGMENTS: &str = "segments";
+/// What `segments` is called while its files are being removed.
+const DISCARDED: &str = "segments.discarded";
+/// What a file is called while it is being allocated.
+const NEW_FILE: &str = "new.tmp";
+/// The first write to an allocated sector changes the file's metadata, which makes its sync slower. So a short write
+/// is followed by this many zeros, and one sync pays for the next 64.
+static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
+
+/// The directory of a journal. It is created with its first file.
+#[derive(Debug)]
+pub(crate) struct Dir {
+    path: PathBuf,
+    /// `path`, if it exists. A writer holds its lock.
+    top: Option<File>,
+    /// The directory of the files, if it exists.
+    segments: Option<(File, PathBuf)>,
+    access: OFlag,
+    current: Option<Current>,
+    /// The files that were reused, so that all their sectors have been written before.
+    reused: BTreeSet<u64>,
+}
+
+/// The file that was used last.
+#[derive(Debug)]
+struct Current {
+    number: u64,
+    file: File,
+    len: u64,
+    /// All sectors before this offset have been written.
+    written: u64,
+}
+
+impl Dir {
+    /// Opens the journal in `path` for writing, and locks out other writers until it is dropped. Creates nothing.
+    pub(crate) fn open(path: &Path) -> Result<Self, JournalError> {
+        let failed = |cause: io::Error| match cause.kind() {
+            io::ErrorKind::WouldBlock => JournalError::InUse { dir: path.to_owned() },
+            _ => JournalError::io(path, "open", cause),
+        };
+        let top = if_exists(open_locked(path)).map_err(failed)?;
+        Self::with(path, top, OFlag::O_RDWR).map_err(failed)
+    }
+
+    /// Opens the journal in `path` for reading, and says whether a server has it open. `path` may also be `segments`
+    /// itself, or a journal that was moved aside.
+    pub(crate) fn open_read_only(path: &Path) -> Result<(Self, bool), JournalError> {
+        let open = || {
+            let top = if_exists(open_directory(path, 0))?;
+            let mut dir = Self::with(path, top, OFlag::O_RDONLY)?;
+            if let (None, Some(top)) = (&dir.segments, &dir.top) {
+                dir.segments = Some((top.try_clone()?, path.to_owned()));
+            }
+            let locked = if path.ends_with(SEGMENTS) { parent(path) } else { path };
+            let is_held = |top: File| matches!(top.try_lock_shared(), Err(TryLockError::WouldBlock));
+            Ok((dir, open_directory(locked, 0).is_ok_and(is_held)))
+        };
+        open().map_err(|cause| JournalError::io(path, "open", cause))
+    }
+
+    fn with(path: &Path, top: Option<File>, access: OFlag) -> io::Result<Self> {
+        let segments = if_exists(open_segments(path.join(SEGMENTS)))?;
+        Ok(Self { path: path.to_owned(), top, segments, access, current: None, reused: BTreeSet::new() })
+    }
+
+    fn segments(&self) -> io::Result<&File> {
+        self.segments.as_ref().map(|(segments, _)| segments).ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    fn file(&mut self, number: u64) -> io::Result<&mut Current> {
+        if let Some(current) = self.current.take().filter(|current| current.number == number) {
+            return Ok(self.current.insert(current));
+        }
+        let flags = self.access | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+        let file = File::from(openat(self.segments()?, file_name(number).as_str(), flags, Mode::empty())?);
+        let len = file.metadata()?.len();
+        let written = if self.reused.remove(&number) { len } else { 0 };
+        Ok(self.current.insert(Current { number, file, len, written }))
+    }
+
+    /// Removes what is left of a discarded journal.
+    fn sweep(&self) -> io::Result<()> {
+        let Some((discarded, path)) = if_exists(open_segments(self.path.join(DISCARDED)))? else { return Ok(()) };
+        for name in list(&path)?.into_iter().map(|(file, _)| file_name(file)).chain([NEW_FILE.to_owned()]) {
+            if_exists(unlink(&discarded, &name))?;
+        }
+        match fs::remove_dir(&path) {
+            // Somebody has put a file of their own among ours.
+            Err(cause) if cause.kind() == io::ErrorKind::DirectoryNotEmpty => self.rename_aside(DISCARDED).map(drop),
+            removed => removed,
+        }
+    }
+
+    fn rename_aside(&self, name: &str) -> io::Result<PathBuf> {
+        let time: String = utc(clock::realtime()).chars().filter(char::is_ascii_digit).take(14).collect();
+        let mut aside = self.path.join(format!("aside-{}-{}", &time[..8], &time[8..]));
+        for attempt in 2_u32.. {
+            if aside.symlink_metadata().is_err() {
+                break;
+            }
+            aside.set_extension(attempt.to_string());
+        }
+        fs::rename(self.path.join(name), &aside)?;
+        self.top.iter().try_for_each(File::sync_all)?;
+        Ok(aside)
+    }
+}
+
+/// Moves the journal in `dir` to a subdirectory that is named after the time, and returns that; `None` if there is no
+/// journal. Deletes nothing. Fails while a [`Dir`] has the journal open, also one of this process.
+pub(crate) fn move_aside(dir: &Path) -> Result<Option<PathBuf>, JournalError> {
+    let dir = Dir::open(dir)?;
+    let moved = dir.segments.as_ref().map(|_| dir.rename_aside(SEGMENTS)).transpose();
+    moved.map_err(|cause| JournalError::io(&dir.path, "move", cause))
+}
+
+impl Storage for Dir {
+    const SECTOR: u32 = 4096;
+
+    fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn list(&mut self) -> io::Result<Vec<(u64, u64)>> {
+        let files = self.segments.as_ref().map_or(Ok(Vec::new()), |(_, path)| list(path))?;
+        if self.access == OFlag::O_RDWR {
+            self.sweep()?;
+            // After a failed sync, the page cache may show data that the disk does not have, and will never get.
+            for &(file, _) in &files {
+                let _only_advice = posix_fadvise(&self.file(file)?.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+            }
+        }
+        Ok(files)
+    }
+
+    fn free_bytes(&mut self) -> io::Result<u64> {
+        let found = statvfs(self.path.ancestors().find(|path| path.exists()).unwrap_or(Path::new(".")))?;
+        // Some file systems do not say how large they are.
+        Ok(if found.blocks() == 0 { u64::MAX } else { found.blocks_available().saturating_mul(found.fragment_size()) })
+    }
+
+    fn read(&mut self, file: u64, offset: u32, bytes: &mut [u8]) -> io::Result<()> {
+        self.file(file)?.file.read_exact_at(bytes, offset.into())
+    }
+
+    fn write(&mut self, file: u64, offset: u32, bytes: &[u8]) -> io::Result<()> {
+        let (current, end) = (self.file(file)?, u64::from(offset) + bytes.len() as u64);
+        current.file.write_all_at(bytes, offset.into())?;
+        if end > current.written && bytes.len() <= ZEROS.len() / 16 {
+            let zeros = usize::try_from(current.len - end).map_or(ZEROS.len(), |left| left.min(ZEROS.len()));
+            current.file.write_all_at(&ZEROS[..zeros], end)?;
+            current.written = end + zeros as u64;
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self, file: u64) -> io::Result<()> {
+        self.file(file)?.file.sync_data()
+    }
+
+    fn create(&mut self, file: u64, len: u32, header: &[u8]) -> io::Result<()> {
+        if self.top.is_none() {
+            make_directory(&self.path)?;
+            self.top = Some(open_locked(&self.path)?);
+        }
+        if self.segments.is_none() {
+            // This fails if another server has begun a journal here since we looked.
+            make_new_directory(&self.path.join(SEGMENTS))?;
+            self.segments = Some(open_segments(self.path.join(SEGMENTS))?);
+        }
+        let segments = self.segments()?;
+        if_exists(unlink(segments, NEW_FILE))?;
+        let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
+        let new = File::from(openat(segments, NEW_FILE, flags, Mode::S_IRUSR | Mode::S_IWUSR)?);
+        hand_over(&new, segments);
+        let filled = allocate(&new, len).and_then(|()| new.write_all_at(header, 0)).and_then(|()| new.sync_all());
+        filled.inspect_err(|_| drop(unlink(segments, NEW_FILE)))?;
+        Ok(renameat(segments, NEW_FILE, segments, file_name(file).as_str())?)
+    }
+
+    fn rename(&mut self, from: u64, to: u64) -> io::Result<()> {
+        self.reused.insert(to);
+        Ok(renameat(self.segments()?, file_name(from).as_str(), self.segments()?, file_name(to).as_str())?)
+    }
+
+    fn remove(&mut self, file: u64) -> io::Result<()> {
+        unlink(self.segments()?, &file_name(file))
+    }
+
+    fn sync_names(&mut self) -> io::Result<()> {
+        // An earlier process may have ended between creating, moving or discarding `segments` and syncing that.
+        self.segments.iter().map(|(segments, _)| segments).chain(&self.top).try_for_each(File::sync_all)
+    }
+
+    fn clear(&mut self) -> io::Result<()> {
+        self.current = None;
+        if let Some((_, path)) = self.segments.take() {
+            fs::rename(path, self.path.join(DISCARDED))?;
+        }
+        self.sync_names()?;
+        // The journal is gone for good. If its space cannot be freed now, the next start tries again.
+        let _left_over = self.sweep();
+        Ok(())
+    }
+}
+
+fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn list(path: &Path) -> io::Result<Vec<(u64, u64)>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        if let Some(file) = entry.file_name().to_str().and_then(file_number) {
+            let found = entry.metadata()?;
+            if !found.is_file() {
+                return Err(io::Error::other(format!("{} is not a regular file", entry.path().display())));
+            }
+            files.push((file, found.len()));
+        }
+    }
+    Ok(files)
+}
+
+fn unlink(directory: &File, name: &str) -> io::Result<()> {
+    Ok(unlinkat(directory, name, UnlinkatFlags::NoRemoveDir)?)
+}
+
+fn allocate(file: &File, len: u32) -> io::Result<()> {
+    loop {
+        match posix_fallocate(file, 0, len.into()) {
+            Err(Errno::EINTR) => {}
+            Err(Errno::EOPNOTSUPP) => return file.set_len(len.into()),
+            allocated => return Ok(allocated?),
+        }
+    }
+}
+
+fn open_directory(path: &Path, flags: i32) -> io::Result<File> {
+    File::options().read(true).custom_flags(libc::O_DIRECTORY | flags).open(path)
+}
+
+fn open_segments(path: PathBuf) -> io::Result<(File, PathBuf)> {
+    Ok((open_directory(&path, libc::O_NOFOLLOW)?, path))
+}
+
+fn open_locked(path: &Path) -> io::Result<File> {
+    let directory = open_directory(path, 0)?;
+    // `ordain journal check` holds the lock for a moment, and so does a process that was just killed.
+    for _ in 0..100 {
+        match directory.try_lock() {
+            Err(TryLockError::WouldBlock) => std::thread::park_timeout(Duration::from_millis(10)),
+            locked => return Ok(locked.map(|()| directory)?),
+        }
+    }
+    Err(io::ErrorKind::WouldBlock.into())
+}
+
+/// Creates a directory and its parents, unless they exist.
+fn make_directory(path: &Path) -> io::Result<()> {
+    if path.exists() || path.parent().is_none() {
+        return Ok(());
+    }
+    make_directory(parent(path))?;
+    make_new_directory(path).or_else(|cause| if path.is_dir() { Ok(()) } else { Err(cause) })
+}
+
+fn make_new_directory(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().mode(0o700).create(path)?;
+    match open_directory(parent(path), 0) {
+        // A directory may let users create entries without letting them list it.
+        Err(cause) if cause.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        above => {
+            let above = above?;
+            hand_over(&open_directory(path, libc::O_NOFOLLOW)?, &above);
+            above.sync_all()
+        }
+    }
+}
+
+fn hand_over(created: &File, directory: &File) {
+    if geteuid().is_root() {
+        // Some file systems have no owners. If the service is then denied, its error names the fix.
+        let _as_far_as_possible =
+            directory.metadata().and_then(|found| fchown(created, Some(found.uid()), Some(found.gid())));
+    }
+}

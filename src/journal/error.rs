@@ -1,0 +1,76 @@
+//! What can be wrong with a journal or its disk, and the fix.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::format::{VERSION, file_name};
+use crate::types::ServerId;
+
+/// Evidence that a journal has lost synced data. No crash or power cut leaves any of these.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Damage {
+    #[error("file {} is missing", file_name(*.file))]
+    MissingFile { file: u64 },
+    #[error("file {} has no valid header", file_name(*.file))]
+    Header { file: u64 },
+    #[error("file {} belongs to another journal than the files before it", file_name(*.file))]
+    ForeignFile { file: u64 },
+    #[error("file {} has {found} bytes, but was allocated with {allocated}", file_name(*.file))]
+    Length { file: u64, found: u64, allocated: u64 },
+    #[error("the block at byte {offset} of file {} was synced, but is no longer valid", file_name(*.file))]
+    LostBlock { file: u64, offset: u32 },
+    #[error("the block at byte {offset} of file {} holds an invalid record", file_name(*.file))]
+    Record { file: u64, offset: u32 },
+}
+
+/// Why a journal cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JournalError {
+    #[error("cannot {action} the journal in {}: {cause}; {}", .dir.display(), fix(.cause))]
+    Io { dir: PathBuf, action: &'static str, cause: io::Error },
+    #[error(
+        "the journal in {} is in use by a running server; stop that server, or give each server its own journal.dir",
+        .dir.display()
+    )]
+    InUse { dir: PathBuf },
+    #[error(
+        "the journal in {} has format version {version}, and this release reads version {VERSION}; run the release \
+         that wrote it, or a later one",
+        .dir.display()
+    )]
+    Version { dir: PathBuf, version: u32 },
+    #[error(
+        "the journal in {} belongs to server {found}, and this is server {me}; start this server with its own id, or \
+         give each server its own journal.dir",
+        .dir.display()
+    )]
+    OtherServer { dir: PathBuf, found: u32, me: ServerId },
+    #[error(
+        "the journal in {} needs {needed} more bytes ({} MiB), and its file system has {free} ({} MiB) free; free some \
+         space, lower journal.size, or set journal.dir to a larger disk",
+        .dir.display(), .needed.div_ceil(1 << 20), .free >> 20
+    )]
+    NoRoom { dir: PathBuf, needed: u64, free: u64 },
+    #[error("the journal in {} is damaged: {damage}; check the disk, and move the journal aside", .dir.display())]
+    Damaged { dir: PathBuf, damage: Damage },
+}
+
+impl JournalError {
+    pub(super) fn io(dir: &Path, action: &'static str, cause: io::Error) -> Self {
+        Self::Io { dir: dir.to_owned(), action, cause }
+    }
+}
+
+fn fix(cause: &io::Error) -> &'static str {
+    match cause.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            "free some space, or set journal.dir to a larger disk"
+        }
+        io::ErrorKind::PermissionDenied => "use sudo, or give the directory to the server's user with `chown -R`",
+        io::ErrorKind::ReadOnlyFilesystem => {
+            "mount the file system read-write; under systemd, add the directory to the unit's ReadWritePaths="
+        }
+        io::ErrorKind::NotADirectory => "the path must be a directory, and the journal follows no link inside it",
+        _ => "check the disk and the kernel's log",
+    }
+}

@@ -1,0 +1,200 @@
+//! A simulated disk. It knows what is synced, and can lose, tear and reorder the rest, fail, and fill up.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+
+use super::storage::Storage;
+
+const SECTOR: usize = Memory::SECTOR as usize;
+
+/// What a power cut does to the writes and name changes that are not synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loss {
+    /// All have reached the disk.
+    Nothing,
+    /// None has.
+    All,
+    /// Those before a random sector have.
+    Tail,
+    /// Each sector and each name has, or has not.
+    Scattered,
+    /// Like `Scattered`, but a lost sector holds noise.
+    Garbled,
+}
+
+impl Loss {
+    pub(crate) const ALL: [Self; 5] = [Self::Nothing, Self::All, Self::Tail, Self::Scattered, Self::Garbled];
+}
+
+/// A handle to a disk. Its clones share the disk, so a test keeps one while a journal owns another.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Memory(Rc<RefCell<Disk>>);
+
+#[derive(Clone, Debug, Default)]
+struct Disk {
+    /// The files as a process sees them.
+    files: BTreeMap<u64, Vec<u8>>,
+    /// How to take back each change that is not synced, oldest first.
+    unsynced: Vec<Undo>,
+    capacity: Option<u64>,
+    /// The changes and syncs that succeed before all fail.
+    steps_left: Option<u64>,
+}
+
+#[derive(Clone, Debug)]
+enum Undo {
+    Write { file: u64, offset: usize, old: [u8; SECTOR] },
+    Create { file: u64 },
+    Rename { from: u64, to: u64 },
+    Remove { file: u64, old: Vec<u8> },
+}
+
+impl Memory {
+    /// An independent disk in the same state: a backup, to which a server can be set back.
+    pub(crate) fn copy(&self) -> Self {
+        Self(Rc::new(RefCell::new(self.0.borrow().clone())))
+    }
+
+    /// Lets so many more changes and syncs succeed, and all later ones fail. `None` repairs the disk.
+    pub(crate) fn fail_after(&self, steps: Option<u64>) {
+        self.0.borrow_mut().steps_left = steps;
+    }
+
+    /// Limits the total length of the files.
+    pub(crate) fn set_capacity(&self, bytes: Option<u64>) {
+        self.0.borrow_mut().capacity = bytes;
+    }
+
+    /// Gives access to the files by number, to damage them. Nothing may be unsynced: cut the power first.
+    pub(crate) fn edit<T>(&self, edit: impl FnOnce(&mut BTreeMap<u64, Vec<u8>>) -> T) -> T {
+        let disk = &mut *self.0.borrow_mut();
+        assert!(disk.unsynced.is_empty(), "only synced files are edited");
+        edit(&mut disk.files)
+    }
+
+    /// Cuts the power. Whatever is left is synced. A crash of the process alone needs no call.
+    pub(crate) fn cut_power(&self, loss: Loss, rng: &mut fastrand::Rng) {
+        let Disk { files, unsynced, .. } = &mut *self.0.borrow_mut();
+        let kept = rng.u64(..=unsynced.len() as u64);
+        for (index, undo) in unsynced.drain(..).enumerate().rev() {
+            let is_lost = match loss {
+                Loss::Nothing => false,
+                Loss::All => true,
+                Loss::Tail => index as u64 >= kept,
+                Loss::Scattered | Loss::Garbled => rng.bool(),
+            };
+            match undo {
+                _ if !is_lost => {}
+                Undo::Write { file, offset, mut old } => {
+                    if loss == Loss::Garbled {
+                        rng.fill(&mut old);
+                    }
+                    if let Some(bytes) = files.get_mut(&file) {
+                        bytes[offset..][..SECTOR].copy_from_slice(&old);
+                    }
+                }
+                Undo::Create { file } => drop(files.remove(&file)),
+                Undo::Rename { from, to } => drop(files.remove(&to).map(|bytes| files.insert(from, bytes))),
+                Undo::Remove { file, old } => drop(files.insert(file, old)),
+            }
+        }
+    }
+
+    fn step(&self, change: impl FnOnce(&mut Disk) -> Option<()>) -> io::Result<()> {
+        let disk = &mut *self.0.borrow_mut();
+        if let Some(steps) = &mut disk.steps_left {
+            *steps = steps.checked_sub(1).ok_or_else(|| io::Error::from_raw_os_error(libc::EIO))?;
+        }
+        change(disk).ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+}
+
+impl Storage for Memory {
+    /// Small, so that short records span several.
+    const SECTOR: u32 = 64;
+
+    fn path(&self) -> &Path {
+        Path::new("memory")
+    }
+
+    fn list(&mut self) -> io::Result<Vec<(u64, u64)>> {
+        Ok(self.0.borrow().files.iter().map(|(&file, bytes)| (file, bytes.len() as u64)).collect())
+    }
+
+    fn free_bytes(&mut self) -> io::Result<u64> {
+        let disk = self.0.borrow();
+        let used = || disk.files.values().map(|bytes| bytes.len() as u64).sum();
+        Ok(disk.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(used())))
+    }
+
+    fn read(&mut self, file: u64, offset: u32, bytes: &mut [u8]) -> io::Result<()> {
+        let disk = self.0.borrow();
+        let found = disk.files.get(&file).and_then(|file| file.get(offset as usize..)?.get(..bytes.len()));
+        bytes.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
+        Ok(())
+    }
+
+    fn write(&mut self, file: u64, offset: u32, bytes: &[u8]) -> io::Result<()> {
+        let (sectors, rest) = bytes.as_chunks::<SECTOR>();
+        assert!(rest.is_empty() && offset.is_multiple_of(Self::SECTOR), "only whole sectors are written");
+        self.step(|disk| {
+            let contents = disk.files.get_mut(&file)?;
+            for (sector, offset) in sectors.iter().zip((offset as usize..).step_by(SECTOR)) {
+                let old = std::mem::replace(contents.get_mut(offset..)?.first_chunk_mut()?, *sector);
+                disk.unsynced.push(Undo::Write { file, offset, old });
+            }
+            Some(())
+        })
+    }
+
+    fn sync(&mut self, file: u64) -> io::Result<()> {
+        self.step(|disk| {
+            disk.unsynced.retain(|undo| !matches!(undo, Undo::Write { file: written, .. } if *written == file));
+            disk.files.contains_key(&file).then_some(())
+        })
+    }
+
+    fn create(&mut self, file: u64, len: u32, header: &[u8]) -> io::Result<()> {
+        if self.free_bytes()? < len.into() {
+            return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+        }
+        self.step(|disk| {
+            let mut bytes = vec![0; len as usize];
+            bytes[..header.len()].copy_from_slice(header);
+            assert!(disk.files.insert(file, bytes).is_none(), "a new file has a new number");
+            disk.unsynced.push(Undo::Create { file });
+            Some(())
+        })
+    }
+
+    fn rename(&mut self, from: u64, to: u64) -> io::Result<()> {
+        self.step(|disk| {
+            let bytes = disk.files.remove(&from)?;
+            assert!(disk.files.insert(to, bytes).is_none(), "a reused file has a new number");
+            disk.unsynced.push(Undo::Rename { from, to });
+            Some(())
+        })
+    }
+
+    fn remove(&mut self, file: u64) -> io::Result<()> {
+        self.step(|disk| disk.files.remove(&file).map(|old| disk.unsynced.push(Undo::Remove { file, old })))
+    }
+
+    fn sync_names(&mut self) -> io::Result<()> {
+        self.step(|disk| {
+            disk.unsynced.retain(|undo| matches!(undo, Undo::Write { .. }));
+            Some(())
+        })
+    }
+
+    fn clear(&mut self) -> io::Result<()> {
+        self.step(|disk| {
+            disk.files.clear();
+            disk.unsynced.clear();
+            Some(())
+        })
+    }
+}

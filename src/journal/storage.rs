@@ -1,0 +1,43 @@
+//! The file operations that a journal needs, and what each of them promises after a power cut.
+
+use std::io;
+use std::path::Path;
+
+/// A set of numbered files.
+pub(crate) trait Storage {
+    /// The unit of writing. A power cut may spoil any sector that was written and not synced, and no other.
+    const SECTOR: u32;
+
+    /// Where the files are, for messages.
+    fn path(&self) -> &Path;
+
+    /// The number and the length of each file, in any order.
+    fn list(&mut self) -> io::Result<Vec<(u64, u64)>>;
+
+    /// The bytes that are left for new files.
+    fn free_bytes(&mut self) -> io::Result<u64>;
+
+    /// Fills `bytes` from a file.
+    fn read(&mut self, file: u64, offset: u32, bytes: &mut [u8]) -> io::Result<()>;
+
+    /// Writes whole sectors within a file's length. May also overwrite the sectors after them with zeros.
+    fn write(&mut self, file: u64, offset: u32, bytes: &[u8]) -> io::Result<()>;
+
+    /// Makes all writes to a file durable, also those of an earlier process.
+    fn sync(&mut self, file: u64) -> io::Result<()>;
+
+    /// Allocates a file that has `header`, then zeros. After a crash it is there as a whole, or not at all.
+    fn create(&mut self, file: u64, len: u32, header: &[u8]) -> io::Result<()>;
+
+    /// Gives a file an unused number, atomically.
+    fn rename(&mut self, from: u64, to: u64) -> io::Result<()>;
+
+    /// Removes a file.
+    fn remove(&mut self, file: u64) -> io::Result<()>;
+
+    /// Makes all earlier calls of `create`, `rename` and `remove` durable. Until then, any of them may be undone.
+    fn sync_names(&mut self) -> io::Result<()>;
+
+    /// Removes all files, atomically and durably.
+    fn clear(&mut self) -> io::Result<()>;
+}

@@ -1,0 +1,275 @@
+//! The thread that writes and syncs the journal, and the order thread's link to it.
+//!
+//! **Why a thread.** A sync takes as long as hundreds of requests, and a frozen file system never answers. So records
+//! pass through a ring, and each sync covers all that came during the one before (group commit).
+//! **Invariants**: the order thread never waits, locks or allocates here. After an error the thread ends (R-DISK).
+
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, mpsc};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use rtrb::{Consumer, Producer, RingBuffer};
+
+use super::error::JournalError;
+use super::format::PAYLOAD_MAX;
+use super::storage::Storage;
+use super::writer::Writer;
+use crate::engine::clock;
+use crate::protocol::journal::record::Kind;
+use crate::types::Span;
+
+/// After so long without a sync, the thread writes the records that nobody waits for, and then seals the journal.
+const IDLE: Duration = Duration::from_millis(100);
+/// The sync times that wait for [`Link::next_sync_time`]. Further ones are dropped.
+const SYNC_TIMES: usize = 1024;
+
+/// What the thread does with records.
+pub(crate) enum Job<S> {
+    /// The journal is on: it writes them.
+    Write(Box<Writer<S>>),
+    /// The journal is off, so a record can only be `Discard`: it removes the files.
+    Discard(S),
+}
+
+/// What both threads see. Positions count the bytes of records that this process has appended.
+#[derive(Debug, Default)]
+struct Shared {
+    /// The records before this position are whole, and in the ring.
+    published: AtomicU64,
+    /// Somebody waits for the records before this position.
+    awaited: AtomicU64,
+    synced: AtomicU64,
+    padding: AtomicU64,
+    syncs: AtomicU64,
+    is_closed: AtomicBool,
+    error: OnceLock<JournalError>,
+}
+
+fn load(counter: &AtomicU64) -> u64 {
+    // Pairs with the Release in `store`.
+    counter.load(Ordering::Acquire)
+}
+
+fn store(counter: &AtomicU64, value: u64) {
+    // Pairs with the Acquire in `load`.
+    counter.store(value, Ordering::Release);
+}
+
+/// The thread's state, for any other thread.
+#[derive(Clone, Debug)]
+pub(crate) struct Monitor(Arc<Shared>);
+
+impl Monitor {
+    /// Why the thread has ended. Its text has the fix.
+    pub(crate) fn error(&self) -> Option<&JournalError> {
+        self.0.error.get()
+    }
+
+    pub(crate) fn syncs(&self) -> u64 {
+        load(&self.0.syncs)
+    }
+}
+
+/// The order thread's end. Dropping it lets the thread sync what was flushed, and end.
+#[derive(Debug)]
+pub(crate) struct Link {
+    ring: Producer<u8>,
+    sync_times: Consumer<Span>,
+    appended: u64,
+    awaited: u64,
+    shared: Arc<Shared>,
+    thread: Thread,
+    /// Disconnects when the thread has ended, and has unlocked the journal.
+    ended: mpsc::Receiver<()>,
+}
+
+/// Starts the thread, with a ring of `ring_bytes`. It calls `wake` after each sync, and after an error.
+pub(crate) fn spawn<S: Storage + Send + 'static>(
+    job: Job<S>,
+    ring_bytes: usize,
+    wake: impl Fn() + Send + 'static,
+) -> io::Result<Link> {
+    let (mut producer, mut ring) = RingBuffer::new(ring_bytes);
+    // Touches every page now, so that the order thread takes no page faults.
+    producer.write_chunk(ring_bytes).expect("the ring is empty").commit_all();
+    ring.read_chunk(ring_bytes).expect("the ring is full").commit_all();
+    let ((times, sync_times), (running, ended)) = (RingBuffer::new(SYNC_TIMES), mpsc::channel());
+    let shared = Arc::<Shared>::default();
+    let mut worker = Worker { ring, sync_times: times, shared: Arc::clone(&shared), wake };
+    let thread = thread::Builder::new().name("journal".to_owned()).spawn(move || {
+        if let Err(error) = worker.run(job) {
+            worker.shared.error.get_or_init(|| error);
+            (worker.wake)();
+        }
+        drop(running);
+    })?;
+    Ok(Link { ring: producer, sync_times, appended: 0, awaited: 0, shared, thread: thread.thread().clone(), ended })
+}
+
+impl Link {
+    /// The bytes that can be appended now.
+    #[inline]
+    pub(crate) fn room(&self) -> usize {
+        self.ring.slots()
+    }
+
+    /// Appends one record, for which there must be room.
+    #[inline]
+    pub(crate) fn append(&mut self, head: &[u8], body: &[u8]) {
+        self.ring.push_entire_slice(head).and_then(|()| self.ring.push_entire_slice(body)).expect("there is room");
+        self.appended += (head.len() + body.len()) as u64;
+        // No vote waits for `Delivered`. A sync of its own would only delay the next frame's.
+        if head[0] != Kind::Delivered as u8 {
+            self.awaited = self.appended;
+        }
+    }
+
+    /// Hands the appended records to the thread. Makes a system call only if that has to be woken.
+    #[inline]
+    pub(crate) fn flush(&mut self) {
+        store(&self.shared.published, self.appended);
+        if self.awaited > load(&self.shared.awaited) {
+            store(&self.shared.awaited, self.awaited);
+            self.thread.unpark();
+        }
+    }
+
+    /// How many of the appended bytes are synced.
+    #[inline]
+    pub(crate) fn synced(&self) -> u64 {
+        load(&self.shared.synced)
+    }
+
+    /// [`Writer::padding`], as of the last sync.
+    #[inline]
+    pub(crate) fn padding(&self) -> u64 {
+        load(&self.shared.padding)
+    }
+
+    #[inline]
+    pub(crate) fn has_failed(&self) -> bool {
+        self.shared.error.get().is_some()
+    }
+
+    /// How long the next sync that was not yet asked about took, with its write.
+    pub(crate) fn next_sync_time(&mut self) -> Option<Span> {
+        self.sync_times.pop().ok()
+    }
+
+    pub(crate) fn monitor(&self) -> Monitor {
+        Monitor(Arc::clone(&self.shared))
+    }
+
+    /// Lets the thread sync all records and end. Returns whether it did so within `timeout`.
+    pub(crate) fn finish(mut self, timeout: Duration) -> bool {
+        self.flush();
+        self.close();
+        self.ended.recv_timeout(timeout) == Err(mpsc::RecvTimeoutError::Disconnected) && !self.has_failed()
+    }
+
+    fn close(&self) {
+        // Pairs with the Acquire in `Worker::is_closed`.
+        self.shared.is_closed.store(true, Ordering::Release);
+        self.thread.unpark();
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+struct Worker<F> {
+    ring: Consumer<u8>,
+    sync_times: Producer<Span>,
+    shared: Arc<Shared>,
+    wake: F,
+}
+
+impl<F: Fn()> Worker<F> {
+    fn run<S: Storage>(&mut self, job: Job<S>) -> Result<(), JournalError> {
+        let failed = |dir: &Path, action| {
+            let dir = dir.to_owned();
+            move |cause| JournalError::Io { dir, action, cause }
+        };
+        match job {
+            Job::Write(writer) => {
+                let failed = failed(writer.path(), "write");
+                self.write(*writer).map_err(failed)
+            }
+            Job::Discard(mut storage) => self.discard(&mut storage).map_err(failed(storage.path(), "remove")),
+        }
+    }
+
+    /// If so, `published` no longer changes.
+    fn is_closed(&self) -> bool {
+        // Pairs with the Release in `Link::close`.
+        self.shared.is_closed.load(Ordering::Acquire)
+    }
+
+    fn write<S: Storage>(&mut self, mut writer: Writer<S>) -> io::Result<()> {
+        let (mut records, mut synced, mut synced_at) = (Vec::with_capacity(PAYLOAD_MAX), 0, clock::monotonic());
+        loop {
+            let (is_closed, now) = (self.is_closed(), clock::monotonic());
+            let (awaited, published) = (load(&self.shared.awaited), load(&self.shared.published));
+            let is_idle = Duration::from_nanos(now.since(synced_at).get()) >= IDLE;
+            if published > synced && (awaited > synced || is_idle || is_closed) {
+                while synced < published {
+                    synced += self.take(published - synced, &mut records);
+                    let written = writer.write_whole(&records)?;
+                    records.drain(..written);
+                }
+                assert!(records.is_empty(), "only whole records are published");
+                writer.sync()?;
+                synced_at = clock::monotonic();
+                let _dropped_if_full = self.sync_times.push(synced_at.since(now));
+                store(&self.shared.padding, writer.padding());
+                self.report(synced);
+            } else if is_closed {
+                return writer.close();
+            } else if !writer.recycle()? {
+                if is_idle {
+                    writer.seal()?;
+                }
+                thread::park_timeout(IDLE);
+            }
+        }
+    }
+
+    /// Moves up to `most` bytes from the ring to `records`, until these fill a block. Returns their number.
+    fn take(&mut self, most: u64, records: &mut Vec<u8>) -> u64 {
+        let len = usize::try_from(most).unwrap_or(usize::MAX).min(PAYLOAD_MAX - records.len());
+        let chunk = self.ring.read_chunk(len).expect("published bytes are in the ring");
+        let (first, second) = chunk.as_slices();
+        records.extend_from_slice(first);
+        records.extend_from_slice(second);
+        chunk.commit_all();
+        len as u64
+    }
+
+    fn discard(&mut self, storage: &mut impl Storage) -> io::Result<()> {
+        let mut synced = 0;
+        loop {
+            let (is_closed, published) = (self.is_closed(), load(&self.shared.published));
+            if published > synced {
+                synced += self.take(published - synced, &mut Vec::new());
+                storage.clear()?;
+                self.report(synced);
+            } else if is_closed {
+                return Ok(());
+            } else {
+                thread::park();
+            }
+        }
+    }
+
+    fn report(&self, synced: u64) {
+        store(&self.shared.syncs, load(&self.shared.syncs) + 1);
+        store(&self.shared.synced, synced);
+        (self.wake)();
+    }
+}

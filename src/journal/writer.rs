@@ -1,0 +1,300 @@
+//! Appends records as blocks, and allocates, reuses and removes files.
+//!
+//! **Invariants.** Files have consecutive numbers after any crash, since each change of a name is synced before the
+//! next. Only the file that is being written has unsynced blocks. A spare file follows it, so that its loss leaves a gap.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::Path;
+
+use super::error::JournalError;
+use super::format::{BLOCK_HEADER_LEN, BlockHeader, FIRST_FILE, FileHeader, PAYLOAD_MAX, Position, VERSION, block_len};
+use super::storage::Storage;
+use crate::protocol::journal::record::{LastCheckpoint, Record};
+
+const FILE_BYTES_MIN: u32 = 64 << 10;
+/// A start reads up to two files beyond the journal's end.
+const FILE_BYTES_MAX: u32 = 16 << 20;
+
+/// How much of the disk a journal takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Space {
+    /// So much is allocated at the start. The journal grows beyond it if it must.
+    pub(crate) reserved: u64,
+    /// The length of a new file, unless a record needs more.
+    pub(crate) file_bytes: u32,
+}
+
+impl Space {
+    /// Nothing is reserved, and no spare file is kept.
+    pub(crate) const ON_DEMAND: Self = Self { reserved: 0, file_bytes: FILE_BYTES_MIN };
+
+    /// Room for `size` bytes between two checkpoints of about `checkpoint` bytes each.
+    pub(crate) fn new(size: u64, checkpoint: u64) -> Self {
+        let needed = size.saturating_add(checkpoint.saturating_mul(2));
+        let file_bytes = file_bytes(needed / 16);
+        // The first and the last file are partly unused, and one is spare.
+        Self { reserved: needed.saturating_add(3 * u64::from(file_bytes)), file_bytes }
+    }
+}
+
+fn file_bytes(wanted: u64) -> u32 {
+    u32::try_from(wanted).unwrap_or(u32::MAX).clamp(FILE_BYTES_MIN, FILE_BYTES_MAX).next_multiple_of(FILE_BYTES_MIN)
+}
+
+/// The files of a journal.
+pub(super) struct Files<S> {
+    pub(super) storage: S,
+    pub(super) server: u32,
+    pub(super) journal: u64,
+    /// The lowest number.
+    pub(super) first: u64,
+    /// The length of each file, from that one on.
+    pub(super) lens: VecDeque<u32>,
+}
+
+impl<S: Storage> Files<S> {
+    pub(super) fn new(storage: S) -> Self {
+        Self { storage, server: 0, journal: 0, first: FIRST_FILE, lens: VecDeque::new() }
+    }
+
+    /// The number after the highest.
+    pub(super) fn end(&self) -> u64 {
+        self.first + self.lens.len() as u64
+    }
+
+    /// 0 if there is no such file.
+    pub(super) fn len_of(&self, file: u64) -> u32 {
+        let index = file.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
+        index.and_then(|index| self.lens.get(index).copied()).unwrap_or(0)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.lens.iter().copied().map(u64::from).sum()
+    }
+
+    fn create(&mut self, len: u32) -> io::Result<()> {
+        let header = FileHeader { version: VERSION, server: self.server, journal: self.journal, len: len.into() };
+        self.storage.create(self.end(), len, &header.encode())?;
+        self.lens.push_back(len);
+        self.storage.sync_names()
+    }
+}
+
+/// The end of the chain of blocks.
+#[derive(Debug, Default)]
+pub(super) struct Tail {
+    pub(super) at: Position,
+    /// The checksum of the last block.
+    pub(super) previous: u64,
+    /// The number of blocks so far.
+    pub(super) sequence: u64,
+    /// A record's position is its block, and its offset among that block's records.
+    pub(super) checkpoint: LastCheckpoint<(Position, usize)>,
+}
+
+/// Appends to a journal. After an error, every call fails without touching the disk (R-DISK).
+pub(crate) struct Writer<S> {
+    files: Files<S>,
+    tail: Tail,
+    space: Space,
+    nonce: u64,
+    /// The number of blocks that are synced.
+    synced: u64,
+    /// The files before this one are released.
+    needed_from: u64,
+    /// Whether the last block has no records.
+    is_sealed: bool,
+    has_failed: bool,
+    padding: u64,
+    block: Vec<u8>,
+}
+
+impl<S: Storage> Writer<S> {
+    pub(super) fn start(
+        mut files: Files<S>,
+        tail: Tail,
+        padding: u64,
+        space: Space,
+        rng: &mut fastrand::Rng,
+    ) -> Result<Self, JournalError> {
+        if files.lens.is_empty() {
+            files.journal = rng.u64(..);
+        }
+        let dir = files.storage.path().to_owned();
+        let failed = |cause| JournalError::io(&dir, "write", cause);
+        let file_bytes = space.file_bytes.next_multiple_of(S::SECTOR).max(2 * S::SECTOR);
+        let missing = space.reserved.saturating_sub(files.bytes()).div_ceil(file_bytes.into());
+        let (needed, free) = (missing.saturating_mul(file_bytes.into()), files.storage.free_bytes().map_err(failed)?);
+        if needed > free {
+            return Err(JournalError::NoRoom { dir, needed, free });
+        }
+        // R-READ: the last process may have ended before it synced what we have read.
+        files.storage.sync_names().map_err(failed)?;
+        if !files.lens.is_empty() {
+            files.storage.sync(tail.at.file).map_err(failed)?;
+        }
+        (0..missing).try_for_each(|_| files.create(file_bytes)).map_err(failed)?;
+        Ok(Self {
+            space: Space { file_bytes, ..space },
+            nonce: rng.u64(..),
+            synced: tail.sequence,
+            needed_from: tail.checkpoint.position().map_or(files.first, |(at, _)| at.file),
+            is_sealed: true,
+            has_failed: false,
+            padding,
+            block: Vec::new(),
+            files,
+            tail,
+        })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        self.files.storage.path()
+    }
+
+    /// The bytes that block headers and padding have taken, from the checkpoint that was found at the start on.
+    pub(crate) fn padding(&self) -> u64 {
+        self.padding
+    }
+
+    /// Appends whole records. They are durable after the next [`Self::sync`], and may be so earlier.
+    pub(crate) fn write(&mut self, records: &[u8]) -> io::Result<()> {
+        assert_eq!(self.write_whole(records)?, records.len(), "only whole records are appended");
+        Ok(())
+    }
+
+    /// Appends the whole records at the start of `bytes`, and returns their length.
+    pub(super) fn write_whole(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.unless_failed(|writer| {
+            let mut rest = bytes;
+            while let Some((_, after)) = Record::split(rest) {
+                let room = writer.make_room(rest.len() - after.len())?;
+                let (fitting, mut len) = (&rest[..room.min(rest.len())], 0);
+                while let Some((record, after)) = Record::split(&fitting[len..]) {
+                    writer.tail.checkpoint.note(record.kind, (writer.tail.at, len));
+                    len = fitting.len() - after.len();
+                }
+                writer.put_block(&rest[..len])?;
+                rest = &rest[len..];
+            }
+            Ok(bytes.len() - rest.len())
+        })
+    }
+
+    /// Makes all records durable, and releases the files before the last complete checkpoint.
+    pub(crate) fn sync(&mut self) -> io::Result<()> {
+        self.unless_failed(Self::sync_blocks)
+    }
+
+    /// Makes a released file a spare, or removes it if there are too many. Returns whether there was one.
+    pub(crate) fn recycle(&mut self) -> io::Result<bool> {
+        self.unless_failed(Self::recycle_first)
+    }
+
+    /// Appends an empty block, which says that those before it are synced. Without it, damage to the last write would
+    /// look like a torn tail.
+    pub(crate) fn seal(&mut self) -> io::Result<()> {
+        self.unless_failed(|writer| {
+            if writer.is_sealed {
+                return Ok(());
+            }
+            writer.sync_blocks()?;
+            writer.make_room(0)?;
+            writer.put_block(&[])
+        })
+    }
+
+    /// Seals and syncs the journal. If no space is reserved, removes the files that it does not need.
+    pub(crate) fn close(mut self) -> io::Result<()> {
+        self.seal()?;
+        self.sync()?;
+        while self.space.reserved == 0 && self.recycle()? {}
+        while self.space.reserved == 0 && self.files.end() > self.tail.at.file + 1 {
+            self.files.lens.pop_back();
+            self.files.storage.remove(self.files.end())?;
+            self.files.storage.sync_names()?;
+        }
+        Ok(())
+    }
+
+    fn unless_failed<T>(&mut self, step: impl FnOnce(&mut Self) -> io::Result<T>) -> io::Result<T> {
+        // After a failed sync the kernel may drop the data, and report the next sync as a success.
+        if self.has_failed {
+            return Err(io::Error::other("an earlier write or sync has failed"));
+        }
+        step(self).inspect_err(|_| self.has_failed = true)
+    }
+
+    fn sync_blocks(&mut self) -> io::Result<()> {
+        if self.synced < self.tail.sequence {
+            self.files.storage.sync(self.tail.at.file)?;
+            self.synced = self.tail.sequence;
+            self.needed_from = self.tail.checkpoint.position().map_or(self.needed_from, |(at, _)| at.file);
+        }
+        Ok(())
+    }
+
+    /// Moves on until a block with `least` bytes of records fits. Returns how many bytes of records fit.
+    fn make_room(&mut self, least: usize) -> io::Result<usize> {
+        let needed = block_len(least, S::SECTOR);
+        loop {
+            let Position { file, offset } = self.tail.at;
+            if offset == S::SECTOR {
+                let spares = u64::from(self.space.reserved > 0);
+                while self.files.end() <= file + spares {
+                    self.add_file(S::SECTOR + needed)?;
+                }
+            }
+            let left = self.files.len_of(file) - offset;
+            if needed <= left {
+                return Ok((left as usize - BLOCK_HEADER_LEN).min(PAYLOAD_MAX));
+            }
+            if offset == S::SECTOR {
+                // The chain skips no file, not even one that is too short for this record.
+                self.put_block(&[])?;
+            }
+            self.sync_blocks()?;
+            self.tail.at = Position { file: file + 1, offset: S::SECTOR };
+        }
+    }
+
+    /// Reuses or removes a released file, or else creates one of at least `least` bytes.
+    fn add_file(&mut self, least: u32) -> io::Result<()> {
+        if self.recycle_first()? {
+            return Ok(());
+        }
+        // Without a reservation the files grow with the journal, so they are few, and little space is left unused.
+        let len = if self.space.reserved == 0 { file_bytes(self.files.bytes() / 4) } else { self.space.file_bytes };
+        self.files.create(len.max(least))
+    }
+
+    fn recycle_first(&mut self) -> io::Result<bool> {
+        let files = &mut self.files;
+        if files.first >= self.needed_from {
+            return Ok(false);
+        }
+        // A journal that has outgrown its reservation will probably do so again.
+        if files.bytes() - u64::from(files.lens[0]) >= self.space.reserved.saturating_mul(2) {
+            files.storage.remove(files.first)?;
+            files.lens.pop_front();
+        } else {
+            files.storage.rename(files.first, files.end())?;
+            files.lens.rotate_left(1);
+        }
+        files.first += 1;
+        files.storage.sync_names().map(|()| true)
+    }
+
+    fn put_block(&mut self, records: &[u8]) -> io::Result<()> {
+        let Tail { at, previous, sequence, .. } = self.tail;
+        let len = u32::try_from(records.len()).expect("at most `PAYLOAD_MAX`");
+        let header = BlockHeader { previous, sequence, synced: self.synced, nonce: self.nonce, at, len };
+        self.tail.previous = header.encode(self.files.journal, records, S::SECTOR, &mut self.block);
+        self.tail.sequence += 1;
+        self.tail.at.offset += block_len(records.len(), S::SECTOR);
+        self.padding += (self.block.len() - records.len()) as u64;
+        self.is_sealed = records.is_empty();
+        self.files.storage.write(at.file, at.offset, &self.block)
+    }
+}
