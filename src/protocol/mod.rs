@@ -9,11 +9,12 @@
 //! | [`requests`] | a client's request, from admission to its answer |
 //! | [`replication`] | the normal path: append, acknowledge, promise, deliver |
 //! | [`log`] | the frames that a server holds, and their truncation |
+//! | `journal` | what a server writes down, so that its votes survive a power cut |
 //! | [`repair`] | loss recovery: NACKs, retransmission, relays |
 //! | [`failure_detector`] | who is suspected, and the timeout D |
 //! | `slow_servers` | finds slow servers, and sets them aside |
 //! | [`epoch_change`] | the view change: one run of Paxos for each configuration |
-//! | [`membership`] | bootstrap, rejoin and promotion; feature negotiation |
+//! | [`membership`] | bootstrap, rejoin, promotion and heirs; feature negotiation |
 //! | `state_transfer` | snapshots between servers |
 //! | [`transport`] | path MTU, fragmentation, round trips, anti-replay |
 //! | [`ledger`] | the replicated state machine, which assigns the numbers |

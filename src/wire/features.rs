@@ -19,7 +19,11 @@
 //! | 512 | supports retry tokens in entries, and transaction ids in snapshots |
 //! | 1024 | answers SNAP_RANGE: snapshots by selective repeat |
 //! | 2048 | supports PING and PONG ([`super::ping`]) |
+//! | 4096 | supports HELD, and counts the votes of heirs |
 //! | 8192 | is slow, and wants no stream |
+//! | 16384 | is an heir: it votes in the name of the incarnation that its configuration names |
+//! | 32768 | has a journal that is whole and current |
+//! | 65536 | has lost its vote to its disk, for now or for good |
 //!
 //! To a client, 1 means that the server supports END; [`super::bulk`] has 2 and 4, and [`super::since`] has 8. The
 //! credit is how many requests this client may have in flight at this server: 0 if not stated, 65,535 for no limit.
@@ -79,6 +83,17 @@ impl Features {
     pub const SLOW: Self = Self(2048);
     /// The sender has stepped aside (R-ASIDE). That comes and goes, so it is not part of [`Self::ALL`].
     pub const ASIDE: Self = Self(8192);
+    /// HELD, and the votes of heirs.
+    pub(crate) const JOURNAL: Self = Self(4096);
+    /// The sender is an heir (R-HEIR). This and the next two come and go, so they are not part of [`Self::ALL`].
+    #[cfg(feature = "server")]
+    pub(crate) const HEIR: Self = Self(1 << 14);
+    /// The sender's journal is whole and current.
+    #[cfg(feature = "server")]
+    pub(crate) const DURABLE: Self = Self(1 << 15);
+    /// The sender's disk keeps it from voting (R-DISK).
+    #[cfg(feature = "server")]
+    pub(crate) const NO_VOTE: Self = Self(1 << 16);
     /// All features that this release supports.
     pub const ALL: Self = Self(
         Self::SESSION_END.0
@@ -90,6 +105,7 @@ impl Features {
             | Self::PATHS.0
             | Self::ONCE.0
             | Self::RANGES.0
+            | Self::JOURNAL.0
             | Self::PAD.0,
     );
 

@@ -109,6 +109,31 @@ pub struct Header {
     pub echo: Few<Timestamp, SERVERS_MAX>,
 }
 
+/// HELD: a header whose `acks` are no votes. They say what the sender holds in memory, while its journal has not synced
+/// that yet, so that a disk causes no retransmissions. Its layout is that of HDR.
+///
+/// Replayed: as HDR.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Held(pub Header);
+
+impl Held {
+    /// Message type.
+    pub const KIND: u8 = 29;
+
+    /// Appends it to a body.
+    ///
+    /// # Errors
+    /// [`Full`] if it does not fit; nothing is written then.
+    pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        self.0.put_as(Self::KIND, body)
+    }
+
+    pub(super) fn read(payload: &[u8]) -> Result<Self, WireError> {
+        Header::read(payload).map(Self)
+    }
+}
+
 impl Header {
     /// Message type.
     pub const KIND: u8 = 1;
@@ -136,8 +161,14 @@ impl Header {
     /// # Errors
     /// [`Full`] if it does not fit; nothing is written then.
     pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        self.put_as(Self::KIND, body)
+    }
+
+    /// Appends it as HDR or as HELD.
+    #[inline]
+    pub(crate) fn put_as(&self, kind: u8, body: &mut BodyWriter<'_>) -> Result<(), Full> {
         let own = self.own.unwrap_or_default();
-        let mut f = body.message(Self::KIND, 0, self.len())?;
+        let mut f = body.message(kind, 0, self.len())?;
         f.field(self.from).field(self.flag_byte()).field(self.suspects).field(self.ahead);
         f.field(self.acks.count()).field(self.echo.count()).field(self.load);
         f.field(self.epoch).field(own.opened).field(self.inc).field(own.last).field(own.promise);

@@ -17,7 +17,7 @@
 //! | 13 | CHALLENGE | [`Challenge`] | 30 | OFFER | [`Offer`] |
 //! | 40, 41, 42 | PROBE, PROBED, PIECE | [`super::path`] | 43 | CHECK | [`super::anti_replay`] |
 //! | 96 | PAD | [`super::bulk`] | 28 | SNAP_RANGE | [`SnapRange`] |
-//! | 44, 45 | PING, PONG | [`super::ping`] | | | |
+//! | 44, 45 | PING, PONG | [`super::ping`] | 29 | HELD | [`Held`] |
 //!
 //! `aux` is zero in all of them. Fields follow each other as in the diagrams, without padding. A **stream** is 8 bytes:
 //! server index `k` u8, three zeros, `g` u32.
@@ -40,7 +40,7 @@ use super::bytes::{BodyWriter, Full, Raw, RawMessages, Reader, fixed_message};
 use super::clock::ClockMessage;
 use super::config::ConfigView;
 use super::frame::{FRAME, FrameView};
-use super::header::Header;
+use super::header::{Header, Held};
 use super::path::PathMessage;
 use super::ping::{Ping, Pong};
 use crate::types::{Epoch, FrameNo, ServerId, StreamId, Timestamp};
@@ -342,7 +342,7 @@ macro_rules! peer_messages {
 
 peer_messages! {
     [
-        Header, Gone, Ask, Own, Sketch, Ping, Pong,
+        Header, Held, Gone, Ask, Own, Sketch, Ping, Pong,
         Hello, Pledge, Exists, SettingsMismatch, Challenge, Join, Offer, ConfigRequest,
         Prepare, Report<'a>, Accept<'a>, Accepted, ValueRequest, Value<'a>, Refuse,
         SnapRequest, SnapRange, Snap<'a>,

@@ -19,6 +19,7 @@
 //!
 //! **Why rows.** Tables have a different layout at every server (their seeds differ), so a table is sent as whole rows,
 //! one by one. **Invariants**: every row fits the smallest allowed datagram. **Limits**: [`ROW_MAX`] bytes.
+//! Journals store these rows, so every later release must read them.
 use super::bytes::{Few, Field as _, Fields, Reader};
 use super::config::{CONFIG_LEN_MAX, ConfigBody};
 use super::{PAYLOAD_MIN, WireError, body_max};

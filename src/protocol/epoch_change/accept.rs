@@ -6,31 +6,31 @@
 //! **Invariants**: the value with the highest ballot in a majority's reports is adopted unchanged; no ballot below the
 //! promised one is accepted; votes count for one ballot only (S10).
 //! **Limits**: only the highest ACCEPT waits for its bases.
-use super::choose::{Wishes, choose, is_idle};
+use super::choose::{Wishes, choose, is_idle, without_new_streams};
 use super::paxos::{Proposal, base_in, owner_of};
 use crate::protocol::configuration::Configuration;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Outbox, To};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::ServerId;
+use crate::types::{SERVERS_MAX, ServerId};
 use crate::wire::config::{CONFIG_LEN_MAX, ConfigBody};
 use crate::wire::peer::{Accept, Accepted, Reason, Value, ValueRequest};
 
 impl<W: Copy> Replica<W> {
     /// Decodes a value, if it is a valid successor of the installed configuration.
-    pub(super) fn decode_value(&self, body: &ConfigBody) -> Option<Configuration> {
+    pub(crate) fn decode_value(&self, body: &ConfigBody) -> Option<Configuration> {
         let installed = self.configuration()?;
         Configuration::from_body(body).filter(|value| value.follows(installed))
     }
 
     /// R-CHOOSE: the ballot's owner picks a value once a majority has reported.
-    pub(super) fn try_choose(&mut self, now: Now) {
-        let (change, mutation) = (&self.state.change, self.settings.plant);
+    pub(super) fn try_choose(&mut self, now: Now, out: &mut impl Outbox<W>) {
+        let (reporters, mutation) = (self.state.change.reporters(), self.settings.plant);
         let enough = self.quorum.majority() - usize::from(mutation.is(RemovedRule::TooFewReports));
-        if !change.needs_value() || change.reporters().len() < enough {
+        if !self.state.change.needs_value() || reporters.len() < enough || !self.suffice(now, reporters, out) {
             return;
         }
-        let adopted = change.highest_reported_value().filter(|_| !mutation.is(RemovedRule::ForgetAccepted));
+        let adopted = self.state.change.highest_reported_value().filter(|_| !mutation.is(RemovedRule::ForgetAccepted));
         if let Some(value) = adopted.or_else(|| self.new_value(now)) {
             self.state.change.choose(self.quorum.me(), value);
         }
@@ -39,14 +39,25 @@ impl<W: Copy> Replica<W> {
     /// The value to propose if no reporter has accepted one; `None` while it is better to wait for more reports.
     fn new_value(&self, now: Now) -> Option<Configuration> {
         let (change, installed) = (&self.state.change, self.configuration()?);
-        let with = |wishes| choose(installed, change.reports(), &wishes, self.quorum.me().index(), self.settings.plant);
+        let (heirs, mut reports) = (change.reporters() & change.heirs(), [None; 2 * SERVERS_MAX]);
+        for server in change.reporters() {
+            reports[server.index() + if heirs.contains(server) { SERVERS_MAX } else { 0 }] =
+                change.reports()[server.index()];
+        }
+        let with = |wishes| choose(installed, &reports, &wishes, self.quorum.me().index(), self.settings.plant);
         // A value that nobody has the capacity to install would stop all delivery, which alone frees capacity.
-        let value = with(self.wishes(now)).filter(|value| self.streams.has_room_for(value));
+        let fits = |value: &Configuration| self.streams.has_room_for(value);
+        let members = change.reporters() - heirs;
+        if !heirs.is_empty() && !self.quorum.is_majority(members) {
+            let value = with(self.wishes_with_heirs(now))?;
+            return if fits(&value) { Some(value) } else { without_new_streams(&value) };
+        }
+        let value = with(self.wishes(now)).filter(fits);
         let value = value.or_else(|| with(Wishes::default()))?;
         // If the value would change nothing, further reports may still show that a majority suspects a server.
         let waits = is_idle(installed, &value)
             && change.is_recent_suspicion(now.local, self.retry_interval())
-            && change.reporters().len() < (self.quorum.all() - self.state.failure_detector.suspects()).len();
+            && members.len() < (self.quorum.all() - self.state.failure_detector.suspects()).len();
         (!waits).then_some(value)
     }
 
@@ -105,6 +116,11 @@ impl<W: Copy> Replica<W> {
         self.state.change.accept(now.local, self.quorum.me(), proposal);
     }
 
+    /// R-SYNC: whether this server's vote for a value may leave, and counts here.
+    pub(super) fn may_send_accepted(&self) -> bool {
+        self.are_votes_synced() || self.settings.plant.is(RemovedRule::AcceptUnsynced)
+    }
+
     /// Sends this server's vote to all peers, so that each learns the outcome by itself.
     pub(super) fn send_accepted(&mut self, proposal: &Proposal, out: &mut impl Outbox<W>) {
         let accepted = Accepted { epoch: self.epoch(), ballot: proposal.ballot, digest: proposal.digest };
@@ -117,7 +133,11 @@ impl<W: Copy> Replica<W> {
         if self.state.change.decided().is_some() {
             return;
         }
-        let Some((voter, digest)) = self.state.change.majority_vote(self.quorum, self.settings.plant) else { return };
+        let among = if self.fence() == 0 || self.may_send_accepted() { self.quorum.all() } else { self.quorum.peers() };
+        let Some((voters, digest)) = self.state.change.majority_vote(self.quorum, among, self.settings.plant) else {
+            return;
+        };
+        let Some(voter) = voters.into_iter().next().filter(|_| self.suffice(now, voters, out)) else { return };
         if let Some(value) = self.state.change.value_of(digest) {
             self.state.change.decide(value, voter);
         } else if self.state.change.is_send_due(now.local) {

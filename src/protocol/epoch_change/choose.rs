@@ -34,7 +34,8 @@ impl Wishes {
     }
 }
 
-/// The next configuration.
+/// The next configuration. `reports` are by server. Any beyond those are of heirs: they count, but their server's member
+/// is dead.
 #[must_use]
 pub fn choose(
     current: &Configuration,
@@ -89,6 +90,15 @@ pub fn choose(
         incarnations[server.index()] = wishes.admit[server.index()];
     }
     Configuration::new(epoch, current.instance, incarnations.get(..current.servers())?, rows.get(..count)?)
+}
+
+/// `value` without the streams that it opens.
+pub(super) fn without_new_streams(value: &Configuration) -> Option<Configuration> {
+    let (mut rows, mut count) = ([Row::default(); ROWS_MAX], 0);
+    for row in value.rows().iter().filter(|row| row.stream.opened < value.epoch) {
+        (rows[count], count) = (*row, count + 1);
+    }
+    Configuration::new(value.epoch, value.instance, value.incarnations(), &rows[..count])
 }
 
 /// Whether `value` changes nothing: it closes no stream, opens none, and promotes no learner.

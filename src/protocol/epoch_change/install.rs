@@ -40,6 +40,7 @@ impl<W: Copy> Replica<W> {
         let (old, old_detector, stopping) = (self.state.configuration, self.state.failure_detector, self.stopping());
         let step = old.map(|old| self.describe_step(now, &old, &new));
         let own_stream = self.streams.own_id();
+        self.journal.on_install(&new, &mut self.streams, out);
         self.streams.install(&new, is_named);
         let votes_at_once = [RemovedRule::JumpWithoutBase, RemovedRule::EnterWithoutBase];
         self.lacks_bases =
@@ -86,6 +87,8 @@ impl<W: Copy> Replica<W> {
         self.state.promotion.on_install(now.local, replaced);
         replaced.into_iter().for_each(|server| self.state.nonces.revoke(server));
         self.instance_loss.on_install(replaced, !self.is_taking());
+        self.state.heirs.on_install(self.quorum, new);
+        self.state.no_vote -= replaced;
         self.state.history.on_install(*new, &self.state.peers);
         self.state.reopen.on_install(now.local, new);
         self.state.failure_detector.on_install(now.local, new);
@@ -127,7 +130,7 @@ impl<W: Copy> Replica<W> {
         for server in self.quorum.all() {
             let early = self.state.peers[server.index()].future_header.take_if(|header| header.epoch <= epoch);
             if let Some(header) = early.filter(|header| header.epoch == epoch) {
-                self.apply_header(now, &header, true, out);
+                self.apply_header(now, &header, true, true, out);
             }
         }
     }

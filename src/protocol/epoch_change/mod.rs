@@ -51,12 +51,17 @@ pub use paxos::Reported;
 impl<W: Copy> Replica<W> {
     /// Advances the change as far as possible. Returns when to call again.
     pub(super) fn poll_epoch_change(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let suspect_at = self.poll_failure_detector(now, out);
+        let mut due = self.poll_failure_detector(now, out);
         self.poll_config_request(now, out);
         if self.votes() {
-            self.promise_if_suspected(now);
-            self.poll_reopen(now);
-            self.try_choose(now);
+            if self.is_heir() {
+                self.state.change.note_heir(self.quorum.me(), self.incarnation);
+                due = self.poll_heir(now);
+            } else {
+                self.promise_if_suspected(now);
+                self.poll_reopen(now);
+            }
+            self.try_choose(now, out);
             self.try_propose(now);
             self.try_accept(now);
             self.try_decide(now, out);
@@ -71,13 +76,14 @@ impl<W: Copy> Replica<W> {
         }
         let stall_at = self.poll_stalled_change(now, out);
         let change_at = self.state.change.due().min(self.config_request_due());
-        suspect_at.min(change_at).min(stall_at).min(self.reopen_due(now))
+        due.min(change_at).min(stall_at).min(self.reopen_due(now))
     }
 
     /// Whether `message` belongs to a run of Paxos in which it does not count: that of another epoch, or one in which
     /// its sender or this process has no vote. Whichever of the two is behind is helped to catch up.
     pub(super) fn drops_paxos_message(
         &mut self,
+        now: Now,
         from: Sender,
         message: &PeerMessage<'_>,
         out: &mut impl Outbox<W>,
@@ -97,20 +103,29 @@ impl<W: Copy> Replica<W> {
         } else if epoch > self.epoch() {
             self.note_later_epoch(from.server);
         }
-        let sender_votes = self.is_named(from) || self.settings.plant.is(RemovedRule::LearnerVotes);
-        epoch != self.epoch() || !self.votes() || !sender_votes
+        if epoch != self.epoch() || !self.votes() {
+            return true;
+        }
+        let is_heir = self.is_voting_heir(now, from);
+        if is_heir {
+            self.state.change.note_heir(from.server, from.incarnation);
+        }
+        !(is_heir || self.is_named(from) || self.settings.plant.is(RemovedRule::LearnerVotes))
     }
 
-    /// Sends or retransmits the message of the current phase.
+    /// Sends or retransmits the message of the current phase. A vote waits for the journal (R-SYNC).
     fn send_current_phase(&mut self, now: Now, out: &mut impl Outbox<W>) {
         self.state.change.send_at(now.local.plus(self.retry_interval()));
         let change = &self.state.change;
         if !change.is_leading() {
             match change.accepted().filter(|accepted| accepted.ballot == change.promised()) {
-                Some(accepted) => self.send_accepted(&accepted, out),
-                None => self.send_report(now, out),
+                Some(accepted) if self.may_send_accepted() => self.send_accepted(&accepted, out),
+                None if self.are_votes_synced() || self.settings.plant.is(RemovedRule::ReportUnsynced) => {
+                    self.send_report(now, out)
+                }
+                _ => {}
             }
-        } else if change.is_proposed() {
+        } else if change.is_proposed() && self.may_send_accepted() {
             self.send_accepts(now, out);
         } else if change.chosen().is_none() {
             self.send_prepares(out);
@@ -161,7 +176,7 @@ impl<W: Copy> Replica<W> {
     /// Whether this process has a vote in a change. A learner has none (S17).
     pub(crate) fn votes(&self) -> bool {
         let is_learner = self.state.configuration.is_some() && !self.is_taking();
-        self.is_member() || (is_learner && self.settings.plant.is(RemovedRule::LearnerVotes))
+        self.is_member_or_heir() || (is_learner && self.settings.plant.is(RemovedRule::LearnerVotes))
     }
 
     /// The highest ballot promised in this epoch; 0 if there is none.

@@ -6,7 +6,9 @@
 use crate::protocol::configuration::Configuration;
 use crate::protocol::quorum::Quorum;
 use crate::protocol::replica::mutations::{Mutation, RemovedRule};
-use crate::types::{FrameNo, LocalTime, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, Span, StreamId, Timestamp};
+use crate::types::{
+    FrameNo, Incarnation, LocalTime, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, Span, StreamId, Timestamp,
+};
 use crate::wire::peer::Reason;
 use core::fmt;
 
@@ -48,6 +50,21 @@ pub(super) struct Proposal {
     pub(super) digest: u64,
 }
 
+/// What an acceptor must not forget.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Votes<'a> {
+    pub(crate) fence: u32,
+    pub(crate) accepted: Option<(u32, &'a Configuration)>,
+}
+
+impl Votes<'_> {
+    /// The promised and the accepted ballot, or 0. A ballot has one value, so these tell all.
+    #[inline]
+    pub(crate) fn ballots(self) -> (u32, u32) {
+        (self.fence, self.accepted.map_or(0, |(ballot, _)| ballot))
+    }
+}
+
 /// The state of the change to the next configuration. Every epoch begins with a new one.
 #[derive(Debug, Default)]
 pub(crate) struct Change {
@@ -79,6 +96,11 @@ pub(crate) struct Change {
     /// When to take the change over under a ballot of one's own.
     takeover_at: LocalTime,
     timeouts: u32,
+    /// By server: the heir that has taken part, or 0.
+    heirs: [Incarnation; SERVERS_MAX],
+    /// R-ONE-MORE: since when a bare majority has waited for another server, and whether it has stopped waiting.
+    waits_since: Option<LocalTime>,
+    trusts_journals: bool,
 }
 
 /// The acceptor.
@@ -94,6 +116,19 @@ impl Change {
 
     pub(super) fn accepted(&self) -> Option<Proposal> {
         self.accepted
+    }
+
+    #[inline]
+    pub(crate) fn votes(&self) -> Votes<'_> {
+        Votes { fence: self.promised, accepted: self.accepted.as_ref().map(|it| (it.ballot, &it.value)) }
+    }
+
+    /// Takes over the votes in a journal. The ballot is not led here, even if this server owns it.
+    pub(crate) fn restore(&mut self, me: ServerId, fence: u32, accepted: Option<(u32, Configuration)>) {
+        (self.promised, self.highest_seen) = (fence, fence);
+        if let Some((ballot, value)) = accepted {
+            self.accept(LocalTime::default(), me, Proposal { ballot, value, digest: value.body().digest() });
+        }
     }
 
     pub(super) fn reason(&self) -> Reason {
@@ -156,11 +191,15 @@ impl Change {
         self.led != 0 && self.led == self.promised
     }
 
+    pub(super) fn has_led(&self) -> bool {
+        self.led != 0
+    }
+
     pub(super) fn reports(&self) -> &[Option<Reported>; SERVERS_MAX] {
         &self.reports
     }
 
-    pub(super) fn reporters(&self) -> ServerSet {
+    pub(crate) fn reporters(&self) -> ServerSet {
         servers_where(|index| self.reports[index].is_some())
     }
 
@@ -228,16 +267,19 @@ impl Change {
         servers_where(|index| self.votes[index].0 == ballot)
     }
 
-    /// If a majority accepted one value under one ballot, returns one of the voters and the value's digest.
-    pub(super) fn majority_vote(&self, quorum: Quorum, mutation: Mutation) -> Option<(ServerId, u64)> {
-        let votes = &self.votes[..quorum.servers()];
-        let has_majority = |vote: &(u32, u64)| {
-            let agrees =
-                |other: &&(u32, u64)| *other == vote || (mutation.is(RemovedRule::AddUpBallots) && other.0 != 0);
-            vote.0 != 0 && votes.iter().filter(agrees).count() >= quorum.majority()
-        };
-        let voter = votes.iter().position(has_majority)?;
-        Some((ServerId::from_index(voter)?, votes[voter].1))
+    /// If a majority of all servers, from `among` these, accepted one value under one ballot: the voters, and its digest.
+    pub(super) fn majority_vote(
+        &self,
+        quorum: Quorum,
+        among: ServerSet,
+        mutation: Mutation,
+    ) -> Option<(ServerSet, u64)> {
+        let voted = among.filter(|server| self.votes[server.index()].0 != 0);
+        voted.into_iter().map(|server| self.votes[server.index()]).find_map(|vote| {
+            let voters =
+                voted.filter(|other| self.votes[other.index()] == vote || mutation.is(RemovedRule::AddUpBallots));
+            quorum.is_majority(voters).then_some((voters, vote.1))
+        })
     }
 
     /// The value with this digest, if this server has it.
@@ -277,6 +319,39 @@ impl Change {
     }
 }
 
+/// Heirs (R-HEIR, R-ONE-MORE).
+impl Change {
+    /// Records that a server's reports and votes in this change may come from a journal.
+    pub(super) fn note_heir(&mut self, server: ServerId, heir: Incarnation) {
+        self.heirs[server.index()] = heir;
+    }
+
+    pub(crate) fn heirs(&self) -> ServerSet {
+        servers_where(|index| self.heirs[index].get() != 0)
+    }
+
+    pub(crate) fn heir_of(&self, server: ServerId) -> Incarnation {
+        self.heirs[server.index()]
+    }
+
+    /// Records that a bare majority waits for another server, and returns since when.
+    pub(crate) fn wait_for_one_more(&mut self, now: LocalTime) -> LocalTime {
+        *self.waits_since.get_or_insert(now)
+    }
+
+    pub(crate) fn waits_for_one_more(&self) -> Option<LocalTime> {
+        self.waits_since.filter(|_| !self.trusts_journals && self.decided.is_none())
+    }
+
+    pub(crate) fn trusts_journals(&self) -> bool {
+        self.trusts_journals
+    }
+
+    pub(crate) fn trust_journals(&mut self) {
+        self.trusts_journals = true;
+    }
+}
+
 /// Timers.
 impl Change {
     /// When the next timer expires.
@@ -288,7 +363,7 @@ impl Change {
         }
     }
 
-    pub(super) fn send_at(&mut self, at: LocalTime) {
+    pub(crate) fn send_at(&mut self, at: LocalTime) {
         self.send_at = at;
     }
 
@@ -301,9 +376,11 @@ impl Change {
         self.reason == Some(Reason::Suspected) && now.since(self.promised_at) < within
     }
 
-    /// Sets the time at which this server takes over. Each of the first two timeouts doubles `wait`.
-    pub(super) fn set_takeover(&mut self, now: LocalTime, wait: Span, jitter: Span) {
-        self.takeover_at = now.plus(Span::new((wait.get() << self.timeouts.min(2)) + jitter.get()));
+    /// Sets the time at which this server takes over. Each of the first two timeouts doubles `wait`, and so do later
+    /// ones until it reaches `longest`.
+    pub(super) fn set_takeover(&mut self, now: LocalTime, wait: Span, longest: Span, jitter: Span) {
+        let doubled = |times: u32| wait.get() << self.timeouts.min(times);
+        self.takeover_at = now.plus(Span::new(doubled(2).max(doubled(16).min(longest.get())) + jitter.get()));
     }
 
     /// Whether it is time to take over. Counts the timeout.

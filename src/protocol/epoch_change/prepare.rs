@@ -8,13 +8,17 @@ use super::paxos::{Reported, ballot_above, owner_of};
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Outbox, To};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::{FrameNo, ROWS_MAX, ServerId, ServerSet, Span};
+use crate::types::{FrameNo, LocalTime, ROWS_MAX, ServerId, ServerSet, Span};
 use crate::wire::Few;
 use crate::wire::config::CONFIG_LEN_MAX;
 use crate::wire::peer::{Prepare, Reason, Refuse, Report};
 
 /// Maximum number of frames per stream that accompany a REPORT or an ACCEPT.
 const FRAMES_MAX: u64 = 64;
+/// An heir's first ballot is up to this much above those that it knows.
+const HEIR_SKIP_MAX: u32 = 1 << 18;
+/// With journals, the takeover timeout doubles up to this, since another server's disk may be much slower than D.
+const TAKEOVER_WITH_DISKS: Span = Span::millis(500);
 
 impl<W: Copy> Replica<W> {
     /// Promises a ballot; no other function does. Nothing more is acknowledged in this epoch.
@@ -28,13 +32,20 @@ impl<W: Copy> Replica<W> {
             self.state.change.lead(self.quorum.me(), report);
             self.counters.ballots += 1;
         }
-        self.set_takeover(now);
+        self.set_takeover(now.local);
     }
 
     /// Leads a change, under this server's smallest ballot above all that it has seen.
     pub(crate) fn promise_own_ballot(&mut self, now: Now, reason: Reason) {
-        let ballot = ballot_above(self.state.change.highest_ballot(), self.quorum.me(), self.quorum);
+        // A journal that was set back lacks ballots that the predecessor has led, and a ballot has only one value (S93).
+        let skips = !self.state.change.has_led() && !self.may_lead_old_ballots();
+        let above = self.state.change.highest_ballot() + if skips { self.rng.u32(..HEIR_SKIP_MAX) } else { 0 };
+        let ballot = ballot_above(above, self.quorum.me(), self.quorum);
         self.promise_ballot(now, ballot, reason);
+    }
+
+    fn may_lead_old_ballots(&self) -> bool {
+        !self.is_heir() || self.settings.plant.is(RemovedRule::HeirLeadsOldBallots)
     }
 
     /// If a majority suspects the writer of an open stream, promises the smallest ballot whose owner none of that
@@ -56,10 +67,10 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// If a majority suspects `server`, the servers that none of that majority suspects. Otherwise none.
+    /// If a majority suspects `server`, the servers that can vote and that none of that majority suspects.
     fn leaders_against(&self, server: ServerId) -> ServerSet {
         let (count, suspects) = self.suspected_by(server);
-        if count >= self.quorum.majority() { self.quorum.all() - suspects } else { ServerSet::EMPTY }
+        if count >= self.quorum.majority() { self.quorum.all() - suspects - self.no_vote() } else { ServerSet::EMPTY }
     }
 
     /// Takes over the change at once if a majority suspects the ballot's owner and this server has the next ballot
@@ -70,26 +81,29 @@ impl<W: Copy> Replica<W> {
         }
         let next_ballot = |server: &ServerId| ballot_above(self.state.change.highest_ballot(), *server, self.quorum);
         let successor = self.leaders_against(owner_of(self.fence(), self.quorum)).into_iter().min_by_key(next_ballot);
-        if successor == Some(self.quorum.me()) {
+        if successor == Some(self.quorum.me()) && !self.is_heir() {
             self.promise_own_ballot(now, Reason::Suspected);
         } else if self.state.change.poll_timeout(now.local) {
-            if self.has_quorum(now) {
+            let is_possible = if self.is_heir() { self.are_heirs_needed(now) } else { self.reaches_majority(now) };
+            if is_possible && !self.journal.withholds_votes() && self.are_votes_synced() {
                 self.promise_own_ballot(now, self.state.change.reason());
             } else {
-                self.set_takeover(now);
+                self.set_takeover(now.local);
             }
         }
     }
 
     /// Sets when this server takes over the change: after two round trips, plus one for each index by which it follows
     /// the owner. The timeout doubles on retries and has random jitter, so that two servers do not stay in lockstep.
-    fn set_takeover(&mut self, now: Now) {
+    pub(crate) fn set_takeover(&mut self, now: LocalTime) {
         let (n, me) = (self.quorum.servers(), self.quorum.me().index());
         let owner = owner_of(self.fence(), self.quorum).index();
         let distance = if owner == me { n } else { (me + n - owner) % n };
         let timeout = self.reply_timeout().get();
         let jitter = self.rng.u64(0..=timeout);
-        self.state.change.set_takeover(now.local, Span::new((2 + distance as u64) * timeout), Span::new(jitter));
+        let wait = Span::new((2 + distance as u64) * timeout + 3 * self.journal.sync_allowance().get());
+        let longest = if self.has_disks() { TAKEOVER_WITH_DISKS } else { Span::default() };
+        self.state.change.set_takeover(now, wait, longest, Span::new(jitter));
     }
 
     /// Sends PREPARE to the peers that have not reported.
@@ -138,6 +152,10 @@ impl<W: Copy> Replica<W> {
     pub(super) fn send_report(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let (epoch, ballot) = (self.epoch(), self.fence());
         let owner = owner_of(ballot, self.quorum);
+        if owner == self.quorum.me() {
+            // The ballot was a predecessor's.
+            return;
+        }
         let Reported { lens, max_ts, suspects, accepted } = self.own_report();
         let lens = Few::from_slice(&lens[..self.streams.listed().len()]).unwrap_or_default();
         let mut buf = [0; CONFIG_LEN_MAX];
@@ -145,7 +163,7 @@ impl<W: Copy> Replica<W> {
         let report = Report { epoch, ballot, suspects, max_ts, lens, accepted };
         self.send_message(To::One(owner), out, |body| report.put(body));
         for row in self.streams.open_rows() {
-            let acked = self.acks().and_then(|acks| acks.of(owner).get(row).copied()).unwrap_or_default();
+            let acked = self.acks().and_then(|acks| acks.held_by(owner).get(row).copied()).unwrap_or_default();
             self.send_missing(now, owner, row, acked, out);
         }
     }
@@ -169,6 +187,9 @@ impl<W: Copy> Replica<W> {
             return self.send_refuse(from, out);
         }
         if ballot > self.fence() {
+            if !self.may_lead_old_ballots() {
+                return self.state.change.note_ballot(ballot);
+            }
             self.promise_ballot(now, ballot, Reason::Suspected);
         }
         let accepted = report.accepted.and_then(|(ballot, value)| Some((ballot, self.decode_value(&value.body())?)));

@@ -7,8 +7,10 @@ pub(crate) struct Roster {
     pub(crate) quorum: Quorum,
     /// Have an open stream.
     pub(crate) writers: ServerSet,
-    /// Are known to have installed this configuration. A learner that was just promoted may not have.
+    /// Are known to have installed this configuration, and to have synced it. A learner that was just promoted may not.
     pub(crate) installed: ServerSet,
+    /// Cannot vote because of their disks (R-DISK).
+    pub(crate) no_vote: ServerSet,
     pub(crate) suspects: ServerSet,
     /// Do not keep up.
     pub(crate) lagging: ServerSet,
@@ -23,9 +25,9 @@ pub(crate) struct Roster {
 }
 
 impl Roster {
-    /// The servers that have installed this configuration, are not suspected, and keep up.
+    /// The servers that have installed this configuration, are not suspected, keep up, and can vote.
     pub(crate) fn healthy(&self) -> ServerSet {
-        self.installed - self.suspects - self.lagging
+        self.installed - self.suspects - self.lagging - self.no_vote
     }
 
     /// The servers that leave or step aside, and whose streams may be closed now: a majority of healthy writers must
@@ -48,8 +50,9 @@ impl Roster {
     /// How many members would propose a change before this one. Slow ones come last, because all wait for the proposer.
     pub(super) fn proposer_rank(&self) -> usize {
         let me = self.quorum.me();
-        let writers = self.writers - self.suspects - self.aside;
-        let lower = self.quorum.all().filter(|server| server < me) - self.suspects - self.left - self.aside;
+        let unfit = self.suspects | self.aside | self.no_vote;
+        let writers = self.writers - unfit;
+        let lower = self.quorum.all().filter(|server| server < me) - self.left - unfit;
         if writers.contains(me) { (writers & lower).len() } else { (writers | lower).len() }
     }
 }

@@ -283,7 +283,7 @@ impl FailureDetector {
             };
             is_old(self.last_heard_by(&view.peers[peer.index()]))
                 || (view.acks.installed().contains(peer)
-                    && view.streams.open().iter().zip(view.acks.of(peer)).any(lacks))
+                    && view.streams.open().iter().zip(view.acks.held_by(peer)).any(lacks))
         })
     }
 

@@ -39,6 +39,9 @@ use crate::wire::snapshot::{Moment, StreamRow};
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut, Range};
 
+/// The streams of a snapshot. A server holds at most twice as many as there are servers.
+pub(crate) type StreamRows = Few<StreamRow, { 2 * SERVERS_MAX }>;
+
 /// All streams of one server, indexed by row.
 #[derive(Debug)]
 pub(crate) struct Streams {
@@ -94,7 +97,7 @@ impl Streams {
     /// How many streams are allocated: per server, one open stream and one closed stream that is not fully delivered
     /// yet.
     const fn streams_max(settings: &Settings) -> usize {
-        if settings.servers <= 1 { 1 } else { 2 * settings.servers }
+        2 * settings.servers
     }
 
     /// Forgets everything and keeps the memory.
@@ -458,8 +461,19 @@ impl Streams {
     }
 }
 
-/// Installing a snapshot (R-SNAP). `mine` is this server's epoch, if it has one.
+/// Taking and installing a snapshot (R-SNAP). `mine` is this server's epoch, if it has one.
 impl Streams {
+    /// How far each stream is delivered: all rows, because they are addressed by index, and other streams only if they
+    /// have undelivered entries.
+    pub(super) fn positions(&self) -> StreamRows {
+        let mut rows = Few::new();
+        for (_, stream) in self.live().iter().enumerate().filter(|(row, it)| *row < self.rows || !it.is_delivered()) {
+            let fits = rows.push(stream.told());
+            assert!(fits.is_ok(), "more streams than there is memory for");
+        }
+        rows
+    }
+
     /// Whether the streams of a snapshot match its configuration, and those that are held here.
     pub(super) fn fits_snapshot(
         &self,

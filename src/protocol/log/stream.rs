@@ -58,6 +58,8 @@ pub struct Stream {
     pub id: StreamId,
     /// Its frames.
     pub store: FrameRing,
+    /// The frames up to this one are appended to the journal, or covered by its checkpoint.
+    pub(crate) journaled: FrameNo,
     /// Where it ends, once a configuration has closed it.
     fin: Option<FrameNo>,
     /// For a closed own stream: the position of the next entry past the cut, which must be stamped again.
@@ -92,6 +94,7 @@ impl Stream {
         Self {
             id,
             store: FrameRing::new(bytes),
+            journaled: FrameNo::default(),
             fin: None,
             pending: (FrameNo::default(), FRAME_HEAD_LEN),
             used: false,
@@ -126,7 +129,7 @@ impl Stream {
         self.store.clear();
         self.early.clear();
         self.longest = self.early.frame_max();
-        self.id = id;
+        (self.id, self.journaled) = (id, FrameNo::default());
         self.fin = None;
         self.pending = (FrameNo::default(), FRAME_HEAD_LEN);
         self.used = true;

@@ -14,6 +14,7 @@ use crate::protocol::replica::events::Event;
 use crate::protocol::replica::io::Sender;
 use crate::protocol::replica::peer::Peer;
 use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use crate::wire::Features;
 
 /// How long a process counts as stateless after it last said so.
 const STATELESS_TTL: Span = Span::secs(1);
@@ -30,6 +31,8 @@ struct Applicant {
     first_heard: LocalTime,
     /// `None` once what it said no longer counts.
     last_heard: Option<LocalTime>,
+    /// It has a vote from its journal, so it is not stateless.
+    is_heir: bool,
     /// The instance that it belongs to; for the log.
     instance: Instance,
 }
@@ -89,7 +92,7 @@ impl InstanceLoss {
     /// instance.
     pub(crate) fn on_applicant(&mut self, now: LocalTime, from: Sender, is_stateless: bool) -> Option<Event> {
         let applicant = &mut self.applicants[from.server.index()];
-        applicant.last_heard = Some(now);
+        (applicant.last_heard, applicant.is_heir) = (Some(now), from.speaks.has(Features::HEIR));
         if applicant.incarnation != from.incarnation {
             (applicant.incarnation, applicant.first_heard) = (from.incarnation, now);
         }
@@ -110,13 +113,40 @@ impl InstanceLoss {
     }
 
     /// Whether an applicant is a second process of a live server: the member was heard after the applicant appeared.
-    pub(super) fn is_duplicate(&self, from: Sender, peers: &[Peer]) -> bool {
+    pub(crate) fn is_duplicate(&self, from: Sender, peers: &[Peer]) -> bool {
         let applicant = &self.applicants[from.server.index()];
         applicant.incarnation == from.incarnation && peers[from.server.index()].heard > Some(applicant.first_heard)
     }
 
+    /// The peers, other than vacant ones, that have recently said that they have no vote, and whose member is dead.
+    pub(crate) fn stateless(
+        &self,
+        now: LocalTime,
+        quorum: Quorum,
+        installed: Option<&Configuration>,
+        peers: &[Peer],
+    ) -> ServerSet {
+        (quorum.peers() - installed.map_or(ServerSet::EMPTY, Configuration::vacant)).filter(|server| {
+            let applicant = &self.applicants[server.index()];
+            let Some(at) = applicant.last_heard.filter(|_| !applicant.is_heir) else { return false };
+            let member = installed.and_then(|installed| installed.incarnation(server));
+            let member_heard = peers[server.index()].heard.filter(|_| member.is_some());
+            let is_dead = member_heard.is_none_or(|heard| at.since(heard) >= DEAD_AFTER);
+            Some(applicant.incarnation) != member && now.since(at) < STATELESS_TTL && is_dead
+        })
+    }
+
+    /// Those of the `stateless` peers that still were so well after the last of them appeared. Otherwise one may have
+    /// got a vote before the next lost its own.
+    pub(crate) fn lasting(&self, stateless: ServerSet, round_trip: Span) -> ServerSet {
+        let applicant = |server: ServerId| &self.applicants[server.index()];
+        let last_appeared = stateless.into_iter().map(|server| applicant(server).first_heard).max().unwrap_or_default();
+        let overlaps = |at: LocalTime| at.since(last_appeared.plus(round_trip)) >= OVERLAP;
+        stateless.filter(|server| applicant(server).last_heard.is_some_and(overlaps))
+    }
+
     /// Whether this process has just learnt that more than f servers are stateless at the same time. `is_named` says
-    /// whether `installed` names this process.
+    /// whether `installed` names this process, or one whose heir it is.
     pub(crate) fn detects_loss(
         &self,
         now: LocalTime,
@@ -130,18 +160,8 @@ impl InstanceLoss {
             return false;
         }
         let vacant = installed.map_or(ServerSet::EMPTY, Configuration::vacant) & quorum.peers();
-        let applicant = |server: ServerId| &self.applicants[server.index()];
-        let stateless = (quorum.peers() - vacant).filter(|server| {
-            let Some(at) = applicant(server).last_heard else { return false };
-            let member = installed.and_then(|installed| installed.incarnation(server));
-            let member_heard = peers[server.index()].heard.filter(|_| member.is_some());
-            let is_dead = member_heard.is_none_or(|heard| at.since(heard) >= DEAD_AFTER);
-            Some(applicant(server).incarnation) != member && now.since(at) < STATELESS_TTL && is_dead
-        });
-        // One may have become a member before the next died, so each must still be stateless after the last appeared.
-        let last_appeared = stateless.into_iter().map(|server| applicant(server).first_heard).max().unwrap_or_default();
-        let overlaps = |at: LocalTime| at.since(last_appeared.plus(round_trip())) >= OVERLAP;
-        let together = stateless.filter(|server| applicant(server).last_heard.is_some_and(overlaps));
+        let stateless = self.stateless(now, quorum, installed, peers);
+        let together = if stateless.is_empty() { stateless } else { self.lasting(stateless, round_trip()) };
         // A member of a later epoch may know a successor that was promoted.
         let is_outdated =
             || peers.iter().filter_map(|peer| peer.heard_in_future).any(|at| now.since(at) < STATELESS_TTL);

@@ -8,6 +8,7 @@
 //! | [`bootstrap`] | the first configuration, which all servers form together |
 //! | `rejoin` | the steps from a restart to learner, and from learner to member |
 //! | `promotion` | which learners have caught up, and may be proposed |
+//! | `heirs` | processes that vote for their predecessors, from a journal |
 //! | `nonces` | challenges that prove a request recent |
 //! | `instance_loss` | detects that a majority has lost its state |
 //! | `features` | feature negotiation between builds |
@@ -15,6 +16,7 @@
 
 pub mod bootstrap;
 pub(crate) mod features;
+pub(crate) mod heirs;
 pub(crate) mod instance_loss;
 pub(crate) mod nonces;
 pub(crate) mod promotion;

@@ -5,6 +5,8 @@
 //! 3. It sends JOIN to every member, and echoes that member's CHALLENGE (`nonces`).
 //! 4. Once it has caught up (`promotion`), a member proposes a configuration that names it (`epoch_change`).
 //!
+//! A process that has read a journal begins at step 3, and may vote meanwhile (`heirs`).
+//!
 //! **Why as a learner.** A restarted process is a new incarnation, and does not vote until an epoch names it. So losing
 //! all memory is equivalent to a permanent crash.
 //! **Invariants**: a learner acknowledges, reports and accepts nothing; it delivers nothing before its ledger is whole.
@@ -14,6 +16,7 @@ use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::{Event, SnapshotReason};
 use crate::protocol::replica::io::{Now, Outbox, Sender, To};
 use crate::types::{Epoch, Instance, LocalTime, ServerId, ServerSet};
+use crate::wire::Features;
 use crate::wire::peer::{Challenge, Exists, Join};
 
 impl<W: Copy> Replica<W> {
@@ -34,15 +37,10 @@ impl<W: Copy> Replica<W> {
             if self.state.promotion.is_sample_due(now.local, self.bound(), || self.max_round_trip(now.local)) {
                 self.state.promotion.sample_progress(now.local, self.ledger.delivered());
             }
-            receive_at.min(self.poll_snapshot_sender(now, out))
-        } else if self.state.configuration.is_some()
-            && self.snapshot_receiver.source().is_none()
-            && !self.is_in_configuration()
-        {
-            self.poll_join(now, out)
-        } else {
-            receive_at
         }
+        let due = receive_at.min(self.poll_snapshot_sender(now, out));
+        let is_learner = self.state.configuration.is_some() && !self.is_in_configuration();
+        if is_learner && self.snapshot_receiver.source().is_none() { due.min(self.poll_join(now, out)) } else { due }
     }
 
     /// The running instance that does not name this process yet, if a member has reported one.
@@ -53,10 +51,10 @@ impl<W: Copy> Replica<W> {
 
     /// Sends the installed configuration, and the incarnation that it names as the requester's server.
     pub(crate) fn send_exists(&mut self, to: Sender, out: &mut impl Outbox<W>) {
-        // Only a member can vouch for the configuration.
-        let Some(installed) = self.state.configuration.filter(|_| self.is_member()) else { return };
+        // A learner cannot vouch for the configuration.
+        let Some(installed) = self.state.configuration.filter(|_| self.is_member_or_heir()) else { return };
         let standing = installed.incarnation(to.server).unwrap_or_default();
-        if standing != to.incarnation {
+        if standing != to.incarnation && !to.speaks.has(Features::HEIR) {
             let is_second = self.instance_loss.is_duplicate(to, &self.state.peers);
             out.event(Event::PeerNotNamed { server: to.server, incarnation: to.incarnation, is_second });
         }
@@ -100,7 +98,7 @@ impl<W: Copy> Replica<W> {
 
     /// A learner whose ledger is whole asks every member for promotion.
     fn poll_join(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        if self.state.promotion.poll_join(now.local) {
+        if self.state.promotion.poll_join(now.local) && self.may_ask_to_join() {
             let (inc, pos, terms) = (self.incarnation, self.ledger.delivered(), self.settings.terms);
             for peer in self.quorum.peers() {
                 let join = Join { inc, nonce: self.state.nonces.echo_for(peer), pos, terms };
@@ -113,11 +111,16 @@ impl<W: Copy> Replica<W> {
     /// Handles JOIN: records the learner if it echoes a recent nonce, and otherwise challenges it.
     pub(crate) fn on_join(&mut self, now: Now, from: Sender, join: &Join, out: &mut impl Outbox<W>) {
         self.note_stateless(now, from, out);
-        if !self.is_member() || join.inc != from.incarnation || self.refuses_settings(now, from, &join.terms, out) {
+        let is_valid = self.is_member_or_heir() && join.inc == from.incarnation;
+        if !is_valid || self.refuses_settings(now, from, &join.terms, out) {
             return;
         }
+        self.state.heirs.on_join(now.local, from);
         self.state.settings_exchange.on_offer(from, &join.terms);
         self.snapshot_sender.finish(from, &mut self.ledger);
+        if !self.is_member() {
+            return;
+        }
         let is_recent = self.state.nonces.is_valid(now.local, from.server, join.nonce);
         if is_recent {
             self.state.promotion.on_join(now.local, from.server, join.inc, join.pos);

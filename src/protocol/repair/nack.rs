@@ -36,7 +36,7 @@ impl Sources {
             // writers have truncated.
             peers
         } else if view.streams.is_open(row) {
-            base_holders.with(writer) | peers.filter(|peer| view.acked(peer, row) >= s)
+            base_holders.with(writer) | peers.filter(|peer| view.held(peer, row) >= s)
         } else {
             // Whoever has installed this configuration holds, or held, all of its closed streams.
             base_holders.with(writer) | view.acks.map_or(ServerSet::EMPTY, |acks| acks.installed())

@@ -166,7 +166,7 @@ impl Retransmitter {
         }
         let (is_mine, always) = (writer == view.quorum.me(), is_sent_twice(view, row));
         let sent = self.sent[writer.index()][peer.index()];
-        let first = if always { sent } else { sent.max(view.acked(peer, row)) }.next().max(stream.store.first());
+        let first = if always { sent } else { sent.max(view.held(peer, row)) }.next().max(stream.store.first());
         let (end, since) = if Some(row) == view.streams.own_row() {
             (view.broadcast_through, view.installed_at)
         } else {

@@ -24,6 +24,11 @@ pub(crate) struct View<'a> {
 }
 
 impl View<'_> {
+    /// The length of the stream in `row` that `peer` is known to hold.
+    pub(super) fn held(&self, peer: ServerId, row: usize) -> FrameNo {
+        self.acks.and_then(|acks| acks.held_by(peer).get(row).copied()).unwrap_or_default()
+    }
+
     /// The length of the stream in `row` that `peer` has acknowledged.
     pub(super) fn acked(&self, peer: ServerId, row: usize) -> FrameNo {
         self.acks.and_then(|acks| acks.of(peer).get(row).copied()).unwrap_or_default()

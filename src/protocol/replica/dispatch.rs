@@ -1,11 +1,12 @@
 //! Dispatch: every message of a peer, and the `on_*` function that handles it.
 //!
 //! Datagrams arrive here authenticated and checked for replays (`transport::anti_replay`). [`Replica::on_message`] is the
-//! table. Only two kinds of message are handled before it: HEADER and FRAME, which are the hot path, and the transport's
+//! table. Only two kinds of message are handled before it: headers and FRAME, which are the hot path, and the transport's
 //! messages, which have a datagram to themselves.
 use super::Replica;
 use super::io::{Now, Outbox, Sender, Stamps};
 use crate::protocol::log::stream::Acceptance;
+use crate::wire::header::Held;
 use crate::wire::path::PathMessage;
 use crate::wire::peer::{PeerMessage, messages};
 
@@ -41,12 +42,12 @@ impl<W: Copy> Replica<W> {
             return self.state.configuration.is_none();
         }
         self.delays.on_datagram(now, stamps);
-        let (mut header, mut is_newest, mut has_duplicate) = (None, false, false);
+        let (mut header, mut is_vote, mut is_newest, mut has_duplicate) = (None, false, false, false);
         for message in messages(body) {
             match message {
-                Ok(PeerMessage::Header(got)) => {
+                Ok(PeerMessage::Header(got) | PeerMessage::Held(Held(got))) => {
                     is_newest |= self.on_header(now, from, stamps, &got);
-                    header = Some(got);
+                    (header, is_vote) = (Some(got), matches!(message, Ok(PeerMessage::Header(_))));
                 }
                 Ok(PeerMessage::Frame(frame)) => {
                     has_duplicate |=
@@ -62,7 +63,7 @@ impl<W: Copy> Replica<W> {
             }
         }
         if let Some(header) = &header {
-            self.on_header_after_frames(now, from.server, is_newest.then_some(stamps), header, out);
+            self.on_header_after_frames(now, from.server, is_newest.then_some(stamps), header, is_vote, out);
         }
         if has_duplicate {
             // The sender has missed an acknowledgement.
@@ -101,8 +102,8 @@ impl<W: Copy> Replica<W> {
             M::Ping(ping) => self.on_ping(now, from, stamps, ping, out),
             M::Pong(pong) => self.on_pong(now, from, pong),
 
-            // Epoch change. Paxos messages count only between members of one epoch.
-            _ if self.drops_paxos_message(from, message, out) => {}
+            // Epoch change. Paxos messages count only between the members of one epoch and their heirs.
+            _ if self.drops_paxos_message(now, from, message, out) => {}
             M::Prepare(prepare) => self.on_prepare(now, from.server, prepare, out),
             M::Report(report) => self.on_report(now, from.server, report, out),
             M::Refuse(refuse) => self.on_refuse(from.server, refuse),

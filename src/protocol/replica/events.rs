@@ -163,6 +163,11 @@ pub enum Event {
         /// Which server.
         server: ServerId,
     },
+    /// R-ONE-MORE: a bare majority that includes heirs goes on without another server.
+    TrustsJournals {
+        /// How long it has waited for one.
+        waited: Span,
+    },
     /// The largest datagram size that reaches a peer has changed.
     PathCarries {
         /// Which server.

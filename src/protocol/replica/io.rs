@@ -121,6 +121,14 @@ pub trait Outbox<W> {
     fn goes_on(&mut self, _delivered: u32) -> bool {
         true
     }
+    /// How many more bytes of records the journal takes now.
+    #[doc(hidden)]
+    fn journal_room(&self) -> usize {
+        0
+    }
+    /// Appends one record, for which there is room, to the journal.
+    #[doc(hidden)]
+    fn journal_append(&mut self, _head: &[u8], _body: &[u8]) {}
     /// Called at every server, in the total order, when an entry gets its number.
     fn delivered(&mut self, _order: OrderNo, _ledger: &Ledger) {}
     /// Called for every delivered entry, numbered or not, in the total order.

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `dispatch` | every message, and its handler |
 //! | `state`, `reset` | what belongs to one incarnation, and how a process discards it |
+//! | `recovery` | rebuilds a predecessor's state from its journal |
 //! | `peer` | what the peers' headers have said |
 //! | `wiring/` | calls each mechanism, and sends what it returns |
 //! | `fast_turn` | lets most turns at light load skip the polls |
@@ -23,6 +24,7 @@ use self::state::State;
 use super::configuration::Configuration;
 use super::epoch_change::drain::Drain;
 use super::failure_detector::sampling::DelaySampler;
+use super::journal::{Health, Journal};
 use super::ledger::{Ledger, Speculation};
 use super::log::Streams;
 use super::log::stream::Stream;
@@ -50,6 +52,7 @@ pub(crate) mod fast_turn;
 pub(crate) mod io;
 pub mod mutations;
 pub(crate) mod peer;
+pub(crate) mod recovery;
 mod reset;
 pub(crate) mod settings;
 pub(crate) mod state;
@@ -85,6 +88,7 @@ pub struct Replica<W> {
     // The log, and the replicated state machine that it is delivered to.
     pub(super) streams: Streams,
     pub(super) ledger: Ledger,
+    pub(super) journal: Box<Journal>,
     pub(super) hlc: Hlc,
     pub(super) peer_clocks: PeerClocks,
     pub(super) delayed_acks: DelayedAcks,
@@ -173,15 +177,19 @@ impl<W: Copy> Replica<W> {
         if self.streams.has_backlog() {
             self.restamp_backlog(now);
         }
+        if self.journal.has_leftover() {
+            self.poll_leftover(out);
+        }
         self.streams.close_frame(now.local);
         self.plan_fast_turns(now, due);
         due.min(self.poll_replication(now, more_input, out))
     }
 
-    /// Sends the frames and headers that are due.
+    /// Appends the turn's changes to the journal, and sends the frames and headers that are due.
     fn poll_replication(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
+        let due = if self.journal.is_on() { self.poll_journal(now.local, out) } else { LocalTime::NEVER };
         self.acknowledge();
-        let due = self.poll_broadcast(now, more_input, out);
+        let due = due.min(self.poll_broadcast(now, more_input, out));
         self.send_scheduled_headers(now, out);
         due
     }
@@ -230,6 +238,7 @@ impl<W: Copy> Replica<W> {
             state: State::default(),
             streams: Streams::new(&settings, frame_max(settings.body_max)),
             ledger: new_ledger(&settings),
+            journal: Box::default(),
             speculation: (settings.provisional_max > 0)
                 .then(|| Box::new(Speculation::new(settings.provisional_max, settings.table_seed))),
             in_flight: InFlight::new(settings.inflight, settings.table_seed),
@@ -278,7 +287,13 @@ impl<W: Copy> Replica<W> {
             .speaks
             .without(flag(Features::QUIET, !self.delayed_acks.consents()))
             .with(flag(Features::ONCE_IN_FORCE, self.ledger.checks_retries()))
-            .with(flag(Features::ASIDE, self.is_aside()));
+            .with(flag(Features::ASIDE, self.is_aside()))
+            .with(flag(Features::HEIR, self.state.heirs.is_heir()))
+            .with(match self.journal.health() {
+                Health::Off => Features::NOTHING,
+                Health::Synced => Features::DURABLE,
+                Health::Rewriting | Health::Stalled | Health::Failed => Features::NO_VOTE,
+            });
         Sender { server: self.settings.me, incarnation: self.incarnation, instance: self.instance(), speaks }
     }
 

@@ -106,6 +106,30 @@ pub enum RemovedRule {
     WithholdCorrections,
     /// R-FRESH: every authentic datagram reaches the replica (S53).
     TakeReplays,
+    /// R-SYNC: frames are acknowledged before they are synced (S90).
+    AcknowledgeUnsynced,
+    /// R-SYNC: a REPORT leaves before its fence is synced (S90).
+    ReportUnsynced,
+    /// R-SYNC: ACCEPT and ACCEPTED leave, and count, before the value is synced (S90).
+    AcceptUnsynced,
+    /// R-HEIR: a process goes on as the incarnation whose journal it has read (S91).
+    ResumeIncarnation,
+    /// R-HEIR: a process speaks only for the last writer of its journal (S92).
+    ForgetPredecessors,
+    /// R-ONE-MORE: a bare majority with heirs suffices at once (S93).
+    NoOneMore,
+    /// R-HEIR: an heir leads ballots that its predecessor may have led (S93).
+    HeirLeadsOldBallots,
+    /// R-CHECKPOINT: the fence and the accepted value are left out (S94).
+    CheckpointWithoutVotes,
+    /// R-CHECKPOINT: frames that are not delivered are left out (S94).
+    CheckpointWithoutFrames,
+    /// R-READ: records are applied that build on an unfinished checkpoint (S95).
+    ReplayPastGap,
+    /// R-DISK: a server whose disk has failed votes from memory (S97).
+    VoteAfterDiskFailure,
+    /// R-SAVE: an heir votes, and leaves the state of the clean stop on the disk (S99).
+    KeepStopFile,
 }
 
 /// Which rule, if any, is removed in a server.

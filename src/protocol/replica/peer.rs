@@ -60,10 +60,11 @@ impl Peer {
     }
 
     /// Keeps the newest header of an epoch that this server has not installed yet.
-    pub(crate) fn on_later_epoch(&mut self, now: LocalTime, header: &Header) {
+    pub(crate) fn on_later_epoch(&mut self, now: LocalTime, header: &Header, is_vote: bool) {
         self.heard_in_future = header.flags.member.then_some(now);
         if self.future_header.is_none_or(|held| (held.epoch, held.sent) <= (header.epoch, header.sent)) {
-            self.future_header = Some(*header);
+            self.future_header =
+                Some(Header { acks: if is_vote { header.acks } else { Default::default() }, ..*header });
         }
     }
 }

@@ -26,6 +26,7 @@ impl<W: Copy> Replica<W> {
             self.slow_servers.on_reset(installed);
         }
         self.state = State::default();
+        self.journal.discard(out);
         self.streams.clear();
         self.ledger.clear();
         self.snapshot_sender.abort();

@@ -10,6 +10,7 @@ use crate::protocol::epoch_change::reopen::Reopen;
 use crate::protocol::failure_detector::FailureDetector;
 use crate::protocol::membership::bootstrap::Bootstrap;
 use crate::protocol::membership::features::PeerFeatures;
+use crate::protocol::membership::heirs::Heirs;
 use crate::protocol::membership::nonces::Nonces;
 use crate::protocol::membership::promotion::Promotion;
 use crate::protocol::membership::settings_exchange::SettingsExchange;
@@ -40,6 +41,8 @@ pub(crate) struct State {
     pub(crate) reopen: Reopen,
     /// The servers that have stopped gracefully: nobody waits for them, and a successor may be promoted.
     pub(crate) left: ServerSet,
+    /// The peers that say that their disks keep them from voting.
+    pub(crate) no_vote: ServerSet,
 
     // Membership.
     pub(crate) bootstrap: Bootstrap,
@@ -47,6 +50,7 @@ pub(crate) struct State {
     pub(crate) not_named: Option<Instance>,
     pub(crate) nonces: Nonces,
     pub(crate) promotion: Promotion,
+    pub(crate) heirs: Heirs,
     /// The installed configuration has named this process.
     pub(crate) was_member: bool,
     pub(crate) features: PeerFeatures,

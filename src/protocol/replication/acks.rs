@@ -2,6 +2,8 @@
 //!
 //! **Why.** An entry is decided when a majority acknowledged it *in one epoch*. Combining acknowledgements of two
 //! epochs loses entries (S3), so every configuration starts with a new table.
+//! **Two tables.** With a journal, a server acknowledges a frame only once it is synced, and says before that it holds
+//! it (HELD). Acknowledgements decide. What is held spares retransmissions, so a slow disk does not look like loss.
 //! **Invariants**: neither an acknowledgement nor `decided` ever decreases.
 //! **Limits**: [`SERVERS_MAX`] servers by [`ROWS_MAX`] rows.
 use crate::protocol::configuration::Configuration;
@@ -11,11 +13,15 @@ use crate::types::{FrameNo, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet};
 /// The acknowledgement vector of every server, and the lengths derived from them.
 #[derive(Debug)]
 pub struct Acks {
+    acked: [[FrameNo; ROWS_MAX]; SERVERS_MAX],
+    /// At least `acked`.
     held: [[FrameNo; ROWS_MAX]; SERVERS_MAX],
     decided: [FrameNo; ROWS_MAX],
     everywhere: [FrameNo; ROWS_MAX],
-    /// The servers that have acknowledged something, and so have installed the configuration.
+    /// The servers that have said what they hold, and so have installed the configuration.
     installed: ServerSet,
+    /// Those of them that have acknowledged.
+    voters: ServerSet,
     servers: usize,
     /// How many rows are acknowledged: the open ones, which come first.
     rows: usize,
@@ -26,11 +32,13 @@ impl Acks {
     #[must_use]
     pub fn new(configuration: &Configuration) -> Self {
         let mut acks = Self {
+            acked: [[FrameNo::default(); ROWS_MAX]; SERVERS_MAX],
             held: [[FrameNo::default(); ROWS_MAX]; SERVERS_MAX],
             decided: [FrameNo::default(); ROWS_MAX],
             everywhere: [FrameNo::default(); ROWS_MAX],
             servers: configuration.servers(),
             installed: ServerSet::EMPTY,
+            voters: ServerSet::EMPTY,
             rows: configuration.open_rows(),
         };
         acks.decided.iter_mut().zip(configuration.rows()).for_each(|(decided, row)| *decided = row.base);
@@ -44,20 +52,29 @@ impl Acks {
         }
         if !vector.is_empty() {
             self.installed.insert(server);
+            self.voters.insert(server);
         }
         let mut grew = false;
         for (row, got) in vector.iter().enumerate().take(self.rows) {
-            let held = &mut self.held[server.index()][row];
-            if *got > *held {
-                (*held, grew) = (*got, true);
+            let (acked, held) = (&mut self.acked[server.index()][row], &mut self.held[server.index()][row]);
+            if *got > *acked {
+                (*acked, *held, grew) = (*got, (*held).max(*got), true);
                 self.recount(row);
             }
         }
         grew
     }
 
+    /// Records what a server holds in memory, which decides nothing.
+    pub(crate) fn take_held(&mut self, server: ServerId, vector: &[FrameNo]) {
+        if server.index() < self.servers && !vector.is_empty() {
+            self.installed.insert(server);
+            self.held[server.index()].iter_mut().zip(vector).for_each(|(held, got)| *held = (*held).max(*got));
+        }
+    }
+
     fn recount(&mut self, row: usize) {
-        let mut column = self.held.each_ref().map(|held| held[row]);
+        let mut column = self.acked.each_ref().map(|acked| acked[row]);
         self.decided[row] = self.decided[row].max(reached_by_majority(&mut column[..self.servers]));
         self.everywhere[row] = column[0];
     }
@@ -68,7 +85,7 @@ impl Acks {
         self.decided.get(row).copied().unwrap_or_default()
     }
 
-    /// How many frames of `row` every server holds.
+    /// How many frames of `row` every server has acknowledged.
     #[must_use]
     pub fn everywhere(&self, row: usize) -> FrameNo {
         if row < self.rows { self.everywhere[row] } else { self.held_by_all(row, ServerSet::all(self.servers)) }
@@ -93,6 +110,17 @@ impl Acks {
         }
         column[me.index()] = FrameNo::new(u64::MAX);
         reached_by_majority(&mut column[..self.servers])
+    }
+
+    /// The servers that have acknowledged in this configuration. With a journal, they have synced it.
+    pub(crate) fn voters(&self) -> ServerSet {
+        self.voters
+    }
+
+    /// What `server` is known to hold, by row.
+    #[inline]
+    pub(crate) fn held_by(&self, server: ServerId) -> &[FrameNo] {
+        self.held.get(server.index()).map_or(&[], |vector| &vector[..self.rows])
     }
 
     /// The servers that are known to have installed this configuration.
@@ -121,7 +149,7 @@ impl Acks {
     /// What `server` acknowledged, by row.
     #[must_use]
     pub fn of(&self, server: ServerId) -> &[FrameNo] {
-        self.held.get(server.index()).map_or(&[], |vector| &vector[..self.rows])
+        self.acked.get(server.index()).map_or(&[], |vector| &vector[..self.rows])
     }
 }
 

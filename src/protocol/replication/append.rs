@@ -108,7 +108,9 @@ impl<W: Copy> Replica<W> {
         if !self.is_member() || self.is_fenced() {
             return;
         }
-        if let Some(acks) = self.state.acks.as_mut() {
+        if self.journal.is_on() {
+            self.acknowledge_synced();
+        } else if let Some(acks) = self.state.acks.as_mut() {
             acks.take(self.settings.me, self.streams.lens().as_slice());
         }
     }

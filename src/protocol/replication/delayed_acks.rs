@@ -41,6 +41,16 @@ pub(crate) enum Audience {
     All,
 }
 
+impl Audience {
+    fn and(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Nobody, one) | (one, Self::Nobody) => one,
+            _ if self == other => self,
+            _ => Self::All,
+        }
+    }
+}
+
 /// Whether acknowledgements are delayed, as this server sees it.
 #[derive(Debug, Default)]
 pub(crate) struct DelayedAcks {
@@ -57,6 +67,8 @@ pub(crate) struct DelayedAcks {
     /// When the current period began, and how many entries were delivered by then.
     period: (LocalTime, u64),
     audience: Audience,
+    /// Who waits for the acknowledgement of frames that the journal has not synced.
+    unsynced: Audience,
     /// Frames accepted since the last broadcast.
     frames: u32,
 }
@@ -109,9 +121,16 @@ impl DelayedAcks {
     /// A frame of `author` was accepted. `concerns_all`: another server may wait for its acknowledgement, too.
     pub(crate) fn on_frame(&mut self, author: ServerId, concerns_all: bool) {
         self.frames = self.frames.saturating_add(1);
-        let is_alone = [Audience::Nobody, Audience::Author(author)].contains(&self.audience);
-        let is_enough = is_alone && !concerns_all && self.frames <= FRAMES_MAX;
-        self.audience = if is_enough { Audience::Author(author) } else { Audience::All };
+        let waits = if concerns_all || self.frames > FRAMES_MAX { Audience::All } else { Audience::Author(author) };
+        (self.audience, self.unsynced) = (self.audience.and(waits), self.unsynced.and(waits));
+    }
+
+    /// The journal has synced frames, so this server has new acknowledgements: the first of an epoch, or of all frames.
+    pub(crate) fn on_synced(&mut self, is_first: bool, is_all: bool) {
+        self.audience = if is_first { Audience::All } else { self.audience.and(self.unsynced) };
+        if is_all {
+            self.unsynced = Audience::Nobody;
+        }
     }
 
     pub(crate) fn note_ask(&mut self) {

@@ -16,7 +16,7 @@ use crate::protocol::replica::io::{Now, Outbox, Refused};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::requests::answer::{Answer, Standing};
 use crate::protocol::requests::in_flight::{AnswerState, Waiting};
-use crate::types::{FrameNo, OrderNo, Refusal, RequestNo, Span, Timestamp};
+use crate::types::{FrameNo, OrderNo, Refusal, RequestNo, ServerId, Span, Timestamp};
 use crate::wire::frame::{Entries, EntryView, FRAME_HEAD_LEN, Purpose, Since, id_share};
 
 impl<W: Copy> Replica<W> {
@@ -33,12 +33,13 @@ impl<W: Copy> Replica<W> {
         open.map(|(at, stream)| if Some(at) == self.streams.own_row() { self.hlc.last() } else { stream.promise() })
     }
 
-    /// Up to this timestamp, the entries of `row` are promised by every open stream and precede those of all other streams.
-    fn run_end(&self, row: usize) -> Timestamp {
+    /// Up to this timestamp, the entries of `row` precede those of all other streams, and none of `limits`.
+    #[inline]
+    fn run_end(&self, row: usize, limits: impl Iterator<Item = Timestamp>) -> Timestamp {
         let others = self.streams.live().iter().enumerate().filter(|(at, _)| *at != row);
         let before_heads =
             others.filter_map(|(_, stream)| Some(Timestamp::new(stream.head()?.get().saturating_sub(1))));
-        self.promises().chain(before_heads).fold(Timestamp::new(u64::MAX), Timestamp::min)
+        limits.chain(before_heads).fold(Timestamp::new(u64::MAX), Timestamp::min)
     }
 
     /// R-DELIVER's two conditions for the entry `ts` at the head of `row`.
@@ -89,7 +90,9 @@ impl<W: Copy> Replica<W> {
         let mut delivered = 0;
         while let Some((row, ts)) = self.streams.smallest() {
             let Blocked::Head { unpromised: 0, undecided: false, .. } = self.blocked_at(row, ts) else { return true };
-            if !out.goes_on(delivered) || !self.deliver_run(now, row, &mut delivered, out) {
+            if !out.goes_on(delivered)
+                || !self.deliver_run(now, row, self.run_end(row, self.promises()), &mut delivered, out)
+            {
                 return false;
             }
             // The next frame of this closed stream may be missing (S39).
@@ -100,11 +103,28 @@ impl<W: Copy> Replica<W> {
         true
     }
 
-    /// Delivers the head of `row`, which must satisfy R-DELIVER, and the following entries of its frame up to the end
-    /// of the run. Returns false if the caller ends the turn first.
+    /// Delivers the entries up to `last` again, which a predecessor has delivered and journaled.
+    pub(crate) fn deliver_through(&mut self, now: Now, last: (Timestamp, ServerId), out: &mut impl Outbox<W>) {
+        let before = Timestamp::new(last.0.get().saturating_sub(1));
+        while let Some((row, _)) =
+            self.streams.smallest().filter(|(row, ts)| (*ts, self.streams[*row].id.server) <= last)
+        {
+            self.deliver_run(now, row, self.run_end(row, [before].into_iter()), &mut 0, out);
+        }
+    }
+
+    /// Delivers the head of `row`, which must satisfy R-DELIVER, and the following entries of its frame up to `end`.
+    /// Returns false if the caller ends the turn first.
     #[inline(never)]
-    fn deliver_run(&mut self, now: Now, row: usize, delivered: &mut u32, out: &mut impl Outbox<W>) -> bool {
-        let (stream, end) = (&self.streams[row], self.run_end(row));
+    fn deliver_run(
+        &mut self,
+        now: Now,
+        row: usize,
+        end: Timestamp,
+        delivered: &mut u32,
+        out: &mut impl Outbox<W>,
+    ) -> bool {
+        let stream = &self.streams[row];
         let Some((held, first)) = stream.head_place() else {
             panic!("stream {} lost its undelivered frame {}", stream.id, stream.head_frame());
         };

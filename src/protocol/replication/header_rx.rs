@@ -11,6 +11,7 @@ use crate::protocol::replica::events::Event;
 use crate::protocol::replica::io::{Now, Outbox, Sender, Stamps};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
+use crate::wire::Features;
 use crate::wire::header::Header;
 
 impl<W: Copy> Replica<W> {
@@ -19,6 +20,7 @@ impl<W: Copy> Replica<W> {
     /// overtaken).
     pub(crate) fn on_header(&mut self, now: Now, from: Sender, stamps: Stamps, header: &Header) -> bool {
         if !self.is_named(from) || (header.from, header.inc) != (from.server, from.incarnation) {
+            self.state.heirs.on_header(now.local, from);
             return false;
         }
         let writers = self.state.configuration.as_ref().map(Configuration::writers).unwrap_or_default();
@@ -31,6 +33,8 @@ impl<W: Copy> Replica<W> {
         peer.newest_header = (header.inc, header.sent);
         self.delayed_acks.on_header(from);
         self.slow_servers.on_header(from);
+        let others = self.state.no_vote.without(from.server);
+        self.state.no_vote = if from.speaks.has(Features::NO_VOTE) { others.with(from.server) } else { others };
         let before = peer.heard.replace(now.local).unwrap_or_default();
         if self.state.failure_detector.suspects().contains(from.server) {
             peer.returned_at = now.local;
@@ -59,7 +63,7 @@ impl<W: Copy> Replica<W> {
         true
     }
 
-    /// The second step. `stamps` is `None` unless the header is its sender's newest.
+    /// The second step. `stamps` is `None` unless the header is its sender's newest. `is_vote` is false for HELD.
     #[inline]
     pub(crate) fn on_header_after_frames(
         &mut self,
@@ -67,6 +71,7 @@ impl<W: Copy> Replica<W> {
         from: ServerId,
         stamps: Option<Stamps>,
         header: &Header,
+        is_vote: bool,
         out: &mut impl Outbox<W>,
     ) {
         if let Some(stamps) = stamps {
@@ -75,13 +80,20 @@ impl<W: Copy> Replica<W> {
         if header.epoch != self.epoch() {
             self.fast_turn.invalidate();
         }
-        self.apply_header(now, header, header.from == from, out);
+        self.apply_header(now, header, header.from == from, is_vote, out);
     }
 
     /// R-TAKE: a header's acknowledgements count only if its epoch and incarnation match the configuration (I9). Its
     /// promise counts only if that same stream is open here and the prefix is held (S16, S29). Missing frames that the
     /// header reveals will be requested.
-    pub(crate) fn apply_header(&mut self, now: Now, header: &Header, is_direct: bool, out: &mut impl Outbox<W>) {
+    pub(crate) fn apply_header(
+        &mut self,
+        now: Now,
+        header: &Header,
+        is_direct: bool,
+        is_vote: bool,
+        out: &mut impl Outbox<W>,
+    ) {
         let Some(configuration) = &self.state.configuration else { return };
         let epoch = configuration.epoch;
         if header.from == self.settings.me || header.from.index() >= self.quorum.servers() {
@@ -94,8 +106,10 @@ impl<W: Copy> Replica<W> {
             if is_direct {
                 self.sample_acks(now, header.from, header.acks.as_slice());
             }
-            if let Some(acks) = self.state.acks.as_mut() {
-                acks.take(header.from, header.acks.as_slice());
+            match self.state.acks.as_mut() {
+                Some(acks) if is_vote => drop(acks.take(header.from, header.acks.as_slice())),
+                Some(acks) => acks.take_held(header.from, header.acks.as_slice()),
+                None => {}
             }
             let own = self.streams.own_row();
             for (row, (stream, held)) in self.streams.open_mut().iter_mut().zip(header.acks.as_slice()).enumerate() {
@@ -110,7 +124,7 @@ impl<W: Copy> Replica<W> {
         }
         if header.epoch > epoch && is_direct {
             self.note_later_epoch(header.from);
-            self.state.peers[header.from.index()].on_later_epoch(now.local, header);
+            self.state.peers[header.from.index()].on_later_epoch(now.local, header, is_vote);
         }
         // Take the status and the prefix hash only from their author, not from a relay.
         if is_current && is_direct {

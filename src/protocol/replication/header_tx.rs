@@ -11,7 +11,7 @@ use crate::types::{FrameNo, LocalTime, OrderNo, ServerSet, Span};
 use crate::wire::bulk::pad;
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::frame::put_frame;
-use crate::wire::header::{Header, HeaderFlags, OwnPart};
+use crate::wire::header::{Header, HeaderFlags, Held, OwnPart};
 use crate::wire::{Features, Few};
 
 impl<W: Copy> Replica<W> {
@@ -32,7 +32,7 @@ impl<W: Copy> Replica<W> {
             self.state.heartbeat.note_frames(self.streams.own().map(Stream::len).unwrap_or_default());
             return LocalTime::NEVER;
         }
-        if !self.is_member() {
+        if !self.is_member_or_heir() {
             // A learner's headers would not count.
             return LocalTime::NEVER;
         }
@@ -41,9 +41,14 @@ impl<W: Copy> Replica<W> {
             return if all { now.local.plus(beat) } else { now.local };
         }
         let advertised = self.advertised();
-        let audience =
-            if self.state.heartbeat.has_advertised(advertised) { self.delayed_acks.audience() } else { Audience::All };
-        if audience != Audience::Nobody && self.state.heartbeat.is_outdated(advertised, &self.streams) {
+        let audience = match self.state.heartbeat.has_advertised(advertised) {
+            // An heir's headers only show its epoch, and that it is alive.
+            true if self.is_heir() => Audience::Nobody,
+            true => self.delayed_acks.audience(),
+            false => Audience::All,
+        };
+        let is_outdated = audience != Audience::Nobody && self.state.heartbeat.is_outdated(advertised, &self.streams);
+        if is_outdated {
             let until = self.state.heartbeat.waiting_since(now.local).plus(self.settings.ack_delay);
             if more_input && now.local < until.min(beat_at) {
                 return until.min(beat_at);
@@ -52,7 +57,7 @@ impl<W: Copy> Replica<W> {
                 && now.local < beat_at
             {
                 self.counters.headers_to_author += 1;
-                self.send_header(now, To::One(author), out);
+                self.send_header(now, To::One(author), false, out);
                 self.delayed_acks.note_unicast();
                 return self.state.heartbeat.note_unicast(now.local, author, self.quorum.peers()).plus(beat);
             }
@@ -62,7 +67,7 @@ impl<W: Copy> Replica<W> {
         } else {
             return beat_at;
         }
-        self.send_header(now, To::Others, out);
+        self.send_header(now, To::Others, !is_outdated, out);
         now.local.plus(beat)
     }
 
@@ -81,6 +86,7 @@ impl<W: Copy> Replica<W> {
     /// in the same burst.
     fn broadcast_frames(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
         let mut header = self.header(now);
+        let kind = self.header_kind(now, &mut header, To::Others, false);
         let Some(row) = self.streams.own_row() else { return true };
         let (last, promised) = (self.streams[row].len(), header.own);
         // After a jump, peers may have pulled frames that were then delivered and discarded before any broadcast.
@@ -97,7 +103,7 @@ impl<W: Copy> Replica<W> {
             let (Some(opened), Some(promise)) = (promised.map(|own| own.opened), held) else { return true };
             header.own = if through == last { promised } else { Some(OwnPart { opened, last: through, promise }) };
             self.send(To::Others, out, |body, replica| {
-                let mut fits = header.put(body);
+                let mut fits = header.put_as(kind, body);
                 let mut next = first;
                 while next <= through {
                     let bytes = replica.streams[row].store.bytes(next).unwrap_or_default();
@@ -133,14 +139,30 @@ impl<W: Copy> Replica<W> {
     /// Sends the headers scheduled for single peers, unless this turn has broadcast one.
     pub(crate) fn send_scheduled_headers(&mut self, now: Now, out: &mut impl Outbox<W>) {
         for peer in self.state.heartbeat.take_scheduled() {
-            self.send_header(now, To::One(peer), out);
+            self.send_header(now, To::One(peer), true, out);
         }
     }
 
+    /// Turns a header into HELD if frames wait for the journal and the acknowledgements are no news. It `repeats` them
+    /// if they may have been lost. Returns the message type.
+    #[inline]
+    fn header_kind(&self, now: Now, header: &mut Header, to: To, repeats: bool) -> u8 {
+        if !self.journal.is_on() || !self.is_member() || self.is_fenced() {
+            return Header::KIND;
+        }
+        let (held, is_owed) = (self.streams.lens(), repeats || self.state.heartbeat.owes_acks(to == To::Others));
+        if header.acks == held || (is_owed && !header.acks.is_empty()) || !self.may_send_held(now) {
+            return Header::KIND;
+        }
+        header.acks = held;
+        Held::KIND
+    }
+
     /// Sends a header alone. The frame of the turn must be closed.
-    fn send_header(&mut self, now: Now, to: To, out: &mut impl Outbox<W>) {
-        let header = self.header(now);
-        self.send_message(to, out, |body| header.put(body));
+    fn send_header(&mut self, now: Now, to: To, repeats: bool, out: &mut impl Outbox<W>) {
+        let mut header = self.header(now);
+        let kind = self.header_kind(now, &mut header, to, repeats);
+        self.send_message(to, out, |body| header.put_as(kind, body));
         if to == To::Others {
             self.note_broadcast(now, &header);
         }
@@ -170,10 +192,12 @@ impl<W: Copy> Replica<W> {
             epoch: self.state.configuration.as_ref().map(|held| held.epoch).unwrap_or_default(),
             own,
             acks: match (is_member, self.state.acks.as_ref()) {
-                (true, _) if !fenced => self.streams.lens(),
+                (true, _) if !fenced && !self.journal.is_on() => self.streams.lens(),
                 // Repeat the acknowledgements from before the fence: peers may have missed them, and the entries they
                 // decided are still delivered.
-                (true, Some(acks)) => Few::from_slice(acks.of(self.settings.me)).unwrap_or_default(),
+                (true, Some(acks)) if !self.journal.is_on() || acks.voters().contains(self.settings.me) => {
+                    Few::from_slice(acks.of(self.settings.me)).unwrap_or_default()
+                }
                 _ => Few::new(),
             },
             ordered: if self.is_taking() { OrderNo::default() } else { self.ledger.last_order() },
@@ -198,7 +222,8 @@ impl<W: Copy> Replica<W> {
     /// Records that `header` went to all peers.
     pub(crate) fn note_broadcast(&mut self, now: Now, header: &Header) {
         let advertised = Advertised { leaves: header.flags.draining, ..self.advertised() };
-        self.state.heartbeat.note_header(now.local, advertised, self.hlc.last(), header.acks.as_slice());
+        let lens = if self.journal.is_on() { &self.streams.lens() } else { &header.acks };
+        self.state.heartbeat.note_header(now.local, advertised, self.hlc.last(), lens.as_slice());
         self.delayed_acks.note_broadcast();
         if header.flags.draining {
             self.drain.on_stop_announced(self.sender(), header.sent);

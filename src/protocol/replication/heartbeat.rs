@@ -35,7 +35,11 @@ pub(crate) struct Heartbeat {
     /// By peer: when it last got a header that no other peer got (R-QUIET).
     unicast_at: [LocalTime; SERVERS_MAX],
     promise: Timestamp,
-    acks: [FrameNo; ROWS_MAX],
+    /// The lengths of the open streams.
+    lens: [FrameNo; ROWS_MAX],
+    /// The journal has synced frames since the last header to all, and since the last to any.
+    has_acks_for_all: bool,
+    has_acks_for_any: bool,
     advertised: Advertised,
     /// A header has been broadcast.
     has_sent: bool,
@@ -54,18 +58,30 @@ pub(crate) struct Heartbeat {
 
 impl Heartbeat {
     /// Records a header that went to all peers. It replaces those scheduled for single peers.
-    pub(crate) fn note_header(&mut self, now: LocalTime, advertised: Advertised, promise: Timestamp, acks: &[FrameNo]) {
+    pub(crate) fn note_header(&mut self, now: LocalTime, advertised: Advertised, promise: Timestamp, lens: &[FrameNo]) {
         (self.at, self.advertised, self.promise, self.has_sent) = (now, advertised, promise, true);
-        self.acks = [FrameNo::default(); ROWS_MAX];
-        self.acks.iter_mut().zip(acks).for_each(|(to, from)| *to = *from);
+        self.lens = [FrameNo::default(); ROWS_MAX];
+        self.lens.iter_mut().zip(lens).for_each(|(to, from)| *to = *from);
+        (self.has_acks_for_all, self.has_acks_for_any) = (false, false);
         (self.waiting, self.scheduled) = (None, ServerSet::EMPTY);
     }
 
     /// Whether a header is due: the acknowledgements or the advertised state have changed, or an entry waits for a higher promise.
     pub(crate) fn is_outdated(&self, advertised: Advertised, streams: &Streams) -> bool {
-        let acks_changed = streams.open().iter().zip(&self.acks).any(|(stream, acked)| stream.len() != *acked);
+        let acks_changed =
+            self.has_acks_for_all || streams.open().iter().zip(&self.lens).any(|(stream, len)| stream.len() != *len);
         let unpromised = |stream: &Stream| stream.head().is_some() && stream.last_ts() > self.promise;
         (acks_changed && !advertised.fenced) || advertised != self.advertised || streams.live().iter().any(unpromised)
+    }
+
+    /// The journal has synced frames, so this server has new acknowledgements.
+    pub(crate) fn on_synced(&mut self) {
+        (self.has_acks_for_all, self.has_acks_for_any) = (true, true);
+    }
+
+    /// Whether a header must carry acknowledgements, because they are new to its recipients or were asked for.
+    pub(crate) fn owes_acks(&self, is_broadcast: bool) -> bool {
+        !self.scheduled.is_empty() || if is_broadcast { self.has_acks_for_all } else { self.has_acks_for_any }
     }
 
     pub(crate) fn has_advertised(&self, advertised: Advertised) -> bool {
@@ -75,7 +91,7 @@ impl Heartbeat {
     /// Records that the due header was sent to the only peer that needs it now. Such headers serve as a heartbeat once
     /// all `peers` have got one. Returns when the current interval began.
     pub(crate) fn note_unicast(&mut self, now: LocalTime, author: ServerId, peers: ServerSet) -> LocalTime {
-        self.waiting = None;
+        (self.waiting, self.has_acks_for_any) = (None, false);
         self.scheduled.remove(author);
         self.unicast_at[author.index()] = now;
         self.at = self.at.max(peers.into_iter().map(|peer| self.unicast_at[peer.index()]).min().unwrap_or_default());

@@ -25,7 +25,7 @@ impl<W: Copy> Replica<W> {
         }
         let loaded = rows(encoded).try_for_each(|row| {
             let ends_preamble = self.snapshot_receiver.load(&row.ok()?, &self.settings)?;
-            if ends_preamble && self.is_taking() { self.install_preamble(now, true, out) } else { Some(()) }
+            if ends_preamble && self.is_taking() { self.install_received_preamble(now, true, out) } else { Some(()) }
         });
         if loaded.and_then(|()| self.try_install_snapshot(now, out)).is_none() {
             self.report_defect(source, out);
@@ -43,7 +43,7 @@ impl<W: Copy> Replica<W> {
         if self.is_taking() {
             self.install_ledger();
         } else if is_further || self.snapshot_receiver.preamble()?.configuration?.epoch > self.epoch() {
-            self.install_preamble(now, is_further, out)?;
+            self.install_received_preamble(now, is_further, out)?;
             if is_further {
                 self.install_ledger();
             }
@@ -63,17 +63,28 @@ impl<W: Copy> Replica<W> {
         Some(())
     }
 
+    fn install_received_preamble(&mut self, now: Now, is_further: bool, out: &mut impl Outbox<W>) -> Option<()> {
+        let preamble = self.snapshot_receiver.preamble()?.clone();
+        self.install_preamble(now, &preamble, is_further, out)
+    }
+
     /// Takes the snapshot's configuration if that is later, and its delivery positions if it `is_further`. Returns
     /// `None`, and changes nothing, if they contradict what is held here.
-    fn install_preamble(&mut self, now: Now, is_further: bool, out: &mut impl Outbox<W>) -> Option<()> {
-        let Preamble { configuration, moment, streams } = self.snapshot_receiver.preamble()?.clone();
-        let (theirs, moment) = (configuration?, moment?);
+    pub(crate) fn install_preamble(
+        &mut self,
+        now: Now,
+        preamble: &Preamble,
+        is_further: bool,
+        out: &mut impl Outbox<W>,
+    ) -> Option<()> {
+        let (theirs, moment, streams) = (preamble.configuration?, preamble.moment?, &preamble.streams);
         let mine = self.configuration().map(|installed| installed.epoch);
         if !self.streams.fits_snapshot(mine, &theirs, streams.as_slice(), is_further) {
             return None;
         }
         self.streams.close_frame(now.local);
         self.release_clients();
+        self.journal.on_gap();
         self.streams.merge_snapshot(now.local, mine, theirs.epoch, &moment, streams.as_slice(), is_further);
         if !self.settings.plant.is(RemovedRule::SnapshotWithoutClock) {
             self.hlc.raise(moment.hlc);

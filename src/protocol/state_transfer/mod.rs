@@ -19,4 +19,4 @@ pub(crate) mod lagging;
 mod ranges;
 pub(crate) mod receiver;
 pub(crate) mod sender;
-mod throttle;
+pub(crate) mod throttle;

@@ -9,9 +9,10 @@ use core::fmt;
 
 use super::lagging::{Lag, RETRY_MIN};
 use super::ranges::{Buffered, RangeRequests, Ranges};
-use super::sender::StreamRows;
+
 use crate::protocol::configuration::Configuration;
 use crate::protocol::ledger::{Ledger, SnapshotLoader};
+use crate::protocol::log::StreamRows;
 use crate::protocol::replica::io::{Now, Sender};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replica::settings::Settings;
@@ -44,10 +45,10 @@ pub(crate) enum Arrival {
 
 /// The rows of a snapshot before the ledger's, as far as they have arrived.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Preamble {
-    pub(super) configuration: Option<Configuration>,
-    pub(super) moment: Option<Moment>,
-    pub(super) streams: StreamRows,
+pub(crate) struct Preamble {
+    pub(crate) configuration: Option<Configuration>,
+    pub(crate) moment: Option<Moment>,
+    pub(crate) streams: StreamRows,
 }
 
 /// The snapshot that is being received.

@@ -17,16 +17,16 @@ use core::ops::Range;
 use super::throttle::{has_too_many_frames, has_too_many_records};
 use crate::protocol::configuration::Configuration;
 use crate::protocol::ledger::{Ledger, Overtaken, Snapshot};
-use crate::protocol::log::Streams;
+use crate::protocol::log::{StreamRows, Streams};
 use crate::protocol::replica::io::Sender;
 use crate::protocol::replica::settings::Settings;
 use crate::types::{LocalTime, SERVERS_MAX, Span, Timestamp};
 use crate::wire::bulk::pad;
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::peer::{Snap, SnapRange, SnapRequest};
-use crate::wire::snapshot::{LimitsRow, Moment, Row, StreamRow};
+use crate::wire::snapshot::{LimitsRow, Moment, Row};
 use crate::wire::transfer::STRIDE_MAX;
-use crate::wire::{BodyWriter, Features, Few, Full, PAYLOAD_MIN, body_max};
+use crate::wire::{BodyWriter, Features, Full, PAYLOAD_MIN, body_max};
 
 /// Maximum number of requested ranges that wait.
 const RANGES_MAX: usize = 1024;
@@ -34,9 +34,6 @@ const RANGES_MAX: usize = 1024;
 const IDLE_TIMEOUT: Span = Span::millis(1_000);
 /// A server that needs another snapshot within this time has probably failed with the last one.
 const RETRY_WITHIN: Span = Span::secs(5);
-
-/// The streams of a snapshot. A server holds at most twice as many as there are servers.
-pub(super) type StreamRows = Few<StreamRow, { 2 * SERVERS_MAX }>;
 
 /// What a request leaves for the caller to do.
 #[derive(Clone, Copy, Debug)]
@@ -223,21 +220,13 @@ impl SnapshotSender {
     /// Takes a snapshot of this moment. It replaces any other.
     pub(crate) fn begin(&mut self, now: LocalTime, to: Sender, credit: u32, source: Source<'_>) {
         let Source { configuration, hlc, streams, ledger } = source;
-        let mut rows = Few::new();
-        for (row, stream) in streams.live().iter().enumerate() {
-            // Include all rows, because they are addressed by index, and other streams only if they have undelivered
-            // entries.
-            if row < streams.listed().len() || !stream.is_delivered() {
-                let fits = rows.push(stream.told());
-                assert!(fits.is_ok(), "more streams than there is memory for");
-            }
-        }
+
         self.ranges.clear();
         self.transfer = Some(Transfer {
             to,
             configuration,
             moment: Moment { hlc, max_ts: streams.max_ts(), merged: streams.last_delivered() },
-            streams: rows,
+            streams: streams.positions(),
             limits: to.speaks.has(Features::SETTINGS).then(|| ledger.limits_row()),
             snapshot: ledger.begin_snapshot(),
             next: 0,

@@ -12,7 +12,7 @@ use crate::protocol::log::frame_ring::FRAME_BYTES_MIN;
 use crate::wire::snapshot::StreamRow;
 
 /// Records are kept for an eighth past retention, and each that is sent makes room for another. Allows half of both.
-pub(super) fn has_too_many_records(ledger: &Ledger, snapshot: &Snapshot, sent: u64) -> bool {
+pub(crate) fn has_too_many_records(ledger: &Ledger, snapshot: &Snapshot, sent: u64) -> bool {
     let capacity = ledger.limits().retain_entries as u64 / 8 + snapshot.records_before(sent);
     ledger.delivered().saturating_sub(snapshot.delivered()) > capacity / 2
 }

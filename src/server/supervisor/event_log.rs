@@ -112,6 +112,7 @@ impl LogLine {
                 let (level, text) = path_message(server, bytes, configured);
                 Self::new(level, "path", text).about(server)
             }
+            Event::TrustsJournals { .. } => Self::new(Warn, "trusts_journals", "going on with a bare majority".into()),
             Event::IdsForgotten { count } => Self::new(Warn, "ids_forgotten", forgotten_message(count)),
             Event::PeerTooOld { server } => Self::new(Error, "too_old", too_old_message(server)).about(server),
             Event::PeerDefect { server } => Self::new(Error, "peer_defect", defect_message(server)).about(server),

@@ -33,6 +33,7 @@ impl Checks {
             hold!(!votes || self.views[server].living, "I9", "server {} votes as a learner", server + 1);
             match message {
                 PeerMessage::Header(header) => self.header(server, &header)?,
+                PeerMessage::Held(held) => self.header(server, &held.0)?,
                 PeerMessage::Own(own) => self.promise(own.stream, own.last, own.promise)?,
                 PeerMessage::Report(report) => self.reported(server, &report)?,
                 PeerMessage::Frame(frame) => {

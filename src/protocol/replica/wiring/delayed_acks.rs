@@ -46,7 +46,10 @@ impl<W: Copy> Replica<W> {
 
     fn late_at(&self) -> LocalTime {
         let since = waiting_since(&self.streams, self.settings.beat);
-        since.map_or(LocalTime::NEVER, |since| since.plus(self.late_after(self.eta())))
+        let late_at = since.map_or(LocalTime::NEVER, |since| since.plus(self.late_after(self.eta())));
+        // A missing promise may show a crash. Missing acknowledgements alone are usually still on their way to a disk.
+        let awaits_disks = self.journal.is_on() && matches!(self.blocked(), Blocked::Head { unpromised: 0, .. });
+        if awaits_disks { late_at.plus(self.journal.sync_allowance()) } else { late_at }
     }
 
     /// When the delay is turned off, unless something is delivered first.

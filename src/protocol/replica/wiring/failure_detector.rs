@@ -12,10 +12,18 @@ impl<W: Copy> Replica<W> {
         self.state.failure_detector.suspects().bits()
     }
 
-    /// Whether a majority, including this server, was recently reachable in both directions. (Servers with only one-way
-    /// links decide nothing, and their clients must be told so.)
+    /// Whether a majority, including this server, was recently reachable in both directions, and can vote. (Servers with
+    /// only one-way links decide nothing, and their clients must be told so.)
     #[must_use]
     pub fn has_quorum(&self, now: Now) -> bool {
+        let can_vote =
+            || self.quorum.is_majority(self.quorum.all() - self.no_vote() - self.state.failure_detector.silent());
+        self.reaches_majority(now) && (self.no_vote().is_empty() || can_vote())
+    }
+
+    /// Like [`has_quorum`](Self::has_quorum), whatever the state of their disks.
+    #[inline]
+    pub(crate) fn reaches_majority(&self, now: Now) -> bool {
         self.state.failure_detector.has_quorum(now.local, self.quorum, &self.state.peers)
     }
 

@@ -26,6 +26,12 @@ impl<W: Copy> Replica<W> {
         }
     }
 
+    /// The peers that run, and have been without a vote for too long to get one from a journal.
+    pub(crate) fn stateless_peers(&self, now: Now) -> ServerSet {
+        let stateless = self.instance_loss.stateless(now.local, self.quorum, self.configuration(), &self.state.peers);
+        self.instance_loss.lasting(stateless, self.max_round_trip(now.local))
+    }
+
     /// Whether this process may join the instance that a member has reported.
     pub(crate) fn may_join(&mut self, instance: Instance, out: &mut impl Outbox<W>) -> bool {
         let (may_join, event) = self.instance_loss.on_running_instance(instance);
@@ -35,7 +41,8 @@ impl<W: Copy> Replica<W> {
 
     /// Detects when the instance becomes certain, or is lost.
     pub(crate) fn poll_instance_loss(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let in_epoch = self.acks().map_or(ServerSet::EMPTY, Acks::installed).with(self.quorum.me());
+        let voters = self.acks().map_or(ServerSet::EMPTY, Acks::voters);
+        let in_epoch = if self.journal.is_on() { voters } else { voters.with(self.quorum.me()) };
         if self.is_member() && self.quorum.is_majority(in_epoch) {
             self.instance_loss.remember(self.instance());
         }
@@ -48,14 +55,14 @@ impl<W: Copy> Replica<W> {
                 now.local,
                 self.quorum,
                 installed,
-                self.is_in_configuration(),
+                self.is_in_configuration() || self.state.heirs.is_heir(),
                 peers,
                 round_trip,
             )
         {
             return;
         }
-        if self.is_member() && self.remembered() == Instance::NONE && self.ledger.delivered() == 0 {
+        if self.is_member_or_heir() && self.remembered() == Instance::NONE && self.ledger.delivered() == 0 {
             // No server has ordered anything in this instance.
             return self.reset(SnapshotReason::Unused, out);
         }

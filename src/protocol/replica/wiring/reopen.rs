@@ -27,7 +27,8 @@ impl<W: Copy> Replica<W> {
         Roster {
             quorum: self.quorum,
             writers: self.writers(),
-            installed: self.acks().map_or(ServerSet::EMPTY, Acks::installed),
+            installed: self.acks().map_or(ServerSet::EMPTY, Acks::voters),
+            no_vote: self.no_vote(),
             suspects,
             lagging: self.state.failure_detector.lagging(),
             aside: self.aside(),
@@ -43,6 +44,9 @@ impl<W: Copy> Replica<W> {
 
     pub(crate) fn reopen_due(&self, now: Now) -> LocalTime {
         if self.fence() != 0 || self.state.change.decided().is_some() || !self.is_member() || self.bound().is_none() {
+            return LocalTime::NEVER;
+        }
+        if self.journal.withholds_votes() {
             return LocalTime::NEVER;
         }
         // Every turn asks, and nearly always every server writes and none wants to leave or join.

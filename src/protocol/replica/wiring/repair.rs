@@ -118,6 +118,10 @@ impl<W: Copy> Replica<W> {
             return LocalTime::NEVER;
         }
         let accepted = self.streams[row].head_accepted().unwrap_or(now.local);
+        let synced_by = accepted.plus(self.journal.sync_allowance());
+        if unpromised == 0 && now.local < synced_by {
+            return synced_by;
+        }
         let was_quiet = self.delayed_acks.covers(accepted);
         if !self.state.nack.runs_for((ts, row)) {
             let (since, eta) = (accepted.max(self.delayed_acks.waits_from()), self.eta());
@@ -189,13 +193,13 @@ impl<W: Copy> Replica<W> {
         self.streams.close_frame(now.local);
         let Some(row) = self.streams.row_of(pull.stream) else {
             // R-FINISHED: a stream of a past epoch that is no longer held is finished.
-            if self.is_member() && pull.stream.opened <= self.epoch() {
+            if self.is_member_or_heir() && pull.stream.opened <= self.epoch() {
                 self.send(To::One(from), out, |body, _| assert!(gone.put(body).is_ok(), "a GONE must fit a datagram"));
             }
             return;
         };
         if pull.from < self.streams[row].store.first() {
-            if !self.is_member() {
+            if !self.is_member_or_heir() {
                 // A learner never held the frames before its snapshot, but the members may, so do not reply GONE.
                 return;
             }

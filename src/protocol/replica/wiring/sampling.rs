@@ -76,7 +76,7 @@ impl<W: Copy> Replica<W> {
             let length = |acks: &[FrameNo]| acks.get(own).copied().unwrap_or_default();
             // Frames stamped before the configuration was installed could not be acknowledged in it until then.
             let since = self.state.failure_detector.since().max(self.state.peers[from.index()].returned_at);
-            self.delays.on_ack(now.local, from, &self.streams[own], (length(acks.of(from)), length(held)), since);
+            self.delays.on_ack(now.local, from, &self.streams[own], (length(acks.held_by(from)), length(held)), since);
         }
     }
 

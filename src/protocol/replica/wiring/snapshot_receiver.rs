@@ -40,7 +40,7 @@ impl<W: Copy> Replica<W> {
             return self.reset(why, out);
         }
         if self.snapshot_receiver.may_begin(now.local)
-            && let Some(source) = self.state.lagging.pick_source(now.local, sources & self.members_heard(now))
+            && let Some(source) = self.state.lagging.pick_source(now.local, sources & self.snapshot_sources(now))
         {
             let lag = Lag { why, epoch: self.epoch(), delivered: self.ledger.delivered() };
             self.snapshot_receiver.begin_catch_up(self.instance(), source, lag);
@@ -51,11 +51,15 @@ impl<W: Copy> Replica<W> {
 
     /// The servers of which a member was heard recently. The failure detector cannot tell: it does not know the
     /// processes of later epochs.
-    fn members_heard(&self, now: Now) -> ServerSet {
+    pub(crate) fn members_heard(&self, now: Now) -> ServerSet {
         self.quorum.all().filter(|server| {
             let peer = &self.state.peers[server.index()];
             peer.heard.max(peer.heard_in_future).is_some_and(|at| now.heard.since(at) <= self.timeouts().recent())
         })
+    }
+
+    fn snapshot_sources(&self, now: Now) -> ServerSet {
+        self.members_heard(now) | self.heirs_heard(now)
     }
 
     /// Fetches a snapshot if a change is stalled for lack of capacity. Returns when to call again.
@@ -89,7 +93,7 @@ impl<W: Copy> Replica<W> {
         let Some(source) = self.snapshot_receiver.source() else { return LocalTime::NEVER };
         if self.snapshot_receiver.lag().is_some_and(|lag| !self.still_lags(lag)) {
             self.finish_transfer(out);
-        } else if self.is_catching_up() && !self.members_heard(now).contains(source) {
+        } else if self.is_catching_up() && !self.snapshot_sources(now).contains(source) {
             self.fail_transfer(now, SnapshotReason::Unanswered, out);
         }
         self.apply_buffered_rows(now, out);

@@ -10,15 +10,18 @@ const DATAGRAMS_MAX: usize = 8;
 
 impl<W: Copy> Replica<W> {
     pub(crate) fn on_snap_request(&mut self, now: Now, from: Sender, request: &SnapRequest, out: &mut impl Outbox<W>) {
-        if !self.is_member() || self.lacks_quota(from) || self.lacks_idempotency(now, from) {
+        if !self.is_member_or_heir() || self.lacks_quota(from) || self.lacks_idempotency(now, from) {
             return;
         }
         let has_priority =
             self.is_named(from) && self.snapshot_sender.current().is_some_and(|(to, _)| !self.is_named(to));
         match self.snapshot_sender.on_request(now.local, from, request, has_priority, &mut self.ledger) {
+            // The receiver repeats its request, or turns to another server.
+            Outcome::Begin if self.journal.needs_snapshot() => {}
             // The first request has no position, so that field carries the nonce.
             Outcome::Begin if self.state.nonces.is_valid(now.local, from.server, request.from) => {
                 self.state.nonces.revoke(from.server);
+                self.journal.abort_checkpoint();
                 let Some(configuration) = self.state.configuration else { return };
                 let source =
                     Source { configuration, hlc: self.hlc.last(), streams: &self.streams, ledger: &mut self.ledger };

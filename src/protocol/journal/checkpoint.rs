@@ -1,0 +1,71 @@
+//! R-CHECKPOINT: a server's whole state at one moment, so that older records can be dropped.
+//!
+//! **How.** It is a snapshot, as state transfer sends one. Its first record holds all but the ledger, whose rows follow in
+//! slices while ordering goes on. Frames that were not delivered at that moment, and the votes, are appended again.
+//! **Limits**: a slice is at most [`SLICE_MAX`] bytes and [`POSITIONS_MAX`] positions, so that a turn stays short.
+
+use crate::protocol::configuration::Configuration;
+use crate::protocol::ledger::{Ledger, Overtaken, Snapshot};
+use crate::protocol::log::Streams;
+use crate::protocol::state_transfer::throttle::has_too_many_records;
+use crate::types::{Incarnation, Timestamp};
+use crate::wire::snapshot::{Moment, Row};
+
+/// The least and the most bytes of rows in one record. Every row fits the smaller.
+pub(super) const SLICE_MIN: usize = 512;
+pub(super) const SLICE_MAX: usize = 32 << 10;
+const POSITIONS_MAX: u64 = 4_096;
+
+/// Writes the body of a checkpoint's first record, and returns its length.
+pub(super) fn put_head(
+    buffer: &mut [u8],
+    incarnations: impl Iterator<Item = Incarnation>,
+    configuration: &Configuration,
+    streams: &Streams,
+    ledger: &Ledger,
+    hlc: Timestamp,
+) -> usize {
+    let mut len = 1;
+    buffer[0] = 0;
+    for incarnation in incarnations {
+        buffer[len..len + 8].copy_from_slice(&incarnation.get().to_le_bytes());
+        (buffer[0], len) = (buffer[0] + 1, len + 8);
+    }
+    let moment = Moment { hlc, max_ts: streams.max_ts(), merged: streams.last_delivered() };
+    let head = [Row::Configuration(configuration.body()), Row::Moment(moment), Row::Limits(ledger.limits_row())];
+    for row in head.into_iter().chain(streams.positions().as_slice().iter().map(|row| Row::Stream(*row))) {
+        len += row.write(&mut buffer[len..]).expect("a slice holds many more rows than a server has streams");
+    }
+    len
+}
+
+/// The ledger of a checkpoint that is being written.
+#[derive(Debug)]
+pub(super) struct Checkpoint {
+    snapshot: Snapshot,
+    next: u64,
+}
+
+impl Checkpoint {
+    pub(super) fn begin(ledger: &mut Ledger) -> Self {
+        Self { snapshot: ledger.begin_snapshot(), next: 0 }
+    }
+
+    pub(super) fn is_written(&self) -> bool {
+        self.next == self.snapshot.end()
+    }
+
+    /// Whether new records will soon push out those that are still to be written.
+    pub(super) fn is_behind(&self, ledger: &Ledger) -> bool {
+        has_too_many_records(ledger, &self.snapshot, self.next)
+    }
+
+    /// Fills `buffer` with the next rows, and returns their length.
+    pub(super) fn next_slice(&mut self, ledger: &Ledger, buffer: &mut [u8]) -> Result<usize, Overtaken> {
+        let mut len = 0;
+        self.next = ledger.tell(&self.snapshot, self.next, POSITIONS_MAX, |row| {
+            row.write(&mut buffer[len..]).map(|written| len += written).is_some()
+        })?;
+        Ok(len)
+    }
+}

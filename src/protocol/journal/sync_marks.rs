@@ -1,0 +1,82 @@
+//! Remembers what the journal held at the end of each turn, until that is synced.
+//!
+//! **Limits**: [`MARKS_MAX`] turns. Further ones are merged into the last, which only delays their acknowledgements.
+
+use alloc::collections::VecDeque;
+
+use crate::types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, Span};
+use crate::wire::Few;
+
+const MARKS_MAX: usize = 256;
+/// A longer sync is a stall, and says nothing about the next one.
+const SYNC_TIME_MAX: Span = Span::millis(100);
+
+/// An epoch, and the lengths of its open streams.
+pub(super) type Lengths = (Epoch, Few<FrameNo, SERVERS_MAX>);
+
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    /// The bytes appended by the end of the turn.
+    end: u64,
+    at: LocalTime,
+    /// What recovery reaches once those bytes are synced; `None` while the journal has a gap.
+    lengths: Option<Lengths>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SyncMarks {
+    waiting: VecDeque<Mark>,
+    /// The `end` of the newest mark.
+    marked: u64,
+    synced: Option<Lengths>,
+    /// The longest recent wait for a sync.
+    sync_time: Span,
+}
+
+impl SyncMarks {
+    pub(super) fn new() -> Self {
+        Self { waiting: VecDeque::with_capacity(MARKS_MAX), ..Self::default() }
+    }
+
+    /// Ends a turn. `lengths` is called only if the turn has appended something.
+    #[inline]
+    pub(super) fn mark(&mut self, now: LocalTime, end: u64, lengths: impl FnOnce() -> Option<Lengths>) {
+        if core::mem::replace(&mut self.marked, end) != end {
+            let merged = if self.waiting.len() == MARKS_MAX { self.waiting.pop_back() } else { None };
+            let lengths = lengths().or(merged.and_then(|mark| mark.lengths));
+            self.waiting.push_back(Mark { end, at: merged.map_or(now, |mark| mark.at), lengths });
+        }
+    }
+
+    pub(super) fn on_synced(&mut self, now: LocalTime, bytes: u64) {
+        if let Some(oldest) = self.waiting.front().filter(|mark| mark.end <= bytes) {
+            let faded = Span::new(self.sync_time.get() - self.sync_time.get() / 16);
+            self.sync_time = faded.max(now.since(oldest.at).min(SYNC_TIME_MAX));
+        }
+        while let Some(mark) = self.waiting.pop_front_if(|mark| mark.end <= bytes) {
+            self.synced = mark.lengths.or(self.synced);
+        }
+    }
+
+    /// The lengths that may be acknowledged in `epoch`.
+    #[inline]
+    pub(super) fn synced_in(&self, epoch: Epoch) -> Option<&[FrameNo]> {
+        self.synced.as_ref().filter(|(of, _)| *of == epoch).map(|(_, lengths)| lengths.as_slice())
+    }
+
+    /// How long the oldest record that is not synced has waited.
+    #[inline]
+    pub(super) fn waited(&self, now: LocalTime) -> Span {
+        self.waiting.front().map_or(Span::default(), |mark| now.since(mark.at))
+    }
+
+    pub(super) fn sync_time(&self) -> Span {
+        self.sync_time
+    }
+
+    /// Forgets all lengths, because the process has discarded its state.
+    pub(super) fn forget_lengths(&mut self) {
+        self.synced = None;
+        self.waiting.iter_mut().for_each(|mark| mark.lengths = None);
+    }
+}

@@ -1,0 +1,424 @@
+//! Decides which records are appended, and which votes they have made safe to send.
+//!
+//! **Invariants**: a record follows all that it builds on. So votes and configurations follow every frame that was held
+//! at their time, and a delivery position follows the frames that it covers.
+
+use alloc::boxed::Box;
+use alloc::vec;
+
+use super::checkpoint::{Checkpoint, SLICE_MAX, SLICE_MIN, put_head};
+use super::record::{HEAD_LEN, Kind};
+use super::sync_marks::SyncMarks;
+use crate::protocol::configuration::Configuration;
+use crate::protocol::epoch_change::paxos::Votes;
+use crate::protocol::ledger::Ledger;
+use crate::protocol::log::Streams;
+use crate::protocol::log::stream::Stream;
+use crate::protocol::replica::io::Outbox;
+use crate::protocol::replica::mutations::{Mutation, RemovedRule};
+use crate::types::{Epoch, FrameNo, Incarnation, LocalTime, ServerId, ServerSet, Span, Timestamp};
+use crate::wire::frame::{EntryView, FRAME_HEAD_LEN};
+use crate::wire::snapshot::Row;
+
+/// A disk that has not synced a record after this time has stalled, and the other servers stop counting on it.
+const STALLED_AFTER: Span = Span::secs(1);
+/// So many slices of a checkpoint may wait for a sync, since votes wait behind them.
+const SLICES_UNSYNCED: usize = 4;
+/// The slices in one turn of a checkpoint that must hurry.
+const SLICES_HURRIED: usize = 8;
+
+/// The settings of the journal.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Options {
+    pub(crate) is_on: bool,
+    /// A checkpoint is due after so many bytes of other records.
+    pub(crate) checkpoint_bytes: u64,
+    /// R-ONE-MORE: how long a bare majority with heirs waits for another server; `None`: for ever.
+    pub(crate) patience: Option<Span>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { is_on: false, checkpoint_bytes: 256 << 20, patience: Some(Span::secs(30)) }
+    }
+}
+
+/// The state of a server's journal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Health {
+    #[default]
+    Off,
+    /// It follows the server's state, one sync behind.
+    Synced,
+    /// It has a gap, or is new. Votes wait for a checkpoint.
+    Rewriting,
+    Stalled,
+    /// A write or sync has failed, so this process votes no more.
+    Failed,
+}
+
+/// What an operator is shown of the journal.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Status {
+    pub(crate) health: Health,
+    pub(crate) unsynced_bytes: u64,
+    pub(crate) unsynced_for: Span,
+    pub(crate) checkpoints: u64,
+    pub(crate) is_heir: bool,
+    /// R-ONE-MORE: for how long a bare majority has been waiting.
+    pub(crate) waits_for_one_more: Option<Span>,
+    /// The members whose journals are whole and current.
+    pub(crate) durable: ServerSet,
+    pub(crate) survives_power_cut: bool,
+    /// The members whose disks cost them their vote now.
+    pub(crate) no_vote: ServerSet,
+}
+
+/// The state that the journal follows.
+pub(crate) struct Source<'a> {
+    pub(crate) configuration: &'a Configuration,
+    pub(crate) streams: &'a mut Streams,
+    pub(crate) ledger: &'a mut Ledger,
+    pub(crate) votes: Votes<'a>,
+    pub(crate) hlc: Timestamp,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) predecessors: &'a [Incarnation],
+    /// The ledger's one snapshot is being sent to a peer.
+    pub(crate) is_snapshot_in_use: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Journal {
+    options: Options,
+    health: Health,
+    /// The bytes that this process has appended, and those that are synced.
+    appended: u64,
+    synced: u64,
+    marks: SyncMarks,
+    /// Recovery would find a state on the disk.
+    has_state: bool,
+    /// The records lead from a checkpoint, perhaps an unfinished one, to the server's state.
+    is_following: bool,
+    /// From this position on, recovery reaches the server's state and knows this incarnation.
+    whole_at: Option<u64>,
+    /// This process has recovered, and its START is not appended yet.
+    start: Option<Incarnation>,
+    /// The fence and the accepted ballot that were appended last in this epoch, and where that record ends.
+    votes: ((u32, u32), u64),
+    delivered: (Timestamp, ServerId),
+    checkpoint: Option<Checkpoint>,
+    /// The bytes of other records since the last checkpoint.
+    since_checkpoint: u64,
+    checkpoints: u64,
+    buffer: Box<[u8]>,
+    mutation: Mutation,
+}
+
+impl Journal {
+    pub(crate) fn new(options: Options, mutation: Mutation) -> Self {
+        let off = Self { options, mutation, ..Self::default() };
+        if !options.is_on {
+            return off;
+        }
+        Self { health: Health::Rewriting, marks: SyncMarks::new(), buffer: vec![0; SLICE_MAX].into(), ..off }
+    }
+
+    pub(crate) fn options(&self) -> Options {
+        self.options
+    }
+
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.options.is_on
+    }
+
+    #[inline]
+    pub(crate) fn health(&self) -> Health {
+        self.health
+    }
+
+    /// Whether the disk keeps this server from voting for longer than a sync.
+    #[inline]
+    pub(crate) fn withholds_votes(&self) -> bool {
+        !matches!(self.health, Health::Off | Health::Synced)
+    }
+
+    /// The bytes that wait for a sync, and for how long the oldest have.
+    pub(crate) fn unsynced(&self, now: LocalTime) -> (u64, Span) {
+        (self.appended - self.synced, self.marks.waited(now))
+    }
+
+    pub(crate) fn checkpoints(&self) -> u64 {
+        self.checkpoints
+    }
+
+    /// How much longer a vote may take because of the disk, if the peers' disks are like this one.
+    pub(crate) fn sync_allowance(&self) -> Span {
+        Span::new(2 * self.marks.sync_time().get())
+    }
+}
+
+/// What may leave (R-SYNC).
+impl Journal {
+    pub(crate) fn on_synced(&mut self, now: LocalTime, bytes: u64) {
+        self.synced = bytes.clamp(self.synced, self.appended);
+        self.marks.on_synced(now, self.synced);
+    }
+
+    /// R-DISK. After a failed sync the kernel may call pages clean that it never wrote, so no retry can be trusted.
+    pub(crate) fn on_failed(&mut self) {
+        if self.is_on() {
+            (self.health, self.is_following) = (Health::Failed, false);
+        }
+    }
+
+    /// The lengths that may be acknowledged in `epoch`.
+    #[inline]
+    pub(crate) fn synced_lengths(&self, epoch: Epoch) -> Option<&[FrameNo]> {
+        self.marks.synced_in(epoch)
+    }
+
+    /// Whether recovery, run now, would reach this incarnation.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.whole_at.is_some_and(|at| at <= self.synced)
+    }
+
+    /// Whether a REPORT, ACCEPT or ACCEPTED may leave. With the journal off, only an heir waits: for the removal of
+    /// the state that it has read, which its vote would turn into a lie.
+    pub(crate) fn has_synced(&self, votes: Votes<'_>, is_heir: bool) -> bool {
+        if self.is_on() {
+            self.is_whole() && self.votes.0 == votes.ballots() && self.votes.1 <= self.synced
+        } else {
+            !is_heir || (!self.has_state && self.synced == self.appended) || self.mutation.is(RemovedRule::KeepStopFile)
+        }
+    }
+}
+
+/// Appending.
+impl Journal {
+    /// Continues a journal from which `streams` and `votes` were just recovered.
+    pub(crate) fn resume(&mut self, incarnation: Incarnation, streams: &mut Streams, votes: Votes<'_>, bytes: u64) {
+        streams.live_mut().iter_mut().for_each(|stream| stream.journaled = stream.len());
+        (self.has_state, self.is_following, self.start) = (true, self.is_on(), Some(incarnation));
+        (self.votes, self.delivered, self.since_checkpoint) = ((votes.ballots(), 0), streams.last_delivered(), bytes);
+    }
+
+    /// Whether the journal is off, and the state that an earlier process saved is still on the disk.
+    #[inline]
+    pub(crate) fn has_leftover(&self) -> bool {
+        self.has_state && !self.is_on()
+    }
+
+    /// Ends the journal's state: nothing so far may be recovered.
+    pub(crate) fn discard<W>(&mut self, out: &mut impl Outbox<W>) {
+        self.on_gap();
+        self.marks.forget_lengths();
+        if self.has_state && self.health != Health::Failed {
+            self.has_state = !self.append(Kind::Discard, &[], out);
+        }
+    }
+
+    /// The server's state no longer follows from the records.
+    pub(crate) fn on_gap(&mut self) {
+        (self.is_following, self.whole_at, self.start, self.checkpoint) = (false, None, None, None);
+        if self.health == Health::Synced {
+            self.health = Health::Rewriting;
+        }
+    }
+
+    /// Records the configuration that is about to be installed. It cannot wait for room, since frames past its cuts go.
+    pub(crate) fn on_install<W>(&mut self, next: &Configuration, streams: &mut Streams, out: &mut impl Outbox<W>) {
+        let is_written = self.is_following && self.append_log(streams, true, out) && {
+            let len = Row::Configuration(next.body()).write(&mut self.buffer).unwrap_or_default();
+            self.append_buffer(Kind::Install, len, out)
+        };
+        self.votes = Default::default();
+        if !is_written {
+            self.on_gap();
+        }
+    }
+
+    /// Appends what has changed since the last turn. Returns true if there is more to append at once.
+    pub(crate) fn poll<W>(&mut self, now: LocalTime, mut source: Source<'_>, out: &mut impl Outbox<W>) -> bool {
+        if self.health == Health::Failed {
+            return false;
+        }
+        let mut is_current = self.append_changes(&mut source, out);
+        // After a gap, the disk must first show that it works.
+        let is_due = match self.is_following {
+            true => is_current && self.checkpoint.is_none() && self.since_checkpoint >= self.options.checkpoint_bytes,
+            false => self.synced == self.appended,
+        };
+        if is_due && !source.is_snapshot_in_use {
+            self.begin_checkpoint(&mut source, out);
+            is_current = self.append_changes(&mut source, out);
+        }
+        let has_more = is_current && self.checkpoint.is_some() && self.append_slices(source.ledger, out);
+        self.marks.mark(now, self.appended, || {
+            let mut lengths = source.streams.lens();
+            let journaled = source.streams.open().iter().map(|stream| stream.journaled);
+            lengths.as_mut_slice().iter_mut().zip(journaled).for_each(|(length, journaled)| *length = journaled);
+            self.whole_at.map(|_| (source.configuration.epoch, lengths))
+        });
+        self.health = match self.is_whole() {
+            _ if self.marks.waited(now) >= STALLED_AFTER => Health::Stalled,
+            true => Health::Synced,
+            false => Health::Rewriting,
+        };
+        has_more
+    }
+
+    /// Returns whether all changes are appended.
+    #[inline]
+    fn append_changes<W>(&mut self, source: &mut Source<'_>, out: &mut impl Outbox<W>) -> bool {
+        self.is_following
+            && self.append_log(source.streams, false, out)
+            && (self.votes.0 == source.votes.ballots() || self.append_votes(source.votes, out))
+    }
+
+    /// Appends the new frames, oldest first, so that recovery can deliver as it reads. The delivery position goes with
+    /// them, and alone only if it `must_be_exact`: it is not worth a sync. Returns whether all is appended.
+    fn append_log<W>(&mut self, streams: &mut Streams, must_be_exact: bool, out: &mut impl Outbox<W>) -> bool {
+        if let Some(incarnation) = self.start {
+            if !self.append(Kind::Start, &incarnation.get().to_le_bytes(), out) {
+                return false;
+            }
+            (self.start, self.whole_at) = (None, Some(self.appended));
+        }
+        let (before, mut delivered) = (self.appended, streams.last_delivered());
+        let is_complete = loop {
+            let unwritten = streams.live_mut().iter_mut().filter(|stream| stream.journaled < stream.len());
+            let Some(stream) = unwritten.min_by_key(|stream| first_unwritten(stream)) else { break true };
+            let Some(frame) = stream.store.bytes(stream.journaled.next()) else {
+                self.on_gap();
+                return false;
+            };
+            if out.journal_room() < frame.len() + 2 * HEAD_LEN + DELIVERED_LEN {
+                let written = first_unwritten(stream).unwrap_or_default().get().saturating_sub(1);
+                delivered = delivered.min((Timestamp::new(written), stream.id.server));
+                break false;
+            }
+            self.append(Kind::Frame, frame, out);
+            stream.journaled = stream.journaled.next();
+        };
+        if delivered > self.delivered && (must_be_exact || self.appended > before) {
+            let mut body = [delivered.1.byte(); DELIVERED_LEN];
+            body[..8].copy_from_slice(&delivered.0.get().to_le_bytes());
+            if !self.append(Kind::Delivered, &body, out) {
+                return false;
+            }
+            self.delivered = delivered;
+        }
+        is_complete
+    }
+
+    #[cold]
+    fn append_votes<W>(&mut self, votes: Votes<'_>, out: &mut impl Outbox<W>) -> bool {
+        let (fence, accepted) = votes.ballots();
+        self.buffer[..4].copy_from_slice(&fence.to_le_bytes());
+        self.buffer[4..8].copy_from_slice(&accepted.to_le_bytes());
+        let value = votes.accepted.and_then(|(_, value)| Row::Configuration(value.body()).write(&mut self.buffer[8..]));
+        let is_appended = self.append_buffer(Kind::Vote, 8 + value.unwrap_or(0), out);
+        if is_appended {
+            self.votes = ((fence, accepted), self.appended);
+        }
+        is_appended
+    }
+
+    /// Appends a record, if there is room.
+    #[inline]
+    fn append<W>(&mut self, kind: Kind, body: &[u8], out: &mut impl Outbox<W>) -> bool {
+        let len = HEAD_LEN + body.len();
+        let fits = out.journal_room() >= len;
+        if fits {
+            out.journal_append(&kind.head(body), body);
+            self.appended += len as u64;
+            self.since_checkpoint += if kind == Kind::Rows { 0 } else { len as u64 };
+        }
+        fits
+    }
+
+    fn append_buffer<W>(&mut self, kind: Kind, len: usize, out: &mut impl Outbox<W>) -> bool {
+        let buffer = core::mem::take(&mut self.buffer);
+        let is_appended = self.append(kind, &buffer[..len], out);
+        self.buffer = buffer;
+        is_appended
+    }
+}
+
+/// The length of the body of [`Kind::Delivered`].
+const DELIVERED_LEN: usize = 9;
+
+/// The first timestamp of a stream that is not in the journal; `None`, which sorts first, if that frame is truncated.
+#[inline]
+fn first_unwritten(stream: &Stream) -> Option<Timestamp> {
+    EntryView::ts_at(stream.store.bytes(stream.journaled.next())?, FRAME_HEAD_LEN)
+}
+
+/// Checkpoints.
+impl Journal {
+    /// Whether a checkpoint goes before other work: votes wait for it, or it is long overdue.
+    fn is_checkpoint_urgent(&self) -> bool {
+        self.whole_at.is_none() || self.since_checkpoint / 2 >= self.options.checkpoint_bytes
+    }
+
+    /// Whether a peer must wait for its snapshot. A ledger has one snapshot at a time.
+    pub(crate) fn needs_snapshot(&self) -> bool {
+        matches!(self.health, Health::Synced | Health::Rewriting) && self.is_checkpoint_urgent()
+    }
+
+    /// Abandons the checkpoint that is being written, if there is one. The next is urgent.
+    pub(crate) fn abort_checkpoint(&mut self) {
+        if self.checkpoint.take().is_some() {
+            self.since_checkpoint = self.since_checkpoint.max(2 * self.options.checkpoint_bytes);
+            self.is_following &= self.whole_at.is_some();
+        }
+    }
+
+    #[cold]
+    fn begin_checkpoint<W>(&mut self, source: &mut Source<'_>, out: &mut impl Outbox<W>) {
+        let Source { configuration, streams, ledger, hlc, incarnation, predecessors, votes, .. } = source;
+        let checkpoint = Checkpoint::begin(ledger);
+        let incarnations = predecessors.iter().copied().chain([*incarnation]);
+        let len = put_head(&mut self.buffer, incarnations, configuration, streams, ledger, *hlc);
+        let kind = if self.is_following { Kind::Checkpoint } else { Kind::CheckpointAfterGap };
+        if !self.append_buffer(kind, len, out) {
+            return ledger.end_snapshot();
+        }
+        let skips_frames = self.mutation.is(RemovedRule::CheckpointWithoutFrames);
+        for stream in streams.live_mut() {
+            stream.journaled = if skips_frames { stream.len() } else { FrameNo::new(stream.head_frame().get() - 1) };
+        }
+        let skips_votes = self.mutation.is(RemovedRule::CheckpointWithoutVotes);
+        self.votes.0 = if skips_votes { votes.ballots() } else { Default::default() };
+        (self.checkpoint, self.is_following, self.delivered) = (Some(checkpoint), true, streams.last_delivered());
+    }
+
+    /// Appends the next slices of the checkpoint, and its end. Returns true if more could be appended at once.
+    #[inline(never)]
+    fn append_slices<W>(&mut self, ledger: &mut Ledger, out: &mut impl Outbox<W>) -> bool {
+        let size = usize::try_from(self.options.checkpoint_bytes / 8).unwrap_or(usize::MAX).clamp(SLICE_MIN, SLICE_MAX);
+        let hurries = self.is_checkpoint_urgent() || self.checkpoint.as_ref().is_some_and(|it| it.is_behind(ledger));
+        for _ in 0..if hurries { SLICES_HURRIED } else { 1 } {
+            // Half of the room stays free for frames and configurations.
+            let (room, unsynced) = (out.journal_room(), usize::try_from(self.appended - self.synced).unwrap_or(0));
+            let size = size.min(room.saturating_sub(HEAD_LEN));
+            let may_append = size >= SLICE_MIN && unsynced < room && (hurries || unsynced < SLICES_UNSYNCED * size);
+            let Some(checkpoint) = self.checkpoint.as_mut().filter(|_| may_append) else { return false };
+            if checkpoint.is_written() {
+                self.append(Kind::CheckpointEnd, &[], out);
+                self.whole_at.get_or_insert(self.appended);
+                (self.checkpoint, self.has_state, self.since_checkpoint) = (None, true, 0);
+                self.checkpoints += 1;
+                ledger.end_snapshot();
+                return false;
+            }
+            match checkpoint.next_slice(ledger, &mut self.buffer[..size]) {
+                Ok(0) => {}
+                Ok(len) => assert!(self.append_buffer(Kind::Rows, len, out), "the slice was cut to the room"),
+                Err(_overtaken) => self.abort_checkpoint(),
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,93 @@
+//! Heirs (R-HEIR, R-ONE-MORE): a process that has read its predecessor's journal votes in that one's name.
+//!
+//! **Why that is safe.** Votes leave only once they are in the journal. So to the others, an heir is its predecessor
+//! after a pause in which some packets were lost. It takes part in epoch changes, and nothing else: the predecessor may
+//! have sent frames and promises that the journal lacks, so its stream must not go on (S91).
+//! **Why one more.** Nobody can tell that a journal was set back, as by a backup. Two majorities of which one has f + 2
+//! servers have two in common, and one of those remembers (S93).
+//! **Limits**: [`PREDECESSORS_MAX`] earlier incarnations. To forget one only costs its vote.
+
+use crate::protocol::configuration::Configuration;
+use crate::protocol::quorum::Quorum;
+use crate::protocol::replica::io::Sender;
+use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerSet, Span};
+use crate::wire::{Features, Few};
+
+const PREDECESSORS_MAX: usize = 32;
+
+/// Whether `voters`, of which `heirs` speak from a journal, may choose or decide a value without waiting for another.
+pub(crate) fn suffice(quorum: Quorum, voters: ServerSet, heirs: ServerSet) -> bool {
+    quorum.is_majority(voters - heirs) || voters.len() > quorum.majority() || voters == quorum.all()
+}
+
+/// In whose name this process may vote, and which peers are heirs.
+#[derive(Debug, Default)]
+pub(crate) struct Heirs {
+    /// The earlier incarnations that have written this process's journal, the oldest first.
+    predecessors: Few<Incarnation, PREDECESSORS_MAX>,
+    /// The installed configuration names one of them.
+    is_heir: bool,
+    /// By server: the heir whose settings were accepted, and when it was last heard.
+    peers: [Option<(Incarnation, LocalTime)>; SERVERS_MAX],
+    /// Since when the order cannot go on without heirs.
+    needed_since: Option<LocalTime>,
+}
+
+impl Heirs {
+    #[inline]
+    pub(crate) fn is_heir(&self) -> bool {
+        self.is_heir
+    }
+
+    pub(crate) fn predecessors(&self) -> &[Incarnation] {
+        self.predecessors.as_slice()
+    }
+
+    /// Adds a writer of the journal. If there are too many, the oldest goes for which `is_named` is false.
+    pub(crate) fn inherit(&mut self, incarnation: Incarnation, is_named: impl Fn(Incarnation) -> bool) {
+        if self.predecessors.push(incarnation).is_err() {
+            let all = self.predecessors.as_mut_slice();
+            let oldest = all.iter().position(|old| !is_named(*old)).unwrap_or(0);
+            all[oldest] = incarnation;
+            all[oldest..].rotate_left(1);
+        }
+    }
+
+    pub(crate) fn on_install(&mut self, quorum: Quorum, installed: &Configuration) {
+        self.is_heir = installed.incarnation(quorum.me()).is_some_and(|named| self.predecessors().contains(&named));
+        for (peer, named) in self.peers.iter_mut().zip(installed.incarnations()) {
+            peer.take_if(|(heir, _)| heir == named);
+        }
+        self.needed_since = None;
+    }
+
+    /// Handles a JOIN whose settings are acceptable.
+    pub(crate) fn on_join(&mut self, now: LocalTime, from: Sender) {
+        self.peers[from.server.index()] = from.speaks.has(Features::HEIR).then_some((from.incarnation, now));
+    }
+
+    /// Handles a header of a process that the configuration does not name.
+    pub(crate) fn on_header(&mut self, now: LocalTime, from: Sender) {
+        if self.contains(from) {
+            self.on_join(now, from);
+        }
+    }
+
+    /// Whether the sender is a known heir.
+    pub(crate) fn contains(&self, from: Sender) -> bool {
+        from.speaks.has(Features::HEIR)
+            && self.peers[from.server.index()].is_some_and(|(heir, _)| heir == from.incarnation)
+    }
+
+    /// The peers of which an heir was heard `within` this time.
+    pub(crate) fn heard(&self, now: LocalTime, within: Span) -> ServerSet {
+        let is_recent = |(_, at): (Incarnation, LocalTime)| now.since(at) <= within;
+        ServerSet::all(SERVERS_MAX).filter(|server| self.peers[server.index()].is_some_and(is_recent))
+    }
+
+    /// Records whether heirs are needed, and returns since when.
+    pub(crate) fn needed_since(&mut self, now: LocalTime, are_needed: bool) -> Option<LocalTime> {
+        self.needed_since = are_needed.then(|| self.needed_since.unwrap_or(now));
+        self.needed_since
+    }
+}

@@ -1,0 +1,90 @@
+//! Connects heirs (`membership::heirs`) to the replica: when one leads a change, what it proposes, whose votes suffice.
+
+use crate::protocol::epoch_change::choose::Wishes;
+use crate::protocol::membership::heirs::suffice;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::Event;
+use crate::protocol::replica::io::{Now, Outbox, Sender};
+use crate::protocol::replica::mutations::RemovedRule;
+use crate::types::{LocalTime, ServerSet, Span};
+use crate::wire::peer::Reason;
+
+impl<W: Copy> Replica<W> {
+    /// Whether this process votes in the name of a predecessor whose journal it has read.
+    #[inline]
+    pub(crate) fn is_heir(&self) -> bool {
+        self.state.heirs.is_heir() && !self.lacks_bases
+    }
+
+    /// Whether this process holds all that the installed configuration requires of its server.
+    #[inline]
+    pub(crate) fn is_member_or_heir(&self) -> bool {
+        self.is_member() || self.is_heir()
+    }
+
+    /// Whether the sender is an heir whose vote counts. That of a copy, which runs beside the member, does not.
+    pub(crate) fn is_voting_heir(&self, now: Now, from: Sender) -> bool {
+        let is_copy = || {
+            self.instance_loss.is_duplicate(from, &self.state.peers) && self.members_heard(now).contains(from.server)
+        };
+        self.state.heirs.contains(from) && !is_copy()
+    }
+
+    pub(crate) fn heirs_heard(&self, now: Now) -> ServerSet {
+        self.state.heirs.heard(now.heard, self.timeouts().recent())
+    }
+
+    /// Whether a majority is heard, but only with heirs. Otherwise the members promote an heir like any learner.
+    pub(crate) fn are_heirs_needed(&self, now: Now) -> bool {
+        let members = self.members_heard(now).without(self.quorum.me());
+        !self.quorum.is_majority(members)
+            && self.quorum.is_majority((members | self.heirs_heard(now)).with(self.quorum.me()))
+    }
+
+    /// An heir begins a change once it is needed. Returns when to call again.
+    pub(crate) fn poll_heir(&mut self, now: Now) -> LocalTime {
+        let may_lead = self.fence() == 0 && self.state.change.decided().is_none() && !self.journal.withholds_votes();
+        let is_needed = may_lead && self.are_heirs_needed(now);
+        let Some(since) = self.state.heirs.needed_since(now.local, is_needed) else { return LocalTime::NEVER };
+        let (me, heirs) = (self.quorum.me(), self.heirs_heard(now));
+        // A process that has just started may not have heard all members yet.
+        let listen = if self.quorum.is_majority(heirs.with(me)) { 0 } else { self.timeouts().recent().get() };
+        let rank = heirs.filter(|heir| heir < me).len() as u64;
+        let due = since.plus(Span::new(listen + rank * self.reply_timeout().get()));
+        if now.local < due {
+            return due;
+        }
+        self.promise_own_ballot(now, Reason::Admit);
+        LocalTime::NEVER
+    }
+
+    /// What to propose if the members that have reported are no majority: the heirs that have reported take over from
+    /// their predecessors, and nobody waits for a server that is not heard.
+    pub(crate) fn wishes_with_heirs(&self, now: Now) -> Wishes {
+        let (change, mut wishes) = (&self.state.change, self.wishes(now));
+        let absent = self.quorum.all() - change.reporters() - self.members_heard(now);
+        for heir in change.reporters() & change.heirs() {
+            wishes.admit[heir.index()] = change.heir_of(heir);
+        }
+        Wishes { open: wishes.open & !absent.bits(), drain: absent.bits(), ..wishes }
+    }
+
+    /// R-ONE-MORE: whether the reports or votes of a majority suffice. A bare majority with heirs waits for another
+    /// server, unless none that is missing can ever vote.
+    pub(crate) fn suffice(&mut self, now: Now, voters: ServerSet, out: &mut impl Outbox<W>) -> bool {
+        let heirs = self.state.change.heirs() & voters;
+        let is_enough = heirs.is_empty() || suffice(self.quorum, voters, heirs);
+        if is_enough || self.state.change.trusts_journals() || self.settings.plant.is(RemovedRule::NoOneMore) {
+            return true;
+        }
+        let waited = now.local.since(self.state.change.wait_for_one_more(now.local));
+        let vacant = self.configuration().map_or(ServerSet::EMPTY, |installed| installed.vacant());
+        let is_in_vain = (voters | vacant | self.stateless_peers(now)) == self.quorum.all();
+        let trusts = self.journal.options().patience.is_some_and(|limit| waited >= limit || is_in_vain);
+        if trusts {
+            self.state.change.trust_journals();
+            out.event(Event::TrustsJournals { waited });
+        }
+        trusts
+    }
+}

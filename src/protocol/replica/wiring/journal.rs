@@ -1,0 +1,142 @@
+//! Connects the journal to the replica: appends each turn's changes, and lets votes leave once they are synced.
+
+use crate::protocol::journal::{Health, Journal, Options, Source, Status};
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::io::{Now, Outbox};
+use crate::protocol::replica::mutations::RemovedRule;
+use crate::protocol::replication::acks::Acks;
+use crate::types::{LocalTime, ServerId, ServerSet};
+use crate::wire::Features;
+
+impl<W: Copy> Replica<W> {
+    /// Configures the journal. Call it before any turn, and before [`recover`](Self::recover).
+    pub(crate) fn set_journal(&mut self, options: Options) {
+        *self.journal = Journal::new(options, self.settings.plant);
+    }
+
+    /// The first `bytes` that this process has appended are synced.
+    pub(crate) fn on_journal_synced(&mut self, now: LocalTime, bytes: u64) {
+        let was_waiting = self.fence() != 0 && !self.are_votes_synced();
+        self.journal.on_synced(now, bytes);
+        if was_waiting && self.are_votes_synced() {
+            self.state.change.send_at(now);
+            self.set_takeover(now);
+        }
+    }
+
+    /// R-DISK: a write or a sync has failed.
+    pub(crate) fn on_journal_failed(&mut self) {
+        if self.settings.plant.is(RemovedRule::VoteAfterDiskFailure) {
+            return self.set_journal(Options { is_on: false, ..self.journal.options() });
+        }
+        self.journal.on_failed();
+    }
+
+    /// R-SYNC: whether this server's fence and accepted value may be told, and count here.
+    pub(crate) fn are_votes_synced(&self) -> bool {
+        self.journal.has_synced(self.state.change.votes(), self.state.heirs.is_heir())
+    }
+
+    /// Whether JOIN may leave. An epoch that names this process is lost on a successor that does not know its name. A
+    /// server whose disk is out joins anyway, to serve clients.
+    pub(crate) fn may_ask_to_join(&self) -> bool {
+        self.journal.health() != Health::Rewriting
+    }
+
+    /// The servers whose disks cost them their vote now.
+    #[inline]
+    pub(crate) fn no_vote(&self) -> ServerSet {
+        if self.journal.withholds_votes() { self.state.no_vote.with(self.quorum.me()) } else { self.state.no_vote }
+    }
+
+    /// Whether any server's votes wait for a disk.
+    pub(crate) fn has_disks(&self) -> bool {
+        let features = &self.state.features;
+        self.journal.is_on() || features.any_supports(Features::DURABLE) || features.any_supports(Features::HEIR)
+    }
+
+    /// Appends what has changed. The frame of the turn must be closed. Returns when to call again.
+    #[inline(never)]
+    pub(crate) fn poll_journal(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> LocalTime {
+        let Some(configuration) = self.state.configuration.as_ref().filter(|_| !self.snapshot_receiver.is_first())
+        else {
+            return LocalTime::NEVER;
+        };
+        let source = Source {
+            configuration,
+            streams: &mut self.streams,
+            ledger: &mut self.ledger,
+            votes: self.state.change.votes(),
+            hlc: self.hlc.last(),
+            incarnation: self.incarnation,
+            predecessors: self.state.heirs.predecessors(),
+            is_snapshot_in_use: self.snapshot_sender.current().is_some(),
+        };
+        if self.journal.poll(now, source, out) { now } else { LocalTime::NEVER }
+    }
+
+    /// With the journal off, removes the state that a clean stop has saved: before an heir's first vote, which that
+    /// state would lack, and when it is of no more use.
+    pub(crate) fn poll_leftover(&mut self, out: &mut impl Outbox<W>) {
+        let is_spent = self.fence() != 0 || !self.state.heirs.is_heir();
+        if is_spent && !self.settings.plant.is(RemovedRule::KeepStopFile) {
+            self.journal.discard(out);
+        }
+    }
+
+    /// R-SAVE: appends the whole state of a process whose journal is off, and which has had its last turn. `out` must
+    /// never lack room. Returns false if there is no state.
+    pub(crate) fn save_state(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> bool {
+        if self.state.configuration.is_none() || self.is_taking() {
+            return false;
+        }
+        self.streams.close_frame(now);
+        self.snapshot_sender.abort();
+        self.set_journal(Options { is_on: true, ..self.journal.options() });
+        while self.poll_journal(now, out) == now {}
+        self.journal.checkpoints() > 0
+    }
+
+    /// R-ACK with the journal on: acknowledges what is synced.
+    #[inline(never)]
+    pub(crate) fn acknowledge_synced(&mut self) {
+        let (me, epoch, held) = (self.quorum.me(), self.epoch(), self.streams.lens());
+        let Some(acks) = self.state.acks.as_mut() else { return };
+        acks.take_held(me, held.as_slice());
+        let unsynced = self.settings.plant.is(RemovedRule::AcknowledgeUnsynced).then_some(held.as_slice());
+        let Some(synced) = unsynced.or(self.journal.synced_lengths(epoch)) else { return };
+        let is_first = !acks.voters().contains(me) && !synced.is_empty();
+        if acks.take(me, synced) || is_first {
+            self.state.heartbeat.on_synced();
+            self.delayed_acks.on_synced(is_first, synced == held.as_slice());
+        }
+    }
+
+    /// Whether every peer that was heard understands HELD.
+    pub(crate) fn may_send_held(&self, now: Now) -> bool {
+        self.members_support(Features::JOURNAL, now, |_, (heard, speaks)| {
+            heard.get() == 0 || speaks.has(Features::JOURNAL)
+        })
+    }
+
+    pub(crate) fn journal_status(&self, now: LocalTime) -> Status {
+        let is_durable = |server: ServerId| match server == self.quorum.me() {
+            true => self.journal.health() == Health::Synced,
+            false => self.state.features.of(server).1.has(Features::DURABLE),
+        };
+        let voters = self.acks().map_or(ServerSet::EMPTY, Acks::voters);
+        let durable = (voters - self.state.failure_detector.silent() - self.state.left).filter(is_durable);
+        let (unsynced_bytes, unsynced_for) = self.journal.unsynced(now);
+        Status {
+            health: self.journal.health(),
+            unsynced_bytes,
+            unsynced_for,
+            checkpoints: self.journal.checkpoints(),
+            is_heir: self.is_heir(),
+            waits_for_one_more: self.state.change.waits_for_one_more().map(|since| now.since(since)),
+            durable,
+            survives_power_cut: self.quorum.is_majority(durable),
+            no_vote: self.no_vote(),
+        }
+    }
+}
