@@ -202,7 +202,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               summary: The disk of server 1 accepts no writes.
-              description: Ordering does not need the disk. Keep the server running, and check the disk.
+              description: Ordering needs the disk only for a journal. Keep the server running, and check the disk.
       - {eval_time: 2m, alertname: OrdainSecondProcess}
       - eval_time: 4m
         alertname: OrdainSecondProcess
@@ -219,3 +219,46 @@ tests:
             exp_annotations:
               summary: The servers belong to 2 instances of the order.
               description: Do not stop any server yet. One may belong to another cluster; `ordain status` shows which.
+
+  - name: journals that are off raise nothing
+    interval: 5s
+    input_series:
+      - {series: 'ordain_journal_state{job="ordain",server="1"}', values: "0x60"}
+      - {series: 'ordain_survives_power_cut{job="ordain",server="1"}', values: "0x60"}
+      - {series: 'ordain_heir{job="ordain",server="1"}', values: "1x2 0x58"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: OrdainDiskCostsVote}
+      - {eval_time: 4m, alertname: OrdainPowerCutNotSurvived}
+      - {eval_time: 4m, alertname: OrdainHeirWaits}
+
+  - name: one disk fails, and another server waits after a restart
+    interval: 5s
+    input_series:
+      - {series: 'ordain_journal_state{job="ordain",server="1"}', values: "1x12 4x48"}
+      - {series: 'ordain_survives_power_cut{job="ordain",server="1"}', values: "1x12 0x48"}
+      - {series: 'ordain_heir{job="ordain",server="2"}', values: "0x12 1x48"}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: OrdainDiskCostsVote}
+      - eval_time: 4m
+        alertname: OrdainDiskCostsVote
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, server: "1"}
+            exp_annotations:
+              summary: Server 1 has lost its vote to its disk.
+              description: Stop no other server. Its log names the fix; if its journal has failed, restart it afterwards.
+      - {eval_time: 1m, alertname: OrdainPowerCutNotSurvived}
+      - eval_time: 4m
+        alertname: OrdainPowerCutNotSurvived
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain}
+            exp_annotations:
+              summary: A power cut of all servers would lose the order.
+              description: A majority needs current journals. `ordain status` shows which servers have none.
+      - {eval_time: 1m, alertname: OrdainHeirWaits}
+      - eval_time: 4m
+        alertname: OrdainHeirWaits
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, server: "2"}
+            exp_annotations:
+              summary: Server 2 has read the order from its disk, and waits for the others.
+              description: Do not run `ordain new-instance`. Start the servers that `ordain status` names.

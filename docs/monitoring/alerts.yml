@@ -147,7 +147,7 @@ groups:
           severity: warning
         annotations:
           summary: The disk of server {{ $labels.server }} accepts no writes.
-          description: Ordering does not need the disk. Keep the server running, and check the disk.
+          description: Ordering needs the disk only for a journal. Keep the server running, and check the disk.
       - alert: OrdainSecondProcess
         expr: max by (job, peer, address) (ordain_second_process{job="ordain"}) == 1
         for: 10s
@@ -168,3 +168,31 @@ groups:
         annotations:
           summary: The servers belong to {{ $value }} instances of the order.
           description: Do not stop any server yet. One may belong to another cluster; `ordain status` shows which.
+      - alert: OrdainDiskCostsVote
+        # 3: stalled; 4: failed.
+        expr: ordain_journal_state{job="ordain"} >= 3
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: Server {{ $labels.server }} has lost its vote to its disk.
+          description: Stop no other server. Its log names the fix; if its journal has failed, restart it afterwards.
+      - alert: OrdainPowerCutNotSurvived
+        # Silent while the journal is off everywhere.
+        expr: |
+          max by (job) (ordain_survives_power_cut{job="ordain"}) == 0
+            and max by (job) (ordain_journal_state{job="ordain"}) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: A power cut of all servers would lose the order.
+          description: A majority needs current journals. `ordain status` shows which servers have none.
+      - alert: OrdainHeirWaits
+        expr: ordain_heir{job="ordain"} == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Server {{ $labels.server }} has read the order from its disk, and waits for the others.
+          description: Do not run `ordain new-instance`. Start the servers that `ordain status` names.

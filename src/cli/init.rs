@@ -13,14 +13,17 @@ use super::{Error, keygen, out};
 use crate::engine::resolver::Resolver;
 use crate::keys::{self, regular};
 use crate::server::config::server_list::{LOOKUP_TIMEOUT, mixed_families};
-use crate::server::config::value::{Kind, Wrong};
+use crate::server::config::value::{Kind, Wrong, is_loopback};
 use crate::server::config::{Config, template};
 use crate::server::startup::permissions;
 use crate::types::{NodeId, SERVERS_MAX};
 
 const EXAMPLES: &str = "Examples:
   ordain init d                                   three servers on this host, ports 7100 to 7105
-  ordain init d --hosts 10.0.0.1,10.0.0.2,10.0.0.3   one server on each host, ports 7100 and 7101";
+  ordain init d --hosts 10.0.0.1,10.0.0.2,10.0.0.3   one server on each host, ports 7100 and 7101
+
+The journal lets the order survive a power cut of all servers, and costs each answer a sync of a disk. It is on with \
+--hosts, unless all of them are the loopback.";
 
 /// What `ordain init` takes.
 #[derive(Debug, clap::Args)]
@@ -38,6 +41,12 @@ pub struct Args {
     /// First port; a server uses two, and servers on one host get consecutive ports
     #[arg(long, value_name = "PORT", default_value_t = template::BASE_PORT, value_parser = |text: &str| number(text, 1..=u16::MAX))]
     base_port: u16,
+    /// Turn the journal on, also on the loopback
+    #[arg(long)]
+    journal: bool,
+    /// Leave the journal off, also on real hosts
+    #[arg(long, conflicts_with = "journal")]
+    no_journal: bool,
 }
 
 /// Why the cluster's files were not created.
@@ -71,6 +80,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     } else {
         set.push(("load.test_ids", "true"));
     }
+    let has_journal = args.journal || !(args.no_journal || hosts.iter().all(|host| is_loopback(host)));
+    if has_journal {
+        set.push(("journal.on", "true"));
+    }
     if is_ipv6(&hosts)? {
         // IPv6 headers are 20 bytes longer.
         set.push(("wire.payload", "1452"));
@@ -98,6 +111,11 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     permissions::hand_over(&key, 0o600, 0);
     out::line(config.display())?;
     out::line(key.display())?;
+    out::note(if has_journal {
+        "The journal is on: the order survives a power cut of all servers, and each answer waits for a sync of their disks."
+    } else {
+        "The journal is off: the order survives a clean stop of all servers, but not a power cut of most. See [journal] in the file."
+    });
     match args.hosts {
         None => out::note(format_args!("Start each server N with: ordain serve --config {} --id N", config.display())),
         Some(_) if args.dir == Path::new("/etc/ordain") => out::note(

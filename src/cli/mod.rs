@@ -79,7 +79,7 @@ commands! {
     Key(key),
     /// Run one server
     Serve(serve),
-    /// Stop a whole cluster on purpose, and with it the order
+    /// Stop a whole cluster on purpose; the order is kept
     Stop(stop),
     /// After an instance is lost: let this host's server help to form a new one
     NewInstance(new_instance),

@@ -3,25 +3,34 @@
 //! **Not here**: stopping one server, which is the service manager's (SIGTERM); the stop request
 //! ([`crate::client::stop`]).
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use super::config::locate;
+use super::status::journal::{is_heir, named};
 use super::status::report::Report;
 use super::status::{Absence, CHECK_THIS_HOST, ask_all, heard_by};
 use super::target::Target;
 use super::target::instance::{self, Expected};
 use super::{Error, Status, out};
-use crate::client::stop::{Outcome, stop_only};
-use crate::types::Instance;
+use crate::client::stop::{END_MAX, Outcome, stop_only};
+use crate::engine::clock;
+use crate::server::config::Config;
+use crate::server::config::server_list::Server;
+use crate::stats::process::{Life, Process};
+use crate::stats::read::Snapshot;
+use crate::types::{Instance, LocalTime, majority_of};
 
 const HELP: &str = "Example:
   ordain stop --all --config d/ordain.toml
 
-The servers keep the order in memory, so it ends with them: when they are started again, they wait until you have run \
-`ordain new-instance` for each, and numbers begin again from 1. To restart a cluster and keep the order, restart one server \
-at a time, each when `ordain status` says of all that they are safe to stop.
+The order is kept, with the journal on or off: each server writes its state to disk as its process ends. This command waits \
+for the processes of this host only: let the others end before you power their hosts off. Started again, they continue with the next number; to begin anew from 1 instead, run \
+`ordain new-instance` for each. A server of a version without a journal loses its state, and if a majority does, the order \
+ends. To restart a cluster without a pause, restart one server at a time, each when `ordain status --check` passes.
 
 A server of another instance that answers at one of the addresses is left running.
 
@@ -31,7 +40,7 @@ Exit status: 0 all have stopped; 1 the majority runs another instance than --ins
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub struct Args {
-    /// Stop every server of the cluster, on all hosts, and end the order
+    /// Stop every server of the cluster, on all hosts; they keep the order
     #[arg(long)]
     all: bool,
     /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
@@ -50,7 +59,7 @@ pub struct Args {
 /// What is wrong with the configuration; or which servers have not stopped.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if !args.all {
-        let fix = "say --all to stop every server and end the order; to stop one server, end its process (SIGTERM)";
+        let fix = "say --all to stop every server; to stop one server, end its process (SIGTERM)";
         return Err(Error::usage(fix));
     }
     let path = locate(args.config.as_deref())?;
@@ -67,18 +76,17 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if let Some(why) = obstacle(&seen, own, &cluster.servers) {
         return Err(Error::unreachable(format!("nothing was stopped: {why}")));
     }
-    // Before a first instance, and once one is lost, there is no order to end.
-    if seen.iter().any(|server| server.instance.is_some() && server.state != Some("lost")) {
-        out::note(
-            "ordain: the order ends with this stop: servers keep it in memory only. Places already answered stay valid; numbers \
-             begin again from 1 after `ordain new-instance`",
-        );
-    }
+    let fate = Fate::of(&seen, own);
+    warnings(fate, &seen, own).iter().for_each(|warning| out::note(format_args!("ordain: {warning}")));
+    let processes = config.as_ref().map(local_processes).unwrap_or_default();
     let outcomes = stop_only(&cluster, |server| is_own(&seen[server.index()], own));
     let outcomes = outcomes.map_err(|cause| Error::io("socket", &cause))?;
-    let mut left = Vec::new();
+    let (mut left, until) = (Vec::new(), clock::monotonic().plus(END_MAX));
     for (id, (outcome, (server, address))) in (1..).zip(outcomes.iter().zip(seen.iter().zip(&cluster.servers))) {
         match outcome {
+            Outcome::Stopped if processes.get(&id).is_some_and(|process| !ends_by(process, until)) => {
+                left.push(format!("server {id} ({address}) is still writing its state"));
+            }
             Outcome::Stopped => out::line(format_args!("server {id} has stopped"))?,
             Outcome::StillThere => left.push(format!("server {id} ({address}) is still draining")),
             Outcome::Silent if is_own(server, own) => left.push(format!("server {id} ({address}) no longer answers")),
@@ -86,9 +94,13 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         }
     }
     if let Some(instance) = own {
+        let when = match fate {
+            Fate::Kept => "start them again to continue the order. Only to begin anew from 1",
+            Fate::Unknown => "start all servers again. Only if they then say that the instance is lost",
+            Fate::Ends | Fate::NoOrder => "before you start them again",
+        };
         out::note(format_args!(
-            "ordain: before you start them again, run for each server N, on its host: ordain new-instance --config {} --id N \
-             --yes {instance}",
+            "ordain: {when}, run for each server N, on its host: ordain new-instance --config {} --id N --yes {instance}",
             path.display()
         ));
     }
@@ -96,6 +108,81 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         return Err(Error::unreachable(left.join("; ")));
     }
     Ok(Status::Done.into())
+}
+
+/// What a stop of all servers does to the order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fate {
+    /// There is none yet, or it is lost already.
+    NoOrder,
+    /// A majority writes it to disk.
+    Kept,
+    /// It depends on the disks of servers that are down, catch up, or have a failed journal.
+    Unknown,
+    /// A majority runs a version without a journal.
+    Ends,
+}
+
+impl Fate {
+    fn of(seen: &[Report], own: Option<Instance>) -> Self {
+        let holders = || seen.iter().filter(|server| holds_order(server, own));
+        let saves = |server: &&Report| {
+            let is_sound =
+                server.journal.as_ref().is_some_and(|journal| !matches!(journal.state, "stalled" | "failed"));
+            is_sound && (server.state != Some("learner") || is_heir(server))
+        };
+        let majority = majority_of(seen.len());
+        if holders().next().is_none() {
+            Self::NoOrder
+        } else if holders().filter(saves).count() >= majority {
+            Self::Kept
+        } else if holders().filter(|server| server.journal.is_none()).count() >= majority {
+            Self::Ends
+        } else {
+            Self::Unknown
+        }
+    }
+}
+
+fn holds_order(server: &Report, own: Option<Instance>) -> bool {
+    is_own(server, own) && server.instance.is_some() && server.state != Some("lost")
+}
+
+/// What the operator is told before the stop.
+fn warnings(fate: Fate, seen: &[Report], own: Option<Instance>) -> Vec<String> {
+    let older = seen.iter().filter(|server| holds_order(server, own) && server.journal.is_none());
+    let older: Vec<u64> = older.filter_map(|server| server.id).collect();
+    let older =
+        (!older.is_empty()).then(|| format!("{}: an older version, which loses its state at a stop", named(older)));
+    let outlook = match fate {
+        Fate::NoOrder => return Vec::new(),
+        Fate::Kept => {
+            "the order is kept: servers write their state to disk as they end; let their processes end before a power-off"
+        }
+        Fate::Unknown => "the order is kept only if a majority has it on disk, and too few servers can vouch for that",
+        Fate::Ends => {
+            "the order ends with this stop: most servers keep it in memory only. Places already answered stay valid; numbers \
+             begin again from 1 after `ordain new-instance`"
+        }
+    };
+    older.into_iter().chain([outlook.to_owned()]).collect()
+}
+
+/// The processes of this host's servers, by id.
+fn local_processes(config: &Config) -> BTreeMap<u8, Process> {
+    let of = |server: &Server| Some((server.id.id(), Snapshot::read(&config.stats_path(server.id)).ok()?.process));
+    config.servers().iter().filter_map(of).collect()
+}
+
+/// Waits for a process to end. A server falls silent before it writes its state.
+fn ends_by(process: &Process, until: LocalTime) -> bool {
+    while process.life() == Life::Running {
+        if clock::monotonic() >= until {
+            return false;
+        }
+        std::thread::park_timeout(Duration::from_millis(20));
+    }
+    true
 }
 
 /// Whether a server has answered, and is of this instance or of none.
@@ -113,7 +200,7 @@ fn passed_over(id: u8, server: &Report, address: &SocketAddr) -> String {
     }
 }
 
-/// Why no server may be stopped. Stopping only some would end the order and leave the others running.
+/// Why no server may be stopped. Stopping only some would halt the order and leave the others running.
 fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) -> Option<String> {
     let all = || {
         let servers = (1..).zip(seen.iter().zip(addresses));
@@ -137,4 +224,46 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
         return Some(format!("no majority names one instance; say which is the cluster's with --instance: {}", all()));
     }
     (!seen.iter().any(|server| is_own(server, own))).then(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::status::journal::Journal;
+
+    const OWN: Instance = Instance::new(7);
+
+    /// Three servers, each `older`, `down`, `lost`, `learner`, or a member with a journal in that state.
+    fn told(kinds: [&'static str; 3]) -> (Fate, String) {
+        let server = |(id, kind): (u8, &'static str)| match kind {
+            "down" => Report::untold(id, 3, "port_closed"),
+            _ => Report {
+                running: Some(true),
+                instance: Some(OWN.to_string()),
+                state: Some(if matches!(kind, "lost" | "learner") { kind } else { "member" }),
+                journal: (kind != "older").then(|| Journal { state: kind, ..Journal::default() }),
+                ..Report::untold(id, 3, "no_answer")
+            },
+        };
+        let seen: Vec<Report> = (1..).zip(kinds).map(server).collect();
+        let fate = Fate::of(&seen, Some(OWN));
+        (fate, warnings(fate, &seen, Some(OWN)).join("\n"))
+    }
+
+    #[test]
+    fn the_order_is_promised_only_if_a_majority_saves_it() {
+        for (kinds, fate, start) in [
+            (["off", "off", "off"], Fate::Kept, "the order is kept: "),
+            (["synced", "off", "down"], Fate::Kept, "the order is kept: "),
+            (["off", "off", "older"], Fate::Kept, "server 3: an older version"),
+            (["off", "older", "older"], Fate::Ends, "servers 2, 3: an older version"),
+            (["off", "older", "down"], Fate::Unknown, "server 2: an older version"),
+            (["synced", "failed", "learner"], Fate::Unknown, "the order is kept only if"),
+            (["lost", "lost", "down"], Fate::NoOrder, ""),
+        ] {
+            let (found, text) = told(kinds);
+            assert!(found == fate && text.starts_with(start), "{kinds:?}: {found:?}: {text}");
+            assert_eq!(text.contains("the order ends"), fate == Fate::Ends, "{text}");
+        }
+    }
 }

@@ -17,7 +17,7 @@ use super::directory::MetricEntry;
 use super::metrics::State;
 use super::read::{Read, ReadBlock, Snapshot};
 use super::warnings::SecondProcess;
-use crate::types::majority_of;
+use crate::types::{SERVERS_MAX, majority_of};
 
 /// The HTTP content type.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -55,6 +55,8 @@ const LEFT_OUT: &[&str] = &[
     "second_id",
     "second_heard_ns",
     "second_address",
+    "journal_durable",
+    "journal_no_vote",
 ];
 /// New names for metrics named after D, which Prometheus' own tool mistakes for days.
 const SPELT_OUT: &[(&str, &str)] = &[
@@ -97,6 +99,7 @@ pub(crate) fn page_at(read: &Snapshot, now_ns: u64) -> String {
     derived(read, &mut page);
     in_touch(read, now_ns, &mut page);
     troubles(read, now_ns, &mut page);
+    journals(read, &mut page);
     let state = read.block("order").and_then(|order| order.value("state"));
     let takes_part = state.is_some_and(State::takes_part);
     for block in &read.blocks {
@@ -272,6 +275,20 @@ fn derived(read: &Snapshot, page: &mut Page) {
     }
 }
 
+/// Adds a series for each server's bit in the journal's masks.
+fn journals(read: &Snapshot, page: &mut Page) {
+    let servers = read.labels.get("servers").and_then(Value::as_u64).unwrap_or(0).min(SERVERS_MAX as u64);
+    for (name, help) in [
+        ("journal_durable", "1 while this peer is a member whose journal is whole and current."),
+        ("journal_no_vote", "1 while this peer cannot vote because of its disk."),
+    ] {
+        let Some(mask) = read.block("order").and_then(|order| order.value(name)) else { continue };
+        for at in 0..servers {
+            page.gauge(&format!("ordain_{name}"), help, &format!(",peer=\"{}\"", at + 1), real((mask >> at) & 1));
+        }
+    }
+}
+
 /// Adds the series for a disk that takes no writes, and for a second process.
 fn troubles(read: &Snapshot, now_ns: u64, page: &mut Page) {
     if let Some(stored) =
@@ -348,6 +365,9 @@ mod tests {
         order.clock_offset_ns.set((-2_000_000_000_i64).cast_unsigned());
         order.clock_error_ns.set(u64::MAX);
         (0..3).for_each(|_| order.order_ns.record(1_000_000));
+        order.journal_durable.set(0b011);
+        order.journal_bytes.set(512);
+        order.journal_sync_ns.record(200_000);
         ingress.turned_away[0].set(4);
         io.received_bytes.set(99);
         stats.publish(&serde_json::json!({"id": 1, "servers": 3, "version": "1.2.3"})).unwrap();
@@ -367,6 +387,11 @@ mod tests {
             "ordain_peer_silence_seconds{server=\"1\",peer=\"2\"} 0.6",
             "ordain_servers_in_touch{server=\"1\"} 2",
             "ordain_orders{server=\"1\"} 1",
+            "ordain_journal_durable{server=\"1\",peer=\"2\"} 1",
+            "ordain_journal_durable{server=\"1\",peer=\"3\"} 0",
+            "ordain_journal_bytes_total{server=\"1\"} 512",
+            "ordain_journal_sync_seconds_count{server=\"1\"} 1",
+            "ordain_survives_power_cut{server=\"1\"} 0",
             "ordain_info{server=\"1\",version=\"1.2.3\",instance=\"00000000000000ab\",order_instance=\"00000000000000ab\"} 1",
             "ordain_start_time_seconds{server=\"1\"} 5",
             "ordain_order_seconds_bucket{server=\"1\",le=\"0.000786431\"} 0",

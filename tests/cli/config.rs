@@ -77,6 +77,47 @@ fn init_over_hosts_gives_each_the_same_ports() {
 }
 
 #[test]
+fn init_turns_the_journal_on_for_real_hosts_and_says_so() {
+    for (flags, is_on) in [
+        ("--servers 3", false),
+        ("--hosts 127.0.0.1,127.0.0.2,localhost", false),
+        ("--hosts ::1", false),
+        ("--hosts 10.0.0.1,10.0.0.2,10.0.0.3", true),
+        ("--hosts 10.0.0.1,10.0.0.2,10.0.0.3 --no-journal", false),
+        ("--journal", true),
+    ] {
+        let dir = scratch();
+        let run = ordain(dir.path(), &["init", "d"].into_iter().chain(flags.split(' ')).collect::<Vec<_>>());
+        let said = if is_on { "The journal is on: " } else { "The journal is off: " };
+        assert!(run.status == 0 && run.err.contains(said), "{flags}: {}", run.err);
+        // Older releases refuse the section, even if it is empty.
+        let text = fs::read_to_string(dir.path().join("d/ordain.toml")).unwrap();
+        assert_eq!(text.contains("\n[journal]"), is_on, "{flags}");
+        let check = |more: &[&str]| ordain(dir.path(), &[&["config", "check", "d/ordain.toml"], more].concat()).out;
+        assert_eq!(check(&[]).ends_with(", journal on\n"), is_on, "{flags}");
+        assert!(check(&["--set", "journal.on=false"]).ends_with("auth keyed\n"), "{flags}");
+    }
+    refused(scratch().path(), &["init", "d", "--journal", "--no-journal"], 2, &["cannot be used with"]);
+}
+
+#[test]
+fn check_covers_the_journal() {
+    let dir = cluster();
+    let check = ["config", "check", "d/ordain.toml"];
+    for (setting, part) in
+        [("journal.size=4KiB", "allowed is 1MiB to"), ("journal.patience=forever", "allowed is never, or")]
+    {
+        refused(dir.path(), &[&check[..], &["--set", setting]].concat(), 2, &[part]);
+    }
+    let file = dir.path().join("d/ordain.toml");
+    let text = fs::read_to_string(&file).unwrap();
+    fs::write(&file, text.replace("# on = false", "on = true")).unwrap();
+    refused(dir.path(), &check, 2, &["the nearest known key is `journal.on`"]);
+    fs::write(&file, text + "[journal]\ndir = \"/mnt/j\"\n").unwrap();
+    refused(dir.path(), &check, 2, &["servers 1 and 2 are on one host and would share it", "journal-{id}"]);
+}
+
+#[test]
 fn init_refuses_what_cannot_be() {
     let dir = cluster();
     refused(dir.path(), &["init", "d"], 2, &["d/ordain.toml: exists already and is not overwritten"]);

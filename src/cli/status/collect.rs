@@ -178,7 +178,7 @@ fn read_all(files: &[PathBuf], timeout: Span) -> Vec<Result<Report, ReadError>> 
     let until = clock::monotonic().plus(timeout);
     let readers: Vec<_> = files.iter().cloned().map(|file| Background::start(move || read(&file))).collect();
     let late = |file: &PathBuf| {
-        let cause = io::Error::new(io::ErrorKind::TimedOut, "its disk does not answer, which the order does not need");
+        let cause = io::Error::new(io::ErrorKind::TimedOut, "its disk does not answer");
         Err(ReadError::Io { path: file.clone(), cause })
     };
     readers.into_iter().zip(files).map(|(reader, file)| reader.result(until).unwrap_or_else(|| late(file))).collect()

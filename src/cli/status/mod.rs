@@ -7,7 +7,7 @@
 //! | step | files |
 //! |---|---|
 //! | collect | `collect`, from stats files (`background`) or over the network (`remote`); `other_instances` |
-//! | compute the fields | [`report`], [`flow`], [`keys`], [`limits`], [`retention`], [`slow`], `metrics` |
+//! | compute the fields | [`report`], [`flow`], [`journal`], [`keys`], [`limits`], [`retention`], [`slow`], `metrics` |
 //! | judge the cluster's health | [`verdict`] |
 //! | print | `summary` for the cluster, `table` for one server |
 use std::process::ExitCode;
@@ -22,6 +22,7 @@ use crate::types::{Instance, Span};
 mod background;
 mod collect;
 pub mod flow;
+pub mod journal;
 pub mod keys;
 pub mod limits;
 mod metrics;
@@ -52,11 +53,15 @@ failure timeout). Latencies are of the last full second, from a request's
 timestamp until it was ordered. Servers on this host are read from
 `server-N.stats` in their `state_dir`; the others are queried, with the cluster
 key. A dead server shows its last metrics, at most 0.1 s older than its end.
+Where a journal is on, a second table shows how far each disk is behind and what
+a sync takes. An `heir` has read the order from its disk after a restart, and
+waits to be a member again.
 
 --check prints one line and exits with 0: it orders, and any one server may be
 stopped; 1: it orders, but something is wrong, which the line names; 69: it does
 not order, or too few servers answer to tell; 77: this user may not read the key
-or the stats files. A limit that is near is named, and exits with 0.
+or the stats files. A limit that is near is named, and exits with 0; so do
+journals that would not survive a power cut.
 
 What --json prints for each server; a name's suffix is its unit, and null means
 unknown:
@@ -108,6 +113,15 @@ unknown:
   retention      how many seconds the records cover (records_s), and the
                  transaction ids (ids_s); null while none was dropped;
                  retries_checked: a retry that comes later is refused
+  journal        state: off; synced; rewriting: it has no whole checkpoint yet;
+                 stalled: a sync takes over a second; failed: until a restart.
+                 survives_power_cut: of all servers, judged by members; durable:
+                 the members whose journals are current; no_vote: those whose
+                 disks cost them their vote; unsynced_bytes, unsynced_ms: how
+                 far the disk is behind; sync_us: of the last second that had a
+                 sync; heir; recovered: the last number read at its start;
+                 one_more_wait_ms: how long a bare majority has waited for one
+                 more server, out of patience_ms (null: never)
   keys           public ids of its cluster keys: current, and next or old during
                  a rotation; old_users: the principals last seen with an old
                  key; digest: equal on servers with equal keys and revocations;
@@ -197,8 +211,8 @@ pub(super) fn ask_all(cluster: &Cluster, known: Option<Instance>) -> (Vec<Report
 
 /// Formats the status as text: a cluster overview, and a page for each server with `details` or if files were named.
 pub(super) fn plain(seen: &ServerReports, details: bool) -> String {
-    let mut pages =
-        if seen.is_cluster { vec![summary::cluster(&seen.servers) + &keys::lines(&seen.servers)] } else { Vec::new() };
+    let overview = |servers| summary::cluster(servers) + &journal::lines(servers) + &keys::lines(servers);
+    let mut pages = if seen.is_cluster { vec![overview(&seen.servers)] } else { Vec::new() };
     if details || !seen.is_cluster {
         pages.extend(seen.servers.iter().map(table::of));
     }

@@ -3,6 +3,7 @@
 //! **Limits**: 80 columns. **Not here**: everything about one server (`table`).
 use std::fmt::Display;
 
+use super::journal::is_heir;
 use super::report::Report;
 use super::table::or_dash;
 use super::verdict::{Absence, Verdict, is_live};
@@ -57,6 +58,9 @@ pub(crate) fn row(server: &Report) -> [String; 9] {
 /// A server's state, in one word.
 pub(crate) fn state(server: &Report) -> &'static str {
     if is_live(server) {
+        if is_heir(server) {
+            return "heir";
+        }
         let is_aside = server.slow.iter().any(|slow| Some(slow.id) == server.id);
         return if is_aside { "set aside" } else { server.state.unwrap_or("unknown") };
     }

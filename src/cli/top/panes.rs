@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::cli::out::wrap;
 use crate::cli::status::report::{Latency, Report};
-use crate::cli::status::{long, micros, or_dash};
+use crate::cli::status::{journal, long, micros, or_dash};
 use crate::engine::clock::realtime;
 use crate::stats::read::Share;
 
@@ -23,6 +23,7 @@ pub(super) const PANES: &[(&str, Pane)] = &[
     ("epochs", epochs),
     ("clock", clock),
     ("queues", queues),
+    ("disk", disk),
     ("errors", errors),
 ];
 
@@ -222,6 +223,12 @@ fn queues(server: &Report) -> Vec<String> {
         ));
     }
     lines
+}
+
+fn disk(server: &Report) -> Vec<String> {
+    let title = if server.journal.is_some() { "journal" } else { "This server reports no journal." };
+    let lines = journal::details(server).into_iter().flat_map(|line| wrap(line.split(' '), 77));
+    std::iter::once(title.to_owned()).chain(lines.map(|line| format!("  {line}"))).collect()
 }
 
 fn errors(server: &Report) -> Vec<String> {

@@ -146,7 +146,7 @@ impl Screen {
     }
 
     fn tabs(&self, frame: &mut Frame<'_>, area: Rect) {
-        let server = Span::styled(format!("server {}  ", self.server + 1), HEADING);
+        let server = Span::styled(format!("server {} ", self.server + 1), HEADING);
         let tab = |(at, (name, _)): (usize, &(&str, _))| {
             Span::styled(format!(" {name} "), if at == self.pane { CHOSEN } else { Style::new() })
         };

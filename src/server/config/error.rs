@@ -180,15 +180,15 @@ pub enum ConfigFault {
         /// The value of that bound.
         most: String,
     },
-    /// A journal directory that has other uses.
-    #[error("{place}: journal.dir = {}: {problem}; give each journal a directory of its own, like /mnt/ordain/journal-{{id}}", .dir.display())]
-    JournalDir {
+    /// One journal directory for two servers of a host.
+    #[error("{place}: journal.dir = {}: servers {} and {} are on one host and would share it; give each journal a directory of its own, like /mnt/ordain/journal-{{id}}", .dir.display(), .ids[0], .ids[1])]
+    SharedJournal {
         /// Where it is, or the file.
         place: ValueSource,
         /// The directory, as written.
         dir: PathBuf,
-        /// What else uses it.
-        problem: String,
+        /// The two servers.
+        ids: [u8; 2],
     },
     /// No server of that id.
     #[error("--id {id}: {} has servers 1 to {servers}; choose one of them", .path.display())]

@@ -530,28 +530,19 @@ fn check_fault_injection(path: &Path, values: &[(Value, Origin)], faults: &mut F
     }
 }
 
-/// Rejects a journal directory that holds a state directory, since it is moved aside as a whole, and one that two
-/// servers of a host share.
+/// Rejects a file that gives two servers of one host the same journal directory. `--set` holds for one process only,
+/// and a state directory has a lock.
 fn check_journal_dir(config: &Config, faults: &mut Faults) {
-    let Some((at, _)) = find("journal.dir") else { return };
-    let (origin, servers) = (&config.values[at].1, config.servers());
-    let fault = |problem| ConfigFault::JournalDir {
-        place: source_of(&config.path, origin),
-        dir: config.settings.journal.dir.clone(),
-        problem,
+    let Some((_, origin @ Origin::File(_))) = find("journal.dir").map(|(at, _)| &config.values[at]) else { return };
+    let (dir, servers) = (&config.settings.journal.dir, config.servers());
+    let shares = |(a, b): &(&Server, &Server)| {
+        let is_neighbour = a.host == b.host || (is_loopback(&a.host) && is_loopback(&b.host));
+        a.id < b.id && is_neighbour && config.journal_dir(a.id) == config.journal_dir(b.id)
     };
-    let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
-    let dir = |server: &Server| absolute(config.journal_dir(server.id));
-    let is_neighbour = |a: &Server, b: &Server| a.host == b.host || (is_loopback(&a.host) && is_loopback(&b.host));
-    let mut pairs = servers.iter().flat_map(|a| servers.iter().map(move |b| (a, b)));
-    // `--set` holds for one process, and a state directory has a lock.
-    let is_for_all = matches!(origin, Origin::File(_)) && !config.settings.journal.dir.starts_with("{state_dir}");
-    if servers.iter().any(|server| absolute(config.state_dir(server.id)).starts_with(dir(server))) {
-        faults.push(fault("it is state_dir, or contains it".to_owned()));
-    } else if let Some((a, b)) =
-        pairs.find(|(a, b)| is_for_all && a.id < b.id && is_neighbour(a, b) && dir(a) == dir(b))
-    {
-        faults.push(fault(format!("servers {} and {} are on one host and would share it", a.id, b.id)));
+    let pair = servers.iter().flat_map(|a| servers.iter().map(move |b| (a, b))).find(shares);
+    if let Some((a, b)) = pair.filter(|_| !dir.starts_with("{state_dir}")) {
+        let (place, ids) = (source_of(&config.path, origin), [a.id.id(), b.id.id()]);
+        faults.push(ConfigFault::SharedJournal { place, dir: dir.clone(), ids });
     }
 }
 
@@ -769,9 +760,6 @@ mod tests {
         assert!(parse(&file(["a", "b", "c"], "/j"), &[]).is_ok());
         assert!(parse(&file(["a", "a", "a"], "/j/{id}"), &[]).is_ok());
         assert!(parse(&file(["a", "a", "a"], "/j/{id}"), &["journal.dir=/mine"]).is_ok());
-        for dir in ["{state_dir}", "state-{id}", ".", "/"] {
-            assert!(faults(ONE, &[&format!("journal.dir={dir}")])[0].contains("is state_dir, or contains it"), "{dir}");
-        }
     }
 
     #[test]

@@ -31,6 +31,7 @@ const FIELDS: &[&str] = &[
     "corrected",
     "misorders",
     "safe_to_stop",
+    "journal",
 ];
 
 fn all(cluster: &Cluster) -> Vec<Value> {

@@ -7,7 +7,7 @@ use crate::support::{Cluster, RawClient, Reply, ordain, wait_for};
 
 /// All servers stop together and cleanly; the command warns of the consequences before and after.
 #[test]
-fn one_command_stops_all_servers_and_says_that_the_order_ends() {
+fn one_command_stops_all_servers_and_says_that_the_order_is_kept() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(1));
@@ -15,7 +15,7 @@ fn one_command_stops_all_servers_and_says_that_the_order_ends() {
     let output = ordain().args(["stop", "--all", "--config"]).arg(cluster.config()).output().unwrap();
     let (out, told) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
     assert_eq!((output.status.code(), out.lines().count()), (Some(0), 3), "{out}{told}");
-    assert!(told.contains("the order ends with this stop"), "{told}");
+    assert!(told.contains("the order is kept") && !told.contains("older version"), "{told}");
     for id in 1..=3 {
         assert_eq!(cluster.ended(id).code(), Some(0), "{}", cluster.log(id));
     }
@@ -28,7 +28,7 @@ fn one_command_stops_all_servers_and_says_that_the_order_ends() {
     let told = String::from_utf8(again.stderr).unwrap();
     assert_eq!(again.status.code(), Some(69), "{told}");
     assert!(
-        told.contains("nothing was stopped") && told.contains("server 3") && !told.contains("the order ends"),
+        told.contains("nothing was stopped") && told.contains("server 3") && !told.contains("the order is kept"),
         "{told}"
     );
 }

@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::flow::Flow;
+use super::journal::Journal;
 use super::keys::Keys;
 use super::limits::Usage;
 use super::metrics::metrics;
@@ -118,6 +119,8 @@ pub struct Report {
     pub flow: Option<Flow>,
     /// How many seconds its records and ids cover; null for a server of an older version.
     pub retention: Option<Retention>,
+    /// Its journal, and whether a power cut would be survived; null for a server of an older version.
+    pub journal: Option<Journal>,
     /// The limits beyond which requests are refused; empty for a server of an older version.
     pub limits: BTreeMap<&'static str, Usage>,
     /// Its cluster keys, and who uses an old one.
@@ -295,6 +298,12 @@ pub struct Peer {
     pub path_narrow: Option<bool>,
 }
 
+impl Peer {
+    pub(super) fn is_in_touch(&self) -> bool {
+        self.heard.is_some_and(|ms| ms < HEARD_WITHIN_MS) && self.one_way_fault != Some(true)
+    }
+}
+
 /// One-way delays.
 #[derive(Debug, Serialize)]
 pub struct Delay {
@@ -415,7 +424,7 @@ pub(super) fn us(ns: u64) -> f64 {
     ns as f64 / 1e3
 }
 
-fn ms(ns: u64) -> f64 {
+pub(super) fn ms(ns: u64) -> f64 {
     us(ns / 1_000)
 }
 
@@ -514,6 +523,7 @@ impl Report {
             refused: view.reasons(&[("order", "refused", ""), ("ingress", "turned_away", "")]),
             flow: read.block("order").and_then(Flow::of),
             retention: read.block("order").and_then(Retention::of),
+            journal: Journal::of(read, runs),
             limits: Usage::all(order),
             keys: read.block("house").and_then(Keys::of),
             queues: view.queues(),
@@ -552,8 +562,7 @@ fn in_force(number: u64) -> Option<&'static str> {
 /// finish an epoch change.
 fn state_name(state: u64, peers: &[Peer], servers: Option<u64>) -> Option<&'static str> {
     let state = State::ALL.into_iter().find(|known| known.number() == state)?;
-    let in_touch = |peer: &&Peer| peer.heard.is_some_and(|ms| ms < HEARD_WITHIN_MS) && peer.one_way_fault != Some(true);
-    let heard = peers.iter().filter(in_touch).count();
+    let heard = peers.iter().filter(|peer| peer.is_in_touch()).count();
     let majority = majority_of(servers.and_then(|servers| usize::try_from(servers).ok()).unwrap_or(0));
     Some(if matches!(state, State::Member | State::Fenced) && 1 + heard < majority {
         State::NoQuorum.name()

@@ -7,6 +7,7 @@
 //! evidence about a majority. Nothing is to be stopped, restarted or given up without evidence.
 //! **Files**: why a server is not live (`absence`), what is wrong in a cluster that orders (`trouble`), and why one
 //! does not (`outage`).
+use super::journal::{self, is_heir, lost_vote};
 use super::limits;
 use super::report::{Peer, Report};
 use super::slow::SlowServer;
@@ -44,15 +45,18 @@ impl Verdict {
     fn apart_from_keys(servers: &[Report]) -> Self {
         let orders = servers.iter().any(|server| is_member(server) && of_order(server, "unready") != Some(1));
         // A member notices only after a while that too few are left.
-        let is_out = |server: &&Report| server.running == Some(false) || is_copying(server);
+        let is_out = |server: &&Report| {
+            server.running == Some(false) || is_copying(server) || is_heir(server) || lost_vote(server).is_some()
+        };
         if !orders || servers.iter().filter(is_out).count() >= majority_of(servers.len()) {
             let mut verdict = Self::of_outage(servers);
             verdict.line.extend(servers.iter().filter_map(absence::foreign).map(|words| format!("; {words}")));
             return verdict;
         }
         let mut verdict = Self::of_ordering(servers);
-        // These do not change the status: a limit is raised by restarting one server after the other.
-        verdict.line.extend(limits::warnings(servers).iter().map(|warning| format!("; {warning}")));
+        // These do not change the status: a limit is raised, and journals are turned on, by a rolling restart.
+        let warnings = limits::warnings(servers).into_iter().chain(journal::warning(servers));
+        verdict.line.extend(warnings.map(|warning| format!("; {warning}")));
         verdict
     }
 
@@ -110,7 +114,7 @@ pub(crate) fn is_live(server: &Report) -> bool {
 }
 
 pub(super) fn is_member(server: &Report) -> bool {
-    is_live(server) && matches!(server.state, Some("member" | "fenced"))
+    is_live(server) && matches!(server.state, Some("member" | "fenced")) && !is_heir(server)
 }
 
 /// Whether a server copies the order from another, after a start or because it is far behind.

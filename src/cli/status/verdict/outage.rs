@@ -4,6 +4,7 @@
 //! majority holds the order. A closed port is not enough: a firewall that rejects looks the same.
 //! **Not here**: a cluster that orders (`trouble`).
 use super::{Absence, is_copying, is_live, is_member, is_older, of_order};
+use crate::cli::status::journal::{heirs, lost_vote};
 use crate::cli::status::report::Report;
 use crate::types::{ServerId, ServerSet, majority_of};
 
@@ -22,7 +23,8 @@ pub(super) fn why_unknown(servers: &[Report]) -> String {
     }
     let has_no_key = servers.iter().any(|server| server.not_told == Some("no_key"));
     let fix = if has_no_key { "bring the cluster key here" } else { CHECK_REACHABILITY };
-    format!("{}; stop no server, but run `ordain status` on their own hosts, or {fix}", absent(servers))
+    let heirs = heirs(servers).map_or_else(String::new, |heirs| format!("{heirs}; "));
+    format!("{heirs}{}; stop no server, but run `ordain status` on their own hosts, or {fix}", absent(servers))
 }
 
 /// Lists the servers that are not live.
@@ -64,7 +66,12 @@ fn missing_at_the_start(servers: &[Report]) -> Option<String> {
 /// What to do if too few servers are live.
 fn too_few_fix(servers: &[Report]) -> &'static str {
     let ended = servers.iter().filter(|server| !is_live(server) && Absence::of(server).has_ended()).count();
-    if servers.iter().all(is_gone) {
+    let are_gone = servers.iter().all(is_gone);
+    // A stats file may be older than the journal beside it, so only a start shows what the disks hold.
+    if are_gone && servers.iter().filter(|server| server.journal.is_some()).count() >= majority_of(servers.len()) {
+        "start them: after a clean stop, or with the journal on, they continue the order; if too few remember it, their logs \
+         will say how to begin a new one"
+    } else if are_gone {
         "if they have ordered before, the order ended with them: first run `ordain new-instance` for each (its --help says how); \
          then start them"
     } else if ended >= majority_of(servers.len()) {
@@ -75,16 +82,33 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
     }
 }
 
+/// What to do if servers wait after a restart, or their disks have cost them their votes.
+fn of_disks(servers: &[Report], absent: &str) -> Option<String> {
+    let mut parts: Vec<String> = heirs(servers).into_iter().chain(servers.iter().filter_map(lost_vote)).collect();
+    if parts.is_empty() {
+        return None;
+    }
+    if !absent.is_empty() {
+        parts.push(format!("{absent}: start those that do not run"));
+    } else if servers.iter().all(|server| lost_vote(server).is_none()) {
+        parts.push("if this lasts, check whether UDP gets through between them".to_owned());
+    }
+    Some(parts.join("; "))
+}
+
 /// Why nothing is ordered, and what to do.
 pub(super) fn why_not(servers: &[Report]) -> String {
     if let Some(lost) = of_lost(servers) {
         return lost;
     }
+    let text = absent(servers);
+    if let Some(disks) = of_disks(servers, &text) {
+        return disks;
+    }
     if let Some(missing) = missing_at_the_start(servers) {
         return format!("no cluster has formed yet: it takes all its servers; start {missing}, too");
     }
     let (live, needed) = (servers.iter().filter(|server| is_live(server)).count(), majority_of(servers.len()));
-    let text = absent(servers);
     if live < needed {
         return format!("{text}; {needed} of {} are needed, and {live} runs: {}", servers.len(), too_few_fix(servers));
     }

@@ -1,5 +1,6 @@
 //! Verdicts on made-up reports.
 use super::*;
+use crate::cli::status::journal::Journal;
 use crate::cli::status::retention::Retention;
 
 fn up(id: u8, state: &'static str) -> Report {
@@ -140,7 +141,7 @@ fn a_server_that_others_hear_is_not_called_dead() {
 
 /// Started without `new-instance`, they would all be `lost`.
 #[test]
-fn a_cluster_that_is_down_as_a_whole_needs_a_new_instance_first() {
+fn an_older_cluster_that_is_down_as_a_whole_needs_a_new_instance_first() {
     let (_, line) = said(&[1, 2, 3].map(|id| ended(id, "port_closed")));
     let (begun, started) = (line.find("`ordain new-instance`"), line.find("then start them"));
     assert!(begun.is_some() && begun < started, "{line}");
@@ -250,4 +251,67 @@ fn a_short_retention_is_named_and_passes_the_check() {
     let (status, line) = with(Some(15.0));
     assert!(status == Status::Done && line.contains("; retention covers only 15.0 s: raise"), "{line}");
     assert!([None, Some(50.0)].into_iter().all(|seconds| !with(seconds).1.contains("retention")));
+}
+
+/// A member whose journal is in this state, among these durable ones.
+fn with_journal(id: u8, state: &'static str, durable: &[u64]) -> Report {
+    let (survives_power_cut, durable) = (Some(durable.len() >= 2), durable.to_vec());
+    Report { journal: Some(Journal { state, survives_power_cut, durable, ..Journal::default() }), ..up(id, "member") }
+}
+
+fn heir(id: u8, one_more_wait_ms: Option<f64>, patience_ms: Option<f64>) -> Report {
+    let journal = Journal { state: "synced", heir: true, one_more_wait_ms, patience_ms, ..Journal::default() };
+    Report { journal: Some(journal), safe_to_stop: Some(false), ..up(id, "learner") }
+}
+
+#[test]
+fn too_few_journals_are_named_and_pass_the_check() {
+    let healthy = (Status::Done, "orders; any one server may be stopped".to_owned());
+    assert_eq!(said(&[1, 2, 3].map(|id| with_journal(id, "off", &[]))), healthy);
+    let on = [1, 2, 3].map(|id| with_journal(id, "synced", &[1, 2, 3]));
+    assert_eq!(said(&on), healthy);
+    let lines = journal::lines(&on);
+    assert!(lines.ends_with("\na power cut of all servers would be survived\n"), "{lines}");
+    assert!(lines.lines().count() == 5 && lines.lines().all(|line| line.len() <= 80), "{lines}");
+    let (status, line) = said(&[with_journal(1, "synced", &[1]), with_journal(2, "off", &[1]), up(3, "member")]);
+    let why = "would not be survived: it takes 2 of 3 journals, and there is no current one at servers 2, 3";
+    assert!(status == Status::Done && line.ends_with(why), "{line}");
+}
+
+#[test]
+fn a_disk_that_costs_a_vote_fails_the_check_and_two_stop_the_order() {
+    let with =
+        |states: [&'static str; 3]| said(&[1, 2, 3].map(|id| with_journal(id, states[usize::from(id) - 1], &[1, 2])));
+    let (status, line) = with(["synced", "synced", "failed"]);
+    assert!(status == Status::No && line.starts_with("orders, but server 3 has lost its vote to its disk"), "{line}");
+    assert!(line.contains("then restart this server, and stop no other"), "{line}");
+    assert_eq!(with(["synced", "synced", "rewriting"]).0, Status::Done, "it votes while it writes a checkpoint");
+    let (status, line) = with(["synced", "stalled", "failed"]);
+    assert!(status == Status::Unreachable && line.starts_with("does not order: server 2 has lost its vote"), "{line}");
+}
+
+#[test]
+fn heirs_say_whom_they_wait_for_and_how_long() {
+    let down = |id| Report::untold(id, 3, "port_closed");
+    let limit = Some(30_000.0);
+    for (servers, words) in [
+        ([heir(1, None, limit), down(2), down(3)], "waits for servers 2, 3; a bare majority goes on after 30.0 s"),
+        ([heir(1, None, limit), heir(2, Some(12e3), limit), down(3)], "server 3; the majority goes on alone in 18.0 s"),
+        ([heir(1, Some(1.0), None), heir(2, Some(1.0), None), down(3)], "server 3; the majority never goes on alone"),
+        ([1, 2, 3].map(|id| heir(id, None, limit)), "by servers 1, 2, 3, and waits for the others"),
+        ([heir(1, None, limit), Report::untold(2, 3, "no_answer"), Report::untold(3, 3, "no_answer")], "servers 2, 3;"),
+    ] {
+        let (status, line) = said(&servers);
+        assert!(status == Status::Unreachable && line.contains(words) && line.contains("journal.patience"), "{line}");
+        assert!(!line.contains("lost") && !line.contains("new-instance"), "{line}");
+    }
+    let (status, line) = said(&[up(1, "member"), up(2, "member"), heir(3, None, limit)]);
+    assert!(status == Status::No && line.starts_with("orders, but server 3 has read the order from"), "{line}");
+}
+
+#[test]
+fn a_cluster_that_may_have_its_state_on_disk_is_started_first() {
+    let stopped = |id| Report { journal: with_journal(id, "off", &[]).journal, ..ended(id, "port_closed") };
+    let (_, line) = said(&[1, 2, 3].map(stopped));
+    assert!(line.contains("start them: after a clean stop") && !line.contains("new-instance"), "{line}");
 }

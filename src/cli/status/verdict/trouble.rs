@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::absence::foreign;
 use super::{Absence, CHECK_THIS_HOST, heard_by, is_copying, is_live, is_older};
+use crate::cli::status::journal::{is_heir, is_on, lost_vote, named};
 use crate::cli::status::report::Report;
 use crate::cli::status::slow::SlowServer;
 use crate::stats::warnings::DISK_STALL;
@@ -45,11 +46,15 @@ fn second_processes(servers: &[Report]) -> BTreeSet<String> {
 fn disks(servers: &[Report]) -> Option<String> {
     let stall_ms = Duration::from_nanos(DISK_STALL.get()).as_secs_f64() * 1e3;
     let stalled = servers.iter().filter(|server| server.unwritten_ms.is_some_and(|ms| ms >= stall_ms));
-    let ids: Vec<String> = stalled.filter_map(|server| server.id).map(|id| id.to_string()).collect();
-    let (plural, ids) = (if ids.len() > 1 { "s" } else { "" }, ids.join(", "));
-    (!ids.is_empty()).then(|| {
-        format!("the disk takes no writes at server{plural} {ids}: the order does not need it, so restart nothing, and check the disk")
-    })
+    let stalled: Vec<&Report> = stalled.filter(|server| lost_vote(server).is_none()).collect();
+    let need = if stalled.iter().any(|server| is_on(server)) {
+        "a journal on it will cost its server the vote"
+    } else {
+        "the order does not need it"
+    };
+    let ids = named(stalled.iter().filter_map(|server| server.id));
+    (!stalled.is_empty())
+        .then(|| format!("the disk takes no writes at {ids}: {need}, so restart nothing, and check the disk"))
 }
 
 fn of_server(server: &Report, all: &[Report]) -> Option<String> {
@@ -61,6 +66,14 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
     }
     if !is_live(server) {
         return foreign(server).or_else(|| Some(of_absent(id, server, all)));
+    }
+    if let Some(lost) = lost_vote(server) {
+        return Some(lost);
+    }
+    if is_heir(server) {
+        return Some(format!(
+            "server {id} has read the order from its disk, and catches up: it counts again in a moment"
+        ));
     }
     let weak = of_weak(id, server, all);
     if let Some(slow) = SlowServer::among(id, all).filter(|slow| slow.is_behind() && (slow.is_host() || weak.is_none()))

@@ -1,0 +1,273 @@
+//! The servers' journals: the field `journal` of `ordain status --json`, and what is said of it in words.
+//!
+//! **Invariants**: only a member judges whether a power cut would be survived. While the journal is off everywhere,
+//! the overview of a cluster says nothing of it.
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::report::{Report, ms, us};
+use super::table::{long, or_dash};
+use super::verdict::{is_live, is_member};
+use crate::stats::metrics::State;
+use crate::stats::read::Snapshot;
+use crate::types::{ServerSet, majority_of};
+
+/// The values of the gauge `journal_state`.
+const STATES: [&str; 5] = ["off", "synced", "rewriting", "stalled", "failed"];
+
+/// A server's journal, and what it knows of the others'.
+#[derive(Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Journal {
+    /// `off`, `synced`, `rewriting`, `stalled` or `failed`.
+    pub state: &'static str,
+    /// Whether the order would survive a power cut of all servers; null unless this one is a running member.
+    pub survives_power_cut: Option<bool>,
+    /// The members whose journals are whole and current.
+    pub durable: Vec<u64>,
+    /// The members that cannot vote now because of their disks.
+    pub no_vote: Vec<u64>,
+    /// How much waits for the disk.
+    pub unsynced_bytes: u64,
+    /// How long the oldest of it has waited.
+    pub unsynced_ms: f64,
+    /// What a sync took, in the last second that had one; empty before the first.
+    pub sync_us: BTreeMap<String, f64>,
+    /// Whether it has read its state from disk at its start, and is not a member again yet.
+    pub heir: bool,
+    /// The last order number that it read from disk at its start.
+    pub recovered: Option<u64>,
+    /// How long a bare majority has waited for one more server; null if it does not wait.
+    pub one_more_wait_ms: Option<f64>,
+    /// `journal.patience`; null: never.
+    pub patience_ms: Option<f64>,
+}
+
+impl Journal {
+    /// `None` for a server of a version without a journal.
+    pub(super) fn of(read: &Snapshot, runs: bool) -> Option<Self> {
+        let order = read.block("order")?;
+        let ids = |name| {
+            let set = ServerSet::from_bits(order.value(name)?.try_into().ok()?);
+            Some(set.into_iter().map(|id| id.id().into()).collect())
+        };
+        let positive = |name| order.value(name).filter(|value| *value > 0);
+        let syncs = read.block("house").and_then(|house| house.metric("recent_journal_sync_ns"));
+        let syncs = syncs.into_iter().flat_map(|syncs| syncs.values()).filter(|(_, ns)| *ns > 0);
+        let heir = order.value("heir")? == 1;
+        let can_judge = runs && !heir && order.value("state").is_some_and(State::takes_part);
+        Some(Self {
+            state: STATES.get(usize::try_from(order.value("journal_state")?).ok()?).unwrap_or(&"unknown"),
+            survives_power_cut: can_judge.then_some(order.value("survives_power_cut")? == 1),
+            durable: ids("journal_durable")?,
+            no_vote: ids("journal_no_vote")?,
+            unsynced_bytes: order.value("journal_unsynced_bytes")?,
+            unsynced_ms: Duration::from_nanos(order.value("journal_unsynced_ns")?).as_secs_f64() * 1e3,
+            sync_us: syncs.map(|(point, ns)| (point.to_owned(), us(ns))).collect(),
+            heir,
+            recovered: positive("journal_recovered"),
+            one_more_wait_ms: positive("one_more_wait_ns").map(ms),
+            patience_ms: order.value("journal_patience_ns").filter(|ns| *ns != u64::MAX).map(ms),
+        })
+    }
+
+    fn sync(&self, point: &str) -> String {
+        or_dash(self.sync_us.get(point).map(|us| format!("{us:.0}")))
+    }
+}
+
+/// The journal of a server that runs.
+fn of_live(server: &Report) -> Option<&Journal> {
+    server.journal.as_ref().filter(|_| is_live(server))
+}
+
+pub(super) fn is_on(server: &Report) -> bool {
+    of_live(server).is_some_and(|journal| journal.state != "off")
+}
+
+pub(crate) fn is_heir(server: &Report) -> bool {
+    of_live(server).is_some_and(|journal| journal.heir) && server.state != Some("lost")
+}
+
+/// "server 1", or "servers 1, 2".
+pub(crate) fn named(ids: impl IntoIterator<Item = u64>) -> String {
+    let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
+    format!("server{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
+}
+
+/// Why a server's disk costs it its vote, if it does, and the fix.
+pub(super) fn lost_vote(server: &Report) -> Option<String> {
+    let (id, journal) = (server.id?, of_live(server)?);
+    let why = match journal.state {
+        "failed" => "its journal has failed; fix what its log names, then restart this server".to_owned(),
+        "stalled" => format!("a sync has taken {} so far; check the disk", long(journal.unsynced_ms)),
+        _ if journal.no_vote.contains(&id) => "it rewrites its journal; check the disk if this lasts".to_owned(),
+        _ => return None,
+    };
+    Some(format!("server {id} has lost its vote to its disk: {why}, and stop no other"))
+}
+
+/// Whom the heirs wait for, if there are any, and what `journal.patience` will do.
+pub(super) fn heirs(servers: &[Report]) -> Option<String> {
+    let heirs = || servers.iter().filter(|server| is_heir(server));
+    let first = heirs().next()?;
+    let is_heard =
+        |id: &u64| first.id == Some(*id) || first.peers.iter().any(|peer| peer.id == *id && peer.is_in_touch());
+    let is_there = |server: &&Report| is_live(server) && server.id.as_ref().is_some_and(is_heard);
+    let missing: Vec<u64> = servers.iter().filter(|server| !is_there(server)).filter_map(|server| server.id).collect();
+    let start = format!("the order was read from disk by {}", named(heirs().filter_map(|heir| heir.id)));
+    let awaited = if missing.is_empty() { "the others".to_owned() } else { named(missing) };
+    // The first one whose wait ends goes on.
+    let waiting = servers.iter().filter_map(of_live).filter(|journal| journal.one_more_wait_ms.is_some());
+    let left = |journal: &Journal| Some((journal.patience_ms? - journal.one_more_wait_ms?).max(0.0));
+    let then = match waiting.map(|journal| left(journal).unwrap_or(f64::INFINITY)).min_by(f64::total_cmp) {
+        Some(left) if left.is_finite() => format!("the majority goes on alone in {} (journal.patience)", long(left)),
+        Some(_) => "the majority never goes on alone (journal.patience = never); if a host is gone for good, restart \
+                    the others with a shorter one"
+            .to_owned(),
+        None => match first.journal.as_ref()?.patience_ms {
+            Some(patience) => format!("a bare majority goes on after {} (journal.patience)", long(patience)),
+            None => "a bare majority is not enough (journal.patience = never)".to_owned(),
+        },
+    };
+    Some(format!("{start}, and waits for {awaited}; {then}"))
+}
+
+/// The least hopeful member, among those that have a journal.
+fn judge(servers: &[Report]) -> Option<&Report> {
+    let members = servers.iter().filter(|server| is_member(server) && is_on(server));
+    members.min_by_key(|server| of_live(server).and_then(|journal| journal.survives_power_cut))
+}
+
+/// Whether a power cut would be survived, as this server sees it, and why not.
+fn power_cut(server: &Report) -> Option<String> {
+    let (journal, servers) = (server.journal.as_ref()?, usize::try_from(server.servers?).ok()?);
+    let (durable, needed) = (&journal.durable, majority_of(servers));
+    if journal.survives_power_cut? {
+        return Some("a power cut of all servers would be survived".to_owned());
+    }
+    let lacking = named((1..=server.servers?).filter(|id| !durable.contains(id)));
+    let why = if durable.len() < needed {
+        format!("it takes {needed} of {servers} journals, and there is no current one at {lacking}")
+    } else {
+        "the journals do not hold the current epoch yet".to_owned()
+    };
+    Some(format!("a power cut of all servers would not be survived: {why}"))
+}
+
+/// The warning, if journals are on and yet a power cut would end the order.
+pub(super) fn warning(servers: &[Report]) -> Option<String> {
+    judge(servers).filter(|judge| !survives(judge)).and_then(power_cut)
+}
+
+fn survives(server: &Report) -> bool {
+    of_live(server).is_some_and(|journal| journal.survives_power_cut == Some(true))
+}
+
+/// The lines below the table of servers.
+pub(super) fn lines(servers: &[Report]) -> String {
+    if !servers.iter().any(is_on) {
+        return String::new();
+    }
+    let line = |[id, state, bytes, ms, p50, p99]: [String; 6]| {
+        format!("{id:<6} {state:<9} {bytes:>14} {ms:>11} {p50:>13} {p99:>13}\n")
+    };
+    let headings = ["server", "journal", "unsynced bytes", "behind ms", "sync p50 us", "sync p99 us"];
+    let mut text = line(headings.map(str::to_owned));
+    for server in servers {
+        let cell = |of: fn(&Journal) -> String| or_dash(of_live(server).filter(|_| is_on(server)).map(of));
+        text += &line([
+            or_dash(server.id),
+            or_dash(of_live(server).map(|journal| journal.state)),
+            cell(|journal| journal.unsynced_bytes.to_string()),
+            cell(|journal| format!("{:.1}", journal.unsynced_ms)),
+            cell(|journal| journal.sync("p50")),
+            cell(|journal| journal.sync("p99")),
+        ]);
+    }
+    // The first line says so if it would not be.
+    text.extend(judge(servers).filter(|judge| survives(judge)).and_then(power_cut).map(|words| words + "\n"));
+    text
+}
+
+/// All that is known of one server's journal, a sentence a line.
+pub(crate) fn details(server: &Report) -> Vec<String> {
+    let Some(journal) = &server.journal else { return Vec::new() };
+    let mut lines = match journal.state {
+        "off" if journal.durable.is_empty() => {
+            vec!["off: the order survives a clean stop, but no power cut".to_owned()]
+        }
+        "off" => vec!["off".to_owned()],
+        state => vec![
+            format!("{state}; {} bytes and {:.1} ms behind", journal.unsynced_bytes, journal.unsynced_ms),
+            format!("a sync takes {} us (p50), {} us (p99)", journal.sync("p50"), journal.sync("p99")),
+        ],
+    };
+    lines.extend(power_cut(server).filter(|_| journal.state != "off" || !journal.durable.is_empty()));
+    lines.extend(lost_vote(server));
+    lines.extend(journal.recovered.map(|last| format!("read from disk at its start: the order up to number {last}")));
+    lines.extend(is_heir(server).then(|| "an heir: it waits to be a member again".to_owned()));
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::status::report::Moment;
+    use crate::stats::digest::{Digest, unpack};
+    use crate::stats::file::Owner;
+    use crate::stats::metrics::{Order, Supervisor};
+
+    /// The report of a member that was asked, from a digest without its last `cut` bytes.
+    fn asked(cut: usize, fill: impl Fn(&Order, &Supervisor)) -> Report {
+        let (order, house) = (Owner::<Order>::in_memory(), Owner::<Supervisor>::in_memory());
+        order.state.set(State::Member.number());
+        fill(&order, &house);
+        let mut buffer = [0; 1_400];
+        let len = Digest::new(&order.view(), &house.view(), &[]).pack(&mut buffer);
+        let labels = [("id", 1), ("servers", 3)].map(|(name, value)| (name.to_owned(), value.into()));
+        let read = Snapshot {
+            labels: labels.into_iter().collect(),
+            blocks: unpack(&buffer[..len - cut]),
+            ..Snapshot::default()
+        };
+        Report::asked(&read, Moment { wall_ns: 0, local_ns: 0 })
+    }
+
+    #[test]
+    fn a_reply_has_every_field() {
+        let report = asked(0, |order, house| {
+            order.journal_state.set(3);
+            order.survives_power_cut.set(1);
+            order.journal_durable.set(0b110);
+            order.journal_no_vote.set(0b001);
+            order.journal_unsynced_bytes.set(4_096);
+            order.journal_unsynced_ns.set(2_000_000_000);
+            order.journal_recovered.set(77);
+            order.journal_patience_ns.set(u64::MAX);
+            house.recent_journal_sync_ns[0].set(110_000);
+            house.recent_journal_sync_ns[1].set(900_000);
+        });
+        let expected = serde_json::json!({
+            "state": "stalled", "survives_power_cut": true, "durable": [2, 3], "no_vote": [1], "unsynced_bytes": 4096,
+            "unsynced_ms": 2000.0, "sync_us": {"p50": 110.0, "p99": 900.0}, "heir": false, "recovered": 77,
+            "one_more_wait_ms": null, "patience_ms": null,
+        });
+        assert_eq!(serde_json::to_value(&report.journal).unwrap(), expected);
+        let page = details(&report).join("\n");
+        for words in ["stalled; 4096 bytes and 2000.0 ms behind", "110 us (p50), 900 us (p99)", "be survived", "vote"] {
+            assert!(page.contains(words), "no `{words}` in:\n{page}");
+        }
+    }
+
+    #[test]
+    fn a_journal_that_is_off_takes_one_line_and_an_older_server_has_none() {
+        let off = asked(0, |_, _| ());
+        assert_eq!((details(&off).len(), lines(&[off]).as_str()), (1, ""));
+        // Ten rows of one zero each, and one of four.
+        let older = asked(10 * 2 + 5, |_, _| ());
+        assert!(older.journal.is_none() && older.keys.is_some() == asked(0, |_, _| ()).keys.is_some());
+    }
+}
