@@ -1,13 +1,16 @@
 //! `ordain new-instance`: makes a server forget a lost instance, so that a new one can form.
 //!
 //! **Invariants.** The instance is forgotten only while the server is stopped, and only if the operator gives its id. A
-//! file of another cluster or server is left alone.
+//! file of another cluster or server is left alone. The journal is moved aside, never deleted, and that comes first: a
+//! server whose instance file names no instance would take up a journal that is still there.
 //! **Not here**: the file ([`crate::server::startup::instance_file`]), what servers do about it (`protocol`).
 use std::io::{self, BufRead as _, IsTerminal as _};
+use std::path::Path;
 use std::process::ExitCode;
 
 use super::target::{Ids, OneServer, ids, instance};
 use super::{Error, Status, out};
+use crate::journal::{Dir, Journal, JournalError, move_aside};
 use crate::server::config::Config;
 use crate::server::startup::instance_file::{InstanceFile, InstanceFileError, Remembered};
 use crate::types::{Instance, ServerId, ServerSet, majority_of};
@@ -21,6 +24,10 @@ export what a server that was not restarted still holds, because stopping it dis
 --json > order.jsonl`. Then stop all servers, run this for each with the id of the lost instance, and start them. Numbers start again from 1, and clients are notified. \
 --vacant leaves out servers whose hosts are gone for good, the same list for every server; you thereby assert that these \
 hosts remember nothing that matters. They may join later.
+
+After a clean stop, or with the journal on, servers continue the order when they are started: run this then only if you \
+want numbers to begin again. The server's journal, or the state of its clean stop, is moved to a directory aside-TIME in \
+journal.dir. Nothing is deleted.
 
 Exit status: 0 done; 1 the server runs; 2 not confirmed, or a file that is not this server's; 77 permission.";
 
@@ -38,14 +45,18 @@ pub struct Args {
     yes: Option<Instance>,
 }
 
+/// The warning that precedes the confirmation if the journal could continue the instance.
+const ON_DISK: &str =
+    "Its state is on disk: if that is true of a majority, start the servers instead, and the order goes on. ";
+
 /// Why nothing was forgotten.
 #[derive(Debug, thiserror::Error)]
 enum Refused {
     #[error(
-        "server {id} belongs to instance {held}; nothing was changed. If no majority of the servers remembers it, say so: \
+        "server {id} belongs to instance {held}; nothing was changed. {on_disk}If no majority of the servers remembers it, say so: \
          --yes {held}. Before you stop a server that still holds records, export them: `ordain query stream --json`"
     )]
-    Unconfirmed { id: ServerId, held: Instance },
+    Unconfirmed { id: ServerId, held: Instance, on_disk: &'static str },
     #[error("server {id} belongs to instance {held}, not to {named}; nothing was changed")]
     Other { id: ServerId, held: Instance, named: Instance },
     #[error("--vacant: there is no server {got}; this cluster has servers 1 to {servers}")]
@@ -67,6 +78,21 @@ impl From<InstanceFileError> for Error {
     }
 }
 
+fn journal_error(error: JournalError) -> Error {
+    let status = match &error {
+        JournalError::Io { cause, .. } if cause.kind() == io::ErrorKind::PermissionDenied => Status::Permission,
+        JournalError::InUse { .. } => Status::No,
+        _ => Status::Usage,
+    };
+    Error::new(status, error)
+}
+
+/// The instance that the journal in `dir` could continue, if any.
+fn journal_instance(dir: &Path, id: ServerId) -> Result<Option<Instance>, JournalError> {
+    let found = *Journal::open(Dir::open_read_only(dir)?.0, id, |_, _| {})?.found();
+    Ok(found.checkpoint.filter(|_| found.damage.is_none()).and_then(|contents| contents.instance))
+}
+
 /// The servers to leave out.
 fn vacant(ids: &[u32], config: &Config, me: ServerId) -> Result<ServerSet, Refused> {
     let servers = config.servers().len();
@@ -86,12 +112,12 @@ fn vacant(ids: &[u32], config: &Config, me: ServerId) -> Result<ServerSet, Refus
 }
 
 /// Asks the user on the terminal for the id of the instance to forget.
-fn prompt(id: ServerId, held: Instance) -> Option<Instance> {
+fn prompt(id: ServerId, held: Instance, on_disk: &str) -> Option<Instance> {
     if !io::stdin().is_terminal() {
         return None;
     }
     out::note(format_args!(
-        "Server {id} belongs to instance {held}. To forget it, so that numbers start again from 1, type its id:"
+        "Server {id} belongs to instance {held}. {on_disk}To forget it, so that numbers start again from 1, type its id:"
     ));
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line).ok()?;
@@ -113,18 +139,30 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         )),
         other => other.into(),
     })?;
+    let journal_dir = config.journal_dir(id);
+    let saved = journal_instance(&journal_dir, id).map_err(journal_error)?;
     let held = match file.read() {
+        // Without the file, the journal alone says where the server belongs.
+        Ok(remembered) if remembered.instance == Instance::NONE => saved.unwrap_or(Instance::NONE),
         Ok(remembered) => remembered.instance,
         // The file is damaged, so trust the instance id that the operator gave.
         Err(InstanceFileError::Damaged { .. }) if args.yes.is_some() => args.yes.unwrap_or_default(),
         Err(error) => return Err(error.into()),
     };
     if held != Instance::NONE {
-        match args.yes.or_else(|| prompt(id, held)) {
-            None => return Err(Error::usage(Refused::Unconfirmed { id, held })),
+        let on_disk = if saved == Some(held) { ON_DISK } else { "" };
+        match args.yes.or_else(|| prompt(id, held, on_disk)) {
+            None => return Err(Error::usage(Refused::Unconfirmed { id, held, on_disk })),
             Some(named) if named != held => return Err(Error::usage(Refused::Other { id, held, named })),
             Some(_) => {}
         }
+    }
+    if let Some(aside) = move_aside(&journal_dir).map_err(journal_error)? {
+        let of = saved.map_or_else(String::new, |saved| format!(" of instance {saved}"));
+        out::note(format_args!(
+            "ordain: server {id}: its journal{of} was moved to {}; delete it when it is no longer needed",
+            aside.display()
+        ));
     }
     file.write(&Remembered { instance: Instance::NONE, vacant })?;
     let without = match left_out.as_slice() {

@@ -117,7 +117,7 @@ enum Fate {
     NoOrder,
     /// A majority writes it to disk.
     Kept,
-    /// It depends on the disks of servers that are down, catch up, or have a failed journal.
+    /// It depends on the disks of servers that are down, catch up, or have a journal that is not current.
     Unknown,
     /// A majority runs a version without a journal.
     Ends,
@@ -127,8 +127,7 @@ impl Fate {
     fn of(seen: &[Report], own: Option<Instance>) -> Self {
         let holders = || seen.iter().filter(|server| holds_order(server, own));
         let saves = |server: &&Report| {
-            let is_sound =
-                server.journal.as_ref().is_some_and(|journal| !matches!(journal.state, "stalled" | "failed"));
+            let is_sound = server.journal.as_ref().is_some_and(|journal| matches!(journal.state, "off" | "synced"));
             is_sound && (server.state != Some("learner") || is_heir(server))
         };
         let majority = majority_of(seen.len());
@@ -241,7 +240,8 @@ mod tests {
                 running: Some(true),
                 instance: Some(OWN.to_string()),
                 state: Some(if matches!(kind, "lost" | "learner") { kind } else { "member" }),
-                journal: (kind != "older").then(|| Journal { state: kind, ..Journal::default() }),
+                journal: (kind != "older")
+                    .then(|| Journal { state: if kind == "learner" { "off" } else { kind }, ..Journal::default() }),
                 ..Report::untold(id, 3, "no_answer")
             },
         };

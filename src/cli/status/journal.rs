@@ -103,7 +103,7 @@ pub(super) fn lost_vote(server: &Report) -> Option<String> {
     let why = match journal.state {
         "failed" => "its journal has failed; fix what its log names, then restart this server".to_owned(),
         "stalled" => format!("a sync has taken {} so far; check the disk", long(journal.unsynced_ms)),
-        _ if journal.no_vote.contains(&id) => "it rewrites its journal; check the disk if this lasts".to_owned(),
+        "rewriting" => "it writes a whole checkpoint first; check the disk if this lasts".to_owned(),
         _ => return None,
     };
     Some(format!("server {id} has lost its vote to its disk: {why}, and stop no other"))
@@ -149,12 +149,10 @@ fn power_cut(server: &Report) -> Option<String> {
         return Some("a power cut of all servers would be survived".to_owned());
     }
     let lacking = named((1..=server.servers?).filter(|id| !durable.contains(id)));
-    let why = if durable.len() < needed {
-        format!("it takes {needed} of {servers} journals, and there is no current one at {lacking}")
-    } else {
-        "the journals do not hold the current epoch yet".to_owned()
-    };
-    Some(format!("a power cut of all servers would not be survived: {why}"))
+    Some(format!(
+        "a power cut of all servers would not be survived: it takes {needed} of {servers} journals, and there is no \
+         current one at {lacking}"
+    ))
 }
 
 /// The warning, if journals are on and yet a power cut would end the order.

@@ -1,8 +1,12 @@
 //! A planned stop of a whole cluster, from one host.
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
 use ordain::wire::client::ToClient;
 use ordain::wire::stop::Stop;
 
-use crate::support::status::is_safe;
+use crate::support::status::{is_safe, of, text, wait_status};
 use crate::support::{Cluster, RawClient, Reply, ordain, wait_for};
 
 /// All servers stop together and cleanly; the command warns of the consequences before and after.
@@ -75,4 +79,40 @@ fn server_is_stopped_by_no_other_principal_and_by_no_old_datagram() {
     assert!(!cluster.has_ended(1));
     assert_eq!(ask(&mut operator, word), 0);
     assert_eq!(cluster.ended(1).code(), Some(0));
+}
+
+/// With the journal on or off, the state is on disk once the command returns. `new-instance` warns of that, takes the
+/// instance from the journal if its file is gone, and keeps every file.
+#[test]
+fn new_instance_moves_the_state_of_a_stop_aside() {
+    for (setting, state) in [("journal.on=false", "off"), ("journal.on=true", "synced")] {
+        let mut cluster = Cluster::start_with(1, &["ledger.profile=laptop", setting]);
+        let (config, dir) = (cluster.config().to_owned(), cluster.config().with_file_name("state-1"));
+        let run = |words: &str| {
+            let output = ordain().args(words.split(' ')).arg("--config").arg(&config).output().unwrap();
+            (output.status.code().unwrap(), text(&output.stdout) + &text(&output.stderr))
+        };
+        assert_eq!(run("order --participants 1").0, 0);
+        wait_status(&cluster, 1, |server| server["journal"]["state"] == state);
+        let instance = of(&cluster, 1)["instance"].as_str().unwrap().to_owned();
+        assert_eq!(run("stop --all").0, 0);
+        let files = |dir: &Path| -> BTreeSet<_> {
+            fs::read_dir(dir).unwrap().map(|file| fs::read(file.unwrap().path()).unwrap()).collect()
+        };
+        let saved = files(&dir.join("journal/segments"));
+        assert!(cluster.has_ended(1) && !saved.is_empty());
+        assert!(run("status").1.contains("start them: after a clean stop"));
+        for is_file_gone in [false, true] {
+            if is_file_gone {
+                fs::remove_file(dir.join("instance")).unwrap();
+            }
+            let (code, said) = run("new-instance --id 1");
+            assert!(code == 2 && said.contains("Its state is on disk") && said.contains(&instance), "{said}");
+        }
+        let (code, said) = run(&format!("new-instance --id 1 --yes {instance}"));
+        let aside = said.split_once("was moved to ").and_then(|(_, rest)| rest.split_once(';')).expect(&said).0;
+        assert!(code == 0 && files(Path::new(aside)) == saved && !dir.join("journal/segments").exists(), "{said}");
+        cluster.spawn(1, &[]);
+        wait_status(&cluster, 1, |server| server["state"] == "member" && server["instance"] != instance.as_str());
+    }
 }

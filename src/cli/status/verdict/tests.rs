@@ -285,7 +285,7 @@ fn a_disk_that_costs_a_vote_fails_the_check_and_two_stop_the_order() {
     let (status, line) = with(["synced", "synced", "failed"]);
     assert!(status == Status::No && line.starts_with("orders, but server 3 has lost its vote to its disk"), "{line}");
     assert!(line.contains("then restart this server, and stop no other"), "{line}");
-    assert_eq!(with(["synced", "synced", "rewriting"]).0, Status::Done, "it votes while it writes a checkpoint");
+    assert_eq!(with(["synced", "synced", "rewriting"]).0, Status::No);
     let (status, line) = with(["synced", "stalled", "failed"]);
     assert!(status == Status::Unreachable && line.starts_with("does not order: server 2 has lost its vote"), "{line}");
 }
