@@ -82,6 +82,18 @@ fn pin(cpu: usize) -> bool {
     set.set(cpu).and_then(|()| sched_setaffinity(THIS_THREAD, &set)).is_ok()
 }
 
+/// Calls `spawn` so that the threads it starts stay off the processors `taken`, unless no other is allowed.
+pub(crate) fn away_from<T>(taken: &[usize], spawn: impl FnOnce() -> T) -> T {
+    let Ok(allowed) = sched_getaffinity(THIS_THREAD) else { return spawn() };
+    let mut others = allowed;
+    // The kernel refuses an empty mask.
+    let _as_far_as_possible =
+        taken.iter().try_for_each(|cpu| others.unset(*cpu)).and_then(|()| sched_setaffinity(THIS_THREAD, &others));
+    let spawned = spawn();
+    let _was_allowed_before = sched_setaffinity(THIS_THREAD, &allowed);
+    spawned
+}
+
 /// The processors in the calling thread's affinity mask; `None` if it cannot be read.
 #[must_use]
 pub fn allowed_cpus() -> Option<Vec<usize>> {

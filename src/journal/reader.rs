@@ -49,7 +49,16 @@ impl<S: Storage> Journal<S> {
     /// Verifies the journal of server `me`, and writes nothing. No files are an empty journal. `progress` is given the
     /// bytes read so far, and an upper bound of their total.
     pub(crate) fn open(storage: S, me: ServerId, progress: impl FnMut(u64, u64)) -> Result<Self, JournalError> {
-        let mut journal = Self::inspect(storage, progress)?;
+        Self::open_while(storage, me, to_the_end(progress))
+    }
+
+    /// Like [`Self::open`], but gives up with an error once `goes_on` returns false.
+    pub(crate) fn open_while(
+        storage: S,
+        me: ServerId,
+        goes_on: impl FnMut(u64, u64) -> bool,
+    ) -> Result<Self, JournalError> {
+        let mut journal = Self::scan(storage, goes_on)?;
         journal.files.server = me.id().into();
         match journal.found.server.filter(|&found| found != journal.files.server) {
             Some(found) => Err(JournalError::OtherServer { dir: journal.files.storage.path().to_owned(), found, me }),
@@ -59,8 +68,12 @@ impl<S: Storage> Journal<S> {
 
     /// Like [`Self::open`], for any server's journal.
     pub(crate) fn inspect(storage: S, progress: impl FnMut(u64, u64)) -> Result<Self, JournalError> {
+        Self::scan(storage, to_the_end(progress))
+    }
+
+    fn scan(storage: S, goes_on: impl FnMut(u64, u64) -> bool) -> Result<Self, JournalError> {
         let mut journal = Self { files: Files::new(storage), tail: Tail::default(), found: Found::default() };
-        match journal.read_headers().and_then(|()| journal.read_blocks(progress)) {
+        match journal.read_headers().and_then(|()| journal.read_blocks(goes_on)) {
             Ok(()) => {}
             Err(Stop::Damage(damage)) => journal.found.damage = Some(damage),
             Err(stop) => return Err(journal.explain(stop)),
@@ -128,7 +141,7 @@ impl<S: Storage> Journal<S> {
         Ok(())
     }
 
-    fn read_blocks(&mut self, mut progress: impl FnMut(u64, u64)) -> Result<(), Stop> {
+    fn read_blocks(&mut self, mut goes_on: impl FnMut(u64, u64) -> bool) -> Result<(), Stop> {
         let Self { files, tail, found } = self;
         let first = files.first;
         let mut cursor = Cursor::new(files, Position { file: first, offset: S::SECTOR });
@@ -153,7 +166,9 @@ impl<S: Storage> Journal<S> {
                 contents.padding += len - u64::from(header.len);
             }
             (found.blocks, found.bytes) = (found.blocks + 1, found.bytes + len);
-            progress(found.bytes, found.allocated_bytes);
+            if !goes_on(found.bytes, found.allocated_bytes) {
+                return Err(Stop::Io(io::ErrorKind::Interrupted.into()));
+            }
         }
         (tail.at, (tail.previous, tail.sequence)) = (cursor.at, cursor.chain.unwrap_or_default());
         found.torn_tail_bytes = cursor.search_beyond()?;
@@ -176,6 +191,13 @@ impl<S: Storage> Journal<S> {
             }
         }
         Ok(())
+    }
+}
+
+fn to_the_end(mut progress: impl FnMut(u64, u64)) -> impl FnMut(u64, u64) -> bool {
+    move |done, most| {
+        progress(done, most);
+        true
     }
 }
 

@@ -14,6 +14,11 @@ pub(crate) trait Storage {
     /// The number and the length of each file, in any order.
     fn list(&mut self) -> io::Result<Vec<(u64, u64)>>;
 
+    /// Like `list`, with what a new process would find under `path` now, and without any other effect.
+    fn list_again(&mut self) -> io::Result<Vec<(u64, u64)>> {
+        self.list()
+    }
+
     /// The bytes that are left for new files.
     fn free_bytes(&mut self) -> io::Result<u64>;
 

@@ -23,6 +23,8 @@ use crate::types::Span;
 
 /// After so long without a sync, the thread writes the records that nobody waits for, and then seals the journal.
 const IDLE: Duration = Duration::from_millis(100);
+/// How often the thread checks that the journal's files are still there.
+const CHECK_EVERY: Span = Span::millis(500);
 /// The sync times that wait for [`Link::next_sync_time`]. Further ones are dropped.
 const SYNC_TIMES: usize = 1024;
 
@@ -213,8 +215,13 @@ impl<F: Fn()> Worker<F> {
 
     fn write<S: Storage>(&mut self, mut writer: Writer<S>) -> io::Result<()> {
         let (mut records, mut synced, mut synced_at) = (Vec::with_capacity(PAYLOAD_MAX), 0, clock::monotonic());
+        let mut checked_at = synced_at;
         loop {
             let (is_closed, now) = (self.is_closed(), clock::monotonic());
+            if is_closed || now.since(checked_at) >= CHECK_EVERY {
+                writer.check_files()?;
+                checked_at = now;
+            }
             let (awaited, published) = (load(&self.shared.awaited), load(&self.shared.published));
             let is_idle = Duration::from_nanos(now.since(synced_at).get()) >= IDLE;
             if published > synced && (awaited > synced || is_idle || is_closed) {

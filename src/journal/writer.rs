@@ -192,6 +192,20 @@ impl<S: Storage> Writer<S> {
         self.unless_failed(Self::recycle_first)
     }
 
+    /// Fails if a file was removed or cut. Writing to one that is open would go on as if nothing had happened.
+    pub(super) fn check_files(&mut self) -> io::Result<()> {
+        self.unless_failed(|Self { files, .. }| {
+            let mut found = files.storage.list_again()?;
+            found.sort_unstable();
+            let is_whole = found.into_iter().eq((files.first..).zip(files.lens.iter().copied().map(u64::from)));
+            if is_whole {
+                Ok(())
+            } else {
+                Err(io::Error::new(io::ErrorKind::NotFound, "its files were removed or changed"))
+            }
+        })
+    }
+
     /// Appends an empty block, which says that those before it are synced. Without it, damage to the last write would
     /// look like a torn tail.
     pub(crate) fn seal(&mut self) -> io::Result<()> {

@@ -13,7 +13,8 @@
 //! **Why.** The servers are those of `ordain serve`: the same roles, wire and keys, on ports the system chose; only
 //! their tables are small. So an example that runs here runs against a real cluster.
 //! **Invariants.** When it is dropped, its threads have ended and its directory is gone.
-//! **Limits**: [`LocalCluster::RETAINED`] records; nothing is logged, and the stats files are not updated.
+//! **Limits**: [`LocalCluster::RETAINED`] records; nothing is logged, the stats files are not updated, and no state is
+//! saved at the end.
 //! **Not here**: servers that crash and restart, which needs separate processes (`ordain demo`).
 
 use std::fs::{self, DirBuilder};

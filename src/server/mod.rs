@@ -3,7 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`config`] | `ordain.toml`: the table of settings, parsing and validation |
-//! | [`startup`] | from a configuration to running threads: sockets, rings, the instance file |
+//! | [`startup`] | from a configuration to running threads: sockets, rings, the instance file, recovery |
 //! | [`ingress`] | the role that faces clients: authentication, address validation, packing of replies |
 //! | [`order`] | the role that runs the replica on the peer socket, and serves queries |
 //! | [`messages`] | the messages between these two roles |

@@ -60,9 +60,9 @@ impl From<StartError> for Error {
             }
             StartError::Stats(file) if file.is_denied() => Self::permission(file),
             StartError::Memory(memory) => memory.into(),
-            StartError::Socket(SocketError::Forbidden { .. }) | StartError::Ring(UringError::Forbidden) => {
-                Self::permission(error)
-            }
+            StartError::Socket(SocketError::Forbidden { .. })
+            | StartError::Ring(UringError::Forbidden)
+            | StartError::Journal { is_denied: true, .. } => Self::permission(error),
             other => Self::usage(other),
         }
     }

@@ -109,6 +109,8 @@ pub(crate) struct Journal {
     checkpoint: Option<Checkpoint>,
     /// The bytes of other records since the last checkpoint.
     since_checkpoint: u64,
+    /// The disk's padding that has been counted there.
+    padding: u64,
     checkpoints: u64,
     buffer: Box<[u8]>,
     mutation: Mutation,
@@ -357,6 +359,11 @@ fn first_unwritten(stream: &Stream) -> Option<Timestamp> {
 
 /// Checkpoints.
 impl Journal {
+    /// Counts the disk's padding like records. At light load it is most of the journal.
+    pub(crate) fn on_padding(&mut self, total: u64) {
+        self.since_checkpoint += total.saturating_sub(core::mem::replace(&mut self.padding, total));
+    }
+
     /// Whether a checkpoint goes before other work: votes wait for it, or it is long overdue.
     fn is_checkpoint_urgent(&self) -> bool {
         self.whole_at.is_none() || self.since_checkpoint / 2 >= self.options.checkpoint_bytes

@@ -4,6 +4,7 @@
 //! - `anti_replay` checks peers' datagrams; `duplicate_id` notices a second process with a member's id.
 //! - [`peer_resolver`] tracks the peers' addresses; `source_addresses` chooses our own.
 //! - [`queries`] serves readers of the order; `subscriptions` tracks those that follow it.
+//! - `journal` connects the replica to the journal's thread.
 //! - `publish_metrics` and `wait_timing` produce the role's metrics.
 //!
 //! **Why.** One thread reads a peer's datagram and sends the resulting frames and headers, without a hand-over, because
@@ -13,8 +14,10 @@
 //! dropped, and the protocol repairs that like network loss.
 //! **Not here**: clients (`ingress`), the protocol itself (`protocol`).
 use std::net::SocketAddr;
+use std::sync::mpsc;
 
 use self::delivery_budget::{LONGEST_ANSWER, Slice};
+use self::journal::LastState;
 use self::peer_resolver::{At, PeerAddresses};
 use self::queries::{ReadRules, ReaderLink, Readers, Source};
 pub(super) use self::source_addresses::PeerSocket;
@@ -31,6 +34,7 @@ use crate::engine::ring::{Consumer, Producer, ring};
 use crate::engine::stop::Stop;
 use crate::engine::vm_generation::Generation;
 use crate::engine::worker::{Now as EngineNow, Role, Turn};
+use crate::journal::thread::Link;
 use crate::keys::accepted::PeerKeys;
 use crate::keys::aes_mac::{self, MacChoice};
 use crate::protocol::epoch_change::Stays;
@@ -52,6 +56,7 @@ use crate::wire::{DropReason, Features, PAYLOAD_MAX, since};
 mod anti_replay;
 pub(super) mod delivery_budget;
 mod duplicate_id;
+pub(super) mod journal;
 mod outbox;
 pub mod peer_resolver;
 mod publish_metrics;
@@ -62,7 +67,8 @@ mod wait_timing;
 
 /// Maximum number of datagrams queued for the next turn. One PULL is answered with up to 64.
 pub const OUT_MAX: usize = 256;
-/// The value of the gauge `needed` when stopping this server ends the order.
+/// The value of the gauge `needed` when this server has stopped together with all others, so nothing is ordered until
+/// they are started again.
 pub const ENDS_ORDER: u64 = 2;
 /// Minimum and maximum time for which a server that is free to end waits for its peers' last entries, beyond the round
 /// trip. Servers that get their signals together notice them within the minimum, and so hear of each other.
@@ -160,6 +166,9 @@ pub struct Order {
     claims: [duplicate_id::Claim; SERVERS_MAX],
     replies: anti_replay::Replies,
     generation: Option<Generation>,
+    /// What the replica knows of the journal's thread: the synced bytes, and whether it has failed.
+    journal_seen: (u64, bool),
+    ended: Option<mpsc::Sender<LastState>>,
 }
 
 /// Where the replica's output goes: datagrams wait here until the turn sends them.
@@ -200,6 +209,7 @@ struct Out {
     slice: Slice,
     waits: Waits,
     anti_replay: AntiReplay<SocketAddr>,
+    journal: Option<Link>,
 }
 
 impl Order {
@@ -223,13 +233,17 @@ impl Order {
     /// Creates the role and allocates all its memory.
     #[must_use]
     pub fn new(setup: OrderSetup) -> Self {
+        let replica = Replica::new(setup.settings.clone());
+        Self::with_replica(setup, replica)
+    }
+
+    fn with_replica(setup: OrderSetup, mut replica: Replica<Waiter>) -> Self {
         let OrderSetup { settings, socket, peers, keys, payload_max, read, events, clock, .. } = setup;
         let OrderSetup { done, stop, slow, slice, .. } = setup;
         let clock = Timekeeper::new(clock, peers, keys.current());
         let (requests, replies, reader_links) =
             setup.gates.into_iter().map(|to| (to.asked, to.told, to.desk)).collect();
         let (me, servers) = (settings.me, settings.servers);
-        let mut replica = Replica::new(settings);
         replica.set_clock(false, Span::default());
         let out = Out {
             waiting: Vec::with_capacity(OUT_MAX),
@@ -256,6 +270,7 @@ impl Order {
             slice: Slice::new(slice),
             waits: Waits::default(),
             anti_replay: AntiReplay::new(),
+            journal: None,
         };
         let readers = Readers::new(reader_links, payload_max, read);
         Self {
@@ -277,6 +292,8 @@ impl Order {
             claims: Default::default(),
             replies: anti_replay::Replies::new(),
             generation: None,
+            journal_seen: (0, false),
+            ended: None,
         }
     }
 
@@ -412,6 +429,19 @@ impl Order {
         let is_quiet = complete && self.replica.blocked() == Blocked::Nothing;
         let linger = if is_quiet { LINGER } else { LINGER_MAX };
         since >= if self.replica.is_drained() { linger } else { DRAIN_MAX }
+    }
+
+    #[cold]
+    fn finish(&mut self, began: EngineNow, now: Now) -> Turn {
+        // The stop may have been requested since the metrics were published.
+        self.publish_when_due(began, now);
+        if self.replica.ends_order() {
+            self.out.metrics.needed.set(ENDS_ORDER);
+        }
+        // Set this before the wake-up so that ingress sees it: there may be no later datagram to wake ingress.
+        self.done.set();
+        self.out.replies.iter().for_each(Outlet::wake);
+        Turn::FINISHED
     }
 
     /// Nothing may be numbered until the instance is saved on disk. Cluster time or a guess at it must also be known,
@@ -584,7 +614,16 @@ impl Role for Order {
     }
 
     fn may_have_work(&self) -> bool {
-        self.requests.iter().any(|ring| !ring.is_empty()) || !self.readers.is_idle() || self.stop.is_requested()
+        self.requests.iter().any(|ring| !ring.is_empty())
+            || !self.readers.is_idle()
+            || self.stop.is_requested()
+            || self.has_journal_news()
+    }
+
+    fn end(self: Box<Self>) {
+        if let Some(ended) = self.ended {
+            let _nobody_may_want_it = ended.send(LastState { replica: self.replica, link: self.out.journal });
+        }
     }
 
     fn turn(&mut self, now: EngineNow, more_input: bool, io: &mut dyn Io) -> Turn {
@@ -601,6 +640,9 @@ impl Role for Order {
         }
         self.out.now = now.local;
         self.poll_anti_replay(now.local, io);
+        if self.has_journal_news() {
+            self.take_journal_news(now.local);
+        }
         let taken = self.take_requests(now);
         let more = more_input || self.requests.iter().any(|ring| !ring.is_empty());
         if self.replica.under_way() > 0 {
@@ -612,8 +654,11 @@ impl Role for Order {
         }
         self.out.delivering = Some(now.clock);
         let wake = self.replica.begin_turn(now, more, &mut self.out);
+        // Before anything is sent: the disk takes longer than the network.
+        self.out.flush_journal();
         let hurried = if more { 0 } else { self.hurry(io) };
         let wake = self.replica.end_turn(now, wake, &mut self.out);
+        self.out.flush_journal();
         self.out.narrow = ServerSet::from_bits(self.replica.narrow_paths());
         self.out.delivering = None;
         let delivered = self.out.slice.end();
@@ -633,15 +678,7 @@ impl Role for Order {
         let wake = wake.min(self.poll_clock(began));
         let wake = wake.min(self.publish_when_due(began, now));
         if self.is_done(now) {
-            // The stop may have been requested since.
-            self.publish_when_due(began, now);
-            if self.replica.ends_order() {
-                self.out.metrics.needed.set(ENDS_ORDER);
-            }
-            // Set this before the wake-up so that ingress sees it: there may be no later datagram to wake ingress.
-            self.done.set();
-            self.out.replies.iter().for_each(Outlet::wake);
-            return Turn::FINISHED;
+            return self.finish(began, now);
         }
         self.out.replies.iter_mut().for_each(Outlet::flush);
         self.out.metrics.turns.add(1);

@@ -8,6 +8,7 @@ use super::peer_resolver::NOWHERE;
 use super::{OUT_MAX, Out, Waiter, wide};
 use crate::engine::backend::{Io, SocketId};
 use crate::engine::clock;
+use crate::journal::thread::Link;
 use crate::protocol::replica::{Answer, Event, Outbox, Refused, Sender, Standing, To};
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::server::messages::Trust;
@@ -129,6 +130,16 @@ impl Outbox<Waiter> for Out {
 
     fn has_memory(&mut self, bytes: usize) -> bool {
         memory_check::check(bytes, &[]).is_ok()
+    }
+
+    #[inline]
+    fn journal_room(&self) -> usize {
+        self.journal.as_ref().map_or(0, Link::room)
+    }
+
+    #[inline]
+    fn journal_append(&mut self, head: &[u8], body: &[u8]) {
+        self.journal.as_mut().expect("there is no room without a journal").append(head, body);
     }
 
     fn event(&mut self, event: Event) {

@@ -55,6 +55,7 @@ impl Order {
     #[inline(never)]
     fn publish(&mut self, now: EngineNow) {
         self.publish_flow(now.local);
+        self.publish_journal(now.local);
         let (replica, metrics) = (&self.replica, &self.out.metrics);
         metrics.state.set(state(replica, self.stop.is_requested()).number());
         metrics.ordered.set(replica.ledger().last_order().get());
@@ -168,6 +169,7 @@ fn state(replica: &Replica<Waiter>, is_stopping: bool) -> State {
     match (replica.not_named(), replica.is_member()) {
         _ if replica.is_lost() => State::Lost,
         (Some(_), _) => State::Learner,
+        _ if replica.is_heir() => State::Learner,
         (None, true) if is_stopping => State::Draining,
         (None, true) if replica.fence() != 0 => State::Fenced,
         (None, true) => State::Member,

@@ -1,6 +1,6 @@
 //! A server's state on disk: the file `instance` in its state directory, and the lock that shows that it is running.
 //!
-//! **Why.** Servers keep the order in memory only. If all of them lose it at once, numbers must not silently start
+//! **Why.** If all servers lose their state at once, as in a power cut without a journal, numbers must not silently start
 //! again from 1. So a server records its instance for its next incarnation, which forms no other instance until an
 //! operator explicitly asks for it (`ordain new-instance`).
 //! **How it is written**: a temporary file is written, synced and renamed over the old one, then the directory is

@@ -3,6 +3,7 @@
 //! - `sizing` turns the configuration into sizes, addresses and protocol settings.
 //! - `listen_addresses` chooses the addresses to bind; `retry` waits for a port or the network.
 //! - [`instance_file`] is the state that survives a restart; `permissions` keeps root's files usable for the service.
+//! - `recovery` reads the journal, and starts its thread.
 //! - [`memory_check`] checks for enough free memory; [`socket_buffers`] warns of buffers that are too small.
 //!
 //! **Why here.** Roles know their links and workers know their roles. Only this file knows both, and the configuration.
@@ -12,6 +13,7 @@
 //! **Not here**: signals, readiness, the log (`supervisor`).
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::mpsc;
 
 use self::instance_file::{InstanceFile, InstanceFileError, Remembered, make_dir};
 use self::memory_check::NotEnoughMemory;
@@ -28,6 +30,7 @@ use super::order::peer_resolver::PeerResolver;
 use super::order::queries::{self, ReaderLink};
 use super::order::{self, IngressLink, Order, PeerSocket};
 use super::supervisor::POLL_EVERY;
+use super::supervisor::journal::JournalWatch;
 use super::supervisor::latency_logs::LatencyLogs;
 use super::supervisor::metrics_view::RoleMetrics;
 use super::supervisor::stats_file::{self, StatsFile};
@@ -49,13 +52,14 @@ use crate::protocol::replica::Event;
 use crate::stats::digest::Digest;
 use crate::stats::file::{FileError, Owner};
 use crate::stats::metrics;
-use crate::types::{Instance, ServerId};
+use crate::types::{Instance, ServerId, Span};
 use crate::wire::peer::SETTINGS_MAX;
 
 pub mod instance_file;
 pub(crate) mod listen_addresses;
 pub mod memory_check;
 pub(crate) mod permissions;
+pub(crate) mod recovery;
 pub(crate) mod retry;
 mod sizing;
 pub mod socket_buffers;
@@ -104,7 +108,18 @@ pub enum StartError {
     /// There is not enough memory for the tables.
     #[error(transparent)]
     Room(#[from] NotEnoughMemory),
-    /// It was asked to stop while it waited for a port or a lock.
+    /// The journal cannot be used.
+    #[error("{text}")]
+    #[non_exhaustive]
+    Journal {
+        /// What is wrong, and the fix.
+        text: String,
+        /// Whether the same start may succeed later.
+        is_transient: bool,
+        /// Whether a permission is missing.
+        is_denied: bool,
+    },
+    /// It was asked to stop while it waited for a port or a lock, or read its journal.
     #[error("asked to stop before it had started")]
     Stopped,
     /// The stats file cannot be created.
@@ -155,12 +170,15 @@ pub struct Assembly {
     /// Tracks the addresses of the other servers.
     pub lookout: PeerResolver,
     pub(crate) reload: Reload,
+    pub(super) journal: JournalWatch,
     table: Table,
 }
 
 /// What runs where: printed at start.
 struct Table {
     rows: Vec<Row>,
+    /// The size of the ring to the journal's thread, if the journal is on.
+    journal_ring: Option<usize>,
     bytes: usize,
     pages: Advised,
 }
@@ -241,6 +259,9 @@ impl fmt::Display for Assembly {
             if of.role == Part::Order {
                 row("clock", thread.name(), thread.placed(), &waiting, "", "that of order")?;
             }
+        }
+        if let Some(bytes) = self.table.journal_ring {
+            row("journal", "journal", &Placement::default(), "park", &format!("from order {} MiB", bytes >> 20), "")?;
         }
         let events = format!("from order {EVENTS}");
         let waiting = format!("park {} ms", POLL_EVERY.as_millis());
@@ -434,6 +455,7 @@ fn blocks(plan: &Plan<'_>, keyring: &Keyring) -> Result<stats_file::Blocks, Star
     make_dir(&dir)?;
     let blocks = plan.stats_file().make(&dir, plan.id.id())?;
     shared::publish(&plan.config.shared(), &blocks.order);
+    blocks.order.journal_patience_ns.set(plan.journal().patience.map_or(u64::MAX, Span::get));
     usage::show_keys(keyring, blocks.file.block());
     Ok(blocks)
 }
@@ -466,7 +488,7 @@ pub fn start(config: &Config, id: ServerId) -> Result<Assembly, StartError> {
     start_unless(config, id, &|| false)
 }
 
-/// Like `start`, but stops waiting for a port that is in use once `is_stopped` returns true.
+/// Like `start`, but stops waiting for a port, or reading the journal, once `is_stopped` returns true.
 ///
 /// # Errors
 /// As [`start`], and [`StartError::Stopped`].
@@ -479,7 +501,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
     let mut blocks = blocks(&plan, &keyring)?;
     let (instance_file, before, kept) = open_instance_file(config, id, &keyring)?;
-    let protocol = plan.settings(seed()?, seed()?, &before)?;
+    let mut protocol = plan.settings(seed()?, seed()?, &before)?;
     memory_check::check(plan.bytes(&protocol), &shares(&plan, &protocol))?;
     let stamped = probe::stamps_come() != Some(false);
     let (rows, bytes) = (rows(&plan, &for_peers, &clients, stamped), plan.bytes(&protocol));
@@ -487,6 +509,9 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
 
     let (about, sleepers) = (about(&plan, &metrics, &blocks.file), sleepers(&plan, &stop)?);
     let order_worker = plan.map.cores().position(|worker| worker.roles.contains(&Part::Order)).unwrap_or(0);
+    let started = recovery::start(&plan, &mut protocol, &mut blocks.file, sleepers[order_worker].waker())?;
+    let (ended, last_state) = mpsc::channel();
+    let journal = JournalWatch::new(config, id, started.link.as_ref(), last_state);
     let mut reload = Reload::new(config, &keyring);
     let ingress = |ends: IngressEnds, socket, metrics, sleeper: &Sleeper| {
         let setup = ends.setup(&plan, socket, &keyring, metrics, (&about, &done, &stop));
@@ -494,7 +519,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     };
     let (links, ingresses) =
         ingresses(&plan, &sleepers, order_worker, clients.into_iter().zip(blocks.ingresses), ingress);
-    let order = Order::new(order::OrderSetup {
+    let setup = order::OrderSetup {
         settings: protocol,
         socket: SocketId::new(0),
         peers,
@@ -511,8 +536,8 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         stop: stop.clone(),
         slow: plan.config.settings().engine_test.slow,
         slice: SLICE,
-    });
-    let order = order.reloading(reload.link_order(&sleepers[order_worker]));
+    };
+    let order = Order::resume(setup, started, ended).reloading(reload.link_order(&sleepers[order_worker]));
     let order = order.with_slow_policy(plan.slow_policy()).with_sockets(peer_sockets(&plan));
     let role = Box::new(order.watching(&config.settings().cluster.vm_clock));
     let order = Some(RoleWithSockets { role, sockets: for_peers });
@@ -540,6 +565,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         shared: config.shared().names(),
         lookout: resolver,
         reload,
-        table: Table { rows, bytes, pages },
+        journal,
+        table: Table { rows, journal_ring: plan.journal().on.then(|| plan.journal_ring()), bytes, pages },
     })
 }

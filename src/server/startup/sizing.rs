@@ -68,6 +68,19 @@ impl<'a> Plan<'a> {
         &self.config.settings().engine
     }
 
+    pub(super) fn journal(&self) -> &schema::Journal {
+        &self.config.settings().journal
+    }
+
+    /// The size of the ring to the journal's thread. With the journal off it takes one record without a body.
+    pub(super) fn journal_ring(&self) -> usize {
+        match (self.journal().on, self.config.settings().ledger.profile) {
+            (false, _) => 64,
+            (true, schema::Profile::Laptop) => 4 << 20,
+            (true, _) => 16 << 20,
+        }
+    }
+
     pub(super) fn slow_policy(&self) -> Policy {
         let schema::Slow { margin, keep } = self.config.settings().slow;
         Policy { margin, keeps_vote: keep == schema::Keep::Vote, ..Policy::default() }
@@ -317,7 +330,7 @@ impl<'a> Plan<'a> {
             + ClientKeys::BYTES;
         let sockets = |worker: &WorkerPlan| worker.roles.len() * self.own.len();
         let workers: usize = self.map.cores().map(|worker| self.uring().bytes(sockets(worker))).sum();
-        let order = Replica::<Waiter>::memory(protocol) + order::out_bytes(self.payload());
+        let order = Replica::<Waiter>::memory(protocol) + order::out_bytes(self.payload()) + self.journal_ring();
         let stats = self.stats_file().memory();
         order + self.map.ingresses() * each + workers + EVENTS * size_of::<Option<Event>>() + stats
     }

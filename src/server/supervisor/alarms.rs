@@ -25,7 +25,7 @@ use crate::stats::warnings::{DISK_STALL, LIMITS, RETENTION_LEAST};
 use crate::types::{Instance, LocalTime, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
 
 /// A peer is out of touch if this server has not heard it, or it has not heard this server, for this long.
-const SILENCE: Span = Span::secs(1);
+pub(super) const SILENCE: Span = Span::secs(1);
 /// How long cluster time may be untrusted before that is logged. A clock that starts or steps recovers sooner.
 const CLOCK_GRACE: Span = Span::secs(5);
 /// This many refusals in a second are a burst, if they are also at least one in [`BURST_SHARE`] requests.
@@ -50,13 +50,13 @@ const NAMED_MAX: usize = 3;
 
 /// Tracks a condition that is reported only after it has lasted for a while.
 #[derive(Debug, Default)]
-struct Lasting {
+pub(super) struct Lasting {
     since: Option<LocalTime>,
-    is_logged: bool,
+    pub(super) is_logged: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Change {
+pub(super) enum Change {
     Nothing,
     /// The condition has lasted long enough to be reported.
     Begun,
@@ -66,7 +66,7 @@ enum Change {
 
 impl Lasting {
     /// `is_there` is `None` if the condition cannot be evaluated now. That resets it without reporting an end.
-    fn update(&mut self, is_there: Option<bool>, now: LocalTime, grace: Span) -> Change {
+    pub(super) fn update(&mut self, is_there: Option<bool>, now: LocalTime, grace: Span) -> Change {
         if is_there != Some(true) {
             let (since, is_logged) = (self.since.take(), std::mem::take(&mut self.is_logged));
             let ended = since.filter(|_| is_logged && is_there.is_some());
@@ -316,7 +316,9 @@ impl Report {
         self.log_unverified(&metrics.order, server.lookout.peers(), stats);
         self.at = now;
         let (remembered, awaited) = (metrics.order.remembered.get(), metrics.order.awaited.get());
-        if metrics.order.state.get() == State::NoQuorum.number() && !is_ready {
+        if metrics.order.heir.get() == 1 && metrics.order.state.get() != State::Lost.number() {
+            info!("{}", heir_message(Instance::new(metrics.order.instance.get())));
+        } else if metrics.order.state.get() == State::NoQuorum.number() && !is_ready {
             if remembered != 0 {
                 info!("{}", remembering_message(Instance::new(remembered)));
             } else if awaited != 0 {
@@ -376,8 +378,16 @@ fn awaiting_message(ids: &[String]) -> String {
 /// The periodic log message of a server that hears no member of the instance it belongs to.
 fn remembering_message(instance: Instance) -> String {
     format!(
-        "waiting for a member of instance {instance}, which this server belongs to: start the other servers. If all had been \
-         stopped, that instance has ended: once a majority runs, this log says how to begin a new one"
+        "waiting for a member of instance {instance}, which this server belongs to: start the other servers. If a majority \
+         has crashed without a journal, that instance has ended: once a majority runs, this log says how to begin a new one"
+    )
+}
+
+/// The periodic log message of a server that has recovered its state, and is not a member again yet.
+fn heir_message(instance: Instance) -> String {
+    format!(
+        "waiting for the other servers of instance {instance}, whose state this server has read from disk: start them. If they \
+         run, check that UDP gets through between the servers, and look at their logs"
     )
 }
 
@@ -432,7 +442,7 @@ fn drop_fixes(reasons: &str) -> String {
 }
 
 /// A length of time in seconds, with one decimal.
-fn seconds(span: Span) -> String {
+pub(super) fn seconds(span: Span) -> String {
     let tenths = span.get() / 100_000_000;
     format!("{}.{}", tenths / 10, tenths % 10)
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use tracing::{error, info, warn};
 
+use super::alarms::seconds;
 use super::stats_file::StatsFile;
 use super::{REPORT_EVERY, ids};
 use crate::protocol::replica::{Apart, Event, SnapshotReason, Step, Waited};
@@ -112,7 +113,7 @@ impl LogLine {
                 let (level, text) = path_message(server, bytes, configured);
                 Self::new(level, "path", text).about(server)
             }
-            Event::TrustsJournals { .. } => Self::new(Warn, "trusts_journals", "going on with a bare majority".into()),
+            Event::TrustsJournals { waited } => Self::new(Warn, "trusts_journals", trusts_message(waited)),
             Event::IdsForgotten { count } => Self::new(Warn, "ids_forgotten", forgotten_message(count)),
             Event::PeerTooOld { server } => Self::new(Error, "too_old", too_old_message(server)).about(server),
             Event::PeerDefect { server } => Self::new(Error, "peer_defect", defect_message(server)).about(server),
@@ -234,9 +235,18 @@ fn set_aside_message(server: ServerId, epoch: Epoch, cause: Slow, responses: Opt
 fn lost_message(instance: Instance) -> String {
     format!(
         "instance {instance} is lost: more servers have lost their state than it can do without, so nothing is ordered any \
-         more. A server that was not restarted still holds records: first export them with `ordain query stream --json`. \
+         more. If a server could not read its journal or its saved state, its log says why: fix that, and restart it. Otherwise, \
+         a server that has kept its state still holds records: first export them with `ordain query stream --json`. \
          Numbers start again from 1 only when you say so: stop all servers, run \
          `ordain new-instance --config FILE --id N --yes {instance}` for each, and start them"
+    )
+}
+
+fn trusts_message(waited: Span) -> String {
+    format!(
+        "a bare majority of the servers goes on after waiting {} s for one more (journal.patience). That is safe unless one of \
+         their journals was restored from a backup. Start the missing servers",
+        seconds(waited)
     )
 }
 

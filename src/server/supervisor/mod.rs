@@ -1,6 +1,7 @@
 //! The supervisor: the main thread of a running server. It handles readiness, signals, the log and shutdown.
 //!
 //! - `event_log` logs the replica's events; `alarms` logs lasting problems, each with its fix.
+//! - `journal` watches the journal's disk, and saves the state at a clean stop.
 //! - [`metrics_view`] reads the roles' metrics; [`prometheus`] serves them.
 //! - [`stats_file`] maintains the stats file and [`latency_logs`] the interval logs; `stats_writer` is the thread that
 //!   waits for the disk on their behalf.
@@ -10,11 +11,12 @@
 //! otherwise idle thread logs them.
 //! **Invariants**: on SIGTERM or SIGINT the server drains: it admits no more requests, finishes those it holds, and
 //! ends once the order does not need it. A second signal, or [`STAY_MAX`], ends it at once. That is still a clean exit
-//! if it held nothing, but the log says what is at stake.
+//! if it held nothing, but the log says what is at stake. Either way it leaves its state on disk.
 //! **Not here**: what the roles do.
 
 mod alarms;
 pub mod event_log;
+pub(super) mod journal;
 pub mod latency_logs;
 pub mod metrics_view;
 pub mod prometheus;
@@ -22,7 +24,7 @@ mod restore_files;
 pub(crate) mod sighup;
 pub mod stats_file;
 mod stats_writer;
-mod systemd;
+pub(super) mod systemd;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -109,6 +111,7 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         restorer.poll(&mut server, now);
         manager.poll(&server.counts, now);
         alarms.poll(&server.counts, &mut server.figures, now);
+        server.journal.poll(&server.counts.order, &mut server.figures, now);
         // Relaxed: the signal count guards no other data; its partner is the handler's add.
         let signals = signals.load(Ordering::Relaxed);
         // Not in the poll that begins the stop: the roles first say whether the order needs this server.
@@ -145,10 +148,12 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
     }
     let left = metrics.order.under_way.get();
     let needed = metrics.order.needed.get();
-    if needed == ENDS_ORDER {
-        warn!("{ORDER_ENDS}");
-    } else if needed != 0 {
-        stats_file.error("left_while_needed", AT_STAKE);
+    match (needed, server.journal.finish(&mut stats_file)) {
+        (0, _) => {}
+        (ENDS_ORDER, true) => info!("{ORDER_PAUSES}"),
+        (ENDS_ORDER, false) => warn!("{ALL_STOP_UNSAVED}"),
+        (_, true) => stats_file.error("left_while_needed", LEFT_WHILE_NEEDED),
+        (_, false) => stats_file.error("left_while_needed", AT_STAKE),
     }
     // The requests of a lost instance cannot be answered by waiting.
     if left > 0 && metrics.order.state.get() != State::Lost.number() {
@@ -247,13 +252,17 @@ impl Progress {
     }
 }
 
-/// Logged when all servers stop.
-const ORDER_ENDS: &str = "the order ends here: all servers stop, and they keep it in memory only. To keep it next time, restart \
-                          one server at a time, each when `ordain status` says that all are safe to stop";
-/// Logged when a server ends although the order needs it.
-const AT_STAKE: &str = "this server ends although too few others are known to hold the order. If a majority of the servers has \
-                        now lost its state, the order is lost for good. Do not stop or restart any server that still runs or is \
-                        paused; start this one again, and look at `ordain status`";
+/// Logged when all servers stop, if this one's state is on disk and if it is not.
+const ORDER_PAUSES: &str =
+    "all servers stop: the order pauses, and goes on with the next number when they are started again";
+const ALL_STOP_UNSAVED: &str = "all servers stop, and this one's state is not on disk: the order goes on only if a majority of \
+                                the servers has saved theirs. Start all again, and look at `ordain status`";
+/// Logged when a server ends although the order needs it, if its state is on disk and if it is not.
+const LEFT_WHILE_NEEDED: &str = "this server ends although too few others are known to hold the order, so nothing may be ordered \
+                                 until it is back. Its state is on disk: start it again, and look at `ordain status`";
+const AT_STAKE: &str = "this server ends although too few others are known to hold the order, and its state is not on disk. If a \
+                        majority of the servers has now lost its state, the order is lost for good. Do not kill any server that \
+                        still runs or is paused; start this one again, and look at `ordain status`";
 /// Logged when the disk has no space for the stats file.
 const NO_STATS_FILE: &str = "the disk is too full for the stats file: metrics are kept in memory only, where `ordain status` does \
                       not find them, until this server is restarted; free disk space";
@@ -268,8 +277,8 @@ fn engine_counters(engine: &WorkerReport) -> String {
 /// The log message for a server that was asked to stop but is still needed.
 fn needed_message(id: ServerId) -> String {
     format!(
-        "server {id} stays for now: another one is down, silent, behind or stopping too, and without both the order could \
-         be lost. It ends once a majority holds the order without it, or in {} s. To end the order now, send a second \
+        "server {id} stays for now: another one is down, silent, behind or stopping too, and without both nothing could \
+         be ordered. It ends once a majority holds the order without it, or in {} s. To end it now, send a second \
          signal or run `ordain stop --all`",
         STAY_MAX.get() / 1_000_000_000
     )

@@ -74,6 +74,15 @@ impl Manager {
     }
 }
 
+/// Reports a step of a long start, and asks for more time.
+pub(crate) fn still_starting(status: &str) {
+    notify(&[NotifyState::Status(status), extension()]);
+}
+
+fn extension() -> NotifyState<'static> {
+    NotifyState::ExtendTimeoutUsec(u32::try_from(EXTEND_BY.as_micros()).unwrap_or(u32::MAX))
+}
+
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(cause) = sd_notify::notify(states) {
         warn!(%cause, "the service manager could not be notified");
@@ -96,7 +105,7 @@ fn keep_alive(metrics: &RoleMetrics, ready: &AtomicBool) {
                 notify(&[NotifyState::Watchdog]);
             }
             if !is_ready && since_extension >= EXTEND_EVERY {
-                notify(&[NotifyState::ExtendTimeoutUsec(u32::try_from(EXTEND_BY.as_micros()).unwrap_or(u32::MAX))]);
+                notify(&[extension()]);
                 since_extension = Duration::ZERO;
             }
         }
@@ -121,6 +130,9 @@ fn status(metrics: &RoleMetrics) -> String {
             format!("orders: member of instance {instance}, epoch {epoch}; do not stop this server, others are missing")
         }
         State::Draining => "stops: finishes what it holds".to_owned(),
+        State::Learner if order.heir.get() == 1 => {
+            format!("has recovered instance {instance} from disk: waits for the other servers")
+        }
         State::Learner => format!("catches up with instance {instance}: takes no requests yet"),
         State::Fenced => "orders nothing: waits for a majority of the servers".to_owned(),
         State::Lost => format!("lost: nothing is ordered any more in instance {instance}; the log says what to do"),

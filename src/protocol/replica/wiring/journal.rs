@@ -24,6 +24,11 @@ impl<W: Copy> Replica<W> {
         }
     }
 
+    /// The disk has taken `total` bytes beside the records, from the recovered checkpoint on.
+    pub(crate) fn on_journal_padding(&mut self, total: u64) {
+        self.journal.on_padding(total);
+    }
+
     /// R-DISK: a write or a sync has failed.
     pub(crate) fn on_journal_failed(&mut self) {
         if self.settings.plant.is(RemovedRule::VoteAfterDiskFailure) {

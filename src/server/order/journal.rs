@@ -1,0 +1,76 @@
+//! Connects the replica to the journal's thread, and hands both to the supervisor after the last turn.
+//!
+//! **Invariants**: a turn neither waits, locks nor allocates for the journal; without a thread it costs a few branches.
+//! **Not here**: appending (`outbox`), reading it (`startup::recovery`), the clean stop (`supervisor::journal`).
+use std::sync::mpsc::Sender;
+
+use super::{Order, OrderSetup, Out, Waiter};
+use crate::journal::thread::Link;
+use crate::protocol::replica::Replica;
+use crate::server::startup::recovery::Started;
+use crate::types::{LocalTime, Span};
+
+/// What is left of the role after its last turn.
+pub(crate) struct LastState {
+    pub(crate) replica: Replica<Waiter>,
+    pub(crate) link: Option<Link>,
+}
+
+impl Order {
+    /// Creates the role around a replica that has read its journal. Its last state goes to `ended`.
+    pub(crate) fn resume(setup: OrderSetup, started: Started, ended: Sender<LastState>) -> Self {
+        let mut order = Self::with_replica(setup, started.replica);
+        (order.out.journal, order.ended) = (started.link, Some(ended));
+        if let Some(recovered) = started.recovered {
+            order.clock.not_before(recovered.max_ts);
+            order.out.metrics.journal_recovered.set(recovered.last_order.get());
+        }
+        order
+    }
+
+    /// Whether a sync has finished or failed that the replica has not heard of.
+    #[inline]
+    pub(super) fn has_journal_news(&self) -> bool {
+        self.out.journal.as_ref().is_some_and(|link| (link.synced(), link.has_failed()) != self.journal_seen)
+    }
+
+    #[inline(never)]
+    pub(super) fn take_journal_news(&mut self, now: LocalTime) {
+        let Out { journal: Some(link), metrics, .. } = &mut self.out else { return };
+        let (synced, has_failed) = (link.synced(), link.has_failed());
+        self.journal_seen = (synced, has_failed);
+        self.replica.on_journal_padding(link.padding());
+        self.replica.on_journal_synced(now, synced);
+        if has_failed {
+            self.replica.on_journal_failed();
+        }
+        metrics.journal_bytes.set(synced);
+        while let Some(took) = link.next_sync_time() {
+            metrics.journal_syncs.add(1);
+            metrics.journal_sync_ns.record(took.get());
+        }
+    }
+
+    pub(super) fn publish_journal(&self, now: LocalTime) {
+        let (status, metrics) = (self.replica.journal_status(now), &self.out.metrics);
+        metrics.journal_state.set(status.health as u64);
+        metrics.journal_unsynced_bytes.set(status.unsynced_bytes);
+        metrics.journal_unsynced_ns.set(status.unsynced_for.get());
+        metrics.journal_checkpoints.set(status.checkpoints);
+        metrics.journal_durable.set(status.durable.bits().into());
+        metrics.journal_no_vote.set(status.no_vote.bits().into());
+        metrics.survives_power_cut.set(status.survives_power_cut.into());
+        metrics.heir.set(status.is_heir.into());
+        metrics.one_more_wait_ns.set(status.waits_for_one_more.map_or(0, |waited| waited.max(Span::new(1)).get()));
+    }
+}
+
+impl Out {
+    /// Hands the appended records to the journal's thread.
+    #[inline]
+    pub(super) fn flush_journal(&mut self) {
+        if let Some(link) = &mut self.journal {
+            link.flush();
+        }
+    }
+}

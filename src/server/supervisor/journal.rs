@@ -1,0 +1,220 @@
+//! The supervisor's side of the journal: logs trouble with its disk, and leaves the state on disk at a clean stop.
+//!
+//! **Why a thread saves the state.** A frozen file system never answers, and the server must still end.
+//! **Invariants**: the supervisor touches no file of the journal; each problem is logged once, with its fix.
+//! **Limits**: a stop waits [`DISK_TIMEOUT`] for a disk that makes no progress. **Not here**: `startup::recovery`.
+use std::path::PathBuf;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+use tracing::info;
+
+use super::alarms::{Change, Lasting, SILENCE, seconds};
+use super::ids;
+use super::stats_file::StatsFile;
+use crate::engine::clock;
+use crate::journal::thread::{Link, Monitor};
+use crate::journal::{self, JournalError};
+use crate::protocol::journal::Health;
+use crate::protocol::replica::{Answer, Event, Outbox, Refused, Replica, Sender, To};
+use crate::protocol::requests::in_flight::RequestKey;
+use crate::server::config::Config;
+use crate::server::order::Waiter;
+use crate::server::order::journal::LastState;
+use crate::stats::metrics::Order;
+use crate::types::{LocalTime, ServerId, ServerSet, Span};
+
+const DISK_TIMEOUT: Duration = Duration::from_secs(5);
+/// After a pause of the whole process, the disk seems stalled for a moment.
+const STALL_GRACE: Span = Span::millis(200);
+/// A stall is over once the journal has been current for this long, so that a slow disk does not fill the log.
+const STALL_OVER: Span = Span::secs(2);
+/// Servers that start together meet sooner.
+const ONE_MORE_GRACE: Span = Span::secs(1);
+
+/// Watches one server's journal.
+pub(crate) struct JournalWatch {
+    id: ServerId,
+    servers: usize,
+    dir: PathBuf,
+    is_on: bool,
+    patience: Option<Span>,
+    /// The journal's thread, until its failure is logged.
+    thread: Option<Monitor>,
+    last_state: Receiver<LastState>,
+    stall: Lasting,
+    /// When the journal was last seen to be behind.
+    behind_at: LocalTime,
+    one_more: Lasting,
+}
+
+impl JournalWatch {
+    pub(crate) fn new(config: &Config, id: ServerId, link: Option<&Link>, last_state: Receiver<LastState>) -> Self {
+        Self {
+            id,
+            servers: config.servers().len(),
+            dir: config.journal_dir(id),
+            is_on: config.settings().journal.on,
+            patience: config.settings().journal.patience,
+            thread: link.map(Link::monitor),
+            last_state,
+            stall: Lasting::default(),
+            behind_at: LocalTime::default(),
+            one_more: Lasting::default(),
+        }
+    }
+
+    /// Logs the problems that began or ended.
+    pub(super) fn poll(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
+        let thread = self.thread.take_if(|thread| thread.error().is_some());
+        if let Some(error) = thread.as_ref().and_then(Monitor::error) {
+            let cost = if self.is_on { NO_VOTE } else { NO_HEIR };
+            stats.error("journal_failed", &format!("{error}. {cost}"));
+        }
+        self.check_stall(order, stats, now);
+        let waited = Span::new(order.one_more_wait_ns.get());
+        if self.one_more.update(Some(waited > Span::default()), now, ONE_MORE_GRACE) == Change::Begun {
+            let is_silent = |peer: ServerId| now.since(LocalTime::new(order.heard_ns[peer.index()].get())) >= SILENCE;
+            let no_vote = ServerSet::from_bits(order.journal_no_vote.get().to_le_bytes()[0]);
+            let missing = ServerSet::all(self.servers).without(self.id).filter(is_silent) | no_vote;
+            stats.warn("waits_for_one_more", &one_more_message(missing, waited, self.patience));
+        }
+    }
+
+    fn check_stall(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
+        let is = |health: Health| order.journal_state.get() == health as u64;
+        if !is(Health::Synced) {
+            self.behind_at = now;
+        }
+        let is_stalled = is(Health::Stalled) || (self.stall.is_logged && now.since(self.behind_at) < STALL_OVER);
+        match self.stall.update((!is(Health::Failed)).then_some(is_stalled), now, STALL_GRACE) {
+            Change::Nothing => {}
+            Change::Begun => stats.warn(
+                "journal_stalled",
+                &format!(
+                    "the disk of the journal in {} takes more than a second to sync. Until it has caught up, this server \
+                     does not vote, and the order needs a majority of the others: keep all running, and look at the disk",
+                    self.dir.display()
+                ),
+            ),
+            Change::Over(after) => {
+                let after = seconds(Span::new(after.get().saturating_sub(STALL_OVER.get())));
+                info!("the journal is synced again after {after} s: this server votes");
+            }
+        }
+    }
+
+    /// After the last turn: syncs the journal's tail, or saves the whole state if the journal is off. Returns false, and
+    /// logs why, if the state is not on disk.
+    pub(super) fn finish(self, stats: &mut StatsFile) -> bool {
+        let Ok(LastState { replica, link }) = self.last_state.try_recv() else { return false };
+        let (since, dir) = (clock::monotonic(), self.dir.display());
+        let (instance, last) = (replica.instance(), replica.ledger().last_order());
+        // With the journal off, the thread may still be removing the state that this process began with.
+        let monitor = link.as_ref().map(Link::monitor);
+        let is_finished = link.is_none_or(|link| link.finish(DISK_TIMEOUT));
+        let saved = match monitor.as_ref().and_then(Monitor::error) {
+            Some(error) if self.is_on => Err(error.to_string()),
+            None if !is_finished => Err(self.frozen()),
+            // The journal is synced, unless it waits for a checkpoint.
+            _ if self.is_on => return replica.journal_status(since).health == Health::Synced,
+            _ if replica.configuration().is_none() => Ok(false),
+            _ => self.save(replica),
+        };
+        match &saved {
+            Ok(true) => {
+                let ms = clock::monotonic().since(since).get() / 1_000_000;
+                info!("state saved in {dir}: instance {instance} up to number {last}, in {ms} ms");
+            }
+            Ok(false) => {}
+            Err(why) if self.is_on => stats.warn("journal_not_closed", &format!("{why}. {TAIL_LOST}")),
+            Err(why) => stats.error("state_not_saved", &format!("{NOT_SAVED}: {why}")),
+        }
+        saved == Ok(true)
+    }
+
+    /// Returns whether there was a state to save.
+    fn save(&self, mut replica: Replica<Waiter>) -> Result<bool, String> {
+        let mut rng = fastrand::Rng::with_seed(getrandom::u64().map_err(|cause| format!("getrandom: {cause}"))?);
+        let (dir, id, (progress, steps)) = (self.dir.clone(), self.id, mpsc::sync_channel(1));
+        let save = move || -> Result<bool, JournalError> {
+            journal::save(&dir, id, &mut rng, |append| {
+                let append = |head: &[u8], body: &[u8]| {
+                    append(head, body);
+                    let _one_is_enough = progress.try_send(());
+                };
+                replica.save_state(clock::monotonic(), &mut Saver(append))
+            })
+        };
+        let thread = std::thread::Builder::new().name("journal".to_owned()).spawn(save);
+        let thread =
+            thread.map_err(|cause| format!("no thread to write it: {cause}; see `ulimit -u` and TasksMax="))?;
+        if std::iter::repeat_with(|| steps.recv_timeout(DISK_TIMEOUT)).find_map(Result::err)
+            == Some(RecvTimeoutError::Timeout)
+        {
+            return Err(self.frozen());
+        }
+        thread.join().map_err(|_| "its thread panicked".to_owned())?.map_err(|error| error.to_string())
+    }
+
+    fn frozen(&self) -> String {
+        format!("the disk of {} took no write for {} s; look at that disk", self.dir.display(), DISK_TIMEOUT.as_secs())
+    }
+}
+
+/// The outbox of a replica that has had its last turn, and only appends to a journal.
+struct Saver<F>(F);
+
+impl<F: FnMut(&[u8], &[u8])> Outbox<Waiter> for Saver<F> {
+    fn datagram(&mut self, _: To, _: Sender, _: &[u8]) {}
+    fn answer(&mut self, _: Waiter, _: &Answer<'_>) {}
+    fn confirm(&mut self, _: Waiter, _: &RequestKey) {}
+    fn refuse(&mut self, _: Waiter, _: &Refused) {}
+    fn event(&mut self, _: Event) {}
+
+    fn journal_room(&self) -> usize {
+        usize::MAX
+    }
+
+    fn journal_append(&mut self, head: &[u8], body: &[u8]) {
+        self.0(head, body);
+    }
+}
+
+const NO_VOTE: &str = "This server does not vote any more, so the order needs a majority of the others; with them it still \
+                       serves clients. Restart it once the disk is fixed";
+const NO_HEIR: &str = "The state of the last stop is still there, so this server cannot help to restart the order. Restart it \
+                       once the disk is fixed";
+const TAIL_LOST: &str = "The journal's last records are not synced; this server had not voted on them";
+const NOT_SAVED: &str = "this server's state is not saved, so this stop counts as a crash";
+
+/// The log message of a bare majority of restarted servers (R-ONE-MORE).
+fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) -> String {
+    let ids = ids(missing.bits().into());
+    let whom = match ids.len() {
+        0 => "another server".to_owned(),
+        1 => format!("server {}", ids[0]),
+        _ => format!("one of servers {}", ids.join(", ")),
+    };
+    let otherwise = patience.map_or("There is no time limit (journal.patience = never)".to_owned(), |patience| {
+        let left = seconds(Span::new(patience.get().saturating_sub(waited.get())));
+        format!("Without it, the order goes on in {left} s (journal.patience)")
+    });
+    format!(
+        "a bare majority of the servers is back, and waits for {whom}, which would expose a journal that was restored from a \
+         backup: start it. {otherwise}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_for_one_more_names_the_servers_the_time_left_and_the_setting() {
+        let text = one_more_message(ServerSet::from_bits(0b100), Span::secs(1), Some(Span::secs(30)));
+        assert!(text.contains("waits for server 3,") && text.ends_with("in 29.0 s (journal.patience)"), "{text}");
+        let text = one_more_message(ServerSet::from_bits(0b11000), Span::secs(1), None);
+        assert!(text.contains("one of servers 4, 5,") && text.ends_with("(journal.patience = never)"), "{text}");
+    }
+}
