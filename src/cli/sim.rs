@@ -46,7 +46,8 @@ pub struct Args {
     /// repeatedly, clocks also step ahead; the failure timeout is often too short, so that live servers are suspected
     /// and several lead an epoch change at once; clients overload the servers; servers fall behind the retained frames,
     /// through long pauses, flapping or lossy links, or many epochs, and are asked to stop at any moment; some are far
-    /// apart. long: all, for longer, with memory that fills up repeatedly, and several servers killed at once. far:
+    /// apart; some have journals, and lose their power, one or all, while disks freeze, fail and are set back.
+    /// long: all, for longer, with memory that fills up repeatedly, and several servers killed at once. far:
     /// all, always with round trips of 0.02 to 200 ms [default: loss; with --mode deadline all]
     #[arg(long, value_enum)]
     faults: Option<Faults>,
@@ -215,6 +216,14 @@ struct Outcome {
     /// Times that a server saw a slow one set aside.
     set_asides: u64,
     pauses: u64,
+    power_cuts: u64,
+    power_cuts_of_all: u64,
+    stops_of_all: u64,
+    recoveries: u64,
+    checkpoints: u64,
+    disk_failures: u64,
+    journals_spoilt: u64,
+
     overloads: u64,
     /// Times that new limits of the ledger came into force.
     settings: u64,
@@ -275,6 +284,14 @@ fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
         catch_ups: tally.catch_ups,
         set_asides: tally.set_asides,
         pauses: tally.pauses,
+        power_cuts: tally.power_cuts,
+        power_cuts_of_all: tally.power_cuts_of_all,
+        stops_of_all: tally.stops_of_all,
+        recoveries: tally.recoveries,
+        checkpoints: tally.checkpoints,
+        disk_failures: tally.disk_failures,
+        journals_spoilt: tally.journals_spoilt,
+
         overloads: tally.overloads,
         settings: tally.settings,
         clock_jumps: tally.clock_jumps,
@@ -298,6 +315,7 @@ fn json(outcome: &Outcome) -> String {
 /// The outcome for people.
 fn text(outcome: &Outcome, campaign: &Campaign) -> String {
     let Outcome { seed, schedules, entries, retries, losses, duplicated, reordered, replays, moves, .. } = outcome;
+    let Outcome { power_cuts, power_cuts_of_all, stops_of_all, disk_failures, journals_spoilt, .. } = outcome;
     let Outcome { cuts, partitions, pauses, clock_jumps, steps, seconds, crashes, drains, epochs, violations, .. } =
         outcome;
     let Outcome { recovery_ms: Recovery { p50, p99, max, .. }, catch_ups, set_asides, .. } = outcome;
@@ -323,6 +341,8 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
          replays       {replays:>12}   of recorded datagrams; {moves} servers came back at another address\n\
          cuts          {cuts:>12}   of links; {partitions} partitions, {pauses} pauses\n\
          crashes       {crashes:>12}   {drains} graceful stops, {epochs} epochs, {clock_jumps} clock steps\n\
+         power cuts    {power_cuts:>12}   {power_cuts_of_all} of all; {stops_of_all} stops of all, {disk_failures} failed disks, \
+         {journals_spoilt} spoilt journals\n\
          catch-ups     {catch_ups:>12}   by state transfer, of servers that were far behind\n\
          set aside     {set_asides:>12}   times that a server saw a slow one step aside\n\
          recovery ms   {p50:>12.1}   from the faults' end until all is answered, p50; p99 {p99:.1}, at most {max:.1}\n\

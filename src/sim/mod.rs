@@ -4,7 +4,7 @@
 //! schedule takes a millisecond, and a failed one can be replayed bit for bit.
 //! **How.** [`run`] plays one schedule in a [`world`], which is driven by a heap of events. Datagrams travel as bytes.
 //! Servers handle several inputs per turn, pause, crash and restart, and clients retry. After every step of a server,
-//! the simulator checks the invariants (I1 to I12) and then the replies to clients. At the end the faults stop; every
+//! the simulator checks the invariants (I1 to I13) and then the replies to clients. At the end the faults stop; every
 //! request must then be answered, and all servers must agree. Only deaths count against the fault budget, and no
 //! schedule is excused.
 //! **Map.** `net`, `clock` and `client` simulate the environment, and `outbox` collects a replica's output. `check`
@@ -31,6 +31,7 @@
 //! | I10 | no replica gets a datagram twice, or one for another server, or one older than its process; no replay changes a server's address, or makes a server believe that it was restored |
 //! | I11 | a member never discards its state, and no process goes on as one that has ended; nobody calls an instance lost that has a majority |
 //! | I12 | no transaction whose requests say when it was first attempted gets two numbers |
+//! | I13 | a restarted server recovers every acknowledgement, report and accepted value that has left it, and no power cut leaves a journal that is taken for damaged |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/protocol.md`. Each scenario passes with all rules, and fails with its rule
@@ -148,7 +149,8 @@ pub enum Faults {
     /// In some, recorded datagrams are sent again, and servers come back at other addresses. Servers are asked to stop
     /// at any moment. In some, frame memory is small, and servers fall far behind: by long pauses, by links that flap
     /// or leak, or by many epochs. In some, servers and clients are far apart.
-    /// In some, servers have slow links or stutter, and are set aside.
+    /// In some, servers have slow links or stutter, and are set aside. In some, they have journals, and lose their power;
+    /// disks freeze, fail, and are set back.
     All,
     /// All of the above for longer, under a load that keeps filling the frame memory, so that a returning server needs
     /// truncated frames; as many servers as can be spared are killed at once.
@@ -263,6 +265,20 @@ pub struct Tally {
     pub crashes: u64,
     /// Processes that shut down gracefully, so that an epoch change closed their streams.
     pub drains: u64,
+    /// Power cuts, of one server or several at once.
+    pub power_cuts: u64,
+    /// Those that hit all servers.
+    pub power_cuts_of_all: u64,
+    /// Times that all servers were stopped at once.
+    pub stops_of_all: u64,
+    /// Processes that recovered a state from their disk.
+    pub recoveries: u64,
+    /// Checkpoints written.
+    pub checkpoints: u64,
+    /// Disks that were made to fail.
+    pub disk_failures: u64,
+    /// Journals that were deleted, damaged or set back.
+    pub journals_spoilt: u64,
     /// Configurations that came after the first.
     pub epochs: u64,
     /// Snapshots received in full.
@@ -316,6 +332,13 @@ impl Tally {
         self.restarts += other.restarts;
         self.crashes += other.crashes;
         self.drains += other.drains;
+        self.power_cuts += other.power_cuts;
+        self.power_cuts_of_all += other.power_cuts_of_all;
+        self.stops_of_all += other.stops_of_all;
+        self.recoveries += other.recoveries;
+        self.checkpoints += other.checkpoints;
+        self.disk_failures += other.disk_failures;
+        self.journals_spoilt += other.journals_spoilt;
         self.epochs += other.epochs;
         self.snapshots += other.snapshots;
         self.restored += other.restored;

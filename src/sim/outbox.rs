@@ -45,6 +45,9 @@ pub(super) struct StepOutput {
     pub(super) merged: Vec<(StreamId, Timestamp)>,
     /// Maximum number of entries delivered per step; zero for no limit.
     pub(super) slice: u32,
+    /// The records appended to the journal, and the room for more.
+    pub(super) journal: Vec<u8>,
+    pub(super) journal_room: usize,
 }
 
 impl StepOutput {
@@ -56,6 +59,7 @@ impl StepOutput {
         self.events.clear();
         self.delivered.clear();
         self.merged.clear();
+        self.journal.clear();
     }
 }
 
@@ -95,6 +99,16 @@ impl Outbox<u32> for StepOutput {
 
     fn event(&mut self, event: Event) {
         self.events.push(event);
+    }
+
+    fn journal_room(&self) -> usize {
+        self.journal_room
+    }
+
+    fn journal_append(&mut self, head: &[u8], body: &[u8]) {
+        self.journal_room -= head.len() + body.len();
+        self.journal.extend_from_slice(head);
+        self.journal.extend_from_slice(body);
     }
 
     fn goes_on(&mut self, delivered: u32) -> bool {

@@ -199,13 +199,15 @@ impl<W: Copy> Replica<W> {
     #[must_use]
     pub fn changing(&self) -> String {
         alloc::format!(
-            "epoch {} suspects {:#b} {} behind {:?} receiving {} promotion {:?}",
+            "epoch {} suspects {:#b} {} behind {:?} receiving {} promotion {:?} journal {:?} {:?}",
             self.epoch(),
             self.suspects(),
             self.state.change,
             self.state.history.peer_ahead(),
             self.snapshot_receiver,
             self.state.promotion,
+            self.journal.health(),
+            self.state.heirs,
         )
     }
 

@@ -378,9 +378,9 @@ impl Change {
 
     /// Sets the time at which this server takes over. Each of the first two timeouts doubles `wait`, and so do later
     /// ones until it reaches `longest`.
-    pub(super) fn set_takeover(&mut self, now: LocalTime, wait: Span, longest: Span, jitter: Span) {
+    pub(super) fn set_takeover(&mut self, now: LocalTime, wait: Span, longest: Span, extra: Span) {
         let doubled = |times: u32| wait.get() << self.timeouts.min(times);
-        self.takeover_at = now.plus(Span::new(doubled(2).max(doubled(16).min(longest.get())) + jitter.get()));
+        self.takeover_at = now.plus(Span::new(doubled(2).max(doubled(16).min(longest.get())) + extra.get()));
     }
 
     /// Whether it is time to take over. Counts the timeout.

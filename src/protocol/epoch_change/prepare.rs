@@ -101,9 +101,11 @@ impl<W: Copy> Replica<W> {
         let distance = if owner == me { n } else { (me + n - owner) % n };
         let timeout = self.reply_timeout().get();
         let jitter = self.rng.u64(0..=timeout);
-        let wait = Span::new((2 + distance as u64) * timeout + 3 * self.journal.sync_allowance().get());
+        let wait = Span::new((2 + distance as u64) * timeout);
+        // A ballot takes three syncs, one after the other.
+        let extra = jitter + 3 * self.journal.sync_allowance().get();
         let longest = if self.has_disks() { TAKEOVER_WITH_DISKS } else { Span::default() };
-        self.state.change.set_takeover(now, wait, longest, Span::new(jitter));
+        self.state.change.set_takeover(now, wait, longest, Span::new(extra));
     }
 
     /// Sends PREPARE to the peers that have not reported.

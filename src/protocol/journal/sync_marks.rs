@@ -8,7 +8,8 @@ use crate::types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, Span};
 use crate::wire::Few;
 
 const MARKS_MAX: usize = 256;
-/// A longer sync is a stall, and says nothing about the next one.
+/// One sync raises the expected time to at most twice its value plus this, since a stall says little about the next sync.
+const SYNC_TIME_STEP: Span = Span::millis(1);
 const SYNC_TIME_MAX: Span = Span::millis(100);
 
 /// An epoch, and the lengths of its open streams.
@@ -50,8 +51,9 @@ impl SyncMarks {
 
     pub(super) fn on_synced(&mut self, now: LocalTime, bytes: u64) {
         if let Some(oldest) = self.waiting.front().filter(|mark| mark.end <= bytes) {
-            let faded = Span::new(self.sync_time.get() - self.sync_time.get() / 16);
-            self.sync_time = faded.max(now.since(oldest.at).min(SYNC_TIME_MAX));
+            let before = self.sync_time.get();
+            let most = (2 * before + SYNC_TIME_STEP.get()).min(SYNC_TIME_MAX.get());
+            self.sync_time = Span::new(now.since(oldest.at).get().min(most).max(before - before / 16));
         }
         while let Some(mark) = self.waiting.pop_front_if(|mark| mark.end <= bytes) {
             self.synced = mark.lengths.or(self.synced);

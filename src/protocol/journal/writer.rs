@@ -129,6 +129,10 @@ impl Journal {
         self.options
     }
 
+    pub(crate) fn set_patience(&mut self, patience: Option<Span>) {
+        self.options.patience = patience;
+    }
+
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.options.is_on

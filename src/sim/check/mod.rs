@@ -41,6 +41,7 @@ pub(super) use hold;
 
 pub(crate) mod idempotency;
 pub(crate) mod provisional;
+mod recovery;
 pub(crate) mod replies;
 mod sent;
 
@@ -118,13 +119,12 @@ struct View {
     /// Grows whenever it installs a snapshot.
     installed: u64,
     living: bool,
+    is_heir: bool,
     epoch: Option<Epoch>,
     /// The epoch of its last report, and the lengths by row in its first report of that epoch.
     reported: Option<(Epoch, [u64; ROWS_MAX])>,
     /// The highest ballot that it promised, in which epoch.
     fence: (Epoch, u32),
-    /// What it acknowledged, by row, in which epoch.
-    acked: (Epoch, [u64; SERVERS_MAX]),
 }
 
 /// All that is known of a schedule so far.
@@ -144,6 +144,7 @@ pub(super) struct Checks {
     /// Prefix hash by order number.
     hashes: Vec<u64>,
     views: [View; SERVERS_MAX],
+    voted: [recovery::Voted; SERVERS_MAX],
     /// The processes that have ended.
     ended: Vec<Incarnation>,
     /// By server and stream: the most frames that any process there ever held.
@@ -168,6 +169,7 @@ impl Checks {
             model: Model::new(limits),
             hashes: Vec::new(),
             views: Default::default(),
+            voted: Default::default(),
             ended: Vec::new(),
             ever: Default::default(),
             answered: 0,
@@ -313,15 +315,22 @@ impl Checks {
             self.views[server].whole = false;
             self.release(server);
         }
-        if !replica.is_member() {
+        // An heir may have voted before it installed a configuration in this step.
+        self.views[server].is_heir |= replica.is_heir();
+        if !replica.is_member() && !replica.is_heir() {
             return self.learner(server, replica, output, workload);
         }
-        let first = self.views[server].epoch.map_or(0, |epoch| epoch.get() + 1);
+        let recovered = if replica.is_heir() { configuration.epoch.get() } else { 0 };
+        let first = self.views[server].epoch.map_or(recovered, |epoch| epoch.get() + 1);
         for epoch in first..=configuration.epoch.get() {
             match replica.kept(Epoch::new(epoch)) {
                 Some(entered) => self.install(server, entered)?,
                 None => hold!(has_jumped, "I1", "server {} skipped epoch {epoch}", server + 1),
             }
+        }
+        if replica.is_heir() {
+            self.learner(server, replica, output, workload)?;
+            return self.bases_held(server, configuration);
         }
         self.views[server].living = true;
         self.views[server].lens.resize(self.rows.len(), 0);
@@ -339,7 +348,7 @@ impl Checks {
         self.provisional(server, replica.sender().incarnation, output, workload)
     }
 
-    /// Checks that a learner, or a member that lacks its bases after a jump, neither answers nor acknowledges, and that
+    /// Checks that a learner, an heir, or a member that lacks its bases after a jump, neither answers nor acknowledges, and that
     /// its frames and deliveries match everybody else's.
     fn learner(
         &mut self,
@@ -474,7 +483,7 @@ impl Checks {
             );
             hold!(len <= row.frames.len() as u64, "I2", "server {} holds {len} frames of {}", server + 1, stream.id);
             view.lens[at] = len;
-            if replica.is_member() {
+            if replica.is_member_or_heir() {
                 self.ever[server][at] = self.ever[server][at].max(len);
             }
             for s in before + 1..=len {

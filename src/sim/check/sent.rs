@@ -30,10 +30,17 @@ impl Checks {
                 return Err(Broken { rule: "wire", what: format!("server {} sent {message:?}", server + 1) });
             };
             let votes = matches!(message, PeerMessage::Report(_) | PeerMessage::Accept(_) | PeerMessage::Accepted(_));
-            hold!(!votes || self.views[server].living, "I9", "server {} votes as a learner", server + 1);
+            hold!(
+                !votes || self.views[server].living || self.views[server].is_heir,
+                "I9",
+                "server {} votes as a learner",
+                server + 1
+            );
             match message {
-                PeerMessage::Header(header) => self.header(server, &header)?,
-                PeerMessage::Held(held) => self.header(server, &held.0)?,
+                PeerMessage::Header(header) => self.header(server, &header, true)?,
+                PeerMessage::Held(held) => self.header(server, &held.0, false)?,
+                PeerMessage::Accept(got) => self.voted[server].accepted = (got.epoch, got.ballot),
+                PeerMessage::Accepted(got) => self.voted[server].accepted = (got.epoch, got.ballot),
                 PeerMessage::Own(own) => self.promise(own.stream, own.last, own.promise)?,
                 PeerMessage::Report(report) => self.reported(server, &report)?,
                 PeerMessage::Frame(frame) => {
@@ -56,8 +63,10 @@ impl Checks {
             lens.iter_mut().zip(report.lens.as_slice()).for_each(|(to, len)| *to = len.get());
             view.reported = Some((report.epoch, lens));
         }
-        if view.acked.0 == report.epoch {
-            for (row, (len, acked)) in report.lens.as_slice().iter().zip(view.acked.1).enumerate() {
+        let voted = &mut self.voted[server];
+        voted.reported = (report.epoch, report.ballot);
+        if voted.acked.0 == report.epoch {
+            for (row, (len, acked)) in report.lens.as_slice().iter().zip(voted.acked.1).enumerate() {
                 hold!(
                     len.get() >= acked,
                     "I4",
@@ -69,7 +78,7 @@ impl Checks {
         Ok(())
     }
 
-    fn header(&mut self, server: usize, header: &Header) -> Result<(), Broken> {
+    fn header(&mut self, server: usize, header: &Header, is_vote: bool) -> Result<(), Broken> {
         let Some(configuration) = self.entered.get(&header.epoch).copied() else { return Ok(()) };
         hold!(header.from.index() == server, "I9", "server {} sends a header as {}", server + 1, header.from);
         let named = configuration.incarnation(header.from) == Some(header.inc);
@@ -86,7 +95,7 @@ impl Checks {
                 header.epoch
             );
             let at = self.row(of.stream);
-            let view = &mut self.views[server];
+            let (view, acked) = (&self.views[server], &mut self.voted[server].acked);
             // The same step may then have entered a later configuration, which cut the stream. In that case check only
             // that the frames were made.
             let is_past = view.epoch.is_some_and(|epoch| epoch > header.epoch);
@@ -98,10 +107,12 @@ impl Checks {
                 server + 1,
                 of.stream
             );
-            if view.acked.0 != header.epoch {
-                view.acked = (header.epoch, [0; SERVERS_MAX]);
+            if is_vote && acked.0 != header.epoch {
+                *acked = (header.epoch, [0; SERVERS_MAX]);
             }
-            view.acked.1[row] = view.acked.1[row].max(acknowledged.get());
+            if is_vote {
+                acked.1[row] = acked.1[row].max(acknowledged.get());
+            }
         }
         let hash = self.hash(header.ordered.get());
         hold!(

@@ -1,4 +1,4 @@
-//! Crashes or gracefully stops simulated servers, and restarts them without state.
+//! Crashes or gracefully stops simulated servers, and restarts them: without state, unless they have `disks`.
 //!
 //! **The fault budget.** Only a death counts: a server is down from the end of its process until a successor has
 //! installed a configuration. A server that is paused, cut off or far behind is up. Within that budget no schedule may
@@ -32,11 +32,10 @@ impl World {
     /// Kills a server, which later restarts without state, if at most f would then be down. A server counts as down
     /// until it is a member again.
     pub(super) fn kill(&mut self, server: usize) {
-        if !self.can_spare(server) {
-            return;
+        if self.can_spare(server) || (!self.servers[server].dead && self.keeps_vote(server, false)) {
+            self.tally.crashes += 1;
+            self.end(server, false);
         }
-        self.tally.crashes += 1;
-        self.end(server);
     }
 
     /// Kills as many at once as can be spared.
@@ -66,23 +65,26 @@ impl World {
             return Ok(());
         }
         if self.rng.u32(0..if replica.is_drained() { 2 } else { 32 }) == 0 {
-            let left = (0..self.servers.len()).filter(|at| *at != server && self.checks.is_living(*at)).count();
-            let is_enough = left * 2 > self.servers.len() || !self.checks.is_living(server);
+            let left = (0..self.servers.len())
+                .filter(|at| *at != server && (self.checks.is_living(*at) || self.is_up(*at)))
+                .count();
+            let is_enough =
+                left * 2 > self.servers.len() || !self.checks.is_living(server) || self.keeps_vote(server, true);
             hold!(is_enough, "R-LEAVE", "server {} ends, and {left} members are left", server + 1);
             self.tally.drains += 1;
-            self.end(server);
+            self.end(server, true);
         }
         Ok(())
     }
 
-    /// Whether a majority is up without this server. One that is stopping may end at any moment, so it does not count.
+    /// Whether a majority is up without this server.
     pub(super) fn can_spare(&self, server: usize) -> bool {
-        let is_up =
-            |at: &usize| *at != server && self.checks.is_living(*at) && !self.servers[*at].replica.is_draining();
+        let is_up = |at: &usize| *at != server && self.is_up(*at);
         (0..self.servers.len()).filter(is_up).count() * 2 > self.servers.len() && !self.servers[server].dead
     }
 
-    pub(super) fn end(&mut self, server: usize) {
+    pub(super) fn end(&mut self, server: usize, is_clean: bool) {
+        self.close_journal(server, is_clean);
         self.servers[server].dead = true;
         self.servers[server].inbox.clear();
         self.add_counters(server);
@@ -95,6 +97,7 @@ impl World {
     pub(super) fn add_counters(&mut self, server: usize) {
         let life = &self.servers[server];
         let counters = life.replica.counters();
+        self.tally.checkpoints += life.replica.journal_status(Default::default()).checkpoints;
         if life.is_restarted && counters.snapshots_taken > 0 {
             self.tally.restored += 1;
         } else if life.is_restarted && life.dead && !life.replica.is_member() {
@@ -106,8 +109,8 @@ impl World {
         self.tally.set_asides += counters.set_asides;
     }
 
-    pub(super) fn restart(&mut self, server: usize) {
-        let Some(me) = ServerId::from_index(server) else { return };
+    pub(super) fn restart(&mut self, server: usize) -> Result<(), Broken> {
+        let Some(me) = ServerId::from_index(server) else { return Ok(()) };
         let seed = self.rng.u64(..);
         let frames = super::storms::frames(&self.settings, self.storm.is_some(), seed);
         let mut settings = Settings { me, seed, table_seed: seed, frames, ..self.settings.clone() };
@@ -128,5 +131,6 @@ impl World {
             self.tally.moves += u64::from(replays.restart(server, self.now, may_move));
         }
         self.wake(server, self.now + 1_000);
+        self.open_journal(server)
     }
 }

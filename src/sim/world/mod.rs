@@ -10,6 +10,7 @@ use std::collections::{BinaryHeap, VecDeque};
 
 use self::conditions::Conditions;
 use self::datagrams::{BlackHoles, Datagram};
+use self::disks::{DiskEvent, Disks};
 use self::distances::Distances;
 pub(super) use self::distances::LIVENESS_MORE_NS;
 use self::replays::Replays;
@@ -31,6 +32,7 @@ use crate::wire::{Features, OVERHEAD, PAYLOAD_MIN};
 mod conditions;
 mod crashes;
 mod datagrams;
+mod disks;
 mod distances;
 mod replays;
 mod slow;
@@ -116,6 +118,7 @@ enum Event {
     },
     Storm(storms::StormStep),
     Slow(slow::Slowdown),
+    Disk(DiskEvent),
     /// An operator changes settings.
     Change,
     /// Recorded datagrams are sent again.
@@ -207,6 +210,7 @@ pub struct World {
     /// The generator of a stormy schedule.
     storm: Option<fastrand::Rng>,
     slowdowns: Option<slow::Slowdowns>,
+    disks: Option<Disks>,
 }
 
 impl World {
@@ -261,6 +265,7 @@ impl World {
             healed_at: None,
             ends_at: u64::MAX,
             instances: 0,
+            disks: Disks::draw(schedule, conditions.is_upgrade()),
             conditions,
             distances,
             holes,
@@ -295,6 +300,10 @@ impl World {
         if self.schedule.faults != Faults::None {
             let at = self.rng.u64(0..4_000_000);
             self.enqueue(at, Event::Fault);
+        }
+        if self.disks.is_some() {
+            (0..self.servers.len()).try_for_each(|server| self.open_journal(server)).expect("the disks are empty");
+            self.enqueue(4_000_000, Event::Disk(DiskEvent::Fault));
         }
         if self.replays.is_some() {
             self.enqueue(0, Event::Replay);
@@ -380,8 +389,10 @@ impl World {
 
     /// Every server is a member again.
     fn all_back(&self) -> bool {
-        let is_back =
-            |replica: &Replica<u32>| self.servers.len() == 1 || (replica.is_safe_to_stop() && !replica.is_draining());
+        let is_back = |replica: &Replica<u32>| {
+            !replica.is_draining()
+                && if self.servers.len() == 1 { replica.is_member() } else { replica.is_safe_to_stop() }
+        };
         self.servers.iter().all(|server| !server.dead && is_back(&server.replica))
     }
 
@@ -389,6 +400,7 @@ impl World {
         self.healed_at = Some(self.now);
         self.network.heal();
         self.conditions.end();
+        self.heal_disks();
         self.set_slow_policies();
         self.holes.heal(self.conditions.is_upgrade());
         // A fixed D that is too short for the delays is also a fault, so raise it.
@@ -425,7 +437,8 @@ impl World {
             Event::Open { client } => self.open(client),
             Event::Send { ask } => self.send(ask),
             Event::Fault => self.fault(),
-            Event::Restart { server } => self.restart(server),
+            Event::Restart { server } => self.restart(server)?,
+            Event::Disk(what) => self.on_disk_event(what),
             Event::Storm(step) => self.advance_storm(step),
             Event::Slow(what) => self.slow_down(what),
             Event::Replay => self.replay(),
@@ -439,6 +452,7 @@ impl World {
         self.tally.steps += 1;
         self.output.clear();
         self.output.slice = self.conditions.slice();
+        self.poll_disk(server);
         let node = &mut self.servers[server];
         let now = node.clock.read(self.now);
         let batch = self.rng.usize(1..=node.batch_max);
@@ -496,6 +510,7 @@ impl World {
                 self.checks.answered = 0;
             }
         }
+        self.feed_disk(server)?;
         self.send_output(server, now.clock, opened);
         self.leave_if_free(server, now)
     }

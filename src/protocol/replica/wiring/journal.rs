@@ -5,13 +5,23 @@ use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Outbox};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replication::acks::Acks;
-use crate::types::{LocalTime, ServerId, ServerSet};
+use crate::types::{LocalTime, ServerId, ServerSet, Span};
 use crate::wire::Features;
 
 impl<W: Copy> Replica<W> {
     /// Configures the journal. Call it before any turn, and before [`recover`](Self::recover).
     pub(crate) fn set_journal(&mut self, options: Options) {
         *self.journal = Journal::new(options, self.settings.plant);
+    }
+
+    /// Changes how long a bare majority with heirs waits; for simulations.
+    pub(crate) fn set_patience(&mut self, patience: Option<Span>) {
+        self.journal.set_patience(patience);
+    }
+
+    /// The promised and the accepted ballot, or 0.
+    pub(crate) fn ballots(&self) -> (u32, u32) {
+        self.state.change.votes().ballots()
     }
 
     /// The first `bytes` that this process has appended are synced.

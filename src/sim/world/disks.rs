@@ -1,0 +1,373 @@
+//! Disks and power cuts (S90 to S99): servers with journals, on simulated disks that hold the real files.
+//!
+//! **Faults.** Power cuts of one, some or all servers lose, tear and reorder what was not synced. Disks are slow, freeze
+//! and fail. Journals are deleted, damaged, or set back to a backup. All servers are stopped at once. In some schedules
+//! each process decides anew whether its journal is on; if it is off, a clean stop saves the state.
+//! **The fault budget.** A crash is free if the server's vote is in its journal. So is a clean stop. Only other deaths,
+//! and disks that lose or lie, count against f.
+//! **Why a separate generator.** The other schedules then draw the same values.
+
+use super::{Event, World};
+use crate::journal::memory::{Loss, Memory};
+use crate::journal::{Journal, Space, Writer};
+use crate::protocol::journal::{Health, Options};
+use crate::protocol::replica::Event as ReplicaEvent;
+use crate::sim::Schedule;
+use crate::sim::check::{Broken, hold};
+use crate::sim::outbox::StepOutput;
+use crate::types::{Incarnation, ServerId, Span};
+
+/// Files are small, so that they are filled, released and reused.
+const SPACE: Space = Space { reserved: 8_192, file_bytes: 4_096 };
+
+/// What happens next to a disk. `life` counts a server's processes: an event of an earlier one is stale.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum DiskEvent {
+    Fault,
+    Write {
+        server: usize,
+        life: u32,
+    },
+    Sync {
+        server: usize,
+        life: u32,
+        bytes: u64,
+    },
+    /// An operator replaces a failed disk, and restarts its server.
+    Repair {
+        server: usize,
+        life: u32,
+    },
+}
+
+/// A server's disk, and what the simulator knows of its vote.
+#[derive(Default)]
+struct Disk {
+    files: Memory,
+    backup: Option<Memory>,
+    /// The longest time that a write and a sync take.
+    slowest_ns: u64,
+    frozen_until: u64,
+    life: u32,
+    /// The server's vote exists: in its process, or on this disk.
+    holds_vote: bool,
+    /// The disk was set back, and no process has become a member since.
+    lies: bool,
+    process: Process,
+}
+
+/// The disk side of one process.
+#[derive(Default)]
+struct Process {
+    incarnation: Incarnation,
+    is_on: bool,
+    writer: Option<Writer<Memory>>,
+    unwritten: Vec<u8>,
+    written: u64,
+    synced: u64,
+    is_busy: bool,
+    is_doomed: bool,
+    has_failed: bool,
+    /// No configuration can name this incarnation unless the journal on the disk knows it.
+    is_in_journal: bool,
+    was_synced: bool,
+}
+
+/// The disks of a schedule that has some.
+pub(super) struct Disks {
+    random: fastrand::Rng,
+    of: Vec<Disk>,
+    /// Of four processes, so many have the journal on.
+    on_of_four: u32,
+    room: usize,
+    checkpoint_bytes: u64,
+    patience: Span,
+    /// Journals are set back. That is harmless only until a bare majority trusts them, so none does before the end.
+    has_lies: bool,
+}
+
+impl std::fmt::Debug for Disks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let each = self.of.iter().map(|disk| (disk.process.is_on, disk.holds_vote, disk.lies, disk.slowest_ns));
+        write!(f, "disks (on, holds its vote, lies, ns) {:?}", each.collect::<Vec<_>>())
+    }
+}
+
+impl Disks {
+    /// Whether a schedule has disks. An older build counts no heirs, so an upgrade has none.
+    pub(super) fn draw(schedule: &Schedule, is_upgrade: bool) -> Option<Self> {
+        let mut random = fastrand::Rng::with_seed(schedule.seed ^ SALT);
+        if !schedule.faults.come_back() || schedule.restarts > 0 || is_upgrade || random.u32(0..3) > 0 {
+            return None;
+        }
+        let usual = [50_000, 500_000, 3_000_000][random.usize(0..3)];
+        let disk = |_| Disk { slowest_ns: if random.u32(0..12) == 0 { 20_000_000 } else { usual }, ..Disk::default() };
+        Some(Self {
+            of: (0..schedule.servers).map(disk).collect(),
+            on_of_four: [4, 4, 4, 4, 3, 2, 0][random.usize(0..7)],
+            room: [3_000, 10_000, 1 << 20][random.usize(0..3)],
+            checkpoint_bytes: [500, 4_000, 1 << 20][random.usize(0..3)],
+            patience: Span::millis([5, 50, 300][random.usize(0..3)]),
+            has_lies: random.u32(0..3) == 0,
+            random,
+        })
+    }
+}
+
+/// With this value, no seed of `tests/simulate/seeds.txt` from before the journal has disks.
+const SALT: u64 = 0x6469_736b;
+
+impl World {
+    fn disk(&self, server: usize) -> Option<&Disk> {
+        self.disks.as_ref().map(|disks| &disks.of[server])
+    }
+
+    /// Whether a server counts as up for the fault budget. One that stops may end at any moment.
+    pub(super) fn is_up(&self, server: usize) -> bool {
+        let is_stopping = !self.servers[server].dead && self.servers[server].replica.is_draining();
+        match self.disk(server) {
+            Some(disk) => disk.holds_vote && (!is_stopping || self.keeps_vote(server, true)),
+            None => self.checks.is_living(server) && !is_stopping,
+        }
+    }
+
+    /// Whether a server's vote survives the end of its process.
+    pub(super) fn keeps_vote(&self, server: usize, is_clean: bool) -> bool {
+        let keeps = |process: &Process| if process.is_on { process.is_in_journal } else { is_clean };
+        self.disk(server).is_some_and(|disk| disk.holds_vote && keeps(&disk.process))
+    }
+
+    fn patience(&self) -> Option<Span> {
+        let disks = self.disks.as_ref()?;
+        // Long enough for every server to take part, once all are reachable.
+        let calm = Span::new(700_000_000 + self.distances.trips(8));
+        if disks.has_lies { self.healed_at.map(|_| calm) } else { Some(disks.patience) }
+    }
+
+    /// The faults end.
+    pub(super) fn heal_disks(&mut self) {
+        let (patience, Some(disks)) = (self.patience(), &mut self.disks) else { return };
+        disks.of.iter_mut().for_each(|disk| disk.frozen_until = 0);
+        self.servers.iter_mut().for_each(|server| server.replica.set_patience(patience));
+    }
+
+    /// A new process opens its journal, as a real server does. Checks I13.
+    pub(super) fn open_journal(&mut self, server: usize) -> Result<(), Broken> {
+        let (patience, Some(disks)) = (self.patience(), &mut self.disks) else { return Ok(()) };
+        let (disk, node) = (&mut disks.of[server], &mut self.servers[server]);
+        let (is_on, me) = (disks.random.u32(0..4) < disks.on_of_four, ServerId::from_index(server).unwrap_or_default());
+        node.replica.set_journal(Options { is_on, checkpoint_bytes: disks.checkpoint_bytes, patience });
+        disk.files.fail_after(None);
+        let open = |files: &Memory| Journal::open(files.clone(), me, |_, _| {});
+        let mut journal = match open(&disk.files) {
+            Ok(journal) if journal.found().damage.is_none() => journal,
+            damaged => {
+                let why = damaged.map(|journal| journal.found().damage);
+                hold!(disk.lies, "I13", "the journal of server {me} is taken for damaged: {why:?}");
+                disk.files = Memory::default();
+                open(&disk.files).expect("an empty disk opens")
+            }
+        };
+        let has_state = journal.found().checkpoint.is_some();
+        if has_state {
+            let now = node.clock.read(self.now).local;
+            let recovered = node.replica.recover(now, |visit| journal.read(visit).expect("it was verified"), |_| true);
+            hold!(recovered.is_ok(), "I13", "server {me} cannot recover: {recovered:?}");
+            self.tally.recoveries += 1;
+        }
+        self.checks.recovered(server, &node.replica, disk.holds_vote)?;
+        let writer = is_on.then(|| journal.into_writer(SPACE, &mut disks.random).expect("the disk has room"));
+        let incarnation = node.replica.sender().incarnation;
+        disk.process = Process { incarnation, is_on, writer, is_in_journal: has_state, ..Process::default() };
+        Ok(())
+    }
+
+    /// A process ends. If its journal is off, a clean stop saves its state.
+    pub(super) fn close_journal(&mut self, server: usize, is_clean: bool) {
+        let keeps_vote = self.keeps_vote(server, is_clean);
+        let Some(Disks { of, random, .. }) = &mut self.disks else { return };
+        let (disk, node) = (&mut of[server], &mut self.servers[server]);
+        (disk.holds_vote, disk.life) = (keeps_vote, disk.life + 1);
+        let mut saved = StepOutput { journal_room: usize::MAX, ..StepOutput::default() };
+        if is_clean && !disk.process.is_on && node.replica.save_state(node.clock.read(self.now).local, &mut saved) {
+            let journal = Journal::open(disk.files.clone(), node.replica.sender().server, |_, _| {});
+            let writer = journal.and_then(|journal| journal.into_writer(Space { reserved: 0, ..SPACE }, random));
+            let is_saved = writer.is_ok_and(|mut writer| writer.write(&saved.journal).and(writer.close()).is_ok());
+            assert!(is_saved || disk.process.is_doomed, "a sound disk takes the state");
+        }
+        disk.process.writer = None;
+    }
+
+    /// Before a step: tells the replica what its disk has done.
+    pub(super) fn poll_disk(&mut self, server: usize) {
+        let Some(disks) = &self.disks else { return };
+        let (process, node) = (&disks.of[server].process, &mut self.servers[server]);
+        node.replica.on_journal_synced(node.clock.read(self.now).local, process.synced);
+        if process.has_failed {
+            node.replica.on_journal_failed();
+        }
+        let unsynced = usize::try_from(process.written - process.synced).unwrap_or(0) + process.unwritten.len();
+        self.output.journal_room = disks.room - unsynced;
+    }
+
+    /// After a step: passes its records to the disk, and notes where the server's vote is.
+    pub(super) fn feed_disk(&mut self, server: usize) -> Result<(), Broken> {
+        let Some(disks) = &mut self.disks else { return Ok(()) };
+        let (disk, node) = (&mut disks.of[server], &self.servers[server]);
+        let (process, incarnation) = (&mut disk.process, node.replica.sender().incarnation);
+        if std::mem::replace(&mut process.incarnation, incarnation) != incarnation {
+            (process.is_in_journal, process.was_synced, disk.holds_vote) = (false, false, false);
+        }
+        let health = node.replica.journal_status(node.clock.read(self.now).local).health;
+        process.was_synced |= health == Health::Synced;
+        // A server whose disk is out asks to join without waiting for it.
+        process.is_in_journal = process.was_synced || (process.is_in_journal && health == Health::Rewriting);
+        if self.checks.is_living(server) && !process.is_doomed {
+            (disk.holds_vote, disk.lies) = (true, disk.lies && process.is_on && !process.was_synced);
+        }
+        process.unwritten.extend_from_slice(&self.output.journal);
+        self.start_write(server);
+        let is_lost = self.output.events.iter().any(|event| matches!(event, ReplicaEvent::Lost { .. }));
+        let up = (0..self.servers.len()).filter(|at| self.is_up(*at)).count();
+        hold!(!is_lost || up * 2 < self.servers.len(), "I11", "server {} calls {up} votes lost", server + 1);
+        Ok(())
+    }
+
+    fn start_write(&mut self, server: usize) {
+        let Some(Disks { of, random, .. }) = &mut self.disks else { return };
+        let Disk { process, life, slowest_ns, .. } = &mut of[server];
+        if !process.unwritten.is_empty() && !process.has_failed && !std::mem::replace(&mut process.is_busy, true) {
+            let (at, life) = (self.now + random.u64(1..*slowest_ns / 4), *life);
+            self.enqueue(at, Event::Disk(DiskEvent::Write { server, life }));
+        }
+    }
+
+    pub(super) fn on_disk_event(&mut self, event: DiskEvent) {
+        let (DiskEvent::Write { server, life }
+        | DiskEvent::Sync { server, life, .. }
+        | DiskEvent::Repair { server, life }) = event
+        else {
+            return self.disk_fault();
+        };
+        let Some(Disks { of, random, .. }) = self.disks.as_mut().filter(|disks| disks.of[server].life == life) else {
+            return;
+        };
+        let Disk { files, process, slowest_ns, frozen_until, .. } = &mut of[server];
+        match event {
+            DiskEvent::Repair { .. } | DiskEvent::Fault => self.end(server, false),
+            _ if self.now < *frozen_until => self.enqueue(self.now + 5_000_000, Event::Disk(event)),
+            DiskEvent::Write { .. } => {
+                let records = std::mem::take(&mut process.unwritten);
+                process.written += records.len() as u64;
+                process.has_failed |= process.writer.as_mut().is_some_and(|writer| writer.write(&records).is_err());
+                let (at, bytes) = (self.now + random.u64(1..*slowest_ns), process.written);
+                self.enqueue(at, Event::Disk(DiskEvent::Sync { server, life, bytes }));
+            }
+            DiskEvent::Sync { bytes, .. } => {
+                // With the journal off, the only record asks for the removal of the files.
+                let done = match &mut process.writer {
+                    Some(writer) => writer.sync().and_then(|()| writer.recycle().map(drop)),
+                    None => crate::journal::Storage::clear(files),
+                };
+                (process.has_failed, process.is_busy) = (process.has_failed || done.is_err(), false);
+                if !process.has_failed {
+                    process.synced = bytes;
+                }
+                self.start_write(server);
+                if self.servers[server].wake_at > self.now + 2_000 {
+                    self.wake(server, self.now + 2_000);
+                }
+            }
+        }
+    }
+
+    fn disk_fault(&mut self) {
+        let Some(disks) = self.disks.as_mut().filter(|_| self.healed_at.is_none()) else { return };
+        let (mut random, count) = (disks.random.fork(), self.servers.len());
+        let server = random.usize(0..count);
+        let disk = &mut disks.of[server];
+        match random.u32(0..16) {
+            0..=2 => self.cut_power(u32::MAX, &mut random),
+            3..=5 => self.cut_power(random.u32(..), &mut random),
+            6 | 7 => self.cut_power(1 << server, &mut random),
+            8 | 9 => {
+                let longest = if random.u32(0..8) == 0 { 1_500_000_000 } else { 60_000_000 };
+                disk.frozen_until = self.now + random.u64(0..longest);
+            }
+            10 | 11 => self.stop_all(),
+            12 => self.fail_disk(server, &mut random),
+            _ => self.spoil_journal(server, &mut random),
+        }
+        for disk in self.disks.iter_mut().filter(|disks| disks.has_lies).flat_map(|disks| &mut disks.of) {
+            if disk.backup.is_none() || random.bool() {
+                disk.backup = Some(disk.files.copy());
+            }
+        }
+        let pause = [3_000_000, 30_000_000, 120_000_000][random.usize(0..3)];
+        self.enqueue(self.now + self.distances.stretch(random.u64(1..pause)), Event::Disk(DiskEvent::Fault));
+    }
+
+    /// Cuts the power of the servers in a bit mask, as far as the budget allows.
+    fn cut_power(&mut self, servers: u32, random: &mut fastrand::Rng) {
+        let mut count = 0;
+        for server in (0..self.servers.len()).filter(|server| servers & (1 << server) != 0) {
+            self.kill(server);
+            if let Some(disk) = self.disk(server).filter(|_| self.servers[server].dead) {
+                disk.files.cut_power(Loss::ALL[random.usize(0..Loss::ALL.len())], random);
+                count += 1;
+            }
+        }
+        self.tally.power_cuts += u64::from(count > 0);
+        self.tally.power_cuts_of_all += u64::from(count == self.servers.len());
+    }
+
+    /// Stops all servers, as `ordain stop --all` does, if a majority keeps its vote.
+    fn stop_all(&mut self) {
+        let all = 0..self.servers.len();
+        let keeps = |at: &usize| if self.servers[*at].dead { self.is_up(*at) } else { self.keeps_vote(*at, true) };
+        if all.clone().filter(keeps).count() * 2 > all.len() {
+            self.tally.stops_of_all += 1;
+            for server in all {
+                self.servers[server].replica.drain_with_all();
+                self.wake(server, self.now + 1_000);
+            }
+        }
+    }
+
+    fn fail_disk(&mut self, server: usize, random: &mut fastrand::Rng) {
+        let can_spare = self.can_spare(server);
+        let Some(disk) = self.disks.as_mut().filter(|_| can_spare).map(|disks| &mut disks.of[server]) else { return };
+        disk.files.fail_after(Some(random.u64(0..6)));
+        (disk.holds_vote, disk.process.is_doomed) = (false, true);
+        let repair = DiskEvent::Repair { server, life: disk.life };
+        self.enqueue(self.now + random.u64(1..300_000_000), Event::Disk(repair));
+        self.tally.disk_failures += 1;
+    }
+
+    /// Kills a server, and deletes its journal, sets it back or damages it. Only one journal lies at a time. Others may
+    /// lose their power at the same moment, so that the order needs the spoilt one.
+    fn spoil_journal(&mut self, server: usize, random: &mut fastrand::Rng) {
+        if !self.can_spare(server) {
+            return;
+        }
+        self.kill(server);
+        let Some(Disks { of, has_lies, .. }) = &mut self.disks else { return };
+        let may_lie = *has_lies && !of.iter().any(|disk| disk.lies);
+        let disk = &mut of[server];
+        (disk.holds_vote, disk.lies) = (false, disk.lies || may_lie);
+        disk.files = disk.backup.take().filter(|_| may_lie).unwrap_or_default();
+        disk.files.cut_power(Loss::Nothing, random);
+        if may_lie && random.u32(0..4) == 0 {
+            disk.files.edit(|files| {
+                if let Some(bytes) = files.values_mut().next().filter(|bytes| !bytes.is_empty()) {
+                    let at = random.usize(0..bytes.len());
+                    if random.bool() { bytes.truncate(at) } else { bytes[at] ^= 1 << random.u32(0..8) }
+                }
+            });
+        }
+        self.tally.journals_spoilt += 1;
+        if random.bool() {
+            self.cut_power(random.u32(..), random);
+        }
+    }
+}
