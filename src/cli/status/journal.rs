@@ -103,7 +103,10 @@ pub(super) fn lost_vote(server: &Report) -> Option<String> {
     let why = match journal.state {
         "failed" => "its journal has failed; fix what its log names, then restart this server".to_owned(),
         "stalled" => format!("a sync has taken {} so far; check the disk", long(journal.unsynced_ms)),
-        "rewriting" => "it writes a whole checkpoint first; check the disk if this lasts".to_owned(),
+        // Before it is a member, it has no vote to lose.
+        "rewriting" if server.epoch.is_some() && !matches!(server.state, Some("learner" | "lost")) => {
+            "it writes a whole checkpoint first; check the disk if this lasts".to_owned()
+        }
         _ => return None,
     };
     Some(format!("server {id} has lost its vote to its disk: {why}, and stop no other"))
@@ -113,10 +116,7 @@ pub(super) fn lost_vote(server: &Report) -> Option<String> {
 pub(super) fn heirs(servers: &[Report]) -> Option<String> {
     let heirs = || servers.iter().filter(|server| is_heir(server));
     let first = heirs().next()?;
-    let is_heard =
-        |id: &u64| first.id == Some(*id) || first.peers.iter().any(|peer| peer.id == *id && peer.is_in_touch());
-    let is_there = |server: &&Report| is_live(server) && server.id.as_ref().is_some_and(is_heard);
-    let missing: Vec<u64> = servers.iter().filter(|server| !is_there(server)).filter_map(|server| server.id).collect();
+    let missing: Vec<u64> = servers.iter().filter(|server| !is_live(server)).filter_map(|server| server.id).collect();
     let start = format!("the order was read from disk by {}", named(heirs().filter_map(|heir| heir.id)));
     let awaited = if missing.is_empty() { "the others".to_owned() } else { named(missing) };
     // The first one whose wait ends goes on.

@@ -23,7 +23,7 @@ fn one_command_stops_all_servers_and_says_that_the_order_is_kept() {
     for id in 1..=3 {
         assert_eq!(cluster.ended(id).code(), Some(0), "{}", cluster.log(id));
     }
-    assert!((1..=3).any(|id| cluster.log(id).contains("the order ends here")), "{}", cluster.log(1));
+    assert!((1..=3).any(|id| cluster.log(id).contains("the order pauses")), "{}", cluster.log(1));
     // The command that it printed at last makes a new start possible.
     let command = told.split_once("on its host: ordain ").expect("a command").1.trim().replace("--id N", "--id 1");
     let output = ordain().args(command.split(' ')).output().unwrap();

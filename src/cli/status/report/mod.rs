@@ -299,7 +299,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    pub(super) fn is_in_touch(&self) -> bool {
+    fn is_in_touch(&self) -> bool {
         self.heard.is_some_and(|ms| ms < HEARD_WITHIN_MS) && self.one_way_fault != Some(true)
     }
 }
@@ -486,7 +486,6 @@ impl Report {
         let peers = view.peers(id, servers);
         let running = view.is_running();
         let (runs, of_order) = (running == Some(true), read.block("order"));
-        let ended = view.supervisor("ended");
         Self {
             schema: 1,
             file: None,
@@ -505,7 +504,7 @@ impl Report {
             unwritten_ms: view.unwritten_ms(),
             second_process: of_order.filter(|_| runs).and_then(|order| SecondProcess::read(order, view.as_of())),
             pid: None,
-            ended: Ended::ALL.into_iter().find(|known| Some(known.number()) == ended).map(Ended::name),
+            ended: view.supervisor("ended").and_then(ended),
             started_unix_ms: Some(read.started_ns / 1_000_000),
             uptime_ms: Some(view.uptime_ms(runs)),
             written_ago_ms: view.written_ago_ms(),
@@ -552,6 +551,10 @@ impl Report {
             metrics: metrics(read),
         }
     }
+}
+
+fn ended(number: u64) -> Option<&'static str> {
+    Ended::ALL.into_iter().find(|known| known.number() == number).map(Ended::name)
 }
 
 fn in_force(number: u64) -> Option<&'static str> {

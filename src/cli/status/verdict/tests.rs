@@ -256,7 +256,8 @@ fn a_short_retention_is_named_and_passes_the_check() {
 /// A member whose journal is in this state, among these durable ones.
 fn with_journal(id: u8, state: &'static str, durable: &[u64]) -> Report {
     let (survives_power_cut, durable) = (Some(durable.len() >= 2), durable.to_vec());
-    Report { journal: Some(Journal { state, survives_power_cut, durable, ..Journal::default() }), ..up(id, "member") }
+    let journal = Some(Journal { state, survives_power_cut, durable, ..Journal::default() });
+    Report { journal, epoch: Some(0), ..up(id, "member") }
 }
 
 fn heir(id: u8, one_more_wait_ms: Option<f64>, patience_ms: Option<f64>) -> Report {
@@ -288,6 +289,15 @@ fn a_disk_that_costs_a_vote_fails_the_check_and_two_stop_the_order() {
     assert_eq!(with(["synced", "synced", "rewriting"]).0, Status::No);
     let (status, line) = with(["synced", "stalled", "failed"]);
     assert!(status == Status::Unreachable && line.starts_with("does not order: server 2 has lost its vote"), "{line}");
+}
+
+#[test]
+fn a_journal_that_is_not_begun_yet_is_no_fault_of_the_disk() {
+    let starting = |id, state, epoch| Report { state: Some(state), epoch, ..with_journal(id, "rewriting", &[]) };
+    let (_, line) = said(&[1, 2, 3].map(|id| starting(id, "no_quorum", None)));
+    assert!(!line.contains("disk"), "{line}");
+    let (_, line) = said(&[up(1, "member"), up(2, "member"), starting(3, "learner", Some(4))]);
+    assert!(line.contains("server 3 catches up"), "{line}");
 }
 
 #[test]
