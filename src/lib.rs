@@ -42,7 +42,7 @@
 // | `stats` | the metrics, and the mapped file that they live in | `protocol`, `types`, `wire` |
 // | `hist` | interval logs of latencies: write, read, merge, compare, plot | `types` |
 // | `engine` | pinned workers, rings, io_uring; the only reader of clocks | `stats`, `types` |
-// | `journal` | the journal on disk: blocks, files, and the thread that syncs them | `engine`, `hist`, `protocol`, `types`, `wire` |
+// | `journal` | the journal on disk: blocks, files, and the thread that syncs them | `engine`, `hist`, `protocol`, `stats`, `types`, `wire` |
 // | `sim` | deterministic simulation of the replica, with checkers | `flow`, `journal`, `protocol`, `types`, `wire` |
 // | `client` | the client library: sessions, retries, failover, queries, the participant's gate | `engine`, `keys`, `types`, `wire` |
 // | `workload` | the load generator, and the verifier of traces | `client`, `engine`, `hist`, `types`, `wire` |

@@ -28,7 +28,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("stats", &["protocol", "types", "wire"]),
     ("hist", &["types"]),
     ("engine", &["stats", "types"]),
-    ("journal", &["engine", "hist", "protocol", "types", "wire"]),
+    ("journal", &["engine", "hist", "protocol", "stats", "types", "wire"]),
     ("sim", &["flow", "journal", "protocol", "types", "wire"]),
     ("client", &["engine", "keys", "types", "wire"]),
     ("workload", &["client", "engine", "hist", "types", "wire"]),

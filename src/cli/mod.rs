@@ -23,6 +23,7 @@ pub mod demo;
 pub mod error;
 pub mod hist;
 pub mod init;
+mod journal;
 pub mod key;
 pub mod keygen;
 pub mod load;
@@ -83,6 +84,8 @@ commands! {
     Stop(stop),
     /// After an instance is lost: let this host's server help to form a new one
     NewInstance(new_instance),
+    /// Verify a server's journal on disk
+    Journal(journal),
     /// Show whether the cluster orders, and the state of each server, running or dead
     Status(status),
     /// Show the status live

@@ -18,6 +18,8 @@ mod format;
 pub(crate) mod memory;
 mod reader;
 mod storage;
+#[cfg(test)]
+mod tests;
 pub(crate) mod thread;
 mod writer;
 

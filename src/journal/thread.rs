@@ -18,11 +18,10 @@ use super::format::PAYLOAD_MAX;
 use super::storage::Storage;
 use super::writer::Writer;
 use crate::engine::clock;
-use crate::protocol::journal::record::Kind;
 use crate::types::Span;
 
-/// After so long without a sync, the thread writes the records that nobody waits for, and then seals the journal.
-const IDLE: Duration = Duration::from_millis(100);
+/// After so long without a sync, the thread seals the journal.
+const IDLE: Span = Span::millis(100);
 /// How often the thread checks that the journal's files are still there.
 const CHECK_EVERY: Span = Span::millis(500);
 /// The sync times that wait for [`Link::next_sync_time`]. Further ones are dropped.
@@ -41,11 +40,8 @@ pub(crate) enum Job<S> {
 struct Shared {
     /// The records before this position are whole, and in the ring.
     published: AtomicU64,
-    /// Somebody waits for the records before this position.
-    awaited: AtomicU64,
     synced: AtomicU64,
     padding: AtomicU64,
-    syncs: AtomicU64,
     is_closed: AtomicBool,
     error: OnceLock<JournalError>,
 }
@@ -69,10 +65,6 @@ impl Monitor {
     pub(crate) fn error(&self) -> Option<&JournalError> {
         self.0.error.get()
     }
-
-    pub(crate) fn syncs(&self) -> u64 {
-        load(&self.0.syncs)
-    }
 }
 
 /// The order thread's end. Dropping it lets the thread sync what was flushed, and end.
@@ -81,7 +73,6 @@ pub(crate) struct Link {
     ring: Producer<u8>,
     sync_times: Consumer<Span>,
     appended: u64,
-    awaited: u64,
     shared: Arc<Shared>,
     thread: Thread,
     /// Disconnects when the thread has ended, and has unlocked the journal.
@@ -108,7 +99,7 @@ pub(crate) fn spawn<S: Storage + Send + 'static>(
         }
         drop(running);
     })?;
-    Ok(Link { ring: producer, sync_times, appended: 0, awaited: 0, shared, thread: thread.thread().clone(), ended })
+    Ok(Link { ring: producer, sync_times, appended: 0, shared, thread: thread.thread().clone(), ended })
 }
 
 impl Link {
@@ -123,18 +114,13 @@ impl Link {
     pub(crate) fn append(&mut self, head: &[u8], body: &[u8]) {
         self.ring.push_entire_slice(head).and_then(|()| self.ring.push_entire_slice(body)).expect("there is room");
         self.appended += (head.len() + body.len()) as u64;
-        // No vote waits for `Delivered`. A sync of its own would only delay the next frame's.
-        if head[0] != Kind::Delivered as u8 {
-            self.awaited = self.appended;
-        }
     }
 
     /// Hands the appended records to the thread. Makes a system call only if that has to be woken.
     #[inline]
     pub(crate) fn flush(&mut self) {
-        store(&self.shared.published, self.appended);
-        if self.awaited > load(&self.shared.awaited) {
-            store(&self.shared.awaited, self.awaited);
+        if self.appended > load(&self.shared.published) {
+            store(&self.shared.published, self.appended);
             self.thread.unpark();
         }
     }
@@ -222,9 +208,8 @@ impl<F: Fn()> Worker<F> {
                 writer.check_files()?;
                 checked_at = now;
             }
-            let (awaited, published) = (load(&self.shared.awaited), load(&self.shared.published));
-            let is_idle = Duration::from_nanos(now.since(synced_at).get()) >= IDLE;
-            if published > synced && (awaited > synced || is_idle || is_closed) {
+            let published = load(&self.shared.published);
+            if published > synced {
                 while synced < published {
                     synced += self.take(published - synced, &mut records);
                     let written = writer.write_whole(&records)?;
@@ -238,11 +223,13 @@ impl<F: Fn()> Worker<F> {
                 self.report(synced);
             } else if is_closed {
                 return writer.close();
-            } else if !writer.recycle()? {
-                if is_idle {
-                    writer.seal()?;
-                }
-                thread::park_timeout(IDLE);
+            } else if writer.recycle()? {
+                // One file at a time, so that new records wait for no more than that.
+            } else if now.since(synced_at) < IDLE {
+                thread::park_timeout(Duration::from_nanos(IDLE.get()));
+            } else {
+                writer.seal()?;
+                thread::park_timeout(Duration::from_nanos(CHECK_EVERY.get()));
             }
         }
     }
@@ -275,7 +262,6 @@ impl<F: Fn()> Worker<F> {
     }
 
     fn report(&self, synced: u64) {
-        store(&self.shared.syncs, load(&self.shared.syncs) + 1);
         store(&self.shared.synced, synced);
         (self.wake)();
     }

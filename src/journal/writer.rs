@@ -15,6 +15,8 @@ use crate::protocol::journal::record::{LastCheckpoint, Record};
 const FILE_BYTES_MIN: u32 = 64 << 10;
 /// A start reads up to two files beyond the journal's end.
 const FILE_BYTES_MAX: u32 = 16 << 20;
+/// The longest file that is allocated while records wait. On tmpfs, each MiB takes about a millisecond.
+const GROWTH_MAX: u32 = 2 << 20;
 
 /// How much of the disk a journal takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -280,7 +282,7 @@ impl<S: Storage> Writer<S> {
         }
         // Without a reservation the files grow with the journal, so they are few, and little space is left unused.
         let len = if self.space.reserved == 0 { file_bytes(self.files.bytes() / 4) } else { self.space.file_bytes };
-        self.files.create(len.max(least))
+        self.files.create(len.min(GROWTH_MAX).max(least))
     }
 
     fn recycle_first(&mut self) -> io::Result<bool> {

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// The result of one run of the binary.
-struct Run {
-    status: i32,
-    out: String,
+pub(super) struct Run {
+    pub(super) status: i32,
+    pub(super) out: String,
     err: String,
 }
 
-fn ordain(dir: &Path, args: &[&str]) -> Run {
+pub(super) fn ordain(dir: &Path, args: &[&str]) -> Run {
     run_of(Command::new(env!("CARGO_BIN_EXE_ordain")).current_dir(dir).args(args))
 }
 
@@ -24,7 +24,7 @@ fn run_of(command: &mut Command) -> Run {
 
 /// Runs a command that must fail with `status`, an empty stdout, and one line that contains all of `parts`.
 #[track_caller]
-fn refused(dir: &Path, args: &[&str], status: i32, parts: &[&str]) {
+pub(super) fn refused(dir: &Path, args: &[&str], status: i32, parts: &[&str]) {
     let run = ordain(dir, args);
     assert_eq!((run.status, run.out.as_str()), (status, ""), "{args:?}: {}", run.err);
     assert_eq!(run.err.lines().count(), 1, "{args:?}: not one line: {}", run.err);

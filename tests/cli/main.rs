@@ -3,6 +3,7 @@
 
 mod config;
 mod demo;
+mod journal;
 mod order_and_load;
 #[path = "../support/retry.rs"]
 mod retry;

@@ -4,6 +4,7 @@
 mod epoch_change;
 mod idempotency;
 mod provisional;
+mod recorded_journal;
 mod rejoin;
 mod settings;
 

@@ -1,0 +1,161 @@
+//! `ordain journal check`: verifies a server's journal, and says what it holds.
+//!
+//! **Invariants**: it changes nothing, and needs neither the configuration nor the key.
+//! **Not here**: the format, and what counts as damage ([`crate::journal`]).
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use super::{Error, Status, out};
+use crate::journal::{Damage, Dir, Found, Journal, JournalError};
+
+const EXAMPLES: &str = "Examples:
+  ordain journal check d/state-1
+  ordain journal check /var/lib/ordain/journal --json
+
+A torn tail is a last write that a crash interrupted. No vote depended on it, so the journal is still whole. A damaged \
+journal has lost data that was synced. An old copy of a journal looks whole, too.
+
+Exit status: 0 whole; 1 damaged, no journal, or no complete checkpoint; 2 usage, or unreadable; 77 permission.";
+
+/// A running server may reuse a file while it is being read.
+const ATTEMPTS: u32 = 5;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Verify a journal, and show what it holds; changes nothing
+    #[command(after_help = EXAMPLES)]
+    Check {
+        /// A journal directory, a state directory, or a journal that was moved aside
+        dir: PathBuf,
+        /// Print one JSON object
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+/// The output of `--json`. Of a damaged journal, the numbers describe what precedes the damage.
+#[derive(Debug, serde::Serialize)]
+struct Report {
+    dir: String,
+    whole: bool,
+    /// A server has the journal open.
+    in_use: bool,
+    server: Option<u32>,
+    instance: Option<String>,
+    epoch: Option<u32>,
+    checkpoint: Option<Checkpoint>,
+    files: u64,
+    allocated_bytes: u64,
+    bytes: u64,
+    blocks: u64,
+    records: u64,
+    torn_tail_bytes: u64,
+    damage: Option<String>,
+}
+
+#[derive(Debug, serde::Serialize)]
+struct Checkpoint {
+    last_order: u64,
+    /// What follows its beginning, which includes all that it had not delivered.
+    frames_after: u64,
+    entries_after: u64,
+}
+
+pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
+    let Command::Check { dir, json } = &args.command;
+    let default = dir.join("journal");
+    let dir = if default.is_dir() && !dir.join("segments").exists() { &default } else { dir };
+    let report = inspect(dir).map_err(|error| match &error {
+        JournalError::Io { cause, .. } if cause.kind() == io::ErrorKind::PermissionDenied => Error::permission(error),
+        _ => Error::usage(error),
+    })?;
+    if *json {
+        out::line(serde_json::to_string(&report).expect("numbers and strings"))?;
+    } else if report.files == 0 {
+        return Err(Error::no(format!(
+            "there is no journal in {}; give a server's journal.dir or state directory. With the journal off, there \
+             is one only after a clean stop",
+            report.dir
+        )));
+    } else {
+        out::text(report.text())?;
+    }
+    Ok(if report.whole { Status::Done } else { Status::No }.into())
+}
+
+fn inspect(dir: &Path) -> Result<Report, JournalError> {
+    let mut attempts = 0;
+    loop {
+        let (storage, in_use) = Dir::open_read_only(dir)?;
+        let found = Journal::inspect(storage, |_, _| {}).map(|journal| *journal.found());
+        attempts += 1;
+        if !in_use || attempts == ATTEMPTS || found.as_ref().is_ok_and(|found| damage(found, in_use).is_none()) {
+            return found.map(|found| Report::new(dir, &found, in_use));
+        }
+    }
+}
+
+/// While a server writes, later blocks appear behind what was the end a moment ago. They prove nothing.
+fn damage(found: &Found, in_use: bool) -> Option<Damage> {
+    found.damage.filter(|damage| !(in_use && matches!(damage, Damage::LostBlock { .. })))
+}
+
+impl Report {
+    fn new(dir: &Path, found: &Found, in_use: bool) -> Self {
+        let (damage, contents) = (damage(found, in_use), found.checkpoint);
+        Self {
+            dir: dir.display().to_string(),
+            whole: damage.is_none() && contents.is_some(),
+            in_use,
+            server: found.server,
+            instance: contents.and_then(|contents| contents.instance).map(|instance| instance.to_string()),
+            epoch: contents.and_then(|contents| contents.epoch).map(|epoch| epoch.get()),
+            checkpoint: contents.map(|contents| Checkpoint {
+                last_order: contents.last_order.unwrap_or_default().get(),
+                frames_after: contents.frames,
+                entries_after: contents.entries,
+            }),
+            files: found.files,
+            allocated_bytes: found.allocated_bytes,
+            bytes: found.bytes,
+            blocks: found.blocks,
+            records: found.records,
+            torn_tail_bytes: if in_use { 0 } else { found.torn_tail_bytes },
+            damage: damage.map(|damage| damage.to_string()),
+        }
+    }
+
+    fn text(&self) -> String {
+        let Self { records, blocks, bytes, allocated_bytes, files, torn_tail_bytes: torn, .. } = self;
+        let checkpoint = self.checkpoint.as_ref();
+        let verdict = match (&self.damage, checkpoint) {
+            (Some(damage), _) => format!("DAMAGED: {damage}. Check the disk, and do not put a backup in its place"),
+            (None, None) => "not whole: without a complete checkpoint there is nothing to recover".to_owned(),
+            (None, Some(_)) if self.in_use => "whole, as far as it was read".to_owned(),
+            (None, Some(_)) => "whole".to_owned(),
+        };
+        let rows = [
+            ("journal", Some(self.dir.clone())),
+            ("in use", self.in_use.then(|| "a server has it open; stop that server to check all of it".to_owned())),
+            ("server", self.server.map(|server| server.to_string())),
+            ("instance", self.instance.clone()),
+            ("epoch", self.epoch.map(|epoch| epoch.to_string())),
+            ("checkpoint", checkpoint.map(|it| format!("up to order number {}", it.last_order))),
+            ("after it", checkpoint.map(|it| format!("{} entries in {} frames", it.entries_after, it.frames_after))),
+            ("read", Some(format!("{bytes} bytes (records: {records}, blocks: {blocks})"))),
+            ("allocated", Some(format!("{allocated_bytes} bytes (files: {files})"))),
+            ("torn tail", (*torn > 0).then(|| format!("{torn} bytes that were not synced, and are ignored"))),
+            ("result", Some(verdict)),
+        ];
+        rows.into_iter().filter_map(|(name, value)| Some(format!("{name:<12}{}\n", value?))).collect()
+    }
+}
