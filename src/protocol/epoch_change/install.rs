@@ -65,10 +65,13 @@ impl<W: Copy> Replica<W> {
         out.event(Event::Entered { epoch: new.epoch, instance: new.instance, step });
         for row in new.rows().iter().filter(|_| old.is_some()) {
             let (server, epoch) = (row.stream.server, new.epoch);
+            let waited = old_detector.waited_for(server);
+            // An heir's predecessor is closed by the epoch that opens the heir's own stream.
+            let is_succeeded = waited.is_none() && new.writers().contains(server);
             if !row.open && stopping.contains(server) {
                 out.event(Event::Left { server, epoch });
-            } else if !row.open && !self.aside().contains(server) {
-                out.event(Event::Closed { server, epoch, waited: old_detector.waited_for(server) });
+            } else if !row.open && !self.aside().contains(server) && !is_succeeded {
+                out.event(Event::Closed { server, epoch, waited });
             } else if row.open && row.stream.opened == epoch {
                 out.event(Event::Opened { server, epoch });
             }
