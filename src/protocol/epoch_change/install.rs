@@ -67,10 +67,12 @@ impl<W: Copy> Replica<W> {
             let (server, epoch) = (row.stream.server, new.epoch);
             let waited = old_detector.waited_for(server);
             // An heir's predecessor is closed by the epoch that opens the heir's own stream.
-            let is_succeeded = waited.is_none() && new.writers().contains(server);
+            if !row.open && waited.is_none() && new.writers().contains(server) {
+                continue;
+            }
             if !row.open && stopping.contains(server) {
                 out.event(Event::Left { server, epoch });
-            } else if !row.open && !self.aside().contains(server) && !is_succeeded {
+            } else if !row.open && !self.aside().contains(server) {
                 out.event(Event::Closed { server, epoch, waited });
             } else if row.open && row.stream.opened == epoch {
                 out.event(Event::Opened { server, epoch });

@@ -2,11 +2,11 @@
 //!
 //! **Invariants**: a turn neither waits, locks nor allocates for the journal; without a thread it costs a few branches.
 //! **Not here**: appending (`outbox`), reading it (`startup::recovery`), the clean stop (`supervisor::journal`).
-use std::sync::mpsc::Sender;
+use std::sync::mpsc;
 
 use super::{Order, OrderSetup, Out, Waiter};
 use crate::journal::thread::Link;
-use crate::protocol::replica::Replica;
+use crate::protocol::replica::{Now, Replica, Sender};
 use crate::server::startup::recovery::Started;
 use crate::types::{LocalTime, Span};
 
@@ -18,7 +18,7 @@ pub(crate) struct LastState {
 
 impl Order {
     /// Creates the role around a replica that has read its journal. Its last state goes to `ended`.
-    pub(crate) fn resume(setup: OrderSetup, started: Started, ended: Sender<LastState>) -> Self {
+    pub(crate) fn resume(setup: OrderSetup, started: Started, ended: mpsc::Sender<LastState>) -> Self {
         let mut order = Self::with_replica(setup, started.replica);
         (order.out.journal, order.ended) = (started.link, Some(ended));
         if let Some(recovered) = started.recovered {
@@ -49,6 +49,18 @@ impl Order {
             metrics.journal_syncs.add(1);
             metrics.journal_sync_ns.record(took.get());
         }
+    }
+
+    /// If the sender is an heir that votes, counts its server as heard and returns true.
+    #[inline(never)]
+    pub(super) fn note_heir(&self, from: Sender, now: Now) -> bool {
+        let (is_heir, at, metrics) = (self.replica.is_voting_heir(now, from), from.server.index(), &self.out.metrics);
+        if is_heir {
+            // Heirs take no part in the echoes that would show a one-way fault.
+            metrics.heard_ns[at].set(now.local.get());
+            metrics.hears_ns[at].set(now.local.get());
+        }
+        is_heir
     }
 
     pub(super) fn publish_journal(&self, now: LocalTime) {

@@ -596,11 +596,13 @@ impl Role for Order {
             self.clock.heard(engine, envelope.from, envelope.inc, envelope.sent, envelope.eps_ns);
             let metrics = &self.out.metrics;
             metrics.heard_ns[at].set(now.local.get());
-            metrics.hears_ns[at].set(self.replica.last_heard_by(envelope.from).get());
+            // Nobody echoes an heir.
+            let hears = if self.replica.is_heir() { now.local } else { self.replica.last_heard_by(envelope.from) };
+            metrics.hears_ns[at].set(hears.get());
             if clock_view.is_trusted() && envelope.eps_ns != UNTRUSTED {
                 metrics.delay_ns[at].record(received.since(envelope.sent).get());
             }
-        } else {
+        } else if !self.note_heir(from, now) {
             self.note_claim(from, got.from, now.local);
         }
         if self.out.peers[at].is_none() && self.out.waiting.len() > waiting {

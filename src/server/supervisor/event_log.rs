@@ -244,8 +244,8 @@ fn lost_message(instance: Instance) -> String {
 
 fn trusts_message(waited: Span) -> String {
     format!(
-        "a bare majority of the servers goes on after waiting {} s for one more (journal.patience). That is safe unless one of \
-         their journals was restored from a backup. Start the missing servers",
+        "a bare majority of the servers goes on after waiting {} s for one more: journal.patience is over, or no other \
+         server has its state. That is safe unless one of their journals was restored from a backup",
         seconds(waited)
     )
 }

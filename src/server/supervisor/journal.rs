@@ -41,6 +41,7 @@ pub(crate) struct JournalWatch {
     patience: Option<Span>,
     /// The journal's thread, until its failure is logged.
     thread: Option<Monitor>,
+    has_failed: bool,
     last_state: Receiver<LastState>,
     stall: Lasting,
     /// When the journal was last seen to be behind.
@@ -57,6 +58,7 @@ impl JournalWatch {
             is_on: config.settings().journal.on,
             patience: config.settings().journal.patience,
             thread: link.map(Link::monitor),
+            has_failed: false,
             last_state,
             stall: Lasting::default(),
             behind_at: LocalTime::default(),
@@ -66,11 +68,7 @@ impl JournalWatch {
 
     /// Logs the problems that began or ended.
     pub(super) fn poll(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
-        let thread = self.thread.take_if(|thread| thread.error().is_some());
-        if let Some(error) = thread.as_ref().and_then(Monitor::error) {
-            let cost = if self.is_on { NO_VOTE } else { NO_HEIR };
-            stats.error("journal_failed", &format!("{error}. {cost}"));
-        }
+        self.check_failure(stats);
         self.check_stall(order, stats, now);
         let waited = Span::new(order.one_more_wait_ns.get());
         if self.one_more.update(Some(waited > Span::default()), now, ONE_MORE_GRACE) == Change::Begun {
@@ -79,6 +77,17 @@ impl JournalWatch {
             let missing = ServerSet::all(self.servers).without(self.id).filter(is_silent) | no_vote;
             stats.warn("waits_for_one_more", &one_more_message(missing, waited, self.patience));
         }
+    }
+
+    /// Returns whether the journal's thread has failed.
+    fn check_failure(&mut self, stats: &mut StatsFile) -> bool {
+        let thread = self.thread.take_if(|thread| thread.error().is_some());
+        if let Some(error) = thread.as_ref().and_then(Monitor::error) {
+            let cost = if self.is_on { NO_VOTE } else { NO_HEIR };
+            stats.error("journal_failed", &format!("{error}. {cost}"));
+            self.has_failed = true;
+        }
+        self.has_failed
     }
 
     fn check_stall(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
@@ -97,37 +106,36 @@ impl JournalWatch {
                     self.dir.display()
                 ),
             ),
-            Change::Over(after) => {
-                let after = seconds(Span::new(after.get().saturating_sub(STALL_OVER.get())));
-                info!("the journal is synced again after {after} s: this server votes");
-            }
+            Change::Over(_) => info!("the journal is synced again: its disk has caught up, and this server votes"),
         }
     }
 
-    /// After the last turn: syncs the journal's tail, or saves the whole state if the journal is off. Returns false, and
-    /// logs why, if the state is not on disk.
-    pub(super) fn finish(self, stats: &mut StatsFile) -> bool {
+    /// After the last turn: syncs the journal's tail, or saves the whole state if the journal is off. Returns
+    /// whether the disk holds all that this server has voted on.
+    pub(super) fn finish(mut self, stats: &mut StatsFile) -> bool {
         let Ok(LastState { replica, link }) = self.last_state.try_recv() else { return false };
-        let (since, dir) = (clock::monotonic(), self.dir.display());
-        let (instance, last) = (replica.instance(), replica.ledger().last_order());
+        let since = clock::monotonic();
         // With the journal off, the thread may still be removing the state that this process began with.
-        let monitor = link.as_ref().map(Link::monitor);
         let is_finished = link.is_none_or(|link| link.finish(DISK_TIMEOUT));
-        let saved = match monitor.as_ref().and_then(Monitor::error) {
-            Some(error) if self.is_on => Err(error.to_string()),
-            None if !is_finished => Err(self.frozen()),
-            // The journal is synced, unless it waits for a checkpoint.
-            _ if self.is_on => return replica.journal_status(since).health == Health::Synced,
-            _ if replica.configuration().is_none() => Ok(false),
-            _ => self.save(replica),
+        let is_frozen = !self.check_failure(stats) && !is_finished;
+        if self.is_on {
+            if is_frozen {
+                stats.warn("journal_not_closed", &format!("{}. {TAIL_LOST}", self.frozen()));
+            }
+            return !self.has_failed && replica.journal_status(since).health != Health::Rewriting;
+        }
+        let (instance, last) = (replica.instance(), replica.ledger().last_order());
+        let saved = match replica.configuration() {
+            None => Ok(false),
+            Some(_) if is_frozen => Err(self.frozen()),
+            Some(_) => self.save(replica),
         };
         match &saved {
             Ok(true) => {
                 let ms = clock::monotonic().since(since).get() / 1_000_000;
-                info!("state saved in {dir}: instance {instance} up to number {last}, in {ms} ms");
+                info!("state saved in {}: instance {instance} up to number {last}, in {ms} ms", self.dir.display());
             }
             Ok(false) => {}
-            Err(why) if self.is_on => stats.warn("journal_not_closed", &format!("{why}. {TAIL_LOST}")),
             Err(why) => stats.error("state_not_saved", &format!("{NOT_SAVED}: {why}")),
         }
         saved == Ok(true)
