@@ -10,10 +10,10 @@
 
 use super::line::{Line, SLEW_MAX_PPB, part};
 use super::mutations::OmittedTerm;
-use super::peer_offset::{Drift, Exchange, Outcome, PeerOffset, half};
-use super::requests::Requests;
+use super::peer::{Peer, PeerTime};
+use super::peer_offset::{Drift, Exchange, Outcome, half};
 pub use super::types::{Counters, Now, Reason, Role, Settings, Standing};
-use crate::types::{Incarnation, Reading, RoundTrip, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, majority_of};
+use crate::types::{Incarnation, Reading, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, majority_of};
 use crate::wire::clock::{DelayRequest, FollowUp, Sync};
 
 /// The interval between requests while the clock is not trusted.
@@ -26,35 +26,6 @@ const SUSPECT_FOR: Span = Span::secs(2);
 const NO_TIME: Timestamp = Timestamp::new(1_000_000_000);
 /// The allowance for rounding errors in a bound.
 const ROUNDING: u64 = 8;
-
-/// What a peer said of its cluster time.
-#[derive(Clone, Copy, Debug)]
-struct PeerTime {
-    /// Its oscillator's reading, and its cluster time then.
-    at: Reading,
-    cluster: Timestamp,
-    rate_ppb: i64,
-    eps: Option<Span>,
-    reference: Option<ServerId>,
-    is_member: bool,
-    /// The earliest time at which the peer can have reported this, by this server's oscillator.
-    since: Reading,
-}
-
-#[derive(Clone, Debug)]
-struct Peer {
-    inc: Incarnation,
-    offset: PeerOffset,
-    requests: Requests,
-    round_trip: RoundTrip,
-    /// The exchange taken last, and its `asked`.
-    taken: Option<(Exchange, Reading)>,
-    report: Option<PeerTime>,
-    heard: Option<Reading>,
-    answered: Option<Reading>,
-    /// When the peer's last inconsistent reading arrived.
-    inconsistent_at: Option<Reading>,
-}
 
 /// One server's clock.
 #[derive(Clone, Debug)]
@@ -97,22 +68,11 @@ impl Clock {
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         let drift = Drift::of(settings.drift_ppm, settings.plant);
-        let peer = Peer {
-            inc: Incarnation::default(),
-            offset: PeerOffset::new(drift),
-            requests: Requests::new(),
-            round_trip: RoundTrip::default(),
-            taken: None,
-            report: None,
-            heard: None,
-            answered: None,
-            inconsistent_at: None,
-        };
         Self {
             settings,
             drift,
             inc: Incarnation::default(),
-            peers: core::array::from_fn(|_| peer.clone()),
+            peers: core::array::from_fn(|_| Peer::new(drift)),
             line: None,
             role: Role::Free,
             distrust: Some(Reason::Starting),

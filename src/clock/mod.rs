@@ -31,6 +31,7 @@
 //! |---|---|
 //! | [`machine`] | one server's clock: takes readings and time, produces requests and cluster time |
 //! | `types` | its settings, status and counters |
+//! | `peer` | what it knows of one other server |
 //! | `peer_offset` | what is known of one other server's oscillator: bounds, jumps, the fitted line |
 //! | [`mod@line`] | cluster time as a function of this server's oscillator |
 //! | `requests`, `loss` | the open requests to one peer; the loss rate of that link |
@@ -50,6 +51,7 @@ mod loss;
 pub mod machine;
 pub mod mutations;
 pub mod other_clocks;
+mod peer;
 mod peer_offset;
 mod requests;
 #[cfg(test)]

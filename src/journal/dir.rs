@@ -24,7 +24,6 @@ use super::format::{file_name, file_number};
 use super::storage::Storage;
 use crate::engine::clock;
 use crate::hist::time::utc;
-use crate::stats::file::is_at;
 
 const SEGMENTS: &str = "segments";
 /// What `segments` is called while its files are being removed.
@@ -164,7 +163,12 @@ impl Storage for Dir {
     fn list_again(&mut self) -> io::Result<Vec<(u64, u64)>> {
         let Some((open, path)) = &self.segments else { return Ok(Vec::new()) };
         // Another directory may have taken its place.
-        if is_at(open, path) { list(path) } else { Ok(Vec::new()) }
+        let (open, named) = (open.metadata()?, if_exists(fs::metadata(path))?);
+        if named.is_some_and(|named| (named.dev(), named.ino()) == (open.dev(), open.ino())) {
+            list(path)
+        } else {
+            Ok(Vec::new())
+        }
     }
 
     fn free_bytes(&mut self) -> io::Result<u64> {

@@ -357,8 +357,8 @@ with_counters! {
         awaited: Gauge, "";
         /// 1 if any one server may be stopped: all are members, hear this one, and have acknowledged what it delivered.
         safe_to_stop: Gauge, "";
-        /// 1 while this stopping server stays only because the order would be lost without it; 2: the order ended with
-        /// it.
+        /// 1 while this stopping server stays only because nothing could be ordered without it; 2: it has stopped
+        /// together with all others.
         needed: Gauge, "";
         /// Requests in flight: those of this server's clients that are being ordered.
         under_way: Gauge, "";

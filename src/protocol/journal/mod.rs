@@ -24,5 +24,4 @@ pub(crate) mod record;
 mod sync_marks;
 mod writer;
 
-pub(crate) use super::replica::recovery::{Recovered, RecoveryError};
 pub(crate) use writer::{Health, Journal, Options, Source, Status};

@@ -13,7 +13,6 @@
 //! **Not here**: signals, readiness, the log (`supervisor`).
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::mpsc;
 
 use self::instance_file::{InstanceFile, InstanceFileError, Remembered, make_dir};
 use self::memory_check::NotEnoughMemory;
@@ -426,7 +425,6 @@ fn rings(plan: &Plan<'_>, worker: &WorkerPlan, order: &Sleeper, own: &Sleeper) -
 fn ingresses(
     plan: &Plan<'_>,
     sleepers: &[Sleeper],
-    order_worker: usize,
     parts: impl Iterator<Item = (Vec<Socket>, Owner<metrics::Ingress>)>,
     mut make: impl FnMut(IngressEnds, SocketId, Owner<metrics::Ingress>, &Sleeper) -> Ingress,
 ) -> (Vec<IngressLink>, Vec<RoleWithSockets>) {
@@ -434,7 +432,7 @@ fn ingresses(
         (0..worker.roles.len()).filter(|at| worker.roles[*at] == Part::Ingress).map(move |at| (worker, sleeper, at))
     });
     let roles = workers.zip(parts).map(|((worker, sleeper, at), (sockets, metrics))| {
-        let (link, ends) = rings(plan, worker, &sleepers[order_worker], sleeper);
+        let (link, ends) = rings(plan, worker, &sleepers[plan.order_worker()], sleeper);
         let role = Box::new(make(ends, SocketId::new(first_socket(plan, at)), metrics, sleeper));
         (link, RoleWithSockets { role, sockets })
     });
@@ -458,6 +456,14 @@ fn blocks(plan: &Plan<'_>, keyring: &Keyring) -> Result<stats_file::Blocks, Star
     blocks.order.journal_patience_ns.set(plan.journal().patience.map_or(u64::MAX, Span::get));
     usage::show_keys(keyring, blocks.file.block());
     Ok(blocks)
+}
+
+/// Gives the stats file its name, now that the workers run, and starts the interval logs.
+fn publish(plan: &Plan<'_>, file: &mut StatsFile, cores: &[Running], drops: Drops) -> Result<(), StartError> {
+    let (config, id) = (plan.config, plan.id);
+    file.publish(&plan.labels(cores))?;
+    file.watch(drops, LatencyLogs::new(&config.state_dir(id), id.id(), config.settings().hist.disk));
+    Ok(())
 }
 
 /// The information about this server that operators can query.
@@ -508,17 +514,14 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let metrics = stats_file::views(&blocks.order, &blocks.ingresses);
 
     let (about, sleepers) = (about(&plan, &metrics, &blocks.file), sleepers(&plan, &stop)?);
-    let order_worker = plan.map.cores().position(|worker| worker.roles.contains(&Part::Order)).unwrap_or(0);
-    let started = recovery::start(&plan, &mut protocol, &mut blocks.file, sleepers[order_worker].waker())?;
-    let (ended, last_state) = mpsc::channel();
-    let journal = JournalWatch::new(config, id, started.link.as_ref(), last_state);
+    let started = recovery::start(&plan, &mut protocol, &mut blocks.file, sleepers[plan.order_worker()].waker())?;
+    let (journal, ended) = JournalWatch::new(config, id, started.link.as_ref());
     let mut reload = Reload::new(config, &keyring);
     let ingress = |ends: IngressEnds, socket, metrics, sleeper: &Sleeper| {
         let setup = ends.setup(&plan, socket, &keyring, metrics, (&about, &done, &stop));
         Ingress::new(setup).reloading(reload.link_ingress(sleeper))
     };
-    let (links, ingresses) =
-        ingresses(&plan, &sleepers, order_worker, clients.into_iter().zip(blocks.ingresses), ingress);
+    let (links, ingresses) = ingresses(&plan, &sleepers, clients.into_iter().zip(blocks.ingresses), ingress);
     let setup = order::OrderSetup {
         settings: protocol,
         socket: SocketId::new(0),
@@ -537,13 +540,12 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         slow: plan.config.settings().engine_test.slow,
         slice: SLICE,
     };
-    let order = Order::resume(setup, started, ended).reloading(reload.link_order(&sleepers[order_worker]));
+    let order = Order::resume(setup, started, ended).reloading(reload.link_order(&sleepers[plan.order_worker()]));
     let order = order.with_slow_policy(plan.slow_policy()).with_sockets(peer_sockets(&plan));
     let role = Box::new(order.watching(&config.settings().cluster.vm_clock));
     let order = Some(RoleWithSockets { role, sockets: for_peers });
     let (cores, pages) = run(&plan, sleepers, order, ingresses, blocks.cores, &stop)?;
-    blocks.file.publish(&plan.labels(&cores))?;
-    blocks.file.watch(drops, LatencyLogs::new(&config.state_dir(id), id.id(), config.settings().hist.disk));
+    publish(&plan, &mut blocks.file, &cores, drops)?;
     Ok(Assembly {
         id,
         cores,

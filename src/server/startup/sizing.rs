@@ -284,6 +284,11 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// The index of the worker that runs `order`.
+    pub(super) fn order_worker(&self) -> usize {
+        self.map.cores().position(|worker| worker.roles.contains(&Part::Order)).unwrap_or(0)
+    }
+
     /// Names each worker after the roles it runs.
     pub(super) fn worker_names(&self) -> Vec<String> {
         let mut ingresses = 0;

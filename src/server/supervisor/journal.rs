@@ -50,8 +50,10 @@ pub(crate) struct JournalWatch {
 }
 
 impl JournalWatch {
-    pub(crate) fn new(config: &Config, id: ServerId, link: Option<&Link>, last_state: Receiver<LastState>) -> Self {
-        Self {
+    /// Also returns where `order` sends its last state.
+    pub(crate) fn new(config: &Config, id: ServerId, link: Option<&Link>) -> (Self, mpsc::Sender<LastState>) {
+        let (ended, last_state) = mpsc::channel();
+        let watch = Self {
             id,
             servers: config.servers().len(),
             dir: config.journal_dir(id),
@@ -63,7 +65,8 @@ impl JournalWatch {
             stall: Lasting::default(),
             behind_at: LocalTime::default(),
             one_more: Lasting::default(),
-        }
+        };
+        (watch, ended)
     }
 
     /// Logs the problems that began or ended.

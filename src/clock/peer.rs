@@ -1,0 +1,52 @@
+//! What a clock knows of one peer: its readings, its last report, and when it was heard.
+//!
+//! **Not here**: the arithmetic of readings (`peer_offset`), and whom to follow (`machine`).
+
+use super::peer_offset::{Drift, Exchange, PeerOffset};
+use super::requests::Requests;
+use crate::types::{Incarnation, Reading, RoundTrip, ServerId, Span, Timestamp};
+
+/// What a peer said of its cluster time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PeerTime {
+    /// Its oscillator's reading, and its cluster time then.
+    pub(super) at: Reading,
+    pub(super) cluster: Timestamp,
+    pub(super) rate_ppb: i64,
+    pub(super) eps: Option<Span>,
+    pub(super) reference: Option<ServerId>,
+    pub(super) is_member: bool,
+    /// The earliest time at which the peer can have reported this, by this server's oscillator.
+    pub(super) since: Reading,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Peer {
+    pub(super) inc: Incarnation,
+    pub(super) offset: PeerOffset,
+    pub(super) requests: Requests,
+    pub(super) round_trip: RoundTrip,
+    /// The exchange taken last, and its `asked`.
+    pub(super) taken: Option<(Exchange, Reading)>,
+    pub(super) report: Option<PeerTime>,
+    pub(super) heard: Option<Reading>,
+    pub(super) answered: Option<Reading>,
+    /// When the peer's last inconsistent reading arrived.
+    pub(super) inconsistent_at: Option<Reading>,
+}
+
+impl Peer {
+    pub(super) fn new(drift: Drift) -> Self {
+        Self {
+            inc: Incarnation::default(),
+            offset: PeerOffset::new(drift),
+            requests: Requests::new(),
+            round_trip: RoundTrip::default(),
+            taken: None,
+            report: None,
+            heard: None,
+            answered: None,
+            inconsistent_at: None,
+        }
+    }
+}
