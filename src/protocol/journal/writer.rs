@@ -402,7 +402,8 @@ impl Journal {
         }
         let skips_votes = self.mutation.is(RemovedRule::CheckpointWithoutVotes);
         self.votes.0 = if skips_votes { votes.ballots() } else { Default::default() };
-        (self.checkpoint, self.is_following, self.delivered) = (Some(checkpoint), true, streams.last_delivered());
+        // The delivery position is repeated too: if this checkpoint is never finished, recovery does not learn it here.
+        (self.checkpoint, self.is_following, self.delivered) = (Some(checkpoint), true, Default::default());
     }
 
     /// Appends the next slices of the checkpoint, and its end. Returns true if more could be appended at once.
