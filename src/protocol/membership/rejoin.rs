@@ -111,7 +111,8 @@ impl<W: Copy> Replica<W> {
     /// Handles JOIN: records the learner if it echoes a recent nonce, and otherwise challenges it.
     pub(crate) fn on_join(&mut self, now: Now, from: Sender, join: &Join, out: &mut impl Outbox<W>) {
         self.note_stateless(now, from, out);
-        let is_valid = self.is_member_or_heir() && join.inc == from.incarnation;
+        // A process that cannot vote yet may need an heir's snapshot to get there.
+        let is_valid = (self.is_member_or_heir() || from.speaks.has(Features::HEIR)) && join.inc == from.incarnation;
         if !is_valid || self.refuses_settings(now, from, &join.terms, out) {
             return;
         }
