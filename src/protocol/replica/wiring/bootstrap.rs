@@ -57,6 +57,10 @@ impl<W: Copy> Replica<W> {
         if self.refuses_settings(now, from, &hello.terms, out) {
             return;
         }
+        if self.is_heir() && self.remembered() == Instance::NONE {
+            // Perhaps no majority has synced this instance. Then all must start over, which a learner never does.
+            return;
+        }
         if self.state.configuration.is_some() {
             return self.send_exists(from, out);
         }
