@@ -104,6 +104,16 @@
 //! | S71 | a first attempt comes last, from a server that was paused | R-ONCE | `scenarios` |
 //! | S80 | one server is far away or stutters; it recovers; it relapses | R-ASIDE | `timed`, [`Faults::All`], `tests/system` |
 //! | S81 | a quick server dies or stops while a slow one is set aside | R-ASIDE | `timed`, [`Faults::All`], `tests/system` |
+//! | S90 | a server votes, and restarts before the sync: an acknowledgement, a REPORT, an ACCEPT, an ACCEPTED | R-SYNC | `scenarios` |
+//! | S91 | a server restarts from a journal that lacks a frame which it has sent | R-HEIR | `scenarios` |
+//! | S92 | an heir restarts before it is promoted, or before it has synced that | R-HEIR | `scenarios` |
+//! | S93 | a journal is set back: it lacks an acknowledged frame, or a ballot that its server has led | R-ONE-MORE, R-HEIR | `scenarios` |
+//! | S94 | a checkpoint is written after a vote, or while frames are undelivered | R-CHECKPOINT | `scenarios` |
+//! | S95 | a power cut tears the checkpoint that follows a gap or a jump | R-READ | `scenarios` |
+//! | S96 | a block is lost, a later one is not, and the hole is written anew | R-READ | `journal` |
+//! | S97 | a disk fails, or freezes | R-DISK | `scenarios` |
+//! | S98 | power cuts of all servers under load; one stays away, or has no journal; clocks return to zero | R-SYNC, R-HEIR | `scenarios` |
+//! | S99 | all servers stop cleanly with the journal off, go on, and then crash | R-SAVE | `scenarios` |
 use std::fmt;
 
 mod check;

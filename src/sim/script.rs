@@ -1,7 +1,10 @@
-//! A harness for scripted scenarios. The replicas' datagrams wait in a queue until the script delivers them.
+//! A harness for scripted scenarios. The replicas' datagrams wait in a queue until the script delivers them,
+//! and their journals' records wait until it syncs them.
 use std::collections::BTreeMap;
 
 use crate::flow;
+use crate::protocol::journal::record::{Kind, LastCheckpoint, Record};
+use crate::protocol::journal::{Options, RecoveryError};
 use crate::protocol::ledger::{Ledger, Limits, Participants};
 use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::protocol::replica::{
@@ -11,7 +14,7 @@ use crate::protocol::replica::{
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::types::{Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId};
 use crate::wire::frame::{FrameView, IdShare};
-use crate::wire::header::Header;
+use crate::wire::header::{Header, Held};
 use crate::wire::peer::{PeerMessage, SETTINGS_MAX, Terms, messages};
 use crate::wire::{Features, Few};
 
@@ -33,10 +36,10 @@ pub(super) struct Datagram {
 }
 
 impl Datagram {
-    /// Its header, if it has one.
+    /// Its header, if it has one: HDR or HELD.
     pub(super) fn header(&self) -> Option<Header> {
         messages(&self.body).find_map(|message| match message {
-            Ok(PeerMessage::Header(header)) => Some(header),
+            Ok(PeerMessage::Header(header) | PeerMessage::Held(Held(header))) => Some(header),
             _ => None,
         })
     }
@@ -57,8 +60,52 @@ impl Datagram {
     }
 }
 
+/// A server's journal, as a stream of records.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Disk {
+    pub(super) bytes: Vec<u8>,
+    /// So many of them survive a power cut.
+    pub(super) synced: usize,
+    /// So many were there when the process started.
+    inherited: usize,
+    /// How many bytes may wait for a sync; `None`: any number.
+    pub(super) room: Option<usize>,
+    /// It syncs nothing.
+    pub(super) is_frozen: bool,
+}
+
+impl Disk {
+    /// The records from this position on, each with its position.
+    pub(super) fn records(&self, from: usize) -> impl Iterator<Item = (usize, Record<'_>)> {
+        let mut rest = &self.bytes[from..];
+        std::iter::from_fn(move || {
+            let at = self.bytes.len() - rest.len();
+            let record;
+            (record, rest) = Record::split(rest)?;
+            Some((at, record))
+        })
+    }
+
+    pub(super) fn count(&self, kind: Kind) -> usize {
+        self.records(0).filter(|(_, record)| record.kind == kind).count()
+    }
+
+    /// What a new process finds if only `len` bytes have reached the disk.
+    pub(super) fn cut_at(&self, len: usize) -> Self {
+        Self { bytes: self.bytes[..len].to_vec(), synced: len, inherited: len, room: self.room, is_frozen: false }
+    }
+
+    /// Where recovery begins, if there is a state.
+    pub(super) fn checkpoint(&self) -> Option<usize> {
+        let mut last = LastCheckpoint::default();
+        self.records(0).for_each(|(at, record)| last.note(record.kind, at));
+        last.position()
+    }
+}
+
 #[derive(Debug, Default)]
 struct Output {
+    disk: Disk,
     datagrams: Vec<(To, Sender, Vec<u8>)>,
     answers: Vec<(u32, u64)>,
     ends: Vec<(u32, End)>,
@@ -105,6 +152,13 @@ impl Outbox<u32> for Output {
     fn delivered(&mut self, order: OrderNo, ledger: &Ledger) {
         self.delivered.extend(ledger.record(order).map(|record| record.tx()));
     }
+    fn journal_room(&self) -> usize {
+        self.disk.room.map_or(usize::MAX, |room| room.saturating_sub(self.disk.bytes.len() - self.disk.synced))
+    }
+    fn journal_append(&mut self, head: &[u8], body: &[u8]) {
+        assert!(head.len() + body.len() <= self.journal_room(), "a record is appended only if there is room");
+        self.disk.bytes.extend(head.iter().chain(body));
+    }
 }
 
 /// The replicas, their clocks, and all their output.
@@ -144,6 +198,15 @@ pub(super) struct Sim {
     pub(super) has_flow: bool,
     /// The order number that requests name from now on (R-ONCE).
     pub(super) since: Option<OrderNo>,
+    /// The journal of new processes.
+    pub(super) journal: Options,
+    pub(super) disks: Vec<Disk>,
+    /// The servers that do not run. Only `step` and what builds on it heed this.
+    pub(super) down: Vec<usize>,
+    /// A setting of new processes that must be the same at all servers.
+    pub(super) shared_setting: Option<u64>,
+    /// The instance that new processes find in their state directory.
+    remembered: Instance,
     lives: u64,
 }
 
@@ -185,6 +248,11 @@ impl Sim {
             capacity: (16, 60_000),
             has_flow: false,
             since: None,
+            journal: Options::default(),
+            disks: vec![Disk::default(); servers],
+            down: Vec::new(),
+            shared_setting: None,
+            remembered: Instance::NONE,
             lives: 0,
         };
         for index in 0..servers {
@@ -231,10 +299,11 @@ impl Sim {
     pub(super) fn process(&mut self, index: usize, servers: usize) -> Replica<u32> {
         self.lives += 1;
         let plant = self.removed.map_or(Mutation::NONE, Mutation::new);
-        let settings = self.file.and_then(|limits| Few::from_slice(&limits.words())).unwrap_or_default();
+        let mut settings = self.file.and_then(|limits| Few::from_slice(&limits.words())).unwrap_or_default();
         let mut differ = [Differs::Never; SETTINGS_MAX];
         (0..settings.len()).for_each(|at| differ[at] = Differs::Limit(at));
-        Replica::new(Settings {
+        self.shared_setting.into_iter().for_each(|value| settings.push(value).unwrap());
+        let mut replica = Replica::new(Settings {
             me: ServerId::from_index(index).unwrap(),
             servers,
             seed: self.lives,
@@ -258,15 +327,17 @@ impl Sim {
             speaks: self.features,
             terms: Terms { servers: u8::try_from(servers).unwrap(), settings, ..Terms::default() },
             differ,
-            remembered: Instance::NONE,
+            remembered: self.remembered,
             plant,
-        })
+        });
+        replica.set_journal(self.journal);
+        replica
     }
 
     /// Replaces a server's process with a stateless one.
     pub(super) fn restart(&mut self, server: usize) {
         let servers = self.replicas.len();
-        self.replicas[server] = self.process(server, servers);
+        (self.replicas[server], self.disks[server]) = (self.process(server, servers), Disk::default());
     }
 
     pub(super) fn at(&self, server: usize) -> Now {
@@ -275,8 +346,10 @@ impl Sim {
     }
 
     fn with(&mut self, server: usize, act: impl FnOnce(&mut Replica<u32>, Now, &mut Output)) {
-        let (now, mut output) = (self.at(server), Output { is_short: self.is_short, ..Output::default() });
+        let (now, disk) = (self.at(server), std::mem::take(&mut self.disks[server]));
+        let mut output = Output { disk, is_short: self.is_short, ..Output::default() };
         act(&mut self.replicas[server], now, &mut output);
+        self.disks[server] = output.disk;
         for (to, sender, body) in output.datagrams {
             for to in super::check::receivers(to, server, self.replicas.len()) {
                 self.queue.push(Datagram { from: server, to, sender, sent: now.clock, body: body.clone() });
@@ -441,5 +514,107 @@ impl Sim {
         let len = body.len();
         let sender = self.replicas[from].sender();
         self.deliver(&Datagram { from, to, sender, sent: Timestamp::new(900), body: bytes[..len].to_vec() });
+    }
+}
+
+/// Journals. Time passes in steps, and a disk syncs at the start of each.
+impl Sim {
+    pub(super) const STEP: Span = Span::millis(1);
+
+    /// Starts all servers anew with the present settings and a D of 20 ms, and lets them form an instance.
+    pub(super) fn form_with_disks(mut self) -> Self {
+        self.bound = Some(Span::millis(20));
+        (0..self.replicas.len()).for_each(|server| self.restart(server));
+        self.run(Span::millis(20), |_| true);
+        self.remembered = self.replicas[A].remembered();
+        assert!(self.replicas.iter().all(Replica::is_member) && self.remembered != Instance::NONE);
+        self
+    }
+
+    /// Syncs all that a server has appended, unless its disk is frozen.
+    pub(super) fn sync(&mut self, server: usize) {
+        let disk = &mut self.disks[server];
+        if !disk.is_frozen {
+            disk.synced = disk.bytes.len();
+            self.replicas[server].on_journal_synced(LocalTime::new(self.local), (disk.synced - disk.inherited) as u64);
+        }
+    }
+
+    /// R-DISK: a server's disk fails, and says so.
+    pub(super) fn fail_disk(&mut self, server: usize) {
+        self.disks[server].is_frozen = true;
+        self.replicas[server].on_journal_failed();
+    }
+
+    /// A new process of `server` that has read `disk`.
+    pub(super) fn recovered(&mut self, server: usize, disk: &Disk) -> Result<Replica<u32>, RecoveryError> {
+        let mut replica = self.process(server, self.replicas.len());
+        if let Some(from) = disk.checkpoint() {
+            let read = |visit: &mut dyn FnMut(Record<'_>) -> bool| _ = disk.records(from).all(|(_, it)| visit(it));
+            let found = replica.recover(LocalTime::new(self.local), read, |_| !self.is_short)?;
+            assert_eq!((found.last_order, found.is_heir), (replica.ledger().last_order(), replica.is_heir()));
+        }
+        Ok(replica)
+    }
+
+    /// Replaces a server's process with one that finds what was synced.
+    pub(super) fn reboot(&mut self, server: usize) {
+        let disk = self.disks[server].cut_at(self.disks[server].synced);
+        self.replicas[server] = self.recovered(server, &disk).expect("what was synced can be recovered");
+        self.disks[server] = disk;
+        self.down.retain(|down| *down != server);
+    }
+
+    /// Reboots all servers at once. No datagram survives.
+    pub(super) fn cut_power(&mut self) {
+        self.queue.clear();
+        (0..self.replicas.len()).for_each(|server| self.reboot(server));
+    }
+
+    /// R-SAVE: stops a server whose journal is off. Its state replaces what is on its disk.
+    pub(super) fn stop_and_save(&mut self, server: usize) {
+        self.disks[server] = Disk::default();
+        self.with(server, |replica, now, output| assert!(replica.save_state(now.local, output)));
+        self.sync(server);
+        self.down.push(server);
+    }
+
+    /// Every server that runs syncs and takes a turn. Then the datagrams are delivered for which `arrives` is true.
+    pub(super) fn step(&mut self, mut arrives: impl FnMut(&Datagram) -> bool) {
+        self.wait(Self::STEP);
+        let down = self.down.clone();
+        for server in (0..self.replicas.len()).filter(|server| !down.contains(server)) {
+            self.sync(server);
+            self.turn(server);
+        }
+        self.pass_if(|datagram| !down.contains(&datagram.to) && arrives(datagram));
+    }
+
+    pub(super) fn run(&mut self, span: Span, mut arrives: impl FnMut(&Datagram) -> bool) {
+        (0..span.get() / Self::STEP.get()).for_each(|_| self.step(&mut arrives));
+    }
+
+    /// Runs until `is_done`, which must take less than 3 s.
+    #[track_caller]
+    pub(super) fn run_until(&mut self, mut arrives: impl FnMut(&Datagram) -> bool, is_done: impl Fn(&Self) -> bool) {
+        for _ in 0..3_000 {
+            if is_done(self) {
+                return;
+            }
+            self.step(&mut arrives);
+        }
+        panic!("stuck: {:#?}", self.replicas.iter().map(Replica::changing).collect::<Vec<_>>());
+    }
+
+    /// R-RESTORED: a server finds that its machine was restored from a snapshot.
+    pub(super) fn restore(&mut self, server: usize) {
+        self.lives += 1;
+        let seed = self.lives;
+        self.with(server, |replica, _, output| replica.restored(None, seed, output));
+    }
+
+    /// Has a member lead a change that nothing asks for.
+    pub(super) fn begin_change(&mut self, server: usize) {
+        self.with(server, |replica, now, _| replica.change_for_nothing(now));
     }
 }

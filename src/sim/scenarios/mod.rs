@@ -1,8 +1,13 @@
 //! The scripted scenarios that the documentation of `sim` lists. Each passes with all rules, and fails with its rule
 //! removed. This file has those without a change of epoch; `epoch_change` has those with one, `provisional` provisional
-//! answers, and `rejoin` restarts, snapshots and promotions.
+//! answers, and `rejoin` restarts, snapshots and promotions. `journal` has what is written and when, `heirs` who votes
+//! after a restart, and `power_cuts` whole clusters that stop; `durable` is what those three share.
+mod durable;
 mod epoch_change;
+mod heirs;
 mod idempotency;
+mod journal;
+mod power_cuts;
 mod provisional;
 mod recorded_journal;
 mod rejoin;

@@ -1,0 +1,234 @@
+//! Scenarios in which all servers stop at once: by a power cut with the journal on, or cleanly with it off.
+use super::durable::{IMPATIENT, LONG, ON, all, answers, ask, cluster, heal, order, order_all, try_order};
+use crate::protocol::journal::{Options, RecoveryError};
+use crate::protocol::ledger::Limits;
+use crate::protocol::replica::Replica;
+use crate::protocol::replica::mutations::RemovedRule;
+use crate::sim::script::{A, B, C, Datagram, LIMITS, Sim};
+use crate::types::{OrderNo, Span};
+use crate::wire::peer::PeerMessage;
+
+const OFF: Options = Options { is_on: false, ..ON };
+
+/// S98. Ten power cuts under load, with lost datagrams and uneven disks. Each keeps some records that were not synced.
+/// `then` runs after each. Every request is retried: it must keep its number, and the numbers must be dense.
+fn s98(mut sim: Sim, seed: u64, then: impl Fn(&mut Sim)) {
+    let (mut rng, servers, mut next) = (fastrand::Rng::with_seed(seed), sim.replicas.len(), 1);
+    for _ in 0..10 {
+        let requests = next..next + rng.u32(1..16);
+        for request in requests.clone() {
+            ask(&mut sim, rng.usize(..servers), request);
+            sim.disks.iter_mut().for_each(|disk| disk.is_frozen = rng.bool());
+            sim.step(|_| rng.u8(..10) > 0);
+        }
+        for disk in &mut sim.disks {
+            let ends: Vec<_> = disk.records(disk.synced).map(|(at, _)| at).chain([disk.bytes.len()]).collect();
+            disk.synced = rng.choice(ends).unwrap();
+        }
+        sim.cut_power();
+        then(&mut sim);
+        requests.clone().for_each(|request| _ = order(&mut sim, A, request));
+        next = requests.end;
+        let mut numbers: Vec<_> = answers(&sim).into_iter().map(|(_, order)| order).collect();
+        numbers.sort_unstable();
+        assert_eq!(numbers, (1..u64::from(next)).collect::<Vec<_>>(), "seed {seed}");
+        sim.down.clear();
+        heal(&mut sim);
+    }
+}
+
+#[test]
+fn s98_power_cuts_under_load_lose_no_answer() {
+    for (seed, servers) in (0..).zip([1, 1, 3, 3, 3, 3, 5, 5]) {
+        let checkpoint_bytes = if seed % 2 == 0 { ON.checkpoint_bytes } else { 500 };
+        s98(cluster(servers, Options { checkpoint_bytes, ..ON }, None), seed, |_| {});
+    }
+}
+
+#[test]
+fn s98_a_bare_majority_of_journals_loses_no_answer() {
+    s98(cluster(3, IMPATIENT, None), 10, |sim| sim.down.push(C));
+    s98(cluster(5, IMPATIENT, None), 11, |sim| sim.down.extend([B, C]));
+}
+
+#[test]
+fn s98_one_server_may_run_without_a_journal() {
+    let without_journal = |sim: &mut Sim| {
+        let journal = std::mem::replace(&mut sim.journal, OFF);
+        sim.restart(C);
+        sim.journal = journal;
+    };
+    let mut sim = cluster(3, Options { patience: Some(Span::secs(30)), ..ON }, None);
+    without_journal(&mut sim);
+    heal(&mut sim);
+    s98(sim, 12, without_journal);
+}
+
+/// With frequent checkpoints, only those know the largest timestamp.
+#[test]
+fn s98_clocks_may_return_to_zero() {
+    for (servers, checkpoint_bytes) in [(1, 1), (3, 1), (3, ON.checkpoint_bytes)] {
+        s98(cluster(servers, Options { checkpoint_bytes, ..ON }, None), 13, |sim| sim.clocks.fill(0));
+    }
+}
+
+/// A sync takes many times D, and the disks are out of step. No ballot may be taken over before it can finish.
+#[test]
+fn s98_heirs_with_slow_disks_agree() {
+    for sync_ms in [90, 300, 900] {
+        let mut sim = cluster(3, ON, None);
+        order(&mut sim, A, 1);
+        sim.cut_power();
+        let number = (1..12 * sync_ms).find_map(|ms| {
+            (0..).zip(&mut sim.disks).for_each(|(at, disk)| disk.is_frozen = (ms + at * sync_ms / 3) % sync_ms != 0);
+            try_order(&mut sim, A, 2, Sim::STEP, all)
+        });
+        assert_eq!(number, Some(2), "a sync every {sync_ms} ms");
+    }
+}
+
+/// The power is cut while the instance forms. If a majority has synced it, it goes on. Otherwise nothing can have been
+/// ordered, and the servers form another.
+#[test]
+fn s98_a_power_cut_during_bootstrap_needs_no_operator() {
+    for synced in [&[][..], &[A, B], &[B, C], &[A], &[C]] {
+        let mut sim = Sim::fresh(3, None);
+        (sim.journal, sim.bound) = (Options { patience: Some(Span::secs(30)), ..ON }, Some(Span::millis(20)));
+        (0..3).for_each(|server| sim.restart(server));
+        sim.run_until(all, |sim| sim.replicas.iter().all(Replica::is_member));
+        let first = sim.replicas[A].instance();
+        synced.iter().for_each(|server| sim.sync(*server));
+        sim.cut_power();
+        order_all(&mut sim, B, [1]);
+        assert_eq!(sim.replicas[B].instance() == first, synced.len() == 2, "synced at {synced:?}");
+        assert!(!sim.replicas.iter().any(Replica::is_lost), "synced at {synced:?}");
+    }
+}
+
+/// R-LIMITS: the limits in force come from the journal, whatever the new processes offer. They may be in its
+/// checkpoint, or in an entry after that.
+#[test]
+fn changed_limits_survive_a_power_cut() {
+    const WIDER: Limits = Limits { retain_entries: 200, sessions: 20, participants: 40, ..LIMITS };
+    let are_wider = |sim: &Sim| sim.replicas.iter().all(|replica| *replica.ledger().limits() == WIDER);
+    for checkpoint_bytes in [1, ON.checkpoint_bytes] {
+        let mut sim = Sim::fresh(3, None);
+        (sim.journal, sim.file) = (Options { checkpoint_bytes, ..ON }, Some(LIMITS));
+        let mut sim = sim.form_with_disks();
+        sim.file = Some(WIDER);
+        sim.cut_power();
+        sim.run_until(all, are_wider);
+        order_all(&mut sim, A, 1..=100);
+        sim.cut_power();
+        sim.file = Some(LIMITS);
+        sim.reboot(B);
+        order_all(&mut sim, B, [101]);
+        sim.run(LONG, all);
+        assert!(are_wider(&sim));
+        assert!(sim.replicas.iter().all(|replica| replica.ledger().record(OrderNo::new(1)).is_some()));
+    }
+}
+
+#[test]
+fn a_journal_of_another_cluster_size_is_refused() {
+    let disk = cluster(3, ON, None).disks.swap_remove(A);
+    let error = Sim::fresh(5, None).recovered(A, &disk).err();
+    assert_eq!(error, Some(RecoveryError::Servers { found: 3, configured: 5 }));
+}
+
+fn stop_and_start(sim: &mut Sim) {
+    (0..sim.replicas.len()).for_each(|server| sim.stop_and_save(server));
+    sim.cut_power();
+}
+
+/// S99. R-SAVE: the order goes on, also with an entry in flight, and if the heirs are stopped before they have met or
+/// in the middle of their change.
+#[test]
+fn s99_a_clean_stop_of_all_servers_keeps_the_order() {
+    for servers in [1, 3, 5] {
+        let mut sim = cluster(servers, OFF, None);
+        for steps in 0..8 {
+            order_all(&mut sim, A, [2 * steps + 1]);
+            ask(&mut sim, servers - 1, 2 * steps + 2);
+            stop_and_start(&mut sim);
+            (0..steps).for_each(|_| sim.step(all));
+            stop_and_start(&mut sim);
+            order_all(&mut sim, A, [2 * steps + 2, 2 * steps + 1]);
+            heal(&mut sim);
+        }
+    }
+}
+
+/// S99. After a clean stop the servers order request 2, and then all crash.
+fn s99(servers: usize, removed: Option<RemovedRule>) -> Sim {
+    let mut sim = cluster(servers, OFF, removed);
+    order(&mut sim, A, 1);
+    stop_and_start(&mut sim);
+    order(&mut sim, A, 2);
+    sim.cut_power();
+    try_order(&mut sim, A, 3, LONG, all);
+    sim
+}
+
+/// R-SAVE: the saved state is gone once its heir has voted, so a crash is amnesia.
+#[test]
+fn s99_a_crash_after_a_clean_stop_finds_no_state() {
+    for servers in [1, 3] {
+        let sim = s99(servers, None);
+        assert_eq!(answers(&sim), [(1, 1), (2, 2)]);
+        assert!(sim.replicas.iter().all(Replica::is_lost));
+    }
+}
+
+#[test]
+fn s99_with_the_saved_state_kept_a_number_is_given_twice() {
+    for servers in [1, 3] {
+        assert_eq!(answers(&s99(servers, Some(RemovedRule::KeepStopFile))), [(1, 1), (2, 2), (3, 2)]);
+    }
+}
+
+/// R-SAVE: no vote leaves or counts until the removal is synced, so a crash before that loses nothing.
+#[test]
+fn s99_an_heir_votes_only_once_the_saved_state_is_removed() {
+    let is_no_vote = |datagram: &Datagram| {
+        use PeerMessage::{Accept, Accepted, Report};
+        assert!(!datagram.has(|message| matches!(message, Report(_) | Accept(_) | Accepted(_))));
+        true
+    };
+    for servers in [1, 3] {
+        let mut sim = cluster(servers, OFF, None);
+        order(&mut sim, A, 1);
+        stop_and_start(&mut sim);
+        sim.disks.iter_mut().for_each(|disk| disk.is_frozen = true);
+        assert_eq!(try_order(&mut sim, A, 2, LONG, is_no_vote), None);
+        assert!(sim.replicas.iter().all(|replica| replica.fence() != 0));
+        sim.cut_power();
+        order_all(&mut sim, A, [2, 1]);
+    }
+}
+
+/// R-SAVE: an heir that the members promote casts no vote, and removes the saved state all the same.
+#[test]
+fn s99_a_server_that_restarts_alone_needs_no_snapshot_and_keeps_no_state() {
+    let mut sim = cluster(3, OFF, None);
+    order(&mut sim, A, 1);
+    sim.stop_and_save(C);
+    order(&mut sim, A, 2);
+    sim.reboot(C);
+    order_all(&mut sim, C, [3]);
+    assert_eq!((sim.replicas[C].counters().snapshots_taken, sim.disks[C].checkpoint()), (0, None));
+}
+
+/// The state of a clean stop is a journal, and a journal is such a state.
+#[test]
+fn the_journal_may_be_turned_on_and_off_at_a_restart() {
+    let mut sim = cluster(3, OFF, None);
+    order(&mut sim, A, 1);
+    sim.journal = ON;
+    stop_and_start(&mut sim);
+    order_all(&mut sim, B, [2]);
+    sim.journal = OFF;
+    sim.cut_power();
+    order_all(&mut sim, C, [3, 2, 1]);
+    assert!(sim.disks.iter().all(|disk| disk.checkpoint().is_none()));
+}
