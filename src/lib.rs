@@ -25,9 +25,10 @@
 //!
 //! # Guarantees
 //! Order numbers are dense from 1, and the same at every server. Each request gets one number, and so does each
-//! transaction whose attempts carry its [`RetryToken`]. A majority of the servers holds every answered request, in memory.
-//! Clock errors can delay answers, but cannot change the order. New requests are answered while a majority of the servers
-//! run and have their state. `docs/protocol.md` says why.
+//! transaction whose attempts carry its [`RetryToken`]. A majority of the servers holds every answered request, so it
+//! survives crashes of a minority, and a clean stop of all. With the servers' journal on, that majority has it on disk, and
+//! it also survives a power cut of all. Clock errors can delay answers, but cannot change the order. New requests are
+//! answered while a majority of the servers run and have their state. `docs/protocol.md` says why.
 
 // The map of the code. `tests/tidy.rs` enforces the last column.
 //
@@ -36,7 +37,7 @@
 // | `types` | times, numbers, ids, sets of servers, limits and refusals | |
 // | `wire` | byte layout, in-place parsing and authentication of datagrams | `types` |
 // | `flow` | flow control: the window of requests in flight, and each principal's share | `types`, `wire` |
-// | `protocol` | the replica: replication, repair, failure detection, epoch change, state transfer, the ledger | `flow`, `types`, `wire` |
+// | `protocol` | the replica: replication, repair, failure detection, epoch change, state transfer, journal records, the ledger | `flow`, `types`, `wire` |
 // | `clock` | clock synchronization: cluster time, and the bound on its error | `types`, `wire` |
 // | `keys` | key files, key rotation, the AES MAC | `types`, `wire` |
 // | `stats` | the metrics, and the mapped file that they live in | `protocol`, `types`, `wire` |

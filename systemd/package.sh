@@ -82,7 +82,8 @@ Description: crash-proof transaction-ordering appliance
  A few dedicated hosts give distributed transactions one global order: every
  transaction gets a dense order number, and each of its participants its place
  in that participant's own sequence. No leader, and no loss while a majority of
- the servers is up.
+ the servers is up. With its journal, the order also survives a power cut of
+ all servers.
 END
 echo /etc/needrestart/conf.d/ordain.conf >"$root/DEBIAN/conffiles"
 (cd "$root" && find usr -type f -exec md5sum {} +) >"$root/DEBIAN/md5sums"
