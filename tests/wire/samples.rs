@@ -14,7 +14,7 @@ use ordain::wire::client::{
 use ordain::wire::clock::{ClockMessage, DelayRequest, FollowUp, Sync};
 use ordain::wire::config::{CONFIG_LEN_MAX, ConfigBody, ConfigRow, RowState};
 use ordain::wire::frame::{EntryView, FrameView};
-use ordain::wire::header::{Header, HeaderFlags, OwnPart};
+use ordain::wire::header::{Header, HeaderFlags, Held, OwnPart};
 use ordain::wire::path::{PathMessage, Piece, Probe, Probed};
 use ordain::wire::peer::{
     Accept, Accepted, Ask, Challenge, ConfigRequest, Exists, Gone, Hello, Join, Offer, Own, PeerMessage, Pledge,
@@ -110,6 +110,16 @@ pub(crate) fn frame() -> Vec<u8> {
     builder.finish().bytes().to_vec()
 }
 
+/// Other crates cannot construct it, so it is parsed from a header under its own type.
+fn held() -> Held {
+    let mut buf = [0; 256];
+    let mut body = BodyWriter::new(&mut buf);
+    header().put(&mut body).unwrap();
+    let bytes = [&[Held::KIND], &body.bytes()[1..]].concat();
+    let Some(Ok(PeerMessage::Held(held))) = ordain::wire::peer::messages(&bytes).next() else { panic!("not HELD") };
+    held
+}
+
 /// Calls `with` with one of each peer message.
 pub(crate) fn each_peer_message(mut with: impl FnMut(&str, PeerMessage<'_>)) {
     let mut buf = [0; CONFIG_LEN_MAX];
@@ -122,6 +132,7 @@ pub(crate) fn each_peer_message(mut with: impl FnMut(&str, PeerMessage<'_>)) {
     let (max_ts, suspects) = (Timestamp::new(88), 2);
     let none = Report { epoch, ballot, suspects, max_ts, lens, accepted: None };
     with("HDR", PeerMessage::Header(header()));
+    with("HELD", PeerMessage::Held(held()));
     with("FRAME", PeerMessage::Frame(FrameView::parse(&frame).unwrap()));
     with("PULL", PeerMessage::Pull(Pull { stream, from: FrameNo::new(10), to: FrameNo::new(73) }));
     with("GONE", PeerMessage::Gone(Gone { stream, s: FrameNo::new(10) }));
