@@ -144,7 +144,7 @@ fn lose(loss: Loss, rate: f64, settle: Span, engine: &mut String) -> Result<Metr
         let loading = scope.spawn(|| {
             let trace = Output::plan("trace", &path, Kind::Trace).map_err(|error| error.to_string())?;
             let phase = (rate, settle, AFTER);
-            load::traced(&cluster, SHAPE, phase, trace, &|| {
+            load::traced(cluster.addresses(), SHAPE, phase, trace, &|| {
                 begun.get_or_init(clock::monotonic);
             })
             .map_err(|error| error.to_string())

@@ -12,6 +12,7 @@ pub(super) mod crossing;
 pub(super) mod floor;
 pub(super) mod gate;
 pub(super) mod growth;
+pub(super) mod journal;
 pub(super) mod light;
 pub(super) mod networks;
 pub(super) mod overload;

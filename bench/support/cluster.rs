@@ -179,7 +179,25 @@ impl Cluster {
         Ok(Process::start(&mut command, &self.log(usize::from(id)))?)
     }
 
-    /// Starts a killed server again, with the settings that all share. Does not wait until it is ready.
+    /// Kills all servers at once, and waits until they have ended.
+    pub(crate) fn kill_all(&mut self) {
+        self.servers.iter_mut().for_each(Process::kill);
+        self.servers.iter_mut().for_each(Process::reap);
+    }
+
+    /// Stops all servers gracefully, so that they save their state, and waits until they have ended.
+    pub(crate) fn stop_all(&mut self) -> Result<(), Failure> {
+        self.servers.iter().for_each(Process::ask);
+        let has_ended = process::wait_for(WAIT_MAX, || self.servers.iter_mut().all(|server| server.ended().is_some()));
+        if has_ended {
+            Ok(())
+        } else {
+            Err(format!("the servers did not stop; server 1 said: {}", self.said(1)).into())
+        }
+    }
+
+    /// Starts a server again, with the settings that all share. Does not wait until it is ready. It has no state if it
+    /// was killed with its journal off.
     pub(crate) fn restart(&mut self, id: u8) -> Result<(), Failure> {
         let at = usize::from(id) - 1;
         // The old process holds the ports until it has ended.
@@ -197,11 +215,13 @@ impl Cluster {
         self.dir.path().join(format!("log-{id}"))
     }
 
-    fn said(&self, id: usize) -> String {
+    /// The log of a server, since its last start.
+    pub(crate) fn said(&self, id: usize) -> String {
         fs::read_to_string(self.log(id)).unwrap_or_default()
     }
 
-    fn wait_ready(&mut self) -> Result<(), Failure> {
+    /// Waits until every server is ready.
+    pub(crate) fn wait_ready(&mut self) -> Result<(), Failure> {
         let logs: Vec<PathBuf> = (1..=self.servers.len()).map(|id| self.log(id)).collect();
         let is_ready = |log: &PathBuf| fs::read_to_string(log).is_ok_and(|text| text.contains("ready: instance"));
         let mut ended = None;
@@ -228,6 +248,11 @@ impl Cluster {
     /// The path of a server's stats file.
     pub(crate) fn stats(&self, id: u8) -> PathBuf {
         self.dir.path().join(format!("state-{id}")).join(file_name(id))
+    }
+
+    /// A quantile of a histogram in a server's block `order`, since its start.
+    pub(crate) fn quantile(&self, id: u8, name: &str, at: f64) -> Option<u64> {
+        Snapshot::read(&self.stats(id)).ok()?.distribution("order", name)?.quantile(at)
     }
 
     /// Whether every server says that any one may be stopped.

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use ordain::client::cluster::Cluster as Addresses;
 use ordain::client::sans_io::Choice;
 use ordain::client::seed;
 use ordain::engine::net::Coalesce;
@@ -55,13 +56,13 @@ pub(crate) const PLAIN: Shape = Shape {
 
 /// Opens the sessions of a load.
 pub(crate) fn generator(cluster: &Cluster, shape: Shape) -> Result<Generator, Failure> {
-    connect(cluster, shape, Files::default())
+    connect(cluster.addresses(), shape, Files::default())
 }
 
-fn connect(cluster: &Cluster, shape: Shape, files: Files) -> Result<Generator, Failure> {
+fn connect(cluster: &Addresses, shape: Shape, files: Files) -> Result<Generator, Failure> {
     let run = seed();
     let plan = Plan {
-        cluster: cluster.addresses().clone(),
+        cluster: cluster.clone(),
         sessions: shape.sessions,
         participants: (shape.participants, shape.participants),
         participant_space: 1_000,
@@ -88,7 +89,7 @@ pub(crate) fn open(cluster: &Cluster, shape: Shape, rate: f64, duration: Span) -
 
 /// Runs a warm-up and a measured period at `rate`, and traces every request of both. Calls `begin` at the start.
 pub(crate) fn traced(
-    cluster: &Cluster,
+    cluster: &Addresses,
     shape: Shape,
     (rate, warmup, duration): (f64, Span, Span),
     trace: Output,
@@ -101,8 +102,18 @@ pub(crate) fn traced(
 
 /// Runs for `duration`, as fast as a window of `sessions` times 64 or the servers allow. Latency is the service time.
 pub(crate) fn closed(cluster: &Cluster, shape: Shape, duration: Span) -> Result<Metrics, Failure> {
+    saturated(cluster, &mut warmed_up(cluster, shape, duration)?, duration)
+}
+
+/// The first phase of [`closed`].
+pub(crate) fn warmed_up(cluster: &Cluster, shape: Shape, duration: Span) -> Result<Generator, Failure> {
     let mut generator = generator(cluster, shape)?;
     checked(generator.run_closed(Span::new(duration.get() / 4))?)?;
+    Ok(generator)
+}
+
+/// The measured phase of [`closed`].
+pub(crate) fn saturated(cluster: &Cluster, generator: &mut Generator, duration: Span) -> Result<Metrics, Failure> {
     let mut metrics = metered(cluster, || checked(generator.run_closed(duration)?))?;
     for name in ["latency_p50_us", "latency_p90_us", "latency_p99_us", "latency_max_us", "longest_gap_ms"] {
         metrics.remove(name);

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use ordain::types::Span;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -81,6 +82,12 @@ pub(crate) fn against_before(before: &[Metrics], today: &[Metrics], names: &[&st
     let ratios: serde_json::Map<_, _> =
         names.iter().map(|name| ((*name).to_owned(), json!(ratios(&pairs, name)))).collect();
     json!({"figures": spreads(before), "today_to_before": ratios})
+}
+
+/// A percentile of sorted times, in microseconds; zero if there are none.
+pub(crate) fn percentile_us(sorted: &[Span], percent: usize) -> f64 {
+    let index = (sorted.len() * percent / 100).min(sorted.len().saturating_sub(1));
+    sorted.get(index).map_or(0.0, |took| count(took.get()) / 1e3)
 }
 
 /// A count as a float: exact up to 2^53.

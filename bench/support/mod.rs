@@ -95,12 +95,18 @@ pub(crate) struct Args {
     /// Append each round's metrics to this file, to split a long run into pieces (overload)
     #[arg(long, value_name = "FILE")]
     pub(crate) samples: Option<PathBuf>,
-    /// An older `ordain`, which is measured in the same rounds (light, networks, overload, peers, saturation)
+    /// An older `ordain`, which is measured in the same rounds (journal, light, networks, overload, peers, saturation)
     #[arg(long, value_name = "FILE")]
     pub(crate) before: Option<PathBuf>,
     /// The program of the benchmark `stages` of an older commit, whose instructions are compared (overload, stages)
     #[arg(long, value_name = "FILE")]
     pub(crate) before_stages: Option<PathBuf>,
+    /// A directory on the disk that is measured (journal) [default: that of the program, under target/]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) disk: Option<PathBuf>,
+    /// Records that a restarted server reads (journal)
+    #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) records: u64,
     /// Added by cargo
     #[arg(long, hide = true)]
     bench: bool,

@@ -62,6 +62,16 @@ impl Process {
         None
     }
 
+    /// Sends SIGKILL.
+    pub(crate) fn kill(&mut self) {
+        drop(self.0.kill());
+    }
+
+    /// Waits until the process has ended.
+    pub(crate) fn reap(&mut self) {
+        drop(self.0.wait());
+    }
+
     /// Sends SIGTERM. Call this only once: a second signal ends a server at once.
     pub(crate) fn ask(&self) {
         // A process that has ended already needs no asking.
@@ -71,8 +81,8 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
+        self.kill();
+        self.reap();
     }
 }
 
@@ -112,6 +122,12 @@ pub(crate) fn resident_mb(pid: u32) -> Option<f64> {
     let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     let kib: u64 = line.split_ascii_whitespace().next()?.parse().ok()?;
     Some(count(kib) / 1_024.0)
+}
+
+/// The bytes that a process has passed to `write` and its like. A server's datagrams are not among them.
+pub(crate) fn written_bytes(pid: u32) -> Option<u64> {
+    let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    text.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse().ok())
 }
 
 /// Processor time of this process and of some others, from now on.

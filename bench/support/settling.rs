@@ -8,7 +8,7 @@
 use ordain::types::Span;
 
 use super::crowd::{Asked, Fate};
-use super::metrics::count;
+use super::metrics::{count, percentile_us};
 
 /// The width of a window.
 const WINDOW: Span = Span::millis(5);
@@ -39,10 +39,7 @@ pub(crate) fn level<'a>(asked: impl IntoIterator<Item = &'a Asked>, from: Span, 
     }
     took.sort_unstable();
     let seconds = count(to.get() - from.get()) / 1e9;
-    let at = |percent: usize| {
-        let index = (took.len() * percent / 100).min(took.len().saturating_sub(1));
-        took.get(index).map_or(0.0, |took| count(took.get()) / 1e3)
-    };
+    let at = |percent| percentile_us(&took, percent);
     Level {
         offered_per_s: f64::from(offered) / seconds,
         ordered_per_s: count(u64::try_from(took.len()).unwrap_or(u64::MAX)) / seconds,
