@@ -64,6 +64,7 @@ impl Memory {
     }
 
     /// Limits the total length of the files.
+    #[cfg(test)]
     pub(crate) fn set_capacity(&self, bytes: Option<u64>) {
         self.0.borrow_mut().capacity = bytes;
     }

@@ -102,4 +102,15 @@ caught! {
     s53_replays_that_reach_the_replica: TakeReplays, All, 100, "I10", "accepts";
     s60_a_member_that_forgets_when_it_is_behind: ForgetWhenBehind, All, 100, "I11", "discards";
     s62_silence_mistaken_for_a_stop: SilenceMeansStop, All, 500, "R-LEAVE", "members are left";
+    s90_acknowledgements_before_the_sync: AcknowledgeUnsynced, All, 100, "I13", "frames";
+    s90_reports_before_the_sync: ReportUnsynced, All, 100, "I13", "ballots";
+    s90_accepting_before_the_sync: AcceptUnsynced, All, 100, "I13", "ballots";
+    s91_a_predecessor_resumed_from_its_journal: ResumeIncarnation, All, 50, "I11", "has ended";
+    s92_predecessors_forgotten: ForgetPredecessors, All, 50, "I11", "lost";
+    s93_a_bare_majority_that_trusts_a_journal_set_back: NoOneMore, All, 4_000, "I5", "has base";
+    s94_checkpoints_without_the_votes: CheckpointWithoutVotes, All, 500, "I13", "ballots";
+    s94_checkpoints_without_the_frames: CheckpointWithoutFrames, All, 100, "I13", "recover";
+    s95_records_replayed_past_a_gap: ReplayPastGap, All, 4_000, "I13", "recover";
+    s97_votes_after_a_failed_sync: VoteAfterDiskFailure, All, 4_000, "I13", "recover";
+    s99_a_saved_state_that_outlives_a_vote: KeepStopFile, All, 4_000, "I13", "recover";
 }

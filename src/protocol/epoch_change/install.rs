@@ -92,7 +92,7 @@ impl<W: Copy> Replica<W> {
         self.state.promotion.on_install(now.local, replaced);
         replaced.into_iter().for_each(|server| self.state.nonces.revoke(server));
         self.instance_loss.on_install(replaced, !self.is_taking());
-        self.state.heirs.on_install(self.quorum, new);
+        self.state.heirs.on_install(self.quorum, new, self.incarnation);
         self.state.no_vote -= replaced;
         self.state.history.on_install(*new, &self.state.peers);
         self.state.reopen.on_install(now.local, new);

@@ -131,6 +131,11 @@ impl Change {
         }
     }
 
+    /// Whether this process has promised a ballot itself, and not only read of one.
+    pub(crate) fn has_promised_here(&self) -> bool {
+        self.reason.is_some()
+    }
+
     pub(super) fn reason(&self) -> Reason {
         self.reason.unwrap_or(Reason::Suspected)
     }

@@ -10,6 +10,7 @@
 /// The length of a record's head.
 pub(crate) const HEAD_LEN: usize = 3;
 /// The length of the longest record.
+#[cfg(test)]
 pub(crate) const RECORD_MAX: usize = HEAD_LEN + u16::MAX as usize;
 
 /// What a record says. Integers are little-endian; rows are those of a snapshot (`wire::snapshot`).

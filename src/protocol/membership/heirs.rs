@@ -5,7 +5,7 @@
 //! have sent frames and promises that the journal lacks, so its stream must not go on (S91).
 //! **Why one more.** Nobody can tell that a journal was set back, as by a backup. Two majorities of which one has f + 2
 //! servers have two in common, and one of those remembers (S93).
-//! **Limits**: [`PREDECESSORS_MAX`] earlier incarnations. To forget one only costs its vote.
+//! **Limits**: [`PREDECESSORS_MAX`] restarts without becoming a member. To forget one of those only costs its vote.
 
 use crate::protocol::configuration::Configuration;
 use crate::protocol::quorum::Quorum;
@@ -13,7 +13,7 @@ use crate::protocol::replica::io::Sender;
 use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerSet, Span};
 use crate::wire::{Features, Few};
 
-const PREDECESSORS_MAX: usize = 32;
+const PREDECESSORS_MAX: usize = 250;
 
 /// Whether `voters`, of which `heirs` speak from a journal, may choose or decide a value without waiting for another.
 pub(crate) fn suffice(quorum: Quorum, voters: ServerSet, heirs: ServerSet) -> bool {
@@ -53,17 +53,25 @@ impl Heirs {
         }
     }
 
-    pub(crate) fn on_install(&mut self, quorum: Quorum, installed: &Configuration) {
-        self.is_heir = installed.incarnation(quorum.me()).is_some_and(|named| self.predecessors().contains(&named));
+    /// Forgets the incarnations before the one that is named: they had ended by then, so no later epoch names them.
+    pub(crate) fn on_install(&mut self, quorum: Quorum, installed: &Configuration, own: Incarnation) {
+        let named = installed.incarnation(quorum.me());
+        let at = self.predecessors().iter().chain([&own]).position(|it| Some(*it) == named);
+        self.is_heir = at.is_some() && named != Some(own);
+        if let Some(at @ 1..) = at {
+            self.predecessors = Few::from_slice(&self.predecessors()[at..]).unwrap_or_default();
+        }
         for (peer, named) in self.peers.iter_mut().zip(installed.incarnations()) {
             peer.take_if(|(heir, _)| heir == named);
         }
         self.needed_since = None;
     }
 
-    /// Handles a JOIN whose settings are acceptable.
-    pub(crate) fn on_join(&mut self, now: LocalTime, from: Sender) {
+    /// Handles a JOIN whose settings are acceptable. Returns true if it is of a new heir.
+    pub(crate) fn on_join(&mut self, now: LocalTime, from: Sender) -> bool {
+        let was_known = self.contains(from);
         self.peers[from.server.index()] = from.speaks.has(Features::HEIR).then_some((from.incarnation, now));
+        !was_known && self.contains(from)
     }
 
     /// Handles a header of a process that the configuration does not name.

@@ -92,8 +92,8 @@ impl Promotion {
         is_due
     }
 
-    /// The next JOIN echoes the new nonce at once.
-    pub(super) fn on_challenge(&mut self, now: LocalTime) {
+    /// Sends the next JOIN at once, as when there is a new nonce to echo.
+    pub(super) fn join_now(&mut self, now: LocalTime) {
         self.join_at = now;
     }
 }

@@ -116,7 +116,11 @@ impl<W: Copy> Replica<W> {
         if !is_valid || self.refuses_settings(now, from, &join.terms, out) {
             return;
         }
-        self.state.heirs.on_join(now.local, from);
+        if self.state.heirs.on_join(now.local, from) {
+            // The change may be waiting for this heir, which first has to know this process.
+            self.state.promotion.join_now(now.local);
+            self.state.change.send_at(now.local);
+        }
         self.state.settings_exchange.on_offer(from, &join.terms);
         self.snapshot_sender.finish(from, &mut self.ledger);
         if !self.is_member() {
@@ -138,7 +142,7 @@ impl<W: Copy> Replica<W> {
 
     pub(crate) fn on_challenge(&mut self, now: Now, from: ServerId, Challenge { nonce }: Challenge) {
         self.state.nonces.on_challenge(from, nonce);
-        self.state.promotion.on_challenge(now.local);
+        self.state.promotion.join_now(now.local);
         self.snapshot_receiver.on_challenge(now.local, from, nonce);
     }
 

@@ -104,8 +104,8 @@ impl<W: Copy> Replica<W> {
         result?;
 
         let installed = self.state.configuration.ok_or(Invalid("the configuration"))?;
-        self.state.heirs.on_install(self.quorum, &installed);
         self.lacks_bases = !self.streams.holds(&installed);
+        self.state.heirs.on_install(self.quorum, &installed, self.incarnation);
         self.hlc.raise(self.streams.max_ts());
         self.journal.resume(self.incarnation, &mut self.streams, self.state.change.votes(), bytes);
         self.counters = Counters::default();

@@ -317,10 +317,10 @@ impl Checks {
         }
         // An heir may have voted before it installed a configuration in this step.
         self.views[server].is_heir |= replica.is_heir();
-        if !replica.is_member() && !replica.is_heir() {
+        if !replica.is_member() && !self.views[server].is_heir {
             return self.learner(server, replica, output, workload);
         }
-        let recovered = if replica.is_heir() { configuration.epoch.get() } else { 0 };
+        let recovered = if self.views[server].is_heir { configuration.epoch.get() } else { 0 };
         let first = self.views[server].epoch.map_or(recovered, |epoch| epoch.get() + 1);
         for epoch in first..=configuration.epoch.get() {
             match replica.kept(Epoch::new(epoch)) {
@@ -328,9 +328,9 @@ impl Checks {
                 None => hold!(has_jumped, "I1", "server {} skipped epoch {epoch}", server + 1),
             }
         }
-        if replica.is_heir() {
+        if !replica.is_member() {
             self.learner(server, replica, output, workload)?;
-            return self.bases_held(server, configuration);
+            return if replica.is_heir() { self.bases_held(server, configuration) } else { Ok(()) };
         }
         self.views[server].living = true;
         self.views[server].lens.resize(self.rows.len(), 0);

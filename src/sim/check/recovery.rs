@@ -1,6 +1,6 @@
 //! Checks I13: a journal yields every vote that has left its server.
 
-use super::{Broken, Checks, hold};
+use super::{Broken, Checks};
 use crate::protocol::replica::Replica;
 use crate::types::{Epoch, SERVERS_MAX};
 

@@ -9,7 +9,7 @@
 
 use super::{Event, World};
 use crate::journal::memory::{Loss, Memory};
-use crate::journal::{Journal, Space, Writer};
+use crate::journal::{Journal, Space, Storage, Writer};
 use crate::protocol::journal::{Health, Options};
 use crate::protocol::replica::Event as ReplicaEvent;
 use crate::sim::Schedule;
@@ -218,12 +218,16 @@ impl World {
         if std::mem::replace(&mut process.incarnation, incarnation) != incarnation {
             (process.is_in_journal, process.was_synced, disk.holds_vote) = (false, false, false);
         }
-        let health = node.replica.journal_status(node.clock.read(self.now).local).health;
+        let status = node.replica.journal_status(node.clock.read(self.now).local);
+        let health = status.health;
         process.was_synced |= health == Health::Synced;
         // A server whose disk is out asks to join without waiting for it.
         process.is_in_journal = process.was_synced || (process.is_in_journal && health == Health::Rewriting);
-        if self.checks.is_living(server) && !process.is_doomed {
-            (disk.holds_vote, disk.lies) = (true, disk.lies && process.is_on && !process.was_synced);
+        // A server that has lost its vote is back once the epoch that names it is synced.
+        let is_back = !process.is_on || status.durable.contains(node.replica.sender().server);
+        if self.checks.is_living(server) && is_back && !process.is_doomed {
+            (disk.holds_vote, disk.lies) =
+                (true, disk.lies && !process.is_on && disk.files.clone().list().is_ok_and(|files| !files.is_empty()));
         }
         process.unwritten.extend_from_slice(&self.output.journal);
         self.start_write(server);
@@ -267,7 +271,7 @@ impl World {
                 // With the journal off, the only record asks for the removal of the files.
                 let done = match &mut process.writer {
                     Some(writer) => writer.sync().and_then(|()| writer.recycle().map(drop)),
-                    None => crate::journal::Storage::clear(files),
+                    None => files.clear(),
                 };
                 (process.has_failed, process.is_busy) = (process.has_failed || done.is_err(), false);
                 if !process.has_failed {

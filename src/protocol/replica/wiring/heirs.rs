@@ -41,9 +41,18 @@ impl<W: Copy> Replica<W> {
             && self.quorum.is_majority((members | self.heirs_heard(now)).with(self.quorum.me()))
     }
 
+    /// An heir may have set the timers of a change before it knew a round trip, when it assumed the longest.
+    pub(crate) fn rearm_heir(&mut self, now: LocalTime) {
+        if self.is_heir() && self.fence() != 0 {
+            self.state.change.send_at(now);
+            self.set_takeover(now);
+        }
+    }
+
     /// An heir begins a change once it is needed. Returns when to call again.
     pub(crate) fn poll_heir(&mut self, now: Now) -> LocalTime {
-        let may_lead = self.fence() == 0 && self.state.change.decided().is_none() && !self.journal.withholds_votes();
+        let change = &self.state.change;
+        let may_lead = !change.has_promised_here() && change.decided().is_none() && !self.journal.withholds_votes();
         let is_needed = may_lead && self.are_heirs_needed(now);
         let Some(since) = self.state.heirs.needed_since(now.local, is_needed) else { return LocalTime::NEVER };
         let (me, heirs) = (self.quorum.me(), self.heirs_heard(now));

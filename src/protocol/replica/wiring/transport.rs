@@ -109,6 +109,7 @@ impl<W: Copy> Replica<W> {
                 }
                 if change.is_initial {
                     self.update_timeout(now);
+                    self.rearm_heir(now.local);
                 }
             }
             Some(Measured::Mtu { before, after, is_result }) => {
