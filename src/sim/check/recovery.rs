@@ -15,16 +15,25 @@ pub(super) struct Voted {
 }
 
 impl Checks {
-    /// A process has started. If its server `holds_vote`, it must have recovered all of it.
-    pub(crate) fn recovered(&mut self, server: usize, replica: &Replica<u32>, holds_vote: bool) -> Result<(), Broken> {
-        if !holds_vote {
-            self.voted[server] = Voted::default();
+    /// A server's journal was set back or damaged, so it owes nothing.
+    pub(crate) fn forgive(&mut self, server: usize) {
+        self.voted[server] = Voted::default();
+    }
+
+    /// A process has started. If its server `holds_vote`, it must have recovered all of it. Otherwise it may be epochs
+    /// behind, but in an epoch in which it is an heir it must know all votes.
+    pub(crate) fn recovered(&self, server: usize, replica: &Replica<u32>, holds_vote: bool) -> Result<(), Broken> {
+        let (id, mut voted) = (server + 1, self.voted[server]);
+        hold!(replica.configuration().is_some() || !holds_vote, "I13", "server {id} recovers nothing, after {voted:?}");
+        let Some(installed) = replica.configuration().filter(|_| holds_vote || replica.is_heir()) else {
             return Ok(());
-        }
-        let (id, voted) = (server + 1, self.voted[server]);
-        let Some(epoch) = replica.configuration().map(|installed| installed.epoch) else {
-            return Err(Broken { rule: "I13", what: format!("server {id} recovers nothing, after {voted:?}") });
         };
+        let epoch = installed.epoch;
+        if !holds_vote {
+            voted.acked = if voted.acked.0 == epoch { voted.acked } else { Default::default() };
+            [voted.reported, voted.accepted] =
+                [voted.reported, voted.accepted].map(|it| if it.0 == epoch { it } else { (epoch, 0) });
+        }
         let (fence, accepted) = replica.ballots();
         let has_ballots = (epoch, fence) >= voted.reported.max(voted.accepted) && (epoch, accepted) >= voted.accepted;
         hold!(has_ballots, "I13", "server {id} recovers ballots {fence}, {accepted} of epoch {epoch}, after {voted:?}");

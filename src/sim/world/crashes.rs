@@ -113,7 +113,14 @@ impl World {
         let Some(me) = ServerId::from_index(server) else { return Ok(()) };
         let seed = self.rng.u64(..);
         let frames = super::storms::frames(&self.settings, self.storm.is_some(), seed);
-        let mut settings = Settings { me, seed, table_seed: seed, frames, ..self.settings.clone() };
+        let mut settings = Settings {
+            me,
+            seed,
+            table_seed: seed,
+            frames,
+            remembered: self.remembered(server),
+            ..self.settings.clone()
+        };
         // All servers need the same settings to form an instance.
         if self.checks.ordered() > 0 {
             self.conditions.configure(&mut settings);

@@ -15,7 +15,7 @@ use crate::protocol::replica::Event as ReplicaEvent;
 use crate::sim::Schedule;
 use crate::sim::check::{Broken, hold};
 use crate::sim::outbox::StepOutput;
-use crate::types::{Incarnation, ServerId, Span};
+use crate::types::{Incarnation, Instance, ServerId, Span};
 
 /// Files are small, so that they are filled, released and reused.
 const SPACE: Space = Space { reserved: 8_192, file_bytes: 4_096 };
@@ -45,6 +45,8 @@ pub(super) enum DiskEvent {
 struct Disk {
     files: Memory,
     backup: Option<Memory>,
+    /// What the instance file says.
+    remembered: Instance,
     /// The longest time that a write and a sync take.
     slowest_ns: u64,
     frozen_until: u64,
@@ -115,7 +117,7 @@ impl Disks {
 }
 
 /// With this value, no seed of `tests/simulate/seeds.txt` from before the journal has disks.
-const SALT: u64 = 0x6469_736b;
+const SALT: u64 = 0x6469_736b_0032;
 
 impl World {
     fn disk(&self, server: usize) -> Option<&Disk> {
@@ -135,6 +137,11 @@ impl World {
     pub(super) fn keeps_vote(&self, server: usize, is_clean: bool) -> bool {
         let keeps = |process: &Process| if process.is_on { process.is_in_journal } else { is_clean };
         self.disk(server).is_some_and(|disk| disk.holds_vote && keeps(&disk.process))
+    }
+
+    /// The instance that a new process finds in its state directory.
+    pub(super) fn remembered(&self, server: usize) -> Instance {
+        self.disk(server).map_or(Instance::NONE, |disk| disk.remembered)
     }
 
     fn patience(&self) -> Option<Span> {
@@ -174,6 +181,9 @@ impl World {
             let recovered = node.replica.recover(now, |visit| journal.read(visit).expect("it was verified"), |_| true);
             hold!(recovered.is_ok(), "I13", "server {me} cannot recover: {recovered:?}");
             self.tally.recoveries += 1;
+        }
+        if disk.lies {
+            self.checks.forgive(server);
         }
         self.checks.recovered(server, &node.replica, disk.holds_vote)?;
         let writer = is_on.then(|| journal.into_writer(SPACE, &mut disks.random).expect("the disk has room"));
@@ -229,6 +239,7 @@ impl World {
             (disk.holds_vote, disk.lies) =
                 (true, disk.lies && !process.is_on && disk.files.clone().list().is_ok_and(|files| !files.is_empty()));
         }
+        disk.remembered = node.replica.remembered();
         process.unwritten.extend_from_slice(&self.output.journal);
         self.start_write(server);
         let is_lost = self.output.events.iter().any(|event| matches!(event, ReplicaEvent::Lost { .. }));

@@ -57,7 +57,7 @@ impl<W: Copy> Replica<W> {
         if self.refuses_settings(now, from, &hello.terms, out) {
             return;
         }
-        if self.is_heir() && self.remembered() == Instance::NONE {
+        if self.is_heir() && self.remembered() == Instance::NONE && !self.is_named(from) {
             // Perhaps no majority has synced this instance. Then all must start over, which a learner never does.
             return;
         }
