@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use crate::flow;
+use crate::protocol::journal::Options;
 use crate::protocol::journal::record::{Kind, LastCheckpoint, Record};
-use crate::protocol::journal::{Options, RecoveryError};
 use crate::protocol::ledger::{Ledger, Limits, Participants};
 use crate::protocol::replica::mutations::{Mutation, RemovedRule};
+use crate::protocol::replica::recovery::RecoveryError;
 use crate::protocol::replica::{
     Answer, Differs, Event, Insurance, Now, Outbox, Redundancy, Refused, Replica, Request, Sender, Settings, Stamps,
     Standing, To,

@@ -1,9 +1,10 @@
 //! What the scenarios with journals share: clusters, links, and a client that retries.
 use std::collections::BTreeSet;
 
-use crate::protocol::journal::{Health, Options, RecoveryError};
+use crate::protocol::journal::{Health, Options};
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::mutations::RemovedRule;
+use crate::protocol::replica::recovery::RecoveryError;
 use crate::sim::script::{Datagram, Sim};
 use crate::types::{LocalTime, OrderNo, Span, TxId};
 use crate::wire::peer::PeerMessage;

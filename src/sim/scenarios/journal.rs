@@ -5,9 +5,10 @@ use super::durable::{
 };
 use crate::protocol::epoch_change::CHAIN;
 use crate::protocol::journal::record::Kind;
-use crate::protocol::journal::{Health, Options, RecoveryError};
+use crate::protocol::journal::{Health, Options};
 use crate::protocol::ledger::Limits;
 use crate::protocol::replica::mutations::RemovedRule;
+use crate::protocol::replica::recovery::RecoveryError;
 use crate::protocol::replica::{Insurance, Replica};
 use crate::sim::script::{A, B, C, Datagram, LIMITS, Sim};
 use crate::types::{Epoch, LocalTime, Span};

@@ -1,9 +1,10 @@
 //! Scenarios in which all servers stop at once: by a power cut with the journal on, or cleanly with it off.
 use super::durable::{IMPATIENT, LONG, ON, all, answers, ask, cluster, heal, order, order_all, try_order};
-use crate::protocol::journal::{Options, RecoveryError};
+use crate::protocol::journal::Options;
 use crate::protocol::ledger::Limits;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::mutations::RemovedRule;
+use crate::protocol::replica::recovery::RecoveryError;
 use crate::sim::script::{A, B, C, Datagram, LIMITS, Sim};
 use crate::types::{OrderNo, Span};
 use crate::wire::peer::PeerMessage;
