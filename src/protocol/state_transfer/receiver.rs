@@ -199,11 +199,12 @@ impl SnapshotReceiver {
         requests
     }
 
-    /// Repeats the first request at once if the source has sent a new nonce.
+    /// Repeats the first request at once if the source has sent a new nonce. It may be a new process by now.
     pub(crate) fn on_challenge(&mut self, now: LocalTime, from: ServerId, nonce: u64) {
         let is_news = |transfer: &&mut Transfer| transfer.id == 0 && transfer.source == from && transfer.nonce != nonce;
         if let Some(transfer) = self.transfer.as_mut().filter(is_news) {
             (transfer.request_at, transfer.tries, transfer.nonce, transfer.heard_at) = (now, 0, nonce, None);
+            transfer.incarnation = None;
         }
     }
 

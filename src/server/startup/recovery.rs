@@ -208,11 +208,14 @@ impl Recovery<'_> {
     fn check(&self, found: &Found, settings: &mut Settings) -> Result<(), Problem> {
         let (dir, contents) = (self.dir.to_owned(), found.checkpoint.unwrap_or_default());
         if let Some(instance) = contents.instance.filter(|instance| *instance != settings.remembered) {
+            let is_unused = contents.frames == 0 && contents.last_order.is_none_or(|last| last.get() == 0);
             if settings.remembered != Instance::NONE || !self.plan.journal().on {
-                let is_unused = contents.frames == 0 && contents.last_order.is_none_or(|last| last.get() == 0);
                 return Err(Problem::OtherInstance { dir, found: instance, named: settings.remembered, is_unused });
             }
-            (settings.remembered, settings.terms.vacant) = (instance, 0);
+            // Otherwise the power may have failed during bootstrap, and the servers must be free to start over.
+            if !is_unused {
+                (settings.remembered, settings.terms.vacant) = (instance, 0);
+            }
         }
         found.damage.map_or(Ok(()), |damage| Err(Problem::Damaged { dir, what: damage.to_string() }))
     }
