@@ -20,7 +20,7 @@ const EXAMPLES: &str = "Examples:
   ordain new-instance --config d/ordain.toml --id 1 --vacant 3     a first start without server 3
 
 Only when no majority of the servers remembers the order any more, as every server's log then says (`lost`). First \
-export what a server that was not restarted still holds, because stopping it discards that: `ordain query stream --server N \
+export what a server that was not restarted still holds, because a new instance begins without it: `ordain query stream --server N \
 --json > order.jsonl`. Then stop all servers, run this for each with the id of the lost instance, and start them. Numbers start again from 1, and clients are notified. \
 --vacant leaves out servers whose hosts are gone for good, the same list for every server; you thereby assert that these \
 hosts remember nothing that matters. They may join later.

@@ -1,7 +1,7 @@
 //! Stops all servers together over the network.
 //!
 //! **Why collect first.** The client collects every server's token (`word`) before it sends the first STOP. A server
-//! that gets this STOP ends even if the order ends with it, so all should get it at once.
+//! that gets this STOP ends even if no majority is left, so all should get it at once.
 //! **Limits**: waits [`REPLY_TIMEOUT`] for a silent server, and [`END_MAX`] for one that is draining.
 
 use std::io;

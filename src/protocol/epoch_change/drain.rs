@@ -6,7 +6,7 @@
 //! installs no later epoch. So the last to leave has counted only servers that stay, and of two that stop together, one
 //! waits for the other's successor. Each of them has answered a header of this epoch, sent after the request to stop,
 //! so none was dead or deaf then.
-//! **Why silence never counts.** The order ends only if an operator stops the whole cluster, or if every server has
+//! **Why silence never counts.** Ordering stops only if an operator stops the whole cluster, or if every server has
 //! announced that it stops, and has answered after the last one did. A silent server may only be paused (S62), and one
 //! that has left may have a successor that is not heard here.
 //! **Limits**: none here; the caller decides how long a server may stay.
@@ -20,7 +20,7 @@ use crate::types::{Incarnation, SERVERS_MAX, ServerId, ServerSet, Timestamp};
 /// Why a server that was asked to leave must keep running for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stays {
-    /// It may stop: a majority goes on without it, or the order ends anyway.
+    /// It may stop: a majority goes on without it, or all servers stop.
     No,
     /// A change is about to close its stream.
     UntilClosed,
@@ -65,7 +65,7 @@ impl Drain {
         }
     }
 
-    /// Whether all servers stop, so that the order ends. The servers that are `gone` need not announce it.
+    /// Whether all servers stop. The servers that are `gone` need not announce it.
     pub(crate) fn all_stop(
         &self,
         me: ServerId,

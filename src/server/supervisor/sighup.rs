@@ -1,7 +1,7 @@
 //! SIGHUP, which asks a server to read its keys again and to reopen its logs.
 //!
 //! **Why it never stops a server.** Log rotation and closing terminals send it to all servers at once, and that would
-//! end the order.
+//! stop the ordering.
 //! **Invariants**: signals that arrive together count as one; one that arrives while the server starts is kept.
 //! **Not here**: what is reloaded (`key_rotation`).
 use std::io;

@@ -74,7 +74,7 @@ impl<W: Copy> Replica<W> {
         self.drain.stays(&roster, &self.state.peers, self.is_behind(), self.settings.plant)
     }
 
-    /// Whether the order ends when this server leaves, because all servers stop.
+    /// Whether ordering stops when this server leaves, because all servers stop. It goes on once their heirs meet.
     #[must_use]
     pub fn ends_order(&self) -> bool {
         self.is_member() && (self.quorum.servers() == 1 || self.all_stop())
