@@ -104,7 +104,7 @@ impl Clock {
 
     /// Records a timestamp that the order has reached. After a restart of all servers their wall clocks may be behind
     /// it, even at 1970, and the order's time would stand still until they had caught up.
-    pub(crate) fn not_before(&mut self, reached: Timestamp) {
+    pub fn not_before(&mut self, reached: Timestamp) {
         self.not_before = self.not_before.max(reached);
     }
 

@@ -305,11 +305,20 @@ fn heirs_say_whom_they_wait_for_and_how_long() {
     let down = |id| Report::untold(id, 3, "port_closed");
     let limit = Some(30_000.0);
     for (servers, words) in [
-        ([heir(1, None, limit), down(2), down(3)], "waits for servers 2, 3; a bare majority goes on after 30.0 s"),
-        ([heir(1, None, limit), heir(2, Some(12e3), limit), down(3)], "server 3; the majority goes on alone in 18.0 s"),
-        ([heir(1, Some(1.0), None), heir(2, Some(1.0), None), down(3)], "server 3; the majority never goes on alone"),
-        ([1, 2, 3].map(|id| heir(id, None, limit)), "by servers 1, 2, 3, and waits for the others"),
-        ([heir(1, None, limit), Report::untold(2, 3, "no_answer"), Report::untold(3, 3, "no_answer")], "servers 2, 3;"),
+        (vec![heir(1, None, limit), down(2), down(3)], "waits for servers 2, 3; a bare majority goes on after 30.0 s"),
+        (
+            vec![heir(1, None, limit), heir(2, Some(12e3), limit), down(3)],
+            "server 3; the majority goes on alone in 18.0 s",
+        ),
+        (
+            vec![heir(1, Some(1.0), None), heir(2, Some(1.0), None), down(3)],
+            "server 3; the majority never goes on alone",
+        ),
+        ((1..=3).map(|id| heir(id, None, limit)).collect(), "by servers 1, 2, 3, and waits for the others"),
+        (
+            vec![heir(1, None, limit), Report::untold(2, 3, "no_answer"), Report::untold(3, 3, "no_answer")],
+            "servers 2, 3;",
+        ),
     ] {
         let (status, line) = said(&servers);
         assert!(status == Status::Unreachable && line.contains(words) && line.contains("journal.patience"), "{line}");
