@@ -21,6 +21,7 @@
 #[path = "../support/counted.rs"]
 mod counted;
 mod faults;
+mod journal;
 mod load;
 mod monitoring;
 mod network;

@@ -1,6 +1,4 @@
-//! SIGTERM never costs the order, unless every server gets it.
-use std::process::Command;
-
+//! SIGTERM never interrupts the order, unless every server gets it.
 use ordain::engine::clock;
 use ordain::types::Span;
 
@@ -12,12 +10,6 @@ use crate::support::{Cluster, keep_checking, wait_for};
 
 /// Longer than a server takes to suspect a peer, or to find that it has no quorum: twenty times the greatest D.
 const SILENCE: Span = Span::millis(2_500);
-
-/// Sends SIGTERM to these servers with one command.
-fn terminate_together(cluster: &Cluster, ids: &[u8]) {
-    let pids = ids.iter().map(|id| cluster.pid(*id).to_string());
-    assert!(Command::new("kill").arg("-TERM").args(pids).status().unwrap().success());
-}
 
 #[track_caller]
 fn assert_stay(cluster: &mut Cluster, ids: &[u8], long: Span) {
@@ -105,7 +97,7 @@ fn two_servers_stay_while_the_third_is_still_in_state_transfer() {
 #[test]
 fn of_two_servers_that_stop_together_one_waits_for_the_successor_of_the_other() {
     let survival = Survival::begin(3, &[]);
-    terminate_together(&survival.cluster, &[2, 3]);
+    survival.cluster.signal_together(&[2, 3], "-TERM");
     end_one_after_the_other(survival);
 }
 
@@ -114,7 +106,7 @@ fn two_servers_that_stop_together_do_not_take_a_silent_third_for_one_that_stops(
     let mut survival = Survival::begin(3, &[]);
     survival.cluster.stop(1);
     survival.orders(2, 100);
-    terminate_together(&survival.cluster, &[2, 3]);
+    survival.cluster.signal_together(&[2, 3], "-TERM");
     assert_stay(&mut survival.cluster, &[2, 3], SILENCE);
     survival.cluster.signal(1, "-CONT");
     end_one_after_the_other(survival);
@@ -125,7 +117,7 @@ fn three_servers_that_stop_together_end_at_once() {
     until_no_stall_explains(|| {
         let mut cluster = Survival::begin(3, &[]).cluster;
         let begun = clock::monotonic();
-        terminate_together(&cluster, &[1, 2, 3]);
+        cluster.signal_together(&[1, 2, 3], "-TERM");
         (1..=3).for_each(|id| assert_eq!(cluster.ended(id).code(), Some(0), "server {id}"));
         let took = clock::monotonic().since(begun);
         if took < SILENCE { Ok(()) } else { Err((Span::millis(250), format!("the last ended after {took}"))) }

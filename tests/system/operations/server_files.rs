@@ -63,6 +63,8 @@ fn removed_or_emptied_files_are_written_again_with_one_warning_each_time() {
     // A server that stops checks once more.
     fs::remove_file(&instance).unwrap();
     assert!(cluster.terminate(1).success());
+    // Without the state that it has saved, only the instance file keeps it from beginning anew.
+    fs::remove_dir_all(dir.join("journal")).unwrap();
     cluster.spawn(1, &[]);
     cluster.wait_log(1, "is lost");
 }

@@ -72,7 +72,7 @@ impl Cluster {
     }
 
     fn started(mut self) -> Self {
-        self.ids().for_each(|id| self.spawn(id, &[]));
+        self.spawn_all();
         self.ids().for_each(|id| self.wait_log(id, "ready: instance"));
         let tolerates_faults = self.servers.len() > 1 && !self.settings.iter().any(|set| set == "insurance.mode=off");
         for id in self.ids() {
@@ -112,6 +112,10 @@ impl Cluster {
     /// Starts one server; its log is a new file of its own.
     pub(crate) fn spawn(&mut self, id: u8, more: &[&str]) {
         self.spawn_by(ordain(), id, more);
+    }
+
+    pub(crate) fn spawn_all(&mut self) {
+        self.ids().for_each(|id| self.spawn(id, &[]));
     }
 
     /// As [`Cluster::spawn`], by a command that ends in the program's name.
@@ -193,8 +197,13 @@ impl Cluster {
     }
 
     pub(crate) fn signal(&self, id: u8, signal: &str) {
-        let status = Command::new("kill").args([signal, &self.pid(id).to_string()]).status().unwrap();
-        assert!(status.success());
+        self.signal_together(&[id], signal);
+    }
+
+    /// Signals these servers with one command.
+    pub(crate) fn signal_together(&self, ids: &[u8], signal: &str) {
+        let pids = ids.iter().map(|id| self.pid(*id).to_string());
+        assert!(Command::new("kill").arg(signal).args(pids).status().unwrap().success());
     }
 
     /// Sends SIGSTOP and waits until every thread has stopped, which takes the kernel a moment.
@@ -213,6 +222,12 @@ impl Cluster {
         let mut child = self.servers[usize::from(id) - 1].take().unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
+    }
+
+    /// Sends SIGKILL to all servers at once, and waits for their exits.
+    pub(crate) fn kill_all(&mut self) {
+        self.servers.iter_mut().for_each(|child| child.as_mut().unwrap().kill().unwrap());
+        self.ids().for_each(|id| self.kill(id));
     }
 
     /// Sends SIGTERM and returns the exit status.

@@ -7,9 +7,11 @@
 //! other.
 
 mod cluster;
+pub(crate) mod disk;
 pub(crate) mod keys;
 pub(crate) mod load;
 pub(crate) mod network;
+pub(crate) mod outage;
 pub(crate) mod probes;
 mod raw_client;
 pub(crate) mod releases;

@@ -41,13 +41,17 @@ pub(crate) fn lose(matching: &str) {
 
 /// Runs a test in a network of its own.
 pub(crate) fn in_own_network(test: impl FnOnce(&Network) + Send) {
-    let run = || match Links::make() {
+    in_own_thread(|| match Links::make() {
         Ok(links) => test(&Network(links)),
         Err(why) => not_tested(&format!("links cannot be cut (run as root, install iproute2 and nftables): {why}")),
-    };
+    });
+}
+
+/// Runs a test in a new thread of the same name, so that its namespaces end with it.
+pub(super) fn in_own_thread(test: impl FnOnce() + Send) {
     let named = std::thread::Builder::new().name(std::thread::current().name().unwrap().to_owned());
     std::thread::scope(|scope| {
-        if let Err(panic) = named.spawn_scoped(scope, run).unwrap().join() {
+        if let Err(panic) = named.spawn_scoped(scope, test).unwrap().join() {
             std::panic::resume_unwind(panic);
         }
     });

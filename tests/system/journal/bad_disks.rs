@@ -1,0 +1,155 @@
+//! A disk that is full, failed or frozen costs its server the vote, but costs neither the service nor the order.
+use std::fs;
+
+use serde_json::json;
+
+use crate::support::Cluster;
+use crate::support::disk::{Disk, Disks, with_disks};
+use crate::support::network::run;
+use crate::support::outage::{
+    CUTS, Clients, journal_dir, journal_files, prepare_durable, start_durable, wait_all_durable,
+};
+use crate::support::status::wait_status;
+
+/// Two servers do not wait long for a third whose disk does not work.
+const IMPATIENT: &str = "journal.patience=100ms";
+
+/// Runs a test under load, with the journal of server 3 on a disk of its own.
+fn on_own_disk(disks: &Disks, test: impl FnOnce(&mut Cluster, &mut Disk, &mut Clients)) {
+    let mut cluster = prepare_durable(3, &[IMPATIENT]);
+    let mut disk = disks.mount(&journal_dir(&cluster, 3));
+    cluster.spawn_all();
+    wait_all_durable(&cluster);
+    let mut clients = Clients::start(&cluster);
+    test(&mut cluster, &mut disk, &mut clients);
+    assert_third_votes(&mut cluster, &mut clients);
+    clients.assert_one_order();
+}
+
+/// Checks that server 3 has no vote and all know it, that it still answers, and that it has logged `why` once.
+#[track_caller]
+fn assert_third_only_serves(cluster: &Cluster, clients: &mut Clients, state: &str, why: &str) {
+    cluster.wait_log(3, why);
+    wait_status(cluster, 3, |server| server["journal"]["state"] == state);
+    for id in cluster.ids() {
+        wait_status(cluster, id, |server| {
+            server["journal"]["no_vote"] == json!([3]) && server["safe_to_stop"] == false
+        });
+    }
+    clients.wait_ordered(500);
+    clients.assert_answers(cluster, 3);
+    assert_eq!(cluster.log(3).matches(why).count(), 1);
+}
+
+/// Without server 1, nothing is ordered unless server 3 votes.
+#[track_caller]
+fn assert_third_votes(cluster: &mut Cluster, clients: &mut Clients) {
+    wait_all_durable(cluster);
+    cluster.kill(1);
+    clients.assert_answers(cluster, 2);
+}
+
+fn crash_all(cluster: &mut Cluster, clients: &mut Clients) {
+    clients.survive(|| {
+        cluster.kill_all();
+        cluster.spawn_all();
+    });
+}
+
+/// The journal's space was allocated at the first start.
+#[test]
+fn a_journal_goes_on_when_others_fill_its_disk() {
+    with_disks(|disks| {
+        on_own_disk(disks, |cluster, disk, clients| {
+            disk.fill();
+            (0..CUTS).for_each(|_| crash_all(cluster, clients));
+        });
+    });
+}
+
+/// A file system that copies on write, or a thin volume, can run out of space that it has promised.
+#[test]
+fn a_server_that_cannot_write_to_a_full_disk_serves_without_a_vote() {
+    with_disks(|disks| {
+        on_own_disk(disks, |cluster, disk, clients| {
+            clients.survive(|| {
+                cluster.kill_all();
+                // The last file is always spare.
+                let spare = journal_files(cluster, 3).pop().unwrap().1;
+                run("fallocate", &["--punch-hole", "-o", "4096", "-l", "16MiB", spare.to_str().unwrap()]).unwrap();
+                disk.write_back();
+                disk.fill();
+                cluster.spawn_all();
+            });
+            assert_third_only_serves(cluster, clients, "failed", "No space left on device");
+            assert!(cluster.log(3).contains("free some space"));
+            (0..CUTS).for_each(|_| crash_all(cluster, clients));
+            disk.make_room();
+            cluster.kill(3);
+            cluster.spawn(3, &[]);
+        });
+    });
+}
+
+#[test]
+fn a_server_whose_journal_is_removed_serves_without_a_vote_until_it_is_restarted() {
+    let mut cluster = start_durable(3, &[]);
+    let mut clients = Clients::start(&cluster);
+    let gone = cluster.config().with_file_name("gone");
+    fs::rename(journal_dir(&cluster, 3), &gone).unwrap();
+    assert_third_only_serves(&cluster, &mut clients, "failed", "This server does not vote any more");
+    assert!(cluster.terminate(3).success());
+    cluster.spawn(3, &[]);
+    assert_third_votes(&mut cluster, &mut clients);
+    clients.assert_one_order();
+}
+
+#[test]
+fn a_server_on_a_frozen_disk_serves_without_a_vote_until_the_thaw() {
+    with_disks(|disks| {
+        on_own_disk(disks, |cluster, disk, clients| {
+            disk.freeze();
+            assert_third_only_serves(cluster, clients, "stalled", "takes more than a second to sync");
+            disk.thaw();
+            cluster.wait_log(3, "the journal is synced again");
+        });
+    });
+}
+
+#[test]
+fn all_servers_are_killed_while_one_disk_is_frozen() {
+    with_disks(|disks| {
+        on_own_disk(disks, |cluster, disk, clients| {
+            for _ in 0..CUTS {
+                wait_all_durable(cluster);
+                disk.freeze();
+                clients.survive(|| {
+                    cluster.signal_together(&[1, 2, 3], "-KILL");
+                    for id in 1..=2 {
+                        cluster.ended(id);
+                        cluster.spawn(id, &[]);
+                    }
+                });
+                // Server 3 ends only when its write returns.
+                disk.thaw();
+                cluster.ended(3);
+                cluster.spawn(3, &[]);
+            }
+        });
+    });
+}
+
+#[test]
+fn too_little_room_is_refused_at_the_start() {
+    with_disks(|disks| {
+        let mut cluster = prepare_durable(1, &[]);
+        let _disk = disks.mount(&journal_dir(&cluster, 1));
+        cluster.spawn(1, &["journal.size=64MiB"]);
+        assert_eq!(cluster.ended(1).code(), Some(69));
+        let log = cluster.log(1);
+        assert!(log.contains("more bytes") && log.contains("lower journal.size") && !log.contains("ready"), "{log}");
+        assert!(!journal_dir(&cluster, 1).join("segments").exists());
+        cluster.spawn_all();
+        wait_all_durable(&cluster);
+    });
+}

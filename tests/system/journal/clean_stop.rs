@@ -1,0 +1,92 @@
+//! A clean stop of all servers keeps the order, also with the journal off. Only `new-instance` begins anew.
+use std::fs;
+
+use crate::support::outage::{Clients, JOURNAL, SMALL, journal_dir, start_durable, wait_all_durable};
+use crate::support::status::{of, text, wait_all_safe, wait_status};
+use crate::support::{Cluster, ordain};
+
+/// Runs a command that must succeed, and returns what it prints.
+#[track_caller]
+fn command(cluster: &Cluster, words: &str) -> String {
+    let output = ordain().args(words.split(' ')).arg("--config").arg(cluster.config()).output().unwrap();
+    assert!(output.status.success(), "{words}: {}{}", text(&output.stdout), text(&output.stderr));
+    text(&output.stdout)
+}
+
+fn terminate_all(cluster: &Cluster) {
+    cluster.signal_together(&cluster.ids().collect::<Vec<_>>(), "-TERM");
+}
+
+fn stop_all(cluster: &Cluster) {
+    command(cluster, "stop --all");
+}
+
+#[track_caller]
+fn assert_all_end(cluster: &mut Cluster) {
+    cluster.ids().for_each(|id| assert_eq!(cluster.ended(id).code(), Some(0), "server {id}"));
+}
+
+/// Stops and starts all servers under load, twice in each way.
+fn survives_clean_stops(n: u8, journal: &str) -> Cluster {
+    let mut cluster = Cluster::start_with(n, &[&SMALL[..], &[journal]].concat());
+    let mut clients = Clients::start(&cluster);
+    for stop in [terminate_all, stop_all].repeat(2) {
+        clients.survive(|| {
+            stop(&cluster);
+            assert_all_end(&mut cluster);
+            cluster.spawn_all();
+        });
+        cluster.ids().for_each(|id| cluster.wait_log(id, "ready: instance"));
+        if n > 1 {
+            wait_all_safe(&cluster);
+        }
+    }
+    clients.assert_one_order();
+    cluster
+}
+
+/// The state of the last clean stop must be gone by then: going on from it would give numbers twice.
+fn assert_a_crash_loses_the_order(mut cluster: Cluster) {
+    let instance = of(&cluster, 1)["instance"].as_str().unwrap().to_owned();
+    cluster.kill_all();
+    cluster.spawn_all();
+    cluster.ids().for_each(|id| cluster.wait_log(id, &format!("instance {instance} is lost")));
+}
+
+#[test]
+fn three_servers_without_journals_keep_the_order_across_a_stop_but_not_across_a_crash() {
+    assert_a_crash_loses_the_order(survives_clean_stops(3, "journal.on=false"));
+}
+
+#[test]
+fn one_server_without_a_journal_keeps_the_order_across_a_stop_but_not_across_a_crash() {
+    assert_a_crash_loses_the_order(survives_clean_stops(1, "journal.on=false"));
+}
+
+#[test]
+fn three_servers_with_journals_keep_the_order_across_a_stop() {
+    survives_clean_stops(3, JOURNAL);
+}
+
+#[test]
+fn new_instance_begins_anew_and_keeps_the_journals() {
+    let mut cluster = start_durable(3, &[]);
+    Clients::start(&cluster).assert_one_order();
+    let before = of(&cluster, 1)["instance"].as_str().unwrap().to_owned();
+    stop_all(&cluster);
+    assert_all_end(&mut cluster);
+    for id in cluster.ids() {
+        let count = |dir| fs::read_dir(dir).unwrap().count();
+        let files = count(journal_dir(&cluster, id).join("segments"));
+        command(&cluster, &format!("new-instance --id {id} --yes {before}"));
+        let left: Vec<_> = fs::read_dir(journal_dir(&cluster, id)).unwrap().map(Result::unwrap).collect();
+        let [aside] = &left[..] else { panic!("{left:?}") };
+        assert!(aside.file_name().to_str().unwrap().starts_with("aside-") && count(aside.path()) == files, "{aside:?}");
+    }
+    cluster.spawn_all();
+    wait_all_durable(&cluster);
+    wait_status(&cluster, 1, |server| server["instance"] != before.as_str());
+    // The numbers begin at 1 again.
+    fs::remove_file(cluster.config().with_file_name("load.trace")).unwrap();
+    Clients::start(&cluster).assert_one_order();
+}

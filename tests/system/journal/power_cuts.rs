@@ -1,0 +1,111 @@
+//! All servers crash at once under load, again and again. Nothing that was answered is lost.
+use std::fs;
+use std::process::Command;
+
+use crate::support::disk::{Disk, Disks, with_disks};
+use crate::support::network::run;
+use crate::support::outage::{CUTS, Clients, journal_files, prepare_durable, seeded, start_durable, wait_all_durable};
+use crate::support::status::wait_status;
+use crate::support::{Cluster, ordain, wait_for};
+
+fn survives_crashes(n: u8) {
+    let (mut cluster, mut rng) = (start_durable(n, &[]), seeded());
+    let allocated = journal_files(&cluster, 1).last().unwrap().0;
+    let mut clients = Clients::start(&cluster);
+    for cut in 0..CUTS {
+        if cut == CUTS / 2 {
+            // A file is renamed once a checkpoint has released it. From here on, all files have old blocks in them.
+            let is_reused = |id| journal_files(&cluster, id)[0].0 > allocated;
+            wait_for("every file to be reused", || cluster.ids().all(is_reused).then_some(()));
+        }
+        clients.wait_ordered(rng.u64(..200));
+        clients.survive(|| {
+            cluster.kill_all();
+            cluster.spawn_all();
+            cluster.ids().for_each(|id| cluster.wait_log(id, ": recovered instance"));
+            // The power fails again while the servers agree on how to go on.
+            if cut % 3 == 2 {
+                cluster.kill_all();
+                cluster.spawn_all();
+            }
+        });
+    }
+    wait_all_durable(&cluster);
+    clients.assert_one_order();
+}
+
+#[test]
+fn three_servers_are_killed_at_once_ten_times() {
+    survives_crashes(3);
+}
+
+#[test]
+fn a_cluster_of_one_is_killed_ten_times() {
+    survives_crashes(1);
+}
+
+#[test]
+fn a_bare_majority_waits_for_one_more_until_its_patience_ends() {
+    let mut cluster = start_durable(3, &[]);
+    let mut clients = Clients::start(&cluster);
+    clients.survive(|| {
+        cluster.kill_all();
+        (1..=2).for_each(|id| cluster.spawn(id, &["journal.patience=never"]));
+        (1..=2).for_each(|id| cluster.wait_log(id, "waits for server 3,"));
+        assert!((1..=2).all(|id| !cluster.log(id).contains("ready: instance")));
+        (1..=2).for_each(|id| cluster.kill(id));
+        (1..=2).for_each(|id| cluster.spawn(id, &["journal.patience=200ms"]));
+    });
+    let has_warned = |id| cluster.log(id).contains("a bare majority of the servers goes on");
+    wait_for("a warning", || (1..=2).any(has_warned).then_some(()));
+    wait_status(&cluster, 1, |server| server["state"] == "member" && server["safe_to_stop"] == false);
+    cluster.spawn(3, &[]);
+    wait_all_durable(&cluster);
+    clients.assert_one_order();
+}
+
+/// Cuts the power of three servers and of their disks. `then` gets the clients if every retry got its first answer.
+fn cut_power(disks: &Disks, server: impl Fn() -> Command, then: impl FnOnce(Result<Clients, String>)) {
+    let mut cluster = prepare_durable(3, &[]);
+    let disks = [1, 2, 3].map(|id| disks.mount(&cluster.config().with_file_name(format!("state-{id}"))));
+    let start = |cluster: &mut Cluster| cluster.ids().for_each(|id| cluster.spawn_by(server(), id, &[]));
+    start(&mut cluster);
+    wait_all_durable(&cluster);
+    // Without this, servers that never sync would find no journal at all, and would at least refuse to order.
+    disks.iter().for_each(Disk::write_back);
+    let mut clients = Clients::start(&cluster);
+    for _ in 0..CUTS {
+        let (before, after) = clients.retry_across(|| {
+            cluster.kill_all();
+            disks.iter().for_each(Disk::cut_power);
+            start(&mut cluster);
+        });
+        if before != after {
+            return then(Err(format!("the first answer was {before}, and its retry got {after}")));
+        }
+    }
+    then(Ok(clients));
+}
+
+/// SIGKILL leaves the page cache intact, so only this test can notice a vote that was sent before its sync.
+#[test]
+fn nothing_answered_is_lost_when_the_disks_lose_what_was_not_synced() {
+    with_disks(|disks| cut_power(disks, ordain, |clients| clients.unwrap().assert_one_order()));
+}
+
+/// The control for the test above: it fails if the servers' syncs do nothing.
+#[test]
+fn without_the_sync_the_same_power_cut_loses_answers() {
+    with_disks(|disks| {
+        let dir = tempfile::tempdir().unwrap();
+        let [source, library] = ["no_sync.c", "no_sync.so"].map(|name| dir.path().join(name));
+        fs::write(&source, "int fdatasync(int file) { return 0; }\nint fsync(int file) { return 0; }\n").unwrap();
+        run("cc", &["-shared", "-fPIC", "-o", library.to_str().unwrap(), source.to_str().unwrap()]).unwrap();
+        let without_sync = || {
+            let mut server = ordain();
+            server.env("LD_PRELOAD", &library);
+            server
+        };
+        cut_power(disks, without_sync, |clients| println!("{}", clients.err().expect("an answer is lost")));
+    });
+}

@@ -1,0 +1,63 @@
+//! The journal is turned on and off server by server, under load, and a majority of journals survives a power cut.
+use crate::support::outage::{Clients, JOURNAL, SMALL, wait_all_durable, wait_durable};
+use crate::support::releases::{FIRST, each_since};
+use crate::support::status::{is_safe, wait_status};
+use crate::support::{Cluster, ordain, replace, wait_for};
+
+/// Crashes all servers. These start again with their journal on, and the others with it off.
+fn crash_all(cluster: &mut Cluster, with_journal: &[u8]) {
+    cluster.kill_all();
+    cluster.ids().for_each(|id| cluster.spawn(id, if with_journal.contains(&id) { &[JOURNAL] } else { &[] }));
+}
+
+/// Checks that all servers know which have a journal, and whether that is enough.
+#[track_caller]
+fn assert_durable(cluster: &Cluster, ids: &[u8]) {
+    wait_durable(cluster, ids);
+    for id in cluster.ids() {
+        wait_status(cluster, id, |server| server["journal"]["survives_power_cut"] == (ids.len() >= 2));
+    }
+}
+
+#[test]
+fn the_journal_is_turned_on_and_off_by_a_rolling_restart() {
+    // Nobody may wait for a server that is known to have no journal.
+    let mut cluster = Cluster::start_with(3, &[&SMALL[..], &["journal.patience=1h"]].concat());
+    let mut clients = Clients::start(&cluster);
+    let mut on = Vec::new();
+    for id in [1, 2, 3, 1, 2, 3] {
+        let turns_on = !on.contains(&id);
+        on.retain(|other| *other != id);
+        on.extend(turns_on.then_some(id));
+        replace(&mut cluster, id, ordain(), if turns_on { &[JOURNAL] } else { &[] });
+        assert_durable(&cluster, &on);
+        if on.len() >= 2 {
+            clients.survive(|| crash_all(&mut cluster, &on));
+            assert_durable(&cluster, &on);
+            wait_for("all to be members", || is_safe(&cluster).then_some(()));
+        }
+    }
+    clients.assert_one_order();
+    // No journal of the time before is left to go on from.
+    crash_all(&mut cluster, &[1, 2, 3]);
+    cluster.ids().for_each(|id| cluster.wait_log(id, " is lost"));
+}
+
+#[test]
+fn a_cluster_of_each_release_is_upgraded_to_servers_with_journals() {
+    each_since(FIRST, |old| {
+        let mut cluster = Cluster::prepare_by(old(), 3, &["ledger.profile=laptop"]);
+        (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
+        (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+        wait_for("all to be members", || is_safe(&cluster).then_some(()));
+        let mut clients = Clients::start(&cluster);
+        (1..=2).for_each(|id| replace(&mut cluster, id, ordain(), &[JOURNAL]));
+        // The older server leaves the journal as it is, so it is out of date at the second upgrade.
+        replace(&mut cluster, 2, old(), &[]);
+        clients.wait_ordered(100);
+        (2..=3).for_each(|id| replace(&mut cluster, id, ordain(), &[JOURNAL]));
+        wait_all_durable(&cluster);
+        clients.survive(|| crash_all(&mut cluster, &[1, 2, 3]));
+        clients.assert_one_order();
+    });
+}
