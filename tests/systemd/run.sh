@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Installs the package on three hosts with a real systemd; has them order, lose a server, change keys, upgrade, reboot, and be rid of it.
+# Installs the package on three hosts with a real systemd; has them order, lose a server, change keys, upgrade, reboot,
+# restart all at once, and be rid of it.
 # The hosts are containers in network namespaces of their own. Needs root, and Debian's systemd-container and mmdebstrap.
 #   run.sh PROGRAM      the ordain to package, such as target/debug/ordain
 # Where it cannot run it says why, and fails if ORDAIN_TEST_REQUIRED is set. ORDAIN_TEST_RATE: requests a second.
@@ -191,11 +192,12 @@ on 2 mv /var/lib/ordain/state-2 /var/lib/ordain/gone
 on 2 rm -r /var/lib/ordain/gone
 until_true 60 "the log warns of the removed files" log_has 2 2 'damaged, and written again' warning
 on 2 test -s /var/lib/ordain/state-2/instance || fail "the instance file is not back"
+until_true 60 "the log has the error of the removed journal" log_has 2 2 'journal.*does not vote any more' err
 log_has 2 2 'ready: instance' warning && fail "a line of information has the priority of a warning"
 
-# Loads the cluster for SECONDS; `end_load` waits for that, and sees that nothing was lost and that service is back.
+# Loads the cluster for SECONDS, with any further options. `end_load` waits for that, and sees that nothing was lost and that service is back.
 begin_load() {
-  client load --config "$etc/ordain.toml" --rate "$rate" --duration "$1s" --trace "$work/trace" --json \
+  client load --config "$etc/ordain.toml" --rate "$rate" --duration "$1s" --trace "$work/trace" --json "${@:2}" \
     >"$work/load.json" 2>"$work/load.err" &
   load=$!
 }
@@ -293,13 +295,48 @@ for host in 1 2 3; do until_true 60 "server $host is a member" is_member $host; 
 
 end_load "upgraded one host after the other"
 
+# ---- all units are restarted at once, as Ansible does by default ----
+instance() { on "$1" sed -n 's/^instance //p' "/var/lib/ordain/state-$1/instance"; }
+first=$(instance 1)
+numbers_at() { client order --config "$etc/ordain.toml" --participants 4200000003 --tx "$1" --timeout 60s | grep '^ *number'; }
+# Runs `systemctl` with these arguments for all units at once, under load.
+all_at_once() {
+  local what=$1 tx before was=() commands=()
+  shift
+  tx=$(printf %032x "$(now)")
+  before=$(numbers_at "$tx") || fail "no transaction was ordered"
+  rm "$work/trace"
+  begin_load 4 --warmup 0s --timeout 60s
+  until_true 60 "the load runs" is_loaded
+  for host in 1 2 3; do was[host]=$(pid $host); done
+  begun=$(now)
+  for host in 1 2 3; do
+    on $host systemctl "$@" ordain@$host &
+    commands+=($!)
+  done
+  for command in "${commands[@]}"; do wait "$command" || fail "$what: systemctl failed"; done
+  for host in 1 2 3; do until_true 60 "server $host is back" is_other $host "${was[host]}"; done
+  say "$what: all are members again after $(since "$begun") ms"
+  end_load "$what"
+  for host in 1 2 3; do [ "$(instance $host)" = "$first" ] || fail "$what: server $host has another instance"; done
+  [ "$(numbers_at "$tx")" = "$before" ] || fail "$what: a retry got another number"
+}
+journals_are() { [ "$(on 1 ordain status --json | grep -c "\"journal\":{\"state\":\"$1\"")" = 3 ]; }
+until_true 60 "init has turned the journals on" journals_are synced
+all_at_once "restarted at once, journal on" restart
+all_at_once "killed at once, journal on" kill -s KILL --kill-who=main
+for host in 1 2 3; do on $host sed -i '/^\[journal\]/,/^on = /s/^on = true/on = false/' /etc/ordain/ordain.toml; done
+all_at_once "restarted at once, to turn the journal off" restart
+until_true 60 "the journals are off" journals_are off
+all_at_once "restarted at once, journal off" restart
+
 # ---- two of three lose their memory: the steps of docs/crashes.md ----
 for host in 2 3; do on $host systemctl kill -s STOP --kill-who=main ordain@$host; done
 for host in 2 3; do on $host systemctl kill -s KILL --kill-who=main ordain@$host; done
 until_true 60 "the survivor's log asks for an export" log_has 1 1 'is lost.*export' err
 on 1 ordain query stream --server 1 --json >"$work/export" || fail "the survivor cannot be read"
 [ -s "$work/export" ] || fail "the export is empty"
-lost=$(on 1 sed -n 's/^instance //p' /var/lib/ordain/state-1/instance)
+lost=$(instance 1)
 for host in 1 2 3; do on $host systemctl stop ordain@$host; done
 for host in 1 2 3; do
   on $host sh -c "umask 077; ordain new-instance --id $host --yes $lost && systemctl start --no-block ordain@$host" \
@@ -335,6 +372,7 @@ on 3 dpkg --purge ordain >"$work/purge" 2>&1 || fail "$(cat "$work/purge")"
 for left in /etc/ordain /var/lib/ordain /var/lib/ordain-tune /usr/bin/ordain /usr/share/ordain; do
   on 3 test ! -e $left || fail "purging leaves $left"
 done
+[ -n "$(on 3 find /var/lib -path '/var/lib/ordain-purged.*' -name '*.journal')" ] || fail "purging deleted the saved state"
 on 3 getent passwd ordain >/dev/null && fail "purging leaves the user ordain"
 client order --config "$etc/ordain.toml" --participants 4200000001,4200000002 >/dev/null || fail "the others do not go on without host 3"
 say "removed from host 3; the others go on"
