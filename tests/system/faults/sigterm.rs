@@ -81,7 +81,8 @@ fn two_servers_stay_while_the_third_is_still_in_state_transfer() {
         survival.orders(1, TWO_MIB / 2);
         survival.wait_all_safe();
         let cluster = &mut survival.cluster;
-        assert_eq!(cluster.terminate(1).code(), Some(0));
+        // After a clean stop it would have its state, and need no transfer.
+        cluster.kill(1);
         links.throttle(cluster, 1);
         cluster.spawn(1, &[]);
         wait_status(cluster, 1, |server| server["state"] == "learner");
