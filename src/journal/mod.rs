@@ -36,14 +36,22 @@ use crate::types::ServerId;
 /// Appends one checkpoint to the journal in `dir` at a clean stop, or begins a journal with it. `fill` passes the head
 /// and the body of each record to its argument, and returns whether there was a state to save. So does this function.
 ///
-/// A crash meanwhile leaves an incomplete checkpoint, so what was there before still counts.
+/// A crash meanwhile leaves an incomplete checkpoint, so what was there before still counts. A damaged journal is moved
+/// aside first.
 pub(crate) fn save(
     dir: &Path,
     me: ServerId,
     rng: &mut fastrand::Rng,
     fill: impl FnOnce(&mut dyn FnMut(&[u8], &[u8])) -> bool,
 ) -> Result<bool, JournalError> {
-    let mut writer = Journal::open(Dir::open(dir)?, me, |_, _| {})?.into_writer(Space::ON_DEMAND, rng)?;
+    let open = || Journal::open(Dir::open(dir)?, me, |_, _| {});
+    let mut journal = open()?;
+    if journal.found().damage.is_some() {
+        drop(journal);
+        move_aside(dir)?;
+        journal = open()?;
+    }
+    let mut writer = journal.into_writer(Space::ON_DEMAND, rng)?;
     let (mut records, mut written) = (Vec::new(), Ok(()));
     let has_state = fill(&mut |head, body| {
         if records.len() + head.len() + body.len() > format::PAYLOAD_MAX {

@@ -275,6 +275,8 @@ pub struct Tally {
     pub crashes: u64,
     /// Processes that shut down gracefully, so that an epoch change closed their streams.
     pub drains: u64,
+    /// Schedules in which the servers have disks.
+    pub with_disks: u64,
     /// Power cuts, of one server or several at once.
     pub power_cuts: u64,
     /// Those that hit all servers.
@@ -293,7 +295,7 @@ pub struct Tally {
     pub epochs: u64,
     /// Snapshots received in full.
     pub snapshots: u64,
-    /// Restarted processes that received a snapshot.
+    /// Restarted processes that found no state on a disk, and received a snapshot.
     pub restored: u64,
     /// Restarted processes that were killed or stopped while they still waited for their first snapshot.
     pub ended_unrestored: u64,
@@ -342,6 +344,7 @@ impl Tally {
         self.restarts += other.restarts;
         self.crashes += other.crashes;
         self.drains += other.drains;
+        self.with_disks += other.with_disks;
         self.power_cuts += other.power_cuts;
         self.power_cuts_of_all += other.power_cuts_of_all;
         self.stops_of_all += other.stops_of_all;

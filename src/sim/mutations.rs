@@ -14,6 +14,7 @@
 //! - a snapshot that lifts the fence (S21, in `timed`);
 //! - a stop on old news of a peer that has just died (S63, in `timed`);
 //! - a dead learner that is promoted over a live member (S65, in `timed`);
+//! - an heir that leads its predecessor's ballot (S93);
 //! - a back-off that delays recovery (S64, in `timed`: it costs only time).
 //!
 //! **Rules that hold by construction** cannot be removed. Only a configuration creates a stream, never a frame, so a
@@ -107,10 +108,10 @@ caught! {
     s90_accepting_before_the_sync: AcceptUnsynced, All, 100, "I13", "ballots";
     s91_a_predecessor_resumed_from_its_journal: ResumeIncarnation, All, 50, "I11", "has ended";
     s92_predecessors_forgotten: ForgetPredecessors, All, 50, "I11", "lost";
-    s93_a_bare_majority_that_trusts_a_journal_set_back: NoOneMore, All, 4_000, "I5", "has base";
+    s93_a_bare_majority_that_trusts_a_journal_set_back: NoOneMore, All, 8_000, "I1", "installed";
     s94_checkpoints_without_the_votes: CheckpointWithoutVotes, All, 500, "I13", "ballots";
     s94_checkpoints_without_the_frames: CheckpointWithoutFrames, All, 100, "I13", "recover";
-    s95_records_replayed_past_a_gap: ReplayPastGap, All, 4_000, "I13", "recover";
+    s95_records_replayed_past_a_gap: ReplayPastGap, All, 8_000, "I13", "recover";
     s97_votes_after_a_failed_sync: VoteAfterDiskFailure, All, 4_000, "I13", "recover";
     s99_a_saved_state_that_outlives_a_vote: KeepStopFile, All, 4_000, "I13", "recover";
 }

@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use ordain::protocol::replica::mutations::Mutation;
-use ordain::sim::{Campaign, Faults, Mode, Schedule, Tally, run, run_all};
+use ordain::sim::{Campaign, Faults, Mode, Schedule, Tally, run, run_all, schedule_seed, servers_of};
 
 /// Prints the command that reproduces a failed test.
 struct Reproduce {
@@ -58,6 +58,26 @@ fn play_in(mode: Mode, seed: &Reproduce, schedules: u64, faults: Faults) -> Tall
     tally
 }
 
+/// Like `play`, but with one tally for the schedules without disks, and one for those with them.
+fn play_by_disks(seed: &Reproduce, schedules: u64, faults: Faults) -> [Tally; 2] {
+    let half = |seed: u64| {
+        let mut tallies = [Tally::default(); 2];
+        for seed in (0..schedules / 2).map(|at| schedule_seed(seed, at)) {
+            let tally =
+                run(&Schedule::new(seed, servers_of(seed), faults)).unwrap_or_else(|violation| panic!("{violation}"));
+            tallies[usize::from(tally.with_disks > 0)].add(&tally);
+        }
+        tallies
+    };
+    std::thread::scope(|scope| {
+        let other = scope.spawn(|| half(!seed.seed));
+        let (mut tallies, other) = (half(seed.seed), other.join().expect("no violation in the other half"));
+        tallies.iter_mut().zip(&other).for_each(|(tally, other)| tally.add(other));
+        println!("{tallies:?}");
+        tallies
+    })
+}
+
 #[test]
 fn ten_thousand_schedules_with_losses_violate_nothing() {
     let seed = seed("ten_thousand_schedules_with_losses_violate_nothing");
@@ -85,7 +105,12 @@ fn crashes_cost_the_survivors_nothing_but_time() {
 #[test]
 fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
     let seed = seed("twenty_thousand_schedules_with_all_faults_violate_nothing");
-    let tally = play(&seed, 20_000, Faults::All);
+    let [tally, disks] = play_by_disks(&seed, 20_000, Faults::All);
+    assert!(disks.schedules >= 5_000 && disks.entries >= 20 * disks.schedules, "{disks:?}");
+    assert!(disks.power_cuts_of_all >= disks.schedules / 2 && disks.stops_of_all >= disks.schedules / 4, "{disks:?}");
+    assert!(disks.disk_failures >= disks.schedules / 20 && disks.journals_spoilt >= disks.schedules / 10, "{disks:?}");
+    assert_eq!(disks.restarts, disks.crashes + disks.drains, "whoever ended came back: {disks:?}");
+    assert!(disks.recoveries >= disks.restarts / 2 && disks.checkpoints >= 3 * disks.schedules, "{disks:?}");
     assert!(tally.entries >= 20 * tally.schedules && tally.losses >= 5 * tally.schedules, "{tally:?}");
     assert!(tally.crashes >= tally.schedules / 2 && tally.drains >= tally.schedules / 10, "{tally:?}");
     assert_eq!(tally.restarts, tally.crashes + tally.drains, "whoever ended came back: {tally:?}");
@@ -102,7 +127,8 @@ fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
 #[test]
 fn distances_cost_only_time() {
     let seed = seed("distances_cost_only_time");
-    let tally = play(&seed, 500, Faults::Far);
+    let [tally, disks] = play_by_disks(&seed, 750, Faults::Far);
+    assert!(disks.distances == disks.schedules && disks.power_cuts_of_all >= disks.schedules / 2, "{disks:?}");
     assert!(tally.distances == tally.schedules && tally.entries >= 10 * tally.schedules, "{tally:?}");
     assert!(tally.restarts >= tally.schedules / 2 && tally.epochs >= tally.restarts, "{tally:?}");
 }

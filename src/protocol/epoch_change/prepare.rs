@@ -164,6 +164,10 @@ impl<W: Copy> Replica<W> {
         let accepted = accepted.map(|(ballot, value)| (ballot, value.body().view_in(&mut buf)));
         let report = Report { epoch, ballot, suspects, max_ts, lens, accepted };
         self.send_message(To::One(owner), out, |body| report.put(body));
+        if !self.state.change.heirs().is_empty() {
+            // What an heir holds is not known, and the change may wait for long. The owner pulls what it lacks.
+            return;
+        }
         for row in self.streams.open_rows() {
             let acked = self.acks().and_then(|acks| acks.held_by(owner).get(row).copied()).unwrap_or_default();
             self.send_missing(now, owner, row, acked, out);

@@ -113,19 +113,19 @@ impl JournalWatch {
         }
     }
 
-    /// After the last turn: syncs the journal's tail, or saves the whole state if the journal is off. Returns
-    /// whether the disk holds all that this server has voted on.
+    /// After the last turn: syncs the journal's tail, or saves the whole state if the journal is off or has failed.
+    /// Returns whether the disk holds all that this server has voted on.
     pub(super) fn finish(mut self, stats: &mut StatsFile) -> bool {
         let Ok(LastState { replica, link }) = self.last_state.try_recv() else { return false };
         let since = clock::monotonic();
         // With the journal off, the thread may still be removing the state that this process began with.
         let is_finished = link.is_none_or(|link| link.finish(DISK_TIMEOUT));
         let is_frozen = !self.check_failure(stats) && !is_finished;
-        if self.is_on {
+        if self.is_on && !self.has_failed {
             if is_frozen {
                 stats.warn("journal_not_closed", &format!("{}. {TAIL_LOST}", self.frozen()));
             }
-            return !self.has_failed && replica.journal_status(since).health != Health::Rewriting;
+            return replica.journal_status(since).health != Health::Rewriting;
         }
         let (instance, last) = (replica.instance(), replica.ledger().last_order());
         let saved = match replica.configuration() {
@@ -193,7 +193,7 @@ impl<F: FnMut(&[u8], &[u8])> Outbox<Waiter> for Saver<F> {
 }
 
 const NO_VOTE: &str = "This server does not vote any more, so the order needs a majority of the others; with them it still \
-                       serves clients. Restart it once the disk is fixed";
+                       serves clients. Fix the disk, and then stop it cleanly, so that it saves its state, and start it again";
 const NO_HEIR: &str = "The state of the last stop is still there, so this server cannot help to restart the order. Restart it \
                        once the disk is fixed";
 const TAIL_LOST: &str = "The journal's last records are not synced; this server had not voted on them";

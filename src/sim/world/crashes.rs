@@ -98,7 +98,9 @@ impl World {
         let life = &self.servers[server];
         let counters = life.replica.counters();
         self.tally.checkpoints += life.replica.journal_status(Default::default()).checkpoints;
-        if life.is_restarted && counters.snapshots_taken > 0 {
+        if life.has_recovered {
+            // Counted in `recoveries`.
+        } else if life.is_restarted && counters.snapshots_taken > 0 {
             self.tally.restored += 1;
         } else if life.is_restarted && life.dead && !life.replica.is_member() {
             self.tally.ended_unrestored += 1;
@@ -128,7 +130,7 @@ impl World {
         self.servers[server].replica = Replica::new(settings);
         self.set_slow_policies();
         self.servers[server].dead = false;
-        self.servers[server].is_restarted = true;
+        (self.servers[server].is_restarted, self.servers[server].has_recovered) = (true, false);
         self.servers[server].inbox.clear();
         self.checks.died(server);
         self.tally.restarts += 1;

@@ -84,6 +84,8 @@ pub(super) struct Disks {
     room: usize,
     checkpoint_bytes: u64,
     patience: Span,
+    /// The faults that are still to come. Many in a row keep the order from getting anywhere.
+    faults: u32,
     /// Journals are set back. That is harmless only until a bare majority trusts them, so none does before the end.
     has_lies: bool,
 }
@@ -111,6 +113,7 @@ impl Disks {
             checkpoint_bytes: [500, 4_000, 1 << 20][random.usize(0..3)],
             patience: Span::millis([5, 50, 300][random.usize(0..3)]),
             has_lies: random.u32(0..3) == 0,
+            faults: [2, 4, 4, 8, 8, 8, 16, 200][random.usize(0..8)],
             random,
         })
     }
@@ -181,6 +184,7 @@ impl World {
             let recovered = node.replica.recover(now, |visit| journal.read(visit).expect("it was verified"), |_| true);
             hold!(recovered.is_ok(), "I13", "server {me} cannot recover: {recovered:?}");
             self.tally.recoveries += 1;
+            node.has_recovered = true;
         }
         if disk.lies {
             self.checks.forgive(server);
@@ -192,14 +196,15 @@ impl World {
         Ok(())
     }
 
-    /// A process ends. If its journal is off, a clean stop saves its state.
+    /// A process ends. If its journal is off or has failed, a clean stop saves its state.
     pub(super) fn close_journal(&mut self, server: usize, is_clean: bool) {
         let keeps_vote = self.keeps_vote(server, is_clean);
         let Some(Disks { of, random, .. }) = &mut self.disks else { return };
         let (disk, node) = (&mut of[server], &mut self.servers[server]);
         (disk.holds_vote, disk.life) = (keeps_vote, disk.life + 1);
         let mut saved = StepOutput { journal_room: usize::MAX, ..StepOutput::default() };
-        if is_clean && !disk.process.is_on && node.replica.save_state(node.clock.read(self.now).local, &mut saved) {
+        let saves = is_clean && (!disk.process.is_on || disk.process.has_failed);
+        if saves && node.replica.save_state(node.clock.read(self.now).local, &mut saved) {
             let journal = Journal::open(disk.files.clone(), node.replica.sender().server, |_, _| {});
             let writer = journal.and_then(|journal| journal.into_writer(Space { reserved: 0, ..SPACE }, random));
             let is_saved = writer.is_ok_and(|mut writer| writer.write(&saved.journal).and(writer.close()).is_ok());
@@ -269,7 +274,12 @@ impl World {
         };
         let Disk { files, process, slowest_ns, frozen_until, .. } = &mut of[server];
         match event {
-            DiskEvent::Repair { .. } | DiskEvent::Fault => self.end(server, false),
+            DiskEvent::Repair { .. } | DiskEvent::Fault => {
+                files.fail_after(None);
+                let is_clean = random.bool();
+                self.tally.crashes += 1;
+                self.end(server, is_clean);
+            }
             _ if self.now < *frozen_until => self.enqueue(self.now + 5_000_000, Event::Disk(event)),
             DiskEvent::Write { .. } => {
                 let records = std::mem::take(&mut process.unwritten);
@@ -297,7 +307,10 @@ impl World {
     }
 
     fn disk_fault(&mut self) {
-        let Some(disks) = self.disks.as_mut().filter(|_| self.healed_at.is_none()) else { return };
+        let Some(disks) = self.disks.as_mut().filter(|disks| disks.faults > 0 && self.healed_at.is_none()) else {
+            return;
+        };
+        disks.faults -= 1;
         let (mut random, count) = (disks.random.fork(), self.servers.len());
         let server = random.usize(0..count);
         let disk = &mut disks.of[server];

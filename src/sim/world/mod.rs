@@ -161,6 +161,8 @@ struct Server {
     /// Killed, for good.
     dead: bool,
     is_restarted: bool,
+    /// This process has read a state from its disk.
+    has_recovered: bool,
     /// Maximum number of inputs per turn.
     batch_max: usize,
 }
@@ -175,6 +177,7 @@ impl Server {
             paused_until: 0,
             dead: false,
             is_restarted: false,
+            has_recovered: false,
             batch_max: [1, 2, 8][rng.usize(0..3)],
         }
     }
@@ -302,6 +305,7 @@ impl World {
             self.enqueue(at, Event::Fault);
         }
         if self.disks.is_some() {
+            self.tally.with_disks = 1;
             (0..self.servers.len()).try_for_each(|server| self.open_journal(server)).expect("the disks are empty");
             self.enqueue(4_000_000, Event::Disk(DiskEvent::Fault));
         }

@@ -104,6 +104,26 @@ fn a_server_whose_journal_is_removed_serves_without_a_vote_until_it_is_restarted
     clients.assert_one_order();
 }
 
+/// Nothing is ordered meanwhile, but the order is still in the memory of all three.
+#[test]
+fn servers_whose_journals_have_failed_save_their_state_at_a_clean_stop() {
+    let mut cluster = start_durable(3, &[]);
+    let mut clients = Clients::start(&cluster);
+    clients.survive(|| {
+        for id in [2, 3] {
+            fs::rename(journal_dir(&cluster, id), cluster.config().with_file_name(format!("gone-{id}"))).unwrap();
+            cluster.wait_log(id, "This server does not vote any more");
+        }
+        cluster.signal_together(&[1, 2, 3], "-TERM");
+        for id in [1, 2, 3] {
+            cluster.ended(id);
+        }
+        cluster.spawn_all();
+    });
+    wait_all_durable(&cluster);
+    clients.assert_one_order();
+}
+
 #[test]
 fn a_server_on_a_frozen_disk_serves_without_a_vote_until_the_thaw() {
     with_disks(|disks| {

@@ -99,8 +99,8 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// R-SAVE: appends the whole state of a process whose journal is off, and which has had its last turn. `out` must
-    /// never lack room. Returns false if there is no state.
+    /// R-SAVE: appends the whole state of a process whose journal is off or has failed, and which has had its last
+    /// turn. `out` must never lack room. Returns false if there is no state.
     pub(crate) fn save_state(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> bool {
         if self.state.configuration.is_none() || self.is_taking() {
             return false;

@@ -43,10 +43,11 @@ impl<W: Copy> Replica<W> {
     }
 
     pub(crate) fn reopen_due(&self, now: Now) -> LocalTime {
-        if self.fence() != 0 || self.state.change.decided().is_some() || !self.is_member() || self.bound().is_none() {
+        if self.fence() != 0 || self.state.change.decided().is_some() || !self.is_member() {
             return LocalTime::NEVER;
         }
-        if self.journal.withholds_votes() {
+        // Without failure handling no stream is closed, except that an heir may have been promoted without one.
+        if (self.bound().is_none() && !self.wants_open()) || self.journal.withholds_votes() {
             return LocalTime::NEVER;
         }
         // Every turn asks, and nearly always every server writes and none wants to leave or join.
