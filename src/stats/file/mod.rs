@@ -20,7 +20,7 @@ use core::marker::PhantomData;
 use core::ops::{Deref, Range};
 use core::ptr::NonNull;
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -265,7 +265,8 @@ impl Builder {
         fs::create_dir_all(dir).map_err(|cause| FileError::Directory { path: dir.to_owned(), cause })?;
         let process = Process::this().map_err(FileError::Process)?;
         let ((front, directory), bytes) = (self.front(), self.bytes());
-        let made = Draft::new(dir.join(name), &vec![0; bytes])?;
+        // No buffer of that size: freeing one makes glibc put tables up to that size into the heap, which costs memory.
+        let made = Draft::new(dir.join(name), io::Read::take(io::repeat(0), bytes as u64))?;
         let fail = |cause| FileError::Make { path: made.hidden.clone(), cause };
         let (live, region) = (self.live()?, Region::of_file(&made.file, bytes).map_err(fail)?);
         let header = Header { file_len: bytes, directory_len: directory.len(), labels_len: 0, process, started_ns };
@@ -287,7 +288,7 @@ struct Draft {
 
 impl Draft {
     /// Creates the file that is to become `path`.
-    fn new(path: PathBuf, contents: &[u8]) -> Result<Self, FileError> {
+    fn new(path: PathBuf, mut contents: impl io::Read) -> Result<Self, FileError> {
         let hidden = path.with_added_extension("new");
         let fail = |cause| FileError::Make { path: hidden.clone(), cause };
         // Remove the leftover of an earlier start that was killed.
@@ -298,7 +299,7 @@ impl Draft {
         let file =
             OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&hidden).map_err(fail)?;
         let mut made = Self { hidden: hidden.clone(), path, file, published: false, head: Vec::new() };
-        made.file.write_all(contents).map_err(fail)?;
+        io::copy(&mut contents, &mut made.file).map_err(fail)?;
         Ok(made)
     }
 

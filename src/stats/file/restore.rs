@@ -20,7 +20,7 @@ impl Stats {
             return Ok(false);
         }
         let left: Vec<u8> = region.words(0, len).iter().flat_map(|word| word.get().to_ne_bytes()).collect();
-        let mut new = Draft::new(draft.path.clone(), &left)?;
+        let mut new = Draft::new(draft.path.clone(), left.as_slice())?;
         let (access, kind) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED | libc::MAP_FIXED);
         // SAFETY: replaces exactly the region's own mapping, in one step, by a file of the same length. Blocks are
         // atomics alone, so any contents are valid.
