@@ -265,7 +265,7 @@ impl Builder {
         fs::create_dir_all(dir).map_err(|cause| FileError::Directory { path: dir.to_owned(), cause })?;
         let process = Process::this().map_err(FileError::Process)?;
         let ((front, directory), bytes) = (self.front(), self.bytes());
-        // No buffer of that size: freeing one makes glibc put tables up to that size into the heap, which costs memory.
+
         let made = Draft::new(dir.join(name), io::Read::take(io::repeat(0), bytes as u64))?;
         let fail = |cause| FileError::Make { path: made.hidden.clone(), cause };
         let (live, region) = (self.live()?, Region::of_file(&made.file, bytes).map_err(fail)?);
