@@ -59,16 +59,6 @@ pub fn gather() {
     }
 }
 
-/// Instead of [`gather`], where memory is short: keeps buffers below 192 KiB in a heap that stays smaller than [`LEAST`].
-/// There, pages that are never used cost nothing. As mappings they would merge with the tables, and be faulted in.
-///
-/// This affects the whole process. Call it before starting any thread.
-pub(crate) fn economize() {
-    #[cfg(target_env = "gnu")]
-    // SAFETY: this setting only changes where later allocations lie.
-    let _only_memory_suffers = unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, 192 << 10) };
-}
-
 /// Requests huge pages for every large mapping of this process, and faults them all in.
 #[must_use]
 pub fn advise() -> Advised {

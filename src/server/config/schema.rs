@@ -389,7 +389,7 @@ settings! {
         /// How many participants all retained records may have together. At this limit, records are discarded early.
         retain_parts: usize = "3000000" / "500000", Agreed, Kind::Count { min: 1_000, max: 1 << 30, unit: "participants" };
         /// Memory for the frames that are kept for lagging servers.
-        frames: usize = "64MiB" / "3584KiB", Local, Kind::Bytes { min: MIB, max: 4_096 * MIB };
+        frames: usize = "64MiB" / "3MiB", Local, Kind::Bytes { min: MIB, max: 4_096 * MIB };
         /// Maximum number of sessions of all clients together.
         sessions: usize = "16384" / "4096", Agreed, Kind::Count { min: 1, max: 1 << 20, unit: "sessions" };
         /// Maximum number of sessions of one principal. Keep it below `sessions`, so that none can lock the others out.

@@ -12,14 +12,14 @@ use crate::types::{LocalTime, Span};
 
 /// What is left of the role after its last turn.
 pub(crate) struct LastState {
-    pub(crate) replica: Box<Replica<Waiter>>,
+    pub(crate) replica: Replica<Waiter>,
     pub(crate) link: Option<Link>,
 }
 
 impl Order {
     /// Creates the role around a replica that has read its journal. Its last state goes to `ended`.
     pub(crate) fn resume(setup: OrderSetup, started: Started, ended: mpsc::Sender<LastState>) -> Self {
-        let mut order = Self::with_replica(setup, *started.replica);
+        let mut order = Self::with_replica(setup, started.replica);
         (order.out.journal, order.ended) = (started.link, Some(ended));
         if let Some(recovered) = started.recovered {
             order.clock.not_before(recovered.max_ts);

@@ -624,7 +624,7 @@ impl Role for Order {
 
     fn end(self: Box<Self>) {
         if let Some(ended) = self.ended {
-            let _nobody_may_want_it = ended.send(LastState { replica: Box::new(self.replica), link: self.out.journal });
+            let _nobody_may_want_it = ended.send(LastState { replica: self.replica, link: self.out.journal });
         }
     }
 

@@ -514,15 +514,14 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let metrics = stats_file::views(&blocks.order, &blocks.ingresses);
 
     let (about, sleepers) = (about(&plan, &metrics, &blocks.file), sleepers(&plan, &stop)?);
-
+    let started = recovery::start(&plan, &mut protocol, &mut blocks.file, sleepers[plan.order_worker()].waker())?;
+    let (journal, ended) = JournalWatch::new(config, id, started.link.as_ref());
     let mut reload = Reload::new(config, &keyring);
     let ingress = |ends: IngressEnds, socket, metrics, sleeper: &Sleeper| {
         let setup = ends.setup(&plan, socket, &keyring, metrics, (&about, &done, &stop));
         Ingress::new(setup).reloading(reload.link_ingress(sleeper))
     };
     let (links, ingresses) = ingresses(&plan, &sleepers, clients.into_iter().zip(blocks.ingresses), ingress);
-    let started = recovery::start(&plan, &mut protocol, &mut blocks.file, sleepers[plan.order_worker()].waker())?;
-    let (journal, ended) = JournalWatch::new(config, id, started.link.as_ref());
     let setup = order::OrderSetup {
         settings: protocol,
         socket: SocketId::new(0),

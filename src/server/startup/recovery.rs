@@ -91,8 +91,7 @@ impl Problem {
 
 /// A replica with all that its journal held, before its first turn.
 pub(crate) struct Started {
-    /// Boxed, because each move of a replica dirties pages of the stack.
-    pub(crate) replica: Box<Replica<Waiter>>,
+    pub(crate) replica: Replica<Waiter>,
     pub(crate) recovered: Option<Recovered>,
     /// There is none if the journal is off and held nothing.
     pub(crate) link: Option<Link>,
@@ -159,7 +158,7 @@ fn is_in_memory(dir: &Path) -> bool {
 }
 
 /// The replica, what it has recovered, and the work for the journal's thread.
-type Loaded = (Box<Replica<Waiter>>, Option<Recovered>, Option<Job<Dir>>);
+type Loaded = (Replica<Waiter>, Option<Recovered>, Option<Job<Dir>>);
 
 struct Recovery<'a> {
     plan: &'a Plan<'a>,
@@ -170,8 +169,8 @@ struct Recovery<'a> {
 }
 
 impl Recovery<'_> {
-    fn replica(&self, settings: &Settings) -> Box<Replica<Waiter>> {
-        let (mut replica, journal) = (Box::new(Replica::new(settings.clone())), self.plan.journal());
+    fn replica(&self, settings: &Settings) -> Replica<Waiter> {
+        let (mut replica, journal) = (Replica::new(settings.clone()), self.plan.journal());
         replica.set_journal(Options { is_on: journal.on, checkpoint_bytes: journal.size, patience: journal.patience });
         replica
     }

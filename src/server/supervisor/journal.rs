@@ -145,7 +145,7 @@ impl JournalWatch {
     }
 
     /// Returns whether there was a state to save.
-    fn save(&self, mut replica: Box<Replica<Waiter>>) -> Result<bool, String> {
+    fn save(&self, mut replica: Replica<Waiter>) -> Result<bool, String> {
         let mut rng = fastrand::Rng::with_seed(getrandom::u64().map_err(|cause| format!("getrandom: {cause}"))?);
         let (dir, id, (progress, steps)) = (self.dir.clone(), self.id, mpsc::sync_channel(1));
         let save = move || -> Result<bool, JournalError> {
