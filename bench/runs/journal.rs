@@ -113,7 +113,9 @@ fn start(dir: &Path, is_on: bool) -> Result<Cluster, Failure> {
     let (dir, on) = (format!("{}/{{id}}", std::path::absolute(dir)?.display()), is_on.to_string());
     let cluster = Cluster::start(SERVERS, &[("engine.waiting", "park"), ("journal.on", &on), ("journal.dir", &dir)])?;
     let gauges = Gauges::open(&cluster)?;
-    if is_on && !process::wait_for(WAIT_MAX, || gauges.sum("survives_power_cut") >= f64::from(SERVERS)) {
+    // Each server reports a bit mask of all.
+    let all = f64::from(SERVERS) * f64::from((1_u32 << SERVERS) - 1);
+    if is_on && !process::wait_for(WAIT_MAX, || gauges.sum("journal_durable") >= all) {
         return Err(format!("the journals were not synced in time; server 1 said: {}", cluster.said(1)).into());
     }
     Ok(cluster)

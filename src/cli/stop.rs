@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use super::config::locate;
-use super::status::journal::{is_heir, named};
+use super::status::journal::{is_heir, named, no_room};
 use super::status::report::Report;
 use super::status::{Absence, CHECK_THIS_HOST, ask_all, heard_by};
 use super::target::Target;
@@ -32,9 +32,13 @@ for the processes of this host only: let the others end before you power their h
 `ordain new-instance` for each. A server of a version without a journal loses its state, and if a majority does, the order \
 ends. To restart a cluster without a pause, restart one server at a time, each when `ordain status --check` passes.
 
+Nothing is stopped while a majority has too little room to save its state.
+
 A server of another instance that answers at one of the addresses is left running.
 
-Exit status: 0 all have stopped; 1 the majority runs another instance than --instance or this host names; 69 one did not answer, or had not ended after 40 s.";
+Exit status: 0 all have stopped; 1 the majority runs another instance than --instance or this host names, has no room to save its state, or has not saved it; 69 one did not answer, or had not ended after 40 s.";
+
+const AFTER_UNSAVED: &str = "start all servers again, and `ordain status` says whether it is, and what to do";
 
 /// What `ordain stop` takes.
 #[derive(Debug, clap::Args)]
@@ -76,7 +80,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if let Some(why) = obstacle(&seen, own, &cluster.servers) {
         return Err(Error::unreachable(format!("nothing was stopped: {why}")));
     }
-    let fate = Fate::of(&seen, own);
+    let mut fate = Fate::of(&seen, own);
+    if let Some(why) = no_room(&seen).filter(|_| fate == Fate::NoRoom) {
+        return Err(Error::no(format!(
+            "nothing was stopped, since the order could be lost: {why}. To stop all the same, send each server SIGTERM twice"
+        )));
+    }
     warnings(fate, &seen, own).iter().for_each(|warning| out::note(format_args!("ordain: {warning}")));
     let processes = config.as_ref().map(local_processes).unwrap_or_default();
     let outcomes = stop_only(&cluster, |server| is_own(&seen[server.index()], own));
@@ -93,10 +102,24 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             Outcome::Silent => left.push(passed_over(id, server, address)),
         }
     }
+    let has_failed = |id: &u8| {
+        let server = &seen[usize::from(*id) - 1];
+        holds_order(server, own) && config.as_ref().is_some_and(|config| has_ended_unsaved(config, *id, &processes[id]))
+    };
+    let unsaved: Vec<u64> = processes.keys().copied().filter(has_failed).map(u64::from).collect();
+    if !unsaved.is_empty() {
+        let what = format!("the state of {} was not saved: the log there says why", named(unsaved.iter().copied()));
+        if unsaved.len() >= majority_of(seen.len()) {
+            left.insert(0, format!("{what}. That is a majority, so the order is probably lost: {AFTER_UNSAVED}"));
+            return Err(Error::no(left.join("; ")));
+        }
+        out::warning(format_args!("ordain: warning: {what}. The order is kept only if a majority has it on disk"));
+        fate = Fate::Unknown;
+    }
     if let Some(instance) = own {
         let when = match fate {
             Fate::Kept => "start them again to continue the order. Only to begin anew from 1",
-            Fate::Unknown => "start all servers again. Only if they then say that the instance is lost",
+            Fate::Unknown | Fate::NoRoom => "start all servers again. Only if they then say that the instance is lost",
             Fate::Ends | Fate::NoOrder => "before you start them again",
         };
         out::note(format_args!(
@@ -119,6 +142,8 @@ enum Fate {
     Kept,
     /// It depends on the disks of servers that are down, catch up, or have a journal that is not current.
     Unknown,
+    /// A majority has too little room to write it.
+    NoRoom,
     /// A majority runs a version without a journal.
     Ends,
 }
@@ -126,15 +151,18 @@ enum Fate {
 impl Fate {
     fn of(seen: &[Report], own: Option<Instance>) -> Self {
         let holders = || seen.iter().filter(|server| holds_order(server, own));
+        let lacks_room = |server: &&Report| server.journal.as_ref().is_some_and(|journal| journal.save_lacks_bytes > 0);
         let saves = |server: &&Report| {
             let is_sound = server.journal.as_ref().is_some_and(|journal| matches!(journal.state, "off" | "synced"));
-            is_sound && (server.state != Some("learner") || is_heir(server))
+            is_sound && !lacks_room(server) && (server.state != Some("learner") || is_heir(server))
         };
         let majority = majority_of(seen.len());
         if holders().next().is_none() {
             Self::NoOrder
         } else if holders().filter(saves).count() >= majority {
             Self::Kept
+        } else if holders().filter(lacks_room).count() >= majority {
+            Self::NoRoom
         } else if holders().filter(|server| server.journal.is_none()).count() >= majority {
             Self::Ends
         } else {
@@ -158,19 +186,31 @@ fn warnings(fate: Fate, seen: &[Report], own: Option<Instance>) -> Vec<String> {
         Fate::Kept => {
             "the order is kept: servers write their state to disk as they end; let their processes end before a power-off"
         }
-        Fate::Unknown => "the order is kept only if a majority has it on disk, and too few servers can vouch for that",
+        Fate::Unknown | Fate::NoRoom => {
+            "the order is kept only if a majority has it on disk, and too few servers can vouch for that"
+        }
         Fate::Ends => {
             "the order ends with this stop: most servers keep it in memory only. Places already answered stay valid; numbers \
              begin again from 1 after `ordain new-instance`"
         }
     };
-    older.into_iter().chain([outlook.to_owned()]).collect()
+    older.into_iter().chain(no_room(seen)).chain([outlook.to_owned()]).collect()
 }
 
-/// The processes of this host's servers, by id.
+/// The running processes of this host's servers, by id.
 fn local_processes(config: &Config) -> BTreeMap<u8, Process> {
     let of = |server: &Server| Some((server.id.id(), Snapshot::read(&config.stats_path(server.id)).ok()?.process));
-    config.servers().iter().filter_map(of).collect()
+    config.servers().iter().filter_map(of).filter(|(_, process)| process.life() == Life::Running).collect()
+}
+
+/// Whether a server of this host has ended, and its stats file does not show its state on disk.
+fn has_ended_unsaved(config: &Config, id: u8, process: &Process) -> bool {
+    let Ok(read) = Snapshot::read(&config.stats_path(config.servers()[usize::from(id) - 1].id)) else { return false };
+    let value = |block, name| read.block(block)?.value(name);
+    // A journal that is on holds the state even if the process was killed before it could say so.
+    let was_killed_with_journal = value("house", "ended") == Some(0) && value("order", "journal_state") != Some(0);
+    let has_ended = read.process == *process && process.life() != Life::Running;
+    has_ended && value("house", "state_saved") == Some(0) && !was_killed_with_journal
 }
 
 /// Waits for a process to end. A server falls silent before it writes its state.
@@ -232,16 +272,20 @@ mod tests {
 
     const OWN: Instance = Instance::new(7);
 
-    /// Three servers, each `older`, `down`, `lost`, `learner`, or a member with a journal in that state.
+    /// Three servers, each `older`, `down`, `lost`, `learner`, `full`, or a member with a journal in that state.
     fn told(kinds: [&'static str; 3]) -> (Fate, String) {
         let server = |(id, kind): (u8, &'static str)| match kind {
             "down" => Report::untold(id, 3, "port_closed"),
             _ => Report {
                 running: Some(true),
+                frozen: Some(false),
                 instance: Some(OWN.to_string()),
                 state: Some(if matches!(kind, "lost" | "learner") { kind } else { "member" }),
-                journal: (kind != "older")
-                    .then(|| Journal { state: if kind == "learner" { "off" } else { kind }, ..Journal::default() }),
+                journal: (kind != "older").then(|| Journal {
+                    state: if matches!(kind, "learner" | "full") { "off" } else { kind },
+                    save_lacks_bytes: (kind == "full").into(),
+                    ..Journal::default()
+                }),
                 ..Report::untold(id, 3, "no_answer")
             },
         };
@@ -259,6 +303,9 @@ mod tests {
             (["off", "older", "older"], Fate::Ends, "servers 2, 3: an older version"),
             (["off", "older", "down"], Fate::Unknown, "server 2: an older version"),
             (["synced", "failed", "learner"], Fate::Unknown, "the order is kept only if"),
+            (["off", "off", "full"], Fate::Kept, "too little room to save the state at a stop of server 3"),
+            (["off", "full", "down"], Fate::Unknown, "too little room"),
+            (["off", "full", "full"], Fate::NoRoom, "too little room"),
             (["lost", "lost", "down"], Fate::NoOrder, ""),
         ] {
             let (found, text) = told(kinds);

@@ -133,6 +133,13 @@ impl Dir {
     }
 }
 
+/// The free space of the file system on which `path` is, or would be created.
+pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
+    let found = statvfs(path.ancestors().find(|path| path.exists()).unwrap_or(Path::new(".")))?;
+    // Some file systems do not say how large they are.
+    Ok(if found.blocks() == 0 { u64::MAX } else { found.blocks_available().saturating_mul(found.fragment_size()) })
+}
+
 /// Moves the journal in `dir` to a subdirectory that is named after the time, and returns that; `None` if there is no
 /// journal. Deletes nothing. Fails while a [`Dir`] has the journal open, also one of this process.
 pub(crate) fn move_aside(dir: &Path) -> Result<Option<PathBuf>, JournalError> {
@@ -172,9 +179,7 @@ impl Storage for Dir {
     }
 
     fn free_bytes(&mut self) -> io::Result<u64> {
-        let found = statvfs(self.path.ancestors().find(|path| path.exists()).unwrap_or(Path::new(".")))?;
-        // Some file systems do not say how large they are.
-        Ok(if found.blocks() == 0 { u64::MAX } else { found.blocks_available().saturating_mul(found.fragment_size()) })
+        free_bytes(&self.path)
     }
 
     fn read(&mut self, file: u64, offset: u32, bytes: &mut [u8]) -> io::Result<()> {

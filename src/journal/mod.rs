@@ -25,7 +25,7 @@ mod writer;
 
 use std::path::Path;
 
-pub(crate) use dir::{Dir, move_aside};
+pub(crate) use dir::{Dir, free_bytes, move_aside};
 pub(crate) use error::{Damage, JournalError};
 pub(crate) use reader::{Found, Journal};
 pub(crate) use storage::Storage;

@@ -143,6 +143,8 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "journal_unsynced_ns"),
     ("order", "journal_recovered"),
     ("house", "recent_journal_sync_ns"),
+    ("order", "journal_in_memory"),
+    ("house", "save_lacks_bytes"),
 ];
 
 /// Packs the metrics of a running server.

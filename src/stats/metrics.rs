@@ -552,7 +552,9 @@ with_counters! {
         journal_recovered: Gauge, "";
         /// How long a bare majority of restarted servers waits for one more (`journal.patience`); all ones: for ever.
         journal_patience_ns: Gauge, "ns";
-        /// 1 if the order would survive a power cut of all servers now.
+        /// 1 if this server's journal is on, and on a file system in memory.
+        journal_in_memory: Gauge, "";
+        /// 1 if the order would survive a power cut of all servers now; never at a server whose journal is in memory.
         survives_power_cut: Gauge, "";
         /// 1 while this server has read its state from disk after a restart, and is not a member again yet.
         heir: Gauge, "";
@@ -663,6 +665,10 @@ blocks! {
         disk_writes_dropped: Counter, "";
         /// How the server ended: [`Ended`]; 0: it runs, or was killed.
         ended: Gauge, "";
+        /// 1 once the server has ended with its state on disk.
+        state_saved: Gauge, "";
+        /// With the journal off: about how much more free space `journal.dir` needs to save the state at a stop.
+        save_lacks_bytes: Gauge, "bytes";
         /// Order numbers assigned here in the last full second.
         ordered_per_s: Gauge, "per_s";
         /// Requests stamped here in the last full second.

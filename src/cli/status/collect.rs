@@ -18,6 +18,7 @@ use crate::cli::{Error, Status, out};
 use crate::client::cluster::Cluster;
 use crate::engine::clock;
 use crate::server::config::Config;
+use crate::stats::file::draft_path;
 use crate::stats::read::{ReadError, Snapshot};
 use crate::types::Span;
 
@@ -106,6 +107,14 @@ impl Source {
 
     /// Collects the status once.
     pub(crate) fn collect(&self) -> ServerReports {
+        let mut seen = self.reports();
+        if seen.is_cluster {
+            super::journal::discount_memory(&mut seen.servers);
+        }
+        seen
+    }
+
+    fn reports(&self) -> ServerReports {
         match self {
             Self::Files(files) => {
                 let mut seen = ServerReports { servers: Vec::new(), is_cluster: false, unread: Vec::new() };
@@ -133,7 +142,7 @@ impl Source {
         let may_run = |server: &Report| {
             server.told_by.is_some()
                 || server.denied.is_some()
-                || matches!(server.not_told, Some("older_version" | "stranger"))
+                || matches!(server.not_told, Some("older_version" | "stranger" | "starting"))
         };
         if !seen.unread.is_empty() || seen.servers.iter().any(may_run) {
             return None;
@@ -223,6 +232,11 @@ fn combine(answer: Report, found: Result<Report, ReadError>, file: &Path, unread
     if answer.running.is_some() || answer.not_told == Some("older_version") {
         return answer;
     }
+    // A server holds its port from the start, and publishes its stats file only once its journal is ready.
+    let has_ended = found.as_ref().is_ok_and(|report| report.running == Some(false));
+    if has_ended && answer.not_told == Some("no_answer") && draft_path(file).exists() {
+        return Report { not_told: Some("starting"), ..answer };
+    }
     match found {
         Ok(report) => {
             let denied = answer.denied.filter(|_| report.running != Some(false) && !report.paused);
@@ -254,5 +268,24 @@ fn file_error(file: &Path, error: ReadError) -> Error {
         ReadError::Io { cause, .. } => Error::file("STATSFILE", file, &cause),
         error @ ReadError::Replaced { .. } => Error::unreachable(error),
         error @ ReadError::Front { .. } => Error::new(Status::Usage, error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::status::Absence;
+
+    #[test]
+    fn a_server_that_is_starting_is_not_taken_for_its_killed_predecessor() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("stats");
+        let absence = |why| {
+            let killed = Report { running: Some(false), ..Report::untold(1, 3, why) };
+            Absence::of(&combine(Report::untold(1, 3, why), Ok(killed), &file, &mut Vec::new()))
+        };
+        assert_eq!(absence("no_answer"), Absence::Killed);
+        std::fs::write(draft_path(&file), "").unwrap();
+        assert_eq!((absence("no_answer"), absence("port_closed")), (Absence::Starting, Absence::Killed));
     }
 }

@@ -1,7 +1,6 @@
 //! The servers' journals: the field `journal` of `ordain status --json`, and what is said of it in words.
 //!
-//! **Invariants**: only a member judges whether a power cut would be survived. While the journal is off everywhere,
-//! the overview of a cluster says nothing of it.
+//! **Invariants**: only a member judges whether a power cut would be survived. A journal in memory does not count.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use serde::Serialize;
 
 use super::report::{Report, ms, us};
 use super::table::{long, or_dash};
-use super::verdict::{is_live, is_member};
+use super::verdict::{is_live, is_member, of_order};
 use crate::stats::metrics::State;
 use crate::stats::read::Snapshot;
 use crate::types::{ServerSet, majority_of};
@@ -43,6 +42,10 @@ pub struct Journal {
     pub one_more_wait_ms: Option<f64>,
     /// `journal.patience`; null: never.
     pub patience_ms: Option<f64>,
+    /// Whether it is on a file system in memory, which a power cut empties.
+    pub in_memory: bool,
+    /// With the journal off: about how much more free space it takes to save the state at a stop.
+    pub save_lacks_bytes: u64,
 }
 
 impl Journal {
@@ -70,6 +73,8 @@ impl Journal {
             recovered: positive("journal_recovered"),
             one_more_wait_ms: positive("one_more_wait_ns").map(ms),
             patience_ms: order.value("journal_patience_ns").filter(|ns| *ns != u64::MAX).map(ms),
+            in_memory: positive("journal_in_memory").is_some(),
+            save_lacks_bytes: read.block("house").and_then(|house| house.value("save_lacks_bytes")).unwrap_or(0),
         })
     }
 
@@ -91,6 +96,34 @@ pub(crate) fn is_heir(server: &Report) -> bool {
     of_live(server).is_some_and(|journal| journal.heir) && server.state != Some("lost")
 }
 
+/// Whether a server runs, and knows of the instance only what its instance file says.
+fn has_no_state(server: &Report) -> bool {
+    is_live(server) && of_order(server, "state") == Some(State::NoQuorum.number())
+}
+
+/// The running servers of whose journals this is true.
+fn whose(servers: &[Report], is: impl Fn(&Journal) -> bool) -> Vec<u64> {
+    servers.iter().filter(|server| of_live(server).is_some_and(&is)).filter_map(|server| server.id).collect()
+}
+
+/// Corrects the members' judgements: a server does not know which of its peers' journals are in memory.
+pub(super) fn discount_memory(servers: &mut [Report]) {
+    let (in_memory, needed) = (whose(servers, |journal| journal.in_memory), majority_of(servers.len()));
+    for journal in servers.iter_mut().filter_map(|server| server.journal.as_mut()).filter(|_| !in_memory.is_empty()) {
+        let on_disk = journal.durable.iter().filter(|id| !in_memory.contains(id)).count();
+        journal.survives_power_cut = journal.survives_power_cut.map(|_| on_disk >= needed);
+    }
+}
+
+/// The warning, if servers have too little room to save their state at a stop.
+pub(crate) fn no_room(servers: &[Report]) -> Option<String> {
+    let lacks = servers.iter().filter_map(of_live).map(|journal| journal.save_lacks_bytes).max()?;
+    let (ids, mib) = (whose(servers, |journal| journal.save_lacks_bytes > 0), lacks.div_ceil(1 << 20));
+    (lacks > 0).then(|| {
+        format!("too little room to save the state at a stop of {}: free at least {mib} MiB in journal.dir", named(ids))
+    })
+}
+
 /// "server 1", or "servers 1, 2".
 pub(crate) fn named(ids: impl IntoIterator<Item = u64>) -> String {
     let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
@@ -104,6 +137,7 @@ pub(super) fn lost_vote(server: &Report) -> Option<String> {
         "failed" => "its journal has failed; fix what its log names, then restart this server".to_owned(),
         "stalled" => format!("a sync has taken {} so far; check the disk", long(journal.unsynced_ms)),
         // Before it is a member, it has no vote to lose.
+        "rewriting" if has_no_state(server) => return None,
         "rewriting" if server.epoch.is_some() && !matches!(server.state, Some("learner" | "lost")) => {
             "it writes a whole checkpoint first; check the disk if this lasts".to_owned()
         }
@@ -119,6 +153,8 @@ pub(super) fn heirs(servers: &[Report]) -> Option<String> {
     let missing: Vec<u64> = servers.iter().filter(|server| !is_live(server)).filter_map(|server| server.id).collect();
     let start = format!("the order was read from disk by {}", named(heirs().filter_map(|heir| heir.id)));
     let awaited = if missing.is_empty() { "the others".to_owned() } else { named(missing) };
+    let voters = servers.iter().filter(|server| is_heir(server) || is_member(server)).count();
+    let needed = majority_of(servers.len());
     // The first one whose wait ends goes on.
     let waiting = servers.iter().filter_map(of_live).filter(|journal| journal.one_more_wait_ms.is_some());
     let left = |journal: &Journal| Some((journal.patience_ms? - journal.one_more_wait_ms?).max(0.0));
@@ -127,6 +163,11 @@ pub(super) fn heirs(servers: &[Report]) -> Option<String> {
         Some(_) => "the majority never goes on alone (journal.patience = never); if a host is gone for good, restart \
                     the others with a shorter one"
             .to_owned(),
+        None if voters < needed => {
+            let stateless: Vec<u64> = servers.iter().filter(|it| has_no_state(it)).filter_map(|it| it.id).collect();
+            let none = if stateless.is_empty() { String::new() } else { format!(" ({} found none)", named(stateless)) };
+            format!("it takes {needed} of {} servers with their state{none}, however long it waits", servers.len())
+        }
         None => match first.journal.as_ref()?.patience_ms {
             Some(patience) => format!("a bare majority goes on after {} (journal.patience)", long(patience)),
             None => "a bare majority is not enough (journal.patience = never)".to_owned(),
@@ -142,11 +183,18 @@ fn judge(servers: &[Report]) -> Option<&Report> {
 }
 
 /// Whether a power cut would be survived, as this server sees it, and why not.
-fn power_cut(server: &Report) -> Option<String> {
+fn power_cut(server: &Report, all: &[Report]) -> Option<String> {
+    let in_memory = whose(all, |journal| journal.in_memory);
     let (journal, servers) = (server.journal.as_ref()?, usize::try_from(server.servers?).ok()?);
     let (durable, needed) = (&journal.durable, majority_of(servers));
     if journal.survives_power_cut? {
         return Some("a power cut of all servers would be survived".to_owned());
+    }
+    if !in_memory.is_empty() {
+        return Some(format!(
+            "a power cut of all servers would not be survived: journal.dir is in memory at {}; set it to a disk",
+            named(in_memory)
+        ));
     }
     let lacking = named((1..=server.servers?).filter(|id| !durable.contains(id)));
     Some(format!(
@@ -157,7 +205,7 @@ fn power_cut(server: &Report) -> Option<String> {
 
 /// The warning, if journals are on and yet a power cut would end the order.
 pub(super) fn warning(servers: &[Report]) -> Option<String> {
-    judge(servers).filter(|judge| !survives(judge)).and_then(power_cut)
+    judge(servers).filter(|judge| !survives(judge)).and_then(|judge| power_cut(judge, servers))
 }
 
 fn survives(server: &Report) -> bool {
@@ -186,7 +234,12 @@ pub(super) fn lines(servers: &[Report]) -> String {
         ]);
     }
     // The first line says so if it would not be.
-    text.extend(judge(servers).filter(|judge| survives(judge)).and_then(power_cut).map(|words| words + "\n"));
+    text.extend(
+        judge(servers)
+            .filter(|judge| survives(judge))
+            .and_then(|judge| power_cut(judge, servers))
+            .map(|words| words + "\n"),
+    );
     text
 }
 
@@ -203,7 +256,9 @@ pub(crate) fn details(server: &Report) -> Vec<String> {
             format!("a sync takes {} us (p50), {} us (p99)", journal.sync("p50"), journal.sync("p99")),
         ],
     };
-    lines.extend(power_cut(server).filter(|_| journal.state != "off" || !journal.durable.is_empty()));
+    let alone = std::slice::from_ref(server);
+    lines.extend(no_room(alone));
+    lines.extend(power_cut(server, alone).filter(|_| journal.state != "off" || !journal.durable.is_empty()));
     lines.extend(lost_vote(server));
     lines.extend(journal.recovered.map(|last| format!("read from disk at its start: the order up to number {last}")));
     lines.extend(is_heir(server).then(|| "an heir: it waits to be a member again".to_owned()));
@@ -251,7 +306,7 @@ mod tests {
         let expected = serde_json::json!({
             "state": "stalled", "survives_power_cut": true, "durable": [2, 3], "no_vote": [1], "unsynced_bytes": 4096,
             "unsynced_ms": 2000.0, "sync_us": {"p50": 110.0, "p99": 900.0}, "heir": false, "recovered": 77,
-            "one_more_wait_ms": null, "patience_ms": null,
+            "one_more_wait_ms": null, "patience_ms": null, "in_memory": false, "save_lacks_bytes": 0,
         });
         assert_eq!(serde_json::to_value(&report.journal).unwrap(), expected);
         let page = details(&report).join("\n");
@@ -261,11 +316,29 @@ mod tests {
     }
 
     #[test]
+    fn a_server_without_state_has_no_vote_to_lose() {
+        let rewriting = |state: State| {
+            asked(0, |order, _| {
+                order.state.set(state.number());
+                order.instance.set(7);
+                order.journal_state.set(2);
+            })
+        };
+        assert!(lost_vote(&rewriting(State::Member)).is_some() && lost_vote(&rewriting(State::NoQuorum)).is_none());
+    }
+
+    #[test]
+    fn too_little_room_to_save_is_reported() {
+        let warning = no_room(&[asked(0, |_, house| house.save_lacks_bytes.set(3 << 20))]).unwrap();
+        assert!(warning.ends_with("of server 1: free at least 3 MiB in journal.dir"), "{warning}");
+    }
+
+    #[test]
     fn a_journal_that_is_off_takes_one_line_and_an_older_server_has_none() {
         let off = asked(0, |_, _| ());
         assert_eq!((details(&off).len(), lines(&[off]).as_str()), (1, ""));
-        // Ten rows of one zero each, and one of four.
-        let older = asked(10 * 2 + 5, |_, _| ());
+        // Twelve rows of one zero each, and one of four.
+        let older = asked(12 * 2 + 5, |_, _| ());
         assert!(older.journal.is_none() && older.keys.is_some() == asked(0, |_, _| ()).keys.is_some());
     }
 }

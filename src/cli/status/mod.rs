@@ -121,7 +121,9 @@ unknown:
                  far the disk is behind; sync_us: of the last second that had a
                  sync; heir; recovered: the last number read at its start;
                  one_more_wait_ms: how long a bare majority has waited for one
-                 more server, out of patience_ms (null: never)
+                 more server, out of patience_ms (null: never); in_memory: it is
+                 on a tmpfs, and does not count; save_lacks_bytes: with the
+                 journal off, the room that is missing to save the state
   keys           public ids of its cluster keys: current, and next or old during
                  a rotation; old_users: the principals last seen with an old
                  key; digest: equal on servers with equal keys and revocations;

@@ -21,6 +21,7 @@ impl Order {
     pub(crate) fn resume(setup: OrderSetup, started: Started, ended: mpsc::Sender<LastState>) -> Self {
         let mut order = Self::with_replica(setup, started.replica);
         (order.out.journal, order.ended) = (started.link, Some(ended));
+        order.out.metrics.journal_in_memory.set(started.is_in_memory.into());
         if let Some(recovered) = started.recovered {
             order.clock.not_before(recovered.max_ts);
             order.out.metrics.journal_recovered.set(recovered.last_order.get());
@@ -71,7 +72,8 @@ impl Order {
         metrics.journal_checkpoints.set(status.checkpoints);
         metrics.journal_durable.set(status.durable.bits().into());
         metrics.journal_no_vote.set(status.no_vote.bits().into());
-        metrics.survives_power_cut.set(status.survives_power_cut.into());
+        // Its peers' journals are probably in memory too, and it cannot see that.
+        metrics.survives_power_cut.set((status.survives_power_cut && metrics.journal_in_memory.get() == 0).into());
         metrics.heir.set(status.is_heir.into());
         metrics.one_more_wait_ns.set(status.waits_for_one_more.map_or(0, |waited| waited.max(Span::new(1)).get()));
     }

@@ -515,7 +515,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
 
     let (about, sleepers) = (about(&plan, &metrics, &blocks.file), sleepers(&plan, &stop)?);
     let started = recovery::start(&plan, &mut protocol, &mut blocks.file, sleepers[plan.order_worker()].waker())?;
-    let (journal, ended) = JournalWatch::new(config, id, started.link.as_ref());
+    let (journal, ended) = JournalWatch::new(config, id, protocol.limits.bytes() as u64, started.link.as_ref());
     let mut reload = Reload::new(config, &keyring);
     let ingress = |ends: IngressEnds, socket, metrics, sleeper: &Sleeper| {
         let setup = ends.setup(&plan, socket, &keyring, metrics, (&about, &done, &stop));

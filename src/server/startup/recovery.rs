@@ -95,6 +95,7 @@ pub(crate) struct Started {
     pub(crate) recovered: Option<Recovered>,
     /// There is none if the journal is off and held nothing.
     pub(crate) link: Option<Link>,
+    pub(crate) is_in_memory: bool,
 }
 
 /// Creates the replica, recovers its state, and starts the journal's thread, which wakes `order`.
@@ -119,7 +120,8 @@ pub(super) fn start(
             (recovery.replica(settings), None, None)
         }
     };
-    if is_on && is_in_memory(&dir) {
+    let is_in_memory = is_on && is_in_memory(&dir);
+    if is_in_memory {
         let text = format!(
             "the journal in {} is on a file system in memory, so it does not survive a power cut; set journal.dir to a disk",
             dir.display()
@@ -131,7 +133,7 @@ pub(super) fn start(
     let spawn = |job| affinity::away_from(&pinned, || thread::spawn(job, plan.journal_ring(), move || order.wake()));
     let link =
         job.map(spawn).transpose().map_err(|cause| StartError::System { what: "the journal's thread", cause })?;
-    Ok(Started { replica, recovered, link })
+    Ok(Started { replica, recovered, link, is_in_memory })
 }
 
 /// Moves the journal aside if the server can do without it; otherwise returns the problem.

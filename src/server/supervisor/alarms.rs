@@ -317,7 +317,8 @@ impl Report {
         self.at = now;
         let (remembered, awaited) = (metrics.order.remembered.get(), metrics.order.awaited.get());
         if metrics.order.heir.get() == 1 && metrics.order.state.get() != State::Lost.number() {
-            info!("{}", heir_message(Instance::new(metrics.order.instance.get())));
+            let unheard = ids(server.journal.unheard(&metrics.order, now).bits().into());
+            info!("{}", heir_message(Instance::new(metrics.order.instance.get()), &unheard));
         } else if metrics.order.state.get() == State::NoQuorum.number() && !is_ready {
             if remembered != 0 {
                 info!("{}", remembering_message(Instance::new(remembered)));
@@ -384,10 +385,15 @@ fn remembering_message(instance: Instance) -> String {
 }
 
 /// The periodic log message of a server that has recovered its state, and is not a member again yet.
-fn heir_message(instance: Instance) -> String {
+fn heir_message(instance: Instance, unheard: &[String]) -> String {
+    let whom = match unheard {
+        [] => "the other servers".to_owned(),
+        [id] => format!("server {id}"),
+        ids => format!("servers {}", ids.join(", ")),
+    };
     format!(
-        "waiting for the other servers of instance {instance}, whose state this server has read from disk: start them. If they \
-         run, check that UDP gets through between the servers, and look at their logs"
+        "waiting for {whom} of instance {instance}, whose state this server has read from disk: start those that do not run. \
+         One that runs has found no state of its own, or is not reached by UDP: look at its log"
     )
 }
 

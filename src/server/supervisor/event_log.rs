@@ -3,6 +3,7 @@
 //! **Limits**: at most [`ALIKE_MAX`] events of one kind are logged in ten seconds; the rest is counted.
 //! **Not here**: the events themselves ([`Event`]), and the periodic reports (`alarms`).
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use tracing::{error, info, warn};
 
@@ -52,7 +53,7 @@ impl LogLine {
     }
 
     /// Describes `event`. `shared` has the names of the settings that servers compare.
-    fn of(event: Event, shared: &[&'static str]) -> Self {
+    fn of(event: Event, shared: &[&'static str], journal_dir: &Path) -> Self {
         use Level::{Error, Info, Kept, Warn};
         match event {
             Event::Entered { epoch, instance, step } => {
@@ -102,7 +103,7 @@ impl LogLine {
             Event::Opened { server, epoch } => {
                 Self::new(Info, "opened", format!("server {server} is back: epoch {epoch} counts on it")).about(server)
             }
-            Event::Lost { instance } => Self::new(Error, "lost", lost_message(instance)),
+            Event::Lost { instance } => Self::new(Error, "lost", lost_message(instance, journal_dir)),
             Event::OtherInstance { remembered, living } => {
                 Self::new(Error, "other_instance", other_instance_message(remembered, living))
             }
@@ -124,6 +125,7 @@ impl LogLine {
 /// Logs a server's events, and limits repeated ones of one kind.
 #[derive(Default)]
 pub(super) struct EventLog {
+    journal_dir: PathBuf,
     since: LocalTime,
     count: BTreeMap<&'static str, u32>,
     /// The instance that was already logged as lost. Later reports of the same loss are not logged.
@@ -135,6 +137,10 @@ pub(super) struct EventLog {
 }
 
 impl EventLog {
+    pub(super) fn new(journal_dir: PathBuf) -> Self {
+        Self { journal_dir, ..Self::default() }
+    }
+
     /// Logs the events that wait.
     pub(crate) fn poll(&mut self, server: &mut Assembly, now: LocalTime) {
         let Assembly { events, shared, figures: stats, counts: metrics, .. } = server;
@@ -157,7 +163,7 @@ impl EventLog {
         if let Event::Entered { epoch, step: Some(step), .. } = event {
             stats.changed(epoch, step);
         }
-        let LogLine { level, kind, key, text } = LogLine::of(event, shared);
+        let LogLine { level, kind, key, text } = LogLine::of(event, shared, &self.journal_dir);
         if level != Level::Info {
             stats.note(&key, &text);
         }
@@ -232,13 +238,15 @@ fn set_aside_message(server: ServerId, epoch: Epoch, cause: Slow, responses: Opt
     )
 }
 
-fn lost_message(instance: Instance) -> String {
+fn lost_message(instance: Instance, journal_dir: &Path) -> String {
     format!(
         "instance {instance} is lost: more servers have lost their state than it can do without, so nothing is ordered any \
-         more. If a server could not read its journal or its saved state, its log says why: fix that, and restart it. Otherwise, \
+         more. First check journal.dir on every server, and that its disk is mounted: this one looked for its state in {}. If a \
+         server could not read its journal or its saved state, its log says why: fix that, and restart it. Otherwise, \
          a server that has kept its state still holds records: first export them with `ordain query stream --json`. \
          Numbers start again from 1 only when you say so: stop all servers, run \
-         `ordain new-instance --config FILE --id N --yes {instance}` for each, and start them"
+         `ordain new-instance --config FILE --id N --yes {instance}` for each, and start them",
+        journal_dir.display()
     )
 }
 
@@ -424,8 +432,8 @@ mod tests {
     #[test]
     fn repeats_of_one_kind_hide_no_other_kind_and_are_logged_again_later() {
         let (server, incarnation) = (ServerId::default(), Incarnation::new(1));
-        let [anew, second] =
-            [false, true].map(|is_second| LogLine::of(Event::PeerNotNamed { server, incarnation, is_second }, &[]));
+        let [anew, second] = [false, true]
+            .map(|is_second| LogLine::of(Event::PeerNotNamed { server, incarnation, is_second }, &[], Path::new("")));
         assert_eq!([anew.key, second.key], ["peer_started_anew.1", "peer_second.1"]);
         let (mut log, now) = (EventLog::default(), LocalTime::default());
         assert_eq!([(); 4].map(|()| log.admits(anew.kind, now)), [true, true, true, false]);

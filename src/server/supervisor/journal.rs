@@ -31,12 +31,16 @@ const STALL_GRACE: Span = Span::millis(200);
 const STALL_OVER: Span = Span::secs(2);
 /// Servers that start together meet sooner.
 const ONE_MORE_GRACE: Span = Span::secs(1);
+/// How often the room for saving the state is measured.
+const ROOM_EVERY: Span = Span::secs(1);
+/// The room that a saved state takes beside the rows of its tables.
+const SAVE_BASE_BYTES: u64 = 1 << 20;
 
 /// Watches one server's journal.
 pub(crate) struct JournalWatch {
     id: ServerId,
     servers: usize,
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     is_on: bool,
     patience: Option<Span>,
     /// The journal's thread, until its failure is logged.
@@ -47,11 +51,20 @@ pub(crate) struct JournalWatch {
     /// When the journal was last seen to be behind.
     behind_at: LocalTime,
     one_more: Lasting,
+    /// The size of the ledger's tables, which no saved state exceeds.
+    table_bytes: u64,
+    no_room: Lasting,
+    measure_at: LocalTime,
 }
 
 impl JournalWatch {
     /// Also returns where `order` sends its last state.
-    pub(crate) fn new(config: &Config, id: ServerId, link: Option<&Link>) -> (Self, mpsc::Sender<LastState>) {
+    pub(crate) fn new(
+        config: &Config,
+        id: ServerId,
+        table_bytes: u64,
+        link: Option<&Link>,
+    ) -> (Self, mpsc::Sender<LastState>) {
         let (ended, last_state) = mpsc::channel();
         let watch = Self {
             id,
@@ -65,6 +78,9 @@ impl JournalWatch {
             stall: Lasting::default(),
             behind_at: LocalTime::default(),
             one_more: Lasting::default(),
+            table_bytes,
+            no_room: Lasting::default(),
+            measure_at: LocalTime::default(),
         };
         (watch, ended)
     }
@@ -73,12 +89,43 @@ impl JournalWatch {
     pub(super) fn poll(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
         self.check_failure(stats);
         self.check_stall(order, stats, now);
+        if !self.is_on {
+            self.check_room(order, stats, now);
+        }
         let waited = Span::new(order.one_more_wait_ns.get());
         if self.one_more.update(Some(waited > Span::default()), now, ONE_MORE_GRACE) == Change::Begun {
-            let is_silent = |peer: ServerId| now.since(LocalTime::new(order.heard_ns[peer.index()].get())) >= SILENCE;
             let no_vote = ServerSet::from_bits(order.journal_no_vote.get().to_le_bytes()[0]);
-            let missing = ServerSet::all(self.servers).without(self.id).filter(is_silent) | no_vote;
+            let missing = self.unheard(order, now) | no_vote;
             stats.warn("waits_for_one_more", &one_more_message(missing, waited, self.patience));
+        }
+    }
+
+    /// The peers that are silent, or run without state.
+    pub(super) fn unheard(&self, order: &Order, now: LocalTime) -> ServerSet {
+        let is_silent = |peer: ServerId| now.since(LocalTime::new(order.heard_ns[peer.index()].get())) >= SILENCE;
+        ServerSet::all(self.servers).without(self.id).filter(is_silent)
+    }
+
+    /// A journal that is off reserves no space, so the disk may fill up unnoticed until the stop.
+    fn check_room(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
+        if now >= self.measure_at {
+            self.measure_at = now.plus(ROOM_EVERY);
+            let (dir, needed) = (self.dir.clone(), save_bytes(order, self.table_bytes));
+            stats.measure_room(move || journal::free_bytes(&dir).map_or(0, |free| needed.saturating_sub(free)));
+        }
+        let lacks = stats.block().save_lacks_bytes.get();
+        match self.no_room.update(Some(lacks > 0), now, Span::default()) {
+            Change::Nothing => {}
+            Change::Begun => stats.warn(
+                "no_room_to_save",
+                &format!(
+                    "the disk of {} has too little room to save this server's state, so a stop may count as a crash: free at \
+                     least {} MiB there before you stop it",
+                    self.dir.display(),
+                    lacks.div_ceil(1 << 20)
+                ),
+            ),
+            Change::Over(_) => info!("the disk of {} has room to save this server's state again", self.dir.display()),
         }
     }
 
@@ -173,6 +220,18 @@ impl JournalWatch {
     }
 }
 
+/// Estimates the size of the saved state generously: as if all tables were as full as the fullest.
+fn save_bytes(order: &Order, table_bytes: u64) -> u64 {
+    let tables = [
+        (&order.records_used, &order.records_limit),
+        (&order.participant_ids_used, &order.participant_ids_limit),
+        (&order.sessions_used, &order.sessions_limit),
+    ];
+    let sizes =
+        tables.map(|(used, limit)| table_bytes.checked_div(limit.get()).unwrap_or(0).saturating_mul(used.get()));
+    SAVE_BASE_BYTES + sizes.into_iter().max().unwrap_or(0).min(table_bytes)
+}
+
 /// The outbox of a replica that has had its last turn, and only appends to a journal.
 struct Saver<F>(F);
 
@@ -220,6 +279,18 @@ fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::stats::file::Owner;
+
+    #[test]
+    fn the_room_to_save_grows_with_the_fullest_table() {
+        let order = Owner::<Order>::in_memory();
+        assert_eq!(save_bytes(&order, 8_000), SAVE_BASE_BYTES);
+        order.records_limit.set(100);
+        order.records_used.set(25);
+        order.sessions_limit.set(10);
+        order.sessions_used.set(1);
+        assert_eq!(save_bytes(&order, 8_000), SAVE_BASE_BYTES + 2_000);
+    }
 
     #[test]
     fn the_wait_for_one_more_names_the_servers_the_time_left_and_the_setting() {

@@ -92,7 +92,7 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         server.figures.warn("socket_buffers", &shortage.to_string());
     }
     let mut manager = Manager::new(&server.counts);
-    let (mut log, mut restorer) = (EventLog::default(), FileRestorer::default());
+    let (mut log, mut restorer) = (EventLog::new(server.journal.dir.clone()), FileRestorer::default());
     let mut asked_at: Option<LocalTime> = None;
     let (mut progress, mut report) = (Progress::default(), Report::new(&mut server));
     let mut alarms = Alarms::new(server.id, server.servers);
@@ -148,7 +148,9 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
     }
     let left = metrics.order.under_way.get();
     let needed = metrics.order.needed.get();
-    match (needed, server.journal.finish(&mut stats_file)) {
+    let is_saved = server.journal.finish(&mut stats_file);
+    stats_file.block().state_saved.set(is_saved.into());
+    match (needed, is_saved) {
         (0, _) => {}
         (ENDS_ORDER, true) => info!("{ORDER_PAUSES}"),
         (ENDS_ORDER, false) => warn!("{ALL_STOP_UNSAVED}"),

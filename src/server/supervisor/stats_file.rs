@@ -311,6 +311,11 @@ impl StatsFile {
         });
     }
 
+    /// Has `save_lacks_bytes` measured by the thread that may wait for a disk.
+    pub(super) fn measure_room(&mut self, lacks: impl FnOnce() -> u64 + Send + 'static) {
+        self.writer.write_unless_busy(move |files| files.supervisor.save_lacks_bytes.set(lacks()));
+    }
+
     /// Records a problem, and logs it as a warning.
     pub(crate) fn warn(&mut self, key: &str, text: &str) {
         self.note(key, text);

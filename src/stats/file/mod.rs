@@ -275,6 +275,11 @@ impl Builder {
     }
 }
 
+/// The name of the stats file at `path` until it is published.
+pub(crate) fn draft_path(path: &Path) -> PathBuf {
+    path.with_added_extension("new")
+}
+
 /// A file under construction. It is removed on drop unless it was published.
 #[derive(Debug)]
 struct Draft {
@@ -289,7 +294,7 @@ struct Draft {
 impl Draft {
     /// Creates the file that is to become `path`.
     fn new(path: PathBuf, mut contents: impl io::Read) -> Result<Self, FileError> {
-        let hidden = path.with_added_extension("new");
+        let hidden = draft_path(&path);
         let fail = |cause| FileError::Make { path: hidden.clone(), cause };
         // Remove the leftover of an earlier start that was killed.
         match fs::remove_file(&hidden) {

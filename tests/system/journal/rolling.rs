@@ -1,7 +1,7 @@
 //! The journal is turned on and off server by server, under load, and a majority of journals survives a power cut.
 use crate::support::outage::{Clients, JOURNAL, SMALL, wait_all_durable, wait_durable};
 use crate::support::releases::{FIRST, each_since};
-use crate::support::status::{is_safe, wait_status};
+use crate::support::status::{is_safe, of, wait_status};
 use crate::support::{Cluster, ordain, replace, wait_for};
 
 /// Crashes all servers. These start again with their journal on, and the others with it off.
@@ -14,8 +14,13 @@ fn crash_all(cluster: &mut Cluster, with_journal: &[u8]) {
 #[track_caller]
 fn assert_durable(cluster: &Cluster, ids: &[u8]) {
     wait_durable(cluster, ids);
+    // The temporary directory may be a tmpfs.
+    let on_disk = ids.iter().filter(|id| of(cluster, **id)["journal"]["in_memory"] == false).count();
     for id in cluster.ids() {
-        wait_status(cluster, id, |server| server["journal"]["survives_power_cut"] == (ids.len() >= 2));
+        // Only a server with a journal knows that.
+        if on_disk == ids.len() || ids.contains(&id) {
+            wait_status(cluster, id, |server| server["journal"]["survives_power_cut"] == (on_disk >= 2));
+        }
     }
 }
 

@@ -38,6 +38,18 @@ fn one_command_stops_all_servers_and_says_that_the_order_is_kept() {
 }
 
 #[test]
+fn the_stop_fails_if_a_majority_could_not_save_its_state() {
+    let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
+    wait_for("all to be members", || is_safe(&cluster).then_some(()));
+    for id in [1, 2] {
+        fs::write(cluster.config().with_file_name(format!("state-{id}/journal")), "in the way").unwrap();
+    }
+    let output = ordain().args(["stop", "--all", "--config"]).arg(cluster.config()).output().unwrap();
+    let told = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(1) && told.contains("the state of servers 1, 2 was not saved"), "{told}");
+}
+
+#[test]
 fn nothing_is_stopped_while_a_running_server_cannot_be_reached() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     wait_for("all to be members", || is_safe(&cluster).then_some(()));

@@ -16,6 +16,7 @@ pub(crate) enum Absence {
     Defect,
     Killed,
     Down,
+    Starting,
     Older,
     NotAsked,
     Silent,
@@ -32,6 +33,7 @@ impl Absence {
             (Some(false), Some(_), _) => Self::Defect,
             (Some(false), None, _) => Self::Killed,
             (None, _, Some("port_closed")) => Self::Down,
+            (None, _, Some("starting")) => Self::Starting,
             (None, _, Some("older_version")) => Self::Older,
             (None, _, Some("no_key")) => Self::NotAsked,
             (None, _, Some("stranger")) => Self::Foreign,
@@ -47,7 +49,7 @@ impl Absence {
 
     /// Whether there is evidence that the server does not work.
     pub(super) const fn is_certain(self) -> bool {
-        self.has_ended() || matches!(self, Self::Frozen)
+        self.has_ended() || matches!(self, Self::Frozen | Self::Starting)
     }
 
     /// In a word, for a column.
@@ -59,6 +61,7 @@ impl Absence {
             Self::Defect => "defect",
             Self::Killed => "killed",
             Self::Down => "down",
+            Self::Starting => "starting",
             Self::Older => "older",
             Self::NotAsked => "not asked",
             Self::Silent => "silent",
@@ -75,6 +78,7 @@ impl Absence {
             Self::Defect => "ended by a defect",
             Self::Killed => "was killed",
             Self::Down => "is down: nobody listens at its client port",
+            Self::Starting => "is starting, and still reads or allocates its journal",
             Self::Older => "runs an older version, which does not report its status",
             Self::NotAsked => "was not asked, because the cluster key is missing",
             Self::Foreign => "answers for another instance",

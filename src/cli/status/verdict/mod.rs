@@ -55,7 +55,8 @@ impl Verdict {
         }
         let mut verdict = Self::of_ordering(servers);
         // These do not change the status: a limit is raised, and journals are turned on, by a rolling restart.
-        let warnings = limits::warnings(servers).into_iter().chain(journal::warning(servers));
+        let warnings =
+            limits::warnings(servers).into_iter().chain(journal::warning(servers)).chain(journal::no_room(servers));
         verdict.line.extend(warnings.map(|warning| format!("; {warning}")));
         verdict
     }
@@ -138,6 +139,6 @@ fn narrow_path(servers: &[Report]) -> Option<String> {
 }
 
 /// A metric of the role `order`.
-fn of_order(server: &Report, name: &str) -> Option<u64> {
+pub(super) fn of_order(server: &Report, name: &str) -> Option<u64> {
     server.metrics.get("order")?.get(name)?.as_u64()
 }

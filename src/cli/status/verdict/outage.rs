@@ -45,7 +45,8 @@ fn of_lost(servers: &[Report]) -> Option<String> {
     let (id, instance) = (lost.id.unwrap_or(0), lost.instance.as_deref().unwrap_or("unknown"));
     Some(if servers.iter().filter(|server| is_lost(server) || is_gone(server)).count() >= majority_of(servers.len()) {
         format!(
-            "the memory of instance {instance} is lost; before you stop a server, export what it holds: see `ordain \
+            "the memory of instance {instance} is lost; first check journal.dir on every server, and that its disk is mounted: \
+             the logs say where they looked. If that is right, before you stop a server, export what it holds: see `ordain \
              new-instance --help`"
         )
     } else {
@@ -74,6 +75,8 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
     } else if are_gone {
         "if they have ordered before, the order ended with them: first run `ordain new-instance` for each (its --help says how); \
          then start them"
+    } else if servers.iter().any(|server| Absence::of(server) == Absence::Starting) {
+        "wait for those that are starting, and start those that do not run"
     } else if ended >= majority_of(servers.len()) {
         "start those that do not run, and stop none that does; if too few remember the order, their logs will say how to begin a \
          new one"

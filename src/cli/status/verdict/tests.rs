@@ -280,6 +280,18 @@ fn too_few_journals_are_named_and_pass_the_check() {
 }
 
 #[test]
+fn journals_in_memory_do_not_count() {
+    for count in 0..=3 {
+        let mut servers = [1, 2, 3].map(|id| with_journal(id, "synced", &[1, 2, 3]));
+        servers[..count].iter_mut().for_each(|server| server.journal.as_mut().unwrap().in_memory = true);
+        journal::discount_memory(&mut servers);
+        assert!(servers.iter().all(|server| server.journal.as_ref().unwrap().survives_power_cut == Some(count < 2)));
+        assert_eq!(journal::lines(&servers).contains("would be survived"), count < 2);
+        assert_eq!(said(&servers).1.contains("not be survived: journal.dir is in memory at servers 1, 2"), count >= 2);
+    }
+}
+
+#[test]
 fn a_disk_that_costs_a_vote_fails_the_check_and_two_stop_the_order() {
     let with =
         |states: [&'static str; 3]| said(&[1, 2, 3].map(|id| with_journal(id, states[usize::from(id) - 1], &[1, 2])));
@@ -305,7 +317,10 @@ fn heirs_say_whom_they_wait_for_and_how_long() {
     let down = |id| Report::untold(id, 3, "port_closed");
     let limit = Some(30_000.0);
     for (servers, words) in [
-        (vec![heir(1, None, limit), down(2), down(3)], "waits for servers 2, 3; a bare majority goes on after 30.0 s"),
+        (
+            vec![heir(1, None, limit), down(2), down(3)],
+            "waits for servers 2, 3; it takes 2 of 3 servers with their state",
+        ),
         (
             vec![heir(1, None, limit), heir(2, Some(12e3), limit), down(3)],
             "server 3; the majority goes on alone in 18.0 s",
@@ -321,7 +336,9 @@ fn heirs_say_whom_they_wait_for_and_how_long() {
         ),
     ] {
         let (status, line) = said(&servers);
-        assert!(status == Status::Unreachable && line.contains(words) && line.contains("journal.patience"), "{line}");
+        assert!(status == Status::Unreachable && line.contains(words), "{line}");
+        let is_majority = servers.iter().filter(|server| is_heir(server)).count() >= 2;
+        assert_eq!(line.contains("journal.patience"), is_majority, "{line}");
         assert!(!line.contains("lost") && !line.contains("new-instance"), "{line}");
     }
     let (status, line) = said(&[up(1, "member"), up(2, "member"), heir(3, None, limit)]);
