@@ -155,13 +155,26 @@ fn check(file: &File) -> Result<ExitCode, Error> {
     };
     let _key_is_good = config.cluster_key()?;
     check_hosts(&config)?;
+    check_journal_dirs(&config)?;
     warn_if_open(&config);
     let auth = config.rows().find(|row| row.key == "auth").map(|row| row.value).unwrap_or_default();
     let servers = config.servers().len();
     let plural = if servers == 1 { "" } else { "s" };
-    let journal = if config.settings().journal.on { ", journal on" } else { "" };
-    out::line(format_args!("{}: ok: {servers} server{plural}, auth {auth}{journal}", path.display()))?;
+    let journal = if config.settings().journal.on { "on" } else { "off" };
+    out::line(format_args!("{}: ok: {servers} server{plural}, auth {auth}, journal {journal}", path.display()))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Checks the journal directories as if all servers got the same `--set`, and against this host's files.
+fn check_journal_dirs(config: &Config) -> Result<(), Error> {
+    config.shared_journal().map_or(Ok(()), |fault| Err(Error::usage(fault)))?;
+    for dir in config.servers().iter().map(|server| config.journal_dir(server.id)) {
+        if let Some(file) = dir.ancestors().find(|path| path.exists()).filter(|path| !path.is_dir()) {
+            let (path, file) = (config.path().display(), file.display());
+            return Err(Error::usage(format!("{path}: journal.dir: {file} is a file; name a directory")));
+        }
+    }
+    Ok(())
 }
 
 /// Resolves the hosts, as a server here would. A name without an address is not an error: it may have one elsewhere,

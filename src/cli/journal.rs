@@ -81,8 +81,9 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     if *json {
         out::line(serde_json::to_string(&report).expect("numbers and strings"))?;
     } else if report.files == 0 {
+        let missing = if dir.exists() { "" } else { ": that path does not exist" };
         return Err(Error::no(format!(
-            "there is no journal in {}; give a server's journal.dir or state directory. With the journal off, there \
+            "there is no journal in {}{missing}; give a server's journal.dir or state directory. With the journal off, there \
              is one only after a clean stop",
             report.dir
         )));
@@ -151,6 +152,13 @@ impl Report {
             ("epoch", self.epoch.map(|epoch| epoch.to_string())),
             ("checkpoint", checkpoint.map(|it| format!("up to order number {}", it.last_order))),
             ("after it", checkpoint.map(|it| format!("{} entries in {} frames", it.entries_after, it.frames_after))),
+            (
+                "",
+                checkpoint.filter(|it| it.entries_after > 0).map(|it| {
+                    let most = it.last_order.saturating_add(it.entries_after);
+                    format!("these include retries and ends of sessions, so the last number is at most {most}")
+                }),
+            ),
             ("read", Some(format!("{bytes} bytes (records: {records}, blocks: {blocks})"))),
             ("allocated", Some(format!("{allocated_bytes} bytes (files: {files})"))),
             ("torn tail", (*torn > 0).then(|| format!("{torn} bytes that were not synced, and are ignored"))),

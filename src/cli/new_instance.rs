@@ -19,14 +19,16 @@ const EXAMPLES: &str = "Examples:
   ordain new-instance --config d/ordain.toml --id 1 --yes 00c0ffee00c0ffee
   ordain new-instance --config d/ordain.toml --id 1 --vacant 3     a first start without server 3
 
-Only when no majority of the servers remembers the order any more, as every server's log then says (`lost`). First \
-export what a server that was not restarted still holds, because a new instance begins without it: `ordain query stream --server N \
+Run this if no majority of the servers remembers the order any more, as every server's log then says (`lost`), or to end \
+an order on purpose. A clean stop does not call for it, nor does a crash with the journal on: the servers continue the order \
+when they are started.
+
+First export what a server that was not restarted still holds, because a new instance begins without it: `ordain query stream --server N \
 --json > order.jsonl`. Then stop all servers, run this for each with the id of the lost instance, and start them. Numbers start again from 1, and clients are notified. \
 --vacant leaves out servers whose hosts are gone for good, the same list for every server; you thereby assert that these \
 hosts remember nothing that matters. They may join later.
 
-After a clean stop, or with the journal on, servers continue the order when they are started: run this then only if you \
-want numbers to begin again. The server's journal, or the state of its clean stop, is moved to a directory aside-TIME in \
+The server's journal, or the state of its clean stop, is moved to a directory aside-TIME in \
 journal.dir. Nothing is deleted.
 
 Exit status: 0 done; 1 the server runs; 2 not confirmed, or a file that is not this server's; 77 permission.";

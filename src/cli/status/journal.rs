@@ -15,6 +15,7 @@ use crate::types::{ServerSet, majority_of};
 
 /// The values of the gauge `journal_state`.
 const STATES: [&str; 5] = ["off", "synced", "rewriting", "stalled", "failed"];
+const OFF: &str = "off: the order survives a clean stop, but no power cut";
 
 /// A server's journal, and what it knows of the others'.
 #[derive(Debug, Default, Serialize)]
@@ -215,7 +216,9 @@ fn survives(server: &Report) -> bool {
 /// The lines below the table of servers.
 pub(super) fn lines(servers: &[Report]) -> String {
     if !servers.iter().any(is_on) {
-        return String::new();
+        let is_off = servers.iter().any(|server| is_member(server) && server.journal.is_some());
+        let is_known = servers.iter().filter_map(of_live).all(|journal| journal.durable.is_empty());
+        return if is_off && is_known { format!("journal {OFF}\n") } else { String::new() };
     }
     let line = |[id, state, bytes, ms, p50, p99]: [String; 6]| {
         format!("{id:<6} {state:<9} {bytes:>14} {ms:>11} {p50:>13} {p99:>13}\n")
@@ -248,7 +251,7 @@ pub(crate) fn details(server: &Report) -> Vec<String> {
     let Some(journal) = &server.journal else { return Vec::new() };
     let mut lines = match journal.state {
         "off" if journal.durable.is_empty() => {
-            vec!["off: the order survives a clean stop, but no power cut".to_owned()]
+            vec![OFF.to_owned()]
         }
         "off" => vec!["off".to_owned()],
         state => vec![
@@ -336,7 +339,7 @@ mod tests {
     #[test]
     fn a_journal_that_is_off_takes_one_line_and_an_older_server_has_none() {
         let off = asked(0, |_, _| ());
-        assert_eq!((details(&off).len(), lines(&[off]).as_str()), (1, ""));
+        assert_eq!((details(&off).len(), lines(&[off])), (1, format!("journal {OFF}\n")));
         // Twelve rows of one zero each, and one of four.
         let older = asked(12 * 2 + 5, |_, _| ());
         assert!(older.journal.is_none() && older.keys.is_some() == asked(0, |_, _| ()).keys.is_some());

@@ -445,6 +445,9 @@ impl Reader<'_> {
     /// The value in force for each row of the table. An invalid value is recorded as an error and the default stays.
     fn values(&mut self) -> Vec<(Value, Origin)> {
         let mut found: Vec<Option<(Value, Origin)>> = vec![None; SETTINGS.len()];
+        let profile = self.written.iter().rfind(|written| written.key == "ledger.profile");
+        let profile = profile.zip(find("ledger.profile")).and_then(|(written, (_, row))| row.kind.parse(&written.text));
+        let laptop = profile == Some(Value::Word("laptop".to_owned()));
         for Written { key, text, place } in std::mem::take(&mut self.written) {
             let Some((index, setting)) = find(&key) else {
                 self.faults.push(unknown(&key, place));
@@ -454,7 +457,10 @@ impl Reader<'_> {
                 Ok(value) => value,
                 Err(why) => {
                     let (value, allowed) = (literal(&text), setting.kind.allowed());
-                    let mend = format!("the default is {}", literal(setting.default));
+                    let mend = format!(
+                        "the default is {}",
+                        literal(setting.laptop.filter(|_| laptop).unwrap_or(setting.default))
+                    );
                     self.faults.push(ConfigFault::Value { place, key, value, why, allowed, mend });
                     continue;
                 }
@@ -462,8 +468,6 @@ impl Reader<'_> {
             let origin = if let ValueSource::Line(_, line) = place { Origin::File(line) } else { Origin::Set };
             found[index] = Some((value, origin));
         }
-        let profile = find("ledger.profile").and_then(|(index, _)| found[index].as_ref());
-        let laptop = profile.is_some_and(|(value, _)| *value == Value::Word("laptop".to_owned()));
         let in_force = SETTINGS.iter().zip(found).map(|(setting, found)| {
             let (text, origin) = match setting.laptop {
                 Some(text) if laptop => (text, Origin::Profile),
@@ -530,19 +534,26 @@ fn check_fault_injection(path: &Path, values: &[(Value, Origin)], faults: &mut F
     }
 }
 
-/// Rejects a file that gives two servers of one host the same journal directory. `--set` holds for one process only,
-/// and a state directory has a lock.
+impl Config {
+    /// The error if two servers of one host have the same journal directory. A state directory has its own lock.
+    pub(crate) fn shared_journal(&self) -> Option<ConfigFault> {
+        let (dir, servers) = (&self.settings.journal.dir, self.servers());
+        let shares = |(a, b): &(&Server, &Server)| {
+            let is_neighbour = a.host == b.host || (is_loopback(&a.host) && is_loopback(&b.host));
+            a.id < b.id && is_neighbour && self.journal_dir(a.id) == self.journal_dir(b.id)
+        };
+        let pair = servers.iter().flat_map(|a| servers.iter().map(move |b| (a, b))).find(shares);
+        let (a, b) = pair.filter(|_| !dir.starts_with("{state_dir}"))?;
+        let place = source_of(&self.path, &self.values[find("journal.dir")?.0].1);
+        Some(ConfigFault::SharedJournal { place, dir: dir.clone(), ids: [a.id.id(), b.id.id()] })
+    }
+}
+
+/// Rejects a file that gives two servers the same journal directory. `--set` holds for one process only.
 fn check_journal_dir(config: &Config, faults: &mut Faults) {
-    let Some((_, origin @ Origin::File(_))) = find("journal.dir").map(|(at, _)| &config.values[at]) else { return };
-    let (dir, servers) = (&config.settings.journal.dir, config.servers());
-    let shares = |(a, b): &(&Server, &Server)| {
-        let is_neighbour = a.host == b.host || (is_loopback(&a.host) && is_loopback(&b.host));
-        a.id < b.id && is_neighbour && config.journal_dir(a.id) == config.journal_dir(b.id)
-    };
-    let pair = servers.iter().flat_map(|a| servers.iter().map(move |b| (a, b))).find(shares);
-    if let Some((a, b)) = pair.filter(|_| !dir.starts_with("{state_dir}")) {
-        let (place, ids) = (source_of(&config.path, origin), [a.id.id(), b.id.id()]);
-        faults.push(ConfigFault::SharedJournal { place, dir: dir.clone(), ids });
+    let is_in_file = |fault: &ConfigFault| !matches!(fault, ConfigFault::SharedJournal { place: ValueSource::Set, .. });
+    if let Some(fault) = config.shared_journal().filter(is_in_file) {
+        faults.push(fault);
     }
 }
 

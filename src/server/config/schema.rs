@@ -508,12 +508,14 @@ pub fn find(key: &str) -> Option<(usize, &'static Setting)> {
 #[must_use]
 pub fn nearest<'k>(key: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let last = |key: &str| key.rsplit('.').next().map(str::to_owned);
+    let section = |key: &str| key.rsplit_once('.').map(|(section, _)| section.to_owned());
+    let switch = key.strip_suffix(".enabled").map(|section| format!("{section}.on"));
     let closeness = |candidate: &'k str| {
-        let misplaced = last(candidate) == last(key);
-        let distance = if misplaced { 1 } else { strsim::levenshtein(candidate, key) };
-        (distance, candidate)
+        let is_renamed = last(candidate) == last(key) || switch.as_deref() == Some(candidate);
+        let distance = if is_renamed { 1 } else { strsim::levenshtein(candidate, key) };
+        ((distance, section(candidate) != section(key)), candidate)
     };
-    let (least, nearest) = known.into_iter().map(closeness).min_by_key(|(distance, _)| *distance)?;
+    let ((least, _), nearest) = known.into_iter().map(closeness).min_by_key(|(distance, _)| *distance)?;
     (least <= (key.len() / 3).max(2)).then_some(nearest)
 }
 
@@ -554,6 +556,7 @@ mod tests {
         assert_eq!(near("broadcast.omga"), Some("broadcast.omega"));
         assert_eq!(near("wire.paylod"), Some("wire.payload"));
         assert_eq!(near("omega"), Some("broadcast.omega"));
+        assert_eq!(near("journal.enabled"), Some("journal.on"));
         assert_eq!(near("xyzzy.plugh.q"), None);
     }
 }

@@ -54,7 +54,7 @@ pub struct Report {
     pub file: Option<String>,
     /// The source: `file`, or `server` if it was asked, which gives fewer fields; null if there is none.
     pub told_by: Option<&'static str>,
-    /// Why the server gave no status: `no_answer`, `port_closed`, `older_version`, `no_key` or `stranger`.
+    /// Why the server gave no status: `no_answer`, `port_closed`, `starting`, `older_version`, `no_key` or `stranger`.
     pub not_told: Option<&'static str>,
     /// The instance of the server that answers at this one's address, if it is not the cluster's.
     pub stranger: Option<String>,
