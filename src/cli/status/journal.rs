@@ -216,7 +216,7 @@ fn survives(server: &Report) -> bool {
 /// The lines below the table of servers.
 pub(super) fn lines(servers: &[Report]) -> String {
     if !servers.iter().any(is_on) {
-        let is_off = servers.iter().any(|server| is_member(server) && server.journal.is_some());
+        let is_off = servers.iter().filter_map(of_live).any(|journal| journal.survives_power_cut.is_some());
         let is_known = servers.iter().filter_map(of_live).all(|journal| journal.durable.is_empty());
         return if is_off && is_known { format!("journal {OFF}\n") } else { String::new() };
     }
