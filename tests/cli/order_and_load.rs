@@ -1,7 +1,7 @@
 //! `ordain order` and `ordain load` as users run them, and the blocking client, against a stand-in for a cluster: three
 //! sockets with one plain ledger behind them, which loses, refuses or stalls as told.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::process::{Command, Output};
@@ -71,7 +71,8 @@ struct Record {
 /// The ledger of the stand-in: as plain as can be.
 #[derive(Default)]
 struct Ledger {
-    by_tx: HashMap<TxId, Record>,
+    /// A hash table would stall the stand-in whenever it grows: for 100 ms at the sizes that `--rate max` reaches.
+    by_tx: BTreeMap<TxId, Record>,
     sequences: HashMap<NodeId, Vec<(OrderNo, TxId)>>,
     requests: u64,
 }
