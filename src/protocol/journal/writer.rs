@@ -1,7 +1,7 @@
 //! Decides which records are appended, and which votes they have made safe to send.
 //!
 //! **Invariants**: a record follows all that it builds on. So votes and configurations follow every frame that was held
-//! at their time, and a delivery position follows the frames that it covers.
+//! at their time, and the delivery position. That position follows the frames that it covers.
 
 use alloc::boxed::Box;
 use alloc::vec;
@@ -277,9 +277,12 @@ impl Journal {
     /// Returns whether all changes are appended.
     #[inline]
     fn append_changes<W>(&mut self, source: &mut Source<'_>, out: &mut impl Outbox<W>) -> bool {
+        // A value may need the memory of streams that are delivered. If recovery had to deliver those again, it might
+        // wait for a dead server's promise, and could never install the value.
+        let has_voted = self.votes.0 != source.votes.ballots();
         self.is_following
-            && self.append_log(source.streams, false, out)
-            && (self.votes.0 == source.votes.ballots() || self.append_votes(source.votes, out))
+            && self.append_log(source.streams, has_voted, out)
+            && (!has_voted || self.append_votes(source.votes, out))
     }
 
     /// Appends the new frames, oldest first, so that recovery can deliver as it reads. The delivery position goes with
