@@ -53,7 +53,7 @@ impl Runs {
 }
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
-    let duration = Span::millis(if args.quick { 800 } else { 2_000 });
+    let duration = Span::millis(if args.quick { 500 } else { 2_000 });
     // The temporary directory is often in memory.
     let disk = args.disk.as_deref().or(ordain().parent()).ok_or("name a directory with --disk")?;
     let etcd = etcd::version();
@@ -76,7 +76,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         }
     }
     for _ in 0..args.rounds(1, 3) {
-        restart::round(disk, args.records, &mut runs)?;
+        restart::round(disk, args.records, args.is_in_haste(), &mut runs)?;
     }
     let targets = judge(&runs, args.records);
     let etcd = etcd.map_or_else(
@@ -176,7 +176,7 @@ fn judge(runs: &Runs, records: u64) -> Targets {
     for case in ["read_frames", "read_checkpoint"] {
         targets.judge(format!("{case}_ms"), spread(runs.of(case), "read_ms"), read_ms);
     }
-    for case in ["power_cut", "power_cut_full"] {
+    for case in ["power_cut", "power_cut_full"].into_iter().filter(|case| !runs.of(case).is_empty()) {
         targets.judge(format!("{case}_ms"), spread(runs.of(case), "first_answer_ms"), Target::Most(1_500.0));
     }
     targets

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ordain::client::trace;
 use ordain::engine::clock;
-use ordain::types::{LocalTime, Span};
+use ordain::types::{LocalTime, Span, WINDOW};
 use ordain::workload::output_file::{Kind, Output};
 use ordain::workload::verify::{Options, Trace, check};
 
@@ -32,13 +32,15 @@ const AFTER: Span = Span::millis(2_500);
 /// The longest time that ordering all records may take.
 const FILL_MAX: Span = Span::secs(120);
 
-/// Measures each case once.
-pub(super) fn round(disk: &Path, records: u64, runs: &mut Runs) -> Result<(), Failure> {
+/// Measures each case once. A quick round leaves out the power cut of a new cluster, which is the easier one.
+pub(super) fn round(disk: &Path, records: u64, is_quick: bool, runs: &mut Runs) -> Result<(), Failure> {
     let with = |is_on: bool, measure: &mut dyn FnMut(&mut Cluster, &Path) -> Result<(), Failure>| {
         let dir = scratch(disk)?;
         measure(&mut start(dir.path(), is_on)?, dir.path())
     };
-    with(true, &mut |cluster, dir| power_cut(cluster, dir).map(|metrics| runs.add("power_cut", metrics)))?;
+    if !is_quick {
+        with(true, &mut |cluster, dir| power_cut(cluster, dir).map(|metrics| runs.add("power_cut", metrics)))?;
+    }
     with(true, &mut |cluster, dir| {
         fill(cluster, records)?;
         if Gauges::open(cluster)?.most("journal_checkpoints") > 1.0 {
@@ -69,14 +71,15 @@ fn ms(span: Span) -> f64 {
 /// Orders a little more than `records` transactions.
 fn fill(cluster: &Cluster, records: u64) -> Result<(), Failure> {
     let (mut generator, until) = (load::generator(cluster, PLAIN)?, clock::monotonic().plus(FILL_MAX));
-    let mut ordered = 0;
-    while ordered < records {
+    // A journal notes deliveries only along with later frames, so recovery stops short by what was in flight last.
+    let (wanted, mut ordered) = (records + u64::try_from(PLAIN.sessions * WINDOW)?, 0);
+    while ordered < wanted {
         if clock::monotonic() >= until {
             return Err(format!("only {ordered} transactions were ordered in time: give fewer --records").into());
         }
         ordered += generator.run_closed(Span::millis(20))?.ordered;
     }
-    // An idle journal notes its last delivery a little later.
+    // The answers needed only a majority, so one server may still be behind.
     std::thread::park_timeout(Duration::from_millis(300));
     Ok(())
 }
