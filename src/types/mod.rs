@@ -48,6 +48,8 @@ pub const ROWS_MAX: usize = 2 * SERVERS_MAX;
 pub const PARTICIPANTS_MAX: usize = 64;
 /// Maximum depth of a history.
 pub const HISTORY_MAX: usize = 16;
+/// Maximum bytes of data in a transaction.
+pub const DATA_MAX: usize = 1024;
 /// How many of a session's latest request numbers the servers remember. Also the maximum number of requests that a
 /// client may have in flight in one session.
 pub const WINDOW: usize = 64;

@@ -12,6 +12,7 @@
 //! | | | | 0x67 | RECORDS | [`super::records`] |
 //! | | | | 0x68 | DRAINING | no payload |
 //! | 0x47 | PROOF | [`super::address_validation`] | 0x69 | CHALLENGE | [`super::address_validation`] |
+//! | 0x48 | SEND | [`super::data::send`] | | | |
 //! | 0x60 | PAD | [`super::bulk`] | 0x60 | PAD | [`super::bulk`] |
 //! | 0x4e | STOP | [`super::stop`] | 0x6e | STOP_WORD | [`super::stop`] |
 //! | 0x4f | LOOK | [`super::status`] | 0x6f | STATE | [`super::status`] |
@@ -93,6 +94,7 @@ use super::answer::{ANSWER, AnswerKind, AnswerView, CORRECTED};
 use super::auth::{NAME_MAX, NameError, check_name};
 use super::bulk::is_pad;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Raw, RawMessages, Reader, fixed_message};
+use super::data::send::SendView;
 use super::records::{Follow, Query, RECORDS, RecordsView};
 use super::since::of_session;
 use super::status::{Look, StateView};
@@ -327,6 +329,10 @@ enum_with_text! {
         Unreadable = 8 => "the messages of the datagram cannot be read",
         /// The principal is a monitor. It also gets this for a query and for STOP, with request 0.
         Monitor = 10 => "a monitor's key can only read status; use a key from `ordain keygen --client`",
+        /// A SEND with more data than a transaction can carry.
+        DataTooLong = 11 => "more data than a transaction can carry",
+        /// A SEND whose bytes are missing, or end beyond its total.
+        BadPiece = 13 => "a piece that is empty or ends beyond the data",
     }
     /// A description for error messages.
     pub const fn text;
@@ -415,15 +421,21 @@ impl<'a> RequestView<'a> {
     /// [`Full`] if it does not fit; nothing is written then.
     #[inline]
     pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
-        let n = self.participants.len();
         let mut f = body.message(Self::KIND, 0, self.len())?;
-        f.field(self.request).field(self.tx).field(self.depth).field(u8::from(self.retry) * RETRY);
-        f.field(u8::try_from(n).unwrap_or(u8::MAX)).field(0_u8).bytes(&self.participants.bytes()[..4 * n]).done();
+        self.write(&mut f);
+        f.done();
         Ok(())
     }
 
     #[inline(always)]
-    fn read(payload: &'a [u8]) -> Result<Self, RequestFault> {
+    pub(super) fn write(&self, f: &mut Fields<'_>) {
+        let n = self.participants.len();
+        f.field(self.request).field(self.tx).field(self.depth).field(u8::from(self.retry) * RETRY);
+        f.field(u8::try_from(n).unwrap_or(u8::MAX)).field(0_u8).bytes(&self.participants.bytes()[..4 * n]);
+    }
+
+    #[inline(always)]
+    pub(super) fn read(payload: &'a [u8]) -> Result<Self, RequestFault> {
         let request = payload.first_chunk().map_or(0, |number| u64::from_le_bytes(*number));
         let request = RequestNo::new(request);
         let fail = |fault| Err(RequestFault { request, fault });
@@ -463,7 +475,7 @@ pub enum ToServer<'a> {
     Open(Open<'a>),
     /// REQUEST.
     Request(RequestView<'a>),
-    /// A REQUEST whose content is not allowed: to be answered with REFUSED `malformed`.
+    /// A REQUEST or SEND whose content is not allowed: to be answered with REFUSED `malformed`.
     Fault(RequestFault),
     /// QUERY.
     Query(Query),
@@ -477,6 +489,8 @@ pub enum ToServer<'a> {
     End,
     /// STOP.
     Stop(Stop),
+    /// SEND.
+    Send(SendView<'a>),
 }
 
 /// A message of a server.
@@ -518,10 +532,10 @@ fn read_session(payload: &[u8]) -> Result<SessionId, WireError> {
 }
 
 impl<'a> ToServer<'a> {
-    /// Whether this is a REQUEST, the usual message. No content of it makes a body unreadable.
+    /// Whether this is a REQUEST, the usual message, or a SEND. No content of these makes a body unreadable.
     #[inline(always)]
     fn is_usual(raw: Raw<'a>) -> bool {
-        raw.kind == RequestView::KIND && raw.aux == 0
+        (raw.kind == RequestView::KIND || raw.kind == SendView::KIND) && raw.aux == 0
     }
 
     /// Reads a message of a validated body, if it is the usual one.
@@ -536,6 +550,7 @@ impl<'a> ToServer<'a> {
             SESSION => return read_session(payload).map(Step::Switch),
             Open::KIND => Self::Open(Open::read(payload)?),
             RequestView::KIND => RequestView::read(payload).map_or_else(Self::Fault, Self::Request),
+            SendView::KIND => SendView::read(payload).map_or_else(Self::Fault, Self::Send),
             Query::KIND => Self::Query(Query::read(payload)?),
             Follow::KIND => Self::Follow(Follow::read(payload)?),
             CLOSE => Reader::new(kind, payload).end().map(|()| Self::Close)?,

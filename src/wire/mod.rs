@@ -40,6 +40,7 @@ pub mod bytes;
 pub mod client;
 pub mod clock;
 pub mod config;
+pub mod data;
 pub mod envelope;
 pub mod epoch_change;
 pub mod error;

@@ -308,6 +308,9 @@ impl Ingress {
                         self.refuse(reply, request.request, Refusal::Overloaded, 0);
                     }
                 }
+                ToServer::Send(_) => {
+                    self.refuse(reply, RequestNo::default(), Refusal::Malformed, Fault::Unreadable.code())
+                }
                 ToServer::Fault(fault) => {
                     self.refuse(reply, fault.request, Refusal::Malformed, fault.fault.code());
                 }

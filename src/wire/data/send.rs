@@ -1,0 +1,115 @@
+//! SEND: asks for the place of a transaction that carries data.
+//!
+//! ```text
+//! offset  size field
+//!      0 28+4n a REQUEST's payload, with its n participants
+//!  28+4n     2 total: the length of the whole data, 0..1024
+//!  30+4n     2 offset of the bytes that follow within the data
+//!  32+4n  rest the bytes: at least one, unless total is 0
+//! ```
+//!
+//! Everything that [`client`](crate::wire::client) says of a [REQUEST](RequestView) holds for a SEND: its number, its
+//! retries, its credit and its answer. A retry must have the same data. With a total of 0 it is a REQUEST.
+//!
+//! **Pieces.** The data goes in one message if the path carries it. Otherwise the client cuts it anywhere, and sends
+//! each piece as a SEND with the same request, the same total and its own offset. The server acts when it has every
+//! byte, and says nothing until then. Pieces may come in any order, twice or overlapping, and from several attempts.
+//! A server keeps only a few incomplete requests and may drop them, so every attempt sends all the pieces.
+//!
+//! **Faults** are those of a REQUEST, and: [`Fault::DataTooLong`] if the total is over 1,024; [`Fault::BadPiece`] if
+//! the bytes are missing or end beyond the total.
+//!
+//! **Replay**: as for a REQUEST. A piece alone has no effect.
+
+use crate::types::{DATA_MAX, PARTICIPANTS_MAX};
+use crate::wire::bytes::{BodyWriter, Full, HEAD_LEN};
+use crate::wire::client::{Fault, REQUEST_HEAD_LEN, RequestFault, RequestView, SESSION_LEN};
+use crate::wire::{PAYLOAD_DEFAULT, PAYLOAD_MIN, body_max};
+
+/// Bytes between the participants and the data: the total and the offset.
+const PIECE_HEAD_LEN: usize = 4;
+/// Where a REQUEST has the number of its participants.
+const COUNT_AT: usize = 26;
+
+const _: () = {
+    let head = 2 * SESSION_LEN + HEAD_LEN + REQUEST_HEAD_LEN + 4 * PARTICIPANTS_MAX + PIECE_HEAD_LEN;
+    assert!(head + DATA_MAX <= body_max(PAYLOAD_DEFAULT), "any SEND fits an Ethernet packet whole");
+    assert!(head + DATA_MAX.div_ceil(6) <= body_max(PAYLOAD_MIN), "and any path in six pieces");
+};
+
+/// A SEND: a request with its data, or with a piece of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SendView<'a> {
+    /// The request.
+    pub request: RequestView<'a>,
+    /// The length of the whole data.
+    pub total: usize,
+    /// Where `bytes` begin within the data.
+    pub offset: usize,
+    /// The data, or a piece of it.
+    pub bytes: &'a [u8],
+}
+
+impl<'a> SendView<'a> {
+    /// Message type.
+    pub const KIND: u8 = 0x48;
+
+    /// A request with all of its data.
+    #[must_use]
+    pub const fn new(request: RequestView<'a>, data: &'a [u8]) -> Self {
+        Self { request, total: data.len(), offset: 0, bytes: data }
+    }
+
+    /// Whether it has all of the data.
+    #[must_use]
+    pub const fn is_whole(&self) -> bool {
+        self.bytes.len() == self.total
+    }
+
+    /// Bytes of the payload.
+    #[must_use]
+    pub const fn payload_len(&self) -> usize {
+        self.request.len() + PIECE_HEAD_LEN + self.bytes.len()
+    }
+
+    /// Cuts it into pieces whose payloads have at most `room` bytes, but at least one byte of data each. If it is no
+    /// longer than that, it is the only piece.
+    pub fn pieces(self, room: usize) -> impl Iterator<Item = Self> {
+        let step = room.saturating_sub(self.request.len() + PIECE_HEAD_LEN).max(1);
+        (0..self.bytes.len().max(1)).step_by(step).map(move |at| {
+            let bytes = &self.bytes[at..self.bytes.len().min(at.saturating_add(step))];
+            Self { offset: self.offset + at, bytes, ..self }
+        })
+    }
+
+    /// Appends it to a body. Invalid content is written unchecked; the receiver refuses it.
+    ///
+    /// # Errors
+    /// [`Full`] if it does not fit; nothing is written then.
+    #[inline]
+    pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        let [total, offset] = [self.total, self.offset].map(|n| u16::try_from(n).unwrap_or(u16::MAX));
+        let mut f = body.message(Self::KIND, 0, self.payload_len())?;
+        self.request.write(&mut f);
+        f.field(total).field(offset).bytes(self.bytes).done();
+        Ok(())
+    }
+
+    #[inline]
+    pub(in crate::wire) fn read(payload: &'a [u8]) -> Result<Self, RequestFault> {
+        let participants = payload.get(COUNT_AT).map_or(0, |n| usize::from(*n));
+        let (head, rest) = payload.split_at(payload.len().min(REQUEST_HEAD_LEN + 4 * participants));
+        let request = RequestView::read(head)?;
+        let fail = |fault| Err(RequestFault { request: request.request, fault });
+        let [t0, t1, o0, o1, ref bytes @ ..] = *rest else { return fail(Fault::BadLength) };
+        let [total, offset] = [[t0, t1], [o0, o1]].map(|n| usize::from(u16::from_le_bytes(n)));
+        if total > DATA_MAX {
+            return fail(Fault::DataTooLong);
+        }
+        if offset + bytes.len() > total || (bytes.is_empty() && total > 0) {
+            return fail(Fault::BadPiece);
+        }
+        Ok(Self { request, total, offset, bytes })
+    }
+}
