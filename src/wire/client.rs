@@ -94,6 +94,7 @@ use super::answer::{ANSWER, AnswerKind, AnswerView, CORRECTED};
 use super::auth::{NAME_MAX, NameError, check_name};
 use super::bulk::is_pad;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Raw, RawMessages, Reader, fixed_message};
+use super::data::read::{Read, Subscribe, Transactions};
 use super::data::send::SendView;
 use super::records::{Follow, Query, RECORDS, RecordsView};
 use super::since::of_session;
@@ -481,6 +482,10 @@ pub enum ToServer<'a> {
     Query(Query),
     /// FOLLOW.
     Follow(Follow),
+    /// READ.
+    Read(Read),
+    /// SUBSCRIBE.
+    Subscribe(Subscribe),
     /// CLOSE.
     Close,
     /// LOOK.
@@ -510,6 +515,8 @@ pub enum ToClient<'a> {
     Credit(Credit),
     /// RECORDS.
     Records(RecordsView<'a>),
+    /// TRANSACTIONS.
+    Transactions(Transactions<'a>),
     /// DRAINING.
     Draining,
     /// STOP_WORD.
@@ -553,6 +560,8 @@ impl<'a> ToServer<'a> {
             SendView::KIND => SendView::read(payload).map_or_else(Self::Fault, Self::Send),
             Query::KIND => Self::Query(Query::read(payload)?),
             Follow::KIND => Self::Follow(Follow::read(payload)?),
+            Read::KIND => Self::Read(Read::parse(payload)?),
+            Subscribe::KIND => Self::Subscribe(Subscribe::parse(payload)?),
             CLOSE => Reader::new(kind, payload).end().map(|()| Self::Close)?,
             Look::KIND => Self::Look(Look::read(payload)?),
             END => Reader::new(kind, payload).end().map(|()| Self::End)?,
@@ -587,6 +596,7 @@ impl<'a> ToClient<'a> {
             Refused::KIND => Self::Refused(Refused::read(payload)?),
             Credit::KIND => Self::Credit(Credit::read(payload)?),
             RECORDS => Self::Records(RecordsView::parse(payload)?),
+            Transactions::KIND => Self::Transactions(Transactions::parse(payload)?),
             DRAINING => Reader::new(kind, payload).end().map(|()| Self::Draining)?,
             StopWord::KIND => Self::StopWord(StopWord::read(payload)?),
             StateView::KIND => Self::State(StateView::read(payload)?),

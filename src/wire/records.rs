@@ -115,24 +115,34 @@ impl Query {
     /// # Errors
     /// [`Full`] if it does not fit; nothing is written then.
     pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        let mut f = body.message(Self::KIND, 0, Self::LEN)?;
+        self.write_fields(&mut f);
+        f.done();
+        Ok(())
+    }
+
+    pub(super) fn write_fields(&self, f: &mut Fields<'_>) {
         let what: u8 = match self.lookup {
             Lookup::Tx(_) => 1,
             Lookup::Participant(..) => 2,
             Lookup::Order(_) => 3,
         };
-        let mut f = body.message(Self::KIND, 0, Self::LEN)?;
         f.field(self.id).field(what).field(0_u8).field(self.limit);
         match self.lookup {
             Lookup::Tx(tx) => f.field(tx),
             Lookup::Participant(id, from) => f.field(id).field(0_u32).field(from),
             Lookup::Order(from) => f.field(from).field(0_u64),
         };
-        f.done();
-        Ok(())
     }
 
     pub(super) fn read(payload: &[u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
+        let query = Self::read_fields(&mut r)?;
+        r.end()?;
+        Ok(query)
+    }
+
+    pub(super) fn read_fields(r: &mut Reader<'_>) -> Result<Self, WireError> {
         let (id, what): (u32, u8) = (r.field("id")?, r.field("what")?);
         r.zeros::<1>()?;
         let limit: u16 = r.field("limit")?;
@@ -151,7 +161,6 @@ impl Query {
             }
             other => return Err(r.range("what", other, 1, 3)),
         };
-        r.end()?;
         Ok(Self { id, limit, lookup })
     }
 }

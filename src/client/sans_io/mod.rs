@@ -319,7 +319,11 @@ impl Machine {
                 ToClient::Refused(refused) => self.on_refused(now, server, session, &refused, sink),
                 ToClient::Confirmed(confirmed) => self.on_confirmed(server, session, confirmed.request, sink),
                 ToClient::Draining => self.health[server.index()].avoid(now),
-                ToClient::Credit(_) | ToClient::Records(_) | ToClient::State(_) | ToClient::StopWord(_) => {}
+                ToClient::Credit(_)
+                | ToClient::Records(_)
+                | ToClient::Transactions(_)
+                | ToClient::State(_)
+                | ToClient::StopWord(_) => {}
             }
         }
     }

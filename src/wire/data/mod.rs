@@ -1,3 +1,4 @@
 //! Messages between clients and servers about transactions that carry data.
 
+pub mod read;
 pub mod send;
