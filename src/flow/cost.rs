@@ -12,7 +12,10 @@ const UNIT: usize = 512;
 /// The bytes of a participant without its history: in the request, the frames, the records and the answer.
 const PARTICIPANT: usize = 64;
 
-/// The cost of a request: 1 for 3 participants with history 4, and 57 for the largest.
+/// A request costs one more for each this many bytes of data, which is sent to, checked and stored by every server.
+const DATA_UNIT: usize = 256;
+
+/// The cost of a request: 1 for 3 participants with history 4, and 57 for the largest without data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cost {
     /// What it costs beyond an ordinary request.
@@ -28,6 +31,13 @@ impl Cost {
     #[expect(clippy::cast_possible_truncation, reason = "a request has at most 64 participants")]
     pub(crate) const fn of(participants: usize, depth: u8) -> Self {
         Self { extra: (participants as u8 as usize * (PARTICIPANT + depth as usize * STEP_LEN) / UNIT) as u16 }
+    }
+
+    /// The same for a request that also has this many bytes of data.
+    #[inline(always)]
+    #[expect(clippy::cast_possible_truncation, reason = "a request has at most 1,024 bytes of data")]
+    pub(crate) const fn with_data(self, len: usize) -> Self {
+        Self { extra: self.extra.wrapping_add((len / DATA_UNIT) as u16) }
     }
 
     /// What `count` entries of another server, of `bytes` in all, cost here beyond as many ordinary requests.

@@ -409,7 +409,7 @@ impl Sim {
                 instance: Instance::NONE,
                 is_retry: false,
             };
-            replica.request_since(now, &request, since, waiter, output);
+            replica.request_since(now, &request, since, &[], waiter, output);
         });
     }
 

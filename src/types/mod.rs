@@ -5,12 +5,13 @@
 //! | `ids`, `numbers` | ids; times and counters |
 //! | `macros` | enums with a text for each variant; released module paths |
 //! | `participants` | a transaction's list of participants |
-//! | `refusal` | why a server refuses a request |
+//! | `refusal`, `cause` | why a server refuses a request |
 //! | `server_set` | sets of servers, and the size of a majority |
 //! | `round_trip`, `prefetch`, `mutation` | a windowed minimum; a cache hint; the hook for mutation tests |
 //!
 //! **Budget**: 275 instructions an entry for numbers, ids and lists of participants (`bench/budget.rs`).
 
+mod cause;
 mod ids;
 pub(crate) mod macros;
 mod mutation;
@@ -29,6 +30,7 @@ mod compat;
 #[doc(hidden)]
 pub use compat::*;
 
+pub use cause::Cause;
 pub use ids::{Incarnation, Instance, Principal, ServerId, SessionId, StreamId, TxId};
 pub use mutation::Mutated;
 pub use numbers::{
@@ -46,10 +48,10 @@ pub const SERVERS_MAX: usize = 7;
 pub const ROWS_MAX: usize = 2 * SERVERS_MAX;
 /// Maximum number of participants of a transaction.
 pub const PARTICIPANTS_MAX: usize = 64;
+/// Maximum bytes of data in a transaction.
+pub const DATA_MAX: usize = 1_024;
 /// Maximum depth of a history.
 pub const HISTORY_MAX: usize = 16;
-/// Maximum bytes of data in a transaction.
-pub const DATA_MAX: usize = 1024;
 /// How many of a session's latest request numbers the servers remember. Also the maximum number of requests that a
 /// client may have in flight in one session.
 pub const WINDOW: usize = 64;

@@ -4,7 +4,8 @@
 //!
 //! **Invariants**: a finished frame parses; the builder is empty then.
 //!
-//! **Limits**: the capacity given at construction. [`super::frame`] has the layout.
+//! **Limits**: the capacity given at construction. Only an entry with data can be longer, and gets a frame to itself.
+//! [`super::frame`] has the layout.
 //!
 //! **Budget**: 400 instructions an entry to stamp it and keep it in flight (`bench/budget.rs`).
 
@@ -12,14 +13,17 @@ use alloc::boxed::Box;
 use alloc::vec;
 
 use super::bytes::{Fields, Full};
-use super::frame::{ENTRY_LEN_MAX, EntryView, FRAME_HEAD_LEN, FrameView, IdShare, Since, TS_MAX};
-use crate::types::{FrameNo, PARTICIPANTS_MAX, StreamId, Timestamp};
+use super::frame::{
+    DATA, ENTRY_LEN_MAX, EntryView, FRAME_HEAD_LEN, FrameView, IdShare, LONG_FRAME_MAX, Since, TS_MAX, data_len,
+};
+use crate::types::{DATA_MAX, FrameNo, PARTICIPANTS_MAX, StreamId, Timestamp};
 
 /// Builds one frame payload after the other in its own memory, taken at construction.
 #[derive(Debug)]
 pub struct FrameBuilder {
     buf: Box<[u8]>,
-    /// Current size limit of a frame, at most the buffer's length.
+    capacity: usize,
+    /// Current size limit of a frame, at most the capacity.
     limit: usize,
     stream: StreamId,
     s: FrameNo,
@@ -38,16 +42,16 @@ impl FrameBuilder {
     pub fn new(capacity: usize) -> Self {
         assert!(capacity >= FRAME_HEAD_LEN + ENTRY_LEN_MAX, "frames of {capacity} bytes cannot hold every entry");
         let zero = Timestamp::new(0);
-        let buf = vec![0; capacity].into_boxed_slice();
+        let buf = vec![0; capacity.max(LONG_FRAME_MAX)].into_boxed_slice();
         let (stream, s) = Default::default();
-        Self { buf, limit: capacity, stream, s, len: 0, count: 0, base: zero, last: zero }
+        Self { buf, capacity, limit: capacity, stream, s, len: 0, count: 0, base: zero, last: zero }
     }
 
-    /// The largest size that a frame can ever have. Callers reserve this much whatever the current limit is, because
+    /// The largest size of a frame that is not one long entry. Callers reserve this much whatever the current limit is, because
     /// other servers must find space for the same frames at other positions in their memory.
     #[must_use]
     pub const fn capacity(&self) -> usize {
-        self.buf.len()
+        self.capacity
     }
 
     /// Limits frames to `capacity` bytes from now on, but never to more than the capacity given at construction. A
@@ -57,7 +61,7 @@ impl FrameBuilder {
     /// If the longest entry would not fit an empty frame.
     pub fn limit(&mut self, capacity: usize) {
         assert!(capacity >= FRAME_HEAD_LEN + ENTRY_LEN_MAX, "frames of {capacity} bytes cannot hold every entry");
-        self.limit = capacity.min(self.buf.len());
+        self.limit = capacity.min(self.capacity);
     }
 
     /// Whether no entry has been pushed since the start.
@@ -94,32 +98,36 @@ impl FrameBuilder {
     /// [`TS_MAX`].
     #[inline]
     pub fn push(&mut self, entry: &EntryView<'_>) -> Result<(), Full> {
-        self.push_since(entry, None)
+        self.push_with(entry, None, &[])
     }
 
-    /// Like [`FrameBuilder::push`], for an entry that may name a number from before its first attempt.
+    /// Like [`FrameBuilder::push`], for an entry that may name a number from before its first attempt, and have data.
     #[inline(always)]
-    pub(crate) fn push_since(&mut self, entry: &EntryView<'_>, since: Option<Since>) -> Result<(), Full> {
+    pub(crate) fn push_with(&mut self, entry: &EntryView<'_>, since: Option<Since>, data: &[u8]) -> Result<(), Full> {
         let n = entry.participants.len();
-        assert!(n <= PARTICIPANTS_MAX, "entry of {n} participants");
+        assert!(n <= PARTICIPANTS_MAX && data.len() <= DATA_MAX, "entry of {n} participants, or too much data");
         let rises = self.count == 0 || entry.ts > self.last;
         assert!(rises && entry.ts.get() <= TS_MAX, "time stamp {} after {}", entry.ts, self.last);
         let room = self.limit.saturating_sub(self.len);
-        let len = entry.len() + since.map_or(0, |_| Since::LEN);
+        let len = entry.len() + since.map_or(0, |_| Since::LEN) + data_len(data.len());
         let full = Full { need: len, room };
         let base = if self.count == 0 { entry.ts } else { self.base };
         let Ok(delta) = u32::try_from(entry.ts.since(base).get()) else { return Err(full) };
-        let (Some(count), true) = (self.count.checked_add(1), len <= room) else { return Err(full) };
+        let (Some(count), true) = (self.count.checked_add(1), len <= room || self.count == 0) else { return Err(full) };
         let mut f = Fields::new(&mut self.buf[self.len..self.len + len]);
         f.field(delta).field(entry.principal).field(entry.session).field(entry.request).field(entry.tx);
-        let flags = entry.purpose().flag() | since.map_or(0, |_| Since::FLAG);
+        let flags = entry.purpose().flag() | since.map_or(0, |_| Since::FLAG) | if data.is_empty() { 0 } else { DATA };
         let ([first, second], rest) = since.unwrap_or_default().bytes();
         // At most 64, asserted above.
         f.field(u8::try_from(n).unwrap_or(u8::MAX)).bytes(&[flags, first, second]);
         if since.is_some() {
             f.bytes(&rest);
         }
-        f.bytes(entry.participants.bytes()).done();
+        f.bytes(entry.participants.bytes());
+        if !data.is_empty() {
+            f.field(u16::try_from(data.len()).unwrap_or(u16::MAX)).bytes(data);
+        }
+        f.done();
         (self.len, self.count, self.base, self.last) = (self.len + len, count, base, entry.ts);
         Ok(())
     }
@@ -165,7 +173,7 @@ mod tests {
         };
         for (at, behind) in behind.iter().enumerate() {
             let since = behind.map(|behind| Since::of(OrderNo::new(last.get() - behind)));
-            builder.push_since(&entry(at), since).unwrap();
+            builder.push_with(&entry(at), since, &[]).unwrap();
         }
         let (bytes, mut offset) = (builder.finish().bytes(), FRAME_HEAD_LEN);
         assert!(FrameView::parse(bytes).is_ok() && FrameView::parse(&bytes[..bytes.len() - 1]).is_err());
@@ -174,6 +182,33 @@ mod tests {
             assert_eq!((read, EntryView::after(bytes, offset)), (entry(at), Some(next)));
             assert_eq!(Since::at(bytes, offset).map(|since| since.behind(last)), behind);
             offset = next;
+        }
+    }
+
+    #[test]
+    fn data_follows_the_participants_and_a_long_entry_gets_a_frame_to_itself() {
+        let (mut builder, ids) = (FrameBuilder::new(400), [[7, 0, 0, 0]]);
+        let entry = |ts| EntryView {
+            ts: Timestamp::new(ts),
+            principal: Principal::new(1),
+            session: SessionId::default(),
+            request: RequestNo::new(3),
+            tx: TxId::default(),
+            participants: Participants::held(&ids),
+        };
+        let long = [9; DATA_MAX];
+        for all in [&[&b"a"[..], b"", b"bcd"][..], &[&long]] {
+            builder.start(StreamId::default(), FrameNo::new(1));
+            (1..).zip(all).for_each(|(ts, data)| builder.push_with(&entry(ts), None, data).unwrap());
+            assert!(builder.push_with(&entry(9), None, &long).is_err());
+            let (bytes, mut offset) = (builder.finish().bytes(), FRAME_HEAD_LEN);
+            assert!(FrameView::parse(bytes).is_ok() && FrameView::parse(&bytes[..bytes.len() - 1]).is_err());
+            for (ts, data) in (1..).zip(all) {
+                let (read, next) = EntryView::at(bytes, offset).unwrap();
+                assert_eq!((read, EntryView::data_at(bytes, offset)), (entry(ts), *data));
+                assert_eq!(EntryView::after(bytes, offset), Some(next));
+                offset = next;
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! Two optional extensions that make long datagrams cheaper: an AES-based MAC, and padding.
 //!
-//! Client and server each state in byte 6 of the envelope what they can read: 0x02 the AES MAC, 0x04 PAD, and 0x08
-//! [SINCE](super::since). Version 1 sends zero there and ignores it.
+//! Client and server each state in byte 6 of the envelope what they can read: 0x02 the AES MAC, 0x04 PAD, 0x08
+//! [SINCE](super::since), and 0x10 the messages of [`super::data`]. Version 1 sends zero there and ignores it.
 //! Servers announce both extensions to each other in [`super::features`].
 //!
 //! # The AES MAC
@@ -47,11 +47,12 @@ impl Extras {
     const AES: u8 = 2;
     const PAD: u8 = 4;
     const SINCE: u8 = 8;
+    const DATA: u8 = 16;
 
-    /// What this release supports: PAD, SINCE, and the AES MAC if `has_aes`.
+    /// What this release supports: PAD, SINCE, data, and the AES MAC if `has_aes`.
     #[must_use]
     pub const fn offer(has_aes: bool) -> Self {
-        Self(Self::PAD | Self::SINCE | if has_aes { Self::AES } else { 0 })
+        Self(Self::PAD | Self::SINCE | Self::DATA | if has_aes { Self::AES } else { 0 })
     }
 
     /// The extensions announced in an opened datagram between a client and a server.
@@ -76,6 +77,12 @@ impl Extras {
     #[must_use]
     pub const fn reads_since(self) -> bool {
         self.0 & Self::SINCE != 0
+    }
+
+    /// Whether the sender reads the messages of [`super::data`].
+    #[must_use]
+    pub const fn reads_data(self) -> bool {
+        self.0 & Self::DATA != 0
     }
 }
 

@@ -24,6 +24,7 @@
 //! | 16384 | is an heir: it votes in the name of the incarnation that its configuration names |
 //! | 32768 | has a journal that is whole and current |
 //! | 65536 | has lost its vote to its disk, for now or for good |
+//! | 131072 | supports data and commands in entries, and their rows in snapshots |
 //!
 //! To a client, 1 means that the server supports END; [`super::bulk`] has 2 and 4, and [`super::since`] has 8. The
 //! credit is how many requests this client may have in flight at this server: 0 if not stated, 65,535 for no limit.
@@ -94,6 +95,8 @@ impl Features {
     /// The sender's disk keeps it from voting (R-DISK).
     #[cfg(feature = "server")]
     pub(crate) const NO_VOTE: Self = Self(1 << 16);
+    /// Entries with data, commands, and their rows in snapshots.
+    pub(crate) const DATA: Self = Self(1 << 17);
     /// All features that this release supports.
     pub const ALL: Self = Self(
         Self::SESSION_END.0
@@ -106,6 +109,7 @@ impl Features {
             | Self::ONCE.0
             | Self::RANGES.0
             | Self::JOURNAL.0
+            | Self::DATA.0
             | Self::PAD.0,
     );
 

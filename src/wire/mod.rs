@@ -15,11 +15,13 @@
 //! | | [`since`], [`serial`] | idempotent retries; detection of duplicated datagrams |
 //! | | [`address_validation`] | CHALLENGE and PROOF |
 //! | | [`records`] | queries and subscriptions |
+//! | | [`data`], [`transaction`] | sending and reading transactions with data |
 //! | | [`status`], [`stop`] | an operator's commands |
 //! | participants | [`forward`] | places that a Tx host forwards |
 //! | servers | [`peer`] | the list of all messages between servers |
 //! | | [`header`], [`frame`], [`builder`] | replication |
 //! | | [`config`], [`epoch_change`], [`bootstrap`] | configurations, the epoch change, and membership |
+//! | | [`command`] | entries about registered participants |
 //! | | [`snapshot`] | state transfer |
 //! | | [`anti_replay`], [`path`] | replay protection; path MTU discovery and fragmentation |
 //! | | [`ping`], [`clock`] | detection of slow servers; clock synchronisation |
@@ -39,6 +41,7 @@ pub mod bulk;
 pub mod bytes;
 pub mod client;
 pub mod clock;
+pub mod command;
 pub mod config;
 pub mod data;
 pub mod envelope;
@@ -57,6 +60,7 @@ pub mod since;
 pub mod snapshot;
 pub mod status;
 pub mod stop;
+pub mod transaction;
 pub(crate) mod transfer;
 
 #[cfg(not(test))]

@@ -411,9 +411,11 @@ impl<'a> RecordView<'a> {
     /// The participants here and their sequence numbers.
     #[must_use]
     pub fn parts(&self) -> impl ExactSizeIterator<Item = (NodeId, ParticipantSeq)> + Clone + 'a {
-        self.parts.as_chunks::<RECORD_PART_LEN>().0.iter().map(|part| {
-            let [a, b, c, d, seq @ ..] = *part;
-            (NodeId::new(u32::from_le_bytes([a, b, c, d])), ParticipantSeq::new(u64::from_le_bytes(seq)))
-        })
+        self.parts.as_chunks().0.iter().map(read_part)
     }
+}
+
+pub(super) const fn read_part(part: &[u8; RECORD_PART_LEN]) -> (NodeId, ParticipantSeq) {
+    let [a, b, c, d, seq @ ..] = *part;
+    (NodeId::new(u32::from_le_bytes([a, b, c, d])), ParticipantSeq::new(u64::from_le_bytes(seq)))
 }

@@ -20,6 +20,7 @@
 
 #[path = "../support/counted.rs"]
 mod counted;
+mod data;
 mod faults;
 mod journal;
 mod load;

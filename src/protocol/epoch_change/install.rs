@@ -14,7 +14,7 @@ use crate::protocol::replica::events::{Event, Step};
 use crate::protocol::replica::io::{Now, Outbox, Request};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replication::acks::Acks;
-use crate::types::{Instance, PARTICIPANTS_MAX, ServerId, ServerSet, Span};
+use crate::types::{DATA_MAX, Instance, PARTICIPANTS_MAX, ServerId, ServerSet, Span};
 use crate::wire::peer::Reason;
 
 impl<W: Copy> Replica<W> {
@@ -156,7 +156,9 @@ impl<W: Copy> Replica<W> {
             let mut ids = [0; 4 * PARTICIPANTS_MAX];
             let bytes = entry.participants.bytes();
             ids[..bytes.len()].copy_from_slice(bytes);
-            let count = bytes.len();
+            let (count, mut copy, data) = (bytes.len(), [0; DATA_MAX], self.streams[at].pending_data());
+            let copy = &mut copy[..data.len()];
+            copy.copy_from_slice(data);
             let request = Request {
                 principal: entry.principal,
                 session: entry.session,
@@ -167,7 +169,7 @@ impl<W: Copy> Replica<W> {
                 instance: Instance::NONE,
                 is_retry: false,
             };
-            if !self.restamp(now, &request) {
+            if !self.restamp(now, &request, copy) {
                 self.streams.set_backlog(true);
                 return;
             }

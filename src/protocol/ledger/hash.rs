@@ -36,12 +36,29 @@ pub(super) const fn tx_words(tx: TxId) -> [u64; 2] {
     [low(whole), low(whole >> 64)]
 }
 
-/// A 56-bit digest of a request's body: its transaction and its participants in order. The same at all servers.
+/// A 56-bit digest of a request's body: its transaction, its participants in order, and its data. The same at all servers.
 #[inline]
-pub(super) fn body(tx: TxId, participants: Participants<'_>) -> u64 {
+pub(super) fn body(tx: TxId, participants: Participants<'_>, data: &[u8]) -> u64 {
     let [one, two] = tx_words(tx);
     let digest = self::participants(fold(fold(0, one), two), participants);
-    fold(digest, participants.len() as u64) >> 8
+    self::data(fold(digest, participants.len() as u64), data) >> 8
+}
+
+/// Folds data into a running digest. No data leaves it as it is.
+#[inline(always)]
+pub(crate) fn data(digest: u64, data: &[u8]) -> u64 {
+    if data.is_empty() { digest } else { bytes(digest, data) }
+}
+
+#[inline(never)]
+fn bytes(digest: u64, bytes: &[u8]) -> u64 {
+    let step = |digest: u64, block: &[u8; 16]| {
+        let [one, two] = tx_words(TxId::new(*block));
+        mix(digest ^ one ^ ODD_A, two ^ ODD_B) ^ digest.rotate_left(23) ^ one.rotate_left(41) ^ two
+    };
+    let ((blocks, rest), mut last) = (bytes.as_chunks(), [0; 16]);
+    last[..rest.len()].copy_from_slice(rest);
+    fold(step(blocks.iter().fold(digest, step), &last), bytes.len() as u64)
 }
 
 /// Folds participants, in their order, into a running digest.

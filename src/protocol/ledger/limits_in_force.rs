@@ -13,6 +13,7 @@
 //! while the order waits. That loses nothing, and takes as long as a snapshot.
 //! **Not here**: who proposes new limits, and when (`membership::settings_exchange`).
 
+use super::data::DataLimits;
 use super::limits::Limits;
 use super::participants::ParticipantTable;
 use super::records::{Records, Spare};
@@ -45,7 +46,7 @@ impl Ledger {
         self.counters.delivered += 1;
         let Some(limits) = limits.filter(|limits| *limits != self.limits) else { return };
         if self.capacity.or_larger(&limits) != self.capacity {
-            self.move_into(limits.or_larger(&self.capacity));
+            self.move_into(limits.or_larger(&self.capacity), None);
         }
         self.apply(limits);
     }
@@ -104,6 +105,7 @@ impl Ledger {
     /// Replaces the tables with empty ones of another size. Frees the old ones first, so that both never exist at once.
     fn make_tables(&mut self, capacity: Limits) {
         let least = Limits { retain_entries: 1, retain_parts: 64, sessions: 1, sessions_per_key: 1, ..capacity };
+        let data = self.data_capacity();
         self.sessions = Sessions::new(&least, self.hasher);
         self.participants = ParticipantTable::new(1, self.hasher);
         self.records = Records::new(1, 64, Spare::None, self.hasher);
@@ -111,19 +113,21 @@ impl Ledger {
         self.participants = ParticipantTable::growing(capacity.participants, self.hasher);
         self.records = Records::new(capacity.retain_entries, capacity.retain_parts, Spare::Eighth, self.hasher);
         self.capacity = capacity;
+        data.into_iter().for_each(|data| self.reserve_data(data));
     }
 
     /// Copies the ledger into larger tables. This aborts any snapshot that is being sent.
-    fn move_into(&mut self, capacity: Limits) {
+    pub(super) fn move_into(&mut self, capacity: Limits, data: Option<DataLimits>) {
         let mut larger = Self::with_hasher(capacity, self.hasher);
         larger.configured = self.configured;
+        data.into_iter().chain(self.data_capacity()).for_each(|data| larger.reserve_data(data));
         let (row, snapshot, mut loader) = (self.limits_row(), self.begin_snapshot(), SnapshotLoader::new());
         let prepared = larger.prepare(&row);
         let mut load = |row: &Row| loader.row(&mut larger, row).is_ok();
         let sent = self.tell(&snapshot, 0, u64::MAX, &mut load);
         let whole = loader.finish(&mut larger);
         assert!(prepared && sent == Ok(snapshot.end()) && whole.is_ok(), "a ledger loads its own snapshot: {whole:?}");
-        (larger.hashes_from, larger.snapshots) = (self.hashes_from, self.snapshots + 1);
+        (larger.hashes_from, larger.snapshots, larger.since) = (self.hashes_from, self.snapshots + 1, self.since);
         core::mem::swap(&mut larger.hashes, &mut self.hashes);
         #[cfg(test)]
         {

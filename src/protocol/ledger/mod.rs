@@ -10,15 +10,16 @@
 //!    is young enough (else `session_unknown`) and the table is not full (else `sessions_full`). The session now counts
 //!    as used, whatever the outcome.
 //! 3. Window: a request number below the window gets `window_exceeded`. An answered number in the window gets the same
-//!    answer (`Repeated`) for the same transaction and participants, `request_differs` for others, and
+//!    answer (`Repeated`) for the same transaction, participants and data, `request_differs` for others, and
 //!    `window_exceeded` if its record is past retention. A refused number gets the same refusal for the same body, and
 //!    is evaluated afresh for another body. A slot remembers only the last refusal.
-//! 4. Transaction: if it has a retained record, that is the answer (`Repeated`). If the participants or their order
-//!    differ, the outcome is `tx_differs`. If only its id is remembered, or may have been forgotten (`idempotency`), it
+//! 4. Transaction: if it has a retained record, that is the answer (`Repeated`). If the participants, their order or the
+//!    data differ, the outcome is `tx_differs`. If only its id is remembered, or may have been forgotten (`idempotency`), it
 //!    is `window_exceeded`. The session remembers each of these outcomes.
-//! 5. Participants: all new ones must fit the table and the principal's share (`quota`). Else `participants_full`,
-//!    remembered.
-//! 6. The entry gets the next order number, and the next sequence number of each participant.
+//! 5. Participants: each registered one must have room in its backlog, and all new ones must fit the table and the
+//!    principal's share (`quota`). Else `participants_full`, remembered; for a backlog, with the cause `backlogged`.
+//! 6. The entry gets the next order number, and the next sequence number of each participant. Its data is retained,
+//!    and it is copied into the backlogs.
 //!
 //! Without a session, a refusal cannot be remembered, and need not be. A session that was too old stays too old.
 //! `sessions_full`, and `session_unknown` for a session too far in the future, are temporary, so a retry may succeed.
@@ -38,11 +39,13 @@
 //! | `sessions`, `session_tombstones` | the outcomes of each session's requests; the sessions that clients have ended |
 //! | `records`, `tx_index`, `simd` | the retained records, and their index by transaction id |
 //! | `participants`, `quota` | each participant's sequence; how many ids each principal has introduced |
+//! | `data` | the data of transactions, and the backlogs of registered participants |
 //! | `idempotency` | R-ONCE at delivery |
 //! | `limits`, `limits_in_force` | the sizes of the tables, and how an entry changes them |
 //! | `queries`, `snapshot`, `speculation` | reading: pages of records, state transfer, predicted outcomes |
 //! | `hash`, `index`, `lru` | hash functions, a fixed-size hash index, least-recently-used lists |
 
+mod data;
 pub(crate) mod hash;
 mod idempotency;
 mod index;
@@ -64,6 +67,8 @@ mod tx_index;
 pub use crate::types::{Participants, ParticipantsError, ParticipantsIter};
 /// A delivered request, in the form in which a stream stores it.
 pub use crate::wire::frame::EntryView as Entry;
+pub(crate) use data::Command;
+pub use data::{DataLimits, QUOTA_MIN, REGISTERED_MAX};
 pub use limits::{CREATED_AHEAD_MAX, Limits, LimitsError, ROWS_MAX};
 pub use queries::{Filled, PAGE_RECORDS_MAX};
 pub use records::{History, Part, Record, RecordParts};

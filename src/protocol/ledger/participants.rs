@@ -307,11 +307,11 @@ impl ParticipantTable {
         self.owners.fill(0);
     }
 
-    /// Forgets the participants that no record after `through` names, and gives their owners to `freed`.
+    /// Forgets the participants that are idle, judged by id and last record, and gives their owners to `freed`.
     ///
     /// The others are put in again, line by line, because a search stops at the first line that is not full. No search
     /// leads past the line before the first one, so each participant moves back or stays.
-    pub(super) fn forget(&mut self, through: OrderNo, mut freed: impl FnMut(u16)) {
+    pub(super) fn forget(&mut self, is_idle: impl Fn(NodeId, OrderNo) -> bool, mut freed: impl FnMut(u16)) {
         let last = self.lines.iter().position(|line| line.seqs[ROWS - 1].get() == 0).expect("a third is always free");
         for step in 1..=self.lines.len() {
             let line = (last + step) & self.mask;
@@ -324,7 +324,7 @@ impl ParticipantTable {
             self.lines[line] = Line::EMPTY;
             for (id, end, owner) in rows.into_iter().flatten() {
                 self.len -= 1;
-                if end.last.order() <= through {
+                if is_idle(id, end.last.order()) {
                     freed(owner);
                     continue;
                 }

@@ -5,7 +5,8 @@
 //! host, or a subscriber. A page is one message whose maximum cost is known in advance, so a role can build it between
 //! its other work.
 //! **Reading a sequence forwards.** Parts link only backwards. So the anchors (`participants`) locate the page's last
-//! number, and the reader walks back from there, one step per record.
+//! number, and the reader walks back from there, one step per record. What a registered participant has not
+//! acknowledged is read from its backlog instead.
 //! **Invariants**: a page's numbers are consecutive, its records are complete, and `next` follows the last. Only a
 //! record too large for any page is split: it gets a page to itself and continues on the next.
 //! **Limits**: [`PAGE_RECORDS_MAX`] records a page; [`Filled::looked`] says what it cost. Nothing is allocated.
@@ -17,6 +18,7 @@ use super::state::Ledger;
 use crate::types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 use crate::wire::PAYLOAD_MAX;
 use crate::wire::records::{Lookup, Page, RECORD_HEAD_LEN, RECORD_PART_LEN, RecordSource, RecordsWriter};
+use crate::wire::transaction::{TRANSACTION_MAX, TransactionView};
 
 /// Maximum number of records in a page, for any datagram size.
 pub const PAGE_RECORDS_MAX: usize = PAYLOAD_MAX / (RECORD_HEAD_LEN + RECORD_PART_LEN);
@@ -58,42 +60,23 @@ struct Spot {
     part: Part,
 }
 
-/// How much of a record fitted into a page.
-enum Put {
-    Whole,
-    /// As far as this part.
-    Cut(u8),
-    /// Not at all.
-    Full,
+/// A transaction that a scan has found.
+enum Found<'a> {
+    Retained(Record<'a>),
+    /// In a backlog, encoded.
+    Kept(&'a [u8]),
 }
 
-fn put(page: &mut RecordsWriter<'_>, record: &Record<'_>, first: u8) -> Put {
+/// Puts a record into a page from its part `first` on. Returns the part to go on with, unless it is whole.
+fn put(page: &mut RecordsWriter<'_>, record: &impl RecordSource, first: u8) -> Option<u8> {
     let total = record.total();
     // Start over if the record has fewer parts than the client has already read. Those must have come from another
     // ledger.
     let first = if first < total { first } else { 0 };
     if page.count() > 0 && !page.has_room(total - first) {
-        return Put::Full;
+        return Some(0);
     }
-    match page.push(record, first) {
-        Ok(next) if next == total => Put::Whole,
-        Ok(next) => Put::Cut(next),
-        Err(_) => Put::Full,
-    }
-}
-
-/// Adds records until one does not fit completely. The first starts at `part`. Returns the number of completed records,
-/// and the part at which the next one continues.
-fn put_all<'a>(page: &mut RecordsWriter<'_>, records: impl Iterator<Item = Record<'a>>, mut part: u8) -> (u64, u8) {
-    let mut whole = 0;
-    for record in records {
-        match put(page, &record, part) {
-            Put::Whole => (whole, part) = (whole + 1, 0),
-            Put::Cut(at) => return (whole, at),
-            Put::Full => break,
-        }
-    }
-    (whole, part)
+    page.push(record, first).map_or(Some(first), |next| (next < total).then_some(next))
 }
 
 impl Ledger {
@@ -103,57 +86,94 @@ impl Ledger {
     /// Requested numbers that are past retention are skipped, and the page says so. A request past the end gets no
     /// records, and `next` is the next number to be assigned, which may be below `from`.
     #[must_use]
-    pub fn page(&self, lookup: Lookup, part: u8, limit: u16, page: RecordsWriter<'_>) -> Filled {
-        let limit = limit.max(1);
+    pub fn page(&self, lookup: Lookup, part: u8, limit: u16, mut page: RecordsWriter<'_>) -> Filled {
+        let mut cut = None;
+        let (at, looked) = self.scan(lookup, usize::from(limit).min(page.records_max()), |found, is_asked| {
+            let first = if is_asked { part } else { 0 };
+            cut = match found {
+                Found::Retained(record) => put(&mut page, &record, first),
+                Found::Kept(bytes) => {
+                    let view = TransactionView::split(bytes).ok().flatten();
+                    view.map_or(Some(0), |(transaction, _)| put(&mut page, &transaction, first))
+                }
+            };
+            cut.is_none()
+        });
+        Filled { count: page.count(), len: page.finish(&at), page: at, part: cut.unwrap_or(0), looked }
+    }
+
+    /// Passes up to `most` consecutive transactions (at least 1) to `each`, [encoded](crate::wire::transaction) with their
+    /// data. `each` returns whether it took one whole; if not, the read ends, and `next` is that one's number.
+    pub fn read(&self, lookup: Lookup, most: usize, mut each: impl FnMut(&[u8]) -> bool) -> Page {
+        let mut buf = [0; TRANSACTION_MAX];
+        let take = |found: Found<'_>, _| match found {
+            Found::Retained(record) => each(record.encode(&mut buf)),
+            Found::Kept(bytes) => each(bytes),
+        };
+        self.scan(lookup, most, take).0
+    }
+
+    /// Passes each transaction to `take`, and whether it is the very one that was asked for, until that returns false.
+    /// Also returns the number of records examined.
+    fn scan(&self, lookup: Lookup, most: usize, mut take: impl FnMut(Found<'_>, bool) -> bool) -> (Page, usize) {
+        let most = most.clamp(1, PAGE_RECORDS_MAX);
         match lookup {
-            Lookup::Tx(tx) => self.page_of_tx(tx, part, page),
-            Lookup::Participant(id, from) => self.page_of_participant(id, from, part, limit, page),
-            Lookup::Order(from) => self.page_of_order(from, part, limit, page),
+            Lookup::Tx(tx) => {
+                let record = self.by_tx(tx).and_then(|order| self.record(order));
+                (Page { more: record.is_some_and(|record| !take(Found::Retained(record), true)), ..Page::default() }, 1)
+            }
+            Lookup::Participant(id, asked) => self.scan_sequence(id, asked.get().max(1), most, take),
+            Lookup::Order(asked) => {
+                let (asked, end) = (asked.get().max(1), self.last_order().get() + 1);
+                let from = asked.max(self.retained_from().get());
+                let records = (from.min(end)..end).take(most).map_while(|order| self.record(OrderNo::new(order)));
+                let taken = records.take_while(|record| take(Found::Retained(*record), record.order().get() == asked));
+                let count = taken.count();
+                let next = from.min(end) + count as u64;
+                (Page { more: next < end, gone_below: from > asked, from, next }, count + 1)
+            }
         }
     }
 
-    fn page_of_tx(&self, tx: TxId, part: u8, mut page: RecordsWriter<'_>) -> Filled {
-        let put = self.by_tx(tx).and_then(|order| self.record(order)).map(|record| put(&mut page, &record, part));
-        let part = if let Some(Put::Cut(part)) = put { part } else { 0 };
-        let at = Page { more: part > 0, ..Page::default() };
-        Filled { count: page.count(), len: page.finish(&at), page: at, part, looked: 1 }
-    }
-
-    fn page_of_order(&self, asked: OrderNo, first_part: u8, limit: u16, mut page: RecordsWriter<'_>) -> Filled {
-        let asked = asked.get().max(1);
-        let end = self.last_order().get() + 1;
-        let from = asked.max(self.retained_from().get());
-        let gone_below = from > asked;
-        let next = from.min(end);
-        let records = (next..).take(usize::from(limit)).map_while(|order| self.record(OrderNo::new(order)));
-        let (whole, part) = put_all(&mut page, records, if gone_below { 0 } else { first_part });
-        let next = next + whole;
-        let at = Page { more: next < end, gone_below, from, next };
-        let count = page.count();
-        Filled { len: page.finish(&at), count, page: at, part, looked: usize::from(count) + 1 }
-    }
-
-    fn page_of_participant(
+    fn scan_sequence(
         &self,
         id: NodeId,
-        asked: ParticipantSeq,
-        first_part: u8,
-        limit: u16,
-        mut page: RecordsWriter<'_>,
-    ) -> Filled {
-        let asked = asked.get().max(1);
-        let last = self.participants.sequence_end(id).map_or(0, |end| end.seq.get());
-        let wanted = usize::from(limit).min(page.records_max()).min(PAGE_RECORDS_MAX);
+        asked: u64,
+        most: usize,
+        mut take: impl FnMut(Found<'_>, bool) -> bool,
+    ) -> (Page, usize) {
+        let end = self.participants.sequence_end(id).map_or(0, |end| end.seq.get()) + 1;
+        if asked >= end {
+            return (Page { more: false, gone_below: false, from: asked, next: end }, 0);
+        }
+        let backlog = self.data.backlogs.get(id);
+        let kept_from = backlog.map_or(end, |backlog| backlog.row.gone.seq.saturating_add(1).clamp(asked, end));
         let mut links = [Link::NONE; PAGE_RECORDS_MAX];
-        let (first, found, looked) = self.links(id, ParticipantSeq::new(asked), &mut links[..wanted]);
+        let (first, found, looked) = if kept_from == asked {
+            (None, 0, 0)
+        } else {
+            self.links(id, ParticipantSeq::new(asked), &mut links[..most])
+        };
         // If the whole sequence is past retention, continue after its last number.
-        let gone = asked <= last && first.is_none_or(|first| first.get() > asked);
-        let from = first.map_or(if gone { last + 1 } else { asked }, ParticipantSeq::get);
-        let records = links[..found].iter().rev().map_while(|link| self.record(link.order()));
-        let (whole, part) = put_all(&mut page, records, if gone { 0 } else { first_part });
-        let next = whole + if asked <= last { from } else { last + 1 };
-        let at = Page { more: next <= last, gone_below: gone, from, next };
-        Filled { count: page.count(), len: page.finish(&at), page: at, part, looked: looked + found }
+        let from = first.map_or(end, ParticipantSeq::get).min(kept_from);
+        let mut next = from;
+        if let Some(backlog) = backlog.filter(|_| from == kept_from && from < end) {
+            let (mut mark, mut buf) = (self.data.backlogs.after(backlog, from - 1), [0; TRANSACTION_MAX]);
+            while next < from + most as u64
+                && let Some(bytes) = self.data.backlogs.read(backlog, &mut mark, &mut buf)
+                && take(Found::Kept(bytes), next == asked)
+            {
+                next += 1;
+            }
+        } else {
+            for record in links[..found].iter().rev().map_while(|link| self.record(link.order())) {
+                if !take(Found::Retained(record), next == asked) {
+                    break;
+                }
+                next += 1;
+            }
+        }
+        (Page { more: next < end, gone_below: from > asked, from, next }, looked + found)
     }
 
     /// Fills `links`, newest first, with the participant's records starting at `from` or at the oldest retained one.

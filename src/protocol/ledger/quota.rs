@@ -12,7 +12,7 @@
 use alloc::vec::Vec;
 
 use super::participants::ParticipantTable;
-use crate::types::{OrderNo, Principal};
+use crate::types::{NodeId, OrderNo, Principal};
 use crate::wire::frame::IdShare;
 use crate::wire::snapshot::QuotaRow;
 
@@ -87,10 +87,10 @@ impl Quota {
         self.find(principal).map_or(0, |at| self.rows[at].owner)
     }
 
-    /// Forgets the participants that no record after `through` names, and takes them off their owners' counts.
-    pub(super) fn forget(&mut self, nodes: &mut ParticipantTable, through: OrderNo) {
+    /// Forgets the participants that are idle, judged by id and last record, and takes them off their owners' counts.
+    pub(super) fn forget(&mut self, nodes: &mut ParticipantTable, is_idle: impl Fn(NodeId, OrderNo) -> bool) {
         self.rows.sort_unstable_by_key(|row| row.owner);
-        nodes.forget(through, |owner| {
+        nodes.forget(is_idle, |owner| {
             if let Some(row) = usize::from(owner).checked_sub(1).and_then(|at| self.rows.get_mut(at)) {
                 row.ids -= 1;
             }

@@ -7,17 +7,19 @@
 //! **Why the rings exceed retention.** A snapshot sends the records that were retained when it began, while new ones
 //! arrive. So the oldest records must outlive their retention until they are sent ([`Records::held`]).
 //! **Invariants**, asserted in release: numbers are dense. Records are dropped oldest first.
-//! **Limits**: `retain_entries` records, `retain_parts` parts; whichever is full first evicts. A record that is
-//! dropped for its parts may leave its id, which counts against `retain_entries` alone (`idempotency`).
+//! **Limits**: `retain_entries` records, `retain_parts` parts, `retain_data` bytes; whichever is full first evicts. A
+//! record that is dropped for its parts or data may leave its id, which counts against `retain_entries` alone (`idempotency`).
 //! **Not here**: which entries get a number (`state`).
 
 use alloc::vec;
 use alloc::vec::Vec;
 use core::iter::FusedIterator;
 
+use super::data::ring::{self, DataRef, DataRing};
 use super::hash::TableHasher;
 use super::tx_index::{self, Retained, Scalar, Search, TxIndex};
-use crate::types::{NodeId, OrderNo, ParticipantSeq, Participants, Timestamp, TxId};
+use crate::types::{NodeId, OrderNo, ParticipantSeq, Participants, Principal, Timestamp, TxId};
+use crate::wire::transaction::{self, TRANSACTION_MAX};
 
 /// The size in bytes of the rings, including their spare rows, and of the index.
 pub(super) const fn bytes(entries: usize, parts: usize, spare: Spare) -> usize {
@@ -95,6 +97,7 @@ struct Row {
     tx: TxId,
     first_part: u32,
     parts: u8,
+    data: DataRef,
 }
 
 const _: () = assert!(size_of::<Row>() == 32 && size_of::<PartRow>() == 24);
@@ -111,6 +114,7 @@ pub(super) struct HashedTx {
 pub(super) struct Records {
     rows: Vec<Row>,
     parts: Vec<PartRow>,
+    data: DataRing,
     by_tx: TxIndex,
     hasher: TableHasher,
     /// Number of the newest record, and the row it is in.
@@ -132,11 +136,12 @@ pub(super) struct Records {
 
 impl Records {
     pub(super) fn new(entries: usize, parts: usize, spare: Spare, hasher: TableHasher) -> Self {
-        let row = Row { ts: Timestamp::new(0), tx: TxId::default(), first_part: 0, parts: 0 };
+        let row = Row { ts: Timestamp::new(0), tx: TxId::default(), first_part: 0, parts: 0, data: DataRef::NONE };
         let part = PartRow { seq: ParticipantSeq::new(0), before: Link::NONE, id: NodeId::new(0), jump: 0 };
         Self {
             rows: vec![row; spare.with(entries)],
             parts: vec![part; spare.with(parts)],
+            data: DataRing::default(),
             by_tx: TxIndex::new(entries),
             hasher,
             last: OrderNo::new(0),
@@ -204,7 +209,7 @@ impl Records {
             return false;
         }
         let (row, order) = (self.row(self.ids_len - 1 - index), OrderNo::new(self.first_id().get() + index as u64));
-        self.rows[row] = Row { ts, tx, first_part: 0, parts: 0 };
+        self.rows[row] = Row { ts, tx, first_part: 0, parts: 0, data: DataRef::NONE };
         self.by_tx.restore(self.hasher.tx(tx), order, self.retained());
         true
     }
@@ -243,7 +248,7 @@ impl Records {
         let row = self.held_row(order)?;
         let [previous, present] = self.laps;
         let is_whole = order >= present || (order >= previous && row.first_part as usize >= self.parts_next);
-        is_whole.then_some(Record { records: self, row, order })
+        (is_whole && self.data.holds(order, row.data)).then_some(Record { records: self, row, order })
     }
 
     /// The timestamp and id of a number that was remembered, while its row is in the ring.
@@ -332,7 +337,7 @@ impl Records {
         let (retained, next) = (self.retained(), self.newest.wrapping_add(1));
         self.newest = if next < self.rows.len() { next } else { 0 };
         let parts = u8::try_from(wanted).expect("checked: at most 64 participants");
-        self.rows[self.newest] = Row { ts, tx, first_part, parts };
+        self.rows[self.newest] = Row { ts, tx, first_part, parts, data: DataRef::NONE };
         self.last = self.last.next();
         // These stay within the lengths of the rings, so they cannot wrap.
         (self.len, self.parts_len) = (self.len.wrapping_add(1), self.parts_len.wrapping_add(wanted));
@@ -343,6 +348,7 @@ impl Records {
     /// Forgets all records; the next one gets the number after `last`.
     pub(super) fn clear(&mut self, last: OrderNo) {
         self.by_tx.clear(last);
+        self.data.clear();
         self.last = last;
         self.newest = self.rows.len() - 1;
         (self.len, self.parts_len, self.parts_next) = (0, 0, 0);
@@ -438,6 +444,48 @@ impl Records {
     }
 }
 
+/// The data of the records.
+impl Records {
+    /// Allocates for `limit` bytes of data. Returns false if that would lose data.
+    pub(super) fn reserve_data(&mut self, limit: usize) -> bool {
+        self.data.reserve(limit)
+    }
+
+    pub(super) const fn data_capacity(&self) -> usize {
+        self.data.capacity()
+    }
+
+    pub(super) const fn data_retained(&self) -> usize {
+        self.data.retained()
+    }
+
+    pub(super) fn expire_data(&mut self) {
+        self.data.expire(self.first(), 0);
+    }
+
+    /// Sets the limit in bytes. Returns how many records that drops.
+    pub(super) fn limit_data(&mut self, limit: usize) -> u64 {
+        self.data.set_limit(limit);
+        self.evict_for_data(0)
+    }
+
+    /// Gives the newest record its data. Returns how many records that drops.
+    pub(super) fn attach(&mut self, sender: Principal, data: &[u8]) -> u64 {
+        let dropped = self.evict_for_data(ring::cells_of(data.len()));
+        self.rows[self.newest].data = self.data.push(self.last, sender, data);
+        dropped
+    }
+
+    fn evict_for_data(&mut self, cells: usize) -> u64 {
+        let first = self.first();
+        while let Some(oldest) = self.data.expire(self.first(), cells) {
+            (self.first().get()..=oldest.get()).for_each(|_| self.drop_oldest());
+        }
+        self.keep_ids(self.keeps_ids);
+        self.first().get() - first.get()
+    }
+}
+
 /// A transaction's place in the order. Every answer about the transaction is built from it, and it is the same at any
 /// server at any time.
 #[derive(Clone, Copy, Debug)]
@@ -497,7 +545,31 @@ impl<'a> Record<'a> {
         self.parts().find(|part| part.id == id)
     }
 
-    /// Whether the record matches this body: the same transaction with the same participants in the same order.
+    /// Its data; empty if it has none.
+    #[must_use]
+    pub fn data(&self) -> &'a [u8] {
+        self.records.data.get(self.row.data).map_or(&[], |(_, data)| data)
+    }
+
+    /// The principal that sent it, if it has data.
+    #[must_use]
+    pub fn sender(&self) -> Option<Principal> {
+        self.records.data.get(self.row.data).map(|(sender, _)| sender)
+    }
+
+    /// The whole transaction, as readers get it.
+    pub(super) fn encode<'b>(&self, buf: &'b mut [u8; TRANSACTION_MAX]) -> &'b [u8] {
+        let (sender, data) = self.records.data.get(self.row.data).unwrap_or_default();
+        let parts = self.parts().map(|part| (part.id, part.seq));
+        transaction::write(buf, (self.order, self.row.ts, self.row.tx), parts, sender, data)
+    }
+
+    /// Whether the record matches this body, including its data.
+    pub(super) fn matches(&self, tx: TxId, participants: Participants<'_>, data: &[u8]) -> bool {
+        self.answers(tx, participants) && self.data() == data
+    }
+
+    /// Whether the record is of the same transaction, with the same participants in the same order.
     #[must_use]
     pub fn answers(&self, tx: TxId, participants: Participants<'_>) -> bool {
         self.row.tx == tx

@@ -21,7 +21,7 @@ use super::index::{self, Index};
 use super::limits::{CREATED_AHEAD_MAX, Limits};
 use super::lru::{Link, List};
 use super::session_tombstones::Tombstones;
-use crate::types::{OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, WINDOW, prefetch};
+use crate::types::{Cause, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, WINDOW, prefetch};
 use crate::wire::snapshot::{HALF, SessionRow, Slots};
 
 /// The size in bytes of the tables for this many sessions.
@@ -34,6 +34,22 @@ const WINDOW_U64: u64 = WINDOW as u64;
 const REFUSED: u64 = 1 << 63;
 const BODY_BITS: u32 = 56;
 
+/// The code in a slot for `backlogged`, plus the index of the participant.
+const BACKLOGGED: u8 = 64;
+
+/// A refusal, and its [detail](Cause::detail).
+pub(crate) type Why = (Refusal, u8);
+
+fn why_of(slot: u64) -> Option<Why> {
+    let code = u8::try_from((slot & !REFUSED) >> BODY_BITS).ok()?;
+    let backlogged = code.checked_sub(BACKLOGGED).map(Cause::Backlogged);
+    backlogged.map(|cause| (cause.refusal(), cause.detail())).or_else(|| Some((Refusal::from_code(code)?, 0)))
+}
+
+fn code_of((refusal, detail): Why) -> u8 {
+    if let Some(Cause::Backlogged(index)) = Cause::of(refusal, detail) { BACKLOGGED + index } else { refusal.code() }
+}
+
 /// What a session remembers of a request number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequestOutcome {
@@ -42,7 +58,7 @@ pub(super) enum RequestOutcome {
     /// Its answer is this record.
     Answered(OrderNo),
     /// It was refused, with this body.
-    Refused(Refusal, u64),
+    Refused(Why, u64),
     /// It is below the window.
     TooOld,
 }
@@ -395,9 +411,8 @@ impl Sessions {
         } else if slot & REFUSED == 0 {
             RequestOutcome::Answered(OrderNo::new(slot))
         } else {
-            let code = u8::try_from((slot & !REFUSED) >> BODY_BITS).expect("seven bits");
-            let refusal = Refusal::from_code(code).expect("only codes of refusals are put there");
-            RequestOutcome::Refused(refusal, slot & ((1 << BODY_BITS) - 1))
+            let why = why_of(slot).expect("only codes of refusals are put there");
+            RequestOutcome::Refused(why, slot & ((1 << BODY_BITS) - 1))
         }
     }
 
@@ -406,7 +421,7 @@ impl Sessions {
     pub(super) fn remember(&mut self, row: u32, request: RequestNo, remembered: RequestOutcome) {
         let slot = match remembered {
             RequestOutcome::Answered(order) => order.get(),
-            RequestOutcome::Refused(refusal, body) => REFUSED | (u64::from(refusal.code()) << BODY_BITS) | body,
+            RequestOutcome::Refused(why, body) => REFUSED | (u64::from(code_of(why)) << BODY_BITS) | body,
             RequestOutcome::Open | RequestOutcome::TooOld => return,
         };
         let at = row as usize;
@@ -529,7 +544,7 @@ fn clear_skipped(window: &mut [u64; WINDOW], highest: RequestNo, request: Reques
 
 /// Whether a slot holds a valid value.
 fn is_valid_slot(slot: &u64) -> bool {
-    slot & REFUSED == 0 || u8::try_from((slot & !REFUSED) >> BODY_BITS).ok().and_then(Refusal::from_code).is_some()
+    slot & REFUSED == 0 || why_of(*slot).is_some()
 }
 
 const fn slot_of(request: RequestNo) -> usize {

@@ -10,8 +10,8 @@
 //!
 //! **How.** [`Ledger::begin_snapshot`] fixes the position in the order. [`Ledger::tell`] produces the rows from any
 //! snapshot position on, as often as asked. The head comes first, then the records (oldest first, because those expire
-//! first), the participants, the sessions, the tombstones, and the quota's counts. The receiver, [`SnapshotLoader`],
-//! fills an empty ledger in that order and checks the totals. The ledger then delivers the entries that follow the
+//! first), the participants, the sessions, the tombstones, the quota's counts, and the backlogs. The receiver,
+//! [`SnapshotLoader`], fills an empty ledger in that order and checks the totals. The ledger then delivers the entries that follow the
 //! snapshot. Ids without a record (`idempotency`) are spread evenly between the records, because the oldest of both
 //! expire first.
 //! **Invariants**: a restored ledger behaves exactly like one that delivered everything itself, except that it lacks
@@ -25,13 +25,14 @@ use alloc::vec;
 
 use thiserror::Error;
 
+use super::data::rows::{self, DATA_ROWS, DataLoader};
 use super::participants::{SequenceEnd, level_of};
 use super::records::{Link, PartRow};
 use super::state::{Counters, INITIAL_HASH, Ledger, hash_slot};
 use crate::types::{OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Refusal};
 use crate::wire::Few;
 use crate::wire::frame::IdShare;
-use crate::wire::snapshot::{COUNTED, Head, NodeRow, PIECE_PARTS, PartFields, RecordRow, Row};
+use crate::wire::snapshot::{COUNTED, DataRow, Head, NodeRow, PIECE_PARTS, PartFields, RecordRow, Row};
 
 /// A session takes two rows: its fields with the first half of its window, then the second half.
 const SESSION_ROWS: u64 = 2;
@@ -43,17 +44,20 @@ const RECORD_ROWS: u64 = PARTICIPANTS_MAX.div_ceil(PIECE_PARTS) as u64;
 pub struct Snapshot {
     number: u64,
     head: Head,
-    /// The end positions (exclusive) of the records, participants, sessions and tombstones, and of the whole snapshot.
+    /// The end positions (exclusive) of the records, participants, sessions, tombstones and counts, and of the whole.
     records_end: u64,
     participants_end: u64,
     sessions_end: u64,
     tombstones_end: u64,
+    quota_end: u64,
     end: u64,
+    /// `None` unless data is in force.
+    data: Option<DataRow>,
     /// The position of the oldest tombstone.
     tombstones: u64,
     /// How many ids have no record; `None` unless R-ONCE is in force.
     ids: Option<u64>,
-    /// The positions that each record takes, with its part of these ids.
+    /// The positions that each record takes, with its data and its part of these ids.
     stride: u64,
 }
 
@@ -120,13 +124,15 @@ impl Ledger {
             counters: counted(&self.counters, self.sessions.evicted()),
         };
         let ids = self.checks_retries().then(|| head.first.get() - self.ids_from().get());
-        let stride = RECORD_ROWS + ids.unwrap_or(0).div_ceil(wide(self.records.len().max(1)));
-        let records_end = 1 + u64::from(ids.is_some()) + wide(self.records.len()) * stride;
+        let (data, backlogs) = self.keep_data().unzip();
+        let stride =
+            data.map_or(0, |_| DATA_ROWS) + RECORD_ROWS + ids.unwrap_or(0).div_ceil(wide(self.records.len().max(1)));
+        let records_end = 1 + u64::from(data.is_some()) + u64::from(ids.is_some()) + wide(self.records.len()) * stride;
         let participants_end = records_end + wide(self.participants.rows());
         let sessions_end = participants_end + wide(self.sessions.rows()) * SESSION_ROWS;
         let (tombstones, next) = self.sessions.tombstones().held();
         let tombstones_end = sessions_end + (next - tombstones);
-        let end = tombstones_end + wide(self.quota.keep());
+        let quota_end = tombstones_end + wide(self.quota.keep());
         Snapshot {
             number: self.snapshots,
             head,
@@ -134,7 +140,9 @@ impl Ledger {
             participants_end,
             sessions_end,
             tombstones_end,
-            end,
+            quota_end,
+            end: quota_end + backlogs.unwrap_or(0),
+            data,
             tombstones,
             ids,
             stride,
@@ -203,6 +211,9 @@ impl Ledger {
                 }
             }));
         }
+        if at >= snapshot.quota_end {
+            return Ok(self.data.backlogs.kept_row(at - snapshot.quota_end));
+        }
         if at >= snapshot.tombstones_end {
             return Ok(self.quota.kept(narrow(at - snapshot.tombstones_end)).map(Row::Quota));
         }
@@ -221,12 +232,18 @@ impl Ledger {
 
     /// The row at a position among the records and ids, if there is one.
     fn record_row(&self, snapshot: &Snapshot, at: u64) -> Result<Option<Row>, Overtaken> {
-        let Snapshot { head, ids, stride, .. } = *snapshot;
+        let Snapshot { head, ids, data, stride, .. } = *snapshot;
+        let Some(at) = at.checked_sub(u64::from(data.is_some())) else { return Ok(data.map(Row::Data)) };
         let Some(at) = at.checked_sub(u64::from(ids.is_some())) else { return Ok(ids.map(Row::Ids)) };
         let (record, within, ids) = (at / stride, at % stride, ids.unwrap_or(0));
-        let Some(id) = within.checked_sub(RECORD_ROWS).map(|id| record * (stride - RECORD_ROWS) + id) else {
+        let (order, data_rows) = (OrderNo::new(head.first.get() + record), data.map_or(0, |_| DATA_ROWS));
+        let Some(within) = within.checked_sub(data_rows) else {
+            return Ok(rows::record_data(&self.records.held(order).ok_or(Overtaken)?, within));
+        };
+        let Some(id) = within.checked_sub(RECORD_ROWS).map(|id| record * (stride - data_rows - RECORD_ROWS) + id)
+        else {
             let from = usize::try_from(within).expect("below RECORD_ROWS") * PIECE_PARTS;
-            return self.piece(OrderNo::new(head.first.get() + record), from);
+            return self.piece(order, from);
         };
         if id >= ids {
             return Ok(None);
@@ -266,6 +283,7 @@ impl Ledger {
     pub fn clear(&mut self) {
         self.sessions.clear();
         self.participants.clear();
+        self.data.clear();
         self.quota.follow(IdShare::ALL);
         self.records.clear(OrderNo::new(0));
         self.hash = INITIAL_HASH;
@@ -301,6 +319,7 @@ pub struct SnapshotLoader {
     held: Box<[PartFields]>,
     /// How many ids without a record were announced, and how many have come.
     ids: (u64, usize),
+    data: DataLoader,
 }
 
 impl SnapshotLoader {
@@ -313,7 +332,12 @@ impl SnapshotLoader {
     /// Starts over. The ledger must be empty ([`Ledger::clear`]).
     pub fn clear(&mut self) {
         (self.head, self.stage, self.session, self.record, self.parts) = (None, 0, None, None, 0);
-        self.ids = (0, 0);
+        (self.ids, self.data) = Default::default();
+    }
+
+    /// Whether a row that makes the ledger grow may still come.
+    pub(crate) const fn is_early(&self) -> bool {
+        self.stage == 0
     }
 
     /// Applies the next row.
@@ -352,6 +376,10 @@ impl SnapshotLoader {
                 fits.then_some(()).ok_or(SnapshotError::DoesNotFit("session"))
             }
             Row::Record(row) => self.record(ledger, &head, row),
+            Row::Data(row) => self.data.begin(ledger, row).ok_or(SnapshotError::OutOfTurn),
+            Row::RecordData(row) => self.data.record_data(row).ok_or(SnapshotError::DoesNotFit("piece of data")),
+            Row::Backlog(row) => self.data.backlog(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
+            Row::Cells(row) => self.data.cells(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
             Row::Ids(count) => {
                 self.ids.0 = *count;
                 ledger.records.expect_ids(*count).then_some(()).ok_or(SnapshotError::DoesNotFit("count of ids"))
@@ -406,7 +434,7 @@ impl SnapshotLoader {
             let PartFields { id, jump, seq, before } = *part;
             PartRow { seq, before: Link::from_word(before), id, jump }
         });
-        let dropped = ledger.records.put(row.ts, row.tx, parts.len(), rows);
+        let dropped = ledger.records.put(row.ts, row.tx, parts.len(), rows) + self.data.attach(ledger);
         (self.record, self.parts) = (None, 0);
         if dropped == 0 { Ok(()) } else { Err(NO_FIT) }
     }
@@ -422,6 +450,7 @@ impl SnapshotLoader {
         same("records", ledger.records.last().get(), head.last.get())?;
         same("transaction ids", wide(self.ids.1), self.ids.0)?;
         same("transaction ids", ledger.ids_from().get().saturating_add(self.ids.0), head.first.get())?;
+        self.data.finish(ledger)?;
         same("parts", wide(ledger.records.parts_len()), head.parts)?;
         same("participants", wide(ledger.participants.len()), head.nodes)?;
         same("sessions", wide(ledger.sessions.len()), head.sessions)?;
@@ -445,11 +474,13 @@ impl SnapshotLoader {
 const fn stage_of(row: &Row) -> u8 {
     match row {
         Row::Head(_) | Row::Configuration(_) | Row::Moment(_) | Row::Stream(_) | Row::Limits(_) => 0,
-        Row::Record(_) | Row::Ids(_) | Row::Id(..) => 1,
-        Row::Node(_) | Row::OwnedNode(..) => 2,
-        Row::Session(_) | Row::Slots(_) => 3,
-        Row::Ended(_) => 4,
-        Row::Quota(_) => 5,
+        Row::Data(_) => 1,
+        Row::Record(_) | Row::RecordData(_) | Row::Ids(_) | Row::Id(..) => 2,
+        Row::Node(_) | Row::OwnedNode(..) => 3,
+        Row::Session(_) | Row::Slots(_) => 4,
+        Row::Ended(_) => 5,
+        Row::Quota(_) => 6,
+        Row::Backlog(_) | Row::Cells(_) => 7,
     }
 }
 

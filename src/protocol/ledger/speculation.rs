@@ -3,8 +3,8 @@
 //! **Why not a second ledger.** That would double the memory and the cost per entry. The speculative state holds only
 //! the predicted records, numbered on from the ledger's last, and their participants' sequence numbers. Everything else
 //! is read from the ledger.
-//! **It never guesses.** If the ledger would or might refuse an entry (a full table, an eviction, a window, the end of
-//! retention), [`Speculation::foresee`] returns `None`. No later entry is answered until that one is delivered.
+//! **It never guesses.** If the ledger would or might refuse an entry (a full table, an eviction, a window, a backlog,
+//! the end of retention), [`Speculation::foresee`] returns `None`. No later entry is answered until that one is delivered.
 //! **Invariants**: if exactly these entries are then delivered, the ledger produces the predicted outcomes (a test
 //! checks this). Histories match too, except that retention may have shortened them.
 //! **Limits**: the number of entries given at construction, [`PARTS`] parts per entry, and as many distinct
@@ -215,7 +215,7 @@ impl Speculation {
             (Some(Outcome::Numbered(order) | Outcome::Repeated(order)), _)
             | (None, RequestOutcome::Answered(order)) => Some(order),
             (None, RequestOutcome::Open) => None,
-            (None, RequestOutcome::Refused(_, body)) if body != hash::body(entry.tx, entry.participants) => None,
+            (None, RequestOutcome::Refused(_, body)) if body != hash::body(entry.tx, entry.participants, &[]) => None,
             _ => return Err(Unsure),
         };
         let found = of_request.or_else(|| self.records.find(entry.tx)).or_else(|| ledger.records.find(entry.tx));
@@ -234,7 +234,7 @@ impl Speculation {
         });
         let record = self.record(order).or_else(|| ledger.record(order));
         since.is_some_and(|since| ledger.records.keeps(since))
-            && record.is_some_and(|record| record.answers(entry.tx, entry.participants))
+            && record.is_some_and(|record| record.matches(entry.tx, entry.participants, &[]))
     }
 
     /// Assigns the next number, if all participants fit both here and in the ledger. Also returns how many of them are
@@ -243,6 +243,9 @@ impl Speculation {
         let participants = entry.participants;
         let mut newcomers = 0;
         for id in participants {
+            if ledger.data.backlogs.get(id).is_some() {
+                return None;
+            }
             // If a predicted record advanced this participant, its row here is ahead of the ledger.
             let is_ahead = |end: participants::SequenceEnd| end.last.order() > ledger.last_order();
             if self.participants.sequence_end(id).is_some_and(is_ahead) {

@@ -2,19 +2,21 @@
 
 use alloc::boxed::Box;
 
+use super::data::DataState;
 use super::hash::{self, TableHasher};
 use super::limits::Limits;
 use super::participants::{self, ParticipantTable};
 use super::quota::{self, Quota};
 use super::records::{self, History, Part, Record, Records, Spare};
-use super::sessions::{self, RequestOutcome, Sessions};
+use super::sessions::{self, RequestOutcome, Sessions, Why};
 #[cfg(target_arch = "x86_64")]
 use super::simd::Avx2;
 use super::tx_index::{Scalar, Search};
 use crate::types::{
-    NodeId, OrderNo, ParticipantSeq, Participants, Principal, Refusal, RequestNo, SessionId, Timestamp, TxId,
+    Cause, NodeId, OrderNo, ParticipantSeq, Participants, Principal, Refusal, RequestNo, SessionId, Timestamp, TxId,
 };
 use crate::wire::frame::{EntryView as Entry, IdShare, Since};
+use crate::wire::transaction::TRANSACTION_MAX;
 
 /// How many of the last prefix hashes are kept for comparison with other servers.
 pub const HASHES_KEPT: usize = 1024;
@@ -78,6 +80,9 @@ pub struct Ledger {
     pub(super) participants: ParticipantTable,
     pub(super) quota: Quota,
     pub(super) records: Records,
+    pub(super) data: DataState,
+    /// The detail of the last refusal for `participants_full`.
+    detail: u8,
     /// The number that the entry being delivered names.
     pub(super) since: Since,
     pub(super) hash: u64,
@@ -129,6 +134,8 @@ impl Ledger {
             participants: ParticipantTable::growing(limits.participants, hasher),
             quota: Quota::new(),
             records: Records::new(limits.retain_entries, limits.retain_parts, Spare::Eighth, hasher),
+            data: DataState::default(),
+            detail: 0,
             since: Since::default(),
             hash: INITIAL_HASH,
             hashes,
@@ -158,18 +165,48 @@ impl Ledger {
     /// As [`Ledger::deliver`].
     #[inline(always)]
     pub fn deliver_with(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        assert!(entry.ts >= self.time, "delivered {} after {}", entry.ts, self.time);
-        self.time = entry.ts;
-        self.counters.delivered = self.counters.delivered.wrapping_add(1);
-        if self.quota.is_in_force() == (share == IdShare::ALL) {
-            self.switch_quota(share);
-        }
+        self.begin_delivery(entry, share);
         match entry.participants.len() {
             1 => self.evaluate_with::<1>(entry, share),
             2 => self.evaluate_with::<2>(entry, share),
             3 => self.evaluate_with::<3>(entry, share),
             _ => self.evaluate_with::<ANY>(entry, share),
         }
+    }
+
+    /// As [`Ledger::deliver_with`], for an entry that may have data.
+    ///
+    /// # Panics
+    /// As [`Ledger::deliver`], and if the data is longer than [`DATA_MAX`](crate::types::DATA_MAX).
+    #[inline(always)]
+    pub fn deliver_data(&mut self, entry: &Entry<'_>, share: IdShare, data: &[u8]) -> Outcome {
+        if data.is_empty() { self.deliver_with(entry, share) } else { self.deliver_some_data(entry, share, data) }
+    }
+
+    #[inline(never)]
+    fn deliver_some_data(&mut self, entry: &Entry<'_>, share: IdShare, data: &[u8]) -> Outcome {
+        assert!(data.len() <= crate::types::DATA_MAX, "{} bytes of data", data.len());
+        if self.data_limits().is_none() {
+            self.apply_offers();
+        }
+        self.begin_delivery(entry, share);
+        self.evaluate_and_count::<ANY>(Scalar, entry, share, data)
+    }
+
+    #[inline(always)]
+    fn begin_delivery(&mut self, entry: &Entry<'_>, share: IdShare) {
+        assert!(entry.ts >= self.time, "delivered {} after {}", entry.ts, self.time);
+        self.time = entry.ts;
+        self.counters.delivered = self.counters.delivered.wrapping_add(1);
+        if self.quota.is_in_force() == (share == IdShare::ALL) {
+            self.switch_quota(share);
+        }
+    }
+
+    /// The precise reason, if there is one, for which the entry that was delivered last got this refusal.
+    #[must_use]
+    pub fn cause(&self, refusal: Refusal) -> Option<Cause> {
+        Cause::of(refusal, self.detail).filter(|_| refusal == Refusal::ParticipantsFull)
     }
 
     /// Delivers an entry that ends a session. Its slot is freed at once, and later duplicates of its requests are
@@ -185,7 +222,7 @@ impl Ledger {
     }
 
     /// Delivers an entry that forgets idle participants: those named neither in a record after `through` nor in a
-    /// retained record. Their sequences restart at 1. Returns their number.
+    /// retained record, unless they are registered. Their sequences restart at 1. Returns their number.
     ///
     /// # Panics
     /// As [`Ledger::deliver`].
@@ -194,7 +231,8 @@ impl Ledger {
         self.time = ts;
         self.counters.delivered += 1;
         let (before, through) = (self.participants.len(), through.min(OrderNo::new(self.retained_from().get() - 1)));
-        self.quota.forget(&mut self.participants, through);
+        let backlogs = &self.data.backlogs;
+        self.quota.forget(&mut self.participants, |id, last| last <= through && backlogs.get(id).is_none());
         let forgotten = before - self.participants.len();
         // Rows have moved, so a snapshot that is being sent is overtaken.
         self.snapshots += u64::from(forgotten > 0);
@@ -231,22 +269,36 @@ impl Ledger {
         tx: TxId,
         participants: Participants<'_>,
     ) -> Lookup {
+        match self.known(principal, session, request, tx, participants, &[]) {
+            Some(Ok(order)) => Lookup::Answered(order),
+            Some(Err((refusal, _))) => Lookup::Refused(refusal),
+            None => Lookup::Unknown,
+        }
+    }
+
+    /// As [`Ledger::lookup`], for a request that may have data, and with the detail of a refusal.
+    #[inline]
+    pub(crate) fn known(
+        &self,
+        principal: Principal,
+        session: SessionId,
+        request: RequestNo,
+        tx: TxId,
+        participants: Participants<'_>,
+        data: &[u8],
+    ) -> Option<Result<OrderNo, Why>> {
         if request.get() == 0 || participants.check().is_err() {
-            return Lookup::Refused(Refusal::Malformed);
+            return Some(Err((Refusal::Malformed, 0)));
         }
         let row = match self.sessions.find(principal, session) {
             Some(Ok(row)) => row,
-            Some(Err(refusal)) => return Lookup::Refused(refusal),
+            Some(Err(refusal)) => return Some(Err((refusal, 0))),
             None if self.sessions.too_old(session.created, self.time) || self.sessions.has_ended(session) => {
-                return Lookup::Refused(Refusal::SessionUnknown);
+                return Some(Err((Refusal::SessionUnknown, 0)));
             }
-            None => return Lookup::Unknown,
+            None => return None,
         };
-        match self.recall(row, request, tx, participants) {
-            Some(Ok(order)) => Lookup::Answered(order),
-            Some(Err(refusal)) => Lookup::Refused(refusal),
-            None => Lookup::Unknown,
-        }
+        self.recall(row, request, tx, participants, data)
     }
 
     /// Whether this session exists and belongs to this principal.
@@ -423,13 +475,13 @@ impl Ledger {
 
     #[inline(never)]
     fn evaluate_scalar<const PARTICIPANTS: usize>(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        self.evaluate_and_count::<PARTICIPANTS>(Scalar, entry, share)
+        self.evaluate_and_count::<PARTICIPANTS>(Scalar, entry, share, &[])
     }
 
     #[cfg(target_arch = "x86_64")]
     #[target_feature(enable = "avx2,bmi1,bmi2")]
     fn evaluate_avx2<const PARTICIPANTS: usize>(&mut self, search: Avx2, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        self.evaluate_and_count::<PARTICIPANTS>(search, entry, share)
+        self.evaluate_and_count::<PARTICIPANTS>(search, entry, share, &[])
     }
 
     #[inline(always)]
@@ -438,10 +490,11 @@ impl Ledger {
         search: impl Search,
         entry: &Entry<'_>,
         share: IdShare,
+        data: &[u8],
     ) -> Outcome {
         // Where the compiler knows the length, it unrolls the loops over participants.
         assert!(PARTICIPANTS == ANY || entry.participants.len() == PARTICIPANTS);
-        let outcome = self.evaluate(search, entry, share);
+        let outcome = self.evaluate(search, entry, share, data);
         if let Outcome::Refused(refusal) = outcome {
             core::hint::cold_path();
             self.counters.refused[usize::from(refusal.code()) - 1] += 1;
@@ -451,7 +504,7 @@ impl Ledger {
 
     /// Steps 1 to 3 of the list in `mod.rs`.
     #[inline(always)]
-    fn evaluate(&mut self, search: impl Search, entry: &Entry<'_>, share: IdShare) -> Outcome {
+    fn evaluate(&mut self, search: impl Search, entry: &Entry<'_>, share: IdShare, data: &[u8]) -> Outcome {
         if entry.request.get() == 0 || entry.participants.check().is_err() {
             return Outcome::Refused(Refusal::Malformed);
         }
@@ -460,31 +513,44 @@ impl Ledger {
             Err(refusal) => return Outcome::Refused(refusal),
         };
         if self.sessions.is_new(row, entry.request) {
-            self.number_and_remember(search, row, entry, share)
+            self.number_and_remember(search, row, entry, share, data)
         } else {
-            self.evaluate_earlier(row, entry, share)
+            self.evaluate_earlier(row, entry, share, data)
         }
     }
 
     /// Step 3 for a request that is not its session's newest.
     #[inline(never)]
-    fn evaluate_earlier(&mut self, row: u32, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        match self.recall_earlier(row, entry.request, entry.tx, entry.participants) {
+    fn evaluate_earlier(&mut self, row: u32, entry: &Entry<'_>, share: IdShare, data: &[u8]) -> Outcome {
+        match self.recall_earlier(row, entry.request, entry.tx, entry.participants, data) {
             Some(Ok(order)) => {
                 self.counters.requests_repeated += 1;
                 Outcome::Repeated(order)
             }
-            Some(Err(refusal)) => Outcome::Refused(refusal),
-            None => self.number_and_remember(Scalar, row, entry, share),
+            Some(Err((refusal, detail))) => {
+                self.detail = detail;
+                Outcome::Refused(refusal)
+            }
+            None => self.number_and_remember(Scalar, row, entry, share, data),
         }
     }
 
     #[inline(always)]
-    fn number_and_remember(&mut self, search: impl Search, row: u32, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        let outcome = self.number(search, entry, share);
+    fn number_and_remember(
+        &mut self,
+        search: impl Search,
+        row: u32,
+        entry: &Entry<'_>,
+        share: IdShare,
+        data: &[u8],
+    ) -> Outcome {
+        let outcome = self.number(search, entry, share, data);
         let remembered = match outcome {
             Outcome::Numbered(order) | Outcome::Repeated(order) => RequestOutcome::Answered(order),
-            Outcome::Refused(refusal) => RequestOutcome::Refused(refusal, hash::body(entry.tx, entry.participants)),
+            Outcome::Refused(refusal) => {
+                let why = (refusal, self.cause(refusal).map_or(0, Cause::detail));
+                RequestOutcome::Refused(why, hash::body(entry.tx, entry.participants, data))
+            }
         };
         self.sessions.remember(row, entry.request, remembered);
         outcome
@@ -498,8 +564,13 @@ impl Ledger {
         request: RequestNo,
         tx: TxId,
         participants: Participants<'_>,
-    ) -> Option<Result<OrderNo, Refusal>> {
-        if self.sessions.is_new(row, request) { None } else { self.recall_earlier(row, request, tx, participants) }
+        data: &[u8],
+    ) -> Option<Result<OrderNo, Why>> {
+        if self.sessions.is_new(row, request) {
+            None
+        } else {
+            self.recall_earlier(row, request, tx, participants, data)
+        }
     }
 
     #[inline(never)]
@@ -509,28 +580,29 @@ impl Ledger {
         request: RequestNo,
         tx: TxId,
         participants: Participants<'_>,
-    ) -> Option<Result<OrderNo, Refusal>> {
+        data: &[u8],
+    ) -> Option<Result<OrderNo, Why>> {
         match self.sessions.recall(row, request) {
             RequestOutcome::Open => None,
-            RequestOutcome::TooOld => Some(Err(Refusal::WindowExceeded)),
+            RequestOutcome::TooOld => Some(Err((Refusal::WindowExceeded, 0))),
             RequestOutcome::Answered(_) if self.forgets_duplicates() => None,
             RequestOutcome::Answered(order) => Some(match self.records.record(order) {
-                None => Err(Refusal::WindowExceeded),
-                Some(record) if record.answers(tx, participants) => Ok(order),
-                Some(_) => Err(Refusal::RequestDiffers),
+                None => Err((Refusal::WindowExceeded, 0)),
+                Some(record) if record.matches(tx, participants, data) => Ok(order),
+                Some(_) => Err((Refusal::RequestDiffers, 0)),
             }),
-            RequestOutcome::Refused(refusal, body) => (hash::body(tx, participants) == body).then_some(Err(refusal)),
+            RequestOutcome::Refused(why, body) => (hash::body(tx, participants, data) == body).then_some(Err(why)),
         }
     }
 
     /// Steps 4 to 6 of the list in `mod.rs`.
     #[inline(always)]
-    fn number(&mut self, search: impl Search, entry: &Entry<'_>, share: IdShare) -> Outcome {
+    fn number(&mut self, search: impl Search, entry: &Entry<'_>, share: IdShare, data: &[u8]) -> Outcome {
         let tx = self.records.hashed(entry.tx);
         let known = if self.forgets_duplicates() { None } else { self.records.find_hashed(search, tx) };
         if let Some(order) = known {
             let Some(record) = self.records.record(order) else { return Outcome::Refused(Refusal::WindowExceeded) };
-            if !record.answers(entry.tx, entry.participants) {
+            if !record.matches(entry.tx, entry.participants, data) {
                 return Outcome::Refused(Refusal::TxDiffers);
             }
             self.counters.txs_repeated += 1;
@@ -539,8 +611,15 @@ impl Ledger {
         if self.may_have_forgotten() {
             return Outcome::Refused(Refusal::WindowExceeded);
         }
+        if !self.data.backlogs.is_empty()
+            && let Some(index) = self.data.backlogs.first_full(entry.participants, data.len())
+        {
+            self.detail = Cause::Backlogged(index).detail();
+            return Outcome::Refused(Refusal::ParticipantsFull);
+        }
         let found = self.participants.find_all(entry.participants);
         if found.new > 0 && !self.claim_ids(entry.principal, share, found.new) {
+            self.detail = 0;
             return Outcome::Refused(Refusal::ParticipantsFull);
         }
         let order = self.records.last().next();
@@ -562,11 +641,29 @@ impl Ledger {
             // If rows have moved, a snapshot that is being sent is overtaken.
             self.snapshots += u64::from(self.participants.spread());
         }
+        if !data.is_empty() {
+            digest = hash::data(digest, data);
+            self.counters.records_dropped += self.records.attach(entry.principal, data);
+        }
+        if !self.data.backlogs.is_empty() {
+            self.copy_to_backlogs(order);
+        }
         self.hash = digest;
         self.hashes[hash_slot(order)] = digest;
         self.counters.records_dropped = self.counters.records_dropped.wrapping_add(dropped);
         self.counters.numbered = self.counters.numbered.wrapping_add(1);
         Outcome::Numbered(order)
+    }
+
+    /// Copies a new record into the backlogs of its registered participants.
+    #[inline(never)]
+    fn copy_to_backlogs(&mut self, order: OrderNo) {
+        let (record, backlogs) = (self.records.record(order).expect("it is the newest"), &mut self.data.backlogs);
+        if record.parts().any(|part| backlogs.get(part.id).is_some()) {
+            let mut buf = [0; TRANSACTION_MAX];
+            let transaction = record.encode(&mut buf);
+            record.parts().for_each(|part| backlogs.append(part.id, part.seq, transaction));
+        }
     }
 
     /// Counts `new` participant ids for a principal, unless they exceed the table or its share.
@@ -589,7 +686,7 @@ impl Limits {
 }
 
 /// The prefix hash covers number, stamp, principal, session, request, transaction; then id and sequence number of
-/// each participant, in their order.
+/// each participant, in their order; then the data.
 #[inline(always)]
 fn head_hash(before: u64, order: OrderNo, entry: &Entry<'_>) -> u64 {
     let [one, two] = hash::tx_words(entry.tx);

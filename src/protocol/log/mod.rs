@@ -34,7 +34,7 @@ use super::replica::settings::Settings;
 use crate::types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
 use crate::wire::Few;
 use crate::wire::builder::FrameBuilder;
-use crate::wire::frame::{EntryView, FrameView, IdShare, Since, id_share};
+use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, IdShare, Since, data_len, id_share};
 use crate::wire::snapshot::{Moment, StreamRow};
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut, Range};
@@ -321,16 +321,21 @@ impl Streams {
         now: LocalTime,
         entry: &EntryView<'_>,
         since: Option<Since>,
+        data: &[u8],
         share: IdShare,
     ) -> bool {
-        if !self.building.is_empty() && self.building.push_since(entry, since).is_ok() {
+        if !self.building.is_empty() && self.building.push_with(entry, since, data).is_ok() {
             return true;
         }
         self.close_frame(now);
         let Some(row) = self.written().filter(|row| self.has_room(*row)) else { return false };
+        let len = FRAME_HEAD_LEN + entry.len() + Since::LEN + data_len(data.len());
+        if len > self.building.capacity() && !self.all[row].make_room(len) {
+            return false;
+        }
         self.building.start(self.all[row].id, self.all[row].store.len().next());
         self.building.set_id_share(share);
-        let pushed = self.building.push_since(entry, since);
+        let pushed = self.building.push_with(entry, since, data);
         assert!(pushed.is_ok(), "an entry must fit an empty frame");
         true
     }

@@ -248,6 +248,17 @@ impl Stream {
         if self.pending.0 == FrameNo::default() { None } else { self.entry_at(self.pending) }
     }
 
+    /// The data of the entry that [`Stream::pending_entry`] returns.
+    pub(crate) fn pending_data(&self) -> &[u8] {
+        self.store.bytes(self.pending.0).map_or(&[], |frame| EntryView::data_at(frame, self.pending.1))
+    }
+
+    /// Whether an unusually long frame fits. If not, truncation will make room for it.
+    pub(super) fn make_room(&mut self, len: usize) -> bool {
+        self.longest = self.longest.max(len);
+        self.store.has_room(len)
+    }
+
     /// Steps past an entry that was stamped again.
     pub fn pending_advance(&mut self, to: (FrameNo, usize)) {
         self.pending = to;

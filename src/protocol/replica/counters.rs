@@ -5,7 +5,7 @@
 //! **Why a macro.** The replica counts in plain integers and does not depend on `stats`. The macro lets `stats` generate
 //! its metrics from the same table.
 use crate::protocol::failure_detector::deadline_misses::Cause;
-use crate::types::Refusal;
+use crate::types::{self, Refusal};
 
 /// Calls the macro `$user` with the tokens `$before`, followed by `and { the table }`.
 macro_rules! with_counters {
@@ -109,6 +109,8 @@ macro_rules! with_counters {
         corrected: Counter, "";
         /// Times the final order differed from the provisional one.
         misorders: Counter, "";
+        /// Requests refused because a registered participant that they name had no quota left.
+        backlogged: Counter, "";
         /// Requests refused by the replica, by reason.
         refused: Counter of REFUSALS, "";
     } } };
@@ -151,3 +153,13 @@ pub(crate) const CAUSES: [&str; Cause::ALL.len()] = {
     }
     names
 };
+
+impl Counters {
+    /// Counts a refusal. A full backlog is no lack of participant ids, though it travels as one.
+    pub(crate) fn count_refusal(&mut self, why: Refusal, detail: u8) {
+        match types::Cause::of(why, detail) {
+            Some(types::Cause::Backlogged(_)) => self.backlogged += 1,
+            _ => self.refused[usize::from(why.code()) - 1] += 1,
+        }
+    }
+}

@@ -117,6 +117,11 @@ pub enum Event {
         /// Which server.
         server: ServerId,
     },
+    /// A peer is kept out: its build does not know data, which is in force.
+    PeerLacksData {
+        /// Which server.
+        server: ServerId,
+    },
     /// All members offered a new value for a ledger limit. It is in force from this position in the order.
     InForce {
         /// The limit's index in [`Limits::words`].

@@ -88,6 +88,8 @@ pub struct Refused {
     pub key: RequestKey,
     /// Why.
     pub why: Refusal,
+    /// With `why`, the [precise reason](crate::types::Cause::of); 0 if there is none.
+    pub detail: u8,
     /// A retry would get the same result at any server.
     pub is_final: bool,
     /// When to retry, if the refusal is not final.

@@ -33,6 +33,7 @@ use super::quorum::Quorum;
 use super::replication::acks::Acks;
 use super::replication::delayed_acks::DelayedAcks;
 use super::replication::hlc::{Hlc, PeerClocks};
+use super::requests::commands::Commands;
 use super::requests::idempotency::Idempotency;
 use super::requests::in_flight::InFlight;
 use super::slow_servers::SlowServers;
@@ -97,6 +98,7 @@ pub struct Replica<W> {
     pub(super) flow: Box<flow::Control>,
     pub(super) in_flight: InFlight<W>,
     pub(super) idempotency: Idempotency,
+    pub(super) commands: Commands,
     /// The predicted records behind provisional answers, if those are enabled.
     pub(super) speculation: Option<Box<Speculation>>,
 
@@ -128,7 +130,7 @@ impl<W: Copy> Replica<W> {
     /// # Panics
     /// If a stamped request does not fit into the in-flight table. That is a bug that endangers the order.
     pub fn request(&mut self, now: Now, request: &Request<'_>, waiter: W, out: &mut impl Outbox<W>) {
-        self.request_since(now, request, None, waiter, out);
+        self.request_since(now, request, None, &[], waiter, out);
     }
 
     /// Ends a turn: closes its frame, sends frames and headers, delivers entries, and repairs gaps.
@@ -164,6 +166,7 @@ impl<W: Copy> Replica<W> {
         }
         due = due.min(self.poll_settings_exchange(now, out));
         due = due.min(self.poll_participant_expiry(now));
+        self.poll_data(now);
         // The polls below may send a header, whose promise must cover all that is stamped.
         self.streams.close_frame(now.local);
         due = due.min(self.poll_delays(now, out));
@@ -250,6 +253,7 @@ impl<W: Copy> Replica<W> {
             delays: Box::new(DelaySampler::new(&settings)),
             transport: Box::new(Transport::new(&settings)),
             idempotency: Idempotency::default(),
+            commands: Commands::new(),
             hlc: Hlc::new(settings.plant),
             peer_clocks: PeerClocks::default(),
             flow: Box::new(flow::Control::new(&settings.flow, settings.inflight, settings.me.byte())),
@@ -272,6 +276,7 @@ impl<W: Copy> Replica<W> {
             + Transport::memory(settings)
             + InFlight::<W>::memory(settings.inflight)
             + flow::Control::memory()
+            + Commands::BYTES
             + if settings.provisional_max > 0 { Speculation::bytes(settings.provisional_max) } else { 0 }
             + SnapshotSender::memory(settings)
             + SnapshotReceiver::memory(settings)

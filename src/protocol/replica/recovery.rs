@@ -131,9 +131,15 @@ impl<W: Copy> Replica<W> {
         match record.kind {
             _ if is_head != self.state.configuration.is_none() => return Err(Invalid("a checkpoint")),
             _ if is_head => self.load_head(now, record.body, out)?,
-            Kind::Rows => rows(record.body)
-                .try_for_each(|row| loader.row(&mut self.ledger, &row.ok()?).ok())
-                .ok_or(Invalid("a row of the ledger"))?,
+            Kind::Rows => {
+                for row in rows(record.body) {
+                    let row = row.map_err(|_| Invalid("a row of the ledger"))?;
+                    if loader.is_early() {
+                        reserve(self.ledger.growth_for(&row), out)?;
+                    }
+                    loader.row(&mut self.ledger, &row).map_err(|_| Invalid("a row of the ledger"))?;
+                }
+            }
             Kind::CheckpointEnd => loader.finish(&mut self.ledger).map_err(|_| Invalid("the ledger's total"))?,
             _ => {}
         }
@@ -152,8 +158,7 @@ impl<W: Copy> Replica<W> {
                 Row::Moment(moment) => head.moment = Some(moment),
                 Row::Stream(stream) => head.streams.push(stream).map_err(|_| INVALID)?,
                 Row::Limits(limits) => {
-                    let room = self.ledger.room_for(&limits).ok_or(INVALID)?;
-                    reserve(room.bytes().saturating_sub(self.ledger.room().bytes()), out)?;
+                    reserve(self.ledger.growth_for(&Row::Limits(limits)), out)?;
                     self.ledger.prepare(&limits).then_some(()).ok_or(INVALID)?;
                 }
                 _ => return Err(INVALID),

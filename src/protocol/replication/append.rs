@@ -20,7 +20,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// R-STAMP: `ts := max(hlc + 1, clock)`, appended to the frame of this turn. False if there is no room for it.
-    pub(crate) fn stamp(&mut self, now: Now, request: &Request<'_>, since: OrderNo) -> bool {
+    pub(crate) fn stamp(&mut self, now: Now, request: &Request<'_>, since: OrderNo, data: &[u8]) -> bool {
         if !self.streams.can_write() {
             return false;
         }
@@ -32,7 +32,7 @@ impl<W: Copy> Replica<W> {
             tx: request.tx,
             participants: request.participants,
         };
-        let is_written = self.streams.write(now.local, &entry, self.since_field(now, since), self.id_share(now));
+        let is_written = self.streams.write(now.local, &entry, self.since_field(now, since), data, self.id_share(now));
         self.counters.stamped += u64::from(is_written);
         is_written
     }

@@ -9,14 +9,14 @@
 //!
 //! **Budget**: 2,100 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use super::blocked::Blocked;
-use crate::protocol::ledger::{Ledger, Limits, Outcome};
+use crate::protocol::ledger::{Command, Ledger, Limits, Outcome};
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::Event;
 use crate::protocol::replica::io::{Now, Outbox, Refused};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::requests::answer::{Answer, Standing};
 use crate::protocol::requests::in_flight::{AnswerState, Waiting};
-use crate::types::{FrameNo, OrderNo, Refusal, RequestNo, ServerId, Span, Timestamp};
+use crate::types::{Cause, FrameNo, OrderNo, Refusal, RequestNo, ServerId, Span, Timestamp};
 use crate::wire::frame::{Entries, EntryView, FRAME_HEAD_LEN, Purpose, Since, id_share};
 
 impl<W: Copy> Replica<W> {
@@ -143,25 +143,15 @@ impl<W: Copy> Replica<W> {
         self.streams.note_delivered((oldest, id.server));
         let goes_on = loop {
             let since = Since::at(entries.rest(), 0);
-            let Some(entry) = entries.next() else { panic!("stream {id} lost an undelivered entry") };
+            let Some((entry, data)) = entries.next_with_data() else { panic!("stream {id} lost an undelivered entry") };
             self.ledger.expect(since);
             so_far += 1;
             // Control entries have no waiter, so their refusals are never sent.
             let purpose = entry.purpose();
-            let outcome = match purpose {
-                Purpose::Order => self.ledger.deliver_with(&entry, share),
-                Purpose::End => {
-                    self.ledger.end_session(entry.ts, entry.principal, entry.session);
-                    Outcome::Refused(Refusal::SessionUnknown)
-                }
-                Purpose::Forget => {
-                    self.counters.ids_forgotten += forget_idle(&mut self.ledger, &entry, out);
-                    Outcome::Refused(Refusal::Malformed)
-                }
-                Purpose::Limits => {
-                    put_in_force(&mut self.ledger, &entry, out);
-                    Outcome::Refused(Refusal::Malformed)
-                }
+            let outcome = if purpose == Purpose::Order {
+                self.ledger.deliver_data(&entry, share, data)
+            } else {
+                self.deliver_control(&entry, out)
             };
             let (request, position) = (entry.request, (entry.ts, id.server));
             let predicted = has_overlay && self.was_predicted(position, outcome);
@@ -194,6 +184,22 @@ impl<W: Copy> Replica<W> {
         self.count_completions(now, oldest, count, &timing);
         self.streams[row].advance(offset);
         goes_on
+    }
+
+    /// Delivers an entry that asks for no number.
+    #[cold]
+    fn deliver_control(&mut self, entry: &EntryView<'_>, out: &mut impl Outbox<W>) -> Outcome {
+        match entry.purpose() {
+            Purpose::Order => unreachable!("it asks for a number"),
+            Purpose::End => {
+                self.ledger.end_session(entry.ts, entry.principal, entry.session);
+                return Outcome::Refused(Refusal::SessionUnknown);
+            }
+            Purpose::Forget => self.counters.ids_forgotten += forget_idle(&mut self.ledger, entry, out),
+            Purpose::Limits => put_in_force(&mut self.ledger, entry, out),
+            Purpose::Command => self.ledger.deliver_command(entry.ts, Command::of(entry)),
+        }
+        Outcome::Refused(Refusal::Malformed)
     }
 
     /// Ends the oldest request in flight, whose entry has just been delivered.
@@ -230,7 +236,10 @@ impl<W: Copy> Replica<W> {
                 self.counters.answered += u64::from(!was_provisional);
             }
             Outcome::Refused(why) => {
-                self.state.participant_expiry.on_refusal(why);
+                let cause = self.ledger.cause(why);
+                if cause.is_none() {
+                    self.state.participant_expiry.on_refusal(why);
+                }
                 // Three refusals are not final: a full session table may have room later, a session from the future
                 // becomes valid, and a request that has left the window may have been numbered.
                 let session = waiting.key.session;
@@ -239,9 +248,9 @@ impl<W: Copy> Replica<W> {
                     && !self.ledger.has_ended(session);
                 let is_final = !matches!(why, Refusal::SessionsFull | Refusal::WindowExceeded) && !early;
                 let retry_after = if why == Refusal::SessionsFull || early { Span::secs(1) } else { Span::default() };
-                self.counters.refused[usize::from(why.code()) - 1] += 1;
-                let grant = self.flow.grant(waiting.share);
-                out.refuse(waiter, &Refused { key: waiting.key, why, is_final, retry_after, grant });
+                let (grant, detail) = (self.flow.grant(waiting.share), cause.map_or(0, Cause::detail));
+                self.counters.count_refusal(why, detail);
+                out.refuse(waiter, &Refused { key: waiting.key, why, detail, is_final, retry_after, grant });
             }
         }
     }

@@ -102,19 +102,26 @@ impl<W: Copy> Replica<W> {
             let held = self.streams[row].store.held(through).map(|held| held.last_ts);
             let (Some(opened), Some(promise)) = (promised.map(|own| own.opened), held) else { return true };
             header.own = if through == last { promised } else { Some(OwnPart { opened, last: through, promise }) };
-            self.send(To::Others, out, |body, replica| {
-                let mut fits = header.put_as(kind, body);
-                let mut next = first;
-                while next <= through {
-                    let bytes = replica.streams[row].store.bytes(next).unwrap_or_default();
-                    fits = fits.and_then(|()| put_frame(body, bytes));
-                    next = next.next();
-                }
-                assert!(fits.is_ok(), "frames {first} to {through} must fit a datagram");
-                if through < last && replica.all_support(Features::PAD, now) {
-                    pad(body, replica.transport.broadcast_body_max());
-                }
-            });
+            // A frame of one long entry may exceed a datagram, and is then fragmented.
+            let len = self.streams[row].store.bytes(first).map_or(0, <[u8]>::len);
+            self.send_within(
+                self.settings.body_max.max(header.len() + len + 2 * HEAD_LEN),
+                To::Others,
+                out,
+                |body, replica| {
+                    let mut fits = header.put_as(kind, body);
+                    let mut next = first;
+                    while next <= through {
+                        let bytes = replica.streams[row].store.bytes(next).unwrap_or_default();
+                        fits = fits.and_then(|()| put_frame(body, bytes));
+                        next = next.next();
+                    }
+                    assert!(fits.is_ok(), "frames {first} to {through} must fit a datagram");
+                    if through < last && replica.all_support(Features::PAD, now) {
+                        pad(body, replica.transport.broadcast_body_max());
+                    }
+                },
+            );
             self.counters.frames_sent += through.get() - self.state.heartbeat.sent_through().get();
             self.counters.frame_datagrams += 1;
             self.state.heartbeat.note_frames(through);

@@ -11,11 +11,11 @@
 use super::answer::{Answer, Standing};
 use super::in_flight::{AnswerState, RequestKey, Waiting};
 use crate::flow::Cost;
-use crate::protocol::ledger::{Lookup, Participants, hash};
+use crate::protocol::ledger::{Participants, hash};
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Outbox, Refused, Request};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::{Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
+use crate::types::{Cause, DATA_MAX, Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
 use crate::wire::Features;
 
 /// The retry delays given to a client when there is no room for a frame, and when this server cannot order at all.
@@ -25,8 +25,8 @@ const UNAVAILABLE: Span = Span::millis(50);
 const END: RequestNo = RequestNo::new(u64::MAX);
 
 #[inline(always)]
-fn cost(request: &Request<'_>) -> Cost {
-    Cost::of(request.participants.len(), request.depth)
+fn cost(request: &Request<'_>, data: &[u8]) -> Cost {
+    Cost::of(request.participants.len(), request.depth).with_data(data.len())
 }
 
 impl<W: Copy> Replica<W> {
@@ -41,12 +41,14 @@ impl<W: Copy> Replica<W> {
         Some(SessionId { created, nonce: self.rng.u64(..) })
     }
 
-    /// Like [`Replica::request`], for a client that may name an order number from before its first attempt (R-ONCE).
+    /// Like [`Replica::request`], for a client that may name an order number from before its first attempt (R-ONCE),
+    /// and send data.
     pub(crate) fn request_since(
         &mut self,
         now: Now,
         request: &Request<'_>,
         since: Option<OrderNo>,
+        data: &[u8],
         waiter: W,
         out: &mut impl Outbox<W>,
     ) {
@@ -55,7 +57,9 @@ impl<W: Copy> Replica<W> {
             self.turn_away(key, waiter, out);
         } else if request.instance != Instance::NONE && request.instance != self.instance() {
             self.refuse(key, waiter, Refusal::WrongInstance, None, out);
-        } else if !self.answer_known(now, key, request, waiter, out) {
+        } else if !self.answer_known(now, key, request, data, waiter, out)
+            && (data.is_empty() || self.admits_data(now, key, data, waiter, out))
+        {
             let since = since.filter(|_| !self.settings.plant.is(RemovedRule::IgnoreFirstAttempt));
             // While an older build takes part, delivery cannot refuse a late retry. This server still can.
             let is_late =
@@ -66,8 +70,29 @@ impl<W: Copy> Replica<W> {
                     return self.refuse(key, waiter, Refusal::WindowExceeded, Some(Span::default()), out);
                 }
             }
-            self.admit(now, key, request, since.unwrap_or(self.ledger.last_order()), waiter, out);
+            self.admit(now, request, since.unwrap_or(self.ledger.last_order()), data, waiter, out);
         }
+    }
+
+    /// R-DATA: refuses a request with data, unless all members can follow it and this server's offer goes before it.
+    #[inline(never)]
+    fn admits_data(&mut self, now: Now, key: RequestKey, data: &[u8], waiter: W, out: &mut impl Outbox<W>) -> bool {
+        let by_name = |cause: Cause| ((cause.refusal(), cause.detail()), Span::default());
+        let (why, retry_after) = if data.len() > DATA_MAX {
+            by_name(Cause::DataTooLong)
+        } else if self.ledger.data_limits().is_some() || self.in_flight.find(&key).is_some() {
+            return true;
+        } else if !self.has_quorum(now) {
+            ((Refusal::NoQuorum, 0), UNAVAILABLE)
+        } else if !self.supports_data(now) {
+            by_name(Cause::DataUnsupported)
+        } else if self.offer_data_limits(now) {
+            return true;
+        } else {
+            ((Refusal::Overloaded, 0), NO_ROOM)
+        };
+        self.refuse_with(key, waiter, why, Some(retry_after), out);
+        false
     }
 
     /// Answers or refuses a request whose outcome the ledger already knows. Returns false if it does not know it.
@@ -76,27 +101,28 @@ impl<W: Copy> Replica<W> {
         now: Now,
         key: RequestKey,
         request: &Request<'_>,
+        data: &[u8],
         waiter: W,
         out: &mut impl Outbox<W>,
     ) -> bool {
-        match self.ledger.lookup(key.principal, key.session, key.request, request.tx, request.participants) {
-            Lookup::Answered(_) if !self.flow.may_repeat(now.local, key.principal, cost(request)) => {
+        match self.ledger.known(key.principal, key.session, key.request, request.tx, request.participants, data) {
+            Some(Ok(_)) if !self.flow.may_repeat(now.local, key.principal, cost(request, data)) => {
                 self.counters.repeats_withheld += 1;
                 true
             }
-            Lookup::Answered(order) => {
+            Some(Ok(order)) => {
                 let (depth, instance, standing) = (request.depth, self.instance(), Standing::Certain);
                 let (ledger, grant) = (&self.ledger, self.flow.grant_of(key.principal));
                 out.answer(waiter, &Answer { key, order, depth, instance, standing, grant, ledger, overlay: None });
                 self.counters.answered += 1;
                 true
             }
-            Lookup::Refused(why) => {
+            Some(Err(why)) => {
                 // A request that has left the window or retention may have been numbered, so that refusal is not final.
-                self.refuse(key, waiter, why, (why == Refusal::WindowExceeded).then(Span::default), out);
+                self.refuse_with(key, waiter, why, (why.0 == Refusal::WindowExceeded).then(Span::default), out);
                 true
             }
-            Lookup::Unknown => false,
+            None => false,
         }
     }
 
@@ -104,19 +130,19 @@ impl<W: Copy> Replica<W> {
     fn admit(
         &mut self,
         now: Now,
-        key: RequestKey,
         request: &Request<'_>,
         since: OrderNo,
+        data: &[u8],
         waiter: W,
         out: &mut impl Outbox<W>,
     ) {
-        let body = hash::participants(0, request.participants);
+        let (key, body) = (request.key(), hash::data(hash::participants(0, request.participants), data));
         let has_quorum = self.has_quorum(now);
         if let Some(waiting) = self.in_flight.find(&key) {
             if waiting.tx == request.tx && waiting.body == body {
                 waiting.waiter = Some(waiter);
                 if core::mem::replace(&mut waiting.depth, request.depth) != request.depth {
-                    self.flow.recharge(&mut waiting.share, cost(request));
+                    self.flow.recharge(&mut waiting.share, cost(request, data));
                 }
                 waiting.told = AnswerState::Certainty;
                 self.counters.retries_joined += 1;
@@ -139,13 +165,13 @@ impl<W: Copy> Replica<W> {
             self.refuse(key, waiter, Refusal::Overloaded, Some(NO_ROOM), out);
             return;
         }
-        let share = match self.flow.admit_costing(now.local, key.principal, cost(request)) {
+        let share = match self.flow.admit_costing(now.local, key.principal, cost(request, data)) {
             Ok(share) => share,
             Err(retry_after) => return self.refuse(key, waiter, Refusal::Overloaded, Some(retry_after), out),
         };
         let told = if request.is_retry { AnswerState::Certainty } else { AnswerState::Nothing };
         let waiting = Waiting { key, tx: request.tx, body, depth: request.depth, told, waiter: Some(waiter), share };
-        if !self.put_in_flight(now, request, since, waiting) {
+        if !self.put_in_flight(now, request, since, data, waiting) {
             self.refuse(key, waiter, Refusal::Overloaded, Some(NO_ROOM), out);
         }
     }
@@ -157,8 +183,15 @@ impl<W: Copy> Replica<W> {
 
     /// Stamps a request and records its waiter. Returns false if there is no room for its frame.
     #[inline(always)]
-    fn put_in_flight(&mut self, now: Now, request: &Request<'_>, since: OrderNo, waiting: Waiting<W>) -> bool {
-        if !self.stamp(now, request, since) {
+    fn put_in_flight(
+        &mut self,
+        now: Now,
+        request: &Request<'_>,
+        since: OrderNo,
+        data: &[u8],
+        waiting: Waiting<W>,
+    ) -> bool {
+        if !self.stamp(now, request, since, data) {
             self.flow.leave(waiting.share);
             return false;
         }
@@ -168,10 +201,10 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Stamps a request in flight again. It names the same number as before, because it is as old as before.
-    pub(crate) fn restamp(&mut self, now: Now, request: &Request<'_>) -> bool {
+    pub(crate) fn restamp(&mut self, now: Now, request: &Request<'_>, data: &[u8]) -> bool {
         let as_new = self.settings.plant.is(RemovedRule::RestampAsNew);
         let since = if as_new { self.last_given() } else { self.in_flight.since(&request.key()).unwrap_or_default() };
-        self.stamp(now, request, since)
+        self.stamp(now, request, since, data)
     }
 
     /// Ends a client's session by putting an entry into the order, if all members support that. If they do not, or
@@ -199,7 +232,7 @@ impl<W: Copy> Replica<W> {
         let request = &Request { principal, session, request, tx, participants, depth: 0, instance, is_retry: false };
         let share = self.flow.enter_always(now.local, principal);
         let waiting = Waiting { key, tx, body: 0, depth: 0, told: AnswerState::Certainty, waiter: None, share };
-        self.put_in_flight(now, request, self.ledger.last_order(), waiting)
+        self.put_in_flight(now, request, self.ledger.last_order(), &[], waiting)
     }
 
     /// Refuses a request with `not_member`.
@@ -216,10 +249,21 @@ impl<W: Copy> Replica<W> {
         retry_after: Option<Span>,
         out: &mut impl Outbox<W>,
     ) {
+        self.refuse_with(key, waiter, (why, 0), retry_after, out);
+    }
+
+    fn refuse_with(
+        &mut self,
+        key: RequestKey,
+        waiter: W,
+        (why, detail): (Refusal, u8),
+        retry_after: Option<Span>,
+        out: &mut impl Outbox<W>,
+    ) {
         let (is_final, retry_after) = (retry_after.is_none(), retry_after.unwrap_or_default());
-        self.counters.refused[usize::from(why.code()) - 1] += 1;
+        self.counters.count_refusal(why, detail);
         let grant = self.flow.grant_of(key.principal);
-        out.refuse(waiter, &Refused { key, why, is_final, retry_after, grant });
+        out.refuse(waiter, &Refused { key, why, detail, is_final, retry_after, grant });
     }
 
     /// Passes the lags of live members that are not set aside to flow control, at the end of a turn.

@@ -7,10 +7,12 @@
 //! | `answer` | the view from which an answer is encoded |
 //! | `provisional` | speculative answers at a deadline, and their confirmation (R-PROVISIONAL, R-CONFIRM) |
 //! | `idempotency` | lets the ledger refuse a retry that it could no longer recognise (R-ONCE) |
+//! | `commands` | puts data in force, and changes to registered participants into the order (R-DATA, R-BACKLOG) |
 //! | `participant_expiry` | the time to live of participant ids |
 
 mod admission;
 pub(crate) mod answer;
+pub(crate) mod commands;
 pub(crate) mod idempotency;
 pub mod in_flight;
 pub(crate) mod participant_expiry;

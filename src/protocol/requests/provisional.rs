@@ -23,7 +23,7 @@ use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Outbox};
 use crate::protocol::replica::settings::{InForce, Insurance};
 use crate::types::{LocalTime, OrderNo, ServerId, Span, Timestamp};
-use crate::wire::frame::Since;
+use crate::wire::frame::{EntryView, Since};
 
 /// Provisional answers stop when the oldest has waited for this multiple of D.
 const STUCK_AFTER: u64 = 20;
@@ -80,8 +80,10 @@ impl<W: Copy> Replica<W> {
             let Some((entry, next)) = self.streams[row].unforeseen_entry() else { return LocalTime::NEVER };
             let share = self.streams.id_share(row, self.streams[row].unforeseen().0);
             let (frame, offset) = self.streams[row].unforeseen();
-            let since = self.streams[row].store.bytes(frame).and_then(|bytes| Since::at(bytes, offset));
-            if since.is_some_and(|since| !overlay.can_tell(&self.ledger, since)) {
+            let bytes = self.streams[row].store.bytes(frame).unwrap_or_default();
+            // Data can push records out of retention, which the overlay does not model.
+            let has_data = !EntryView::data_at(bytes, offset).is_empty();
+            if has_data || Since::at(bytes, offset).is_some_and(|since| !overlay.can_tell(&self.ledger, since)) {
                 return LocalTime::NEVER;
             }
             let Some(outcome) = overlay.foresee(&self.ledger, &entry, share, server) else {

@@ -11,7 +11,7 @@ use super::lagging::{Lag, RETRY_MIN};
 use super::ranges::{Buffered, RangeRequests, Ranges};
 
 use crate::protocol::configuration::Configuration;
-use crate::protocol::ledger::{Ledger, SnapshotLoader};
+use crate::protocol::ledger::{DataLimits, Ledger, SnapshotLoader};
 use crate::protocol::log::StreamRows;
 use crate::protocol::replica::io::{Now, Sender};
 use crate::protocol::replica::mutations::RemovedRule;
@@ -262,15 +262,13 @@ impl SnapshotReceiver {
 impl SnapshotReceiver {
     /// By how many bytes the spare ledger has to grow for the limits that these rows announce.
     pub(super) fn memory_needed(&self, encoded: &[u8]) -> usize {
-        // The limits come before the ledger's head, so later rows need not be read twice.
-        let (Some(Transfer { delivered: None, .. }), Some(spare)) = (&self.transfer, &self.spare) else { return 0 };
-        let growth = |row: Row| match row {
-            Row::Limits(limits) => {
-                spare.room_for(&limits).map(|room| room.bytes().saturating_sub(spare.room().bytes()))
-            }
-            _ => None,
-        };
-        rows(encoded).flatten().filter_map(growth).sum()
+        // The limits come before the records, so later rows need not be read twice.
+        let Some(spare) = self.spare.as_ref().filter(|_| self.loader.is_early()) else { return 0 };
+        rows(encoded).flatten().map(|row| spare.growth_for(&row)).sum()
+    }
+
+    pub(crate) fn reserve_data(&mut self, limits: DataLimits) {
+        self.spare.iter_mut().for_each(|spare| spare.reserve_data(limits));
     }
 
     /// Loads the next row. Returns true if it ends the preamble.

@@ -496,7 +496,7 @@ fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, waiter: W
         instance: slot.instance,
         is_retry: slot.is_retry,
     };
-    replica.request_since(now, &request, slot.since, waiter, out);
+    replica.request_since(now, &request, slot.since, &[], waiter, out);
 }
 
 /// Refuses a request because this server is not a member yet, or no longer.

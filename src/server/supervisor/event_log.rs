@@ -117,6 +117,7 @@ impl LogLine {
             Event::TrustsJournals { waited } => Self::new(Warn, "trusts_journals", trusts_message(waited)),
             Event::IdsForgotten { count } => Self::new(Warn, "ids_forgotten", forgotten_message(count)),
             Event::PeerTooOld { server } => Self::new(Error, "too_old", too_old_message(server)).about(server),
+            Event::PeerLacksData { server } => Self::new(Error, "too_old", lacks_data_message(server)).about(server),
             Event::PeerDefect { server } => Self::new(Error, "peer_defect", defect_message(server)).about(server),
         }
     }
@@ -326,6 +327,13 @@ fn too_old_message(server: ServerId) -> String {
     format!(
         "server {server} is kept out: its version has no quota of participant ids; upgrade it, or first run all servers \
          with ledger.participants_share = 100"
+    )
+}
+
+fn lacks_data_message(server: ServerId) -> String {
+    format!(
+        "server {server} is kept out: this order has transactions with data or registered participants, which its \
+         version does not support; upgrade it"
     )
 }
 

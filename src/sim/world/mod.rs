@@ -490,6 +490,7 @@ impl World {
                         now,
                         &request,
                         self.workload.since(request.tx),
+                        &[],
                         waiter,
                         &mut self.output,
                     );

@@ -9,9 +9,10 @@
 //!      8    8 s, frame number, from 1                36   16 tx id
 //!     16    8 base, ts of the first entry, ns        52    1 n, participants, 1..64
 //!     24      entries                                53    1 flags: 1 the end of a session, 2 new limits: n is 0
-//!                                                            4 is added if `since` follows
+//!                                                            4 is added if `since` follows, 8 if data does
 //!                                                    54    2 reserved, 0; with flag 4, 6 bytes: `since`
 //!                                              56 or 60   4n participants, distinct
+//!                                                  then  2+d with flag 8: d, 1..1024, and the data
 //! ```
 //!
 //! An entry without participants ends its session. If its request number is 0, it instead sets new limits of the
@@ -20,6 +21,9 @@
 //!
 //! Flag 3 is like flag 2, but the first half of the session is 0 and the second is an order number: the ledger forgets
 //! the participants that no later record names. It goes only to servers that support the quota.
+//!
+//! Flag 18 marks a [command](super::command). Commands and data go only to servers that support them. A frame whose only
+//! entry is too long for a datagram travels in fragments ([`super::path`]).
 //!
 //! `since` is the low 48 bits of an order number from before the transaction's first attempt ([`super::since`]). It
 //! goes only to servers that support it.
@@ -40,8 +44,9 @@
 use super::Participants;
 use super::WireError;
 use super::bytes::{BodyWriter, Field, Full, Reader};
+use super::command::COMMAND_SESSION;
 use crate::types::{
-    Epoch, FrameNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, StreamId, Timestamp, TxId,
+    DATA_MAX, Epoch, FrameNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, StreamId, Timestamp, TxId,
 };
 
 mod share;
@@ -60,13 +65,19 @@ const SESSION_END: u8 = 1;
 const LIMITS: u8 = 2;
 /// Flag of an entry: the ledger forgets idle participants.
 const FORGET: u8 = 3;
+/// Flag of an entry: it is a command.
+const COMMAND: u8 = 18;
+/// Added to the flag of an entry that has data.
+pub(super) const DATA: u8 = 8;
 /// Bytes of an entry before its participants.
 pub const ENTRY_HEAD_LEN: usize = 56;
 /// The largest valid timestamp, in the year 2262. However wrong a peer's clock is, a server that has accepted its
 /// frame can keep stamping without overflow.
 pub const TS_MAX: u64 = i64::MAX as u64;
-/// Longest entry.
+/// Longest entry without data.
 pub const ENTRY_LEN_MAX: usize = ENTRY_HEAD_LEN + 4 * PARTICIPANTS_MAX + Since::LEN;
+/// Longest frame of one entry.
+pub(crate) const LONG_FRAME_MAX: usize = FRAME_HEAD_LEN + ENTRY_LEN_MAX + data_len(DATA_MAX);
 
 const _: () = {
     let head = 1 + 1 + u16::LEN + Epoch::LEN + FrameNo::LEN + Timestamp::LEN;
@@ -83,7 +94,23 @@ pub const fn entry_len(participants: usize) -> usize {
     ENTRY_HEAD_LEN + 4 * participants
 }
 
-/// A request as stored in a stream.
+/// Bytes that `len` bytes of data add to an entry.
+#[inline(always)]
+pub(crate) const fn data_len(len: usize) -> usize {
+    if len == 0 { 0 } else { u16::LEN + len }
+}
+
+/// Splits the bytes after the participants of an entry with these flags into its data and the rest.
+#[inline(always)]
+fn split_data(flags: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    if flags & DATA == 0 {
+        return Some((&[], bytes));
+    }
+    let (len, bytes) = bytes.split_first_chunk()?;
+    bytes.split_at_checked(u16::from_le_bytes(*len).into())
+}
+
+/// A request as stored in a stream, without its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryView<'a> {
     /// Its timestamp.
@@ -111,6 +138,8 @@ pub enum Purpose {
     Limits,
     /// The ledger forgets idle participants.
     Forget,
+    /// A [command](super::command).
+    Command,
 }
 
 impl Purpose {
@@ -120,6 +149,7 @@ impl Purpose {
             Self::End => SESSION_END,
             Self::Limits => LIMITS,
             Self::Forget => FORGET,
+            Self::Command => COMMAND,
         }
     }
 }
@@ -132,6 +162,7 @@ impl<'a> EntryView<'a> {
         match (self.participants.is_empty(), self.request.get()) {
             (false, _) => Purpose::Order,
             (true, 0) if self.session.created.get() == 0 => Purpose::Forget,
+            (true, 0) if self.session.created.get() == COMMAND_SESSION.get() => Purpose::Command,
             (true, 0) => Purpose::Limits,
             (true, _) => Purpose::End,
         }
@@ -155,7 +186,13 @@ impl<'a> EntryView<'a> {
     pub fn after(frame: &[u8], offset: usize) -> Option<usize> {
         let [n, flags] = *frame.get(offset + 52..)?.first_chunk()?;
         let next = offset + entry_len(usize::from(n)) + Since::len(flags);
-        (next <= frame.len()).then_some(next)
+        Some(frame.len() - split_data(flags, frame.get(next..)?)?.1.len())
+    }
+
+    /// The data of the entry at `offset`; empty if it has none.
+    #[must_use]
+    pub fn data_at(frame: &'a [u8], offset: usize) -> &'a [u8] {
+        Entries::from(frame, offset.max(FRAME_HEAD_LEN)).next_with_data().map_or(&[], |(_, data)| data)
     }
 
     /// The timestamp of the entry at `offset`, as [`EntryView::at`] gives it.
@@ -167,7 +204,7 @@ impl<'a> EntryView<'a> {
         base.checked_add(u64::from(delta)).map(Timestamp::new)
     }
 
-    /// Bytes it takes in a frame, without `since`.
+    /// Bytes it takes in a frame, without `since` and data.
     #[must_use]
     pub const fn len(&self) -> usize {
         entry_len(self.participants.len())
@@ -207,13 +244,19 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
     let (n, flags) = (head[52], part::<3>(head, 53));
     let [flags, zeros @ ..] = flags;
     let (flag, since_len) = (flags & !Since::FLAG, Since::len(flags));
-    if flag > FORGET || (since_len == 0 && zeros != [0; 2]) {
+    let (has_data, flag) = (flag == DATA, if flag == DATA { 0 } else { flag });
+    if (flag > FORGET && flag != COMMAND) || (since_len == 0 && zeros != [0; 2]) {
         return Err(r.not_zero("reserved"));
     }
     if (n == 0) != (flag != 0) || usize::from(n) > PARTICIPANTS_MAX {
         return Err(r.range("participants", n, 1, PARTICIPANTS_MAX));
     }
     let participants = Participants::new(&r.slice(4 * usize::from(n) + since_len)?[since_len..]);
+    if has_data {
+        let len: u16 = r.field("data")?;
+        r.within("data", len.into(), 1, DATA_MAX)?;
+        r.slice(len.into())?;
+    }
     let Some(ts) = base.checked_add(u64::from(delta)).filter(|ts| *ts <= TS_MAX) else {
         return Err(r.range("base ts", base, 0, usize::try_from(TS_MAX).unwrap_or(usize::MAX)));
     };
@@ -384,16 +427,23 @@ impl<'a> Entries<'a> {
     pub(crate) const fn rest(&self) -> &'a [u8] {
         self.rest
     }
+
+    /// The next entry, and its data.
+    #[inline(always)]
+    pub(crate) fn next_with_data(&mut self) -> Option<(EntryView<'a>, &'a [u8])> {
+        let (head, rest) = self.rest.split_first_chunk::<ENTRY_HEAD_LEN>()?;
+        let (ids, rest) = rest.get(Since::len(head[53])..)?.split_at_checked(4 * usize::from(head[52]))?;
+        let (data, rest) = split_data(head[53], rest)?;
+        self.rest = rest;
+        Some((entry(head, self.base.wrapping_add(delta(head).into()), Participants::new(ids)), data))
+    }
 }
 
 impl<'a> Iterator for Entries<'a> {
     type Item = EntryView<'a>;
     #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
-        let (head, rest) = self.rest.split_first_chunk::<ENTRY_HEAD_LEN>()?;
-        let (ids, rest) = rest.get(Since::len(head[53])..)?.split_at_checked(4 * usize::from(head[52]))?;
-        self.rest = rest;
-        Some(entry(head, self.base.wrapping_add(delta(head).into()), Participants::new(ids)))
+        self.next_with_data().map(|(entry, _)| entry)
     }
 }
 

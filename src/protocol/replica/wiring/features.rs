@@ -1,5 +1,6 @@
 //! Connects feature negotiation to the replica.
 use crate::protocol::replica::Replica;
+use crate::protocol::replica::events::Event;
 use crate::protocol::replica::io::{Now, Sender};
 use crate::types::Incarnation;
 use crate::wire::Features;
@@ -40,8 +41,12 @@ impl<W: Copy> Replica<W> {
         if applies { share } else { IdShare::ALL }
     }
 
-    /// Whether a process must stay out because it does not know the quota that is in force.
-    pub(crate) fn lacks_quota(&self, from: Sender) -> bool {
-        self.ledger.has_quota() && !from.speaks.has(Features::QUOTA)
+    /// Why a process must stay out, if it does not know a feature that is in force.
+    pub(crate) fn lacks_feature(&self, from: Sender) -> Option<Event> {
+        if self.ledger.data_limits().is_some() && !from.speaks.has(Features::DATA) {
+            return Some(Event::PeerLacksData { server: from.server });
+        }
+        (self.ledger.has_quota() && !from.speaks.has(Features::QUOTA))
+            .then_some(Event::PeerTooOld { server: from.server })
     }
 }

@@ -63,8 +63,8 @@ impl<W: Copy> Replica<W> {
 
     /// Whether the sender's settings or features keep it out. Reports a mismatch to the sender and to the log.
     pub(crate) fn refuses_settings(&mut self, now: Now, from: Sender, terms: &Terms, out: &mut impl Outbox<W>) -> bool {
-        if self.lacks_quota(from) {
-            out.event(Event::PeerTooOld { server: from.server });
+        if let Some(event) = self.lacks_feature(from) {
+            out.event(event);
             return true;
         }
         let others = self.quorum.peers().without(from.server);

@@ -10,7 +10,7 @@ const DATAGRAMS_MAX: usize = 8;
 
 impl<W: Copy> Replica<W> {
     pub(crate) fn on_snap_request(&mut self, now: Now, from: Sender, request: &SnapRequest, out: &mut impl Outbox<W>) {
-        if !self.is_member_or_heir() || self.lacks_quota(from) || self.lacks_idempotency(now, from) {
+        if !self.is_member_or_heir() || self.lacks_feature(from).is_some() || self.lacks_idempotency(now, from) {
             return;
         }
         let has_priority =

@@ -16,6 +16,10 @@
 //! | 12 | [`NodeRow`], then the [`QuotaRow::owner`] that the participant counts for | 30 |
 //! | 13 | how many ids without a record follow; only after the head, and only if entries name a number | 8 |
 //! | 14 | the timestamp and id of a transaction without a record; oldest first, between the records | 24 |
+//! | 15 | [`DataRow`]: only after the head, and only if data is in force | 144 |
+//! | 16 | [`RecordDataRow`]: the next piece of the data of the next record | 10, then up to [`PIECE_BYTES`] |
+//! | 17 | [`BacklogRow`]: a registered participant | 76 |
+//! | 18 | [`CellsRow`]: the next six cells of that backlog, less those that are gone | 18, then [`CELL`] for each |
 //!
 //! **Why rows.** Tables have a different layout at every server (their seeds differ), so a table is sent as whole rows,
 //! one by one. **Invariants**: every row fits the smallest allowed datagram. **Limits**: [`ROW_MAX`] bytes.
@@ -27,6 +31,10 @@ use crate::types::{
     FrameNo, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, SessionId,
     StreamId, Timestamp, TxId, WINDOW,
 };
+
+mod data;
+
+pub use data::{BacklogRow, CELL, CellsRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow};
 
 /// Message type of SNAP, for errors.
 const SNAP: u8 = 23;
@@ -227,6 +235,14 @@ pub enum Row {
     Ids(u64),
     /// One of them.
     Id(Timestamp, TxId),
+    /// The limits of data, and the totals of the three rows below.
+    Data(DataRow),
+    /// A piece of the next record's data.
+    RecordData(RecordDataRow),
+    /// A registered participant.
+    Backlog(BacklogRow),
+    /// Cells of its backlog.
+    Cells(CellsRow),
 }
 
 impl Row {
@@ -247,6 +263,10 @@ impl Row {
             Self::OwnedNode(..) => NODE_LEN + 2,
             Self::Ids(_) => 8,
             Self::Id(..) => 8 + TxId::LEN,
+            Self::Data(_) => DataRow::LEN,
+            Self::RecordData(row) => Principal::LEN + row.bytes.len(),
+            Self::Backlog(_) => BacklogRow::LEN,
+            Self::Cells(row) => Mark::LEN + row.bytes.len(),
             Self::Record(row) => RECORD_LEN + PART_LEN * row.parts.len(),
         }
     }
@@ -284,6 +304,10 @@ impl Row {
             }
             Self::Ids(count) => f.field(13_u8).field(*count),
             Self::Id(ts, tx) => f.field(14_u8).field(*ts).field(*tx),
+            Self::Data(row) => f.field(15_u8).field(*row),
+            Self::RecordData(row) => row.bytes.write(f.field(16_u8).field(row.sender)),
+            Self::Backlog(row) => f.field(17_u8).field(*row),
+            Self::Cells(row) => row.bytes.write(f.field(18_u8).field(row.gone)),
             Self::Record(row) => {
                 f.field(4_u8).field(row.ts).field(row.tx).field(row.total).field(row.from).field(row.parts.count());
                 for part in row.parts.as_slice() {
@@ -419,7 +443,11 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         12 => Row::OwnedNode(read_node(r)?, r.field("owner")?),
         13 => Row::Ids(r.field("ids")?),
         14 => Row::Id(r.field("ts")?, r.field("tx")?),
-        other => return Err(r.range("row type", other, 1, 14)),
+        15 => Row::Data(r.field("data")?),
+        16 => Row::RecordData(RecordDataRow { sender: r.field("sender")?, bytes: Piece::read(r)? }),
+        17 => Row::Backlog(r.field("backlog")?),
+        18 => Row::Cells(CellsRow { gone: r.field("gone")?, bytes: Piece::read(r)? }),
+        other => return Err(r.range("row type", other, 1, 18)),
     })
 }
 

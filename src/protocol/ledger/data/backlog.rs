@@ -1,0 +1,255 @@
+//! The backlogs: for each registered participant, a copy of the transactions that it has not acknowledged (R-BACKLOG).
+//!
+//! **Why a copy at delivery.** Others' load can push any record out of retention at any time, so a quota has to cover
+//! all that is unacknowledged anyway. With a copy, dropping a record costs nothing.
+//! **Layout.** Each backlog is a ring of its quota's size, and the rings lie side by side in one arena, by id. A
+//! transaction ([`crate::wire::transaction`]) takes whole cells. Each cell begins with the low half of its sequence
+//! number, so a binary search finds any transaction. Cells are numbered as they are written, the same at all servers.
+//! **Invariants**: a backlog has every number after `gone.seq`, up to its participant's last.
+//! **Limits**: [`REGISTERED_MAX`] backlogs. Adding, resizing or removing one moves the used cells of those after it.
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use super::{REGISTERED_MAX, narrow};
+use crate::types::{NodeId, ParticipantSeq, Participants, Timestamp};
+use crate::wire::command::BacklogState;
+use crate::wire::snapshot::{BacklogRow, CELL, Mark};
+use crate::wire::transaction::{TRANSACTION_MAX, len_of, transaction_len};
+
+const TAG_LEN: usize = 4;
+/// The bytes of a transaction in one cell.
+const HOLDS: usize = CELL - TAG_LEN;
+
+pub(super) type Cell = [u8; CELL];
+
+/// The cells of a transaction of `len` bytes.
+pub(super) const fn cells_of(len: usize) -> u64 {
+    len.div_ceil(HOLDS) as u64
+}
+
+pub(super) const fn bytes(limit: usize) -> usize {
+    limit + REGISTERED_MAX * (size_of::<Backlog>() + size_of::<(BacklogRow, u64)>())
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "a backlog has fewer than 2^32 transactions")]
+const fn tag(seq: u64) -> u32 {
+    seq as u32
+}
+
+/// One backlog, and where it lies.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Backlog {
+    pub(crate) row: BacklogRow,
+    /// The first cell of its ring in the arena.
+    start: usize,
+    /// The number of a cell that lies, or lay, at `start`.
+    base: u64,
+}
+
+impl Backlog {
+    pub(super) const fn used(&self) -> u64 {
+        self.row.end.cell - self.row.acked.cell
+    }
+
+    fn slot(&self, cell: u64) -> usize {
+        self.start + narrow((cell - self.base) % self.row.quota)
+    }
+
+    /// The slots of the cells from `cell` on, around the ring.
+    fn slots(&self, cell: u64) -> impl Iterator<Item = usize> + use<> {
+        let slot = self.slot(cell);
+        (slot..self.start + narrow(self.row.quota)).chain(self.start..slot)
+    }
+
+    /// The slots in use, in the order of their addresses.
+    fn used_slots(&self) -> [Range<usize>; 2] {
+        let (first, limit) = (self.slot(self.row.acked.cell), self.start + narrow(self.row.quota));
+        let end = first + narrow(self.used());
+        [self.start..self.start + end.saturating_sub(limit), first..end.min(limit)]
+    }
+}
+
+/// All backlogs.
+#[derive(Debug, Default)]
+pub(crate) struct Backlogs {
+    /// By id.
+    all: Vec<Backlog>,
+    arena: Vec<Cell>,
+    /// The backlogs as they were when the current snapshot began, each with its end position there.
+    pub(super) kept: Vec<(BacklogRow, u64)>,
+}
+
+impl Backlogs {
+    /// Allocates for quotas of `limit` bytes in all.
+    pub(super) fn reserve(&mut self, limit: usize) {
+        let cells = self.arena.len().max(limit / CELL);
+        self.arena.reserve_exact(cells - self.arena.len());
+        self.arena.resize(cells, [0; CELL]);
+        self.all.reserve_exact(REGISTERED_MAX - self.all.len());
+        self.kept.reserve_exact(REGISTERED_MAX - self.kept.len());
+    }
+
+    pub(super) const fn capacity(&self) -> usize {
+        self.arena.len() * CELL
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.all.clear();
+    }
+
+    #[inline(always)]
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub(super) fn all(&self) -> &[Backlog] {
+        &self.all
+    }
+
+    /// The sum of all quotas, in cells.
+    pub(super) fn quotas(&self) -> u64 {
+        self.all.last().map_or(0, |last| last.start as u64 + last.row.quota)
+    }
+
+    /// Where a participant's backlog is among all, or would be.
+    pub(super) fn index(&self, id: NodeId) -> Result<usize, usize> {
+        self.all.binary_search_by_key(&id, |backlog| backlog.row.id)
+    }
+
+    pub(crate) fn get(&self, id: NodeId) -> Option<&Backlog> {
+        self.all.get(self.index(id).ok()?)
+    }
+
+    pub(super) fn row_mut(&mut self, at: usize) -> &mut BacklogRow {
+        &mut self.all[at].row
+    }
+
+    pub(super) fn state(&self, backlog: &Backlog) -> BacklogState {
+        let BacklogRow { id, quota, acked, end, gone, .. } = backlog.row;
+        let oldest = (gone.cell < end.cell).then(|| self.arena[backlog.slot(gone.cell)][TAG_LEN..].as_chunks().0[1]);
+        BacklogState {
+            id,
+            acked: ParticipantSeq::new(acked.seq),
+            last: ParticipantSeq::new(end.seq),
+            bytes: backlog.used() * CELL as u64,
+            quota: quota * CELL as u64,
+            oldest: oldest.map(|ts| Timestamp::new(u64::from_le_bytes(ts))),
+        }
+    }
+
+    /// The index of the first participant whose backlog has no room for a transaction with `data_len` bytes of data.
+    #[inline(never)]
+    pub(crate) fn first_full(&self, participants: Participants<'_>, data_len: usize) -> Option<u8> {
+        let cells = cells_of(transaction_len(participants.len(), data_len));
+        let is_full = |id| self.get(id).is_some_and(|backlog| backlog.used() + cells > backlog.row.quota);
+        participants.iter().zip(0..u8::MAX).find_map(|(id, index)| is_full(id).then_some(index))
+    }
+
+    /// Appends a participant's next transaction, for which there is room, if the participant is registered.
+    pub(crate) fn append(&mut self, id: NodeId, seq: ParticipantSeq, transaction: &[u8]) {
+        let Ok(at) = self.index(id) else { return };
+        let end = self.all[at].row.end;
+        let next = Mark { seq: end.seq + 1, cell: end.cell + cells_of(transaction.len()) };
+        self.all[at].row.end = next;
+        assert!(next.seq == seq.get() && self.all[at].used() <= self.all[at].row.quota, "backlog of participant {id}");
+        self.write(at, end.cell, next.seq, transaction);
+    }
+
+    /// Puts the transaction before the oldest into a backlog, if that then has at most `most` cells.
+    pub(super) fn prepend(&mut self, at: usize, transaction: &[u8], most: u64) -> bool {
+        let (backlog, cells) = (&mut self.all[at], cells_of(transaction.len()));
+        let (oldest, fits) = (backlog.row.acked, backlog.used() + cells <= most);
+        if fits {
+            let before = Mark { seq: oldest.seq - 1, cell: oldest.cell - cells };
+            (backlog.row.acked, backlog.row.gone) = (before, before);
+            self.write(at, before.cell, oldest.seq, transaction);
+        }
+        fits
+    }
+
+    fn write(&mut self, at: usize, cell: u64, seq: u64, transaction: &[u8]) {
+        for (piece, slot) in transaction.chunks(HOLDS).zip(self.all[at].slots(cell)) {
+            let mut cell = [0; CELL];
+            cell[..TAG_LEN].copy_from_slice(&tag(seq).to_le_bytes());
+            cell[TAG_LEN..][..piece.len()].copy_from_slice(piece);
+            self.arena[slot] = cell;
+        }
+    }
+
+    /// Where the transactions after `seq` begin. `seq` must lie from `gone` to the end.
+    pub(crate) fn after(&self, backlog: &Backlog, seq: u64) -> Mark {
+        let BacklogRow { gone, end, .. } = backlog.row;
+        let (mut low, mut high) = (gone.cell, end.cell);
+        while low < high {
+            let middle = low + (high - low) / 2;
+            let found = u32::from_le_bytes(self.arena[backlog.slot(middle)].as_chunks().0[0]);
+            if u64::from(found.wrapping_sub(tag(gone.seq))) <= seq - gone.seq {
+                low = middle + 1
+            } else {
+                high = middle
+            }
+        }
+        Mark { seq, cell: low }
+    }
+
+    /// Copies the transaction at `mark` into `buf`, and moves the mark past it. `None` at the end.
+    pub(crate) fn read<'b>(
+        &self,
+        backlog: &Backlog,
+        mark: &mut Mark,
+        buf: &'b mut [u8; TRANSACTION_MAX],
+    ) -> Option<&'b [u8]> {
+        if mark.seq >= backlog.row.end.seq {
+            return None;
+        }
+        let bytes = buf.get_mut(..len_of(self.arena[backlog.slot(mark.cell)][TAG_LEN..].first_chunk()?))?;
+        for (piece, slot) in bytes.chunks_mut(HOLDS).zip(backlog.slots(mark.cell)) {
+            piece.copy_from_slice(&self.arena[slot][TAG_LEN..][..piece.len()]);
+        }
+        *mark = Mark { seq: mark.seq + 1, cell: mark.cell + cells_of(bytes.len()) };
+        Some(bytes)
+    }
+
+    pub(super) fn cell(&self, backlog: &Backlog, cell: u64) -> &Cell {
+        &self.arena[backlog.slot(cell)]
+    }
+
+    pub(super) fn cell_mut(&mut self, at: usize, cell: u64) -> &mut Cell {
+        &mut self.arena[self.all[at].slot(cell)]
+    }
+
+    /// Adds a backlog at the place that [`Backlogs::index`] gave. The arena must have room for its quota.
+    pub(super) fn insert(&mut self, at: usize, row: BacklogRow) {
+        let start = at.checked_sub(1).map_or(0, |before| self.all[before].start + narrow(self.all[before].row.quota));
+        self.move_from(at, start + narrow(row.quota));
+        self.all.insert(at, Backlog { row, start, base: 0 });
+    }
+
+    pub(super) fn remove(&mut self, at: usize) {
+        let start = self.all.remove(at).start;
+        self.move_from(at, start);
+    }
+
+    /// Gives a backlog another quota, which holds its used cells and fits the arena.
+    pub(super) fn resize(&mut self, at: usize, quota: u64) {
+        let old = self.all[at];
+        let oldest = old.slot(old.row.acked.cell) - old.start;
+        self.arena[old.start..][..narrow(old.row.quota)].rotate_left(oldest);
+        (self.all[at].base, self.all[at].row.quota) = (old.row.acked.cell, quota);
+        self.move_from(at + 1, old.start + narrow(quota));
+    }
+
+    /// Moves the backlogs from `at` on, so that the first begins at `start`.
+    fn move_from(&mut self, at: usize, start: usize) {
+        let Self { all, arena, .. } = self;
+        let Some(from) = all.get(at).map(|first| first.start) else { return };
+        let used = all[at..].iter().flat_map(Backlog::used_slots);
+        let copy = |slots: Range<usize>| arena.copy_within(slots.clone(), slots.start + start - from);
+        if start < from {
+            used.for_each(copy)
+        } else {
+            used.rev().for_each(copy)
+        }
+        all[at..].iter_mut().for_each(|backlog| backlog.start = backlog.start + start - from);
+    }
+}

@@ -1,0 +1,152 @@
+//! The data of the retained records: one ring of cells, oldest first.
+//!
+//! An item is the order number (8 bytes), the sender (8), the length (2) and the data, in whole cells. One that begins
+//! near the end of the ring runs on into slack behind it, so data is always one slice, and the space that items take
+//! does not depend on where they lie.
+//! **Why lazily.** Dropping a record does not touch the ring, so entries without data pay nothing. Items of dropped
+//! records are skipped before the next one is added.
+//! **Limits**: `retain_data`. The ring is an eighth larger, for the same reason as those of the records.
+use alloc::vec;
+use alloc::vec::Vec;
+
+use crate::types::{DATA_MAX, OrderNo, Principal};
+use crate::wire::snapshot::CELL;
+
+const HEAD_LEN: usize = 18;
+const SLACK: usize = cells_of(DATA_MAX);
+
+const _: () = assert!(cells_for(*super::DataLimits::RETAIN_DATA.end()) < 1 << 24);
+
+/// The cells of an item with `len` bytes of data.
+pub(crate) const fn cells_of(len: usize) -> usize {
+    (HEAD_LEN + len).div_ceil(CELL)
+}
+
+/// The cells of a ring for a limit in bytes.
+const fn cells_for(limit: usize) -> usize {
+    limit / CELL + (limit / CELL).div_ceil(8)
+}
+
+pub(super) const fn bytes(limit: usize) -> usize {
+    (cells_for(limit) + SLACK) * CELL
+}
+
+/// Where a record's data is, if it has any: one more than its first cell. It fits the padding of a record's row.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DataRef([u8; 3]);
+
+impl DataRef {
+    pub(crate) const NONE: Self = Self([0; 3]);
+
+    const fn of(cell: usize) -> Self {
+        let [low, middle, high, ..] = (cell + 1).to_le_bytes();
+        Self([low, middle, high])
+    }
+
+    #[inline]
+    const fn cell(self) -> Option<usize> {
+        let [low, middle, high] = self.0;
+        (u32::from_le_bytes([low, middle, high, 0]) as usize).checked_sub(1)
+    }
+}
+
+/// The ring. The three counts are of the newest cells.
+#[derive(Debug, Default)]
+pub(crate) struct DataRing {
+    bytes: Vec<u8>,
+    /// The highest limit that it can have, in bytes.
+    capacity: usize,
+    cells: usize,
+    /// Where the next item begins.
+    next: usize,
+    limit: usize,
+    retained: usize,
+    /// The cells of the items that are not overwritten.
+    held: usize,
+    /// The last record whose data is overwritten.
+    overwritten: OrderNo,
+}
+
+impl DataRing {
+    /// Allocates for a limit in bytes. Returns false if that needs a larger ring, and this one holds items.
+    pub(crate) fn reserve(&mut self, limit: usize) -> bool {
+        if limit > self.capacity && self.held == 0 {
+            self.bytes = Vec::new();
+            self.bytes = vec![0; bytes(limit)];
+            (self.capacity, self.cells, self.next) = (limit, cells_for(limit), 0);
+        }
+        limit <= self.capacity
+    }
+
+    pub(crate) const fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    pub(crate) const fn retained(&self) -> usize {
+        self.retained * CELL
+    }
+
+    pub(crate) fn set_limit(&mut self, limit: usize) {
+        assert!(limit <= self.capacity, "retained data would be overwritten");
+        self.limit = limit / CELL;
+    }
+
+    pub(crate) fn clear(&mut self) {
+        (self.next, self.retained, self.held, self.overwritten) = Default::default();
+    }
+
+    /// Forgets the items of records before `first`. If `wanted` more cells do not fit then, returns the record of the
+    /// oldest item, which has to go.
+    pub(crate) fn expire(&mut self, first: OrderNo, wanted: usize) -> Option<OrderNo> {
+        while self.retained > 0 {
+            let (order, _, data) = self.item(self.back(self.retained));
+            if order >= first {
+                return (self.retained + wanted > self.limit).then_some(order);
+            }
+            self.retained -= cells_of(data.len());
+        }
+        None
+    }
+
+    /// Adds an item that [`DataRing::expire`] has found room for.
+    pub(crate) fn push(&mut self, order: OrderNo, sender: Principal, data: &[u8]) -> DataRef {
+        let (at, cells) = (self.next, cells_of(data.len()));
+        assert!(self.retained + cells <= self.limit, "retained data would be overwritten");
+        while self.held + cells > self.cells {
+            let (order, _, data) = self.item(self.back(self.held));
+            (self.held, self.overwritten) = (self.held - cells_of(data.len()), order);
+        }
+        let (head, rest) = self.bytes[at * CELL..].split_at_mut(HEAD_LEN);
+        head[..8].copy_from_slice(&order.get().to_le_bytes());
+        head[8..16].copy_from_slice(&sender.get().to_le_bytes());
+        head[16..].copy_from_slice(&u16::try_from(data.len()).expect("at most DATA_MAX").to_le_bytes());
+        rest[..data.len()].copy_from_slice(data);
+        self.next = if at + cells < self.cells { at + cells } else { at + cells - self.cells };
+        (self.retained, self.held) = (self.retained + cells, self.held + cells);
+        DataRef::of(at)
+    }
+
+    /// Whether the data of a record, retained or not, can still be read.
+    pub(crate) fn holds(&self, order: OrderNo, data: DataRef) -> bool {
+        data == DataRef::NONE || order > self.overwritten
+    }
+
+    /// The sender and the data of a record that the ring [holds](DataRing::holds).
+    #[inline]
+    pub(crate) fn get(&self, data: DataRef) -> Option<(Principal, &[u8])> {
+        let (_, sender, data) = self.item(data.cell()?);
+        Some((sender, data))
+    }
+
+    /// The cell that lies `count` cells before the next.
+    const fn back(&self, count: usize) -> usize {
+        if count <= self.next { self.next - count } else { self.next + self.cells - count }
+    }
+
+    fn item(&self, cell: usize) -> (OrderNo, Principal, &[u8]) {
+        let (head, rest) = self.bytes[cell * CELL..].split_first_chunk::<HEAD_LEN>().expect("a cell holds a head");
+        let (words, [low, high]) = (head.as_chunks::<8>().0, [head[16], head[17]]);
+        let data = &rest[..usize::from(u16::from_le_bytes([low, high]))];
+        (OrderNo::new(u64::from_le_bytes(words[0])), Principal::new(u64::from_le_bytes(words[1])), data)
+    }
+}

@@ -1,0 +1,177 @@
+//! Data and backlogs in a snapshot.
+//!
+//! One row after the head has the offers. A record's data comes just before the record. The backlogs come last, each
+//! followed by its cells.
+//! **Why backlogs never overtake a snapshot.** A cell is overwritten only after it was acknowledged, and then nobody needs
+//! it. So the sender leaves it out, and says how much is `gone`. The receiver counts such cells until it delivers that
+//! ack itself, but never reads them.
+use super::backlog::Backlogs;
+use super::{DataLimits, REGISTERED_MAX, narrow};
+use crate::protocol::ledger::records::Record;
+use crate::protocol::ledger::snapshot::SnapshotError;
+use crate::protocol::ledger::state::Ledger;
+use crate::types::{DATA_MAX, Principal};
+use crate::wire::snapshot::{BacklogRow, CELL, CellsRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, Row};
+
+/// Rows that the data of a record may need.
+pub(crate) const DATA_ROWS: u64 = DATA_MAX.div_ceil(PIECE_BYTES) as u64;
+const ROW_CELLS: u64 = (PIECE_BYTES / CELL) as u64;
+/// All cells of a backlog that has been removed since.
+const ALL_GONE: Mark = Mark { seq: u64::MAX, cell: u64::MAX };
+
+/// The row with this piece of a record's data, if it has that much.
+pub(crate) fn record_data(record: &Record<'_>, piece: u64) -> Option<Row> {
+    let (data, sender) = (record.data(), record.sender()?);
+    let bytes = Piece::of(data.chunks(PIECE_BYTES).nth(narrow(piece))?);
+    Some(Row::RecordData(RecordDataRow { sender, bytes }))
+}
+
+impl Backlogs {
+    /// Copies the rows for a snapshot. Returns how many positions they take with their cells.
+    fn keep(&mut self) -> u64 {
+        let (mut kept, mut end) = (core::mem::take(&mut self.kept), 0);
+        kept.clear();
+        kept.extend(self.all().iter().map(|backlog| {
+            end += 1 + backlog.used().div_ceil(ROW_CELLS);
+            (backlog.row, end)
+        }));
+        self.kept = kept;
+        end
+    }
+
+    /// The row at one of these positions.
+    pub(crate) fn kept_row(&self, at: u64) -> Option<Row> {
+        let (row, end) = *self.kept.get(self.kept.partition_point(|(_, end)| *end <= at))?;
+        let rows = (row.end.cell - row.acked.cell).div_ceil(ROW_CELLS);
+        let Some(index) = (at + rows).checked_sub(end) else { return Some(Row::Backlog(row)) };
+        let from = row.acked.cell + index * ROW_CELLS;
+        let live = self.get(row.id).filter(|live| live.row.added_at == row.added_at);
+        let (gone, mut bytes) = (live.map_or(ALL_GONE, |live| live.row.gone), Piece::default());
+        if let Some(live) = live {
+            (from.max(gone.cell)..row.end.cell.min(from + ROW_CELLS))
+                .for_each(|cell| bytes.push(self.cell(live, cell)));
+        }
+        Some(Row::Cells(CellsRow { gone, bytes }))
+    }
+}
+
+impl Ledger {
+    /// The row for a snapshot that begins now, and the positions that its backlogs take; `None` unless data is in force.
+    pub(in crate::protocol::ledger) fn keep_data(&mut self) -> Option<(DataRow, u64)> {
+        self.data.limits?;
+        self.records.expire_data();
+        let backlogs = &mut self.data.backlogs;
+        let row = DataRow {
+            offers: self.data.offers.map(|offer| offer.map_or([0; 2], DataLimits::words)),
+            removed_at: self.data.removed_at,
+            retained: self.records.data_retained() as u64,
+            backlogs: backlogs.all().len() as u64,
+            quotas: backlogs.quotas(),
+        };
+        Some((row, backlogs.keep()))
+    }
+
+    /// The bytes that an empty ledger has to allocate when it loads this row.
+    pub(crate) fn growth_for(&self, row: &Row) -> usize {
+        match row {
+            Row::Limits(limits) => self.room_for(limits).map_or(0, |room| room.bytes() - self.capacity.bytes()),
+            Row::Data(row) => {
+                let (needed, held) = (needed(row), self.data_capacity());
+                held.map_or(needed.bytes(), |held| held.with(needed, usize::max).bytes() - held.bytes())
+            }
+            _ => 0,
+        }
+    }
+}
+
+fn offers(row: &DataRow) -> [Option<DataLimits>; crate::types::SERVERS_MAX] {
+    row.offers.map(|words| (words != [0; 2]).then(|| DataLimits::from_words(words)))
+}
+
+/// What a ledger must have allocated for the snapshot. Quotas may exceed a limit that was lowered.
+fn needed(row: &DataRow) -> DataLimits {
+    let quotas = DataLimits::from_words([0, row.quotas.saturating_mul(CELL as u64)]);
+    super::smallest(offers(row)).with(quotas, usize::max)
+}
+
+/// Loads these rows.
+#[derive(Clone, Debug)]
+pub(crate) struct DataLoader {
+    row: Option<DataRow>,
+    /// The data of the next record.
+    sender: Principal,
+    data: [u8; DATA_MAX],
+    len: usize,
+    /// The next cell of the last backlog.
+    cell: u64,
+}
+
+impl Default for DataLoader {
+    fn default() -> Self {
+        Self { row: None, sender: Principal::default(), data: [0; DATA_MAX], len: 0, cell: 0 }
+    }
+}
+
+impl DataLoader {
+    pub(crate) fn begin(&mut self, ledger: &mut Ledger, row: &DataRow) -> Option<()> {
+        self.row.replace(*row).is_none().then_some(())?;
+        (ledger.data.offers, ledger.data.removed_at) = (offers(row), row.removed_at);
+        ledger.reserve_data(needed(row));
+        ledger.apply_offers();
+        Some(())
+    }
+
+    pub(crate) fn record_data(&mut self, row: &RecordDataRow) -> Option<()> {
+        let (bytes, _) = (row.bytes.as_slice(), self.row?);
+        self.data.get_mut(self.len..self.len + bytes.len())?.copy_from_slice(bytes);
+        (self.sender, self.len) = (row.sender, self.len + bytes.len());
+        Some(())
+    }
+
+    /// Gives the newest record the data that came before it. Returns how many records that drops.
+    pub(crate) fn attach(&mut self, ledger: &mut Ledger) -> u64 {
+        match core::mem::take(&mut self.len) {
+            0 => 0,
+            len => ledger.records.attach(self.sender, &self.data[..len]),
+        }
+    }
+
+    pub(crate) fn backlog(&mut self, ledger: &mut Ledger, row: &BacklogRow) -> Option<()> {
+        let last = ledger.participants.sequence_end(row.id).map_or(0, |end| end.seq.get());
+        let backlogs = &mut ledger.data.backlogs;
+        let (count, room) = (backlogs.all().len(), (backlogs.capacity() / CELL) as u64 - backlogs.quotas());
+        let is_next = self.is_filled(backlogs) && backlogs.index(row.id) == Err(count) && count < REGISTERED_MAX;
+        let is_valid = row.acked.precedes(row.gone) && row.acked.precedes(row.end) && row.end.seq == last;
+        (is_next && is_valid && ((row.end.cell - row.acked.cell).max(1)..=room).contains(&row.quota)).then_some(())?;
+        backlogs.insert(count, *row);
+        self.cell = row.acked.cell;
+        Some(())
+    }
+
+    pub(crate) fn cells(&mut self, ledger: &mut Ledger, row: &CellsRow) -> Option<()> {
+        let backlogs = &mut ledger.data.backlogs;
+        let at = backlogs.all().len().checked_sub(1).filter(|_| !self.is_filled(backlogs))?;
+        let backlog = backlogs.row_mut(at);
+        backlog.gone = backlog.gone.max(row.gone);
+        let end = backlog.end.cell.min(self.cell.saturating_add(ROW_CELLS));
+        let (sent, (cells, rest)) = (self.cell.max(row.gone.cell).min(end)..end, row.bytes.as_slice().as_chunks());
+        (rest.is_empty() && cells.len() as u64 == sent.end - sent.start).then_some(())?;
+        sent.zip(cells).for_each(|(number, cell)| *backlogs.cell_mut(at, number) = *cell);
+        self.cell = end;
+        Some(())
+    }
+
+    fn is_filled(&self, backlogs: &Backlogs) -> bool {
+        backlogs.all().last().is_none_or(|last| last.row.end.cell == self.cell)
+    }
+
+    /// Checks that all has come.
+    pub(crate) fn finish(&self, ledger: &Ledger) -> Result<(), SnapshotError> {
+        let (row, backlogs) = (self.row.unwrap_or_default(), &ledger.data.backlogs);
+        if ledger.data_retained() as u64 != row.retained || self.len > 0 {
+            return Err(SnapshotError::NotWhole("bytes of data"));
+        }
+        let is_whole = (backlogs.all().len() as u64, backlogs.quotas()) == (row.backlogs, row.quotas);
+        if is_whole && self.is_filled(backlogs) { Ok(()) } else { Err(SnapshotError::NotWhole("backlogs")) }
+    }
+}

@@ -1,0 +1,66 @@
+//! The precise reasons for refusals that wire version 1 has no code for.
+
+use core::fmt;
+
+use super::{PARTICIPANTS_MAX, Refusal};
+
+/// The precise reason for a refusal. It travels as the nearest [`Refusal`] with a detail, which released clients ignore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Cause {
+    /// The participant at this index of the request is registered, and has no quota left.
+    Backlogged(u8),
+    /// The principal may not name a participant (`write.allowed`), or may not read it (`read.allowed`).
+    Forbidden,
+    /// The data is longer than [`DATA_MAX`](super::DATA_MAX).
+    DataTooLong,
+    /// Not every member of the cluster is known to support data.
+    DataUnsupported,
+}
+
+impl Cause {
+    /// The refusal that it travels as.
+    #[must_use]
+    pub const fn refusal(self) -> Refusal {
+        match self {
+            Self::Backlogged(_) => Refusal::ParticipantsFull,
+            Self::Forbidden | Self::DataTooLong | Self::DataUnsupported => Refusal::Malformed,
+        }
+    }
+
+    /// The detail of that refusal.
+    #[must_use]
+    pub const fn detail(self) -> u8 {
+        match self {
+            Self::Backlogged(index) => index.saturating_add(1),
+            Self::Forbidden => 9,
+            Self::DataTooLong => 11,
+            Self::DataUnsupported => 12,
+        }
+    }
+
+    /// The cause that a refusal and its detail stand for, if any.
+    #[must_use]
+    pub fn of(refusal: Refusal, detail: u8) -> Option<Self> {
+        let index = detail.checked_sub(1).filter(|index| usize::from(*index) < PARTICIPANTS_MAX)?;
+        let all = [Self::Backlogged(index), Self::Forbidden, Self::DataTooLong, Self::DataUnsupported];
+        all.into_iter().find(|cause| (cause.refusal(), cause.detail()) == (refusal, detail))
+    }
+
+    /// The word in traces and JSON.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Backlogged(_) => "backlogged",
+            Self::Forbidden => "forbidden",
+            Self::DataTooLong => "data_too_long",
+            Self::DataUnsupported => "data_unsupported",
+        }
+    }
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}

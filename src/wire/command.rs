@@ -1,0 +1,105 @@
+//! Commands: entries of the order that change what the ledger keeps for registered participants, and how much data.
+//!
+//! A command is an entry without participants, with flag 18, request number 0, and a session created at time 2^64 - 1
+//! ([`super::frame`]). The session's nonce is `kind << 32 | subject`. Three words are in its principal and its tx id.
+//!
+//! | kind | subject | principal | tx id |
+//! |---|---|---|---|
+//! | 1 offer | index of a server | vacant servers, a bit each | `retain_data`, `backlog` |
+//! | 2 add | participant | `seen` | quota, 0 |
+//! | 3 remove | participant | `seen` | 0, 0 |
+//! | 4 ack | participant | position of its registration | sequence number, cell after it |
+//!
+//! Journals store these entries, so every later release must read them.
+use crate::types::macros::enum_with_text;
+use crate::types::{NodeId, ParticipantSeq, Timestamp};
+
+/// What a client wants changed about a participant.
+///
+/// `seen` is how many entries a server had delivered before the client's first attempt. A change that a later add or
+/// remove has overtaken does nothing, so duplicates and replays are harmless.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Change {
+    /// Register it, or change its quota.
+    Add {
+        /// Bytes; 0 for the default, or to leave the quota as it is.
+        quota: u64,
+        /// See above.
+        seen: u64,
+    },
+    /// End its registration, and free its backlog.
+    Remove {
+        /// See above.
+        seen: u64,
+    },
+    /// Free its backlog up to and including this number.
+    Ack {
+        /// A number of its sequence.
+        seq: ParticipantSeq,
+    },
+}
+
+enum_with_text! {
+    /// Why a server does not order a [`Change`].
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    #[repr(u8)]
+    #[non_exhaustive]
+    pub enum Declined {
+        /// It has no quorum or no room, or is not a member. Try again, or at another server.
+        NotNow = 1 => "the server cannot order at the moment",
+        /// Not every member is known to support data.
+        Unsupported = 2 => "a server of the cluster does not support registered participants",
+        /// The participant is not registered.
+        NotRegistered = 3 => "the participant is not registered",
+        /// The acknowledged number has not been given, or this server lags.
+        PastTheEnd = 4 => "the participant's sequence has not reached that number",
+        /// Another change came after `seen`. Decide anew.
+        Stale = 5 => "another change came first",
+        /// The limit on registered participants is reached.
+        TooMany = 6 => "too many participants are registered",
+        /// The quotas would add up to more than `ledger.backlog`.
+        NoMemory = 7 => "the quotas together would exceed ledger.backlog",
+        /// The quota is below the minimum, or below what the backlog holds.
+        QuotaTooSmall = 8 => "the quota is below the minimum, or below what the participant has not acknowledged",
+        /// The principal may not read this participant.
+        Forbidden = 9 => "read.allowed does not allow this principal to read the participant",
+    }
+    /// A description for error messages.
+    pub const fn text;
+}
+
+impl Declined {
+    /// The code on the wire.
+    #[must_use]
+    pub const fn code(self) -> u8 {
+        self as u8
+    }
+
+    /// From the code on the wire.
+    #[must_use]
+    pub fn from_code(code: u8) -> Option<Self> {
+        Self::ALL.into_iter().find(|declined| declined.code() == code)
+    }
+}
+
+/// What the servers keep for a registered participant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BacklogState {
+    /// The participant.
+    pub id: NodeId,
+    /// The last number that it has acknowledged. All later ones are kept.
+    pub acked: ParticipantSeq,
+    /// The last number of its sequence.
+    pub last: ParticipantSeq,
+    /// Bytes of its quota that are in use.
+    pub bytes: u64,
+    /// Its quota in bytes.
+    pub quota: u64,
+    /// The timestamp of the oldest transaction that is kept.
+    pub oldest: Option<Timestamp>,
+}
+
+/// The time at which the session of every command is created.
+pub(crate) const COMMAND_SESSION: Timestamp = Timestamp::new(u64::MAX);

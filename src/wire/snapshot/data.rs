@@ -1,0 +1,192 @@
+//! The rows of a snapshot about data and backlogs. Their fields follow each other in the order given here.
+use core::fmt;
+
+use crate::types::{NodeId, Principal, SERVERS_MAX};
+use crate::wire::WireError;
+use crate::wire::bytes::{Field, Fields, Reader};
+
+/// Bytes of a cell of a backlog: the low half of a sequence number, then 60 bytes of that
+/// [transaction](crate::wire::transaction), padded with zeros.
+pub const CELL: usize = 64;
+/// Most bytes of data or cells in one row.
+pub const PIECE_BYTES: usize = 6 * CELL;
+
+const _: () = assert!(1 + Mark::LEN + u16::LEN + PIECE_BYTES <= super::ROW_MAX);
+
+/// The limits of data, and totals.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DataRow {
+    /// Each server's offer of `retain_data` and `backlog`; zeros if it has made none.
+    pub offers: [[u64; 2]; SERVERS_MAX],
+    /// The position in the order at which a participant was last removed.
+    pub removed_at: u64,
+    /// Bytes that the data of all records takes.
+    pub retained: u64,
+    /// Registered participants.
+    pub backlogs: u64,
+    /// The sum of their quotas, in cells.
+    pub quotas: u64,
+}
+
+impl Field for DataRow {
+    const LEN: usize = 8 * (2 * SERVERS_MAX + 4);
+
+    fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
+        let mut offers = [[0; 2]; SERVERS_MAX];
+        for offer in &mut offers {
+            *offer = r.fields(name)?;
+        }
+        let [removed_at, retained, backlogs, quotas] = r.fields(name)?;
+        Ok(Self { offers, removed_at, retained, backlogs, quotas })
+    }
+
+    fn write(self, f: &mut Fields<'_>) {
+        f.all(self.offers.as_flattened()).all(&[self.removed_at, self.retained, self.backlogs, self.quotas]);
+    }
+}
+
+/// A place between two transactions of a backlog.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Mark {
+    /// The sequence number before it.
+    pub seq: u64,
+    /// The number of the cell after it.
+    pub cell: u64,
+}
+
+impl Mark {
+    /// Whether it lies before `other`, or at it.
+    #[must_use]
+    pub const fn precedes(self, other: Self) -> bool {
+        self.seq <= other.seq && self.cell <= other.cell
+    }
+}
+
+impl Field for Mark {
+    const LEN: usize = 16;
+
+    fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
+        Ok(Self { seq: r.field(name)?, cell: r.field(name)? })
+    }
+
+    fn write(self, f: &mut Fields<'_>) {
+        f.field(self.seq).field(self.cell);
+    }
+}
+
+/// A registered participant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BacklogRow {
+    /// Its id.
+    pub id: NodeId,
+    /// The position in the order at which it was registered.
+    pub added_at: u64,
+    /// The same for its quota.
+    pub changed_at: u64,
+    /// Its quota, in cells.
+    pub quota: u64,
+    /// How far it has acknowledged.
+    pub acked: Mark,
+    /// Where the cells that can be read begin. Past `acked` only if a snapshot left out what a later entry frees.
+    pub gone: Mark,
+    /// The end of its sequence.
+    pub end: Mark,
+}
+
+impl Field for BacklogRow {
+    const LEN: usize = NodeId::LEN + 3 * 8 + 3 * Mark::LEN;
+
+    fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
+        let (id, [added_at, changed_at, quota], [acked, gone, end]) =
+            (r.field(name)?, r.fields(name)?, r.fields(name)?);
+        Ok(Self { id, added_at, changed_at, quota, acked, gone, end })
+    }
+
+    fn write(self, f: &mut Fields<'_>) {
+        f.field(self.id).all(&[self.added_at, self.changed_at, self.quota]).all(&[self.acked, self.gone, self.end]);
+    }
+}
+
+/// A piece of the next record's data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecordDataRow {
+    /// The principal that sent the transaction.
+    pub sender: Principal,
+    /// The piece.
+    pub bytes: Piece,
+}
+
+/// Cells of the last backlog.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CellsRow {
+    /// The cells before this have been acknowledged by now, and are left out.
+    pub gone: Mark,
+    /// The others.
+    pub bytes: Piece,
+}
+
+/// Up to [`PIECE_BYTES`] bytes, after their count in two bytes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Piece {
+    len: u16,
+    bytes: [u8; PIECE_BYTES],
+}
+
+impl Piece {
+    /// A copy of `bytes`.
+    ///
+    /// # Panics
+    /// If they do not fit.
+    #[must_use]
+    pub fn of(bytes: &[u8]) -> Self {
+        let mut piece = Self::default();
+        piece.push(bytes);
+        piece
+    }
+
+    /// Appends bytes.
+    ///
+    /// # Panics
+    /// If they do not fit.
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.bytes[self.len.into()..][..bytes.len()].copy_from_slice(bytes);
+        self.len += u16::try_from(bytes.len()).unwrap_or(u16::MAX);
+    }
+
+    /// The bytes.
+    #[must_use]
+    pub fn as_slice(&self) -> &[u8] {
+        &self.bytes[..self.len.into()]
+    }
+
+    pub(super) fn len(&self) -> usize {
+        u16::LEN + usize::from(self.len)
+    }
+
+    pub(super) fn write<'f, 'b>(&self, f: &'f mut Fields<'b>) -> &'f mut Fields<'b> {
+        f.field(self.len).bytes(self.as_slice())
+    }
+
+    pub(super) fn read(r: &mut Reader<'_>) -> Result<Self, WireError> {
+        let len: u16 = r.field("bytes")?;
+        r.within("bytes", len.into(), 0, PIECE_BYTES)?;
+        r.slice(len.into()).map(Self::of)
+    }
+}
+
+impl Default for Piece {
+    fn default() -> Self {
+        Self { len: 0, bytes: [0; PIECE_BYTES] }
+    }
+}
+
+impl fmt::Debug for Piece {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.as_slice().fmt(f)
+    }
+}

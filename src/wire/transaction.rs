@@ -1,0 +1,159 @@
+//! A whole transaction as bytes: its place, its participants and its data. Readers get it, and backlogs store it.
+//!
+//! ```text
+//! offset size field
+//!      0    8 order number, from 1
+//!      8    8 ts, ns
+//!     16   16 tx id
+//!     32    1 n, participants, 1..64
+//!     33    2 d, bytes of data, 0..1024
+//!     35  12n participant u32, its sequence number u64
+//!  35+12n   8 only if d is not 0: the principal that sent it
+//!  43+12n   d data
+//! ```
+//!
+//! Snapshots and journals store these bytes, so every later release must read them.
+use super::WireError;
+use super::bytes::{Field as _, Fields, Reader};
+use super::records::{RECORD_PART_LEN, RecordSource};
+use crate::types::{DATA_MAX, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Principal, Timestamp, TxId};
+
+/// Message type of TRANSACTIONS, for errors.
+const TRANSACTIONS: u8 = 0x6a;
+/// Bytes before the participants.
+pub const TRANSACTION_HEAD_LEN: usize = 35;
+/// Bytes of the longest transaction.
+pub const TRANSACTION_MAX: usize = transaction_len(PARTICIPANTS_MAX, DATA_MAX);
+
+/// Bytes of a transaction with this many participants and bytes of data.
+#[must_use]
+pub const fn transaction_len(participants: usize, data: usize) -> usize {
+    TRANSACTION_HEAD_LEN + RECORD_PART_LEN * participants + if data == 0 { 0 } else { Principal::LEN + data }
+}
+
+/// Bytes of the transaction that begins with `head`.
+#[must_use]
+pub fn len_of(head: &[u8; TRANSACTION_HEAD_LEN]) -> usize {
+    let [.., participants, low, high] = *head;
+    transaction_len(participants.into(), u16::from_le_bytes([low, high]).into())
+}
+
+/// Encodes a transaction at the start of `buf`. `sender` is written only if there is data.
+///
+/// # Panics
+/// If it has more participants or data than a transaction can have.
+pub fn write<'b>(
+    buf: &'b mut [u8; TRANSACTION_MAX],
+    (order, ts, tx): (OrderNo, Timestamp, TxId),
+    parts: impl ExactSizeIterator<Item = (NodeId, ParticipantSeq)>,
+    sender: Principal,
+    data: &[u8],
+) -> &'b [u8] {
+    assert!(parts.len() <= PARTICIPANTS_MAX && data.len() <= DATA_MAX, "a transaction beyond the limits");
+    let bytes = &mut buf[..transaction_len(parts.len(), data.len())];
+    let mut f = Fields::new(bytes);
+    f.field(order).field(ts).field(tx);
+    f.field(u8::try_from(parts.len()).unwrap_or(u8::MAX)).field(u16::try_from(data.len()).unwrap_or(u16::MAX));
+    for (id, seq) in parts {
+        f.field(id).field(seq);
+    }
+    if !data.is_empty() {
+        f.field(sender).bytes(data);
+    }
+    f.done();
+    bytes
+}
+
+/// A validated transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TransactionView<'a> {
+    /// Its order number.
+    pub order: OrderNo,
+    /// Its timestamp.
+    pub ts: Timestamp,
+    /// Its id.
+    pub tx: TxId,
+    /// The principal that sent it, if it has data.
+    pub sender: Option<Principal>,
+    /// Its data; empty if it has none.
+    pub data: &'a [u8],
+    parts: &'a [[u8; RECORD_PART_LEN]],
+}
+
+impl<'a> TransactionView<'a> {
+    /// The transaction at the start of `bytes`, and the bytes after it; `None` if they end within it.
+    ///
+    /// # Errors
+    /// If a count is out of range.
+    pub fn split(bytes: &'a [u8]) -> Result<Option<(Self, &'a [u8])>, WireError> {
+        let Some(head) = bytes.first_chunk() else { return Ok(None) };
+        let mut r = Reader::new(TRANSACTIONS, bytes);
+        let (order, ts, tx) = (r.field::<OrderNo>("order")?, r.field("ts")?, r.field("tx")?);
+        let (count, len): (u8, u16) = (r.field("participants")?, r.field("data")?);
+        r.check_parts(order, [count, 0, count])?;
+        r.within("data", len.into(), 0, DATA_MAX)?;
+        if bytes.len() < len_of(head) {
+            return Ok(None);
+        }
+        let parts = r.slice(RECORD_PART_LEN * usize::from(count))?.as_chunks().0;
+        let sender = if len == 0 { None } else { Some(r.field("sender")?) };
+        let data = r.slice(len.into())?;
+        Ok(Some((Self { order, ts, tx, sender, data, parts }, r.rest())))
+    }
+
+    /// Its participants and their sequence numbers, in the order of the request.
+    #[must_use]
+    pub fn parts(&self) -> impl ExactSizeIterator<Item = (NodeId, ParticipantSeq)> + Clone + use<'a> {
+        self.parts.iter().map(super::records::read_part)
+    }
+
+    /// Its number in a participant's sequence, if it names that participant.
+    #[must_use]
+    pub fn seq_of(&self, id: NodeId) -> Option<ParticipantSeq> {
+        self.parts().find_map(|(of, seq)| (of == id).then_some(seq))
+    }
+}
+
+impl RecordSource for TransactionView<'_> {
+    fn head(&self) -> (OrderNo, Timestamp, TxId) {
+        (self.order, self.ts, self.tx)
+    }
+
+    fn total(&self) -> u8 {
+        u8::try_from(self.parts.len()).unwrap_or(u8::MAX)
+    }
+
+    fn part(&self, index: u8) -> (NodeId, ParticipantSeq) {
+        super::records::read_part(&self.parts[usize::from(index)])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transaction_is_read_back_only_when_it_is_whole() {
+        let head = (OrderNo::new(5), Timestamp::new(6), TxId::new([7; 16]));
+        for (count, len) in [(1, 0), (2, 1), (64, DATA_MAX)] {
+            let parts = (0..count).map(|id| (NodeId::new(id), ParticipantSeq::new(u64::from(id) + 9)));
+            let (mut buf, data) = ([0; TRANSACTION_MAX], &[3; DATA_MAX][..len]);
+            let bytes = write(&mut buf, head, parts.clone(), Principal::new(8), data);
+            let (read, rest) = TransactionView::split(bytes).unwrap().unwrap();
+            assert_eq!((read.head(), read.data, rest), (head, data, &[][..]));
+            assert_eq!(read.sender, (len > 0).then_some(Principal::new(8)));
+            assert!(read.parts().eq(parts));
+            assert!((0..bytes.len()).all(|cut| TransactionView::split(&bytes[..cut]) == Ok(None)));
+        }
+    }
+
+    #[test]
+    fn counts_out_of_range_are_errors_before_the_rest_has_come() {
+        for [count, low, high] in [[0, 0, 0], [65, 0, 0], [1, 1, 4]] {
+            let mut head = [1; TRANSACTION_HEAD_LEN];
+            head[32..].copy_from_slice(&[count, low, high]);
+            assert!(TransactionView::split(&head).is_err());
+        }
+    }
+}

@@ -1,0 +1,1 @@
+//! Data in transactions, subscriptions, and registered participants.
