@@ -24,6 +24,8 @@ pub(super) mod backlog;
 mod commands;
 pub(super) mod ring;
 pub(super) mod rows;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use commands::Command;
 

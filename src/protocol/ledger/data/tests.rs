@@ -1,0 +1,375 @@
+//! Data and backlogs against a plain model, with limits so small that rings wrap and quotas fill all the time.
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use fastrand::Rng;
+
+use super::{Command, DataLimits, KIB, QUOTA_MIN};
+use crate::protocol::ledger::{Entry, Ledger, Limits, Outcome, Participants, Snapshot, SnapshotLoader};
+use crate::types::{
+    Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, ServerSet, SessionId,
+    Timestamp, TxId,
+};
+use crate::wire::command::Change;
+use crate::wire::frame::IdShare;
+use crate::wire::records::{Lookup, RecordsView, RecordsWriter};
+use crate::wire::snapshot::{ROW_MAX, Row, rows};
+use crate::wire::transaction::TransactionView;
+
+const IDS: u32 = 6;
+
+fn limits() -> Limits {
+    Limits {
+        retain_entries: 60,
+        retain_parts: 200,
+        sessions: 4,
+        sessions_per_key: 4,
+        participants: 8,
+        ..Limits::laptop()
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct Send {
+    request: u64,
+    tx: u64,
+    ids: Vec<u32>,
+    data: Vec<u8>,
+}
+
+impl Send {
+    /// Bytes that it takes of `retain_data`, and of a quota.
+    fn sizes(&self) -> (usize, usize) {
+        let (sender, retained) = if self.data.is_empty() { (0, 0) } else { (8, (18 + self.data.len()).div_ceil(64)) };
+        (64 * retained, 64 * (35 + 12 * self.ids.len() + sender + self.data.len()).div_ceil(60))
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Send(Send),
+    Command(Command),
+}
+
+fn deliver(ledger: &mut Ledger, step: &Step) -> Option<(Outcome, Option<Cause>)> {
+    let ts = Timestamp::new(ledger.delivered() + 1);
+    let (principal, session) = (Principal::new(7), SessionId { created: Timestamp::new(1), nonce: 1 });
+    let (request, tx, participants) = Default::default();
+    let entry = Entry { ts, principal, session, request, tx, participants };
+    match step {
+        Step::Command(command) => {
+            let (principal, session, tx) = command.fields();
+            ledger.deliver_command(ts, Command::of(&Entry { principal, session, tx, ..entry }));
+            None
+        }
+        Step::Send(send) => {
+            let ids: Vec<_> = send.ids.iter().map(|id| id.to_le_bytes()).collect();
+            let (request, tx) = (RequestNo::new(send.request), TxId::new(u128::from(send.tx).to_le_bytes()));
+            let entry = Entry { request, tx, participants: Participants::held(&ids), ..entry };
+            let outcome = ledger.deliver_data(&entry, IdShare::ALL, &send.data);
+            Some((outcome, if let Outcome::Refused(refusal) = outcome { ledger.cause(refusal) } else { None }))
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Registered {
+    added_at: u64,
+    changed_at: u64,
+    quota: usize,
+    acked: usize,
+}
+
+/// Keeps everything for ever, and only works out what still counts.
+#[derive(Default)]
+struct Model {
+    position: u64,
+    records: Vec<Send>,
+    dropped: usize,
+    /// The indexes of each participant's records.
+    lines: [Vec<usize>; IDS as usize],
+    /// The body and the refusal of each request, or the index of its record.
+    said: BTreeMap<u64, Result<usize, (Send, Refusal, Option<Cause>)>>,
+    offers: BTreeMap<ServerId, DataLimits>,
+    registered: BTreeMap<u32, Registered>,
+    removed_at: u64,
+}
+
+impl Model {
+    fn limit(&self, of: fn(&DataLimits) -> usize) -> usize {
+        self.offers.values().map(of).min().unwrap_or(of(&DataLimits::LEAST))
+    }
+
+    fn used(&self, id: u32, acked: usize) -> usize {
+        self.lines[id as usize][acked..].iter().map(|at| self.records[*at].sizes().1).sum()
+    }
+
+    fn drop_oldest(&mut self) {
+        let data = |records: &[Send]| records.iter().map(|send| send.sizes().0).sum::<usize>();
+        while self.records.len() - self.dropped > limits().retain_entries
+            || data(&self.records[self.dropped..]) > self.limit(|limits| limits.retain_data)
+        {
+            self.dropped += 1;
+        }
+    }
+
+    fn deliver(&mut self, step: &Step) -> Option<(Outcome, Option<Cause>)> {
+        self.position += 1;
+        let outcome = match step {
+            Step::Send(send) => Some(self.send(send)),
+            Step::Command(command) => {
+                self.command(*command);
+                None
+            }
+        };
+        self.drop_oldest();
+        outcome
+    }
+
+    fn send(&mut self, send: &Send) -> (Outcome, Option<Cause>) {
+        let (order, refused) = (|at: usize| OrderNo::new(at as u64 + 1), |refusal| (Outcome::Refused(refusal), None));
+        let is_same = |other: &Send| (other.tx, &other.ids, &other.data) == (send.tx, &send.ids, &send.data);
+        match self.said.get(&send.request) {
+            Some(Ok(at)) if *at < self.dropped => return refused(Refusal::WindowExceeded),
+            Some(Ok(at)) if is_same(&self.records[*at]) => return (Outcome::Repeated(order(*at)), None),
+            Some(Ok(_)) => return refused(Refusal::RequestDiffers),
+            Some(Err((other, refusal, cause))) if is_same(other) => return (Outcome::Refused(*refusal), *cause),
+            _ => {}
+        }
+        let is_full = |id: &u32| {
+            self.registered.get(id).is_some_and(|kept| self.used(*id, kept.acked) + send.sizes().1 > kept.quota)
+        };
+        let known = (self.dropped..self.records.len()).find(|at| self.records[*at].tx == send.tx);
+        let said = match (known, send.ids.iter().position(is_full)) {
+            (Some(at), _) if is_same(&self.records[at]) => Ok(at),
+            (Some(_), _) => Err((send.clone(), Refusal::TxDiffers, None)),
+            (None, Some(index)) => {
+                Err((send.clone(), Refusal::ParticipantsFull, Some(Cause::Backlogged(u8::try_from(index).unwrap()))))
+            }
+            (None, None) => Ok(self.records.len()),
+        };
+        self.said.insert(send.request, said.clone());
+        match said {
+            Ok(at) if at < self.records.len() => (Outcome::Repeated(order(at)), None),
+            Ok(at) => {
+                send.ids.iter().for_each(|id| self.lines[*id as usize].push(at));
+                self.records.push(send.clone());
+                (Outcome::Numbered(order(at)), None)
+            }
+            Err((_, refusal, cause)) => (Outcome::Refused(refusal), cause),
+        }
+    }
+
+    fn command(&mut self, command: Command) {
+        match command {
+            Command::Offer { server, limits, vacant } => {
+                self.offers.retain(|server, _| !vacant.contains(*server));
+                self.offers.insert(server, limits);
+            }
+            Command::Add { id, quota, seen } => self.add(id.get(), usize::try_from(quota).unwrap(), seen),
+            Command::Remove { id, seen } => {
+                if self.registered.get(&id.get()).is_some_and(|kept| seen >= kept.changed_at) {
+                    self.registered.remove(&id.get());
+                    self.removed_at = self.position;
+                }
+            }
+            Command::Ack { id, added_at, through } => {
+                if let Some(kept) = self.registered.get_mut(&id.get()).filter(|kept| kept.added_at == added_at) {
+                    kept.acked = kept.acked.max(usize::try_from(through.seq).unwrap());
+                }
+            }
+        }
+    }
+
+    fn add(&mut self, id: u32, quota: usize, seen: u64) {
+        let (old, position) = (self.registered.get(&id).copied(), self.position);
+        let before = old.map_or(0, |old| old.quota);
+        let total = self.registered.values().map(|kept| kept.quota).sum::<usize>() - before + quota;
+        let fits = quota < before || total <= self.limit(|limits| limits.backlog);
+        let least = old.map_or(0, |old| self.used(id, old.acked)).max(QUOTA_MIN);
+        if fits && quota >= least && quota != before && seen >= old.map_or(self.removed_at, |old| old.changed_at) {
+            let line = &self.lines[id as usize];
+            let is_kept = |acked: &usize| {
+                line.get(*acked).is_none_or(|at| *at >= self.dropped) && self.used(id, *acked) <= quota / 2
+            };
+            let new = Registered { added_at: position, changed_at: 0, quota, acked: (0..).find(is_kept).unwrap() };
+            self.registered.insert(id, Registered { quota, changed_at: position, ..old.unwrap_or(new) });
+        }
+    }
+
+    /// Checks the state, and that a participant's sequence reads whole from what is retained or not acknowledged.
+    fn check(&self, ledger: &Ledger, id: u32, from: usize) {
+        assert_eq!(ledger.retained_from().get(), self.dropped as u64 + 1);
+        let states = ledger.backlogs().map(|state| (state.id.get(), state.acked.get(), state.bytes, state.quota));
+        let wanted = |(id, kept): (&u32, &Registered)| {
+            (*id, kept.acked as u64, self.used(*id, kept.acked) as u64, kept.quota as u64)
+        };
+        assert_eq!(states.collect::<Vec<_>>(), self.registered.iter().map(wanted).collect::<Vec<_>>());
+        let line = &self.lines[id as usize];
+        let retained = line.partition_point(|at| *at < self.dropped);
+        let first = self.registered.get(&id).map_or(retained, |kept| kept.acked.min(retained)).max(from);
+        let (lookup, mut next) = (Lookup::Participant(NodeId::new(id), ParticipantSeq::new(from as u64 + 1)), first);
+        let page = ledger.read(lookup, 20, |bytes| {
+            let (read, send) = (TransactionView::split(bytes).unwrap().unwrap().0, &self.records[line[next]]);
+            assert_eq!((read.order.get(), read.data), (line[next] as u64 + 1, &send.data[..]));
+            assert_eq!(read.sender, (!send.data.is_empty()).then_some(Principal::new(7)));
+            assert!(read.parts().map(|(id, _)| id.get()).eq(send.ids.iter().copied()));
+            next += 1;
+            read.seq_of(NodeId::new(id)) == Some(ParticipantSeq::new(next as u64))
+        });
+        assert_eq!((page.from, page.next, page.gone_below), (first as u64 + 1, next as u64 + 1, first > from));
+        assert_eq!((next, page.more), (line.len().min(first + 20), next < line.len()));
+        let mut buf = [0; 4_000];
+        let filled = ledger.page(lookup, 0, 20, RecordsWriter::new(&mut buf, 1));
+        let orders = RecordsView::parse(&buf[..filled.len]).unwrap().records().map(|record| record.order.get());
+        assert!(filled.page == page && orders.eq(line[first..next].iter().map(|at| *at as u64 + 1)));
+    }
+}
+
+/// The next step. Commands are made as servers make them, and steps are often late copies, some of them altered.
+fn draw(random: &mut Rng, ledger: &Ledger, earlier: &[Step]) -> Option<Step> {
+    let (id, seen, request) = (NodeId::new(random.u32(..IDS)), ledger.delivered(), ledger.delivered() / 2 + 1);
+    let change = match random.u8(..100) {
+        0 => {
+            let limits = DataLimits::new(random.usize(4..40) * KIB, random.usize(16..120) * KIB);
+            let (server, vacant) = (ServerId::from_index(random.usize(..3))?, ServerSet::from_bits(random.u8(..3)));
+            return Some(Step::Command(Command::Offer { server, limits, vacant }));
+        }
+        1..5 => Change::Add { quota: random.u64(15..30) * 1_024, seen },
+        5 => Change::Remove { seen },
+        6..14 if id.get() > 1 => {
+            let state = ledger.backlog(id)?;
+            Change::Ack { seq: ParticipantSeq::new(random.u64(state.acked.get()..=state.last.get())) }
+        }
+        14..20 => {
+            return random
+                .choice(earlier.iter().filter(|step| matches!(step, Step::Command(_))).collect::<Vec<_>>())
+                .cloned();
+        }
+        20..35 => {
+            let Step::Send(mut send) = earlier.iter().rev().nth(random.usize(..30))?.clone() else { return None };
+            send.request = if random.bool() { send.request } else { request };
+            send.data.truncate(send.data.len().saturating_sub(random.usize(..2)));
+            return (send.request + 60 > request).then_some(Step::Send(send));
+        }
+        _ => {
+            let ids = (0..random.u32(1..4)).map(|step| (id.get() + step) % IDS).collect();
+            let len = [0, 1, 46, 47, DATA_MAX, random.usize(..DATA_MAX)][random.usize(..6)];
+            return Some(Step::Send(Send { request, tx: seen, ids, data: (0..len).map(|_| random.u8(..)).collect() }));
+        }
+    };
+    ledger.command_for(id, change, DataLimits::DEFAULT).ok()?.map(Step::Command)
+}
+
+/// A snapshot that is sent as bytes while the order goes on.
+struct Transfer {
+    snapshot: Snapshot,
+    at: u64,
+    loader: SnapshotLoader,
+    ledger: Ledger,
+    /// The number of steps before it.
+    begun: usize,
+    left_out: bool,
+}
+
+impl Transfer {
+    /// Returns false if it was overtaken.
+    fn send(&mut self, from: &Ledger, positions: u64) -> bool {
+        let told = from.tell(&self.snapshot, self.at, positions, |row| {
+            let mut bytes = [0; ROW_MAX];
+            let len = row.write(&mut bytes).unwrap();
+            let row = rows(&bytes[..len]).next().unwrap().unwrap();
+            self.left_out |= matches!(row, Row::Cells(cells) if cells.bytes.as_slice().is_empty());
+            self.loader.row(&mut self.ledger, &row).map(|()| true).unwrap()
+        });
+        told.map(|at| self.at = at).is_ok()
+    }
+}
+
+#[test]
+fn ledger_keeps_what_the_model_keeps_also_through_snapshots() {
+    let (mut seen, mut installed, mut left_out) = (BTreeMap::<&str, u32>::new(), 0, 0);
+    for seed in 0..150 {
+        let (mut random, mut model, mut ledger) = (Rng::with_seed(seed), Model::default(), Ledger::new(limits()));
+        let (mut steps, mut outcomes, mut transfer) = (Vec::new(), Vec::new(), None::<Transfer>);
+        while steps.len() < 1_000 {
+            let Some(step) = draw(&mut random, &ledger, &steps) else { continue };
+            let outcome = deliver(&mut ledger, &step);
+            assert_eq!(outcome, model.deliver(&step), "seed {seed}: {step:?}");
+            if let Some((Outcome::Refused(refusal), cause)) = outcome {
+                *seen.entry(cause.map_or(refusal.name(), Cause::name)).or_default() += 1;
+            }
+            steps.push(step);
+            outcomes.push(outcome);
+            let id = random.u32(..IDS);
+            model.check(&ledger, id, random.usize(..=model.lines[id as usize].len()));
+            let sending = transfer.get_or_insert_with(|| {
+                let (loader, receiver) = (SnapshotLoader::new(), Ledger::seeded(limits(), random.u64(..)));
+                let snapshot = ledger.begin_snapshot();
+                Transfer { snapshot, at: 0, loader, ledger: receiver, begun: steps.len(), left_out: false }
+            });
+            // Backlogs come last, and may take any time.
+            let is_late = sending.ledger.backlogs().len() > 0;
+            if !sending.send(&ledger, random.u64(1..if is_late { 4 } else { 200 })) {
+                transfer = None;
+            } else if let Some(mut whole) = transfer.take_if(|sending| sending.at == sending.snapshot.end()) {
+                assert_eq!(whole.loader.finish(&mut whole.ledger), Ok(()), "seed {seed}");
+                for (step, outcome) in steps.iter().zip(&outcomes).skip(whole.begun) {
+                    assert_eq!(deliver(&mut whole.ledger, step), *outcome, "seed {seed}");
+                }
+                assert_eq!((whole.ledger.hash(), whole.ledger.counters()), (ledger.hash(), ledger.counters()));
+                (ledger, installed, left_out) = (whole.ledger, installed + 1, left_out + u32::from(whole.left_out));
+                (0..IDS).for_each(|id| model.check(&ledger, id, 0));
+            }
+        }
+    }
+    for name in ["backlogged", "tx_differs", "request_differs", "window_exceeded"] {
+        assert!(seen.get(name).is_some_and(|count| *count > 300), "{name} too rare: {seen:?}");
+    }
+    assert!(installed > 1_000 && left_out > 100, "{installed} snapshots, {left_out} with cells left out");
+}
+
+fn send(ledger: &mut Ledger, id: u32, data: &[u8]) {
+    let request = ledger.delivered() + 1;
+    let outcome = deliver(ledger, &Step::Send(Send { request, tx: request, ids: [id].into(), data: data.into() }));
+    assert!(matches!(outcome, Some((Outcome::Numbered(_), _))));
+}
+
+#[test]
+fn registered_participant_is_not_forgotten() {
+    let mut ledger = Ledger::new(limits());
+    deliver(&mut ledger, &Step::Command(Command::Add { id: NodeId::new(1), quota: 0, seen: 0 }));
+    (1..3).chain([3; 100]).for_each(|id| send(&mut ledger, id, b"x"));
+    assert_eq!(ledger.forget_idle(ledger.time(), ledger.last_order()), 1);
+    send(&mut ledger, 1, b"y");
+    assert_eq!(ledger.backlog(NodeId::new(1)).map(|state| state.last.get()), Some(2));
+}
+
+#[test]
+fn prefix_hash_covers_every_byte_of_the_data() {
+    let hash = |data: &[u8]| {
+        let mut ledger = Ledger::new(limits());
+        send(&mut ledger, 1, data);
+        ledger.hash()
+    };
+    let changed = (0..40).map(|at| hash(&core::array::from_fn::<_, 40, _>(|index| u8::from(index == at))));
+    let all: alloc::collections::BTreeSet<_> = changed.chain((0..=40).map(|len| hash(&[0; 40][..len]))).collect();
+    assert_eq!(all.len(), 81);
+}
+
+#[test]
+fn snapshot_that_lacks_a_row_of_data_or_of_a_backlog_is_refused() {
+    let mut ledger = Ledger::new(limits());
+    deliver(&mut ledger, &Step::Command(Command::Add { id: NodeId::new(1), quota: 0, seen: 0 }));
+    [1, 2, 1].into_iter().for_each(|id| send(&mut ledger, id, &[5; 900]));
+    let (snapshot, mut all) = (ledger.begin_snapshot(), Vec::new());
+    ledger.tell(&snapshot, 0, u64::MAX, |row| (all.push(*row), true).1).unwrap();
+    let is_new = |row: &Row| matches!(row, Row::Data(_) | Row::RecordData(_) | Row::Backlog(_) | Row::Cells(_));
+    assert_eq!(all.iter().filter(|row| is_new(row)).count(), 17);
+    for lacking in (0..all.len()).filter(|at| is_new(&all[*at])) {
+        let (mut receiver, mut loader) = (Ledger::new(limits()), SnapshotLoader::new());
+        let mut rest = all[..lacking].iter().chain(&all[lacking + 1..]);
+        let loaded = rest.try_for_each(|row| loader.row(&mut receiver, row));
+        assert!(loaded.and_then(|()| loader.finish(&mut receiver)).is_err(), "{:?}", all[lacking]);
+    }
+}
