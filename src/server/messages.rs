@@ -2,6 +2,8 @@
 //!
 //! **Why.** A slot is filled and read in place. A request with two participants touches two cache lines, however large
 //! the slot is. Answers cross the ring in wire format, so only one role encodes.
+//! Data follows the participants in their slot. What does not fit there goes ahead in slots of its own, so a request
+//! takes its share of the ring by its size.
 //! **Limits**: a request's participants and an answer's longest single part fit, by const assertion. Pages of records
 //! have their own ring, with few and large slots, so that readers do not crowd out answers.
 use std::net::SocketAddr;
@@ -10,7 +12,7 @@ use super::order::peer_resolver::NOWHERE;
 use crate::engine::backend::ShortSocketId;
 use crate::engine::sync::{Arc, AtomicU8, AtomicU64, Ordering};
 use crate::keys::keyring::KeySlot;
-use crate::types::{Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
+use crate::types::{DATA_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
 use crate::wire::answer::{ANSWER_HEAD_LEN, PART_LEN_MAX};
 use crate::wire::bulk::Extras;
 use crate::wire::bytes::HEAD_LEN;
@@ -86,7 +88,16 @@ pub enum Want {
     Place,
     /// The end of its session.
     End,
+    /// A place for a transaction with data, which ends in this slot.
+    Send,
+    /// Nothing yet: a part of the data of the next [`Want::Send`].
+    Data,
 }
+
+/// Bytes of participants and data in a [`RequestSlot`]: what is left of its last cache line.
+const SLOT_BYTES: usize = 318;
+
+const _: () = assert!(4 * PARTICIPANTS_MAX < SLOT_BYTES && size_of::<RequestSlot>() <= 7 * 64);
 
 /// A client's request, passed from ingress to `order`.
 #[derive(Clone, Debug)]
@@ -108,10 +119,13 @@ pub struct RequestSlot {
     pub depth: u8,
     /// The request may have been sent before.
     pub is_retry: bool,
+    /// Where this slot's data begins within the transaction's, and its length.
+    data: [u16; 2],
     /// An order number from before the transaction's first attempt, if the client named one.
     pub(crate) since: Option<OrderNo>,
     len: u16,
-    participants: [u8; 4 * PARTICIPANTS_MAX],
+    /// The participants, then data.
+    bytes: [u8; SLOT_BYTES],
 }
 
 impl Default for RequestSlot {
@@ -127,7 +141,8 @@ impl Default for RequestSlot {
             since: None,
             at: LocalTime::default(),
             len: 0,
-            participants: [0; 4 * PARTICIPANTS_MAX],
+            data: [0; 2],
+            bytes: [0; SLOT_BYTES],
         }
     }
 }
@@ -142,14 +157,37 @@ impl RequestSlot {
     /// The participants' ids in wire format. For an OPEN, the principal's name.
     #[must_use]
     pub fn participants(&self) -> &[u8] {
-        &self.participants[..usize::from(self.len)]
+        &self.bytes[..usize::from(self.len)]
     }
 
     /// Copies the participants' ids into the slot. Those of a validated request always fit.
     pub fn set_participants(&mut self, bytes: &[u8]) {
-        let len = bytes.len().min(self.participants.len());
-        self.participants[..len].copy_from_slice(&bytes[..len]);
+        let len = bytes.len().min(SLOT_BYTES);
+        self.bytes[..len].copy_from_slice(&bytes[..len]);
         self.len = u16::try_from(len).unwrap_or(0);
+    }
+
+    /// Cuts data into the parts that go ahead of their request, and the end that fits beside its participants.
+    pub(crate) fn cut<'d>(data: &'d [u8], participants: &[u8]) -> (std::slice::Chunks<'d, u8>, &'d [u8]) {
+        let (ahead, end) = data.split_at((data.len() + participants.len()).saturating_sub(SLOT_BYTES));
+        (ahead.chunks(SLOT_BYTES), end)
+    }
+
+    /// Copies a part that [`Self::cut`] has made, which begins at `offset` of the data, behind the participants.
+    pub(crate) fn set_data(&mut self, offset: usize, part: &[u8]) {
+        self.bytes[usize::from(self.len)..][..part.len()].copy_from_slice(part);
+        self.data = [offset, part.len()].map(|n| u16::try_from(n).unwrap_or(0));
+    }
+
+    /// The data up to the end of this slot's part. `whole` keeps the parts of the slots before it.
+    pub(crate) fn gather<'d>(&'d self, whole: &'d mut [u8; DATA_MAX]) -> &'d [u8] {
+        let [offset, len] = self.data.map(usize::from);
+        let part = &self.bytes[usize::from(self.len)..][..len];
+        if offset == 0 && self.want == Want::Send {
+            return part;
+        }
+        whole[offset..][..len].copy_from_slice(part);
+        &whole[..offset + len]
     }
 }
 

@@ -395,6 +395,10 @@ with_counters! {
         /// Copies of requests in flight that were ignored, because they came from another address that is not
         /// validated.
         copies_from_elsewhere: Counter, "";
+        /// Requests refused as `malformed` because `write.allowed` does not let their principal name a participant.
+        write_forbidden: Counter, "";
+        /// Requests with data refused as `malformed` because a member is of an older release.
+        data_unsupported: Counter, "";
         /// Subscribers: readers that receive the order as it grows.
         followers: Gauge, "";
         /// Queries answered.
@@ -633,6 +637,12 @@ blocks! {
         held_dropped: Counter, "";
         /// Datagrams of clients that came a second time, and were dropped.
         client_duplicates: Counter, "";
+        /// Requests refused as `malformed` because they have more data than a transaction can carry.
+        data_too_long: Counter, "";
+        /// Pieces of data from clients whose path does not carry a request whole.
+        data_pieces: Counter, "";
+        /// Requests that still lacked a piece when others evicted them. Their clients retry.
+        reassemblies_evicted: Counter, "";
         /// Addresses of clients that were evicted by others before they expired.
         addresses_evicted: Counter, "";
         /// Datagrams that do not support address validation: of older clients, of operators' commands, and ends of

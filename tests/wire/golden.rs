@@ -12,6 +12,7 @@ use ordain::wire::answer::{AnswerKind, AnswerView, Assembly, put_answer};
 use ordain::wire::auth::{ClusterKey, principal_id};
 use ordain::wire::builder::FrameBuilder;
 use ordain::wire::client::{Fault, ToClient, ToServer, parse_to_client, parse_to_server, put_session};
+use ordain::wire::data::send::SendView;
 use ordain::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
 use ordain::wire::peer::{self, PeerMessage, SettingsMismatch, Terms};
 use ordain::wire::records::{RecordSource, RecordsView, RecordsWriter};
@@ -99,6 +100,8 @@ fn golden_to_server() -> HashMap<&'static str, String> {
         ("OPEN", "41 00 1200 e100000000000000 09 74782d686f73742e37".to_owned()),
         ("SESSION", format!("40 00 1000 {SESSION}")),
         ("REQUEST", format!("42 00 2400 2900000000000000 {TX} 04 01 02 00 07000000 02010000")),
+        ("SEND", format!("48 00 2b00 2900000000000000 {TX} 04 01 02 00 07000000 02010000 0300 0000 616263")),
+        ("SEND piece", format!("48 00 2900 2900000000000000 {TX} 04 01 02 00 07000000 02010000 0300 0200 63")),
         ("QUERY tx", format!("43 00 1800 09000000 01 00 6400 {TX}")),
         ("QUERY participant", "43 00 1800 09000000 02 00 6400 02010000 00000000 3200000000000000".to_owned()),
         ("QUERY order", "43 00 1800 09000000 03 00 6400 d007000000000000 0000000000000000".to_owned()),
@@ -359,10 +362,14 @@ fn fault(change: impl FnOnce(&mut Vec<u8>)) -> (u64, Fault) {
     let mut buf = [0; 1000];
     let mut body = BodyWriter::new(&mut buf);
     request(&ids(&[7, 258])).put(&mut body).unwrap();
-    let mut payload = body.bytes()[4..].to_vec();
+    fault_in(body.bytes(), change)
+}
+
+fn fault_in(message: &[u8], change: impl FnOnce(&mut Vec<u8>)) -> (u64, Fault) {
+    let (mut payload, mut buf) = (message[4..].to_vec(), [0; 1000]);
     change(&mut payload);
     let mut body = BodyWriter::new(&mut buf);
-    body.put_payload(0x42, 0, &payload).unwrap();
+    body.put_payload(message[0], 0, &payload).unwrap();
     let messages: Vec<_> = parse_to_server(body.bytes(), SessionId::default()).unwrap().collect();
     match messages[..] {
         [(_, ToServer::Fault(fault))] => (fault.request.get(), fault.fault),
@@ -392,6 +399,43 @@ fn request_with_invalid_content_names_its_fault() {
     assert_eq!(fault(|p| p[27] = 1), (41, Fault::BadFlags));
     for fault in Fault::ALL {
         assert_eq!(Fault::from_code(fault.code()), Some(fault));
+    }
+}
+
+#[test]
+fn send_with_invalid_content_names_its_fault() {
+    let mut buf = [0; 100];
+    let mut body = BodyWriter::new(&mut buf);
+    SendView::new(request(&ids(&[7, 258])), b"abc").put(&mut body).unwrap();
+    let fault = |change: fn(&mut Vec<u8>)| fault_in(body.bytes(), change);
+    assert_eq!(fault(|p| p[36..38].copy_from_slice(&1025_u16.to_le_bytes())), (41, Fault::DataTooLong));
+    assert_eq!(fault(|p| p[38] = 1), (41, Fault::BadPiece));
+    assert_eq!(fault(|p| p[38..40].fill(0xff)), (41, Fault::BadPiece));
+    assert_eq!(fault(|p| p.push(0)), (41, Fault::BadPiece));
+    assert_eq!(fault(|p| p.truncate(40)), (41, Fault::BadPiece));
+    assert_eq!(fault(|p| p.truncate(39)), (41, Fault::BadLength));
+    assert_eq!(fault(|p| p[26] = 9), (41, Fault::BadLength));
+    assert_eq!(fault(|p| p[26] = 0), (41, Fault::NoParticipants));
+    assert_eq!(fault(|p| p[25] = 2), (41, Fault::BadFlags));
+    assert_eq!(fault(|p| p.truncate(7)), (0, Fault::BadLength));
+    assert_eq!(Fault::DataTooLong.code(), ordain::types::Cause::DataTooLong.detail());
+}
+
+#[test]
+fn pieces_of_a_send_fit_their_room_and_add_up_to_its_data() {
+    let (participants, data) = (ids(&[7, 258]), Vec::from_iter((0..=250).cycle().take(1024)));
+    for (len, room) in [0, 1, 459, 460, 461, 1024].into_iter().flat_map(|len| [(len, 41), (len, 500), (len, 1400)]) {
+        let (mut joined, mut count) = (Vec::new(), 0);
+        for piece in SendView::new(request(&participants), &data[..len]).pieces(room) {
+            let mut buf = vec![0; 4 + room];
+            let mut body = BodyWriter::new(&mut buf);
+            piece.put(&mut body).unwrap();
+            let read: Vec<_> = parse_to_server(body.bytes(), SessionId::default()).unwrap().map(|(_, it)| it).collect();
+            assert_eq!((read, piece.offset, piece.total), (vec![ToServer::Send(piece)], joined.len(), len));
+            joined.extend_from_slice(piece.bytes);
+            count += 1;
+        }
+        assert_eq!((&joined[..], count), (&data[..len], len.div_ceil(room - 40).max(1)));
     }
 }
 

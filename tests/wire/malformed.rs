@@ -109,6 +109,11 @@ fn read_to_server(body: &[u8]) -> Result<usize, WireError> {
                 assert!(request.participants.repeated().is_none() && request.request.get() > 0);
                 request.participants.iter().count()
             }
+            ToServer::Send(send) => {
+                assert!((1..=64).contains(&send.request.participants.len()));
+                assert!(send.offset + send.bytes.len() <= send.total && send.total <= 1024);
+                send.bytes.len()
+            }
             ToServer::Open(open) => open.name.len(),
             _ => 1,
         })
@@ -143,7 +148,7 @@ fn payload_cut_or_grown_with_its_length_is_refused() {
             let mut cut = body.clone();
             cut.resize(4 + length, 0);
             cut[2..4].copy_from_slice(&u16::try_from(length).unwrap().to_le_bytes());
-            let fault = matches!(cut[0], 0x42);
+            let fault = matches!(cut[0], 0x42 | 0x48);
             // What follows a SNAP's head is read row by row, and each row is refused by itself.
             let snap = cut[0] == 0x17 && length >= 32;
             // LOOK and PROBE have padding of any length, and a STATE's metrics run to its end.

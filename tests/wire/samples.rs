@@ -13,6 +13,7 @@ use ordain::wire::client::{
 };
 use ordain::wire::clock::{ClockMessage, DelayRequest, FollowUp, Sync};
 use ordain::wire::config::{CONFIG_LEN_MAX, ConfigBody, ConfigRow, RowState};
+use ordain::wire::data::send::SendView;
 use ordain::wire::frame::{EntryView, FrameView};
 use ordain::wire::header::{Header, HeaderFlags, Held, OwnPart};
 use ordain::wire::path::{PathMessage, Piece, Probe, Probed};
@@ -254,6 +255,10 @@ pub(crate) fn to_server() -> Vec<(&'static str, Vec<u8>)> {
             put_session(body, &mut SessionId::default(), session(0x9091, 0xa0a1)).unwrap();
         }),
         message("REQUEST", |body| request(&ids(&[7, 258])).put(body).unwrap()),
+        message("SEND", |body| SendView::new(request(&ids(&[7, 258])), b"abc").put(body).unwrap()),
+        message("SEND piece", |body| {
+            SendView::new(request(&ids(&[7, 258])), b"abc").pieces(42).last().unwrap().put(body).unwrap();
+        }),
         message("QUERY tx", |body| query(Lookup::Tx(TxId::new([0xbb; 16]))).put(body).unwrap()),
         message("QUERY participant", |body| {
             query(Lookup::Participant(NodeId::new(258), ParticipantSeq::new(50))).put(body).unwrap();

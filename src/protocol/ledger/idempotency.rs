@@ -10,7 +10,7 @@
 //! **Not here**: when a server writes the number (`requests`).
 
 use super::state::Ledger;
-use crate::types::{OrderNo, Timestamp};
+use crate::types::{OrderNo, Timestamp, TxId};
 use crate::wire::frame::Since;
 
 impl Ledger {
@@ -42,6 +42,11 @@ impl Ledger {
         self.records.keeps_ids()
     }
 
+    /// Whether a transaction id is remembered, with its record or without.
+    pub(crate) fn has_id(&self, tx: TxId) -> bool {
+        self.records.find(tx).is_some()
+    }
+
     /// The oldest number whose transaction id is remembered; one past [`Ledger::last_order`] if none is.
     pub(crate) const fn ids_from(&self) -> OrderNo {
         self.records.first_id()
@@ -61,7 +66,7 @@ impl Ledger {
 mod tests {
     use super::*;
     use crate::protocol::ledger::{Entry, Limits, Outcome, Participants, SnapshotLoader, Speculation};
-    use crate::types::{Principal, Refusal, RequestNo, ServerId, SessionId, TxId};
+    use crate::types::{Principal, Refusal, RequestNo, ServerId, SessionId};
     use crate::wire::frame::IdShare;
     use alloc::vec::Vec;
 

@@ -74,6 +74,33 @@ impl<W: Copy> Replica<W> {
         }
     }
 
+    /// Refuses a request that names a participant which its principal may not name. Returns false if it is in flight
+    /// or in its session's memory, or the ledger is behind: [`Self::request_since`] then replies, and stamps nothing.
+    #[cold]
+    pub(crate) fn forbid(
+        &mut self,
+        request: &Request<'_>,
+        since: Option<OrderNo>,
+        data: &[u8],
+        waiter: W,
+        out: &mut impl Outbox<W>,
+    ) -> bool {
+        let (key, Request { tx, participants, .. }) = (request.key(), *request);
+        let known = self.ledger.known(key.principal, key.session, key.request, tx, participants, data);
+        if known.is_some() || self.in_flight.find(&key).is_some() || !self.is_member() || self.is_catching_up() {
+            return false;
+        }
+        // Its sender must not conclude that it has no place. But it may not own the id, so it is not told the place.
+        let is_late = since.is_some_and(|since| since.next() < self.ledger.ids_from());
+        let why = if is_late || self.ledger.has_id(tx) {
+            (Refusal::WindowExceeded, 0)
+        } else {
+            (Cause::Forbidden.refusal(), Cause::Forbidden.detail())
+        };
+        self.refuse_with(key, waiter, why, Some(Span::default()), out);
+        true
+    }
+
     /// R-DATA: refuses a request with data, unless all members can follow it and this server's offer goes before it.
     #[inline(never)]
     fn admits_data(&mut self, now: Now, key: RequestKey, data: &[u8], waiter: W, out: &mut impl Outbox<W>) -> bool {

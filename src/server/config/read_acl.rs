@@ -1,19 +1,20 @@
-//! The setting `read.allowed`: which principal may read what.
+//! The settings `read.allowed` and `write.allowed`: whose records a principal may read, and whom it may name in a
+//! transaction.
 //!
 //! `all`: every principal reads everything. `audit=all, shard-12=12, billing=7+100..199`: `audit` reads everything, the
 //! other two read the records of the participants named, and no other principal reads anything. `local` always reads
-//! everything, because its key follows from the cluster key.
+//! everything, because its key follows from the cluster key. The same words say who may name whom.
 //!
-//! **Why the operator names the participants.** Any principal can order a transaction for any participant, so having
-//! used a participant shows no right to it.
-//! **Limits**: [`RANGES_MAX`] ids and ranges together. **Not here**: the refusal (`order::queries`).
+//! **Why the operator names the participants.** Having used a participant shows no right to it: by default, any
+//! principal can order a transaction for any participant.
+//! **Limits**: [`RANGES_MAX`] ids and ranges together. **Not here**: the refusals (`order`).
 use std::ops::RangeInclusive;
 
 use super::value::{Field, Value};
 use crate::keys::LOCAL;
 use crate::protocol::ledger::Ledger;
 use crate::server::messages::Reading;
-use crate::types::{NodeId, Principal};
+use crate::types::{NodeId, Participants, Principal};
 use crate::wire::auth::principal_id;
 use crate::wire::records::{Lookup, Query};
 
@@ -21,7 +22,7 @@ use crate::wire::records::{Lookup, Query};
 pub const RANGES_MAX: usize = 4_096;
 const EVERYTHING: RangeInclusive<u32> = 0..=u32::MAX;
 
-/// The participants that each principal may read, sorted by principal. The default allows everything.
+/// The participants that each principal may use: disjoint ranges, sorted. The default allows everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Allowed(Option<Vec<(Principal, RangeInclusive<u32>)>>);
 
@@ -44,17 +45,29 @@ impl Allowed {
             return None;
         }
         ranges.push((principal_id(LOCAL).ok()?, EVERYTHING));
-        ranges.sort_by_key(|(principal, _)| principal.get());
+        ranges.sort_by_key(|(principal, ids)| (principal.get(), *ids.start()));
+        ranges.dedup_by(|(principal, ids), (same, before)| {
+            let overlaps = principal == same && before.contains(ids.start());
+            if overlaps {
+                *before = *before.start()..=*ids.end().max(before.end());
+            }
+            overlaps
+        });
         Some(Self(Some(ranges)))
+    }
+
+    /// Whether a principal may name all of these in a transaction.
+    #[inline]
+    pub(crate) fn permits_naming(&self, principal: Principal, participants: Participants<'_>) -> bool {
+        self.0.as_ref().is_none_or(|all| has_all(all, principal, participants))
     }
 
     /// Whether a principal may read this. A transaction that it may not read is refused and not called unknown: its Tx
     /// host would conclude that it was never ordered.
     pub(crate) fn permits(&self, principal: Principal, reading: Reading, ledger: &Ledger) -> bool {
         let Some(all) = &self.0 else { return true };
-        let from_own = &all[all.partition_point(|(of, _)| of.get() < principal.get())..];
-        let own = &from_own[..from_own.partition_point(|(of, _)| *of == principal)];
-        let has = |id: NodeId| own.iter().any(|(_, ids)| ids.contains(&id.get()));
+        let own = ranges_of(all, principal);
+        let has = |id| contains(own, id);
         match reading {
             Reading::Query(Query { lookup: Lookup::Participant(id, _), .. }) => has(id),
             Reading::Query(Query { lookup: Lookup::Tx(tx), .. }) => {
@@ -66,6 +79,23 @@ impl Allowed {
             }
         }
     }
+}
+
+type Ranges = [(Principal, RangeInclusive<u32>)];
+
+fn ranges_of(all: &Ranges, principal: Principal) -> &Ranges {
+    let from_own = &all[all.partition_point(|(of, _)| of.get() < principal.get())..];
+    &from_own[..from_own.partition_point(|(of, _)| *of == principal)]
+}
+
+fn contains(own: &Ranges, id: NodeId) -> bool {
+    own.get(own.partition_point(|(_, ids)| *ids.end() < id.get())).is_some_and(|(_, ids)| ids.contains(&id.get()))
+}
+
+#[inline(never)]
+fn has_all(all: &Ranges, principal: Principal, participants: Participants<'_>) -> bool {
+    let own = ranges_of(all, principal);
+    participants.iter().all(|id| contains(own, id))
 }
 
 /// Reads `all`, `7` or `100..199`.
@@ -87,6 +117,18 @@ impl Field for Allowed {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_principal_may_name_the_ids_of_all_its_ranges_and_no_others() {
+        let allowed = Allowed::parse("a=20+3..9+5..6, b=1..30, a=8..12").unwrap();
+        let may_name = |name, ids: &[u32]| {
+            let bytes: Vec<u8> = ids.iter().flat_map(|id| id.to_le_bytes()).collect();
+            allowed.permits_naming(principal_id(name).unwrap(), Participants::new(&bytes))
+        };
+        assert!((0..40).filter(|id| may_name("a", &[*id])).eq((3..=12).chain([20])));
+        assert!(may_name("a", &[20, 3]) && !may_name("a", &[20, 2, 3]));
+        assert!(may_name(LOCAL, &[0, u32::MAX]) && !may_name("c", &[5]));
+    }
 
     #[test]
     fn only_names_with_participants_are_taken() {

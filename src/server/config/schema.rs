@@ -8,12 +8,14 @@
 //! **Invariants** (tested): every default is in its own range, and fits its field.
 //! **Not here**: reading files (`config`), how values are written (`value`).
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use super::flow_weights::Weights;
 use super::read_acl::Allowed;
 use super::thread_map::Map;
 use super::value::{Field, Kind, Value};
+use crate::protocol::ledger::DataLimits;
 use crate::server::order::queries::{QUERY_SLOTS, SUBSCRIBERS_MAX};
 use crate::types::Span;
 use crate::wire::{PAYLOAD_MAX, PAYLOAD_MIN};
@@ -92,7 +94,7 @@ choice! {
     Profile {
         /// For a dedicated host.
         Standard = "standard",
-        /// For a small or shared machine: a fifth of the records, about 100 MB in all.
+        /// For a small or shared machine: a fifth of the records, about 135 MB in all.
         Laptop = "laptop",
     }
 }
@@ -265,6 +267,10 @@ const SECOND: u64 = 1_000_000_000;
 const PROVISIONAL_MAX: u64 = 4_096;
 const MIB: u64 = 1 << 20;
 
+const fn bytes(range: RangeInclusive<usize>) -> Kind {
+    Kind::Bytes { min: *range.start() as u64, max: *range.end() as u64 }
+}
+
 settings! {
     /// Authentication and file locations.
     cluster(""): Cluster {
@@ -382,12 +388,18 @@ settings! {
     /// Retention and table sizes. All of this memory is allocated at start.
     ledger("ledger."): Ledger {
         /// Selects the defaults for sizes, in this section and others: `standard`, or `laptop` for small and shared
-        /// machines (about 100 MB a server, besides the program).
+        /// machines (about 135 MB a server, besides the program).
         profile: Profile = "standard", Local, Kind::Choice(Profile::WORDS);
         /// How many records are retained for retries, histories and queries.
         retain_entries: usize = "1000000" / "200000", Agreed, Kind::Count { min: 1_000, max: 1 << 28, unit: "entries" };
         /// How many participants all retained records may have together. At this limit, records are discarded early.
         retain_parts: usize = "3000000" / "500000", Agreed, Kind::Count { min: 1_000, max: 1 << 30, unit: "participants" };
+        /// How much data all retained records may have together. At this limit, records are discarded early. The
+        /// smallest value among the servers is in force.
+        retain_data: usize = "64MiB" / "8MiB", Local, bytes(DataLimits::RETAIN_DATA);
+        /// Memory for the transactions that registered participants have not acknowledged: the most that their quotas
+        /// may add up to. The smallest value among the servers is in force.
+        backlog: usize = "64MiB" / "8MiB", Local, bytes(DataLimits::BACKLOG);
         /// Memory for the frames that are kept for lagging servers.
         frames: usize = "64MiB" / "3MiB", Local, Kind::Bytes { min: MIB, max: 4_096 * MIB };
         /// Maximum number of sessions of all clients together.
@@ -483,6 +495,12 @@ settings! {
         /// Maximum number of queued queries of one principal, out of the 256 that each ingress can queue.
         queries_per_key: usize = "64", Local, Kind::Count { min: 1, max: QUERY_SLOTS as u64, unit: "queries" };
     }
+    /// Who may order transactions for which participants.
+    write("write."): Write {
+        /// `all`: every principal may name every participant. Or the participants that each may name, like
+        /// `gateway=all, billing=7+100..199`; a principal that is not named then orders nothing.
+        allowed: Allowed = "all", Local, Kind::Allowed;
+    }
     /// `ordain load` with this file. Servers ignore it.
     load("load."): Load {
         /// Whether the load uses the participant ids that are reserved for tests, from 4200000001 on. With `false` it
@@ -538,6 +556,9 @@ mod tests {
             (None, false, Auth::Keyed)
         );
         let laptop = Settings::from_values(&defaults(|setting| setting.laptop.unwrap_or(setting.default)));
+        for (ledger, data) in [(&standard.ledger, DataLimits::DEFAULT), (&laptop.ledger, DataLimits::LAPTOP)] {
+            assert_eq!((ledger.retain_data, ledger.backlog), (data.retain_data, data.backlog));
+        }
         assert_eq!((laptop.ledger.retain_entries, laptop.limits.ring_depth), (200_000, 1_024));
     }
 

@@ -111,7 +111,7 @@ pub enum Kind {
     Map,
     /// `none`, or weights of principals (`flow_weights`).
     Weights,
-    /// `all`, or what each principal may read (`read_acl`).
+    /// `all`, or what each principal may read or name (`read_acl`).
     Allowed,
     /// A host: an address or a name that resolves to one.
     Host,

@@ -3,6 +3,7 @@
 //! - `authenticate` checks each datagram: its MAC, its address (`address_validation`; meanwhile it waits in
 //!   `unvalidated`), and whether it is a copy (`duplicates`).
 //! - `heavy_hitters`, `backlog` and `query_quota` share the rings to `order` fairly among principals.
+//! - `reassembly` joins data that comes in pieces.
 //! - `reply_packer` packs and seals replies, within the size that `path_mtu` knows for the client.
 //!
 //! **Why.** Clients have their own socket, so a flood of requests cannot displace a peer's frames. Unauthenticated data
@@ -24,6 +25,7 @@ use self::duplicates::Duplicates;
 use self::heavy_hitters::{HeavyHitters, LEFT};
 use self::path_mtu::PathMtus;
 use self::query_quota::QueryRing;
+use self::reassembly::Reassembly;
 use self::reply_packer::{Packet, Packets};
 use self::unvalidated::Unvalidated;
 use super::key_rotation::{NewKeys, usage};
@@ -39,11 +41,12 @@ use crate::keys::keyring::KeySlot;
 use crate::stats::digest::Digest;
 use crate::stats::file::Owner;
 use crate::stats::metrics;
-use crate::types::{Instance, LocalTime, Refusal, RequestNo, ServerId, Span};
+use crate::types::{Instance, LocalTime, OrderNo, Refusal, RequestNo, ServerId, Span};
 use crate::wire::address_validation::Challenge;
 use crate::wire::auth::{is_monitor, principal_id};
 use crate::wire::bytes::HEAD_LEN;
-use crate::wire::client::{Fault, REQUEST_HEAD_LEN, Refused, ToServer, parse_to_server};
+use crate::wire::client::{Fault, REQUEST_HEAD_LEN, Refused, RequestView, ToServer, parse_to_server};
+use crate::wire::data::send::SendView;
 use crate::wire::status::{Look, STATE_HEAD_LEN, StateView};
 use crate::wire::stop::StopWord;
 use crate::wire::{BodyWriter, ClientEnvelope, DropReason, OVERHEAD, PAYLOAD_MAX, body_max};
@@ -55,6 +58,7 @@ mod duplicates;
 pub(crate) mod heavy_hitters;
 mod path_mtu;
 mod query_quota;
+mod reassembly;
 mod reply_packer;
 mod unvalidated;
 
@@ -64,8 +68,8 @@ pub const PROOF_BYTES: usize = Addresses::BYTES
     + Duplicates::BYTES
     + Unvalidated::BYTES
     + DATAGRAMS * size_of::<(Reply, Challenge)>();
-/// Memory for datagrams that wait for space in the ring.
-pub const BACKLOG_BYTES: usize = Backlog::BYTES;
+/// Memory for datagrams that wait for space in the ring, or for the rest of their data.
+pub const BACKLOG_BYTES: usize = Backlog::BYTES + Reassembly::BYTES;
 /// How soon the role checks again for space in the ring, if no answer wakes it.
 const BACKLOG_POLL: Span = Span::micros(200);
 /// Maximum number of clients with a datagram under construction in one turn.
@@ -169,6 +173,17 @@ impl About {
     }
 }
 
+/// What the requests of one datagram have in common.
+#[derive(Clone, Copy)]
+struct Source {
+    instance: Instance,
+    came: LocalTime,
+    /// The size limit that the client states.
+    limit: Option<u16>,
+    /// Its principal may not use the last slots of the ring.
+    is_heavy: bool,
+}
+
 /// The role.
 pub struct Ingress {
     /// Bit k is set if socket k has received a datagram.
@@ -184,6 +199,7 @@ pub struct Ingress {
     unvalidated: Unvalidated,
     duplicates: Duplicates,
     backlog: Backlog,
+    reassembly: Reassembly,
     challenges: Vec<(Reply, Challenge)>,
     pages: Consumer<PageSlot>,
     metrics: Owner<metrics::Ingress>,
@@ -223,6 +239,7 @@ impl Ingress {
             unvalidated: Unvalidated::new(),
             duplicates: Duplicates::new(),
             backlog: Backlog::new(body_max(payload_max)),
+            reassembly: Reassembly::new(),
             challenges: Vec::with_capacity(DATAGRAMS),
             pages: setup.sheets,
             metrics: setup.counts,
@@ -272,46 +289,15 @@ impl Ingress {
             return messages.for_each(|(session, message)| self.monitor(Reply { session, ..from }, &message));
         }
         let is_heavy = self.heavy_hitters.note(from.principal, body.len());
+        let source = Source { instance: envelope.instance, came, limit, is_heavy };
         while let Some((session, message)) = messages.next() {
             let reply = Reply { session, ..from };
             match message {
                 ToServer::Open(open) => self.on_open(reply, open.nonce, open.name),
-                ToServer::Request(request) => {
-                    if !request.retry && (limit.is_some() || self.narrow.is_some()) {
-                        self.note_size_limit(from.address, limit);
-                    }
-                    if is_heavy && !self.requests.has_room(self.requests.ring().capacity() / LEFT) {
-                        self.refuse(reply, request.request, Refusal::Overloaded, 0);
-                        continue;
-                    }
-                    let pushed = self.requests.push_with(|slot| {
-                        slot.reply = reply;
-                        if request.retry && limit.is_none_or(|limit| limit > SAFE_PAYLOAD) {
-                            // The first answer may have been lost because its datagram was too long.
-                            slot.reply.room = SAFE_PAYLOAD;
-                        }
-                        if request.retry {
-                            // The server that ordered it may be dead, and its answer may need many datagrams.
-                            slot.reply.trust = reply.trust.max(Trust::Reserve);
-                        }
-                        slot.want = Want::Place;
-                        slot.number = request.request.get();
-                        slot.at = came;
-                        slot.tx = request.tx;
-                        slot.depth = request.depth;
-                        slot.is_retry = request.retry;
-                        slot.since = messages.since();
-                        slot.instance = envelope.instance;
-                        slot.set_participants(request.participants.bytes());
-                    });
-                    if pushed.is_err() {
-                        self.refuse(reply, request.request, Refusal::Overloaded, 0);
-                    }
-                }
-                ToServer::Send(_) => {
-                    self.refuse(reply, RequestNo::default(), Refusal::Malformed, Fault::Unreadable.code())
-                }
+                ToServer::Request(request) => self.on_request(reply, &request, messages.since(), &[], source),
+                ToServer::Send(send) => self.on_send(reply, &send, messages.since(), source),
                 ToServer::Fault(fault) => {
+                    self.metrics.data_too_long.add((fault.fault == Fault::DataTooLong).into());
                     self.refuse(reply, fault.request, Refusal::Malformed, fault.fault.code());
                 }
                 // Nothing to free: a session takes no memory until one of its requests is ordered.
@@ -328,6 +314,81 @@ impl Ingress {
         }
     }
 
+    /// Passes a request to `order` with all of its data, or refuses it.
+    #[inline(always)]
+    fn on_request(&mut self, reply: Reply, request: &RequestView<'_>, since: Option<OrderNo>, data: &[u8], of: Source) {
+        if !request.retry && (of.limit.is_some() || self.narrow.is_some()) {
+            self.note_size_limit(reply.address, of.limit);
+        }
+        let reserved = if of.is_heavy { self.requests.ring().capacity() / LEFT } else { 0 };
+        let mut end = data;
+        if !data.is_empty() {
+            let ahead;
+            (ahead, end) = RequestSlot::cut(data, request.participants.bytes());
+            if !self.requests.has_room(reserved.max(1) + ahead.len()) {
+                return self.refuse(reply, request.request, Refusal::Overloaded, 0);
+            }
+            self.push_ahead(ahead);
+        } else if of.is_heavy && !self.requests.has_room(reserved) {
+            return self.refuse(reply, request.request, Refusal::Overloaded, 0);
+        }
+        let pushed = self.requests.push_with(|slot| {
+            slot.reply = reply;
+            if request.retry && of.limit.is_none_or(|limit| limit > SAFE_PAYLOAD) {
+                // The first answer may have been lost because its datagram was too long.
+                slot.reply.room = SAFE_PAYLOAD;
+            }
+            if request.retry {
+                // The server that ordered it may be dead, and its answer may need many datagrams.
+                slot.reply.trust = reply.trust.max(Trust::Reserve);
+            }
+            slot.want = Want::Place;
+            slot.number = request.request.get();
+            slot.at = of.came;
+            slot.tx = request.tx;
+            slot.depth = request.depth;
+            slot.is_retry = request.retry;
+            slot.since = since;
+            slot.instance = of.instance;
+            slot.set_participants(request.participants.bytes());
+            if !data.is_empty() {
+                slot.want = Want::Send;
+                slot.set_data(data.len() - end.len(), end);
+            }
+        });
+        if pushed.is_err() {
+            self.refuse(reply, request.request, Refusal::Overloaded, 0);
+        }
+    }
+
+    /// Pushes the parts of the data that precede their request. The ring has room for them.
+    fn push_ahead(&mut self, parts: std::slice::Chunks<'_, u8>) {
+        let mut offset = 0;
+        for part in parts {
+            let pushed = self.requests.push_with(|slot| {
+                slot.want = Want::Data;
+                slot.set_participants(&[]);
+                slot.set_data(offset, part);
+            });
+            assert!(pushed.is_ok(), "a request must not follow a gap in its data");
+            offset += part.len();
+        }
+    }
+
+    #[inline(never)]
+    fn on_send(&mut self, reply: Reply, send: &SendView<'_>, since: Option<OrderNo>, source: Source) {
+        if send.is_whole() {
+            return self.on_request(reply, &send.request, since, send.bytes, source);
+        }
+        let mut reassembly = std::mem::take(&mut self.reassembly);
+        if let Some(whole) = reassembly.add(&reply, send) {
+            self.on_send(reply, &whole, since, source);
+        }
+        self.metrics.data_pieces.add(1);
+        self.metrics.reassemblies_evicted.set(reassembly.evicted());
+        self.reassembly = reassembly;
+    }
+
     /// A monitor may ask for the status, and for a session, which takes no memory and lets its requests be refused by
     /// name.
     #[cold]
@@ -336,7 +397,7 @@ impl Ingress {
             ToServer::Look(look) => return self.on_look(reply, *look),
             ToServer::Open(open) => return self.on_open(reply, open.nonce, open.name),
             ToServer::Close | ToServer::End => return,
-            ToServer::Request(request) => request.request,
+            ToServer::Request(request) | ToServer::Send(SendView { request, .. }) => request.request,
             _ => RequestNo::default(),
         };
         self.refuse(reply, request, Refusal::Malformed, Fault::Monitor.code());

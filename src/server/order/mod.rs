@@ -23,6 +23,7 @@ use self::queries::{ReadRules, ReaderLink, Readers, Source};
 pub(super) use self::source_addresses::PeerSocket;
 use self::source_addresses::Sources;
 use self::wait_timing::Waits;
+use super::config::read_acl::Allowed;
 use super::key_rotation::NewKeys;
 use super::messages::{Done, Outgoing, Reply, RequestSlot, SavedInstance, Trust, Want};
 use super::supervisor::DRAIN_MAX;
@@ -47,7 +48,9 @@ use crate::protocol::slow_servers::Policy;
 use crate::protocol::transport::anti_replay::{AntiReplay, Arrival};
 use crate::stats::file::Owner;
 use crate::stats::metrics;
-use crate::types::{Instance, LocalTime, RequestNo, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, WINDOW};
+use crate::types::{
+    DATA_MAX, Instance, LocalTime, RequestNo, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, WINDOW,
+};
 use crate::wire::anti_replay::Postmark;
 use crate::wire::auth::PeerKey;
 use crate::wire::client::OpenedSession;
@@ -144,11 +147,28 @@ pub struct OrderSetup {
     pub slice: Span,
 }
 
+/// The requests of one ingress.
+struct Requests {
+    ring: Consumer<RequestSlot>,
+    /// The data that has come ahead of the next request.
+    data: Box<[u8; DATA_MAX]>,
+}
+
+/// What decides whether a request of this turn reaches the replica.
+#[derive(Clone, Copy)]
+struct Rules<'a> {
+    /// The instance is saved on disk, so numbers may be assigned.
+    may_number: bool,
+    payload_max: usize,
+    write: &'a Allowed,
+}
+
 /// The role.
 pub struct Order {
     replica: Replica<Waiter>,
     out: Out,
-    requests: Vec<Consumer<RequestSlot>>,
+    requests: Vec<Requests>,
+    write_allowed: Allowed,
     readers: Readers,
     saved_instance: SavedInstance,
     done: Done,
@@ -219,6 +239,11 @@ impl Order {
         self
     }
 
+    /// Sets which participants each principal may name.
+    pub(super) fn with_write_allowed(self, write_allowed: Allowed) -> Self {
+        Self { write_allowed, ..self }
+    }
+
     /// Makes the role take reloaded keys from this ring.
     pub(super) fn reloading(self, new_keys: NewKeys<PeerKeys>) -> Self {
         Self { new_keys, ..self }
@@ -241,8 +266,9 @@ impl Order {
         let OrderSetup { settings, socket, peers, keys, payload_max, read, events, clock, .. } = setup;
         let OrderSetup { done, stop, slow, slice, .. } = setup;
         let clock = Timekeeper::new(clock, peers, keys.current());
+        let requests_of = |ring| Requests { ring, data: Box::new([0; DATA_MAX]) };
         let (requests, replies, reader_links) =
-            setup.gates.into_iter().map(|to| (to.asked, to.told, to.desk)).collect();
+            setup.gates.into_iter().map(|to| (requests_of(to.asked), to.told, to.desk)).collect();
         let (me, servers) = (settings.me, settings.servers);
         replica.set_clock(false, Span::default());
         let out = Out {
@@ -277,6 +303,7 @@ impl Order {
             replica,
             out,
             requests,
+            write_allowed: Allowed::default(),
             readers,
             saved_instance: setup.kept,
             done,
@@ -315,13 +342,17 @@ impl Order {
         self.clock.place(at, address);
     }
 
+    fn has_requests(&self) -> bool {
+        self.requests.iter().any(|of| !of.ring.is_empty())
+    }
+
     fn take_requests(&mut self, now: Now) -> usize {
-        let may_number = self.may_number();
-        let Self { replica, out, requests, payload_max, .. } = self;
+        let rules = Rules { may_number: self.may_number(), payload_max: self.payload_max, write: &self.write_allowed };
+        let Self { replica, out, requests, .. } = self;
         out.instance = replica.instance();
         out.lost = if replica.is_lost() { replica.instance() } else { Instance::NONE };
         let mut taken = 0;
-        for (ingress, ring) in requests.iter_mut().enumerate() {
+        for (ingress, Requests { ring, data }) in requests.iter_mut().enumerate() {
             let depth = wide(ring.len());
             if let (Some(last), Some(most)) =
                 (out.metrics.asked_depth.get(ingress), out.metrics.asked_high.get(ingress))
@@ -337,7 +368,7 @@ impl Order {
             {
                 let most = [TOGETHER, 1].into_iter().find(|most| replies.has_room(most * LONGEST_ANSWER));
                 let got = ring.pop_batch(most.unwrap_or(0).min(left), |slot| {
-                    take(replica, now, slot, Waiter { ingress, reply: slot.reply }, may_number, *payload_max, out);
+                    take(replica, now, slot, data, Waiter { ingress, reply: slot.reply }, rules, out);
                 });
                 if got == 0 {
                     break;
@@ -455,31 +486,46 @@ fn wide(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
-/// Handles one client request. `may_number` means that the instance is saved on disk, so numbers may be assigned.
+/// Handles one client request, or keeps a part of its data in `ahead`.
 fn take(
     replica: &mut Replica<Waiter>,
     now: Now,
     slot: &RequestSlot,
+    ahead: &mut [u8; DATA_MAX],
     waiter: Waiter,
-    may_number: bool,
-    payload_max: usize,
+    Rules { may_number, payload_max, write }: Rules<'_>,
     out: &mut Out,
 ) {
+    let data = match slot.want {
+        Want::Send | Want::Data => slot.gather(ahead),
+        _ => &[],
+    };
+    if slot.want == Want::Data {
+        return;
+    }
     let wait = now.local.since(slot.at);
     out.metrics.ring_wait_ns.record(wait.get());
     match slot.want {
         Want::End if may_number => replica.end_session(now, slot.reply.principal, slot.reply.session),
-        Want::End => {}
+        Want::End | Want::Data => {}
         _ if !may_number => refuse(replica, slot, waiter, out),
         Want::Open => open(replica, now, slot, waiter, payload_max, out),
-        Want::Place => {
+        Want::Place | Want::Send => {
             replica.flow().waited(wait);
-            submit(replica, now, slot, waiter, out);
+            submit(replica, now, slot, data, waiter, write, out);
         }
     }
 }
 
-fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, waiter: Waiter, out: &mut Out) {
+fn submit(
+    replica: &mut Replica<Waiter>,
+    now: Now,
+    slot: &RequestSlot,
+    data: &[u8],
+    waiter: Waiter,
+    write: &Allowed,
+    out: &mut Out,
+) {
     let Reply { address, principal, session, trust, .. } = slot.reply;
     let key = RequestKey { principal, session, request: slot.request() };
     if trust != Trust::Proved && replica.waiter(&key).is_some_and(|first| first.reply.address != address) {
@@ -496,7 +542,10 @@ fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, waiter: W
         instance: slot.instance,
         is_retry: slot.is_retry,
     };
-    replica.request_since(now, &request, slot.since, &[], waiter, out);
+    if write.permits_naming(principal, request.participants) || !replica.forbid(&request, slot.since, data, waiter, out)
+    {
+        replica.request_since(now, &request, slot.since, data, waiter, out);
+    }
 }
 
 /// Refuses a request because this server is not a member yet, or no longer.
@@ -616,10 +665,7 @@ impl Role for Order {
     }
 
     fn may_have_work(&self) -> bool {
-        self.requests.iter().any(|ring| !ring.is_empty())
-            || !self.readers.is_idle()
-            || self.stop.is_requested()
-            || self.has_journal_news()
+        self.has_requests() || !self.readers.is_idle() || self.stop.is_requested() || self.has_journal_news()
     }
 
     fn end(self: Box<Self>) {
@@ -646,7 +692,7 @@ impl Role for Order {
             self.take_journal_news(now.local);
         }
         let taken = self.take_requests(now);
-        let more = more_input || self.requests.iter().any(|ring| !ring.is_empty());
+        let more = more_input || self.has_requests();
         if self.replica.under_way() > 0 {
             self.out.waits.look(now.clock, &self.replica);
         }

@@ -13,7 +13,7 @@ use crate::protocol::replica::{Answer, Event, Outbox, Refused, Sender, Standing,
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::server::messages::Trust;
 use crate::server::startup::memory_check;
-use crate::types::{Instance, Refusal, ServerId, ServerSet, Span, StreamId, Timestamp};
+use crate::types::{Cause, Instance, Refusal, ServerId, ServerSet, Span, StreamId, Timestamp};
 use crate::wire::answer::{AnswerHead, AnswerKind, put_parts};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::client::{Confirmed, Refused as RefusedMessage};
@@ -97,12 +97,17 @@ impl Outbox<Waiter> for Out {
 
     fn refuse(&mut self, waiter: Waiter, refused: &Refused) {
         let lost = if refused.why == Refusal::NotMember { self.lost } else { Instance::NONE };
+        match Cause::of(refused.why, refused.detail) {
+            Some(Cause::Forbidden) => self.metrics.write_forbidden.add(1),
+            Some(Cause::DataUnsupported) => self.metrics.data_unsupported.add(1),
+            _ => {}
+        }
         let message = RefusedMessage {
             request: refused.key.request,
             retry_after_us: u32::try_from(refused.retry_after.get() / 1_000).unwrap_or(u32::MAX),
             reason: refused.why,
             is_final: refused.is_final,
-            detail: if lost == Instance::NONE { 0 } else { RefusedMessage::LOST },
+            detail: if lost == Instance::NONE { refused.detail } else { RefusedMessage::LOST },
         };
         // A server that opens no session still counts towards the majority that names the instance.
         let named = if refused.key.request.get() == 0 { self.instance } else { lost };

@@ -542,6 +542,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     };
     let order = Order::resume(setup, started, ended).reloading(reload.link_order(&sleepers[plan.order_worker()]));
     let order = order.with_slow_policy(plan.slow_policy()).with_sockets(peer_sockets(&plan));
+    let order = order.with_write_allowed(config.settings().write.allowed.clone());
     let role = Box::new(order.watching(&config.settings().cluster.vm_clock));
     let order = Some(RoleWithSockets { role, sockets: for_peers });
     let (cores, pages) = run(&plan, sleepers, order, ingresses, blocks.cores, &stop)?;

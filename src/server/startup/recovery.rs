@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::retry::is_shortage;
 use super::sizing::Plan;
@@ -17,7 +17,7 @@ use super::{StartError, memory_check, seed};
 use crate::engine::waker::Waker;
 use crate::engine::{affinity, clock, huge_pages};
 use crate::journal::thread::{self, Job, Link};
-use crate::journal::{Dir, Found, Journal, JournalError, Space, move_aside};
+use crate::journal::{Dir, Found, Journal, JournalError, Space, free_bytes, move_aside};
 use crate::protocol::journal::Options;
 use crate::protocol::journal::record::Record;
 use crate::protocol::replica::recovery::{Recovered, RecoveryError};
@@ -173,6 +173,7 @@ struct Recovery<'a> {
 impl Recovery<'_> {
     fn replica(&self, settings: &Settings) -> Replica<Waiter> {
         let (mut replica, journal) = (Replica::new(settings.clone()), self.plan.journal());
+        replica.reserve_data(self.plan.data_limits());
         replica.set_journal(Options { is_on: journal.on, checkpoint_bytes: journal.size, patience: journal.patience });
         replica
     }
@@ -188,9 +189,7 @@ impl Recovery<'_> {
         let mut replica = self.replica(settings);
         let recovered = found.checkpoint.map(|_| self.replay(&mut journal, &mut replica)).transpose()?;
         let job = if is_on {
-            // A checkpoint is smaller than the tables that it is made of.
-            let space = Space::new(self.plan.journal().size, settings.limits.bytes() as u64);
-            Some(Job::Write(Box::new(journal.into_writer(space, rng)?)))
+            Some(Job::Write(Box::new(journal.into_writer(self.space(&found, settings), rng)?)))
         } else {
             drop(journal);
             recovered.map(|_| Dir::open(self.dir).map(Job::Discard)).transpose()?
@@ -203,6 +202,25 @@ impl Recovery<'_> {
             None => {}
         }
         Ok((replica, recovered, job))
+    }
+
+    /// The disk space to reserve. A checkpoint is smaller than the tables that it is made of. A journal that holds an
+    /// order goes on without the reserve for data if the disk lacks it: the order may never have any.
+    fn space(&self, found: &Found, settings: &Settings) -> Space {
+        let with = |data: usize| Space::new(self.plan.journal().size, (settings.limits.bytes() + data) as u64);
+        let whole = with(self.plan.data_limits().bytes());
+        let missing = whole.reserved.saturating_sub(found.allocated_bytes).next_multiple_of(whole.file_bytes.into());
+        let lacks = missing.saturating_sub(free_bytes(self.dir).unwrap_or(u64::MAX));
+        if lacks == 0 || found.checkpoint.is_none() {
+            return whole;
+        }
+        warn!(
+            "the disk of {} lacks {} MiB for checkpoints with data, so the journal can fail once transactions carry \
+             much of it; free some space, or lower ledger.retain_data and ledger.backlog",
+            self.dir.display(),
+            lacks.div_ceil(1 << 20)
+        );
+        with(0)
     }
 
     /// Checks that the journal is whole, and of this server's instance. If the instance file names none, a journal

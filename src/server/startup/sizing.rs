@@ -18,6 +18,7 @@ use crate::engine::worker::{Running, Waiting, WorkerConfig};
 use crate::flow;
 use crate::keys::accepted::ClientKeys;
 use crate::protocol::failure_detector::timeout::{self, Missed};
+use crate::protocol::ledger::DataLimits;
 use crate::protocol::replica::mutations::Mutation;
 use crate::protocol::replica::{Event, Insurance, Redundancy, Replica, Settings};
 use crate::protocol::slow_servers::Policy;
@@ -79,6 +80,11 @@ impl<'a> Plan<'a> {
             (true, schema::Profile::Laptop) => 4 << 20,
             (true, _) => 16 << 20,
         }
+    }
+
+    pub(super) fn data_limits(&self) -> DataLimits {
+        let ledger = &self.config.settings().ledger;
+        DataLimits::new(ledger.retain_data, ledger.backlog)
     }
 
     pub(super) fn slow_policy(&self) -> Policy {
@@ -336,8 +342,8 @@ impl<'a> Plan<'a> {
         let sockets = |worker: &WorkerPlan| worker.roles.len() * self.own.len();
         let workers: usize = self.map.cores().map(|worker| self.uring().bytes(sockets(worker))).sum();
         let order = Replica::<Waiter>::memory(protocol) + order::out_bytes(self.payload()) + self.journal_ring();
-        let stats = self.stats_file().memory();
-        order + self.map.ingresses() * each + workers + EVENTS * size_of::<Option<Event>>() + stats
+        let (stats, data) = (self.stats_file().memory(), self.data_limits().memory(protocol.servers));
+        order + data + self.map.ingresses() * each + workers + EVENTS * size_of::<Option<Event>>() + stats
     }
 }
 
@@ -349,10 +355,13 @@ pub(super) fn shares(plan: &Plan<'_>, protocol: &Settings) -> Vec<(&'static str,
         change(&mut less);
         all.saturating_sub(plan.bytes(&less))
     };
+    let data = plan.data_limits();
     let slots = plan.depth() * (size_of::<RequestSlot>() + size_of::<Outgoing>()) * plan.map.ingresses();
     vec![
         ("ledger.retain_entries", without(|less| less.limits.retain_entries = 1)),
         ("ledger.retain_parts", without(|less| less.limits.retain_parts = 64)),
+        ("ledger.retain_data", DataLimits::new(data.retain_data, 0).memory(protocol.servers)),
+        ("ledger.backlog", DataLimits::new(0, data.backlog).memory(protocol.servers)),
         ("ledger.sessions", without(|less| less.limits.sessions = 1)),
         ("ledger.participants", without(|less| less.limits.participants = 1)),
         ("ledger.frames", without(|less| less.frames = 1 << 20)),

@@ -1,6 +1,8 @@
 //! A server uses the memory that it states at start, however much is ordered.
 use std::process::Stdio;
 
+use ordain::protocol::ledger::{DataLimits, Limits};
+
 use crate::support::{Cluster, ordain};
 
 /// The sum of tables, rings and buffers that a server states at start, in bytes.
@@ -67,15 +69,17 @@ fn all_that_asks_for_huge_pages_is_prepared_before_the_server_begins() {
     assert!(asking >> 20 <= present_mib, "{asking} bytes ask for huge pages, {present_mib} MiB were prepared");
 }
 
-/// A `laptop` server uses at most 64 MB of its own besides the spare ledger, even when its ledger is full and wraps around.
+/// A `laptop` server uses at most 64 MB of its own besides the spare ledger and the memory for data
+/// (`ledger.retain_data` and `ledger.backlog`), even when its ledger is full and wraps around.
 #[test]
 fn laptop_profile_takes_at_most_64_mb_and_a_spare_ledger() {
-    let spare = ordain::protocol::ledger::Limits::laptop().bytes() as u64;
+    let data = DataLimits::LAPTOP.bytes() as u64;
+    let spare = Limits::laptop().bytes() as u64 + data;
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     order(&cluster, 210_000);
     for id in 1..=3 {
         let (own, resident, stated) = (cluster.own_kib(id) << 10, cluster.resident_kib(id) << 10, stated(&cluster, id));
-        assert!(own <= 64_000_000 + spare, "server {id}: {own} bytes of its own, {stated} stated");
+        assert!(own <= 64_000_000 + data + spare, "server {id}: {own} bytes of its own, {stated} stated");
         assert!(resident <= stated + (24 << 20), "server {id}: {resident} bytes resident, {stated} stated");
     }
 }

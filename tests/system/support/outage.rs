@@ -12,12 +12,14 @@ use super::{Cluster, ordain, wait_for};
 
 pub(crate) const JOURNAL: &str = "journal.on=true";
 /// A small ledger and journal, so that a second of load takes several checkpoints and reuses files.
-pub(crate) const SMALL: [&str; 6] = [
+pub(crate) const SMALL: [&str; 8] = [
     "ledger.profile=laptop",
     "ledger.retain_entries=10000",
     "ledger.retain_parts=30000",
     "ledger.participants=2048",
     "ledger.sessions=1024",
+    "ledger.retain_data=1MiB",
+    "ledger.backlog=1MiB",
     "journal.size=1MiB",
 ];
 /// How often a test cuts the power.

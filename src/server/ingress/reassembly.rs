@@ -1,0 +1,134 @@
+//! Puts together the data of requests that come in pieces ([`crate::wire::data::send`]).
+//!
+//! **Why no timer.** The pieces of a request follow each other at once, and every retry sends all of them again. What a
+//! loss leaves behind is the oldest in the table, so it is the first to go.
+//! **Invariants**: only pieces of one request from one address are joined. A piece is used once, so a request is passed
+//! on no more often than it was sent.
+//! **Limits**: [`REQUESTS`] incomplete requests. When there are that many, a principal that has a quarter of them
+//! evicts only its own.
+use std::net::SocketAddr;
+
+use crate::server::messages::Reply;
+use crate::types::{DATA_MAX, Principal, RequestNo, SessionId, TxId};
+use crate::wire::client::RequestView;
+use crate::wire::data::send::SendView;
+
+const REQUESTS: usize = 32;
+
+/// What the pieces of one request have in common.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Key {
+    request: RequestNo,
+    session: SessionId,
+    principal: Principal,
+    address: SocketAddr,
+    tx: TxId,
+    total: usize,
+}
+
+#[derive(Clone)]
+struct Partial {
+    /// `None` if the slot is free.
+    key: Option<Key>,
+    /// How many pieces the table had taken when this request got its latest.
+    used: u64,
+    /// Whether any piece was of a retry.
+    is_retry: bool,
+    present: [bool; DATA_MAX],
+    data: [u8; DATA_MAX],
+}
+
+/// The requests of which some pieces have come.
+#[derive(Default)]
+pub(super) struct Reassembly {
+    partials: Box<[Partial]>,
+    pieces: u64,
+    evicted: u64,
+}
+
+impl Reassembly {
+    pub(super) const BYTES: usize = REQUESTS * size_of::<Partial>();
+
+    pub(super) fn new() -> Self {
+        let free = Partial { key: None, used: 0, is_retry: false, present: [false; DATA_MAX], data: [0; DATA_MAX] };
+        Self { partials: vec![free; REQUESTS].into(), ..Self::default() }
+    }
+
+    /// How many incomplete requests have made way for others.
+    pub(super) const fn evicted(&self) -> u64 {
+        self.evicted
+    }
+
+    /// Takes a valid piece. Returns the whole request if nothing else was missing.
+    pub(super) fn add<'a>(&'a mut self, from: &Reply, piece: &SendView<'a>) -> Option<SendView<'a>> {
+        let (&Reply { session, principal, address, .. }, RequestView { request, tx, .. }) = (from, piece.request);
+        let at = self.slot_for(Key { request, session, principal, address, tx, total: piece.total });
+        self.pieces += 1;
+        let (partial, range) = (&mut self.partials[at], piece.offset..piece.offset + piece.bytes.len());
+        partial.used = self.pieces;
+        partial.is_retry |= piece.request.retry;
+        partial.data[range.clone()].copy_from_slice(piece.bytes);
+        partial.present[range].fill(true);
+        if partial.present[..piece.total].contains(&false) {
+            return None;
+        }
+        partial.key = None;
+        Some(SendView::new(RequestView { retry: partial.is_retry, ..piece.request }, &partial.data[..piece.total]))
+    }
+
+    /// The slot of this request, which is begun if it has none.
+    fn slot_for(&mut self, key: Key) -> usize {
+        if let Some(at) = self.partials.iter().position(|partial| partial.key == Some(key)) {
+            return at;
+        }
+        let is_own = |partial: &Partial| partial.key.is_some_and(|of| of.principal == key.principal);
+        let has_many = self.partials.iter().filter(|partial| is_own(partial)).count() >= REQUESTS / 4;
+        let worth = |partial: &Partial| (partial.key.is_some(), has_many && !is_own(partial), partial.used);
+        let at = (0..REQUESTS).min_by_key(|at| worth(&self.partials[*at])).unwrap_or(0);
+        let partial = &mut self.partials[at];
+        self.evicted += u64::from(partial.key.replace(key).is_some());
+        partial.is_retry = false;
+        partial.present.fill(false);
+        at
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::Participants;
+
+    fn from(principal: u64) -> Reply {
+        Reply { principal: Principal::new(principal), ..Reply::default() }
+    }
+
+    fn pieces(number: u64, retry: bool, data: &[u8], each: usize) -> Vec<SendView<'_>> {
+        let (request, participants) = (RequestNo::new(number), Participants::new(&[1, 0, 0, 0]));
+        let request = RequestView { request, tx: TxId::default(), depth: 0, retry, participants };
+        SendView::new(request, data).pieces(SendView::new(request, &[]).payload_len() + each).collect()
+    }
+
+    #[test]
+    fn pieces_of_differently_cut_attempts_join_in_any_order_and_are_used_once() {
+        let data: Vec<u8> = (0..=250).cycle().take(DATA_MAX).collect();
+        let (mut table, first, second) = (Reassembly::new(), pieces(1, false, &data, 400), pieces(1, true, &data, 300));
+        for piece in [first[2], second[0], second[0], second[2]] {
+            assert_eq!(table.add(&from(1), &piece), None);
+        }
+        assert_eq!(table.add(&from(2), &first[0]), None);
+        assert_eq!(table.add(&from(1), &first[1]), None, "bytes 300 to 399 are missing");
+        assert_eq!(table.add(&from(1), &first[0]), Some(SendView::new(second[0].request, &data)));
+        assert_eq!((table.add(&from(1), &first[0]), table.evicted()), (None, 0));
+    }
+
+    #[test]
+    fn a_principal_that_completes_nothing_evicts_only_its_own() {
+        let (mut table, modest) = (Reassembly::new(), pieces(1, false, b"ab", 1));
+        assert_eq!(table.add(&from(1), &modest[0]), None);
+        for number in 1..=1_000 {
+            assert_eq!(table.add(&from(2), &pieces(number, false, b"xy", 1)[0]), None);
+        }
+        assert_eq!(table.evicted(), 1_001 - REQUESTS as u64);
+        assert_eq!(table.add(&from(1), &modest[1]).map(|whole| whole.bytes), Some(&b"ab"[..]));
+    }
+}
