@@ -132,7 +132,7 @@ pub use client::retry_token::{RetryToken, RetryTokenError};
 #[doc(inline)]
 pub use client::tx_host::{
     Ask, AsyncClient, Choice, Client, Done, Handle, OpenError, Options, OrderError, Place, PlacePart, Proof,
-    Provisional, SubmitError,
+    Provisional, SendError, Sent, SubmitError,
 };
 #[doc(inline)]
 pub use keys::{Forwarding, Identity, KeyError};

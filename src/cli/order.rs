@@ -3,6 +3,9 @@
 //! **Not here**: the client ([`crate::client::tx_host`]).
 
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::target::instance::{self, Expected};
@@ -11,18 +14,21 @@ use super::{Error, Status, out};
 use crate::client::retry_token::RetryToken;
 use crate::client::seed;
 use crate::client::trace::Line;
-use crate::client::tx_host::{Ask, Client, Done, Options, OrderError, Place, Proof, Provisional, SubmitError};
+use crate::client::tx_host::{
+    Ask, Client, Options, OrderError, Place, Proof, Provisional, SendError, Sent, SubmitError,
+};
 use crate::engine::clock;
-use crate::types::{Instance, NodeId, PARTICIPANTS_MAX, Span, TxId};
+use crate::types::{DATA_MAX, Instance, NodeId, PARTICIPANTS_MAX, Span, TxId};
 
 const EXAMPLES: &str = "Examples:
   ordain order --config d/ordain.toml --participants 4200000001,4200000002
+  ordain order --config d/ordain.toml --participants 4200000001,4200000002 --data 'move 5 from a to b'
   ordain order --config d/ordain.toml --participants 4200000001 --history 16 --json
   ordain order --config d/ordain.toml --participants 4200000001 --tx 000102030405060708090a0b0c0d0e0f
 
 If the request was sent and no answer comes in time, it prints the command to retry with. That command gets the first place, or a refusal once \
 the servers can no longer tell; never a second place. The same --tx without its --retry-token is safe only while the servers \
-remember the id. Exit status: 0 ordered; 1 refused; 69 no answer in time.";
+remember the id. Exit status: 0 ordered; 1 refused; 69 no answer in time; 77 the key may not do this.";
 
 /// What `ordain order` takes.
 #[derive(Debug, clap::Args)]
@@ -43,6 +49,12 @@ pub struct Args {
     /// 4200000001 on
     #[arg(long, value_name = "ID,...", num_args = 1.., required = true, value_parser = participants_of)]
     participants: Vec<Ids>,
+    /// The transaction's data, up to 1,024 bytes. Its participants get it by subscription. It is not encrypted
+    #[arg(long, value_name = "TEXT")]
+    data: Option<String>,
+    /// Read the data from a file, or with `-` from standard input
+    #[arg(long, value_name = "FILE", conflicts_with = "data")]
+    data_file: Option<PathBuf>,
     /// How many earlier transactions to list for each participant
     #[arg(long, value_name = "DEPTH", default_value_t = 4, value_parser = |text: &str| number(text, 0..=16_u8))]
     history: u8,
@@ -75,12 +87,40 @@ fn participants(ids: &[u32]) -> Result<Vec<NodeId>, Error> {
     Ok(ids.iter().copied().map(NodeId::new).collect())
 }
 
+/// The data that the arguments give; empty if they give none.
+fn data(args: &Args) -> Result<Vec<u8>, Error> {
+    let Some(path) = &args.data_file else {
+        let data = args.data.clone().unwrap_or_default().into_bytes();
+        SendError::check(&data).map_err(|error| Error::usage(format!("--data: {error}")))?;
+        return Ok(data);
+    };
+    // The input may be endless, so read only one byte too many.
+    let (mut data, most) = (Vec::new(), DATA_MAX as u64 + 1);
+    let read = if is_stdin(path) {
+        io::stdin().take(most).read_to_end(&mut data)
+    } else {
+        File::open(path).and_then(|file| file.take(most).read_to_end(&mut data))
+    };
+    if read.map_err(|cause| Error::file("--data-file", path, &cause))? > DATA_MAX {
+        let path = path.display();
+        return Err(Error::usage(format!(
+            "--data-file {path}: too long; a transaction carries at most {DATA_MAX} bytes"
+        )));
+    }
+    Ok(data)
+}
+
+fn is_stdin(path: &Path) -> bool {
+    path == Path::new("-")
+}
+
 /// Orders the transaction and prints its place.
 ///
 /// # Errors
 /// Wrong usage, no answer in time (exit 69), or a refusal (exit 1).
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let ids = participants(&Ids::all(&args.participants))?;
+    let data = data(args)?;
     let (cluster, config) = args.target.cluster_and_config()?;
     let tx = args.tx.unwrap_or_else(|| TxId::new(((u128::from(seed()) << 64) | u128::from(seed())).to_be_bytes()));
     // Report refusals at once: the user can decide whether to try again.
@@ -91,14 +131,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         Options { in_flight_max: 1, instance, timeout, confirm_wait, insist: false, provisional, ..Options::default() };
     let begun = clock::monotonic();
     let ask = Ask { tx, participants: &ids, depth: args.history, user: 0 };
-    let asked =
-        Client::connect(cluster, options).map_err(|error| explained(error, args, tx, None)).and_then(|mut client| {
-            let token = args.retry_token.map_or_else(|| client.retry_token(), Ok)?;
-            client
-                .try_submit_with(token, &ask)
-                .map_err(|error| explained(OrderError::Submit(error), args, tx, Some(token)))?;
-            Ok((client, token))
-        });
+    let connected = Client::connect(cluster, options).map_err(|error| explained(error.into(), args, tx, None));
+    let asked = connected.and_then(|mut client| {
+        let token = args.retry_token.map_or_else(|| client.retry_token(), Ok)?;
+        client.try_send_with(token, &ask, &data).map_err(|error| explained(error, args, tx, Some(token)))?;
+        Ok((client, token))
+    });
     let (mut client, token) = match asked {
         Ok(asked) => asked,
         Err(error) => {
@@ -114,7 +152,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let failed = |error| explained(error, args, tx, Some(token));
     loop {
         client.poll(Span::secs(1)).map_err(|cause| failed(cause.into()))?;
-        while let Some(done) = client.next() {
+        while let Some(done) = client.next_sent() {
             let is_last = done.is_last();
             instance::warn(client.other_instances().filter(|_| is_last));
             print(done, &ids, args, failed)?;
@@ -126,7 +164,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
 }
 
-fn print(done: Done, ids: &[NodeId], args: &Args, failed: impl Fn(OrderError) -> Error) -> Result<(), Error> {
+fn print(done: Sent, ids: &[NodeId], args: &Args, failed: impl Fn(SendError) -> Error) -> Result<(), Error> {
     let (tx, took, early) = (done.tx, done.took(), done.early.filter(|_| args.provisional));
     if args.json {
         text_line(&done.line(ids))?;
@@ -139,13 +177,22 @@ fn print(done: Done, ids: &[NodeId], args: &Args, failed: impl Fn(OrderError) ->
 }
 
 /// Adds what to do next: which flag names the wrong instance, or the command to retry with if the outcome is unknown.
-fn explained(error: OrderError, args: &Args, tx: TxId, token: Option<RetryToken>) -> Error {
+fn explained(error: SendError, args: &Args, tx: TxId, token: Option<RetryToken>) -> Error {
+    let error = match error {
+        SendError::Order(error) => error,
+        SendError::Submit(error) => OrderError::Submit(error),
+        SendError::Forbidden => return Error::permission(error),
+        refused => return Error::no(refused),
+    };
     match (&error, token) {
         (OrderError::Deadline(_) | OrderError::Io(_), Some(token)) => {
             if args.tx.is_some() && args.retry_token.is_none() {
                 out::note(
                     "ordain: if this id was asked for before, use the --retry-token of that first attempt instead",
                 );
+            }
+            if args.data_file.as_deref().is_some_and(is_stdin) {
+                out::note("ordain: give the retry the same data on standard input");
             }
             let text = format!("{error}: {}", retry_command(std::env::args_os(), args, tx, token));
             Error::new(Error::from(error).status(), text)

@@ -10,7 +10,7 @@ use ordain::types::{
 use ordain::wire::answer::{AnswerHead, AnswerKind, AnswerSource, PartHead, put_answer};
 use ordain::wire::auth::{ClusterKey, KeyCache};
 use ordain::wire::bulk::{Extras, Seal};
-use ordain::wire::client::{OpenedSession, Refused, ToServer, parse_to_server};
+use ordain::wire::client::{OpenedSession, Refused, RequestView, ToServer, parse_to_server};
 use ordain::wire::since::as_session;
 use ordain::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice, Opened, open_client};
 
@@ -25,7 +25,7 @@ pub(crate) fn tx(number: u64) -> TxId {
     TxId::new(u128::from(number).to_le_bytes())
 }
 
-/// A REQUEST as a server saw it.
+/// A REQUEST or SEND as a server saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) server: ServerId,
@@ -37,6 +37,16 @@ pub(crate) struct Seen {
     pub(crate) depth: u8,
     /// The order number that it names.
     pub(crate) since: Option<u64>,
+    pub(crate) piece: Option<Piece>,
+}
+
+/// The data in a SEND, and the session that the envelope of its datagram names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Piece {
+    pub(crate) total: usize,
+    pub(crate) offset: usize,
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) envelope: SessionId,
 }
 
 /// What became of a request, by the caller's mark.
@@ -179,18 +189,25 @@ impl Rig {
             let mut opened = Vec::new();
             let mut messages = parse_to_server(body, envelope.session).unwrap();
             while let Some((session, message)) = messages.next() {
+                let seen = |view: RequestView<'_>, piece| Seen {
+                    server,
+                    session,
+                    request: view.request,
+                    tx: view.tx,
+                    retry: view.retry,
+                    ids: view.participants.iter().collect(),
+                    depth: view.depth,
+                    since: messages.since().map(OrderNo::get),
+                    piece,
+                };
                 match message {
                     ToServer::Open(open) => opened.push(open.nonce),
-                    ToServer::Request(view) => requests.push(Seen {
-                        server,
-                        session,
-                        request: view.request,
-                        tx: view.tx,
-                        retry: view.retry,
-                        ids: view.participants.iter().collect(),
-                        depth: view.depth,
-                        since: messages.since().map(OrderNo::get),
-                    }),
+                    ToServer::Request(view) => requests.push(seen(view, None)),
+                    ToServer::Send(send) => {
+                        let (total, offset, bytes) = (send.total, send.offset, send.bytes.to_vec());
+                        let piece = Piece { total, offset, bytes, envelope: envelope.session };
+                        requests.push(seen(send.request, Some(piece)));
+                    }
                     ToServer::End => self.over.push((server, session)),
                     other => panic!("{other:?}"),
                 }

@@ -2,6 +2,7 @@
 #![cfg(test)]
 
 mod credits;
+mod data;
 mod fake_cluster;
 mod idempotency;
 mod instances;

@@ -43,6 +43,11 @@ impl Authenticator {
         if now < until { extras } else { Extras::default() }
     }
 
+    /// Whether the server's latest datagram, however old, said that it reads data.
+    pub(super) const fn has_read_data(&self, server: ServerId) -> bool {
+        self.offers[server.index()].0.reads_data()
+    }
+
     /// How to authenticate a body of this length for a server that supports `offered`.
     pub(super) fn seal(&self, offered: Extras, body_len: usize) -> Seal<'_> {
         let aes = self.aes.as_deref().filter(|_| offered.wants_aes(body_len));

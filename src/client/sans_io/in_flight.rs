@@ -8,7 +8,7 @@
 
 use super::provisional::Provisional;
 use super::types::Verdict;
-use crate::types::{LocalTime, NodeId, OrderNo, RequestNo, ServerId, ServerSet, TxId};
+use crate::types::{DATA_MAX, LocalTime, NodeId, OrderNo, RequestNo, ServerId, ServerSet, TxId};
 
 pub(super) const NONE: u32 = u32::MAX;
 
@@ -109,6 +109,9 @@ pub(super) struct InFlight {
     pub(super) since: Option<OrderNo>,
     pub(super) depth: u8,
     pub(super) participants: u8,
+    /// The length of its data, and how much of that the attempt being written has sent in pieces.
+    pub(super) data_len: u16,
+    pub(super) data_sent: u16,
     /// The bytes of the socket's buffer that its answer needs (`credits`).
     pub(super) answer_bytes: u16,
     /// The caller's own value.
@@ -150,6 +153,31 @@ impl InFlight {
         self.once - (self.refused - self.again)
     }
 
+    /// Records that the request was written for this server, with so many bytes of its data. Returns whether that
+    /// completes the attempt.
+    #[inline]
+    pub(super) fn note_written(&mut self, server: ServerId, bytes: usize) -> bool {
+        if self.data_sent == 0 {
+            if self.once.contains(server) {
+                self.again.insert(server);
+            }
+            self.once.insert(server);
+        }
+        let sent = u16::try_from(bytes).map_or(self.data_len, |bytes| self.data_sent + bytes);
+        self.data_sent = if sent < self.data_len { sent } else { 0 };
+        self.data_sent == 0
+    }
+
+    /// By how many steps the datagrams of its next attempt are smaller than usual (`path_mtu`). Only data can make a
+    /// single request too long for a path.
+    pub(super) const fn size_steps(&self) -> u8 {
+        match self.attempts {
+            0 => 0,
+            2.. if self.data_len > 0 => 2,
+            _ => 1,
+        }
+    }
+
     /// Whether no other server than the one asked last was ever asked.
     pub(super) const fn is_asked_of_one(&self) -> bool {
         self.once.without(self.asked).is_empty()
@@ -171,6 +199,9 @@ pub(super) struct Pool {
     /// Participants in wire format, `stride` bytes a slot.
     participants: Box<[u8]>,
     stride: usize,
+    /// [`DATA_MAX`] bytes a slot, allocated for the first request with data. The kernel maps each page on its first
+    /// write, and the slot freed last is used first, so only the most requests ever in flight take memory.
+    data: Box<[u8]>,
     free: Vec<u32>,
     pub(super) queues: Links,
     pub(super) ages: Links,
@@ -183,6 +214,7 @@ impl Pool {
             flights: (0..capacity).map(|_| InFlight::default()).collect(),
             participants: (0..capacity * stride).map(|_| 0).collect(),
             stride,
+            data: Box::default(),
             free: (0..slot(capacity)).rev().collect(),
             queues: Links::new(capacity),
             ages: Links::new(capacity),
@@ -208,6 +240,25 @@ impl Pool {
             *bytes = id.get().to_le_bytes();
         }
         Some(slot)
+    }
+
+    /// Copies the data of the request in this slot: at most [`DATA_MAX`] bytes.
+    pub(super) fn set_data(&mut self, slot: u32, data: &[u8]) {
+        if self.data.is_empty() {
+            self.data = vec![0; self.flights.len() * DATA_MAX].into_boxed_slice();
+        }
+        self.data[index(slot) * DATA_MAX..][..data.len()].copy_from_slice(data);
+        self.get_mut(slot).data_len = u16::try_from(data.len()).expect("at most DATA_MAX");
+    }
+
+    /// The data of a request that has some.
+    pub(super) fn data(&self, slot: u32) -> &[u8] {
+        &self.data[index(slot) * DATA_MAX..][..usize::from(self.get(slot).data_len)]
+    }
+
+    /// Whether there is such a slot.
+    pub(super) fn has(&self, slot: u32) -> bool {
+        index(slot) < self.flights.len()
     }
 
     #[inline]

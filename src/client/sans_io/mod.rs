@@ -5,7 +5,7 @@
 //! In each turn the caller takes these steps in order, with one clock reading taken after receiving began:
 //! 1. [`Machine::receive`] for each datagram that arrived;
 //! 2. [`Machine::tick`]: retries, timeouts;
-//! 3. [`Machine::submit`] for each new request; [`SubmitError::Full`] is backpressure;
+//! 3. [`Machine::submit`] or [`Machine::send`] for each new request; [`SubmitError::Full`] is backpressure;
 //! 4. while [`Machine::output`] names a server: [`Machine::fill`] a datagram and send it there;
 //! 5. sleep until a datagram arrives, or until [`Machine::deadline`].
 //!
@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `types` | configuration, requests and events |
 //! | `in_flight`, `send` | the pool of requests; packing them into datagrams |
+//! | `data` | requests with data: pieces, and servers that cannot read them |
 //! | `sessions`, `handshake` | windows of request numbers; OPEN and END |
 //! | `credits`, `bandwidth_delay` | flow control, the source of backpressure |
 //! | `retries`, `retry_budget` | which server gets a request, and when it is retried or fails over |
@@ -31,7 +32,7 @@
 //!
 //! **Invariants.** Every submitted request ends exactly once. The clock is read before a send and after an answer
 //! arrives, so that the recorded times enclose the true ones. After construction nothing is allocated, except for
-//! session ids and answers that come in parts (bounded, and kept).
+//! session ids, answers that come in parts, and once for data (all bounded, and kept).
 //!
 //! **Budget**: 1,200 instructions an entry in the client (`bench/budget.rs`).
 
@@ -39,6 +40,7 @@ mod address_validation;
 mod auth;
 mod bandwidth_delay;
 mod credits;
+mod data;
 mod handshake;
 mod idempotency;
 mod in_flight;
@@ -312,6 +314,9 @@ impl Machine {
                     }
                 }
                 ToClient::Answer(view) | ToClient::Corrected(view) => self.on_answer(now, server, session, &view, sink),
+                ToClient::Refused(refused) if data::is_unreadable(&refused) && session != SessionId::default() => {
+                    self.on_unreadable(now, server, session, sink);
+                }
                 ToClient::Refused(refused) if refused.request.get() == 0 => {
                     self.credits[at].bdp.refused();
                     self.on_session_refused(server, envelope.instance, &refused);
@@ -394,18 +399,16 @@ impl Machine {
         }
         let is_blocked = self.latest.blocks_requests(self.config.servers);
         let opens = !self.opens[server.index()].is_empty() || self.latest.is_unsent(server) || is_blocked;
-        let is_retry = self.next_is_retry(server);
+        let steps = self.out[server.index()].first().map_or(0, |slot| self.pool.get(slot).size_steps());
+        let is_retry = steps > 0;
         let mtu = &mut self.mtu[server.index()];
         mtu.outbound.expire(now);
         mtu.inbound.expire(now);
         // OPENs that stay unanswered may have shared too long a datagram, and so may their answers.
-        let steps = if opens { self.open_attempts.div_ceil(2).max(is_retry.into()) } else { is_retry.into() };
+        let steps = if opens { self.open_attempts.div_ceil(2).max(steps) } else { steps };
         let (payload, reply_max) = (mtu.outbound.below(full, steps), mtu.inbound.below(full, steps));
         let reply_max = if reply_max < full { u16::try_from(reply_max).unwrap_or(0) } else { 0 };
-        let session = match self.out[server.index()].first() {
-            Some(slot) if !opens => self.sessions.get(self.pool.get(slot).session).id,
-            _ => SessionId::default(),
-        };
+        let mut session = SessionId::default();
         let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(payload)]);
         // A retry uses no extension, so that a server of any release can read it.
         let offered = if is_retry { Extras::default() } else { self.auth.offered(now, server) };
@@ -413,7 +416,7 @@ impl Machine {
             self.put_probe(server, &mut body);
             self.put_opens(now, server.index(), &mut body);
         } else {
-            self.put_requests(now, server, session, &mut body);
+            session = self.put_requests(now, server, &mut body);
             if offered.reads_pad() && self.out[server.index()].first().is_some() && !self.sends_alone(server) {
                 pad(&mut body, body_max(payload));
             }
@@ -613,7 +616,7 @@ impl Machine {
         let was_provisional = self.pool.get(slot).early.is_some();
         if !was_provisional {
             self.measure(now, server, slot);
-            self.confirm_size(server, slot);
+            self.confirm_size(now, server, slot);
             self.budget.answered();
             self.credits[server.index()].answered();
         }
@@ -723,6 +726,7 @@ impl Machine {
             tx: flight.tx,
             depth: flight.depth,
             participants: Participants::new(self.pool.participants(slot)),
+            data_len: flight.data_len,
             server: flight.first,
             instance: self.instance,
             submitted: flight.submitted,

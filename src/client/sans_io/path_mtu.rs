@@ -9,9 +9,13 @@
 //! growing intervals, and dropped again after [`MISSES_AGAIN`] misses.
 //! **A slow server is no evidence.** Smaller datagrams would slow it further. A server answers in order, so an attempt
 //! counts as missed only if a later one was answered, or if no first attempt was answered for [`LOSS_TIMEOUT`].
+//! **Data** can make a single request too long, and its loss looks like a silent server. So its second retry has the size
+//! that every path carries. If [`ROUNDS`] such requests, one after the other, got through only as retries, the size drops
+//! to that of their last attempt.
 //! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
 //! **Not here**: how the server learns the size ([`crate::wire::path`]).
 use super::Machine;
+use super::in_flight::InFlight;
 use super::server_health::ServerHealth;
 use crate::types::{LocalTime, ServerId, Span};
 use crate::wire::PAYLOAD_MIN;
@@ -22,6 +26,8 @@ const STEPS: [usize; 2] = [1_232, PAYLOAD_MIN];
 const MISSES: u32 = 16;
 /// The same when a smaller size had been used before.
 const MISSES_AGAIN: u32 = 4;
+/// Requests with data that must need a retry, each sent after the answer to the one before. A stall counts as one.
+const ROUNDS: u8 = 3;
 /// A datagram within this many bytes of the current size shows that the size works.
 const NEAR: usize = 64;
 /// A server that answers no first attempt for this long is not merely slow.
@@ -77,10 +83,14 @@ impl SizeLimit {
         if self.misses < most {
             return;
         }
-        (self.level, self.misses) = (self.level + 1, 0);
-        if self.level == 1 {
+        self.step_down(1, now);
+    }
+
+    fn step_down(&mut self, steps: u32, now: LocalTime) {
+        if self.level == 0 {
             self.backoff = Span::new(self.backoff.get() * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         }
+        (self.level, self.misses) = (self.level.saturating_add(steps as usize).min(STEPS.len()), 0);
         self.probe_at = now.plus(self.backoff);
     }
 
@@ -99,9 +109,25 @@ pub(super) struct PathMtu {
     pub(super) inbound: SizeLimit,
     /// When the first retry became due after the server last answered a first attempt.
     unanswered_since: Option<LocalTime>,
+    /// Requests with data that needed a retry, in a row: how many, when the last was answered, and its data's length.
+    rounds: u8,
+    round_ended: LocalTime,
+    round_len: u16,
 }
 
 impl PathMtu {
+    /// Records the answer to a request with data.
+    fn on_data_answered(&mut self, flight: &InFlight, now: LocalTime) {
+        if flight.attempts <= 1 {
+            self.rounds = if flight.data_len >= self.round_len { 0 } else { self.rounds };
+        } else if flight.sent >= self.round_ended {
+            (self.rounds, self.round_ended, self.round_len) = ((self.rounds + 1) % ROUNDS, now, flight.data_len);
+            if self.rounds == 0 {
+                self.outbound.step_down(flight.attempts - 1, now);
+            }
+        }
+    }
+
     /// Whether an unanswered attempt that was sent at `sent` is lost, rather than late.
     fn is_lost(&mut self, health: &ServerHealth, sent: LocalTime, now: LocalTime) -> bool {
         health.has_answered_past(sent) || now.since(*self.unanswered_since.get_or_insert(now)) >= LOSS_TIMEOUT
@@ -124,10 +150,18 @@ impl Machine {
         outbound.level + inbound.level > 0 || self.next_is_retry(server)
     }
 
+    /// The longest datagram for the next attempt of a request at this server.
+    pub(super) fn size_limit(&self, server: ServerId, flight: &InFlight) -> usize {
+        self.mtu[server.index()].outbound.below(self.config.payload_max, flight.size_steps())
+    }
+
     /// Records an answer. If the request was sent only once, datagrams of its length get through.
     #[inline]
-    pub(super) fn confirm_size(&mut self, server: ServerId, slot: u32) {
+    pub(super) fn confirm_size(&mut self, now: LocalTime, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
+        if flight.data_len > 0 {
+            self.mtu[server.index()].on_data_answered(flight, now);
+        }
         if flight.attempts == 1 && flight.asked == server {
             self.health[server.index()].note_answer(flight.resent);
             let mtu = &mut self.mtu[server.index()];

@@ -8,7 +8,7 @@ use super::credits::Credits;
 use super::in_flight::Queue;
 use super::sessions::State;
 use super::{CONFIRMING, End, Event, MOVES_MAX, Machine, Verdict, next};
-use crate::types::{Instance, LocalTime, OrderNo, Refusal, ServerId, ServerSet, SessionId, Span};
+use crate::types::{Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, ServerSet, SessionId, Span};
 use crate::wire::client::Refused;
 
 /// Servers remember a session at least this long after its use: `ledger.session_ttl` is no shorter, and they add
@@ -78,7 +78,7 @@ impl Machine {
             refused.reason,
             Refusal::Malformed | Refusal::RequestDiffers | Refusal::TxDiffers | Refusal::ParticipantsFull
         );
-        if nowhere && !refused.is_final && self.fail_over(slot, now, refused.reason) {
+        if nowhere && !refused.is_final && self.fail_over(slot, now, server, verdict) {
             return;
         }
         if nowhere && refused.reason == Refusal::SessionUnknown && self.evict(slot) {
@@ -122,14 +122,19 @@ impl Machine {
     }
 
     /// Retries at once at a server not asked yet, if that server might not refuse for the same reason.
-    fn fail_over(&mut self, slot: u32, now: LocalTime, refusal: Refusal) -> bool {
-        if !matches!(refusal, Refusal::NoQuorum | Refusal::NotMember) {
+    fn fail_over(&mut self, slot: u32, now: LocalTime, from: ServerId, verdict: Verdict) -> bool {
+        // A server of an older release may be one that the others keep out.
+        let is_older = Cause::of(verdict.refusal, verdict.detail) == Some(Cause::DataUnsupported)
+            && !self.auth.has_read_data(from);
+        if !is_older && !matches!(verdict.refusal, Refusal::NoQuorum | Refusal::NotMember) {
             return false;
         }
         let flight = self.pool.get(slot);
-        let Some(untried) = self.round_robin(flight.asked).find(|server| !flight.once.contains(*server)) else {
-            return false;
+        let may_help = |server: ServerId| {
+            !is_older || (self.auth.has_read_data(server) && self.health[server.index()].silent_since.is_none())
         };
+        let untried = self.round_robin(flight.asked).find(|server| !flight.once.contains(*server) && may_help(*server));
+        let Some(untried) = untried else { return false };
         self.health[flight.asked.index()].avoid(now);
         self.resend(slot, untried);
         true
@@ -179,6 +184,7 @@ impl Machine {
                 flight.first = asked;
             }
             (flight.session, flight.request, flight.asked, flight.here) = (session, request, asked, 0);
+            flight.data_sent = 0;
             (flight.once, flight.again, flight.refused) =
                 (ServerSet::default(), ServerSet::default(), ServerSet::default());
             self.sessions.start_request(session, request, slot);

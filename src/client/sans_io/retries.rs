@@ -208,6 +208,7 @@ impl Machine {
     pub(super) fn resend(&mut self, slot: u32, server: ServerId) {
         self.dequeue(slot);
         let flight = self.pool.get_mut(slot);
+        flight.data_sent = 0;
         if flight.asked != server {
             (flight.asked, flight.here) = (server, 0);
         }

@@ -1,6 +1,6 @@
 //! Writes the requests that wait for a server into a datagram, and records each attempt.
 //!
-//! **Not here**: which server a request goes to, and when (`retries`).
+//! **Not here**: which server a request goes to, and when (`retries`); the rules for requests with data (`data`).
 
 use super::in_flight::Queue;
 use super::{LEVELS, Machine};
@@ -10,43 +10,57 @@ use crate::wire::since::put_since;
 use crate::wire::{BodyWriter, OVERHEAD, Participants};
 
 impl Machine {
-    pub(super) fn put_requests(
-        &mut self,
-        now: LocalTime,
-        server: ServerId,
-        mut in_force: SessionId,
-        body: &mut BodyWriter<'_>,
-    ) {
-        let longest = self.mtu[server.index()].outbound.limit(self.config.payload_max, true);
-        let mut named = None;
-        for _ in 0..self.config.requests_per_datagram {
-            let Some(slot) = self.out[server.index()].first() else { return };
+    /// Writes as many requests as fit, and returns the session for the envelope.
+    pub(super) fn put_requests(&mut self, now: LocalTime, server: ServerId, body: &mut BodyWriter<'_>) -> SessionId {
+        let Some(first) = self.out[server.index()].first() else { return SessionId::default() };
+        let reads_data = self.auth.offered(now, server).reads_data();
+        let (envelope, most) = match self.pool.get(first) {
+            flight if flight.data_len > 0 && !reads_data => (self.label(first), 1),
+            flight => (self.sessions.get(flight.session).id, self.config.requests_per_datagram),
+        };
+        let (mut in_force, mut named) = (envelope, None);
+        for _ in 0..most {
+            let Some(slot) = self.out[server.index()].first() else { break };
             let since = *self.pool.get_mut(slot).since.get_or_insert(self.latest.last);
-            let flight = self.pool.get(slot);
-            let session = self.sessions.get(flight.session).id;
-            let request = RequestView {
-                request: flight.request,
-                tx: flight.tx,
-                depth: flight.depth,
-                retry: flight.attempts > 0,
-                participants: Participants::new(self.pool.participants(slot)),
-            };
             let whole = body.len();
             if named != Some(since) {
                 named = Some(since);
                 if self.latest.is_enabled && put_since(body, &mut in_force, since).is_err() {
-                    return;
+                    break;
                 }
             }
-            let fits = put_session(body, &mut in_force, session).and_then(|()| request.put(body)).is_ok();
-            // A retry starts a new datagram if this one would exceed the size limit for retries.
-            let is_long = request.retry && whole > 0 && body.len() + OVERHEAD > longest;
-            if !fits || is_long {
-                return body.truncate(whole);
+            let flight = self.pool.get(slot);
+            let written = put_session(body, &mut in_force, self.sessions.get(flight.session).id).ok();
+            let written = written.and_then(|()| match flight.data_len {
+                0 => self.request(slot).put(body).ok().map(|()| 0),
+                _ if whole > 0 && !reads_data => None,
+                _ => self.put_send(slot, whole == 0, body).ok(),
+            });
+            // A retry starts a new datagram if this one would exceed its size limit.
+            let is_long = flight.attempts > 0 && whole > 0 && body.len() + OVERHEAD > self.size_limit(server, flight);
+            let Some(bytes) = written.filter(|_| !is_long) else {
+                body.truncate(whole);
+                break;
+            };
+            if !self.pool.get_mut(slot).note_written(server, bytes) {
+                break;
             }
             self.dequeue(slot);
             self.pool.get_mut(slot).datagram_len = u16::try_from(body.len() + OVERHEAD).unwrap_or(u16::MAX);
             self.note_sent(slot, now, server);
+        }
+        envelope
+    }
+
+    #[inline]
+    pub(super) fn request(&self, slot: u32) -> RequestView<'_> {
+        let flight = self.pool.get(slot);
+        RequestView {
+            request: flight.request,
+            tx: flight.tx,
+            depth: flight.depth,
+            retry: flight.attempts > 0,
+            participants: Participants::new(self.pool.participants(slot)),
         }
     }
 
@@ -64,10 +78,6 @@ impl Machine {
         flight.attempts += 1;
         flight.here = flight.here.saturating_add(1);
         flight.resent = now;
-        if flight.once.contains(server) {
-            flight.again.insert(server);
-        }
-        flight.once.insert(server);
         flight.expires = expires;
         self.enqueue(slot, Queue::Wait(level));
     }

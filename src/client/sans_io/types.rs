@@ -216,7 +216,8 @@ pub struct Verdict {
     pub refusal: Refusal,
     /// How long to wait before a retry; zero if the server gave no advice.
     pub retry_after: Span,
-    /// For [`Refusal::Malformed`] the code of a [`crate::wire::client::Fault`].
+    /// For [`Refusal::Malformed`] the code of a [`crate::wire::client::Fault`]. With the reason, it may stand for a
+    /// [`Cause`](crate::types::Cause).
     pub detail: u8,
 }
 
@@ -237,6 +238,8 @@ pub struct Completion<'a> {
     pub depth: u8,
     /// Its participants.
     pub participants: Participants<'a>,
+    /// The length of its data.
+    pub data_len: u16,
     /// The server first asked.
     pub server: ServerId,
     /// The instance known when it ended.

@@ -114,14 +114,16 @@ pub enum OrderError {
     /// The limit on sessions is reached, for the cluster or for this principal. Close other clients, or have
     /// `ledger.sessions` or `ledger.sessions_per_key` raised.
     SessionsFull,
-    /// The table of participants is full. Abort the transaction; an operator must raise `ledger.participants`.
+    /// The table of participants is full. Abort the transaction; an operator must raise `ledger.participants`. From
+    /// `order` and `next`, it also stands for [`SendError::Backlogged`](crate::SendError::Backlogged).
     ParticipantsFull,
     /// The request number was used for another transaction, so two clients share a session. Create a new client.
     RequestDiffers,
-    /// The transaction already has a place, with other participants or the same in another order. Either its id is not
-    /// unique, or its participants changed between attempts. Look it up with [`Reader::tx`](crate::Reader::tx).
+    /// The transaction already has a place, with other data, other participants or the same in another order. Either
+    /// its id is not unique, or it changed between attempts. Look it up with [`Reader::tx`](crate::Reader::tx).
     TxDiffers,
-    /// The request is invalid. Abort the transaction: a retry would fail too.
+    /// The request is invalid. Abort the transaction: a retry would fail too. From `order` and `next`, `None` also stands
+    /// for [`SendError::Forbidden`](crate::SendError::Forbidden) and [`DataUnsupported`](crate::SendError::DataUnsupported).
     Malformed(Option<Fault>),
     /// The cluster lost its state and began a new order: earlier places are void, and this transaction has none. Make
     /// the participants discard what they know of the old order, then call
@@ -172,16 +174,23 @@ impl fmt::Display for OrderError {
                 "too many sessions: wait for those of earlier clients to expire (ledger.session_ttl, 60 s by \
                  default), close other clients, or raise ledger.sessions or ledger.sessions_per_key"
             ),
-            Self::ParticipantsFull => write!(f, "too many participant ids: raise ledger.participants"),
+            Self::ParticipantsFull => write!(
+                f,
+                "too many participant ids: raise ledger.participants; or a registered participant is backlogged: see \
+                 `ordain participant list`"
+            ),
             Self::RequestDiffers => {
                 write!(f, "the request number was used for another transaction: create a new client")
             }
             Self::TxDiffers => {
-                write!(f, "the transaction already has a place with other participants: is its id unique?")
+                write!(f, "the transaction already has a place with other participants or data: is its id unique?")
             }
-            Self::Malformed(fault) => {
-                write!(f, "not allowed: {}", fault.map_or("the servers give no reason", Fault::text))
-            }
+            Self::Malformed(Some(fault)) => write!(f, "not allowed: {}", fault.text()),
+            Self::Malformed(None) => write!(
+                f,
+                "not allowed: write.allowed forbids this key these participants, or the cluster does not carry data yet; \
+                 `send` and `next_sent` give the precise reason"
+            ),
             Self::InstanceChanged(instance) => {
                 write!(f, "the cluster began a new order (instance {instance}): earlier places are void")
             }

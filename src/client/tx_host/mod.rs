@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `mod` | [`Client`] and its [`Options`] |
 //! | `async_client` | [`AsyncClient`]: a thread that drives a `Client` for async tasks |
+//! | `send` | transactions with data, and [`SendError`] |
 //! | `place`, `error` | the results of a request |
 //! | `retry_tokens` | the tokens that make late retries idempotent |
 //! | `forward` | passes a place on to its participants |
@@ -18,6 +19,7 @@ mod forward;
 mod place;
 mod resolver;
 mod retry_tokens;
+mod send;
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -26,7 +28,8 @@ use std::time::Duration;
 
 pub use self::async_client::AsyncClient;
 pub use self::error::{OpenError, OrderError};
-pub use self::place::{Done, Place, PlacePart};
+pub use self::place::{Done, Place, PlacePart, Sent};
+pub use self::send::SendError;
 use super::cluster::Cluster;
 use super::retry_token::RetryToken;
 use super::sans_io::{self, End, Event, Machine, ServerView, Verdict};
@@ -199,11 +202,11 @@ pub struct Counters {
 /// Collects the events of a turn. Separate from the machine, which is borrowed meanwhile.
 #[derive(Debug, Default)]
 struct TurnResults {
-    done: VecDeque<Done>,
+    done: VecDeque<Sent>,
     provisional: Provisional,
-    /// The request that [`Client::order`] waits for, and how it ended.
+    /// The request that a blocking call waits for, and how it ended.
     awaited: Option<Handle>,
-    found: Option<Done>,
+    found: Option<Sent>,
     /// A new instance that the program has not accepted yet.
     changed: Option<Instance>,
     other_version: Option<(ServerId, u8)>,
@@ -216,8 +219,8 @@ impl TurnResults {
             self.undecided.keep(tx, token);
         }
         match event {
-            Event::Done(done) if self.awaited == Some(done.handle) => self.found = Some(Done::of(now, &done)),
-            Event::Done(done) => self.done.push_back(Done::of(now, &done)),
+            Event::Done(done) if self.awaited == Some(done.handle) => self.found = Some(Sent::of(now, &done)),
+            Event::Done(done) => self.done.push_back(Sent::of(now, &done)),
             Event::InstanceChanged { to, .. } => {
                 self.changed = Some(to);
                 self.undecided.clear();
@@ -225,7 +228,7 @@ impl TurnResults {
             Event::OtherVersion(server, version) => self.other_version = Some((server, version)),
             Event::Provisional(done) => {
                 if self.provisional == Provisional::PassOn && self.awaited != Some(done.handle) {
-                    self.done.push_back(Done::of(now, &done));
+                    self.done.push_back(Sent::of(now, &done));
                 }
             }
         }
@@ -237,10 +240,12 @@ impl TurnResults {
 /// The client handles sessions, batching, flow control, retries and failover, and ends every request exactly once. It
 /// has one UDP socket, and needs no runtime. For async code, there is [`AsyncClient`].
 ///
-/// You must give every transaction a unique id, [forward](Place::forward) its place to its participants, and retry with
-/// the same id after [`OrderError::Deadline`]. The retry returns the same place, or [`OrderError::WindowExceeded`] once
-/// the servers can no longer tell. To retry through another client, as after a restart, save a [`RetryToken`] with the
-/// id. `docs/clients.md` is the guide.
+/// [`Client::send`] orders a transaction with its data, which the participants get from the servers. [`Client::order`]
+/// is for participants that already have the content: you [forward](Place::forward) the place to them.
+///
+/// You must give every transaction a unique id, and retry with the same id after [`OrderError::Deadline`]. The retry
+/// returns the same place, or [`OrderError::WindowExceeded`] once the servers can no longer tell. To retry through
+/// another client, as after a restart, save a [`RetryToken`] with the id. `docs/clients.md` is the guide.
 ///
 /// # One at a time
 /// ```
@@ -253,20 +258,21 @@ impl TurnResults {
 /// // let identity = Identity::read("bank-3.key".as_ref())?;
 /// let mut client = Client::connect(Cluster::new(addresses, &identity), Options::default())?;
 /// let tx = TxId::new(*b"transaction 4711");
-/// let place = client.order(tx, &[NodeId::new(12), NodeId::new(30)], 4)?;
+/// let place = client.send(tx, &[NodeId::new(12), NodeId::new(30)], b"move 5 from a to b")?;
 /// assert_eq!(place.order.get(), 1);
 /// for part in place.parts() {
 ///     println!("participant {}: {tx} is its number {}", part.id, part.seq);
 /// }
 /// // A retry returns the same place.
-/// assert_eq!(client.order(tx, &[NodeId::new(12), NodeId::new(30)], 4)?, place);
+/// assert_eq!(client.send(tx, &[NodeId::new(12), NodeId::new(30)], b"move 5 from a to b")?, place);
 /// # Ok(())
 /// # }
 /// ```
 ///
 /// # Many at once
 /// Call [`Client::try_submit`] until it returns [`SubmitError::Full`], [`Client::poll`] to send, wait and receive, and
-/// [`Client::next`] to collect the results. Requests submitted between two polls share datagrams.
+/// [`Client::next`] to collect the results. Requests submitted between two polls share datagrams. With data, use
+/// [`Client::try_send`] and [`Client::next_sent`] in the same way.
 /// ```
 /// # use ordain::{Ask, Client, Cluster, NodeId, Options, Span, SubmitError, TxId};
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -434,13 +440,13 @@ impl Client {
     /// # Errors
     /// After some errors the transaction may still have been ordered: see [`OrderError::is_undecided`].
     pub fn order(&mut self, tx: TxId, participants: &[NodeId], depth: u8) -> Result<Place, OrderError> {
-        self.order_by(&Ask { tx, participants, depth, user: 0 }, None)
+        self.send_by(&Ask { tx, participants, depth, user: 0 }, &[], None).map_err(SendError::nearest)
     }
 
-    fn order_by(&mut self, ask: &Ask<'_>, token: Option<RetryToken>) -> Result<Place, OrderError> {
+    fn send_by(&mut self, ask: &Ask<'_>, data: &[u8], token: Option<RetryToken>) -> Result<Place, SendError> {
         let deadline = clock::monotonic().plus(self.timeout);
         let handle = loop {
-            match self.submit_by(ask, token, deadline)? {
+            match self.submit_by(ask, data, token, deadline)? {
                 Some(handle) => break handle,
                 None => self.turn(deadline)?,
             }
@@ -457,10 +463,11 @@ impl Client {
     fn submit_by(
         &mut self,
         ask: &Ask<'_>,
+        data: &[u8],
         token: Option<RetryToken>,
         deadline: LocalTime,
     ) -> Result<Option<Handle>, OrderError> {
-        match self.submit(ask, token) {
+        match self.submit(ask, data, token) {
             Ok(handle) => Ok(Some(handle)),
             Err(SubmitError::InstanceChanged(to)) => Err(OrderError::InstanceChanged(to)),
             Err(SubmitError::Full | SubmitError::NoSession) if clock::monotonic() < deadline => Ok(None),
@@ -472,7 +479,7 @@ impl Client {
         }
     }
 
-    fn await_found(&mut self, deadline: LocalTime) -> Result<Done, OrderError> {
+    fn await_found(&mut self, deadline: LocalTime) -> Result<Sent, OrderError> {
         loop {
             if let Some(done) = self.results.found.take() {
                 return Ok(done);
@@ -493,20 +500,18 @@ impl Client {
     /// # Errors
     /// The request was not queued. [`SubmitError::Full`] is backpressure: see [`Client::held_back`].
     pub fn try_submit(&mut self, ask: &Ask<'_>) -> Result<Handle, SubmitError> {
-        self.submit(ask, None)
+        self.submit(ask, &[], None)
     }
 
-    fn submit(&mut self, ask: &Ask<'_>, token: Option<RetryToken>) -> Result<Handle, SubmitError> {
+    fn submit(&mut self, ask: &Ask<'_>, data: &[u8], token: Option<RetryToken>) -> Result<Handle, SubmitError> {
         if let Some(to) = self.results.changed {
             return Err(SubmitError::InstanceChanged(to));
         }
         if self.machine.in_flight() + self.results.done.len() >= self.in_flight_max {
             return Err(SubmitError::Full);
         }
-        match self.earliest(ask.tx, token) {
-            Some(token) => self.machine.submit_with(clock::monotonic(), ask, token),
-            None => self.machine.submit(clock::monotonic(), ask),
-        }
+        let token = self.earliest(ask.tx, token);
+        self.machine.send(clock::monotonic(), ask, data, token)
     }
 
     /// After [`SubmitError::Full`]: the longest time to wait before trying again, if the servers apply backpressure. It
@@ -536,10 +541,11 @@ impl Client {
         }
     }
 
-    /// Collects the oldest result. `None` if there is none at the moment.
+    /// Collects the oldest result. `None` if there is none at the moment. [`Client::next_sent`] has more precise
+    /// errors.
     #[expect(clippy::should_implement_trait, reason = "an iterator would end; this only has nothing now")]
     pub fn next(&mut self) -> Option<Done> {
-        self.results.done.pop_front()
+        self.next_sent().map(Done::of)
     }
 
     /// Receives, retries and sends, without waiting. Returns true if more datagrams may be queued: then call it again
@@ -549,7 +555,7 @@ impl Client {
     /// If the socket failed: see [`OrderError::Io`].
     pub fn drive(&mut self) -> io::Result<bool> {
         let more = self.receive()?;
-        self.send();
+        self.flush();
         Ok(more)
     }
 
@@ -590,7 +596,7 @@ impl Client {
         while self.machine.in_flight() > 0 {
             self.turn(LocalTime::NEVER)?;
         }
-        Ok(std::mem::take(&mut self.results.done).into())
+        Ok(self.results.done.drain(..).map(Done::of).collect())
     }
 
     /// Whether a session is open, so that requests can be submitted.
@@ -657,10 +663,10 @@ impl Client {
 
     /// Sends, waits for a datagram until `until` or the next deadline, and handles what has arrived.
     fn turn(&mut self, until: LocalTime) -> io::Result<()> {
-        self.send();
+        self.flush();
         poll::readable(self.socket.plain().as_fd(), until.min(self.deadline()))?;
         self.receive()?;
-        self.send();
+        self.flush();
         Ok(())
     }
 
@@ -693,7 +699,7 @@ impl Client {
 
     /// Sends until nothing is left or the socket would block. A failed send counts as a lost datagram, so another
     /// server is asked.
-    fn send(&mut self) {
+    fn flush(&mut self) {
         let Self { machine, cluster, socket, unsent, out, counters, .. } = self;
         let now = clock::monotonic();
         loop {

@@ -3,7 +3,7 @@
 //! **Why flat.** The histories of all participants share one list, so that a place takes two allocations however many
 //! participants it has.
 
-use super::error::OrderError;
+use super::{OrderError, SendError};
 use crate::client::sans_io::{Completion, Early, End, Handle, Proof};
 use crate::client::trace::{Earlier, Line, Outcome, Part};
 use crate::types::{
@@ -67,49 +67,110 @@ impl Place {
     }
 }
 
-/// The result of a submitted request, from [`Client::next`](crate::Client::next). With
-/// [`Provisional::PassOn`](crate::Provisional::PassOn) a request may have two: see [`Done::is_last`].
-#[derive(Debug)]
-pub struct Done {
-    /// What [`Client::try_submit`](crate::Client::try_submit) returned.
-    pub handle: Handle,
-    /// The value of [`Ask::user`](crate::Ask::user).
-    pub user: u64,
-    /// The transaction.
-    pub tx: TxId,
-    /// Its place, or the error.
-    pub result: Result<Place, OrderError>,
-    /// If it got a provisional answer: when, and whether that was confirmed.
-    pub early: Option<Early>,
-    /// The history depth requested.
-    pub depth: u8,
-    /// The session that the request was sent in.
-    pub session: SessionId,
-    /// The request's number in that session.
-    pub request: RequestNo,
-    /// The server that it was sent to first.
-    pub server: ServerId,
-    /// The instance known when it ended.
-    pub instance: Instance,
-    /// When it was submitted. All times are on `CLOCK_MONOTONIC`.
-    pub submitted: LocalTime,
-    /// When it was first sent; `None` if it was not.
-    pub sent: Option<LocalTime>,
-    /// When it ended.
-    pub ended: LocalTime,
-    /// How often it was sent.
-    pub attempts: u32,
-    outcome: Outcome,
+/// Declares [`Done`] and [`Sent`], which differ only in their errors. A type parameter would break programs that name a
+/// method of `Done` by its path.
+macro_rules! request_result {
+    ($(#[$attribute:meta])* $name:ident, $error:ty) => {
+        $(#[$attribute])*
+        #[derive(Debug)]
+        pub struct $name {
+            /// What was returned when it was submitted.
+            pub handle: Handle,
+            /// The value of [`Ask::user`](crate::Ask::user).
+            pub user: u64,
+            /// The transaction.
+            pub tx: TxId,
+            /// Its place, or the error.
+            pub result: Result<Place, $error>,
+            /// If it got a provisional answer: when, and whether that was confirmed.
+            pub early: Option<Early>,
+            /// The history depth requested.
+            pub depth: u8,
+            /// The session that the request was sent in.
+            pub session: SessionId,
+            /// The request's number in that session.
+            pub request: RequestNo,
+            /// The server that it was sent to first.
+            pub server: ServerId,
+            /// The instance known when it ended.
+            pub instance: Instance,
+            /// When it was submitted. All times are on `CLOCK_MONOTONIC`.
+            pub submitted: LocalTime,
+            /// When it was first sent; `None` if it was not.
+            pub sent: Option<LocalTime>,
+            /// When it ended.
+            pub ended: LocalTime,
+            /// How often it was sent.
+            pub attempts: u32,
+            outcome: Outcome,
+        }
+
+        impl $name {
+            /// Whether this is the request's final result. If not, its place is provisional, and one more result with
+            /// the same handle follows.
+            #[must_use]
+            pub fn is_last(&self) -> bool {
+                !self.result.as_ref().is_ok_and(|place| place.provisional)
+            }
+
+            /// The latency: the time from its first send to its end.
+            #[must_use]
+            pub fn took(&self) -> Span {
+                self.ended.since(self.sent.unwrap_or(self.ended))
+            }
+
+            /// Converts it to a line of a trace, for `ordain verify`. `asked` are the participants that it was
+            /// submitted with.
+            #[must_use]
+            pub fn line(&self, asked: &[NodeId]) -> Line {
+                let mut line = Line {
+                    session: self.session,
+                    req: self.request,
+                    tx: self.tx,
+                    server: self.server.id(),
+                    instance: self.instance,
+                    sent_ns: self.sent.unwrap_or(self.ended).get(),
+                    done_ns: self.ended.get(),
+                    told_ns: self.early.map(|early| early.told.get()),
+                    provisional: self.early.is_some_and(|early| early.proof == Proof::Open),
+                    outcome: self.outcome,
+                    h: self.depth,
+                    ..Line::default()
+                };
+                let Ok(place) = &self.result else {
+                    line.asked.extend_from_slice(asked);
+                    return line;
+                };
+                (line.order, line.ts, line.instance) = (place.order, place.ts, place.instance);
+                line.parts.extend(place.parts.iter().map(|(id, seq, depth)| Part { id: *id, seq: *seq, depth: *depth }));
+                line.history.extend(place.history.iter().map(|(order, tx)| Earlier { order: *order, tx: *tx }));
+                line
+            }
+        }
+    };
 }
 
-impl Done {
+request_result! {
+    /// The result of a submitted request, from [`Client::next`](crate::Client::next). With
+    /// [`Provisional::PassOn`](crate::Provisional::PassOn) a request may have two: see [`Done::is_last`].
+    Done, OrderError
+}
+
+request_result! {
+    /// The result of a submitted request, from [`Client::next_sent`](crate::Client::next_sent): a [`Done`] with more
+    /// precise errors. A transaction with data never gets a provisional place, so it has one result.
+    #[non_exhaustive]
+    Sent, SendError
+}
+
+impl Sent {
     pub(super) fn of(now: LocalTime, done: &Completion<'_>) -> Self {
         let result = match done.end {
             End::Ordered(view) => Ok(Place::of(done.tx, &view)),
-            End::Unanswered if done.said == Some(Refusal::WindowExceeded) => Err(OrderError::WindowExceeded),
-            End::Unanswered => Err(OrderError::Deadline(done.said)),
-            End::Refused(verdict) => Err(OrderError::from_verdict(verdict, done.server)),
-            End::InstanceChanged(to) => Err(OrderError::InstanceChanged(to)),
+            End::Unanswered if done.said == Some(Refusal::WindowExceeded) => Err(OrderError::WindowExceeded.into()),
+            End::Unanswered => Err(OrderError::Deadline(done.said).into()),
+            End::Refused(verdict) => Err(SendError::of(verdict, done)),
+            End::InstanceChanged(to) => Err(OrderError::InstanceChanged(to).into()),
         };
         Self {
             handle: done.handle,
@@ -129,44 +190,29 @@ impl Done {
             outcome: done.end.outcome(),
         }
     }
+}
 
-    /// Whether this is the request's final result. If not, its place is provisional, and one more result with the same
-    /// handle follows.
-    #[must_use]
-    pub fn is_last(&self) -> bool {
-        !self.result.as_ref().is_ok_and(|place| place.provisional)
-    }
-
-    /// The latency: the time from its first send to its end.
-    #[must_use]
-    pub fn took(&self) -> Span {
-        self.ended.since(self.sent.unwrap_or(self.ended))
-    }
-
-    /// Converts it to a line of a trace, for `ordain verify`. `asked` are the participants that it was submitted with.
-    #[must_use]
-    pub fn line(&self, asked: &[NodeId]) -> Line {
-        let mut line = Line {
-            session: self.session,
-            req: self.request,
-            tx: self.tx,
-            server: self.server.id(),
-            instance: self.instance,
-            sent_ns: self.sent.unwrap_or(self.ended).get(),
-            done_ns: self.ended.get(),
-            told_ns: self.early.map(|early| early.told.get()),
-            provisional: self.early.is_some_and(|early| early.proof == Proof::Open),
-            outcome: self.outcome,
-            h: self.depth,
-            ..Line::default()
-        };
-        let Ok(place) = &self.result else {
-            line.asked.extend_from_slice(asked);
-            return line;
-        };
-        (line.order, line.ts, line.instance) = (place.order, place.ts, place.instance);
-        line.parts.extend(place.parts.iter().map(|(id, seq, depth)| Part { id: *id, seq: *seq, depth: *depth }));
-        line.history.extend(place.history.iter().map(|(order, tx)| Earlier { order: *order, tx: *tx }));
-        line
+impl Done {
+    pub(super) fn of(sent: Sent) -> Self {
+        let Sent { handle, user, tx, early, depth, session, request, server, instance, submitted, .. } = sent;
+        let Sent { result, sent, ended, attempts, outcome, .. } = sent;
+        let result = result.map_err(SendError::nearest);
+        Self {
+            handle,
+            user,
+            tx,
+            result,
+            early,
+            depth,
+            session,
+            request,
+            server,
+            instance,
+            submitted,
+            sent,
+            ended,
+            attempts,
+            outcome,
+        }
     }
 }

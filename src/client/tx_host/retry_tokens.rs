@@ -7,7 +7,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use super::{Ask, Client, Handle, IN_FLIGHT_MAX, OrderError, Place, SubmitError};
+use super::{Ask, Client, Handle, IN_FLIGHT_MAX, OrderError, Place, SendError, SubmitError};
 use crate::client::retry_token::RetryToken;
 use crate::engine::clock;
 use crate::types::{LocalTime, NodeId, TxId};
@@ -48,8 +48,8 @@ impl Undecided {
 
 impl Client {
     /// Gets a token for transactions that have not been attempted yet. Save it with their ids, and pass it to
-    /// [`Client::order_with`] for every attempt, including the first. If the client has been idle, this takes a round
-    /// trip to a server.
+    /// [`Client::send_with`] or [`Client::order_with`] for every attempt, including the first. If the client has been
+    /// idle, this takes a round trip to a server.
     ///
     /// # Errors
     /// Why no server replied within the timeout. Nothing was ordered.
@@ -91,7 +91,7 @@ impl Client {
         participants: &[NodeId],
         depth: u8,
     ) -> Result<Place, OrderError> {
-        self.order_by(&Ask { tx, participants, depth, user: 0 }, Some(token))
+        self.send_by(&Ask { tx, participants, depth, user: 0 }, &[], Some(token)).map_err(SendError::nearest)
     }
 
     /// Like [`Client::try_submit`], with the token from before the transaction's first attempt.
@@ -99,7 +99,7 @@ impl Client {
     /// # Errors
     /// As [`Client::try_submit`]. [`SubmitError::InstanceChanged`] if the token is of another instance.
     pub fn try_submit_with(&mut self, token: RetryToken, ask: &Ask<'_>) -> Result<Handle, SubmitError> {
-        self.submit(ask, Some(token))
+        self.submit(ask, &[], Some(token))
     }
 
     /// The token that this client keeps for a transaction that ended [undecided](OrderError::is_undecided). Pass it on

@@ -30,12 +30,13 @@ pub(super) enum Call {
     Token(LocalTime, Reply<RetryToken>),
 }
 
-/// One call of `order`.
+/// One call of `send` or `order`.
 pub(super) struct Request {
     pub(super) tx: TxId,
     pub(super) token: Option<RetryToken>,
     pub(super) participants: Vec<NodeId>,
     pub(super) depth: u8,
+    pub(super) data: Vec<u8>,
     pub(super) deadline: LocalTime,
     pub(super) reply: Reply<Place>,
 }
@@ -92,11 +93,11 @@ impl Driver {
         for (handle, _) in self.in_flight.values().take_while(|(_, request)| request.deadline <= now) {
             client.give_up(*handle);
         }
-        while let Some(done) = client.next() {
+        while let Some(done) = client.next_sent() {
             self.ended.extend(self.in_flight.remove(&done.user).map(|(_, request)| request.reply.with(done.result)));
         }
         let queue_due = self.submit(client);
-        client.send();
+        client.flush();
         let oldest_due = self.in_flight.values().next().map_or(LocalTime::NEVER, |(_, request)| request.deadline);
         Ok(client.deadline().min(queue_due).min(oldest_due))
     }
@@ -107,7 +108,7 @@ impl Driver {
             match self.held.take().or_else(|| self.queue.try_recv().ok()) {
                 None => return LocalTime::NEVER,
                 Some(Call::Token(deadline, reply)) => match client.token_by(deadline).transpose() {
-                    Some(result) => self.tokens.push(reply.with(result)),
+                    Some(result) => self.tokens.push(reply.with(result.map_err(Into::into))),
                     None => self.held = Some(Call::Token(deadline, reply)),
                 },
                 Some(Call::Order(request)) => match self.submit_one(client, &request) {
@@ -116,7 +117,7 @@ impl Driver {
                         self.submitted += 1;
                     }
                     Ok(None) => self.held = Some(Call::Order(request)),
-                    Err(error) => self.ended.push(request.reply.with(Err(error))),
+                    Err(error) => self.ended.push(request.reply.with(Err(error.into()))),
                 },
             }
             if let Some(Call::Token(deadline, _) | Call::Order(Request { deadline, .. })) = self.held {
@@ -128,10 +129,11 @@ impl Driver {
 
     /// Submits a request with a token that its task can see; `None` if it has to wait.
     fn submit_one(&self, client: &mut Client, request: &Request) -> Result<Option<Handle>, OrderError> {
-        let &Request { tx, token, ref participants, depth, deadline, .. } = request;
+        let &Request { tx, token, ref participants, depth, ref data, deadline, .. } = request;
         let token = client.earliest(tx, token).map_or_else(|| client.token_by(deadline), |token| Ok(Some(token)))?;
         let Some(token) = token else { return Ok(None) };
-        let handle = client.submit_by(&Ask { tx, participants, depth, user: self.submitted }, Some(token), deadline)?;
+        let handle =
+            client.submit_by(&Ask { tx, participants, depth, user: self.submitted }, data, Some(token), deadline)?;
         if handle.is_some() && request.reply.submitted(token) {
             client.keep_token(tx, token);
         }

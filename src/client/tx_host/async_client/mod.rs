@@ -18,7 +18,7 @@ use std::sync::mpsc::{self, SyncSender, TrySendError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::driver::{Call, Request};
-use super::{Client, Counters, Options, OrderError, Place, Provisional, SubmitError};
+use super::{Client, Counters, Options, OrderError, Place, Provisional, SendError, SubmitError};
 use crate::client::cluster::Cluster;
 use crate::client::retry_token::RetryToken;
 use crate::engine::clock;
@@ -31,10 +31,10 @@ use crate::types::{Instance, NodeId, Span, TxId};
 /// [`Options::provisional`] says. See [`Client`] for the rules on retries.
 ///
 /// ```
-/// use ordain::{AsyncClient, NodeId, OrderError, OrderNo, TxId};
+/// use ordain::{AsyncClient, NodeId, OrderNo, SendError, TxId};
 ///
-/// async fn number(client: &AsyncClient, tx: TxId) -> Result<OrderNo, OrderError> {
-///     Ok(client.order(tx, &[NodeId::new(12), NodeId::new(30)], 4).await?.order)
+/// async fn number(client: &AsyncClient, tx: TxId) -> Result<OrderNo, SendError> {
+///     Ok(client.send(tx, &[NodeId::new(12), NodeId::new(30)], b"move 5 from a to b").await?.order)
 /// }
 /// ```
 #[derive(Clone, Debug)]
@@ -73,7 +73,7 @@ impl Drop for Abandoned<'_> {
 }
 
 impl AsyncClient {
-    /// Creates a client and starts its thread. It does not wait: the first [`AsyncClient::order`] waits for a session.
+    /// Creates a client and starts its thread. It does not wait: the first request waits for a session.
     ///
     /// # Errors
     /// [`OrderError::Open`], or [`OrderError::Io`] if the system refuses a thread or a descriptor.
@@ -95,6 +95,32 @@ impl AsyncClient {
         Ok(Self(shared))
     }
 
+    /// Orders a transaction together with its data, like [`Client::send`]. The future completes within
+    /// [`Options::timeout`].
+    ///
+    /// Dropping the future does not withdraw the request. Treat that like [`OrderError::Deadline`]: the transaction may
+    /// have a place, so retry with the same id and data.
+    ///
+    /// # Errors
+    /// As [`Client::send`], and [`SubmitError::Full`] at once if [`Options::in_flight_max`] calls are already queued.
+    pub async fn send(&self, tx: TxId, participants: &[NodeId], data: &[u8]) -> Result<Place, SendError> {
+        self.send_by(None, tx, participants, 0, data).await
+    }
+
+    /// Like [`AsyncClient::send`], with a token from before the transaction's first attempt.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::send`], and [`OrderError::InstanceChanged`] if the token is of another instance.
+    pub async fn send_with(
+        &self,
+        token: RetryToken,
+        tx: TxId,
+        participants: &[NodeId],
+        data: &[u8],
+    ) -> Result<Place, SendError> {
+        self.send_by(Some(token), tx, participants, 0, data).await
+    }
+
     /// Orders a transaction, like [`Client::order`]. The future completes within [`Options::timeout`].
     ///
     /// Dropping the future does not withdraw the request. Treat that like [`OrderError::Deadline`]: the transaction may
@@ -103,7 +129,7 @@ impl AsyncClient {
     /// # Errors
     /// As [`Client::order`], and [`SubmitError::Full`] at once if [`Options::in_flight_max`] calls are already queued.
     pub async fn order(&self, tx: TxId, participants: &[NodeId], depth: u8) -> Result<Place, OrderError> {
-        self.order_by(None, tx, participants, depth).await
+        self.send_by(None, tx, participants, depth, &[]).await.map_err(SendError::nearest)
     }
 
     /// Like [`AsyncClient::order`], with a token from before the transaction's first attempt.
@@ -117,7 +143,7 @@ impl AsyncClient {
         participants: &[NodeId],
         depth: u8,
     ) -> Result<Place, OrderError> {
-        self.order_by(Some(token), tx, participants, depth).await
+        self.send_by(Some(token), tx, participants, depth, &[]).await.map_err(SendError::nearest)
     }
 
     /// Gets a token for transactions that have not been attempted yet. See [`Client::retry_token`].
@@ -127,7 +153,7 @@ impl AsyncClient {
     pub async fn retry_token(&self) -> Result<RetryToken, OrderError> {
         let (reply, result) = oneshot::pair();
         self.call(Call::Token(clock::monotonic().plus(self.0.timeout), reply))?;
-        result.await
+        result.await.map_err(SendError::nearest)
     }
 
     /// See [`Client::retry_token_of`].
@@ -142,16 +168,19 @@ impl AsyncClient {
         lock(&self.0.client).retry_tokens_dropped()
     }
 
-    async fn order_by(
+    async fn send_by(
         &self,
         token: Option<RetryToken>,
         tx: TxId,
         participants: &[NodeId],
         depth: u8,
-    ) -> Result<Place, OrderError> {
+        data: &[u8],
+    ) -> Result<Place, SendError> {
+        SendError::check(data)?;
         let (reply, result) = oneshot::pair();
         let (deadline, watch) = (clock::monotonic().plus(self.0.timeout), reply.watch());
-        self.call(Call::Order(Request { tx, token, participants: participants.to_vec(), depth, deadline, reply }))?;
+        let (participants, data) = (participants.to_vec(), data.to_vec());
+        self.call(Call::Order(Request { tx, token, participants, depth, data, deadline, reply }))?;
         let mut abandoned = Abandoned { client: &self.0.client, tx, watch: Some(watch) };
         let result = result.await;
         abandoned.watch = None;

@@ -7,10 +7,10 @@ use std::task::{Poll, Waker};
 
 use super::lock;
 use crate::client::retry_token::RetryToken;
-use crate::client::tx_host::OrderError;
+use crate::client::tx_host::SendError;
 
 struct Slot<T> {
-    result: Option<Result<T, OrderError>>,
+    result: Option<Result<T, SendError>>,
     waker: Option<Waker>,
     /// The request's token once it is submitted, and whether the task has stopped waiting.
     token: Option<RetryToken>,
@@ -32,11 +32,11 @@ impl<T> Watch<T> {
 /// The thread's end. Dropping it wakes the task, with an error if it has no result: so no task waits for ever.
 pub(super) struct Reply<T> {
     slot: Arc<Mutex<Slot<T>>>,
-    result: Option<Result<T, OrderError>>,
+    result: Option<Result<T, SendError>>,
 }
 
 /// The thread's end and the task's end.
-pub(super) fn pair<T>() -> (Reply<T>, impl Future<Output = Result<T, OrderError>>) {
+pub(super) fn pair<T>() -> (Reply<T>, impl Future<Output = Result<T, SendError>>) {
     let slot = Arc::new(Mutex::new(Slot { result: None, waker: None, token: None, is_abandoned: false }));
     let reply = Reply { slot: Arc::clone(&slot), result: None };
     let result = poll_fn(move |context| {
@@ -63,7 +63,7 @@ impl<T> Reply<T> {
     }
 
     /// Sets the result that the task gets when this is dropped.
-    pub(super) fn with(mut self, result: Result<T, OrderError>) -> Self {
+    pub(super) fn with(mut self, result: Result<T, SendError>) -> Self {
         self.result = Some(result);
         self
     }

@@ -1,0 +1,92 @@
+//! Requests with data: how they are submitted, and written as SEND ([`crate::wire::data::send`]).
+//!
+//! **Pieces.** Data that does not fit an empty datagram goes in pieces. The request stays first in its server's queue
+//! until its last piece is written. Its first piece already counts as an attempt that the server may admit, because the
+//! server may have the rest from an earlier one.
+//! **Older servers.** One that cannot read SEND refuses the whole datagram. It names no request, but repeats the session
+//! of the envelope. So unless a server is known to read SEND, each goes there alone, with a *label* in place of that
+//! session. The refusal then belongs to one request, and the usual rules say whether it proves anything (`refusals`).
+//! **Not here**: the memory for the data (`in_flight`), and the size of datagrams (`path_mtu`).
+
+use super::in_flight::Queue;
+use super::{Ask, Event, Handle, Machine, SubmitError};
+use crate::client::retry_token::RetryToken;
+use crate::types::{Cause, DATA_MAX, LocalTime, Refusal, ServerId, SessionId, Timestamp};
+use crate::wire::BodyWriter;
+use crate::wire::bytes::{Full, HEAD_LEN};
+use crate::wire::client::{Fault, Refused};
+use crate::wire::data::send::SendView;
+
+impl Machine {
+    /// Like [`Machine::submit`], or [`Machine::submit_with`] if there is a token, for a transaction with data. The data
+    /// is copied. With empty data, the request is one that every release can read.
+    ///
+    /// # Errors
+    /// As [`Machine::submit_with`].
+    ///
+    /// # Panics
+    /// If the data is longer than [`DATA_MAX`].
+    #[inline]
+    pub fn send(
+        &mut self,
+        now: LocalTime,
+        ask: &Ask<'_>,
+        data: &[u8],
+        token: Option<RetryToken>,
+    ) -> Result<Handle, SubmitError> {
+        assert!(data.len() <= DATA_MAX, "{} bytes of data", data.len());
+        let handle = match token {
+            Some(token) => self.submit_with(now, ask, token),
+            None => self.submit(now, ask),
+        }?;
+        if !data.is_empty() {
+            self.pool.set_data(handle.slot, data);
+        }
+        Ok(handle)
+    }
+
+    /// Writes a request with the data that this attempt has yet to send, or with a piece of that if `may_cut`. Returns
+    /// how many bytes of data it wrote.
+    pub(super) fn put_send(&self, slot: u32, may_cut: bool, body: &mut BodyWriter<'_>) -> Result<usize, Full> {
+        let (data, offset) = (self.pool.data(slot), usize::from(self.pool.get(slot).data_sent));
+        let rest = SendView { offset, bytes: &data[offset..], ..SendView::new(self.request(slot), data) };
+        let room = if may_cut { body.room().saturating_sub(HEAD_LEN) } else { rest.payload_len() };
+        let piece = rest.pieces(room).next().unwrap_or(rest);
+        piece.put(body).map(|()| piece.bytes.len())
+    }
+
+    /// Names a request in the envelope of its datagram. The nonce tells it from the requests of other clients, and from
+    /// the same request in another session.
+    pub(super) fn label(&self, slot: u32) -> SessionId {
+        let flight = self.pool.get(slot);
+        let handle = u64::from(slot) << 32 | u64::from(flight.generation);
+        SessionId { created: Timestamp::new(handle), nonce: self.sessions.get(flight.session).id.nonce }
+    }
+
+    /// Handles the refusal of a datagram that had this label, as a refusal of its request. The server may be the only
+    /// one of its release, so that refusal is not final.
+    #[cold]
+    pub(super) fn on_unreadable(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        label: SessionId,
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
+        let slot = u32::try_from(label.created.get() >> 32).ok().filter(|slot| self.pool.has(*slot));
+        let Some(slot) = slot.filter(|slot| self.pool.get(*slot).queue != Queue::Nowhere && self.label(*slot) == label)
+        else {
+            self.counters.late += 1;
+            return;
+        };
+        let (flight, cause) = (self.pool.get(slot), Cause::DataUnsupported);
+        let (reason, detail) = (cause.refusal(), cause.detail());
+        let refused = Refused { request: flight.request, retry_after_us: 0, reason, is_final: false, detail };
+        self.on_refused(now, server, self.sessions.get(flight.session).id, &refused, sink);
+    }
+}
+
+/// Whether a server says that it could not read a datagram.
+pub(super) fn is_unreadable(refused: &Refused) -> bool {
+    refused.reason == Refusal::Malformed && refused.detail == Fault::Unreadable.code()
+}

@@ -1,0 +1,194 @@
+//! Sends transactions with their data through a [`Client`], and says precisely why one was not ordered.
+
+use std::error::Error;
+use std::fmt;
+use std::io;
+
+use super::{Ask, Client, Handle, OrderError, Place, Sent, SubmitError};
+use crate::client::retry_token::RetryToken;
+use crate::client::sans_io::{Completion, Verdict};
+use crate::types::{Cause, DATA_MAX, NodeId, TxId};
+use crate::wire::client::Fault;
+
+/// Why [`Client::send`] returned no place. Each variant says what to do.
+///
+/// If [`SendError::is_undecided`] is true, the transaction **may have been ordered**: retry with the same id, participants
+/// and data. [`OrderError`] has the rules.
+#[non_exhaustive]
+pub enum SendError {
+    /// This participant is registered, and the transactions that it has not acknowledged fill its quota. Nothing was
+    /// ordered. Retry once it has caught up; transactions that do not name it are not affected.
+    Backlogged(NodeId),
+    /// The servers do not let this principal name these participants (`write.allowed`). Nothing was ordered.
+    Forbidden,
+    /// The data is longer than 1,024 bytes, or does not fit a datagram between servers together with the participants
+    /// (`wire.payload`). Nothing was ordered.
+    #[non_exhaustive]
+    DataTooLong {
+        /// The length of the data, in bytes.
+        len: usize,
+    },
+    /// A server runs a release that does not carry data. Nothing was ordered. Upgrade all servers.
+    DataUnsupported,
+    /// The request was not submitted; nothing was sent.
+    Submit(SubmitError),
+    /// An error that a transaction without data can have too. Never [`OrderError::Submit`].
+    Order(OrderError),
+}
+
+impl SendError {
+    /// Checks the length of the data before it is copied.
+    pub(crate) const fn check(data: &[u8]) -> Result<(), Self> {
+        if data.len() > DATA_MAX { Err(Self::DataTooLong { len: data.len() }) } else { Ok(()) }
+    }
+
+    /// The error for a request that was refused.
+    pub(super) fn of(verdict: Verdict, request: &Completion<'_>) -> Self {
+        let precise = Cause::of(verdict.refusal, verdict.detail).and_then(|cause| match cause {
+            Cause::Backlogged(index) => request.participants.iter().nth(index.into()).map(Self::Backlogged),
+            Cause::Forbidden => Some(Self::Forbidden),
+            Cause::DataTooLong => Some(Self::DataTooLong { len: request.data_len.into() }),
+            Cause::DataUnsupported => Some(Self::DataUnsupported),
+        });
+        precise.unwrap_or_else(|| OrderError::from_verdict(verdict, request.server).into())
+    }
+
+    /// The nearest error that [`Client::order`] can return. Not a `From`, so that `?` never drops the reason unnoticed.
+    pub(super) fn nearest(self) -> OrderError {
+        match self {
+            Self::Backlogged(_) => OrderError::ParticipantsFull,
+            Self::DataTooLong { .. } => OrderError::Malformed(Some(Fault::DataTooLong)),
+            Self::Forbidden | Self::DataUnsupported => OrderError::Malformed(None),
+            Self::Submit(error) => OrderError::Submit(error),
+            Self::Order(error) => error,
+        }
+    }
+
+    /// Whether the transaction may have been ordered despite the error. See [`OrderError::is_undecided`].
+    #[must_use]
+    pub const fn is_undecided(&self) -> bool {
+        matches!(self, Self::Order(error) if error.is_undecided())
+    }
+
+    /// Whether the error is retryable: the same request may succeed later. If not, the program, the configuration or the
+    /// servers' release must change.
+    #[must_use]
+    pub fn may_mend(&self) -> bool {
+        match self {
+            Self::Backlogged(_) => true,
+            Self::Forbidden | Self::DataTooLong { .. } | Self::DataUnsupported => false,
+            Self::Submit(error) => OrderError::Submit(*error).may_mend(),
+            Self::Order(error) => error.may_mend(),
+        }
+    }
+}
+
+impl fmt::Display for SendError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Backlogged(id) => write!(
+                f,
+                "participant {id} is backlogged: the transactions that it has not acknowledged fill its quota; retry \
+                 once it has caught up (see `ordain participant list`)"
+            ),
+            Self::Forbidden => write!(
+                f,
+                "forbidden: this key may not name these participants; use another key, or add its principal to \
+                 write.allowed on the servers"
+            ),
+            Self::DataTooLong { len } if *len > DATA_MAX => {
+                write!(f, "{len} bytes of data; a transaction carries at most {DATA_MAX}")
+            }
+            Self::DataTooLong { len } => write!(
+                f,
+                "{len} bytes of data and these participants do not fit one datagram between servers; send less, or \
+                 raise wire.payload on the servers"
+            ),
+            Self::DataUnsupported => write!(
+                f,
+                "the cluster does not carry data yet: a server runs an older release; upgrade all servers, or send no \
+                 data"
+            ),
+            Self::Submit(error) => write!(f, "{error}"),
+            Self::Order(error) => write!(f, "{error}"),
+        }
+    }
+}
+
+impl Error for SendError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        if let Self::Order(error) = self { error.source() } else { None }
+    }
+}
+
+debug_as_text!(SendError);
+
+error_from!(SendError: Submit(SubmitError));
+
+impl From<OrderError> for SendError {
+    fn from(error: OrderError) -> Self {
+        if let OrderError::Submit(error) = error { Self::Submit(error) } else { Self::Order(error) }
+    }
+}
+
+impl From<io::Error> for SendError {
+    fn from(error: io::Error) -> Self {
+        Self::Order(error.into())
+    }
+}
+
+impl Client {
+    /// Orders a transaction together with its data, and returns its certain place within
+    /// [`Options::timeout`](crate::Options::timeout). Its participants get the data from the servers, by subscription.
+    ///
+    /// The data has at most 1,024 bytes. It is authenticated, but not encrypted. Empty data works with servers of every
+    /// release. The place lists no preceding transactions; [`Client::try_send`] can ask for them.
+    ///
+    /// # Errors
+    /// After some errors the transaction may still have been ordered: see [`SendError::is_undecided`].
+    pub fn send(&mut self, tx: TxId, participants: &[NodeId], data: &[u8]) -> Result<Place, SendError> {
+        SendError::check(data)?;
+        self.send_by(&Ask { tx, participants, depth: 0, user: 0 }, data, None)
+    }
+
+    /// Like [`Client::send`], with the token from before the transaction's first attempt ([`Client::retry_token`]).
+    ///
+    /// # Errors
+    /// As [`Client::send`]. [`OrderError::InstanceChanged`] if the token is of another instance: get a new token then.
+    pub fn send_with(
+        &mut self,
+        token: RetryToken,
+        tx: TxId,
+        participants: &[NodeId],
+        data: &[u8],
+    ) -> Result<Place, SendError> {
+        SendError::check(data)?;
+        self.send_by(&Ask { tx, participants, depth: 0, user: 0 }, data, Some(token))
+    }
+
+    /// Queues a transaction with a copy of its data. The next [`Client::poll`] or [`Client::drive`] sends it, and
+    /// [`Client::next_sent`] returns its result.
+    ///
+    /// # Errors
+    /// The request was not queued: [`SendError::DataTooLong`], or [`SendError::Submit`]. [`SubmitError::Full`] is
+    /// backpressure: see [`Client::held_back`].
+    pub fn try_send(&mut self, ask: &Ask<'_>, data: &[u8]) -> Result<Handle, SendError> {
+        SendError::check(data)?;
+        Ok(self.submit(ask, data, None)?)
+    }
+
+    /// Like [`Client::try_send`], with the token from before the transaction's first attempt.
+    ///
+    /// # Errors
+    /// As [`Client::try_send`]. [`SubmitError::InstanceChanged`] if the token is of another instance.
+    pub fn try_send_with(&mut self, token: RetryToken, ask: &Ask<'_>, data: &[u8]) -> Result<Handle, SendError> {
+        SendError::check(data)?;
+        Ok(self.submit(ask, data, Some(token))?)
+    }
+
+    /// Collects the oldest result, like [`Client::next`], with the precise reason of a refusal. Both take from the same
+    /// queue, however the request was submitted.
+    pub fn next_sent(&mut self) -> Option<Sent> {
+        self.results.done.pop_front()
+    }
+}

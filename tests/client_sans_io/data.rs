@@ -1,0 +1,239 @@
+//! Requests with data: packing, retries, pieces on narrow paths, and servers of older releases.
+
+use ordain::client::sans_io::{Ask, Config};
+use ordain::types::{Cause, DATA_MAX, NodeId, Refusal, RequestNo, SessionId, Span};
+use ordain::wire::PAYLOAD_MIN;
+use ordain::wire::client::{Fault, Refused};
+
+use super::fake_cluster::{Ended, Rig, Seen, server_id, tx};
+
+/// A client of servers that read data, and say so.
+fn current(change: impl FnOnce(&mut Config)) -> Rig {
+    let mut rig = Rig::new(change);
+    rig.last = Some(0);
+    assert!(rig.seen().is_empty());
+    rig
+}
+
+fn data(user: u64, len: usize) -> Vec<u8> {
+    let mut random = fastrand::Rng::with_seed(user);
+    (0..len).map(|_| random.u8(..)).collect()
+}
+
+fn send(rig: &mut Rig, participants: u32, len: usize) -> u64 {
+    let (user, ids) = (rig.next_user, (0..participants).map(NodeId::new).collect::<Vec<_>>());
+    let ask = Ask { tx: tx(user), participants: &ids, depth: 0, user };
+    rig.machine.send(rig.now, &ask, &data(user, len), None).unwrap();
+    rig.next_user += 1;
+    user
+}
+
+/// The data of a request, if these messages have all of it.
+fn assembled(seen: &[Seen], user: u64) -> Option<Vec<u8>> {
+    let pieces: Vec<_> = seen.iter().filter(|seen| seen.tx == tx(user)).flat_map(|seen| &seen.piece).collect();
+    let mut whole = vec![None; pieces.first()?.total];
+    for piece in pieces {
+        whole[piece.offset..].iter_mut().zip(&piece.bytes).for_each(|(to, byte)| *to = Some(*byte));
+    }
+    whole.into_iter().collect()
+}
+
+/// Replies as a server of an older release does to the datagram of this SEND.
+fn cannot_read(rig: &mut Rig, seen: &Seen) {
+    let (request, reason, detail) = (RequestNo::default(), Refusal::Malformed, Fault::Unreadable.code());
+    let refused = Refused { request, retry_after_us: 0, reason, is_final: true, detail };
+    let last = rig.last.take();
+    rig.say(seen.server, seen.piece.as_ref().unwrap().envelope, |body| refused.put(body).unwrap());
+    rig.last = last;
+}
+
+fn refuse_for(rig: &mut Rig, seen: &Seen, cause: Cause) {
+    let (request, reason, detail) = (seen.request, cause.refusal(), cause.detail());
+    let refused = Refused { request, retry_after_us: 0, reason, is_final: false, detail };
+    rig.say(seen.server, seen.session, |body| refused.put(body).unwrap());
+}
+
+const MALFORMED: Ended = Ended::Refused(Refusal::Malformed, Span::new(0));
+
+/// Runs a request to its end over a path that drops longer datagrams silently. Returns how many attempts were lost.
+fn through(rig: &mut Rig, carries: usize, user: u64, len: usize) -> u64 {
+    let retries = rig.counters().retries;
+    while !rig.notes.ended.contains_key(&user) {
+        rig.flush();
+        rig.sent.retain(|(_, datagram)| datagram.len() <= carries);
+        let seen = rig.serve_opens();
+        match assembled(&seen, user) {
+            Some(whole) => {
+                assert_eq!(whole, data(user, len));
+                rig.answer(seen[0].server, &seen[0], user + 1);
+            }
+            None => rig.pass(Span::millis(1)),
+        }
+    }
+    assert!(matches!(rig.notes.ended[&user], Ended::Ordered(..)), "{len} bytes over a path of {carries}");
+    rig.counters().retries - retries
+}
+
+#[test]
+fn requests_with_and_without_data_share_datagrams_and_none_is_cut_to_fill_one() {
+    let mut rig = current(|_| ());
+    let lens = [256, 0, 1, 256, 256, 1_024, 0, 1_024];
+    let users = lens.map(|len| send(&mut rig, 2, len));
+    rig.flush();
+    assert_eq!(rig.sent.iter().map(|(_, datagram)| datagram.len()).take(2).collect::<Vec<_>>(), [1_472; 2], "padded");
+    assert_eq!(rig.sent.len(), 3);
+    let seen = rig.seen();
+    assert_eq!(seen.len(), lens.len());
+    for (user, len) in users.into_iter().zip(lens) {
+        assert_eq!(assembled(&seen, user), (len > 0).then(|| data(user, len)), "empty data is a plain REQUEST");
+    }
+}
+
+#[test]
+fn retry_has_its_own_data_while_other_slots_are_reused() {
+    let mut rig = current(|_| ());
+    let lost = send(&mut rig, 2, 700);
+    let first = rig.seen().remove(0);
+    for len in [1_024, 0, 3] {
+        let user = send(&mut rig, 2, len);
+        let seen = rig.seen();
+        assert_eq!(assembled(&seen, user).unwrap_or_default(), data(user, len));
+        rig.answer(server_id(1), &seen[0], user);
+    }
+    rig.pass(Span::millis(50));
+    let again = rig.seen();
+    assert!(again[0].retry && (again[0].session, again[0].request) == (first.session, first.request));
+    assert_eq!(assembled(&again, lost), Some(data(lost, 700)));
+}
+
+#[test]
+fn narrow_path_gets_pieces_at_once_and_they_are_one_attempt() {
+    let mut rig = current(|config| config.payload_max = PAYLOAD_MIN);
+    let user = send(&mut rig, 64, DATA_MAX);
+    rig.flush();
+    assert!(rig.sent.len() <= 6 && rig.sent.iter().all(|(_, datagram)| datagram.len() <= PAYLOAD_MIN));
+    let seen = rig.seen();
+    assert!(seen.iter().all(|seen| !seen.retry && seen.since == Some(0) && seen.ids.len() == 64));
+    assert_eq!((assembled(&seen, user), rig.counters().retries), (Some(data(user, DATA_MAX)), 0));
+    rig.refuse(&seen[0], Refusal::Overloaded, false, 0);
+    assert_eq!(rig.notes.ended[&user], Ended::Refused(Refusal::Overloaded, Span::default()));
+}
+
+#[test]
+fn lost_piece_is_repaired_by_a_retry_with_all_pieces() {
+    let mut rig = current(|config| (config.servers, config.payload_max) = (1, PAYLOAD_MIN));
+    let user = send(&mut rig, 2, DATA_MAX);
+    rig.flush();
+    rig.sent.remove(1);
+    assert_eq!(assembled(&rig.serve_opens(), user), None);
+    assert_eq!(through(&mut rig, PAYLOAD_MIN, user, DATA_MAX), 1);
+}
+
+/// The server may hold the other pieces from the attempt that it refused.
+#[test]
+fn retry_that_has_sent_one_piece_may_have_been_admitted() {
+    let mut rig = current(|config| (config.servers, config.payload_max, config.insist) = (1, PAYLOAD_MIN, true));
+    let user = send(&mut rig, 2, DATA_MAX);
+    let first = rig.seen().remove(0);
+    rig.refuse(&first, Refusal::Overloaded, false, 1_000);
+    rig.now = rig.now.plus(Span::millis(90));
+    rig.machine.tick(rig.now, &mut |event| panic!("{event:?}"));
+    assert_eq!(rig.machine.fill(rig.now, server_id(1), &mut [0; PAYLOAD_MIN]), PAYLOAD_MIN);
+    rig.pass(Span::secs(5));
+    assert_eq!(rig.notes.ended[&user], Ended::Unanswered);
+}
+
+#[test]
+fn black_hole_costs_two_retries_at_most_and_soon_none() {
+    for (carries, participants) in [(PAYLOAD_MIN, 64), (PAYLOAD_MIN, 1), (1_000, 2), (1_232, 64), (1_400, 64)] {
+        for servers in [1, 3] {
+            let mut rig = current(|config| config.servers = servers);
+            let mut lost = Vec::new();
+            for _ in 0..20 {
+                let user = send(&mut rig, participants, DATA_MAX);
+                lost.push(through(&mut rig, carries, user, DATA_MAX));
+            }
+            assert!(lost[0] > 0 && lost.iter().all(|lost| *lost <= 2), "{carries}, {servers}: {lost:?}");
+            assert_eq!(lost[10..], [0; 10], "{carries}, {servers}: {lost:?}");
+        }
+    }
+}
+
+#[test]
+fn stall_does_not_pass_for_a_black_hole() {
+    let mut rig = current(|config| config.servers = 1);
+    (0..10).for_each(|_| _ = send(&mut rig, 2, DATA_MAX));
+    let stalled = rig.seen();
+    (0..200).for_each(|_| rig.pass(Span::millis(1)));
+    assert!(rig.counters().retries >= 20, "{:?}", rig.counters());
+    (1..).zip(&stalled).for_each(|(order, seen)| rig.answer(server_id(1), seen, order));
+    rig.sent.clear();
+    let user = send(&mut rig, 2, DATA_MAX);
+    let seen = [rig.seen(), rig.seen()].concat();
+    assert_eq!((seen.len(), assembled(&seen, user)), (1, Some(data(user, DATA_MAX))));
+}
+
+#[test]
+fn older_server_refuses_each_request_with_data_and_loses_no_other() {
+    let mut rig = Rig::open(|config| config.insist = true);
+    let users = [0, 0, 9, 9, 0].map(|len| send(&mut rig, 2, len));
+    rig.flush();
+    assert_eq!(rig.sent.len(), 4, "each SEND goes alone");
+    let seen = rig.seen();
+    cannot_read(&mut rig, &seen[3]);
+    assert_eq!(rig.notes.ended.iter().collect::<Vec<_>>(), [(&users[3], &MALFORMED)]);
+    // The next request gets the same slot. A duplicate of the refusal is not about it.
+    send(&mut rig, 2, 9);
+    rig.seen();
+    cannot_read(&mut rig, &seen[3]);
+    assert_eq!((rig.notes.ended.len(), rig.counters().late), (1, 1));
+}
+
+/// The server admitted the first attempt, and was then replaced by an older release.
+#[test]
+fn older_server_proves_nothing_about_an_earlier_attempt() {
+    let mut rig = current(|config| config.servers = 1);
+    let user = send(&mut rig, 2, 9);
+    rig.seen();
+    rig.pass(Span::millis(50));
+    let retry = rig.seen().remove(0);
+    cannot_read(&mut rig, &retry);
+    assert!(rig.notes.ended.is_empty());
+    rig.pass(Span::secs(5));
+    assert_eq!(rig.notes.ended[&user], Ended::Unanswered);
+}
+
+/// Once a cluster carries data, it keeps older releases out. Such a server still replies to clients.
+#[test]
+fn request_fails_over_from_an_older_server_to_one_that_reads_data() {
+    let mut rig = current(|_| ());
+    rig.say(server_id(3), SessionId::default(), |_| ());
+    rig.pass(Span::millis(60));
+    let user = send(&mut rig, 2, 9);
+    let first = rig.seen().remove(0);
+    cannot_read(&mut rig, &first);
+    let second = rig.seen().remove(0);
+    assert_eq!(second.server, server_id(3), "nothing is known of server 2");
+    rig.answer(second.server, &second, 1);
+    assert!(matches!(rig.notes.ended[&user], Ended::Ordered(1, _)));
+}
+
+#[test]
+fn refusal_that_depends_on_the_server_ends_a_request_only_if_no_attempt_can_be_admitted() {
+    for cause in [Cause::Forbidden, Cause::DataTooLong, Cause::DataUnsupported] {
+        let mut rig = current(|config| config.insist = true);
+        let user = send(&mut rig, 2, 9);
+        let only = rig.seen().remove(0);
+        refuse_for(&mut rig, &only, cause);
+        assert_eq!(rig.notes.ended[&user], MALFORMED, "{cause:?} is not retried");
+
+        let user = send(&mut rig, 2, 9);
+        let first = rig.seen().remove(0);
+        rig.pass(Span::millis(50));
+        let second = rig.seen().remove(0);
+        refuse_for(&mut rig, &second, cause);
+        assert!(!rig.notes.ended.contains_key(&user), "the first attempt may be in the order");
+        rig.answer(first.server, &first, 1);
+        assert!(matches!(rig.notes.ended[&user], Ended::Ordered(1, _)));
+    }
+}
