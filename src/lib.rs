@@ -126,7 +126,7 @@ pub use client::gate::backfill::FetchError;
 #[doc(inline)]
 pub use client::gate::{GateError, Participant, Response};
 #[doc(inline)]
-pub use client::query::{QueryError, Reader};
+pub use client::query::{QueryError, Reader, Registry, RegistryError};
 #[doc(inline)]
 pub use client::retry_token::{RetryToken, RetryTokenError};
 #[doc(inline)]
@@ -141,6 +141,7 @@ pub use keys::{Forwarding, Identity, KeyError};
 pub use server::local::{LocalCluster, LocalError};
 #[doc(inline)]
 pub use types::{Instance, NodeId, OrderNo, ParticipantSeq, Principal, ServerId, Span, Timestamp, TxId};
+pub use wire::command::BacklogState;
 pub use wire::forward::{Forward, ForwardError};
 pub use wire::records::Lookup;
 

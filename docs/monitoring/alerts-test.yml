@@ -194,7 +194,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
               summary: Records are kept for only 15 s.
-              description: Raise ledger.retain_entries and ledger.retain_parts. Below 10 s, late retries are refused.
+              description: "`ordain status` names the setting to raise. Below 10 s, late retries are refused."
       - {eval_time: 2m, alertname: OrdainDiskStalls}
       - eval_time: 4m
         alertname: OrdainDiskStalls
@@ -219,6 +219,43 @@ tests:
             exp_annotations:
               summary: The servers belong to 2 instances of the order.
               description: Do not stop any server yet. One may belong to another cluster; `ordain status` shows which.
+
+  - name: one registered participant stops, and another keeps up
+    interval: 5s
+    input_series:
+      - {series: 'ordain_backlog_quota_bytes{job="ordain",server="1",participant="7"}', values: "1000x96"}
+      - {series: 'ordain_backlog_bytes{job="ordain",server="1",participant="7"}', values: "500x12 850x36 999x46"}
+      - {series: 'ordain_backlog_full{job="ordain",server="1",participant="7"}', values: "0x49 1x46"}
+      - {series: 'ordain_backlog_age_seconds{job="ordain",server="1",participant="7"}', values: "0+5x96"}
+      - {series: 'ordain_backlog_quota_bytes{job="ordain",server="1",participant="8"}', values: "1000x96"}
+      - {series: 'ordain_backlog_bytes{job="ordain",server="1",participant="8"}', values: "790x96"}
+      - {series: 'ordain_backlog_full{job="ordain",server="1",participant="8"}', values: "0x96"}
+      - {series: 'ordain_backlog_age_seconds{job="ordain",server="1",participant="8"}', values: "1x96"}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: OrdainBacklogNearQuota}
+      - eval_time: 4m
+        alertname: OrdainBacklogNearQuota
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, participant: "7"}
+            exp_annotations:
+              summary: Participant 7 has used 85% of its quota.
+              description: Let it catch up, or raise its quota with `ordain participant add`.
+      - {eval_time: 4m, alertname: OrdainBacklogged}
+      - eval_time: 5m
+        alertname: OrdainBacklogged
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ordain, participant: "7"}
+            exp_annotations:
+              summary: Transactions that name participant 7 are refused.
+              description: Its backlog is full. Start it, raise its quota, or remove it if it is gone for good.
+      - {eval_time: 5m, alertname: OrdainParticipantLags}
+      - eval_time: 7m
+        alertname: OrdainParticipantLags
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, participant: "7"}
+            exp_annotations:
+              summary: Participant 7 is 7m 0s behind.
+              description: Check that it runs, and that it acknowledges what it has applied.
 
   - name: journals that are off raise nothing
     interval: 5s

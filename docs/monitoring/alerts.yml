@@ -139,7 +139,34 @@ groups:
           severity: warning
         annotations:
           summary: Records are kept for only {{ $value | humanize }} s.
-          description: Raise ledger.retain_entries and ledger.retain_parts. Below 10 s, late retries are refused.
+          description: "`ordain status` names the setting to raise. Below 10 s, late retries are refused."
+      - alert: OrdainBacklogNearQuota
+        expr: |
+          max by (job, participant) (
+            ordain_backlog_bytes{job="ordain"} / ordain_backlog_quota_bytes{job="ordain"}
+          ) >= 0.8
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Participant {{ $labels.participant }} has used {{ $value | humanizePercentage }} of its quota.
+          description: Let it catch up, or raise its quota with `ordain participant add`.
+      - alert: OrdainBacklogged
+        expr: max by (job, participant) (ordain_backlog_full{job="ordain"}) == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: Transactions that name participant {{ $labels.participant }} are refused.
+          description: Its backlog is full. Start it, raise its quota, or remove it if it is gone for good.
+      - alert: OrdainParticipantLags
+        expr: max by (job, participant) (ordain_backlog_age_seconds{job="ordain"}) > 300
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Participant {{ $labels.participant }} is {{ $value | humanizeDuration }} behind.
+          description: Check that it runs, and that it acknowledges what it has applied.
       - alert: OrdainDiskStalls
         expr: ordain_stats_file_age_seconds{job="ordain"} > 2
         for: 30s

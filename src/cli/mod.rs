@@ -31,6 +31,7 @@ pub mod manual;
 pub mod new_instance;
 pub mod order;
 pub mod out;
+mod participant;
 pub mod query;
 pub mod serve;
 pub mod sim;
@@ -94,6 +95,8 @@ commands! {
     Order(order),
     /// Read what was ordered: a transaction, a participant's sequence, the stream
     Query(query),
+    /// Register participants, whose transactions are then kept until they are acknowledged
+    Participant(participant),
     /// Generate load, and report throughput and latency
     Load(load),
     /// Show, merge, compare and draw interval logs of latencies

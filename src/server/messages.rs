@@ -16,6 +16,7 @@ use crate::types::{DATA_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Pri
 use crate::wire::answer::{ANSWER_HEAD_LEN, PART_LEN_MAX};
 use crate::wire::bulk::Extras;
 use crate::wire::bytes::HEAD_LEN;
+use crate::wire::data::backlog::Backlog;
 use crate::wire::records::{Follow, Query};
 use crate::wire::{PAYLOAD_MAX, body_max};
 
@@ -231,6 +232,8 @@ pub enum Reading {
     Query(Query),
     /// A subscription: the order as it grows.
     Follow(Follow),
+    /// A participant's registration, to show or to change.
+    Backlog(Backlog),
 }
 
 /// A request to read the order, passed from ingress to `order`.

@@ -145,6 +145,19 @@ pub const ROWS: &[(&str, &str)] = &[
     ("house", "recent_journal_sync_ns"),
     ("order", "journal_in_memory"),
     ("house", "save_lacks_bytes"),
+    ("order", "backlogged"),
+    ("order", "data_in_force"),
+    ("order", "data_retained_bytes"),
+    ("order", "data_limit_bytes"),
+    ("order", "registered_participants"),
+    ("order", "backlog_quotas_bytes"),
+    ("order", "backlog_limit_bytes"),
+    ("order", "backlog_participant"),
+    ("order", "backlog_acked"),
+    ("order", "backlog_transactions"),
+    ("order", "backlog_bytes"),
+    ("order", "backlog_quota_bytes"),
+    ("order", "backlog_age_ms"),
 ];
 
 /// Packs the metrics of a running server.

@@ -12,6 +12,7 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
+use super::backlogs::Lag;
 use super::cells::{Distribution, Kind, bucket, bucket_end};
 use super::directory::MetricEntry;
 use super::metrics::State;
@@ -57,6 +58,12 @@ const LEFT_OUT: &[&str] = &[
     "second_address",
     "journal_durable",
     "journal_no_vote",
+    "backlog_participant",
+    "backlog_acked",
+    "backlog_transactions",
+    "backlog_bytes",
+    "backlog_quota_bytes",
+    "backlog_age_ms",
 ];
 /// New names for metrics named after D, which Prometheus' own tool mistakes for days.
 const SPELT_OUT: &[(&str, &str)] = &[
@@ -100,6 +107,7 @@ pub(crate) fn page_at(read: &Snapshot, now_ns: u64) -> String {
     in_touch(read, now_ns, &mut page);
     troubles(read, now_ns, &mut page);
     journals(read, &mut page);
+    backlogs(read, &mut page);
     let state = read.block("order").and_then(|order| order.value("state"));
     let takes_part = state.is_some_and(State::takes_part);
     for block in &read.blocks {
@@ -218,7 +226,7 @@ fn line(series: &mut String, name: &str, labels: &str, value: f64) {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "Prometheus knows no other numbers")]
-const fn real(value: u64) -> f64 {
+pub(super) const fn real(value: u64) -> f64 {
     value as f64
 }
 
@@ -285,6 +293,22 @@ fn journals(read: &Snapshot, page: &mut Page) {
         let Some(mask) = read.block("order").and_then(|order| order.value(name)) else { continue };
         for at in 0..servers {
             page.gauge(&format!("ordain_{name}"), help, &format!(",peer=\"{}\"", at + 1), real((mask >> at) & 1));
+        }
+    }
+}
+
+/// Adds the series of the registered participants that have used the largest share of their quota.
+fn backlogs(read: &Snapshot, page: &mut Page) {
+    for lag in Lag::read(|name, at| read.block("order")?.metric(name)?.value(at)) {
+        let label = format!(",participant=\"{}\"", lag.participant);
+        for (name, help, value) in [
+            ("transactions", "Transactions that this participant has not acknowledged.", real(lag.transactions)),
+            ("bytes", "The size of this participant's backlog.", real(lag.bytes)),
+            ("quota_bytes", "The most that this participant's backlog may hold.", real(lag.quota_bytes)),
+            ("age_seconds", "The age of the oldest transaction in this backlog.", lag.age_s.unwrap_or(0.0)),
+            ("full", "1 while a transaction that names this participant may be refused.", u8::from(lag.full).into()),
+        ] {
+            page.gauge(&format!("ordain_backlog_{name}"), help, &label, value);
         }
     }
 }

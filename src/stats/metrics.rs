@@ -75,6 +75,9 @@ pub const OLD_KEY_USERS: usize = 8;
 /// The terms of a digest of revocations.
 const TERMS: [&str; 8] = EIGHT;
 const USERS: [&str; OLD_KEY_USERS] = EIGHT;
+/// How many backlogs of registered participants are reported.
+pub const FULLEST: usize = 8;
+const BACKLOGS: [&str; FULLEST] = EIGHT;
 const ADDRESS: [&str; 3] = ["high", "low", "port"];
 const INGRESSES: [&str; INGRESS_ELEMENTS] = EIGHT;
 
@@ -492,6 +495,30 @@ with_counters! {
         records_used: Gauge, "";
         /// The most records that are retained (`ledger.retain_entries`).
         records_limit: Gauge, "";
+        /// 1 once the order has had data or a registered participant; servers of older releases cannot join then.
+        data_in_force: Gauge, "";
+        /// The data of the retained records. At the limit the oldest records are dropped, which is normal.
+        data_retained_bytes: Gauge, "bytes";
+        /// The most data that is retained (`ledger.retain_data`); 0: data is not in force.
+        data_limit_bytes: Gauge, "bytes";
+        /// Participants whose transactions are kept until they are acknowledged.
+        registered_participants: Gauge, "";
+        /// The quotas of all registered participants together.
+        backlog_quotas_bytes: Gauge, "bytes";
+        /// The most that all quotas together may be (`ledger.backlog`); 0: data is not in force.
+        backlog_limit_bytes: Gauge, "bytes";
+        /// The ids of the registered participants that have used the largest share of their quota, the fullest first.
+        backlog_participant: Gauge of BACKLOGS, "";
+        /// The last sequence number that each of them has acknowledged.
+        backlog_acked: Gauge of BACKLOGS, "";
+        /// The transactions that each of them has not acknowledged.
+        backlog_transactions: Gauge of BACKLOGS, "";
+        /// The bytes that those take.
+        backlog_bytes: Gauge of BACKLOGS, "bytes";
+        /// The quota of each of them; 0: there is no such participant.
+        backlog_quota_bytes: Gauge of BACKLOGS, "bytes";
+        /// The age of the oldest transaction that each of them has not acknowledged.
+        backlog_age_ms: Gauge of BACKLOGS, "ms";
         /// Distinct participant ids that the servers remember.
         participant_ids_used: Gauge, "";
         /// The most participant ids (`ledger.participants`); new ones are refused beyond it.

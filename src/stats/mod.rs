@@ -6,7 +6,8 @@
 //!   reads it; [`process`] identifies its writer; `sigbus` survives its truncation.
 //! - [`digest`] packs metrics for remote queries; [`exposition`] formats them for Prometheus.
 //! - [`recent`] computes percentiles of the last second; [`poisson_bounds`] bounds the rate of a rare event;
-//!   [`warnings`] has the thresholds that call for an operator; [`clock_probe`] reads cluster time, for tests.
+//!   [`warnings`] has the thresholds that call for an operator; [`backlogs`] has the lag of registered participants;
+//!   [`clock_probe`] reads cluster time, for tests.
 //!
 //! **Why a mapped file.** Counting costs one store to memory, with no lock or system call. The kernel keeps the pages
 //! when the process is killed, so a dead server's last metrics can be read. The design follows Aeron's
@@ -57,6 +58,7 @@
 //!
 //! **Not here**: what is counted when (the roles), printing (`ordain status`).
 
+pub mod backlogs;
 pub mod cells;
 pub mod clock_probe;
 pub mod digest;

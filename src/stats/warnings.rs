@@ -19,6 +19,20 @@ const SECOND_GONE: Span = Span::secs(2);
 /// A limit is near from this percentage on.
 const NEAR_PERCENT: u64 = 80;
 
+pub(crate) fn is_near(used: u64, limit: u64) -> bool {
+    used.saturating_mul(100) >= limit.saturating_mul(NEAR_PERCENT)
+}
+
+/// The settings that limit retention now, from the gauges of `order`.
+pub(crate) fn retention_settings(gauge: impl Fn(&str) -> Option<u64>) -> &'static str {
+    let data = gauge("data_retained_bytes").zip(gauge("data_limit_bytes").filter(|limit| *limit > 0));
+    match data {
+        _ if gauge("retention_ns") == gauge("id_retention_ns") => "ledger.retain_entries and ledger.retain_parts",
+        Some((used, limit)) if is_near(used, limit) => "ledger.retain_data",
+        _ => "ledger.retain_parts",
+    }
+}
+
 /// A limit beyond which requests are refused.
 #[derive(Debug)]
 pub(crate) struct Limit {
@@ -47,8 +61,7 @@ impl Limit {
     }
 
     pub(crate) fn warning(&self, (used, limit): (u64, u64)) -> Option<String> {
-        let is_near = used.saturating_mul(100) >= limit.saturating_mul(NEAR_PERCENT);
-        is_near.then(|| format!("{used} of {limit} {} are in use: raise {}", self.what, self.setting))
+        is_near(used, limit).then(|| format!("{used} of {limit} {} are in use: raise {}", self.what, self.setting))
     }
 }
 

@@ -13,6 +13,7 @@
 //! | | | | 0x68 | DRAINING | no payload |
 //! | 0x47 | PROOF | [`super::address_validation`] | 0x69 | CHALLENGE | [`super::address_validation`] |
 //! | 0x48 | SEND | [`super::data::send`] | | | |
+//! | 0x4b | BACKLOG | [`super::data::backlog`] | 0x6b | BACKLOGS | [`super::data::backlog`] |
 //! | 0x60 | PAD | [`super::bulk`] | 0x60 | PAD | [`super::bulk`] |
 //! | 0x4e | STOP | [`super::stop`] | 0x6e | STOP_WORD | [`super::stop`] |
 //! | 0x4f | LOOK | [`super::status`] | 0x6f | STATE | [`super::status`] |
@@ -94,6 +95,7 @@ use super::answer::{ANSWER, AnswerKind, AnswerView, CORRECTED};
 use super::auth::{NAME_MAX, NameError, check_name};
 use super::bulk::is_pad;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Raw, RawMessages, Reader, fixed_message};
+use super::data::backlog::{Backlog, BacklogsView};
 use super::data::read::{Read, Subscribe, Transactions};
 use super::data::send::SendView;
 use super::records::{Follow, Query, RECORDS, RecordsView};
@@ -496,6 +498,8 @@ pub enum ToServer<'a> {
     Stop(Stop),
     /// SEND.
     Send(SendView<'a>),
+    /// BACKLOG.
+    Backlog(Backlog),
 }
 
 /// A message of a server.
@@ -523,6 +527,8 @@ pub enum ToClient<'a> {
     StopWord(StopWord),
     /// STATE.
     State(StateView<'a>),
+    /// BACKLOGS.
+    Backlogs(BacklogsView<'a>),
 }
 
 /// A message, or the switch to another session.
@@ -566,6 +572,7 @@ impl<'a> ToServer<'a> {
             Look::KIND => Self::Look(Look::read(payload)?),
             END => Reader::new(kind, payload).end().map(|()| Self::End)?,
             Stop::KIND => Self::Stop(Stop::read(payload)?),
+            Backlog::KIND => Self::Backlog(Backlog::read(payload)?),
             _ => return Err(WireError::Unknown { kind }),
         };
         Ok(Step::Message(message))
@@ -600,6 +607,7 @@ impl<'a> ToClient<'a> {
             DRAINING => Reader::new(kind, payload).end().map(|()| Self::Draining)?,
             StopWord::KIND => Self::StopWord(StopWord::read(payload)?),
             StateView::KIND => Self::State(StateView::read(payload)?),
+            BacklogsView::KIND => Self::Backlogs(BacklogsView::read(payload)?),
             _ => return Err(WireError::Unknown { kind }),
         };
         Ok(Step::Message(message))

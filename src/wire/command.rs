@@ -14,6 +14,11 @@
 use crate::types::macros::enum_with_text;
 use crate::types::{NodeId, ParticipantSeq, Timestamp};
 
+/// Maximum number of registered participants.
+pub const REGISTERED_MAX: usize = 1_024;
+/// The smallest quota, in bytes.
+pub const QUOTA_MIN: usize = 16 << 10;
+
 /// What a client wants changed about a participant.
 ///
 /// `seen` is how many entries a server had delivered before the client's first attempt. A change that a later add or

@@ -4,8 +4,8 @@
 use std::collections::HashMap;
 
 use crate::samples::{
-    Sample, answer_head, config, each_peer_message, entry, few, frame, header, ids, request, server, session, stream,
-    terms, to_client, to_server,
+    Sample, answer_head, backlog_state, backlogs_head, config, each_peer_message, entry, few, frame, header, ids,
+    request, server, session, stream, terms, to_client, to_server,
 };
 use ordain::types::{Instance, OrderNo, Principal, RequestNo, ServerId, SessionId, Timestamp};
 use ordain::wire::answer::{AnswerKind, AnswerView, Assembly, put_answer};
@@ -107,6 +107,11 @@ fn golden_to_server() -> HashMap<&'static str, String> {
         ("QUERY order", "43 00 1800 09000000 03 00 6400 d007000000000000 0000000000000000".to_owned()),
         ("FOLLOW", "44 00 1000 09000000 00010000 d007000000000000".to_owned()),
         ("CLOSE", "45 00 0000".to_owned()),
+        ("BACKLOG show", "4b 00 1900 09000000 02010000 01 0000000000000000 0000000000000000".to_owned()),
+        ("BACKLOG list", "4b 00 1900 09000000 02010000 02 0000000000000000 0000000000000000".to_owned()),
+        ("BACKLOG add", "4b 00 1900 09000000 02010000 03 0000010000000000 d007000000000000".to_owned()),
+        ("BACKLOG remove", "4b 00 1900 09000000 02010000 04 0000000000000000 d007000000000000".to_owned()),
+        ("BACKLOG ack", "4b 00 1900 09000000 02010000 05 3200000000000000 0000000000000000".to_owned()),
         ("STOP", "4e 00 0800 0201000000000000".to_owned()),
         ("LOOK", "4f 00 0600 e1000000 0000".to_owned()),
     ])
@@ -138,6 +143,12 @@ fn golden_to_client() -> HashMap<&'static str, String> {
                  d007000000000000 4140000000000000 {TX} 02 00 02 00
                  64000000 3200000000000000 65000000 3300000000000000"
             ),
+        ),
+        (
+            "BACKLOGS",
+            "6b 00 4c00 09000000 01 00 0100 d007000000000000 0000080000000000 0000700000000000
+             02010000 3200000000000000 3300000000000000 4000000000000000 0000010000000000 4140000000000000"
+                .to_owned(),
         ),
         ("DRAINING", "68 00 0000".to_owned()),
         ("STOP_WORD", "6e 00 0800 0201000000000000".to_owned()),
@@ -339,6 +350,20 @@ fn parts_of_two_answers_are_not_mixed() {
     assert_eq!((differ.held.order.get(), differ.got.order.get()), (2000, 2001));
     assembly.take(&view(&next)).unwrap();
     assert_eq!(assembly.total(), 4);
+}
+
+#[test]
+fn a_list_of_backlogs_that_does_not_fit_says_that_it_goes_on() {
+    for (count, more) in [(0, false), (12, false), (13, true)] {
+        let states: Vec<_> = (0..count).map(|id| backlog_state(id, id % 2 == 0)).collect();
+        let mut buf = [0xee; 4 + 32 + 12 * 44 + 43];
+        let mut body = BodyWriter::new(&mut buf);
+        backlogs_head().put(&mut body, states.iter().copied()).unwrap();
+        let (_, message) = parse_to_client(body.bytes(), SessionId::default()).unwrap().next().unwrap();
+        let ToClient::Backlogs(view) = message else { panic!("{message:?}") };
+        assert_eq!((view.head, view.more), (backlogs_head(), more));
+        assert!(view.states().eq(states.into_iter().take(12)));
+    }
 }
 
 #[test]

@@ -91,6 +91,7 @@ fn read_to_client(body: &[u8]) -> Result<usize, WireError> {
     Ok(messages
         .map(|(_, message)| match message {
             ToClient::Answer(view) | ToClient::Corrected(view) => read_answer(&view),
+            ToClient::Backlogs(view) => view.states().count(),
             ToClient::Records(view) => {
                 assert_eq!(view.records().count(), usize::from(view.count()));
                 view.records().map(|record| record.parts().count()).sum()
@@ -278,6 +279,23 @@ fn lists_longer_than_servers_are_refused() {
         p.resize(72 + 8 * usize::from(many) + 24, 0);
     });
     assert_eq!(grown, Err(WireError::Range { kind: 1, field: "acks", value: 8, low: 0, high: 7 }));
+}
+
+#[test]
+fn a_backlog_with_an_unknown_action_or_an_unused_field_is_refused() {
+    let set = |samples: Vec<(&str, Vec<u8>)>, name: &str, at: usize, byte: u8| {
+        let (_, mut body) = samples.into_iter().find(|(sample, _)| *sample == name).unwrap();
+        body[4 + at] = byte;
+        body
+    };
+    for (name, at, byte) in
+        [("show", 8, 0), ("show", 8, 6), ("show", 9, 1), ("list", 17, 1), ("remove", 9, 1), ("ack", 17, 1)]
+    {
+        assert!(read_to_server(&set(to_server(), &format!("BACKLOG {name}"), at, byte)).is_err(), "{name}, byte {at}");
+    }
+    for (at, byte) in [(4, 200), (5, 2), (6, 0), (6, 2)] {
+        assert!(read_to_client(&set(to_client(), "BACKLOGS", at, byte)).is_err(), "byte {at}");
+    }
 }
 
 #[test]

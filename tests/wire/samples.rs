@@ -12,7 +12,9 @@ use ordain::wire::client::{
     self, Confirmed, Credit, Open, OpenedSession, Refused, RequestView, put_close, put_draining, put_session,
 };
 use ordain::wire::clock::{ClockMessage, DelayRequest, FollowUp, Sync};
+use ordain::wire::command::{BacklogState, Change, Declined};
 use ordain::wire::config::{CONFIG_LEN_MAX, ConfigBody, ConfigRow, RowState};
+use ordain::wire::data::backlog::{Action, Backlog, BacklogsHead};
 use ordain::wire::data::send::SendView;
 use ordain::wire::frame::{EntryView, FrameView};
 use ordain::wire::header::{Header, HeaderFlags, Held, OwnPart};
@@ -246,9 +248,24 @@ fn message(name: &'static str, write: impl FnOnce(&mut BodyWriter<'_>)) -> (&'st
     (name, body.bytes().to_vec())
 }
 
+pub(crate) fn backlog_state(id: u32, has_oldest: bool) -> BacklogState {
+    let mut state = BacklogState::default();
+    (state.id, state.acked, state.last) = (NodeId::new(id), ParticipantSeq::new(50), ParticipantSeq::new(51));
+    (state.bytes, state.quota, state.oldest) = (64, 1 << 16, has_oldest.then_some(Timestamp::new(0x4041)));
+    state
+}
+
+pub(crate) fn backlogs_head() -> BacklogsHead {
+    let mut head = BacklogsHead::default();
+    (head.id, head.declined, head.seen) = (9, Some(Declined::NotNow), 2000);
+    (head.default_quota, head.free_quota) = (1 << 19, 7 << 20);
+    head
+}
+
 /// One of each message of a client, as bodies.
 pub(crate) fn to_server() -> Vec<(&'static str, Vec<u8>)> {
     let query = |lookup| Query { id: 9, limit: 100, lookup };
+    let backlog = |name, action| message(name, |body| Backlog::new(9, NodeId::new(258), action).put(body).unwrap());
     vec![
         message("OPEN", |body| Open { nonce: 0xe1, name: "tx-host.7" }.put(body).unwrap()),
         message("SESSION", |body| {
@@ -266,6 +283,11 @@ pub(crate) fn to_server() -> Vec<(&'static str, Vec<u8>)> {
         message("QUERY order", |body| query(Lookup::Order(OrderNo::new(2000))).put(body).unwrap()),
         message("FOLLOW", |body| Follow { id: 9, credit: 256, from: OrderNo::new(2000) }.put(body).unwrap()),
         message("CLOSE", |body| put_close(body).unwrap()),
+        backlog("BACKLOG show", Action::Show),
+        backlog("BACKLOG list", Action::List),
+        backlog("BACKLOG add", Action::Change(Change::Add { quota: 1 << 16, seen: 2000 })),
+        backlog("BACKLOG remove", Action::Change(Change::Remove { seen: 2000 })),
+        backlog("BACKLOG ack", Action::Change(Change::Ack { seq: ParticipantSeq::new(50) })),
         message("STOP", |body| Stop { word: 0x102 }.put(body).unwrap()),
         message("LOOK", |body| Look { nonce: 0xe1, room: 6 }.put(body).unwrap()),
     ]
@@ -312,6 +334,7 @@ pub(crate) fn to_client() -> Vec<(&'static str, Vec<u8>)> {
             let len = page.finish(&Page { more: true, gone_below: true, from: 2000, next: 2001 });
             body.put_payload(RECORDS, 0, &buf[..len]).unwrap();
         }),
+        message("BACKLOGS", |body| backlogs_head().put(body, [backlog_state(258, true)]).unwrap()),
         message("DRAINING", |body| put_draining(body).unwrap()),
         message("STOP_WORD", |body| StopWord { word: 0x102 }.put(body).unwrap()),
         message("STATE", |body| {

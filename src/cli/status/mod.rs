@@ -8,6 +8,7 @@
 //! |---|---|
 //! | collect | `collect`, from stats files (`background`) or over the network (`remote`); `other_instances` |
 //! | compute the fields | [`report`], [`flow`], [`journal`], [`keys`], [`limits`], [`retention`], [`slow`], `metrics` |
+//! | | [`backlogs`] |
 //! | judge the cluster's health | [`verdict`] |
 //! | print | `summary` for the cluster, `table` for one server |
 use std::process::ExitCode;
@@ -20,6 +21,7 @@ use crate::engine::clock;
 use crate::types::{Instance, Span};
 
 mod background;
+pub mod backlogs;
 mod collect;
 pub mod flow;
 pub mod journal;
@@ -55,13 +57,15 @@ timestamp until it was ordered. Servers on this host are read from
 key. A dead server shows its last metrics, at most 0.1 s older than its end.
 Where a journal is on, a second table shows how far each disk is behind and what
 a sync takes. An `heir` has read the order from its disk after a restart, and
-waits to be a member again.
+waits to be a member again. Where participants are registered, a table shows the
+eight that have used the most of their quotas.
 
 --check prints one line and exits with 0: it orders, and any one server may be
 stopped; 1: it orders, but something is wrong, which the line names; 69: it does
 not order, or too few servers answer to tell; 77: this user may not read the key
 or the stats files. A limit that is near is named, and exits with 0; so do
-journals that would not survive a power cut.
+journals that would not survive a power cut, and a registered participant that
+is near its quota or backlogged.
 
 What --json prints for each server; a name's suffix is its unit, and null means
 unknown:
@@ -113,6 +117,11 @@ unknown:
   retention      how many seconds the records cover (records_s), and the
                  transaction ids (ids_s); null while none was dropped;
                  retries_checked: a retry that comes later is refused
+  data           in_force: the order has had data or a registered participant,
+                 so older releases cannot join; retained_bytes of limit_bytes
+  backlogs       how many participants are registered; their quotas_bytes of
+                 limit_bytes; fullest: at most eight, with the fields of
+                 `ordain participant list --json`
   journal        state: off; synced; rewriting: it has no whole checkpoint yet;
                  stalled: a sync takes over a second; failed: until a restart.
                  survives_power_cut: of all servers, judged by members; durable:
@@ -213,7 +222,9 @@ pub(super) fn ask_all(cluster: &Cluster, known: Option<Instance>) -> (Vec<Report
 
 /// Formats the status as text: a cluster overview, and a page for each server with `details` or if files were named.
 pub(super) fn plain(seen: &ServerReports, details: bool) -> String {
-    let overview = |servers| summary::cluster(servers) + &journal::lines(servers) + &keys::lines(servers);
+    let overview = |servers| {
+        summary::cluster(servers) + &journal::lines(servers) + &backlogs::lines(servers) + &keys::lines(servers)
+    };
     let mut pages = if seen.is_cluster { vec![overview(&seen.servers)] } else { Vec::new() };
     if details || !seen.is_cluster {
         pages.extend(seen.servers.iter().map(table::of));

@@ -4,7 +4,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::stats::read::ReadBlock;
-use crate::stats::warnings::RETENTION_NEAR;
+use crate::stats::warnings::{RETENTION_NEAR, retention_settings};
 
 /// How long a retry has to get its answer.
 #[derive(Debug, Serialize)]
@@ -17,20 +17,23 @@ pub struct Retention {
     pub ids_s: Option<f64>,
     /// Whether a retry that comes too late is refused. Not while a server of an older version takes part.
     pub retries_checked: bool,
+    /// The settings that limit it.
+    #[serde(skip)]
+    settings: &'static str,
 }
 
 impl Retention {
     pub(super) fn of(order: &ReadBlock) -> Option<Self> {
         let seconds = |name| order.value(name).filter(|ns| *ns > 0).map(|ns| Duration::from_nanos(ns).as_secs_f64());
         let retries_checked = order.value("retries_checked")? == 1;
-        Some(Self { records_s: seconds("retention_ns"), ids_s: seconds("id_retention_ns"), retries_checked })
+        let settings = retention_settings(|name| order.value(name));
+        Some(Self { records_s: seconds("retention_ns"), ids_s: seconds("id_retention_ns"), retries_checked, settings })
     }
 
     /// The warning, if a retry has little time.
     pub(super) fn warning(&self) -> Option<String> {
         let seconds = self.records_s.filter(|s| *s < Duration::from_nanos(RETENTION_NEAR.get()).as_secs_f64())?;
-        let more = if self.records_s == self.ids_s { " and ledger.retain_entries" } else { "" };
-        Some(format!("retention covers only {seconds:.1} s: raise ledger.retain_parts{more}"))
+        Some(format!("retention covers only {seconds:.1} s: raise {}", self.settings))
     }
 
     /// Its line in a server's page.

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use super::report::{Latency, Report, STAGES};
 use super::verdict::Absence;
-use super::{journal, limits};
+use super::{backlogs, journal, limits};
 use crate::server::config::as_written;
 
 /// A server's page.
@@ -88,6 +88,7 @@ fn head(report: &Report, page: &mut Page) {
     if let Some(retention) = &report.retention {
         page.line(format_args!("  retention  {}", retention.words()));
     }
+    backlogs::details(report).iter().for_each(|line| page.line(format_args!("  data       {line}")));
     journal::details(report).iter().for_each(|line| page.line(format_args!("  journal    {line}")));
     limits::lines(report).for_each(|line| page.line(format_args!("  in use     {line}")));
     settings(report, page);

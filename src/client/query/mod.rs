@@ -5,6 +5,7 @@
 //! | `mod` | [`Reader`] and [`Subscriber`]: the socket, timeouts and failover |
 //! | `range_read` | many queries in flight, with selective repeat |
 //! | `subscription` | a subscriber's credit and keep-alives |
+//! | `registry` | [`Registry`]: adds, lists and removes registered participants |
 //! | [`pages`] | joins pages into records |
 //! | `instances` | which instance to trust |
 //!
@@ -34,6 +35,7 @@ use crate::wire::{
 mod instances;
 pub mod pages;
 mod range_read;
+mod registry;
 mod subscription;
 #[cfg(test)]
 mod tests;
@@ -42,6 +44,7 @@ use self::pages::Joiner;
 use self::range_read::{RangeRead, Retry};
 use self::subscription::Subscription;
 pub use pages::Record;
+pub use registry::{Registry, RegistryError};
 // The released name.
 #[doc(hidden)]
 pub use Subscriber as Follower;
@@ -210,6 +213,7 @@ enum Received {
     Challenge,
     Refused(Refused),
     Pages,
+    Backlogs(registry::Reply),
 }
 
 type OnPage<'a> = &'a mut dyn FnMut(&mut RangeRead, &RecordsView<'_>);
@@ -266,31 +270,38 @@ impl Reader {
     /// # Errors
     /// As [`Reader::tx`]; nothing is appended then. Records past retention are no error here: the result reports them.
     pub fn page(&mut self, lookup: Lookup, limit: u16, records: &mut Vec<Record>) -> Result<Page, QueryError> {
-        self.find_instance()?;
         let had = records.len();
+        let page = self.with_failover(|reader, left| {
+            records.truncate(had);
+            reader.attempt(lookup, limit.max(1), records, left)
+        });
+        page.inspect_err(|_| records.truncate(had))
+    }
+
+    /// Tries one server after the other until `attempt`, which is told the time left, has an answer.
+    fn with_failover<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut Self, Span) -> Result<Option<T>, QueryError>,
+    ) -> Result<T, QueryError> {
+        self.find_instance()?;
         let (mut last, mut waited) = (QueryError::Unreachable, Span::default());
         while waited < self.timeout {
-            records.truncate(had);
             let (begun, server_timeout) = (clock::monotonic(), self.server_timeout());
-            match self.attempt(lookup, limit.max(1), records, Span::new(self.timeout.get() - waited.get())) {
-                Ok(Some(page)) => return Ok(page),
+            match attempt(self, Span::new(self.timeout.get() - waited.get())) {
+                Ok(Some(answer)) => return Ok(answer),
                 Ok(None) => {}
                 Err(error @ (QueryError::NotMember(_) | QueryError::Overloaded(_))) => {
                     // Another server may be able to answer; this one is asked again in a moment.
                     last = error;
                     std::thread::park_timeout(Duration::from_millis(5));
                 }
-                Err(error) => {
-                    records.truncate(had);
-                    return Err(error);
-                }
+                Err(error) => return Err(error),
             }
             // Time during which this process was stopped does not count as the servers' silence.
             waited = sum(waited, clock::monotonic().since(begun).min(server_timeout));
             self.fail_over();
             self.page_size = (self.page_size + 1) % PAGE_SIZES.len();
         }
-        records.truncate(had);
         Err(last)
     }
 
@@ -508,6 +519,7 @@ impl Reader {
                     take(&mut self.range_read, &view);
                     heard = Received::Pages;
                 }
+                ToClient::Backlogs(view) => heard = Received::Backlogs(registry::Reply::of(&view)),
                 ToClient::Refused(refused) => heard = Received::Refused(refused),
                 _ => {}
             }

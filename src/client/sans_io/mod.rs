@@ -325,6 +325,7 @@ impl Machine {
                 ToClient::Confirmed(confirmed) => self.on_confirmed(server, session, confirmed.request, sink),
                 ToClient::Draining => self.health[server.index()].avoid(now),
                 ToClient::Credit(_)
+                | ToClient::Backlogs(_)
                 | ToClient::Records(_)
                 | ToClient::Transactions(_)
                 | ToClient::State(_)

@@ -69,6 +69,11 @@ impl<W: Copy> Replica<W> {
         }
     }
 
+    /// The limits in force or, before that, those that this server would offer.
+    pub(crate) fn data_limits_or_offer(&self) -> DataLimits {
+        self.ledger.data_limits().unwrap_or(self.commands.offer)
+    }
+
     /// Appends the command for a change, unless it is needless, in flight, or an ack that can wait.
     ///
     /// # Errors
@@ -77,8 +82,7 @@ impl<W: Copy> Replica<W> {
         if !self.is_member() || self.is_catching_up() || !self.has_quorum(now) {
             return Err(Declined::NotNow);
         }
-        let limits = self.ledger.data_limits().unwrap_or(self.commands.offer);
-        let Some(command) = self.ledger.command_for(id, change, limits)? else { return Ok(()) };
+        let Some(command) = self.ledger.command_for(id, change, self.data_limits_or_offer())? else { return Ok(()) };
         if !self.supports_data(now) {
             return Err(Declined::Unsupported);
         }

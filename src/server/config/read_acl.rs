@@ -77,7 +77,14 @@ impl Allowed {
             Reading::Query(Query { lookup: Lookup::Order(_), .. }) | Reading::Follow(_) => {
                 own.iter().any(|(_, ids)| *ids == EVERYTHING)
             }
+            // Its reply leaves out or declines each participant that the principal may not read.
+            Reading::Backlog(_) => true,
         }
+    }
+
+    /// Whether a principal's ranges include this participant.
+    pub(crate) fn names(&self, principal: Principal, id: NodeId) -> bool {
+        self.0.as_ref().is_none_or(|all| contains(ranges_of(all, principal), id))
     }
 }
 

@@ -307,6 +307,7 @@ impl Ingress {
                 ToServer::End => self.on_end(reply),
                 ToServer::Query(query) => self.on_query(reply, envelope.instance, Reading::Query(query)),
                 ToServer::Follow(follow) => self.on_query(reply, envelope.instance, Reading::Follow(follow)),
+                ToServer::Backlog(backlog) => self.on_query(reply, envelope.instance, Reading::Backlog(backlog)),
                 ToServer::Read(_) | ToServer::Subscribe(_) => {
                     self.refuse(reply, RequestNo::default(), Refusal::Malformed, Fault::Unreadable.code());
                 }

@@ -4,6 +4,7 @@
 //! - `anti_replay` checks peers' datagrams; `duplicate_id` notices a second process with a member's id.
 //! - [`peer_resolver`] tracks the peers' addresses; `source_addresses` chooses our own.
 //! - [`queries`] serves readers of the order; `subscriptions` tracks those that follow it.
+//! - `backlogs` shows and changes the registrations of participants.
 //! - `journal` connects the replica to the journal's thread.
 //! - `publish_metrics` and `wait_timing` produce the role's metrics.
 //!
@@ -57,6 +58,7 @@ use crate::wire::client::OpenedSession;
 use crate::wire::{DropReason, Features, PAYLOAD_MAX, since};
 
 mod anti_replay;
+mod backlogs;
 pub(super) mod delivery_budget;
 mod duplicate_id;
 pub(super) mod journal;
@@ -723,6 +725,7 @@ impl Role for Order {
             // Notify the replica of a reader before serving it, even if the reader arrived during this turn.
             None => (0, if self.readers.is_idle() { LocalTime::NEVER } else { now.local }),
         };
+        let wake = if read > 0 && self.serve_backlogs(now) { LocalTime::default() } else { wake };
         let wake = wake.min(self.poll_clock(began));
         let wake = wake.min(self.publish_when_due(began, now));
         if self.is_done(now) {

@@ -5,6 +5,7 @@
 use super::{Now, Order, Replica, Waiter, wide};
 use crate::engine::worker::Now as EngineNow;
 use crate::flow::shares::Asker;
+use crate::stats::backlogs;
 use crate::stats::metrics::{NAME_WORDS, SHARES, State};
 use crate::stats::warnings::RETENTION_LEAST;
 use crate::types::{Instance, LocalTime, ServerId, ServerSet, Span, Timestamp};
@@ -47,6 +48,7 @@ impl Order {
         if now.local.since(self.published.usage) >= USAGE_EVERY {
             self.published.usage = now.local;
             self.publish_usage(now);
+            self.publish_backlogs(now.clock);
         }
         self.publish(engine);
         LocalTime::NEVER
@@ -134,6 +136,17 @@ impl Order {
             gauge.set(wide(value));
         }
         metrics.retention_least_ns.set(RETENTION_LEAST.get());
+    }
+
+    #[inline(never)]
+    fn publish_backlogs(&self, clock: Timestamp) {
+        let (ledger, metrics) = (self.replica.ledger(), &self.out.metrics);
+        let limits = ledger.data_limits();
+        metrics.data_in_force.set(u64::from(limits.is_some()));
+        metrics.data_retained_bytes.set(wide(ledger.data_retained()));
+        metrics.data_limit_bytes.set(limits.map_or(0, |limits| wide(limits.retain_data)));
+        metrics.backlog_limit_bytes.set(limits.map_or(0, |limits| wide(limits.backlog)));
+        backlogs::publish(ledger.backlogs(), clock.max(ledger.time()), metrics);
     }
 
     fn publish_flow(&mut self, now: LocalTime) {

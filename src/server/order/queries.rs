@@ -10,6 +10,7 @@
 //! ingress; [`PAGES_A_TURN`] pages per turn for queries and as many for subscribers; [`PAGE_SLOTS`] pages queued for
 //! ingress. A lagging subscriber's backlog stays in the ledger itself, as long as it is retained.
 //! **Not here**: how a page is made (`protocol::ledger`), its bytes (`wire::records`).
+use super::backlogs::Pending;
 use super::subscriptions::{Subscriber, UNPROVED_MAX, subscribe};
 use crate::engine::link::Outlet;
 use crate::engine::ring::Consumer;
@@ -17,7 +18,7 @@ use crate::protocol::ledger::{Filled, Ledger};
 use crate::server::config::read_acl::Allowed;
 use crate::server::config::schema::Read;
 use crate::server::messages::{PageSlot, QuerySlot, Reading, Reply, Trust};
-use crate::types::{Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Refusal, RequestNo, Span};
+use crate::types::{Instance, LocalTime, NodeId, OrderNo, PARTICIPANTS_MAX, Principal, Refusal, RequestNo, Span};
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::client::Refused;
 use crate::wire::records::{Lookup, Page, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RECORDS_HEAD_LEN, RecordsWriter};
@@ -114,6 +115,8 @@ pub(crate) struct Readers {
     links: Vec<ReaderLink>,
     rules: ReadRules,
     subscribers: Vec<Subscriber>,
+    /// The BACKLOGs taken in this turn, which `backlogs` answers.
+    backlogs: Vec<Pending>,
     /// The link and the subscriber that are served first in the next turn.
     link: usize,
     first: usize,
@@ -148,7 +151,16 @@ impl Readers {
         let capacity = page_max - HEAD_LEN - RECORDS_HEAD_LEN;
         let full = (capacity / (RECORD_HEAD_LEN + RECORD_PART_LEN)) as u64;
         let subscribers = Vec::with_capacity(SUBSCRIBERS_MAX + UNPROVED_MAX);
-        Self { links, rules, subscribers, link: 0, first: 0, counters: ReadCounters::default(), page_max, full }
+        let (backlogs, counters) = (Vec::with_capacity(PAGES_A_TURN), ReadCounters::default());
+        Self { links, rules, subscribers, backlogs, link: 0, first: 0, counters, page_max, full }
+    }
+
+    pub(super) fn next_backlog(&mut self) -> Option<Pending> {
+        self.backlogs.pop()
+    }
+
+    pub(super) fn may_read(&self, principal: Principal, id: NodeId) -> bool {
+        self.rules.allowed.names(principal, id)
     }
 
     pub(crate) fn subscribers(&self) -> usize {
@@ -186,7 +198,7 @@ impl Readers {
     fn take(&mut self, source: Source<'_>, now: LocalTime) -> usize {
         let (mut taken, mut idle) = (0, 0);
         while taken < PAGES_A_TURN && idle < self.links.len() {
-            let Self { links, rules, subscribers, link: at, counters, page_max, .. } = self;
+            let Self { links, rules, subscribers, backlogs, link: at, counters, page_max, .. } = self;
             let Some(link) = links.get_mut(*at) else {
                 *at = 0;
                 continue;
@@ -204,6 +216,10 @@ impl Readers {
                     }
                     Reading::Follow(follow) => {
                         subscribe(subscribers, rules.followers_per_key, *at, to.reply, &follow, now)
+                    }
+                    Reading::Backlog(backlog) => {
+                        backlogs.push(Pending::new(*at, slot, backlog));
+                        None
                     }
                 });
                 if let Some(refused) = refused {
@@ -351,7 +367,7 @@ mod tests {
     use super::*;
     use crate::engine::link::local_link;
     use crate::protocol::ledger::{Entry, Limits, Participants};
-    use crate::types::{Principal, SessionId, Timestamp, TxId};
+    use crate::types::{SessionId, Timestamp, TxId};
     use crate::wire::client::{ToClient, parse_to_client};
     use crate::wire::records::Follow;
 

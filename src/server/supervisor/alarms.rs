@@ -19,9 +19,10 @@ use crate::clock::Reason;
 use crate::engine::clock;
 use crate::engine::worker::WorkerReport;
 use crate::server::startup::Assembly;
-use crate::stats::metrics::{Block as _, NAME_WORDS, Order, State};
+use crate::stats::backlogs::Lag;
+use crate::stats::metrics::{NAME_WORDS, Order, State};
 use crate::stats::read::Share;
-use crate::stats::warnings::{DISK_STALL, LIMITS, RETENTION_LEAST};
+use crate::stats::warnings::{DISK_STALL, LIMITS, RETENTION_LEAST, retention_settings};
 use crate::types::{Instance, LocalTime, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
 
 /// A peer is out of touch if this server has not heard it, or it has not heard this server, for this long.
@@ -94,6 +95,7 @@ pub(crate) struct Alarms {
     refusals: Lasting,
     disk: Lasting,
     limits: [Lasting; LIMITS.len()],
+    backlogs: Lasting,
     /// The last sample: its time, the refusals by reason, and the number of stamped requests.
     counted: (LocalTime, [u64; Refusal::ALL.len()], u64),
     /// When a burst was last seen, and the number of refusals since it began.
@@ -118,6 +120,7 @@ impl Alarms {
         self.check_retention(metrics, stats, now, is_alone == Some(false));
         if now.since(self.counted.0) >= Span::secs(1) {
             self.check_limits(metrics, stats, now);
+            self.check_backlogs(metrics, stats, now);
             self.check_refusals(metrics, stats, now);
         }
         self.check_disk(stats, now);
@@ -139,12 +142,8 @@ impl Alarms {
     }
 
     fn check_limits(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
-        let gauge = |name: &str| {
-            let metric = Order::METRICS.iter().find(|metric| metric.name == name)?;
-            metrics.order.glimpse(metric, 0).map(|word| word.get())
-        };
         for (limit, near) in LIMITS.iter().zip(&mut self.limits) {
-            let warning = limit.read(gauge).and_then(|usage| limit.warning(usage));
+            let warning = limit.read(|name| metrics.gauge(name, 0)).and_then(|usage| limit.warning(usage));
             match (near.update(Some(warning.is_some()), now, WARNING_GRACE), warning) {
                 (Change::Begun, Some(text)) => {
                     stats.note(limit.name, &text);
@@ -153,6 +152,20 @@ impl Alarms {
                 (Change::Over(_), _) => info!("{} are well below their limit again", limit.what),
                 _ => {}
             }
+        }
+    }
+
+    fn check_backlogs(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
+        let warning = Lag::warning(&Lag::read(|name, at| metrics.gauge(name, at)));
+        match (self.backlogs.update(Some(warning.is_some()), now, WARNING_GRACE), warning) {
+            (Change::Begun, Some(text)) => stats.warn(
+                "backlog",
+                &format!(
+                    "{text}. Beyond its quota, transactions that name it are refused; remove it if it is gone for good"
+                ),
+            ),
+            (Change::Over(after), _) => info!("all backlogs are well below their quotas after {} s", seconds(after)),
+            _ => {}
         }
     }
 
@@ -200,12 +213,14 @@ impl Alarms {
 
     fn check_retention(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime, orders: bool) {
         let of = &metrics.order;
-        let [records, ids, checked] =
-            [&of.retention_ns, &of.id_retention_ns, &of.retries_checked].map(|gauge| gauge.get());
+        let [records, checked] = [&of.retention_ns, &of.retries_checked].map(|gauge| gauge.get());
         let least = if self.retention.is_logged { RETENTION_OVER } else { RETENTION_LEAST };
         match self.retention.update(orders.then_some((1..least.get()).contains(&records)), now, Span::default()) {
             Change::Nothing => {}
-            Change::Begun => stats.warn("short_retention", &retention_message(Span::new(records), records != ids)),
+            Change::Begun => {
+                let settings = retention_settings(|name| metrics.gauge(name, 0));
+                stats.warn("short_retention", &retention_message(Span::new(records), settings));
+            }
             Change::Over(after) => info!("retention covers two default timeouts again after {} s", seconds(after)),
         }
         match self.unchecked.update(orders.then_some(checked == 0), now, UNCHECKED_GRACE) {
@@ -484,14 +499,13 @@ fn clock_message(why: Option<Reason>) -> String {
     )
 }
 
-/// The log message for a short retention. `is_wide`: records go before their ids.
-fn retention_message(covers: Span, is_wide: bool) -> String {
+/// The log message for a short retention.
+fn retention_message(covers: Span, settings: &str) -> String {
     format!(
         "retention covers only {} s, less than two default timeouts of a client ({} s): a later retry is refused as \
-         window_exceeded, and one without a retry token may get a second place. Raise {} on all servers",
+         window_exceeded, and one without a retry token may get a second place. Raise {settings} on all servers",
         seconds(covers),
         RETENTION_LEAST.get() / Span::secs(1).get(),
-        if is_wide { "ledger.retain_parts" } else { "ledger.retain_entries and ledger.retain_parts" }
     )
 }
 

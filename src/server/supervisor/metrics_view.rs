@@ -36,7 +36,14 @@ impl RoleMetrics {
     #[must_use]
     pub fn refused(&self) -> u64 {
         let sum = |cells: &[Counter]| cells.iter().map(|cell| cell.get()).sum::<u64>();
-        self.order.look(|order| sum(&order.refused)) + self.of_ingresses(|ingress| sum(&ingress.turned_away))
+        self.order.look(|order| sum(&order.refused) + order.backlogged.get())
+            + self.of_ingresses(|ingress| sum(&ingress.turned_away))
+    }
+
+    /// An element of a metric of `order`, by name.
+    pub(super) fn gauge(&self, name: &str, at: usize) -> Option<u64> {
+        let metric = Order::METRICS.iter().find(|metric| metric.name == name)?;
+        self.order.glimpse(metric, at).map(|word| word.get())
     }
 
     /// Datagrams dropped before or during parsing, by reason. Reasons with a count of zero are omitted.

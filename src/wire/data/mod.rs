@@ -1,4 +1,5 @@
 //! Messages between clients and servers about transactions that carry data.
 
+pub mod backlog;
 pub mod read;
 pub mod send;

@@ -10,6 +10,7 @@ use std::path::Path;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+use super::backlogs::{Backlogs, Data};
 use super::flow::Flow;
 use super::journal::Journal;
 use super::keys::Keys;
@@ -119,6 +120,10 @@ pub struct Report {
     pub flow: Option<Flow>,
     /// How many seconds its records and ids cover; null for a server of an older version.
     pub retention: Option<Retention>,
+    /// The data that it retains; null for a server of an older version.
+    pub data: Option<Data>,
+    /// The registered participants; null for a server of an older version.
+    pub backlogs: Option<Backlogs>,
     /// Its journal, and whether a power cut would be survived; null for a server of an older version.
     pub journal: Option<Journal>,
     /// The limits beyond which requests are refused; empty for a server of an older version.
@@ -519,9 +524,11 @@ impl Report {
             eps_ns: order("eps_ns").filter(|_| order("clock_distrust") == Some(0)),
             clock: view.clock(),
             rates: view.rates(),
-            refused: view.reasons(&[("order", "refused", ""), ("ingress", "turned_away", "")]),
+            refused: view.refused(),
             flow: read.block("order").and_then(Flow::of),
             retention: read.block("order").and_then(Retention::of),
+            data: of_order.and_then(Data::of),
+            backlogs: of_order.and_then(Backlogs::of),
             journal: Journal::of(read, runs),
             limits: Usage::all(order),
             keys: read.block("house").and_then(Keys::of),

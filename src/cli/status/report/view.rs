@@ -202,6 +202,13 @@ impl View<'_> {
         found
     }
 
+    pub(super) fn refused(&self) -> BTreeMap<String, u64> {
+        let mut found = self.reasons(&[("order", "refused", ""), ("ingress", "turned_away", "")]);
+        let backlogged = self.read.sum("order", "backlogged").filter(|count| *count > 0);
+        found.extend(backlogged.map(|count| ("backlogged".to_owned(), count)));
+        found
+    }
+
     pub(super) fn queues(&self) -> Vec<Queue> {
         let label = |name: &str| self.read.labels.get(name).and_then(Value::as_u64);
         let Some(order) = self.read.block("order") else { return Vec::new() };

@@ -7,6 +7,7 @@
 //! evidence about a majority. Nothing is to be stopped, restarted or given up without evidence.
 //! **Files**: why a server is not live (`absence`), what is wrong in a cluster that orders (`trouble`), and why one
 //! does not (`outage`).
+use super::backlogs;
 use super::journal::{self, is_heir, lost_vote};
 use super::limits;
 use super::report::{Peer, Report};
@@ -54,9 +55,10 @@ impl Verdict {
             return verdict;
         }
         let mut verdict = Self::of_ordering(servers);
-        // These do not change the status: a limit is raised, and journals are turned on, by a rolling restart.
-        let warnings =
-            limits::warnings(servers).into_iter().chain(journal::warning(servers)).chain(journal::no_room(servers));
+        // These do not change the status: it takes a rolling restart to raise a limit, to make room for a larger quota,
+        // or to turn journals on.
+        let warnings = backlogs::warning(servers).into_iter().chain(limits::warnings(servers));
+        let warnings = warnings.chain(journal::warning(servers)).chain(journal::no_room(servers));
         verdict.line.extend(warnings.map(|warning| format!("; {warning}")));
         verdict
     }

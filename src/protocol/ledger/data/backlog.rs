@@ -23,7 +23,7 @@ const HOLDS: usize = CELL - TAG_LEN;
 pub(super) type Cell = [u8; CELL];
 
 /// The cells of a transaction of `len` bytes.
-pub(super) const fn cells_of(len: usize) -> u64 {
+pub(crate) const fn cells_of(len: usize) -> u64 {
     len.div_ceil(HOLDS) as u64
 }
 

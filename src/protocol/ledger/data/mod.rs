@@ -27,15 +27,11 @@ pub(super) mod rows;
 #[cfg(test)]
 mod tests;
 
+pub use crate::wire::command::{QUOTA_MIN, REGISTERED_MAX};
 pub(crate) use commands::Command;
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
-
-/// Maximum number of registered participants.
-pub const REGISTERED_MAX: usize = 1_024;
-/// The smallest quota, in bytes.
-pub const QUOTA_MIN: usize = 16 * KIB;
 
 /// How many bytes a ledger keeps of data and of backlogs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,6 +174,11 @@ impl Ledger {
     #[must_use]
     pub fn backlogs(&self) -> impl ExactSizeIterator<Item = BacklogState> + '_ {
         self.data.backlogs.all().iter().map(|backlog| self.data.backlogs.state(backlog))
+    }
+
+    /// The quotas of all registered participants together, in bytes.
+    pub(crate) fn quotas(&self) -> u64 {
+        self.data.backlogs.quotas() * CELL as u64
     }
 
     /// Puts the smallest offers in force.

@@ -1,0 +1,104 @@
+//! Data and the registered participants' backlogs, as the fields `data` and `backlogs` of `ordain status --json`.
+//!
+//! **Not here**: what is near a quota ([`crate::stats::backlogs`]).
+use serde::Serialize;
+
+use super::report::Report;
+use super::table::{long, or_dash};
+use super::verdict::is_member;
+use crate::stats::backlogs::{Lag, size};
+use crate::stats::read::ReadBlock;
+
+/// The transactions' data that a server retains.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Data {
+    /// Whether the order has had data or a registered participant. From then on, older releases cannot join.
+    pub in_force: bool,
+    /// The data of the retained records.
+    pub retained_bytes: u64,
+    /// The most that is retained (`ledger.retain_data`); null until data is in force.
+    pub limit_bytes: Option<u64>,
+}
+
+/// The registered participants.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Backlogs {
+    /// How many there are.
+    pub registered: u64,
+    /// Their quotas together.
+    pub quotas_bytes: u64,
+    /// The most that those may be (`ledger.backlog`); null until data is in force.
+    pub limit_bytes: Option<u64>,
+    /// The backlogs that have used the largest share of their quota, the fullest first.
+    pub fullest: Vec<Lag>,
+}
+
+impl Data {
+    pub(super) fn of(order: &ReadBlock) -> Option<Self> {
+        let limit_bytes = Some(order.value("data_limit_bytes")?).filter(|bytes| *bytes > 0);
+        let (in_force, retained_bytes) = (order.value("data_in_force")? == 1, order.value("data_retained_bytes")?);
+        Some(Self { in_force, retained_bytes, limit_bytes })
+    }
+}
+
+impl Backlogs {
+    pub(super) fn of(order: &ReadBlock) -> Option<Self> {
+        Some(Self {
+            registered: order.value("registered_participants")?,
+            quotas_bytes: order.value("backlog_quotas_bytes")?,
+            limit_bytes: Some(order.value("backlog_limit_bytes")?).filter(|bytes| *bytes > 0),
+            fullest: Lag::read(|name, at| order.metric(name)?.value(at)),
+        })
+    }
+}
+
+/// The backlogs at the member that has delivered the most.
+fn latest(servers: &[Report]) -> Option<&Backlogs> {
+    let members = servers.iter().filter(|server| is_member(server) && server.backlogs.is_some());
+    members.max_by_key(|server| server.n_ordered)?.backlogs.as_ref()
+}
+
+/// The warning, if a backlog is near its quota.
+pub(super) fn warning(servers: &[Report]) -> Option<String> {
+    Lag::warning(&latest(servers)?.fullest)
+}
+
+/// The table in the cluster's overview; empty if no participant is registered.
+pub(super) fn lines(servers: &[Report]) -> String {
+    let Some(backlogs) = latest(servers).filter(|backlogs| !backlogs.fullest.is_empty()) else { return String::new() };
+    let more = backlogs.registered.saturating_sub(backlogs.fullest.len() as u64);
+    let more = if more > 0 { format!("and {more} more: `ordain participant list`\n") } else { String::new() };
+    table(&backlogs.fullest) + &more
+}
+
+/// A line for each backlog, under headings.
+pub(crate) fn table(lags: &[Lag]) -> String {
+    let line = |[id, acked, behind, bytes, quota, share, age]: [String; 7]| {
+        format!("{id:<11} {acked:>13} {behind:>10} {bytes:>11} {quota:>10} {share:>6} {age:>10}\n")
+    };
+    let row = |lag: &Lag| {
+        let used = if lag.full { "full".to_owned() } else { format!("{:.0} %", (lag.share * 100.0).floor()) };
+        let [id, acked, behind] = [lag.participant, lag.acked, lag.transactions].map(|number| number.to_string());
+        let age = or_dash(lag.age_s.map(|seconds| long(seconds * 1e3)));
+        line([id, acked, behind, size(lag.bytes), size(lag.quota_bytes), used, age])
+    };
+    let headings = ["participant", "acknowledged", "behind", "backlog", "quota", "used", "oldest"];
+    line(headings.map(str::to_owned)) + &lags.iter().map(row).collect::<String>()
+}
+
+/// A server's lines in its page.
+pub(super) fn details(server: &Report) -> Vec<String> {
+    let (Some(data), Some(backlogs)) = (&server.data, &server.backlogs) else { return Vec::new() };
+    let Some((retain_data, backlog)) = data.limit_bytes.zip(backlogs.limit_bytes) else {
+        return vec!["not in force: no transaction has had data, and no participant was registered".to_owned()];
+    };
+    let (count, quotas) = (backlogs.registered, size(backlogs.quotas_bytes));
+    let mut lines = vec![
+        format!("in force; {} of {} retained", size(data.retained_bytes), size(retain_data)),
+        format!("{count} registered participants, whose quotas take {quotas} of {}", size(backlog)),
+    ];
+    lines.extend(Lag::warning(&backlogs.fullest));
+    lines
+}

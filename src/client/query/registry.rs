@@ -1,0 +1,322 @@
+//! [`Registry`]: registers participants, acknowledges for them, and lists them ([`crate::wire::data::backlog`]).
+//!
+//! **Why it repeats a change.** A server does not answer when a change is done. It shows the participant's state, so
+//! the same message goes out until that state is the one wanted, to whichever server answers.
+//! **Invariant**: no reply counts that is older than one before it.
+
+use std::error::Error;
+use std::fmt;
+use std::time::Duration;
+
+use super::range_read::Retry;
+use super::{QueryError, Reader, Received, sum};
+use crate::client::cluster::Cluster;
+use crate::engine::clock;
+use crate::types::{Instance, NodeId, ParticipantSeq, Refusal, ServerSet, Span, majority_of};
+use crate::wire::client::Fault;
+use crate::wire::command::{BacklogState, Change, Declined, QUOTA_MIN, REGISTERED_MAX};
+use crate::wire::data::backlog::{Action, Backlog, BacklogsHead, BacklogsView};
+use crate::wire::snapshot::CELL;
+
+/// How long [`Registry::open`] lets a call wait.
+const TIMEOUT: Span = Span::secs(5);
+/// The first and the longest pause before a change is repeated.
+const BACKOFF: (Span, Span) = (Span::millis(2), Span::millis(50));
+/// How long a server may take to deliver a transaction that another server has already shown.
+const LAG_MAX: Span = Span::millis(500);
+
+/// Why a call of [`Registry`] failed; each variant says what to do.
+#[non_exhaustive]
+pub enum RegistryError {
+    /// This principal may not read that participant. An operator can allow it in `read.allowed`.
+    Forbidden(NodeId),
+    /// A server runs a release without registered participants. Upgrade all servers.
+    Unsupported,
+    /// The participant is not registered.
+    NotRegistered(NodeId),
+    /// The acknowledged number has not been given yet. Check that the position is of this participant and instance.
+    PastTheEnd {
+        /// The participant's last sequence number.
+        last: ParticipantSeq,
+    },
+    /// The most participants are registered already. Remove one.
+    TooMany,
+    /// The quotas together would exceed `ledger.backlog`. Ask for less, or raise that setting.
+    NoMemory {
+        /// The largest quota that this participant can have now, in bytes.
+        most: u64,
+    },
+    /// The quota is below the minimum, or below what the participant's backlog holds. Ask for more.
+    QuotaTooSmall {
+        /// The smallest quota that this participant can have now, in bytes.
+        least: u64,
+    },
+    /// The servers answer, but the change was not in force within the timeout. It may still be: repeat the call.
+    Undecided,
+    /// No server could answer. A change may have taken effect all the same: repeat the call.
+    Query(QueryError),
+}
+
+impl fmt::Display for RegistryError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Forbidden(id) => write!(
+                f,
+                "this principal may not read participant {id}, so it cannot add, acknowledge or remove it; an operator \
+                 can allow that in `read.allowed`"
+            ),
+            Self::Unsupported => write!(
+                f,
+                "a server runs a release without registered participants, or has not been heard yet: upgrade and start \
+                 all servers"
+            ),
+            Self::NotRegistered(id) => {
+                write!(f, "participant {id} is not registered; `ordain participant list` shows those that are")
+            }
+            Self::PastTheEnd { last } => write!(
+                f,
+                "the participant's sequence ends at {last}: acknowledge only a number that it has applied, of this \
+                 instance"
+            ),
+            Self::TooMany => write!(f, "{REGISTERED_MAX} participants are registered, which is the limit: remove one"),
+            Self::NoMemory { most } => write!(
+                f,
+                "only {most} bytes of ledger.backlog are left for this quota: ask for less, lower another participant's \
+                 quota, or raise ledger.backlog on all servers"
+            ),
+            Self::QuotaTooSmall { least } if *least > QUOTA_MIN as u64 => write!(
+                f,
+                "the participant's backlog holds {least} bytes: give it at least that quota, or let it acknowledge first"
+            ),
+            Self::QuotaTooSmall { least } => write!(f, "a quota must be at least {least} bytes"),
+            Self::Undecided => {
+                write!(f, "the change was not in force in time, but may be later: check `ordain status`, and try again")
+            }
+            Self::Query(error) => write!(f, "{error}"),
+        }
+    }
+}
+
+impl Error for RegistryError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        if let Self::Query(error) = self { error.source() } else { None }
+    }
+}
+
+error_from!(RegistryError: Query(QueryError));
+
+debug_as_text!(RegistryError);
+
+/// A BACKLOGS.
+#[derive(Default)]
+pub(super) struct Reply {
+    head: BacklogsHead,
+    more: bool,
+    states: Vec<BacklogState>,
+}
+
+impl Reply {
+    pub(super) fn of(view: &BacklogsView<'_>) -> Self {
+        Self { head: view.head, more: view.more, states: view.states().collect() }
+    }
+}
+
+/// Registers participants with the servers, which then keep their transactions until they are acknowledged.
+///
+/// A registered participant can stay away for any time and miss nothing. Once its backlog has reached its quota,
+/// transactions that name it are refused as `backlogged`. Registrations are part of the order, so they last as long as
+/// the instance. Every call blocks until it is in force, and is safe to repeat after an error. The principal must be
+/// allowed to read the participant. `docs/reading.md` is the guide.
+///
+/// ```no_run
+/// use ordain::{Cluster, Identity, NodeId, Registry};
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let servers = vec!["10.0.0.1:7101".parse()?, "10.0.0.2:7101".parse()?, "10.0.0.3:7101".parse()?];
+/// let mut registry = Registry::open(Cluster::new(servers, &Identity::read("shard-12.key".as_ref())?))?;
+/// registry.add(NodeId::new(12), Some(16 << 20))?;
+/// for state in registry.list()? {
+///     println!("participant {} holds {} of {} bytes", state.id, state.bytes, state.quota);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Registry {
+    reader: Reader,
+    /// The most entries that a server has reported as delivered.
+    seen: u64,
+}
+
+/// Uses this reader's server, instance and timeout.
+impl From<Reader> for Registry {
+    fn from(reader: Reader) -> Self {
+        Self { reader, seen: 0 }
+    }
+}
+
+impl Registry {
+    /// Creates a registry that uses any server, and whose calls fail after 5 s without progress. It sends nothing yet.
+    /// For other choices, make one from a [`Reader`].
+    ///
+    /// # Errors
+    /// If no socket can be created, or the principal's name is invalid.
+    pub fn open(cluster: Cluster) -> Result<Self, RegistryError> {
+        Ok(Reader::new(cluster, None, TIMEOUT)?.into())
+    }
+
+    /// The instance that the registrations belong to; [`Instance::NONE`] before the first call.
+    #[must_use]
+    pub const fn instance(&self) -> Instance {
+        self.reader.instance
+    }
+
+    /// Registers a participant, or changes its quota, in bytes, which is rounded up to a multiple of 64. Without one,
+    /// a new participant gets a sixteenth of `ledger.backlog`, and a registered one keeps its own.
+    ///
+    /// The backlog begins with as many of the participant's latest retained transactions as fill half the quota. Those
+    /// up to [`BacklogState::acked`] are not kept, so register a participant before its first transaction.
+    ///
+    /// # Errors
+    /// If the quota cannot be granted, or no server answers.
+    pub fn add(&mut self, id: NodeId, quota: Option<u64>) -> Result<BacklogState, RegistryError> {
+        // On the wire, 0 stands for no quota given.
+        let add = |seen| Change::Add { quota: quota.map_or(0, |bytes| bytes.max(1)), seen };
+        let shown = self.ask(id, Action::Show)?;
+        let is_granted =
+            |state: &BacklogState| quota.is_none_or(|bytes| bytes.div_ceil(CELL as u64) == state.quota / CELL as u64);
+        self.change(id, shown, add, |state| state.filter(is_granted))
+    }
+
+    /// Lets the servers drop a participant's transactions up to and including `seq`. A participant that follows its
+    /// sequence acknowledges through its subscription instead.
+    ///
+    /// # Errors
+    /// If it is not registered, `seq` has not been given yet, or no server answers.
+    pub fn ack(&mut self, id: NodeId, seq: ParticipantSeq) -> Result<BacklogState, RegistryError> {
+        let shown = self.ask(id, Action::Show)?;
+        self.change(id, shown, |_| Change::Ack { seq }, |state| state.filter(|state| state.acked >= seq))
+    }
+
+    /// Ends a registration and drops the backlog. The participant's sequence goes on, with the usual retention.
+    ///
+    /// # Errors
+    /// If it is not registered, or no server answers.
+    pub fn remove(&mut self, id: NodeId) -> Result<(), RegistryError> {
+        let shown = self.ask(id, Action::Show)?;
+        if shown.states.is_empty() {
+            return Err(RegistryError::NotRegistered(id));
+        }
+        self.change(id, shown, |seen| Change::Remove { seen }, |state| state.is_none().then_some(()))
+    }
+
+    /// The registered participants that this principal may read, by ascending id.
+    ///
+    /// # Errors
+    /// If no server answers.
+    pub fn list(&mut self) -> Result<Vec<BacklogState>, RegistryError> {
+        let (mut all, mut from) = (Vec::new(), Some(0));
+        while let Some(id) = from {
+            let page = self.ask(NodeId::new(id), Action::List)?;
+            from = page.states.last().filter(|_| page.more).and_then(|last| last.id.get().checked_add(1));
+            all.extend(page.states);
+        }
+        Ok(all)
+    }
+
+    /// Repeats a change until `outcome` accepts the participant's state. `reply` is from before the first attempt.
+    fn change<T>(
+        &mut self,
+        id: NodeId,
+        mut reply: Reply,
+        change_since: impl Fn(u64) -> Change,
+        outcome: impl Fn(Option<BacklogState>) -> Option<T>,
+    ) -> Result<T, RegistryError> {
+        let (mut change, begun, mut pause) = (change_since(reply.head.seen), clock::monotonic(), Span::default());
+        loop {
+            let (state, waited) = (reply.states.first().copied(), clock::monotonic().since(begun));
+            if let Some(done) = outcome(state) {
+                return Ok(done);
+            }
+            let (last, bytes, quota) = state.map(|state| (state.last, state.bytes, state.quota)).unwrap_or_default();
+            match reply.head.declined {
+                Some(Declined::Stale) => change = change_since(reply.head.seen),
+                Some(Declined::PastTheEnd | Declined::NotRegistered) if waited < LAG_MAX.min(self.reader.timeout) => {
+                    self.reader.fail_over();
+                }
+                Some(Declined::PastTheEnd) => return Err(RegistryError::PastTheEnd { last }),
+                Some(Declined::NotRegistered) => return Err(RegistryError::NotRegistered(id)),
+                Some(Declined::Unsupported) => return Err(RegistryError::Unsupported),
+                Some(Declined::TooMany) => return Err(RegistryError::TooMany),
+                Some(Declined::NoMemory) => {
+                    return Err(RegistryError::NoMemory { most: reply.head.free_quota + quota });
+                }
+                Some(Declined::QuotaTooSmall) => {
+                    return Err(RegistryError::QuotaTooSmall { least: bytes.max(QUOTA_MIN as u64) });
+                }
+                Some(Declined::Forbidden) => return Err(RegistryError::Forbidden(id)),
+                Some(Declined::NotNow) => self.reader.fail_over(),
+                None => {}
+            }
+            if waited >= self.reader.timeout {
+                return Err(RegistryError::Undecided);
+            }
+            std::thread::park_timeout(Duration::from_nanos(pause.get()));
+            pause = sum(pause, pause).clamp(BACKOFF.0, BACKOFF.1);
+            reply = self.ask(id, Action::Change(change))?;
+        }
+    }
+
+    /// Gets one reply, from any server that is not behind those before it.
+    fn ask(&mut self, participant: NodeId, action: Action) -> Result<Reply, RegistryError> {
+        let (seen, mut older) = (self.seen, ServerSet::EMPTY);
+        let reply = self.reader.with_failover(|reader, left| {
+            let message = Backlog::new(reader.next_id(), participant, action);
+            match reader.exchange(&message, left)? {
+                Received::Backlogs(reply) if reply.head.seen >= seen => Ok(Some(Some(reply))),
+                Received::Backlogs(_) => Err(QueryError::NotMember(reader.server())),
+                Received::Refused(refused)
+                    if (refused.reason, refused.detail) == (Refusal::Malformed, Fault::Unreadable.code()) =>
+                {
+                    // The others may have gone on without this older server.
+                    older.insert(reader.server());
+                    let is_decisive = reader.is_fixed || older.len() >= majority_of(reader.cluster.servers.len());
+                    if is_decisive { Ok(Some(None)) } else { Err(QueryError::NotMember(reader.server())) }
+                }
+                Received::Refused(refused) => Err(reader.refusal(&refused)),
+                _ => Ok(None),
+            }
+        })?;
+        let reply = reply.ok_or(RegistryError::Unsupported)?;
+        self.seen = reply.head.seen;
+        // It shows no state, which must not pass for a participant that is not registered.
+        if reply.head.declined == Some(Declined::Forbidden) {
+            return Err(RegistryError::Forbidden(participant));
+        }
+        Ok(reply)
+    }
+}
+
+impl Reader {
+    /// Repeats a BACKLOG until the current server answers or refuses it, or its time is up.
+    fn exchange(&mut self, message: &Backlog, left: Span) -> Result<Received, QueryError> {
+        let (mut retry, until) = (Retry::default(), clock::monotonic().plus(self.server_timeout().min(left)));
+        loop {
+            let now = clock::monotonic();
+            if now >= retry.due(&self.range_read.transfer.round_trip) {
+                self.send(|body| message.put(body))?;
+                retry.sent(now);
+            }
+            let due = retry.due(&self.range_read.transfer.round_trip);
+            match self.receive(until.min(due), &mut |_, _| {})? {
+                Received::Backlogs(reply) if reply.head.id == message.id => {
+                    retry.answered(clock::monotonic(), &mut self.range_read.transfer.round_trip);
+                    return Ok(Received::Backlogs(reply));
+                }
+                refused @ Received::Refused(_) => return Ok(refused),
+                Received::Nothing if now >= until => return Ok(Received::Nothing),
+                _ => {}
+            }
+        }
+    }
+}

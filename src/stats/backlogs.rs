@@ -1,0 +1,185 @@
+//! How far registered participants lag, in the same terms for the log, `ordain status` and Prometheus.
+//!
+//! **Limits**: a server reports the [`FULLEST`] backlogs, so the size of its metrics does not depend on how many
+//! participants are registered. `ordain participant list` shows all.
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::exposition::real;
+use super::metrics::{FULLEST, Order};
+use super::warnings::is_near;
+use crate::protocol::ledger::cells_of;
+use crate::types::Timestamp;
+use crate::wire::command::BacklogState;
+use crate::wire::snapshot::CELL;
+use crate::wire::transaction::TRANSACTION_MAX;
+
+/// A backlog with less room than this may be too full for the next transaction.
+const ROOM_LEAST: u64 = cells_of(TRANSACTION_MAX) * CELL as u64;
+
+/// A registered participant's backlog.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Lag {
+    /// The participant's id.
+    pub participant: u64,
+    /// The last sequence number that it has acknowledged.
+    pub acked: u64,
+    /// Its transactions after that one.
+    pub transactions: u64,
+    /// The bytes that they take.
+    pub bytes: u64,
+    /// The most that they may take.
+    pub quota_bytes: u64,
+    /// The share of the quota that is in use: 0.5 is half.
+    pub share: f64,
+    /// Whether the next transaction that names it may be refused.
+    pub full: bool,
+    /// The age of the oldest of them; null if there is none.
+    pub age_s: Option<f64>,
+}
+
+/// A backlog as gauges, in the order of [`GAUGES`].
+type Words = [u64; 6];
+
+const GAUGES: [&str; 6] = [
+    "backlog_participant",
+    "backlog_acked",
+    "backlog_transactions",
+    "backlog_bytes",
+    "backlog_quota_bytes",
+    "backlog_age_ms",
+];
+
+fn words(state: &BacklogState, now: Timestamp) -> Words {
+    let age_ms = state.oldest.map_or(0, |oldest| now.since(oldest).get() / 1_000_000);
+    let (acked, last) = (state.acked.get(), state.last.get());
+    [state.id.get().into(), acked, last.saturating_sub(acked), state.bytes, state.quota, age_ms]
+}
+
+/// Publishes how many participants are registered, and the fullest backlogs.
+pub(crate) fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &Order) {
+    let mut fullest: [Option<(u64, BacklogState)>; FULLEST] = [None; FULLEST];
+    let (mut count, mut quotas) = (0, 0);
+    for state in states {
+        (count, quotas) = (count + 1, quotas + state.quota);
+        let share = (state.bytes << 20) / state.quota.max(1);
+        if let Some(at) = fullest.iter().position(|other| other.is_none_or(|(other, _)| other < share)) {
+            fullest[at..].rotate_right(1);
+            fullest[at] = Some((share, state));
+        }
+    }
+    to.registered_participants.set(count);
+    to.backlog_quotas_bytes.set(quotas);
+    let gauges = [
+        &to.backlog_participant,
+        &to.backlog_acked,
+        &to.backlog_transactions,
+        &to.backlog_bytes,
+        &to.backlog_quota_bytes,
+        &to.backlog_age_ms,
+    ];
+    for (at, one) in fullest.iter().enumerate() {
+        let words = one.map(|(_, state)| words(&state, now)).unwrap_or_default();
+        gauges.iter().zip(words).for_each(|(gauge, word)| gauge[at].set(word));
+    }
+}
+
+impl Lag {
+    pub(crate) fn of(state: &BacklogState, now: Timestamp) -> Self {
+        Self::from_words(words(state, now))
+    }
+
+    fn from_words([participant, acked, transactions, bytes, quota_bytes, age_ms]: Words) -> Self {
+        let (share, full) = (real(bytes) / real(quota_bytes), quota_bytes.saturating_sub(bytes) < ROOM_LEAST);
+        let age_s = (transactions > 0).then(|| Duration::from_millis(age_ms).as_secs_f64());
+        Self { participant, acked, transactions, bytes, quota_bytes, share, full, age_s }
+    }
+
+    /// The fullest backlogs, from a server's gauges by name and element; the fullest comes first.
+    pub(crate) fn read(gauge: impl Fn(&str, usize) -> Option<u64>) -> Vec<Self> {
+        let mut found: Vec<Self> = Vec::new();
+        for at in 0..FULLEST {
+            let words = GAUGES.map(|name| gauge(name, at));
+            let lag = Self::from_words(words.map(Option::unwrap_or_default));
+            // The gauges are not read at one instant, so a participant that moves up may show twice.
+            let is_new = found.iter().all(|other| other.participant != lag.participant);
+            if !words.contains(&None) && lag.quota_bytes > 0 && is_new {
+                found.push(lag);
+            }
+        }
+        found
+    }
+
+    /// The warning, if any of these backlogs is near its quota. It names the fullest, and the fix.
+    pub(crate) fn warning(fullest: &[Self]) -> Option<String> {
+        let mut near = fullest.iter().filter(|lag| is_near(lag.bytes, lag.quota_bytes));
+        let Self { participant: id, transactions, quota_bytes, share, full, .. } = *near.next()?;
+        let quota = size(quota_bytes);
+        let what = if full {
+            format!(
+                "participant {id} is backlogged: {transactions} unacknowledged transactions fill its quota of {quota}"
+            )
+        } else {
+            format!("participant {id} has used {:.0} % of its quota of {quota}", (share * 100.0).floor())
+        };
+        let more = if near.next().is_some() { ", and others are near theirs" } else { "" };
+        Some(format!(
+            "{what}{more}: let it catch up, or raise the quota with `ordain participant add {id} --quota SIZE`"
+        ))
+    }
+}
+
+/// A number of bytes, short.
+pub(crate) fn size(bytes: u64) -> String {
+    match [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)].into_iter().find(|(_, unit)| bytes >= *unit) {
+        Some((name, unit)) if bytes.is_multiple_of(unit) => format!("{} {name}", bytes / unit),
+        Some((name, unit)) => format!("{:.1} {name}", real(bytes) / real(unit)),
+        None => format!("{bytes} bytes"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stats::file::Builder;
+    use crate::stats::read::InMemory;
+    use crate::types::{NodeId, ParticipantSeq};
+
+    const NOW: Timestamp = Timestamp::new(5_000_000_000);
+
+    fn state(id: u32, kib: u64, quota_kib: u64) -> BacklogState {
+        let (acked, last) = (ParticipantSeq::new(3), ParticipantSeq::new(3 + kib));
+        let oldest = (kib > 0).then_some(Timestamp::new(3_500_000_000));
+        BacklogState { id: NodeId::new(id), acked, last, bytes: kib << 10, quota: quota_kib << 10, oldest }
+    }
+
+    #[test]
+    fn the_fullest_are_published_by_their_share_and_the_rest_is_counted() {
+        let mut builder = Builder::default();
+        let (slot, directory) = (builder.block::<Order>(""), builder.in_owners());
+        let mut stats = builder.in_memory().unwrap();
+        let (order, metrics) = (stats.owner(slot), InMemory::new(stats.mirror(), directory, 0));
+        let read = || Lag::read(|name, at| metrics.read().block("order")?.metric(name)?.value(at));
+        // Participant 0 holds the least, in the smallest quota.
+        let states = [state(0, 9, 16)].into_iter().chain((1..=20).map(|id| state(id, 10 + u64::from(id), 100)));
+        publish(states, NOW, &order);
+        assert_eq!(read().iter().map(|lag| lag.participant).collect::<Vec<_>>(), [0, 20, 19, 18, 17, 16, 15, 14]);
+        assert_eq!((read()[0].transactions, read()[0].age_s, read()[0].share), (9, Some(1.5), 0.5625));
+        assert_eq!((order.registered_participants.get(), order.backlog_quotas_bytes.get()), (21, 2_016 << 10));
+        publish([state(4, 0, 16)].into_iter(), NOW, &order);
+        assert_eq!(read().iter().map(|lag| (lag.participant, lag.age_s)).collect::<Vec<_>>(), [(4, None)]);
+    }
+
+    #[test]
+    fn the_warning_names_the_fullest_from_four_fifths_on() {
+        let warning = |kib: &[u64]| {
+            Lag::warning(&(7..).zip(kib).map(|(id, kib)| Lag::of(&state(id, *kib, 100), NOW)).collect::<Vec<_>>())
+        };
+        assert_eq!(warning(&[79]), None);
+        assert!(warning(&[80, 79]).unwrap().starts_with("participant 7 has used 80 % of its quota of 100 KiB: let"));
+        let both = warning(&[99, 80]).unwrap();
+        assert!(both.starts_with("participant 7 is backlogged: 99 ") && both.contains("others are near"), "{both}");
+    }
+}

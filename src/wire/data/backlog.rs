@@ -1,0 +1,214 @@
+//! BACKLOG and BACKLOGS: registering participants, acknowledging their transactions, and listing them.
+//!
+//! The servers keep every transaction that names a registered participant in its *backlog*, until it is acknowledged.
+//! No session is needed.
+//!
+//! BACKLOG, from a client:
+//!
+//! ```text
+//! offset size field
+//!      0    4 id, chosen by the client, in the BACKLOGS that answers
+//!      4    4 participant
+//!      8    1 action: 1 show, 2 list from this participant on, 3 add, 4 remove, 5 acknowledge
+//!      9    8 add: the quota in bytes, 0 for the default or the present one; acknowledge: the sequence number; else 0
+//!     17    8 add, remove: `seen` of a BACKLOGS from before the first attempt; else 0
+//! ```
+//!
+//! BACKLOGS, from a server:
+//!
+//! ```text
+//! offset size field                              state: offset size field
+//!      0    4 id of the BACKLOG                              0    4 participant
+//!      4    1 declined: 0 no, or a code below                4    8 last sequence number acknowledged
+//!      5    1 more, 0 or 1: the list goes on                12    8 last sequence number given
+//!      6    2 states here                                   20    8 bytes in its backlog
+//!      8    8 seen: entries delivered                       28    8 quota, bytes
+//!     16    8 default quota, bytes                          36    8 ts of its oldest transaction, ns; 0: none
+//!     24    8 bytes that no quota has taken
+//!     32      states, by ascending participant
+//! ```
+//!
+//! The reply to `list` has the next few of the participants that the principal may read, and fits every path. Every
+//! other reply has the participant's state if it is registered. A quota is rounded up to a multiple of 64 bytes.
+//!
+//! **A change is not answered when it is done.** The reply shows what the server had delivered when the BACKLOG came.
+//! The client repeats the same BACKLOG, after 2 ms and then with backoff, until the state is the one that it wants or
+//! the change is declined. It ignores a reply whose `seen` is below one that it has had: that server lags.
+//!
+//! The codes of `declined` are those of [`Declined`].
+//!
+//! A server that is not a member answers REFUSED `not_member` with request 0, and one without a quorum `no_quorum`. A
+//! change must name the instance in its envelope, or it is refused as `wrong_instance`. It is declined as forbidden
+//! unless the client has [validated its address](crate::wire::address_validation). Every action but `list` is declined
+//! as forbidden if the principal may not read that participant.
+//!
+//! **Replay.** An add or a remove does nothing once a later one has been delivered, because of its `seen`. An
+//! acknowledgement stays true. Another instance refuses all three. Old BACKLOGS name another reader's session or an
+//! old id, as [RECORDS](crate::wire::records) do.
+
+use crate::types::{NodeId, ParticipantSeq, Timestamp};
+use crate::wire::WireError;
+use crate::wire::bytes::{BodyWriter, Field, Fields, Full, Reader};
+use crate::wire::command::{BacklogState, Change, Declined};
+
+/// What a BACKLOG asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Action {
+    /// The participant's state.
+    Show,
+    /// The states of the registered participants, from this one on.
+    List,
+    /// A change, and the participant's state.
+    Change(Change),
+}
+
+/// BACKLOG: shows or changes a participant's registration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Backlog {
+    /// Echoed in the reply.
+    pub id: u32,
+    /// Which participant; for a list, the lowest.
+    pub participant: NodeId,
+    /// What to do.
+    pub action: Action,
+}
+
+impl Backlog {
+    /// Message type.
+    pub const KIND: u8 = 0x4b;
+    /// Bytes of the payload.
+    pub const LEN: usize = 25;
+
+    /// Creates the message.
+    #[must_use]
+    pub const fn new(id: u32, participant: NodeId, action: Action) -> Self {
+        Self { id, participant, action }
+    }
+
+    /// Appends it to a body.
+    ///
+    /// # Errors
+    /// [`Full`] if it does not fit; nothing is written then.
+    pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        let (action, value, seen): (u8, u64, u64) = match self.action {
+            Action::Show => (1, 0, 0),
+            Action::List => (2, 0, 0),
+            Action::Change(Change::Add { quota, seen }) => (3, quota, seen),
+            Action::Change(Change::Remove { seen }) => (4, 0, seen),
+            Action::Change(Change::Ack { seq }) => (5, seq.get(), 0),
+        };
+        let mut f = body.message(Self::KIND, 0, Self::LEN)?;
+        f.field(self.id).field(self.participant).field(action).field(value).field(seen).done();
+        Ok(())
+    }
+
+    pub(in crate::wire) fn read(payload: &[u8]) -> Result<Self, WireError> {
+        let mut r = Reader::new(Self::KIND, payload);
+        let (id, participant) = (r.field("id")?, r.field("participant")?);
+        let action = match (r.field::<u8>("action")?, r.field("value")?, r.field("seen")?) {
+            (1, 0, 0) => Action::Show,
+            (2, 0, 0) => Action::List,
+            (3, quota, seen) => Action::Change(Change::Add { quota, seen }),
+            (4, 0, seen) => Action::Change(Change::Remove { seen }),
+            (5, seq, 0) => Action::Change(Change::Ack { seq: ParticipantSeq::new(seq) }),
+            (1..=5, ..) => return Err(r.not_zero("a field that the action does not use")),
+            (other, ..) => return Err(r.range("action", other, 1, 5)),
+        };
+        r.end()?;
+        Ok(Self { id, participant, action })
+    }
+}
+
+impl Field for BacklogState {
+    const LEN: usize = 44;
+    fn read(r: &mut Reader<'_>, _: &'static str) -> Result<Self, WireError> {
+        Ok(Self {
+            id: r.field("participant")?,
+            acked: r.field("acked")?,
+            last: r.field("last")?,
+            bytes: r.field("bytes")?,
+            quota: r.field("quota")?,
+            oldest: Some(r.field::<Timestamp>("oldest")?).filter(|ts| ts.get() != 0),
+        })
+    }
+    fn write(self, f: &mut Fields<'_>) {
+        f.field(self.id).field(self.acked).field(self.last).field(self.bytes).field(self.quota);
+        f.field(self.oldest.unwrap_or_default());
+    }
+}
+
+/// What a BACKLOGS says besides its states.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BacklogsHead {
+    /// The id of the BACKLOG.
+    pub id: u32,
+    /// Why the server did not do what was asked.
+    pub declined: Option<Declined>,
+    /// How many entries the server had delivered.
+    pub seen: u64,
+    /// The quota of a participant that is added without one, in bytes.
+    pub default_quota: u64,
+    /// The bytes of `ledger.backlog` that no quota has taken.
+    pub free_quota: u64,
+}
+
+impl BacklogsHead {
+    /// Bytes of a BACKLOGS before its states.
+    pub const LEN: usize = 32;
+
+    /// Appends a BACKLOGS to a body, with as many of `states` as fit.
+    ///
+    /// # Errors
+    /// [`Full`] if not even the head fits; nothing is written then.
+    pub fn put(&self, body: &mut BodyWriter<'_>, states: impl IntoIterator<Item = BacklogState>) -> Result<(), Full> {
+        let (mut states, mut count) = (states.into_iter(), 0_u16);
+        let space = body.spare().get_mut(Self::LEN..).unwrap_or_default();
+        for (bytes, state) in space.chunks_exact_mut(BacklogState::LEN).zip(&mut states) {
+            Fields::new(bytes).field(state).done();
+            count += 1;
+        }
+        let mut f = body.message(BacklogsView::KIND, 0, Self::LEN + usize::from(count) * BacklogState::LEN)?;
+        f.field(self.id).field(self.declined.map_or(0, Declined::code)).field(states.next().is_some());
+        f.field(count).field(self.seen).field(self.default_quota).field(self.free_quota);
+        Ok(())
+    }
+}
+
+/// BACKLOGS, validated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BacklogsView<'a> {
+    /// All but the states.
+    pub head: BacklogsHead,
+    /// The list goes on after the last state.
+    pub more: bool,
+    states: &'a [u8],
+}
+
+impl<'a> BacklogsView<'a> {
+    /// Message type.
+    pub const KIND: u8 = 0x6b;
+
+    pub(in crate::wire) fn read(payload: &'a [u8]) -> Result<Self, WireError> {
+        let mut r = Reader::new(Self::KIND, payload);
+        let (id, code, more): (u32, u8, bool) = (r.field("id")?, r.field("declined")?, r.field("more")?);
+        let declined = Declined::from_code(code);
+        if declined.is_none() && code != 0 {
+            return Err(r.range("declined", code, 0, Declined::ALL.len()));
+        }
+        let count: u16 = r.field("states")?;
+        let (seen, default_quota, free_quota) = (r.field("seen")?, r.field("default quota")?, r.field("free quota")?);
+        let states = r.slice(usize::from(count) * BacklogState::LEN)?;
+        r.end()?;
+        Ok(Self { head: BacklogsHead { id, declined, seen, default_quota, free_quota }, more, states })
+    }
+
+    /// The states, by ascending participant.
+    pub fn states(&self) -> impl Iterator<Item = BacklogState> + use<'a> {
+        let mut left = self.states;
+        core::iter::from_fn(move || Reader::next_item(Self::KIND, &mut left, |r| r.field("state")))
+    }
+}
