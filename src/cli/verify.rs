@@ -17,6 +17,7 @@ const EXAMPLES: &str = "Examples:
   ordain verify run.trace
   ordain verify --strict --from 1 first.trace second.trace
   ordain verify --shared mine.trace
+  ordain verify run.trace --records got.jsonl
 
 Give the traces of all clients of one time together. A number that is in none of them may be another client's or may have \
 been skipped; the traces cannot tell, so the order is not verified in full. Say which it is with --shared or --strict. \
@@ -46,7 +47,10 @@ pub struct Args {
     /// Records the servers retain (`ledger.retain_entries`): histories may end where the next step is older
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     retained: Option<u64>,
-    /// Print one JSON object
+    /// Also compare what a reader got, as `ordain query --json` prints it, with what was sent: numbers and data
+ #[arg(long, value_name = "FILE")]
+ records: Vec<PathBuf>,
+ /// Print one JSON object
     #[arg(long)]
     json: bool,
 }
@@ -72,7 +76,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         (_, true) => Others::Expected,
         _ => Others::Unknown,
     };
-    let report = check_among(&traces, options, others)?;
+    let report = check_among(&traces, &args.records, options, others)?;
     report
         .cut
         .iter()
@@ -98,7 +102,7 @@ impl From<trace::ReadError> for Error {
 /// Whether the traces have no contradiction and at least one ordered request, and only expected holes.
 fn is_proved(report: &Report, others: Others) -> bool {
     let is_expected = others == Others::Expected && report.lines_missing == 0 && report.cut.is_empty();
-    report.verified() && report.ordered > 0 && (report.unchecked.is_empty() || is_expected)
+    report.verified() && report.ordered > 0 && report.records != Some(0) && (report.unchecked.is_empty() || is_expected)
 }
 
 #[derive(Serialize)]
@@ -151,7 +155,10 @@ fn text_among(report: &Report, others: Others) -> String {
     }
     text +=
         &format!("participants  {:>12}: {} history entries compared\n", report.participants, report.history_entries);
-    for trace in &report.rounded {
+    if let Some(records) = report.records {
+ let note = if records == 0 { ": none of those given is of these traces" } else { " compared with what was sent" };
+ text += &format!("records       {records:>12}{note}\n"); }
+ for trace in &report.rounded {
         text += &format!(
             "timestamps    another program has rounded those of {trace} (`jq` before 1.7 and JavaScript do): they are compared as \
              far as they are known\n"

@@ -43,8 +43,17 @@ impl Cause {
     #[must_use]
     pub fn of(refusal: Refusal, detail: u8) -> Option<Self> {
         let index = detail.checked_sub(1).filter(|index| usize::from(*index) < PARTICIPANTS_MAX)?;
-        let all = [Self::Backlogged(index), Self::Forbidden, Self::DataTooLong, Self::DataUnsupported];
-        all.into_iter().find(|cause| (cause.refusal(), cause.detail()) == (refusal, detail))
+        Self::all(index).into_iter().find(|cause| (cause.refusal(), cause.detail()) == (refusal, detail))
+    }
+
+    const fn all(index: u8) -> [Self; 4] {
+        [Self::Backlogged(index), Self::Forbidden, Self::DataTooLong, Self::DataUnsupported]
+    }
+
+    /// The cause with this [name](Cause::name). For `backlogged`, that of the first participant.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::all(0).into_iter().find(|cause| cause.name() == name)
     }
 
     /// The word in traces and JSON.

@@ -34,7 +34,7 @@ use crate::engine::clock;
 use crate::engine::net::Coalesce;
 use crate::server::config::Config;
 use crate::stats::read::Snapshot;
-use crate::types::{PARTICIPANTS_MAX, Refusal, Span, Timestamp};
+use crate::types::{DATA_MAX, PARTICIPANTS_MAX, Refusal, Span, Timestamp};
 use crate::wire::auth::MONITOR;
 use crate::workload::load::report::{Report, seconds};
 use crate::workload::load::{Arrival, Files, Generator, LoadError, Phase, Plan, Progress, Skew};
@@ -88,6 +88,9 @@ pub struct Args {
     /// History depth
     #[arg(long, value_name = "H", default_value_t = 4, value_parser = |text: &str| number(text, 0..=16_u8))]
     history: u8,
+    /// Bytes of data in each transaction, up to 1,024. The first such transaction keeps older builds out of the cluster
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = |text: &str| number(text, 0..=DATA_MAX))]
+    data_bytes: usize,
     /// The server first asked; retries may go elsewhere
     #[arg(long, value_name = "N|spread", default_value = "spread", value_parser = choice)]
     server: Choice,
@@ -225,7 +228,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if test_ids {
         generator.use_test_ids();
     }
-    let first = generator.machine().instance();
+    generator.send_data(args.data_bytes);
+ let first = generator.machine().instance();
     instance::compare(config.as_ref(), first);
     harm::notes(args, ids, config.as_ref()).iter().for_each(|note| out::note(format_args!("ordain: {note}")));
     let result = match args.rate {

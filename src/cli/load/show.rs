@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::Outcome;
 use super::harm::Ids;
 use super::targets::Targets;
-use crate::types::Refusal;
+use crate::types::{Cause, Refusal};
 use crate::workload::load::Progress;
 use crate::workload::load::report::{HELD_BACK, Report, micros, seconds};
 
@@ -334,6 +334,14 @@ fn silence(report: &Report) -> Option<String> {
 fn remedy(refusal: &str) -> Option<&'static str> {
     if refusal == HELD_BACK {
         return Some("the servers took no more when these were due, or large answers filled the socket: lower --rate");
+    }
+    if let Some(cause) = Cause::from_name(refusal) {
+        return Some(match cause {
+            Cause::Backlogged(_) => "a registered participant is behind: see `ordain participant list`, or give --test-ids",
+            Cause::Forbidden => "write.allowed does not let this key name these participants",
+            Cause::DataTooLong => "lower --data-bytes",
+            Cause::DataUnsupported => "upgrade all servers, or leave out --data-bytes",
+        });
     }
     let refusal = Refusal::ALL.into_iter().find(|known| known.name() == refusal)?;
     Some(match refusal {

@@ -7,7 +7,9 @@
 //! ```
 //!
 //! A request without an answer has no `order`, `ts` and `parts` but `"asked":[ids]`; one of the warm-up has
-//! `"warmup":true`. `instance` is absent while the client knows none.
+//! `"warmup":true`. `instance` is absent while the client knows none. A request with data ends in
+//! `"data_hash":"<16 hex>"`, the first 8 bytes of the data's BLAKE3 hash. The status of a refusal is its [`Cause`], if
+//! it has one.
 //!
 //! A request that got a provisional answer (`insurance.mode = deadline`) has `"told_ns":N` after `done_ns`: the time at
 //! which its user stopped waiting. The line is written when the request ends, so its numbers and its `done_ns` are
@@ -29,7 +31,7 @@ use std::io::{self, Write as _};
 
 #[cfg(feature = "server")]
 pub use self::parse::{ReadError, Reader, Reason, parse_hex, read};
-use crate::types::{Instance, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, SessionId, Timestamp, TxId};
+use crate::types::{Cause, Instance, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, SessionId, Timestamp, TxId};
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,12 +57,40 @@ impl Outcome {
     }
 
     #[cfg(feature = "server")]
-    fn from_name(name: &str) -> Option<Self> {
-        match name {
+    fn from_name(name: &str) -> Option<(Self, Option<Cause>)> {
+        let plain = match name {
             "ordered" => Some(Self::Ordered),
             "unanswered" => Some(Self::Unanswered),
             _ => Refusal::ALL.into_iter().find(|refusal| refusal.name() == name).map(Self::Refused),
-        }
+        };
+        let by_cause = || Cause::from_name(name).map(|cause| (Self::Refused(cause.refusal()), Some(cause)));
+        plain.map(|outcome| (outcome, None)).or_else(by_cause)
+    }
+}
+
+/// Stands for a transaction's data in a trace. All zeros if there is none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DataHash([u8; 8]);
+
+impl DataHash {
+    #[cfg(feature = "server")]
+    pub(crate) fn of(data: &[u8]) -> Self {
+        if data.is_empty() { Self::default() } else { Self(blake3::hash(data).as_bytes().as_chunks().0[0]) }
+    }
+}
+
+/// What a line of a trace has beyond a [`Line`], which programs build by hand.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Extra {
+    pub(crate) data: DataHash,
+    /// The precise reason of a refusal.
+    pub(crate) cause: Option<Cause>,
+}
+
+impl Extra {
+    /// The word for an outcome.
+    pub(crate) fn status(&self, outcome: Outcome) -> &'static str {
+        self.cause.filter(|cause| outcome == Outcome::Refused(cause.refusal())).map_or(outcome.name(), Cause::name)
     }
 }
 
@@ -148,6 +178,10 @@ impl Line {
 
     /// Appends the line, with its newline.
     pub fn write_to(&self, out: &mut Vec<u8>) {
+        self.write_with(Extra::default(), out);
+    }
+
+    pub(crate) fn write_with(&self, extra: Extra, out: &mut Vec<u8>) {
         out.extend_from_slice(b"{\"session\":\"");
         hex(out, &self.session.to_bytes());
         number(out, b"\",\"req\":", self.req.get());
@@ -165,7 +199,7 @@ impl Line {
             number(out, b",\"told_ns\":", told_ns);
         }
         out.extend_from_slice(b",\"status\":\"");
-        out.extend_from_slice(self.outcome.name().as_bytes());
+        out.extend_from_slice(extra.status(self.outcome).as_bytes());
         out.extend_from_slice(if self.provisional { b"\",\"provisional\":true" } else { b"\",\"provisional\":false" });
         if self.outcome == Outcome::Ordered {
             self.write_answer(out);
@@ -175,7 +209,13 @@ impl Line {
             out.push(b']');
         }
         number(out, b",\"h\":", u64::from(self.h));
-        out.extend_from_slice(if self.warmup { b",\"warmup\":true}\n" } else { b"}\n" });
+        out.extend_from_slice(if self.warmup { b",\"warmup\":true" } else { b"" });
+        if extra.data != DataHash::default() {
+            out.extend_from_slice(b",\"data_hash\":\"");
+            hex(out, &extra.data.0);
+            out.push(b'"');
+        }
+        out.extend_from_slice(b"}\n");
     }
 
     fn write_answer(&self, out: &mut Vec<u8>) {
@@ -227,7 +267,11 @@ impl Writer {
     /// # Errors
     /// If a write fails.
     pub fn push(&mut self, line: &Line) -> io::Result<()> {
-        line.write_to(&mut self.buffer);
+        self.push_with(line, Extra::default())
+    }
+
+    pub(crate) fn push_with(&mut self, line: &Line, extra: Extra) -> io::Result<()> {
+        line.write_with(extra, &mut self.buffer);
         if self.buffer.len() >= Self::BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
@@ -349,7 +393,7 @@ mod tests {
     fn every_status_has_a_word_and_is_read_from_it() {
         let refusals = Refusal::ALL.into_iter().map(Outcome::Refused);
         for outcome in [Outcome::Ordered, Outcome::Unanswered].into_iter().chain(refusals) {
-            assert_eq!(Outcome::from_name(outcome.name()), Some(outcome));
+            assert_eq!(Outcome::from_name(outcome.name()), Some((outcome, None)));
         }
     }
 

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Deserializer};
 
-use super::{Earlier, Line, Outcome, Part};
+use super::{DataHash, Earlier, Extra, Line, Outcome, Part};
 use crate::types::{Instance, NodeId, OrderNo, ParticipantSeq, RequestNo, SessionId, Timestamp, TxId};
 
 const ONE_LINE: &str = "several requests on one line: write each on a line of its own, as `jq -c .[]` does";
@@ -90,6 +90,7 @@ pub struct Reader<'a> {
     input: BufReader<Box<dyn Read + 'a>>,
     text: Vec<u8>,
     line: Line,
+    extra: Extra,
     /// Start and end offset of the line read last.
     span: (u64, u64),
     /// Lines of text read.
@@ -115,7 +116,7 @@ impl<'a> Reader<'a> {
             input: BufReader::with_capacity(256 * 1024, Box::new(input)),
             text: Vec::new(),
             line: Line::default(),
-            span: (0, 0),
+ extra: Extra::default(), span: (0, 0),
             number: 0,
             is_last: true,
             is_cut: false,
@@ -163,6 +164,11 @@ impl<'a> Reader<'a> {
         &self.line
     }
 
+    /// The rest of that line.
+    pub(crate) const fn extra(&self) -> Extra {
+        self.extra
+    }
+
     /// Swaps the line read last with `line`, whose memory is then reused.
     pub(crate) const fn swap(&mut self, line: &mut Line) {
         std::mem::swap(&mut self.line, line);
@@ -174,7 +180,7 @@ impl<'a> Reader<'a> {
     /// [`ReadError`].
     pub fn advance(&mut self) -> Result<bool, ReadError> {
         // Nearly every line is complete in the buffer, and is parsed in place.
-        if let Some(bytes) = self.line.read_whole_line(self.input.buffer(), self.with_histories) {
+        if let Some(bytes) = self.line.read_whole_line(&mut self.extra, self.input.buffer(), self.with_histories) {
             self.input.consume(bytes);
             self.span = (self.span.1, self.span.1 + bytes as u64);
             self.number += 1;
@@ -192,9 +198,9 @@ impl<'a> Reader<'a> {
                 b"{" => self.rest_of_object()?,
                 _ => {}
             }
-            let Self { text, line, with_histories, .. } = self;
+            let Self { text, line, extra, with_histories, .. } = self;
             let text = element(trimmed(text));
-            if line.read_plain(text, *with_histories).is_some_and(<[u8]>::is_empty) {
+            if line.read_plain(extra, text, *with_histories).is_some_and(<[u8]>::is_empty) {
                 return Ok(true);
             }
             let reason = match std::str::from_utf8(text) {
@@ -204,9 +210,7 @@ impl<'a> Reader<'a> {
                 Ok(text) if ["},{\"session\"", "}, {\"session\""].iter().any(|next| text.contains(next)) => {
                     Reason::Text(ONE_LINE)
                 }
-                Ok(text) => match Line::parse(text) {
-                    Ok(read) => {
-                        self.line = read;
+                Ok(text) => match Line::parse_with(text) { Ok(read) => { (self.line, self.extra) = read;
                         return Ok(true);
                     }
                     Err(reason) => reason,
@@ -290,9 +294,11 @@ impl Line {
     /// # Errors
     /// If it is no trace line; the error says what is wrong and at which column.
     pub fn parse(text: &str) -> Result<Self, Reason> {
+ Self::parse_with(text).map(|(line, _)| line) }
+
+ fn parse_with(text: &str) -> Result<(Self, Extra), Reason> {
         let raw: Raw<'_> = serde_json::from_str(text).map_err(Reason::Json)?;
-        let outcome =
-            Outcome::from_name(&raw.status).ok_or_else(|| Reason::Status(raw.status.chars().take(80).collect()))?;
+        let (outcome, cause) = Outcome::from_name(&raw.status).ok_or_else(|| Reason::Status(raw.status.chars().take(80).collect()))?;
         let mut line = Self {
             session: SessionId::from_bytes(unhex("session", &raw.session)?),
             req: RequestNo::new(raw.req.0),
@@ -322,22 +328,22 @@ impl Line {
             }
         }
         if outcome == Outcome::Ordered && (raw.order.is_none() || raw.ts.is_none() || raw.parts.is_none()) {
-            return Err(Reason::Incomplete);
-        }
-        Ok(line)
+            return Err(Reason::Incomplete); }
+ let data = raw.data_hash.map(|text| unhex("data_hash", &text)).transpose()?.map(DataHash).unwrap_or_default();
+ Ok((line, Extra { data, cause }))
     }
 
     /// Parses the first line of `text`, if it is complete and in the exact format. Returns its length, line ending
     /// included.
-    fn read_whole_line(&mut self, text: &[u8], with_histories: bool) -> Option<usize> {
-        let rest = self.read_plain(text, with_histories)?;
+    fn read_whole_line(&mut self, extra: &mut Extra, text: &[u8], with_histories: bool) -> Option<usize> {
+        let rest = self.read_plain(extra, text, with_histories)?;
         let after = rest.strip_prefix(b"\n").or_else(|| rest.strip_prefix(b"\r\n"))?;
         Some(text.len() - after.len())
     }
 
     /// Parses a line in the exact format of [`Line::write_to`], and returns the text after it. Returns `None` for any
     /// other line, and leaves `self` unspecified. Skipped histories are checked only for their form.
-    fn read_plain<'t>(&mut self, text: &'t [u8], with_histories: bool) -> Option<&'t [u8]> {
+    fn read_plain<'t>(&mut self, extra: &mut Extra, text: &'t [u8], with_histories: bool) -> Option<&'t [u8]> {
         let mut at = Cursor(text);
         self.parts.clear();
         self.history.clear();
@@ -361,7 +367,7 @@ impl Line {
             None => None,
         };
         let status = at.after(b",\"status\":\"")?.until(b'"')?;
-        self.outcome = Outcome::from_name(std::str::from_utf8(status).ok()?)?;
+        (self.outcome, extra.cause) = Outcome::from_name(std::str::from_utf8(status).ok()?)?;
         self.provisional = at.after(b",\"provisional\":")?.flag()?;
         (self.order, self.ts) = Default::default();
         if self.outcome == Outcome::Ordered {
@@ -383,11 +389,11 @@ impl Line {
         }
         self.h = u8::try_from(at.after(b",\"h\":")?.number()?).ok()?;
         self.warmup = at.after(b",\"warmup\":true").is_some();
-        at.after(b"}")?;
-        Some(at.0)
-    }
+        extra.data = DataHash::default();
+ if at.after(b",\"data_hash\":\"").is_some() { extra.data = DataHash(at.hex()?); at.after(b"\"")?; }
+ at.after(b"}")?; Some(at.0) }
 
-    fn read_part(&mut self, at: &mut Cursor<'_>, with_history: bool) -> Option<()> {
+ fn read_part(&mut self, at: &mut Cursor<'_>, with_history: bool) -> Option<()> {
         let id = NodeId::new(u32::try_from(at.number()?).ok()?);
         let seq = ParticipantSeq::new(at.after(b",\"seq\":")?.number()?);
         at.after(b",\"hist\":[")?;
@@ -504,6 +510,8 @@ struct Raw<'a> {
     asked: Option<Vec<Whole<u32>>>,
     h: Option<Whole<u8>>,
     warmup: Option<bool>,
+ #[serde(borrow)]
+ data_hash: Option<Cow<'a, str>>,
 }
 
 #[derive(Deserialize)]
@@ -582,20 +590,31 @@ mod tests {
         let mut read = ordered();
         for line in [ordered(), provisional, unanswered, Line::default(), nobody] {
             let text = text(&line);
-            assert_eq!(read.read_plain(text.as_bytes(), true), Some(&b"\n"[..]), "{text}");
+            assert_eq!(read.read_plain(&mut Extra::default(), text.as_bytes(), true), Some(&b"\n"[..]), "{text}");
             assert_eq!(read, line);
-            assert_eq!(read.read_plain(text.as_bytes(), false), Some(&b"\n"[..]), "{text}");
+            assert_eq!(read.read_plain(&mut Extra::default(), text.as_bytes(), false), Some(&b"\n"[..]), "{text}");
             let parts = |line: &Line| line.parts.iter().map(|part| (part.id, part.seq)).collect::<Vec<_>>();
             assert_eq!((parts(&read), read.history.len(), read.h), (parts(&line), 0, line.h));
             assert_eq!(Line::parse(&text).unwrap(), line);
             for len in 0..text.len() - 1 {
-                assert_eq!(read.read_plain(&text.as_bytes()[..len], true), None, "{}", &text[..len]);
+                assert_eq!(read.read_plain(&mut Extra::default(), &text.as_bytes()[..len], true), None, "{}", &text[..len]);
             }
         }
     }
 
     #[test]
-    fn errors_name_file_and_line() {
+    fn data_and_cause_are_read_back_by_both_parsers() {
+        let cause = crate::types::Cause::Backlogged(0);
+        let line = Line { outcome: Outcome::Refused(cause.refusal()), warmup: true, ..Line::default() };
+        let (extra, mut text) = (Extra { data: DataHash::of(b"abc"), cause: Some(cause) }, Vec::new());
+        line.write_with(extra, &mut text);
+        let (text, mut read) = (String::from_utf8(text).unwrap(), (Line::default(), Extra::default()));
+        assert!(text.contains("\"status\":\"backlogged\"") && text.ends_with(",\"data_hash\":\"6437b3ac38465133\"}\n"));
+        assert!(read.0.read_plain(&mut read.1, text.as_bytes(), true).is_some());
+        assert_eq!([read, Line::parse_with(&text).unwrap()], [(line.clone(), extra), (line, extra)]);
+    }
+
+    #[test] fn errors_name_file_and_line() {
         let good = text(&ordered());
         let cases = [
             ("{]", "key must"),

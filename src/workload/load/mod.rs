@@ -6,6 +6,7 @@
 //! | file | job |
 //! |---|---|
 //! | `schedule` | start times and participants, from a seed |
+//! | `data` | the data of each transaction |
 //! | `recorder` | records each request of a phase |
 //! | [`report`], `timeline` | counts and latencies of a run; its rates and failovers over time |
 //! | [`interval_log`] | writes and reads the load's own interval log |
@@ -23,6 +24,7 @@
 //! **Not here**: the search for the highest rate, printing (`cli::load`).
 
 pub mod interval_log;
+mod data;
 mod outputs;
 mod recorder;
 pub mod report;
@@ -31,6 +33,7 @@ pub(crate) mod timeline;
 
 use std::io;
 
+use self::data::Data;
 pub use self::outputs::Files;
 use self::recorder::PhaseRecorder;
 pub use self::recorder::Progress;
@@ -187,6 +190,7 @@ pub struct Generator {
     backend: Uring,
     participants: Participants,
     ids: Vec<NodeId>,
+ data: Data,
     transactions: u64,
     phases: u64,
     files: Files,
@@ -263,7 +267,7 @@ impl Generator {
         let (least, most) = plan.participants;
         let participants = Participants::new(plan.seed, least, most, plan.participant_space, plan.skew);
         let ids = Vec::with_capacity(most);
-        let mut generator = Self { plan, machine, backend, participants, ids, transactions: 0, phases: 0, files };
+        let mut generator = Self { plan, machine, backend, participants, ids, data: Data::default(), transactions: 0, phases: 0, files };
         generator.open_sessions(timeout, stop)?;
         Ok(generator)
     }
@@ -278,7 +282,10 @@ impl Generator {
         self.participants.use_test_ids();
     }
 
-    /// The output files and their errors.
+    /// Sends this many bytes of data with each transaction from now on, at most [`DATA_MAX`](crate::types::DATA_MAX).
+ pub fn send_data(&mut self, bytes: usize) { self.data = Data::new(bytes); }
+
+ /// The output files and their errors.
     #[must_use]
     pub const fn files(&self) -> &Files {
         &self.files
@@ -350,7 +357,7 @@ impl Generator {
         self.phases += 1;
         let start = clock::monotonic();
         self.files.open(start.plus(phase.warmup))?;
-        let mut recorder = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files));
+        let mut recorder = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files), self.data.clone());
         let seed = self.plan.seed.wrapping_add(self.phases);
         let mut due = Schedule::new(seed, self.plan.arrival, phase.rate, start);
         let mut submitted = due.clone();
@@ -399,7 +406,7 @@ impl Generator {
         let start = clock::monotonic();
         self.files.open(start)?;
         let phase = Phase { rate: f64::INFINITY, warmup: Span::default(), duration };
-        let mut recorder = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files));
+        let mut recorder = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files), self.data.clone());
         let (end, before) = (start.plus(duration), (self.machine.counters(), self.datagrams()));
         loop {
             let now = self.receive(&mut |now, event| recorder.on_event(now, event));
@@ -503,7 +510,7 @@ impl Generator {
         }
         let tx = TxId::new(((u128::from(self.plan.run) << 64) | u128::from(self.transactions)).to_be_bytes());
         let ask = Ask { tx, participants: &self.ids, depth: self.plan.depth, user: recorder.user_value(start) };
-        let handle = self.machine.submit(now, &ask)?;
+        let handle = self.machine.send(now, &ask, self.data.of(tx), None)?;
         recorder.asked(self.machine.first_server(handle), start);
         self.transactions += 1;
         self.ids.clear();

@@ -147,8 +147,8 @@ impl Files {
     }
 
     /// Writes the trace line of a finished request.
-    pub(super) fn line(&mut self, line: &Line) {
-        self.trace_sink.write(&mut self.trace, &mut self.lost, |writer| writer.push(line));
+    pub(super) fn line(&mut self, line: &Line, extra: trace::Extra) {
+        self.trace_sink.write(&mut self.trace, &mut self.lost, |writer| writer.push_with(line, extra));
     }
 
     /// Flushes the trace to the kernel, so that readers see it during the run.

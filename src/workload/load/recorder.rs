@@ -4,13 +4,14 @@
 
 use hdrhistogram::Histogram;
 
+use super::data::Data;
 use super::report::{Recorder, Report, Times};
 use super::timeline::Count;
 use super::{Files, Phase};
 use crate::client::sans_io::{Completion, End, Event, Machine};
-use crate::client::trace::{Line, Outcome};
+use crate::client::trace::{DataHash, Extra, Line, Outcome};
 use crate::hist::histogram;
-use crate::types::{LocalTime, ServerId, Span};
+use crate::types::{Cause, LocalTime, ServerId, Span};
 
 /// Longest row of the log.
 const ROW: Span = Span::millis(1_000);
@@ -50,12 +51,13 @@ pub(super) struct PhaseRecorder {
     row: Histogram<u64>,
     row_start: LocalTime,
     line: Line,
+ data: Data,
     files: Files,
     flush_at: LocalTime,
 }
 
 impl PhaseRecorder {
-    pub(super) fn new(phase: Phase, start: LocalTime, files: Files) -> Self {
+    pub(super) fn new(phase: Phase, start: LocalTime, files: Files, data: Data) -> Self {
         let from = start.plus(phase.warmup);
         Self {
             phase,
@@ -66,7 +68,7 @@ impl PhaseRecorder {
             last_answer: from,
             row: histogram(),
             row_start: from,
-            line: Line::default(),
+            line: Line::default(), data,
             files,
             flush_at: start.plus(ROW),
         }
@@ -168,7 +170,7 @@ impl PhaseRecorder {
         if self.files.is_traced() {
             done.describe(&mut self.line, now);
             self.line.warmup = done.user & MEASURED == 0;
-            self.files.line(&self.line);
+            self.files.line(&self.line, Extra { data: DataHash::of(self.data.of(done.tx)), cause: done.end.cause() });
         }
     }
 
@@ -184,7 +186,7 @@ impl PhaseRecorder {
                 self.answered(now, due);
                 self.recorder.ordered(done.server, Times { due, sent: done.sent, done: now });
             }
-            Outcome::Refused(refusal) => self.recorder.refused(done.server, refusal, now),
+            Outcome::Refused(refusal) => self.recorder.refused_as(done.server, done.end.cause().map_or(refusal.name(), Cause::name), now),
             Outcome::Unanswered => {
                 self.recorder.unanswered(done.server, now);
                 if done.sent == LocalTime::NEVER {

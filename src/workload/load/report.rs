@@ -49,7 +49,8 @@ pub struct Recorder {
     ordered: u64,
     unanswered: u64,
     never_sent: u64,
-    refused: [u64; Refusal::ALL.len()],
+    /// By name; its capacity holds every reason.
+ refused: Vec<(&'static str, u64)>,
     /// Unanswered requests, by the last refusal that they got.
     said: [u64; Refusal::ALL.len()],
     held_back: u64,
@@ -81,7 +82,7 @@ impl Recorder {
             ordered: 0,
             unanswered: 0,
             never_sent: 0,
-            refused: [0; Refusal::ALL.len()],
+            refused: Vec::with_capacity(2 * Refusal::ALL.len()),
             said: [0; Refusal::ALL.len()],
             held_back: 0,
             provisional: 0,
@@ -144,13 +145,18 @@ impl Recorder {
     }
 
     /// A request got a final refusal.
-    pub fn refused(&mut self, server: ServerId, refusal: Refusal, now: LocalTime) {
-        self.refused[usize::from(refusal.code()) - 1] += 1;
+    pub fn refused(&mut self, server: ServerId, refusal: Refusal, now: LocalTime) { self.refused_as(server, refusal.name(), now); }
+
+    /// The same, by the name of its reason.
+    pub(super) fn refused_as(&mut self, server: ServerId, reason: &'static str, now: LocalTime) { self.count_refusal(reason);
         self.gap.ended(now);
         self.gap_by_server[server.index()].ended(now);
     }
 
-    /// A request timed out.
+    fn count_refusal(&mut self, reason: &'static str) {
+ match self.refused.iter_mut().find(|(name, _)| *name == reason) { Some((_, count)) => *count += 1, None => self.refused.push((reason, 1)), } }
+
+ /// A request timed out.
     pub fn unanswered(&mut self, server: ServerId, now: LocalTime) {
         self.unanswered += 1;
         self.gap.ended(now);
@@ -183,7 +189,7 @@ impl Recorder {
         match outcome {
             Outcome::Ordered => self.ordered += 1,
             Outcome::Unanswered => self.unanswered += 1,
-            Outcome::Refused(refusal) => self.refused[usize::from(refusal.code()) - 1] += 1,
+            Outcome::Refused(refusal) => self.count_refusal(refusal.name()),
         }
         match proof {
             Proof::Open => {}
@@ -200,7 +206,7 @@ impl Recorder {
 
     /// Requests that have ended without a place so far.
     pub(crate) fn failed_so_far(&self) -> u64 {
-        self.unanswered + self.held_back + self.refused.iter().sum::<u64>()
+        self.unanswered + self.held_back + self.refused.iter().map(|(_, count)| count).sum::<u64>()
     }
 
     /// Requests due so far.
@@ -219,8 +225,7 @@ impl Recorder {
     #[must_use]
     pub fn report(&self, now: LocalTime, measured: Span, servers: usize) -> Report {
         let seconds = seconds(measured);
-        let refused = Refusal::ALL.into_iter().map(|refusal| refusal.name()).zip(self.refused);
-        let refused = refused.chain([(HELD_BACK, self.held_back)]).filter(|(_, count)| *count > 0);
+        let refused = self.refused.iter().copied().chain([(HELD_BACK, self.held_back)]).filter(|(_, count)| *count > 0);
         let said = Refusal::ALL.into_iter().map(|refusal| refusal.name()).zip(self.said);
         let by_server = self.gap_by_server.iter().take(servers).enumerate();
         Report {

@@ -5,6 +5,7 @@
 //! | `parallel_read`, `table` | read the traces, and hold their lines in memory |
 //! | `total_order` | one number for each transaction, no gaps, real-time order |
 //! | `sequences` | each participant's sequence, and the histories |
+//! | `records` | what readers got, against what was sent |
 //!
 //! **Why gaps can pass.** An unanswered request may have got a number. So missing numbers are a contradiction only if
 //! there are more of them than unanswered requests; the same holds in a participant's sequence. A history may name an
@@ -26,11 +27,13 @@
 //! **Not here**: reading lines ([`crate::client::trace`]), printing (`cli::verify`).
 
 mod parallel_read;
+mod records;
 mod sequences;
 mod table;
 mod total_order;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use serde::Serialize;
 
@@ -105,7 +108,8 @@ pub enum Kind {
     RealTime,
     /// A request ended before it was sent.
     Backwards,
-}
+ /// A number was given for two different data, or a reader got other data than was sent.
+ DataDiffers, }
 
 /// One broken guarantee.
 #[derive(Clone, Debug, Serialize)]
@@ -141,6 +145,9 @@ pub struct Report {
     pub participants: u64,
     /// History entries compared with the order.
     pub history_entries: u64,
+ /// Records of readers that were compared with a line; `None` if none were given.
+ #[serde(skip_serializing_if = "Option::is_none")]
+ pub records: Option<u64>,
     /// A trace of the same period seems to be missing: numbers are missing that may be another client's, or histories
     /// name transactions at them that are in no line.
     pub seems_incomplete: bool,
@@ -181,15 +188,15 @@ impl Report {
 /// # Errors
 /// If a trace cannot be read, or has a line that is no trace line.
 pub fn check(traces: &[Trace], options: Options) -> Result<Report, ReadError> {
-    check_among(traces, options, Others::None)
+    check_among(traces, &[], options, Others::None)
 }
 
-/// Checks traces of a cluster that may have had other clients.
-pub(crate) fn check_among(traces: &[Trace], options: Options, others: Others) -> Result<Report, ReadError> {
+/// Checks traces of a cluster that may have had other clients, and files of records against them.
+pub(crate) fn check_among(traces: &[Trace], records: &[PathBuf], options: Options, others: Others) -> Result<Report, ReadError> {
     let mut report = Report::default();
     let (mut first, mut rounded) = (None, vec![(0_usize, true); traces.len()]);
     let mut instances: Vec<(Instance, u16)> = Vec::new();
-    let mut lines = Lines::read(traces, &mut |lines, at, line| {
+    let mut lines = Lines::read(traces, &mut |lines, at, line, extra| {
         report.lines += 1;
         let here = (line.instance, lines.entry(at).trace);
         if line.instance != Instance::NONE && instances.len() < INSTANCES_MAX && !instances.contains(&here) {
@@ -198,7 +205,7 @@ pub(crate) fn check_among(traces: &[Trace], options: Options, others: Others) ->
         match line.certain() {
             Outcome::Ordered => report.ordered += 1,
             Outcome::Unanswered => report.unanswered += 1,
-            Outcome::Refused(refusal) => *report.refused.entry(refusal.name()).or_default() += 1,
+            Outcome::Refused(_) => *report.refused.entry(extra.status(line.outcome)).or_default() += 1,
         }
         report.provisional += u64::from(line.provisional);
         if line.certain() == Outcome::Ordered {
@@ -222,6 +229,8 @@ pub(crate) fn check_among(traces: &[Trace], options: Options, others: Others) ->
     total_order::timestamps(checker, &index);
     total_order::real_time(checker, &index, options);
     sequences::check(checker, &index)?;
+ checker.report.records = records.first().map(|_| 0);
+ records.iter().try_for_each(|path| records::check(checker, &index, path))?;
     let counts = &report.contradiction_counts;
     report.seems_incomplete = report.unchecked.contains_key(&Kind::NumberHole)
         || (counts.contains_key(&Kind::NumberHole) && counts.contains_key(&Kind::HistoryUnknown));

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, channel, sync_channel};
 use std::thread;
 
-use crate::client::trace::{Line, ReadError, Reader};
+use crate::client::trace::{Extra, Line, ReadError, Reader};
 
 /// Where chunks begin: at the first object after each multiple of this.
 const CHUNK_BYTES: u64 = 512 << 10;
@@ -149,13 +149,14 @@ impl Source<'_> {
     }
 }
 
-/// Where a line is in its trace.
+/// Where a line is in its trace, and what it has beyond a [`Line`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LinePosition {
     /// Bytes before it.
     pub(super) offset: u64,
     /// Its number among the lines of text, from 1.
     pub(super) number: u64,
+ pub(super) extra: Extra,
 }
 
 /// Parsed lines sent to the caller, which returns the batch for reuse.
@@ -236,7 +237,7 @@ impl Batch {
                 self.lines.push(Line::default());
             }
             reader.swap(&mut self.lines[self.positions.len()]);
-            self.positions.push(LinePosition { offset: reader.offset(), number: reader.number() });
+            self.positions.push(LinePosition { offset: reader.offset(), number: reader.number(), extra: reader.extra() });
         }
     }
 }

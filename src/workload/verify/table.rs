@@ -3,7 +3,7 @@
 //! **Why without.** Histories are most of a trace, and are compared with an order that is known only once all lines
 //! are. So traces are read twice: first for the order, then for the histories, line by line. A pipe, which can be read
 //! once only, is copied to a temporary file first.
-//! **Limits.** A line takes 80 bytes, and 12 for each participant; more than 2^32 - 1 lines are refused.
+//! **Limits.** A line takes 80 bytes, 12 for each participant, and 8 if any has data; more than 2^32 - 1 lines are refused.
 //! **Not here**: what is wrong with them (`total_order`, `sequences`).
 
 use std::fs::File;
@@ -16,7 +16,7 @@ use std::thread;
 use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 
 use super::parallel_read::Source;
-use crate::client::trace::{Line, Outcome, ReadError, Reader, Reason};
+use crate::client::trace::{DataHash, Extra, Line, Outcome, ReadError, Reader, Reason};
 use crate::hist::tee::{self, Tee};
 use crate::types::{NodeId, ParticipantSeq, SessionId, TxId};
 
@@ -120,6 +120,8 @@ pub(super) struct Lines<'a> {
     pub(super) entries: Vec<Entry>,
     ids: Vec<NodeId>,
     seqs: Vec<ParticipantSeq>,
+ /// By line, up to the last that has data.
+ data: Vec<DataHash>,
     /// The first line of each transaction.
     txs: HashTable<LineIndex>,
     hasher: DefaultHashBuilder,
@@ -137,13 +139,13 @@ pub(super) struct Lines<'a> {
 
 impl<'a> Lines<'a> {
     /// Reads all traces; `visit` sees every line once, mostly without its histories.
-    pub(super) fn read(traces: &'a [Trace], visit: &mut dyn FnMut(&Self, LineIndex, &Line)) -> Result<Self, ReadError> {
+    pub(super) fn read(traces: &'a [Trace], visit: &mut dyn FnMut(&Self, LineIndex, &Line, Extra)) -> Result<Self, ReadError> {
         let mut lines = Self {
             traces,
             sources: Vec::new(),
             entries: Vec::new(),
             ids: Vec::new(),
-            seqs: Vec::new(),
+            seqs: Vec::new(), data: Vec::new(),
             txs: HashTable::new(),
             hasher: DefaultHashBuilder::default(),
             sessions: Vec::new(),
@@ -180,7 +182,8 @@ impl<'a> Lines<'a> {
                 if lines.shifts.last().is_none_or(|(_, last)| *last != shift) {
                     lines.shifts.push((at, shift));
                 }
-                visit(&lines, at, line);
+                if position.extra.data != DataHash::default() { lines.data.resize(at as usize, DataHash::default()); lines.data.push(position.extra.data); }
+ visit(&lines, at, line, position.extra);
                 Ok(true)
             })?;
             if is_cut {
@@ -264,7 +267,9 @@ impl<'a> Lines<'a> {
         &self.seqs[entry.first_part as usize..][..usize::from(entry.parts)]
     }
 
-    /// All lines of a transaction, the first one first.
+    pub(super) fn data(&self, at: LineIndex) -> DataHash { self.data.get(at as usize).copied().unwrap_or_default() }
+
+/// All lines of a transaction, the first one first.
     pub(super) fn of_tx(&self, tx: TxId) -> impl Iterator<Item = LineIndex> {
         let first = self.txs.find(self.hasher.hash_one(tx), |at| self.entry(*at).tx == tx);
         std::iter::successors(first.copied(), |at| Some(self.entry(*at).next).filter(|next| *next != NONE))
@@ -313,7 +318,7 @@ impl<'a> Lines<'a> {
         let mut text = Vec::new();
         let mut reader = self.sources[usize::from(entry.trace)].reader(trace.path(), entry.offset);
         match reader.advance() {
-            Ok(true) => reader.line().write_to(&mut text),
+            Ok(true) => reader.line().write_with(reader.extra(), &mut text),
             _ => text.extend_from_slice(b"changed since it was read"),
         }
         format!("{}:{number}: {}", trace.name, String::from_utf8_lossy(&text).trim_end())

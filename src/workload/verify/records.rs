@@ -1,0 +1,85 @@
+//! Checks what readers got against what was sent: the records that `ordain query --json` prints, against the traces.
+//!
+//! A record of a transaction that no trace has is another client's, unless a trace has its number.
+//! **Limits.** One line of a file at a time, of at most [`LINE_MAX`] bytes.
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Read as _};
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+
+use super::table::End;
+use super::{Checker, Index, Kind, Known};
+use crate::client::trace::{DataHash, ReadError, parse_hex};
+use crate::types::TxId;
+
+const LINE_MAX: u64 = 1 << 16;
+
+#[derive(Deserialize)]
+struct Record {
+    order: u64,
+    tx: String,
+    parts: Vec<Part>,
+    #[serde(default)]
+    data: String,
+}
+
+#[derive(Deserialize)]
+struct Part {
+    id: u32,
+    seq: u64,
+}
+
+/// Checks every record of a file.
+pub(super) fn check(checker: &mut Checker<'_>, index: &Index, path: &Path) -> Result<(), ReadError> {
+    let failed = |source| ReadError::File { path: path.to_owned(), source };
+    let (mut input, mut text) = (BufReader::new(File::open(path).map_err(failed)?), Vec::new());
+    for number in 1_u64.. {
+        text.clear();
+        if input.by_ref().take(LINE_MAX).read_until(b'\n', &mut text).map_err(failed)? == 0 {
+            break;
+        }
+        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).trim_ascii();
+        if !text.is_empty() {
+            let (record, tx, data) = parse(text).map_err(|why| {
+                let why = format!("line {number}: {why}; give what `ordain query --json` prints");
+                failed(std::io::Error::new(std::io::ErrorKind::InvalidData, why))
+            })?;
+            compare(checker, index, &record, tx, data, || format!("{}:{number}", path.display()));
+        }
+    }
+    Ok(())
+}
+
+fn parse(text: &[u8]) -> Result<(Record, TxId, DataHash), String> {
+    let record: Record = serde_json::from_slice(text).map_err(|error| error.to_string().replace(" at line 1", " at"))?;
+    let tx = parse_hex(&record.tx).map(TxId::new).ok_or("tx is not 32 hexadecimal digits")?;
+    let data = STANDARD.decode(&record.data).map_err(|error| format!("data is not base64: {error}"))?;
+    Ok((record, tx, DataHash::of(&data)))
+}
+
+fn compare(checker: &mut Checker<'_>, index: &Index, record: &Record, tx: TxId, data: DataHash, at: impl Fn() -> String) {
+    let (lines, order) = (checker.lines, record.order);
+    let numbered = index.order.binary_search_by_key(&order, |line| lines.entry(*line).order).ok();
+    if let Some(line) = numbered.map(|found| index.order[found]).filter(|line| lines.entry(*line).tx != tx) {
+        return checker.violation(Kind::NumberTwice, &[line], || format!("{}: number {order} is {tx}", at()));
+    }
+    let Some(known) = Known::of(lines, tx) else { return };
+    *checker.report.records.get_or_insert(0) += 1;
+    if let Some(line) = known.placed {
+        let told = lines.ids(line).iter().zip(lines.seqs(line)).map(|(id, seq)| (id.get(), seq.get()));
+        if lines.entry(line).order != order {
+            checker.violation(Kind::TxTwice, &[line], || format!("{}: {tx} has the number {order}", at()));
+        } else if !told.eq(record.parts.iter().map(|part| (part.id, part.seq))) {
+            checker.violation(Kind::AnswerDiffers, &[line], || format!("{}: other participants or sequences", at()));
+        } else if lines.data(line) != data {
+            checker.violation(Kind::DataDiffers, &[line], || format!("{}: not the data that was sent", at()));
+        }
+    } else if let Some(line) = known.unanswered
+        && !lines.of_tx(tx).any(|line| lines.entry(line).end == End::Unanswered && lines.data(line) == data)
+    {
+        checker.violation(Kind::DataDiffers, &[line], || format!("{}: not the data that was sent", at()));
+    }
+}
