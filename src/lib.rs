@@ -160,6 +160,11 @@ mod readme_clients {}
 #[doc = include_str!("../docs/participants.md")]
 mod readme_participants {}
 
+/// The programs of the page on forwards compile.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/forwards.md")]
+mod readme_forwards {}
+
 /// The programs of the page on reading the order compile.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/reading.md")]

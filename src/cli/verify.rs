@@ -48,9 +48,9 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     retained: Option<u64>,
     /// Also compare what a reader got, as `ordain query --json` prints it, with what was sent: numbers and data
- #[arg(long, value_name = "FILE")]
- records: Vec<PathBuf>,
- /// Print one JSON object
+    #[arg(long, value_name = "FILE")]
+    records: Vec<PathBuf>,
+    /// Print one JSON object
     #[arg(long)]
     json: bool,
 }
@@ -156,9 +156,11 @@ fn text_among(report: &Report, others: Others) -> String {
     text +=
         &format!("participants  {:>12}: {} history entries compared\n", report.participants, report.history_entries);
     if let Some(records) = report.records {
- let note = if records == 0 { ": none of those given is of these traces" } else { " compared with what was sent" };
- text += &format!("records       {records:>12}{note}\n"); }
- for trace in &report.rounded {
+        let note =
+            if records == 0 { ": none of those given is of these traces" } else { " compared with what was sent" };
+        text += &format!("records       {records:>12}{note}\n");
+    }
+    for trace in &report.rounded {
         text += &format!(
             "timestamps    another program has rounded those of {trace} (`jq` before 1.7 and JavaScript do): they are compared as \
              far as they are known\n"

@@ -47,7 +47,19 @@ pub use compat::*;
 
 use std::hash::{BuildHasher as _, Hasher as _};
 
-use crate::types::Span;
+use crate::types::{Span, TxId};
+
+impl TxId {
+    /// A random id, so that no other client can order it first.
+    ///
+    /// # Errors
+    /// If the system gives no random bytes.
+    pub fn random() -> std::io::Result<Self> {
+        let mut id = [0; 16];
+        getrandom::fill(&mut id)?;
+        Ok(Self::new(id))
+    }
+}
 
 /// Formats a duration in the largest unit that gives a whole number: 5 s, 1500 ms, 3 ns.
 #[doc(hidden)]

@@ -229,7 +229,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         generator.use_test_ids();
     }
     generator.send_data(args.data_bytes);
- let first = generator.machine().instance();
+    let first = generator.machine().instance();
     instance::compare(config.as_ref(), first);
     harm::notes(args, ids, config.as_ref()).iter().for_each(|note| out::note(format_args!("ordain: {note}")));
     let result = match args.rate {

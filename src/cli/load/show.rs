@@ -337,7 +337,9 @@ fn remedy(refusal: &str) -> Option<&'static str> {
     }
     if let Some(cause) = Cause::from_name(refusal) {
         return Some(match cause {
-            Cause::Backlogged(_) => "a registered participant is behind: see `ordain participant list`, or give --test-ids",
+            Cause::Backlogged(_) => {
+                "a registered participant is behind: see `ordain participant list`, or give --test-ids"
+            }
             Cause::Forbidden => "write.allowed does not let this key name these participants",
             Cause::DataTooLong => "lower --data-bytes",
             Cause::DataUnsupported => "upgrade all servers, or leave out --data-bytes",

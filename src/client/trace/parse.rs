@@ -116,7 +116,8 @@ impl<'a> Reader<'a> {
             input: BufReader::with_capacity(256 * 1024, Box::new(input)),
             text: Vec::new(),
             line: Line::default(),
- extra: Extra::default(), span: (0, 0),
+            extra: Extra::default(),
+            span: (0, 0),
             number: 0,
             is_last: true,
             is_cut: false,
@@ -210,7 +211,9 @@ impl<'a> Reader<'a> {
                 Ok(text) if ["},{\"session\"", "}, {\"session\""].iter().any(|next| text.contains(next)) => {
                     Reason::Text(ONE_LINE)
                 }
-                Ok(text) => match Line::parse_with(text) { Ok(read) => { (self.line, self.extra) = read;
+                Ok(text) => match Line::parse_with(text) {
+                    Ok(read) => {
+                        (self.line, self.extra) = read;
                         return Ok(true);
                     }
                     Err(reason) => reason,
@@ -294,11 +297,13 @@ impl Line {
     /// # Errors
     /// If it is no trace line; the error says what is wrong and at which column.
     pub fn parse(text: &str) -> Result<Self, Reason> {
- Self::parse_with(text).map(|(line, _)| line) }
+        Self::parse_with(text).map(|(line, _)| line)
+    }
 
- fn parse_with(text: &str) -> Result<(Self, Extra), Reason> {
+    fn parse_with(text: &str) -> Result<(Self, Extra), Reason> {
         let raw: Raw<'_> = serde_json::from_str(text).map_err(Reason::Json)?;
-        let (outcome, cause) = Outcome::from_name(&raw.status).ok_or_else(|| Reason::Status(raw.status.chars().take(80).collect()))?;
+        let (outcome, cause) =
+            Outcome::from_name(&raw.status).ok_or_else(|| Reason::Status(raw.status.chars().take(80).collect()))?;
         let mut line = Self {
             session: SessionId::from_bytes(unhex("session", &raw.session)?),
             req: RequestNo::new(raw.req.0),
@@ -328,9 +333,10 @@ impl Line {
             }
         }
         if outcome == Outcome::Ordered && (raw.order.is_none() || raw.ts.is_none() || raw.parts.is_none()) {
-            return Err(Reason::Incomplete); }
- let data = raw.data_hash.map(|text| unhex("data_hash", &text)).transpose()?.map(DataHash).unwrap_or_default();
- Ok((line, Extra { data, cause }))
+            return Err(Reason::Incomplete);
+        }
+        let data = raw.data_hash.map(|text| unhex("data_hash", &text)).transpose()?.map(DataHash).unwrap_or_default();
+        Ok((line, Extra { data, cause }))
     }
 
     /// Parses the first line of `text`, if it is complete and in the exact format. Returns its length, line ending
@@ -390,10 +396,15 @@ impl Line {
         self.h = u8::try_from(at.after(b",\"h\":")?.number()?).ok()?;
         self.warmup = at.after(b",\"warmup\":true").is_some();
         extra.data = DataHash::default();
- if at.after(b",\"data_hash\":\"").is_some() { extra.data = DataHash(at.hex()?); at.after(b"\"")?; }
- at.after(b"}")?; Some(at.0) }
+        if at.after(b",\"data_hash\":\"").is_some() {
+            extra.data = DataHash(at.hex()?);
+            at.after(b"\"")?;
+        }
+        at.after(b"}")?;
+        Some(at.0)
+    }
 
- fn read_part(&mut self, at: &mut Cursor<'_>, with_history: bool) -> Option<()> {
+    fn read_part(&mut self, at: &mut Cursor<'_>, with_history: bool) -> Option<()> {
         let id = NodeId::new(u32::try_from(at.number()?).ok()?);
         let seq = ParticipantSeq::new(at.after(b",\"seq\":")?.number()?);
         at.after(b",\"hist\":[")?;
@@ -510,8 +521,8 @@ struct Raw<'a> {
     asked: Option<Vec<Whole<u32>>>,
     h: Option<Whole<u8>>,
     warmup: Option<bool>,
- #[serde(borrow)]
- data_hash: Option<Cow<'a, str>>,
+    #[serde(borrow)]
+    data_hash: Option<Cow<'a, str>>,
 }
 
 #[derive(Deserialize)]
@@ -597,7 +608,12 @@ mod tests {
             assert_eq!((parts(&read), read.history.len(), read.h), (parts(&line), 0, line.h));
             assert_eq!(Line::parse(&text).unwrap(), line);
             for len in 0..text.len() - 1 {
-                assert_eq!(read.read_plain(&mut Extra::default(), &text.as_bytes()[..len], true), None, "{}", &text[..len]);
+                assert_eq!(
+                    read.read_plain(&mut Extra::default(), &text.as_bytes()[..len], true),
+                    None,
+                    "{}",
+                    &text[..len]
+                );
             }
         }
     }
@@ -614,7 +630,8 @@ mod tests {
         assert_eq!([read, Line::parse_with(&text).unwrap()], [(line.clone(), extra), (line, extra)]);
     }
 
-    #[test] fn errors_name_file_and_line() {
+    #[test]
+    fn errors_name_file_and_line() {
         let good = text(&ordered());
         let cases = [
             ("{]", "key must"),

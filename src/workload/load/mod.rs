@@ -23,8 +23,8 @@
 //! **Invariants.** After construction a phase allocates nothing but for progress, rows of the log and the trace's file.
 //! **Not here**: the search for the highest rate, printing (`cli::load`).
 
-pub mod interval_log;
 mod data;
+pub mod interval_log;
 mod outputs;
 mod recorder;
 pub mod report;
@@ -190,7 +190,7 @@ pub struct Generator {
     backend: Uring,
     participants: Participants,
     ids: Vec<NodeId>,
- data: Data,
+    data: Data,
     transactions: u64,
     phases: u64,
     files: Files,
@@ -267,7 +267,17 @@ impl Generator {
         let (least, most) = plan.participants;
         let participants = Participants::new(plan.seed, least, most, plan.participant_space, plan.skew);
         let ids = Vec::with_capacity(most);
-        let mut generator = Self { plan, machine, backend, participants, ids, data: Data::default(), transactions: 0, phases: 0, files };
+        let mut generator = Self {
+            plan,
+            machine,
+            backend,
+            participants,
+            ids,
+            data: Data::default(),
+            transactions: 0,
+            phases: 0,
+            files,
+        };
         generator.open_sessions(timeout, stop)?;
         Ok(generator)
     }
@@ -283,9 +293,11 @@ impl Generator {
     }
 
     /// Sends this many bytes of data with each transaction from now on, at most [`DATA_MAX`](crate::types::DATA_MAX).
- pub fn send_data(&mut self, bytes: usize) { self.data = Data::new(bytes); }
+    pub fn send_data(&mut self, bytes: usize) {
+        self.data = Data::new(bytes);
+    }
 
- /// The output files and their errors.
+    /// The output files and their errors.
     #[must_use]
     pub const fn files(&self) -> &Files {
         &self.files

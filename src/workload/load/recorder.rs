@@ -51,7 +51,7 @@ pub(super) struct PhaseRecorder {
     row: Histogram<u64>,
     row_start: LocalTime,
     line: Line,
- data: Data,
+    data: Data,
     files: Files,
     flush_at: LocalTime,
 }
@@ -68,7 +68,8 @@ impl PhaseRecorder {
             last_answer: from,
             row: histogram(),
             row_start: from,
-            line: Line::default(), data,
+            line: Line::default(),
+            data,
             files,
             flush_at: start.plus(ROW),
         }
@@ -186,7 +187,9 @@ impl PhaseRecorder {
                 self.answered(now, due);
                 self.recorder.ordered(done.server, Times { due, sent: done.sent, done: now });
             }
-            Outcome::Refused(refusal) => self.recorder.refused_as(done.server, done.end.cause().map_or(refusal.name(), Cause::name), now),
+            Outcome::Refused(refusal) => {
+                self.recorder.refused_as(done.server, done.end.cause().map_or(refusal.name(), Cause::name), now)
+            }
             Outcome::Unanswered => {
                 self.recorder.unanswered(done.server, now);
                 if done.sent == LocalTime::NEVER {

@@ -50,7 +50,7 @@ pub struct Recorder {
     unanswered: u64,
     never_sent: u64,
     /// By name; its capacity holds every reason.
- refused: Vec<(&'static str, u64)>,
+    refused: Vec<(&'static str, u64)>,
     /// Unanswered requests, by the last refusal that they got.
     said: [u64; Refusal::ALL.len()],
     held_back: u64,
@@ -145,18 +145,25 @@ impl Recorder {
     }
 
     /// A request got a final refusal.
-    pub fn refused(&mut self, server: ServerId, refusal: Refusal, now: LocalTime) { self.refused_as(server, refusal.name(), now); }
+    pub fn refused(&mut self, server: ServerId, refusal: Refusal, now: LocalTime) {
+        self.refused_as(server, refusal.name(), now);
+    }
 
     /// The same, by the name of its reason.
-    pub(super) fn refused_as(&mut self, server: ServerId, reason: &'static str, now: LocalTime) { self.count_refusal(reason);
+    pub(super) fn refused_as(&mut self, server: ServerId, reason: &'static str, now: LocalTime) {
+        self.count_refusal(reason);
         self.gap.ended(now);
         self.gap_by_server[server.index()].ended(now);
     }
 
     fn count_refusal(&mut self, reason: &'static str) {
- match self.refused.iter_mut().find(|(name, _)| *name == reason) { Some((_, count)) => *count += 1, None => self.refused.push((reason, 1)), } }
+        match self.refused.iter_mut().find(|(name, _)| *name == reason) {
+            Some((_, count)) => *count += 1,
+            None => self.refused.push((reason, 1)),
+        }
+    }
 
- /// A request timed out.
+    /// A request timed out.
     pub fn unanswered(&mut self, server: ServerId, now: LocalTime) {
         self.unanswered += 1;
         self.gap.ended(now);

@@ -108,8 +108,9 @@ pub enum Kind {
     RealTime,
     /// A request ended before it was sent.
     Backwards,
- /// A number was given for two different data, or a reader got other data than was sent.
- DataDiffers, }
+    /// A number was given for two different data, or a reader got other data than was sent.
+    DataDiffers,
+}
 
 /// One broken guarantee.
 #[derive(Clone, Debug, Serialize)]
@@ -145,9 +146,9 @@ pub struct Report {
     pub participants: u64,
     /// History entries compared with the order.
     pub history_entries: u64,
- /// Records of readers that were compared with a line; `None` if none were given.
- #[serde(skip_serializing_if = "Option::is_none")]
- pub records: Option<u64>,
+    /// Records of readers that were compared with a line; `None` if none were given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub records: Option<u64>,
     /// A trace of the same period seems to be missing: numbers are missing that may be another client's, or histories
     /// name transactions at them that are in no line.
     pub seems_incomplete: bool,
@@ -192,7 +193,12 @@ pub fn check(traces: &[Trace], options: Options) -> Result<Report, ReadError> {
 }
 
 /// Checks traces of a cluster that may have had other clients, and files of records against them.
-pub(crate) fn check_among(traces: &[Trace], records: &[PathBuf], options: Options, others: Others) -> Result<Report, ReadError> {
+pub(crate) fn check_among(
+    traces: &[Trace],
+    records: &[PathBuf],
+    options: Options,
+    others: Others,
+) -> Result<Report, ReadError> {
     let mut report = Report::default();
     let (mut first, mut rounded) = (None, vec![(0_usize, true); traces.len()]);
     let mut instances: Vec<(Instance, u16)> = Vec::new();
@@ -229,8 +235,8 @@ pub(crate) fn check_among(traces: &[Trace], records: &[PathBuf], options: Option
     total_order::timestamps(checker, &index);
     total_order::real_time(checker, &index, options);
     sequences::check(checker, &index)?;
- checker.report.records = records.first().map(|_| 0);
- records.iter().try_for_each(|path| records::check(checker, &index, path))?;
+    checker.report.records = records.first().map(|_| 0);
+    records.iter().try_for_each(|path| records::check(checker, &index, path))?;
     let counts = &report.contradiction_counts;
     report.seems_incomplete = report.unchecked.contains_key(&Kind::NumberHole)
         || (counts.contains_key(&Kind::NumberHole) && counts.contains_key(&Kind::HistoryUnknown));

@@ -156,7 +156,7 @@ pub(super) struct LinePosition {
     pub(super) offset: u64,
     /// Its number among the lines of text, from 1.
     pub(super) number: u64,
- pub(super) extra: Extra,
+    pub(super) extra: Extra,
 }
 
 /// Parsed lines sent to the caller, which returns the batch for reuse.
@@ -237,7 +237,11 @@ impl Batch {
                 self.lines.push(Line::default());
             }
             reader.swap(&mut self.lines[self.positions.len()]);
-            self.positions.push(LinePosition { offset: reader.offset(), number: reader.number(), extra: reader.extra() });
+            self.positions.push(LinePosition {
+                offset: reader.offset(),
+                number: reader.number(),
+                extra: reader.extra(),
+            });
         }
     }
 }

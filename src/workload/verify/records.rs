@@ -54,13 +54,21 @@ pub(super) fn check(checker: &mut Checker<'_>, index: &Index, path: &Path) -> Re
 }
 
 fn parse(text: &[u8]) -> Result<(Record, TxId, DataHash), String> {
-    let record: Record = serde_json::from_slice(text).map_err(|error| error.to_string().replace(" at line 1", " at"))?;
+    let record: Record =
+        serde_json::from_slice(text).map_err(|error| error.to_string().replace(" at line 1", " at"))?;
     let tx = parse_hex(&record.tx).map(TxId::new).ok_or("tx is not 32 hexadecimal digits")?;
     let data = STANDARD.decode(&record.data).map_err(|error| format!("data is not base64: {error}"))?;
     Ok((record, tx, DataHash::of(&data)))
 }
 
-fn compare(checker: &mut Checker<'_>, index: &Index, record: &Record, tx: TxId, data: DataHash, at: impl Fn() -> String) {
+fn compare(
+    checker: &mut Checker<'_>,
+    index: &Index,
+    record: &Record,
+    tx: TxId,
+    data: DataHash,
+    at: impl Fn() -> String,
+) {
     let (lines, order) = (checker.lines, record.order);
     let numbered = index.order.binary_search_by_key(&order, |line| lines.entry(*line).order).ok();
     if let Some(line) = numbered.map(|found| index.order[found]).filter(|line| lines.entry(*line).tx != tx) {

@@ -120,8 +120,8 @@ pub(super) struct Lines<'a> {
     pub(super) entries: Vec<Entry>,
     ids: Vec<NodeId>,
     seqs: Vec<ParticipantSeq>,
- /// By line, up to the last that has data.
- data: Vec<DataHash>,
+    /// By line, up to the last that has data.
+    data: Vec<DataHash>,
     /// The first line of each transaction.
     txs: HashTable<LineIndex>,
     hasher: DefaultHashBuilder,
@@ -139,13 +139,17 @@ pub(super) struct Lines<'a> {
 
 impl<'a> Lines<'a> {
     /// Reads all traces; `visit` sees every line once, mostly without its histories.
-    pub(super) fn read(traces: &'a [Trace], visit: &mut dyn FnMut(&Self, LineIndex, &Line, Extra)) -> Result<Self, ReadError> {
+    pub(super) fn read(
+        traces: &'a [Trace],
+        visit: &mut dyn FnMut(&Self, LineIndex, &Line, Extra),
+    ) -> Result<Self, ReadError> {
         let mut lines = Self {
             traces,
             sources: Vec::new(),
             entries: Vec::new(),
             ids: Vec::new(),
-            seqs: Vec::new(), data: Vec::new(),
+            seqs: Vec::new(),
+            data: Vec::new(),
             txs: HashTable::new(),
             hasher: DefaultHashBuilder::default(),
             sessions: Vec::new(),
@@ -182,8 +186,11 @@ impl<'a> Lines<'a> {
                 if lines.shifts.last().is_none_or(|(_, last)| *last != shift) {
                     lines.shifts.push((at, shift));
                 }
-                if position.extra.data != DataHash::default() { lines.data.resize(at as usize, DataHash::default()); lines.data.push(position.extra.data); }
- visit(&lines, at, line, position.extra);
+                if position.extra.data != DataHash::default() {
+                    lines.data.resize(at as usize, DataHash::default());
+                    lines.data.push(position.extra.data);
+                }
+                visit(&lines, at, line, position.extra);
                 Ok(true)
             })?;
             if is_cut {
@@ -267,9 +274,11 @@ impl<'a> Lines<'a> {
         &self.seqs[entry.first_part as usize..][..usize::from(entry.parts)]
     }
 
-    pub(super) fn data(&self, at: LineIndex) -> DataHash { self.data.get(at as usize).copied().unwrap_or_default() }
+    pub(super) fn data(&self, at: LineIndex) -> DataHash {
+        self.data.get(at as usize).copied().unwrap_or_default()
+    }
 
-/// All lines of a transaction, the first one first.
+    /// All lines of a transaction, the first one first.
     pub(super) fn of_tx(&self, tx: TxId) -> impl Iterator<Item = LineIndex> {
         let first = self.txs.find(self.hasher.hash_one(tx), |at| self.entry(*at).tx == tx);
         std::iter::successors(first.copied(), |at| Some(self.entry(*at).next).filter(|next| *next != NONE))

@@ -90,8 +90,13 @@ pub(super) fn same_number(checker: &mut Checker<'_>, first: LineIndex, again: Li
         || lines.seqs(first) != lines.seqs(again)
     {
         checker.violation(Kind::AnswerDiffers, &[first, again], || {
-            format!("number {} is reported with different timestamps, participants or sequences", one.order) }); } else if lines.data(first) != lines.data(again) {
- checker.violation(Kind::DataDiffers, &[first, again], || format!("number {} was given for two different data", one.order)); }
+            format!("number {} is reported with different timestamps, participants or sequences", one.order)
+        });
+    } else if lines.data(first) != lines.data(again) {
+        checker.violation(Kind::DataDiffers, &[first, again], || {
+            format!("number {} was given for two different data", one.order)
+        });
+    }
 }
 
 /// Checks that no more numbers are missing than unanswered transactions can explain.
