@@ -13,12 +13,12 @@ use super::target::{Ids, Target, confirm_wait, ids, number, span, tx_id};
 use super::{Error, Status, out};
 use crate::client::retry_token::RetryToken;
 use crate::client::seed;
-use crate::client::trace::Line;
+use crate::client::trace::{DataHash, Extra, Line};
 use crate::client::tx_host::{
     Ask, Client, Options, OrderError, Place, Proof, Provisional, SendError, Sent, SubmitError,
 };
 use crate::engine::clock;
-use crate::types::{DATA_MAX, Instance, NodeId, PARTICIPANTS_MAX, Span, TxId};
+use crate::types::{Cause, DATA_MAX, Instance, NodeId, PARTICIPANTS_MAX, Span, TxId};
 
 const EXAMPLES: &str = "Examples:
   ordain order --config d/ordain.toml --participants 4200000001,4200000002
@@ -144,7 +144,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
                 // Scripts expect one line even if the request fails.
                 let (sent_ns, done_ns) = (begun.get(), clock::monotonic().get());
                 let line = Line { tx, sent_ns, done_ns, asked: ids, h: args.history, ..Line::default() };
-                text_line(&line)?;
+                text_line(&line, &data, None)?;
             }
             return Err(error);
         }
@@ -155,7 +155,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         while let Some(done) = client.next_sent() {
             let is_last = done.is_last();
             instance::warn(client.other_instances().filter(|_| is_last));
-            print(done, &ids, args, failed)?;
+            print(done, &ids, &data, args, failed)?;
             if is_last {
                 instance::compare(config.as_ref().filter(|_| instance == Instance::NONE), client.instance());
                 return Ok(Status::Done.into());
@@ -164,10 +164,16 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
 }
 
-fn print(done: Sent, ids: &[NodeId], args: &Args, failed: impl Fn(SendError) -> Error) -> Result<(), Error> {
+fn print(
+    done: Sent,
+    ids: &[NodeId],
+    data: &[u8],
+    args: &Args,
+    failed: impl Fn(SendError) -> Error,
+) -> Result<(), Error> {
     let (tx, took, early) = (done.tx, done.took(), done.early.filter(|_| args.provisional));
     if args.json {
-        text_line(&done.line(ids))?;
+        text_line(&done.line(ids), data, done.result.as_ref().err().and_then(SendError::cause))?;
         done.result.map_err(failed)?;
     } else {
         let place = done.result.map_err(failed)?;
@@ -224,9 +230,9 @@ fn retry_command(typed: impl Iterator<Item = OsString>, args: &Args, tx: TxId, t
     typed.map(quoted).chain(token).chain(tx).collect::<Vec<_>>().join(" ")
 }
 
-fn text_line(line: &Line) -> Result<(), Error> {
+fn text_line(line: &Line, data: &[u8], cause: Option<Cause>) -> Result<(), Error> {
     let mut text = Vec::new();
-    line.write_to(&mut text);
+    line.write_with(Extra { data: DataHash::of(data), cause }, &mut text);
     Ok(out::text(String::from_utf8_lossy(&text))?)
 }
 

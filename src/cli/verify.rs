@@ -262,6 +262,7 @@ fn verdict(report: &Report, others: Others) -> String {
     }
     match report.contradictions_total() {
         0 if report.ordered == 0 => "nothing to verify: no request was ordered\n".to_owned(),
+        0 if report.records == Some(0) => "not verified: no record is of a transaction in the traces\n".to_owned(),
         0 => "order verified\n".to_owned(),
         1 => "order contradicted once\n".to_owned(),
         total => format!("order contradicted {total} times\n"),

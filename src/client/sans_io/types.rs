@@ -6,8 +6,8 @@ use std::fmt;
 use crate::client::retry_token::RetryToken;
 use crate::client::trace::{Earlier, Line, Outcome, Part};
 use crate::types::{
-    HISTORY_MAX, Instance, LocalTime, NodeId, PARTICIPANTS_MAX, Refusal, RequestNo, ServerId, SessionId, Span, TxId,
-    WINDOW,
+    Cause, HISTORY_MAX, Instance, LocalTime, NodeId, PARTICIPANTS_MAX, Refusal, RequestNo, ServerId, SessionId, Span,
+    TxId, WINDOW,
 };
 use crate::wire::answer::AnswerView;
 use crate::wire::auth::PrincipalKey;
@@ -207,6 +207,12 @@ impl End<'_> {
             End::InstanceChanged(_) => Outcome::Refused(Refusal::WrongInstance),
         }
     }
+
+    /// The precise reason of a refusal, if it has one.
+    #[must_use]
+    pub fn cause(&self) -> Option<Cause> {
+        if let End::Refused(verdict) = self { Cause::of(verdict.refusal, verdict.detail) } else { None }
+    }
 }
 
 /// A refusal, with what the server advised.
@@ -217,7 +223,7 @@ pub struct Verdict {
     /// How long to wait before a retry; zero if the server gave no advice.
     pub retry_after: Span,
     /// For [`Refusal::Malformed`] the code of a [`crate::wire::client::Fault`]. With the reason, it may stand for a
-    /// [`Cause`](crate::types::Cause).
+    /// [`Cause`].
     pub detail: u8,
 }
 

@@ -37,6 +37,18 @@ pub enum SendError {
 }
 
 impl SendError {
+    /// The reason as traces name it, without the participant.
+    #[cfg(feature = "server")]
+    pub(crate) const fn cause(&self) -> Option<Cause> {
+        match self {
+            Self::Backlogged(_) => Some(Cause::Backlogged(0)),
+            Self::Forbidden => Some(Cause::Forbidden),
+            Self::DataTooLong { .. } => Some(Cause::DataTooLong),
+            Self::DataUnsupported => Some(Cause::DataUnsupported),
+            Self::Submit(_) | Self::Order(_) => None,
+        }
+    }
+
     /// Checks the length of the data before it is copied.
     pub(crate) const fn check(data: &[u8]) -> Result<(), Self> {
         if data.len() > DATA_MAX { Err(Self::DataTooLong { len: data.len() }) } else { Ok(()) }

@@ -1,1 +1,3 @@
 //! Data in transactions, subscriptions, and registered participants.
+
+mod load;
