@@ -10,6 +10,7 @@
 //! |---|---|
 //! | name the servers and the client | [`Cluster`], [`Identity`] |
 //! | have transactions ordered | [`Client`], or [`AsyncClient`] in async code |
+//! | receive a participant's transactions in order, with their data | [`Subscription`], or [`AsyncSubscription`] |
 //! | retry idempotently, also after a restart | [`RetryToken`] |
 //! | forward a transaction's numbers (its *place*) to its participants | [`Place::forward`] |
 //! | apply transactions in order | [`Forward`], [`Participant`] |
@@ -129,6 +130,8 @@ pub use client::gate::{GateError, Participant, Response};
 pub use client::query::{QueryError, Reader, Registry, RegistryError};
 #[doc(inline)]
 pub use client::retry_token::{RetryToken, RetryTokenError};
+#[doc(inline)]
+pub use client::subscription::{AsyncSubscription, Batch, Position, Subscription, SubscriptionError, Transaction};
 #[doc(inline)]
 pub use client::tx_host::{
     Ask, AsyncClient, Choice, Client, Done, Handle, OpenError, Options, OrderError, Place, PlacePart, Proof,

@@ -1,14 +1,20 @@
 //! `ordain query`: what was ordered: one transaction, a participant's sequence, the stream, also as it grows.
 //!
-//! **Not here**: the reader ([`crate::client::query`]).
+//! **Not here**: the reader ([`crate::client::query`]), and subscriptions ([`crate::client::subscription`]).
 
 use std::process::ExitCode;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 
 use super::load::Interrupt;
 use super::target::instance::Expected;
 use super::target::{Target, check_server, number, server_id, span, tx_id};
 use super::{Error, Status, out};
-use crate::client::query::{QueryError, Reader, Record};
+use crate::client::cluster::Cluster;
+use crate::client::query::{QueryError, Reader, write_place};
+use crate::client::subscription::{Batch, Position, Subscription, SubscriptionError, Transaction};
 use crate::protocol::ledger::ROWS_MAX;
 use crate::types::{NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, TxId};
 use crate::wire::records::{Lookup, Page};
@@ -16,12 +22,19 @@ use crate::wire::records::{Lookup, Page};
 /// The largest `--limit`: more than any server can be configured to retain.
 const LIMIT_MAX: u64 = ROWS_MAX as u64;
 
+/// The longest that `--follow` waits before it looks for an interrupt.
+const WAIT: Span = Span::millis(50);
+/// How often `--follow` asks servers of a release without subscriptions for new records.
+const POLL_EVERY: Duration = Duration::from_millis(5);
+
 const EXAMPLES: &str = "Examples:
   ordain query tx 000102030405060708090a0b0c0d0e0f --config d/ordain.toml
   ordain query participant 7 --from 340 --limit 100 --config d/ordain.toml --json
+  ordain query participant 7 --follow --config d/ordain.toml
   ordain query stream --follow --config d/ordain.toml --server 2 --json
 
-With --json, `ts` is above 2^53: read it as a whole number of 64 bits, which JavaScript and jq before 1.7 do not.
+A transaction's data is printed last, in quotes and escaped. With --json it is `data`, in base64, and `sender` is the id of \
+the principal that sent it; both are left out if there is no data. `ts` is above 2^53: read it as a whole number of 64 bits, which JavaScript and jq before 1.7 do not.
 
 A server returns what it has delivered: another may be a moment ahead or behind, but never contradicts it. Exit status: 0 done; \
 1 there is no such record, or what was asked for is past retention (then it says where the retained records begin); 69 no answer \
@@ -37,7 +50,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// The place of one transaction
+    /// The place and the data of one transaction
     #[command(after_help = "Example:\n  ordain query tx 000102030405060708090a0b0c0d0e0f --config d/ordain.toml")]
     Tx {
         /// The transaction's id
@@ -70,9 +83,6 @@ enum What {
         from: Option<u64>,
         #[command(flatten)]
         limit: Limit,
-        /// Subscribe: keep printing new records, until interrupted or the limit is reached
-        #[arg(long)]
-        follow: bool,
         #[command(flatten)]
         at: At,
     },
@@ -83,6 +93,9 @@ struct Limit {
     /// Maximum number of records; all if not given
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=LIMIT_MAX))]
     limit: Option<u64>,
+    /// Subscribe: keep printing new records, until interrupted or the limit is reached
+    #[arg(long)]
+    follow: bool,
 }
 
 /// Which server to query, and how to print.
@@ -114,68 +127,139 @@ fn first(text: &str) -> Result<u64, String> {
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     match &args.what {
         What::Tx { tx, at } => one(*tx, at)?,
-        What::Participant { id, from, limit, at } => {
-            let lookup = |from| Lookup::Participant(NodeId::new(*id), ParticipantSeq::new(from));
-            many(&mut at.reader()?, &lookup, *from, limit.get(), at.json)?;
-        }
-        What::Stream { from, limit, follow: false, at } => {
-            let lookup = |from| Lookup::Order(OrderNo::new(from));
-            many(&mut at.reader()?, &lookup, *from, limit.get(), at.json)?;
-        }
-        What::Stream { from, limit, follow: true, at } => follow(*from, limit.get(), at)?,
+        What::Participant { id, from, limit, at } => Listing::new(Some(NodeId::new(*id)), *from, limit, at).run()?,
+        What::Stream { from, limit, at } => Listing::new(None, *from, limit, at).run()?,
     }
     Ok(Status::Done.into())
 }
 
-impl Limit {
-    fn get(&self) -> u64 {
-        self.limit.unwrap_or(u64::MAX)
-    }
-}
-
 impl At {
-    fn reader(&self) -> Result<Reader, Error> {
+    fn reader(&self) -> Result<(Reader, Cluster), Error> {
         let (cluster, config) = self.target.cluster_and_config()?;
         self.server.map_or(Ok(()), |server| check_server(&cluster, server))?;
-        self.expected.reader((&cluster, config.as_ref()), self.server, self.timeout)
+        Ok((self.expected.reader((&cluster, config.as_ref()), self.server, self.timeout)?, cluster))
     }
 }
 
 fn one(tx: TxId, at: &At) -> Result<(), Error> {
-    let mut reader = at.reader()?;
-    let Some(record) = reader.tx(tx)? else {
+    let (batch, _) = at.reader()?.0.read(Lookup::Tx(tx), 1)?;
+    if batch.is_empty() {
         let text = format!("transaction {tx}: no record of it: never ordered, not yet, or past retention");
         return Err(Error::no(text));
-    };
-    print(&[record], at.json)
+    }
+    print(&batch, at.json)
 }
 
-/// Reads and prints pages until there are no more.
-fn many(
-    reader: &mut Reader,
-    lookup: &dyn Fn(u64) -> Lookup,
-    from: Option<u64>,
-    limit: u64,
-    json: bool,
-) -> Result<(), Error> {
-    let (mut next, mut left) = (from.unwrap_or(1), limit);
-    let mut records = Vec::new();
-    loop {
-        let query = lookup(next);
-        let page = reader.page(query, u16::try_from(left).unwrap_or(u16::MAX), &mut records)?;
-        if next == from.unwrap_or(1) {
-            check_first_page(query, from, &page, records.len())?;
-        } else if page.gone_below {
-            // The next record left retention between two pages.
-            return Err(QueryError::Gone { from: page.from }.into());
+/// Prints a participant's sequence, or the whole order.
+struct Listing<'a> {
+    participant: Option<NodeId>,
+    /// The number to print next; `None` for the oldest retained.
+    next: Option<u64>,
+    left: u64,
+    follows: bool,
+    at: &'a At,
+}
+
+impl<'a> Listing<'a> {
+    fn new(participant: Option<NodeId>, next: Option<u64>, limit: &Limit, at: &'a At) -> Self {
+        Self { participant, next, left: limit.limit.unwrap_or(u64::MAX), follows: limit.follow, at }
+    }
+
+    fn run(mut self) -> Result<(), Error> {
+        if !self.follows {
+            return self.list(&mut self.at.reader()?.0);
         }
-        print(&records, json)?;
-        left -= records.len() as u64;
-        records.clear();
-        if !page.more || left == 0 {
-            return Ok(());
+        let stop = Interrupt::catch()?;
+        let (mut reader, cluster) = self.at.reader()?;
+        // The first reply shows whether the server has subscriptions.
+        reader.read(self.lookup(), 1)?;
+        if !reader.is_older() {
+            let position = Position::new(reader.instance(), ParticipantSeq::new(self.next.map_or(0, |next| next - 1)));
+            let feed =
+                Subscription::open_with(cluster, self.participant, position, self.at.server, self.next.is_none());
+            self.subscribe(feed?, &stop)?;
         }
-        next = page.next;
+        self.poll(&mut reader, &stop)
+    }
+
+    fn lookup(&self) -> Lookup {
+        let from = self.next.unwrap_or(1);
+        let of = |id| Lookup::Participant(id, ParticipantSeq::new(from));
+        self.participant.map_or(Lookup::Order(OrderNo::new(from)), of)
+    }
+
+    const fn what(&self) -> &'static str {
+        if self.participant.is_some() { "sequence number" } else { "order number" }
+    }
+
+    /// The size of the next batch.
+    fn most(&self) -> u16 {
+        u16::try_from(self.left).unwrap_or(u16::MAX)
+    }
+
+    /// Reads and prints pages until there are no more.
+    fn list(&mut self, reader: &mut Reader) -> Result<(), Error> {
+        let (mut batch, mut page) = reader.read(self.lookup(), self.most())?;
+        check_first_page(self.lookup(), self.next, &page, batch.len())?;
+        loop {
+            self.print(&batch)?;
+            if !page.more || self.left == 0 {
+                return Ok(());
+            }
+            (batch, page) = reader.read(self.lookup(), self.most())?;
+            if page.gone_below {
+                // The next record left retention between two pages.
+                return Err(QueryError::Gone { from: page.from }.into());
+            }
+        }
+    }
+
+    /// Prints what a subscription brings. Returns early if the servers turn out to have no subscriptions.
+    fn subscribe(&mut self, mut feed: Subscription, stop: &Interrupt) -> Result<(), Error> {
+        while self.left > 0 && !stop.is_set() {
+            match feed.next_batch(self.most().into(), WAIT) {
+                Ok(batch) => self.print(&batch)?,
+                // `--from` may name a number that is still to come.
+                Err(SubscriptionError::PastTheEnd { .. }) => {}
+                Err(SubscriptionError::Unsupported) => break,
+                Err(SubscriptionError::Gone { next, oldest }) => return Err(self.gone(next.get(), oldest.get())),
+                Err(error) => return Err(error.into()),
+            }
+            if feed.silence() >= self.at.timeout {
+                let text = format!("{}; or they have too many subscribers", QueryError::Unreachable);
+                return Err(Error::unreachable(text));
+            }
+        }
+        Ok(())
+    }
+
+    /// Follows by repeated reads, which show data as soon as the servers have been upgraded.
+    fn poll(&mut self, reader: &mut Reader, stop: &Interrupt) -> Result<(), Error> {
+        while self.left > 0 && !stop.is_set() {
+            let (batch, page) = reader.read(self.lookup(), self.most())?;
+            if let Some(next) = self.next.filter(|_| page.gone_below) {
+                return Err(self.gone(next, page.from));
+            }
+            self.print(&batch)?;
+            if !page.more {
+                std::thread::park_timeout(POLL_EVERY);
+            }
+        }
+        Ok(())
+    }
+
+    fn gone(&self, next: u64, from: u64) -> Error {
+        Error::no(format!("{}s {next}..{} are past retention; go on with --from {from}", self.what(), from - 1))
+    }
+
+    fn print(&mut self, batch: &Batch) -> Result<(), Error> {
+        let Some(first) = batch.iter().next() else { return Ok(()) };
+        if self.next.is_none() && self.follows {
+            note_begin(first.seq.get(), self.what());
+        }
+        self.next = Some(batch.position().seq.get() + 1);
+        self.left -= batch.len() as u64;
+        print(batch, self.at.json)
     }
 }
 
@@ -209,38 +293,6 @@ fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usi
     }
 }
 
-fn follow(from: Option<u64>, limit: u64, at: &At) -> Result<(), Error> {
-    let stop = Interrupt::catch()?;
-    let mut reader = at.reader()?;
-    let mut left = limit;
-    let mut records = Vec::new();
-    let mut begun = from;
-    let mut subscription = reader.follow(from.map(OrderNo::new))?;
-    while left > 0 && !stop.is_set() {
-        match subscription.poll(&mut records) {
-            Err(QueryError::Gone { from }) => {
-                let next = subscription.next();
-                return Err(Error::no(format!(
-                    "order numbers {next}..{} are past retention; go on with --from {from}",
-                    from - 1
-                )));
-            }
-            polled => polled?,
-        }
-        if let (None, Some(first)) = (begun, records.first()) {
-            begun = Some(first.order.get());
-            note_begin(first.order.get(), "order number");
-        }
-        records.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-        if !records.is_empty() {
-            print(&records, at.json)?;
-            left -= records.len() as u64;
-            records.clear();
-        }
-    }
-    Ok(())
-}
-
 /// Warns if earlier records are past retention.
 fn note_begin(from: u64, what: &str) {
     if from > 1 {
@@ -249,21 +301,44 @@ fn note_begin(from: u64, what: &str) {
 }
 
 /// Prints all records in one write, so that the reader of a pipe wakes only once.
-fn print(records: &[Record], json: bool) -> Result<(), Error> {
-    if records.is_empty() {
-        return Ok(());
-    }
-    let mut text = Vec::with_capacity(records.len() * 128);
-    for record in records {
-        if json {
-            record.write_to(&mut text);
-        } else {
-            let parts: Vec<String> = record.parts.iter().map(|(id, seq)| format!("{id}:{seq}")).collect();
-            let line = format!("{:>10}  {}  {}  {}\n", record.order, record.ts, record.tx, parts.join(" "));
-            text.extend_from_slice(line.as_bytes());
-        }
+fn print(batch: &Batch, json: bool) -> Result<(), Error> {
+    let mut text = Vec::with_capacity(batch.len() * 128);
+    for transaction in batch.iter() {
+        if json { write_json(&transaction, &mut text) } else { write_text(&transaction, &mut text) }
     }
     Ok(out::text(String::from_utf8_lossy(&text))?)
+}
+
+fn write_json(transaction: &Transaction<'_>, text: &mut Vec<u8>) {
+    write_place(text, (transaction.order, transaction.ts, transaction.tx), transaction.parts());
+    if let Some(sender) = transaction.sender {
+        text.extend(format!(r#","sender":"{sender}","data":"{}""#, STANDARD.encode(transaction.data)).bytes());
+    }
+    text.extend_from_slice(b"}\n");
+}
+
+/// Data is anybody's bytes, so all but printable ASCII is escaped: it cannot forge a line or control the terminal.
+fn write_text(transaction: &Transaction<'_>, text: &mut Vec<u8>) {
+    let Transaction { order, ts, tx, data, .. } = transaction;
+    let parts: Vec<String> = transaction.parts().map(|(id, seq)| format!("{id}:{seq}")).collect();
+    text.extend(format!("{order:>10}  {ts}  {tx}  {}", parts.join(" ")).bytes());
+    if !data.is_empty() {
+        text.extend(format!("  \"{}\"", data.escape_ascii()).bytes());
+    }
+    text.push(b'\n');
+}
+
+impl From<SubscriptionError> for Error {
+    fn from(error: SubscriptionError) -> Self {
+        let status = match &error {
+            SubscriptionError::OtherInstance { running, .. } => return QueryError::InstanceChanged(*running).into(),
+            SubscriptionError::Forbidden => Status::Permission,
+            SubscriptionError::Version(_) | SubscriptionError::Servers(_) | SubscriptionError::Name(_) => Status::Usage,
+            SubscriptionError::Io(source) => return Self::io("socket", source),
+            _ => Status::No,
+        };
+        Self::new(status, error)
+    }
 }
 
 /// Exits with 69 if no server can answer in time, with 1 for a refusal, and otherwise as a usage error.

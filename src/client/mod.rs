@@ -4,7 +4,8 @@
 // |---|---|
 // | `tx_host` | the blocking and the async client |
 // | `sans_io` | their logic, without I/O: sessions, flow control, retries, failover |
-// | `query` | reads the order, or subscribes to it |
+// | `query` | reads the order |
+// | `subscription` | follows a participant's transactions, with their data |
 // | `gate` | a participant's reordering buffer |
 // | `cluster` | the servers' addresses, and the client's identity |
 // | `instance_quorum` | which instance of the order a client trusts |
@@ -24,6 +25,7 @@ pub(crate) mod retry_token;
 pub mod sans_io;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod stop;
+pub(crate) mod subscription;
 pub mod trace;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod tx_host;
@@ -46,6 +48,7 @@ mod compat;
 pub use compat::*;
 
 use std::hash::{BuildHasher as _, Hasher as _};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::types::{Span, TxId};
 
@@ -69,6 +72,11 @@ pub fn human(span: Span) -> String {
     let units = [(1_000_000_000, "s"), (1_000_000, "ms"), (1_000, "us")];
     let whole = units.iter().find(|(unit, _)| ns > 0 && ns.is_multiple_of(*unit));
     whole.map_or_else(|| format!("{ns} ns"), |(unit, name)| format!("{} {name}", ns / unit))
+}
+
+/// Ignores poison: after a panic of a client's thread, callers get errors and no panic of their own.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Random bits that differ in every process and call: for nonces and for ids that must be unique.

@@ -5,13 +5,13 @@
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 
-use super::{QueryError, Reader, Received, is_transient, sum};
+use super::link::Heard;
+use super::{QueryError, Reader, Received, sum};
 use crate::client::instance_quorum::InstanceVotes;
 use crate::engine::{clock, poll};
 use crate::types::{Instance, LocalTime, Refusal, RequestNo, ServerId, Span};
-use crate::wire::address_validation::Challenge;
+use crate::wire::PAYLOAD_MAX;
 use crate::wire::client::{Open, Refused};
-use crate::wire::{Opened, PAYLOAD_MAX, open_server};
 
 /// The first and the longest pause before silent servers are asked again.
 const BACKOFF: (Span, Span) = (Span::millis(10), Span::millis(250));
@@ -33,12 +33,12 @@ impl Reader {
         is_enough: impl Fn(&InstanceVotes) -> bool,
     ) -> Result<(), QueryError> {
         let (mut waited, mut backoff, mut retry_at) = (Span::default(), BACKOFF.0, LocalTime::default());
-        let open = Open { nonce: self.session.nonce, name: &self.cluster.name };
+        let open = Open { nonce: self.link.session.nonce, name: &self.link.cluster.name };
         let mut buffer = vec![0; PAYLOAD_MAX];
         while !is_enough(votes) && waited < timeout {
             let now = clock::monotonic();
             if now >= retry_at {
-                let servers = (0..).map_while(ServerId::from_index).zip(&self.cluster.servers);
+                let servers = (0..).map_while(ServerId::from_index).zip(&self.link.cluster.servers);
                 for (_, address) in servers.filter(|(server, _)| votes.of(*server).is_none()) {
                     // A server that cannot be sent to is silent, and the others may be enough.
                     drop(self.send_to(*address, |body| open.put(body)));
@@ -46,33 +46,28 @@ impl Reader {
                 (retry_at, backoff) = (now.plus(backoff), sum(backoff, backoff).min(BACKOFF.1));
             }
             let until = retry_at.min(now.plus(Span::new(timeout.get() - waited.get())));
-            poll::readable(self.socket.as_fd(), until)?;
+            poll::readable(self.link.as_fd(), until)?;
             // Time during which this process was stopped does not count as the servers' silence.
             waited = sum(waited, clock::monotonic().min(until).since(now));
-            match self.socket.recv_from(&mut buffer) {
-                Ok((len, from)) => self.on_vote(votes, from, &buffer[..len])?,
-                Err(error) if is_transient(error.kind()) => {}
-                Err(error) => return Err(error.into()),
+            if let Some((from, datagram)) = self.link.receive(&mut buffer)? {
+                self.on_vote(votes, from, datagram)?;
             }
         }
         Ok(())
     }
 
     fn on_vote(&self, votes: &mut InstanceVotes, from: SocketAddr, datagram: &[u8]) -> Result<(), QueryError> {
-        let Some(server) = self.cluster.server_at(from) else { return Ok(()) };
-        match open_server(datagram, self.principal, &self.cluster.key) {
-            Ok(Opened::Body(envelope, body)) if envelope.session == self.session => match Challenge::of(body) {
-                Some(challenge) => self.send_to(from, |body| challenge.proof().put(body))?,
-                None => votes.record(server, envelope.instance),
-            },
-            Ok(Opened::OtherVersion(_, version)) => return Err(QueryError::Version { server, version }),
+        let Some(server) = self.link.cluster.server_at(from) else { return Ok(()) };
+        match self.link.read(from, datagram) {
+            Heard::Messages(instance, _) => votes.record(server, instance),
+            Heard::OtherVersion(version) => return Err(QueryError::Version { server, version }),
             _ => {}
         }
         Ok(())
     }
 
     fn poll_votes(&self, timeout: Span) -> Result<InstanceVotes, QueryError> {
-        let mut votes = InstanceVotes::new(self.cluster.servers.len());
+        let mut votes = InstanceVotes::new(self.link.cluster.servers.len());
         self.ask_all(&mut votes, timeout, |votes| votes.majority().is_some())?;
         Ok(votes)
     }
@@ -80,7 +75,7 @@ impl Reader {
     /// Waits for a majority to report the instance, unless the reader has one. A single server reports it with its
     /// first page.
     pub(super) fn find_instance(&mut self) -> Result<(), QueryError> {
-        if self.instance == Instance::NONE && self.cluster.servers.len() > 1 {
+        if self.instance == Instance::NONE && self.link.cluster.servers.len() > 1 {
             let votes = self.poll_votes(self.timeout)?;
             let outsider = votes.heard().find(|(_, named)| *named == Instance::NONE);
             let error = outsider.map_or(QueryError::Unreachable, |(server, _)| QueryError::NotMember(server));

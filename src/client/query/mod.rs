@@ -2,11 +2,13 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod` | [`Reader`] and [`Subscriber`]: the socket, timeouts and failover |
+//! | `mod` | [`Reader`] and [`Subscriber`]: timeouts and failover |
 //! | `range_read` | many queries in flight, with selective repeat |
 //! | `subscription` | a subscriber's credit and keep-alives |
 //! | `registry` | [`Registry`]: adds, lists and removes registered participants |
 //! | [`pages`] | joins pages into records |
+//! | `with_data` | [`Reader::read`]: the same, with the transactions' data |
+//! | `link` | the socket, authentication and address validation |
 //! | `instances` | which instance to trust |
 //!
 //! **Why no session.** Reading changes nothing, so a query can be repeated as often as needed.
@@ -15,34 +17,35 @@
 
 use std::error::Error;
 use std::fmt;
-use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, UdpSocket};
+use std::io;
+use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 use std::time::Duration;
 
 use super::cluster::Cluster;
-use crate::engine::{clock, net, poll};
-use crate::types::{Instance, LocalTime, OrderNo, Principal, Refusal, ServerId, SessionId, Span, TxId};
-use crate::wire::address_validation::Challenge;
-use crate::wire::auth::{NameError, principal_id};
-use crate::wire::client::{Refused, ToClient, parse_to_client};
+use crate::engine::{clock, poll};
+use crate::types::{Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, Timestamp, TxId};
+use crate::wire::auth::NameError;
+use crate::wire::bulk::Extras;
+use crate::wire::client::{Fault, Refused, ToClient};
 use crate::wire::records::{Follow, Lookup, Page, Query, RecordsView};
-use crate::wire::{
-    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Opened, PAYLOAD_MAX, PAYLOAD_MIN, VERSION, body_max, open_server,
-    seal_client_proving,
-};
+use crate::wire::{BodyWriter, Full, PAYLOAD_MAX, PAYLOAD_MIN, VERSION};
 
 mod instances;
+pub(super) mod link;
 pub mod pages;
 mod range_read;
 mod registry;
 mod subscription;
 #[cfg(test)]
 mod tests;
+mod with_data;
 
+use self::link::{Heard, Link};
 use self::pages::Joiner;
 use self::range_read::{RangeRead, Retry};
 use self::subscription::Subscription;
+use self::with_data::{Step, WithData};
 pub use pages::Record;
 pub use registry::{Registry, RegistryError};
 // The released name.
@@ -52,8 +55,7 @@ pub use Subscriber as Follower;
 /// One server is given this long to answer before another is asked, or [`TIMEOUTS`] RTOs if that is longer.
 const SERVER_TIMEOUT: Span = Span::millis(250);
 const TIMEOUTS: u64 = 4;
-/// The receive buffer that a reader asks for, and the least and most pages that it keeps in order.
-const BUFFER: usize = 4 << 20;
+/// The least and most pages that a reader keeps in order.
 const SLOTS: (usize, usize) = (16, 4_096);
 /// Maximum number of datagrams that are read in a row, and of queries that share a datagram.
 const BATCH: usize = 8;
@@ -190,21 +192,21 @@ debug_as_text!(QueryError);
 /// ```
 #[derive(Debug)]
 pub struct Reader {
-    cluster: Cluster,
-    principal: Principal,
-    socket: UdpSocket,
+    link: Link,
     /// The server being asked, and whether the reader must stay with it.
     server: usize,
     is_fixed: bool,
     timeout: Span,
     instance: Instance,
-    /// Random, and echoed by the servers, so that a recorded answer to another reader is not accepted.
-    session: SessionId,
     id: u32,
     /// Index in [`PAGE_SIZES`] of the size limit sent to the servers.
     page_size: usize,
     buffer: Vec<u8>,
     range_read: RangeRead,
+    /// Set during [`Reader::read`].
+    with_data: Option<WithData>,
+    /// The server that was heard last runs a release without data.
+    is_older: bool,
 }
 
 /// What the current server sent.
@@ -227,24 +229,21 @@ impl Reader {
     pub fn new(cluster: Cluster, server: Option<ServerId>, timeout: Span) -> Result<Self, QueryError> {
         let index = server.map_or(0, ServerId::index);
         let address = *cluster.servers.get(index).ok_or(QueryError::Unreachable)?;
-        let socket = UdpSocket::bind(cluster.bind_address(address))?;
-        socket.set_nonblocking(true)?;
-        let slots = (net::receive_buffer(&socket, BUFFER)? / cluster.payload_max.max(1)).clamp(SLOTS.0, SLOTS.1);
-        let principal = principal_id(&cluster.name)?;
+        let link = Link::open::<QueryError>(cluster, address)?;
+        let slots = (link.buffer_bytes / link.cluster.payload_max.max(1)).clamp(SLOTS.0, SLOTS.1);
         let id = super::seed().to_le_bytes();
         Ok(Self {
-            cluster,
-            principal,
-            socket,
+            link,
             server: index,
             is_fixed: server.is_some(),
             timeout,
             instance: Instance::NONE,
-            session: SessionId { nonce: super::seed(), ..SessionId::default() },
             id: u32::from_le_bytes([id[0], id[1], id[2], id[3]]),
             page_size: 0,
             buffer: vec![0; PAYLOAD_MAX],
             range_read: RangeRead::new(slots),
+            with_data: None,
+            is_older: false,
         })
     }
 
@@ -359,7 +358,7 @@ impl Reader {
         loop {
             let (now, until) = (clock::monotonic(), begun.plus(self.server_timeout().min(left)));
             if now >= retry.due(&self.range_read.transfer.round_trip) {
-                self.send(|body| Query { id, limit, lookup }.put(body))?;
+                self.send(|body| self.put(Query { id, limit, lookup }, body))?;
                 retry.sent(now);
             }
             let due = retry.due(&self.range_read.transfer.round_trip);
@@ -415,12 +414,22 @@ impl Reader {
     /// Sends one datagram of the queries that are due.
     fn send_queries(&mut self, now: LocalTime) -> Result<(), QueryError> {
         let queries: Vec<Query> = std::iter::from_fn(|| self.range_read.query(now)).take(BATCH).collect();
-        if queries.is_empty() { Ok(()) } else { self.send(|body| queries.iter().try_for_each(|query| query.put(body))) }
+        if queries.is_empty() {
+            Ok(())
+        } else {
+            self.send(|body| queries.iter().try_for_each(|query| self.put(*query, body)))
+        }
+    }
+
+    /// Appends a QUERY, or the READ that stands for it.
+    fn put(&self, query: Query, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        let with_data = self.with_data.as_ref().filter(|_| !self.is_older);
+        if let Some(with_data) = with_data { with_data.read(query).put(body) } else { query.put(body) }
     }
 
     fn fail_over(&mut self) {
         if !self.is_fixed {
-            self.server = if self.server + 1 < self.cluster.servers.len() { self.server + 1 } else { 0 };
+            self.server = if self.server + 1 < self.link.cluster.servers.len() { self.server + 1 } else { 0 };
         }
     }
 
@@ -448,38 +457,19 @@ impl Reader {
         to: SocketAddr,
         write: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>,
     ) -> Result<(), QueryError> {
-        let mut datagram = [0; PAYLOAD_MIN];
-        let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + body_max(PAYLOAD_MIN)]);
-        let fits = write(&mut body);
-        debug_assert!(fits.is_ok(), "a batch of queries fits every datagram");
-        let len = body.len();
-        let envelope = ClientEnvelope { instance: self.instance, principal: self.principal, session: self.session };
-        let len = seal_client_proving(&mut datagram, &envelope, PAGE_SIZES[self.page_size], len, &self.cluster.key);
-        match self.socket.send_to(&datagram[..len], to) {
-            Ok(_) => Ok(()),
-            // Treat a server whose name did not resolve as silent.
-            Err(_) if to.port() == 0 => Ok(()),
-            // An earlier datagram hit a closed port; treat the server as silent.
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
-            // A full send buffer is like a loss.
-            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        Ok(self.link.send(to, self.instance, PAGE_SIZES[self.page_size], write)?)
     }
 
     /// Waits for the server that is asked, at most until `until`. Reads a few datagrams, and hands their pages to
     /// `take`.
     fn receive(&mut self, until: LocalTime, take: OnPage<'_>) -> Result<Received, QueryError> {
         let mut heard = Received::Nothing;
-        if !poll::readable(self.socket.as_fd(), until)? {
+        if !poll::readable(self.link.as_fd(), until)? {
             return Ok(heard);
         }
         for _ in 0..BATCH {
-            let (len, from) = match self.socket.recv_from(&mut self.buffer) {
-                Ok(got) => got,
-                Err(error) if is_transient(error.kind()) => break,
-                Err(error) => return Err(error.into()),
-            };
+            let Some((from, datagram)) = self.link.receive(&mut self.buffer)? else { break };
+            let len = datagram.len();
             match self.on_datagram(len, from, take)? {
                 Received::Nothing => {}
                 Received::Pages => heard = Received::Pages,
@@ -493,28 +483,35 @@ impl Reader {
         if from != self.address() {
             return Ok(Received::Nothing);
         }
-        let (envelope, body) = match open_server(&self.buffer[..len], self.principal, &self.cluster.key) {
-            Ok(Opened::Body(envelope, body)) => (envelope, body),
-            Ok(Opened::OtherVersion(_, version)) => {
-                return Err(QueryError::Version { server: self.server(), version });
-            }
-            Err(_) => return Ok(Received::Nothing),
+        let (instance, messages) = match self.link.read(from, &self.buffer[..len]) {
+            Heard::Nothing => return Ok(Received::Nothing),
+            Heard::Challenge => return Ok(Received::Challenge),
+            Heard::OtherVersion(version) => return Err(QueryError::Version { server: self.server(), version }),
+            Heard::Messages(instance, messages) => (instance, messages),
         };
-        if envelope.session != self.session {
-            return Ok(Received::Nothing);
-        }
-        if let Some(challenge) = Challenge::of(body) {
-            return self.send(|body| challenge.proof().put(body)).map(|()| Received::Challenge);
-        }
-        let Ok(messages) = parse_to_client(body, envelope.session) else { return Ok(Received::Nothing) };
         if self.instance == Instance::NONE {
-            self.instance = envelope.instance;
-        } else if envelope.instance != Instance::NONE && envelope.instance != self.instance {
+            self.instance = instance;
+        } else if instance != Instance::NONE && instance != self.instance {
             return self.on_other_instance();
         }
+        self.is_older = !Extras::of(&self.buffer[..len]).reads_data();
         let mut heard = Received::Nothing;
         for (_, message) in messages {
             match message {
+                // This server may have data: the query is repeated as a READ.
+                ToClient::Records(_) if self.with_data.is_some() && !self.is_older => {}
+                // The READ is repeated as a QUERY.
+                ToClient::Refused(refused) if self.with_data.is_some() && self.is_older && is_unreadable(&refused) => {}
+                ToClient::Transactions(page) if page.id == self.id => {
+                    match self.with_data.as_mut().map_or(Step::Ignore, |with_data| with_data.on_page(&page)) {
+                        Step::Ignore => {}
+                        Step::Continue(read) => self.send(|body| read.put(body))?,
+                        Step::Records(records) => {
+                            RecordsView::parse(&records).iter().for_each(|view| take(&mut self.range_read, view));
+                            heard = Received::Pages;
+                        }
+                    }
+                }
                 ToClient::Records(view) => {
                     take(&mut self.range_read, &view);
                     heard = Received::Pages;
@@ -528,7 +525,7 @@ impl Reader {
     }
 
     fn address(&self) -> SocketAddr {
-        self.cluster.servers[self.server]
+        self.link.cluster.servers[self.server]
     }
 }
 
@@ -536,13 +533,13 @@ const fn sum(one: Span, other: Span) -> Span {
     Span::new(one.get() + other.get())
 }
 
-const fn is_transient(kind: ErrorKind) -> bool {
-    use ErrorKind::{ConnectionRefused, Interrupted, TimedOut, WouldBlock};
-    matches!(kind, ConnectionRefused | Interrupted | TimedOut | WouldBlock)
+/// Whether a server could not read a datagram, as one of an older release cannot read newer messages.
+pub(super) fn is_unreadable(refused: &Refused) -> bool {
+    (refused.reason, refused.detail) == (Refusal::Malformed, Fault::Unreadable.code())
 }
 
 /// A subscription to the order, from [`Reader::follow`]. It returns every record once and in order, or fails. Dropping
-/// it ends the subscription.
+/// it ends the subscription. For data, or for one participant's transactions, see [`crate::Subscription`].
 #[derive(Debug)]
 pub struct Subscriber<'a> {
     reader: &'a mut Reader,
@@ -641,18 +638,28 @@ impl Drop for Subscriber<'_> {
 impl Record {
     /// Appends it as one JSON line.
     pub fn write_to(&self, out: &mut Vec<u8>) {
-        use super::trace::{comma, hex, number};
-        number(out, b"{\"order\":", self.order.get());
-        number(out, b",\"ts\":", self.ts.get());
-        out.extend_from_slice(b",\"tx\":\"");
-        hex(out, &self.tx.bytes());
-        out.extend_from_slice(b"\",\"parts\":[");
-        for (at, (id, seq)) in self.parts.iter().enumerate() {
-            out.extend_from_slice(comma(at));
-            number(out, b"{\"id\":", u64::from(id.get()));
-            number(out, b",\"seq\":", seq.get());
-            out.push(b'}');
-        }
-        out.extend_from_slice(b"]}\n");
+        write_place(out, (self.order, self.ts, self.tx), self.parts.iter().copied());
+        out.extend_from_slice(b"}\n");
     }
+}
+
+/// Appends the JSON object of a place, without its closing brace.
+pub(crate) fn write_place(
+    out: &mut Vec<u8>,
+    (order, ts, tx): (OrderNo, Timestamp, TxId),
+    parts: impl Iterator<Item = (NodeId, ParticipantSeq)>,
+) {
+    use super::trace::{comma, hex, number};
+    number(out, b"{\"order\":", order.get());
+    number(out, b",\"ts\":", ts.get());
+    out.extend_from_slice(b",\"tx\":\"");
+    hex(out, &tx.bytes());
+    out.extend_from_slice(b"\",\"parts\":[");
+    for (at, (id, seq)) in parts.enumerate() {
+        out.extend_from_slice(comma(at));
+        number(out, b"{\"id\":", u64::from(id.get()));
+        number(out, b",\"seq\":", seq.get());
+        out.push(b'}');
+    }
+    out.push(b']');
 }

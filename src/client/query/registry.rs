@@ -9,11 +9,10 @@ use std::fmt;
 use std::time::Duration;
 
 use super::range_read::Retry;
-use super::{QueryError, Reader, Received, sum};
+use super::{QueryError, Reader, Received, is_unreadable, sum};
 use crate::client::cluster::Cluster;
 use crate::engine::clock;
-use crate::types::{Instance, NodeId, ParticipantSeq, Refusal, ServerSet, Span, majority_of};
-use crate::wire::client::Fault;
+use crate::types::{Instance, NodeId, ParticipantSeq, ServerSet, Span, majority_of};
 use crate::wire::command::{BacklogState, Change, Declined, QUOTA_MIN, REGISTERED_MAX};
 use crate::wire::data::backlog::{Action, Backlog, BacklogsHead, BacklogsView};
 use crate::wire::snapshot::CELL;
@@ -275,12 +274,10 @@ impl Registry {
             match reader.exchange(&message, left)? {
                 Received::Backlogs(reply) if reply.head.seen >= seen => Ok(Some(Some(reply))),
                 Received::Backlogs(_) => Err(QueryError::NotMember(reader.server())),
-                Received::Refused(refused)
-                    if (refused.reason, refused.detail) == (Refusal::Malformed, Fault::Unreadable.code()) =>
-                {
+                Received::Refused(refused) if is_unreadable(&refused) => {
                     // The others may have gone on without this older server.
                     older.insert(reader.server());
-                    let is_decisive = reader.is_fixed || older.len() >= majority_of(reader.cluster.servers.len());
+                    let is_decisive = reader.is_fixed || older.len() >= majority_of(reader.link.cluster.servers.len());
                     if is_decisive { Ok(Some(None)) } else { Err(QueryError::NotMember(reader.server())) }
                 }
                 Received::Refused(refused) => Err(reader.refusal(&refused)),

@@ -45,7 +45,7 @@ mod handshake;
 mod idempotency;
 mod in_flight;
 mod instances;
-mod path_mtu;
+pub(super) mod path_mtu;
 mod provisional;
 mod reassembly;
 mod refusals;

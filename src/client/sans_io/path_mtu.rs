@@ -38,7 +38,7 @@ const BACKOFF_MAX: Span = Span::secs(60);
 
 /// One direction of a path: to a server, or from it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct SizeLimit {
+pub(crate) struct SizeLimit {
     /// Number of steps below the configured size.
     level: usize,
     misses: u32,
@@ -56,14 +56,14 @@ impl SizeLimit {
     }
 
     /// The size that is so many steps below the current limit.
-    pub(super) fn below(&self, full: usize, steps: u8) -> usize {
+    pub(crate) fn below(&self, full: usize, steps: u8) -> usize {
         let full = self.ceiling.map_or(full, |(ceiling, _)| full.min(ceiling));
         let down = self.level + usize::from(steps);
         down.checked_sub(1).map_or(full, |at| full.min(STEPS[at.min(STEPS.len() - 1)]))
     }
 
     /// Records that a datagram of `bytes` got through; `full` is the configured size.
-    pub(super) fn on_delivered(&mut self, bytes: usize, full: usize) {
+    pub(crate) fn on_delivered(&mut self, bytes: usize, full: usize) {
         if bytes + NEAR > self.limit(full, false) {
             self.misses = 0;
             if self.level == 0 {
@@ -73,7 +73,7 @@ impl SizeLimit {
     }
 
     /// Records an unanswered attempt whose datagram may have been `bytes` long.
-    pub(super) fn missed(&mut self, bytes: usize, now: LocalTime) {
+    pub(crate) fn missed(&mut self, bytes: usize, now: LocalTime) {
         self.expire(now);
         if STEPS.get(self.level).is_none_or(|next| bytes <= *next) {
             return;
@@ -95,7 +95,7 @@ impl SizeLimit {
     }
 
     /// Gives the largest size another chance when it is time.
-    pub(super) fn expire(&mut self, now: LocalTime) {
+    pub(crate) fn expire(&mut self, now: LocalTime) {
         self.ceiling.take_if(|(_, until)| now >= *until);
         if self.level > 0 && now >= self.probe_at {
             (self.level, self.misses) = (0, 0);

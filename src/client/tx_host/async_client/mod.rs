@@ -15,11 +15,12 @@ use std::io::Write as _;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, SyncSender, TrySendError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use self::driver::{Call, Request};
 use super::{Client, Counters, Options, OrderError, Place, Provisional, SendError, SubmitError};
 use crate::client::cluster::Cluster;
+use crate::client::lock;
 use crate::client::retry_token::RetryToken;
 use crate::engine::clock;
 use crate::types::{Instance, NodeId, Span, TxId};
@@ -50,11 +51,6 @@ struct Shared {
     waker: UnixStream,
     /// Set while the thread is sure to check the queue again, so that a burst of requests writes one byte.
     is_woken: AtomicBool,
-}
-
-/// Ignores poison: after a panic of the thread, callers get errors and no panic of their own.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Has the client keep the token of a call whose future is dropped, because nobody learns how that call ends.

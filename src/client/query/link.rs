@@ -1,0 +1,114 @@
+//! The socket of a client that has no session: it seals and opens datagrams, and answers address validation.
+
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, UdpSocket};
+use std::os::fd::{AsFd, BorrowedFd};
+
+use crate::client::cluster::Cluster;
+use crate::client::seed;
+use crate::engine::net;
+use crate::types::{Instance, Principal, SessionId};
+use crate::wire::address_validation::Challenge;
+use crate::wire::auth::{NameError, principal_id};
+use crate::wire::client::{ToClientMessages, parse_to_client};
+use crate::wire::{
+    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Opened, PAYLOAD_MIN, body_max, open_server, seal_client_proving,
+};
+
+/// The receive buffer that is asked for.
+const BUFFER: usize = 4 << 20;
+
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) cluster: Cluster,
+    /// Bytes of the receive buffer that the system has granted.
+    pub(crate) buffer_bytes: usize,
+    /// Random, and echoed by the servers, so that a recorded answer to another reader is not accepted.
+    pub(super) session: SessionId,
+    principal: Principal,
+    socket: UdpSocket,
+}
+
+/// What a datagram holds.
+pub(crate) enum Heard<'a> {
+    /// It is not authentic, not for this client, or unreadable.
+    Nothing,
+    /// A CHALLENGE, which has been answered.
+    Challenge,
+    OtherVersion(u8),
+    /// Messages, and the instance that the server names.
+    Messages(Instance, ToClientMessages<'a>),
+}
+
+impl Link {
+    /// Opens a socket that reaches `server`, and the other servers of the cluster.
+    pub(crate) fn open<E: From<io::Error> + From<NameError>>(cluster: Cluster, server: SocketAddr) -> Result<Self, E> {
+        let socket = UdpSocket::bind(cluster.bind_address(server))?;
+        socket.set_nonblocking(true)?;
+        let (buffer_bytes, principal) = (net::receive_buffer(&socket, BUFFER)?, principal_id(&cluster.name)?);
+        let session = SessionId { nonce: seed(), ..SessionId::default() };
+        Ok(Self { cluster, buffer_bytes, session, principal, socket })
+    }
+
+    /// Sends one datagram. `reply_max` limits the size of the replies; 0 leaves it to the server.
+    pub(crate) fn send(
+        &self,
+        to: SocketAddr,
+        instance: Instance,
+        reply_max: u16,
+        write: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>,
+    ) -> io::Result<()> {
+        let mut datagram = [0; PAYLOAD_MIN];
+        let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + body_max(PAYLOAD_MIN)]);
+        let fits = write(&mut body);
+        debug_assert!(fits.is_ok(), "a batch of queries fits every datagram");
+        let len = body.len();
+        let envelope = ClientEnvelope { instance, principal: self.principal, session: self.session };
+        let len = seal_client_proving(&mut datagram, &envelope, reply_max, len, &self.cluster.key);
+        match self.socket.send_to(&datagram[..len], to) {
+            Ok(_) => Ok(()),
+            // Treat a server whose name did not resolve as silent.
+            Err(_) if to.port() == 0 => Ok(()),
+            // An earlier datagram hit a closed port, or the send buffer is full. Both are like a loss.
+            Err(error) if is_transient(error.kind()) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The next datagram that has arrived, and its source. Does not block.
+    pub(crate) fn receive<'b>(&self, buffer: &'b mut [u8]) -> io::Result<Option<(SocketAddr, &'b [u8])>> {
+        match self.socket.recv_from(buffer) {
+            Ok((len, from)) => Ok(Some((from, &buffer[..len]))),
+            Err(error) if is_transient(error.kind()) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Opens a datagram from the address of a server.
+    pub(crate) fn read<'a>(&self, from: SocketAddr, datagram: &'a [u8]) -> Heard<'a> {
+        match open_server(datagram, self.principal, &self.cluster.key) {
+            Ok(Opened::Body(envelope, body)) if envelope.session == self.session => {
+                let Some(challenge) = Challenge::of(body) else {
+                    let messages = parse_to_client(body, envelope.session);
+                    return messages.map_or(Heard::Nothing, |messages| Heard::Messages(envelope.instance, messages));
+                };
+                // If the PROOF does not leave, the next retry brings another CHALLENGE.
+                drop(self.send(from, Instance::NONE, 0, |body| challenge.proof().put(body)));
+                Heard::Challenge
+            }
+            Ok(Opened::OtherVersion(_, version)) => Heard::OtherVersion(version),
+            _ => Heard::Nothing,
+        }
+    }
+}
+
+impl AsFd for Link {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
+    }
+}
+
+const fn is_transient(kind: ErrorKind) -> bool {
+    use ErrorKind::{ConnectionRefused, Interrupted, TimedOut, WouldBlock};
+    matches!(kind, ConnectionRefused | Interrupted | TimedOut | WouldBlock)
+}

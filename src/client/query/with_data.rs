@@ -1,0 +1,109 @@
+//! [`Reader::read`]: reads records with their data.
+//!
+//! **How.** It is [`Reader::page`] with READ in place of QUERY. Each page of transactions is turned into a page of
+//! records, so that selective repeat and failover work on it as on any other, and the data is set aside until the end.
+//! **Older servers** cannot read READ, and get QUERY. No transaction has data while one of them is a member.
+
+use std::collections::BTreeMap;
+
+use super::{QueryError, Reader};
+use crate::client::subscription::batch::{Batch, Position, split};
+use crate::types::{OrderNo, ParticipantSeq, Principal};
+use crate::wire::data::read::{Read, Transactions};
+use crate::wire::records::{Lookup, Page, Query, RECORDS_HEAD_LEN, RecordsWriter};
+use crate::wire::transaction::{self, TRANSACTION_MAX};
+
+/// The state of one call of [`Reader::read`].
+#[derive(Debug)]
+pub(super) struct WithData {
+    lookup: Lookup,
+    /// The beginnings of transactions that are longer than a page, by number, and whether those before are gone.
+    begun: BTreeMap<u64, (Vec<u8>, bool)>,
+    data: BTreeMap<OrderNo, (Principal, Vec<u8>)>,
+}
+
+/// What a page of transactions leads to.
+pub(super) enum Step {
+    Ignore,
+    /// It holds only a part of one transaction: ask for the rest.
+    Continue(Read),
+    /// The payload of the equivalent RECORDS.
+    Records(Vec<u8>),
+}
+
+impl WithData {
+    pub(super) fn new(lookup: Lookup) -> Self {
+        Self { lookup, begun: BTreeMap::new(), data: BTreeMap::new() }
+    }
+
+    /// The READ that asks for the same as `query`, without the bytes that have come.
+    pub(super) fn read(&self, query: Query) -> Read {
+        let number = match query.lookup {
+            Lookup::Tx(_) => 0,
+            Lookup::Participant(_, seq) => seq.get(),
+            Lookup::Order(order) => order.get(),
+        };
+        Read::new(query, self.begun.get(&number).map_or(0, |(bytes, _)| u16::try_from(bytes.len()).unwrap_or(0)))
+    }
+
+    pub(super) fn on_page(&mut self, page: &Transactions<'_>) -> Step {
+        let (number, offset) = (page.from.number, usize::from(page.from.offset));
+        let (mut bytes, gone_below) = match self.begun.get(&number) {
+            _ if offset == 0 => (Vec::new(), page.gone_below),
+            Some(begun) if begun.0.len() == offset && offset < TRANSACTION_MAX => begun.clone(),
+            _ => return Step::Ignore,
+        };
+        bytes.extend_from_slice(page.bytes);
+        if page.next.number == number && page.next.offset > 0 {
+            self.begun.insert(number, (bytes, gone_below));
+            return Step::Continue(self.read(Query { id: page.id, limit: 1, lookup: self.lookup.at(number) }));
+        }
+        self.begun.remove(&number);
+        // A record is at most one byte longer than its transaction.
+        let mut records = vec![0; RECORDS_HEAD_LEN + 2 * bytes.len()];
+        let mut writer = RecordsWriter::new(&mut records, page.id);
+        let mut whole = 0;
+        for (view, end) in split(&bytes) {
+            whole = writer.push(&view, 0).map_or(whole, |_| end);
+            self.data.extend(view.sender.map(|sender| (view.order, (sender, view.data.to_vec()))));
+        }
+        if bytes.len() - whole != usize::from(page.next.offset) {
+            return Step::Ignore;
+        }
+        let len = writer.finish(&Page { gone_below, ..page.page() });
+        records.truncate(len);
+        Step::Records(records)
+    }
+}
+
+impl Reader {
+    /// Whether the server that answered last runs a release without data and subscriptions.
+    #[cfg(feature = "server")]
+    pub(crate) const fn is_older(&self) -> bool {
+        self.is_older
+    }
+
+    /// Like [`Reader::page`], but returns whole transactions, with their data. The page says where to continue. It also
+    /// works with servers of a release without data.
+    ///
+    /// # Errors
+    /// As [`Reader::page`].
+    pub fn read(&mut self, lookup: Lookup, limit: u16) -> Result<(Batch, Page), QueryError> {
+        let mut records = Vec::new();
+        self.with_data = Some(WithData::new(lookup));
+        let page = self.page(lookup, limit, &mut records);
+        let data = self.with_data.take().map(|read| read.data).unwrap_or_default();
+        let page = page?;
+        let (mut bytes, mut buffer) = (Vec::new(), [0; TRANSACTION_MAX]);
+        for record in &records {
+            let (sender, data) = data.get(&record.order).map_or((Principal::new(0), &[][..]), |(by, data)| (*by, data));
+            let (head, parts) = ((record.order, record.ts, record.tx), record.parts.iter().copied());
+            bytes.extend_from_slice(transaction::write(&mut buffer, head, parts, sender, data));
+        }
+        let last = match lookup {
+            Lookup::Tx(_) => records.last().map_or(0, |record| record.order.get()),
+            _ => page.from.saturating_sub(1).saturating_add(records.len() as u64),
+        };
+        Ok((Batch::new(bytes, records.len(), Position::new(self.instance, ParticipantSeq::new(last))), page))
+    }
+}

@@ -1,0 +1,77 @@
+//! Repeats a participant's acknowledgement until the servers show that it is in force.
+//!
+//! **Why it is paced.** A subscriber may acknowledge thousands of batches a second, and only the newest counts. So
+//! acknowledgements are frequent only while the backlog holds a good part of its quota.
+
+use crate::types::{LocalTime, ParticipantSeq, Span};
+use crate::wire::command::Declined;
+use crate::wire::data::backlog::BacklogsView;
+
+/// The pause before a newer acknowledgement: if the backlog is filling up, if it is not, and if there is none.
+const URGENT: Span = Span::millis(2);
+const RELAXED: Span = Span::millis(20);
+const UNREGISTERED: Span = Span::millis(250);
+/// The longest pause between repetitions. They go on for an unregistered participant, which may be registered later.
+const REPEAT_MAX: Span = Span::millis(100);
+const REPEAT_UNREGISTERED: Span = Span::secs(2);
+
+#[derive(Debug, Default)]
+pub(super) struct Acks {
+    /// The highest number that the caller has acknowledged, that was sent, and that a server has shown to be in force.
+    wanted: ParticipantSeq,
+    sent: ParticipantSeq,
+    in_force: ParticipantSeq,
+    sent_at: LocalTime,
+    /// How often `sent` was repeated.
+    repeats: u32,
+    /// What the last reply showed.
+    is_unregistered: bool,
+    is_urgent: bool,
+}
+
+impl Acks {
+    pub(super) fn raise(&mut self, seq: ParticipantSeq) {
+        self.wanted = self.wanted.max(seq);
+    }
+
+    /// The acknowledgement that is not known to be in force.
+    pub(super) fn pending(&self) -> Option<ParticipantSeq> {
+        (self.wanted > self.in_force).then_some(self.wanted)
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.pending().is_none() || self.is_unregistered
+    }
+
+    pub(super) fn due(&self) -> LocalTime {
+        let pause = match (self.wanted > self.sent, self.is_unregistered) {
+            _ if self.pending().is_none() => return LocalTime::NEVER,
+            (true, true) => UNREGISTERED,
+            (false, true) => REPEAT_UNREGISTERED,
+            (true, false) if self.is_urgent => URGENT,
+            (true, false) => RELAXED,
+            (false, false) => {
+                let first = if self.is_urgent { URGENT } else { RELAXED };
+                Span::new(first.get() << self.repeats.min(8)).min(REPEAT_MAX)
+            }
+        };
+        self.sent_at.plus(pause)
+    }
+
+    /// The number to send now, if any.
+    pub(super) fn poll(&mut self, now: LocalTime) -> Option<ParticipantSeq> {
+        (now >= self.due()).then(|| {
+            self.repeats = if self.wanted > self.sent { 0 } else { self.repeats.saturating_add(1) };
+            (self.sent, self.sent_at) = (self.wanted, now);
+            self.wanted
+        })
+    }
+
+    pub(super) fn on_reply(&mut self, reply: &BacklogsView<'_>) {
+        self.is_unregistered = reply.head.declined == Some(Declined::NotRegistered);
+        if let Some(state) = reply.states().next() {
+            self.in_force = self.in_force.max(state.acked);
+            self.is_urgent = state.bytes >= state.quota / 8;
+        }
+    }
+}

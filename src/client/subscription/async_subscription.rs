@@ -1,0 +1,177 @@
+//! A subscription for async programs, under any runtime.
+//!
+//! **Why a thread.** A future cannot wait for a socket or a timer without knowing its runtime. So a thread does the
+//! subscription's I/O, and wakes the task.
+//! **Why the task takes the batch itself.** Nothing is handed over ahead of time, so a dropped future loses nothing.
+//! **Invariants**: the thread holds no lock while it sleeps or wakes a task.
+
+use std::future::poll_fn;
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex, Weak};
+use std::task::{Poll, Waker};
+use std::thread;
+
+use super::{Batch, Position, Subscription, SubscriptionError};
+use crate::client::cluster::Cluster;
+use crate::client::lock;
+use crate::engine::poll;
+use crate::types::{LocalTime, NodeId, ServerId, Span};
+
+/// A [`Subscription`] for async programs, under any runtime.
+///
+/// A background thread receives, renews and repeats acknowledgements, also while no task waits. It ends when this value
+/// is dropped.
+///
+/// ```
+/// use ordain::{AsyncSubscription, SubscriptionError};
+///
+/// async fn apply(feed: &mut AsyncSubscription) -> Result<(), SubscriptionError> {
+///     loop {
+///         let batch = feed.next_batch(1_000).await?;
+///         batch.iter().for_each(|tx| println!("{}: {} bytes", tx.seq, tx.data.len()));
+///         feed.ack(batch.position());
+///     }
+/// }
+/// ```
+#[derive(Debug)]
+pub struct AsyncSubscription {
+    shared: Arc<Mutex<Shared>>,
+    /// A byte written here wakes the thread, and so does closing it.
+    alarm: UnixStream,
+}
+
+#[derive(Debug)]
+struct Shared {
+    subscription: Subscription,
+    /// The task that waits.
+    task: Option<Waker>,
+    /// When the thread wakes by itself.
+    sleeps_until: LocalTime,
+    /// Why the thread has ended.
+    failure: Option<io::Error>,
+}
+
+impl AsyncSubscription {
+    /// See [`Subscription::open`].
+    ///
+    /// # Errors
+    /// As [`Subscription::open`], and if the system refuses a thread.
+    pub fn open(cluster: Cluster, participant: NodeId, position: Position) -> Result<Self, SubscriptionError> {
+        Ok(Self::start(Subscription::open(cluster, participant, position)?)?)
+    }
+
+    /// See [`Subscription::of_order`].
+    ///
+    /// # Errors
+    /// As [`AsyncSubscription::open`].
+    pub fn of_order(cluster: Cluster, position: Position) -> Result<Self, SubscriptionError> {
+        Ok(Self::start(Subscription::of_order(cluster, position)?)?)
+    }
+
+    fn start(subscription: Subscription) -> io::Result<Self> {
+        let socket = subscription.as_fd().try_clone_to_owned()?;
+        let (alarm, woken) = UnixStream::pair()?;
+        alarm.set_nonblocking(true)?;
+        woken.set_nonblocking(true)?;
+        let shared = Shared { subscription, task: None, sleeps_until: LocalTime::default(), failure: None };
+        let shared = Arc::new(Mutex::new(shared));
+        let weak = Arc::downgrade(&shared);
+        let run = move || {
+            if let (Err(error), Some(shared)) = (drive(&weak, &socket, &woken), weak.upgrade()) {
+                lock(&shared).failure = Some(error);
+                let task = lock(&shared).task.take();
+                task.into_iter().for_each(Waker::wake);
+            }
+        };
+        thread::Builder::new().name("ordain-feed".to_owned()).spawn(run)?;
+        Ok(Self { shared, alarm })
+    }
+
+    /// Waits for the next transactions, and returns at most `most`, but at least one. Dropping the future loses no
+    /// transaction, so it is safe in `select!` and under a timeout.
+    ///
+    /// # Errors
+    /// As [`Subscription::next_batch`].
+    pub async fn next_batch(&mut self, most: usize) -> Result<Batch, SubscriptionError> {
+        poll_fn(|context| {
+            self.with(|shared| {
+                shared.task = None;
+                if let Some(error) = &shared.failure {
+                    return Poll::Ready(Err(io::Error::new(error.kind(), error.to_string()).into()));
+                }
+                let batch = shared.subscription.machine.take(most.max(1));
+                if !batch.as_ref().is_ok_and(Batch::is_empty) {
+                    return Poll::Ready(batch);
+                }
+                shared.task = Some(context.waker().clone());
+                Poll::Pending
+            })
+        })
+        .await
+    }
+
+    /// Like [`Subscription::ack`], but the thread repeats it.
+    pub fn ack(&self, position: Position) {
+        self.with(|shared| shared.subscription.ack(position));
+    }
+
+    /// See [`Subscription::is_acked`].
+    #[must_use]
+    pub fn is_acked(&self) -> bool {
+        lock(&self.shared).subscription.is_acked()
+    }
+
+    /// See [`Subscription::position`].
+    #[must_use]
+    pub fn position(&self) -> Position {
+        lock(&self.shared).subscription.position()
+    }
+
+    /// See [`Subscription::server`].
+    #[must_use]
+    pub fn server(&self) -> Option<ServerId> {
+        lock(&self.shared).subscription.server()
+    }
+
+    /// See [`Subscription::silence`].
+    #[must_use]
+    pub fn silence(&self) -> Span {
+        lock(&self.shared).subscription.silence()
+    }
+
+    /// Makes a change, and wakes the thread if it would now sleep too long.
+    fn with<T>(&self, change: impl FnOnce(&mut Shared) -> T) -> T {
+        let mut shared = lock(&self.shared);
+        let result = change(&mut shared);
+        if shared.subscription.machine.due() < shared.sleeps_until {
+            shared.sleeps_until = LocalTime::default();
+            // The write fails if the thread has ended, or if unread bytes wake it anyway.
+            drop((&self.alarm).write(&[0]));
+        }
+        result
+    }
+}
+
+/// The thread. Its reference is weak, so the owner ends the subscription itself, and never waits for the thread.
+fn drive(shared: &Weak<Mutex<Shared>>, socket: &OwnedFd, mut woken: &UnixStream) -> io::Result<()> {
+    while let Some(shared) = shared.upgrade() {
+        drop(woken.read(&mut [0; 64]));
+        let (task, due) = turn(&mut lock(&shared))?;
+        drop(shared);
+        task.into_iter().for_each(Waker::wake);
+        poll::any_readable([socket.as_fd(), woken.as_fd()], due)?;
+    }
+    Ok(())
+}
+
+/// Returns the task to wake, and when the next turn is due.
+fn turn(shared: &mut Shared) -> io::Result<(Option<Waker>, LocalTime)> {
+    let now = shared.subscription.receive()?;
+    shared.subscription.send(now);
+    let is_ready = shared.subscription.machine.is_ready();
+    let task = shared.task.take_if(|_| is_ready);
+    shared.sleeps_until = shared.subscription.machine.due();
+    Ok((task, shared.sleeps_until))
+}

@@ -1,0 +1,114 @@
+//! What a subscriber is handed: batches of transactions, and the position to save after each.
+
+use std::fmt;
+
+use crate::types::{Instance, NodeId, OrderNo, ParticipantSeq, Principal, Timestamp, TxId};
+use crate::wire::transaction::TransactionView;
+
+/// How far a subscriber has come. Store both numbers together with the effects of the transactions, in one commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Position {
+    /// The instance of the order. [`Instance::NONE`] accepts the one that a majority of the servers runs.
+    pub instance: Instance,
+    /// The number of the last transaction applied; 0 if there is none. For the whole order, this is its order number.
+    pub seq: ParticipantSeq,
+}
+
+impl Position {
+    /// Before the first transaction, of whichever instance the cluster runs. Both its numbers are 0.
+    pub const START: Self = Self::new(Instance::NONE, ParticipantSeq::new(0));
+
+    /// The position after the transaction `seq` of this instance.
+    #[must_use]
+    pub const fn new(instance: Instance, seq: ParticipantSeq) -> Self {
+        Self { instance, seq }
+    }
+}
+
+/// An ordered transaction, with its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Transaction<'a> {
+    /// Its order number.
+    pub order: OrderNo,
+    /// Its timestamp, in cluster time.
+    pub ts: Timestamp,
+    /// Its id.
+    pub tx: TxId,
+    /// Its number in the sequence that is being read. Without a participant, this is its order number.
+    pub seq: ParticipantSeq,
+    /// The principal that sent it, if it has data.
+    pub sender: Option<Principal>,
+    /// Its data; empty if it has none.
+    pub data: &'a [u8],
+    view: TransactionView<'a>,
+}
+
+impl<'a> Transaction<'a> {
+    /// Its participants in the order of the request, each with the transaction's number in its sequence.
+    #[must_use]
+    pub fn parts(&self) -> impl ExactSizeIterator<Item = (NodeId, ParticipantSeq)> + Clone + use<'a> {
+        self.view.parts()
+    }
+}
+
+/// Consecutive transactions of one sequence. It owns its bytes, so it can be kept, or sent to another thread.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Batch {
+    /// Whole, validated transactions.
+    bytes: Vec<u8>,
+    len: usize,
+    position: Position,
+}
+
+impl Batch {
+    /// `len` encoded transactions, the last of which has the number of `position`.
+    pub(crate) const fn new(bytes: Vec<u8>, len: usize, position: Position) -> Self {
+        Self { bytes, len, position }
+    }
+
+    /// The transactions, in their order.
+    pub fn iter(&self) -> impl Iterator<Item = Transaction<'_>> {
+        let first = self.position.seq.get() - self.len as u64;
+        split(&self.bytes).zip(1..).map(move |((view, _), count)| {
+            let TransactionView { order, ts, tx, sender, data, .. } = view;
+            Transaction { order, ts, tx, seq: ParticipantSeq::new(first + count), sender, data, view }
+        })
+    }
+
+    /// The number of transactions.
+    #[must_use]
+    pub const fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether it has no transaction.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The position after its last transaction. That of an empty batch is the position so far.
+    #[must_use]
+    pub const fn position(&self) -> Position {
+        self.position
+    }
+}
+
+impl fmt::Debug for Batch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Batch").field("len", &self.len).field("position", &self.position).finish_non_exhaustive()
+    }
+}
+
+/// The whole and valid transactions at the start of `bytes`, each with the offset at which it ends.
+pub(crate) fn split(bytes: &[u8]) -> impl Iterator<Item = (TransactionView<'_>, usize)> {
+    let mut rest = bytes;
+    std::iter::from_fn(move || {
+        let view;
+        (view, rest) = TransactionView::split(rest).ok()??;
+        Some((view, bytes.len() - rest.len()))
+    })
+}

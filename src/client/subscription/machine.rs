@@ -1,0 +1,544 @@
+//! The logic of a subscription, without socket or clock: credit, renewal, repair of losses, and failover.
+//!
+//! **Loss.** A short gap is filled by a READ while the pushed pages go on (`stream`). A long one restarts the
+//! subscription where the gap begins, and halves the window.
+//! **Failover.** The subscriber stays with its server until a probe has found a better one (`search`). So an outage of
+//! all servers moves nobody, and a subscriber is served again as soon as its server is.
+//! **A slow caller.** Credit is given only for what the socket's buffer and the stream can hold. The server drops a
+//! subscription that is not renewed, and the next renewal starts it again. A timeout counts once, however late the
+//! caller comes, so its absence is not mistaken for the server's.
+//! **Not here**: the messages and the server's side ([`crate::wire::data::read`]).
+
+use super::ack::Acks;
+use super::batch::{Batch, Position};
+use super::error::SubscriptionError;
+use super::search::{Obstacle, Search};
+use super::stream::{Invalid, Stream};
+use crate::client::instance_quorum::InstanceVotes;
+use crate::client::query::is_unreadable;
+use crate::client::sans_io::path_mtu::SizeLimit;
+use crate::types::{Instance, LocalTime, NodeId, ParticipantSeq, Refusal, ServerId, ServerSet, Span};
+use crate::wire::bytes::HEAD_LEN;
+use crate::wire::client::{Refused, ToClient};
+use crate::wire::command::Change;
+use crate::wire::data::backlog::{Action, Backlog};
+use crate::wire::data::read::{Cursor, PAGE_CHARGE, RENEW_EVERY, Read, Subscribe, Transactions};
+use crate::wire::records::Query;
+use crate::wire::transfer::RttEstimator;
+use crate::wire::{BodyWriter, Full, OVERHEAD, PAYLOAD_MIN};
+
+/// The id of READs and acknowledgements. No subscription has it.
+const READ_ID: u32 = 0;
+/// The timeout until a round trip is measured.
+const INITIAL_TIMEOUT: Span = Span::millis(5);
+/// A longer wait for the first page comes from an outage, not from the distance.
+const ROUND_TRIP_MAX: Span = Span::millis(250);
+/// A server is down after so many unanswered SUBSCRIBEs: about 40 ms on a local network.
+const TRIES: u32 = 5;
+/// After a transaction, the server is asked whether it is alive after this much silence. The interval then grows.
+const QUIET_MIN: Span = Span::millis(25);
+/// How long, beyond a round trip, the server may take to deliver what another has delivered.
+const LAG_MAX: Span = Span::millis(100);
+/// After so many attempts to repair one loss, the path to this server is no good.
+const REPAIRS_MAX: u8 = 8;
+/// A gap of more full pages than this restarts the subscription, because READs fill it at one page a round trip.
+const GAP_PAGES_MAX: u64 = 2;
+/// The least and the first window, in bytes of credit.
+const WINDOW_MIN: u64 = 16 << 10;
+const WINDOW_FIRST: u64 = 64 << 10;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Config {
+    /// Whose sequence; `None` for the whole order.
+    pub(super) participant: Option<NodeId>,
+    pub(super) position: Position,
+    /// Whether to begin with the oldest retained transaction if the position is past retention.
+    pub(super) may_skip: bool,
+    /// The servers that may be used; at least one.
+    pub(super) servers: ServerSet,
+    pub(super) payload_max: usize,
+    /// Bytes of the socket's receive buffer.
+    pub(super) buffer: usize,
+    /// Chooses the first server, and the order of the probes.
+    pub(super) seed: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Message {
+    Subscribe(Subscribe),
+    Read(Read),
+    Ack(Backlog),
+}
+
+/// A datagram to send. Each message goes alone.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Outgoing {
+    pub(super) server: ServerId,
+    /// The size limit for replies.
+    pub(super) reply_max: usize,
+    pub(super) message: Message,
+}
+
+impl Message {
+    pub(super) fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        match self {
+            Self::Subscribe(subscribe) => subscribe.put(body),
+            Self::Read(read) => read.put(body),
+            Self::Ack(backlog) => backlog.put(body),
+        }
+    }
+
+    const fn to(self, server: ServerId) -> Outgoing {
+        Outgoing { server, reply_max: PAYLOAD_MIN, message: self }
+    }
+}
+
+/// How well the current server serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Service {
+    /// It was just chosen.
+    Unknown,
+    Good,
+    /// It answers, but is stalled, draining or behind the subscriber.
+    Poor,
+    /// It is silent, or refuses.
+    Down,
+}
+
+/// Another server that had delivered more than the current one.
+#[derive(Clone, Copy, Debug)]
+struct Lead {
+    server: ServerId,
+    end: u64,
+    /// The subscriber moves there unless the current server has caught up by then.
+    until: LocalTime,
+}
+
+/// The subscription at the current server.
+#[derive(Debug)]
+struct Attachment {
+    server: ServerId,
+    service: Service,
+    /// A SUBSCRIBE is to be sent at once.
+    must_ask: bool,
+    /// When the last SUBSCRIBE left, how many no page has followed, and how long they were waited for.
+    asked: LocalTime,
+    tries: u32,
+    waited: Span,
+    round_trip: RttEstimator,
+    /// When the last page came, and what it said.
+    heard: LocalTime,
+    end: u64,
+    more: bool,
+    /// The credit used, and how far it may go.
+    spent: u64,
+    granted: u64,
+    /// Restarts since the last page that was taken.
+    restarts: u8,
+    size: SizeLimit,
+    lead: Option<Lead>,
+}
+
+impl Attachment {
+    fn to(server: ServerId, service: Service) -> Self {
+        Self {
+            server,
+            service,
+            must_ask: true,
+            asked: LocalTime::default(),
+            tries: 0,
+            waited: Span::default(),
+            round_trip: RttEstimator::new(INITIAL_TIMEOUT),
+            heard: LocalTime::default(),
+            end: 0,
+            more: false,
+            spent: 0,
+            granted: 0,
+            restarts: 0,
+            size: SizeLimit::default(),
+            lead: None,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Machine {
+    instance: Instance,
+    votes: InstanceVotes,
+    stream: Stream,
+    may_skip: bool,
+    at: Attachment,
+    /// The id of the current run of pages.
+    id: u32,
+    /// The cancellation for the server that was left.
+    farewell: Option<Outgoing>,
+    search: Search,
+    acks: Acks,
+    /// Bytes that may be in flight or wait for the caller, and the most that the socket allows.
+    window: u64,
+    window_max: u64,
+    payload_max: usize,
+    /// The silence after which the server is asked whether it is alive.
+    quiet: Span,
+    /// How long the subscriber has waited for a page, and up to when that is counted.
+    silence: Span,
+    counted: LocalTime,
+}
+
+impl Machine {
+    pub(super) fn new(config: &Config, now: LocalTime) -> Self {
+        let Config { participant, position, may_skip, servers, payload_max, buffer, seed } = *config;
+        let pick = |random: u8| servers.into_iter().cycle().nth(random.into()).unwrap_or_default();
+        let [first, probed, ..] = seed.to_le_bytes();
+        let service = if position.instance == Instance::NONE { Service::Down } else { Service::Unknown };
+        let window_max = WINDOW_MIN.max(buffer as u64);
+        Self {
+            instance: position.instance,
+            votes: InstanceVotes::new(servers.len()),
+            stream: Stream::after(participant, position.seq.get()),
+            may_skip,
+            at: Attachment::to(pick(first), service),
+            id: READ_ID + 1,
+            farewell: None,
+            search: Search::new(servers, pick(probed), now),
+            acks: Acks::default(),
+            window: WINDOW_FIRST.min(window_max),
+            window_max,
+            payload_max: payload_max.max(PAYLOAD_MIN),
+            quiet: RENEW_EVERY,
+            silence: Span::default(),
+            counted: now,
+        }
+    }
+
+    pub(super) const fn position(&self) -> Position {
+        Position::new(self.instance, self.stream.last())
+    }
+
+    pub(super) const fn server(&self) -> Option<ServerId> {
+        if matches!(self.at.service, Service::Good | Service::Poor) { Some(self.at.server) } else { None }
+    }
+
+    pub(super) const fn silence(&self) -> Span {
+        self.silence
+    }
+
+    pub(super) fn is_acked(&self) -> bool {
+        self.acks.is_settled()
+    }
+
+    /// Acknowledging frees transactions for good, so it never goes past what the caller was handed.
+    pub(super) fn ack(&mut self, position: Position) {
+        if self.stream.participant.is_some() && position.instance == self.instance && self.instance != Instance::NONE {
+            self.acks.raise(position.seq.min(self.stream.last()));
+        }
+    }
+
+    /// Whether [`Self::take`] has transactions or an error.
+    pub(super) fn is_ready(&self) -> bool {
+        self.stream.waiting() > 0 || self.verdict().is_some()
+    }
+
+    pub(super) fn take(&mut self, most: usize) -> Result<Batch, SubscriptionError> {
+        let Some(obstacle) = self.verdict().filter(|_| self.stream.waiting() == 0) else {
+            return Ok(self.stream.take(most, self.instance));
+        };
+        self.search.forget_verdict();
+        let seq = ParticipantSeq::new;
+        Err(match obstacle {
+            Obstacle::OtherInstance(running) => SubscriptionError::OtherInstance { expected: self.instance, running },
+            Obstacle::Gone(from) => SubscriptionError::Gone { next: seq(self.stream.next()), oldest: seq(from) },
+            Obstacle::Behind(end) => {
+                SubscriptionError::PastTheEnd { position: self.stream.last(), last: seq(end.saturating_sub(1)) }
+            }
+            Obstacle::Forbidden => SubscriptionError::Forbidden,
+            Obstacle::Unsupported => SubscriptionError::Unsupported,
+            Obstacle::Version(version) => SubscriptionError::Version(version),
+        })
+    }
+
+    fn verdict(&self) -> Option<Obstacle> {
+        self.is_searching().then(|| self.search.verdict())?
+    }
+
+    const fn is_searching(&self) -> bool {
+        matches!(self.at.service, Service::Poor | Service::Down)
+    }
+
+    /// Counts the time since the last call, except that by which the caller is late. Call it before anything else.
+    pub(super) fn advance(&mut self, now: LocalTime) {
+        if self.at.tries > 0 || self.at.service == Service::Down {
+            let waited = now.min(self.due()).since(self.counted).get();
+            self.silence = Span::new(self.silence.get() + waited);
+            self.at.waited = Span::new(self.at.waited.get() + waited);
+        }
+        self.counted = now;
+    }
+
+    /// When [`Self::poll`] has something to send, if nothing arrives.
+    pub(super) fn due(&self) -> LocalTime {
+        let lead = self.at.lead.map_or(LocalTime::NEVER, |lead| lead.until);
+        let served = self.server().map_or(LocalTime::NEVER, |_| self.acks.due().min(self.stream.repair_due()));
+        self.subscribe_due().min(self.search.due(self.is_searching())).min(served).min(lead)
+    }
+
+    fn subscribe_due(&self) -> LocalTime {
+        let at = &self.at;
+        if self.instance == Instance::NONE || (at.service == Service::Down && !at.must_ask) {
+            return LocalTime::NEVER;
+        }
+        if at.must_ask || at.spent + self.credit() >= at.granted + self.window / 2 {
+            return LocalTime::default();
+        }
+        if let Some(tries) = at.tries.checked_sub(1) {
+            return at.asked.plus(at.round_trip.timeout(tries));
+        }
+        // Pages that the server has, and has credit for, are overdue after a round trip: the credit may be lost.
+        let pause = if at.more && at.spent < at.granted { at.round_trip.timeout(0) } else { self.quiet };
+        at.heard.plus(pause).min(at.asked.plus(RENEW_EVERY))
+    }
+
+    const fn credit(&self) -> u64 {
+        self.window.saturating_sub(self.stream.held() as u64)
+    }
+
+    /// The next datagram to send. Call it until it returns `None`, after all that has arrived was handled.
+    pub(super) fn poll(&mut self, now: LocalTime) -> Option<Outgoing> {
+        if let Some(lead) = self.at.lead.filter(|lead| now >= lead.until) {
+            self.move_to(lead.server, now);
+        }
+        if self.at.tries >= TRIES && self.at.service != Service::Down && now >= self.subscribe_due() {
+            self.at.service = Service::Down;
+        }
+        if now >= self.search.due(self.is_searching()) {
+            let all = self.search.servers;
+            let among = if self.instance == Instance::NONE { all } else { all.without(self.at.server) };
+            self.search.probe(now, among, self.is_searching());
+            self.at.must_ask |= self.at.service == Service::Down;
+        }
+        if now >= self.subscribe_due() {
+            return Some(self.subscribe(now));
+        }
+        if let Some(server) = self.search.poll() {
+            return Some(Message::Read(self.read(Cursor::new(self.stream.next(), 0), 1)).to(server));
+        }
+        self.poll_repair(now).or_else(|| self.farewell.take()).or_else(|| self.poll_ack(now))
+    }
+
+    fn poll_repair(&mut self, now: LocalTime) -> Option<Outgoing> {
+        let server = self.server()?;
+        let (start, gap) = self.stream.repair(now, &self.at.round_trip)?;
+        let count = gap.end.number - start.number + u64::from(gap.end.offset > 0);
+        let message = Message::Read(self.read(start, u16::try_from(count).unwrap_or(u16::MAX)));
+        Some(Outgoing { server, reply_max: self.reply_max(gap.tries), message })
+    }
+
+    fn read(&self, from: Cursor, limit: u16) -> Read {
+        let lookup = Subscribe { from, ..self.subscription() }.lookup();
+        Read::new(Query { id: READ_ID, limit, lookup }, from.offset)
+    }
+
+    /// Repairs that fail again and again may mean that the path drops long datagrams.
+    fn reply_max(&self, failures: u8) -> usize {
+        self.at.size.below(self.payload_max, failures / 2)
+    }
+
+    /// The acknowledgement to send now, if any.
+    pub(super) fn poll_ack(&mut self, now: LocalTime) -> Option<Outgoing> {
+        self.server()?;
+        self.acks.poll(now).and_then(|seq| self.acknowledgement(seq))
+    }
+
+    /// What to send when the subscription ends.
+    pub(super) fn close(&self) -> impl Iterator<Item = Outgoing> {
+        self.acks.pending().and_then(|seq| self.acknowledgement(seq)).into_iter().chain([self.cancellation()])
+    }
+
+    fn subscription(&self) -> Subscribe {
+        let credit = u32::try_from(self.credit()).unwrap_or(u32::MAX);
+        let (participant, from) = (self.stream.participant, self.stream.frontier());
+        Subscribe { id: self.id, participant, from, spent: self.at.spent, credit, cancel: false }
+    }
+
+    fn cancellation(&self) -> Outgoing {
+        Message::Subscribe(Subscribe { cancel: true, ..self.subscription() }).to(self.at.server)
+    }
+
+    fn acknowledgement(&self, seq: ParticipantSeq) -> Option<Outgoing> {
+        let backlog = Backlog::new(READ_ID, self.stream.participant?, Action::Change(Change::Ack { seq }));
+        Some(Message::Ack(backlog).to(self.at.server))
+    }
+
+    fn subscribe(&mut self, now: LocalTime) -> Outgoing {
+        let (subscribe, at) = (self.subscription(), &mut self.at);
+        at.granted = at.granted.max(at.spent + u64::from(subscribe.credit));
+        (at.must_ask, at.asked, at.tries) = (false, now, at.tries.saturating_add(1));
+        self.quiet = Span::new(4 * self.quiet.get()).min(RENEW_EVERY);
+        at.size.expire(now);
+        Outgoing {
+            server: at.server,
+            reply_max: self.reply_max(self.at.restarts),
+            message: Message::Subscribe(subscribe),
+        }
+    }
+
+    /// Disowns the pages in flight. The next SUBSCRIBE starts a new run from the frontier.
+    fn restart(&mut self) {
+        self.id = self.id.wrapping_add(1).max(READ_ID + 1);
+        self.at.granted = self.at.spent;
+    }
+
+    fn move_to(&mut self, server: ServerId, now: LocalTime) {
+        self.farewell = Some(self.cancellation());
+        self.search.avoid(self.at.server, now);
+        self.at = Attachment::to(server, Service::Unknown);
+        self.stream.rewind();
+        self.restart();
+    }
+
+    /// Handles a message of `server`, whose envelope names `instance`.
+    pub(super) fn on_message(&mut self, now: LocalTime, server: ServerId, instance: Instance, message: &ToClient<'_>) {
+        if !self.search.servers.contains(server) {
+            return;
+        }
+        if self.instance == Instance::NONE && instance != Instance::NONE {
+            self.votes.record(server, instance);
+            if let Some(agreed) = self.votes.majority() {
+                (self.instance, self.at) = (agreed, Attachment::to(self.at.server, Service::Unknown));
+                self.search.end();
+            }
+            return;
+        }
+        match message {
+            _ if instance != self.instance && instance != Instance::NONE => {
+                self.on_obstacle(server, Obstacle::OtherInstance(instance));
+            }
+            ToClient::Refused(refused) => self.on_refusal(server, refused),
+            _ if instance == Instance::NONE => {}
+            ToClient::Transactions(page) if server == self.at.server && page.id == self.id => self.on_page(now, page),
+            ToClient::Transactions(page) if page.id != READ_ID => {}
+            ToClient::Transactions(page) if server == self.at.server => self.on_repair(now, page),
+            ToClient::Transactions(page) => self.on_probe_reply(now, server, page),
+            ToClient::Backlogs(reply) => self.acks.on_reply(reply),
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_obstacle(&mut self, server: ServerId, obstacle: Obstacle) {
+        self.search.record(server, Some(obstacle));
+        if server == self.at.server {
+            self.at.service = Service::Down;
+        }
+    }
+
+    fn on_refusal(&mut self, server: ServerId, refused: &Refused) {
+        match refused.reason {
+            _ if is_unreadable(refused) => self.on_obstacle(server, Obstacle::Unsupported),
+            Refusal::Malformed => self.on_obstacle(server, Obstacle::Forbidden),
+            Refusal::Version => self.on_obstacle(server, Obstacle::Version(refused.detail)),
+            Refusal::NotMember if server == self.at.server => self.at.service = Service::Down,
+            // A server that stays overloaded counts as silent, and its pages show if it has no quorum.
+            _ => {}
+        }
+    }
+
+    /// Records what a page says about its server. `None` if that server lacks the next transaction for good.
+    fn judge(&mut self, server: ServerId, page: &Transactions<'_>) -> Option<Service> {
+        let next = self.stream.next();
+        if page.gone_below && page.from.number > next && !self.may_skip {
+            self.on_obstacle(server, Obstacle::Gone(page.from.number));
+            return None;
+        }
+        let is_behind = page.end < next;
+        self.search.record(server, (is_behind && !page.stalled).then_some(Obstacle::Behind(page.end)));
+        Some(if is_behind || page.stalled || page.draining { Service::Poor } else { Service::Good })
+    }
+
+    fn on_probe_reply(&mut self, now: LocalTime, server: ServerId, page: &Transactions<'_>) {
+        let Some(service) = self.judge(server, page).filter(|_| !self.search.is_avoided(server, now)) else { return };
+        let is_last_resort = self.at.service == Service::Down && self.search.has_failed_once();
+        if (service == Service::Good && self.is_searching()) || is_last_resort {
+            self.move_to(server, now);
+        } else if self.server().is_some() && page.end > self.at.end && self.at.lead.is_none() {
+            let until = now.plus(LAG_MAX).plus(self.at.round_trip.timeout(0));
+            (self.at.lead, self.at.must_ask) = (Some(Lead { server, end: page.end, until }), true);
+        }
+    }
+
+    fn on_repair(&mut self, now: LocalTime, page: &Transactions<'_>) {
+        if !page.gone_below {
+            return self.fill(now, page);
+        }
+        // The reply to a new SUBSCRIBE shows whether the first missing transaction is gone.
+        if self.stream.repair_due() != LocalTime::NEVER {
+            self.stream.rewind();
+            self.on_long_gap(now);
+        }
+    }
+
+    fn fill(&mut self, now: LocalTime, page: &Transactions<'_>) {
+        if let Err(Invalid) = self.stream.fill(page) {
+            self.on_long_gap(now);
+        }
+        self.may_skip &= self.stream.waiting() == 0;
+    }
+
+    /// Handles a page of the current run.
+    fn on_page(&mut self, now: LocalTime, page: &Transactions<'_>) {
+        if page.from < self.stream.frontier() {
+            return self.fill(now, page);
+        }
+        let Some(service) = self.judge(self.at.server, page) else { return self.restart() };
+        if page.gone_below && self.may_skip {
+            self.stream = Stream::after(self.stream.participant, page.from.number - 1);
+        }
+        self.on_answer(now, page);
+        let cost = if page.bytes.is_empty() { 0 } else { page.bytes.len() as u64 + PAGE_CHARGE };
+        let lost = (page.from > self.stream.frontier()).then(|| page.spent.saturating_sub(self.at.spent + cost));
+        let is_long = lost.is_some_and(|lost| lost > GAP_PAGES_MAX * (self.payload_max as u64 + PAGE_CHARGE));
+        if is_long || self.stream.push(page).is_err() {
+            self.on_long_gap(now);
+        } else {
+            // The window grows by half in each round trip, until a fifth of the pages are lost.
+            let window = (self.window + cost / 2).saturating_sub(2 * lost.unwrap_or(0));
+            self.window = window.clamp(WINDOW_MIN, self.window_max);
+            self.on_taken(now, page, lost.is_some());
+        }
+        self.at.service = if self.at.restarts.max(self.stream.tries()) < REPAIRS_MAX { service } else { Service::Poor };
+        if self.at.service == Service::Good {
+            self.search.end();
+        }
+    }
+
+    fn on_answer(&mut self, now: LocalTime, page: &Transactions<'_>) {
+        let at = &mut self.at;
+        // A page with bytes may have been pushed before the SUBSCRIBE arrived. The answer to a repeated one only bounds
+        // the round trip, which is still better than a guess.
+        let is_exact = at.tries == 1 && page.bytes.is_empty();
+        if is_exact || !at.round_trip.is_measured() {
+            at.round_trip.sample(at.waited.min(ROUND_TRIP_MAX));
+        }
+        (at.tries, at.waited, self.silence) = Default::default();
+        (at.heard, at.end, at.more) = (now, page.end, page.more);
+        at.lead.take_if(|lead| page.end >= lead.end);
+    }
+
+    fn on_taken(&mut self, now: LocalTime, page: &Transactions<'_>, follows_gap: bool) {
+        (self.at.spent, self.at.restarts) = (page.spent, 0);
+        self.at.size.on_delivered(OVERHEAD + HEAD_LEN + Transactions::HEAD_LEN + page.bytes.len(), self.payload_max);
+        if follows_gap {
+            self.at.size.missed(self.payload_max, now);
+        }
+        if follows_gap || !page.bytes.is_empty() {
+            self.quiet = QUIET_MIN;
+        }
+        self.may_skip &= self.stream.waiting() == 0;
+    }
+
+    fn on_long_gap(&mut self, now: LocalTime) {
+        self.restart();
+        self.window = (self.window / 2).max(WINDOW_MIN);
+        self.at.size.missed(self.payload_max, now);
+        (self.at.must_ask, self.at.restarts) = (true, self.at.restarts.saturating_add(1));
+    }
+}

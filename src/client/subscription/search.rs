@@ -1,0 +1,127 @@
+//! Probes the servers that a subscriber is not using, and decides when what they say is an error.
+//!
+//! **How.** A probe is a READ at the subscriber's position, so its reply shows whether that server could take over. A
+//! subscriber that is served well probes one server a second, which reveals that its own lags. One that is not served
+//! well *searches*: it probes all servers, in rounds with exponential backoff.
+//! **Why a majority decides an error.** One server may have another retention, another `read.allowed` or another
+//! release, or may even belong to another cluster ([`crate::client::instance_quorum`]).
+
+use std::mem::discriminant;
+
+use crate::types::{Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
+
+/// The interval between the probes of a subscriber that is served well.
+const PROBE_EVERY: Span = Span::secs(1);
+/// The first and the longest pause between the rounds of a search.
+const BACKOFF: (Span, Span) = (Span::millis(5), Span::millis(500));
+/// Rounds for which the silent servers get their chance before a majority's obstacle is reported: about 600 ms.
+const ROUNDS_FOR_SILENT: u32 = 8;
+/// Rounds for which the servers may catch up with the position, as they do after a restart: about 5 s.
+const ROUNDS_TO_CATCH_UP: u32 = 16;
+/// A server that was left is not chosen again for this long, so that two full servers cannot hide a third.
+const AVOID: Span = Span::millis(250);
+
+/// Why a server cannot serve this subscriber.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Obstacle {
+    OtherInstance(Instance),
+    /// Its transactions begin with this number.
+    Gone(u64),
+    /// Its sequence gives this number next, which the subscriber has passed.
+    Behind(u64),
+    Forbidden,
+    Unsupported,
+    Version(u8),
+}
+
+impl Obstacle {
+    fn agrees(self, other: Self) -> bool {
+        if matches!(self, Self::OtherInstance(_)) { self == other } else { discriminant(&self) == discriminant(&other) }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Search {
+    pub(super) servers: ServerSet,
+    /// Rounds since the subscriber was last served well, and when it last probed.
+    rounds: u32,
+    probed: LocalTime,
+    /// The servers still to be probed, and the one that was probed last.
+    pending: ServerSet,
+    last: ServerId,
+    obstacles: [Option<Obstacle>; SERVERS_MAX],
+    avoided_until: [LocalTime; SERVERS_MAX],
+}
+
+impl Search {
+    /// Probes go round the servers, beginning after `last`. The first to reply is chosen, so `last` should be random.
+    pub(super) fn new(servers: ServerSet, last: ServerId, now: LocalTime) -> Self {
+        let (obstacles, avoided_until) = Default::default();
+        Self { servers, rounds: 0, probed: now, pending: ServerSet::EMPTY, last, obstacles, avoided_until }
+    }
+
+    /// When the next round or the next single probe is due.
+    pub(super) fn due(&self, is_searching: bool) -> LocalTime {
+        match self.rounds.checked_sub(1) {
+            _ if !is_searching => self.probed.plus(PROBE_EVERY),
+            None => LocalTime::default(),
+            Some(rounds) => self.probed.plus(Span::new(BACKOFF.0.get() << rounds.min(8)).min(BACKOFF.1)),
+        }
+    }
+
+    /// Queues the probes of a round, or a single probe, of the servers `among`.
+    pub(super) fn probe(&mut self, now: LocalTime, among: ServerSet, is_searching: bool) {
+        self.probed = now;
+        self.rounds = self.rounds.saturating_add(is_searching.into());
+        self.pending = if is_searching { among } else { self.after_last(among).into_iter().collect() };
+    }
+
+    /// The next server to send a probe to.
+    pub(super) fn poll(&mut self) -> Option<ServerId> {
+        self.last = self.after_last(self.pending)?;
+        self.pending.remove(self.last);
+        Some(self.last)
+    }
+
+    fn after_last(&self, among: ServerSet) -> Option<ServerId> {
+        among.into_iter().min_by_key(|server| (*server <= self.last, *server))
+    }
+
+    /// Whether a round has passed without a better server.
+    pub(super) const fn has_failed_once(&self) -> bool {
+        self.rounds > 1
+    }
+
+    /// Ends the search, and forgets what the servers said.
+    pub(super) fn end(&mut self) {
+        (self.rounds, self.obstacles) = Default::default();
+    }
+
+    pub(super) const fn record(&mut self, server: ServerId, obstacle: Option<Obstacle>) {
+        self.obstacles[server.index()] = obstacle;
+    }
+
+    pub(super) const fn avoid(&mut self, server: ServerId, now: LocalTime) {
+        self.avoided_until[server.index()] = now.plus(AVOID);
+    }
+
+    pub(super) fn is_avoided(&self, server: ServerId, now: LocalTime) -> bool {
+        now < self.avoided_until[server.index()]
+    }
+
+    /// The obstacle that a majority agrees on, once the other servers have had their chance.
+    pub(super) fn verdict(&self) -> Option<Obstacle> {
+        let said = || self.obstacles.iter().flatten().copied();
+        let is_agreed =
+            |one: &Obstacle| said().filter(|other| one.agrees(*other)).count() >= majority_of(self.servers.len());
+        said().filter(is_agreed).max().filter(|obstacle| match obstacle {
+            Obstacle::Behind(_) => self.rounds >= ROUNDS_TO_CATCH_UP,
+            _ => self.rounds >= ROUNDS_FOR_SILENT || said().count() == self.servers.len(),
+        })
+    }
+
+    /// Forgets a verdict that was reported, so that the next takes another round.
+    pub(super) fn forget_verdict(&mut self) {
+        self.obstacles = Default::default();
+    }
+}

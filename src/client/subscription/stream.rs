@@ -1,0 +1,182 @@
+//! Puts pages in order, joins them into transactions, and keeps those until the caller takes them.
+//!
+//! **How.** Pages are pushed at the *frontier*. One that begins beyond it leaves a gap, and waits until the gap has
+//! been filled by a late page or by a READ (selective repeat). A page that reaches past its gap is cut.
+//! **Invariants**: the transactions are whole, valid and numbered without a gap, whatever the pages say.
+//! **Not here**: how much may be kept, and when a gap is too long to be read (`machine`).
+
+use std::collections::BTreeMap;
+
+use super::batch::{Batch, Position, split};
+use crate::types::{Instance, LocalTime, NodeId, ParticipantSeq};
+use crate::wire::data::read::{Cursor, Transactions};
+use crate::wire::transaction::TransactionView;
+use crate::wire::transfer::RttEstimator;
+
+/// Missing bytes, from the cursor under which it is kept.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Gap {
+    pub(super) end: Cursor,
+    /// How often it was asked for, and when to ask next.
+    pub(super) tries: u8,
+    due: LocalTime,
+}
+
+/// A page's bytes do not add up. All that waited for a gap was dropped, and the frontier has moved back.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Invalid;
+
+#[derive(Debug)]
+pub(super) struct Stream {
+    /// Whose sequence; `None` for the whole order.
+    pub(super) participant: Option<NodeId>,
+    /// The bytes before `next`. The first `taken` were handed out, and the last may be an incomplete transaction.
+    bytes: Vec<u8>,
+    taken: usize,
+    /// The number of the last transaction handed out.
+    last: u64,
+    next: Cursor,
+    frontier: Cursor,
+    /// Together these cover `next..frontier`. A page is kept with the cursor up to which it is needed.
+    gaps: BTreeMap<Cursor, Gap>,
+    early: BTreeMap<Cursor, (Cursor, Vec<u8>)>,
+    early_bytes: usize,
+}
+
+impl Stream {
+    pub(super) fn after(participant: Option<NodeId>, last: u64) -> Self {
+        let next = Cursor::new(last.saturating_add(1), 0);
+        let (bytes, gaps, early) = Default::default();
+        Self { participant, bytes, taken: 0, last, next, frontier: next, gaps, early, early_bytes: 0 }
+    }
+
+    /// The number of the first transaction that has not come whole and in order.
+    pub(super) const fn next(&self) -> u64 {
+        self.next.number
+    }
+
+    /// Where the next pushed page should begin.
+    pub(super) const fn frontier(&self) -> Cursor {
+        self.frontier
+    }
+
+    /// The number of the last transaction handed out.
+    pub(super) const fn last(&self) -> ParticipantSeq {
+        ParticipantSeq::new(self.last)
+    }
+
+    /// Bytes of the whole transactions that wait for the caller.
+    pub(super) const fn waiting(&self) -> usize {
+        self.bytes.len() - self.taken - self.next.offset as usize
+    }
+
+    /// The same, with the bytes that wait for a gap.
+    pub(super) const fn held(&self) -> usize {
+        self.waiting() + self.early_bytes
+    }
+
+    /// Drops what waits for a gap, and moves the frontier back to the first missing byte.
+    pub(super) fn rewind(&mut self) {
+        (self.gaps, self.early, self.early_bytes) = Default::default();
+        self.frontier = self.next;
+    }
+
+    /// Takes a page that begins at the frontier or beyond it.
+    pub(super) fn push(&mut self, page: &Transactions<'_>) -> Result<(), Invalid> {
+        if page.from > self.frontier {
+            self.gaps.insert(self.frontier, Gap { end: page.from, tries: 0, due: LocalTime::default() });
+        }
+        self.frontier = page.from.max(page.next);
+        self.keep(page, page.next)
+    }
+
+    /// Takes a page if it begins in a gap.
+    pub(super) fn fill(&mut self, page: &Transactions<'_>) -> Result<(), Invalid> {
+        let around = self.gaps.range(..=page.from).next_back().filter(|(_, gap)| page.from < gap.end);
+        let Some((&start, &gap)) = around.filter(|_| page.from < page.next) else { return Ok(()) };
+        self.gaps.remove(&start);
+        if start < page.from {
+            self.gaps.insert(start, Gap { end: page.from, ..gap });
+        }
+        if page.next < gap.end {
+            // If it took shorter datagrams to get this page, the rest needs them too.
+            self.gaps.insert(page.next, Gap { tries: gap.tries.saturating_sub(1), due: LocalTime::default(), ..gap });
+        }
+        self.keep(page, page.next.min(gap.end))
+    }
+
+    fn keep(&mut self, page: &Transactions<'_>, until: Cursor) -> Result<(), Invalid> {
+        if page.from == self.next {
+            self.append(page.bytes, until)?;
+        } else if page.from < until {
+            self.early_bytes += page.bytes.len();
+            self.early.insert(page.from, (until, page.bytes.to_vec()));
+        }
+        while let Some((until, bytes)) = self.early.remove(&self.next) {
+            self.early_bytes -= bytes.len();
+            self.append(&bytes, until)?;
+        }
+        Ok(())
+    }
+
+    /// Appends the bytes that lie before `until`.
+    fn append(&mut self, bytes: &[u8], until: Cursor) -> Result<(), Invalid> {
+        let had = self.bytes.len();
+        let start = had - usize::from(self.next.offset);
+        self.bytes.extend_from_slice(bytes);
+        let (mut number, mut whole) = (self.next.number, start);
+        for (view, end) in split(&self.bytes[start..]) {
+            if number == until.number || self.number_of(&view) != Some(number) {
+                break;
+            }
+            (number, whole) = (number + 1, start + end);
+        }
+        let end = whole + usize::from(until.offset);
+        let is_incomplete = |rest: &[u8]| TransactionView::split(rest) == Ok(None);
+        if until >= self.next && number == until.number && self.bytes.get(whole..end).is_some_and(is_incomplete) {
+            self.bytes.truncate(end);
+            self.next = until;
+            return Ok(());
+        }
+        // The fault may be in the part of a transaction that came earlier.
+        self.bytes.truncate(start);
+        self.next.offset = 0;
+        self.rewind();
+        Err(Invalid)
+    }
+
+    fn number_of(&self, view: &TransactionView<'_>) -> Option<u64> {
+        self.participant.map_or(Some(view.order.get()), |id| view.seq_of(id).map(ParticipantSeq::get))
+    }
+
+    /// When a gap is to be asked for.
+    pub(super) fn repair_due(&self) -> LocalTime {
+        self.gaps.values().map(|gap| gap.due).min().unwrap_or(LocalTime::NEVER)
+    }
+
+    /// A gap to ask for now, and where it begins.
+    pub(super) fn repair(&mut self, now: LocalTime, round_trip: &RttEstimator) -> Option<(Cursor, Gap)> {
+        let (start, gap) = self.gaps.iter_mut().find(|(_, gap)| now >= gap.due)?;
+        let before = *gap;
+        (gap.due, gap.tries) = (now.plus(round_trip.timeout(gap.tries.into())), gap.tries.saturating_add(1));
+        Some((*start, before))
+    }
+
+    /// How often the first gap was asked for.
+    pub(super) fn tries(&self) -> u8 {
+        self.gaps.values().next().map_or(0, |gap| gap.tries)
+    }
+
+    /// Hands out up to `most` transactions.
+    pub(super) fn take(&mut self, most: usize, instance: Instance) -> Batch {
+        let waiting = &self.bytes[self.taken..][..self.waiting()];
+        let (count, len) = split(waiting).take(most).fold((0, 0), |(count, _), (_, end)| (count + 1, end));
+        let bytes = waiting[..len].to_vec();
+        self.last += count as u64;
+        self.taken += len;
+        if 2 * self.taken >= self.bytes.len() {
+            self.bytes.drain(..std::mem::take(&mut self.taken));
+        }
+        Batch::new(bytes, count, Position::new(instance, self.last()))
+    }
+}
