@@ -17,6 +17,7 @@ use crate::wire::answer::{ANSWER_HEAD_LEN, PART_LEN_MAX};
 use crate::wire::bulk::Extras;
 use crate::wire::bytes::HEAD_LEN;
 use crate::wire::data::backlog::Backlog;
+use crate::wire::data::read::{Read, Subscribe};
 use crate::wire::records::{Follow, Query};
 use crate::wire::{PAYLOAD_MAX, body_max};
 
@@ -234,6 +235,10 @@ pub enum Reading {
     Follow(Follow),
     /// A participant's registration, to show or to change.
     Backlog(Backlog),
+    /// Whole transactions, once.
+    Read(Read),
+    /// A subscription: whole transactions of a participant, or of the order.
+    Subscribe(Subscribe),
 }
 
 /// A request to read the order, passed from ingress to `order`.

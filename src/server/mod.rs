@@ -23,6 +23,7 @@ pub mod messages;
 pub mod order;
 pub mod startup;
 pub mod supervisor;
+mod tally;
 pub mod time;
 
 #[cfg(not(test))]

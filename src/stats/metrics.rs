@@ -402,14 +402,16 @@ with_counters! {
         write_forbidden: Counter, "";
         /// Requests with data refused as `malformed` because a member is of an older release.
         data_unsupported: Counter, "";
-        /// Subscribers: readers that receive the order as it grows.
+        /// Subscribers: readers that receive the order, or a participant's sequence, as it grows.
         followers: Gauge, "";
         /// Queries answered.
         queries: Counter, "";
         /// Queries and subscriptions refused: too many subscribers, no permission, or this server cannot answer.
         query_refused: Counter, "";
-        /// Pages of records sent to subscribers.
+        /// Pages sent to subscribers, empty ones included.
         pages_followed: Counter, "";
+        /// Subscriptions that their subscriber restarted, because pages were lost.
+        subscription_restarts: Counter, "";
         /// Subscribers dropped because they were silent for seconds.
         follower_silent: Counter, "";
         /// Answers dropped because the ring to ingress was full; the client retries.

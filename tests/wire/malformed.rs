@@ -154,7 +154,9 @@ fn payload_cut_or_grown_with_its_length_is_refused() {
             let snap = cut[0] == 0x17 && length >= 32;
             // LOOK and PROBE have padding of any length, and a STATE's metrics run to its end.
             let long = [(0x4f, 4), (0x28, 8), (0x6f, 28)];
-            let open = long.into_iter().any(|(kind, least)| cut[0] == kind && length >= least);
+            // So do the bytes of a page of transactions.
+            let page = cut[0] == 0x6a && length >= 42;
+            let open = page || long.into_iter().any(|(kind, least)| cut[0] == kind && length >= least);
             assert_eq!(read(&cut).is_ok(), fault || snap || open, "{length} of {body:02x?}");
         }
     }
@@ -336,4 +338,18 @@ fn what_a_clock_cannot_say_is_refused() {
     assert!(sync(|p| p[48] = 7).is_err(), "an index that no server has");
     assert!(sync(|p| p[49] = 2).is_err(), "a flag that is none");
     assert!(sync(|p| p[51] = 1).is_err(), "reserved");
+}
+
+#[test]
+fn unknown_flags_and_kinds_of_subscriptions_and_pages_are_refused() {
+    // The message type, and a byte of the payload with a value that it may not have.
+    let wrong = [(0x49, 4, 4), (0x49, 6, 0), (0x4a, 4, 1), (0x4a, 5, 2), (0x6a, 4, 16), (0x6a, 5, 1)];
+    for (kind, at, value) in wrong {
+        let (read, mut body) = all().into_iter().find(|(_, body)| body[0] == kind).unwrap();
+        body[4 + at] = value;
+        assert!(read(&body).is_err(), "{body:02x?}");
+    }
+    let (_, mut body) = to_server().into_iter().find(|(name, _)| *name == "SUBSCRIBE participant").unwrap();
+    body[4 + 4] = 3;
+    assert!(read_to_server(&body).is_err(), "the whole order, and a participant");
 }

@@ -15,6 +15,7 @@ use ordain::wire::clock::{ClockMessage, DelayRequest, FollowUp, Sync};
 use ordain::wire::command::{BacklogState, Change, Declined};
 use ordain::wire::config::{CONFIG_LEN_MAX, ConfigBody, ConfigRow, RowState};
 use ordain::wire::data::backlog::{Action, Backlog, BacklogsHead};
+use ordain::wire::data::read::{Cursor, Read, Subscribe, Transactions};
 use ordain::wire::data::send::SendView;
 use ordain::wire::frame::{EntryView, FrameView};
 use ordain::wire::header::{Header, HeaderFlags, Held, OwnPart};
@@ -282,6 +283,18 @@ pub(crate) fn to_server() -> Vec<(&'static str, Vec<u8>)> {
         }),
         message("QUERY order", |body| query(Lookup::Order(OrderNo::new(2000))).put(body).unwrap()),
         message("FOLLOW", |body| Follow { id: 9, credit: 256, from: OrderNo::new(2000) }.put(body).unwrap()),
+        message("READ", |body| Read::new(query(Lookup::Order(OrderNo::new(2000))), 300).put(body).unwrap()),
+        message("SUBSCRIBE participant", |body| {
+            let mut subscribe = Subscribe::default();
+            (subscribe.id, subscribe.participant, subscribe.from) = (9, Some(NodeId::new(258)), Cursor::new(50, 300));
+            (subscribe.spent, subscribe.credit) = (0x4041, 0x1_0000);
+            subscribe.put(body).unwrap();
+        }),
+        message("SUBSCRIBE order, cancel", |body| {
+            let mut subscribe = Subscribe::default();
+            (subscribe.id, subscribe.cancel) = (9, true);
+            subscribe.put(body).unwrap();
+        }),
         message("CLOSE", |body| put_close(body).unwrap()),
         backlog("BACKLOG show", Action::Show),
         backlog("BACKLOG list", Action::List),
@@ -335,6 +348,12 @@ pub(crate) fn to_client() -> Vec<(&'static str, Vec<u8>)> {
             body.put_payload(RECORDS, 0, &buf[..len]).unwrap();
         }),
         message("BACKLOGS", |body| backlogs_head().put(body, [backlog_state(258, true)]).unwrap()),
+        message("TRANSACTIONS", |body| {
+            let mut page = Transactions::default();
+            (page.id, page.more, page.stalled, page.end, page.spent) = (9, true, true, 60, 0x4041);
+            (page.from, page.next, page.bytes) = (Cursor::new(50, 300), Cursor::new(50, 303), b"abc");
+            page.put(body).unwrap();
+        }),
         message("DRAINING", |body| put_draining(body).unwrap()),
         message("STOP_WORD", |body| StopWord { word: 0x102 }.put(body).unwrap()),
         message("STATE", |body| {

@@ -13,10 +13,9 @@ use std::ops::RangeInclusive;
 use super::value::{Field, Value};
 use crate::keys::LOCAL;
 use crate::protocol::ledger::Ledger;
-use crate::server::messages::Reading;
 use crate::types::{NodeId, Participants, Principal};
 use crate::wire::auth::principal_id;
-use crate::wire::records::{Lookup, Query};
+use crate::wire::records::Lookup;
 
 /// Most ids and ranges of all principals together.
 pub const RANGES_MAX: usize = 4_096;
@@ -64,21 +63,17 @@ impl Allowed {
 
     /// Whether a principal may read this. A transaction that it may not read is refused and not called unknown: its Tx
     /// host would conclude that it was never ordered.
-    pub(crate) fn permits(&self, principal: Principal, reading: Reading, ledger: &Ledger) -> bool {
+    pub(crate) fn permits(&self, principal: Principal, lookup: Lookup, ledger: &Ledger) -> bool {
         let Some(all) = &self.0 else { return true };
         let own = ranges_of(all, principal);
         let has = |id| contains(own, id);
-        match reading {
-            Reading::Query(Query { lookup: Lookup::Participant(id, _), .. }) => has(id),
-            Reading::Query(Query { lookup: Lookup::Tx(tx), .. }) => {
+        match lookup {
+            Lookup::Participant(id, _) => has(id),
+            Lookup::Tx(tx) => {
                 let record = ledger.by_tx(tx).and_then(|order| ledger.record(order));
                 record.map_or(!own.is_empty(), |record| record.parts().any(|part| has(part.id)))
             }
-            Reading::Query(Query { lookup: Lookup::Order(_), .. }) | Reading::Follow(_) => {
-                own.iter().any(|(_, ids)| *ids == EVERYTHING)
-            }
-            // Its reply leaves out or declines each participant that the principal may not read.
-            Reading::Backlog(_) => true,
+            Lookup::Order(_) => own.iter().any(|(_, ids)| *ids == EVERYTHING),
         }
     }
 

@@ -5,7 +5,7 @@
 //!
 //! **Why two tables.** Anybody can replay a recorded datagram from many addresses. That fills only the table of
 //! accounts, and so evicts no proof. A cookie needs no table: it is a keyed hash of principal, address and time.
-//! **Limits**: [`ROWS`] in each table. A client whose proof is evicted proves again, which costs it one round trip.
+//! **Limits**: [`PROOFS`] and [`ACCOUNTS`]. A client whose proof is evicted proves again, at the cost of a round trip.
 //! **Not here**: the datagrams that wait for a proof (`unvalidated`).
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
@@ -13,8 +13,9 @@ use std::net::SocketAddr;
 use crate::server::messages::Trust;
 use crate::types::{LocalTime, Principal, Span};
 
-/// Rows of each table, and of each set in it.
-const ROWS: usize = 4_096;
+/// Rows of each table, and of each set in it. With all subscribers there, hardly a set of proofs is full.
+const PROOFS: usize = 16_384;
+const ACCOUNTS: usize = 4_096;
 const WAYS: usize = 8;
 /// A cookie is good in the period in which it was made, and in the next.
 pub(super) const COOKIE_PERIOD: Span = Span::secs(10);
@@ -80,12 +81,12 @@ struct Row<T> {
 }
 
 /// Rows that expire, found by a keyed hash.
-struct Table<T> {
+struct Table<T, const ROWS: usize> {
     sets: Box<[[Row<T>; WAYS]]>,
     evicted: u64,
 }
 
-impl<T: Copy + Default> Table<T> {
+impl<T: Copy + Default, const ROWS: usize> Table<T, ROWS> {
     fn new() -> Self {
         Self { sets: vec![[Row::default(); WAYS]; ROWS / WAYS].into_boxed_slice(), evicted: 0 }
     }
@@ -116,14 +117,14 @@ impl<T: Copy + Default> Table<T> {
 /// What one ingress knows of its clients' addresses.
 pub(super) struct Addresses {
     secret: RandomState,
-    proofs: Table<()>,
-    accounts: Table<Account>,
+    proofs: Table<(), PROOFS>,
+    accounts: Table<Account, ACCOUNTS>,
     reserve: u32,
     refill_at: LocalTime,
 }
 
 impl Addresses {
-    pub(super) const BYTES: usize = ROWS * (size_of::<Row<()>>() + size_of::<Row<Account>>());
+    pub(super) const BYTES: usize = PROOFS * size_of::<Row<()>>() + ACCOUNTS * size_of::<Row<Account>>();
 
     pub(super) fn new() -> Self {
         let (secret, refill_at) = (RandomState::new(), LocalTime::default());
@@ -249,12 +250,12 @@ pub(super) mod tests {
     fn neither_replays_nor_a_greedy_principal_push_out_a_proof() {
         let (mut addresses, me, later) = (Addresses::new(), caller(1, 1), NOW.plus(Span::secs(1)));
         prove(&mut addresses, me, NOW);
-        for port in 2..20_000 {
+        for port in 2..65_000 {
             addresses.came(caller(1, port), 100, later);
             prove(&mut addresses, caller(2, port), later);
         }
         assert_eq!(addresses.proof(me, later), ProofAge::Fresh);
-        assert!(addresses.evicted() > 30_000);
+        assert!(addresses.evicted() > 100_000);
     }
 
     #[test]

@@ -70,6 +70,8 @@ pub const PROOF_BYTES: usize = Addresses::BYTES
     + DATAGRAMS * size_of::<(Reply, Challenge)>();
 /// Memory for datagrams that wait for space in the ring, or for the rest of their data.
 pub const BACKLOG_BYTES: usize = Backlog::BYTES + Reassembly::BYTES;
+/// Memory for the quotas of queries, for each slot of their ring.
+pub(crate) const QUOTA_BYTES: usize = QueryRing::SLOT_BYTES;
 /// How soon the role checks again for space in the ring, if no answer wakes it.
 const BACKLOG_POLL: Span = Span::micros(200);
 /// Maximum number of clients with a datagram under construction in one turn.
@@ -308,9 +310,8 @@ impl Ingress {
                 ToServer::Query(query) => self.on_query(reply, envelope.instance, Reading::Query(query)),
                 ToServer::Follow(follow) => self.on_query(reply, envelope.instance, Reading::Follow(follow)),
                 ToServer::Backlog(backlog) => self.on_query(reply, envelope.instance, Reading::Backlog(backlog)),
-                ToServer::Read(_) | ToServer::Subscribe(_) => {
-                    self.refuse(reply, RequestNo::default(), Refusal::Malformed, Fault::Unreadable.code());
-                }
+                ToServer::Read(read) => self.on_query(reply, envelope.instance, Reading::Read(read)),
+                ToServer::Subscribe(start) => self.on_query(reply, envelope.instance, Reading::Subscribe(start)),
             }
         }
     }

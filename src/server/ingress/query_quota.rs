@@ -2,34 +2,56 @@
 //!
 //! **Why unvalidated addresses count apart.** Otherwise replays of a principal's query would use up that principal's
 //! quota.
-//! **Limits**: `read.queries_per_key`. **Not here**: the quota of subscribers (`order::queries`).
+//! **Why SUBSCRIBE and BACKLOG do.** All of a principal's subscribers may start or acknowledge at once.
+//! **Limits**: `read.queries_per_key`; a quarter of the ring for those two.
+//! **Not here**: the quota of subscribers (`order::queries`).
 use std::collections::VecDeque;
 
 use crate::engine::link::Outlet;
-use crate::server::messages::{QuerySlot, Trust};
-use crate::types::Principal;
+use crate::server::messages::{QuerySlot, Reading, Trust};
+use crate::server::tally::Tally;
+
+/// The kinds of request that have a quota each.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Unvalidated,
+    Query,
+    Subscribe,
+}
+
+/// A principal's id, and which of its quotas.
+type Sender = (u64, Class);
 
 pub(super) struct QueryRing {
     outlet: Outlet<QuerySlot>,
-    /// For each query in the ring, oldest first: its principal, and whether its address is validated.
-    senders: VecDeque<(Principal, bool)>,
+    /// For each query in the ring, oldest first.
+    senders: VecDeque<Sender>,
+    waiting: Tally<Sender>,
     per_key: usize,
 }
 
 impl QueryRing {
+    pub(super) const SLOT_BYTES: usize = size_of::<Sender>() + size_of::<(Sender, usize)>();
+
     pub(super) fn new(outlet: Outlet<QuerySlot>, per_key: usize) -> Self {
-        Self { senders: VecDeque::with_capacity(outlet.ring().capacity() + 1), outlet, per_key }
+        let most = outlet.ring().capacity() + 1;
+        Self { senders: VecDeque::with_capacity(most), waiting: Tally::new(most), outlet, per_key }
     }
 
     /// Queues a query for `order`. Returns false if its principal's quota or the ring is full.
     pub(super) fn push(&mut self, query: QuerySlot) -> bool {
         let taken = self.senders.len().saturating_sub(self.outlet.ring().len());
-        self.senders.drain(..taken);
-        let sender = (query.reply.principal, query.reply.trust == Trust::Proved);
-        let waiting = self.senders.iter().filter(|other| **other == sender).count();
-        let is_pushed = waiting < self.per_key && self.outlet.push(query).is_ok();
+        self.senders.drain(..taken).for_each(|sender| self.waiting.remove(&sender));
+        let (class, quota) = match query.reading {
+            _ if query.reply.trust != Trust::Proved => (Class::Unvalidated, self.per_key),
+            Some(Reading::Subscribe(_) | Reading::Backlog(_)) => (Class::Subscribe, self.outlet.ring().capacity() / 4),
+            _ => (Class::Query, self.per_key),
+        };
+        let sender = (query.reply.principal.get(), class);
+        let is_pushed = self.waiting.get(&sender) < quota && self.outlet.push(query).is_ok();
         if is_pushed {
             self.senders.push_back(sender);
+            self.waiting.add(sender);
         }
         is_pushed
     }
@@ -44,6 +66,21 @@ mod tests {
     use super::*;
     use crate::engine::link::local_link;
     use crate::server::messages::Reply;
+    use crate::server::order::queries::QUERY_SLOTS;
+    use crate::types::Principal;
+    use crate::wire::data::read::Subscribe;
+
+    #[test]
+    fn a_thousand_subscribers_of_one_principal_start_at_once_and_leave_it_its_queries() {
+        let mut queries = QueryRing::new(local_link(QUERY_SLOTS).0, 64);
+        let mut taken = |trust, reading| {
+            let slot = QuerySlot { reply: Reply { trust, ..Reply::default() }, reading, ..QuerySlot::default() };
+            (0..2_000).filter(|_| queries.push(slot)).count()
+        };
+        let subscribe = Some(Reading::Subscribe(Subscribe::default()));
+        assert_eq!([taken(Trust::Proved, subscribe), taken(Trust::Unproved, subscribe)], [1_024, 64]);
+        assert_eq!(taken(Trust::Proved, None), 64);
+    }
 
     #[test]
     fn each_principal_fills_its_quota_and_gets_back_what_was_answered() {

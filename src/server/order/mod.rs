@@ -3,7 +3,7 @@
 //! - `outbox` takes the replica's output; `delivery_budget` limits how long one turn delivers.
 //! - `anti_replay` checks peers' datagrams; `duplicate_id` notices a second process with a member's id.
 //! - [`peer_resolver`] tracks the peers' addresses; `source_addresses` chooses our own.
-//! - [`queries`] serves readers of the order; `subscriptions` tracks those that follow it.
+//! - [`queries`] serves readers of the order: queries and subscribers.
 //! - `backlogs` shows and changes the registrations of participants.
 //! - `journal` connects the replica to the journal's thread.
 //! - `publish_metrics` and `wait_timing` produce the role's metrics.
@@ -20,7 +20,7 @@ use std::sync::mpsc;
 use self::delivery_budget::{LONGEST_ANSWER, Slice};
 use self::journal::LastState;
 use self::peer_resolver::{At, PeerAddresses};
-use self::queries::{ReadRules, ReaderLink, Readers, Source};
+use self::queries::{ReadRules, ReaderLink, Readers, Source, Standing};
 pub(super) use self::source_addresses::PeerSocket;
 use self::source_addresses::Sources;
 use self::wait_timing::Waits;
@@ -67,7 +67,6 @@ pub mod peer_resolver;
 mod publish_metrics;
 pub mod queries;
 mod source_addresses;
-mod subscriptions;
 mod wait_timing;
 
 /// Maximum number of datagrams queued for the next turn. One PULL is answered with up to 64.
@@ -395,6 +394,20 @@ impl Order {
         sent
     }
 
+    /// Returns the work done, and when more is due. `is_prompt`: the replica was told of the readers before its turn.
+    #[inline(never)]
+    fn serve_readers(&mut self, now: Now, is_prompt: bool) -> (usize, LocalTime) {
+        let replica = &self.replica;
+        let standing = Standing {
+            instance: replica.instance(),
+            is_member: replica.is_member(),
+            is_stalled: !replica.has_quorum(now) || replica.is_catching_up() || replica.steps_aside(),
+            is_draining: replica.is_draining(),
+        };
+        let stale_until = if is_prompt { replica.catches_up_until(now.local) } else { Some(now.local) };
+        self.readers.turn(Source { ledger: replica.ledger(), standing, stale_until }, now.local)
+    }
+
     /// Handles a peer's clock datagram. Ignores one from another instance, or sent by another cluster by mistake.
     #[inline(never)]
     fn clock_datagram(&mut self, from: Sender, body: &[u8], came: ReceiveStamps) {
@@ -667,7 +680,7 @@ impl Role for Order {
     }
 
     fn may_have_work(&self) -> bool {
-        self.has_requests() || !self.readers.is_idle() || self.stop.is_requested() || self.has_journal_news()
+        self.has_requests() || self.readers.has_requests() || self.stop.is_requested() || self.has_journal_news()
     }
 
     fn end(self: Box<Self>) {
@@ -699,7 +712,8 @@ impl Role for Order {
             self.out.waits.look(now.clock, &self.replica);
         }
         let has_readers = !self.readers.is_idle();
-        if has_readers {
+        let is_prompt = has_readers && self.readers.needs_prompt_acks(now.local);
+        if is_prompt {
             self.replica.note_reader(now.local);
         }
         self.out.delivering = Some(now.clock);
@@ -717,13 +731,10 @@ impl Role for Order {
         }
         let sent = hurried + self.out.send(io);
         // After the protocol, so that no reader delays a frame that is ready.
-        let replica = &self.replica;
-        let source = Source { ledger: replica.ledger(), instance: replica.instance(), is_member: replica.is_member() };
-        let (read, wake_readers) = match has_readers.then(|| replica.catches_up_until(now.local)) {
-            Some(None) => self.readers.turn(source, now.local),
-            Some(Some(until)) => (0, until),
-            // Notify the replica of a reader before serving it, even if the reader arrived during this turn.
-            None => (0, if self.readers.is_idle() { LocalTime::NEVER } else { now.local }),
+        let (read, wake_readers) = if has_readers {
+            self.serve_readers(now, is_prompt)
+        } else {
+            (0, if self.readers.has_requests() { now.local } else { LocalTime::NEVER })
         };
         let wake = if read > 0 && self.serve_backlogs(now) { LocalTime::default() } else { wake };
         let wake = wake.min(self.poll_clock(began));

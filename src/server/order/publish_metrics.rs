@@ -87,6 +87,7 @@ impl Order {
         metrics.queries.set(read.queries);
         metrics.query_refused.set(read.refused);
         metrics.pages_followed.set(read.pages_followed);
+        metrics.subscription_restarts.set(read.restarts);
         metrics.follower_silent.set(read.silent);
         let mut known_until = None;
         for stream in replica.streams().iter().filter(|stream| stream.fin().is_none()) {

@@ -332,7 +332,7 @@ impl<'a> Plan<'a> {
 
     pub(super) fn bytes(&self, protocol: &Settings) -> usize {
         let each = self.depth() * (size_of::<RequestSlot>() + size_of::<Outgoing>())
-            + queries::QUERY_SLOTS * size_of::<QuerySlot>()
+            + queries::QUERY_SLOTS * (size_of::<QuerySlot>() + ingress::QUOTA_BYTES)
             + queries::PAGE_SLOTS * size_of::<PageSlot>()
             + ingress::PROOF_BYTES
             + ingress::BACKLOG_BYTES
@@ -342,6 +342,7 @@ impl<'a> Plan<'a> {
         let sockets = |worker: &WorkerPlan| worker.roles.len() * self.own.len();
         let workers: usize = self.map.cores().map(|worker| self.uring().bytes(sockets(worker))).sum();
         let order = Replica::<Waiter>::memory(protocol) + order::out_bytes(self.payload()) + self.journal_ring();
+        let order = order + queries::READERS_BYTES;
         let (stats, data) = (self.stats_file().memory(), self.data_limits().memory(protocol.servers));
         order + data + self.map.ingresses() * each + workers + EVENTS * size_of::<Option<Event>>() + stats
     }

@@ -54,17 +54,18 @@
 //! - **Loss of the last page.** When no page follows one with bytes, the server sends an empty page after each of
 //!   [`TAIL_PROBES`], which shows the gap. If those are lost too, the reply to the next renewal shows it.
 //! - **An idle sequence** answers every renewal with an empty page without `stalled` or `draining`.
-//! - **A server that is dead, cut off from the subscriber, hung or catching up** sends no page. Move on after a few
+//! - **A server that is dead, hung, or cut off from the subscriber** sends no page. Move on after a few
 //!   unanswered SUBSCRIBEs. CHALLENGE and `overloaded` come from another thread, and are no sign of progress. How soon
 //!   this is noticed is the subscriber's choice: it should renew after some tens of milliseconds of silence while
 //!   transactions were coming, and back off to [`RENEW_EVERY`] while none come.
-//! - **A server that cannot deliver**, for lack of a quorum, sets `stalled`; one that is about to stop sets `draining`.
-//!   It sends every subscriber a page when that begins, and still serves what it has. Try another server, and pause
-//!   between rounds if all say so. One that is no longer a member refuses with `not_member`, also unasked.
+//! - **A server that has no quorum, is catching up or is set aside as slow** sets `stalled`; one that is about to stop
+//!   sets `draining`. It sends every subscriber a page when that begins or ends, and still serves what it has. Try
+//!   another server, and pause between rounds if all say so. One that is no longer a member refuses with `not_member`,
+//!   also unasked.
 //! - **Instance.** Name the position's instance in the envelope, or 0 if there is none yet, and then that of the first
 //!   page's envelope. Another instance refuses with `wrong_instance`.
-//! - **Address validation.** A subscriber must answer CHALLENGE ([`address_validation`](crate::wire::address_validation)).
-//!   One that does not announce that gets one page for each SUBSCRIBE, and the server keeps nothing.
+//! - **Address validation.** A subscriber must [answer CHALLENGE](crate::wire::address_validation). One that does not
+//!   announce that gets one page for each SUBSCRIBE, and the server keeps nothing.
 //!
 //! **Replay.** A READ changes nothing. From another address, neither message gets more than address validation allows.
 //! With the forged address of a live subscriber, an old SUBSCRIBE has a lower id, or costs one page. With that of a
@@ -231,7 +232,7 @@ pub struct Transactions<'a> {
     pub more: bool,
     /// What was asked for below `from` is past retention.
     pub gone_below: bool,
-    /// The server cannot deliver; another may have more.
+    /// The server cannot deliver, or lags; another may have more.
     pub stalled: bool,
     /// The server is about to stop.
     pub draining: bool,

@@ -51,7 +51,7 @@ fn follow(cluster: &Cluster, name: &str) -> Result<RawClient, Refusal> {
 #[test]
 fn greedy_principal_is_refused_and_another_notices_nothing() {
     let small = ["ledger.participants=50", "ledger.sessions=16", "ledger.sessions_per_key=4", "ledger.session_ttl=1h"];
-    let cluster = Cluster::start_with(1, &small);
+    let cluster = Cluster::start_with(1, &[&small[..], &["read.followers_per_key=32"]].concat());
     let (to, mut greedy) = (cluster.client_address(1), RawClient::new(&cluster, "greedy"));
     greedy.open(to);
     let is_refused = |said: Reply, reason| matches!(said, Reply::Refused { why, .. } if why == reason);

@@ -1,0 +1,375 @@
+//! Serves clients that read the order: queries, and subscribers that read it as it grows. Part of the `order` role.
+//!
+//! - `pages` builds the messages. `subscriber` is one subscription: its position, credit and timing.
+//! - `table` holds all of them, and finds those that an entry concerns and those that are due.
+//!
+//! **Why here.** The ledger has one owner and so needs no lock. Readers are served after the protocol's work in a turn,
+//! and only some pages at a time, so the delay to ordering does not grow with their number.
+//! **Freshness**: a page reflects everything that this server has delivered when the page is built. Another server may
+//! be ahead, but never contradicts it.
+//! **Invariants**: every reader is sent its pages in order and once, unless it asks again; no reader is sent more than
+//! it gave credit for; a subscriber that is silent for [`SILENCE_MAX`] is dropped and counted.
+//! **Limits**: [`SUBSCRIBERS_MAX`] subscribers, more are refused; [`QUERY_SLOTS`] queued requests, more are refused by
+//! ingress; [`PAGES_A_TURN`] pages per turn for queries and as many for subscribers, or as many as the turn's entries
+//! call for; [`PAGE_SLOTS`] pages queued for ingress. What a lagging subscriber lacks stays in the ledger itself.
+//! **Not here**: finding records (`protocol::ledger`), the messages (`wire::records`, `wire::data::read`).
+use self::pages::{CUTS_MAX, Pager};
+use self::subscriber::{Key, Subscriber};
+use self::table::Table;
+use super::backlogs::Pending;
+use crate::engine::link::Outlet;
+use crate::engine::ring::Consumer;
+use crate::protocol::ledger::Ledger;
+use crate::server::config::read_acl::Allowed;
+use crate::server::config::schema::Read;
+use crate::server::messages::{PAGE_MAX, PageSlot, QuerySlot, Reading, Reply, Trust};
+use crate::types::{Instance, LocalTime, NodeId, Principal, Refusal, RequestNo, Span};
+use crate::wire::body_max;
+use crate::wire::client::Refused;
+use crate::wire::data::read::Subscribe;
+use crate::wire::records::{Follow, Lookup};
+
+mod pages;
+mod subscriber;
+mod table;
+#[cfg(test)]
+mod tests;
+
+/// Maximum number of subscribers at a time.
+pub const SUBSCRIBERS_MAX: usize = 4_096;
+/// Maximum number of queued queries and subscribers' requests from each ingress.
+pub const QUERY_SLOTS: usize = 4_096;
+/// Maximum number of pages queued for each ingress.
+pub const PAGE_SLOTS: usize = 64;
+/// Maximum number of pages built per turn for queries, and again for subscribers unless the turn has delivered more.
+pub const PAGES_A_TURN: usize = 4;
+/// A subscriber that is silent for this long is dropped.
+pub const SILENCE_MAX: Span = Span::secs(5);
+/// Memory for subscribers.
+pub(crate) const READERS_BYTES: usize = Table::BYTES + PAGE_MAX;
+/// How soon to check again for space in the ring to ingress.
+const RETRY_AFTER: Span = Span::micros(50);
+/// From this many entries per [`PERIOD`] on, delayed acknowledgements come within a few milliseconds.
+const BUSY: u64 = 640;
+const PERIOD: Span = Span::millis(100);
+/// The answer to a principal that may not read what it asks for.
+const FORBIDDEN: Refused = Refused { detail: Refused::FORBIDDEN, ..refused(Refusal::Malformed, None) };
+/// The answer to a subscriber for which there is no slot.
+const FULL: Refused = refused(Refusal::Overloaded, Some(1_000_000));
+
+/// A refusal of a reader: final, or with the microseconds after which to ask again.
+const fn refused(reason: Refusal, retry_after_us: Option<u32>) -> Refused {
+    let (is_final, retry_after_us) = if let Some(after) = retry_after_us { (false, after) } else { (true, 0) };
+    Refused { request: RequestNo::new(0), retry_after_us, reason, is_final, detail: 0 }
+}
+
+/// How fit this server is to serve readers. Subscribers are told when it changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Standing {
+    pub(crate) instance: Instance,
+    /// Whether this server is a member. If not, its ledger may be empty or stale, and readers are refused.
+    pub(crate) is_member: bool,
+    /// It cannot deliver, or lags the others.
+    pub(crate) is_stalled: bool,
+    pub(crate) is_draining: bool,
+}
+
+impl Standing {
+    /// The refusal to send, if this server must not serve a reader that expects `instance`.
+    fn refusal(self, instance: Instance) -> Option<Refused> {
+        if !self.is_member {
+            return Some(refused(Refusal::NotMember, Some(50_000)));
+        }
+        (instance != Instance::NONE && instance != self.instance).then_some(refused(Refusal::WrongInstance, None))
+    }
+}
+
+/// This server's copy of the order, from which readers are served.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Source<'a> {
+    pub(crate) ledger: &'a Ledger,
+    pub(crate) standing: Standing,
+    /// Until when queries wait, if delayed acknowledgements may keep the ledger from being up to date.
+    pub(crate) stale_until: Option<LocalTime>,
+}
+
+/// Counters of the work done for readers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReadCounters {
+    pub(crate) queries: u64,
+    pub(crate) refused: u64,
+    pub(crate) pages_followed: u64,
+    pub(crate) restarts: u64,
+    pub(crate) silent: u64,
+}
+
+/// The link with the readers of one ingress.
+#[derive(Debug)]
+pub struct ReaderLink {
+    /// The readers' requests.
+    pub inquiries: Consumer<QuerySlot>,
+    /// The pages sent to them.
+    pub sheets: Outlet<PageSlot>,
+}
+
+/// What each principal may do.
+#[derive(Clone, Debug)]
+pub struct ReadRules {
+    /// What it may read.
+    pub allowed: Allowed,
+    /// How many of the subscribers may be its own.
+    pub followers_per_key: usize,
+}
+
+impl From<&Read> for ReadRules {
+    fn from(read: &Read) -> Self {
+        Self { allowed: read.allowed.clone(), followers_per_key: read.followers_per_key }
+    }
+}
+
+impl Default for ReadRules {
+    fn default() -> Self {
+        Self { allowed: Allowed::default(), followers_per_key: SUBSCRIBERS_MAX }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Readers {
+    pager: Pager,
+    rules: ReadRules,
+    table: Table,
+    /// The BACKLOGs taken in this turn, which `backlogs` answers.
+    backlogs: Vec<Pending>,
+    /// The link whose request is taken next.
+    link: usize,
+    /// A request that was taken from this link, and waits for an up-to-date ledger or for space for its reply.
+    held: Option<(usize, QuerySlot)>,
+    /// What the subscribers were last told.
+    standing: Standing,
+    /// Until when readers count as active: some have queried, or were sent something.
+    active_until: LocalTime,
+    /// When the current period ends, the last order number at its start, and whether the one before was busy.
+    period: (LocalTime, u64, bool),
+    counters: ReadCounters,
+}
+
+impl Readers {
+    pub(crate) fn new(links: Vec<ReaderLink>, payload_max: usize, rules: ReadRules) -> Self {
+        Self {
+            pager: Pager::new(links, body_max(payload_max)),
+            rules,
+            table: Table::new(),
+            backlogs: Vec::with_capacity(PAGES_A_TURN),
+            link: 0,
+            held: None,
+            standing: Standing::default(),
+            active_until: LocalTime::default(),
+            period: Default::default(),
+            counters: ReadCounters::default(),
+        }
+    }
+
+    pub(super) fn next_backlog(&mut self) -> Option<Pending> {
+        self.backlogs.pop()
+    }
+
+    pub(super) fn may_read(&self, principal: Principal, id: NodeId) -> bool {
+        self.rules.allowed.names(principal, id)
+    }
+
+    pub(crate) fn subscribers(&self) -> usize {
+        self.table.slots_used()
+    }
+
+    /// Whether a request waits.
+    #[inline]
+    pub(crate) fn has_requests(&self) -> bool {
+        self.held.is_some() || self.pager.links.iter().any(|link| !link.inquiries.is_empty())
+    }
+
+    /// Whether there is no subscriber and no request.
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.table.is_empty() && !self.has_requests()
+    }
+
+    /// Whether the readers that there are need the peers to acknowledge at once (R-QUIET). That costs every entry, so
+    /// idle subscribers do without it while the order is busy: delayed acknowledgements then come often enough.
+    pub(crate) fn needs_prompt_acks(&self, now: LocalTime) -> bool {
+        let (.., is_busy) = self.period;
+        !is_busy || self.table.is_empty() || self.held.is_some() || now < self.active_until
+    }
+
+    pub(crate) const fn counters(&self) -> ReadCounters {
+        self.counters
+    }
+
+    /// Serves a few readers. Returns the number of requests and pages handled, and when more work is due.
+    pub(crate) fn turn(&mut self, source: Source<'_>, now: LocalTime) -> (usize, LocalTime) {
+        let (last, (ends, began, _)) = (source.ledger.last_order().get(), self.period);
+        if now >= ends {
+            self.period = (now.plus(PERIOD), last, now < ends.plus(PERIOD) && last.saturating_sub(began) >= BUSY);
+        }
+        if self.standing != source.standing {
+            self.standing = source.standing;
+            self.table.update_all(Subscriber::notify);
+        }
+        let pages = self.table.note_deliveries(source.ledger).max(PAGES_A_TURN);
+        let (taken, take_at) = if self.has_requests() { self.take(source, now) } else { (0, LocalTime::NEVER) };
+        let (sent, send_at) = self.push(source, now, pages);
+        if taken + sent > 0 {
+            self.pager.links.iter_mut().for_each(|link| link.sheets.flush());
+        }
+        (taken + sent, take_at.min(send_at))
+    }
+
+    /// Handles a few requests. Returns their number, and when to go on.
+    #[inline(never)]
+    fn take(&mut self, source: Source<'_>, now: LocalTime) -> (usize, LocalTime) {
+        for taken in 0..PAGES_A_TURN {
+            let Some((link, slot)) = self.held.take().or_else(|| self.pop()) else { return (taken, LocalTime::NEVER) };
+            // What a subscriber lacks is pushed later, so it need not wait.
+            let is_query = !matches!(slot.reading, Some(Reading::Subscribe(_)));
+            let no_room = (!self.pager.has_room(link, CUTS_MAX)).then(|| now.plus(RETRY_AFTER));
+            if let Some(until) = source.stale_until.filter(|_| is_query).or(no_room) {
+                self.held = Some((link, slot));
+                return (taken, until);
+            }
+            if is_query {
+                self.active_until = now.plus(PERIOD);
+            }
+            if let Some(refused) = self.serve(source, link, &slot, now) {
+                self.counters.refused += 1;
+                self.pager.refuse(source, link, slot.reply, &refused);
+            }
+        }
+        (PAGES_A_TURN, if self.has_requests() { LocalTime::default() } else { LocalTime::NEVER })
+    }
+
+    /// The next request, from each ingress in turn.
+    fn pop(&mut self) -> Option<(usize, QuerySlot)> {
+        let links = &mut self.pager.links;
+        (0..links.len()).find_map(|_| {
+            self.link = (self.link + 1) % links.len();
+            let mut popped = None;
+            links[self.link].inquiries.pop_batch(1, |slot| popped = Some((self.link, *slot)));
+            popped
+        })
+    }
+
+    /// Handles one request, or returns why not.
+    fn serve(&mut self, source: Source<'_>, link: usize, slot: &QuerySlot, now: LocalTime) -> Option<Refused> {
+        let (reply, reading) = (slot.reply, slot.reading?);
+        if let Some(refused) = source.standing.refusal(slot.instance) {
+            return Some(refused);
+        }
+        let forbids = |lookup| !self.rules.allowed.permits(reply.principal, lookup, source.ledger);
+        match reading {
+            Reading::Query(query) if forbids(query.lookup) => return Some(FORBIDDEN),
+            Reading::Query(query) => self.pager.answer_query(source, link, reply, &query),
+            Reading::Read(read) if forbids(read.query.lookup) => return Some(FORBIDDEN),
+            Reading::Read(read) => self.pager.answer_read(source, link, reply, &read),
+            Reading::Follow(follow) if forbids(Lookup::Order(follow.from)) => return Some(FORBIDDEN),
+            Reading::Follow(follow) => return self.follow(source, link, reply, &follow, now),
+            Reading::Subscribe(subscribe) if forbids(subscribe.lookup()) => return Some(FORBIDDEN),
+            Reading::Subscribe(subscribe) => return self.subscribe(source, link, reply, &subscribe, now),
+            // Its reply leaves out or declines each participant that the principal may not read.
+            Reading::Backlog(backlog) => {
+                self.backlogs.push(Pending::new(link, slot, backlog));
+                return None;
+            }
+        }
+        self.counters.queries += 1;
+        None
+    }
+
+    fn follow(
+        &mut self,
+        source: Source<'_>,
+        link: usize,
+        reply: Reply,
+        follow: &Follow,
+        now: LocalTime,
+    ) -> Option<Refused> {
+        let at = self.table.find(Key::new(link, &reply, None));
+        let known = at.map(|at| self.table.get(at));
+        let new = (follow.credit > 0).then(|| Subscriber::after_follow(known, source, link, reply, follow, now));
+        self.replace(at, new)
+    }
+
+    fn subscribe(
+        &mut self,
+        source: Source<'_>,
+        link: usize,
+        reply: Reply,
+        message: &Subscribe,
+        now: LocalTime,
+    ) -> Option<Refused> {
+        if reply.trust != Trust::Proved {
+            if !message.cancel {
+                Subscriber::after_subscribe(None, source, link, reply, message, now).send(&mut self.pager, source, now);
+                self.counters.queries += 1;
+            }
+            return None;
+        }
+        let at = self.table.find(Key::new(link, &reply, Some(reply.session)));
+        let known = at.map(|at| self.table.get(at));
+        if known.is_some_and(|known| message.id.wrapping_sub(known.id).cast_signed() < 0) {
+            return None;
+        }
+        let new = (!message.cancel).then(|| Subscriber::after_subscribe(known, source, link, reply, message, now));
+        self.replace(at, new)
+    }
+
+    /// Replaces a subscription; `None` is the lack of one, before or after.
+    fn replace(&mut self, at: Option<usize>, new: Option<Subscriber>) -> Option<Refused> {
+        if let Some(new) = &new {
+            let known = at.map(|at| self.table.get(at));
+            let has_slot = known.is_some_and(Subscriber::has_slot);
+            if !has_slot && !self.table.has_slot_for(new.reply.principal, self.rules.followers_per_key) {
+                return Some(FULL);
+            }
+            self.counters.restarts += u64::from(known.is_some_and(|known| known.id != new.id));
+        }
+        self.table.replace(at, new);
+        None
+    }
+
+    /// Sends up to `most` pages to the subscribers that are due, first to those that have waited longest. Returns the
+    /// number of subscribers handled, and when to go on.
+    fn push(&mut self, source: Source<'_>, now: LocalTime, most: usize) -> (usize, LocalTime) {
+        let mut handled = 0;
+        loop {
+            let (due, at) = self.table.first_due();
+            if due > now {
+                return (handled, due);
+            }
+            if handled == most {
+                return (handled, LocalTime::default());
+            }
+            if !self.pager.has_room(self.table.get(at).link, 1) {
+                return (handled, now.plus(RETRY_AFTER));
+            }
+            self.push_to(at, source, now);
+            handled += 1;
+        }
+    }
+
+    #[inline(never)]
+    fn push_to(&mut self, at: usize, source: Source<'_>, now: LocalTime) {
+        let subscriber = self.table.get(at);
+        if now >= subscriber.expires {
+            self.counters.silent += u64::from(subscriber.has_slot());
+            return self.table.replace(Some(at), None);
+        }
+        if let Some(refused) = source.standing.refusal(subscriber.instance) {
+            self.counters.refused += 1;
+            self.pager.refuse(source, subscriber.link, subscriber.reply, &refused);
+            return self.table.replace(Some(at), None);
+        }
+        self.counters.pages_followed += 1;
+        if self.table.update(at, |subscriber| subscriber.send(&mut self.pager, source, now)) {
+            self.active_until = now.plus(PERIOD);
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Builds the messages for readers, and queues them for ingress: pages of records, pages of whole transactions, and
+//! refusals.
+//!
+//! **Invariants**: a page fits its reader's path. The caller has checked that the ring has space.
+use super::{PAGE_SLOTS, ReaderLink, Source};
+use crate::protocol::ledger::{Filled, Ledger};
+use crate::server::messages::{Reply, Trust};
+use crate::types::PARTICIPANTS_MAX;
+use crate::wire::bytes::HEAD_LEN;
+use crate::wire::client::Refused;
+use crate::wire::data::read::{Cursor, Read, Transactions};
+use crate::wire::records::{Lookup, Page, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RECORDS_HEAD_LEN, RecordsWriter};
+use crate::wire::transaction::transaction_len;
+use crate::wire::{BodyWriter, PAYLOAD_MIN, body_max};
+
+/// Maximum number of pages that one record is split into. The worst case is 64 parts in the shortest datagrams.
+pub(super) const CUTS_MAX: usize = 2;
+
+const _: () = {
+    let heads = HEAD_LEN + RECORDS_HEAD_LEN + RECORD_HEAD_LEN;
+    let parts = (body_max(PAYLOAD_MIN) - heads) / RECORD_PART_LEN;
+    assert!(PARTICIPANTS_MAX <= CUTS_MAX * parts && CUTS_MAX <= PAGE_SLOTS);
+};
+
+/// The number that a sequence gives next.
+pub(super) fn end_of(ledger: &Ledger, lookup: Lookup) -> u64 {
+    match lookup {
+        Lookup::Tx(_) => 0,
+        Lookup::Participant(id, _) => ledger.participant(id).map_or(0, |(seq, _)| seq.get()) + 1,
+        Lookup::Order(_) => ledger.last_order().get() + 1,
+    }
+}
+
+/// The links with the ingresses, and what it takes to fill them.
+#[derive(Debug)]
+pub(super) struct Pager {
+    pub(super) links: Vec<ReaderLink>,
+    /// The bytes of the page of transactions that is being built. As long as the longest message.
+    bytes: Box<[u8]>,
+    len: usize,
+}
+
+impl Pager {
+    pub(super) fn new(links: Vec<ReaderLink>, page_max: usize) -> Self {
+        Self { links, bytes: vec![0; page_max].into(), len: 0 }
+    }
+
+    pub(super) fn has_room(&mut self, link: usize, pages: usize) -> bool {
+        self.links[link].sheets.has_room(pages)
+    }
+
+    /// The longest message that reaches a reader.
+    fn page_max(&self, to: &Reply) -> usize {
+        match usize::from(to.room) {
+            0 => self.bytes.len(),
+            room => self.bytes.len().min(body_max(room.max(PAYLOAD_MIN))),
+        }
+    }
+
+    /// Approximate number of records that fill a page.
+    pub(super) fn full(&self) -> u64 {
+        ((self.bytes.len() - HEAD_LEN - RECORDS_HEAD_LEN) / (RECORD_HEAD_LEN + RECORD_PART_LEN)) as u64
+    }
+
+    /// Queues the message that `write` puts into a slot. It gets the page that is being built, and returns a length.
+    fn send(&mut self, source: Source<'_>, link: usize, to: Reply, write: impl FnOnce(&mut [u8], &[u8]) -> usize) {
+        let page_max = self.page_max(&to);
+        let page = &self.bytes[..std::mem::take(&mut self.len)];
+        let pushed = self.links[link].sheets.push_with(|slot| {
+            (slot.reply, slot.instance) = (to, source.standing.instance);
+            slot.len = write(&mut slot.bytes[..page_max], page);
+        });
+        debug_assert!(pushed.is_ok(), "the caller checked for space");
+    }
+
+    pub(super) fn refuse(&mut self, source: Source<'_>, link: usize, to: Reply, refused: &Refused) {
+        self.send(source, link, to, |slot, _| {
+            let mut body = BodyWriter::new(slot);
+            let fits = refused.put(&mut body);
+            debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
+            body.len()
+        });
+    }
+
+    /// Sends the page for a QUERY, or several pages if its only record does not fit into one.
+    pub(super) fn answer_query(&mut self, source: Source<'_>, link: usize, mut to: Reply, query: &Query) {
+        let (mut query, mut part) = (*query, 0);
+        for _ in 0..CUTS_MAX {
+            let Some(filled) = self.send_records(source, link, to, &query, part) else { return };
+            (query.lookup, part) = (query.lookup.at(filled.page.next), filled.part);
+            if part == 0 {
+                return;
+            }
+            // No query can ask for the second half by itself.
+            to.trust = to.trust.max(Trust::Reserve);
+        }
+    }
+
+    /// Sends a page of records, the first from its part `part` on.
+    pub(super) fn send_records(
+        &mut self,
+        source: Source<'_>,
+        link: usize,
+        to: Reply,
+        query: &Query,
+        part: u8,
+    ) -> Option<Filled> {
+        let mut filled = None;
+        self.send(source, link, to, |slot, _| {
+            let writer = RecordsWriter::message(slot, query.id);
+            filled.insert(source.ledger.page(query.lookup, part, query.limit, writer)).len
+        });
+        filled
+    }
+
+    /// Sends a page without records, which only gives a position.
+    pub(super) fn send_position(&mut self, source: Source<'_>, link: usize, to: Reply, id: u32, at: &Page) {
+        self.send(source, link, to, |slot, _| RecordsWriter::message(slot, id).finish(at));
+    }
+
+    pub(super) fn answer_read(&mut self, source: Source<'_>, link: usize, to: Reply, read: &Read) {
+        let (head, _) = self.fill(source.ledger, &to, read);
+        self.send_transactions(source, link, to, head);
+    }
+
+    /// Builds a page of transactions, for [`Self::send_transactions`]. Returns its head, and the number of its bytes.
+    pub(super) fn fill(&mut self, ledger: &Ledger, to: &Reply, read: &Read) -> (Transactions<'static>, usize) {
+        let Read { query: Query { id, limit, lookup }, offset } = *read;
+        let room = self.page_max(to) - HEAD_LEN - Transactions::HEAD_LEN;
+        // The first and the last may be there only in part.
+        let most = usize::from(limit).min(room / transaction_len(1, 0) + 2);
+        let (mut len, mut skipped, mut cut) = (0, 0, 0);
+        let page = ledger.read(lookup, most, |whole| {
+            let start = if len == 0 && usize::from(offset) < whole.len() { offset } else { 0 };
+            let rest = &whole[usize::from(start)..];
+            let count = rest.len().min(room - len);
+            self.bytes[len..len + count].copy_from_slice(&rest[..count]);
+            (len, skipped) = (len + count, skipped + start);
+            if count < rest.len() {
+                cut = start + u16::try_from(count).unwrap_or(0);
+            }
+            count == rest.len()
+        });
+        if page.gone_below && skipped > 0 {
+            // The offset was into another transaction.
+            return self.fill(ledger, to, &Read::new(read.query, 0));
+        }
+        self.len = len;
+        let (from, next) = (Cursor::new(page.from, skipped), Cursor::new(page.next, cut));
+        let (more, gone_below, end) = (page.more, page.gone_below, end_of(ledger, lookup));
+        (Transactions { id, more, gone_below, from, next, end, ..Transactions::default() }, len)
+    }
+
+    /// Sends the page that was just built, or else an empty one.
+    pub(super) fn send_transactions(&mut self, source: Source<'_>, link: usize, to: Reply, head: Transactions<'_>) {
+        let (stalled, draining) = (source.standing.is_stalled, source.standing.is_draining);
+        self.send(source, link, to, |slot, bytes| {
+            let mut body = BodyWriter::new(slot);
+            let fits = Transactions { stalled, draining, bytes, ..head }.put(&mut body);
+            debug_assert!(fits.is_ok(), "it was built to fit");
+            body.len()
+        });
+    }
+}

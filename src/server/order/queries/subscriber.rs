@@ -1,0 +1,241 @@
+//! One subscription: where it stands, what credit it has, and when its next page is due.
+//!
+//! FOLLOW and SUBSCRIBE differ only in their pages, the unit of their credit, and their pace.
+//! **Why a pace.** A datagram costs about the same whatever it holds, so a busy server must not send one per entry.
+//! Full pages are never held back.
+//! **Why a subscriber with an unvalidated address gets no slot.** Anybody can replay a recorded FOLLOW from many ports.
+//! Such a subscriber gets one page for each FOLLOW ([`crate::wire::address_validation`]).
+use std::net::SocketAddr;
+
+use super::pages::{Pager, end_of};
+use super::{SILENCE_MAX, Source};
+use crate::server::messages::{Reply, Trust};
+use crate::types::{Instance, LocalTime, Principal, SessionId, Span};
+use crate::wire::data::read::{Cursor, PAGE_CHARGE, Read, Subscribe, TAIL_PROBES, Transactions};
+use crate::wire::records::{Follow, Lookup, Page, Query};
+
+/// A partial page of records waits this long after the previous page.
+pub(super) const GATHER: Span = Span::millis(1);
+/// Partial pages of transactions come this far apart on average, and up to [`BURST`] at once. So a transaction waits
+/// only if its sequence grows by thousands a second.
+pub(super) const PACE: Span = Span::micros(250);
+pub(super) const BURST: u64 = 8;
+
+/// What identifies a subscription. That of a FOLLOW has no session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Key(usize, SocketAddr, Principal, Option<SessionId>);
+
+impl Key {
+    pub(super) const fn new(link: usize, reply: &Reply, session: Option<SessionId>) -> Self {
+        Self(link, reply.address, reply.principal, session)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    /// By FOLLOW. Credit is in records, and the cursor's offset in parts.
+    Records {
+        /// The end of the last non-empty page. A FOLLOW that starts there proves that the subscriber received it.
+        page_end: Option<u64>,
+    },
+    /// By SUBSCRIBE. Credit and the cursor's offset are in bytes.
+    Transactions {
+        spent: u64,
+        /// How many of the [`TAIL_PROBES`] are not due any more.
+        probes: usize,
+    },
+}
+
+/// A client that follows a sequence.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Subscriber {
+    pub(super) link: usize,
+    pub(super) reply: Reply,
+    pub(super) instance: Instance,
+    pub(super) id: u32,
+    /// Its sequence. The number in it means nothing.
+    pub(super) lookup: Lookup,
+    /// The number that the sequence gives next.
+    pub(super) end: u64,
+    pub(super) expires: LocalTime,
+    kind: Kind,
+    /// Where the next page begins.
+    next: Cursor,
+    /// Where the credit ends.
+    until: u64,
+    /// It is sent a page even if nothing is new.
+    awaits_reply: bool,
+    /// When the last page was sent, and from when on a partial one may be.
+    sent: LocalTime,
+    paced: LocalTime,
+    /// From this many waiting records on, the next page counts as full.
+    full: u64,
+}
+
+impl Subscriber {
+    fn new(source: Source<'_>, link: usize, reply: Reply, id: u32, lookup: Lookup, kind: Kind, now: LocalTime) -> Self {
+        Self {
+            link,
+            reply,
+            instance: source.standing.instance,
+            id,
+            lookup,
+            end: end_of(source.ledger, lookup),
+            expires: now.plus(SILENCE_MAX),
+            kind,
+            next: Cursor::default(),
+            until: 0,
+            awaits_reply: true,
+            sent: LocalTime::default(),
+            paced: LocalTime::default(),
+            full: 0,
+        }
+    }
+
+    /// Goes on from `from`, or from where `known` is if that is further: the pages in between are in flight.
+    fn resume(mut self, known: Option<&Self>, from: Cursor) -> Self {
+        self.next = from.max(Cursor::new(1, 0));
+        if let Some(known) = known {
+            (self.next, self.sent, self.paced) = (self.next.max(known.next), known.sent, known.paced);
+        }
+        self
+    }
+
+    /// The subscription after a FOLLOW, which starts, continues or restarts it.
+    pub(super) fn after_follow(
+        known: Option<&Self>,
+        source: Source<'_>,
+        link: usize,
+        mut reply: Reply,
+        follow: &Follow,
+        now: LocalTime,
+    ) -> Self {
+        let from = follow.from.get().max(1);
+        let goes_on = known.filter(|known| known.id == follow.id);
+        let page_end =
+            goes_on.and_then(|known| if let Kind::Records { page_end } = known.kind { page_end } else { None });
+        if known.is_some_and(Self::has_slot) || page_end == Some(from) {
+            reply.trust = Trust::Proved;
+        }
+        let new =
+            Self::new(source, link, reply, follow.id, Lookup::Order(follow.from), Kind::Records { page_end }, now);
+        Self { until: from.saturating_add(follow.credit.into()), ..new }.resume(goes_on, Cursor::new(from, 0))
+    }
+
+    /// The subscription after a SUBSCRIBE, which starts, renews or restarts it.
+    pub(super) fn after_subscribe(
+        known: Option<&Self>,
+        source: Source<'_>,
+        link: usize,
+        reply: Reply,
+        message: &Subscribe,
+        now: LocalTime,
+    ) -> Self {
+        let lookup = message.lookup().at(0);
+        let goes_on = known.filter(|known| known.id == message.id && known.lookup == lookup);
+        let kind =
+            goes_on.map_or(Kind::Transactions { spent: message.spent, probes: TAIL_PROBES.len() }, |known| known.kind);
+        let until = message.spent.saturating_add(message.credit.into()).max(goes_on.map_or(0, |known| known.until));
+        Self { until, ..Self::new(source, link, reply, message.id, lookup, kind, now) }.resume(goes_on, message.from)
+    }
+
+    pub(super) fn key(&self) -> Key {
+        Key::new(self.link, &self.reply, matches!(self.kind, Kind::Transactions { .. }).then_some(self.reply.session))
+    }
+
+    pub(super) fn has_slot(&self) -> bool {
+        self.reply.trust == Trust::Proved
+    }
+
+    /// The server's standing has changed, which the next message says.
+    pub(super) fn notify(&mut self) {
+        self.awaits_reply |= self.has_slot();
+    }
+
+    /// How many records could be sent now, as far as the sequence and the credit go.
+    fn waiting(&self) -> u64 {
+        let end = match self.kind {
+            Kind::Records { .. } => self.end.min(self.until),
+            Kind::Transactions { spent, .. } if spent < self.until => self.end,
+            Kind::Transactions { .. } => 0,
+        };
+        end.saturating_sub(self.next.number)
+    }
+
+    /// When the next page is due, or else the subscription's end. A page that need not wait is due since the one before,
+    /// so that subscribers take turns.
+    pub(super) fn due(&self) -> LocalTime {
+        let page = match (self.waiting(), self.kind) {
+            _ if self.awaits_reply => self.sent,
+            _ if !self.has_slot() => LocalTime::NEVER,
+            (0, Kind::Transactions { probes, .. }) if probes < TAIL_PROBES.len() => self.sent.plus(TAIL_PROBES[probes]),
+            (0, _) => LocalTime::NEVER,
+            (waiting, _) if waiting >= self.full => self.sent,
+            _ => self.sent.max(self.paced),
+        };
+        page.min(self.expires)
+    }
+
+    /// Sends the next page. Without credit or news, it is empty and only gives the position. Returns whether the
+    /// position has moved.
+    pub(super) fn send(&mut self, pager: &mut Pager, source: Source<'_>, now: LocalTime) -> bool {
+        let before = self.next;
+        (self.full, self.end) = (pager.full(), end_of(source.ledger, self.lookup));
+        self.kind = match self.kind {
+            Kind::Records { page_end } => {
+                Kind::Records { page_end: self.send_records(pager, source, now).or(page_end) }
+            }
+            Kind::Transactions { spent, probes } => self.send_transactions(pager, source, (spent, probes), now),
+        };
+        if self.next.offset > 0 {
+            self.full = 0;
+        }
+        (self.sent, self.awaits_reply) = (now, false);
+        self.next != before
+    }
+
+    /// Returns where the page ends, if it completes a record.
+    fn send_records(&mut self, pager: &mut Pager, source: Source<'_>, now: LocalTime) -> Option<u64> {
+        let (from, part) = (self.next.number, u8::try_from(self.next.offset).unwrap_or(0));
+        self.paced = now.plus(GATHER);
+        let limit = u16::try_from(self.until.saturating_sub(from)).unwrap_or(u16::MAX);
+        if limit == 0 {
+            let at = Page { more: from < self.end, gone_below: false, from, next: from };
+            pager.send_position(source, self.link, self.reply, self.id, &at);
+            return None;
+        }
+        let query = Query { id: self.id, limit, lookup: self.lookup.at(from) };
+        let filled = pager.send_records(source, self.link, self.reply, &query, part)?;
+        // A subscriber that is past the end gets no records and keeps its position.
+        self.next = Cursor::new(from.max(filled.page.next), filled.part.into());
+        (filled.page.next > from).then_some(filled.page.next)
+    }
+
+    fn send_transactions(
+        &mut self,
+        pager: &mut Pager,
+        source: Source<'_>,
+        (mut spent, mut probes): (u64, usize),
+        now: LocalTime,
+    ) -> Kind {
+        let (id, at, end) = (self.id, self.next, self.end);
+        let mut head = Transactions { id, more: at.number < end, from: at, next: at, end, ..Transactions::default() };
+        if self.waiting() > 0 {
+            let query = Query { id, limit: u16::MAX, lookup: self.lookup.at(at.number) };
+            let len;
+            (head, len) = pager.fill(source.ledger, &self.reply, &Read::new(query, at.offset));
+            spent = spent.saturating_add(if len == 0 { 0 } else { len as u64 + PAGE_CHARGE });
+            (self.next, probes) = (head.next, 0);
+            if head.more {
+                self.full = 0;
+            } else {
+                let earliest = LocalTime::new(now.get().saturating_sub((BURST - 1) * PACE.get()));
+                self.paced = self.paced.clamp(earliest, now).plus(PACE);
+            }
+        } else if TAIL_PROBES.get(probes).is_some_and(|pause| now >= self.sent.plus(*pause)) {
+            probes += 1;
+        }
+        pager.send_transactions(source, self.link, self.reply, Transactions { spent, ..head });
+        Kind::Transactions { spent, probes }
+    }
+}

@@ -1,0 +1,283 @@
+//! The subscribers of a server, indexed by who they are, by what they follow, and by when they are due.
+//!
+//! **Why three indices.** A request, an entry and a turn each touch only the subscribers that they concern, so
+//! thousands of idle ones cost nothing but their renewals.
+//! **Limits**: [`SUBSCRIBERS_MAX`] slots, `read.followers_per_key` of them for one principal; [`UNPROVED_MAX`]
+//! subscribers without a slot, which evict only each other. An evicted one continues with its next FOLLOW.
+use std::hash::{BuildHasher as _, RandomState};
+
+use super::SUBSCRIBERS_MAX;
+use super::pages::end_of;
+use super::subscriber::{Key, Subscriber};
+use crate::protocol::ledger::Ledger;
+use crate::server::tally::Tally;
+use crate::types::{LocalTime, NodeId, OrderNo, Principal};
+use crate::wire::records::Lookup;
+
+/// Maximum number of subscribers whose address is not validated.
+pub(super) const UNPROVED_MAX: usize = 64;
+const ROWS: usize = SUBSCRIBERS_MAX + UNPROVED_MAX;
+/// Hash buckets, so many that most participants without a subscriber find theirs empty.
+const BUCKETS: usize = 1 << 15;
+/// The buckets of those that follow the whole order, and of those that have no slot.
+const WHOLE_ORDER: usize = BUCKETS;
+const UNPROVED: usize = BUCKETS + 1;
+const NONE: u16 = u16::MAX;
+
+const _: () = assert!(ROWS < NONE as usize);
+
+/// A linked list of rows for each bucket.
+#[derive(Debug)]
+struct Chains {
+    first: Box<[u16]>,
+    next: Box<[u16]>,
+}
+
+impl Chains {
+    const BYTES: usize = (UNPROVED + 1 + ROWS) * size_of::<u16>();
+
+    fn new() -> Self {
+        Self { first: vec![NONE; UNPROVED + 1].into(), next: vec![NONE; ROWS].into() }
+    }
+
+    #[inline]
+    fn rows(&self, bucket: usize) -> impl Iterator<Item = usize> {
+        let mut link = self.first[bucket];
+        std::iter::from_fn(move || {
+            let row = (link != NONE).then_some(usize::from(link))?;
+            link = self.next[row];
+            Some(row)
+        })
+    }
+
+    fn insert(&mut self, bucket: usize, row: usize) {
+        self.next[row] = std::mem::replace(&mut self.first[bucket], u16::try_from(row).unwrap_or(NONE));
+    }
+
+    fn remove(&mut self, bucket: usize, row: usize) {
+        let before = self.rows(bucket).take_while(|other| *other != row).last();
+        let next = self.next[row];
+        *before.map_or(&mut self.first[bucket], |before| &mut self.next[before]) = next;
+    }
+}
+
+/// A time for each row, in a tournament tree: node `n` holds the earlier of nodes `2n` and `2n + 1`.
+#[derive(Debug)]
+struct Timers(Box<[(LocalTime, usize)]>);
+
+impl Timers {
+    fn set(&mut self, row: usize, due: LocalTime) {
+        let (mut node, mut earliest) = (ROWS + row, (due, row));
+        while node > 0 && self.0[node] != earliest {
+            self.0[node] = earliest;
+            (node, earliest) = (node / 2, earliest.min(self.0[node ^ 1]));
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Table {
+    rows: Vec<Subscriber>,
+    by_key: Chains,
+    by_sequence: Chains,
+    timers: Timers,
+    /// The slots in use: in all, and by principal.
+    slots_used: usize,
+    of_principal: Tally<u64>,
+    /// The last order number that the subscribers' `end` accounts for.
+    seen: u64,
+    secret: RandomState,
+    /// An odd secret, because clients choose participant ids.
+    factor: u64,
+}
+
+impl Table {
+    pub(super) const BYTES: usize = ROWS * size_of::<Subscriber>()
+        + 2 * Chains::BYTES
+        + 2 * ROWS * size_of::<(LocalTime, usize)>()
+        + SUBSCRIBERS_MAX * size_of::<(u64, usize)>();
+
+    pub(super) fn new() -> Self {
+        let secret = RandomState::new();
+        Self {
+            rows: Vec::with_capacity(ROWS),
+            by_key: Chains::new(),
+            by_sequence: Chains::new(),
+            timers: Timers(vec![(LocalTime::NEVER, 0); 2 * ROWS].into()),
+            slots_used: 0,
+            of_principal: Tally::new(SUBSCRIBERS_MAX),
+            seen: 0,
+            factor: secret.hash_one(0) | 1,
+            secret,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub(super) const fn slots_used(&self) -> usize {
+        self.slots_used
+    }
+
+    pub(super) fn has_slot_for(&self, principal: Principal, per_key: usize) -> bool {
+        self.slots_used < SUBSCRIBERS_MAX && self.of_principal.get(&principal.get()) < per_key
+    }
+
+    pub(super) fn get(&self, at: usize) -> &Subscriber {
+        &self.rows[at]
+    }
+
+    pub(super) fn find(&self, key: Key) -> Option<usize> {
+        self.by_key.rows(bucket(self.secret.hash_one(key))).find(|at| self.rows[*at].key() == key)
+    }
+
+    /// The subscriber that is due first, and when; never, if there is none.
+    pub(super) fn first_due(&self) -> (LocalTime, usize) {
+        self.timers.0[1]
+    }
+
+    /// Changes a subscriber, but not who it is or what it follows.
+    pub(super) fn update<R>(&mut self, at: usize, change: impl FnOnce(&mut Subscriber) -> R) -> R {
+        let result = change(&mut self.rows[at]);
+        self.timers.set(at, self.rows[at].due());
+        result
+    }
+
+    #[inline(never)]
+    pub(super) fn update_all(&mut self, change: impl Fn(&mut Subscriber)) {
+        (0..self.rows.len()).for_each(|at| self.update(at, &change));
+    }
+
+    /// Removes the subscriber `at`, and adds `new`, which has the same key. Rows may move.
+    pub(super) fn replace(&mut self, at: Option<usize>, new: Option<Subscriber>) {
+        if let (Some(at), Some(new)) = (at, new)
+            && self.bucket_of(&self.rows[at]) == self.bucket_of(&new)
+        {
+            return self.update(at, |subscriber| *subscriber = new);
+        }
+        if let Some(at) = at {
+            self.remove(at);
+        }
+        let Some(new) = new else { return };
+        if !new.has_slot()
+            && self.rows.len() - self.slots_used == UNPROVED_MAX
+            && let Some(oldest) = self.by_sequence.rows(UNPROVED).min_by_key(|at| self.rows[*at].expires)
+        {
+            self.remove(oldest);
+        }
+        if new.has_slot() {
+            self.slots_used += 1;
+            self.of_principal.add(new.reply.principal.get());
+        }
+        self.rows.push(new);
+        self.index(self.rows.len() - 1);
+    }
+
+    fn remove(&mut self, at: usize) {
+        let last = self.rows.len() - 1;
+        self.unindex(last);
+        if at < last {
+            self.unindex(at);
+        }
+        let removed = self.rows.swap_remove(at);
+        if at < last {
+            self.index(at);
+        }
+        if removed.has_slot() {
+            self.slots_used -= 1;
+            self.of_principal.remove(&removed.reply.principal.get());
+        }
+    }
+
+    fn index(&mut self, at: usize) {
+        let subscriber = &self.rows[at];
+        self.by_key.insert(bucket(self.secret.hash_one(subscriber.key())), at);
+        self.by_sequence.insert(self.bucket_of(subscriber), at);
+        self.timers.set(at, subscriber.due());
+    }
+
+    fn unindex(&mut self, at: usize) {
+        let subscriber = &self.rows[at];
+        self.by_key.remove(bucket(self.secret.hash_one(subscriber.key())), at);
+        self.by_sequence.remove(self.bucket_of(subscriber), at);
+        self.timers.set(at, LocalTime::NEVER);
+    }
+
+    fn bucket_of(&self, subscriber: &Subscriber) -> usize {
+        match subscriber.lookup {
+            _ if !subscriber.has_slot() => UNPROVED,
+            Lookup::Participant(id, _) => self.bucket_of_participant(id),
+            _ => WHOLE_ORDER,
+        }
+    }
+
+    #[inline]
+    fn bucket_of_participant(&self, id: NodeId) -> usize {
+        bucket(self.factor.wrapping_mul(id.get().into()))
+    }
+
+    /// Tells the subscribers of what was delivered since the last call. Returns how many pages that may take.
+    #[inline]
+    pub(super) fn note_deliveries(&mut self, ledger: &Ledger) -> usize {
+        let last = ledger.last_order().get();
+        let seen = std::mem::replace(&mut self.seen, last);
+        if seen == last || self.rows.is_empty() {
+            return 0;
+        }
+        let entries = usize::try_from(last.abs_diff(seen)).unwrap_or(usize::MAX);
+        // Asking the ledger for each subscriber is cheaper if they are few, and the only way after a snapshot.
+        let touched = if seen < last && entries <= self.rows.len() { self.walk(ledger, seen, last) } else { None };
+        let touched = touched.unwrap_or_else(|| {
+            self.update_all(|subscriber| subscriber.end = end_of(ledger, subscriber.lookup));
+            self.rows.len()
+        });
+        touched.max(entries)
+    }
+
+    /// Updates the subscribers of the records after `seen`. Returns how many of them follow a participant; `None` if a
+    /// record is gone, or if it has taken more steps than there are subscribers.
+    #[inline(never)]
+    fn walk(&mut self, ledger: &Ledger, seen: u64, last: u64) -> Option<usize> {
+        let mut touched = 0;
+        for order in seen..last {
+            for part in ledger.record(OrderNo::new(order + 1))?.parts() {
+                let bucket = self.bucket_of_participant(part.id);
+                if self.by_sequence.first[bucket] != NONE {
+                    touched += self.grow(bucket, Some(part.id), part.seq.get());
+                    if touched > self.rows.len() {
+                        return None;
+                    }
+                }
+            }
+        }
+        self.grow(WHOLE_ORDER, None, last);
+        Some(touched)
+    }
+
+    /// A sequence has grown to `last`. Returns the number of its subscribers.
+    #[inline(never)]
+    fn grow(&mut self, bucket: usize, participant: Option<NodeId>, last: u64) -> usize {
+        let mut count = 0;
+        for at in self.by_sequence.rows(bucket) {
+            let subscriber = &mut self.rows[at];
+            if !matches!(subscriber.lookup, Lookup::Participant(id, _) if Some(id) != participant) {
+                subscriber.end = last + 1;
+                self.timers.set(at, subscriber.due());
+                count += 1;
+            }
+        }
+        count
+    }
+}
+
+/// The bucket of a hash, by its highest bits.
+#[inline]
+fn bucket(hash: u64) -> usize {
+    usize::try_from(hash >> (u64::BITS - BUCKETS.ilog2())).unwrap_or(0)
+}
