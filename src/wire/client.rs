@@ -13,6 +13,8 @@
 //! | | | | 0x68 | DRAINING | no payload |
 //! | 0x47 | PROOF | [`super::address_validation`] | 0x69 | CHALLENGE | [`super::address_validation`] |
 //! | 0x48 | SEND | [`super::data::send`] | | | |
+//! | 0x49 | READ | [`super::data::read`] | 0x6a | TRANSACTIONS | [`super::data::read`] |
+//! | 0x4a | SUBSCRIBE | [`super::data::read`] | | | |
 //! | 0x4b | BACKLOG | [`super::data::backlog`] | 0x6b | BACKLOGS | [`super::data::backlog`] |
 //! | 0x60 | PAD | [`super::bulk`] | 0x60 | PAD | [`super::bulk`] |
 //! | 0x4e | STOP | [`super::stop`] | 0x6e | STOP_WORD | [`super::stop`] |
@@ -250,8 +252,9 @@ fixed_message! {
     ///
     /// `request` 0: all of the datagram. `reason` is a code of [`Refusal`]; `detail` is for reason `malformed` a code
     /// of [`Fault`], for `version` the server's version, for `not_member` 1 if the state of the instance that the
-    /// envelope names is lost ([`Refused::LOST`]), else 0. Final 1: no attempt at the request was or can be admitted
-    /// anywhere; 0: send it again, not before `retry after` (0: no advice), best to another server.
+    /// envelope names is lost ([`Refused::LOST`]), else 0. With `malformed` and `participants_full` it may also name a
+    /// [`Cause`](crate::types::Cause). Final 1: no attempt at the request was or can be admitted anywhere; 0: send it
+    /// again, not before `retry after` (0: no advice), best to another server.
     ///
     /// | code | reason | code | reason | code | reason |
     /// |---|---|---|---|---|---|

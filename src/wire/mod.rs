@@ -14,8 +14,8 @@
 //! | clients | [`client`], [`answer`] | sessions, requests and answers |
 //! | | [`since`], [`serial`] | idempotent retries; detection of duplicated datagrams |
 //! | | [`address_validation`] | CHALLENGE and PROOF |
-//! | | [`records`] | queries and subscriptions |
-//! | | [`data`], [`transaction`] | sending and reading transactions with data |
+//! | | [`records`] | reading records, without data |
+//! | | [`data`], [`transaction`] | transactions with data: sending, reading, subscriptions and backlogs |
 //! | | [`status`], [`stop`] | an operator's commands |
 //! | participants | [`forward`] | places that a Tx host forwards |
 //! | servers | [`peer`] | the list of all messages between servers |
