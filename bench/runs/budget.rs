@@ -19,6 +19,8 @@ const COMPILER: &str = "rustc 1.95.";
 const ENTRIES: usize = 30_000;
 /// A count may exceed its budget by this factor: an unrelated change moves what the compiler inlines.
 const TOLERANCE: f64 = 1.03;
+/// So many idle subscribers at each server may raise the count by this factor.
+const IDLE_SUBSCRIBERS: (usize, f64) = (1_000, 1.05);
 const MARK: &str = "//! **Budget**: ";
 /// The sum of all parts but [`BY_PROCESSOR`] and the driver.
 const ALL: &str = "all";
@@ -79,6 +81,12 @@ pub(crate) fn run(_: &Args) -> Result<Found, Failure> {
         }
         budgets.insert(part.to_owned(), json!({"found": found, "budget": budget}));
     }
+    let (subscribers, most) = IDLE_SUBSCRIBERS;
+    let beside = stages::beside_subscribers(&std::env::current_exe()?, ENTRIES, subscribers)?;
+    let ratio = beside.zip(counted["total"].as_f64()).map(|(with, without)| with / without).ok_or("no total")?;
+    if ratio > most {
+        faults.push(format!("{subscribers} idle subscribers make an entry {ratio:.3} times as dear, over {most}"));
+    }
     if is_judged && !faults.is_empty() {
         return Err(faults.join("\n").into());
     }
@@ -86,6 +94,7 @@ pub(crate) fn run(_: &Args) -> Result<Found, Failure> {
         ("judged", json!(is_judged)),
         ("budgets", budgets.into()),
         ("instructions_an_entry", counted),
+        ("with_idle_subscribers_ratio", json!(ratio)),
         // This program has no real clock to measure them by.
         ("neighbours_cores", json!(null)),
         ("stolen_cores", json!(null)),

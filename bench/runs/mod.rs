@@ -9,6 +9,7 @@ pub(super) mod clock;
 pub(super) mod corosync;
 pub(super) mod crash;
 pub(super) mod crossing;
+pub(super) mod data;
 pub(super) mod floor;
 pub(super) mod gate;
 pub(super) mod growth;

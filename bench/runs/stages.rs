@@ -40,10 +40,13 @@ use ordain::server::time;
 use ordain::server::time::rx_timestamps::{Device, Stamps};
 use ordain::stats::file::{Owner, View};
 use ordain::stats::metrics;
-use ordain::types::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerId, Span, TxId};
-use ordain::wire::auth::ClusterKey;
+use ordain::types::{DATA_MAX, Instance, LocalTime, NodeId, SERVERS_MAX, ServerId, SessionId, Span, Timestamp, TxId};
+use ordain::wire::auth::{ClusterKey, principal_id};
+use ordain::wire::data::read::{Cursor, Subscribe};
 use ordain::wire::peer::Terms;
-use ordain::wire::{Features, Few, PAYLOAD_DEFAULT, body_max};
+use ordain::wire::{
+    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Features, Few, PAYLOAD_DEFAULT, body_max, seal_client_proving,
+};
 use serde_json::{Map, Value, json};
 
 use super::{callgrind, parts};
@@ -79,6 +82,9 @@ struct Plan {
     history: u8,
     /// Whether silent servers are suspected, after a D that is measured.
     handles_failures: bool,
+    data_bytes: usize,
+    /// Subscribers at each server, of participants that no entry names.
+    idle_subscribers: usize,
 }
 
 /// Datagrams on their way; buffers are used again.
@@ -292,8 +298,38 @@ impl Driver {
             self.round(BURST * self.plan.servers);
         }
         self.drain();
+        self.subscribe(end)?;
         (self.spent_ns, self.datagrams, self.answered) = Default::default();
         Ok(())
+    }
+
+    /// Subscribes from the client's address, which is validated by now.
+    fn subscribe(&mut self, end: LocalTime) -> Result<(), Failure> {
+        let (identity, wanted) =
+            (Identity::derive(&ClusterKey::PUBLIC, LOCAL)?, u32::try_from(self.plan.idle_subscribers)?);
+        for id in 1..=wanted {
+            let session = SessionId { created: Timestamp::new(1), nonce: id.into() };
+            let envelope = ClientEnvelope { instance: Instance::NONE, principal: principal_id(LOCAL)?, session };
+            let mut datagram = vec![0; PAYLOAD_DEFAULT];
+            let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..]);
+            let mut subscribe = Subscribe::default();
+            (subscribe.participant, subscribe.from, subscribe.credit) =
+                (Some(NodeId::new(1_000_000 + id)), Cursor::new(1, 0), 1 << 16);
+            subscribe.put(&mut body)?;
+            let len = body.len();
+            let len = seal_client_proving(&mut datagram, &envelope, 0, len, identity.key());
+            self.hosts.iter_mut().for_each(|host| host.from_clients.push(datagram[..len].to_vec()));
+            self.round(0);
+        }
+        while !self.has_subscribers() && clock::monotonic() <= end {
+            self.round(0);
+        }
+        Ok(())
+    }
+
+    fn has_subscribers(&self) -> bool {
+        let wanted = self.plan.idle_subscribers as u64;
+        self.hosts.iter().all(|host| host.counts.look(|order| order.followers.get()) == wanted)
     }
 
     fn drain(&mut self) {
@@ -362,7 +398,7 @@ fn client_ask(driver: &mut Driver, now: LocalTime, requests: usize) {
             std::array::from_fn(|at| NodeId::new(1 + first + u32::try_from(at).unwrap_or(0) * 1_000));
         let tx = TxId::new(u128::from(*asked).to_be_bytes());
         let ask = Ask { tx, participants: &ids[..plan.participants.min(3)], depth: plan.history, user: 0 };
-        if client.submit(now, &ask).is_err() {
+        if client.send(now, &ask, &[7; DATA_MAX][..plan.data_bytes], None).is_err() {
             break;
         }
         *asked += 1;
@@ -427,17 +463,24 @@ fn measured_rounds(driver: &mut Driver) {
 }
 
 /// Runs the driver process. Arguments: entries, servers, requests per datagram, participants, history, 1 for failure
-/// handling.
+/// handling; then, unless both are 0, bytes of data and idle subscribers.
 pub(crate) fn driver(arguments: &[String]) -> Result<(), Failure> {
     let numbers: Vec<usize> = arguments.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
-    let [entries, servers, per_datagram, participants, history, handles_failures] = numbers[..] else {
-        return Err("six numbers".into());
+    let Some((&[entries, servers, per_datagram, participants, history, handles_failures], more)) =
+        numbers.split_first_chunk()
+    else {
+        return Err("six or eight numbers".into());
     };
+    let [data_bytes, idle_subscribers] = more.first_chunk().copied().unwrap_or_default();
     let (history, handles_failures) = (u8::try_from(history)?, handles_failures == 1);
-    let plan = Plan { entries, servers, per_datagram, participants, history, handles_failures };
+    let plan =
+        Plan { entries, servers, per_datagram, participants, history, handles_failures, data_bytes, idle_subscribers };
     let mut driver = Driver::new(plan)?;
     driver.prepare()?;
     measured_rounds(&mut driver);
+    if !driver.has_subscribers() {
+        return Err("the servers do not have all subscribers".into());
+    }
     let entries = count(u64::try_from(driver.answered)?);
     let stages = STAGES.iter().zip(driver.spent_ns).map(|(name, ns)| ((*name).to_owned(), json!(count(ns) / entries)));
     let retries = driver.client.counters().retries;
@@ -453,6 +496,9 @@ impl Plan {
     fn arguments(self) -> Vec<String> {
         let (history, handles_failures) = (usize::from(self.history), usize::from(self.handles_failures));
         let numbers = [self.entries, self.servers, self.per_datagram, self.participants, history, handles_failures];
+        // The driver of an older commit takes only these.
+        let more = Some([self.data_bytes, self.idle_subscribers]).filter(|more| *more != [0; 2]);
+        let numbers = numbers.into_iter().chain(more.into_iter().flatten());
         std::iter::once(DRIVER.to_owned()).chain(numbers.map(|number| number.to_string())).collect()
     }
 
@@ -522,8 +568,16 @@ fn by_stage_and_part(counted: &callgrind::Counted, entries: f64) -> Value {
 }
 
 /// Requests packed into datagrams, three servers, without failure handling.
-const PACKED: Plan =
-    Plan { entries: 0, servers: 3, per_datagram: 1 << 20, participants: 2, history: 1, handles_failures: false };
+const PACKED: Plan = Plan {
+    entries: 0,
+    servers: 3,
+    per_datagram: 1 << 20,
+    participants: 2,
+    history: 1,
+    handles_failures: false,
+    data_bytes: 0,
+    idle_subscribers: 0,
+};
 
 /// Instructions that an entry costs in a benchmark program, of this commit or an older one; `None` without valgrind.
 pub(super) fn instructions_in(program: &Path, entries: usize) -> Result<Option<f64>, Failure> {
@@ -533,6 +587,17 @@ pub(super) fn instructions_in(program: &Path, entries: usize) -> Result<Option<f
 /// The same, also by stage and by part.
 pub(super) fn counted_in(program: &Path, entries: usize) -> Result<Option<Value>, Failure> {
     Plan { entries, ..PACKED }.instructions_of(program)
+}
+
+/// The total with this many idle subscribers at each server. They are not renewed, so it needs a program with a clock of
+/// its own.
+pub(super) fn beside_subscribers(
+    program: &Path,
+    entries: usize,
+    idle_subscribers: usize,
+) -> Result<Option<f64>, Failure> {
+    let counted = Plan { entries, idle_subscribers, ..PACKED }.instructions_of(program)?;
+    Ok(counted.and_then(|counted| counted["total"].as_f64()))
 }
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
@@ -545,6 +610,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         ("packed_insured", Plan { handles_failures: true, ..plain }),
         ("one_a_datagram", Plan { per_datagram: 1, ..plain }),
         ("three_four", Plan { participants: 3, history: 4, ..plain }),
+        ("data_256", Plan { data_bytes: 256, ..plain }),
         ("servers_5", Plan { servers: 5, ..plain }),
         ("servers_7", Plan { servers: 7, ..plain }),
     ];
