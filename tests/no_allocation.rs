@@ -1,7 +1,8 @@
 #![cfg(test)]
 #![expect(unsafe_code, reason = "one call of prctl")]
 //! Checks that servers do not allocate after start. Three servers in this process, which may answer provisionally,
-//! serve an outside load and readers while the allocator counts calls from the `order` and `ingress` threads.
+//! serve an outside load, readers, data and a registered participant, while the allocator counts calls from the `order`
+//! and `ingress` threads.
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -82,6 +83,27 @@ fn follow(config: &Path, server: &str) -> Child {
     command.stdout(Stdio::null()).spawn().unwrap()
 }
 
+/// Puts data in force, and sends several times what is retained to a registered participant that subscribes.
+fn use_data(config: &Path) {
+    let run = |words: &str| {
+        let output =
+            ordain().args(words.split(' ')).arg("--config").arg(config).stderr(Stdio::piped()).output().unwrap();
+        assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
+    };
+    run("participant add 1 --quota 4MiB");
+    let mut subscriber = ordain();
+    subscriber.args(["query", "participant", "1", "--follow", "--json", "--config"]).arg(config);
+    let mut subscriber = subscriber.stdout(Stdio::null()).spawn().unwrap();
+    run("load --data-bytes 1024 --rate 1000 --participant-space 50 --warmup 0s --duration 2s");
+    read(config);
+    ["participant add 1 --quota 6MiB", "participant ack 1 100", "participant list", "participant remove 1"]
+        .into_iter()
+        .for_each(run);
+    assert!(subscriber.try_wait().unwrap().is_none(), "the subscriber has ended");
+    subscriber.kill().unwrap();
+    subscriber.wait().unwrap();
+}
+
 fn ordered(servers: &[Assembly]) -> u64 {
     servers.iter().map(|server| server.counts.ordered()).min().unwrap()
 }
@@ -98,8 +120,13 @@ fn canary_is_counted() -> bool {
 fn workers_allocate_nothing_over_a_hundred_thousand_requests() {
     let dir = tempfile::tempdir().unwrap();
     let path = configuration(&dir.path().join("c"));
-    let set =
-        ["ledger.profile=laptop", "engine.map=order | ingress+ingress", "insurance.mode=deadline"].map(str::to_owned);
+    let set = [
+        "ledger.profile=laptop",
+        "ledger.retain_data=512KiB",
+        "engine.map=order | ingress+ingress",
+        "insurance.mode=deadline",
+    ]
+    .map(str::to_owned);
     let config = Config::load(&path, &set).unwrap();
     let servers: Vec<Assembly> =
         (0..3).map(|index| start(&config, ServerId::from_index(index).unwrap()).unwrap()).collect();
@@ -128,6 +155,7 @@ fn workers_allocate_nothing_over_a_hundred_thousand_requests() {
         load(&path, "4s");
         read(&path);
     }
+    use_data(&path);
     ARMED.store(false, Ordering::Relaxed);
     let (requests, allocations) = (ordered(&servers) - begun, COUNTED.load(Ordering::Relaxed));
     assert!(requests >= 100_000, "only {requests} requests were ordered");

@@ -48,7 +48,8 @@ pub struct Args {
     /// through long pauses, flapping or lossy links, or many epochs, and are asked to stop at any moment; some are far
     /// apart; some have journals, and lose their power, one or all, while disks freeze, fail and are set back.
     /// long: all, for longer, with memory that fills up repeatedly, and several servers killed at once. far:
-    /// all, always with round trips of 0.02 to 200 ms [default: loss; with --mode deadline all]
+    /// all, always with round trips of 0.02 to 200 ms. With any of them, some schedules have data, registered
+    /// participants and subscribers [default: loss; with --mode deadline all]
     #[arg(long, value_enum)]
     faults: Option<Faults>,
     /// How to handle a silent server: exclude it by an epoch change (quorum), or answer provisionally in time
@@ -227,6 +228,15 @@ struct Outcome {
     overloads: u64,
     /// Times that new limits of the ledger came into force.
     settings: u64,
+    with_data: u64,
+    entries_with_data: u64,
+    data_limits: u64,
+    registrations: u64,
+    acks: u64,
+    backlogged: u64,
+    read: u64,
+    read_past_retention: u64,
+    kept_out: u64,
     clock_jumps: u64,
     provisional: u64,
     corrected: u64,
@@ -294,6 +304,15 @@ fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
 
         overloads: tally.overloads,
         settings: tally.settings,
+        with_data: tally.with_data,
+        entries_with_data: tally.entries_with_data,
+        data_limits: tally.data_limits,
+        registrations: tally.registrations,
+        acks: tally.acks,
+        backlogged: tally.backlogged,
+        read: tally.read,
+        read_past_retention: tally.read_past_retention,
+        kept_out: tally.kept_out,
         clock_jumps: tally.clock_jumps,
         provisional: tally.provisional,
         corrected: tally.corrected,
@@ -319,6 +338,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
     let Outcome { cuts, partitions, pauses, clock_jumps, steps, seconds, crashes, drains, epochs, violations, .. } =
         outcome;
     let Outcome { recovery_ms: Recovery { p50, p99, max, .. }, catch_ups, set_asides, .. } = outcome;
+    let Outcome { entries_with_data, registrations, acks, backlogged, read, read_past_retention, .. } = outcome;
     let early = match campaign.mode {
         sim::Mode::Quorum => String::new(),
         sim::Mode::Deadline => {
@@ -337,6 +357,8 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
         "seed          {seed:>12}\n\
          schedules     {schedules:>12}   {servers} servers, faults {}, {seconds:.1} s\n\
          entries       {entries:>12}   numbered; {retries} retries\n\
+         with data     {entries_with_data:>12}   {registrations} changes of participants, {acks} acks, {backlogged} backlogged\n\
+         read          {read:>12}   by subscribers; {read_past_retention} past retention\n\
          datagrams     {losses:>12}   lost; {duplicated} duplicated, {reordered} reordered\n\
          replays       {replays:>12}   of recorded datagrams; {moves} servers came back at another address\n\
          cuts          {cuts:>12}   of links; {partitions} partitions, {pauses} pauses\n\

@@ -1,15 +1,18 @@
 //! Simulated clients: Tx hosts that open a session each, send requests, lose answers, and retry elsewhere.
 //!
 //! **What they do wrong on purpose**: another request for the same transaction (a host that restarted), the same
-//! transaction with other participants, the same request number for another transaction.
+//! transaction with other participants or data, the same request number for another transaction.
 //! **First attempts.** For three transactions in four, every request names the last number answered before the first of
 //! them was sent (R-ONCE). The others say nothing, like released clients.
 //! **Invariants**: all attempts at a request carry the same body; only the depth may differ.
 //! **Limits**: at most [`ASKS_MAX`] requests a client, so a session never outruns its window.
 //! **Not here**: whether answers are right (`check::replies`).
+use std::rc::Rc;
+
 use super::Faults;
 use super::model::{Body, Key};
-use crate::types::{HISTORY_MAX, OrderNo, Refusal, SessionId, TxId, WINDOW};
+use crate::types::{DATA_MAX, HISTORY_MAX, OrderNo, Refusal, SessionId, TxId, WINDOW};
+use crate::wire::command::Change;
 
 /// Maximum number of requests per client, and so per session.
 pub(super) const ASKS_MAX: usize = WINDOW;
@@ -56,6 +59,10 @@ pub(super) struct SimulatedClients {
     pub(super) open: usize,
     /// Whether servers of an older build take part, which do not read what requests name.
     pub(super) meets_older: bool,
+    /// Whether a server has run that does not support data, or a member may have been unheard for a second.
+    pub(super) may_lack_data: bool,
+    /// The changes of participants that were asked for.
+    pub(super) changes: Vec<(u32, Change)>,
 }
 
 impl SimulatedClients {
@@ -77,7 +84,7 @@ impl SimulatedClients {
             }
             requests[client] += 1;
             let mut request = requests[client];
-            let mut body = Body { tx: tx(rng, at), participants: some(rng, participants, most) };
+            let mut body = Body { tx: tx(rng, at), participants: some(rng, participants, most), data: Rc::default() };
             if at > 0 && super::net::chance(rng, odd) {
                 let other = &asks[rng.usize(0..asks.len())];
                 match rng.u32(0..4) {
@@ -95,7 +102,46 @@ impl SimulatedClients {
             asks.push(Ask { client, request, body, start_ns, floor: None, done: None, tries: 0, held_until: None });
         }
         let open = asks.len();
-        Self { clients: vec![Client::default(); clients], asks, attempts: Vec::new(), open, meets_older: false }
+        let (attempts, changes) = Default::default();
+        Self {
+            clients: vec![Client::default(); clients],
+            asks,
+            attempts,
+            open,
+            meets_older: false,
+            may_lack_data: false,
+            changes,
+        }
+    }
+
+    /// Gives requests data, and makes many name a participant below `watched`. Some repeat an earlier transaction, or
+    /// even its request, with the same data or with other data.
+    pub(super) fn add_data(&mut self, rng: &mut fastrand::Rng, watched: u32) {
+        let (least, of_four) = ([1, 1, 700, DATA_MAX][rng.usize(0..4)], [1, 3, 4, 4][rng.usize(0..4)]);
+        for at in 0..self.asks.len() {
+            let (earlier, [ask, ..]) = self.asks.split_at_mut(at) else { return };
+            let len =
+                if rng.bool() { rng.usize(least..=DATA_MAX) } else { rng.usize(least..=DATA_MAX.min(least + 60)) };
+            let mut data = vec![0; if rng.u32(0..4) < of_four { len } else { 0 }];
+            rng.fill(&mut data);
+            let id = rng.u32(0..watched).min(rng.u32(0..watched));
+            if rng.bool() && !ask.body.participants.contains(&id) {
+                ask.body.participants[0] = id;
+            }
+            if let Some(other) = rng.choice(earlier.iter()).filter(|_| rng.u32(0..12) == 0) {
+                ask.body = other.body.clone();
+                data = other.body.data.to_vec();
+                match (rng.u32(0..3), rng.choice(data.iter_mut())) {
+                    (0, Some(byte)) => *byte ^= 1,
+                    (1, _) => data.truncate(data.len().saturating_sub(1)),
+                    _ => {}
+                }
+                if other.client == ask.client && *other.body.data != *data {
+                    ask.request = other.request;
+                }
+            }
+            ask.body.data = data.into();
+        }
     }
 
     /// The principal of a client.
@@ -145,6 +191,11 @@ impl SimulatedClients {
     /// How many bodies were sent under one key.
     pub(super) fn bodies(&self, key: &Key) -> usize {
         self.asks.iter().filter(|ask| self.key(ask) == Some(*key)).count()
+    }
+
+    /// Whether this body was sent under this key.
+    pub(super) fn has_sent(&self, key: &Key, body: &Body) -> bool {
+        self.asks.iter().any(|ask| ask.body == *body && self.key(ask) == Some(*key))
     }
 
     /// Ends a request, once.

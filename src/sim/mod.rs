@@ -4,7 +4,7 @@
 //! schedule takes a millisecond, and a failed one can be replayed bit for bit.
 //! **How.** [`run`] plays one schedule in a [`world`], which is driven by a heap of events. Datagrams travel as bytes.
 //! Servers handle several inputs per turn, pause, crash and restart, and clients retry. After every step of a server,
-//! the simulator checks the invariants (I1 to I13) and then the replies to clients. At the end the faults stop; every
+//! the simulator checks the invariants (I1 to I16) and then the replies to clients. At the end the faults stop; every
 //! request must then be answered, and all servers must agree. Only deaths count against the fault budget, and no
 //! schedule is excused.
 //! **Map.** `net`, `clock` and `client` simulate the environment, and `outbox` collects a replica's output. `check`
@@ -32,6 +32,9 @@
 //! | I11 | a member never discards its state, and no process goes on as one that has ended; nobody calls an instance lost that has a majority |
 //! | I12 | no transaction whose requests say when it was first attempted gets two numbers |
 //! | I13 | a restarted server recovers every acknowledgement, report and accepted value that has left it, and no power cut leaves a journal that is taken for damaged |
+//! | I14 | every server has the same data for a number, and it is what the client sent; every change of a participant is one that a client asked for |
+//! | I15 | limits, backlogs and `backlogged` are those of the reference ledger; every server can read all that a registered participant has not acknowledged; a subscriber gets nothing twice, and no gap but what is neither retained nor kept for it |
+//! | I16 | from the first entry with data or a command, no older build is a member or gets a snapshot |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/protocol.md`. Each scenario passes with all rules, and fails with its rule
@@ -114,6 +117,12 @@
 //! | S97 | a disk fails, or freezes | R-DISK | `scenarios` |
 //! | S98 | power cuts of all servers under load; one stays away, or has no journal; clocks return to zero | R-SYNC, R-HEIR | `scenarios` |
 //! | S99 | all servers stop cleanly with the journal off, go on, and then crash | R-SAVE | `scenarios` |
+//! | S100 | an entry with data is cut off its stream, and stamped again | R-DATA | `scenarios`, `mutations` |
+//! | S101 | data is sent while a member is an older build | R-DATA | `scenarios`, `mutations` |
+//! | S102 | a server comes back as an older build after data is in force | R-DATA | `scenarios`, `mutations` |
+//! | S103 | a duplicate of a remove arrives after the participant was added again | R-BACKLOG | `scenarios`, `mutations` |
+//! | S104 | a registered participant stays away until its quota is used up | R-BACKLOG | `scenarios`, `mutations` |
+//! | S105 | a backlog is acknowledged and overwritten while a snapshot of it is sent | R-BACKLOG | `scenarios` |
 use std::fmt;
 
 mod check;
@@ -142,7 +151,7 @@ use crate::protocol::replica::mutations::Mutation;
 /// How many servers a cluster may have.
 pub const SERVERS: [usize; 4] = [1, 3, 5, 7];
 
-/// What goes wrong.
+/// What goes wrong. With any of these, some schedules have data, registered participants and subscribers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Faults {
     /// Every datagram arrives, once and in order; clocks are off, but go forward.
@@ -315,6 +324,24 @@ pub struct Tally {
     pub distances: u64,
     /// Times that new limits of the ledger came into force.
     pub settings: u64,
+    /// Schedules with data and subscribers.
+    pub with_data: u64,
+    /// Entries with data that got a number.
+    pub entries_with_data: u64,
+    /// Times that new limits of data came into force.
+    pub data_limits: u64,
+    /// Participants added or removed, and quotas changed.
+    pub registrations: u64,
+    /// Acknowledgements that freed part of a backlog.
+    pub acks: u64,
+    /// Entries refused because a backlog was full.
+    pub backlogged: u64,
+    /// Transactions that subscribers read.
+    pub read: u64,
+    /// Those that only a backlog still had.
+    pub read_past_retention: u64,
+    /// Servers that came back as an older build after data was in force.
+    pub kept_out: u64,
     /// Refusals given to clients.
     pub refusals: u64,
     /// Provisional answers given.
@@ -364,6 +391,15 @@ impl Tally {
         self.overloads += other.overloads;
         self.distances += other.distances;
         self.settings += other.settings;
+        self.with_data += other.with_data;
+        self.entries_with_data += other.entries_with_data;
+        self.data_limits += other.data_limits;
+        self.registrations += other.registrations;
+        self.acks += other.acks;
+        self.backlogged += other.backlogged;
+        self.read += other.read;
+        self.read_past_retention += other.read_past_retention;
+        self.kept_out += other.kept_out;
         self.refusals += other.refusals;
         self.provisional += other.provisional;
         self.corrected += other.corrected;
@@ -429,7 +465,10 @@ impl std::error::Error for Violation {}
 /// If a replica's own assertion fails: that is a violation too, and the replica says which.
 pub fn run(schedule: &Schedule) -> Result<Tally, Box<Violation>> {
     runs::now_playing(schedule);
-    let mut world = world::World::new(schedule);
+    play(schedule, world::World::new(schedule))
+}
+
+fn play(schedule: &Schedule, mut world: world::World) -> Result<Tally, Box<Violation>> {
     match world.play() {
         Ok(tally) => Ok(tally),
         Err(broken) => Err(Box::new(Violation { schedule: *schedule, broken, at_ns: world.now() })),

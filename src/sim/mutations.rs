@@ -15,6 +15,7 @@
 //! - a stop on old news of a peer that has just died (S63, in `timed`);
 //! - a dead learner that is promoted over a live member (S65, in `timed`);
 //! - an heir that leads its predecessor's ballot (S93);
+//! - a snapshot of cells that were overwritten (S105);
 //! - a back-off that delays recovery (S64, in `timed`: it costs only time).
 //!
 //! **Rules that hold by construction** cannot be removed. Only a configuration creates a stream, never a frame, so a
@@ -24,14 +25,15 @@
 //! members vote, that check guards against nothing that can happen.
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::{Faults, Mode, Schedule, run, schedule_seed, servers_of};
+use super::world::World;
+use super::{Faults, Mode, Schedule, play, schedule_seed, servers_of};
 use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 
 const SEED: u64 = 20_260_701;
 
 /// What a schedule violates: the rule and its values, or the message of a replica's own assertion.
-fn violation(schedule: &Schedule) -> Option<String> {
-    match catch_unwind(AssertUnwindSafe(|| run(schedule))) {
+fn violation(schedule: &Schedule, has_data: bool) -> Option<String> {
+    match catch_unwind(AssertUnwindSafe(|| play(schedule, World::with(schedule, has_data)))) {
         Ok(outcome) => outcome.err().map(|violation| format!("{}: {}", violation.broken.rule, violation.broken.what)),
         Err(panic) => {
             let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
@@ -40,16 +42,18 @@ fn violation(schedule: &Schedule) -> Option<String> {
     }
 }
 
-/// Plays schedules until one violates `check` with a message that contains `words`.
+/// Plays schedules until one violates `check` with a message that contains `words`. They have data if and only if the
+/// rule is about data, which I14 to I16 check.
 fn is_caught(removed: RemovedRule, faults: Faults, most: u64, check: &str, words: &str) {
+    let has_data = matches!(check, "I14" | "I15" | "I16") || removed == RemovedRule::IgnoreQuota;
     let mut others = Vec::new();
     for at in 0..most {
         let seed = schedule_seed(SEED, at);
         let servers = if faults == Faults::Loss { servers_of(seed) } else { [3, 5][usize::from(at % 4 == 3)] };
         let mode = if removed == RemovedRule::WithholdCorrections { Mode::Deadline } else { Mode::Quorum };
         let control = Schedule { mode, ..Schedule::new(seed, servers, faults) };
-        let Some(seen) = violation(&Schedule { plant: Mutation::new(removed), ..control }) else { continue };
-        assert_eq!(violation(&control), None, "the control run of {control:?}");
+        let Some(seen) = violation(&Schedule { plant: Mutation::new(removed), ..control }, has_data) else { continue };
+        assert_eq!(violation(&control, has_data), None, "the control run of {control:?}");
         if seen.split_once(": ").is_some_and(|(rule, what)| rule == check && what.contains(words)) {
             return println!("{removed:?}: after {} schedules, {seen:.200}", at + 1);
         }
@@ -114,4 +118,9 @@ caught! {
     s95_records_replayed_past_a_gap: ReplayPastGap, All, 8_000, "I13", "recover";
     s97_votes_after_a_failed_sync: VoteAfterDiskFailure, All, 4_000, "I13", "recover";
     s99_a_saved_state_that_outlives_a_vote: KeepStopFile, All, 4_000, "I13", "recover";
+    s100_data_lost_when_stamped_again: RestampWithoutData, All, 100, "I14", "no client has sent";
+    s101_data_without_the_support_of_all: DataWithoutSupport, All, 200, "I16", "older build";
+    s102_an_older_build_let_in: AdmitWithoutData, All, 200, "I16", "older build";
+    s103_a_late_duplicate_of_a_remove: RemoveUnseen, All, 200, "I15", "has the backlogs";
+    s104_quotas_ignored: IgnoreQuota, All, 100, "assertion", "backlog of participant";
 }

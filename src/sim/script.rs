@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::flow;
 use crate::protocol::journal::Options;
 use crate::protocol::journal::record::{Kind, LastCheckpoint, Record};
-use crate::protocol::ledger::{Ledger, Limits, Participants};
+use crate::protocol::ledger::{DataLimits, Ledger, Limits, Participants};
 use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::protocol::replica::recovery::RecoveryError;
 use crate::protocol::replica::{
@@ -199,6 +199,10 @@ pub(super) struct Sim {
     pub(super) has_flow: bool,
     /// The order number that requests name from now on (R-ONCE).
     pub(super) since: Option<OrderNo>,
+    /// The data of requests from now on.
+    pub(super) data: Vec<u8>,
+    /// The limits of data that new processes reserve memory for.
+    pub(super) data_limits: Option<DataLimits>,
     /// The journal of new processes.
     pub(super) journal: Options,
     pub(super) disks: Vec<Disk>,
@@ -249,6 +253,8 @@ impl Sim {
             capacity: (16, 60_000),
             has_flow: false,
             since: None,
+            data: Vec::new(),
+            data_limits: None,
             journal: Options::default(),
             disks: vec![Disk::default(); servers],
             down: Vec::new(),
@@ -331,6 +337,7 @@ impl Sim {
             remembered: self.remembered,
             plant,
         });
+        self.data_limits.into_iter().for_each(|limits| replica.reserve_data(limits));
         replica.set_journal(self.journal);
         replica
     }
@@ -397,7 +404,7 @@ impl Sim {
 
     /// Like `ask_for`, without the turn, so that several requests can share one.
     pub(super) fn ask_without_turn(&mut self, server: usize, tx: TxId, request: u64, waiter: u32) {
-        let since = self.since;
+        let (since, data) = (self.since, self.data.clone());
         self.with(server, |replica, now, output| {
             let request = Request {
                 principal: Principal::new(1),
@@ -409,7 +416,7 @@ impl Sim {
                 instance: Instance::NONE,
                 is_retry: false,
             };
-            replica.request_since(now, &request, since, &[], waiter, output);
+            replica.request_since(now, &request, since, &data, waiter, output);
         });
     }
 

@@ -78,6 +78,14 @@ fn play_by_disks(seed: &Reproduce, schedules: u64, faults: Faults) -> [Tally; 2]
     })
 }
 
+/// Data must push records out, and backlogs must fill up and change, or their checks show nothing.
+fn assert_enough_data(tally: &Tally) {
+    let some = tally.with_data;
+    assert!(some >= tally.schedules / 8 && tally.entries_with_data >= 20 * some, "{tally:?}");
+    assert!(tally.data_limits >= some && tally.registrations >= some && tally.acks >= some, "{tally:?}");
+    assert!(tally.backlogged >= some / 8 && tally.read >= 20 * some && tally.read_past_retention >= some, "{tally:?}");
+}
+
 #[test]
 fn ten_thousand_schedules_with_losses_violate_nothing() {
     let seed = seed("ten_thousand_schedules_with_losses_violate_nothing");
@@ -87,6 +95,7 @@ fn ten_thousand_schedules_with_losses_violate_nothing() {
     assert!(tally.losses >= 5 * tally.schedules, "{} losses", tally.losses);
     assert!(tally.duplicated >= tally.schedules && tally.reordered >= tally.schedules, "{tally:?}");
     assert!(tally.retries >= tally.schedules && tally.pauses >= tally.schedules, "{tally:?}");
+    assert_enough_data(&tally);
 }
 
 /// Up to f servers of each schedule are killed under load and stay away: the others go on, and nothing is ordered
@@ -121,6 +130,8 @@ fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
     assert!(tally.partitions >= tally.schedules / 20 && tally.catch_ups >= tally.schedules / 25, "{tally:?}");
     assert!(tally.set_asides >= tally.schedules / 20, "{tally:?}");
     assert!(tally.distances >= tally.schedules / 20, "{tally:?}");
+    assert!(tally.kept_out >= tally.with_data / 50, "{tally:?}");
+    [tally, disks].iter().for_each(assert_enough_data);
 }
 
 /// The same with round trips of up to 200 ms, equal and unequal.

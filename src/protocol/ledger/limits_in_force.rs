@@ -118,7 +118,7 @@ impl Ledger {
 
     /// Copies the ledger into larger tables. This aborts any snapshot that is being sent.
     pub(super) fn move_into(&mut self, capacity: Limits, data: Option<DataLimits>) {
-        let mut larger = Self::with_hasher(capacity, self.hasher);
+        let mut larger = Self::with_hasher(capacity, self.hasher).with_mutation(self.data.backlogs.plant);
         larger.configured = self.configured;
         data.into_iter().chain(self.data_capacity()).for_each(|data| larger.reserve_data(data));
         let (row, snapshot, mut loader) = (self.limits_row(), self.begin_snapshot(), SnapshotLoader::new());

@@ -89,9 +89,18 @@ impl FrameRing {
 
     /// The mean length of the frames that are held.
     pub(crate) fn mean_len(&self) -> Option<usize> {
-        let (oldest, newest) = (self.held(self.first)?.start, self.held(self.last)?.range().end);
-        let used = if newest > oldest { newest - oldest } else { self.bytes.len() - oldest + newest };
-        Some(used / usize::try_from(self.last.get() - self.first.get() + 1).ok()?)
+        Some(self.used_from(self.first)? / usize::try_from(self.last.get() - self.first.get() + 1).ok()?)
+    }
+
+    /// The bytes that the frames from `s` on take; `None` if `s` is not held.
+    fn used_from(&self, s: FrameNo) -> Option<usize> {
+        let (oldest, newest) = (self.held(s)?.start, self.held(self.last)?.range().end);
+        Some(if newest > oldest { newest - oldest } else { self.bytes.len() - oldest + newest })
+    }
+
+    /// Whether the frames from `s` on, if there are any, fit half the ring with `more` bytes.
+    pub(super) fn fits_half(&self, s: FrameNo, more: usize) -> bool {
+        self.used_from(s).is_none_or(|used| used + more <= self.bytes.len() / 2)
     }
 
     /// No frame is held (though some may have been).

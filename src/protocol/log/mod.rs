@@ -34,7 +34,7 @@ use super::replica::settings::Settings;
 use crate::types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
 use crate::wire::Few;
 use crate::wire::builder::FrameBuilder;
-use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, IdShare, Since, data_len, id_share};
+use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, IdShare, LONG_FRAME_MAX, Since, data_len, id_share};
 use crate::wire::snapshot::{Moment, StreamRow};
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut, Range};
@@ -311,6 +311,13 @@ impl Streams {
     pub(super) fn can_write(&self) -> bool {
         // A frame that is begun has its room: nothing else is put into its stream meanwhile.
         (self.own.is_some() && !self.building.is_empty()) || self.written().is_some_and(|row| self.has_room(row))
+    }
+
+    /// Whether this server may stamp more data. Its undelivered frames stay within half of their memory: an epoch change
+    /// needs its peers to hold them all, at other positions and behind older frames, while nothing can be delivered.
+    pub(super) fn has_room_for_data(&self) -> bool {
+        let more = self.building.capacity() + LONG_FRAME_MAX;
+        self.own().is_none_or(|own| own.store.fits_half(own.head_frame(), more))
     }
 
     /// Appends an entry to the frame of this turn. If that frame is full, closes it and begins the next. Returns false

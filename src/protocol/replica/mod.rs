@@ -398,7 +398,7 @@ impl<W: Copy> Replica<W> {
 
 fn new_ledger(settings: &Settings) -> Ledger {
     // The tables use a random hash seed, so that no client can choose ids that collide.
-    let ledger = Ledger::seeded(settings.limits, settings.table_seed);
+    let ledger = Ledger::seeded(settings.limits, settings.table_seed).with_mutation(settings.plant);
     #[cfg(test)]
     let ledger = {
         let mut ledger = ledger;

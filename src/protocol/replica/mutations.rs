@@ -130,6 +130,18 @@ pub enum RemovedRule {
     VoteAfterDiskFailure,
     /// R-SAVE: an heir votes, and leaves the state of the clean stop on the disk (S99).
     KeepStopFile,
+    /// R-DATA: an entry that is stamped again loses its data (S100).
+    RestampWithoutData,
+    /// R-DATA: data comes into force although a member does not support it (S101).
+    DataWithoutSupport,
+    /// R-DATA: an older build may join after data is in force (S102).
+    AdmitWithoutData,
+    /// R-BACKLOG: a remove applies whatever its client had seen (S103).
+    RemoveUnseen,
+    /// R-BACKLOG: a transaction is numbered although a backlog has no room for it (S104).
+    IgnoreQuota,
+    /// R-BACKLOG: a snapshot sends cells that were acknowledged since it began, and may be overwritten (S105).
+    SnapshotOfFreedCells,
 }
 
 /// Which rule, if any, is removed in a server.

@@ -17,6 +17,7 @@ use crate::protocol::replica::io::{Now, Outbox, Refused, Request};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::types::{Cause, DATA_MAX, Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
 use crate::wire::Features;
+use crate::wire::command::Declined;
 
 /// The retry delays given to a client when there is no room for a frame, and when this server cannot order at all.
 const NO_ROOM: Span = Span::millis(5);
@@ -105,15 +106,16 @@ impl<W: Copy> Replica<W> {
     #[inline(never)]
     fn admits_data(&mut self, now: Now, key: RequestKey, data: &[u8], waiter: W, out: &mut impl Outbox<W>) -> bool {
         let by_name = |cause: Cause| ((cause.refusal(), cause.detail()), Span::default());
+        let has_room = self.streams.has_room_for_data();
         let (why, retry_after) = if data.len() > DATA_MAX {
             by_name(Cause::DataTooLong)
-        } else if self.ledger.data_limits().is_some() || self.in_flight.find(&key).is_some() {
+        } else if self.in_flight.find(&key).is_some() || (has_room && self.ledger.data_limits().is_some()) {
             return true;
         } else if !self.has_quorum(now) {
             ((Refusal::NoQuorum, 0), UNAVAILABLE)
-        } else if !self.supports_data(now) {
+        } else if self.supports_data(now) == Err(Declined::Unsupported) {
             by_name(Cause::DataUnsupported)
-        } else if self.offer_data_limits(now) {
+        } else if has_room && self.supports_data(now).is_ok() && self.offer_data_limits(now) {
             return true;
         } else {
             ((Refusal::Overloaded, 0), NO_ROOM)
@@ -231,7 +233,12 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn restamp(&mut self, now: Now, request: &Request<'_>, data: &[u8]) -> bool {
         let as_new = self.settings.plant.is(RemovedRule::RestampAsNew);
         let since = if as_new { self.last_given() } else { self.in_flight.since(&request.key()).unwrap_or_default() };
-        self.stamp(now, request, since, data)
+        self.stamp(
+            now,
+            request,
+            since,
+            if self.settings.plant.is(RemovedRule::RestampWithoutData) { &[] } else { data },
+        )
     }
 
     /// Ends a client's session by putting an entry into the order, if all members support that. If they do not, or

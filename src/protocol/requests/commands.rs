@@ -10,8 +10,10 @@ use alloc::vec;
 
 use super::in_flight::RequestKey;
 use crate::protocol::ledger::{Command, DataLimits, REGISTERED_MAX};
+use crate::protocol::membership::features::HEARD;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::Now;
+use crate::protocol::replica::mutations::RemovedRule;
 use crate::types::{LocalTime, NodeId, RequestNo, Span};
 use crate::wire::Features;
 use crate::wire::command::{Change, Declined};
@@ -44,11 +46,22 @@ impl<W: Copy> Replica<W> {
         self.snapshot_receiver.reserve_data(self.commands.offer);
     }
 
-    /// Whether every member can follow entries with data, and commands.
-    pub(crate) fn supports_data(&self, now: Now) -> bool {
+    /// Whether every member can follow entries with data, and commands. Just after a start, a member may be unheard yet.
+    pub(crate) fn supports_data(&self, now: Now) -> Result<(), Declined> {
         // A member that has died must not keep data from coming into force, so its successor's features count for it.
-        self.ledger.data_limits().is_some()
-            || self.members_support(Features::DATA, now, |_, (_, speaks)| speaks.has(Features::DATA))
+        let all_do = |if_unheard: bool| {
+            self.members_support(Features::DATA, now, |_, (of, speaks)| {
+                speaks.has(Features::DATA) || (if_unheard && of.get() == 0)
+            })
+        };
+        if self.ledger.data_limits().is_some()
+            || all_do(false)
+            || self.settings.plant.is(RemovedRule::DataWithoutSupport)
+        {
+            return Ok(());
+        }
+        let is_early = now.local.since(self.state.promotion.installed_at()) < HEARD;
+        Err(if is_early && all_do(true) { Declined::NotNow } else { Declined::Unsupported })
     }
 
     /// Appends this server's offer, unless the ledger has it or it is in flight. Returns false if there is no room.
@@ -83,9 +96,7 @@ impl<W: Copy> Replica<W> {
             return Err(Declined::NotNow);
         }
         let Some(command) = self.ledger.command_for(id, change, self.data_limits_or_offer())? else { return Ok(()) };
-        if !self.supports_data(now) {
-            return Err(Declined::Unsupported);
-        }
+        self.supports_data(now)?;
         let ack = if let Command::Ack { through, .. } = command { self.ledger.weigh_ack(id, through) } else { None };
         if ack.is_some_and(|(at, is_large)| !is_large && now.local < self.commands.ack_at[at]) {
             return Ok(());

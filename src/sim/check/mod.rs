@@ -6,7 +6,7 @@
 //! **Invariants**: the reference data comes from the authors' replicas, never from what a receiver says about other
 //! servers.
 //! **Limits**: one instance at a time. **Not here**: checking datagrams (`sent`) and answers to clients (`replies`),
-//! the reference ledger (`model`).
+//! data and backlogs (`data`), the reference ledger (`model`).
 use std::collections::BTreeMap;
 
 use crate::protocol::configuration::Configuration;
@@ -17,6 +17,7 @@ use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since};
 
 use self::provisional::Given;
 use super::client::SimulatedClients;
+use super::model::data::{Data, is_command};
 use super::model::{Body, Key, Model, Outcome};
 use super::outbox::StepOutput;
 
@@ -39,6 +40,7 @@ macro_rules! hold {
 }
 pub(super) use hold;
 
+mod data;
 pub(crate) mod idempotency;
 pub(crate) mod provisional;
 mod recovery;
@@ -141,6 +143,10 @@ pub(super) struct Checks {
     index: BTreeMap<StreamId, usize>,
     order: Vec<Placed>,
     pub(super) model: Model,
+    /// The reference ledger's limits and backlogs after each entry.
+    data_states: Vec<Data>,
+    /// Whether any server has stamped data or a command.
+    pub(super) has_stamped_data: bool,
     /// Prefix hash by order number.
     hashes: Vec<u64>,
     views: [View; SERVERS_MAX],
@@ -167,6 +173,8 @@ impl Checks {
             index: BTreeMap::new(),
             order: Vec::new(),
             model: Model::new(limits),
+            data_states: Vec::new(),
+            has_stamped_data: false,
             hashes: Vec::new(),
             views: Default::default(),
             voted: Default::default(),
@@ -389,6 +397,7 @@ impl Checks {
         workload: &SimulatedClients,
     ) -> Result<(), Broken> {
         let Some(configuration) = replica.configuration() else { return Ok(()) };
+        let has_changed = !self.views[server].whole || !output.merged.is_empty();
         if !self.views[server].whole {
             let reported = output.merged.len() as u64;
             let restored = replica.ledger().delivered() - reported;
@@ -398,6 +407,8 @@ impl Checks {
             view.whole = true;
             // Its last record and hash are compared below.
             (view.delivered, view.last) = (usize::try_from(restored).unwrap_or(usize::MAX), last.saturating_sub(1));
+            let mut retained = (replica.ledger().retained_from().get()..last).map(OrderNo::new);
+            retained.try_for_each(|order| self.retained(replica, order))?;
         }
         for (stream, ts) in &output.merged {
             self.delivery(server, *stream, ts.get(), configuration, workload)?;
@@ -405,6 +416,9 @@ impl Checks {
         let (reported, seen) = (replica.ledger().delivered(), self.views[server].delivered);
         hold!(seen as u64 == reported, "I6", "server {} delivered {reported} entries, but reported {seen}", server + 1);
         self.ledger(server, replica)?;
+        if has_changed {
+            self.backlogs(server, replica.ledger())?;
+        }
         self.numbers.check(server, output, workload)
     }
 
@@ -436,6 +450,7 @@ impl Checks {
                 );
                 let mut offset = FRAME_HEAD_LEN;
                 while let Some((entry, next)) = EntryView::at(frame.bytes(), offset) {
+                    let data = EntryView::data_at(frame.bytes(), offset);
                     let since = Since::at(frame.bytes(), std::mem::replace(&mut offset, next));
                     let ts = entry.ts.get();
                     let before = row.entries.last().map_or(0, |entry| entry.ts);
@@ -448,15 +463,18 @@ impl Checks {
                         server + 1
                     );
                     let participants = entry.participants.bytes().as_chunks::<4>().0;
+                    let key = (entry.principal.get(), entry.session, entry.request.get());
+                    self.has_stamped_data |= !data.is_empty() || is_command(&key);
                     row.entries.push(Stamped {
                         leaves: crate::wire::frame::id_share(frame.bytes()).byte(),
                         since,
                         ts,
                         frame: s.get(),
-                        key: (entry.principal.get(), entry.session, entry.request.get()),
+                        key,
                         body: Body {
                             tx: entry.tx,
                             participants: participants.iter().map(|id| u32::from_le_bytes(*id)).collect(),
+                            data: data.into(),
                         },
                     });
                 }
@@ -645,6 +663,7 @@ impl Checks {
         let holders = self.ever.iter().filter(|ever| ever.get(row).is_some_and(|held| *held >= frame)).count();
         let servers = configuration.servers();
         hold!(holders * 2 > servers, "I5", "frame {frame} of {stream}: delivered, held by {holders} of {servers}");
+        entry.check_origin(workload)?;
         let last = self.model.last();
         self.model.expect(entry.since.map(|since| last.saturating_sub(since.behind(OrderNo::new(last)))));
         let outcome = self.model.deliver(ts, entry.key, &entry.body, entry.leaves);
@@ -660,6 +679,7 @@ impl Checks {
         let entry = self.rows[row].placed;
         let (last, from) = (self.model.last(), self.model.retained_from());
         self.order.push(Placed { row, server: owner, ts, entry, last, from, sessions: self.model.sessions() });
+        self.data_states.push(self.model.data.clone());
         self.rows[row].placed += 1;
         Ok(())
     }
@@ -686,15 +706,21 @@ impl Checks {
                 Some(known) => hold!(known == hash, "I7", "hash {hash:x} of server {} at {order}", server + 1),
                 None => self.hashes.push(hash),
             }
-            let Some(record) = ledger.record(number) else { continue };
-            let parts: Vec<(u32, u64)> = record.parts().map(|part| (part.id.get(), part.seq.get())).collect();
-            self.record(order, record.ts().get(), record.tx(), &parts)?;
+            self.retained(replica, number)?;
         }
         let (held, expected) =
             (ledger.sessions_len(), delivered.checked_sub(1).map_or(0, |at| self.order[at].sessions));
         hold!(held == expected, "I7", "server {} has {held} sessions, not {expected}", server + 1);
         self.views[server].last = last;
         Ok(())
+    }
+
+    /// Checks the record of a number with its data, if the server retains it.
+    fn retained(&self, replica: &Replica<u32>, order: OrderNo) -> Result<(), Broken> {
+        let Some(record) = replica.ledger().record(order) else { return Ok(()) };
+        let parts: Vec<(u32, u64)> = record.parts().map(|part| (part.id.get(), part.seq.get())).collect();
+        self.record(order.get(), record.ts().get(), record.tx(), &parts)?;
+        self.record_data(order, record.sender(), record.data())
     }
 
     /// Checks a server's record against the reference ledger.

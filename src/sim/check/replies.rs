@@ -9,7 +9,7 @@ use crate::protocol::requests::in_flight::RequestKey;
 use crate::sim::client::SimulatedClients;
 use crate::sim::model::Key;
 use crate::sim::outbox::{Answered, StepOutput};
-use crate::types::Refusal;
+use crate::types::{Cause, Refusal};
 
 /// Converts a request key to the reference ledger's form.
 pub(crate) fn plain(key: &RequestKey) -> Key {
@@ -54,6 +54,8 @@ impl Checks {
         hold!(*tx == body.tx, "answers", "{key:?} asked for {}, is answered with {tx}", body.tx);
         let same = parts.iter().map(|(id, _)| *id).eq(body.participants.iter().copied());
         hold!(same, "answers", "{key:?} asked for participants {:?}, is answered with {parts:?}", body.participants);
+        let same = self.model.record(order).is_some_and(|record| record.body.data == body.data);
+        hold!(same, "I14", "{key:?} sent {body:?}, is answered with number {order}, which has other data");
         for part in answered {
             let expected = self.model.history(part.id, order, usize::from(depth), answer.from);
             hold!(
@@ -86,12 +88,17 @@ impl Checks {
             Refusal::WindowExceeded => {
                 let left = self.model.answer(&key).is_some_and(|order| order < from);
                 let is_late = workload.since(body.tx).is_some_and(|since| since.get() + 1 < from);
-                (left || is_late || self.model.was_refused(&key, body.tx, why)) && !refused.is_final
+                (left || is_late || self.model.was_refused(&key, body.tx, why, 0)) && !refused.is_final
             }
             Refusal::WrongInstance => self.instances > 1,
             Refusal::RequestDiffers => workload.bodies(&key) > 1,
-            Refusal::TxDiffers | Refusal::ParticipantsFull => self.model.was_refused(&key, body.tx, why),
+            Refusal::TxDiffers | Refusal::ParticipantsFull => {
+                self.model.was_refused(&key, body.tx, why, refused.detail)
+            }
             Refusal::SessionUnknown => refused.is_final && self.model.has_ended(&key),
+            _ if Cause::of(why, refused.detail) == Some(Cause::DataUnsupported) => {
+                workload.may_lack_data && !body.data.is_empty() && !refused.is_final
+            }
             _ => false,
         };
         hold!(has_cause, "refusals", "server {id} refuses {key:?} as {why} (final: {}) for no cause", refused.is_final);

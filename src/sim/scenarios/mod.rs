@@ -1,7 +1,9 @@
 //! The scripted scenarios that the documentation of `sim` lists. Each passes with all rules, and fails with its rule
 //! removed. This file has those without a change of epoch; `epoch_change` has those with one, `provisional` provisional
 //! answers, and `rejoin` restarts, snapshots and promotions. `journal` has what is written and when, `heirs` who votes
-//! after a restart, and `power_cuts` whole clusters that stop; `durable` is what those three share.
+//! after a restart, and `power_cuts` whole clusters that stop; `durable` is what those three share. `data` has
+//! data and registered participants.
+mod data;
 mod durable;
 mod epoch_change;
 mod heirs;

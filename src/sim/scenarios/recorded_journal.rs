@@ -1,21 +1,46 @@
-//! Every release must recover the journal in `tests/cases/journal-v1`. Never record it again: add another beside it.
+//! Every release must recover the journals in `tests/cases`. Never record one again: add another beside it.
 //!
-//! Server 1 of 3 wrote it, over three processes. It has every kind of record: a discarded instance, a checkpoint, an
-//! epoch change, a checkpoint after a gap that was never finished, and a torn tail.
+//! Server 1 of 3 wrote `journal-v1`, over three processes. It has every kind of record: a discarded instance, a
+//! checkpoint, an epoch change, a checkpoint after a gap that was never finished, and a torn tail.
+//!
+//! `journal-v1-data` has a checkpoint with data and a backlog, and after it entries with data and every kind of command.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use super::data::{ID, read};
 use crate::journal::{Dir, Journal};
 use crate::protocol::journal::Options;
 use crate::protocol::journal::record::{Kind, Record};
+use crate::protocol::ledger::DataLimits;
 use crate::sim::script::{A, Sim};
 use crate::types::{OrderNo, ServerId};
 
+fn open(name: &str) -> Journal<Dir> {
+    let (dir, _) = Dir::open_read_only(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases").join(name)).unwrap();
+    Journal::open(dir, ServerId::default(), |_, _| {}).unwrap()
+}
+
+#[test]
+fn the_recorded_journal_with_data_recovers() {
+    let (mut journal, mut sim) = (open("journal-v1-data"), Sim::fresh(3, None));
+    // As below.
+    (0..20).for_each(|_| sim.restart(A));
+    let (now, replica) = (sim.at(A).local, &mut sim.replicas[A]);
+    replica.set_journal(Options::default());
+    replica.recover(now, |visit| journal.read(visit).unwrap(), |_| true).unwrap();
+    let ledger = replica.ledger();
+    assert_eq!(ledger.data_limits(), Some(DataLimits::new(4 << 10, 48 << 10)));
+    let backlogs = ledger.backlogs().map(|it| (it.id, it.acked.get(), it.last.get(), it.quota));
+    assert_eq!(backlogs.collect::<Vec<_>>(), [(ID, 2, 10, 20 << 10)]);
+    assert_eq!(ledger.retained_from().get(), 7);
+    let sent = (3..=10).map(|seq: u8| (u64::from(seq), vec![seq; 100 * usize::from(seq)]));
+    assert_eq!(read(ledger), sent.collect::<Vec<_>>());
+}
+
 #[test]
 fn the_recorded_journal_of_version_1_recovers() {
-    let (dir, _) = Dir::open_read_only(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases/journal-v1")).unwrap();
-    let mut journal = Journal::open(dir, ServerId::default(), |_, _| {}).unwrap();
+    let mut journal = open("journal-v1");
     let mut kinds = BTreeSet::new();
     let mut note = |record: Record<'_>| {
         kinds.insert(record.kind as u8);

@@ -10,6 +10,7 @@ use crate::protocol::epoch_change::Stays;
 use crate::protocol::replica::{Now, Replica, Settings};
 use crate::sim::check::{Broken, hold};
 use crate::types::ServerId;
+use crate::wire::Features;
 
 impl World {
     /// Kills a server for good, if a majority is left and all of it has installed; sometimes only sets its clock back.
@@ -114,7 +115,7 @@ impl World {
     pub(super) fn restart(&mut self, server: usize) -> Result<(), Broken> {
         let Some(me) = ServerId::from_index(server) else { return Ok(()) };
         let seed = self.rng.u64(..);
-        let frames = super::storms::frames(&self.settings, self.storm.is_some(), seed);
+        let frames = super::storms::frames(&self.settings, self.storm.is_some(), self.data.is_some(), seed);
         let mut settings = Settings {
             me,
             seed,
@@ -127,7 +128,12 @@ impl World {
         if self.checks.ordered() > 0 {
             self.conditions.configure(&mut settings);
         }
+        if self.is_downgraded() {
+            settings.speaks = settings.speaks.without(Features::DATA);
+            self.workload.may_lack_data = true;
+        }
         self.servers[server].replica = Replica::new(settings);
+        self.reserve_data(server);
         self.set_slow_policies();
         self.servers[server].dead = false;
         (self.servers[server].is_restarted, self.servers[server].has_recovered) = (true, false);

@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use self::conditions::Conditions;
+use self::data::{ChangeRequest, DataEvent, DataUse};
 use self::datagrams::{BlackHoles, Datagram};
 use self::disks::{DiskEvent, Disks};
 use self::distances::Distances;
@@ -23,6 +24,7 @@ use super::{Faults, Mode, Schedule, Tally};
 use crate::flow;
 use crate::protocol::failure_detector::timeout;
 use crate::protocol::ledger::{Limits, Participants};
+use crate::protocol::membership::features::HEARD;
 use crate::protocol::replica::{Insurance, Now, Redundancy, Replica, Request, Settings, Standing};
 use crate::types::{Instance, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Span, Timestamp};
 use crate::wire::auth::{ClusterKey, PeerKey};
@@ -31,6 +33,7 @@ use crate::wire::{Features, OVERHEAD, PAYLOAD_MIN};
 
 mod conditions;
 mod crashes;
+mod data;
 mod datagrams;
 mod disks;
 mod distances;
@@ -83,6 +86,7 @@ enum Input {
     Open { client: usize },
     End { client: usize, session: SessionId },
     Ask { waiter: u32, depth: u8, session: SessionId, instance: Instance, is_retry: bool },
+    Change(ChangeRequest),
 }
 
 /// A reply to a client.
@@ -119,6 +123,7 @@ enum Event {
     Storm(storms::StormStep),
     Slow(slow::Slowdown),
     Disk(DiskEvent),
+    Data(DataEvent),
     /// An operator changes settings.
     Change,
     /// Recorded datagrams are sent again.
@@ -214,12 +219,18 @@ pub struct World {
     storm: Option<fastrand::Rng>,
     slowdowns: Option<slow::Slowdowns>,
     disks: Option<Disks>,
+    data: Option<DataUse>,
 }
 
 impl World {
     /// Draws everything a schedule begins with.
     #[must_use]
     pub fn new(asked: &Schedule) -> Self {
+        Self::with(asked, data::is_drawn(asked))
+    }
+
+    /// The same with data or without, whatever the seed says.
+    pub(super) fn with(asked: &Schedule, has_data: bool) -> Self {
         // Only `Distances` tells the two apart.
         let schedule =
             &Schedule { faults: if asked.faults == Faults::Far { Faults::All } else { asked.faults }, ..*asked };
@@ -232,16 +243,22 @@ impl World {
         let storm = storms::draw(schedule, &mut settings, &mut workload);
         let slowdowns = slow::Slowdowns::draw(schedule, &mut workload);
         let conditions = Conditions::draw(schedule, &mut settings);
-        workload.meets_older = conditions.is_upgrade();
         let distances = Distances::draw(asked, conditions.is_upgrade(), &mut network, &mut settings, &mut workload);
+        // A single server cannot be upgraded, and data waits for a second after an upgrade, which takes many steps.
+        let has_data = has_data && (!conditions.is_upgrade() || (schedule.servers > 1 && schedule.seed % 4 == 1));
+        let mut data = has_data.then(|| DataUse::draw(schedule, &mut settings, &mut workload));
+        let older = data.as_mut().map_or(0, |data| data.first_older(schedule));
+        workload.meets_older = conditions.is_upgrade();
+        workload.may_lack_data = older != 0 || conditions.is_upgrade();
         let servers = (0..schedule.servers).filter_map(ServerId::from_index).map(|me| {
-            let seed = rng.u64(..);
+            let (seed, lacks) =
+                (rng.u64(..), if (older >> me.index()) & 1 == 1 { Features::DATA } else { Features::NOTHING });
             let settings = Settings {
                 me,
                 seed,
                 table_seed: seed,
-                frames: storms::frames(&settings, storm.is_some(), seed),
-                speaks: conditions.first_features().and(settings.speaks),
+                frames: storms::frames(&settings, storm.is_some(), has_data, seed),
+                speaks: conditions.first_features().and(settings.speaks).without(lacks),
                 ..settings.clone()
             };
             Server::draw(settings, &mut rng, resolution)
@@ -256,12 +273,7 @@ impl World {
             checks: Checks::new(settings.limits),
             settings,
             workload,
-            tally: Tally {
-                schedules: 1,
-                overloads: u64::from(conditions.is_loaded()),
-                distances: u64::from(distances.are_drawn()),
-                ..Tally::default()
-            },
+            tally: Tally { schedules: 1, ..Tally::default() },
             output: StepOutput::default(),
             key: ClusterKey::PUBLIC.peer(),
             sealed: vec![0; OVERHEAD],
@@ -275,12 +287,10 @@ impl World {
             replays: Replays::draw(schedule),
             storm,
             slowdowns,
+            data,
             flapping: None,
             rng,
         };
-        if schedule.faults.come_back() && world.rng.u32(0..4) == 0 && world.storm.is_none() {
-            world.flapping = Some(world.rng.usize(0..schedule.servers));
-        }
         world.begin();
         world
     }
@@ -292,6 +302,12 @@ impl World {
     }
 
     fn begin(&mut self) {
+        self.tally.overloads = u64::from(self.conditions.is_loaded());
+        self.tally.distances = u64::from(self.distances.are_drawn());
+        if self.schedule.faults.come_back() && self.rng.u32(0..4) == 0 && self.storm.is_none() {
+            self.flapping = Some(self.rng.usize(0..self.servers.len()));
+        }
+        self.begin_data();
         for server in 0..self.servers.len() {
             let at = self.rng.u64(0..2_000_000);
             self.wake(server, at);
@@ -361,7 +377,7 @@ impl World {
             .for_each(|at| self.add_counters(at));
         self.tally.entries = self.checks.model.last();
         self.tally.epochs = self.checks.epochs();
-        self.tally.settings = self.checks.model.changes();
+        self.tally.add(&self.checks.model.tally);
         self.tally.recovery_ns = self.healed_at.map_or(0, |at| self.now - at);
         self.tally.instances = u64::from(self.checks.instances);
         self.checks.count_provisional(&mut self.tally, &self.workload)?;
@@ -374,7 +390,8 @@ impl World {
             return Ok(self.now >= self.ends_at || (self.workload.open == 0 && self.checks.is_level()));
         }
         let all_back = !self.schedule.faults.come_back() || (self.all_back() && !self.is_any_aside());
-        if self.workload.open == 0 && self.checks.is_level() && all_back && self.is_settled() {
+        if self.workload.open == 0 && self.checks.is_level() && all_back && self.is_settled() && self.is_data_settled()
+        {
             return Ok(true);
         }
         match self.healed_at {
@@ -443,6 +460,7 @@ impl World {
             Event::Fault => self.fault(),
             Event::Restart { server } => self.restart(server)?,
             Event::Disk(what) => self.on_disk_event(what),
+            Event::Data(what) => self.on_data_event(what)?,
             Event::Storm(step) => self.advance_storm(step),
             Event::Slow(what) => self.slow_down(what),
             Event::Replay => self.replay(),
@@ -454,6 +472,8 @@ impl World {
     /// One turn of a server's loop, and all checks.
     fn step(&mut self, server: usize) -> Result<(), Broken> {
         self.tally.steps += 1;
+        self.workload.may_lack_data |=
+            self.now >= HEARD.get() && (self.tally.restarts > 0 || self.distances.are_drawn());
         self.output.clear();
         self.output.slice = self.conditions.slice();
         self.poll_disk(server);
@@ -469,6 +489,7 @@ impl World {
                     node.replica.end_session(now, Principal::new(SimulatedClients::principal(client)), session);
                 }
                 Input::Datagram(datagram) => self.receive(server, now, came, &datagram)?,
+                Input::Change(request) => self.change_backlog(server, now, request),
                 Input::Open { client } => {
                     opened.extend(node.replica.open_session(now).map(|session| (client, session)))
                 }
@@ -486,14 +507,8 @@ impl World {
                         instance,
                         is_retry,
                     };
-                    node.replica.request_since(
-                        now,
-                        &request,
-                        self.workload.since(request.tx),
-                        &[],
-                        waiter,
-                        &mut self.output,
-                    );
+                    let since = self.workload.since(request.tx);
+                    node.replica.request_since(now, &request, since, &ask.body.data, waiter, &mut self.output);
                 }
             }
         }
@@ -508,6 +523,7 @@ impl World {
         let at = at.max(self.busy_until(server, self.output.merged.len()));
         self.wake(server, at);
         self.checks.after(server, &self.servers[server].replica, &self.output, &self.workload)?;
+        self.check_older_builds()?;
         if self.checks.instances > self.instances {
             self.instances = self.checks.instances;
             if self.instances > 1 {

@@ -72,7 +72,7 @@ impl Replays {
         if schedule.faults != Faults::All || is_spared || schedule.servers == 1 || random.u32(0..4) != 0 {
             return None;
         }
-        let mut earlier = World::new(&Schedule::new(random.u64(..), schedule.servers, Faults::Crash));
+        let mut earlier = World::with(&Schedule::new(random.u64(..), schedule.servers, Faults::Crash), false);
         earlier.replays = Some(Self::new(schedule, random.fork()));
         earlier.enqueue(5_000_000, Event::Restart { server: random.usize(0..schedule.servers) });
         for _ in 0..EARLIER_STEPS {

@@ -30,10 +30,11 @@ impl World {
             what: format!(
                 "{why}, yet of {} entries delivered somewhere, servers have \
                  (delivered, blocked, in flight, change, streams) {blocked:?}; \
-                 {} requests are open: {open:?}; {:?}",
+                 {} requests are open: {open:?}; {:?}; {:?}",
                 self.checks.ordered(),
                 self.workload.open,
                 self.disks,
+                self.data,
             ),
         }
     }

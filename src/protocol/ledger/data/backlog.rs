@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use super::{REGISTERED_MAX, narrow};
+use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::types::{NodeId, ParticipantSeq, Participants, Timestamp};
 use crate::wire::command::BacklogState;
 use crate::wire::snapshot::{BacklogRow, CELL, Mark};
@@ -77,6 +78,7 @@ pub(crate) struct Backlogs {
     arena: Vec<Cell>,
     /// The backlogs as they were when the current snapshot began, each with its end position there.
     pub(super) kept: Vec<(BacklogRow, u64)>,
+    pub(crate) plant: Mutation,
 }
 
 impl Backlogs {
@@ -104,6 +106,11 @@ impl Backlogs {
 
     pub(super) fn all(&self) -> &[Backlog] {
         &self.all
+    }
+
+    /// Whether an add or a change of quota has overtaken a remove.
+    pub(super) fn is_overtaken(&self, backlog: &Backlog, seen: u64) -> bool {
+        seen < backlog.row.changed_at && !self.plant.is(RemovedRule::RemoveUnseen)
     }
 
     /// The sum of all quotas, in cells.
@@ -142,7 +149,8 @@ impl Backlogs {
     pub(crate) fn first_full(&self, participants: Participants<'_>, data_len: usize) -> Option<u8> {
         let cells = cells_of(transaction_len(participants.len(), data_len));
         let is_full = |id| self.get(id).is_some_and(|backlog| backlog.used() + cells > backlog.row.quota);
-        participants.iter().zip(0..u8::MAX).find_map(|(id, index)| is_full(id).then_some(index))
+        let first = participants.iter().zip(0..u8::MAX).find_map(|(id, index)| is_full(id).then_some(index));
+        first.filter(|_| !self.plant.is(RemovedRule::IgnoreQuota))
     }
 
     /// Appends a participant's next transaction, for which there is room, if the participant is registered.

@@ -95,7 +95,7 @@ impl Ledger {
                 Ok(self.new_quota(id, quota, seen, limits)?.map(|_| Command::Add { id, quota, seen }))
             }
             (Change::Remove { .. }, None) => Ok(None),
-            (Change::Remove { seen }, Some(backlog)) if seen < backlog.row.changed_at => Err(Declined::Stale),
+            (Change::Remove { seen }, Some(backlog)) if backlogs.is_overtaken(backlog, seen) => Err(Declined::Stale),
             (Change::Remove { seen }, Some(_)) => Ok(Some(Command::Remove { id, seen })),
             (Change::Ack { .. }, None) => Err(Declined::NotRegistered),
             (Change::Ack { seq }, Some(backlog)) if seq.get() > backlog.row.end.seq => Err(Declined::PastTheEnd),
@@ -189,7 +189,7 @@ impl Ledger {
     fn remove(&mut self, id: NodeId, seen: u64) {
         let backlogs = &mut self.data.backlogs;
         if let Ok(at) = backlogs.index(id)
-            && seen >= backlogs.row_mut(at).changed_at
+            && !backlogs.is_overtaken(&backlogs.all()[at], seen)
         {
             backlogs.remove(at);
             self.data.removed_at = self.counters.delivered;

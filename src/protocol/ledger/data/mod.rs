@@ -16,6 +16,7 @@ use core::ops::RangeInclusive;
 
 use self::backlog::Backlogs;
 use super::state::Ledger;
+use crate::protocol::replica::mutations::Mutation;
 use crate::types::{NodeId, SERVERS_MAX};
 use crate::wire::command::BacklogState;
 use crate::wire::snapshot::CELL;
@@ -139,6 +140,12 @@ impl Ledger {
             self.move_into(self.capacity, Some(limits));
         }
         self.data.backlogs.reserve(limits.backlog);
+    }
+
+    /// Removes a rule of the backlogs, in tests.
+    pub(crate) const fn with_mutation(mut self, plant: Mutation) -> Self {
+        self.data.backlogs.plant = plant;
+        self
     }
 
     /// What [`Ledger::reserve_data`] has allocated for.

@@ -10,6 +10,7 @@ use super::{DataLimits, REGISTERED_MAX, narrow};
 use crate::protocol::ledger::records::Record;
 use crate::protocol::ledger::snapshot::SnapshotError;
 use crate::protocol::ledger::state::Ledger;
+use crate::protocol::replica::mutations::RemovedRule;
 use crate::types::{DATA_MAX, Principal};
 use crate::wire::snapshot::{BacklogRow, CELL, CellsRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, Row};
 
@@ -47,6 +48,7 @@ impl Backlogs {
         let from = row.acked.cell + index * ROW_CELLS;
         let live = self.get(row.id).filter(|live| live.row.added_at == row.added_at);
         let (gone, mut bytes) = (live.map_or(ALL_GONE, |live| live.row.gone), Piece::default());
+        let gone = if live.is_some() && self.plant.is(RemovedRule::SnapshotOfFreedCells) { row.gone } else { gone };
         if let Some(live) = live {
             (from.max(gone.cell)..row.end.cell.min(from + ROW_CELLS))
                 .for_each(|cell| bytes.push(self.cell(live, cell)));

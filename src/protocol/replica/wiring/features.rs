@@ -2,6 +2,7 @@
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::Event;
 use crate::protocol::replica::io::{Now, Sender};
+use crate::protocol::replica::mutations::RemovedRule;
 use crate::types::Incarnation;
 use crate::wire::Features;
 use crate::wire::frame::IdShare;
@@ -43,7 +44,8 @@ impl<W: Copy> Replica<W> {
 
     /// Why a process must stay out, if it does not know a feature that is in force.
     pub(crate) fn lacks_feature(&self, from: Sender) -> Option<Event> {
-        if self.ledger.data_limits().is_some() && !from.speaks.has(Features::DATA) {
+        let has_data = self.ledger.data_limits().is_some() && !self.settings.plant.is(RemovedRule::AdmitWithoutData);
+        if has_data && !from.speaks.has(Features::DATA) {
             return Some(Event::PeerLacksData { server: from.server });
         }
         (self.ledger.has_quota() && !from.speaks.has(Features::QUOTA))

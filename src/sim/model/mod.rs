@@ -6,18 +6,30 @@
 //! **Limits**: sessions are never evicted here, so a schedule must stay below their time to live.
 //! **Not here**: how the order came about (`check`).
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
+use self::data::Data;
+use super::Tally;
 use crate::protocol::ledger::{Entry, Limits};
-use crate::types::{Refusal, SessionId, Timestamp, TxId, WINDOW};
+use crate::types::{Cause, Refusal, SessionId, Timestamp, TxId, WINDOW};
+
+pub(super) mod data;
 
 /// Which request: principal, session, number.
 pub(super) type Key = (u64, SessionId, u64);
 
 /// What a request asks for.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Body {
     pub(super) tx: TxId,
     pub(super) participants: Vec<u32>,
+    pub(super) data: Rc<[u8]>,
+}
+
+impl std::fmt::Debug for Body {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} for {:?} with {} bytes", self.tx, self.participants, self.data.len())
+    }
 }
 
 /// A record: what got a number.
@@ -25,6 +37,8 @@ pub(super) struct Body {
 pub(super) struct Record {
     pub(super) ts: u64,
     pub(super) body: Body,
+    /// Its principal, if it has data.
+    pub(super) sender: Option<u64>,
     /// Of each participant, its sequence number.
     pub(super) seqs: Vec<u64>,
 }
@@ -35,7 +49,9 @@ pub(super) enum Outcome {
     Numbered(u64),
     Repeated(u64),
     Refused(Refusal),
-    /// It ended its session, or brought new limits.
+    /// The participant at this index has no quota left.
+    Backlogged(u8),
+    /// It ended its session, brought new limits, or was a command.
     Ended,
 }
 
@@ -44,7 +60,7 @@ struct Session {
     /// Whether its client ended it. It cannot be created again, and its answers are kept only for comparison.
     ended: bool,
     highest: u64,
-    outcomes: BTreeMap<u64, Result<u64, (Refusal, Body)>>,
+    outcomes: BTreeMap<u64, Result<u64, (Outcome, Body)>>,
 }
 
 /// The reference ledger.
@@ -56,7 +72,11 @@ pub(super) struct Model {
     /// The number that the next entry names (R-ONCE), and the last number whose id is forgotten.
     since: Option<u64>,
     forgotten: u64,
-    changes: u64,
+    /// How many entries it has seen.
+    delivered: u64,
+    pub(super) data: Data,
+    /// What has happened in the order.
+    pub(super) tally: Tally,
     sessions: BTreeMap<(u64, SessionId), Session>,
     records: Vec<Record>,
     /// Order numbers of each participant's records.
@@ -66,7 +86,7 @@ pub(super) struct Model {
     introduced: BTreeMap<u32, u64>,
     /// The last sequence number of each participant that is not forgotten.
     known: BTreeMap<u32, u64>,
-    refusals: BTreeSet<(Key, TxId, Refusal)>,
+    refusals: BTreeSet<(Key, TxId, Refusal, u8)>,
 }
 
 impl Model {
@@ -76,7 +96,9 @@ impl Model {
             gone: 0,
             since: None,
             forgotten: 0,
-            changes: 0,
+            delivered: 0,
+            data: Data::default(),
+            tally: Tally::default(),
             sessions: BTreeMap::new(),
             records: Vec::new(),
             sequences: BTreeMap::new(),
@@ -105,24 +127,25 @@ impl Model {
         self.since = since;
     }
 
-    /// How often other limits came into force.
-    pub(super) const fn changes(&self) -> u64 {
-        self.changes
-    }
-
     /// Puts new limits in force. The simulation only ever reaches those on records and participants.
     fn limit(&mut self, limits: Limits) {
         self.gone = self.retained_from();
-        self.changes += u64::from(limits != self.limits);
+        self.tally.settings += u64::from(limits != self.limits);
         self.limits = limits;
         self.drop_records();
     }
 
-    /// Drops the oldest records until their number and that of their participants are within the limits.
+    /// Drops the oldest records until their number, their participants and their data are within the limits.
     fn drop_records(&mut self) {
         self.gone = self.retained_from();
-        let parts = |from| (from..=self.last()).filter_map(|order| self.record(order)).map(|record| record.seqs.len());
-        self.gone = (self.gone..).find(|from| parts(*from).sum::<usize>() <= self.limits.retain_parts).unwrap_or(0);
+        let (mut parts, mut bytes, [retain_data, _]) = (0, 0, self.data.limits.unwrap_or_default());
+        let is_too_much = |order: &u64| {
+            self.record(*order).is_some_and(|record| {
+                (parts, bytes) = (parts + record.seqs.len(), bytes + record.body.retained_bytes());
+                parts > self.limits.retain_parts || bytes > retain_data
+            })
+        };
+        self.gone = (self.gone..=self.last()).rev().find(is_too_much).map_or(self.gone, |order| order + 1);
     }
 
     /// The record of a number.
@@ -149,8 +172,8 @@ impl Model {
     }
 
     /// Whether a request with this transaction was ever refused for this reason on delivery.
-    pub(super) fn was_refused(&self, key: &Key, tx: TxId, why: Refusal) -> bool {
-        self.refusals.contains(&(*key, tx, why))
+    pub(super) fn was_refused(&self, key: &Key, tx: TxId, why: Refusal, detail: u8) -> bool {
+        self.refusals.contains(&(*key, tx, why, detail))
     }
 
     /// The history of participant `id` before number `order`, newest first and up to `depth`, as a ledger that retains
@@ -165,21 +188,32 @@ impl Model {
     /// Delivers the next entry of the order. Its principal must leave `leaves` percent of the participant ids to
     /// others.
     pub(super) fn deliver(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Outcome {
+        self.delivered += 1;
+        if !body.data.is_empty() {
+            self.apply_offers();
+        }
         let outcome = self.evaluate(ts, key, body, leaves);
         if leaves == 0 && outcome != Outcome::Ended {
             self.introduced.clear();
         }
-        if let Outcome::Refused(why) = outcome {
-            self.refusals.insert((key, body.tx, why));
-        }
+        self.refusals.extend(match outcome {
+            Outcome::Refused(why) => Some((key, body.tx, why, 0)),
+            Outcome::Backlogged(at) => Some((key, body.tx, Refusal::ParticipantsFull, Cause::Backlogged(at).detail())),
+            _ => None,
+        });
         outcome
     }
 
     fn evaluate(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Outcome {
         let (principal, session, request) = key;
+        if data::is_command(&key) {
+            self.command(&key, body.tx);
+            return Outcome::Ended;
+        }
         if body.participants.is_empty() && request == 0 && session.created.get() == 0 {
             let through = session.nonce.min(self.retained_from() - 1);
-            self.known.retain(|id, _| self.sequences[id].last() > Some(&through));
+            self.known
+                .retain(|id, _| self.sequences[id].last() > Some(&through) || self.data.registered.contains_key(id));
             self.introduced.retain(|id, _| self.known.contains_key(id));
             return Outcome::Ended;
         }
@@ -219,13 +253,13 @@ impl Model {
                     Outcome::Refused(Refusal::RequestDiffers)
                 };
             }
-            Some(Err((why, refused))) if refused == body => return Outcome::Refused(*why),
+            Some(Err((why, refused))) if refused == body => return *why,
             _ => {}
         }
         let outcome = self.number(ts, principal, body, leaves);
         let outcomes = match outcome {
             Outcome::Numbered(order) | Outcome::Repeated(order) => Ok(order),
-            Outcome::Refused(why) => Err((why, body.clone())),
+            Outcome::Refused(_) | Outcome::Backlogged(_) => Err((outcome, body.clone())),
             Outcome::Ended => return outcome,
         };
         if let Some(held) = self.sessions.get_mut(&(principal, session)) {
@@ -244,6 +278,11 @@ impl Model {
         if self.since.is_some_and(|since| since < self.forgotten || known.is_some_and(|order| order > self.forgotten)) {
             return Outcome::Refused(Refusal::WindowExceeded);
         }
+        let is_full = |id| self.data.registered.get(id).is_some_and(|it| it.used + body.backlog_bytes() > it.quota);
+        if let Some((at, _)) = (0..).zip(&body.participants).find(|(_, id)| is_full(*id)) {
+            self.tally.backlogged += 1;
+            return Outcome::Backlogged(at);
+        }
         let new = body.participants.iter().filter(|id| !self.known.contains_key(id)).count();
         let own = self.introduced.values().filter(|by| **by == principal).count();
         let not_of_others = (self.limits.participants + own).saturating_sub(self.known.len());
@@ -260,9 +299,14 @@ impl Model {
             }
             *seq += 1;
             seqs.push(*seq);
+            if let Some(registered) = self.data.registered.get_mut(id) {
+                (registered.last, registered.used) = (*seq, registered.used + body.backlog_bytes());
+            }
         }
         self.by_tx.insert(body.tx.bytes(), order);
-        self.records.push(Record { ts, body: body.clone(), seqs });
+        let sender = (!body.data.is_empty()).then_some(principal);
+        self.tally.entries_with_data += u64::from(sender.is_some());
+        self.records.push(Record { ts, body: body.clone(), sender, seqs });
         self.drop_records();
         Outcome::Numbered(order)
     }
@@ -276,7 +320,7 @@ mod tests {
     fn a_retry_adds_no_record_and_another_body_is_refused() {
         let mut model = Model::new(Limits { participants: 3, retain_entries: 2, ..Limits::default() });
         let session = SessionId { created: Timestamp::new(5), nonce: 1 };
-        let body = |tx, ids: &[u32]| Body { tx: TxId::new([tx; 16]), participants: ids.to_vec() };
+        let body = |tx, ids: &[u32]| Body { tx: TxId::new([tx; 16]), participants: ids.to_vec(), data: Rc::default() };
         assert_eq!(model.deliver(6, (1, session, 1), &body(1, &[1, 2]), 0), Outcome::Numbered(1));
         assert_eq!(model.deliver(7, (1, session, 1), &body(1, &[1, 2]), 0), Outcome::Repeated(1));
         assert_eq!(model.deliver(8, (1, session, 1), &body(2, &[1, 2]), 0), Outcome::Refused(Refusal::RequestDiffers));

@@ -1,0 +1,107 @@
+//! Checks data and backlogs (I14, I15): what is ordered is what a client sent, and readers get exactly that.
+//!
+//! A server may lag, so it is compared with the reference ledger as that was at the server's position.
+use super::{Broken, Checks, Stamped, index};
+use crate::protocol::ledger::{Ledger, PAGE_RECORDS_MAX};
+use crate::sim::client::SimulatedClients;
+use crate::sim::model::data::{Data, change_of, is_command};
+use crate::types::{NodeId, OrderNo, ParticipantSeq, Principal};
+use crate::wire::records::{Lookup, Page};
+use crate::wire::transaction::TransactionView;
+
+impl Stamped {
+    /// I14: an entry holds a request or a change that some client has sent, unaltered.
+    pub(super) fn check_origin(&self, workload: &SimulatedClients) -> Result<(), Broken> {
+        let Self { key, body, .. } = self;
+        if let Some(change) = change_of(key, body.tx).filter(|_| is_command(key)) {
+            hold!(workload.changes.contains(&change), "I14", "no client has sent {change:?}");
+        }
+        let is_sent = body.participants.is_empty() || workload.has_sent(key, body);
+        hold!(is_sent, "I14", "no client has sent {body:?} as {key:?}");
+        Ok(())
+    }
+}
+
+impl Checks {
+    /// The reference state at a ledger's position.
+    fn data_at(&self, ledger: &Ledger) -> Option<&Data> {
+        self.data_states.get(index(ledger.delivered()))
+    }
+
+    /// I14: a record has the data and the sender of its entry.
+    pub(super) fn record_data(&self, order: OrderNo, sender: Option<Principal>, data: &[u8]) -> Result<(), Broken> {
+        let known = self.model.record(order.get());
+        let same = known.is_some_and(|known| *known.body.data == *data && known.sender == sender.map(Principal::get));
+        hold!(same, "I14", "number {order} is reported with {} bytes of {sender:?}; it is {known:?}", data.len());
+        Ok(())
+    }
+
+    /// I15: a server has the limits and the backlogs of the reference ledger, and all in them can be read.
+    pub(super) fn backlogs(&self, server: usize, ledger: &Ledger) -> Result<(), Broken> {
+        let (Some(data), id) = (self.data_at(ledger), server + 1) else { return Ok(()) };
+        let limits = ledger.data_limits().map(|limits| [limits.retain_data as u64, limits.backlog as u64]);
+        hold!(limits == data.limits, "I15", "server {id} has the limits {limits:?}, not {:?}", data.limits);
+        let held = ledger.backlogs().map(|it| (it.id.get(), it.acked.get(), it.last.get(), it.bytes, it.quota));
+        let same = held.eq(data.registered.iter().map(|(id, it)| (*id, it.acked, it.last, it.used, it.quota)));
+        let held = || ledger.backlogs().collect::<Vec<_>>();
+        hold!(same, "I15", "server {id} has the backlogs {:?}, not {:?}", held(), data.registered);
+        for (participant, registered) in &data.registered {
+            let mut next = registered.acked + 1;
+            while next <= registered.last {
+                next = self.read(server, ledger, *participant, next, usize::MAX)?.0.next;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads up to `most` transactions of a participant, from number `from` on. Returns the page and their order numbers.
+    /// I15: they are the next ones, except for those that are neither retained nor kept for the participant.
+    ///
+    /// A participant that is not registered must never have been forgotten.
+    pub(crate) fn read(
+        &self,
+        server: usize,
+        ledger: &Ledger,
+        id: u32,
+        from: u64,
+        most: usize,
+    ) -> Result<(Page, Vec<u64>), Broken> {
+        let (mut orders, mut checked) = (Vec::new(), Ok(()));
+        let page = ledger.read(Lookup::Participant(NodeId::new(id), ParticipantSeq::new(from)), most, |bytes| {
+            checked = self.transaction(bytes).map(|order| orders.push(order));
+            checked.is_ok()
+        });
+        let reads = || format!("server {} reads participant {id} from {from} as {page:?}", server + 1);
+        checked.map_err(|broken| Broken { rule: "I15", what: format!("{}: {}", reads(), broken.what) })?;
+        let registered = self.data_at(ledger).and_then(|data| data.registered.get(&id));
+        let all = self.model.sequence(id, ledger.last_order().get());
+        let sequence = registered.map_or(all, |it| &all[all.len() - index(it.last + 1)..]);
+        let rest = sequence.get(index(page.from)..).unwrap_or_default();
+        let is_next = orders == rest[..rest.len().min(most).min(PAGE_RECORDS_MAX)];
+        let next = (page.from + orders.len() as u64).min(sequence.len() as u64 + 1);
+        let fits = page.from >= from && (page.next, page.more) == (next, orders.len() < rest.len());
+        let is_marked = page.gone_below == (page.from > from);
+        hold!(is_next && fits && is_marked, "I15", "{}, with {orders:?} of {sequence:?}", reads());
+        if page.from > from {
+            // A snapshot may leave out what has been acknowledged further on in the order.
+            let latest = self.model.data.registered.get(&id);
+            let is_kept = registered
+                .zip(latest)
+                .is_some_and(|(then, now)| then.added_at == now.added_at && page.from - 1 > now.acked);
+            let is_gone = sequence.get(index(page.from - 1)).is_some_and(|order| *order < ledger.retained_from().get());
+            hold!(is_gone && !is_kept, "I15", "{}, which leaves a gap; it is {latest:?}", reads());
+        }
+        Ok((page, orders))
+    }
+
+    /// Checks an encoded transaction against the reference ledger, and returns its order number.
+    fn transaction(&self, bytes: &[u8]) -> Result<u64, Broken> {
+        let Ok(Some((read, []))) = TransactionView::split(bytes) else {
+            return Err(Broken { rule: "I15", what: format!("{} bytes are no transaction", bytes.len()) });
+        };
+        let parts: Vec<_> = read.parts().map(|(id, seq)| (id.get(), seq.get())).collect();
+        self.record(read.order.get(), read.ts.get(), read.tx, &parts)?;
+        self.record_data(read.order, read.sender, read.data)?;
+        Ok(read.order.get())
+    }
+}

@@ -1,0 +1,206 @@
+//! Scenarios of data and of registered participants (R-DATA, R-BACKLOG).
+use super::durable::{all, among, ask, is_answered};
+use crate::protocol::ledger::{DataLimits, Ledger, QUOTA_MIN};
+use crate::protocol::replica::mutations::RemovedRule;
+use crate::protocol::replica::{Event, Replica};
+use crate::sim::script::{A, B, C, Datagram, Sim};
+use crate::types::{Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Span};
+use crate::wire::Features;
+use crate::wire::command::{Change, Declined};
+use crate::wire::peer::PeerMessage;
+use crate::wire::records::Lookup;
+use crate::wire::snapshot::{Row, rows};
+use crate::wire::transaction::TransactionView;
+
+/// The participant that every request of a script names.
+pub(super) const ID: NodeId = NodeId::new(1);
+const ADD: Change = Change::Add { quota: 0, seen: 0 };
+/// So many of the longest transactions fit the smallest quota.
+const FIT: u8 = 14;
+const SOON: Span = Span::millis(5);
+
+fn cluster(retain_data: usize, removed: Option<RemovedRule>) -> Sim {
+    let mut sim = Sim::fresh(3, removed);
+    (sim.data_limits, sim.capacity) = (Some(DataLimits::new(retain_data, QUOTA_MIN)), (16, 600_000));
+    sim.form_with_disks()
+}
+
+fn data_of(request: u8) -> Vec<u8> {
+    vec![request; DATA_MAX]
+}
+
+/// Sends a request with data, and returns its place or the cause of its refusal.
+fn send(sim: &mut Sim, request: u8, arrives: impl Fn(&Datagram) -> bool) -> Result<u64, Option<Cause>> {
+    sim.data = data_of(request);
+    ask(sim, A, request.into());
+    sim.pass_if(&arrives);
+    sim.step(&arrives);
+    let answer = sim.answers.iter().find(|(waiter, _)| *waiter == u32::from(request));
+    answer.map(|(_, order)| *order).ok_or_else(|| {
+        let (_, refused) = sim.refusals.last().expect("a reply");
+        Cause::of(refused.why, refused.detail)
+    })
+}
+
+fn change(sim: &mut Sim, server: usize, change: Change, arrives: impl Fn(&Datagram) -> bool) -> Result<(), Declined> {
+    let now = sim.at(server);
+    let result = sim.replicas[server].change_backlog(now, ID, change);
+    sim.run(SOON, arrives);
+    result
+}
+
+/// The sequence numbers and data that a ledger has of the participant.
+pub(super) fn read(ledger: &Ledger) -> Vec<(u64, Vec<u8>)> {
+    let mut found = Vec::new();
+    ledger.read(Lookup::Participant(ID, ParticipantSeq::new(1)), usize::MAX, |bytes| {
+        let (transaction, _) = TransactionView::split(bytes).unwrap().unwrap();
+        found.push((transaction.seq_of(ID).unwrap().get(), transaction.data.to_vec()));
+        true
+    });
+    found
+}
+
+fn sequence(last: u8) -> Vec<(u64, Vec<u8>)> {
+    (1..=last).map(|request| (request.into(), data_of(request))).collect()
+}
+
+/// A cluster whose participant is registered, and has no room for another transaction.
+fn with_full_backlog(retain_data: usize, removed: Option<RemovedRule>) -> Sim {
+    let mut sim = cluster(retain_data, removed);
+    change(&mut sim, A, ADD, all).unwrap();
+    (1..=FIT).for_each(|request| assert_eq!(send(&mut sim, request, all), Ok(request.into())));
+    sim
+}
+
+fn restart_with(sim: &mut Sim, server: usize, features: Features) {
+    let usual = std::mem::replace(&mut sim.features, features);
+    sim.restart(server);
+    sim.features = usual;
+    sim.run(Span::millis(1_500), all);
+}
+
+/// C stamps an entry with data and is cut off. Its stream is closed without that entry, so C stamps it again.
+fn s100(removed: Option<RemovedRule>) -> [Vec<u8>; 3] {
+    let mut sim = cluster(0, removed);
+    assert_eq!(send(&mut sim, 1, all), Ok(1));
+    sim.data = data_of(2);
+    ask(&mut sim, C, 2);
+    sim.run_until(among(&[A, B]), |sim| sim.epoch(A) > 0);
+    sim.run_until(all, |sim| is_answered(sim, 2));
+    sim.run(SOON, all);
+    assert!(sim.replicas[C].counters().restamped > 0);
+    [A, B, C].map(|server| sim.replicas[server].ledger().record(OrderNo::new(2)).unwrap().data().to_vec())
+}
+
+#[test]
+fn s100_an_entry_that_is_stamped_again_keeps_its_data() {
+    assert_eq!(s100(None), [2; 3].map(data_of));
+    assert!(s100(Some(RemovedRule::RestampWithoutData)).iter().all(Vec::is_empty));
+}
+
+fn with_older_member(removed: Option<RemovedRule>) -> Sim {
+    let mut sim = cluster(0, removed);
+    let older = sim.features.without(Features::DATA);
+    restart_with(&mut sim, C, older);
+    assert!(sim.replicas.iter().all(Replica::is_safe_to_stop), "a cluster without data can be downgraded");
+    sim
+}
+
+#[test]
+fn s101_data_waits_until_the_last_member_is_upgraded() {
+    let mut sim = with_older_member(None);
+    assert_eq!(send(&mut sim, 1, all), Err(Some(Cause::DataUnsupported)));
+    assert_eq!(change(&mut sim, B, ADD, all), Err(Declined::Unsupported));
+    assert!(sim.replicas.iter().all(|replica| replica.ledger().data_limits().is_none()));
+    let newer = sim.features;
+    restart_with(&mut sim, C, newer);
+    assert_eq!(send(&mut sim, 1, all), Ok(1));
+
+    assert_eq!(send(&mut with_older_member(Some(RemovedRule::DataWithoutSupport)), 1, all), Ok(1));
+}
+
+fn s102(removed: Option<RemovedRule>) -> Sim {
+    let mut sim = cluster(0, removed);
+    assert_eq!(send(&mut sim, 1, all), Ok(1));
+    let older = sim.features.without(Features::DATA);
+    restart_with(&mut sim, C, older);
+    sim
+}
+
+#[test]
+fn s102_an_older_build_is_kept_out_once_data_is_in_force() {
+    let mut sim = s102(None);
+    assert!(sim.replicas[C].configuration().is_none());
+    assert!(
+        sim.events.iter().any(|(_, event)| matches!(event, Event::PeerLacksData { server } if server.index() == C))
+    );
+    assert_eq!(send(&mut sim, 2, all), Ok(2));
+
+    assert!(s102(Some(RemovedRule::AdmitWithoutData)).replicas[C].is_member());
+}
+
+/// C stamps a remove and is cut off. The client's next attempt is ordered, and the participant is added again. Then C
+/// stamps its copy again. Returns where the participant is registered after that.
+fn s103(removed: Option<RemovedRule>) -> [bool; 3] {
+    let (mut sim, without_c) = (cluster(0, removed), among(&[A, B]));
+    change(&mut sim, A, ADD, all).unwrap();
+    let remove = Change::Remove { seen: sim.replicas[C].ledger().delivered() };
+    change(&mut sim, C, remove, without_c).unwrap();
+    sim.run_until(without_c, |sim| sim.epoch(A) > 0);
+    change(&mut sim, A, remove, without_c).unwrap();
+    assert_eq!(sim.replicas[A].ledger().backlog(ID), None);
+    let seen = sim.replicas[A].ledger().delivered();
+    assert_eq!(change(&mut sim, A, ADD, without_c), Err(Declined::Stale), "a duplicate of the first add");
+    change(&mut sim, A, Change::Add { quota: 0, seen }, without_c).unwrap();
+    sim.run_until(all, |sim| sim.replicas.iter().all(|replica| replica.ledger().delivered() == seen + 2));
+    [A, B, C].map(|server| sim.replicas[server].ledger().backlog(ID).is_some())
+}
+
+#[test]
+fn s103_a_late_duplicate_of_a_remove_leaves_a_new_registration_alone() {
+    assert_eq!((s103(None), s103(Some(RemovedRule::RemoveUnseen))), ([true; 3], [false; 3]));
+}
+
+#[test]
+fn s104_a_full_backlog_refuses_for_good_and_outlasts_retention() {
+    let mut sim = with_full_backlog(0, None);
+    assert_eq!(send(&mut sim, FIT + 1, all), Err(Some(Cause::Backlogged(0))));
+    for replica in &sim.replicas {
+        assert_eq!((replica.ledger().records_len(), read(replica.ledger())), (3, sequence(FIT)));
+    }
+    change(&mut sim, B, Change::Ack { seq: ParticipantSeq::new(1) }, all).unwrap();
+    assert_eq!(send(&mut sim, FIT + 1, all), Err(Some(Cause::Backlogged(0))), "its session remembers");
+    assert_eq!(send(&mut sim, FIT + 2, all), Ok(u64::from(FIT) + 1));
+}
+
+#[test]
+#[should_panic(expected = "backlog of participant 1")]
+fn s104_without_the_check_the_backlog_overflows() {
+    let _ = send(&mut with_full_backlog(0, Some(RemovedRule::IgnoreQuota)), FIT + 1, all);
+}
+
+/// C's snapshot begins with a full backlog. Before its cells arrive, all of them are acknowledged and used again.
+/// Returns what C reads at the snapshot's position.
+fn s105(removed: Option<RemovedRule>) -> Vec<(u64, Vec<u8>)> {
+    let mut sim = with_full_backlog(4 * QUOTA_MIN, removed);
+    let no_frames = |it: &Datagram| it.to != C || it.frames().is_empty();
+    let has_cells = |message: &PeerMessage<'_>| matches!(message, PeerMessage::Snap(snap) if rows(snap.rows).flatten().any(|row| matches!(row, Row::Cells(_))));
+    let no_cells = |it: &Datagram| no_frames(it) && !it.has(has_cells);
+    sim.restart(C);
+    sim.run_until(no_cells, |sim| sim.replicas[C].is_taking() && sim.epoch(A) > 0);
+    change(&mut sim, A, Change::Ack { seq: ParticipantSeq::new(FIT.into()) }, no_cells).unwrap();
+    (FIT + 1..=2 * FIT).for_each(|request| assert_eq!(send(&mut sim, request, no_cells), Ok(request.into())));
+    sim.run_until(no_frames, |sim| sim.has_ledger(C));
+    assert_eq!(sim.replicas[C].ledger().last_order().get(), FIT.into(), "the snapshot did not begin again");
+    let found = read(sim.replicas[C].ledger());
+    sim.run_until(all, |sim| sim.replicas.iter().all(Replica::is_safe_to_stop));
+    let [at_a, at_c] = [A, C].map(|server| sim.replicas[server].ledger());
+    assert_eq!((at_c.backlog(ID), read(at_c)), (at_a.backlog(ID), sequence(2 * FIT)));
+    found
+}
+
+#[test]
+fn s105_a_snapshot_leaves_out_what_is_acknowledged_while_it_is_sent() {
+    assert_eq!(s105(None), sequence(FIT));
+    assert_ne!(s105(Some(RemovedRule::SnapshotOfFreedCells)), sequence(FIT));
+}
