@@ -2,7 +2,7 @@
 //!
 //! FOLLOW and SUBSCRIBE differ only in their pages, the unit of their credit, and their pace.
 //! **Why a pace.** A datagram costs about the same whatever it holds, so a busy server must not send one per entry.
-//! Full pages are never held back.
+//! Full pages never wait.
 //! **Why a subscriber with an unvalidated address gets no slot.** Anybody can replay a recorded FOLLOW from many ports.
 //! Such a subscriber gets one page for each FOLLOW ([`crate::wire::address_validation`]).
 use std::net::SocketAddr;
