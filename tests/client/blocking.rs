@@ -13,6 +13,7 @@ use ordain::client::tx_host::{Ask, Choice, Client, Done, OpenError, Options, Ord
 use ordain::engine::clock;
 use ordain::server::local::LocalCluster;
 use ordain::types::{Instance, NodeId, ServerId, Span, TxId};
+use ordain::wire::PAYLOAD_MIN;
 
 use crate::retry::until_undisturbed;
 
@@ -263,6 +264,8 @@ const HONEST: u8 = 0;
 const SILENT: u8 = 1;
 /// Answers pass along with altered, shortened, lengthened and repeated copies; some are lost.
 const HOSTILE: u8 = 2;
+/// Only the datagrams that every path carries reach the server, and a tenth of those are lost.
+const NARROW: u8 = 3;
 
 impl Network {
     fn before(local: &LocalCluster) -> Self {
@@ -306,7 +309,8 @@ impl Network {
                 let manners = || relay.manners.load(Ordering::Relaxed);
                 while let Ok((len, from)) = relay.face.recv_from(&mut buf) {
                     (*client, idle) = (Some(from), false);
-                    if manners() != SILENT {
+                    let is_lost = manners() == NARROW && (len > PAYLOAD_MIN || random.u8(0..10) == 0);
+                    if manners() != SILENT && !is_lost {
                         relay.back.send_to(&buf[..len], relay.server).unwrap();
                     }
                 }
@@ -368,6 +372,25 @@ fn hostile_datagrams_change_nothing_but_counters() {
         let dropped: u64 = counters.machine.dropped.iter().sum();
         assert!(dropped > 30 && counters.foreign > 30, "{counters:?}");
         assert!(counters.machine.late > 10 && counters.machine.duplicates == 0, "{counters:?}");
+    });
+}
+
+/// A retry over a good path gets the same place only if the servers have put the pieces together correctly.
+#[test]
+fn data_gets_through_a_black_hole_that_also_loses_pieces() {
+    let local = LocalCluster::start(3).unwrap();
+    let network = Network::before(&local);
+    (0..3).for_each(|relay| network.behave(relay, NARROW));
+    network.during(|network| {
+        let mut client = Client::connect(network.cluster(&local), long_timeout()).unwrap();
+        let mut direct = Client::connect(cluster(&local), long_timeout()).unwrap();
+        let (ids, mut random) = (nodes(&[1, 2]), fastrand::Rng::with_seed(9));
+        for number in 1..=30 {
+            let data = [(); 1_024].map(|()| random.u8(..));
+            let place = client.send(tx(number), &ids, &data).unwrap();
+            assert_eq!((place.order.get(), direct.send(tx(number), &ids, &data).unwrap()), (number, place));
+        }
+        assert!(client.counters().machine.retries >= 2);
     });
 }
 

@@ -7,3 +7,4 @@ mod gate;
 mod released;
 #[path = "../support/retry.rs"]
 mod retry;
+mod send;

@@ -1,3 +1,4 @@
 //! Data in transactions, subscriptions, and registered participants.
 
 mod load;
+mod order_command;

@@ -1,0 +1,70 @@
+//! `ordain order` with data: where it reads it from, and what it says when a transaction is refused.
+
+use std::io::Write as _;
+use std::process::Stdio;
+
+use crate::support::{Cluster, STEADY, UNLIMITED, ordain, releases, wait_for};
+
+const TX: &str = "000102030405060708090a0b0c0d0e0f";
+
+/// Runs `ordain order` with this on its standard input. Returns its exit status and all that it printed.
+fn order(cluster: &Cluster, args: &[&str], input: &[u8]) -> (i32, String) {
+    let mut command = ordain();
+    command.args(["order", "--participants", "12,30", "--config"]).arg(cluster.config()).args(args);
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(input).unwrap();
+    let output = child.wait_with_output().unwrap();
+    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[track_caller]
+fn assert_says((status, text): (i32, String), expected: i32, words: &str) {
+    assert!(status == expected && text.contains(words), "exit {status}: {text}");
+}
+
+#[test]
+fn text_file_and_standard_input_give_the_same_bytes() {
+    let cluster = Cluster::start_with(1, &[STEADY, UNLIMITED]);
+    let path = cluster.config().with_file_name("data");
+    let file = ["--tx", TX, "--data-file", path.to_str().unwrap()];
+    std::fs::write(&path, "move 5\n").unwrap();
+    assert_says(order(&cluster, &["--tx", TX, "--data", "move 5\n"], b""), 0, "number      1\n");
+    assert_says(order(&cluster, &file, b""), 0, "number      1\n");
+    assert_says(order(&cluster, &["--tx", TX, "--data-file", "-"], b"move 5\n"), 0, "number      1\n");
+    assert_says(order(&cluster, &["--tx", TX, "--data", "move 5"], b""), 1, "with other participants or data");
+    assert_says(order(&cluster, &["--data-file", "-"], &[0xff; 1_024]), 0, "number      2\n");
+}
+
+#[test]
+fn bad_data_is_a_usage_error_without_a_server() {
+    let cluster = Cluster::prepare(1, &[]);
+    assert_says(order(&cluster, &["--data", &"x".repeat(1_025)], b""), 2, "--data: 1025 bytes of data");
+    assert_says(order(&cluster, &["--data-file", "-"], &[0; 1_025]), 2, "at most 1024 bytes");
+    assert_says(order(&cluster, &["--data-file", "/dev/zero"], b""), 2, "--data-file /dev/zero: too long");
+    let absent = cluster.config().with_file_name("absent");
+    assert_says(order(&cluster, &["--data-file", absent.to_str().unwrap()], b""), 2, "absent: no such file");
+    assert_says(order(&cluster, &["--data", "x", "--data-file", "-"], b""), 2, "--data-file");
+}
+
+#[test]
+fn refusals_name_their_cause() {
+    let cluster = Cluster::start_with(1, &[STEADY, UNLIMITED, "wire.payload=1000", "write.allowed=billing=12"]);
+    let key = cluster.key_file("billing");
+    let billing = ["--key", key.to_str().unwrap()];
+    assert_says(order(&cluster, &billing, b""), 77, "write.allowed");
+    assert_says(order(&cluster, &[&billing[..], &["--data", "x"]].concat(), b""), 77, "write.allowed");
+    assert_says(order(&cluster, &["--data", &"x".repeat(1_024)], b""), 1, "raise wire.payload");
+}
+
+#[test]
+fn older_servers_refuse_data_by_name_and_order_a_transaction_with_empty_data() {
+    releases::each_since(releases::FIRST, |release| {
+        let mut cluster = Cluster::prepare_by(release(), 3, &[STEADY]);
+        cluster.ids().for_each(|id| cluster.spawn_by(release(), id, &[]));
+        wait_for("a place", || (order(&cluster, &["--tx", TX, "--data", ""], b"").0 == 0).then_some(()));
+        for len in [1, 1_024] {
+            assert_says(order(&cluster, &["--data", &"x".repeat(len)], b""), 1, "upgrade all servers");
+        }
+        assert_says(order(&cluster, &[], b""), 0, "number      2\n");
+    });
+}
