@@ -13,7 +13,7 @@ use super::{Ask, Event, Handle, Machine, SubmitError};
 use crate::client::retry_token::RetryToken;
 use crate::types::{Cause, DATA_MAX, LocalTime, Refusal, ServerId, SessionId, Timestamp};
 use crate::wire::BodyWriter;
-use crate::wire::bytes::{Full, HEAD_LEN};
+use crate::wire::bytes::Full;
 use crate::wire::client::{Fault, Refused};
 use crate::wire::data::send::SendView;
 
@@ -50,7 +50,7 @@ impl Machine {
     pub(super) fn put_send(&self, slot: u32, may_cut: bool, body: &mut BodyWriter<'_>) -> Result<usize, Full> {
         let (data, offset) = (self.pool.data(slot), usize::from(self.pool.get(slot).data_sent));
         let rest = SendView { offset, bytes: &data[offset..], ..SendView::new(self.request(slot), data) };
-        let room = if may_cut { body.room().saturating_sub(HEAD_LEN) } else { rest.payload_len() };
+        let room = if may_cut { body.room() } else { rest.payload_len() };
         let piece = rest.pieces(room).next().unwrap_or(rest);
         piece.put(body).map(|()| piece.bytes.len())
     }

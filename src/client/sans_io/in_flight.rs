@@ -112,6 +112,8 @@ pub(super) struct InFlight {
     /// The length of its data, and how much of that the attempt being written has sent in pieces.
     pub(super) data_len: u16,
     pub(super) data_sent: u16,
+    /// Whether any attempt went in pieces.
+    pub(super) was_cut: bool,
     /// The bytes of the socket's buffer that its answer needs (`credits`).
     pub(super) answer_bytes: u16,
     /// The caller's own value.
@@ -162,6 +164,8 @@ impl InFlight {
                 self.again.insert(server);
             }
             self.once.insert(server);
+        } else {
+            self.was_cut = true;
         }
         let sent = u16::try_from(bytes).map_or(self.data_len, |bytes| self.data_sent + bytes);
         self.data_sent = if sent < self.data_len { sent } else { 0 };

@@ -10,8 +10,8 @@
 //! **A slow server is no evidence.** Smaller datagrams would slow it further. A server answers in order, so an attempt
 //! counts as missed only if a later one was answered, or if no first attempt was answered for [`LOSS_TIMEOUT`].
 //! **Data** can make a single request too long, and its loss looks like a silent server. So its second retry has the size
-//! that every path carries. If [`ROUNDS`] such requests, one after the other, got through only as retries, the size drops
-//! to that of their last attempt.
+//! that every path carries. If [`ROUNDS`] such requests, one after the other, got through only as retries in pieces, the
+//! size on the path of their first attempt drops to that of their last.
 //! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
 //! **Not here**: how the server learns the size ([`crate::wire::path`]).
 use super::Machine;
@@ -116,11 +116,11 @@ pub(super) struct PathMtu {
 }
 
 impl PathMtu {
-    /// Records the answer to a request with data.
+    /// Records the answer, from any server, to a request with data whose first attempt took this path.
     fn on_data_answered(&mut self, flight: &InFlight, now: LocalTime) {
         if flight.attempts <= 1 {
             self.rounds = if flight.data_len >= self.round_len { 0 } else { self.rounds };
-        } else if flight.sent >= self.round_ended {
+        } else if flight.was_cut && flight.sent >= self.round_ended {
             (self.rounds, self.round_ended, self.round_len) = ((self.rounds + 1) % ROUNDS, now, flight.data_len);
             if self.rounds == 0 {
                 self.outbound.step_down(flight.attempts - 1, now);
@@ -160,7 +160,7 @@ impl Machine {
     pub(super) fn confirm_size(&mut self, now: LocalTime, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
         if flight.data_len > 0 {
-            self.mtu[server.index()].on_data_answered(flight, now);
+            self.mtu[flight.first.index()].on_data_answered(flight, now);
         }
         if flight.attempts == 1 && flight.asked == server {
             self.health[server.index()].note_answer(flight.resent);
