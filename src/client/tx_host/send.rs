@@ -21,8 +21,7 @@ pub enum SendError {
     Backlogged(NodeId),
     /// The servers do not let this principal name these participants (`write.allowed`). Nothing was ordered.
     Forbidden,
-    /// The data is longer than 1,024 bytes, or does not fit a datagram between servers together with the participants
-    /// (`wire.payload`). Nothing was ordered.
+    /// The data is longer than 1,024 bytes. Nothing was ordered.
     #[non_exhaustive]
     DataTooLong {
         /// The length of the data, in bytes.
@@ -108,14 +107,7 @@ impl fmt::Display for SendError {
                 "forbidden: this key may not name these participants; use another key, or add its principal to \
                  write.allowed on the servers"
             ),
-            Self::DataTooLong { len } if *len > DATA_MAX => {
-                write!(f, "{len} bytes of data; a transaction carries at most {DATA_MAX}")
-            }
-            Self::DataTooLong { len } => write!(
-                f,
-                "{len} bytes of data and these participants do not fit one datagram between servers; send less, or \
-                 raise wire.payload on the servers"
-            ),
+            Self::DataTooLong { len } => write!(f, "{len} bytes of data; a transaction carries at most {DATA_MAX}"),
             Self::DataUnsupported => write!(
                 f,
                 "the cluster does not carry data yet: a server runs an older release; upgrade all servers, or send no \

@@ -47,13 +47,12 @@ fn bad_data_is_a_usage_error_without_a_server() {
 }
 
 #[test]
-fn refusals_name_their_cause() {
-    let cluster = Cluster::start_with(1, &[STEADY, UNLIMITED, "wire.payload=1000", "write.allowed=billing=12"]);
+fn key_that_may_not_name_a_participant_is_told_so() {
+    let cluster = Cluster::start_with(1, &[STEADY, UNLIMITED, "write.allowed=billing=12"]);
     let key = cluster.key_file("billing");
     let billing = ["--key", key.to_str().unwrap()];
     assert_says(order(&cluster, &billing, b""), 77, "write.allowed");
     assert_says(order(&cluster, &[&billing[..], &["--data", "x"]].concat(), b""), 77, "write.allowed");
-    assert_says(order(&cluster, &["--data", &"x".repeat(1_024)], b""), 1, "raise wire.payload");
 }
 
 #[test]
