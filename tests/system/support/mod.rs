@@ -7,6 +7,7 @@
 //! other.
 
 mod cluster;
+pub(crate) mod data;
 pub(crate) mod disk;
 pub(crate) mod keys;
 pub(crate) mod load;

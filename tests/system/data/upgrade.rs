@@ -1,0 +1,50 @@
+//! Data is refused by name until the last server is upgraded. After the first data, no older release can join.
+use std::process::Command;
+
+use ordain::{NodeId, SendError};
+
+use crate::support::data::{assert_holds, connect, send};
+use crate::support::releases::{FIRST, each_since};
+use crate::support::status::{is_safe, of};
+use crate::support::{Cluster, ordain, replace, tx_id, wait_for};
+
+/// The quota of participant ids would keep the first release out as well.
+const NO_QUOTA: [&str; 1] = ["ledger.participants_share=100"];
+
+#[test]
+fn data_waits_for_the_last_upgrade_and_then_keeps_older_releases_out() {
+    each_since(FIRST, upgrade);
+}
+
+fn upgrade(old: &dyn Fn() -> Command) {
+    let mut cluster = Cluster::prepare_by(old(), 3, &[]);
+    (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
+    (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+    wait_for("all to be members", || is_safe(&cluster).then_some(()));
+    let mut client = connect(&cluster, "billing");
+    for id in 1..=3 {
+        for client in [&mut client, &mut connect(&cluster, "billing")] {
+            let refused = send(client, 100, 1, 10);
+            assert!(matches!(refused, Err(SendError::DataUnsupported)), "before server {id} is upgraded: {refused:?}");
+        }
+        assert_eq!(client.order(tx_id(id.into()), &[NodeId::new(1)], 0).unwrap().order.get(), id.into());
+        replace(&mut cluster, id, ordain(), &NO_QUOTA);
+    }
+    let place = wait_for("all servers to know of the upgrade", || match send(&mut client, 4, 1, 500) {
+        Err(SendError::DataUnsupported) => None,
+        sent => Some(sent.unwrap()),
+    });
+    assert_eq!(place.order.get(), 4);
+
+    assert!(cluster.terminate(3).success());
+    cluster.spawn_by(old(), 3, &[]);
+    let says_why = |id| cluster.log(id).lines().any(|line| line.contains("3 is kept out") && line.contains("data"));
+    wait_for("a server to say why", || (1..=2).any(says_why).then_some(()));
+    send(&mut client, 5, 1, 600).unwrap();
+    assert!(!cluster.log(3).contains("ready: instance") && of(&cluster, 1)["safe_to_stop"] == false);
+
+    cluster.kill(3);
+    cluster.spawn(3, &[]);
+    wait_for("all to be members again", || is_safe(&cluster).then_some(()));
+    cluster.ids().for_each(|id| assert_holds(&cluster, id, &[0, 0, 0, 500, 600]));
+}

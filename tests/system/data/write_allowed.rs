@@ -1,0 +1,68 @@
+//! `write.allowed`: a principal orders only for its participants, and a retry is never told that it has no place.
+use std::process::Command;
+
+use ordain::types::{Cause, NodeId, Refusal};
+use ordain::{OrderError, SendError};
+
+use crate::support::data::{connect, send};
+use crate::support::releases::{FIRST, each_since};
+use crate::support::status::{metric, text};
+use crate::support::{Cluster, RawClient, Reply, ordain, tx_id, wait_for};
+
+const ALLOWED: &str = "write.allowed=gateway=all, billing=1+2..3";
+
+#[test]
+fn principals_name_only_the_participants_that_the_setting_allows() {
+    let (cluster, mut number, mut ordered) = (Cluster::start_with(1, &[ALLOWED]), 0, 0);
+    for (name, most) in [("local", 4), ("gateway", 4), ("billing", 3), ("stranger", 0)] {
+        let mut client = connect(&cluster, name);
+        for (participants, len) in [(1, 0), (1, 9), (3, 0), (3, 900), (4, 0), (4, 900)] {
+            number += 1;
+            match send(&mut client, number, participants, len) {
+                Ok(place) if participants <= most => {
+                    ordered += 1;
+                    assert_eq!(place.order.get(), ordered, "what was refused has no number");
+                }
+                Err(SendError::Forbidden) if participants > most => {}
+                other => panic!("{name} with {participants} participants: {other:?}"),
+            }
+        }
+    }
+    let refused = connect(&cluster, "billing").order(tx_id(100), &[NodeId::new(4)], 0);
+    assert!(matches!(refused, Err(OrderError::Malformed(_))), "{refused:?}");
+    wait_for("the refusals to be counted", || (metric(&cluster, 1, "write_forbidden") >= 9).then_some(()));
+}
+
+#[test]
+fn a_released_client_is_refused_at_once_as_malformed() {
+    let cluster = Cluster::start_with(1, &[ALLOWED]);
+    let order = |mut program: Command, ids: &str| {
+        program.args(["order", "--participants", ids, "--timeout", "60s", "--key"]).arg(cluster.key_file("billing"));
+        program.args(["--servers", &cluster.client_address(1).to_string()]).output().unwrap()
+    };
+    let check = |program: &dyn Fn() -> Command, words: &str| {
+        assert!(order(program(), "1,3").status.success());
+        let refused = order(program(), "1,4");
+        assert!(!refused.status.success() && text(&refused.stderr).contains(words), "{refused:?}");
+    };
+    check(&ordain, "write.allowed");
+    each_since(FIRST, |old| check(old, "not allowed"));
+}
+
+#[test]
+fn a_retry_after_the_right_was_withdrawn_gets_its_place_or_stays_undecided() {
+    let mut cluster = Cluster::start(1);
+    let (to, mut client) = (cluster.client_address(1), RawClient::new(&cluster, "billing"));
+    client.open(to);
+    let place = client.order(to, 1, 1, &[4], 0);
+    assert!(matches!(place, Reply::Ordered { .. }), "{place:?}");
+    assert!(cluster.terminate(1).success());
+    cluster.spawn(1, &[ALLOWED]);
+    cluster.wait_log(1, "ready: instance");
+
+    assert_eq!(client.order(to, 1, 1, &[4], 0), place);
+    let forbidden = Reply::Refused { why: Refusal::Malformed, is_final: false, detail: Cause::Forbidden.detail() };
+    assert_eq!(client.order(to, 2, 2, &[4], 0), forbidden);
+    let in_another_session = connect(&cluster, "billing").order(tx_id(1), &[NodeId::new(4)], 0);
+    assert!(in_another_session.as_ref().is_err_and(OrderError::is_undecided), "{in_another_session:?}");
+}
