@@ -30,7 +30,7 @@ pub(crate) const PARTS: &[Part] = &[
         name: "admit",
         budget_in: Some("src/protocol/requests/admission.rs"),
         paths: "flow/ protocol/replica/wiring/requests.rs protocol/requests/
-                server/config/flow_weights.rs server/config/read_acl.rs server/ingress/
+                server/config/flow_weights.rs server/config/acl.rs server/ingress/
                 server/key_rotation/usage.rs wire/address_validation.rs",
     },
     Part {

@@ -3,7 +3,7 @@
 
 pub use crate::keys;
 pub use crate::server::config::{
-    flow_weights as weights, read_acl as allowed, schema as settings, template, units as quantity, value,
+    acl as allowed, flow_weights as weights, schema as settings, template, units as quantity, value,
 };
 pub use crate::server::startup::socket_buffers as shortage;
 pub use crate::server::supervisor::prometheus as scrape;

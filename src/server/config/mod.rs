@@ -3,7 +3,7 @@
 //! - [`schema`] declares every setting once; [`template`] and `reference` generate `ordain.toml` and
 //!   `docs/settings.md` from it.
 //! - [`value`] and [`units`] parse values; [`error`] has the errors, each with its fix.
-//! - [`server_list`], [`thread_map`], [`read_acl`] and [`flow_weights`] parse the structured settings.
+//! - [`server_list`], [`thread_map`], [`acl`] and [`flow_weights`] parse the structured settings.
 //! - [`shared`] has the settings that servers compare.
 //!
 //! Every host has the same file. It lists the servers as `[[server]]` entries with `id`, `host`, `peer_port` and
@@ -18,9 +18,9 @@
 //! **Limits.** [`FILE_BYTES_MAX`].
 //! **Not here**: key files (`keys`), names resolved to addresses (`server_list`).
 
+pub mod acl;
 pub mod error;
 pub mod flow_weights;
-pub mod read_acl;
 #[cfg(test)]
 mod reference;
 pub mod schema;

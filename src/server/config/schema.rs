@@ -11,8 +11,8 @@
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
+use super::acl::Allowed;
 use super::flow_weights::Weights;
-use super::read_acl::Allowed;
 use super::thread_map::Map;
 use super::value::{Field, Kind, Value};
 use crate::protocol::ledger::DataLimits;

@@ -12,8 +12,8 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use super::acl::Allowed;
 use super::flow_weights;
-use super::read_acl::Allowed;
 use super::thread_map::Map;
 use super::units::{self, Measure};
 use crate::types::Span;
@@ -111,7 +111,7 @@ pub enum Kind {
     Map,
     /// `none`, or weights of principals (`flow_weights`).
     Weights,
-    /// `all`, or what each principal may read or name (`read_acl`).
+    /// `all`, or what each principal may read or name (`acl`).
     Allowed,
     /// A host: an address or a name that resolves to one.
     Host,

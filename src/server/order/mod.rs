@@ -24,7 +24,7 @@ use self::queries::{ReadRules, ReaderLink, Readers, Source, Standing};
 pub(super) use self::source_addresses::PeerSocket;
 use self::source_addresses::Sources;
 use self::wait_timing::Waits;
-use super::config::read_acl::Allowed;
+use super::config::acl::Allowed;
 use super::key_rotation::NewKeys;
 use super::messages::{Done, Outgoing, Reply, RequestSlot, SavedInstance, Trust, Want};
 use super::supervisor::DRAIN_MAX;

@@ -51,7 +51,7 @@ pub(crate) struct JournalWatch {
     /// When the journal was last seen to be behind.
     behind_at: LocalTime,
     one_more: Lasting,
-    /// The size of the ledger's tables, which no saved state exceeds.
+    /// The size of the ledger's tables, which no saved state exceeds but for its data and backlogs.
     table_bytes: u64,
     no_room: Lasting,
     measure_at: LocalTime,
@@ -220,7 +220,8 @@ impl JournalWatch {
     }
 }
 
-/// Estimates the size of the saved state generously: as if all tables were as full as the fullest.
+/// Estimates the size of the saved state generously: as if all tables were as full as the fullest, and every
+/// backlog had reached its quota.
 fn save_bytes(order: &Order, table_bytes: u64) -> u64 {
     let tables = [
         (&order.records_used, &order.records_limit),
@@ -229,7 +230,9 @@ fn save_bytes(order: &Order, table_bytes: u64) -> u64 {
     ];
     let sizes =
         tables.map(|(used, limit)| table_bytes.checked_div(limit.get()).unwrap_or(0).saturating_mul(used.get()));
-    SAVE_BASE_BYTES + sizes.into_iter().max().unwrap_or(0).min(table_bytes)
+    let data = order.data_retained_bytes.get() + order.backlog_quotas_bytes.get();
+    // The rows of a snapshot have heads.
+    SAVE_BASE_BYTES + data + data / 8 + sizes.into_iter().max().unwrap_or(0).min(table_bytes)
 }
 
 /// The outbox of a replica that has had its last turn, and only appends to a journal.
@@ -290,6 +293,9 @@ mod tests {
         order.sessions_limit.set(10);
         order.sessions_used.set(1);
         assert_eq!(save_bytes(&order, 8_000), SAVE_BASE_BYTES + 2_000);
+        order.data_retained_bytes.set(300);
+        order.backlog_quotas_bytes.set(500);
+        assert_eq!(save_bytes(&order, 8_000), SAVE_BASE_BYTES + 2_900);
     }
 
     #[test]

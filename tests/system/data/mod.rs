@@ -2,3 +2,6 @@
 
 mod load;
 mod order_command;
+mod send;
+mod upgrade;
+mod write_allowed;

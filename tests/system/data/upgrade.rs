@@ -27,7 +27,7 @@ fn upgrade(old: &dyn Fn() -> Command) {
             let refused = send(client, 100, 1, 10);
             assert!(matches!(refused, Err(SendError::DataUnsupported)), "before server {id} is upgraded: {refused:?}");
         }
-        assert_eq!(client.order(tx_id(id.into()), &[NodeId::new(1)], 0).unwrap().order.get(), id.into());
+        assert_eq!(client.order(tx_id(id.into()), &[NodeId::new(1)], 0).unwrap().order.get(), u64::from(id));
         replace(&mut cluster, id, ordain(), &NO_QUOTA);
     }
     let place = wait_for("all servers to know of the upgrade", || match send(&mut client, 4, 1, 500) {

@@ -20,7 +20,7 @@ use super::backlogs::Pending;
 use crate::engine::link::Outlet;
 use crate::engine::ring::Consumer;
 use crate::protocol::ledger::Ledger;
-use crate::server::config::read_acl::Allowed;
+use crate::server::config::acl::Allowed;
 use crate::server::config::schema::Read;
 use crate::server::messages::{PAGE_MAX, PageSlot, QuerySlot, Reading, Reply, Trust};
 use crate::types::{Instance, LocalTime, NodeId, Principal, Refusal, RequestNo, Span};
