@@ -185,7 +185,9 @@ fn a_request_is_ordered_when_its_last_piece_has_come() {
     let cluster = Cluster::start_with(1, &[UNLIMITED]);
     let mut client = RawClient::new(&cluster, "billing");
     client.open(cluster.client_address(1));
-    [900..1_000, 0..400].map(|range| client.send(cluster.client_address(1), &piece(&client, 1_000, range)));
+    for range in [900..1_000, 0..400] {
+        client.send(cluster.client_address(1), &piece(&client, 1_000, range));
+    }
     wait_for("both pieces", || (of_ingresses(&cluster, "data_pieces") == 2).then_some(()));
     assert_eq!(client.reply_within(1, Duration::from_millis(100)), None);
     let last = piece(&client, 1_000, 350..900);
