@@ -19,7 +19,7 @@ pub struct Retention {
     pub retries_checked: bool,
     /// The settings that limit it.
     #[serde(skip)]
-    settings: &'static str,
+    pub(super) settings: &'static str,
 }
 
 impl Retention {

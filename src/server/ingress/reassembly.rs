@@ -118,7 +118,8 @@ mod tests {
         assert_eq!(table.add(&from(2), &first[0]), None);
         assert_eq!(table.add(&from(1), &first[1]), None, "bytes 300 to 399 are missing");
         assert_eq!(table.add(&from(1), &first[0]), Some(SendView::new(second[0].request, &data)));
-        assert_eq!((table.add(&from(1), &first[0]), table.evicted()), (None, 0));
+        assert_eq!(table.add(&from(1), &first[0]), None);
+        assert_eq!(table.evicted(), 0);
     }
 
     #[test]

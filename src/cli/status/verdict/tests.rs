@@ -245,7 +245,8 @@ fn a_weak_server_is_named_whatever_it_believes_of_the_network() {
 #[test]
 fn a_short_retention_is_named_and_passes_the_check() {
     let with = |seconds| {
-        let retention = Retention { records_s: seconds, ids_s: seconds, retries_checked: true };
+        let settings = "ledger.retain_parts and ledger.retain_entries";
+        let retention = Retention { records_s: seconds, ids_s: seconds, retries_checked: true, settings };
         said(&[Report { retention: Some(retention), ..up(1, "member") }])
     };
     let (status, line) = with(Some(15.0));
