@@ -1,5 +1,6 @@
 //! Data in transactions, subscriptions, and registered participants.
 
+mod backlog;
 mod load;
 mod order_command;
 mod send;

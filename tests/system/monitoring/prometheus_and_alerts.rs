@@ -245,7 +245,8 @@ fn prometheus_takes_the_metrics_and_every_query_of_the_dashboard_has_an_answer()
         Cluster::start_with(3, &["ledger.profile=laptop", STEADY, &format!("metrics.port={}", port_of_metrics(base))]);
     let port = metrics_port(&cluster, 1);
     expect(&cluster, "participant add 4000000000", 0, "is registered");
-    let (code, page) = wait_for("its backlog", || get(port, "/metrics").filter(|(_, page)| page.contains("4000000000\"}")));
+    let (code, page) =
+        wait_for("its backlog", || get(port, "/metrics").filter(|(_, page)| page.contains("4000000000\"}")));
     assert!(code == 200 && page.contains("ordain_orders{server=\"1\"} 1\n"), "{code}: {page}");
     assert_eq!((get(port, "/").unwrap().0, metrics_port(&cluster, 3)), (404, port + 2));
     with_prometheus(|| {
