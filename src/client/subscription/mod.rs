@@ -20,6 +20,8 @@ mod error;
 mod machine;
 mod search;
 mod stream;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};

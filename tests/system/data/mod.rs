@@ -4,5 +4,6 @@ mod backlog;
 mod load;
 mod order_command;
 mod send;
+mod subscriptions;
 mod upgrade;
 mod write_allowed;

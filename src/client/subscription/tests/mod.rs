@@ -1,0 +1,247 @@
+//! The subscription's logic under faults. The [`World`] checks every transaction that is handed out.
+mod world;
+
+use self::world::{BUFFER, HERE, MS, State, US, World};
+use super::{Position, SubscriptionError};
+use crate::types::{Instance, ParticipantSeq, Refusal, Span};
+use crate::wire::client::{Fault, Refused};
+use crate::wire::data::read::PAGE_CHARGE;
+
+const OTHER: Instance = Instance::new(8);
+
+const fn at(seq: u64) -> Position {
+    Position::new(HERE, ParticipantSeq::new(seq))
+}
+
+/// A subscriber that has been following a thousand transactions a second.
+fn following(seed: u64) -> World {
+    let mut world = World::new(seed, Position::START, 0);
+    world.interval = MS;
+    world.run(300 * MS);
+    world
+}
+
+#[test]
+fn every_transaction_comes_once_and_in_order_whatever_fails() {
+    for seed in 0..60 {
+        let mut world = World::new(seed, Position::START, 100);
+        world.round_trip = [50 * US, MS, 30 * MS][world.random.usize(..3)];
+        world.loss = [0, 2, 10, 30][world.random.usize(..4)];
+        world.path_max = [1_472, 1_472, 1_300, 600][world.random.usize(..4)];
+        (world.acked, world.batch_max) = (Some(0), world.random.usize(1..40));
+        for _ in 0..12 {
+            world.interval = [0, MS, 40 * MS][world.random.usize(..3)];
+            let (end, not_member) = (world.end, State::Refuses(Refusal::NotMember, 0));
+            let faults =
+                [State::Dead, State::Lagging(end), State::Stalled(end), State::Draining, State::Full, not_member];
+            world.states[world.random.usize(..3)] = world.random.choice(faults).unwrap();
+            world.states[world.random.usize(..3)] = State::Up;
+            match world.random.u8(..6) {
+                0 => world.restart(),
+                1 => {
+                    let away = world.random.u64(..900 * MS);
+                    world.pass(world.now + away, false);
+                }
+                _ => world.machine.ack(world.machine.position()),
+            }
+            let long = world.random.u64(..300 * MS);
+            world.run(long);
+        }
+        // One good server is enough, once the instance is known.
+        world.states[world.random.usize(..3)] = State::Up;
+        if world.machine.position().instance == Instance::NONE {
+            world.states = Default::default();
+        }
+        world.interval = 0;
+        world.catch_up();
+        world.machine.ack(world.machine.position());
+        world.until(|world| world.machine.is_acked()).unwrap();
+        assert_eq!(world.acked, Some(world.end - 1), "seed {seed}");
+    }
+}
+
+#[test]
+fn loss_costs_little_at_any_distance() {
+    for round_trip in [200 * US, 20 * MS, 200 * MS] {
+        let [none, some, much] = [0, 2, 10].map(|loss| {
+            let mut world = World::new(1, at(0), 20_000);
+            (world.round_trip, world.loss) = (round_trip, loss);
+            (world.catch_up(), world.served)
+        });
+        let case = format!("{round_trip} ns: {none:?}, {some:?}, {much:?}");
+        assert!(none.0 < 20 * round_trip, "the window fills the path: {case}");
+        assert!(some.0 < 60 * round_trip + 20 * MS && much.0 < 250 * round_trip + 100 * MS, "{case}");
+        assert!(much.1 < 2 * none.1, "a loss does not cost a whole window: {case}");
+    }
+}
+
+#[test]
+fn lost_last_page_is_repaired_in_a_round_trip_after_the_tail_probe() {
+    let mut world = World::new(1, at(0), 1);
+    world.run(3_100 * MS);
+    (world.end, world.loss) = (3, 100);
+    world.pass(world.now + MS, false);
+    world.loss = 0;
+    assert!(world.catch_up() <= 2 * MS + 2 * world.round_trip);
+}
+
+#[test]
+fn server_that_fails_is_left_quickly() {
+    let not_member = State::Refuses(Refusal::NotMember, 0);
+    for seed in 0..6 {
+        let end = following(seed).end;
+        let faults = [
+            (State::Dead, 70),
+            (not_member, 30),
+            (State::Draining, 3),
+            (State::Stalled(end), 30),
+            (State::Lagging(end), 2_200),
+        ];
+        for (fault, within) in faults {
+            let mut world = following(seed);
+            let left = world.server();
+            world.states[left] = fault;
+            let took = world.until(|world| world.machine.server().is_some_and(|server| server.index() != left));
+            assert!(*took.as_ref().unwrap() <= within * MS, "{fault:?}: {took:?}");
+            assert!(world.catch_up() <= 2 * MS);
+        }
+    }
+}
+
+#[test]
+fn subscribers_spread_over_the_servers_also_after_a_failover() {
+    let (mut first, mut second) = ([0; 3], [0; 3]);
+    for seed in 0..90 {
+        let mut world = World::new(seed, Position::START, 1);
+        world.catch_up();
+        first[world.server()] += 1;
+        world.states[0] = State::Dead;
+        world.run(200 * MS);
+        second[world.server()] += 1;
+    }
+    assert!(first.iter().all(|count| *count >= 20), "{first:?}");
+    assert!(second[0] == 0 && second[1] >= 30 && second[2] >= 30, "{second:?}");
+}
+
+#[test]
+fn two_full_servers_do_not_hide_the_third() {
+    for seed in 0..9 {
+        let mut world = World::new(seed, at(0), 1);
+        world.states = [State::Full, State::Full, State::Up];
+        assert!(world.catch_up() < 500 * MS);
+    }
+}
+
+#[test]
+fn outage_of_all_servers_is_no_error_and_causes_no_flood() {
+    for fault in [State::Dead, State::Refuses(Refusal::NotMember, 0), State::Stalled(following(1).end)] {
+        let mut world = following(1);
+        (world.states, world.interval, world.sent) = ([fault; 3], 0, 0);
+        world.run(30_000 * MS);
+        assert!(world.sent < 30 * 8, "{fault:?}: {}", world.sent);
+        assert_eq!(world.machine.silence() > Span::secs(29), !matches!(fault, State::Stalled(_)));
+        (world.states[1], world.end) = (State::Up, world.end + 10);
+        assert!(world.catch_up() <= 510 * MS);
+        assert_eq!(world.machine.silence(), Span::default());
+    }
+}
+
+#[test]
+fn idle_subscriber_sends_two_datagrams_a_second_and_stays() {
+    let mut world = following(1);
+    world.interval = 0;
+    world.run(2_000 * MS);
+    let server = world.server();
+    world.sent = 0;
+    world.run(20_000 * MS);
+    assert!(world.sent <= 42 && world.server() == server, "{}", world.sent);
+}
+
+#[test]
+fn absent_caller_overruns_no_buffer_and_keeps_its_server() {
+    let mut world = World::new(1, at(0), 30_000);
+    world.until(|world| world.last > 10_000).unwrap();
+    let server = world.server();
+    while world.last < 30_000 {
+        world.pass(world.now + 7_000 * MS, false);
+        let queued: usize = world.inbox.iter().map(|(.., body)| body.len()).sum();
+        assert!(queued as u64 + PAGE_CHARGE * world.inbox.len() as u64 <= BUFFER as u64 * 11 / 10);
+        world.call().unwrap();
+        assert!(world.server() == server && world.machine.silence() < Span::millis(10));
+    }
+}
+
+#[test]
+fn path_that_drops_long_datagrams_is_found_out() {
+    for path_max in [1_300, 600] {
+        let mut world = World::new(1, at(0), 5_000);
+        world.path_max = path_max;
+        assert!(world.catch_up() < 1_000 * MS);
+    }
+}
+
+#[test]
+fn what_a_majority_says_is_an_error_and_what_one_server_says_is_not() {
+    type Expected = fn(&SubscriptionError) -> bool;
+    let cases: [(State, Expected); 5] = [
+        (State::Of(OTHER), |error| {
+            matches!(error, SubscriptionError::OtherInstance { expected: HERE, running: OTHER })
+        }),
+        (
+            State::RetainsFrom(50),
+            |error| matches!(error, SubscriptionError::Gone { next, oldest } if (next.get(), oldest.get()) == (11, 50)),
+        ),
+        (
+            State::Lagging(5),
+            |error| matches!(error, SubscriptionError::PastTheEnd { position, last } if (position.get(), last.get()) == (10, 4)),
+        ),
+        (State::Refuses(Refusal::Malformed, Refused::FORBIDDEN), |error| matches!(error, SubscriptionError::Forbidden)),
+        (State::Refuses(Refusal::Malformed, Fault::Unreadable.code()), |error| {
+            matches!(error, SubscriptionError::Unsupported)
+        }),
+    ];
+    for ((state, is_expected), seed) in cases.into_iter().flat_map(|case| (0..6).map(move |seed| (case, seed))) {
+        for third in [state, State::Dead] {
+            let mut world = World::new(seed, at(10), 100);
+            world.states = [state, state, third];
+            for _ in 0..2 {
+                let error = world.until(|world| world.last > 10).unwrap_err();
+                assert!(is_expected(&error), "{state:?}: {error}");
+            }
+            world.states[2] = State::Up;
+            world.catch_up();
+        }
+        let mut world = World::new(seed, at(10), 100);
+        world.states = [state, State::Dead, State::Dead];
+        world.run(8_000 * MS);
+        world.states = [state, state, State::Up];
+        world.restart();
+        world.catch_up();
+    }
+}
+
+#[test]
+fn start_trusts_only_the_instance_of_a_majority() {
+    for seed in 0..6 {
+        let mut world = World::new(seed, Position::START, 10);
+        world.states = [State::Of(OTHER), State::Up, State::Dead];
+        world.run(2_000 * MS);
+        assert_eq!(world.machine.position(), Position::START);
+        world.states[2] = State::Up;
+        world.catch_up();
+        assert_eq!(world.machine.position(), at(10));
+    }
+}
+
+#[test]
+fn acknowledgement_covers_only_what_was_handed_out_and_waits_for_the_registration() {
+    let mut world = World::new(1, at(0), 10);
+    world.catch_up();
+    world.machine.ack(Position::new(OTHER, ParticipantSeq::new(5)));
+    assert!(world.machine.is_acked());
+    world.machine.ack(at(99));
+    assert!(!world.machine.is_acked());
+    world.until(|world| world.machine.is_acked()).unwrap();
+    world.acked = Some(0);
+    world.until(|world| world.acked == Some(10)).unwrap();
+}
