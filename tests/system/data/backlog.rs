@@ -6,8 +6,8 @@ use ordain::wire::client::ToClient;
 use ordain::wire::command::{self, Change, Declined};
 use ordain::wire::data::backlog::{Action, Backlog};
 use ordain::{
-    Client, Identity, Instance, Lookup, NodeId, Options, OrderNo, ParticipantSeq, Position, Reader, Registry,
-    RegistryError, SendError, ServerId, Span, Subscription,
+    Ask, Client, Identity, Instance, Lookup, NodeId, Options, OrderNo, ParticipantSeq, Position, Reader, Registry,
+    RegistryError, SendError, ServerId, Span, SubmitError, Subscription,
 };
 use serde_json::{Value, json};
 
@@ -46,7 +46,23 @@ fn send(client: &mut Client, number: u64, to: &[NodeId]) -> Result<(), SendError
     client.send(tx_id(number), to, &data(number)).map(drop)
 }
 
-/// Checks that the sequence of [`AWAY`] after `seq` consists of these transactions. Returns the subscription and its end.
+/// Sends these transactions to [`OTHER`], many at a time.
+fn send_to_other(client: &mut Client, numbers: RangeInclusive<u64>) {
+    let (mut left, mut numbers) = (numbers.clone().count(), numbers.peekable());
+    while left > 0 {
+        while let Some(&number) = numbers.peek() {
+            match client.try_send(&Ask { tx: tx_id(number), participants: &[OTHER], depth: 0, user: 0 }, &data(number))
+            {
+                Err(SendError::Submit(SubmitError::Full)) => break,
+                submitted => submitted.map(|_| numbers.next()).unwrap(),
+            };
+        }
+        client.poll(Span::millis(100)).unwrap();
+        left -= std::iter::from_fn(|| client.next_sent()).map(|sent| sent.result.unwrap()).count();
+    }
+}
+
+/// Checks that the sequence of [`AWAY`] after `from` consists of these transactions. Returns the subscription and its end.
 #[track_caller]
 fn assert_reads(servers: ordain::Cluster, from: Position, numbers: &[u64]) -> (Subscription, Position) {
     let (mut feed, mut read, mut end) = (Subscription::open(servers, AWAY, from).unwrap(), Vec::new(), from);
@@ -79,10 +95,10 @@ fn a_participant_that_is_away_for_ten_times_the_retention_misses_nothing() {
     registry.add(AWAY, Some(512 << 10)).unwrap();
     let mut own = Vec::new();
     let mut order = |numbers: RangeInclusive<u64>| {
-        for number in numbers {
-            let is_own = number % 50 == 1;
-            send(&mut client, number, if is_own { &[OTHER, AWAY] } else { &[OTHER] }).unwrap();
-            own.extend(is_own.then_some(number));
+        for number in numbers.step_by(500) {
+            send(&mut client, number, &[OTHER, AWAY]).unwrap();
+            own.push(number);
+            send_to_other(&mut client, number + 1..=number + 499);
         }
     };
     order(1..=4 * RETAINED);
@@ -189,7 +205,7 @@ fn registrations_and_backlogs_survive_a_stop_and_a_crash_of_all_servers() {
         [AWAY, OTHER].into_iter().for_each(|id| assert_eq!(registry.add(id, None).unwrap().id, id));
         registry.remove(OTHER).unwrap();
         (1..=20).for_each(|number| send(&mut client, number, &[AWAY]).unwrap());
-        (21..=20 + RETAINED).for_each(|number| send(&mut client, number, &[OTHER]).unwrap());
+        send_to_other(&mut client, 21..=20 + RETAINED);
         let before = registry.ack(AWAY, ParticipantSeq::new(5)).unwrap();
         if has_journal {
             wait_all_durable(&cluster);
