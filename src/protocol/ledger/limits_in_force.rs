@@ -13,7 +13,7 @@
 //! while the order waits. That loses nothing, and takes as long as a snapshot.
 //! **Not here**: who proposes new limits, and when (`membership::settings_exchange`).
 
-use super::data::DataLimits;
+use super::data::limits::DataLimits;
 use super::limits::Limits;
 use super::participants::ParticipantTable;
 use super::records::{Records, Spare};

@@ -450,7 +450,7 @@ impl SnapshotLoader {
         same("records", ledger.records.last().get(), head.last.get())?;
         same("transaction ids", wide(self.ids.1), self.ids.0)?;
         same("transaction ids", ledger.ids_from().get().saturating_add(self.ids.0), head.first.get())?;
-        self.data.finish(ledger)?;
+        self.data.finish(ledger).map_err(SnapshotError::NotWhole)?;
         same("parts", wide(ledger.records.parts_len()), head.parts)?;
         same("participants", wide(ledger.participants.len()), head.nodes)?;
         same("sessions", wide(ledger.sessions.len()), head.sessions)?;

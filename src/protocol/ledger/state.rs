@@ -2,7 +2,7 @@
 
 use alloc::boxed::Box;
 
-use super::data::DataState;
+use super::data::state::DataState;
 use super::hash::{self, TableHasher};
 use super::limits::Limits;
 use super::participants::{self, ParticipantTable};

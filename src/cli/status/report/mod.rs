@@ -484,12 +484,11 @@ impl Report {
 
     fn of(view: &View<'_>) -> Self {
         let read = view.read;
-        let label = |name: &str| read.labels.get(name).and_then(Value::as_u64);
         let order = |name: &str| read.block("order").and_then(|order| order.value(name));
         let instance = order("instance").filter(|instance| *instance != 0);
-        let (id, servers) = (label("id"), label("servers"));
-        let peers = view.peers(id, servers);
-        let running = view.is_running();
+        let [id, servers] = ["id", "servers"].map(|name| read.labels.get(name).and_then(Value::as_u64));
+
+        let (peers, running) = (view.peers(id, servers), view.is_running());
         let (runs, of_order) = (running == Some(true), read.block("order"));
         Self {
             schema: 1,
@@ -525,8 +524,8 @@ impl Report {
             clock: view.clock(),
             rates: view.rates(),
             refused: view.refused(),
-            flow: read.block("order").and_then(Flow::of),
-            retention: read.block("order").and_then(Retention::of),
+            flow: of_order.and_then(Flow::of),
+            retention: of_order.and_then(Retention::of),
             data: of_order.and_then(Data::of),
             backlogs: of_order.and_then(Backlogs::of),
             journal: Journal::of(read, runs),

@@ -10,18 +10,23 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::{REGISTERED_MAX, narrow};
 use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::types::{NodeId, ParticipantSeq, Participants, Timestamp};
 use crate::wire::command::BacklogState;
 use crate::wire::snapshot::{BacklogRow, CELL, Mark};
 use crate::wire::transaction::{TRANSACTION_MAX, len_of, transaction_len};
 
+/// Maximum number of registered participants.
+pub const REGISTERED_MAX: usize = 1_024;
 const TAG_LEN: usize = 4;
 /// The bytes of a transaction in one cell.
 const HOLDS: usize = CELL - TAG_LEN;
 
 pub(super) type Cell = [u8; CELL];
+
+pub(super) fn narrow(count: u64) -> usize {
+    usize::try_from(count).unwrap_or(usize::MAX)
+}
 
 /// The cells of a transaction of `len` bytes.
 pub(crate) const fn cells_of(len: usize) -> u64 {

@@ -1,11 +1,12 @@
-//! Commands at delivery: a server's offer of limits, and adding, acknowledging and removing a registered participant.
+//! Commands at delivery: a server's offer of limits, and adding, acknowledging and removing a registered participant
+//! (R-BACKLOG).
 //!
 //! **Why no session.** A command says which state it was decided on (`seen`, or the registration that it acknowledges),
 //! and does nothing if that is outdated. So a duplicate is harmless at any time, and nothing has to remember it.
 //! **Why an ack names a cell.** A snapshot leaves out what was acknowledged while it was sent (`rows`). Its receiver
 //! must still count the same bytes as everyone else when it delivers that ack.
-use super::backlog::cells_of;
-use super::{DataLimits, QUOTA_MIN, REGISTERED_MAX};
+use super::backlog::{REGISTERED_MAX, cells_of};
+use super::limits::{DataLimits, QUOTA_MIN};
 use crate::protocol::ledger::records::Link;
 use crate::protocol::ledger::state::Ledger;
 use crate::types::{NodeId, Principal, ServerId, ServerSet, SessionId, Timestamp, TxId};

@@ -15,8 +15,6 @@ use crate::wire::snapshot::CELL;
 const HEAD_LEN: usize = 18;
 const SLACK: usize = cells_of(DATA_MAX);
 
-const _: () = assert!(cells_for(*super::DataLimits::RETAIN_DATA.end()) < 1 << 24);
-
 /// The cells of an item with `len` bytes of data.
 pub(crate) const fn cells_of(len: usize) -> usize {
     (HEAD_LEN + len).div_ceil(CELL)

@@ -5,10 +5,10 @@
 //! **Why backlogs never overtake a snapshot.** A cell is overwritten only after it was acknowledged, and then nobody needs
 //! it. So the sender leaves it out, and says how much is `gone`. The receiver counts such cells until it delivers that
 //! ack itself, but never reads them.
-use super::backlog::Backlogs;
-use super::{DataLimits, REGISTERED_MAX, narrow};
+use super::backlog::{Backlogs, REGISTERED_MAX, narrow};
+use super::limits::{DataLimits, smallest};
 use crate::protocol::ledger::records::Record;
-use crate::protocol::ledger::snapshot::SnapshotError;
+
 use crate::protocol::ledger::state::Ledger;
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::types::{DATA_MAX, Principal};
@@ -59,7 +59,7 @@ impl Backlogs {
 
 impl Ledger {
     /// The row for a snapshot that begins now, and the positions that its backlogs take; `None` unless data is in force.
-    pub(in crate::protocol::ledger) fn keep_data(&mut self) -> Option<(DataRow, u64)> {
+    pub(crate) fn keep_data(&mut self) -> Option<(DataRow, u64)> {
         self.data.limits?;
         self.records.expire_data();
         let backlogs = &mut self.data.backlogs;
@@ -93,7 +93,7 @@ fn offers(row: &DataRow) -> [Option<DataLimits>; crate::types::SERVERS_MAX] {
 /// What a ledger must have allocated for the snapshot. Quotas may exceed a limit that was lowered.
 fn needed(row: &DataRow) -> DataLimits {
     let quotas = DataLimits::from_words([0, row.quotas.saturating_mul(CELL as u64)]);
-    super::smallest(offers(row)).with(quotas, usize::max)
+    smallest(offers(row)).with(quotas, usize::max)
 }
 
 /// Loads these rows.
@@ -167,13 +167,13 @@ impl DataLoader {
         backlogs.all().last().is_none_or(|last| last.row.end.cell == self.cell)
     }
 
-    /// Checks that all has come.
-    pub(crate) fn finish(&self, ledger: &Ledger) -> Result<(), SnapshotError> {
+    /// Checks that all has come, or says what differs.
+    pub(crate) fn finish(&self, ledger: &Ledger) -> Result<(), &'static str> {
         let (row, backlogs) = (self.row.unwrap_or_default(), &ledger.data.backlogs);
         if ledger.data_retained() as u64 != row.retained || self.len > 0 {
-            return Err(SnapshotError::NotWhole("bytes of data"));
+            return Err("bytes of data");
         }
         let is_whole = (backlogs.all().len() as u64, backlogs.quotas()) == (row.backlogs, row.quotas);
-        if is_whole && self.is_filled(backlogs) { Ok(()) } else { Err(SnapshotError::NotWhole("backlogs")) }
+        if is_whole && self.is_filled(backlogs) { Ok(()) } else { Err("backlogs") }
     }
 }

@@ -4,7 +4,8 @@ use alloc::vec::Vec;
 
 use fastrand::Rng;
 
-use super::{Command, DataLimits, KIB, QUOTA_MIN};
+use super::commands::Command;
+use super::limits::{DataLimits, KIB, QUOTA_MIN};
 use crate::protocol::ledger::{Entry, Ledger, Limits, Outcome, Participants, Snapshot, SnapshotLoader};
 use crate::types::{
     Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, ServerSet, SessionId,

@@ -1,0 +1,71 @@
+//! Puts limits of data in force (R-DATA), allocates for them, and says what is kept.
+use super::limits::{DataLimits, smallest};
+use crate::protocol::ledger::state::Ledger;
+use crate::types::NodeId;
+use crate::wire::command::BacklogState;
+
+impl Ledger {
+    /// Allocates the memory for data and backlogs within `limits`, unless the ledger has as much. Without this, it is
+    /// allocated when limits come into force.
+    pub fn reserve_data(&mut self, limits: DataLimits) {
+        if !self.records.reserve_data(limits.retain_data) {
+            self.move_into(self.capacity, Some(limits));
+        }
+        self.data.backlogs.reserve(limits.backlog);
+    }
+
+    /// Removes a rule of the backlogs, in tests.
+    pub(crate) const fn with_mutation(mut self, plant: Mutation) -> Self {
+        self.data.backlogs.plant = plant;
+        self
+    }
+
+    /// What [`Ledger::reserve_data`] has allocated for.
+    pub(crate) fn data_capacity(&self) -> Option<DataLimits> {
+        let retain_data = self.records.data_capacity();
+        (retain_data > 0).then(|| DataLimits::new(retain_data, self.data.backlogs.capacity()))
+    }
+
+    /// The limits in force; `None` until data is in force.
+    #[must_use]
+    pub const fn data_limits(&self) -> Option<DataLimits> {
+        self.data.limits
+    }
+
+    /// Bytes that the data of the retained records takes of `retain_data`. May still count some that has just expired.
+    #[must_use]
+    pub const fn data_retained(&self) -> usize {
+        self.records.data_retained()
+    }
+
+    /// Brings [`Ledger::data_retained`] up to date. Changes no outcome.
+    pub(crate) fn expire_data(&mut self) {
+        self.records.expire_data();
+    }
+
+    /// What is kept for a participant, if it is registered.
+    #[must_use]
+    pub fn backlog(&self, id: NodeId) -> Option<BacklogState> {
+        self.data.backlogs.get(id).map(|backlog| self.data.backlogs.state(backlog))
+    }
+
+    /// All registered participants, by id.
+    #[must_use]
+    pub fn backlogs(&self) -> impl ExactSizeIterator<Item = BacklogState> + '_ {
+        self.data.backlogs.all().iter().map(|backlog| self.data.backlogs.state(backlog))
+    }
+
+    /// The quotas of all registered participants together, in bytes.
+    pub(crate) fn quotas(&self) -> u64 {
+        self.data.backlogs.quotas() * CELL as u64
+    }
+
+    /// Puts the smallest offers in force.
+    #[cold]
+    pub(crate) fn apply_offers(&mut self) {
+        let limits = smallest(self.data.offers);
+        self.reserve_data(limits);
+        self.counters.records_dropped += self.records.limit_data(limits.retain_data);
+        self.data.limits = Some(limits);
+    }
+}

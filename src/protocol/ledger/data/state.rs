@@ -1,0 +1,22 @@
+//! The ledger's fields for data and backlogs.
+use super::backlog::Backlogs;
+use super::limits::DataLimits;
+use crate::types::SERVERS_MAX;
+
+/// The replicated state, apart from the ring, which belongs to the records.
+#[derive(Debug, Default)]
+pub(crate) struct DataState {
+    /// `None` until data is in force.
+    pub(super) limits: Option<DataLimits>,
+    pub(super) offers: [Option<DataLimits>; SERVERS_MAX],
+    /// The position of the last command that removed a participant.
+    pub(super) removed_at: u64,
+    pub(crate) backlogs: Backlogs,
+}
+
+impl DataState {
+    pub(crate) fn clear(&mut self) {
+        (self.limits, self.offers, self.removed_at) = Default::default();
+        self.backlogs.clear();
+    }
+}
