@@ -314,7 +314,8 @@ impl Machine {
             let all = self.search.servers;
             let among = if self.instance == Instance::NONE { all } else { all.without(self.at.server) };
             self.search.probe(now, among, self.is_searching());
-            self.at.must_ask |= self.at.service == Service::Down;
+            let is_overdue = now >= self.at.asked.plus(self.at.round_trip.timeout(self.at.tries));
+            self.at.must_ask |= self.at.service == Service::Down && is_overdue;
         }
         if now >= self.subscribe_due() {
             return Some(self.subscribe(now));
@@ -513,9 +514,9 @@ impl Machine {
     fn on_answer(&mut self, now: LocalTime, page: &Transactions<'_>) {
         let at = &mut self.at;
         // A page with bytes may have been pushed before the SUBSCRIBE arrived. The answer to a repeated one only bounds
-        // the round trip, which is still better than a guess.
-        let is_exact = at.tries == 1 && page.bytes.is_empty();
-        if is_exact || !at.round_trip.is_measured() {
+        // the round trip. It counts if the subscriber is idle, or renewals would flood a slow server.
+        let is_sample = page.bytes.is_empty() && (at.tries == 1 || (at.tries > 1 && !page.more));
+        if is_sample || !at.round_trip.is_measured() {
             at.round_trip.sample(at.waited.min(ROUND_TRIP_MAX));
         }
         (at.tries, at.waited, self.silence) = Default::default();

@@ -2,7 +2,7 @@
 use std::fs::{self, File};
 use std::ops::RangeInclusive;
 use std::os::fd::AsFd as _;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, TryRecvError};
 use std::time::Duration;
 
 use ordain::engine::{clock, poll};
@@ -70,7 +70,7 @@ fn read_until(feed: &mut Subscription, until: u64) {
     let mut last = feed.position().seq.get();
     while last < until {
         let batch = feed.next_batch(usize::try_from(until - last).unwrap(), LONG).unwrap();
-        assert!(!batch.is_empty(), "nothing came after {last}: {feed:#?}");
+        assert!(!batch.is_empty(), "nothing came after {last} from {:?}", feed.server());
         check(&batch, &mut last);
     }
 }
@@ -88,11 +88,11 @@ fn server_of(feed: &mut Subscription) -> u8 {
 fn a_subscriber_under_load_leaves_a_server_that_is_killed_paused_or_stopped() {
     let mut cluster = Cluster::start_with(3, &[UNLIMITED]);
     let (mut client, mut feed) = (connect(&cluster), subscribe(&cluster, Position::START));
-    let (is_done, deadline) = (AtomicBool::new(false), clock::monotonic().plus(LONG));
     let sent = std::thread::scope(|scope| {
-        let load = scope.spawn(|| {
-            // Relaxed: only a flag.
-            let numbers = (1..).take_while(|_| !is_done.load(Ordering::Relaxed) && clock::monotonic() < deadline);
+        // The load ends when this is dropped, also by a panic.
+        let (running, ended) = mpsc::channel::<()>();
+        let load = scope.spawn(move || {
+            let numbers = (1..1_000_000).take_while(|_| ended.try_recv() == Err(TryRecvError::Empty));
             numbers.inspect(|number| send(&mut client, *number..=*number)).last().unwrap()
         });
         for signal in ["-KILL", "-STOP", "-TERM", "-KILL"] {
@@ -110,8 +110,7 @@ fn a_subscriber_under_load_leaves_a_server_that_is_killed_paused_or_stopped() {
             }
             wait_all_safe(&cluster);
         }
-        // Relaxed: as above.
-        is_done.store(true, Ordering::Relaxed);
+        drop(running);
         load.join().unwrap()
     });
     read_until(&mut feed, sent);

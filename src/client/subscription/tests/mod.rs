@@ -158,6 +158,17 @@ fn idle_subscriber_sends_two_datagrams_a_second_and_stays() {
 }
 
 #[test]
+fn server_that_becomes_slow_soon_gets_no_retries() {
+    let mut world = World::new(1, at(0), 0);
+    world.run(2_000 * MS);
+    world.round_trip = 150 * MS;
+    world.run(20_000 * MS);
+    world.sent = 0;
+    world.run(20_000 * MS);
+    assert!(world.sent <= 42, "{}", world.sent);
+}
+
+#[test]
 fn absent_caller_overruns_no_buffer_and_keeps_its_server() {
     let mut world = World::new(1, at(0), 30_000);
     world.until(|world| world.last > 10_000).unwrap();
