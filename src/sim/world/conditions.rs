@@ -158,6 +158,7 @@ impl World {
             }
             // An edit half-way makes the rolling restart begin again from the first server.
             file.next = if file.next == next { next + 1 } else { 0 };
+            self.rolled_at = self.now;
             if file.random.bool() { self.ask_to_leave(next) } else { self.kill(next) }
         }
         self.enqueue(self.now + 5_000_000, Event::Change);

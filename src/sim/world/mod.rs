@@ -44,7 +44,8 @@ mod stuck;
 
 /// Faults stop no later than this, unless the servers are far apart (`distances`).
 pub const FAULTS_END_NS: u64 = 2_000_000_000;
-/// After the faults stop, every request must be answered within this time. Distances add to it.
+/// After the faults stop, every request must be answered within this time. All servers must be back within it too,
+/// counted from the last step of a rolling restart if that is later. Distances add to it.
 pub const LIVENESS_NS: u64 = 3_000_000_000;
 /// The failure timeouts to draw from. The shortest D (listed twice) is below many datagrams' delay, so all servers
 /// are suspected and many lead changes at once.
@@ -206,6 +207,8 @@ pub struct World {
     key: PeerKey,
     sealed: Vec<u8>,
     healed_at: Option<u64>,
+    /// When the operator last stopped or killed a server for a rolling restart, which outlasts the other faults.
+    rolled_at: u64,
     /// The server that is paused repeatedly.
     flapping: Option<usize>,
     /// With restarts: when the schedule ends, answered or not.
@@ -278,6 +281,7 @@ impl World {
             key: ClusterKey::PUBLIC.peer(),
             sealed: vec![0; OVERHEAD],
             healed_at: None,
+            rolled_at: 0,
             ends_at: u64::MAX,
             instances: 0,
             disks: Disks::draw(schedule, conditions.is_upgrade()),
@@ -323,7 +327,8 @@ impl World {
         if self.disks.is_some() {
             self.tally.with_disks = 1;
             (0..self.servers.len()).try_for_each(|server| self.open_journal(server)).expect("the disks are empty");
-            self.enqueue(4_000_000, Event::Disk(DiskEvent::Fault));
+            // Disk faults are few, and most are skipped while no instance has formed, which takes some round trips.
+            self.enqueue(4_000_000 + self.distances.trips(6), Event::Disk(DiskEvent::Fault));
         }
         if self.replays.is_some() {
             self.enqueue(0, Event::Replay);
@@ -394,7 +399,9 @@ impl World {
         {
             return Ok(true);
         }
-        match self.healed_at {
+        // Requests must be answered during a rolling restart. Only its end lets the servers come to rest.
+        let rolled_at = if self.workload.open == 0 { self.rolled_at } else { 0 };
+        match self.healed_at.map(|at| at.max(rolled_at)) {
             None => {
                 let all_sent = self.workload.asks.iter().all(|ask| ask.floor.is_some());
                 if all_sent || self.now >= self.distances.faults_end() {
