@@ -107,6 +107,7 @@
 //! | S71 | a first attempt comes last, from a server that was paused | R-ONCE | `scenarios` |
 //! | S80 | one server is far away or stutters; it recovers; it relapses | R-ASIDE | `timed`, [`Faults::All`], `tests/system` |
 //! | S81 | a quick server dies or stops while a slow one is set aside | R-ASIDE | `timed`, [`Faults::All`], `tests/system` |
+//! | S89 | a value needs the room of streams whose delivery a restart has undone, and a promise for it is lost | R-AGREE, R-SYNC | `scenarios` |
 //! | S90 | a server votes, and restarts before the sync: an acknowledgement, a REPORT, an ACCEPT, an ACCEPTED | R-SYNC | `scenarios` |
 //! | S91 | a server restarts from a journal that lacks a frame which it has sent | R-HEIR | `scenarios` |
 //! | S92 | an heir restarts before it is promoted, or before it has synced that | R-HEIR | `scenarios` |

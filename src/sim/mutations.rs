@@ -14,6 +14,7 @@
 //! - a snapshot that lifts the fence (S21, in `timed`);
 //! - a stop on old news of a peer that has just died (S63, in `timed`);
 //! - a dead learner that is promoted over a live member (S65, in `timed`);
+//! - a vote for a value whose streams have no room, now or after a restart (S89);
 //! - an heir that leads its predecessor's ballot (S93);
 //! - a snapshot of cells that were overwritten (S105);
 //! - a back-off that delays recovery (S64, in `timed`: it costs only time).

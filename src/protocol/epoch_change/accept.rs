@@ -3,18 +3,27 @@
 //!
 //! **Why the bases first.** If only the proposer held a value's frames and then died, the value could be decided but
 //! never installed (S9). So every acceptor holds the frames, and a majority has them before any server installs.
+//! The same goes for the slots of its new streams: only delivery frees one, which may need a dead
+//! server's promise (S89).
 //! **Invariants**: the value with the highest ballot in a majority's reports is adopted unchanged; no ballot below the
 //! promised one is accepted; votes count for one ballot only (S10).
 //! **Limits**: only the highest ACCEPT waits for its bases.
 use super::choose::{Wishes, choose, is_idle, without_new_streams};
 use super::paxos::{Proposal, base_in, owner_of};
 use crate::protocol::configuration::Configuration;
+use crate::protocol::log::Streams;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Outbox, To};
-use crate::protocol::replica::mutations::RemovedRule;
+use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::types::{SERVERS_MAX, ServerId};
 use crate::wire::config::{CONFIG_LEN_MAX, ConfigBody};
 use crate::wire::peer::{Accept, Accepted, Reason, Value, ValueRequest};
+
+/// Whether every base of `value` is held, and there are slots for the streams that it opens.
+fn can_install(streams: &Streams, value: &Configuration, mutation: Mutation) -> bool {
+    (streams.holds(value) || mutation.is(RemovedRule::AcceptWithoutBase))
+        && (streams.has_room_for(value) || mutation.is(RemovedRule::AcceptWithoutRoom))
+}
 
 impl<W: Copy> Replica<W> {
     /// Decodes a value, if it is a valid successor of the installed configuration.
@@ -61,11 +70,11 @@ impl<W: Copy> Replica<W> {
         (!waits).then_some(value)
     }
 
-    /// R-PROPOSE: once it holds all bases, the owner accepts the value itself, and then sends ACCEPT to all.
+    /// R-PROPOSE: once it could install it, the owner accepts the value itself, and then sends ACCEPT to all.
     pub(super) fn try_propose(&mut self, now: Now) {
-        let mutation = self.settings.plant;
-        let holds = |value: &Configuration| self.streams.holds(value) || mutation.is(RemovedRule::AcceptWithoutBase);
-        if let Some(proposal) = self.state.change.propose(holds) {
+        if let Some(proposal) =
+            self.state.change.propose(|value| can_install(&self.streams, value, self.settings.plant))
+        {
             self.accept_proposal(now, proposal);
         }
     }
@@ -99,11 +108,11 @@ impl<W: Copy> Replica<W> {
         self.state.change.on_proposal(now.local, from, Proposal { ballot, value, digest: accept.value.digest() });
     }
 
-    /// R-AGREE: accepts the pending proposal if its ballot is not below the promised one and every base is held.
+    /// R-AGREE: accepts the pending proposal if its ballot is not below the promised one and it could be installed.
     pub(super) fn try_accept(&mut self, now: Now) {
         let mutation = self.settings.plant;
-        let holds = |value: &Configuration| self.streams.holds(value) || mutation.is(RemovedRule::AcceptWithoutBase);
-        if let Some(proposal) = self.state.change.take_acceptable(holds, mutation) {
+        let is_ready = |value: &Configuration| can_install(&self.streams, value, mutation);
+        if let Some(proposal) = self.state.change.take_acceptable(is_ready, mutation) {
             self.accept_proposal(now, proposal);
         }
     }

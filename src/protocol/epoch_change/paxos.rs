@@ -307,10 +307,14 @@ impl Change {
         (self.decided, self.holder) = (Some(value), Some(holder));
     }
 
-    /// The largest base of a stream in the decided, the pending and the chosen value.
+    /// The decided, the pending and the chosen value.
+    pub(crate) fn wanted(&self) -> impl Iterator<Item = &Configuration> {
+        [self.decided(), self.pending.as_ref().map(|(pending, _)| &pending.value), self.chosen()].into_iter().flatten()
+    }
+
+    /// The largest base of a stream in the [wanted](Self::wanted) values.
     pub(super) fn wanted_base(&self, stream: StreamId) -> FrameNo {
-        let values = [self.decided(), self.pending.as_ref().map(|(pending, _)| &pending.value), self.chosen()];
-        values.into_iter().flatten().map(|value| base_in(value, stream)).max().unwrap_or_default()
+        self.wanted().map(|value| base_in(value, stream)).max().unwrap_or_default()
     }
 
     /// The servers that proposed, accepted or sent a value, and so hold its bases.

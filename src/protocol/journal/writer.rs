@@ -280,8 +280,9 @@ impl Journal {
         // A value may need the memory of streams that are delivered. If recovery had to deliver those again, it might
         // wait for a dead server's promise, and could never install the value.
         let has_voted = self.votes.0 != source.votes.ballots();
+        let must_be_exact = has_voted && !self.mutation.is(RemovedRule::VoteWithoutDelivered);
         self.is_following
-            && self.append_log(source.streams, has_voted, out)
+            && self.append_log(source.streams, must_be_exact, out)
             && (!has_voted || self.append_votes(source.votes, out))
     }
 

@@ -42,6 +42,8 @@ pub enum RemovedRule {
     EnterWithoutBase,
     /// R-PROPOSE and R-AGREE without the bases (S9).
     AcceptWithoutBase,
+    /// R-PROPOSE and R-AGREE without room for the streams that the value opens (S89).
+    AcceptWithoutRoom,
     /// R-CHOOSE: a previously accepted value is not adopted (S10a).
     ForgetAccepted,
     /// R-AGREE: lower ballots are taken too (S10b).
@@ -112,6 +114,8 @@ pub enum RemovedRule {
     ReportUnsynced,
     /// R-SYNC: ACCEPT and ACCEPTED leave, and count, before the value is synced (S90).
     AcceptUnsynced,
+    /// R-SYNC: a vote does not follow the delivery position (S89).
+    VoteWithoutDelivered,
     /// R-HEIR: a process goes on as the incarnation whose journal it has read (S91).
     ResumeIncarnation,
     /// R-HEIR: a process speaks only for the last writer of its journal (S92).

@@ -110,7 +110,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn lacks_capacity(&self) -> bool {
         self.is_changing()
             && ((0..self.streams.live().len()).any(|row| self.is_too_full(row))
-                || self.state.change.decided().is_some_and(|next| !self.streams.has_room_for(next)))
+                || self.state.change.wanted().any(|next| !self.streams.has_room_for(next)))
     }
 
     /// Whether frames of a stream are [required](Self::required_len), and its store is full of undelivered ones.

@@ -5,7 +5,7 @@ use crate::protocol::ledger::Limits;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replica::recovery::RecoveryError;
-use crate::sim::script::{A, B, C, Datagram, LIMITS, Sim};
+use crate::sim::script::{A, B, C, D, Datagram, E, LIMITS, Sim};
 use crate::types::{OrderNo, Span};
 use crate::wire::peer::PeerMessage;
 
@@ -104,6 +104,87 @@ fn s98_a_power_cut_during_bootstrap_needs_no_operator() {
         assert_eq!(sim.replicas[B].instance() == first, synced.len() == 2, "synced at {synced:?}");
         assert!(!sim.replicas.iter().any(Replica::is_lost), "synced at {synced:?}");
     }
+}
+
+/// S89. A to D restart, each with an entry in flight. Their closed streams take all spare slots but one, until E's
+/// promise lets them be delivered. No frame follows, so no journal shows that delivery.
+fn s89(removed: Option<RemovedRule>) -> Sim {
+    let mut sim = cluster(5, ON, removed);
+    // E's stream stays open. Its promise does not count without its frame.
+    let e_is_only_heard = |datagram: &Datagram| {
+        datagram.from != E || !datagram.has(|message| matches!(message, PeerMessage::Frame(_) | PeerMessage::Report(_)))
+    };
+    for (request, server) in (1..).zip([E, A, B, C, D]) {
+        ask(&mut sim, server, request);
+        sim.step(e_is_only_heard);
+    }
+    sim.step(e_is_only_heard);
+    [A, B, C, D].into_iter().for_each(|server| sim.reboot(server));
+    sim.run_until(e_is_only_heard, |sim| sim.replicas.iter().all(Replica::is_member));
+    sim.run(Span::millis(100), all);
+    assert!((0..5).all(|server| sim.replicas[server].ledger().delivered() == 5 && sim.epoch(server) == 1));
+    sim
+}
+
+/// The number of one more request, while two servers stay away.
+fn s89_without(mut sim: Sim, away: [usize; 2]) -> Option<u64> {
+    sim.down = away.to_vec();
+    sim.replicas.iter_mut().for_each(|replica| replica.set_patience(IMPATIENT.patience));
+    try_order(&mut sim, B, 6, LONG, all)
+}
+
+/// S89 (a). A value that replaces D and E, and so opens two streams, is decided. The power is cut before its
+/// installation is synced.
+fn s89_vote(removed: Option<RemovedRule>) -> Option<u64> {
+    let mut sim = s89(removed);
+    [D, E].into_iter().for_each(|server| sim.restart(server));
+    sim.run_until(all, |sim| sim.epoch(A) == 2);
+    assert_eq!(sim.replicas[A].writers().len(), 5);
+    sim.cut_power();
+    s89_without(sim, [D, E])
+}
+
+/// R-SYNC: recovery repeats the deliveries that made room for an accepted value.
+#[test]
+fn s89_a_vote_follows_the_delivery_position() {
+    assert_eq!(s89_vote(None), Some(6));
+}
+
+#[test]
+fn s89_without_the_delivery_position_the_order_never_goes_on() {
+    assert_eq!(s89_vote(Some(RemovedRule::VoteWithoutDelivered)), None);
+}
+
+/// S89 (b). E dies and the others restart. Only A's journal shows the delivery. A proposes a value that opens four
+/// streams, installs it and dies.
+fn s89_accept(removed: Option<RemovedRule>) -> Option<u64> {
+    let mut sim = s89(removed);
+    sim.begin_change(A);
+    sim.turn(A);
+    sim.sync(A);
+    sim.cut_power();
+    sim.down.push(E);
+    let only_a_leads_and_learns = |datagram: &Datagram| {
+        !datagram.has(|message| match message {
+            PeerMessage::Prepare(_) => datagram.from != A,
+            PeerMessage::Accepted(_) | PeerMessage::Config(_) => datagram.to != A,
+            _ => false,
+        })
+    };
+    sim.run_until(only_a_leads_and_learns, |sim| sim.epoch(A) == 2);
+    assert_eq!(sim.replicas[A].writers().len(), 4);
+    s89_without(sim, [A, E])
+}
+
+/// R-AGREE: a server accepts only a value that it has room to install.
+#[test]
+fn s89_a_value_is_accepted_only_with_room_for_its_streams() {
+    assert_eq!(s89_accept(None), Some(6));
+}
+
+#[test]
+fn s89_with_a_value_accepted_without_room_the_order_never_goes_on() {
+    assert_eq!(s89_accept(Some(RemovedRule::AcceptWithoutRoom)), None);
 }
 
 /// R-LIMITS: the limits in force come from the journal, whatever the new processes offer. They may be in its
