@@ -79,7 +79,10 @@ impl Machine {
             self.counters.late += 1;
             return;
         };
+        // It cannot read the other attempts either.
+        self.pool.get_mut(slot).again.remove(server);
         let (flight, cause) = (self.pool.get(slot), Cause::DataUnsupported);
+
         let (reason, detail) = (cause.refusal(), cause.detail());
         let refused = Refused { request: flight.request, retry_after_us: 0, reason, is_final: false, detail };
         self.on_refused(now, server, self.sessions.get(flight.session).id, &refused, sink);

@@ -61,6 +61,13 @@ impl Machine {
         if refused.is_final || flight.early.is_none() {
             flight.refused.insert(server);
         }
+        // A server's rules are fixed while it runs, so it refuses the other attempts too.
+        let cause = Cause::of(refused.reason, refused.detail);
+        if cause == Some(Cause::Forbidden) {
+            flight.again.remove(server);
+        }
+        // An upgrade may end while another attempt is on its way, so the outcome is open. Waiting will not settle it.
+        let stays_open = cause == Some(Cause::DataUnsupported) && (flight.once - flight.refused).is_empty();
         // No attempt was ordered: the session would still be known if one had been, and an expired session stays
         // expired.
         let never_was = refused.reason == Refusal::SessionUnknown
@@ -89,6 +96,8 @@ impl Machine {
         let wait = self.wait_after(slot, server, verdict.retry_after);
         if (nowhere && !retries) || (refused.is_final && never) {
             self.finish(slot, End::Refused(verdict), OrderNo::default(), sink);
+        } else if stays_open {
+            self.finish(slot, End::Unanswered, OrderNo::default(), sink);
         } else if self.pool.get(slot).asked == server {
             match self.pool.get(slot).queue {
                 // This server will not confirm or correct its provisional answer.

@@ -67,8 +67,7 @@ mod tx_index;
 pub use crate::types::{Participants, ParticipantsError, ParticipantsIter};
 /// A delivered request, in the form in which a stream stores it.
 pub use crate::wire::frame::EntryView as Entry;
-pub use data::backlog::REGISTERED_MAX;
-pub use data::limits::{DataLimits, QUOTA_MIN};
+pub use data::limits::DataLimits;
 pub(crate) use data::{backlog::cells_of, commands::Command};
 
 pub use limits::{CREATED_AHEAD_MAX, Limits, LimitsError, ROWS_MAX};

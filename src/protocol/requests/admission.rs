@@ -98,7 +98,9 @@ impl<W: Copy> Replica<W> {
         } else {
             (Cause::Forbidden.refusal(), Cause::Forbidden.detail())
         };
-        self.refuse_with(key, waiter, why, Some(Span::default()), out);
+        // Another server may have other rules, and may have admitted an earlier attempt.
+        let is_final = why.0 != Refusal::WindowExceeded && self.quorum.peers().is_empty();
+        self.refuse_with(key, waiter, why, (!is_final).then(Span::default), out);
         true
     }
 

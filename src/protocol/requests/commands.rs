@@ -8,8 +8,9 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
-use crate::protocol::ledger::{DataLimits, REGISTERED_MAX};
+use crate::protocol::ledger::DataLimits;
 use crate::types::{LocalTime, Span};
+use crate::wire::command::REGISTERED_MAX;
 
 const ACK_EVERY: Span = Span::millis(200);
 

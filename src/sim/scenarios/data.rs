@@ -1,11 +1,12 @@
 //! Scenarios of data and of registered participants (R-DATA, R-BACKLOG).
 use super::durable::{all, among, ask, is_answered};
-use crate::protocol::ledger::{DataLimits, Ledger, QUOTA_MIN};
+use crate::protocol::ledger::{DataLimits, Ledger};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replica::{Event, Replica};
 use crate::sim::script::{A, B, C, Datagram, Sim};
 use crate::types::{Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Span};
 use crate::wire::Features;
+use crate::wire::command::QUOTA_MIN;
 use crate::wire::command::{Change, Declined};
 use crate::wire::peer::PeerMessage;
 use crate::wire::records::Lookup;

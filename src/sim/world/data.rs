@@ -9,13 +9,14 @@
 //! server now and then comes back as an older build, and must stay out until it is upgraded again.
 //! **Not simulated**: a downgrade at the very moment at which data is first used.
 use super::{Event, Input, World};
-use crate::protocol::ledger::{DataLimits, QUOTA_MIN};
+use crate::protocol::ledger::DataLimits;
 use crate::protocol::replica::{Now, Replica, Settings};
 use crate::sim::check::{Broken, hold};
 use crate::sim::client::SimulatedClients;
 use crate::sim::{Faults, Schedule};
 use crate::types::{NodeId, ParticipantSeq, SERVERS_MAX};
 use crate::wire::Features;
+use crate::wire::command::QUOTA_MIN;
 use crate::wire::command::{Change, Declined};
 use crate::wire::frame::LONG_FRAME_MAX;
 

@@ -1,7 +1,7 @@
 //! Data is refused by name until the last server is upgraded. After the first data, no older release can join.
 use std::process::Command;
 
-use ordain::{NodeId, SendError};
+use ordain::{Client, NodeId, OrderError, Place, Refusal, SendError};
 
 use crate::support::data::{assert_holds, connect, send};
 use crate::support::releases::{FIRST, each_since};
@@ -16,6 +16,14 @@ fn data_waits_for_the_last_upgrade_and_then_keeps_older_releases_out() {
     each_since(FIRST, upgrade);
 }
 
+/// A refusal of a retransmitted request is undecided, and the sender then sends again.
+fn decided(client: &mut Client, number: u64, len: usize) -> Result<Place, SendError> {
+    wait_for("an outcome", || match send(client, number, 1, len) {
+        Err(SendError::Order(OrderError::Deadline(Some(Refusal::Malformed)))) => None,
+        outcome => Some(outcome),
+    })
+}
+
 fn upgrade(old: &dyn Fn() -> Command) {
     let mut cluster = Cluster::prepare_by(old(), 3, &[]);
     (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
@@ -24,13 +32,14 @@ fn upgrade(old: &dyn Fn() -> Command) {
     let mut client = connect(&cluster, "billing");
     for id in 1..=3 {
         for client in [&mut client, &mut connect(&cluster, "billing")] {
-            let refused = send(client, 100, 1, 10);
+            let refused = decided(client, 100, 10);
+
             assert!(matches!(refused, Err(SendError::DataUnsupported)), "before server {id} is upgraded: {refused:?}");
         }
         assert_eq!(client.order(tx_id(id.into()), &[NodeId::new(1)], 0).unwrap().order.get(), u64::from(id));
         replace(&mut cluster, id, ordain(), &NO_QUOTA);
     }
-    let place = wait_for("all servers to know of the upgrade", || match send(&mut client, 4, 1, 500) {
+    let place = wait_for("all servers to know of the upgrade", || match decided(&mut client, 4, 500) {
         Err(SendError::DataUnsupported) => None,
         sent => Some(sent.unwrap()),
     });

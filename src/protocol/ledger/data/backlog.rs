@@ -12,12 +12,10 @@ use core::ops::Range;
 
 use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::types::{NodeId, ParticipantSeq, Participants, Timestamp};
-use crate::wire::command::BacklogState;
+use crate::wire::command::{BacklogState, REGISTERED_MAX};
 use crate::wire::snapshot::{BacklogRow, CELL, Mark};
 use crate::wire::transaction::{TRANSACTION_MAX, len_of, transaction_len};
 
-/// Maximum number of registered participants.
-pub const REGISTERED_MAX: usize = 1_024;
 const TAG_LEN: usize = 4;
 /// The bytes of a transaction in one cell.
 const HOLDS: usize = CELL - TAG_LEN;

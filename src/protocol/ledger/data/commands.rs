@@ -5,12 +5,13 @@
 //! and does nothing if that is outdated. So a duplicate is harmless at any time, and nothing has to remember it.
 //! **Why an ack names a cell.** A snapshot leaves out what was acknowledged while it was sent (`rows`). Its receiver
 //! must still count the same bytes as everyone else when it delivers that ack.
-use super::backlog::{REGISTERED_MAX, cells_of};
-use super::limits::{DataLimits, QUOTA_MIN};
+use super::backlog::cells_of;
+use super::limits::DataLimits;
 use crate::protocol::ledger::records::Link;
 use crate::protocol::ledger::state::Ledger;
 use crate::types::{NodeId, Principal, ServerId, ServerSet, SessionId, Timestamp, TxId};
 use crate::wire::command::{COMMAND_SESSION, Change, Declined};
+use crate::wire::command::{QUOTA_MIN, REGISTERED_MAX};
 use crate::wire::frame::EntryView as Entry;
 use crate::wire::snapshot::{BacklogRow, CELL, Mark};
 use crate::wire::transaction::TRANSACTION_MAX;

@@ -1,8 +1,10 @@
 //! Puts limits of data in force (R-DATA), allocates for them, and says what is kept.
 use super::limits::{DataLimits, smallest};
 use crate::protocol::ledger::state::Ledger;
+use crate::protocol::replica::mutations::Mutation;
 use crate::types::NodeId;
 use crate::wire::command::BacklogState;
+use crate::wire::snapshot::CELL;
 
 impl Ledger {
     /// Allocates the memory for data and backlogs within `limits`, unless the ledger has as much. Without this, it is

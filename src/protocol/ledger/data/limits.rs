@@ -4,6 +4,7 @@ use core::ops::RangeInclusive;
 use super::backlog::{self, narrow};
 use super::ring;
 use crate::types::SERVERS_MAX;
+use crate::wire::command::QUOTA_MIN;
 use crate::wire::snapshot::CELL;
 
 pub(super) const KIB: usize = 1 << 10;

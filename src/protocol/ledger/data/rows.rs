@@ -5,9 +5,10 @@
 //! **Why backlogs never overtake a snapshot.** A cell is overwritten only after it was acknowledged, and then nobody needs
 //! it. So the sender leaves it out, and says how much is `gone`. The receiver counts such cells until it delivers that
 //! ack itself, but never reads them.
-use super::backlog::{Backlogs, REGISTERED_MAX, narrow};
+use super::backlog::{Backlogs, narrow};
 use super::limits::{DataLimits, smallest};
 use crate::protocol::ledger::records::Record;
+use crate::wire::command::REGISTERED_MAX;
 
 use crate::protocol::ledger::state::Ledger;
 use crate::protocol::replica::mutations::RemovedRule;

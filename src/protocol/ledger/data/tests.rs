@@ -5,13 +5,14 @@ use alloc::vec::Vec;
 use fastrand::Rng;
 
 use super::commands::Command;
-use super::limits::{DataLimits, KIB, QUOTA_MIN};
+use super::limits::{DataLimits, KIB};
 use crate::protocol::ledger::{Entry, Ledger, Limits, Outcome, Participants, Snapshot, SnapshotLoader};
 use crate::types::{
     Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, ServerSet, SessionId,
     Timestamp, TxId,
 };
 use crate::wire::command::Change;
+use crate::wire::command::QUOTA_MIN;
 use crate::wire::frame::IdShare;
 use crate::wire::records::{Lookup, RecordsView, RecordsWriter};
 use crate::wire::snapshot::{ROW_MAX, Row, rows};

@@ -1,5 +1,6 @@
 //! Connects idempotency (R-ONCE), participant expiry and commands to the replica.
 use crate::protocol::ledger::{Command, DataLimits};
+use crate::protocol::membership::features::HEARD;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Sender};
 use crate::protocol::replica::mutations::RemovedRule;
