@@ -499,7 +499,7 @@ pub fn start(config: &Config, id: ServerId) -> Result<Assembly, StartError> {
 /// # Errors
 /// As [`start`], and [`StartError::Stopped`].
 pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool) -> Result<Assembly, StartError> {
-    let mut plan = Plan::new(config, id, is_stopped);
+    let (mut plan, settings) = (Plan::new(config, id, is_stopped), config.settings());
     let (keyring, peers) = (config.keyring()?, plan.peers());
     let (for_peers, clients) = sockets(&mut plan, &peers)?;
     let (whereabouts, resolver) = plan.peer_tracking(peers);
@@ -530,22 +530,21 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         keys: PeerKeys::new(&keyring),
         payload_max: plan.payload(),
         gates: links,
-        read: (&config.settings().read).into(),
+        read: (&settings.read).into(),
         events: events_in,
         counts: blocks.order,
         clock: plan.clock(blocks.probe)?,
         kept: kept.clone(),
         done: done.clone(),
         stop: stop.clone(),
-        slow: plan.config.settings().engine_test.slow,
+        slow: settings.engine_test.slow,
         slice: SLICE,
     };
     let order = Order::resume(setup, started, ended).reloading(reload.link_order(&sleepers[plan.order_worker()]));
     let order = order.with_slow_policy(plan.slow_policy()).with_sockets(peer_sockets(&plan));
-    let order = order.with_write_allowed(config.settings().write.allowed.clone());
-    let role = Box::new(order.watching(&config.settings().cluster.vm_clock));
-    let order = Some(RoleWithSockets { role, sockets: for_peers });
-    let (cores, pages) = run(&plan, sleepers, order, ingresses, blocks.cores, &stop)?;
+    let order = order.with_write_allowed(settings.write.allowed.clone()).watching(&settings.cluster.vm_clock);
+    let order = RoleWithSockets { role: Box::new(order), sockets: for_peers };
+    let (cores, pages) = run(&plan, sleepers, Some(order), ingresses, blocks.cores, &stop)?;
     publish(&plan, &mut blocks.file, &cores, drops)?;
     Ok(Assembly {
         id,

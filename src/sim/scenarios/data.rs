@@ -192,7 +192,7 @@ fn s105(removed: Option<RemovedRule>) -> Vec<(u64, Vec<u8>)> {
     change(&mut sim, A, Change::Ack { seq: ParticipantSeq::new(FIT.into()) }, no_cells).unwrap();
     (FIT + 1..=2 * FIT).for_each(|request| assert_eq!(send(&mut sim, request, no_cells), Ok(request.into())));
     sim.run_until(no_frames, |sim| sim.has_ledger(C));
-    assert_eq!(sim.replicas[C].ledger().last_order().get(), FIT.into(), "the snapshot did not begin again");
+    assert_eq!(sim.replicas[C].ledger().last_order().get(), u64::from(FIT), "the snapshot did not begin again");
     let found = read(sim.replicas[C].ledger());
     sim.run_until(all, |sim| sim.replicas.iter().all(Replica::is_safe_to_stop));
     let [at_a, at_c] = [A, C].map(|server| sim.replicas[server].ledger());

@@ -1,7 +1,8 @@
 //! Data is refused by name until the last server is upgraded. After the first data, no older release can join.
 use std::process::Command;
 
-use ordain::{Client, NodeId, OrderError, Place, Refusal, SendError};
+use ordain::types::Refusal;
+use ordain::{Client, NodeId, OrderError, Place, SendError};
 
 use crate::support::data::{assert_holds, connect, send};
 use crate::support::releases::{FIRST, each_since};
