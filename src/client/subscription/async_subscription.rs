@@ -28,6 +28,7 @@ use crate::types::{LocalTime, NodeId, ServerId, Span};
 /// use ordain::{AsyncSubscription, SubscriptionError};
 ///
 /// async fn apply(feed: &mut AsyncSubscription) -> Result<(), SubscriptionError> {
+///     feed.ack(feed.position()); // After a restart, a full backlog would otherwise let no batch come.
 ///     loop {
 ///         let batch = feed.next_batch(1_000).await?;
 ///         batch.iter().for_each(|tx| println!("{}: {} bytes", tx.seq, tx.data.len()));

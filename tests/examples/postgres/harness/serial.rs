@@ -1,0 +1,136 @@
+//! Executes the whole order serially, as one bank in memory, and compares the shards and all answers with that.
+//!
+//! It shares no code with the participants: it reads the order from the servers, and decodes transfers by itself.
+
+use std::collections::{BTreeMap, HashSet};
+
+use ordain::{Position, Principal, Span, Subscription, Transaction};
+
+use super::answers::Answer;
+use super::site::{Site, TELLERS};
+use super::{ACCOUNTS, OPENING_BALANCE, ensure, wait_for};
+use crate::bank::{Result, store};
+
+/// A transaction's id, and if it is a transfer, its payer, payee and amount, and whether it was paid.
+type Executed = (u128, Option<([u32; 3], bool)>);
+
+pub(super) struct Serial {
+    tellers: Vec<Principal>,
+    position: Position,
+    balances: BTreeMap<u32, i64>,
+    /// The transaction with order number 1 comes first.
+    executed: Vec<Executed>,
+    ids: HashSet<u128>,
+    /// For each shard: its transactions, its entries, and the sum of the order numbers of those that were paid.
+    shards: [[u64; 3]; 3],
+    answers: usize,
+}
+
+impl Serial {
+    pub(super) fn new(site: &Site) -> Result<Self> {
+        Ok(Self {
+            tellers: TELLERS.iter().map(|name| Ok(site.layout.identity(name)?.principal())).collect::<Result<_>>()?,
+            position: Position::START,
+            balances: (0..ACCOUNTS).map(|account| (account, OPENING_BALANCE)).collect(),
+            executed: Vec::new(),
+            ids: HashSet::new(),
+            shards: [[0; 3]; 3],
+            answers: 0,
+        })
+    }
+
+    fn execute(&mut self, tx: &Transaction<'_>) -> Result<()> {
+        let (id, order) = (u128::from_be_bytes(tx.tx.bytes()), tx.order.get());
+        ensure(order == self.executed.len() as u64 + 1, || format!("the order has a gap or a repeat at {order}"))?;
+        ensure(self.ids.insert(id), || format!("{} is in the order twice", tx.tx))?;
+        let named: Vec<usize> = tx.parts().map(|(id, _)| id.get() as usize - 1).collect();
+        named.iter().for_each(|shard| self.shards[*shard][0] += 1);
+        let word = |at: usize| tx.data[at * 4..][..4].iter().fold(0, |word, byte| word << 8 | u32::from(*byte));
+        let counts = tx.sender.is_some_and(|sender| self.tellers.contains(&sender))
+            && tx.data.len() == 12
+            && (0..2).all(|at| named.contains(&(word(at) as usize % 3)));
+        let transfer = counts.then(|| {
+            let (from, to, amount) = (word(0), word(1), i64::from(word(2)));
+            let paid = self.balances.get(&from).copied().unwrap_or(0) >= amount;
+            for (account, change) in [(from, -amount), (to, amount)] {
+                *self.balances.entry(account).or_default() += if paid { change } else { 0 };
+                self.shards[account as usize % 3][1] += 1;
+                self.shards[account as usize % 3][2] += if paid { order } else { 0 };
+            }
+            ([from, to, word(2)], paid)
+        });
+        self.executed.push((id, transfer));
+        Ok(())
+    }
+
+    /// Waits until the shards have applied the whole order, and compares. No Tx host may be running.
+    pub(super) async fn check(&mut self, site: &mut Site, answers: &[Answer]) -> Result<()> {
+        let mut order = Subscription::of_order(site.layout.cluster("operator")?, self.position)?;
+        let mut dbs = Vec::new();
+        for shard in 1..=3 {
+            dbs.push(store::connect(&site.layout.database(shard, "ordered")).await?);
+        }
+        let caught_up = async || {
+            site.check_running()?;
+            loop {
+                let batch = order.next_batch(1000, Span::millis(50))?;
+                batch.iter().try_for_each(|tx| self.execute(&tx))?;
+                if batch.is_empty() {
+                    break;
+                }
+                self.position = batch.position();
+            }
+            let mut same = true;
+            for (db, [transactions, ..]) in dbs.iter().zip(self.shards) {
+                let query = "SELECT seq = $1 AND NOT EXISTS (SELECT FROM entries WHERE paid IS NULL) FROM progress";
+                same &= db.query_one(query, &[&transactions.cast_signed()]).await?.get::<_, bool>(0);
+            }
+            Ok(same.then_some(()))
+        };
+        wait_for("all shards to apply the whole order", caught_up).await?;
+
+        let mut balances = BTreeMap::new();
+        for (db, [_, entries, paid]) in dbs.iter().zip(self.shards) {
+            for row in db.query("SELECT id, balance FROM accounts", &[]).await? {
+                let account = u32::try_from(row.get::<_, i64>(0))?;
+                let (has, serial) = (row.get::<_, i64>(1), self.balances.get(&account));
+                ensure(Some(&has) == serial, || format!("account {account} has {has}; serially it has {serial:?}"))?;
+                ensure(balances.insert(account, has).is_none(), || format!("account {account} is on two shards"))?;
+            }
+            let query = "SELECT count(*), coalesce(sum(order_no) FILTER (WHERE paid), 0)::int8 FROM entries";
+            let row = db.query_one(query, &[]).await?;
+            let found = [0, 1].map(|column| row.get::<_, i64>(column).cast_unsigned());
+            ensure(found == [entries, paid], || format!("a shard's entries sum to {found:?}, not {entries}, {paid}"))?;
+        }
+        ensure(balances == self.balances, || "an account is missing".into())?;
+        answers.iter().try_for_each(|answer| self.check_answer(*answer))
+    }
+
+    fn check_answer(&mut self, answer: Answer) -> Result<()> {
+        let (Answer::Placed { number, .. } | Answer::Done { number, .. }) = answer;
+        let executed = self.executed.get(usize::try_from(number)? - 1).copied();
+        let agrees = match (answer, executed) {
+            (Answer::Placed { tx, transfer, .. }, Some((id, Some((content, _))))) => (tx, transfer) == (id, content),
+            (Answer::Done { paid, .. }, Some((_, Some((_, serially))))) => paid == serially,
+            _ => false,
+        };
+        self.answers += usize::from(matches!(answer, Answer::Placed { .. }));
+        ensure(agrees, || format!("a Tx host was told {answer:?}, but the order has {executed:?}"))
+    }
+
+    pub(super) fn skipped(&self) -> usize {
+        self.executed.iter().filter(|(_, transfer)| transfer.is_none()).count()
+    }
+
+    pub(super) fn summary(&self) -> String {
+        let declined = self.executed.iter().filter(|(_, transfer)| matches!(transfer, Some((_, false)))).count();
+        let (all, skipped, accounts) = (self.executed.len(), self.skipped(), self.balances.len());
+        format!(
+            "The order has {all} transactions: {} paid, {declined} declined, {skipped} skipped.\n\
+             All {} answered transfers are in it, and every outcome that a client was told is right.\n\
+             {accounts} accounts were compared.",
+            all - declined - skipped,
+            self.answers,
+        )
+    }
+}
