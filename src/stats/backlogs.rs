@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::exposition::real;
 use super::metrics::{FULLEST, Order};
 use super::warnings::is_near;
-use crate::protocol::ledger::cells_of;
+use crate::protocol::ledger::data::backlog::cells_of;
 use crate::types::Timestamp;
 use crate::wire::command::BacklogState;
 use crate::wire::snapshot::CELL;

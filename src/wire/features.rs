@@ -25,6 +25,7 @@
 //! | 32768 | has a journal that is whole and current |
 //! | 65536 | has lost its vote to its disk, for now or for good |
 //! | 131072 | supports data and commands in entries, and their rows in snapshots |
+//! | the top five | with 131072: has at least 2 to this power bytes of frame memory |
 //!
 //! To a client, 1 means that the server supports END; [`super::bulk`] has 2 and 4, and [`super::since`] has 8. The
 //! credit is how many requests this client may have in flight at this server: 0 if not stated, 65,535 for no limit.
@@ -135,6 +136,19 @@ impl Features {
     #[must_use]
     pub const fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
+    }
+
+    /// These features, and the size of the sender's frame memory if it supports data.
+    #[cfg(feature = "server")]
+    #[inline]
+    pub(crate) fn with_frame_memory(self, bytes: usize) -> Self {
+        if self.has(Self::DATA) { Self(self.0 | (bytes | 1).ilog2().min(31) << 27) } else { self }
+    }
+
+    /// The sender's frame memory, rounded down to a power of two; `None` if it does not say.
+    #[cfg(feature = "server")]
+    pub(crate) fn frame_memory(self) -> Option<usize> {
+        (self.0 >> 27 != 0).then(|| 1 << (self.0 >> 27))
     }
 
     /// The features announced in an opened datagram between servers.

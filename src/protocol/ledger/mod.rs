@@ -45,7 +45,7 @@
 //! | `queries`, `snapshot`, `speculation` | reading: pages of records, state transfer, predicted outcomes |
 //! | `hash`, `index`, `lru` | hash functions, a fixed-size hash index, least-recently-used lists |
 
-mod data;
+pub(crate) mod data;
 pub(crate) mod hash;
 mod idempotency;
 mod index;
@@ -67,8 +67,8 @@ mod tx_index;
 pub use crate::types::{Participants, ParticipantsError, ParticipantsIter};
 /// A delivered request, in the form in which a stream stores it.
 pub use crate::wire::frame::EntryView as Entry;
+pub(crate) use data::commands::Command;
 pub use data::limits::DataLimits;
-pub(crate) use data::{backlog::cells_of, commands::Command};
 
 pub use limits::{CREATED_AHEAD_MAX, Limits, LimitsError, ROWS_MAX};
 pub use queries::{Filled, PAGE_RECORDS_MAX};

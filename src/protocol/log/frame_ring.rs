@@ -93,14 +93,9 @@ impl FrameRing {
     }
 
     /// The bytes that the frames from `s` on take; `None` if `s` is not held.
-    fn used_from(&self, s: FrameNo) -> Option<usize> {
+    pub(super) fn used_from(&self, s: FrameNo) -> Option<usize> {
         let (oldest, newest) = (self.held(s)?.start, self.held(self.last)?.range().end);
         Some(if newest > oldest { newest - oldest } else { self.bytes.len() - oldest + newest })
-    }
-
-    /// Whether the frames from `s` on, if there are any, fit half the ring with `more` bytes.
-    pub(super) fn fits_half(&self, s: FrameNo, more: usize) -> bool {
-        self.used_from(s).is_none_or(|used| used + more <= self.bytes.len() / 2)
     }
 
     /// No frame is held (though some may have been).

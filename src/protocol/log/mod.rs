@@ -313,11 +313,12 @@ impl Streams {
         (self.own.is_some() && !self.building.is_empty()) || self.written().is_some_and(|row| self.has_room(row))
     }
 
-    /// Whether this server may stamp more data. Its undelivered frames stay within half of their memory: an epoch change
-    /// needs its peers to hold them all, at other positions and behind older frames, while nothing can be delivered.
-    pub(super) fn has_room_for_data(&self) -> bool {
-        let more = self.building.capacity() + LONG_FRAME_MAX;
-        self.own().is_none_or(|own| own.store.fits_half(own.head_frame(), more))
+    /// Whether this server may stamp more data. Its undelivered frames stay within half of a stream's share of `memory`:
+    /// an epoch change needs its peers to hold them all, at other positions and behind older frames, while nothing can
+    /// be delivered.
+    pub(super) fn has_room_for_data(&self, memory: usize) -> bool {
+        let (more, most) = (self.building.capacity() + LONG_FRAME_MAX, memory / self.all.len() / 2);
+        self.own().is_none_or(|own| own.store.used_from(own.head_frame()).is_none_or(|used| used + more <= most))
     }
 
     /// Appends an entry to the frame of this turn. If that frame is full, closes it and begins the next. Returns false

@@ -115,7 +115,7 @@ impl World {
     pub(super) fn restart(&mut self, server: usize) -> Result<(), Broken> {
         let Some(me) = ServerId::from_index(server) else { return Ok(()) };
         let seed = self.rng.u64(..);
-        let frames = super::storms::frames(&self.settings, self.storm.is_some(), self.data.is_some(), seed);
+        let frames = super::storms::frames(&self.settings, self.storm.is_some(), seed);
         let mut settings = Settings {
             me,
             seed,

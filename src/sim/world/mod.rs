@@ -260,7 +260,7 @@ impl World {
                 me,
                 seed,
                 table_seed: seed,
-                frames: storms::frames(&settings, storm.is_some(), has_data, seed),
+                frames: storms::frames(&settings, storm.is_some(), seed),
                 speaks: conditions.first_features().and(settings.speaks).without(lacks),
                 ..settings.clone()
             };

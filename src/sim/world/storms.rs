@@ -44,11 +44,9 @@ pub(super) fn draw(
     Some(random)
 }
 
-/// The frame memory of a process with this seed. In a storm, some have more than the others. With data, which fills
-/// up to half of a server's memory, they have less than twice as much.
-pub(super) const fn frames(settings: &Settings, is_stormy: bool, has_data: bool, seed: u64) -> usize {
-    let more = if has_data { settings.frames / 2 } else { 2 * settings.frames };
-    settings.frames + if is_stormy && seed.is_multiple_of(8) { more } else { 0 }
+/// The frame memory of a process with this seed. In a storm, some have more than the others.
+pub(super) const fn frames(settings: &Settings, is_stormy: bool, seed: u64) -> usize {
+    settings.frames * if is_stormy && seed.is_multiple_of(8) { 3 } else { 1 }
 }
 
 impl World {

@@ -58,7 +58,10 @@ fn send_to_other(client: &mut Client, numbers: RangeInclusive<u64>) {
             };
         }
         client.poll(Span::millis(100)).unwrap();
-        left -= std::iter::from_fn(|| client.next_sent()).map(|sent| sent.result.unwrap()).count();
+        while let Some(sent) = client.next_sent() {
+            sent.result.unwrap();
+            left -= 1;
+        }
     }
 }
 
@@ -128,18 +131,21 @@ fn beyond_its_quota_only_its_own_transactions_are_refused_until_somebody_acts() 
     let (mut client, mut numbers) = (connect(&cluster), 1..);
     expect(&cluster, "add 7 --quota 16KiB", 0, "kept from sequence number 1 on; 0 bytes of 16 KiB");
     expect(&cluster, "add 8 --quota 512KiB", 0, "participant 8 is registered");
-    let mut last = 0;
+    let last = std::cell::Cell::new(0);
     for (fix, says) in [("ack 7 10", "number 11 on"), ("add 7 --quota 32KiB", "of 32 KiB"), ("remove 7", "no longer")] {
         let mut results = numbers.by_ref().take(100).map(|number| send(&mut client, number, &[OTHER, AWAY]));
-        let refusal = results.find_map(|result| result.map(|()| last += 1).err());
+        let refusal = results.find_map(|result| result.map(|()| last.set(last.get() + 1)).err());
         assert!(matches!(refusal, Some(SendError::Backlogged(AWAY))), "{refusal:?}");
         send(&mut client, numbers.next().unwrap(), &[OTHER]).unwrap();
         let listed: Value =
             serde_json::from_str(participant(&cluster, "list --json").1.lines().next().unwrap()).unwrap();
-        assert_eq!((&listed["participant"], &listed["last"], &listed["full"]), (&json!(7), &json!(last), &json!(true)));
+        assert_eq!(
+            (&listed["participant"], &listed["last"], &listed["full"]),
+            (&json!(7), &json!(last.get()), &json!(true))
+        );
         expect(&cluster, fix, 0, says);
         send(&mut client, numbers.next().unwrap(), &[OTHER, AWAY]).unwrap();
-        last += 1;
+        last.set(last.get() + 1);
     }
 }
 

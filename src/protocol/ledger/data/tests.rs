@@ -82,6 +82,8 @@ struct Registered {
     acked: usize,
 }
 
+type RefusedSend = (Send, Refusal, Option<Cause>);
+
 /// Keeps everything for ever, and only works out what still counts.
 #[derive(Default)]
 struct Model {
@@ -91,7 +93,7 @@ struct Model {
     /// The indexes of each participant's records.
     lines: [Vec<usize>; IDS as usize],
     /// The body and the refusal of each request, or the index of its record.
-    said: BTreeMap<u64, Result<usize, (Send, Refusal, Option<Cause>)>>,
+    said: BTreeMap<u64, Result<usize, RefusedSend>>,
     offers: BTreeMap<ServerId, DataLimits>,
     registered: BTreeMap<u32, Registered>,
     removed_at: u64,
