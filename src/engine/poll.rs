@@ -3,6 +3,7 @@
 //! **Why not a socket timeout.** That rounds up to the tick of the kernel's timer wheel, milliseconds here, and costs a
 //! system call to change. **Not here**: workers, which wait in their ring (`worker`).
 
+use std::cell::Cell;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
@@ -15,6 +16,30 @@ use crate::types::{LocalTime, Span};
 
 /// Maximum length of one wait. For a later deadline the caller waits again.
 const WAIT_MAX: Span = Span::secs(3_600);
+
+/// How often an [`interruptible`] wait asks whether to end.
+const ASK_EVERY: Span = Span::millis(50);
+
+/// Says whether a wait is to end.
+type Interrupt = fn() -> bool;
+
+thread_local! {
+    /// Set during [`interruptible`], with the time at which to ask next.
+    static INTERRUPT: Cell<Option<(Interrupt, LocalTime)>> = const { Cell::new(None) };
+}
+
+/// Runs `call`. Any wait in it fails with [`io::ErrorKind::Interrupted`] once `is_interrupted` says so, which is asked
+/// after a signal and every 50 ms. This is for the runtimes of other languages, which handle signals between calls.
+pub fn interruptible<T>(is_interrupted: fn() -> bool, call: impl FnOnce() -> T) -> T {
+    struct Restore(Option<(Interrupt, LocalTime)>);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            INTERRUPT.set(self.0);
+        }
+    }
+    let _restore = Restore(INTERRUPT.replace(Some((is_interrupted, clock::monotonic().plus(ASK_EVERY)))));
+    call()
+}
 
 /// Waits until something can be read from `fd`, or until `until`; true if it can. A signal may end the wait early.
 ///
@@ -29,9 +54,18 @@ pub fn readable(fd: BorrowedFd<'_>, until: LocalTime) -> io::Result<bool> {
 /// # Errors
 /// If polling the descriptors fails.
 pub fn any_readable<const N: usize>(fds: [BorrowedFd<'_>; N], until: LocalTime) -> io::Result<bool> {
-    let timeout = Duration::from_nanos(until.since(clock::monotonic()).min(WAIT_MAX).get());
+    let (now, interrupt) = (clock::monotonic(), INTERRUPT.get());
+    if let Some((is_interrupted, _)) = interrupt.filter(|(_, at)| *at <= now) {
+        INTERRUPT.set(Some((is_interrupted, now.plus(ASK_EVERY))));
+        return if is_interrupted() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(false) };
+    }
+    let until = interrupt.map_or(until, |(_, at)| at.min(until));
+    let timeout = Duration::from_nanos(until.since(now).min(WAIT_MAX).get());
     match ppoll(&mut fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)), Some(timeout.into()), None) {
-        Err(Errno::EINTR) => Ok(false),
+        Err(Errno::EINTR) => {
+            INTERRUPT.set(interrupt.map(|(is_interrupted, _)| (is_interrupted, now)));
+            Ok(false)
+        }
         ready => Ok(ready? > 0),
     }
 }
@@ -48,6 +82,14 @@ mod tests {
     use super::*;
     use std::net::UdpSocket;
     use std::os::fd::AsFd as _;
+
+    #[test]
+    fn endless_wait_can_be_interrupted_and_later_ones_are_as_before() {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let mut waits = std::iter::repeat_with(|| readable(socket.as_fd(), LocalTime::NEVER));
+        let error = interruptible(|| true, || waits.find_map(Result::err)).unwrap();
+        assert_eq!((error.kind(), INTERRUPT.get().is_none()), (io::ErrorKind::Interrupted, true));
+    }
 
     #[test]
     fn datagram_ends_the_wait_and_so_does_time() {

@@ -646,8 +646,9 @@ impl Client {
         Counters { machine: self.machine.counters(), ..self.counters }
     }
 
-    /// Why no session was opened in time.
-    fn no_session(&self) -> OrderError {
+    /// Why no session is open, for an event loop that has waited long enough for [`Client::is_ready`].
+    #[must_use]
+    pub fn no_session(&self) -> OrderError {
         if let Some((server, version)) = self.results.other_version {
             return OrderError::Version { server, version };
         }

@@ -1,0 +1,255 @@
+//! One error type for all bindings. The numbers and names of its codes never change; later releases may add some.
+use std::{fmt, io};
+
+use ordain::types::Refusal;
+use ordain::{KeyError, OpenError, OrderError, QueryError, SendError, SubmitError, SubscriptionError};
+
+/// The result of every call of a binding.
+pub type Result<T> = std::result::Result<T, Error>;
+
+macro_rules! codes {
+    ($($(#[$doc:meta])* $variant:ident = $number:literal $name:literal,)+) => {
+        /// What kind of error it is. 0 is success.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[repr(i32)]
+        #[non_exhaustive]
+        pub enum Code {
+            $($(#[$doc])* $variant = $number,)+
+        }
+
+        impl Code {
+            /// All of them, by number.
+            pub const ALL: &[Self] = &[$(Self::$variant),+];
+
+            /// Its name, in lower case.
+            #[must_use]
+            pub const fn name(self) -> &'static std::ffi::CStr {
+                match self {
+                    $(Self::$variant => $name,)+
+                }
+            }
+        }
+    };
+}
+
+codes! {
+    /// An argument is invalid.
+    InvalidArgument = 1 c"invalid_argument",
+    /// The key file cannot be read, or is not a client's key.
+    Key = 2 c"key",
+    /// The object was closed.
+    Closed = 3 c"closed",
+    /// The object was made before a fork, in the parent.
+    Forked = 4 c"forked",
+    /// A defect in the library. The object cannot be used any more.
+    Internal = 5 c"internal",
+    /// A socket failed.
+    Io = 6 c"io",
+    /// A signal ended the wait.
+    Interrupted = 7 c"interrupted",
+    /// Backpressure, or no session is open yet: nothing was sent. Collect results, and try again.
+    Full = 8 c"full",
+    /// No answer came in time.
+    Timeout = 9 c"timeout",
+    /// No server answered.
+    Unreachable = 10 c"unreachable",
+    /// The servers cannot order at the moment.
+    Unavailable = 11 c"unavailable",
+    /// The servers are overloaded.
+    Overloaded = 12 c"overloaded",
+    /// The limit on sessions is reached.
+    SessionsFull = 13 c"sessions_full",
+    /// The limit on participant ids is reached.
+    ParticipantsFull = 14 c"participants_full",
+    /// A registered participant has no quota left.
+    Backlogged = 15 c"backlogged",
+    /// The key may not do this.
+    Forbidden = 16 c"forbidden",
+    /// The data is too long.
+    DataTooLong = 17 c"data_too_long",
+    /// The servers run a release that cannot do this.
+    Unsupported = 18 c"unsupported",
+    /// The id has a place, with other participants or data.
+    TxDiffers = 19 c"tx_differs",
+    /// The servers can no longer tell whether the transaction has a place.
+    WindowExceeded = 20 c"window_exceeded",
+    /// The cluster runs another instance of the order.
+    InstanceChanged = 21 c"instance_changed",
+    /// What was asked for is past retention.
+    Gone = 22 c"gone",
+    /// The position is beyond the end of the sequence.
+    PastTheEnd = 23 c"past_the_end",
+    /// The servers refused for another reason, which the text gives.
+    Refused = 24 c"refused",
+}
+
+/// Why a call failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Error {
+    /// Its kind.
+    pub code: Code,
+    /// What happened, and what to do.
+    pub text: String,
+    /// The transaction may have a place despite the error: neither commit nor abort it.
+    pub may_have_place: bool,
+    /// The same call may succeed later. A transaction must be retried with the same id.
+    pub retry: bool,
+    /// For [`Code::Backlogged`], the participant.
+    pub participant: Option<u32>,
+}
+
+impl Error {
+    /// An error after which nothing has a place, and that a retry would repeat.
+    pub fn new(code: Code, text: impl fmt::Display) -> Self {
+        Self { code, text: text.to_string(), may_have_place: false, retry: false, participant: None }
+    }
+
+    /// An invalid argument.
+    pub fn argument(text: impl fmt::Display) -> Self {
+        Self::new(Code::InvalidArgument, text)
+    }
+
+    /// The same error for a transaction that was sent, and whose answer will not be read.
+    #[must_use]
+    pub fn undecided(self) -> Self {
+        Self { may_have_place: true, ..self }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl std::error::Error for Error {}
+
+fn code_of_io(error: &io::Error) -> Code {
+    if error.kind() == io::ErrorKind::Interrupted { Code::Interrupted } else { Code::Io }
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        Self { retry: true, ..Self::new(code_of_io(&error), format_args!("socket: {error}")) }
+    }
+}
+
+impl From<KeyError> for Error {
+    fn from(error: KeyError) -> Self {
+        Self::new(Code::Key, error)
+    }
+}
+
+impl From<OpenError> for Error {
+    fn from(error: OpenError) -> Self {
+        OrderError::Open(error).into()
+    }
+}
+
+impl From<OrderError> for Error {
+    fn from(error: OrderError) -> Self {
+        let code = match &error {
+            OrderError::Deadline(_) => Code::Timeout,
+            OrderError::Unreachable => Code::Unreachable,
+            OrderError::NoSession(_) | OrderError::NoQuorum | OrderError::NotMember | OrderError::SessionUnknown => {
+                Code::Unavailable
+            }
+            OrderError::Overloaded(_) => Code::Overloaded,
+            OrderError::WindowExceeded => Code::WindowExceeded,
+            OrderError::SessionsFull => Code::SessionsFull,
+            OrderError::ParticipantsFull => {
+                return Self::new(Code::ParticipantsFull, "too many participant ids: raise ledger.participants");
+            }
+            OrderError::TxDiffers => Code::TxDiffers,
+            OrderError::RequestDiffers | OrderError::Malformed(_) => Code::Refused,
+            OrderError::InstanceChanged(to) | OrderError::Submit(SubmitError::InstanceChanged(to)) => {
+                let text = format_args!(
+                    "the cluster began a new order (instance {to}): earlier places and retry tokens are void; reconcile \
+                     the participants, then open a new client"
+                );
+                return Self::new(Code::InstanceChanged, text);
+            }
+            OrderError::Version { .. } => Code::Unsupported,
+            OrderError::Submit(SubmitError::Full | SubmitError::NoSession) => Code::Full,
+            OrderError::Open(OpenError::Socket(_)) => Code::Io,
+            OrderError::Submit(_) | OrderError::Open(_) => Code::InvalidArgument,
+            OrderError::Io(cause) => code_of_io(cause),
+        };
+        Self { may_have_place: error.is_undecided(), retry: error.may_mend(), ..Self::new(code, &error) }
+    }
+}
+
+impl From<SendError> for Error {
+    fn from(error: SendError) -> Self {
+        let (code, participant) = match error {
+            SendError::Order(error) => return error.into(),
+            SendError::Submit(error) => return OrderError::Submit(error).into(),
+            SendError::Backlogged(id) => (Code::Backlogged, Some(id.get())),
+            SendError::Forbidden => (Code::Forbidden, None),
+            SendError::DataTooLong { .. } => (Code::DataTooLong, None),
+            SendError::DataUnsupported => (Code::Unsupported, None),
+            _ => (Code::Refused, None),
+        };
+        Self { may_have_place: error.is_undecided(), retry: error.may_mend(), participant, ..Self::new(code, &error) }
+    }
+}
+
+impl From<SubscriptionError> for Error {
+    fn from(error: SubscriptionError) -> Self {
+        let code = match error {
+            SubscriptionError::Io(cause) => return cause.into(),
+            SubscriptionError::OtherInstance { .. } => Code::InstanceChanged,
+            SubscriptionError::Gone { .. } => Code::Gone,
+            SubscriptionError::PastTheEnd { .. } => Code::PastTheEnd,
+            SubscriptionError::Forbidden => Code::Forbidden,
+            SubscriptionError::Unsupported | SubscriptionError::Version(_) => Code::Unsupported,
+            SubscriptionError::Servers(_) | SubscriptionError::Name(_) => Code::InvalidArgument,
+            _ => Code::Refused,
+        };
+        Self::new(code, error)
+    }
+}
+
+impl From<QueryError> for Error {
+    fn from(error: QueryError) -> Self {
+        let (code, retry) = match error {
+            QueryError::Io(cause) => return cause.into(),
+            QueryError::Unreachable => (Code::Unreachable, true),
+            QueryError::NotMember(_) => (Code::Unavailable, true),
+            QueryError::Overloaded(_) => (Code::Overloaded, true),
+            QueryError::Gone { .. } => (Code::Gone, false),
+            QueryError::InstanceChanged(_) => (Code::InstanceChanged, false),
+            QueryError::Version { .. } => (Code::Unsupported, false),
+            QueryError::Refused(_, Refusal::Malformed) => (Code::Forbidden, false),
+            QueryError::Refused(..) => (Code::Refused, false),
+            QueryError::Name(_) => (Code::InvalidArgument, false),
+        };
+        Self { retry, ..Self::new(code, error) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manual_lists_every_code_with_its_number() {
+        let page = include_str!("../../../../docs/bindings.md");
+        for (number, code) in (1..).zip(Code::ALL) {
+            let row = format!("| {number} | `{}` |", code.name().to_string_lossy());
+            assert!(*code as i32 == number && page.contains(&row), "{row}");
+        }
+    }
+
+    #[test]
+    fn errors_say_whether_there_may_be_a_place_and_whether_to_retry() {
+        let flags = |error: Error| (error.code, error.may_have_place, error.retry);
+        assert_eq!(flags(OrderError::Deadline(None).into()), (Code::Timeout, true, true));
+        assert_eq!(flags(OrderError::WindowExceeded.into()), (Code::WindowExceeded, true, false));
+        assert_eq!(flags(SendError::Submit(SubmitError::Full).into()), (Code::Full, false, true));
+        assert_eq!(flags(SendError::Forbidden.into()), (Code::Forbidden, false, false));
+        let interrupted = OrderError::Io(io::ErrorKind::Interrupted.into());
+        assert_eq!(flags(interrupted.into()), (Code::Interrupted, true, true));
+    }
+}

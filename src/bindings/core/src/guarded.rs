@@ -1,0 +1,185 @@
+//! The guard around every object of a binding: it turns a panic, use after close and use after fork into errors.
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use crate::error::{Code, Error, Result};
+
+/// Runs `call`, and turns a panic into an error. Whatever was in flight may have a place.
+///
+/// # Errors
+/// That of `call`, or [`Code::Internal`].
+pub fn catch<T>(call: impl FnOnce() -> Result<T>) -> Result<T> {
+    catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref().copied());
+        Err(internal(text.unwrap_or("a panic")))
+    })
+}
+
+fn internal(what: &str) -> Error {
+    let text = format_args!("a defect in Ordain's client ({what}); open a new one, and please report this");
+    Error::new(Code::Internal, text).undecided()
+}
+
+/// A client, subscription or reader that belongs to the process that made it.
+#[derive(Debug)]
+pub struct Guarded<T> {
+    inner: Option<T>,
+    owner: Owner,
+    /// A call has not returned, so the state may be half changed.
+    is_broken: bool,
+}
+
+impl<T> Guarded<T> {
+    /// Guards what `open` returns.
+    ///
+    /// # Errors
+    /// That of `open`, or [`Code::Internal`].
+    pub fn open(open: impl FnOnce() -> Result<T>) -> Result<Self> {
+        catch(|| Ok(Self { inner: Some(open()?), owner: Owner::new(), is_broken: false }))
+    }
+
+    /// Calls the object.
+    ///
+    /// # Errors
+    /// That of `call`, or [`Code::Forked`], [`Code::Closed`] or [`Code::Internal`].
+    #[inline]
+    pub fn with<R>(&mut self, call: impl FnOnce(&mut T) -> Result<R>) -> Result<R> {
+        let (true, false, Some(inner)) = (self.owner.is_me(), self.is_broken, &mut self.inner) else {
+            return Err(self.why_not());
+        };
+        self.is_broken = true;
+        catch(|| {
+            let result = call(inner);
+            self.is_broken = false;
+            result
+        })
+    }
+
+    #[cold]
+    fn why_not(&self) -> Error {
+        if !self.owner.is_me() {
+            Error::new(Code::Forked, "this object belongs to the parent process; open a new one after fork")
+        } else if self.inner.is_none() {
+            Error::new(Code::Closed, "this object is closed")
+        } else {
+            internal("an earlier call failed")
+        }
+    }
+
+    /// Closes the object. A second call does nothing.
+    pub fn close(&mut self) {
+        let inner = self.inner.take();
+        if self.owner.is_me() {
+            let _nothing_is_left_to_do = catch_unwind(AssertUnwindSafe(|| drop(inner)));
+        } else {
+            // Dropping it would end the parent's sessions or subscription.
+            std::mem::forget(inner);
+        }
+    }
+}
+
+impl<T> Drop for Guarded<T> {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+/// Tells the process that made it from its children.
+#[derive(Debug)]
+struct Owner {
+    pid: u32,
+    /// A page that the kernel wipes in a child. Reading it saves a system call in every call.
+    page: Option<std::ptr::NonNull<u8>>,
+}
+
+// SAFETY: the page is this value's alone, and is only read after it was made.
+unsafe impl Send for Owner {}
+// SAFETY: as above.
+unsafe impl Sync for Owner {}
+
+impl Owner {
+    fn new() -> Self {
+        Self { pid: std::process::id(), page: Self::page() }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn page() -> Option<std::ptr::NonNull<u8>> {
+        let (rights, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        // SAFETY: a new anonymous mapping, which is written only once it is known to exist.
+        unsafe {
+            let page = libc::mmap(std::ptr::null_mut(), 1, rights, flags, -1, 0);
+            if page == libc::MAP_FAILED {
+                return None;
+            }
+            // A page that stays zero sends every check to the process id.
+            page.cast::<u8>().write(u8::from(libc::madvise(page, 1, libc::MADV_WIPEONFORK) == 0));
+            std::ptr::NonNull::new(page.cast())
+        }
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn page() -> Option<std::ptr::NonNull<u8>> {
+        None
+    }
+
+    #[inline]
+    fn is_me(&self) -> bool {
+        // SAFETY: the page is mapped until this value is dropped. The read is volatile because a fork changes it.
+        self.page.is_some_and(|page| unsafe { page.read_volatile() } == 1) || self.pid == std::process::id()
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        if let Some(page) = self.page {
+            // SAFETY: this value mapped it, and nothing else refers to it.
+            unsafe { libc::munmap(page.as_ptr().cast(), 1) };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn code<T>(result: Result<T>) -> Option<Code> {
+        result.err().map(|error| error.code)
+    }
+
+    #[test]
+    fn panic_is_an_error_and_so_is_every_later_call() -> Result<()> {
+        let mut guarded = Guarded::open(|| Ok(1))?;
+        assert_eq!(code(guarded.with(|_| Err::<(), _>(Error::argument("no")))), Some(Code::InvalidArgument));
+        let error = guarded.with(|number| -> Result<()> { panic!("number {number}") }).expect_err("it panics");
+        assert!(error.code == Code::Internal && error.may_have_place && error.text.contains("number 1"), "{error}");
+        assert_eq!(code(guarded.with(|_| Ok(()))), Some(Code::Internal));
+        guarded.close();
+        assert_eq!(code(guarded.with(|_| Ok(()))), Some(Code::Closed));
+        Ok(())
+    }
+
+    #[test]
+    fn child_can_neither_use_nor_drop_its_parents_object() -> Result<()> {
+        struct ExitsIfDropped(u32);
+        impl Drop for ExitsIfDropped {
+            fn drop(&mut self) {
+                if self.0 != std::process::id() {
+                    // SAFETY: ends the child.
+                    unsafe { libc::_exit(2) }
+                }
+            }
+        }
+        let (mut guarded, mut status) = (Guarded::open(|| Ok(ExitsIfDropped(std::process::id())))?, -1);
+        // SAFETY: the child ends without returning.
+        unsafe {
+            let child = libc::fork();
+            if child == 0 {
+                let is_refused = code(guarded.with(|_| Ok(()))) == Some(Code::Forked);
+                drop(guarded);
+                libc::_exit(i32::from(!is_refused));
+            }
+            libc::waitpid(child, &raw mut status, 0);
+        }
+        assert_eq!(status, 0);
+        guarded.with(|_| Ok(()))
+    }
+}
