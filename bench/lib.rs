@@ -19,6 +19,7 @@ pub fn by_name(name: &str, ordain: &str) -> ExitCode {
         "crossing" => runs::crossing::run,
         "floor" => runs::floor::run,
         "growth" => runs::growth::run,
+        "bindings" => runs::bindings::run,
         "data" => runs::data::run,
         "journal" => runs::journal::run,
         "light" => runs::light::run,

@@ -20,6 +20,7 @@ use clap::{CommandFactory as _, Parser as _};
 pub mod config;
 mod core_dumps;
 pub mod demo;
+pub mod dev;
 pub mod error;
 pub mod hist;
 pub mod init;
@@ -71,6 +72,8 @@ macro_rules! commands {
 commands! {
     /// Run a cluster on this machine, load it, verify the order
     Demo(demo),
+    /// Keep a cluster up on this machine, to develop and test clients against
+    Dev(dev),
     /// Write the configuration and the key of a new cluster
     Init(init),
     /// Check a configuration, or show what is in force

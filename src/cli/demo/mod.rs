@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use std::thread;
 
 mod crash;
-mod servers;
+pub(super) mod servers;
 
 use serde::Serialize;
 
@@ -49,7 +49,7 @@ const SESSIONS: usize = 256;
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Servers: 1, 3, 5 or 7
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = servers)]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = servers::count)]
     servers: u8,
     /// Requests a second
     #[arg(long, value_name = "R", default_value_t = 5_000.0, value_parser = |text: &str| rate(text, 0.1, 10e6))]
@@ -69,10 +69,6 @@ pub struct Args {
     /// Print one JSON object
     #[arg(long)]
     json: bool,
-}
-
-fn servers(text: &str) -> Result<u8, String> {
-    text.parse().ok().filter(|n| matches!(n, 1 | 3 | 5 | 7)).ok_or_else(|| "allowed: 1, 3, 5 or 7".to_owned())
 }
 
 fn duration(text: &str) -> Result<Span, String> {
@@ -101,7 +97,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let stop = Interrupt::catch()?;
     // Check the trace file before starting any server, so that a bad path fails at once.
     let output = args.trace.as_deref().map(|path| Output::plan("--trace", path, Kind::Trace)).transpose()?;
-    let mut servers = Servers::start(args.servers, &args.set, &stop)?;
+    let mut servers = Servers::start("demo", args.servers, None, &args.set, &stop)?;
     out::note(format_args!(
         "{} on this machine; instance formed: a new order, which begins at number 1",
         if args.servers == 1 { "1 server runs".to_owned() } else { format!("{} servers run", args.servers) },

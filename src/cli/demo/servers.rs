@@ -1,4 +1,4 @@
-//! The servers of a demonstration: processes on the loopback, which end with it.
+//! The servers of `demo` and `dev`: processes on the loopback, which end with it.
 //!
 //! **Invariants**: a server ends with whoever owns it, also when this process is killed.
 //! **Limits**: a server must be started by a thread that outlives it, because the kernel treats the exit of that thread
@@ -28,11 +28,11 @@ use crate::types::Span;
 const SECOND_SIGNAL_AFTER: Span = Span::secs(2);
 
 /// A directory that is removed when dropped.
-pub(super) struct Scratch(pub(super) PathBuf);
+pub(in crate::cli) struct Scratch(pub(in crate::cli) PathBuf);
 
 impl Scratch {
-    fn new() -> Result<Self, Error> {
-        let path = std::env::temp_dir().join(format!("ordain-demo-{}", std::process::id()));
+    fn new(command: &str) -> Result<Self, Error> {
+        let path = std::env::temp_dir().join(format!("ordain-{command}-{}", std::process::id()));
         fs::create_dir(&path).map_err(|cause| Error::io(path.display(), &cause))?;
         Ok(Self(path))
     }
@@ -45,9 +45,9 @@ impl Drop for Scratch {
 }
 
 /// Server processes; killed when dropped.
-pub(super) struct Servers {
+pub(in crate::cli) struct Servers {
     children: Vec<Child>,
-    pub(super) dir: Scratch,
+    pub(in crate::cli) dir: Scratch,
     /// Settings that differ from the configuration's.
     set: Vec<String>,
 }
@@ -68,12 +68,23 @@ fn free_ports(count: u16) -> Result<u16, Error> {
         .ok_or_else(|| Error::usage(format!("no {count} free UDP ports in a row on 127.0.0.1 from {BASE_PORT} on")))
 }
 
+/// Reads a number of servers.
+pub(in crate::cli) fn count(text: &str) -> Result<u8, String> {
+    text.parse().ok().filter(|n| matches!(n, 1 | 3 | 5 | 7)).ok_or_else(|| "allowed: 1, 3, 5 or 7".to_owned())
+}
+
 impl Servers {
-    /// Starts `n` servers and waits until they are ready.
-    pub(super) fn start(n: u8, set: &[String], stop: &Interrupt) -> Result<Self, Error> {
-        let dir = Scratch::new()?;
+    /// Starts `n` servers for a command, on free ports unless the first is given, and waits until they are ready.
+    pub(in crate::cli) fn start(
+        command: &str,
+        n: u8,
+        base_port: Option<u16>,
+        set: &[String],
+        stop: &Interrupt,
+    ) -> Result<Self, Error> {
+        let dir = Scratch::new(command)?;
         let hosts = vec!["127.0.0.1".to_owned(); usize::from(n)];
-        let base_port = free_ports(template::PORTS * u16::from(n))?;
+        let base_port = base_port.map_or_else(|| free_ports(template::PORTS * u16::from(n)), Ok)?;
         let entries = template::entries(&hosts, base_port);
         let entries = entries.ok_or_else(|| Error::usage("the ports from the base port on do not suffice"))?;
         let mut servers = Self { children: Vec::new(), dir, set: set.to_vec() };
@@ -91,7 +102,7 @@ impl Servers {
     }
 
     /// The file of their configuration.
-    fn config(&self) -> PathBuf {
+    pub(in crate::cli) fn config(&self) -> PathBuf {
         self.dir.0.join("ordain.toml")
     }
 
@@ -101,11 +112,20 @@ impl Servers {
     }
 
     /// The target with which a client reaches these servers.
-    pub(super) fn target(&self) -> Target {
+    pub(in crate::cli) fn target(&self) -> Target {
         Target::of_config(&self.config(), &self.set)
     }
 
-    fn log(&self, id: usize) -> PathBuf {
+    pub(in crate::cli) fn pids(&self) -> Vec<u32> {
+        self.children.iter().map(Child::id).collect()
+    }
+
+    /// The ids of those that have not ended.
+    pub(in crate::cli) fn running(&mut self) -> Vec<usize> {
+        (1..).zip(&mut self.children).filter_map(|(id, child)| runs(child).then_some(id)).collect()
+    }
+
+    pub(in crate::cli) fn log(&self, id: usize) -> PathBuf {
         self.dir.0.join(format!("log-{id}"))
     }
 

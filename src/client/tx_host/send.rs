@@ -151,8 +151,7 @@ impl Client {
     /// # Errors
     /// After some errors the transaction may still have been ordered: see [`SendError::is_undecided`].
     pub fn send(&mut self, tx: TxId, participants: &[NodeId], data: &[u8]) -> Result<Place, SendError> {
-        SendError::check(data)?;
-        self.send_by(&Ask { tx, participants, depth: 0, user: 0 }, data, None)
+        self.send_ask(&Ask { tx, participants, depth: 0, user: 0 }, data, None)
     }
 
     /// Like [`Client::send`], with the token from before the transaction's first attempt ([`Client::retry_token`]).
@@ -166,8 +165,16 @@ impl Client {
         participants: &[NodeId],
         data: &[u8],
     ) -> Result<Place, SendError> {
+        self.send_ask(&Ask { tx, participants, depth: 0, user: 0 }, data, Some(token))
+    }
+
+    /// Like [`Client::send`] or [`Client::send_with`], and the place lists the predecessors that `ask` wants.
+    ///
+    /// # Errors
+    /// As these.
+    pub fn send_ask(&mut self, ask: &Ask<'_>, data: &[u8], token: Option<RetryToken>) -> Result<Place, SendError> {
         SendError::check(data)?;
-        self.send_by(&Ask { tx, participants, depth: 0, user: 0 }, data, Some(token))
+        self.send_by(ask, data, token)
     }
 
     /// Queues a transaction with a copy of its data. The next [`Client::poll`] or [`Client::drive`] sends it, and

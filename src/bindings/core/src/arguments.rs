@@ -2,8 +2,10 @@
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
 
-use ordain::types::{PARTICIPANTS_MAX, SERVERS_MAX};
-use ordain::{Batch, Cluster, Identity, Lookup, NodeId, Options, Reader, RetryToken, Span};
+use ordain::types::{HISTORY_MAX, PARTICIPANTS_MAX, SERVERS_MAX};
+use ordain::{
+    Ask, Batch, Client, Cluster, Identity, Lookup, NodeId, Options, Place, Reader, RetryToken, SendError, Span, TxId,
+};
 
 use crate::error::{Code, Error, Result};
 
@@ -56,29 +58,62 @@ impl From<ClientOptions> for Options {
     }
 }
 
-/// Checks the participants of a transaction, and copies them into `buf`.
-///
-/// # Errors
-/// Unless they are 1 to 64 distinct ids.
-pub fn participants<'b>(ids: &[u32], buf: &'b mut [NodeId; PARTICIPANTS_MAX]) -> Result<&'b [NodeId]> {
-    let Some(buf) = buf.get_mut(..ids.len()).filter(|buf| !buf.is_empty()) else {
-        return Err(Error::argument(format_args!("{} participants; allowed: 1 to {PARTICIPANTS_MAX}", ids.len())));
-    };
-    for (at, id) in ids.iter().enumerate() {
-        if ids[..at].contains(id) {
-            return Err(Error::argument(format_args!("participant {id} is named twice")));
-        }
-        buf[at] = NodeId::new(*id);
-    }
-    Ok(buf)
+/// A transaction to be ordered.
+#[derive(Clone, Copy, Debug)]
+pub struct Request<'a> {
+    /// Its id.
+    pub tx: TxId,
+    /// 1 to 64 distinct ids.
+    pub participants: &'a [u32],
+    /// Up to 1,024 bytes.
+    pub data: &'a [u8],
+    /// How many predecessors the place lists for each participant, 0 to 16.
+    pub history: u32,
+    /// The text of a token from before its first attempt.
+    pub retry_token: Option<&'a str>,
 }
 
-/// Reads a retry token from its text.
-///
-/// # Errors
-/// If it is none.
-pub fn retry_token(text: &str) -> Result<RetryToken> {
-    text.parse().map_err(Error::argument)
+impl Request<'_> {
+    /// Queues it. [`Client::next_sent`] returns its result, with `user`.
+    ///
+    /// # Errors
+    /// It was not queued. [`Code::Full`] is backpressure.
+    pub fn submit(&self, client: &mut Client, user: u64) -> Result<()> {
+        self.with_ask(user, |ask, token| match token {
+            Some(token) => client.try_send_with(token, ask, self.data).map(drop),
+            None => client.try_send(ask, self.data).map(drop),
+        })
+    }
+
+    /// Sends it, and waits for its place.
+    ///
+    /// # Errors
+    /// See [`Error::may_have_place`].
+    pub fn send(&self, client: &mut Client) -> Result<Place> {
+        self.with_ask(0, |ask, token| client.send_ask(ask, self.data, token))
+    }
+
+    fn with_ask<T>(
+        &self,
+        user: u64,
+        call: impl FnOnce(&Ask<'_>, Option<RetryToken>) -> std::result::Result<T, SendError>,
+    ) -> Result<T> {
+        let (ids, mut buf) = (self.participants, [NodeId::new(0); PARTICIPANTS_MAX]);
+        let Some(participants) = buf.get_mut(..ids.len()).filter(|buf| !buf.is_empty()) else {
+            return Err(Error::argument(format_args!("{} participants; allowed: 1 to {PARTICIPANTS_MAX}", ids.len())));
+        };
+        for (at, id) in ids.iter().enumerate() {
+            if ids[..at].contains(id) {
+                return Err(Error::argument(format_args!("participant {id} is named twice")));
+            }
+            participants[at] = NodeId::new(*id);
+        }
+        let Some(depth) = u8::try_from(self.history).ok().filter(|depth| usize::from(*depth) <= HISTORY_MAX) else {
+            return Err(Error::argument(format_args!("history {}; allowed: 0 to {HISTORY_MAX}", self.history)));
+        };
+        let token = self.retry_token.map(str::parse).transpose().map_err(Error::argument)?;
+        Ok(call(&Ask { tx: self.tx, participants, depth, user }, token)?)
+    }
 }
 
 /// A query for up to `limit` transactions.

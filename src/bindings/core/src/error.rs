@@ -2,7 +2,7 @@
 use std::{fmt, io};
 
 use ordain::types::Refusal;
-use ordain::{KeyError, OpenError, OrderError, QueryError, SendError, SubmitError, SubscriptionError};
+use ordain::{Client, KeyError, OpenError, OrderError, QueryError, SendError, Span, SubmitError, SubscriptionError};
 
 /// The result of every call of a binding.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -108,6 +108,13 @@ impl Error {
     /// An invalid argument.
     pub fn argument(text: impl fmt::Display) -> Self {
         Self::new(Code::InvalidArgument, text)
+    }
+
+    /// Why a request has found no room in `client` for as long as it could wait. Nothing was sent.
+    #[must_use]
+    pub fn no_room(client: &Client) -> Self {
+        let wait = Span::new(client.held_back().map_or(0, |wait| u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX)));
+        if client.is_ready() { OrderError::Overloaded(wait) } else { client.no_session() }.into()
     }
 
     /// The same error for a transaction that was sent, and whose answer will not be read.

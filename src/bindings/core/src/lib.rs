@@ -6,8 +6,42 @@ mod arguments;
 mod error;
 mod guarded;
 
-pub use arguments::{ClientOptions, Query, cluster, participants, retry_token};
+pub use arguments::{ClientOptions, Query, Request, cluster};
 pub use error::{Code, Error, Result};
 pub use guarded::{Guarded, catch};
 pub use ordain;
 pub use ordain::engine::poll::interruptible;
+
+use ordain::{Batch, Client, Span, Subscription};
+
+/// Batches of datagrams that are read without a pause. A flood must not hold up the caller's event loop for ever.
+const BATCHES_MAX: usize = 256;
+
+/// Sends, retries and receives, and waits at most `wait` for a result. Without a wait it empties the socket, as an
+/// edge-triggered event loop needs.
+///
+/// # Errors
+/// If the socket failed. What is in flight may then have a place.
+pub fn drive(client: &mut Client, wait: Span) -> Result<()> {
+    let failed = |error: std::io::Error| Error::from(error).undecided();
+    if wait > Span::default() {
+        return client.poll(wait).map(drop).map_err(failed);
+    }
+    for _ in 0..BATCHES_MAX {
+        if !client.drive().map_err(failed)? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// [`Subscription::next_batch`], for a caller that may ask for nothing.
+///
+/// # Errors
+/// Also if `most` is 0.
+pub fn next_batch(subscription: &mut Subscription, most: usize, wait: Span) -> Result<Batch> {
+    if most == 0 {
+        return Err(Error::argument("most is 0: ask for at least one transaction"));
+    }
+    Ok(subscription.next_batch(most, wait)?)
+}

@@ -1,0 +1,214 @@
+//! `ordain_client`: sending.
+use std::ffi::{CString, c_char, c_int};
+use std::ptr::null;
+
+use ordain_binding::ordain::types::{DATA_MAX, PARTICIPANTS_MAX};
+use ordain_binding::ordain::{Client, Place, Span, TxId};
+use ordain_binding::{Code, Error, Guarded, Request, Result, drive};
+
+use crate::{CError, Config, Earlier, Out, Part, Wait, cleared, configured, create, given, report, string, utf8};
+
+#[repr(C)]
+pub struct CRequest {
+    tx: [u8; 16],
+    participants: *const u32,
+    participant_count: usize,
+    data: *const u8,
+    data_len: usize,
+    history: u32,
+    retry_token: *const c_char,
+    user: u64,
+}
+
+unsafe fn slice<'a, T>(pointer: *const T, len: usize, name: &str) -> Result<&'a [T]> {
+    // SAFETY: the caller's array has `len` elements.
+    if len == 0 {
+        Ok(&[])
+    } else {
+        given(unsafe { pointer.as_ref().map(|_| std::slice::from_raw_parts(pointer, len)) }, name)
+    }
+}
+
+impl CRequest {
+    /// Checks the lengths first, because a slice of an absurd length must not even exist.
+    #[inline]
+    unsafe fn read(&self) -> Result<Request<'_>> {
+        let (count, len) = (self.participant_count, self.data_len);
+        if count > PARTICIPANTS_MAX {
+            return Err(Error::argument(format_args!("{count} participants; allowed: 1 to {PARTICIPANTS_MAX}")));
+        }
+        if len > DATA_MAX {
+            let text = format_args!("{len} bytes of data; a transaction carries at most {DATA_MAX}");
+            return Err(Error::new(Code::DataTooLong, text));
+        }
+        // SAFETY: the caller's promise.
+        let (participants, data, token) = unsafe {
+            let participants = slice(self.participants, count, "request.participants")?;
+            (participants, slice(self.data, len, "request.data")?, string(self.retry_token))
+        };
+        let retry_token = token.map(|token| utf8(token, "request.retry_token")).transpose()?;
+        Ok(Request { tx: TxId::new(self.tx), participants, data, history: self.history, retry_token })
+    }
+}
+
+#[repr(C)]
+pub struct CPlace {
+    instance: u64,
+    order: u64,
+    ts_ns: u64,
+    parts: *const Part,
+    part_count: usize,
+}
+
+#[repr(C)]
+pub struct CResult {
+    user: u64,
+    tx: [u8; 16],
+    place: *const CPlace,
+    error: *const CError,
+}
+
+/// What the last call has returned by pointer.
+#[derive(Default)]
+struct Returned {
+    place: Option<CPlace>,
+    parts: Vec<Part>,
+    history: Vec<Earlier>,
+    error: Option<CError>,
+    result: Option<CResult>,
+    token: CString,
+}
+
+impl Returned {
+    fn place(&mut self, place: &Place) -> *const CPlace {
+        self.history.clear();
+        let earlier = place.parts().flat_map(|part| part.history);
+        self.history.extend(earlier.map(|(order, tx)| Earlier { order: order.get(), tx: tx.bytes() }));
+        let mut rest = &self.history[..];
+        self.parts.clear();
+        self.parts.extend(place.parts().map(|part| {
+            let history = rest.split_off(..part.history.len()).unwrap_or_default();
+            Part { id: part.id.get(), seq: part.seq.get(), history: history.as_ptr(), history_count: history.len() }
+        }));
+        let (instance, order, ts_ns) = (place.instance.get(), place.order.get(), place.ts.get());
+        self.place.insert(CPlace { instance, order, ts_ns, parts: self.parts.as_ptr(), part_count: self.parts.len() })
+    }
+}
+
+pub struct CClient {
+    client: Guarded<Client>,
+    returned: Returned,
+}
+
+fn guard(open: impl FnOnce() -> Result<Client>) -> Result<CClient> {
+    Ok(CClient { client: Guarded::open(open)?, returned: Returned::default() })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_connect(
+    config: Option<&Config>,
+    client: Out<'_, Option<Box<CClient>>>,
+    error: Out<'_, CError>,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    let connect =
+        || unsafe { configured(config) }.and_then(|(cluster, options)| Ok(Client::connect(cluster, options)?));
+    report(error, || create(client, "client", || guard(connect)))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_open(
+    config: Option<&Config>,
+    client: Out<'_, Option<Box<CClient>>>,
+    error: Out<'_, CError>,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    let open = || unsafe { configured(config) }.and_then(|(cluster, options)| Ok(Client::open(cluster, options)?));
+    report(error, || create(client, "client", || guard(open)))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_send(
+    client: Option<&mut CClient>,
+    request: Option<&CRequest>,
+    place: Out<'_, *const CPlace>,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        let place = place.map(|place| place.write(null()));
+        let CClient { client, returned } = given(client, "client")?;
+        // SAFETY: the caller's promise.
+        let request = unsafe { given(request, "request")?.read() }?;
+        let got = client.with(|client| request.send(client))?;
+        place.into_iter().for_each(|place| *place = returned.place(&got));
+        Ok(())
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_submit(
+    client: Option<&mut CClient>,
+    request: Option<&CRequest>,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        let request = given(request, "request")?;
+        // SAFETY: the caller's promise.
+        given(client, "client")?.client.with(|client| unsafe { request.read() }?.submit(client, request.user))
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ordain_poll(client: Option<&mut CClient>, wait_ms: u32, error: Out<'_, CError>) -> c_int {
+    report(error, || given(client, "client")?.client.with(|client| drive(client, Span::millis(wait_ms.into()))))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ordain_next_result(
+    client: Option<&mut CClient>,
+    result: Out<'_, *const CResult>,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        let (result, CClient { client, returned }) = (cleared(result, "result")?, given(client, "client")?);
+        client.with(|client| {
+            let Some(sent) = client.next_sent() else { return Ok(()) };
+            let (place, error): (_, *const CError) = match sent.result {
+                Ok(place) => (returned.place(&place), null()),
+                Err(error) => (null(), returned.error.insert(CError::from(&Error::from(error)))),
+            };
+            *result = returned.result.insert(CResult { user: sent.user, tx: sent.tx.bytes(), place, error });
+            Ok(())
+        })
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ordain_client_wait(
+    client: Option<&mut CClient>,
+    wait: Out<'_, Wait>,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        given(wait, "wait")?
+            .write(given(client, "client")?.client.with(|client| Ok(Wait::of(client, client.sleep_max())))?);
+        Ok(())
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ordain_retry_token(
+    client: Option<&mut CClient>,
+    token: Out<'_, *const c_char>,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        let (token, CClient { client, returned }) = (cleared(token, "token")?, given(client, "client")?);
+        returned.token = CString::new(client.with(|client| Ok(client.retry_token()?.to_string()))?).unwrap_or_default();
+        *token = returned.token.as_ptr();
+        Ok(())
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ordain_client_close(_: Option<Box<CClient>>) {}

@@ -1,0 +1,135 @@
+//! `libordain`. `include/ordain.h` declares these functions and types, and says what each does.
+//!
+//! **Safety.** Pointers are NULL, or valid as the header says. `Option<&T>` and `Option<Box<T>>` are such pointers.
+#![expect(clippy::missing_safety_doc, missing_docs, reason = "the header is the documentation")]
+
+mod client;
+mod reading;
+
+use std::ffi::{CStr, OsStr, c_char, c_int};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, AsRawFd as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
+
+use ordain_binding::ordain::{Cluster, Options, TxId};
+use ordain_binding::{ClientOptions, Code, Error, Result, catch, cluster};
+
+/// Where a function writes a result.
+type Out<'a, T> = Option<&'a mut MaybeUninit<T>>;
+
+const TEXT_LEN: usize = 502;
+
+#[repr(C)]
+pub struct CError {
+    code: c_int,
+    participant: u32,
+    may_have_place: bool,
+    retry: bool,
+    text: [u8; TEXT_LEN],
+}
+
+impl From<&Error> for CError {
+    fn from(error: &Error) -> Self {
+        let (mut text, len) = ([0; TEXT_LEN], error.text.floor_char_boundary(TEXT_LEN - 1));
+        text[..len].copy_from_slice(&error.text.as_bytes()[..len]);
+        let Error { code, may_have_place, retry, participant, .. } = *error;
+        Self { code: code as c_int, participant: participant.unwrap_or(0), may_have_place, retry, text }
+    }
+}
+
+/// Runs the body of a function, and returns its code.
+#[inline]
+fn report(out: Out<'_, CError>, call: impl FnOnce() -> Result<()>) -> c_int {
+    let Err(error) = catch(call) else { return 0 };
+    if let Some(out) = out {
+        out.write((&error).into());
+    }
+    error.code as c_int
+}
+
+#[inline]
+fn given<T>(pointer: Option<T>, name: &str) -> Result<T> {
+    pointer.ok_or_else(|| Error::argument(format_args!("{name} is NULL")))
+}
+
+/// Sets a pointer that is returned to NULL, so that it is defined after any failure.
+#[inline]
+fn cleared<'a, T>(out: Out<'a, *const T>, name: &str) -> Result<&'a mut *const T> {
+    Ok(given(out, name)?.write(std::ptr::null()))
+}
+
+/// Hands a new object to the caller.
+fn create<T>(out: Out<'_, Option<Box<T>>>, name: &str, open: impl FnOnce() -> Result<T>) -> Result<()> {
+    let out = given(out, name)?.write(None);
+    *out = Some(Box::new(open()?));
+    Ok(())
+}
+
+unsafe fn string<'a>(pointer: *const c_char) -> Option<&'a CStr> {
+    // SAFETY: the caller's strings end with a zero.
+    (!pointer.is_null()).then(|| unsafe { CStr::from_ptr(pointer) })
+}
+
+fn utf8<'a>(text: &'a CStr, name: &str) -> Result<&'a str> {
+    text.to_str().map_err(|_| Error::argument(format_args!("{name} is not UTF-8")))
+}
+
+#[repr(C)]
+pub struct Config {
+    servers: *const c_char,
+    key_file: *const c_char,
+    timeout_ms: u32,
+    in_flight_max: u32,
+}
+
+unsafe fn configured(config: Option<&Config>) -> Result<(Cluster, Options)> {
+    let config = given(config, "config")?;
+    // SAFETY: the caller's promise.
+    let (servers, key_file) = unsafe { (string(config.servers), string(config.key_file)) };
+    let (servers, key_file) = (given(servers, "config.servers")?, given(key_file, "config.key_file")?);
+    let options = ClientOptions { timeout_ms: config.timeout_ms.into(), in_flight_max: config.in_flight_max as usize };
+    Ok((cluster(utf8(servers, "config.servers")?, OsStr::from_bytes(key_file.to_bytes()).as_ref())?, options.into()))
+}
+
+#[repr(C)]
+pub struct Earlier {
+    order: u64,
+    tx: [u8; 16],
+}
+
+#[repr(C)]
+pub struct Part {
+    id: u32,
+    seq: u64,
+    history: *const Earlier,
+    history_count: usize,
+}
+
+#[repr(C)]
+pub struct Wait {
+    fd: c_int,
+    timeout_ms: c_int,
+}
+
+impl Wait {
+    /// Rounds the time up, or a loop would spin through the last millisecond.
+    fn of(socket: &impl AsFd, sleep_max: Option<Duration>) -> Self {
+        let millis = |sleep: Duration| c_int::try_from(sleep.as_nanos().div_ceil(1_000_000)).unwrap_or(c_int::MAX);
+        Self { fd: socket.as_fd().as_raw_fd(), timeout_ms: sleep_max.map_or(-1, millis) }
+    }
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ordain_code_name(code: c_int) -> *const c_char {
+    let known = Code::ALL.iter().find(|known| **known as c_int == code);
+    known.map_or(if code == 0 { c"ok" } else { c"unknown" }, |known| known.name()).as_ptr()
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ordain_random_tx_id(tx: Out<'_, [u8; 16]>, error: Out<'_, CError>) -> c_int {
+    report(error, || {
+        given(tx, "tx")?.write(TxId::random()?.bytes());
+        Ok(())
+    })
+}

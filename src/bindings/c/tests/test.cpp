@@ -1,0 +1,229 @@
+// Tests libordain from C++ against the cluster of `ordain dev` that the environment names. It kills one server.
+#include <ordain.h>
+#include <poll.h>
+#include <signal.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include <cstdio>
+#include <cstdlib>
+#include <cstring>
+#include <set>
+#include <string>
+#include <vector>
+
+static ordain_error error;
+static ordain_config config;
+
+#define CHECK(condition) \
+    if (!(condition)) { \
+        std::fprintf(stderr, "line %d: %s (last error: %s)\n", __LINE__, #condition, error.text); \
+        std::exit(1); \
+    }
+#define OK(call) CHECK((call) == ORDAIN_OK)
+#define FAILS(call, wanted, words) CHECK((call) == (wanted) && error.code == (wanted) && std::strstr(error.text, words))
+#define INVALID(call, words) FAILS(call, ORDAIN_INVALID_ARGUMENT, words)
+
+static ordain_request request_of(const uint32_t *participants, size_t count, const std::string &data) {
+    ordain_request request{{}, participants, count, data.data(), data.size(), 0, nullptr, 0};
+    OK(ordain_random_tx_id(&request.tx, &error));
+    return request;
+}
+
+static std::string text_of(const ordain_transaction &tx) { return {reinterpret_cast<const char *>(tx.data), tx.data_len}; }
+
+static void bad_configurations() {
+    ordain_client *client = reinterpret_cast<ordain_client *>(&error);
+    auto with = [](const char *servers, const char *key, uint32_t timeout = 0, uint32_t in_flight = 0) {
+        static ordain_config changed;
+        return &(changed = {servers, key, timeout, in_flight});
+    };
+    INVALID(ordain_connect(nullptr, &client, &error), "config is NULL");
+    CHECK(client == nullptr && ordain_connect(nullptr, &client, nullptr) == ORDAIN_INVALID_ARGUMENT);
+    INVALID(ordain_connect(&config, nullptr, &error), "client is NULL");
+    INVALID(ordain_open(with(nullptr, config.key_file), &client, &error), "servers is NULL");
+    INVALID(ordain_open(with(config.servers, nullptr), &client, &error), "key_file is NULL");
+    INVALID(ordain_open(with("", config.key_file), &client, &error), "0 servers");
+    INVALID(ordain_open(with("127.0.0.1", config.key_file), &client, &error), "HOST:PORT");
+    INVALID(ordain_open(with("\xff:1", config.key_file), &client, &error), "UTF-8");
+    INVALID(ordain_open(with(config.servers, config.key_file, UINT32_MAX), &client, &error), "timeout");
+    INVALID(ordain_open(with(config.servers, config.key_file, 0, UINT32_MAX), &client, &error), "in_flight_max");
+    FAILS(ordain_open(with(config.servers, "/no/such.key"), &client, &error), ORDAIN_KEY, "/no/such.key");
+    const std::string long_name(2000, 'k');
+    CHECK(ordain_open(with(config.servers, long_name.c_str()), &client, &error) == ORDAIN_KEY);
+    CHECK(std::strlen(error.text) == sizeof error.text - 1);
+    INVALID(ordain_random_tx_id(nullptr, &error), "tx is NULL");
+    CHECK(!std::strcmp(ordain_code_name(ORDAIN_TIMEOUT), "timeout") && !std::strcmp(ordain_code_name(-1), "unknown"));
+    ordain_client_close(nullptr), ordain_subscription_close(nullptr), ordain_reader_close(nullptr);
+}
+
+static void bad_requests(ordain_client *client) {
+    const uint32_t ids[] = {1, 1};
+    const std::string data = "x";
+    const ordain_request good = request_of(ids, 1, data);
+    auto refuses = [&](auto change, int code, const char *words) {
+        ordain_request bad = good;
+        change(bad);
+        FAILS(ordain_send(client, &bad, nullptr, &error), code, words);
+        FAILS(ordain_submit(client, &bad, &error), code, words);
+        CHECK(!error.may_have_place && !error.retry);
+    };
+    refuses([](auto &it) { it.participants = nullptr; }, ORDAIN_INVALID_ARGUMENT, "participants is NULL");
+    refuses([](auto &it) { it.participant_count = 0; }, ORDAIN_INVALID_ARGUMENT, "0 participants");
+    refuses([](auto &it) { it.participant_count = SIZE_MAX; }, ORDAIN_INVALID_ARGUMENT, "1 to 64");
+    refuses([](auto &it) { it.participant_count = 2; }, ORDAIN_INVALID_ARGUMENT, "twice");
+    refuses([](auto &it) { it.data = nullptr; }, ORDAIN_INVALID_ARGUMENT, "data is NULL");
+    refuses([](auto &it) { it.data_len = SIZE_MAX; }, ORDAIN_DATA_TOO_LONG, "at most 1024");
+    refuses([](auto &it) { it.history = 17; }, ORDAIN_INVALID_ARGUMENT, "0 to 16");
+    refuses([](auto &it) { it.retry_token = "soon"; }, ORDAIN_INVALID_ARGUMENT, "retry token");
+    INVALID(ordain_send(nullptr, &good, nullptr, &error), "client is NULL");
+    INVALID(ordain_send(client, nullptr, nullptr, &error), "request is NULL");
+    INVALID(ordain_poll(nullptr, 0, &error), "client is NULL");
+    INVALID(ordain_next_result(client, nullptr, &error), "result is NULL");
+    INVALID(ordain_client_wait(client, nullptr, &error), "wait is NULL");
+    INVALID(ordain_retry_token(client, nullptr, &error), "token is NULL");
+}
+
+static void places_retries_and_queries(ordain_client *client) {
+    const uint32_t ids[] = {5, UINT32_MAX};
+    const std::string longest(ORDAIN_DATA_MAX, '\0'), none;
+    const char *token;
+    OK(ordain_retry_token(client, &token, &error));
+    const std::string saved = token;
+    ordain_request first = request_of(ids, 2, longest), second = request_of(ids, 2, none);
+    first.retry_token = saved.c_str(), second.history = 4;
+    const ordain_place *place;
+    OK(ordain_send(client, &first, &place, &error));
+    CHECK(place->order == 1 && place->part_count == 2 && place->parts[1].id == UINT32_MAX && place->parts[1].seq == 1);
+    OK(ordain_send(client, &second, &place, &error));
+    CHECK(place->order == 2 && place->parts[1].history_count == 1 && place->parts[1].history[0].order == 1);
+    CHECK(!std::memcmp(&place->parts[1].history[0].tx, &first.tx, sizeof first.tx));
+    const ordain_position other{place->instance + 1, 0};
+    OK(ordain_send(client, &first, &place, &error));
+    CHECK(place->order == 1);
+    first.data_len = 3;
+    FAILS(ordain_send(client, &first, &place, &error), ORDAIN_TX_DIFFERS, "data");
+    CHECK(place == nullptr);
+
+    ordain_reader *reader;
+    const ordain_batch *batch;
+    OK(ordain_reader_open(&config, &reader, &error));
+    do OK(ordain_query_participant(reader, 5, 0, 10, &batch, &error)) while (batch->count < 2);
+    CHECK(text_of(batch->transactions[0]) == longest && batch->transactions[0].sender && !batch->transactions[1].sender);
+    OK(ordain_query_tx(reader, &second.tx, &batch, &error));
+    CHECK(batch->count == 1 && batch->transactions[0].order == 2 && batch->transactions[0].parts[0].seq == 2);
+    OK(ordain_query_order(reader, 3, 10, &batch, &error));
+    CHECK(batch->count == 0);
+    INVALID(ordain_query_order(reader, 1, 0, &batch, &error), "limit 0");
+    INVALID(ordain_query_tx(reader, nullptr, &batch, &error), "tx is NULL");
+    INVALID(ordain_query_order(nullptr, 1, 1, &batch, &error), "reader is NULL");
+    ordain_reader_close(reader);
+
+    ordain_subscription *feed;
+    OK(ordain_subscribe(&config, 5, &other, &feed, &error));
+    INVALID(ordain_next_batch(feed, 0, 0, &batch, &error), "most is 0");
+    INVALID(ordain_next_batch(feed, 1, 0, nullptr, &error), "batch is NULL");
+    INVALID(ordain_ack(nullptr, other, &error), "subscription is NULL");
+    FAILS(ordain_next_batch(feed, 1, 60000, &batch, &error), ORDAIN_INSTANCE_CHANGED, "instance");
+    ordain_subscription_close(feed);
+}
+
+static void child_of_a_fork_shares_no_session(ordain_client *client) {
+    const uint32_t id = 6;
+    const std::string none;
+    const ordain_request request = request_of(&id, 1, none);
+    const pid_t child = fork();
+    if (child == 0) {
+        FAILS(ordain_send(client, &request, nullptr, &error), ORDAIN_FORKED, "fork");
+        ordain_client_close(client);
+        OK(ordain_connect(&config, &client, &error));
+        OK(ordain_send(client, &request, nullptr, &error));
+        // Valgrind would count what the parent has allocated.
+        execlp("true", "true", nullptr);
+    }
+    int status;
+    const ordain_place *place;
+    CHECK(waitpid(child, &status, 0) == child && status == 0);
+    OK(ordain_send(client, &request, &place, &error));
+    CHECK(place->parts[0].seq == 1);
+}
+
+// One event loop sends and receives, by descriptors alone.
+static void nothing_is_lost_when_a_server_is_killed(ordain_client *client, pid_t victim) {
+    const uint32_t id = 7;
+    const uint64_t total = 3000;
+    std::vector<uint64_t> user_at(total + 1), received{0};
+    std::set<uint64_t> orders;
+    ordain_subscription *feed;
+    OK(ordain_subscribe(&config, id, nullptr, &feed, &error));
+    for (uint64_t submitted = 0; orders.size() < total || received.size() <= total;) {
+        for (; submitted < total; submitted++) {
+            const std::string data = std::to_string(submitted);
+            ordain_request request = request_of(&id, 1, data);
+            request.user = submitted;
+            if (ordain_submit(client, &request, &error) != ORDAIN_OK) {
+                CHECK(error.code == ORDAIN_FULL && error.retry && !error.may_have_place);
+                break;
+            }
+            if (submitted == total / 2) CHECK(kill(victim, SIGKILL) == 0);
+        }
+        ordain_wait waits[2];
+        OK(ordain_client_wait(client, &waits[0], &error));
+        OK(ordain_subscription_wait(feed, &waits[1], &error));
+        pollfd fds[] = {{waits[0].fd, POLLIN, 0}, {waits[1].fd, POLLIN, 0}};
+        poll(fds, 2, static_cast<int>(std::min<unsigned>(unsigned(waits[0].timeout_ms), unsigned(waits[1].timeout_ms))));
+        OK(ordain_poll(client, 0, &error));
+        for (const ordain_result *result; ordain_next_result(client, &result, &error) == ORDAIN_OK && result;) {
+            CHECK(!result->error && orders.insert(result->place->order).second);
+            user_at.at(result->place->parts[0].seq) = result->user;
+        }
+        const ordain_batch *batch;
+        OK(ordain_next_batch(feed, 100, 0, &batch, &error));
+        OK(ordain_ack(feed, batch->position, &error));
+        for (size_t at = 0; at < batch->count; at++) {
+            CHECK(batch->transactions[at].seq == received.size());
+            received.push_back(std::stoull(text_of(batch->transactions[at])));
+        }
+    }
+    uint64_t silence;
+    OK(ordain_subscription_silence(feed, &silence, &error));
+    CHECK(received == user_at && *orders.rbegin() - *orders.begin() == total - 1);
+    ordain_subscription_close(feed);
+}
+
+static void request_without_an_answer_may_have_a_place(pid_t second_victim) {
+    const uint32_t id = 8;
+    const std::string none;
+    ordain_config impatient = config;
+    impatient.timeout_ms = 2000;
+    ordain_client *client;
+    OK(ordain_connect(&impatient, &client, &error));
+    const ordain_request request = request_of(&id, 1, none);
+    OK(ordain_submit(client, &request, &error));
+    CHECK(kill(second_victim, SIGKILL) == 0);
+    const ordain_result *result = nullptr;
+    while (!result) {
+        OK(ordain_poll(client, 1000, &error));
+        OK(ordain_next_result(client, &result, &error));
+    }
+    // The last server may also have said that it has no quorum.
+    CHECK(!result->place && result->error->retry && result->error->may_have_place == (result->error->code == ORDAIN_TIMEOUT));
+    ordain_client_close(client);
+}
+
+int main() {
+    alarm(240);
+    config = {std::getenv("ORDAIN_SERVERS"), std::getenv("ORDAIN_KEY"), 60000, 256};
+    int pids[2];
+    CHECK(std::sscanf(std::getenv("ORDAIN_PIDS"), "%d,%d", &pids[0], &pids[1]) == 2);
+    ordain_client *client;
+    OK(ordain_connect(&config, &client, &error));
+    bad_configurations();
+    bad_requests(client);
+    places_retries_and_queries(client);
+    child_of_a_fork_shares_no_session(client);
+    nothing_is_lost_when_a_server_is_killed(client, pids[0]);
+    ordain_client_close(client);
+    request_without_an_answer_may_have_a_place(pids[1]);
+    std::puts("C tests passed");
+}

@@ -1,0 +1,40 @@
+# shellcheck shell=bash
+# What the bindings' scripts share. They source it, and run in their own folder.
+set -euo pipefail
+cd "$(dirname "$0")"
+root=$(cd ../../.. && pwd)
+export CARGO_TARGET_DIR=$root/target/bindings
+# shellcheck disable=SC2034
+built=$CARGO_TARGET_DIR/release out=$root/target/package
+version=$(sed -n 's/^version = "\(.*\)"/\1/p' ../Cargo.toml)
+export version
+mkdir -p "$out"
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+
+# Runs a command with a cluster of its own, in ORDAIN_SERVERS, ORDAIN_KEY, ORDAIN_CONFIG and ORDAIN_PIDS.
+with_cluster() (
+  coproc dev { exec "$ORDAIN" dev --json --exit-with-stdin --set ledger.retain_entries=50000; }
+  # shellcheck disable=SC2154
+  pid=$dev_PID
+  trap 'kill "$pid"; wait "$pid"' EXIT
+  read -r ready <&"${dev[0]}"
+  field() { sed -E "s/.*\"$1\":(\[([^]]*)\]|(\"[^\"]*\")).*/\2\3/; s/\"//g" <<<"$ready"; }
+  ORDAIN_SERVERS=$(field servers) ORDAIN_KEY=$(field key) ORDAIN_CONFIG=$(field config) ORDAIN_PIDS=$(field pids) "$@"
+)
+
+# Writes the first program of a language on a page of the manual to an empty folder, as a reader would.
+# It must be the example that `ordain dev` prints, and short.
+copy_from_manual() {
+  local page=$1 language=$2 name=$3
+  mkdir -p "$scratch/reader"
+  awk -v fence='```'"$language" '$0 == fence { inside = 1; next } inside && /^```/ { exit } inside' \
+    "$root/docs/$page" >"$scratch/reader/$name"
+  diff "examples/$name" "$scratch/reader/$name"
+  [ "$(wc -l <"$scratch/reader/$name")" -le 25 ]
+}
+
+# Runs such a program in that folder.
+says_hello() {
+  (cd "$scratch/reader" && with_cluster "$@") | grep -x '1: hello'
+}

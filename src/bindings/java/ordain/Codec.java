@@ -1,0 +1,107 @@
+package ordain;
+
+import java.nio.ByteBuffer;
+import java.nio.charset.StandardCharsets;
+import java.util.List;
+import java.util.UUID;
+
+/** The bytes that cross to and from the native library. Its {@code codec.rs} is the other side. */
+final class Codec {
+    /** No request is longer. */
+    static final int REQUEST_MAX = 2048;
+
+    private Codec() {}
+
+    /** The input of an operation that opens an object, with room for 32 more bytes. */
+    static ByteBuffer config(Config config) {
+        byte[] servers = config.servers().getBytes(StandardCharsets.UTF_8);
+        byte[] key = config.keyFile().toString().getBytes(StandardCharsets.UTF_8);
+        ByteBuffer out = ByteBuffer.allocate(servers.length + key.length + 64);
+        out.putInt(servers.length).put(servers).putInt(key.length).put(key);
+        return out.putLong(config.timeout().toMillis()).putInt(config.inFlightMax());
+    }
+
+    static int participant(long id) {
+        return (int) OrdainException.within("participant", id, 0, 0xffff_ffffL);
+    }
+
+    static ByteBuffer put(ByteBuffer out, UUID tx) {
+        return out.putLong(tx.getMostSignificantBits()).putLong(tx.getLeastSignificantBits());
+    }
+
+    static ByteBuffer put(ByteBuffer out, Position position) {
+        return out.putLong(position.instance()).putLong(position.seq());
+    }
+
+    /** Appends a request, or nothing if it throws. */
+    static void put(ByteBuffer out, int slot, Request request) {
+        int start = out.position();
+        try {
+            byte[] token = request.retryToken().getBytes(StandardCharsets.UTF_8);
+            put(out.putInt(0).putInt(slot), request.tx()).putInt(request.history());
+            out.putInt(request.data().length).put(request.data()).putInt(token.length).put(token);
+            for (long id : request.participants()) {
+                out.putInt(participant(id));
+            }
+            out.putInt(start, out.position() - start - Integer.BYTES);
+        } catch (OrdainException invalid) {
+            out.position(start);
+            throw invalid;
+        }
+    }
+
+    /** Reads an error code. Throws the error, or returns what follows. */
+    static ByteBuffer result(ByteBuffer in) {
+        int code = in.getInt();
+        if (code == 0) {
+            return in;
+        }
+        boolean mayHavePlace = in.get() != 0;
+        boolean retry = in.get() != 0;
+        long participant = in.getLong();
+        throw new OrdainException(ErrorCode.values()[code - 1], text(in), mayHavePlace, retry, participant);
+    }
+
+    static String text(ByteBuffer in) {
+        return new String(bytes(in), StandardCharsets.UTF_8);
+    }
+
+    private static byte[] bytes(ByteBuffer in) {
+        byte[] bytes = new byte[in.getInt()];
+        in.get(bytes);
+        return bytes;
+    }
+
+    private static UUID tx(ByteBuffer in) {
+        return new UUID(in.getLong(), in.getLong());
+    }
+
+    private static List<Part> parts(ByteBuffer in) {
+        Part[] parts = new Part[in.getInt()];
+        for (int at = 0; at < parts.length; at++) {
+            parts[at] = new Part(Integer.toUnsignedLong(in.getInt()), in.getLong(), history(in));
+        }
+        return List.of(parts);
+    }
+
+    private static List<Part.Earlier> history(ByteBuffer in) {
+        Part.Earlier[] history = new Part.Earlier[in.getInt()];
+        for (int at = 0; at < history.length; at++) {
+            history[at] = new Part.Earlier(in.getLong(), tx(in));
+        }
+        return List.of(history);
+    }
+
+    static Place place(ByteBuffer in) {
+        return new Place(tx(result(in)), in.getLong(), in.getLong(), in.getLong(), parts(in));
+    }
+
+    static Batch batch(ByteBuffer in) {
+        Position position = new Position(in.getLong(), in.getLong());
+        Transaction[] all = new Transaction[in.getInt()];
+        for (int at = 0; at < all.length; at++) {
+            all[at] = new Transaction(tx(in), in.getLong(), in.getLong(), in.getLong(), in.getLong(), bytes(in), parts(in));
+        }
+        return new Batch(position, List.of(all));
+    }
+}

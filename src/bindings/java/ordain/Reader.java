@@ -1,0 +1,57 @@
+package ordain;
+
+import java.nio.ByteBuffer;
+import java.util.List;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.Function;
+
+/** Queries the transactions that the servers retain. Each query blocks for at most the timeout. Thread-safe. */
+public final class Reader implements AutoCloseable {
+    private final Handle handle;
+
+    private Reader(Handle handle) {
+        this.handle = handle;
+    }
+
+    /** Makes a reader. It does not wait for a server. */
+    public static Reader open(Config config) {
+        ByteBuffer input = Codec.config(Objects.requireNonNull(config, "config"));
+        return new Reader(new Handle(Native.run(0, Native.OPEN_READER, input).getLong()));
+    }
+
+    /** A transaction, unless it is unknown or past retention. */
+    public Optional<Transaction> tx(UUID tx) {
+        ByteBuffer input = Codec.put(ByteBuffer.allocate(16), Objects.requireNonNull(tx, "tx"));
+        return Codec.batch(handle.run(Native.QUERY_TX, input)).transactions().stream().findFirst();
+    }
+
+    /** A page of a sequence, from {@code first} on; 0 is the oldest. Ask again after its last, until one is empty. */
+    public List<Transaction> participant(long participant, long first, int limit) {
+        return page(Native.QUERY_PARTICIPANT, ByteBuffer.allocate(16).putInt(Codec.participant(participant)), first, limit);
+    }
+
+    /** The same for the whole order. */
+    public List<Transaction> order(long first, int limit) {
+        return page(Native.QUERY_ORDER, ByteBuffer.allocate(12), first, limit);
+    }
+
+    /** Runs a query on a thread of the reader: {@code reader.async(it -> it.tx(id))}. */
+    public <T> CompletableFuture<T> async(Function<Reader, T> query) {
+        Objects.requireNonNull(query, "query");
+        return handle.async(() -> query.apply(this));
+    }
+
+    private List<Transaction> page(int operation, ByteBuffer input, long first, int limit) {
+        input.putLong(OrdainException.within("first", first, 0, Long.MAX_VALUE));
+        input.putInt((int) OrdainException.within("limit", limit, 1, Integer.MAX_VALUE));
+        return Codec.batch(handle.run(operation, input)).transactions();
+    }
+
+    @Override
+    public void close() {
+        handle.close();
+    }
+}

@@ -1,0 +1,37 @@
+package ordain;
+
+import java.util.Objects;
+import java.util.UUID;
+
+/**
+ * A transaction to be ordered. A client copies its arrays when it takes it.
+ *
+ * @param tx its id; random, so that no other client can order it first
+ * @param participants 1 to 64 distinct ids, each from 0 to 4,294,967,295
+ * @param data up to 1,024 bytes
+ * @param history how many predecessors the place lists for each participant, 0 to 16
+ * @param retryToken from {@link Client#retryToken} before its first attempt, or empty
+ */
+public record Request(UUID tx, long[] participants, byte[] data, int history, String retryToken) {
+    /** Checks the lengths. */
+    public Request {
+        Objects.requireNonNull(tx, "tx");
+        OrdainException.within("participants", Objects.requireNonNull(participants, "participants").length, 1, 64);
+        OrdainException.within("history", history, 0, 16);
+        OrdainException.within("length of retryToken", Objects.requireNonNull(retryToken, "retryToken").length(), 0, 64);
+        if (Objects.requireNonNull(data, "data").length > 1024) {
+            String text = data.length + " bytes of data; a transaction carries at most 1024";
+            throw new OrdainException(ErrorCode.DATA_TOO_LONG, text, false, false);
+        }
+    }
+
+    /** Without history and token. */
+    public Request(UUID tx, long[] participants, byte[] data) {
+        this(tx, participants, data, 0, "");
+    }
+
+    /** The same with a retry token. */
+    public Request withRetryToken(String token) {
+        return new Request(tx, participants, data, history, token);
+    }
+}

@@ -1,0 +1,121 @@
+//! One turn of `ordain.Client`: takes new requests, waits, and returns the results.
+//!
+//! **Limits**: Java hands over at most `inFlightMax` requests that have no result. Those that find no room wait here,
+//! oldest first, for at most the timeout.
+use std::collections::VecDeque;
+use std::io::Read as _;
+use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::os::unix::net::UnixStream;
+
+use ordain_binding::ordain::engine::{clock, poll};
+use ordain_binding::ordain::types::LocalTime;
+use ordain_binding::ordain::{Client, Cluster, Options, Span};
+use ordain_binding::{Code, Error, Request, Result, drive};
+
+use crate::codec::{Input, Output};
+
+pub(crate) struct Driver {
+    client: Client,
+    timeout: Span,
+    /// Encoded requests that have found no room, each with its deadline.
+    waiting: VecDeque<(LocalTime, Vec<u8>)>,
+    participants: Vec<u32>,
+    woken: UnixStream,
+    _waker: UnixStream,
+}
+
+impl Driver {
+    /// Writes the descriptor that ends a turn's wait.
+    pub(crate) fn connect(cluster: Cluster, options: Options, out: &mut Output) -> Result<Self> {
+        let (client, (woken, waker)) = (Client::connect(cluster, options)?, UnixStream::pair()?);
+        woken.set_nonblocking(true)?;
+        waker.set_nonblocking(true)?;
+        out.u32(waker.as_raw_fd().cast_unsigned());
+        Ok(Self {
+            client,
+            timeout: options.timeout,
+            waiting: VecDeque::new(),
+            participants: Vec::new(),
+            woken,
+            _waker: waker,
+        })
+    }
+
+    pub(crate) fn retry_token(&mut self, out: &mut Output) -> Result<()> {
+        out.bytes(self.client.retry_token()?.to_string().as_bytes());
+        Ok(())
+    }
+
+    /// The input is the longest wait, then requests. Each result is its request's slot, then a place or an error.
+    pub(crate) fn turn(&mut self, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
+        let now = clock::monotonic();
+        let (until, mut has_results) = (now.plus(Span::new(input.u64()?)), false);
+        while let Some((deadline, request)) = self.waiting.pop_front() {
+            match self.offer(&request, now >= deadline, out)? {
+                Offer::NoRoom => {
+                    self.waiting.push_front((deadline, request));
+                    break;
+                }
+                offer => has_results |= offer == Offer::Failed,
+            }
+        }
+        while !input.0.is_empty() {
+            let request = input.bytes()?;
+            match if self.waiting.is_empty() { self.offer(request, false, out)? } else { Offer::NoRoom } {
+                Offer::NoRoom => self.waiting.push_back((now.plus(self.timeout), request.to_vec())),
+                offer => has_results |= offer == Offer::Failed,
+            }
+        }
+        drive(&mut self.client, Span::default())?;
+        if !self.collect(out) && !has_results {
+            poll::any_readable([self.client.as_fd(), self.woken.as_fd()], until.min(self.client.deadline()))?;
+            drive(&mut self.client, Span::default())?;
+            if !self.collect(out) {
+                let _there_may_be_nothing = self.woken.read(&mut [0; 256]);
+            }
+        }
+        Ok(())
+    }
+
+    fn offer(&mut self, request: &[u8], is_late: bool, out: &mut Output) -> Result<Offer> {
+        let input = &mut Input(request);
+        let (slot, tx, history, data, token) = (input.u32()?, input.tx()?, input.u32()?, input.bytes()?, input.text()?);
+        self.participants.clear();
+        while !input.0.is_empty() {
+            self.participants.push(input.u32()?);
+        }
+        let retry_token = Some(token).filter(|token| !token.is_empty());
+        let error = match (Request { tx, participants: &self.participants, data, history, retry_token })
+            .submit(&mut self.client, slot.into())
+        {
+            Ok(()) => return Ok(Offer::Taken),
+            Err(error) if error.code != Code::Full => error,
+            Err(_) if is_late => Error::no_room(&self.client),
+            Err(_) => return Ok(Offer::NoRoom),
+        };
+        out.u32(slot).error(&error);
+        Ok(Offer::Failed)
+    }
+
+    /// Returns whether there were results.
+    fn collect(&mut self, out: &mut Output) -> bool {
+        let mut has_results = false;
+        while let Some(sent) = self.client.next_sent() {
+            out.u32(sent.user as u32);
+            match sent.result {
+                Ok(place) => out.place(&place),
+                Err(error) => out.error(&error.into()),
+            }
+            has_results = true;
+        }
+        has_results
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Offer {
+    Taken,
+    NoRoom,
+    /// Its error is written.
+    Failed,
+}

@@ -1,0 +1,109 @@
+//! The bytes that cross to and from Java, big-endian. `ordain.Codec` is the other side.
+//!
+//! A text or data is a length (4 bytes) and its bytes. A reply begins with an error code (4); 0 is followed by the result.
+use ordain_binding::ordain::{Batch, Instance, NodeId, ParticipantSeq, Place, Position, TxId};
+use ordain_binding::{Error, Result};
+
+pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
+
+impl<'a> Input<'a> {
+    fn take(&mut self, len: usize) -> Result<&'a [u8]> {
+        self.0.split_off(..len).ok_or_else(|| Error::argument("the jar and its native library do not match"))
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
+        self.take(N).map(|bytes| bytes.as_chunks().0[0])
+    }
+
+    pub(crate) fn u32(&mut self) -> Result<u32> {
+        self.array().map(u32::from_be_bytes)
+    }
+
+    pub(crate) fn u64(&mut self) -> Result<u64> {
+        self.array().map(u64::from_be_bytes)
+    }
+
+    pub(crate) fn tx(&mut self) -> Result<TxId> {
+        self.array().map(TxId::new)
+    }
+
+    pub(crate) fn bytes(&mut self) -> Result<&'a [u8]> {
+        let len = self.u32()?;
+        self.take(len as usize)
+    }
+
+    pub(crate) fn text(&mut self) -> Result<&'a str> {
+        str::from_utf8(self.bytes()?).map_err(Error::argument)
+    }
+
+    pub(crate) fn position(&mut self) -> Result<Position> {
+        Ok(Position::new(Instance::new(self.u64()?), ParticipantSeq::new(self.u64()?)))
+    }
+}
+
+pub(crate) struct Output(Vec<u8>);
+
+impl Output {
+    pub(crate) fn new() -> Self {
+        Self(vec![0; 4])
+    }
+
+    /// The reply: what was written, or else the error.
+    pub(crate) fn finish(mut self, done: Result<()>) -> Vec<u8> {
+        if let Err(error) = done {
+            self.0.clear();
+            self.error(&error);
+        }
+        self.0
+    }
+
+    fn raw(&mut self, bytes: &[u8]) -> &mut Self {
+        self.0.extend_from_slice(bytes);
+        self
+    }
+
+    pub(crate) fn u32(&mut self, value: u32) -> &mut Self {
+        self.raw(&value.to_be_bytes())
+    }
+
+    pub(crate) fn u64(&mut self, value: u64) -> &mut Self {
+        self.raw(&value.to_be_bytes())
+    }
+
+    fn count(&mut self, count: usize) -> &mut Self {
+        self.u32(u32::try_from(count).unwrap_or(u32::MAX))
+    }
+
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
+        self.count(bytes.len()).raw(bytes)
+    }
+
+    pub(crate) fn error(&mut self, error: &Error) {
+        self.u32(error.code as u32).raw(&[error.may_have_place.into(), error.retry.into()]);
+        self.u64(error.participant.map_or(u64::MAX, u64::from)).bytes(error.text.as_bytes());
+    }
+
+    fn part(&mut self, id: NodeId, seq: ParticipantSeq, history: usize) {
+        self.u32(id.get()).u64(seq.get()).count(history);
+    }
+
+    pub(crate) fn place(&mut self, place: &Place) {
+        self.u32(0).raw(&place.tx.bytes()).u64(place.instance.get()).u64(place.order.get()).u64(place.ts.get());
+        self.count(place.parts().len());
+        for part in place.parts() {
+            self.part(part.id, part.seq, part.history.len());
+            for (order, tx) in part.history {
+                self.u64(order.get()).raw(&tx.bytes());
+            }
+        }
+    }
+
+    pub(crate) fn batch(&mut self, batch: &Batch) {
+        self.u64(batch.position().instance.get()).u64(batch.position().seq.get()).count(batch.len());
+        for found in batch.iter() {
+            self.raw(&found.tx.bytes()).u64(found.order.get()).u64(found.ts.get()).u64(found.seq.get());
+            self.u64(found.sender.unwrap_or_default().get()).bytes(found.data).count(found.parts().len());
+            found.parts().for_each(|(id, seq)| self.part(id, seq, 0));
+        }
+    }
+}

@@ -1,0 +1,193 @@
+import java.nio.ByteBuffer;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.List;
+import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.TimeUnit;
+import java.util.stream.IntStream;
+import java.util.stream.LongStream;
+import ordain.*;
+
+/** Tests the jar against the cluster of `ordain dev` that the environment names. It kills the servers. */
+public final class ClientTest {
+    private static final Duration LONG = Duration.ofSeconds(60);
+    private static final byte[] NONE = {};
+    private static final Config CONFIG =
+            new Config(System.getenv("ORDAIN_SERVERS"), Path.of(System.getenv("ORDAIN_KEY")), LONG, 256);
+
+    private ClientTest() {}
+
+    public static void main(String[] args) throws Exception {
+        CompletableFuture.delayedExecutor(240, TimeUnit.SECONDS).execute(() -> Runtime.getRuntime().halt(3));
+        try (Client client = Client.connect(CONFIG)) {
+            badArguments(client);
+            placesRetriesAndQueries(client);
+            threadsAndCallbacksShareAClient(client);
+            nothingIsLostWhenAServerIsKilled(client);
+        }
+        interruptTimeoutAndClose();
+        System.out.println("Java tests passed");
+    }
+
+    private static void check(boolean holds) {
+        if (!holds) {
+            throw new AssertionError();
+        }
+    }
+
+    private static OrdainException fails(ErrorCode code, String words, Runnable call) {
+        try {
+            call.run();
+        } catch (OrdainException | CompletionException thrown) {
+            var error = (OrdainException) (thrown instanceof CompletionException ? thrown.getCause() : thrown);
+            if (error.code() == code && error.getMessage().contains(words)) {
+                return error;
+            }
+            throw thrown;
+        }
+        throw new AssertionError("no " + code);
+    }
+
+    private static void invalid(String words, Runnable call) {
+        fails(ErrorCode.INVALID_ARGUMENT, words, call);
+    }
+
+    private static void isNull(String name, Runnable call) {
+        try {
+            call.run();
+            check(false);
+        } catch (NullPointerException error) {
+            check(error.getMessage().equals(name));
+        }
+    }
+
+    private static long[] ids(long... ids) {
+        return ids;
+    }
+
+    private static void kill(int server) {
+        long pid = Long.parseLong(System.getenv("ORDAIN_PIDS").split(",")[server - 1]);
+        check(ProcessHandle.of(pid).orElseThrow().destroyForcibly());
+    }
+
+    private static void badArguments(Client client) {
+        UUID tx = UUID.randomUUID();
+        isNull("config", () -> Client.connect(null));
+        isNull("servers", () -> new Config(null, CONFIG.keyFile()));
+        isNull("tx", () -> client.send(null, ids(1), NONE));
+        isNull("participants", () -> client.send(tx, null, NONE));
+        isNull("data", () -> client.sendAsync(tx, ids(1), null));
+        isNull("position", () -> Subscription.open(CONFIG, 1, null));
+        invalid("0 servers", () -> Client.connect(new Config("", CONFIG.keyFile())));
+        invalid("HOST:PORT", () -> Reader.open(new Config("127.0.0.1", CONFIG.keyFile())));
+        fails(ErrorCode.KEY, "such.key", () -> Client.connect(new Config(CONFIG.servers(), Path.of("no/such.key"))));
+        invalid("timeout", () -> CONFIG.withTimeout(Duration.ZERO));
+        invalid("inFlightMax", () -> CONFIG.withInFlightMax(0));
+        invalid("participants is 0", () -> client.send(tx, ids(), NONE));
+        invalid("participants is 65", () -> client.send(tx, LongStream.range(0, 65).toArray(), NONE));
+        for (int more = 0; more <= CONFIG.inFlightMax(); more++) {
+            invalid("participant is -1", () -> client.sendAsync(tx, ids(1, -1), NONE));
+        }
+        invalid("participant is 4294967296", () -> Subscription.open(CONFIG, 1L << 32, Position.START));
+        invalid("twice", () -> client.send(tx, ids(1, 1), NONE));
+        fails(ErrorCode.DATA_TOO_LONG, "1025", () -> client.send(tx, ids(1), new byte[1025]));
+        invalid("history is 17", () -> client.order(tx, ids(1), 17));
+        invalid("retry token", () -> client.sendAsync(new Request(tx, ids(1), NONE).withRetryToken("soon")).join());
+        invalid("seq is -1", () -> new Position(0, -1));
+        try (var feed = Subscription.open(CONFIG, 1, Position.START); var reader = Reader.open(CONFIG)) {
+            invalid("most is 0", () -> feed.nextBatch(0, LONG));
+            invalid("wait", () -> feed.nextBatch(1, LONG.negated()));
+            invalid("limit is 0", () -> reader.order(1, 0));
+            invalid("first is -1", () -> reader.participant(1, -1, 1));
+        }
+    }
+
+    private static void placesRetriesAndQueries(Client client) {
+        UUID first = UUID.randomUUID();
+        Request request = new Request(first, ids(5, 0xffff_ffffL), new byte[1024]).withRetryToken(client.retryToken());
+        Place place = client.send(request);
+        check(place.tx().equals(first) && place.order() == 1 && place.parts().get(1).id() == 0xffff_ffffL);
+        Place second = client.order(UUID.randomUUID(), ids(5), 4);
+        check(second.parts().equals(List.of(new Part(5, 2, List.of(new Part.Earlier(1, first))))));
+        check(client.sendAsync(request).join().equals(place));
+        OrdainException differs = fails(ErrorCode.TX_DIFFERS, "data", () -> client.send(first, ids(5), NONE));
+        check(differs.code().number() == 19 && !differs.retry() && differs.participant().isEmpty());
+        try (var reader = Reader.open(CONFIG)) {
+            List<Transaction> found;
+            do {
+                found = reader.participant(5, 0, 10);
+            } while (found.size() < 2);
+            check(Arrays.equals(found.get(0).data(), new byte[1024]) && found.get(1).sender() == 0);
+            check(reader.async(it -> it.tx(second.tx())).join().orElseThrow().order() == 2);
+            check(reader.tx(UUID.randomUUID()).isEmpty() && reader.order(3, 1).isEmpty());
+        }
+        try (var feed = Subscription.open(CONFIG, 5, new Position(place.instance() + 1, 0))) {
+            fails(ErrorCode.INSTANCE_CHANGED, "instance", () -> feed.nextBatch(1, LONG));
+        }
+    }
+
+    private static void threadsAndCallbacksShareAClient(Client client) {
+        Runnable work = () -> IntStream.range(0, 100).forEach(number -> client.sendAsync(UUID.randomUUID(), ids(6), NONE)
+                .thenApply(place -> client.order(UUID.randomUUID(), ids(6), 0))
+                .join());
+        var threads = IntStream.range(0, 4).mapToObj(at -> CompletableFuture.runAsync(work, it -> new Thread(it).start()));
+        threads.toList().forEach(CompletableFuture::join);
+        check(client.order(UUID.randomUUID(), ids(6), 0).parts().get(0).seq() == 801);
+    }
+
+    private static void nothingIsLostWhenAServerIsKilled(Client client) {
+        try (var feed = Subscription.open(CONFIG, 7, Position.START)) {
+            CompletableFuture<Batch> next = feed.nextBatchAsync(100, LONG);
+            List<CompletableFuture<Place>> places = new ArrayList<>();
+            for (int number = 0; number < 5000; number++) {
+                places.add(client.sendAsync(UUID.randomUUID(), ids(7), ByteBuffer.allocate(4).putInt(number).array()));
+                if (number == 2500) {
+                    kill(1);
+                }
+            }
+            long seq = 0;
+            for (Batch batch = next.join(); ; batch = feed.nextBatch(100, LONG)) {
+                for (Transaction tx : batch) {
+                    Place place = places.get(ByteBuffer.wrap(tx.data()).getInt()).join();
+                    check(tx.seq() == ++seq && place.order() == tx.order() && place.parts().equals(tx.parts()));
+                    check(tx.order() == 803 + seq);
+                }
+                feed.ack(batch.position());
+                if (seq == places.size()) {
+                    return;
+                }
+            }
+        }
+    }
+
+    private static void interruptTimeoutAndClose() {
+        Client client = Client.connect(CONFIG.withInFlightMax(2));
+        Client impatient = Client.connect(CONFIG.withTimeout(Duration.ofSeconds(2)));
+        Subscription feed = Subscription.open(CONFIG, 8, Position.START);
+        kill(2);
+        kill(3);
+        Request request = new Request(UUID.randomUUID(), ids(8), NONE);
+        OrdainException late = fails(ErrorCode.TIMEOUT, "same id", () -> impatient.send(request));
+        check(late.mayHavePlace() && late.retry());
+        CompletableFuture.delayedExecutor(100, TimeUnit.MILLISECONDS).execute(Thread.currentThread()::interrupt);
+        check(fails(ErrorCode.INTERRUPTED, "", () -> client.send(request)).mayHavePlace());
+        fails(ErrorCode.INTERRUPTED, "", () -> feed.nextBatch(1, LONG));
+        check(Thread.interrupted());
+        CompletableFuture<Place> inFlight = client.trySend(request);
+        check(!fails(ErrorCode.FULL, "in flight", () -> client.trySend(request)).mayHavePlace());
+        CompletableFuture<Batch> waiting = feed.nextBatchAsync(1, LONG);
+        for (int twice = 0; twice < 2; twice++) {
+            client.close();
+            impatient.close();
+            feed.close();
+        }
+        check(fails(ErrorCode.CLOSED, "", inFlight::join).mayHavePlace());
+        check(!fails(ErrorCode.CLOSED, "", () -> client.send(request)).mayHavePlace());
+        fails(ErrorCode.CLOSED, "", waiting::join);
+        fails(ErrorCode.CLOSED, "", client::retryToken);
+    }
+}

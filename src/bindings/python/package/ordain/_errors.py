@@ -1,0 +1,83 @@
+"""The exceptions. `docs/bindings.md` lists their numbers."""
+
+
+class OrdainError(Exception):
+    """Any failure of the client. Its text says what to do."""
+
+    code: int = 0
+    """A number that never changes."""
+    name: str = ""
+    """The name of that number, such as `timeout`."""
+    may_have_place: bool = False
+    """The transaction may be ordered despite the error: neither commit nor abort it."""
+    retry: bool = False
+    """The same call may succeed later. Retry a transaction with the same id, participants and data."""
+    participant: int | None = None
+    """For `BackloggedError`, the participant."""
+
+
+class InvalidArgumentError(OrdainError, ValueError):
+    """An argument is invalid, or the data is too long."""
+
+
+class KeyFileError(OrdainError):
+    """The key file cannot be read, or is not a client's key."""
+
+
+class ClosedError(OrdainError):
+    """The object is closed, or belongs to the process that this one was forked from."""
+
+
+class OrdainTimeoutError(OrdainError, TimeoutError):
+    """No answer came in time. The transaction may have a place."""
+
+
+class UnavailableError(OrdainError):
+    """The servers are unreachable, overloaded or without a quorum. Nothing was ordered."""
+
+
+class RefusedError(OrdainError):
+    """The servers refused the request."""
+
+
+class BackloggedError(RefusedError):
+    """A registered participant has no quota left."""
+
+
+class ForbiddenError(RefusedError):
+    """The key may not do this."""
+
+
+class InstanceChangedError(OrdainError):
+    """The cluster runs another instance of the order."""
+
+
+class PositionError(OrdainError):
+    """The position is past retention, or beyond the end of the sequence."""
+
+
+_CLASSES: dict[str, type[OrdainError]] = {
+    **dict.fromkeys(["invalid_argument", "data_too_long"], InvalidArgumentError),
+    "key": KeyFileError,
+    **dict.fromkeys(["closed", "forked"], ClosedError),
+    "timeout": OrdainTimeoutError,
+    **dict.fromkeys(["unreachable", "unavailable", "overloaded"], UnavailableError),
+    **dict.fromkeys(["sessions_full", "participants_full", "unsupported", "tx_differs", "refused"], RefusedError),
+    "backlogged": BackloggedError,
+    "forbidden": ForbiddenError,
+    "instance_changed": InstanceChangedError,
+    **dict.fromkeys(["gone", "past_the_end"], PositionError),
+}
+
+
+def make(code: int, name: str, text: str, may_have_place: bool, retry: bool, participant: int | None) -> OrdainError:
+    """The exception for an error of the native module."""
+    error = _CLASSES.get(name, OrdainError)(text)
+    error.code, error.name, error.participant = code, name, participant
+    error.may_have_place, error.retry = may_have_place, retry
+    return error
+
+
+def closed(may_have_place: bool) -> OrdainError:
+    """For a call that was waiting when its object was closed."""
+    return make(3, "closed", "this object is closed", may_have_place, False, None)

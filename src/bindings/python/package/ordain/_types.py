@@ -1,0 +1,29 @@
+"""Plain values."""
+
+from collections.abc import Sequence
+from os import PathLike
+from typing import NamedTuple, TypeAlias
+from uuid import UUID
+
+Servers: TypeAlias = str | Sequence[str]
+KeyFile: TypeAlias = str | PathLike[str]
+Data: TypeAlias = bytes | bytearray | memoryview
+
+
+class Position(NamedTuple):
+    """How far a participant has come. Save both numbers (unsigned, 64 bits) together with the effects."""
+
+    instance: int
+    seq: int
+
+
+START = Position(0, 0)
+"""Before the first transaction, of whichever instance the cluster runs."""
+
+
+class Part(NamedTuple):
+    """A transaction's number in one participant's sequence. In a place, also its predecessors there, newest first."""
+
+    id: int
+    seq: int
+    history: tuple[tuple[int, UUID], ...]

@@ -1,0 +1,28 @@
+import json
+import os
+import signal
+import subprocess
+
+import pytest
+
+
+class Cluster:
+    def __init__(self, ready):
+        self.address = (ready["servers"], ready["key"])
+        self.pids, self.config = ready["pids"], ready["config"]
+
+    def signal(self, servers, number=signal.SIGKILL):
+        for server in servers:
+            os.kill(self.pids[server - 1], number)
+
+    def run(self, *words):
+        command = [os.environ["ORDAIN"], *words, "--config", self.config]
+        return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+
+
+@pytest.fixture
+def cluster():
+    command = [os.environ["ORDAIN"], "dev", "--json", "--exit-with-stdin"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as dev:
+        yield Cluster(json.loads(dev.stdout.readline()))
+    assert dev.returncode in (0, 69)

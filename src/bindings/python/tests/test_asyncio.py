@@ -1,0 +1,66 @@
+import asyncio
+import signal
+from uuid import uuid4
+
+import ordain
+import pytest
+
+
+def run(coroutine):
+    asyncio.run(asyncio.wait_for(coroutine, 120))
+
+
+def test_nothing_is_lost_when_a_server_is_killed(cluster):
+    async def receive():
+        got = []
+        async with ordain.AsyncSubscription(*cluster.address, 7) as feed:
+            while len(got) < 3000:
+                batch = await feed.next_batch()
+                got += [(tx.seq, int(tx.data)) for tx in batch]
+                feed.ack(batch.position)
+        return got
+
+    async def send(client, number):
+        place = await client.send(uuid4(), [7], b"%d" % number)
+        if place.order == 1000:
+            cluster.signal([2])
+        return place.order, number
+
+    async def main():
+        async with ordain.AsyncClient(*cluster.address, timeout=60, in_flight_max=256) as client:
+            got, *sent = await asyncio.gather(receive(), *(send(client, number) for number in range(3000)))
+            assert got == sorted(sent)
+            place = await client.order(uuid4(), [7], history=1, retry_token=await client.retry_token())
+            assert place.parts[0].history[0][0] == 3000
+        async with ordain.AsyncReader(*cluster.address) as reader:
+            assert [tx.seq for tx in await reader.participant(7, 5, 2)] == [5, 6]
+
+    run(main())
+
+
+def test_errors_cancellation_and_close(cluster):
+    async def main():
+        client, feed = ordain.AsyncClient(*cluster.address, timeout=60), ordain.AsyncSubscription(*cluster.address, 1)
+        with pytest.raises(asyncio.TimeoutError):
+            await asyncio.wait_for(feed.next_batch(), 0.05)
+        await client.send(tx := uuid4(), [1], b"a")
+        assert [found.tx for found in await feed.next_batch()] == [tx]
+        with pytest.raises(ordain.RefusedError):
+            await client.send(tx, [1], b"b")
+        with pytest.raises(ordain.InvalidArgumentError):
+            await client.send(tx, [])
+        cluster.signal([1, 2, 3], signal.SIGSTOP)
+        cancelled, *waiting = map(asyncio.ensure_future, [client.send(tx, [2]), client.send(tx, [3]), feed.next_batch()])
+        await asyncio.sleep(0.05)
+        cancelled.cancel()
+        client.close()
+        feed.close()
+        errors = await asyncio.gather(*waiting, client.send(tx, [1]), return_exceptions=True)
+        assert [(type(error), error.may_have_place) for error in errors] == [
+            (ordain.ClosedError, may_have_place) for may_have_place in (True, False, False)
+        ]
+        with pytest.raises(ordain.UnavailableError):
+            async with ordain.AsyncClient(*cluster.address, timeout=0.1):
+                pass
+
+    run(main())

@@ -1,0 +1,167 @@
+import itertools
+import json
+import os
+import pickle
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from uuid import uuid4
+
+import ordain
+import pytest
+
+
+def test_place_retry_and_queries(cluster):
+    first, second = uuid4(), uuid4()
+    with ordain.Client(*cluster.address) as client, ordain.Reader(*cluster.address) as reader:
+        token = client.retry_token()
+        place = client.send(first, [5, 2**32 - 1], bytearray(1024), retry_token=token)
+        assert (place.tx, place.order, place.parts) == (first, 1, ((5, 1, ()), (2**32 - 1, 1, ())))
+        assert client.order(second, iter([5]), history=4).parts[0].history == ((1, first),)
+        assert client.send(first, (5, 2**32 - 1), memoryview(bytes(1024)), retry_token=token) == place
+        with pytest.raises(ordain.RefusedError) as raised:
+            client.send(first, [5], b"other")
+        copy = pickle.loads(pickle.dumps(raised.value))
+        assert (copy.code, copy.name, copy.retry, copy.may_have_place) == (19, "tx_differs", False, False)
+        while len(found := reader.participant(5)) < 2:
+            pass
+        assert [(tx.tx, tx.seq, tx.data, tx.sender is None) for tx in found] == [
+            (first, 1, bytes(1024), False),
+            (second, 2, b"", True),
+        ]
+        assert (reader.tx(second).order, reader.tx(uuid4()), reader.order(3)) == (2, None, [])
+    assert json.loads(cluster.run("query", "tx", first.hex, "--json"))["order"] == 1
+
+
+def test_nothing_is_lost_when_a_server_is_killed(cluster):
+    def transactions():
+        for number in range(5000):
+            if number == 2500:
+                cluster.signal([1])
+            yield uuid4(), [7], b"%d" % number
+
+    with ordain.Client(*cluster.address, timeout=60) as client, ordain.Subscription(*cluster.address, 7) as feed:
+        got = ThreadPoolExecutor(1).submit(lambda: list(itertools.islice(itertools.chain.from_iterable(feed), 5000)))
+        sent = sorted((outcome.result().order, outcome.user) for outcome in client.send_many(transactions()))
+        assert [order for order, _ in sent] == list(range(1, 5001))
+        assert [(tx.seq, int(tx.data)) for tx in got.result(60)] == sent
+
+
+def test_backlog_names_its_participant_and_an_ack_frees_it(cluster):
+    cluster.run("participant", "add", "9", "--quota", "16KiB")
+    with ordain.Client(*cluster.address) as client, ordain.Subscription(*cluster.address, 9) as feed:
+        with pytest.raises(ordain.BackloggedError) as raised:
+            for _ in range(20):
+                client.send(uuid4(), [8, 9], bytes(1024))
+        assert (raised.value.participant, raised.value.retry) == (9, True)
+        position = feed.next_batch(3, timeout=60).position
+        feed.ack(position)
+        while next(client.send_many([(uuid4(), [9], bytes(1024))])).error:
+            feed.next_batch(timeout=0.01)
+    with ordain.Subscription(*cluster.address, 9, position) as feed:
+        assert feed.next_batch(1).transactions[0].seq == position.seq + 1
+    other = ordain.Position(position.instance ^ 1, 0)
+    with ordain.Subscription(*cluster.address, 9, other) as feed, pytest.raises(ordain.InstanceChangedError):
+        feed.next_batch()
+
+
+def test_outcomes_before_a_bad_transaction_are_not_lost(cluster):
+    with ordain.Client(*cluster.address) as client:
+        outcomes = client.send_many([(uuid4(), [1], b""), (uuid4(), [1], b""), (uuid4(), [], b"")])
+        assert {next(outcomes).user, next(outcomes).user} == {0, 1}
+        with pytest.raises(ordain.InvalidArgumentError):
+            next(outcomes)
+
+
+def test_threads_share_a_client(cluster):
+    with ordain.Client(*cluster.address) as client, ThreadPoolExecutor(4) as pool:
+        assert sorted(pool.map(lambda _: client.order(uuid4(), [1]).order, range(200))) == list(range(1, 201))
+
+
+def test_ctrl_c_ends_every_wait_and_the_gil_is_free_meanwhile(cluster):
+    client, tx = ordain.Client(*cluster.address, timeout=3600), uuid4()
+    reader, feed = ordain.Reader(*cluster.address, timeout=3600), ordain.Subscription(*cluster.address, 1)
+    cluster.signal([1, 2, 3], signal.SIGSTOP)
+    waits = [
+        lambda: client.send(tx, [1], b"x"),
+        lambda: client.poll(None),
+        lambda: ordain.Client(*cluster.address, timeout=3600),
+        lambda: reader.tx(tx),
+        feed.next_batch,
+    ]
+    for wait in waits:
+        # Another Python thread sends the signal, so it needs the GIL.
+        with pytest.raises(KeyboardInterrupt):
+            threading.Timer(0.2, os.kill, [os.getpid(), signal.SIGINT]).start()
+            wait()
+    cluster.signal([1, 2, 3], signal.SIGCONT)
+    assert client.send(tx, [1], b"x").order == 1
+
+
+def test_timeout_may_have_a_place(cluster):
+    with ordain.Client(*cluster.address, timeout=2) as client:
+        cluster.signal([1, 2, 3])
+        with pytest.raises(TimeoutError) as raised:
+            client.order(uuid4(), [1])
+        assert raised.value.may_have_place and raised.value.retry
+    with pytest.raises(ordain.UnavailableError) as raised:
+        ordain.Client(*cluster.address, timeout=0.1)
+    assert not raised.value.may_have_place
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_child_of_a_fork_shares_no_session(cluster):
+    with ordain.Client(*cluster.address) as client:
+        client.order(uuid4(), [1])
+        if (child := os.fork()) == 0:
+            try:
+                client.order(uuid4(), [1])
+            except ordain.ClosedError as error:
+                client.close()
+                os._exit(error.name != "forked" or ordain.Client(*cluster.address).order(uuid4(), [1]).order != 2)
+            finally:
+                os._exit(1)
+        assert os.waitpid(child, 0)[1] == 0
+        assert client.order(uuid4(), [1]).order == 3
+    with pytest.raises(ordain.ClosedError):
+        client.order(uuid4(), [1])
+
+
+def test_each_bad_argument_is_named(cluster):
+    (servers, key), tx = cluster.address, uuid4()
+    client, feed, reader = ordain.Client(servers, key), ordain.Subscription(servers, key, 1), ordain.Reader(servers, key)
+    invalid = ordain.InvalidArgumentError
+    cases = [
+        (TypeError, "servers must be", lambda: ordain.Client(7, key)),
+        (invalid, "0 servers", lambda: ordain.Client([], key)),
+        (invalid, "HOST:PORT", lambda: ordain.Client("127.0.0.1", key)),
+        (TypeError, "NoneType", lambda: ordain.Client(servers, None)),
+        (ordain.KeyFileError, "no/such.key", lambda: ordain.Client(servers, "no/such.key")),
+        (invalid, "timeout NaN", lambda: ordain.Client(servers, key, timeout=float("nan"))),
+        (invalid, "in_flight_max", lambda: ordain.Client(servers, key, in_flight_max=0)),
+        (invalid, "in_flight_max", lambda: ordain.Client(servers, key, in_flight_max=2**20)),
+        (TypeError, "tx must be a uuid.UUID", lambda: client.send(str(tx), [1])),
+        (TypeError, "participants must be", lambda: client.send(tx, 1)),
+        (TypeError, "participants must be", lambda: client.send(tx, b"data")),
+        (TypeError, "participant must be an int", lambda: client.send(tx, [1.0])),
+        (invalid, "participant -1", lambda: client.send(tx, [-1])),
+        (invalid, "participant 4294967296", lambda: client.submit(tx, [2**32])),
+        (invalid, "0 participants", lambda: client.send(tx, [])),
+        (invalid, "more than 64", lambda: client.send(tx, itertools.count())),
+        (invalid, "twice", lambda: client.submit(tx, [1, 1])),
+        (TypeError, "data must be bytes", lambda: client.send(tx, [1], "text")),
+        (TypeError, "data must be bytes", lambda: client.send(tx, [1], 5)),
+        (invalid, "at most 1024", lambda: client.send(tx, [1], bytes(1025))),
+        (invalid, "history 17", lambda: client.order(tx, [1], history=17)),
+        (invalid, "retry token", lambda: client.send(tx, [1], retry_token="soon")),
+        (invalid, "timeout -1", lambda: client.poll(-1)),
+        (invalid, "most is 0", lambda: feed.next_batch(0)),
+        (TypeError, "position must be", lambda: feed.ack(5)),
+        (invalid, "seq -1", lambda: ordain.Subscription(servers, key, 1, ordain.Position(0, -1))),
+        (invalid, "limit 0", lambda: reader.order(limit=0)),
+        (invalid, "first -1", lambda: reader.participant(1, -1)),
+    ]
+    for kind, words, call in cases:
+        with pytest.raises(kind, match=words):
+            call()
+    assert client.send(tx, [1]).order == 1

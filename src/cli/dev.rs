@@ -1,0 +1,126 @@
+//! `ordain dev`: a cluster on the loopback for development and tests, until it is told to end.
+//!
+//! **Invariants**: its servers end with it, also when it is killed. Only then does its temporary directory stay.
+//! **Not here**: the servers' processes (`demo::servers`).
+use std::io::{self, Read as _};
+use std::os::fd::AsFd as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use serde::Serialize;
+
+use super::demo::servers::{Servers, count};
+use super::load::Interrupt;
+use super::target::number;
+use super::{Error, Status, out};
+use crate::client::cluster::Cluster;
+use crate::client::tx_host::{Client, Options};
+use crate::engine::{clock, poll};
+use crate::keys::{self, Identity};
+use crate::types::Span;
+
+const EXAMPLES: &str = "Examples:
+  ordain dev
+  ordain dev --base-port 7100
+  ordain dev --json --exit-with-stdin
+
+It prints how to reach the cluster once that orders, and runs until Ctrl-C or SIGTERM. Then it removes its files: every run \
+is a new order with a new key. A server that you kill stays down.";
+
+/// How often it looks for signals and for servers that have ended.
+const LOOK_EVERY: Span = Span::millis(50);
+/// For each language: how to run its program, and the program.
+const SNIPPETS: [(&str, &str); 3] = [
+    ("Python: python hello.py", include_str!("../bindings/python/examples/hello.py")),
+    ("Java: java -cp ordain.jar Hello.java", include_str!("../bindings/java/examples/Hello.java")),
+    ("C: cc hello.c $(pkg-config --cflags --libs ordain) && ./a.out", include_str!("../bindings/c/examples/hello.c")),
+];
+
+/// What `ordain dev` takes.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Servers: 1, 3, 5 or 7
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = count)]
+    servers: u8,
+    /// The first of two UDP ports for each server [default: ports that are free]
+    #[arg(long, value_name = "PORT", value_parser = |text: &str| number(text, 1..=u16::MAX))]
+    base_port: Option<u16>,
+    /// Override a setting of the servers; may be given several times
+    #[arg(long, value_name = "SECTION.KEY=VALUE")]
+    set: Vec<String>,
+    /// Also end when standard input is closed, so that a test that dies leaves no cluster behind
+    #[arg(long)]
+    exit_with_stdin: bool,
+    /// Print one line of JSON: servers, key, config, instance and pids
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct Ready {
+    servers: Vec<String>,
+    key: PathBuf,
+    config: PathBuf,
+    instance: String,
+    pids: Vec<u32>,
+}
+
+/// Runs the cluster until it is told to end.
+///
+/// # Errors
+/// If the servers do not start, or all of them end.
+pub fn run(args: &Args) -> Result<ExitCode, Error> {
+    let stop = Interrupt::catch()?;
+    let mut servers = Servers::start("dev", args.servers, args.base_port, &args.set, &stop)?;
+    let ready = ready(&servers)?;
+    if args.json {
+        out::line(serde_json::to_string(&ready).map_err(Error::no)?)?;
+    } else {
+        out::text(text(&ready))?;
+    }
+    let mut running = servers.running();
+    while !stop.is_set() && !has_waited_in_vain(args.exit_with_stdin) {
+        let now = servers.running();
+        for id in running.iter().filter(|id| !now.contains(id)) {
+            out::note(format_args!("ordain: server {id} has ended; its log is {}", servers.log(*id).display()));
+        }
+        if now.is_empty() {
+            return Err(Error::unreachable("all servers have ended"));
+        }
+        running = now;
+    }
+    Ok(Status::Done.into())
+}
+
+/// Waits a moment. Returns true if standard input counts and has ended.
+fn has_waited_in_vain(with_stdin: bool) -> bool {
+    if !with_stdin {
+        std::thread::park_timeout(std::time::Duration::from_nanos(LOOK_EVERY.get()));
+        return false;
+    }
+    let is_readable = poll::readable(io::stdin().as_fd(), clock::monotonic().plus(LOOK_EVERY));
+    is_readable.map_or(true, |is_readable| is_readable && !matches!(io::stdin().read(&mut [0; 1 << 13]), Ok(1..)))
+}
+
+/// Makes a client's key, and waits until that gets a session.
+fn ready(servers: &Servers) -> Result<Ready, Error> {
+    let identity = Identity::derive(&keys::read_cluster(&servers.dir.0.join("cluster.key"))?, "dev")?;
+    let key = servers.dir.0.join("dev.key");
+    identity.create(&key)?;
+    let addresses = servers.target().cluster_and_config()?.0.servers;
+    let client = Client::connect(Cluster::new(addresses.clone(), &identity), Options::default())?;
+    let (addresses, instance) = (addresses.iter().map(ToString::to_string).collect(), client.instance().to_string());
+    Ok(Ready { servers: addresses, key, config: servers.config(), instance, pids: servers.pids() })
+}
+
+fn text(ready: &Ready) -> String {
+    let snippets = SNIPPETS.map(|(how, program)| format!("--- {how}\n{program}\n")).concat();
+    let (servers, key, config) = (ready.servers.join(","), ready.key.display(), ready.config.display());
+    format!(
+        "{snippets}--- The cluster orders, until Ctrl-C. In another shell:\n\
+         export ORDAIN_SERVERS={servers} ORDAIN_KEY='{key}'\n\
+         ordain order --config '{config}' --participants 12 --data hello\n\
+         ordain status --config '{config}'\n"
+    )
+}
