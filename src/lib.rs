@@ -51,11 +51,15 @@
 // | `server` | configuration, start-up, and the roles of a running server | `clock`, `engine`, `flow`, `hist`, `journal`, `keys`, `protocol`, `stats`, `types`, `wire` |
 // | `tune` | host tuning: inspect, apply and revert profiles | |
 // | `cli` | the commands | all |
+// | `bindings` | the clients for C, Python and Java: crates of their own | the public library |
 //
 // `protocol`, `flow`, `wire` and `clock` compile without std (`tests/pure/lib.rs`), so they cannot use a socket, clock,
 // thread or random source. `docs/contributing.md` follows a transaction through these folders.
 
 extern crate alloc;
+
+#[cfg(all(feature = "server", not(target_os = "linux")))]
+compile_error!("servers need Linux; for the client alone, depend on ordain with `default-features = false`");
 
 /// Implements `Debug` as `Display` for public errors, because Rust prints an error returned from `main` with `Debug`.
 macro_rules! debug_as_text {

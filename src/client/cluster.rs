@@ -7,7 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::instance_quorum::InstanceVotes;
 use super::sans_io::Machine;
-use crate::engine::{clock, route};
+use crate::engine::net::portable;
+use crate::engine::clock;
 use crate::keys::Identity;
 use crate::types::{Instance, Refusal, ServerId};
 use crate::wire::PAYLOAD_DEFAULT;
@@ -118,7 +119,7 @@ impl Cluster {
     /// Tells a client how long its datagrams to each server may be, as far as the kernel knows.
     pub(crate) fn measure_paths(&self, machine: &mut Machine) {
         for (index, address) in self.servers.iter().enumerate() {
-            if let Some((server, bytes)) = ServerId::from_index(index).zip(route::path_payload_max(*address)) {
+            if let Some((server, bytes)) = ServerId::from_index(index).zip(portable::path_payload_max(*address)) {
                 machine.path_carries(server, bytes, clock::monotonic());
             }
         }

@@ -30,7 +30,12 @@ pub fn realtime() -> Timestamp {
 #[inline]
 #[must_use]
 pub fn oscillator() -> Reading {
-    Reading::new(read(ClockId::CLOCK_MONOTONIC_RAW))
+    // Only servers need it to be raw, and they run on Linux.
+    #[cfg(not(target_os = "linux"))]
+    let raw = ClockId::CLOCK_MONOTONIC;
+    #[cfg(target_os = "linux")]
+    let raw = ClockId::CLOCK_MONOTONIC_RAW;
+    Reading::new(read(raw))
 }
 
 /// Samples the wall clock between two oscillator readings. Returns the tightest of a few samples.
@@ -63,7 +68,7 @@ pub(super) fn closest(close: u64, mut read: impl FnMut() -> Option<Timestamp>) -
 
 #[inline]
 fn read(clock: ClockId) -> u64 {
-    let time = clock.now().expect("these clocks exist on every Linux");
+    let time = clock.now().expect("these clocks exist on every system");
     nanoseconds(time.tv_sec(), time.tv_nsec())
 }
 

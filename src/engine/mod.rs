@@ -37,6 +37,8 @@ pub mod poll;
 pub mod resolver;
 #[cfg(feature = "server")]
 pub mod ring;
+#[cfg(target_os = "linux")]
+#[cfg_attr(not(feature = "server"), expect(dead_code, reason = "clients choose no source address"))]
 pub(crate) mod route;
 #[cfg(feature = "server")]
 pub mod sleep_state;

@@ -1,4 +1,4 @@
-//! Waiting for descriptors, for callers that have no ring: `ppoll(2)`, whose timeout is in nanoseconds.
+//! Waiting for descriptors, for callers that have no ring: `ppoll(2)`, whose timeout is in nanoseconds, on Linux.
 //!
 //! **Why not a socket timeout.** That rounds up to the tick of the kernel's timer wheel, milliseconds here, and costs a
 //! system call to change. **Not here**: workers, which wait in their ring (`worker`).
@@ -9,7 +9,7 @@ use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll, ppoll};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::clock;
 use crate::types::{LocalTime, Span};
@@ -61,13 +61,22 @@ pub fn any_readable<const N: usize>(fds: [BorrowedFd<'_>; N], until: LocalTime) 
     }
     let until = interrupt.map_or(until, |(_, at)| at.min(until));
     let timeout = Duration::from_nanos(until.since(now).min(WAIT_MAX).get());
-    match ppoll(&mut fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)), Some(timeout.into()), None) {
+    match wait(&mut fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)), timeout) {
         Err(Errno::EINTR) => {
             INTERRUPT.set(interrupt.map(|(is_interrupted, _)| (is_interrupted, now)));
             Ok(false)
         }
         ready => Ok(ready? > 0),
     }
+}
+
+fn wait(fds: &mut [PollFd<'_>], timeout: Duration) -> nix::Result<libc::c_int> {
+    #[cfg(target_os = "linux")]
+    if super::net::portable::has_extras() {
+        return nix::poll::ppoll(fds, Some(timeout.into()), None);
+    }
+    // Rounded up, or the caller would spin through the last millisecond.
+    poll(fds, PollTimeout::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(PollTimeout::MAX))
 }
 
 /// Whether nothing will ever be read from `fd` again: a terminal that was closed, say.

@@ -67,11 +67,6 @@ impl MtuDiscovery {
     }
 }
 
-/// Whether a send failed because the datagram is too long for its path.
-pub(crate) fn is_too_long(error: &io::Error) -> bool {
-    error.raw_os_error() == Some(libc::EMSGSIZE)
-}
-
 /// The longest payload that reaches `to` whole, as far as the kernel knows from its device and from ICMP. Sends nothing.
 pub(crate) fn path_payload_max(to: SocketAddr) -> Option<usize> {
     let any = if to.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { IpAddr::from(Ipv6Addr::UNSPECIFIED) };

@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 use crate::client::cluster::Cluster;
 use crate::client::seed;
-use crate::engine::net;
+use crate::engine::net::portable;
 use crate::types::{Instance, Principal, SessionId};
 use crate::wire::address_validation::Challenge;
 use crate::wire::auth::{NameError, principal_id};
@@ -45,7 +45,7 @@ impl Link {
     pub(crate) fn open<E: From<io::Error> + From<NameError>>(cluster: Cluster, server: SocketAddr) -> Result<Self, E> {
         let socket = UdpSocket::bind(cluster.bind_address(server))?;
         socket.set_nonblocking(true)?;
-        let (buffer_bytes, principal) = (net::receive_buffer(&socket, BUFFER)?, principal_id(&cluster.name)?);
+        let (buffer_bytes, principal) = (portable::receive_buffer(&socket, BUFFER)?, principal_id(&cluster.name)?);
         let session = SessionId { nonce: seed(), ..SessionId::default() };
         Ok(Self { cluster, buffer_bytes, session, principal, socket })
     }

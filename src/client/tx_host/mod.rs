@@ -34,8 +34,7 @@ use super::cluster::Cluster;
 use super::retry_token::RetryToken;
 use super::sans_io::{self, End, Event, Machine, ServerView, Verdict};
 pub use super::sans_io::{Ask, Choice, Early, Handle, Proof, SubmitError};
-use crate::engine::net::{Coalesce, Socket, SocketOptions};
-use crate::engine::route::{self, Fragments};
+use crate::engine::net::portable::{self, ClientSocket};
 use crate::engine::{clock, poll};
 use crate::types::{Instance, LocalTime, NodeId, PARTICIPANTS_MAX, Refusal, SERVERS_MAX, ServerId, Span, TxId, WINDOW};
 use crate::wire::{PAYLOAD_MAX, PAYLOAD_MIN};
@@ -360,7 +359,7 @@ impl TurnResults {
 pub struct Client {
     machine: Machine,
     cluster: Cluster,
-    socket: Socket,
+    socket: ClientSocket,
     in_flight_max: usize,
     timeout: Span,
     results: TurnResults,
@@ -384,10 +383,8 @@ impl Client {
             return Err(OpenError::Families);
         }
         let bytes = (options.in_flight_max * ANSWER_BYTES).clamp(256 << 10, 4 << 20);
-        let (receive_bytes, send_bytes) = (Some(bytes), Some(bytes / 2));
-        let socket = SocketOptions { receive_bytes, send_bytes, coalesce: Coalesce::Off, ..SocketOptions::default() };
-        let socket = Socket::bind_with(cluster.bind_address(first), socket, Fragments::LastResort, true)?;
-        let mut machine = Machine::new(sans_io::Config { receive_buffer: socket.receive_buffer().got, ..config })?;
+        let socket = ClientSocket::bind(cluster.bind_address(first), bytes)?;
+        let mut machine = Machine::new(sans_io::Config { receive_buffer: socket.receive_bytes(), ..config })?;
         cluster.measure_paths(&mut machine);
         let passes_on = options.provisional == Provisional::PassOn;
         Ok(Self {
@@ -715,9 +712,9 @@ impl Client {
                     *unsent = Some((server, len, now.plus(SEND_RETRY)));
                     return;
                 }
-                Err(error) if route::is_too_long(&error) => {
+                Err(error) if portable::is_too_long(&error) => {
                     cluster.measure_paths(machine);
-                    let sent = socket.send_in_fragments(None, cluster.servers[server.index()], [&out[..len]]);
+                    let sent = socket.send_in_fragments(cluster.servers[server.index()], &out[..len]);
                     counters.send_failed += u64::from(sent.is_err());
                 }
                 Err(_) => counters.send_failed += 1,
@@ -747,7 +744,7 @@ impl AsFd for Client {
 
 impl AsRawFd for Client {
     fn as_raw_fd(&self) -> RawFd {
-        self.socket.as_raw_fd()
+        self.socket.plain().as_raw_fd()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Creates and binds UDP sockets, sizes their buffers and enables rx timestamps. Errors say what to do.
+//! The sockets of servers and of the load generator, with all that Linux offers: offloads, timestamps, drop counts.
 //!
 //! **Why.** A server that cannot bind its port must name the port, the cause and the fix in one line. A socket
 //! buffer that the kernel silently capped must be noticed before datagrams are lost.
@@ -7,7 +7,6 @@
 //! the same port. A socket bound to all addresses reports at which one each datagram arrived.
 //! **Limits**: buffers of at most 2 GiB. **Not here**: receiving and sending (`uring`).
 
-use std::error::Error;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -19,7 +18,8 @@ use nix::sys::socket::{
 };
 use nix::{getsockopt_impl, sockopt_impl};
 
-use super::route::{self, Fragments, MtuDiscovery};
+use super::{SocketError, classify};
+use crate::engine::route::{Fragments, MtuDiscovery};
 
 /// The options for a new socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -86,78 +86,6 @@ impl fmt::Display for Shortage {
     }
 }
 
-/// Why a socket could not be made.
-#[derive(Debug)]
-pub enum SocketError {
-    /// The port is in use.
-    InUse {
-        /// The address asked for.
-        address: SocketAddr,
-    },
-    /// The address is not this host's.
-    NotHere {
-        /// The address asked for.
-        address: SocketAddr,
-    },
-    /// Not allowed.
-    Forbidden {
-        /// The address asked for.
-        address: SocketAddr,
-    },
-    /// Too many descriptors.
-    TooManyFiles {
-        /// The address asked for.
-        address: SocketAddr,
-    },
-    /// The address family is disabled.
-    NoFamily {
-        /// The address asked for.
-        address: SocketAddr,
-    },
-    /// Anything else.
-    Other {
-        /// What was being done.
-        step: &'static str,
-        /// The address asked for.
-        address: SocketAddr,
-        /// The system's error.
-        cause: io::Error,
-    },
-}
-
-impl fmt::Display for SocketError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::InUse { address } => write!(
-                f,
-                "cannot bind udp {address}: the port is in use, perhaps by another server or an earlier one still \
-                 running; `ss -ulpn sport = :{port}` shows who: stop it or choose another port",
-                port = address.port()
-            ),
-            Self::NotHere { address } => {
-                write!(f, "cannot bind udp {address}: this host has no such address; `ip addr` lists those it has")
-            }
-            Self::Forbidden { address } => write!(
-                f,
-                "cannot bind udp {address}: not allowed; ports below 1024 need CAP_NET_BIND_SERVICE (in a unit: \
-                 AmbientCapabilities=CAP_NET_BIND_SERVICE), or choose a port above"
-            ),
-            Self::TooManyFiles { address } => write!(
-                f,
-                "cannot make a socket for udp {address}: too many open files; raise `ulimit -n` or LimitNOFILE="
-            ),
-            Self::NoFamily { address } => write!(
-                f,
-                "cannot make a socket for udp {address}: the system does not offer this address family; use the \
-                 other (IPv4 or IPv6)"
-            ),
-            Self::Other { step, address, cause } => write!(f, "cannot {step} udp {address}: {cause}"),
-        }
-    }
-}
-
-impl Error for SocketError {}
-
 /// A bound, nonblocking UDP socket.
 #[derive(Debug)]
 pub struct Socket {
@@ -168,7 +96,9 @@ pub struct Socket {
     rx_timestamps: bool,
     gso: bool,
     gro: bool,
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers change it"))]
     discovery: MtuDiscovery,
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers change it"))]
     fragments: Fragments,
 }
 
@@ -230,18 +160,19 @@ impl Socket {
     }
 
     #[cfg(feature = "server")]
-    pub(super) const fn fragments(&self) -> Fragments {
+    pub(in crate::engine) const fn fragments(&self) -> Fragments {
         self.fragments
     }
 
     #[cfg(feature = "server")]
-    pub(super) fn set_fragments(&mut self, fragments: Fragments) {
+    pub(in crate::engine) fn set_fragments(&mut self, fragments: Fragments) {
         if self.fragments != fragments && self.discovery.set(&self.socket, fragments).is_ok() {
             self.fragments = fragments;
         }
     }
 
     /// Sends datagrams that the kernel has refused as too long, and lets it fragment them.
+    #[cfg(feature = "server")]
     pub(crate) fn send_in_fragments<'a>(
         &self,
         source: Option<IpAddr>,
@@ -249,7 +180,9 @@ impl Socket {
         datagrams: impl IntoIterator<Item = &'a [u8]>,
     ) -> io::Result<()> {
         self.discovery.set(&self.socket, Fragments::Allowed)?;
-        let sent = datagrams.into_iter().try_for_each(|datagram| route::send(&self.socket, source, to, datagram));
+        let sent = datagrams
+            .into_iter()
+            .try_for_each(|datagram| crate::engine::route::send(&self.socket, source, to, datagram));
         self.discovery.set(&self.socket, self.fragments).and(sent)
     }
 
@@ -348,17 +281,6 @@ fn dropped(socket: &UdpSocket) -> Option<u32> {
     getsockopt(socket, MemInfo).ok().map(|info| info[8])
 }
 
-fn classify(step: &'static str, address: SocketAddr, cause: io::Error) -> SocketError {
-    match cause.raw_os_error() {
-        Some(libc::EADDRINUSE) => SocketError::InUse { address },
-        Some(libc::EADDRNOTAVAIL) => SocketError::NotHere { address },
-        Some(libc::EACCES | libc::EPERM) => SocketError::Forbidden { address },
-        Some(libc::EMFILE | libc::ENFILE) => SocketError::TooManyFiles { address },
-        Some(libc::EAFNOSUPPORT) => SocketError::NoFamily { address },
-        _ => SocketError::Other { step, address, cause },
-    }
-}
-
 fn open(host: IpAddr) -> io::Result<OwnedFd> {
     let family = if host.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     Ok(socket::socket(family, SockType::Datagram, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, None)?)
@@ -382,14 +304,9 @@ fn buffer(
     Ok(Granted { asked, got: getsockopt(fd, plain)? / 2 })
 }
 
-/// Asks for a receive buffer of `bytes` for a client's socket. Returns how many it got.
-pub(crate) fn receive_buffer(socket: &impl AsFd, bytes: usize) -> io::Result<usize> {
-    Ok(buffer(socket, Some(bytes), sockopt::RcvBufForce, sockopt::RcvBuf)?.got)
-}
-
 /// A socket at a port that the system chooses. Bound to all IPv6 addresses, it also sends to IPv4.
 #[cfg(feature = "server")]
-pub(super) fn sender(host: IpAddr) -> io::Result<UdpSocket> {
+pub(in crate::engine) fn sender(host: IpAddr) -> io::Result<UdpSocket> {
     let fd = open(host)?;
     if host.is_ipv6() {
         setsockopt(&fd, sockopt::Ipv6V6Only, &false)?;
