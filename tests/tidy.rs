@@ -242,7 +242,12 @@ fn folders_use_only_what_their_layer_allows() {
     for (path, text) in sources() {
         // A released path may lead to any folder.
         let Some(folder) = top_folder(&path).filter(|_| !path.ends_with("compat.rs")) else { continue };
+        // Crates of their own, which see only the public library.
+        if folder == "bindings" {
+            continue;
+        }
         let allowed = LAYERS.iter().find(|(name, _)| *name == folder).map(|(_, to)| *to);
+
         let Some(allowed) = allowed else { panic!("{folder} has no row in LAYERS") };
         for (number, line) in text.lines().enumerate() {
             let code = line.split("//").next().unwrap_or_default();

@@ -7,8 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::instance_quorum::InstanceVotes;
 use super::sans_io::Machine;
-use crate::engine::net::portable;
 use crate::engine::clock;
+use crate::engine::net::portable;
 use crate::keys::Identity;
 use crate::types::{Instance, Refusal, ServerId};
 use crate::wire::PAYLOAD_DEFAULT;
