@@ -94,7 +94,9 @@ fn other(language: &str, dir: &Path, cluster: &Cluster, duration: Span) -> Resul
     Ok((measure("one", "p50_us")?, measure("many", "per_s")?))
 }
 
-fn connect(cluster: &Cluster) -> Result<(Client, impl Fn(u32) -> (TxId, [NodeId; 2])), Failure> {
+type Transaction = (TxId, [NodeId; 2]);
+
+fn connect(cluster: &Cluster) -> Result<(Client, impl Fn(u32) -> Transaction), Failure> {
     let client = Client::connect(cluster.addresses().clone(), Options { in_flight_max: 4_096, ..Options::default() })?;
     let first = u128::from_le_bytes(TxId::random()?.bytes());
     let tx = move |number: u32| TxId::new((first ^ u128::from(number)).to_le_bytes());

@@ -105,9 +105,9 @@ pub(crate) fn receive_buffer(socket: &UdpSocket, bytes: usize) -> io::Result<usi
 }
 
 /// Linux caps a size that is too large, but the BSDs and macOS refuse it.
-fn buffer(socket: &UdpSocket, option: impl SetSockOpt<Val = usize>, mut bytes: usize) -> io::Result<()> {
+fn buffer(socket: &UdpSocket, option: impl SetSockOpt<Val = usize> + Copy, mut bytes: usize) -> io::Result<()> {
     loop {
-        match setsockopt(socket, option.clone(), &bytes) {
+        match setsockopt(socket, option, &bytes) {
             Err(Errno::ENOBUFS | Errno::EINVAL) if bytes > 1 << 16 => bytes /= 2,
             set => return Ok(set?),
         }
