@@ -1,29 +1,6 @@
 //! Address validation with CHALLENGE and PROOF: a client shows a server that it receives at its address.
 //!
-//! ```text
-//! client                                          server
-//!   | any datagram, with bit 1 set in byte 6        |
-//!   |---------------------------------------------->| buffers it
-//!   |<----------------------------------- CHALLENGE |
-//!   | PROOF, with the same cookie ----------------->| handles the buffered datagram
-//! ```
-//!
-//! A client sets the bit to announce that it answers every CHALLENGE. It keeps no other state: the server challenges it
-//! again after a restart, when the address has changed, and before the validation expires. If either message is lost,
-//! the client's usual retry causes another CHALLENGE. Each of the two messages is alone in its datagram.
-//!
-//! **Why.** A MAC shows who wrote a datagram, but not who sent it or from where. Without validation, whoever recorded a
-//! datagram could take its answer, or aim a much longer answer at another host (RFC 9000, section 8).
-//!
-//! # Clients that do not set the bit
-//! They never get a CHALLENGE, and the server acts on their datagrams at once. It limits what it sends back:
-//!
-//! - An address gets one datagram for each that it sent, or more as long as they stay within three times its bytes.
-//! - The answer of a request that is newly ordered goes, whole, to the address from which the server first heard that
-//!   request. That lifts the limit for this address.
-//! - A subscriber gets one page for each FOLLOW, until one of its FOLLOWs starts exactly where a non-empty page ended.
-//! - Answers to retries, and the second half of a split record, may draw on a small reserve that all such addresses
-//!   share.
+//! `docs/wire.md` specifies the exchange, and `docs/security.md` the limits on clients that do not take part.
 //!
 //! **Compatibility**: a server without CHALLENGE ignores the bit, and so never gets a PROOF.
 
@@ -43,11 +20,6 @@ pub fn proves(datagram: &[u8]) -> bool {
 fixed_message! {
     /// CHALLENGE, from a server.
     ///
-    /// ```text
-    /// offset  0
-    ///         | cookie, u64 |
-    /// ```
-    ///
     /// **Replay**: the client sends the server one PROOF of the same length.
     Challenge = 0x69, 8 {
         /// The value that PROOF must echo.
@@ -57,11 +29,6 @@ fixed_message! {
 
 fixed_message! {
     /// PROOF, from a client. The server does not answer it.
-    ///
-    /// ```text
-    /// offset  0
-    ///         | cookie, u64 |
-    /// ```
     ///
     /// **Replay**: a cookie is good for one principal, one address and one server process, and for 20 s at most.
     AddressProof = 0x47, 8 {

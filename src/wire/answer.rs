@@ -1,23 +1,6 @@
 //! ANSWER and CORRECTED: a transaction's place, whole or in parts.
 //!
-//! ```text
-//! offset size field                       part: offset size field
-//!      0    8 request number                         0    4 participant's id
-//!      8    8 order number, from 1                   4    8 its sequence number, from 1
-//!     16    8 ts, ns of cluster time                12    1 h, depth of the history, 0..16
-//!     24    8 instance                              13  24h history, newest first:
-//!     32    1 flags: 1 provisional                              order number u64, tx id 16 bytes
-//!     33    1 total, participants, 1..64
-//!     34    1 first: index of the first part here
-//!     35    1 parts here, from 1
-//!     36      parts, in the order of the request's participants
-//! ```
-//!
-//! An answer too big for a datagram (64 parts of 16 deep are 25 KB) is sent as several ANSWERs that differ in `first`
-//! and `parts` only: their ranges are disjoint and together `0..total`. They may come in any order and more than once;
-//! a client that misses some retries the request. [`Assembly`] keeps track.
-//!
-//! CORRECTED (the true answer after a provisional one that was wrong) has the same payload.
+//! `docs/wire-ordering.md` has the layout. [`Assembly`] keeps track of the parts.
 //!
 //! **Replay.** Both name instance, session and request, and a client accepts them only while it waits for that request.
 //!

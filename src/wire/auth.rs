@@ -1,29 +1,23 @@
 //! Keys and message authentication codes (MACs).
 //!
+//! `docs/wire.md` specifies a principal's id, its key and the MAC, and `docs/wire-examples.txt` has test vectors. The
+//! other keys use the same functions of BLAKE3:
+//!
 //! ```text
 //! cluster key (32 bytes, a file)
-//!   |- derive_key("ordain 2026 peer datagrams")    -> PeerKey           servers among themselves
-//!   `- derive_key("ordain 2026 principal keys")    -> root
-//!        `- keyed_hash(root, principal id, 8 bytes LE) -> PrincipalKey  one Tx host, by name
-//!             `- keyed_hash(its key, participant id, 4 bytes LE) -> ForwardKey  that Tx host to one participant
-//! a principal that was revoked n times has keyed_hash(root, principal id, 8 bytes LE, then n, 4 bytes LE) instead
-//! principal id = first 8 bytes, LE, of derive_key("ordain 2026 principal names", name)
-//! a monitor's name is "monitor:NAME"; the upper 4 bytes of its id are ff, and its key is as above with n from 0
-//! MAC          = SipHash-2-4, 128-bit output, key = first 16 bytes of the key, over envelope and body
+//!   |- derive_key("ordain 2026 peer datagrams")                  -> PeerKey     servers among themselves
+//!   `- PrincipalKey, of one Tx host
+//!        `- keyed_hash(its key, participant id, 4 bytes LE)      -> ForwardKey  that Tx host to one participant
+//! a monitor's name is "monitor:NAME"; the upper 4 bytes of its id are ff, and its key is that of a revoked principal,
+//! with n from 0
 //! ```
-//!
-//! `derive_key` and `keyed_hash` are those of BLAKE3. The MAC is the 16 bytes of the reference implementation: first
-//! `u64`, then second `u64`, both little-endian.
 //!
 //! To check an implementation: with the cluster key `00 01 .. 1f` and the name `alpha`,
 //!
 //! ```text
-//! principal id   fc4c7e05f5a64712 (as a number; travels as 12 47 a6 f5 05 7e 4c fc)
 //! peer key       3b77aac73897b4a697b8475e65a499e7235f2e9ff872acdda5517599986df3eb
-//! principal key  99c6e671e28200b19fb881f76053003a3768025f91d706c239e488b3881cf235
 //! forward key    6f1b61f4ecc4177328509f81e63efe912cad80e78a3ba34c0f6253d242638bb5 (of alpha to participant 258)
 //! MAC of nothing under the peer key        72bb240038c3f0478ac873f0715c27cf
-//! MAC of nothing under the key 00 .. 1f    a3817f04ba25a8e66df67214c7550293 (the reference vector of SipHash-2-4-128)
 //! ```
 //!
 //! **Why SipHash-2-4.** A datagram is short, and SipHash (Aumasson, Bernstein, 2012) is made for short input: a 128-bit

@@ -1,22 +1,7 @@
 //! Two optional extensions that make long datagrams cheaper: an AES-based MAC, and padding.
 //!
-//! Client and server each state in byte 6 of the envelope what they can read: 0x02 the AES MAC, 0x04 PAD, 0x08
-//! [SINCE](super::since), and 0x10 the messages of [`super::data`]. Version 1 sends zero there and ignores it.
-//! Servers announce both extensions to each other in [`super::features`].
-//!
-//! # The AES MAC
-//! Byte 3 of the envelope is 6 from a client, and 7 from a server. The rest of the layout stays.
-//!
-//! ```text
-//! key = first 16 bytes of derive_key("ordain 2026 client datagrams, AES-GCM-SIV", the principal's key)
-//! MAC = that of AEAD_AES_128_GCM_SIV (RFC 8452): nonce of 12 zeros, no plaintext, envelope and body as associated data
-//! ```
-//!
-//! # PAD
-//! Message 0x60, in any direction. Its payload is zeros, and the receiver skips it.
-//!
-//! **Why.** The kernel moves a burst of datagrams in one trip only if they have the same length. So a sender fills up a
-//! nearly full datagram when another one follows it.
+//! `docs/wire.md` specifies both, and the flags with which clients and servers announce their [`Extras`]. Servers
+//! announce both extensions to each other in [`super::features`].
 //!
 //! **Replay**: PAD has no effect. Only a validated address gets it.
 

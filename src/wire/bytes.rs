@@ -1,15 +1,7 @@
 //! Reading and writing little-endian fields in place, and messages in a body.
 //!
-//! A **body** is a run of messages, each with a header of 4 bytes:
-//!
-//! ```text
-//! byte   0      1      2      3      4 ..
-//!     +------+------+------+------+----------------+
-//!     | type | aux  | length, u16 | payload        |
-//!     +------+------+------+------+----------------+
-//! ```
-//!
-//! `length` counts the payload only. `aux` is zero unless the message says otherwise.
+//! A **body** is a run of messages, each with the header of 4 bytes that `docs/wire.md` specifies. Between servers,
+//! `aux` is zero unless the message says otherwise.
 //!
 //! **Why no serialisation crate.** The layout is the contract with clients in other languages, so diagrams specify it,
 //! not derived code.

@@ -1,85 +1,7 @@
-//! Messages between clients and servers, and how to write a client.
+//! Messages between clients and servers: sessions, requests and refusals, and the parsers of both directions.
 //!
-//! | type | from client | layout | type | from server | layout |
-//! |---|---|---|---|---|---|
-//! | 0x40 | SESSION | below | 0x40 | SESSION | below |
-//! | 0x41 | OPEN | [`Open`] | 0x61 | OPENED | [`OpenedSession`] |
-//! | 0x42 | REQUEST | [`RequestView`] | 0x62 | ANSWER | [`super::answer`] |
-//! | 0x43 | QUERY | [`super::records`] | 0x63 | CONFIRMED | [`Confirmed`] |
-//! | 0x44 | FOLLOW | [`super::records::Follow`] | 0x64 | CORRECTED | [`super::answer`] |
-//! | 0x45 | CLOSE | no payload | 0x65 | REFUSED | [`Refused`] |
-//! | 0x46 | END | no payload | 0x66 | CREDIT | [`Credit`] |
-//! | | | | 0x67 | RECORDS | [`super::records`] |
-//! | | | | 0x68 | DRAINING | no payload |
-//! | 0x47 | PROOF | [`super::address_validation`] | 0x69 | CHALLENGE | [`super::address_validation`] |
-//! | 0x48 | SEND | [`super::data::send`] | | | |
-//! | 0x49 | READ | [`super::data::read`] | 0x6a | TRANSACTIONS | [`super::data::read`] |
-//! | 0x4a | SUBSCRIBE | [`super::data::read`] | | | |
-//! | 0x4b | BACKLOG | [`super::data::backlog`] | 0x6b | BACKLOGS | [`super::data::backlog`] |
-//! | 0x60 | PAD | [`super::bulk`] | 0x60 | PAD | [`super::bulk`] |
-//! | 0x4e | STOP | [`super::stop`] | 0x6e | STOP_WORD | [`super::stop`] |
-//! | 0x4f | LOOK | [`super::status`] | 0x6f | STATE | [`super::status`] |
-//!
-//! `aux` is zero in all of them. Fields follow each other as in the diagrams, without padding.
-//!
-//! # A client in ten steps
-//! 1. Derive the principal's id from its name and get its key ([`super::auth`]). One UDP socket is enough.
-//! 2. Send OPEN with a random nonce and the name; envelope: instance 0, session 0. Repeat until OPENED with that nonce.
-//! 3. OPENED gives the session (created in cluster time), the window, the largest datagram, the credit. The envelope
-//!    gives the instance: put it into every further envelope. If the instance changes later, the numbering has
-//!    restarted.
-//! 4. Number requests from 1 in each session. Never send number r before r - `window` is answered: servers refuse a
-//!    request that far behind the newest, and forget its answer. Put as many REQUESTs into a datagram as fit. A session
-//!    is valid at every server. A retry must list the participants in the same order.
-//! 5. ANSWER: done, once all its parts have come. Numbers are the same at every server, and for every retry.
-//! 6. No answer: send the same request again, with the `retry` flag, with exponential backoff. Use the same server
-//!    while it sends anything at all, since a retry there costs it nothing; use another once it is silent.
-//! 7. REFUSED and not final: retry as in 6, but not before `retry after`. Final: no attempt at this request was or can
-//!    be admitted anywhere, so it will never have a number. `window_exceeded` is never final: the request may have been
-//!    numbered and its answer forgotten.
-//! 8. Every datagram of a server carries credit: how many requests this client may have in flight there
-//!    ([`super::features`]). Stay within it: further requests are refused as `overloaded`, while an unsent request
-//!    costs nothing. CREDIT says how many more requests this session may send to this server until the time given in it
-//!    (4,294,967,295: no limit).
-//! 9. A provisional answer is followed by CONFIRMED, which refers to the answer of the same server, or by CORRECTED
-//!    with the true answer. If neither comes, retry as in 6; a certain answer from any server settles it. Until then
-//!    the request does not count as answered in 4.
-//! 10. Answers may come twice, late, or from a server that was asked long ago: match them by session and request.
-//!
-//! A client should also send a retry token ([`super::since`]), which keeps late retries idempotent. It should support
-//! [address validation](super::address_validation), so that a replay of its datagrams from another address has no
-//! effect. With [serial numbers](super::serial), a refusal also holds for a duplicate that the network has made. Each
+//! `docs/wire.md` lists the messages, and `docs/wire-ordering.md` has their layouts and a client's rules. Each
 //! message's **Replay** note says what happens if a server or client does process a replay.
-//!
-//! # A first datagram
-//! OPEN with nonce 1 of principal `alpha`, in a cluster with the key `00 01 .. 1f`: 74 bytes.
-//!
-//! ```text
-//! 4f 44 01 02 00 00 00 00                          magic, version 1, kind 2, reserved
-//! 00 00 00 00 00 00 00 00                          instance: not known yet
-//! 12 47 a6 f5 05 7e 4c fc                          principal
-//! 00 00 00 00 00 00 00 00 00 00 00 00 00 00 00 00  session: none yet
-//! 41 00 0e 00                                      OPEN, aux 0, 14 bytes
-//! 01 00 00 00 00 00 00 00 05 61 6c 70 68 61        nonce, length of the name, "alpha"
-//! d7 8f 60 11 e2 57 e7 d4 f4 94 2d f1 3f 9d 4a f7  MAC
-//! ```
-//!
-//! # SESSION
-//! ```text
-//! offset  0
-//!         | session, 16 bytes |
-//! ```
-//! The messages after a SESSION belong to that session; those before the first belong to the envelope's. SESSION may
-//! appear any number of times, which lets many sessions share a datagram.
-//!
-//! CLOSE: the session sends nothing more to this server, and returns its credit. The servers still remember the session
-//! until it has been unused for `ledger.session_ttl`, to detect duplicates.
-//!
-//! DRAINING: the server is about to stop; fail over to another.
-//!
-//! END: the session is over, at all servers. Its slot is freed at once; a late copy of one of its requests is refused
-//! and never numbered. Send END only to a server that supports it ([`super::features`]), and only when no request of
-//! the session is in flight. It gets no reply: if it is lost, the session expires after `session_ttl`.
 //!
 //! **Replay.** SESSION and CLOSE change nothing. END ends a session that its client has given up, and no session's id
 //! is used twice. DRAINING makes a client avoid that server until it hears it again.
@@ -156,11 +78,6 @@ impl Field for bool {
 
 /// OPEN: requests a session. The envelope's principal must be the digest of the name.
 ///
-/// ```text
-/// offset  0            8           9
-///         | nonce, u64 | length u8 | name, 1..32 bytes of A-Z a-z 0-9 . _ - |
-/// ```
-///
 /// **Replay**: the sender gets the id of a new session. That takes no memory until a request uses it, which needs the
 /// key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -203,11 +120,6 @@ impl<'a> Open<'a> {
 fixed_message! {
     /// OPENED: the session, and the limits of the server that opened it.
     ///
-    /// ```text
-    /// offset  0            8         24          26            28          32         33
-    ///         | nonce, u64 | session | window u16| payload u16 | credit u32| server u8| servers u8 |
-    /// ```
-    ///
     /// **Replay**: a client accepts it only while it waits for this nonce.
     OpenedSession = 0x61, 34 {
         /// The nonce of the OPEN.
@@ -230,11 +142,6 @@ fixed_message! {
 fixed_message! {
     /// CONFIRMED: the provisional answer to this request was right.
     ///
-    /// ```text
-    /// offset  0
-    ///         | request, u64 |
-    /// ```
-    ///
     /// **Replay**: it names one request of one session, and stays true.
     Confirmed = 0x63, 8 {
         /// Which request.
@@ -244,26 +151,6 @@ fixed_message! {
 
 fixed_message! {
     /// REFUSED: why a request got no number.
-    ///
-    /// ```text
-    /// offset  0              8                       12          13         14
-    ///         | request, u64 | retry after, us, u32  | reason u8 | final u8 | detail u8 |
-    /// ```
-    ///
-    /// `request` 0: all of the datagram. `reason` is a code of [`Refusal`]; `detail` is for reason `malformed` a code
-    /// of [`Fault`], for `version` the server's version, for `not_member` 1 if the state of the instance that the
-    /// envelope names is lost ([`Refused::LOST`]), else 0. With `malformed` and `participants_full` it may also name a
-    /// [`Cause`](crate::types::Cause). Final 1: no attempt at the request was or can be admitted anywhere; 0: send it
-    /// again, not before `retry after` (0: no advice), best to another server.
-    ///
-    /// | code | reason | code | reason | code | reason |
-    /// |---|---|---|---|---|---|
-    /// | 1 | overloaded | 5 | session_unknown | 9 | tx_differs |
-    /// | 2 | no_quorum | 6 | sessions_full | 10 | malformed |
-    /// | 3 | not_member | 7 | participants_full | 11 | wrong_instance |
-    /// | 4 | window_exceeded | 8 | request_differs | 12 | version |
-    ///
-    /// A server also sends REFUSED to a client of another version; the envelope carries the server's version.
     ///
     /// **Replay**: it names one request of one session. A final refusal stays true. A client that has retried at this
     /// server concludes nothing from a non-final one. A refusal with request 0 ends no request.
@@ -276,7 +163,7 @@ fixed_message! {
         reason: Refusal,
         /// Whether no attempt at it was or can be admitted anywhere.
         is_final: bool,
-        /// Detail that depends on the reason.
+        /// Depends on the reason: a [`Fault`], a [`Cause`](crate::types::Cause), [`Refused::LOST`] or a version.
         detail: u8,
     }
 }
@@ -297,11 +184,6 @@ impl Refused {
 
 fixed_message! {
     /// CREDIT: how many requests may be sent in this session to this server until a time; replaces the credit before.
-    ///
-    /// ```text
-    /// offset  0             4
-    ///         | amount, u32 | until, ns of cluster time, u64 |
-    /// ```
     ///
     /// **Replay**: its time has passed, or it says what the client knows.
     Credit = 0x66, 12 {
@@ -376,17 +258,6 @@ impl fmt::Display for RequestFault {
 impl Error for RequestFault {}
 
 /// REQUEST: asks for a transaction's place.
-///
-/// ```text
-/// offset size field
-///      0    8 request number, from 1
-///      8   16 tx id
-///     24    1 depth of the histories wanted, 0..16
-///     25    1 flags: 1 retry, this request may have been sent before: it is answered only with what is certain
-///     26    1 n, participants, 1..64
-///     27    1 reserved, 0
-///     28   4n participants, u32, distinct
-/// ```
 ///
 /// **Replay**: a request gets one place. Its session remembers the answer, or refuses a number that is too old. A
 /// session that has ended never begins again, and another instance refuses the one that the envelope names. While the

@@ -10,15 +10,7 @@
 //!     +-------+----+----+----+-------------+------------+-------------+------------+----------+-----------+------+-----+
 //! ```
 //!
-//! Between clients and servers ([`ClientEnvelope`], kind 2 from a client, 3 from a server; for 6 and 7 see
-//! [`super::bulk`]):
-//!
-//! ```text
-//! byte  0   1   2    3     4 .. 7        8 .. 15      16 .. 23     24 .. 39     40 ..
-//!     +-------+----+------+-------------+------------+------------+------------+------+-----+
-//!     | magic | v  | 2, 3 | reserved    | instance   | principal  | session    | body | MAC |
-//!     +-------+----+------+-------------+------------+------------+------------+------+-----+
-//! ```
+//! `docs/wire.md` specifies the envelope between clients and servers ([`ClientEnvelope`]).
 //!
 //! The MAC covers all bytes before it ([`super::auth`]). Bytes 2 and 3 are the version and the kind. The reserved bytes
 //! carry extensions ([`super::features`], [`super::anti_replay`]); version 1 sends them as zero and ignores them. The

@@ -1,9 +1,7 @@
 //! Feature negotiation and credit, in the envelope bytes that version 1 reserves.
 //!
-//! ```text
-//! between servers, bytes 36..39        from a server to a client, bytes 4..7
-//! | features, u32 |                    | credit, u16 | features, u8 | reserved, 0 |
-//! ```
+//! Between servers, the features are a `u32` in bytes 36..39. `docs/wire.md` specifies the flags and the credit between
+//! clients and servers ([`Notice`]).
 //!
 //! | bit | between servers, the sender |
 //! |---|---|
@@ -26,12 +24,6 @@
 //! | 65536 | has lost its vote to its disk, for now or for good |
 //! | 131072 | supports data and commands in entries, and their rows in snapshots |
 //! | the top five | with 131072: has at least 2 to this power bytes of frame memory |
-//!
-//! To a client, 1 means that the server supports END; [`super::bulk`] has 2 and 4, and [`super::since`] has 8. The
-//! credit is how many requests this client may have in flight at this server: 0 if not stated, 65,535 for no limit.
-//!
-//! A client's bytes 4 and 5 are specified in [`super::path`], and its byte 6 in [`super::address_validation`] and
-//! [`super::bulk`].
 //!
 //! **Compatibility.** Version 1 sends these bytes as zero and ignores them, so old and new processes understand each
 //! other. An unknown message or flag is an error in version 1, so nobody sends one before the receiver has announced

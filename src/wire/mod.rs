@@ -1,11 +1,11 @@
-//! The wire format: the byte layout and authentication of every datagram, for writing a client in another language or
-//! reading a packet capture. `docs/wire.md` is the overview. **To write a client**, start with [`client`].
+//! The wire format: the byte layout and authentication of every datagram. **To write a client**, read `docs/wire.md`,
+//! which specifies all that passes between clients and servers. The modules here specify the rest.
 //!
 //! A UDP datagram has an envelope of 40 bytes, then messages, then a MAC of 16 bytes over all that precedes it.
 //! Integers are little-endian. Nothing is aligned, and nothing is padded unless a diagram shows it. The set of messages
 //! belongs to the [`VERSION`], so an unknown message type is an error.
 //!
-//! | used by | module | specifies |
+//! | used by | module | covers |
 //! |---|---|---|
 //! | all | [`envelope`], [`bytes`] | the envelope; the header of a message |
 //! | | [`auth`] | keys, principals and MACs |

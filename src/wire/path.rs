@@ -14,7 +14,7 @@
 //! supports them ([`super::features`]).
 //!
 //! **Clients** do not use these messages, because all theirs fit [`super::PAYLOAD_MIN`] bytes. But a client sets a size
-//! limit for replies in bytes 4 and 5 of its envelope, which version 1 reserves ([`room_of`]).
+//! limit for replies in its envelope ([`room_of`]).
 //!
 //! **Why not IP fragmentation.** A network that silently drops large datagrams often drops IP fragments too.
 //!

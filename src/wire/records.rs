@@ -1,44 +1,6 @@
 //! QUERY, FOLLOW and RECORDS: reading the order.
 //!
-//! Any server answers from what it has delivered. Another may be ahead, but never contradicts it. No session is needed.
-//! A server that is not a member answers REFUSED `not_member` with request 0, one with too many readers `overloaded`,
-//! and one of another instance than the envelope names `wrong_instance`. A principal that may not read what it asks for
-//! gets `malformed` with the detail [`FORBIDDEN`](super::client::Refused::FORBIDDEN).
-//!
-//! QUERY:
-//!
-//! ```text
-//! offset size field
-//!      0    4 id, chosen by the client, in every RECORDS that answers
-//!      4    1 what: 1 transaction, 2 participant, 3 order
-//!      5    1 reserved, 0
-//!      6    2 limit, records at most, from 1
-//!      8   16 1: tx id;  2: participant u32, zero u32, first sequence number u64;  3: first order number u64, zero u64
-//! ```
-//!
-//! RECORDS:
-//!
-//! ```text
-//! offset size field                       record: offset size field
-//!      0    4 id of the QUERY or FOLLOW                0    8 order number, from 1
-//!      4    1 flags: 1 more, 2 gone_below              8    8 ts, ns
-//!      5    1 reserved, 0                             16   16 tx id
-//!      6    2 records here                            32    1 total, participants, 1..64
-//!      8    8 from                                    33    1 first: index of the first part here
-//!     16    8 next                                    34    1 parts here, from 1
-//!     24      records                                 35    1 reserved, 0
-//!                                                     36      parts: participant u32, sequence u64
-//! ```
-//!
-//! `from` and `next` are sequence or order numbers, as in the query, and zero for a transaction. `from` is where this
-//! page begins; with `gone_below`, the requested numbers below `from` are past retention. With `more`, ask again from
-//! `next`; without it, there is nothing further so far. An empty page with `next` not above `from` means that there are
-//! no records yet, and `next` is the number that will be given next: 1 for an unknown participant. A transaction that
-//! is unknown or past retention gets an empty page. A page has as many whole records as fit, at most `limit`.
-//!
-//! A record is split over two RECORDS, like an answer, only if it fits no page, which needs datagrams much shorter than
-//! the default. The first page then ends within the record, with `more` and the record's own number as `next`; the
-//! second begins with the rest.
+//! `docs/wire-reading.md` has the layouts and the rules.
 //!
 //! **Replay.** A QUERY changes nothing, and [`super::address_validation`] limits its answer. Old RECORDS and refusals
 //! name another reader's session: a reader puts a random one into its envelope, and the server echoes it. Its own old
@@ -167,24 +129,6 @@ impl Query {
 
 fixed_message! {
     /// FOLLOW: subscribes to the order from a number on. The replies are RECORDS with its id.
-    ///
-    /// ```text
-    /// offset  0        4             8
-    ///         | id,u32 | credit, u32 | from, u64 |      credit 0: stop
-    /// ```
-    ///
-    /// The server replies at once with RECORDS, empty if there is nothing new. It then sends new records as they come:
-    /// at once if a millisecond has passed since the last page, otherwise when a page is full or that time is over. It
-    /// may send the records `from..from + credit`. Each address and principal has one subscription.
-    ///
-    /// The client repeats FOLLOW, with `from` set to the next record that it lacks, before the credit is used up and at
-    /// least every second. The server drops a subscription that was not renewed for five seconds. A repetition resends
-    /// nothing, because the records in between are in transit. If a page begins above the expected number, pages were
-    /// lost. The client fetches them by QUERY and sets `from` past them; or it sends FOLLOW with another id, and the
-    /// server restarts from there. `gone_below` shows a client that has fallen behind retention where the records
-    /// continue.
-    ///
-    /// Until a client has validated its address, it gets one page for each FOLLOW ([`super::address_validation`]).
     ///
     /// **Replay**: from another address it evicts no subscriber. With the forged address of a live subscriber it can
     /// end or rewind that subscription until the subscriber's next FOLLOW. The subscriber loses no record.

@@ -1,11 +1,6 @@
 //! The serial number of a client's datagram, in byte 7 of its envelope. It tells a retry from a duplicate.
 //!
-//! A client counts its datagrams from 1 to 251, and round again. So a retry differs from the attempt before it, even if
-//! it has the same messages. A server that gets the same bytes twice from a validated address
-//! ([`super::address_validation`]) drops the second datagram, unless its serial number is 0.
-//!
-//! **Why.** Otherwise one copy of a request could be refused and the other ordered, and its client would be told that a
-//! transaction with a place has none.
+//! `docs/wire.md` has the rule and its reason.
 //!
 //! **Compatibility**: version 1 sends 0 there, and ignores the byte.
 

@@ -1,19 +1,6 @@
 //! SINCE: the retry token, an order number that a client knew before its first attempt at a transaction.
 //!
-//! Every place of that transaction lies after the number. So a ledger that has forgotten ids after it can no longer
-//! tell whether the transaction is new, and refuses it as `window_exceeded`.
-//!
-//! ```text
-//! a SESSION message, or the session of an envelope:
-//! offset  0                         8
-//!         | ff ff ff ff ff ff ff ff | order number, u64 |
-//! ```
-//!
-//! - **From a client**, it applies to all REQUESTs after it in the datagram, up to the next SINCE. A SESSION must
-//!   follow it. Send the same number with every attempt at a transaction, including the first, in whatever session.
-//! - **From a server**, it is the session of an OPENED, and carries the last order number that the server knows. Only a
-//!   client that sets 0x08 in byte 6 of its envelope and has validated its address gets it. Servers that read SINCE set
-//!   that bit too. The order number of any certain answer serves as well.
+//! `docs/wire-ordering.md` has the layout and the rules.
 //!
 //! **Why a session's form.** No session is created at that time, and version 1 reads any number of SESSION messages in
 //! a row. So a client need not know the server's release, and never loses the number by guessing wrong.

@@ -1,16 +1,6 @@
 //! A whole transaction as bytes: its place, its participants and its data. Readers get it, and backlogs store it.
 //!
-//! ```text
-//! offset size field
-//!      0    8 order number, from 1
-//!      8    8 ts, ns
-//!     16   16 tx id
-//!     32    1 n, participants, 1..64
-//!     33    2 d, bytes of data, 0..1024
-//!     35  12n participant u32, its sequence number u64
-//!  35+12n   8 only if d is not 0: the principal that sent it
-//!  43+12n   d data
-//! ```
+//! `docs/wire-reading.md` has the layout.
 //!
 //! Snapshots and journals store these bytes, so every later release must read them.
 use super::WireError;

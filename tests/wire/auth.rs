@@ -224,7 +224,7 @@ fn keys_and_macs_are_golden() {
     assert_eq!(hex(&tag(&reference, &[0])), "da87c1d86b99af44347659119b22fc45");
 }
 
-/// The example in the documentation of `wire::client`.
+/// The example in `docs/wire.md`.
 #[test]
 fn first_datagram_is_as_documented() {
     let alpha = principal_id("alpha").unwrap();
@@ -234,11 +234,11 @@ fn first_datagram_is_as_documented() {
     let body_len = body.len();
     let envelope = ClientEnvelope { instance: Instance::NONE, principal: alpha, session: SessionId::default() };
     assert_eq!(seal_client(&mut buf, &envelope, body_len, &cluster().principal(alpha)), 74);
-    let documented: String = include_str!("../../src/wire/client.rs")
+    let documented: String = include_str!("../../docs/wire.md")
         .lines()
         .skip_while(|line| !line.contains("magic, version 1, kind 2"))
         .take_while(|line| !line.contains("```"))
-        .map(|line| line[4..].split("  ").next().unwrap().replace(' ', ""))
+        .map(|line| line.split("  ").next().unwrap().replace(' ', ""))
         .collect();
     let sealed: String = buf.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(documented, sealed);

@@ -1,46 +1,6 @@
 //! BACKLOG and BACKLOGS: registering participants, acknowledging their transactions, and listing them.
 //!
-//! The servers keep every transaction that names a registered participant in its *backlog*, until it is acknowledged.
-//! No session is needed.
-//!
-//! BACKLOG, from a client:
-//!
-//! ```text
-//! offset size field
-//!      0    4 id, chosen by the client, in the BACKLOGS that answers
-//!      4    4 participant
-//!      8    1 action: 1 show, 2 list from this participant on, 3 add, 4 remove, 5 acknowledge
-//!      9    8 add: the quota in bytes, 0 for the default or the present one; acknowledge: the sequence number; else 0
-//!     17    8 add, remove: `seen` of a BACKLOGS from before the first attempt; else 0
-//! ```
-//!
-//! BACKLOGS, from a server:
-//!
-//! ```text
-//! offset size field                              state: offset size field
-//!      0    4 id of the BACKLOG                              0    4 participant
-//!      4    1 declined: 0 no, or a code below                4    8 last sequence number acknowledged
-//!      5    1 more, 0 or 1: the list goes on                12    8 last sequence number given
-//!      6    2 states here                                   20    8 bytes in its backlog
-//!      8    8 seen: entries delivered                       28    8 quota, bytes
-//!     16    8 default quota, bytes                          36    8 ts of its oldest transaction, ns; 0: none
-//!     24    8 bytes that no quota has taken
-//!     32      states, by ascending participant
-//! ```
-//!
-//! The reply to `list` has the next few of the participants that the principal may read, and fits every path. Every
-//! other reply has the participant's state if it is registered. A quota is rounded up to a multiple of 64 bytes.
-//!
-//! **A change is not answered when it is done.** The reply shows what the server had delivered when the BACKLOG came.
-//! The client repeats the same BACKLOG, after 2 ms and then with backoff, until the state is the one that it wants or
-//! the change is declined. It ignores a reply whose `seen` is below one that it has had: that server lags.
-//!
-//! The codes of `declined` are those of [`Declined`].
-//!
-//! A server that is not a member answers REFUSED `not_member` with request 0, and one without a quorum `no_quorum`. A
-//! change must name the instance in its envelope, or it is refused as `wrong_instance`. It is declined as forbidden
-//! unless the client has [validated its address](crate::wire::address_validation). Every action but `list` is declined
-//! as forbidden if the principal may not read that participant.
+//! `docs/wire-reading.md` has the layouts and the rules.
 //!
 //! **Replay.** An add or a remove does nothing once a later one has been delivered, because of its `seen`. An
 //! acknowledgement stays true. Another instance refuses all three. Old BACKLOGS name another reader's session or an

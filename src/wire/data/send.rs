@@ -1,23 +1,6 @@
 //! SEND: asks for the place of a transaction that carries data.
 //!
-//! ```text
-//! offset  size field
-//!      0 28+4n a REQUEST's payload, with its n participants
-//!  28+4n     2 total: the length of the whole data, 0..1024
-//!  30+4n     2 offset of the bytes that follow within the data
-//!  32+4n  rest the bytes: at least one, unless total is 0
-//! ```
-//!
-//! Everything that [`client`](crate::wire::client) says of a [REQUEST](RequestView) holds for a SEND: its number, its
-//! retries, its credit and its answer. A retry must have the same data. With a total of 0 it is a REQUEST.
-//!
-//! **Pieces.** The data goes in one message if the path carries it. Otherwise the client cuts it anywhere, and sends
-//! each piece as a SEND with the same request, the same total and its own offset. The server acts when it has every
-//! byte, and says nothing until then. Pieces may come in any order, twice or overlapping, and from several attempts.
-//! A server keeps only a few incomplete requests and may drop them, so every attempt sends all the pieces.
-//!
-//! **Faults** are those of a REQUEST, and: [`Fault::DataTooLong`] if the total is over 1,024; [`Fault::BadPiece`] if
-//! the bytes are missing or end beyond the total.
+//! `docs/wire-ordering.md` has the layout, and the rules for data that goes in pieces.
 //!
 //! **Replay**: as for a REQUEST. A piece alone has no effect.
 
