@@ -50,7 +50,9 @@ def test_errors_cancellation_and_close(cluster):
         with pytest.raises(ordain.InvalidArgumentError):
             await client.send(tx, [])
         cluster.signal([1, 2, 3], signal.SIGSTOP)
-        cancelled, *waiting = map(asyncio.ensure_future, [client.send(tx, [2]), client.send(tx, [3]), feed.next_batch()])
+        cancelled, *waiting = map(
+            asyncio.ensure_future, [client.send(tx, [2]), client.send(tx, [3]), feed.next_batch()]
+        )
         await asyncio.sleep(0.05)
         cancelled.cancel()
         client.close()

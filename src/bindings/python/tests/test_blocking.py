@@ -129,7 +129,11 @@ def test_child_of_a_fork_shares_no_session(cluster):
 
 def test_each_bad_argument_is_named(cluster):
     (servers, key), tx = cluster.address, uuid4()
-    client, feed, reader = ordain.Client(servers, key), ordain.Subscription(servers, key, 1), ordain.Reader(servers, key)
+    client, feed, reader = (
+        ordain.Client(servers, key),
+        ordain.Subscription(servers, key, 1),
+        ordain.Reader(servers, key),
+    )
     invalid = ordain.InvalidArgumentError
     cases = [
         (TypeError, "servers must be", lambda: ordain.Client(7, key)),

@@ -2,8 +2,45 @@
 
 from ._asyncio import AsyncClient, AsyncReader, AsyncSubscription
 from ._blocking import Client, Reader, Subscription
-from ._errors import BackloggedError, ClosedError, ForbiddenError, InstanceChangedError, InvalidArgumentError, KeyFileError, OrdainError, OrdainTimeoutError, PositionError, RefusedError, UnavailableError
+from ._errors import (
+    BackloggedError,
+    ClosedError,
+    ForbiddenError,
+    InstanceChangedError,
+    InvalidArgumentError,
+    KeyFileError,
+    OrdainError,
+    OrdainTimeoutError,
+    PositionError,
+    RefusedError,
+    UnavailableError,
+)
 from ._native import Batch, Outcome, Place, Transaction
 from ._types import START, Part, Position
 
-__all__ = ['AsyncClient', 'AsyncReader', 'AsyncSubscription', 'BackloggedError', 'Batch', 'Client', 'ClosedError', 'ForbiddenError', 'InstanceChangedError', 'InvalidArgumentError', 'KeyFileError', 'OrdainError', 'OrdainTimeoutError', 'Outcome', 'Part', 'Place', 'Position', 'PositionError', 'Reader', 'RefusedError', 'START', 'Subscription', 'Transaction', 'UnavailableError']
+__all__ = [
+    "AsyncClient",
+    "AsyncReader",
+    "AsyncSubscription",
+    "BackloggedError",
+    "Batch",
+    "Client",
+    "ClosedError",
+    "ForbiddenError",
+    "InstanceChangedError",
+    "InvalidArgumentError",
+    "KeyFileError",
+    "OrdainError",
+    "OrdainTimeoutError",
+    "Outcome",
+    "Part",
+    "Place",
+    "Position",
+    "PositionError",
+    "Reader",
+    "RefusedError",
+    "START",
+    "Subscription",
+    "Transaction",
+    "UnavailableError",
+]
