@@ -1,4 +1,4 @@
-//! `ordain demo` as users run it: what becomes of its servers when it does not end by itself, and what it refuses.
+//! `ordain demo` and `ordain dev` as users run them: what becomes of their servers, and what they refuse.
 #![expect(unsafe_code, reason = "a signal's disposition is set between fork and exec")]
 
 use std::fs;
@@ -170,4 +170,34 @@ fn demo_refuses_what_it_cannot_show() {
     refused(&["demo", "--servers", "2"], "1, 3, 5 or 7");
     refused(&["demo", "--servers", "1", "--crash"], "give --servers 3");
     refused(&["demo", "--set", "insurance.mod=off"], "insurance.mode");
+}
+
+/// `ordain dev` says how to reach its cluster, outlives a server, and leaves nothing once its standard input ends.
+#[test]
+fn dev_keeps_a_cluster_up_and_cleans_up() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut dev = Command::new(env!("CARGO_BIN_EXE_ordain"));
+    dev.args(["dev", "--json", "--exit-with-stdin"]).env("TMPDIR", scratch.path());
+    let process = dev.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let (mut dev, mut line) = (Demo { process, servers: Vec::new() }, String::new());
+    BufReader::new(dev.process.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+    let ready: Value = serde_json::from_str(&line).unwrap();
+    dev.servers = serde_json::from_value(ready["pids"].clone()).unwrap();
+    let addresses: Vec<String> = serde_json::from_value(ready["servers"].clone()).unwrap();
+    assert_eq!((dev.servers.len(), addresses.len()), (3, 3), "{ready}");
+    for number in 1..=2 {
+        let mut order = Command::new(env!("CARGO_BIN_EXE_ordain"));
+        order.args(["order", "--participants", "12", "--data", "hello", "--json", "--timeout", "40s"]);
+        order.args(["--servers", &addresses.join(","), "--key", ready["key"].as_str().unwrap()]);
+        let answer = order.output().unwrap();
+        assert!(answer.status.success(), "{answer:?}");
+        assert_eq!(serde_json::from_slice::<Value>(&answer.stdout).unwrap()["order"], number);
+        if number == 1 {
+            assert!(Command::new("kill").args(["-KILL", &dev.servers[0].to_string()]).status().unwrap().success());
+        }
+    }
+    drop(dev.process.stdin.take());
+    assert!(dev.process.wait().unwrap().success());
+    dev.wait_for_servers();
+    assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 0, "nothing is left");
 }

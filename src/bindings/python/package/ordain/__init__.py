@@ -19,6 +19,7 @@ from ._native import Batch, Outcome, Place, Transaction
 from ._types import START, Part, Position
 
 __all__ = [
+    "START",
     "AsyncClient",
     "AsyncReader",
     "AsyncSubscription",
@@ -39,7 +40,6 @@ __all__ = [
     "PositionError",
     "Reader",
     "RefusedError",
-    "START",
     "Subscription",
     "Transaction",
     "UnavailableError",

@@ -2,13 +2,16 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
 from . import _native
 from ._errors import OrdainError, closed
 from ._native import Batch, Place, Transaction
 from ._types import START, Data, KeyFile, Position, Servers
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
 
 _T = TypeVar("_T")
 # The longest sleep of a call that waits for room, so that it notices its deadline.
@@ -37,7 +40,7 @@ class AsyncClient:
         self._line = asyncio.Lock()
         self._first: asyncio.Future[None] | None = None
 
-    async def __aenter__(self) -> "AsyncClient":
+    async def __aenter__(self) -> "Self":
         """Waits for a session."""
         try:
             await self._until(self._native._is_ready)
@@ -63,7 +66,7 @@ class AsyncClient:
         future: asyncio.Future[Place] = self._attach().create_future()
 
         def submit() -> bool:
-            return self._native.submit(tx, ids, data, history=history, retry_token=retry_token, user=future)  # type: ignore[arg-type]
+            return self._native.submit(tx, ids, data, history=history, retry_token=retry_token, user=future)
 
         if self._line.locked() or not submit():
             await self._until(submit)
@@ -169,7 +172,7 @@ class AsyncSubscription:
         self._line = asyncio.Lock()
         self._waiter: asyncio.Future[None] | None = None
 
-    async def __aenter__(self) -> "AsyncSubscription":
+    async def __aenter__(self) -> "Self":
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -223,7 +226,7 @@ class AsyncReader:
     def __init__(self, servers: Servers, key: KeyFile, *, timeout: float = 5.0) -> None:
         self._native = _native.Reader(servers, key, timeout=timeout)
 
-    async def __aenter__(self) -> "AsyncReader":
+    async def __aenter__(self) -> "Self":
         return self
 
     async def __aexit__(self, *_: object) -> None:

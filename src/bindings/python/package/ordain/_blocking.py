@@ -2,18 +2,19 @@
 
 import time
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from . import _native
 from ._native import Batch, Outcome, Place
 from ._types import Data, KeyFile, Servers
 
-_Self = TypeVar("_Self")
+if TYPE_CHECKING:
+    from typing_extensions import Self
 
 
 class _Closing:
-    def __enter__(self: _Self) -> _Self:
+    def __enter__(self) -> "Self":
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -62,7 +63,7 @@ class Client(_native.Client, _Closing):
                     outcomes = self.poll()
                     pending -= len(outcomes)
                     yield from outcomes
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - raised below, after the outcomes in flight
             failure = error
         while pending > 0:
             outcomes = self.poll(None)

@@ -1,11 +1,11 @@
 from collections.abc import Iterable, Iterator
-from typing import Any, TypeVar, final
+from typing import Any, final
 from uuid import UUID
+
+from typing_extensions import Self
 
 from ._errors import OrdainError
 from ._types import Data, KeyFile, Part, Position, Servers
-
-_Self = TypeVar("_Self")
 
 @final
 class Place:
@@ -70,14 +70,14 @@ class Batch:
 
 class Client:
     def __new__(
-        cls: type[_Self],
+        cls,
         servers: Servers,
         key: KeyFile,
         *,
         timeout: float = 5.0,
         in_flight_max: int = 1024,
         wait: bool = True,
-    ) -> _Self: ...
+    ) -> Self: ...
     def send(
         self,
         tx: UUID,
@@ -113,9 +113,7 @@ class Client:
     def _no_room(self) -> OrdainError: ...
 
 class Subscription:
-    def __new__(
-        cls: type[_Self], servers: Servers, key: KeyFile, participant: int, position: Position = ...
-    ) -> _Self: ...
+    def __new__(cls, servers: Servers, key: KeyFile, participant: int, position: Position = ...) -> Self: ...
     def ack(self, position: Position) -> None:
         """Tells the servers that a registered participant's transactions up to `position` are durable."""
     def silence(self) -> float:
@@ -127,7 +125,7 @@ class Subscription:
     def _next_batch(self, most: int, timeout: float | None) -> Batch: ...
 
 class Reader:
-    def __new__(cls: type[_Self], servers: Servers, key: KeyFile, *, timeout: float = 5.0) -> _Self: ...
+    def __new__(cls, servers: Servers, key: KeyFile, *, timeout: float = 5.0) -> Self: ...
     def tx(self, tx: UUID) -> Transaction | None:
         """A transaction; None if it is unknown or past retention."""
     def participant(self, participant: int, first: int = 0, limit: int = 1000) -> list[Transaction]:
