@@ -1,4 +1,4 @@
-//! The same transfers by two-phase commit, on the same tables in another database of the same servers.
+//! The same transfers by two-phase commit, on the same tables in another schema of the same servers.
 //!
 //! - Each client has its own connection to each shard, with the statement prepared.
 //! - Accounts are locked in the order of their shards, so there are no deadlocks.

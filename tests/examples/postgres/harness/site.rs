@@ -66,9 +66,14 @@ impl Layout {
         self.0.join(format!("postgres-{shard}"))
     }
 
-    pub(super) fn database(&self, shard: u32, name: &str) -> Config {
+    /// Each column has a schema of its own.
+    pub(super) fn database(&self, shard: u32, schema: &str) -> Config {
         let mut config = Config::new();
-        config.host_path(self.postgres(shard)).user("bank").dbname(name);
+        config
+            .host_path(self.postgres(shard))
+            .user("bank")
+            .dbname("postgres")
+            .options(format!("-c search_path={schema}"));
         config
     }
 }
@@ -158,18 +163,22 @@ impl Site {
         }
         // Only the owner can reach the socket, since initdb closes the directory to others.
         let mut initdb = self.command("as-postgres", "setup")?;
-        finish(initdb.arg(self.binaries.join("initdb")).args(["--auth=trust", "--no-locale", "-U", "bank"]).arg(data))?;
+        finish(
+            initdb
+                .arg(self.binaries.join("initdb"))
+                .args(["--auth=trust", "--no-locale", "--no-sync", "-U", "bank"])
+                .arg(data),
+        )?;
         self.launch(&[Process::Postgres(shard)]).await?;
-        let server = store::connect(&self.layout.database(shard, "postgres")).await?;
         for name in ["ordered", "two_phase"] {
-            server.batch_execute(&format!("CREATE DATABASE {name}")).await?;
             let db = store::connect(&self.layout.database(shard, name)).await?;
+            db.batch_execute(&format!("CREATE SCHEMA {name}")).await?;
             db.batch_execute(include_str!("../bank/schema.sql")).await?;
             let ids = format!("generate_series({shard} - 1, {ACCOUNTS} - 1, {SHARDS})");
             db.batch_execute(&format!("INSERT INTO accounts SELECT {ids}, {OPENING_BALANCE}; ANALYZE accounts"))
                 .await?;
         }
-        Ok(server.batch_execute("CHECKPOINT").await?)
+        Ok(())
     }
 
     /// This program in another role. It gets its own process group, so that Ctrl-C reaches only the harness.
@@ -193,7 +202,7 @@ impl Site {
             let serves = async || {
                 self.check_running()?;
                 Ok(match process {
-                    Process::Postgres(shard) => store::connect(&self.layout.database(shard, "postgres")).await.is_ok(),
+                    Process::Postgres(shard) => store::connect(&self.layout.database(shard, "ordered")).await.is_ok(),
                     Process::Ordain(_) => Client::connect(self.layout.cluster("operator")?, Options::default()).is_ok(),
                     Process::TxHost(_) | Process::Participant(_) => true,
                 }
