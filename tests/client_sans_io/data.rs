@@ -198,9 +198,21 @@ fn older_server_proves_nothing_about_an_earlier_attempt() {
     rig.pass(Span::millis(50));
     let retry = rig.seen().remove(0);
     cannot_read(&mut rig, &retry);
-    assert!(rig.notes.ended.is_empty());
-    rig.pass(Span::secs(5));
     assert_eq!(rig.notes.ended[&user], Ended::Unanswered);
+}
+
+/// One attempt or its refusal was lost.
+#[test]
+fn refusal_by_name_ends_a_retransmitted_request_at_once() {
+    for (cause, end) in [(Cause::Forbidden, MALFORMED), (Cause::DataUnsupported, Ended::Unanswered)] {
+        let mut rig = current(|config| config.servers = 1);
+        let user = send(&mut rig, 2, 9);
+        rig.seen();
+        rig.pass(Span::millis(50));
+        let retry = rig.seen().remove(0);
+        refuse_for(&mut rig, &retry, cause);
+        assert_eq!(rig.notes.ended[&user], end, "{cause:?}");
+    }
 }
 
 /// Once a cluster carries data, it keeps older releases out. Such a server still replies to clients.

@@ -340,8 +340,8 @@ mod tests {
     fn a_journal_that_is_off_takes_one_line_and_an_older_server_has_none() {
         let off = asked(0, |_, _| ());
         assert_eq!((details(&off).len(), lines(&[off])), (1, format!("journal {OFF}\n")));
-        // Twelve rows of one zero each, and one of four.
-        let older = asked(12 * 2 + 5, |_, _| ());
+        // The journal has twelve rows of one zero each, and one of four. Data follows: seven of one, six of eight.
+        let older = asked(12 * 2 + 5 + 7 * 2 + 6 * 9, |_, _| ());
         assert!(older.journal.is_none() && older.keys.is_some() == asked(0, |_, _| ()).keys.is_some());
     }
 }

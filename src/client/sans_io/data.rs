@@ -79,8 +79,7 @@ impl Machine {
             self.counters.late += 1;
             return;
         };
-        // It cannot read the other attempts either.
-        self.pool.get_mut(slot).again.remove(server);
+
         let (flight, cause) = (self.pool.get(slot), Cause::DataUnsupported);
 
         let (reason, detail) = (cause.refusal(), cause.detail());

@@ -49,7 +49,7 @@ impl Machine {
         if refused.reason == Refusal::WrongInstance {
             return self.on_wrong_instance(now, server);
         }
-        let flight = self.pool.get_mut(slot);
+        let (mut all, flight) = (self.round_robin(server), self.pool.get_mut(slot));
         flight.last_refusal = Some(verdict);
         // The client uses a number only after the one a window below has finished, so it cannot have overrun the
         // window. So the servers can no longer tell whether the transaction has a place, or which.
@@ -66,8 +66,12 @@ impl Machine {
         if cause == Some(Cause::Forbidden) {
             flight.again.remove(server);
         }
-        // An upgrade may end while another attempt is on its way, so the outcome is open. Waiting will not settle it.
-        let stays_open = cause == Some(Cause::DataUnsupported) && (flight.once - flight.refused).is_empty();
+        // An upgrade may end while another attempt is on its way, so the outcome is open. Waiting will not settle it,
+        // unless this is an older server among newer ones.
+        let stays_open = cause == Some(Cause::DataUnsupported)
+            && (flight.once - flight.refused).is_empty()
+            && (self.auth.has_read_data(server) || !all.any(|other| self.auth.has_read_data(other)));
+
         // No attempt was ordered: the session would still be known if one had been, and an expired session stays
         // expired.
         let never_was = refused.reason == Refusal::SessionUnknown

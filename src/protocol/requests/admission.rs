@@ -95,11 +95,14 @@ impl<W: Copy> Replica<W> {
         let is_late = since.is_some_and(|since| since.next() < self.ledger.ids_from());
         let why = if is_late || self.ledger.has_id(tx) {
             (Refusal::WindowExceeded, 0)
+        } else if self.streams.closed_rows().any(|row| !self.streams[row].is_delivered()) {
+            // This server's predecessor may have admitted it, under other rules.
+            (Refusal::NotMember, 0)
         } else {
             (Cause::Forbidden.refusal(), Cause::Forbidden.detail())
         };
         // Another server may have other rules, and may have admitted an earlier attempt.
-        let is_final = why.0 != Refusal::WindowExceeded && self.quorum.peers().is_empty();
+        let is_final = why.0 == Refusal::Malformed && self.quorum.peers().is_empty();
         self.refuse_with(key, waiter, why, (!is_final).then(Span::default), out);
         true
     }

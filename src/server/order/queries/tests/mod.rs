@@ -3,8 +3,8 @@ use super::subscriber::GATHER;
 use super::table::UNPROVED_MAX;
 use super::*;
 use crate::engine::link::local_link;
-use crate::protocol::ledger::{Entry, Limits, Participants};
-use crate::types::{OrderNo, SessionId, Timestamp, TxId};
+use crate::protocol::ledger::{Command, DataLimits, Entry, Limits, Participants};
+use crate::types::{OrderNo, ServerId, ServerSet, SessionId, Timestamp, TxId};
 use crate::wire::PAYLOAD_MIN;
 use crate::wire::client::{ToClient, parse_to_client};
 use crate::wire::records::{Page, Query};
@@ -57,7 +57,11 @@ impl Fixture {
         let (outlet, pages) = local_link(PAGE_SLOTS);
         let readers =
             Readers::new(vec![ReaderLink { inquiries: queries, sheets: outlet }], PAYLOAD, ReadRules::default());
-        let ledger = Ledger::new(Limits { retain_entries, ..Limits::laptop() });
+        let mut ledger = Ledger::new(Limits { retain_entries, ..Limits::laptop() });
+        let (server, limits) = (ServerId::from_index(0).unwrap(), DataLimits::LAPTOP);
+        ledger
+            .deliver_command(Timestamp::new(0), Some(Command::Offer { server, limits, vacant: ServerSet::default() }));
+
         let standing = Standing { instance: HERE, is_member: true, ..Standing::default() };
         Self { ledger, readers, ask, pages, now: LocalTime::new(1 << 40), standing, stale_until: None }
     }
@@ -221,9 +225,11 @@ fn subscriber_behind_retention_learns_where_to_continue() {
     assert_eq!(fixture.read(1), (1..=10).collect::<Vec<_>>());
     fixture.deliver(500);
     fixture.follow(1, 9, 11, 1_000);
-    let (orders, page) = only(&fixture.turn().0);
+    let first = fixture.turn().0;
+    let (orders, page) = only(&first[..1]);
     assert_eq!((page.gone_below, page.from, orders[0]), (true, 421, 421));
-    assert_eq!(fixture.read(1).last(), Some(&520));
+    let rest = first[1..].chunks(1).flat_map(|page| only(page).0).chain(fixture.read(1));
+    assert!(orders.into_iter().chain(rest).eq(421..=520));
 }
 
 #[test]
