@@ -101,7 +101,11 @@ fn data(args: &Args) -> Result<Vec<u8>, Error> {
     } else {
         File::open(path).and_then(|file| file.take(most).read_to_end(&mut data))
     };
-    if read.map_err(|cause| Error::file("--data-file", path, &cause))? > DATA_MAX {
+    let unreadable = |cause: std::io::Error| match cause.kind() {
+        std::io::ErrorKind::NotFound => Error::usage(format!("--data-file {}: no such file", path.display())),
+        _ => Error::file("--data-file", path, &cause),
+    };
+    if read.map_err(unreadable)? > DATA_MAX {
         let path = path.display();
         return Err(Error::usage(format!(
             "--data-file {path}: too long; a transaction carries at most {DATA_MAX} bytes"

@@ -93,7 +93,7 @@ struct Limit {
     /// Maximum number of records; all if not given
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=LIMIT_MAX))]
     limit: Option<u64>,
-    /// Subscribe: keep printing new records, until interrupted or the limit is reached
+    /// Subscribe: keep printing new records, until interrupted, at the limit, or no server answers for --timeout
     #[arg(long)]
     follow: bool,
 }
@@ -226,7 +226,10 @@ impl<'a> Listing<'a> {
                 Err(error) => return Err(error.into()),
             }
             if feed.silence() >= self.at.timeout {
-                let text = format!("{}; or they have too many subscribers", QueryError::Unreachable);
+                let from = self.next.map(|next| format!(" --from {next} and")).unwrap_or_default();
+                let why = format!("{}; or they have too many subscribers", QueryError::Unreachable);
+                let text = format!("{why}. Go on with{from} a longer --timeout");
+
                 return Err(Error::unreachable(text));
             }
         }

@@ -47,7 +47,8 @@ pub struct Args {
     /// Records the servers retain (`ledger.retain_entries`): histories may end where the next step is older
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     retained: Option<u64>,
-    /// Also compare what a reader got, as `ordain query --json` prints it, with what was sent: numbers and data
+    /// Also compare what a reader got, as `ordain query --json` prints it, with what was sent: numbers, data, and that
+    /// no record is missing or repeated. One file for each reader
     #[arg(long, value_name = "FILE")]
     records: Vec<PathBuf>,
     /// Print one JSON object

@@ -490,9 +490,9 @@ settings! {
         /// `all`: every principal reads everything. Or the participants whose records each may read, like
         /// `audit=all, shard-12=12, billing=7+100..199`; a principal that is not named then reads nothing.
         allowed: Allowed = "all", Local, Kind::Allowed;
-        /// Maximum number of subscribers of one principal, out of the 4,096 that a server accepts.
-        followers_per_key: usize = "2048", Local, Kind::Count { min: 1, max: SUBSCRIBERS_MAX as u64, unit: "subscribers" };
-        /// Maximum number of queued queries of one principal, out of the 4,096 that each ingress can queue.
+        /// Maximum number of subscribers of one principal, out of the 2,048 that a server accepts.
+        followers_per_key: usize = "1024", Local, Kind::Count { min: 1, max: SUBSCRIBERS_MAX as u64, unit: "subscribers" };
+        /// Maximum number of queued queries of one principal, out of the 2,048 that each ingress can queue.
         queries_per_key: usize = "64", Local, Kind::Count { min: 1, max: QUERY_SLOTS as u64, unit: "queries" };
     }
     /// Who may order transactions for which participants.

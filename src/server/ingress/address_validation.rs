@@ -14,7 +14,7 @@ use crate::server::messages::Trust;
 use crate::types::{LocalTime, Principal, Span};
 
 /// Rows of each table, and of each set in it. With all subscribers there, hardly a set of proofs is full.
-const PROOFS: usize = 16_384;
+const PROOFS: usize = 8_192;
 const ACCOUNTS: usize = 4_096;
 const WAYS: usize = 8;
 /// A cookie is good in the period in which it was made, and in the next.

@@ -3,7 +3,7 @@
 //! **Why unvalidated addresses count apart.** Otherwise replays of a principal's query would use up that principal's
 //! quota.
 //! **Why SUBSCRIBE and BACKLOG do.** All of a principal's subscribers may start or acknowledge at once.
-//! **Limits**: `read.queries_per_key`; a quarter of the ring for those two.
+//! **Limits**: `read.queries_per_key`; half the ring for those two.
 //! **Not here**: the quota of subscribers (`order::queries`).
 use std::collections::VecDeque;
 
@@ -44,7 +44,7 @@ impl QueryRing {
         self.senders.drain(..taken).for_each(|sender| self.waiting.remove(&sender));
         let (class, quota) = match query.reading {
             _ if query.reply.trust != Trust::Proved => (Class::Unvalidated, self.per_key),
-            Some(Reading::Subscribe(_) | Reading::Backlog(_)) => (Class::Subscribe, self.outlet.ring().capacity() / 4),
+            Some(Reading::Subscribe(_) | Reading::Backlog(_)) => (Class::Subscribe, self.outlet.ring().capacity() / 2),
             _ => (Class::Query, self.per_key),
         };
         let sender = (query.reply.principal.get(), class);

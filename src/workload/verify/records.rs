@@ -1,6 +1,8 @@
 //! Checks what readers got against what was sent: the records that `ordain query --json` prints, against the traces.
 //!
-//! A record of a transaction that no trace has is another client's, unless a trace has its number.
+//! A record of a transaction that no trace has is another client's, unless a trace has its number. A file is what one
+//! reader got: a part of the whole order or of one participant's sequence, without a gap and with nothing twice.
+
 //! **Limits.** One line of a file at a time, of at most [`LINE_MAX`] bytes.
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -32,10 +34,28 @@ struct Part {
     seq: u64,
 }
 
+/// The last number of each sequence that a file may still be: of a participant, or of the whole order (`None`).
+#[derive(Default)]
+struct Sequences(Vec<(Option<u32>, u64)>);
+
+impl Sequences {
+    /// Whether the record continues one of them. If not, they begin anew with it.
+    fn continue_with(&mut self, record: &Record) -> bool {
+        let parts = record.parts.iter().map(|part| (Some(part.id), part.seq));
+        let all: Vec<_> = parts.chain([(None, record.order)]).collect();
+        let follows = |(of, number): &(Option<u32>, u64)| self.0.contains(&(*of, number.wrapping_sub(1)));
+        let continued: Vec<_> = all.iter().copied().filter(follows).collect();
+        let continues = self.0.is_empty() || !continued.is_empty();
+        self.0 = if continued.is_empty() { all } else { continued };
+        continues
+    }
+}
+
 /// Checks every record of a file.
 pub(super) fn check(checker: &mut Checker<'_>, index: &Index, path: &Path) -> Result<(), ReadError> {
     let failed = |source| ReadError::File { path: path.to_owned(), source };
     let (mut input, mut text) = (BufReader::new(File::open(path).map_err(failed)?), Vec::new());
+    let mut sequences = Sequences::default();
     for number in 1_u64.. {
         text.clear();
         if input.by_ref().take(LINE_MAX).read_until(b'\n', &mut text).map_err(failed)? == 0 {
@@ -47,7 +67,12 @@ pub(super) fn check(checker: &mut Checker<'_>, index: &Index, path: &Path) -> Re
                 let why = format!("line {number}: {why}; give what `ordain query --json` prints");
                 failed(std::io::Error::new(std::io::ErrorKind::InvalidData, why))
             })?;
-            compare(checker, index, &record, tx, data, || format!("{}:{number}", path.display()));
+            let at = || format!("{}:{number}", path.display());
+            if !sequences.continue_with(&record) {
+                let what = || format!("{}: number {} does not follow the record before it", at(), record.order);
+                checker.violation(Kind::SequenceHole, &[], what);
+            }
+            compare(checker, index, &record, tx, data, at);
         }
     }
     Ok(())

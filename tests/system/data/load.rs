@@ -34,6 +34,10 @@ fn reader_gets_what_a_load_sent_and_any_change_of_it_is_found() {
         let (status, verdict) = verify(&changed);
         assert_eq!((status, &verdict["contradiction_counts"]), (Some(1), &serde_json::json!({kind: 1})));
     }
+    for (upto, from) in [(3, 4), (4, 3)] {
+        let (status, verdict) = verify(&[&got[..upto], &got[from..]].concat());
+        assert_eq!((status, &verdict["contradiction_counts"]), (Some(1), &serde_json::json!({"sequence_hole": 1})));
+    }
     assert_eq!(verify(&[]).0, Some(1), "nothing was compared");
     assert_eq!(verify(&[Value::Null]).0, Some(2));
 }

@@ -36,11 +36,11 @@ mod table;
 mod tests;
 
 /// Maximum number of subscribers at a time.
-pub const SUBSCRIBERS_MAX: usize = 4_096;
+pub const SUBSCRIBERS_MAX: usize = 2_048;
 /// Maximum number of queued queries and subscribers' requests from each ingress.
-pub const QUERY_SLOTS: usize = 4_096;
+pub const QUERY_SLOTS: usize = 2_048;
 /// Maximum number of pages queued for each ingress.
-pub const PAGE_SLOTS: usize = 64;
+pub const PAGE_SLOTS: usize = 32;
 /// Maximum number of pages built per turn for queries, and again for subscribers unless the turn has delivered more.
 pub const PAGES_A_TURN: usize = 4;
 /// A subscriber that is silent for this long is dropped.

@@ -18,7 +18,7 @@ use crate::wire::records::Lookup;
 pub(super) const UNPROVED_MAX: usize = 64;
 const ROWS: usize = SUBSCRIBERS_MAX + UNPROVED_MAX;
 /// Hash buckets, so many that most participants without a subscriber find theirs empty.
-const BUCKETS: usize = 1 << 15;
+const BUCKETS: usize = 1 << 14;
 /// The buckets of those that follow the whole order, and of those that have no slot.
 const WHOLE_ORDER: usize = BUCKETS;
 const UNPROVED: usize = BUCKETS + 1;
