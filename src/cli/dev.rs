@@ -69,7 +69,7 @@ struct Ready {
 /// Runs the cluster until it is told to end.
 ///
 /// # Errors
-/// If the servers do not start, or all of them end.
+/// If the servers do not start.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let stop = Interrupt::catch()?;
     let mut servers = Servers::start("dev", args.servers, args.base_port, &args.set, &stop)?;
@@ -85,9 +85,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         for id in running.iter().filter(|id| !now.contains(id)) {
             out::note(format_args!("ordain: server {id} has ended; its log is {}", servers.log(*id).display()));
         }
-        if now.is_empty() {
-            return Err(Error::unreachable("all servers have ended"));
-        }
+        
         running = now;
     }
     Ok(Status::Done.into())
