@@ -101,8 +101,8 @@ fn data(args: &Args) -> Result<Vec<u8>, Error> {
     } else {
         File::open(path).and_then(|file| file.take(most).read_to_end(&mut data))
     };
-    let unreadable = |cause: std::io::Error| match cause.kind() {
-        std::io::ErrorKind::NotFound => Error::usage(format!("--data-file {}: no such file", path.display())),
+    let unreadable = |cause: io::Error| match cause.kind() {
+        io::ErrorKind::NotFound => Error::usage(format!("--data-file {}: no such file", path.display())),
         _ => Error::file("--data-file", path, &cause),
     };
     if read.map_err(unreadable)? > DATA_MAX {

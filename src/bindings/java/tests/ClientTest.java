@@ -27,7 +27,9 @@ public final class ClientTest {
             badArguments(client);
             placesRetriesAndQueries(client);
             threadsAndCallbacksShareAClient(client);
+                        aCancelledBatchIsNotLost(client);
             nothingIsLostWhenAServerIsKilled(client);
+
         }
         interruptTimeoutAndClose();
         System.out.println("Java tests passed");
@@ -137,6 +139,17 @@ public final class ClientTest {
         var threads = IntStream.range(0, 4).mapToObj(at -> CompletableFuture.runAsync(work, it -> new Thread(it).start()));
         threads.toList().forEach(CompletableFuture::join);
         check(client.order(UUID.randomUUID(), ids(6), 0).parts().get(0).seq() == 801);
+    }
+
+        private static void aCancelledBatchIsNotLost(Client client) {
+        try (var feed = Subscription.open(CONFIG, 77, Position.START)) {
+            for (long seq = 1; seq <= 200; seq++) {
+                CompletableFuture<Batch> next = feed.nextBatchAsync(1, LONG);
+                CompletableFuture<Place> sent = client.sendAsync(UUID.randomUUID(), ids(77), new byte[1]);
+                Batch batch = next.cancel(true) ? feed.nextBatch(1, LONG) : next.join();
+                check(batch.position().seq() == seq && batch.transactions().get(0).order() == sent.join().order());
+            }
+        }
     }
 
     private static void nothingIsLostWhenAServerIsKilled(Client client) {

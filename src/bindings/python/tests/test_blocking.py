@@ -73,6 +73,15 @@ def test_outcomes_before_a_bad_transaction_are_not_lost(cluster):
             next(outcomes)
 
 
+def test_outcomes_of_an_abandoned_loop_do_not_reach_the_next(cluster):
+    with ordain.Client(*cluster.address, in_flight_max=16) as client:
+        first = client.send_many((uuid4(), [1], b"") for _ in range(500))
+        next(first)
+        assert [outcome.user for outcome in client.send_many([(uuid4(), [1], b"")])] == [0]
+        with pytest.raises(RuntimeError):
+            list(first)
+
+
 def test_threads_share_a_client(cluster):
     with ordain.Client(*cluster.address) as client, ThreadPoolExecutor(4) as pool:
         assert sorted(pool.map(lambda _: client.order(uuid4(), [1]).order, range(200))) == list(range(1, 201))

@@ -31,7 +31,11 @@ class Client(_native.Client, _Closing):
         self, servers: Servers, key: KeyFile, *, timeout: float = 5.0, in_flight_max: int = 1024, wait: bool = True
     ) -> None:
         """Waits for a session, unless `wait` is false."""
-        self._timeout = timeout
+                self._timeout = timeout
+        # The latest call of `send_many`, and how many of its outcomes are still to be collected.
+        self._run: object = None
+        self._pending = 0
+
 
     def order(
         self, tx: UUID, participants: Iterable[int], *, history: int = 0, retry_token: str | None = None
@@ -44,31 +48,37 @@ class Client(_native.Client, _Closing):
 
         They are ordered in any order. `user` is a transaction's index. Use no `submit` or `poll` meanwhile. If one is
         invalid or finds no room in time, or `transactions` raises, the outcomes of all before it are yielded first.
+        If you leave the loop early, those in flight may still be ordered, and the next call discards their outcomes.
         """
-        pending = 0
+        run = self._run = object()
+        while self._pending > 0:
+            self._pending -= len(self.poll(None))
+
+        def collect(timeout: float | None) -> Iterator[Outcome]:
+            outcomes = self.poll(timeout)
+            self._pending -= len(outcomes)
+            yield from outcomes
+            if self._run is not run:
+                raise RuntimeError("a later send_many has discarded the outcomes of this one; use one at a time")
+
+
         failure: Exception | None = None
         try:
             for index, (tx, ids, data) in enumerate(transactions):
                 participants, deadline = ids if isinstance(ids, (list, tuple)) else list(ids), None
                 while not self.submit(tx, participants, data, user=index):
                     deadline = deadline or time.monotonic() + self._timeout
-                    if not pending and time.monotonic() >= deadline:
+                    if not self._pending and time.monotonic() >= deadline:
                         raise self._no_room()
-                    outcomes = self.poll(0.05)
-                    pending -= len(outcomes)
-                    yield from outcomes
-                pending += 1
+                                        yield from collect(0.05)
+                self._pending += 1
                 # A slow source must not keep requests from being sent.
-                if pending == 1 or index % 256 == 0:
-                    outcomes = self.poll()
-                    pending -= len(outcomes)
-                    yield from outcomes
+                if self._pending == 1 or index % 256 == 0:
+                    yield from collect(0)
         except Exception as error:  # noqa: BLE001 - raised below, after the outcomes in flight
             failure = error
-        while pending > 0:
-            outcomes = self.poll(None)
-            pending -= len(outcomes)
-            yield from outcomes
+                while self._pending > 0 and self._run is run:
+            yield from collect(None)
         if failure is not None:
             raise failure
 
