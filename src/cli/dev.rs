@@ -85,7 +85,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         for id in running.iter().filter(|id| !now.contains(id)) {
             out::note(format_args!("ordain: server {id} has ended; its log is {}", servers.log(*id).display()));
         }
-        
+
         running = now;
     }
     Ok(Status::Done.into())

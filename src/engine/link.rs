@@ -43,7 +43,7 @@ impl<T> Outlet<T> {
     ///
     /// # Errors
     /// [`Full`], counted; `fill` is not called.
-    #[inline]
+    #[inline(always)]
     pub fn push_with(&mut self, fill: impl FnOnce(&mut T)) -> Result<(), Full> {
         self.ring.push_with(fill)?;
         self.must_wake = true;

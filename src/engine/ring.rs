@@ -116,7 +116,7 @@ impl<T> Producer<T> {
     ///
     /// # Errors
     /// [`Full`], counted; `fill` is not called.
-    #[inline]
+    #[inline(always)]
     pub fn push_with(&mut self, fill: impl FnOnce(&mut T)) -> Result<(), Full> {
         if self.free() == 0 {
             self.refused += 1;
@@ -210,11 +210,17 @@ impl<T> Producer<T> {
         capacity - self.tail.wrapping_sub(self.cached_head)
     }
 
-    #[inline]
+    #[inline(always)]
     fn fill_next(&mut self, fill: impl FnOnce(&mut T)) {
         let slot = &self.shared.slots[self.tail & self.shared.mask];
-        // SAFETY: `free` said that the consumer has given this slot back, and it takes none beyond the published tail.
-        slot.with_mut(|slot| fill(unsafe { &mut *slot }));
+        slot.with_mut(
+            #[inline(always)]
+            |slot| {
+                // SAFETY: `free` said that the consumer has given this slot back, and it takes none beyond the
+                // published tail.
+                fill(unsafe { &mut *slot });
+            },
+        );
         self.tail = self.tail.wrapping_add(1);
     }
 

@@ -24,7 +24,7 @@ impl<T> UnsafeCell<T> {
         Self(core::cell::UnsafeCell::new(value))
     }
     /// Passes the pointer to `f`, which must ensure that nothing else uses the value meanwhile.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn with_mut<R>(&self, f: impl FnOnce(*mut T) -> R) -> R {
         f(self.0.get())
     }

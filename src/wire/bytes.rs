@@ -166,6 +166,7 @@ impl<'a> Reader<'a> {
         Ok(all)
     }
     /// `count` fields, at most `N`.
+    #[inline]
     pub(super) fn few<T: Field + Default, const N: usize>(
         &mut self,
         name: &'static str,

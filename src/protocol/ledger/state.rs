@@ -277,7 +277,7 @@ impl Ledger {
     }
 
     /// As [`Ledger::lookup`], for a request that may have data, and with the detail of a refusal.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn known(
         &self,
         principal: Principal,

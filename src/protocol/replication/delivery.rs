@@ -147,15 +147,14 @@ impl<W: Copy> Replica<W> {
             self.ledger.expect(since);
             so_far += 1;
             // Control entries have no waiter, so their refusals are never sent.
-            let purpose = entry.purpose();
-            let outcome = if purpose == Purpose::Order {
-                self.ledger.deliver_data(&entry, share, data)
-            } else {
+            let outcome = if entry.participants.is_empty() {
                 self.deliver_control(&entry, out)
+            } else {
+                self.ledger.deliver_data(&entry, share, data)
             };
             let (request, position) = (entry.request, (entry.ts, id.server));
             let predicted = has_overlay && self.was_predicted(position, outcome);
-            if has_overlay && purpose == Purpose::Forget {
+            if has_overlay && entry.purpose() == Purpose::Forget {
                 // The overlay may have continued a sequence that is now forgotten.
                 self.discard_speculation();
             }

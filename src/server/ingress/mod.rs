@@ -334,30 +334,33 @@ impl Ingress {
         } else if of.is_heavy && !self.requests.has_room(reserved) {
             return self.refuse(reply, request.request, Refusal::Overloaded, 0);
         }
-        let pushed = self.requests.push_with(|slot| {
-            slot.reply = reply;
-            if request.retry && of.limit.is_none_or(|limit| limit > SAFE_PAYLOAD) {
-                // The first answer may have been lost because its datagram was too long.
-                slot.reply.room = SAFE_PAYLOAD;
-            }
-            if request.retry {
-                // The server that ordered it may be dead, and its answer may need many datagrams.
-                slot.reply.trust = reply.trust.max(Trust::Reserve);
-            }
-            slot.want = Want::Place;
-            slot.number = request.request.get();
-            slot.at = of.came;
-            slot.tx = request.tx;
-            slot.depth = request.depth;
-            slot.is_retry = request.retry;
-            slot.since = since;
-            slot.instance = of.instance;
-            slot.set_participants(request.participants.bytes());
-            if !data.is_empty() {
-                slot.want = Want::Send;
-                slot.set_data(data.len() - end.len(), end);
-            }
-        });
+        let pushed = self.requests.push_with(
+            #[inline(always)]
+            |slot| {
+                slot.reply = reply;
+                if request.retry && of.limit.is_none_or(|limit| limit > SAFE_PAYLOAD) {
+                    // The first answer may have been lost because its datagram was too long.
+                    slot.reply.room = SAFE_PAYLOAD;
+                }
+                if request.retry {
+                    // The server that ordered it may be dead, and its answer may need many datagrams.
+                    slot.reply.trust = reply.trust.max(Trust::Reserve);
+                }
+                slot.want = Want::Place;
+                slot.number = request.request.get();
+                slot.at = of.came;
+                slot.tx = request.tx;
+                slot.depth = request.depth;
+                slot.is_retry = request.retry;
+                slot.since = since;
+                slot.instance = of.instance;
+                slot.set_participants(request.participants.bytes());
+                if !data.is_empty() {
+                    slot.want = Want::Send;
+                    slot.set_data(data.len() - end.len(), end);
+                }
+            },
+        );
         if pushed.is_err() {
             self.refuse(reply, request.request, Refusal::Overloaded, 0);
         }
