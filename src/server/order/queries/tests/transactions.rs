@@ -188,8 +188,8 @@ fn an_entry_reaches_the_subscribers_of_its_participants_in_its_turn_and_no_other
     assert_eq!(fixture.settle()[0].refusal, Some(Refusal::Overloaded));
     (0..most).step_by(3).for_each(|port| fixture.subscribe(port, Subscribe { cancel: true, ..subscription(0, 1) }));
     fixture.settle();
-    for first in (0..most).step_by(64) {
-        let ports = first..first + 64;
+    for first in (0..most).step_by(PAGE_SLOTS) {
+        let ports = first..first + u16::try_from(PAGE_SLOTS).unwrap();
         fixture.order(&ports.clone().step_by(2).map(|port| u32::from(port / 2)).collect::<Vec<_>>(), 0);
         let mut sent: Vec<_> = fixture.step().0.iter().map(|page| page.port).collect();
         sent.sort_unstable();
