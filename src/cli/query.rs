@@ -1,6 +1,6 @@
 //! `ordain query`: what was ordered: one transaction, a participant's sequence, the stream, also as it grows.
 //!
-//! **Not here**: the reader ([`crate::client::query`]), and subscriptions ([`crate::client::subscription`]).
+//! **Not here**: the reader ([`crate::client::query`]), and subscriptions (`client::subscription`).
 
 use std::process::ExitCode;
 use std::time::Duration;
