@@ -137,26 +137,28 @@ fn a_journal_goes_on_with_a_warning_if_its_disk_lacks_the_reserve_for_data() {
 }
 
 /// Sends the longest transactions over paths that `narrow` has changed.
-fn assert_crosses(narrow: impl FnOnce() + Send) {
+fn assert_crosses(pieces: u64, narrow: impl FnOnce() + Send) {
     in_own_network(|_| {
         let cluster = Cluster::start_with(3, &["engine.offload=off"]);
         lose("ip frag-off & 0x3fff != 0");
         narrow();
         let mut lens = Vec::new();
         send_all(&mut connect(&cluster, "billing"), &mut lens, 64, [DATA_MAX; 40]);
-        assert!(of_ingresses(&cluster, "data_pieces") >= 80);
+        assert!(of_ingresses(&cluster, "data_pieces") >= pieces);
         assert_all_hold(&cluster, &lens);
     });
 }
 
 #[test]
 fn the_longest_transaction_crosses_a_narrow_path() {
-    assert_crosses(|| run("ip", &["link", "set", "lo", "mtu", "700"]).unwrap());
+    // A plain socket is not told the path MTU, and the kernel sends IP fragments instead.
+    let is_plain = std::env::var_os("ORDAIN_PLAIN_SOCKETS").is_some_and(|value| value == "1");
+    assert_crosses(if is_plain { 0 } else { 80 }, || run("ip", &["link", "set", "lo", "mtu", "700"]).unwrap());
 }
 
 #[test]
 fn the_longest_transaction_crosses_a_black_hole() {
-    assert_crosses(|| lose("meta length > 700"));
+    assert_crosses(80, || lose("meta length > 700"));
 }
 
 #[test]
