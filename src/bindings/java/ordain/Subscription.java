@@ -9,17 +9,15 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.ReentrantLock;
 
-
 /** A participant's transactions after a position, without gaps. It outlasts failures of servers. Thread-safe. */
 public final class Subscription implements AutoCloseable {
     private final Handle handle;
-        private volatile long silenceNs;
+    private volatile long silenceNs;
     /** Held from taking a batch until it has an owner or is put back, so that no later batch overtakes it. */
     private final ReentrantLock taking = new ReentrantLock(true);
     /** What was taken for a future that had been cancelled, and its instance. At most one batch. */
     private final List<Transaction> unclaimed = new ArrayList<>();
     private long instance;
-
 
     private Subscription(Handle handle) {
         this.handle = handle;

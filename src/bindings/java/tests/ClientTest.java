@@ -27,9 +27,8 @@ public final class ClientTest {
             badArguments(client);
             placesRetriesAndQueries(client);
             threadsAndCallbacksShareAClient(client);
-                        aCancelledBatchIsNotLost(client);
             nothingIsLostWhenAServerIsKilled(client);
-
+            aCancelledBatchIsNotLost(client);
         }
         interruptTimeoutAndClose();
         System.out.println("Java tests passed");
@@ -141,7 +140,7 @@ public final class ClientTest {
         check(client.order(UUID.randomUUID(), ids(6), 0).parts().get(0).seq() == 801);
     }
 
-        private static void aCancelledBatchIsNotLost(Client client) {
+    private static void aCancelledBatchIsNotLost(Client client) {
         try (var feed = Subscription.open(CONFIG, 77, Position.START)) {
             for (long seq = 1; seq <= 200; seq++) {
                 CompletableFuture<Batch> next = feed.nextBatchAsync(1, LONG);

@@ -31,11 +31,10 @@ class Client(_native.Client, _Closing):
         self, servers: Servers, key: KeyFile, *, timeout: float = 5.0, in_flight_max: int = 1024, wait: bool = True
     ) -> None:
         """Waits for a session, unless `wait` is false."""
-                self._timeout = timeout
+        self._timeout = timeout
         # The latest call of `send_many`, and how many of its outcomes are still to be collected.
         self._run: object = None
         self._pending = 0
-
 
     def order(
         self, tx: UUID, participants: Iterable[int], *, history: int = 0, retry_token: str | None = None
@@ -61,7 +60,6 @@ class Client(_native.Client, _Closing):
             if self._run is not run:
                 raise RuntimeError("a later send_many has discarded the outcomes of this one; use one at a time")
 
-
         failure: Exception | None = None
         try:
             for index, (tx, ids, data) in enumerate(transactions):
@@ -70,14 +68,14 @@ class Client(_native.Client, _Closing):
                     deadline = deadline or time.monotonic() + self._timeout
                     if not self._pending and time.monotonic() >= deadline:
                         raise self._no_room()
-                                        yield from collect(0.05)
+                    yield from collect(0.05)
                 self._pending += 1
                 # A slow source must not keep requests from being sent.
                 if self._pending == 1 or index % 256 == 0:
                     yield from collect(0)
         except Exception as error:  # noqa: BLE001 - raised below, after the outcomes in flight
             failure = error
-                while self._pending > 0 and self._run is run:
+        while self._pending > 0 and self._run is run:
             yield from collect(None)
         if failure is not None:
             raise failure
