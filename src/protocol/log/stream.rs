@@ -259,6 +259,11 @@ impl Stream {
         self.store.has_room(len)
     }
 
+    /// Whether data has made a frame of this stream longer than others may be, and such a frame would find no room.
+    pub(crate) fn lacks_room_for_data(&self) -> bool {
+        self.longest > self.early.frame_max() && !self.store.has_room(self.longest)
+    }
+
     /// Steps past an entry that was stamped again.
     pub fn pending_advance(&mut self, to: (FrameNo, usize)) {
         self.pending = to;

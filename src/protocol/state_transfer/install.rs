@@ -115,7 +115,8 @@ impl<W: Copy> Replica<W> {
 
     /// Whether frames of a stream are [required](Self::required_len), and its store is full of undelivered ones.
     fn is_too_full(&self, row: usize) -> bool {
-        self.streams[row].len() < self.required_len(row) && !self.streams.has_room(row)
+        let stream = &self.streams[row];
+        stream.len() < self.required_len(row) && (!self.streams.has_room(row) || stream.lacks_room_for_data())
     }
 
     /// The last resort for a change that lacks capacity, when no snapshot helps: a peer's `ledger.frames` may be
