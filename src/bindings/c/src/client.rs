@@ -21,10 +21,10 @@ pub struct CRequest {
 }
 
 unsafe fn slice<'a, T>(pointer: *const T, len: usize, name: &str) -> Result<&'a [T]> {
-    // SAFETY: the caller's array has `len` elements.
     if len == 0 {
         Ok(&[])
     } else {
+        // SAFETY: the caller's array has `len` elements.
         given(unsafe { pointer.as_ref().map(|_| std::slice::from_raw_parts(pointer, len)) }, name)
     }
 }

@@ -1,7 +1,7 @@
 //! `libordain`. `include/ordain.h` declares these functions and types, and says what each does.
 //!
 //! **Safety.** Pointers are NULL, or valid as the header says. `Option<&T>` and `Option<Box<T>>` are such pointers.
-#![expect(clippy::missing_safety_doc, missing_docs, reason = "the header is the documentation")]
+#![expect(missing_docs, reason = "the header is the documentation")]
 
 mod client;
 mod reading;

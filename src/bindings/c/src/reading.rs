@@ -175,8 +175,8 @@ pub unsafe extern "C" fn ordain_reader_open(
     reader: Out<'_, Option<Box<Source<Reader>>>>,
     error: Out<'_, CError>,
 ) -> c_int {
-    // SAFETY: the caller's promise.
     let open = || {
+        // SAFETY: the caller's promise.
         unsafe { configured(config) }.and_then(|(cluster, options)| Ok(Reader::new(cluster, None, options.timeout)?))
     };
     report(error, || create(reader, "reader", || Source::open(open)))
