@@ -99,6 +99,11 @@ impl Distances {
         super::FAULTS_END_NS + self.trips(FAULTS_TRIPS)
     }
 
+    /// No request is first sent later than this, so that each has half of [`Self::liveness`] to be answered.
+    pub(super) const fn last_start(self) -> u64 {
+        self.faults_end() + self.liveness() / 2
+    }
+
     /// The time after the faults within which all must be done.
     pub(super) const fn liveness(self) -> u64 {
         super::LIVENESS_NS + self.trips(LIVENESS_TRIPS)

@@ -627,7 +627,8 @@ impl World {
                 self.workload.clients[client].session = Some(session);
                 for ask in 0..self.workload.asks.len() {
                     if self.workload.asks[ask].client == client {
-                        let at = self.now + self.workload.asks[ask].start_ns;
+                        let at = (self.now + self.workload.asks[ask].start_ns)
+                            .min(self.distances.last_start().max(self.now));
                         self.enqueue(at, Event::Send { ask });
                     }
                 }
