@@ -160,8 +160,8 @@ fn check(file: &File) -> Result<ExitCode, Error> {
     let auth = config.rows().find(|row| row.key == "auth").map(|row| row.value).unwrap_or_default();
     let servers = config.servers().len();
     let plural = if servers == 1 { "" } else { "s" };
-    let journal = if config.settings().journal.on { "on" } else { "off" };
-    out::line(format_args!("{}: ok: {servers} server{plural}, auth {auth}, journal {journal}", path.display()))?;
+    let journal = if config.settings().journal.on { ", journal on" } else { "" };
+    out::line(format_args!("{}: ok: {servers} server{plural}, auth {auth}{journal}", path.display()))?;
     Ok(ExitCode::SUCCESS)
 }
 

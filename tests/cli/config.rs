@@ -57,7 +57,7 @@ fn init_writes_a_cluster_that_checks_out() {
     let check = ordain(dir.path(), &["config", "check", "a/d/ordain.toml"]);
     assert_eq!(
         (check.status, check.out.as_str()),
-        (0, "a/d/ordain.toml: ok: 5 servers, auth keyed, journal off\n"),
+        (0, "a/d/ordain.toml: ok: 5 servers, auth keyed\n"),
         "{}",
         check.err
     );
@@ -95,7 +95,7 @@ fn init_turns_the_journal_on_for_real_hosts_and_says_so() {
         assert_eq!(text.contains("\n[journal]"), is_on, "{flags}");
         let check = |more: &[&str]| ordain(dir.path(), &[&["config", "check", "d/ordain.toml"], more].concat()).out;
         assert_eq!(check(&[]).ends_with(", journal on\n"), is_on, "{flags}");
-        assert!(check(&["--set", "journal.on=false"]).ends_with("auth keyed, journal off\n"), "{flags}");
+        assert!(check(&["--set", "journal.on=false"]).ends_with("auth keyed\n"), "{flags}");
     }
     refused(scratch().path(), &["init", "d", "--journal", "--no-journal"], 2, &["cannot be used with"]);
 }
@@ -307,7 +307,7 @@ fn check_looks_at_the_key() {
 fn auth_none_is_warned_about() {
     let dir = cluster();
     let run = ordain(dir.path(), &["config", "check", "d/ordain.toml", "--set", "auth=none"]);
-    assert_eq!((run.status, run.out.as_str()), (0, "d/ordain.toml: ok: 3 servers, auth none, journal off\n"));
+    assert_eq!((run.status, run.out.as_str()), (0, "d/ordain.toml: ok: 3 servers, auth none\n"));
     assert!(run.err.contains("warning") && run.err.contains("forge"), "{}", run.err);
     refused(
         dir.path(),
@@ -570,10 +570,7 @@ fn commands_find_the_configuration_without_a_flag() {
     let with = |named: &str, args: &[&str]| {
         run_of(Command::new(env!("CARGO_BIN_EXE_ordain")).current_dir(&dir).env("ORDAIN_CONFIG", named).args(args))
     };
-    assert_eq!(
-        with("d/ordain.toml", &["config", "check"]).out,
-        "d/ordain.toml: ok: 3 servers, auth keyed, journal off\n"
-    );
+    assert_eq!(with("d/ordain.toml", &["config", "check"]).out, "d/ordain.toml: ok: 3 servers, auth keyed\n");
     assert_eq!(with("d/ordain.toml", &["keygen", "--client", "a", "a.key"]).status, 0);
     assert_eq!(with("gone.toml", &["config", "check", "d/ordain.toml"]).status, 0, "the argument comes first");
     for command in [
