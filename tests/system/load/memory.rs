@@ -69,17 +69,19 @@ fn all_that_asks_for_huge_pages_is_prepared_before_the_server_begins() {
     assert!(asking >> 20 <= present_mib, "{asking} bytes ask for huge pages, {present_mib} MiB were prepared");
 }
 
-/// A `laptop` server uses at most 64 MB of its own besides the spare ledger and the memory for data
-/// (`ledger.retain_data` and `ledger.backlog`), even when its ledger is full and wraps around.
+/// A `laptop` server uses at most 64 MB of its own besides the spare ledger, even when its ledger is full and wraps around.
+/// The memory for data is not part of that, and comes on top to the byte.
 #[test]
 fn laptop_profile_takes_at_most_64_mb_and_a_spare_ledger() {
-    let data = DataLimits::LAPTOP.bytes() as u64;
-    let spare = Limits::laptop().bytes() as u64 + data;
-    let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
+    let (spare, least) = (Limits::laptop().bytes() as u64, DataLimits::new(0, 0));
+    let data = [format!("ledger.retain_data={}", least.retain_data), format!("ledger.backlog={}", least.backlog)];
+    let cluster = Cluster::start_with(3, &["ledger.profile=laptop", &data[0], &data[1]]);
     order(&cluster, 210_000);
     for id in 1..=3 {
         let (own, resident, stated) = (cluster.own_kib(id) << 10, cluster.resident_kib(id) << 10, stated(&cluster, id));
-        assert!(own <= 64_000_000 + data + spare, "server {id}: {own} bytes of its own, {stated} stated");
+        assert!(own <= 64_000_000 + spare, "server {id}: {own} bytes of its own, {stated} stated");
         assert!(resident <= stated + (24 << 20), "server {id}: {resident} bytes resident, {stated} stated");
     }
+    let with_data = stated(&Cluster::start_with(3, &["ledger.profile=laptop"]), 1);
+    assert_eq!(with_data - stated(&cluster, 1), (DataLimits::LAPTOP.memory(3) - least.memory(3)) as u64);
 }
