@@ -23,7 +23,6 @@
 //! | 32768 | has a journal that is whole and current |
 //! | 65536 | has lost its vote to its disk, for now or for good |
 //! | 131072 | supports data and commands in entries, and their rows in snapshots |
-//! | the top five | with 131072: has at least 2 to this power bytes of frame memory |
 //!
 //! **Compatibility.** Version 1 sends these bytes as zero and ignores them, so old and new processes understand each
 //! other. An unknown message or flag is an error in version 1, so nobody sends one before the receiver has announced
@@ -128,19 +127,6 @@ impl Features {
     #[must_use]
     pub const fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
-    }
-
-    /// These features, and the size of the sender's frame memory if it supports data.
-    #[cfg(feature = "server")]
-    #[inline]
-    pub(crate) fn with_frame_memory(self, bytes: usize) -> Self {
-        if self.has(Self::DATA) { Self(self.0 | (bytes | 1).ilog2().min(31) << 27) } else { self }
-    }
-
-    /// The sender's frame memory, rounded down to a power of two; `None` if it does not say.
-    #[cfg(feature = "server")]
-    pub(crate) fn frame_memory(self) -> Option<usize> {
-        (self.0 >> 27 != 0).then(|| 1 << (self.0 >> 27))
     }
 
     /// The features announced in an opened datagram between servers.

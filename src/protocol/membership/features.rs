@@ -60,12 +60,6 @@ impl PeerFeatures {
         self.0.get(server.index()).map(|peer| (peer.incarnation, peer.features)).unwrap_or_default()
     }
 
-    /// The frame memory that all peers have, within a factor of two, up to this server's `own`.
-    pub(crate) fn least_frame_memory(&self, own: usize) -> usize {
-        let stated = self.0.iter().filter_map(|peer| peer.features.frame_memory());
-        stated.filter(|bytes| *bytes <= own / 2).min().unwrap_or(own)
-    }
-
     /// Whether any peer advertises `feature`.
     pub(crate) fn any_supports(&self, feature: Features) -> bool {
         self.0.iter().any(|peer| peer.features.has(feature))

@@ -293,7 +293,6 @@ impl<W: Copy> Replica<W> {
             .without(flag(Features::QUIET, !self.delayed_acks.consents()))
             .with(flag(Features::ONCE_IN_FORCE, self.ledger.checks_retries()))
             .with(flag(Features::ASIDE, self.is_aside()))
-            .with_frame_memory(self.settings.frames)
             .with(flag(Features::HEIR, self.state.heirs.is_heir()))
             .with(match self.journal.health() {
                 Health::Off => Features::NOTHING,

@@ -111,7 +111,7 @@ impl<W: Copy> Replica<W> {
     #[inline(never)]
     fn admits_data(&mut self, now: Now, key: RequestKey, data: &[u8], waiter: W, out: &mut impl Outbox<W>) -> bool {
         let by_name = |cause: Cause| ((cause.refusal(), cause.detail()), Span::default());
-        let has_room = self.streams.has_room_for_data(self.state.features.least_frame_memory(self.settings.frames));
+        let has_room = self.streams.has_room_for_data(self.settings.frames);
         let (why, retry_after) = if data.len() > DATA_MAX {
             by_name(Cause::DataTooLong)
         } else if self.in_flight.find(&key).is_some() || (has_room && self.ledger.data_limits().is_some()) {
