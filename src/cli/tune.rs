@@ -12,7 +12,7 @@ use super::{Error, Status, out};
 use crate::tune::host::{Host, Knob};
 use crate::tune::profile::{Profile, ProfileError};
 use crate::tune::record::{Record, RecordError, Undone};
-use crate::tune::stages::{DROP_IN, Finding, IRQBALANCE, STAGES, Verdict, look};
+use crate::tune::stages::{DROP_IN, Finding, IRQBALANCE, RIGHTS_DROP_IN, STAGES, Verdict, look};
 
 const EXAMPLES: &str = "Examples:
   ordain tune check
@@ -328,7 +328,8 @@ fn revert(host: &Host, stages: &Stages) -> Result<ExitCode, Error> {
 
 /// Does `work`, then has systemd and irqbalance reload the drop-ins that it changed.
 fn reloading(host: &Host, work: impl FnOnce() -> Result<ExitCode, Error>) -> Result<ExitCode, Error> {
-    let drop_ins = || [DROP_IN, IRQBALANCE].map(|path| host.get(&Knob::File(path.to_owned())).ok().flatten());
+    let drop_ins =
+        || [DROP_IN, IRQBALANCE, RIGHTS_DROP_IN].map(|path| host.get(&Knob::File(path.to_owned())).ok().flatten());
     let (before, done, after) = (drop_ins(), work(), drop_ins());
     if before != after && sd_notify::booted().unwrap_or(false) {
         systemctl("daemon-reload");

@@ -15,6 +15,7 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use super::net::Drops;
 /// A backend's counters of work and errors since its start.
 pub use crate::stats::metrics::IoCounters as Counters;
 use crate::types::{LocalTime, Timestamp};
@@ -194,4 +195,55 @@ pub trait Backend: Io + Send {
 
     /// Describes the engine actually in use, such as "io_uring multishot defer-taskrun".
     fn describe(&self) -> String;
+
+    /// Adds the drop counters of its sockets to `drops`.
+    ///
+    /// # Errors
+    /// If there are too many descriptors.
+    fn watch_drops(&self, _drops: &mut Drops) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Implements these methods for a box, by those of its content.
+macro_rules! unboxed {
+    ($(fn $name:ident(&$($mutable:ident)? ; $($argument:ident: $kind:ty),*) $(-> $result:ty)?;)+) => {
+        $(fn $name(&$($mutable)? self, $($argument: $kind),*) $(-> $result)? {
+            (**self).$name($($argument),*)
+        })+
+    };
+}
+
+impl Io for Box<dyn Backend> {
+    unboxed! {
+        fn send(&mut; socket: SocketId, to: SocketAddr, fill: &mut dyn FnMut(&mut [u8]) -> usize)
+            -> Result<(), SendRefused>;
+        fn send_alone(&mut; socket: SocketId, to: SocketAddr, fill: &mut dyn FnMut(&mut [u8]) -> usize)
+            -> Result<(), SendRefused>;
+        fn hurry(&mut;);
+        fn source(&; socket: SocketId) -> Option<IpAddr>;
+        fn allow_fragments(&mut; socket: SocketId, is_allowed: bool);
+        fn narrow_path(&mut; sockets: u64) -> Option<(SocketAddr, usize)>;
+        fn payload_max(&;) -> usize;
+    }
+}
+
+impl Backend for Box<dyn Backend> {
+    unboxed! {
+        fn start(&mut;) -> io::Result<()>;
+        fn fetch(&mut;);
+        fn receive(&mut; max: usize, take: &mut dyn FnMut(Received<'_>)) -> usize;
+        fn more(&mut;) -> bool;
+        fn flush(&mut;);
+        fn wait(&mut; until: Option<LocalTime>);
+        fn counters(&;) -> &Counters;
+        fn describe(&;) -> String;
+        fn watch_drops(&; drops: &mut Drops) -> io::Result<()>;
+    }
+}
+
+impl fmt::Debug for dyn Backend {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.describe())
+    }
 }

@@ -26,6 +26,14 @@ pub fn realtime() -> Timestamp {
     Timestamp::new(read(ClockId::CLOCK_REALTIME))
 }
 
+/// How far `CLOCK_TAI` is ahead of the wall clock, in nanoseconds. It is a whole number of seconds.
+#[cfg(feature = "server")]
+pub(super) fn tai_offset() -> u64 {
+    const SECOND: u64 = 1_000_000_000;
+    // A stall between the two readings can only make this too small, and a timestamp too late.
+    (read(ClockId::CLOCK_TAI) + SECOND / 2).saturating_sub(realtime().get()) / SECOND * SECOND
+}
+
 /// This host's raw, unsteered oscillator (`CLOCK_MONOTONIC_RAW`).
 #[inline]
 #[must_use]

@@ -1,5 +1,5 @@
-#![expect(unsafe_code, reason = "the ioctl that asks a device for its clock")]
-//! Finds out whether the network device of an address timestamps datagrams, and reads its PTP hardware clock.
+#![expect(unsafe_code, reason = "the ioctl that asks a device")]
+//! Asks a network device for its queues and whether it timestamps datagrams, and reads its PTP hardware clock.
 //!
 //! **Why nothing is enabled here.** A device's rx timestamping is one setting for the whole host, and a time daemon
 //! may depend on it. So it is left to the operator (`hwstamp_ctl -i DEVICE -r 1`), and timestamps are used if they
@@ -9,43 +9,67 @@
 
 use std::fs::File;
 use std::io;
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 use std::os::fd::{AsRawFd as _, RawFd};
 
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 use nix::time::ClockId;
 
 use super::clock;
 use crate::types::{Look, Timestamp};
 
+const ETHTOOL_GRINGPARAM: u32 = 0x10;
+const ETHTOOL_GCHANNELS: u32 = 0x3c;
 const ETHTOOL_GET_TS_INFO: u32 = 0x41;
 /// The capabilities that a device needs to timestamp received datagrams with its own clock.
 const HARDWARE_RX: u32 = libc::SOF_TIMESTAMPING_RX_HARDWARE | libc::SOF_TIMESTAMPING_RAW_HARDWARE;
 /// Two oscillator readings around a reading of the device's clock are seldom closer than this.
 const CLOSE: u64 = 1_500;
 
-/// The number of the clock of the device with this address; `None` if the device takes no rx timestamps.
-#[must_use]
-pub fn clock_of(address: IpAddr) -> Option<u32> {
-    let has_address = |interface: &InterfaceAddress| match (interface.address, address) {
-        (Some(own), IpAddr::V4(ip)) => own.as_sockaddr_in().is_some_and(|own| own.ip() == ip),
-        (Some(own), IpAddr::V6(ip)) => own.as_sockaddr_in6().is_some_and(|own| own.ip() == ip),
-        (None, _) => false,
+/// All addresses of this host, each with the name of its device.
+pub(super) fn addresses() -> Vec<(String, IpAddr)> {
+    let named = |interface: InterfaceAddress| {
+        let address = interface.address?;
+        let ip =
+            address.as_sockaddr_in().map(|v4| v4.ip().into()).or(address.as_sockaddr_in6().map(|v6| v6.ip().into()));
+        // An IPv4 address may have a label, such as eth0:1.
+        Some((interface.interface_name.split(':').next()?.to_owned(), ip?))
     };
-    let device = getifaddrs().ok()?.find(has_address)?.interface_name;
-    let socket = UdpSocket::bind((address, 0)).ok()?;
-    // `struct ethtool_ts_info`
-    let mut info = [0_u32; 11];
-    info[0] = ETHTOOL_GET_TS_INFO;
+    getifaddrs().into_iter().flatten().filter_map(named).collect()
+}
+
+/// The words that a device answers to an ethtool command.
+fn ethtool<const N: usize>(device: &str, command: u32) -> Option<[u32; N]> {
+    let socket = socket(AddressFamily::Unix, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None).ok()?;
+    let mut words = [0; N];
+    words[0] = command;
     // SAFETY: all zeroes is a valid request.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     request.ifr_name.iter_mut().zip(device.bytes()).for_each(|(to, from)| *to = libc::c_char::from_ne_bytes([from]));
-    request.ifr_ifru.ifru_data = info.as_mut_ptr().cast();
+    request.ifr_ifru.ifru_data = words.as_mut_ptr().cast();
     // SAFETY: the request names a device and points to an answer of the size that the command fills.
     let status = unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL, &raw mut request) };
-    let [_, capabilities, clock, ..] = info;
+    (status == 0).then_some(words)
+}
+
+/// The number of the clock of the device with this address; `None` if the device takes no rx timestamps.
+#[must_use]
+pub fn clock_of(address: IpAddr) -> Option<u32> {
+    let (device, _) = addresses().into_iter().find(|(_, ip)| *ip == address)?;
+    let [_, capabilities, clock, ..] = ethtool::<11>(&device, ETHTOOL_GET_TS_INFO)?;
     // A device without a clock has the number -1 for it.
-    (status == 0 && capabilities & HARDWARE_RX == HARDWARE_RX && clock.cast_signed() >= 0).then_some(clock)
+    (capabilities & HARDWARE_RX == HARDWARE_RX && clock.cast_signed() >= 0).then_some(clock)
+}
+
+/// How many queues a device receives on.
+pub(super) fn receive_queues(device: &str) -> u32 {
+    ethtool::<9>(device, ETHTOOL_GCHANNELS).map_or(0, |[.., receive, _, _, combined]| receive + combined).max(1)
+}
+
+/// How many frames each of these queues holds, or a guess.
+pub(super) fn receive_ring(device: &str) -> usize {
+    ethtool::<9>(device, ETHTOOL_GRINGPARAM).map_or(0, |[.., receive, _, _, _]| receive as usize).max(256)
 }
 
 /// A device's clock.

@@ -1,14 +1,15 @@
-//! The engine: pinned worker threads that poll roles, rings between roles, and datagram I/O through io_uring.
+//! The engine: pinned worker threads that poll roles, rings between roles, and datagram I/O.
 //!
 //! **Map.**
 //! - [`worker`] defines roles and the worker threads that poll them; [`affinity`] pins those; [`stop`] asks them to end.
 //! - [`ring`] is a bounded single-producer single-consumer queue; [`link`] combines a ring with a waker.
 //! - [`waker`] wakes a sleeping thread; [`sleep_state`] decides when a thread may sleep; [`sync`] lets loom replace the
 //!   atomics.
-//! - [`backend`] is a worker's I/O interface; [`uring`] implements it; [`poll`] waits for descriptors without io_uring.
+//! - [`backend`] is a worker's I/O interface; [`uring`] and `xdp` implement it, and [`path`] chooses between them.
+//! - [`poll`] waits for descriptors without io_uring.
 //! - [`net`] creates UDP sockets; [`tx_timestamps`] is a socket with tx timestamps; [`resolver`] resolves host names.
 //! - `route` sets a datagram's source address, and whether it may be fragmented.
-//! - [`clock`] is the only reader of the system's clocks; [`device`] reads a network device's clock.
+//! - [`clock`] is the only reader of the system's clocks; [`device`] asks a network device for its clock and queues.
 //! - [`huge_pages`] backs tables and the heap with huge pages; [`vm_generation`] detects a restored virtual machine.
 //!
 //! **Why.** A datagram costs microseconds whatever its size and waking an idle processor ten times that, so the engine
@@ -33,6 +34,8 @@ pub mod huge_pages;
 #[cfg(feature = "server")]
 pub mod link;
 pub mod net;
+#[cfg(feature = "server")]
+pub mod path;
 pub mod poll;
 pub mod resolver;
 #[cfg(feature = "server")]
@@ -56,6 +59,8 @@ pub mod vm_generation;
 pub mod waker;
 #[cfg(feature = "server")]
 pub mod worker;
+#[cfg(feature = "server")]
+pub(crate) mod xdp;
 
 #[cfg(not(test))]
 mod compat;

@@ -51,6 +51,11 @@ impl MtuDiscovery {
         Self { is_ipv4, default: default.unwrap_or(libc::IP_PMTUDISC_WANT) }
     }
 
+    #[cfg(feature = "server")]
+    pub(super) const fn is_on_by_default(self) -> bool {
+        self.default != libc::IP_PMTUDISC_DONT
+    }
+
     pub(super) fn set(self, socket: &UdpSocket, fragments: Fragments) -> io::Result<()> {
         let value = match fragments {
             // With `ip_no_pmtu_disc` the kernel ignores ICMP, so there would be no last resort. Routers fragment then.

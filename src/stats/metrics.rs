@@ -330,6 +330,10 @@ blocks! {
         waits: Counter, "";
         /// Times the worker's waker ended or prevented a sleep.
         rung: Counter, "";
+        /// Received datagrams that bypassed the network stack (AF_XDP).
+        bypass_received: Counter, "";
+        /// Sent datagrams that bypassed the network stack (AF_XDP).
+        bypass_sent: Counter, "";
     } as IoCounters
 }
 

@@ -41,6 +41,7 @@ pub struct Profile {
     pub memlock: Option<String>,
     pub large_pages: Option<String>,
     pub fast_clock: bool,
+    pub af_xdp: bool,
 }
 
 /// Why a profile cannot be used.

@@ -32,6 +32,7 @@ use crate::client::sans_io::Choice;
 use crate::client::seed;
 use crate::engine::clock;
 use crate::engine::net::Coalesce;
+use crate::engine::path::Path;
 use crate::server::config::Config;
 use crate::stats::read::Snapshot;
 use crate::types::{DATA_MAX, PARTICIPANTS_MAX, Refusal, Span, Timestamp};
@@ -100,6 +101,12 @@ pub struct Args {
     /// Coalesce datagrams to one server in the network stack (GSO, GRO): both ways, only when sending, or never
     #[arg(long, value_name = "both|send|off", default_value = "both", value_parser = offload)]
     offload: Coalesce,
+    /// The generator's own network path, as engine.path is a server's; af_xdp needs root
+    #[arg(long, value_name = "io_uring|af_xdp|auto", default_value = "io_uring", value_parser = path)]
+    path: Path,
+    /// Poll instead of sleeping, which takes a whole processor
+    #[arg(long)]
+    spin: bool,
     /// How the start times of requests are spread
     #[arg(long, value_name = "poisson|uniform", default_value = "poisson", value_parser = arrival)]
     arrival: Arrival,
@@ -195,6 +202,10 @@ fn offload(text: &str) -> Result<Coalesce, String> {
     }
 }
 
+fn path(text: &str) -> Result<Path, String> {
+    Path::ALL.into_iter().find(|path| path.name() == text).ok_or_else(|| "allowed: io_uring, af_xdp, auto".to_owned())
+}
+
 fn arrival(text: &str) -> Result<Arrival, String> {
     match text {
         "poisson" => Ok(Arrival::Poisson),
@@ -227,6 +238,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     };
     if test_ids {
         generator.use_test_ids();
+    }
+    if args.spin {
+        generator.spin();
     }
     generator.send_data(args.data_bytes);
     let first = generator.machine().instance();
@@ -271,7 +285,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 /// Opens the sessions. No load goes to another instance than the one given.
 fn connect(args: &Args, plan: Plan, files: Files, stop: &Interrupt) -> Result<Generator, Error> {
     let (given, timeout) = (args.expected.instance, args.timeout.max(Span::secs(1)));
-    let generator = Generator::connect_to(given.unwrap_or_default(), plan, files, timeout, &|| stop.is_set())?;
+    let generator =
+        Generator::connect_to(given.unwrap_or_default(), args.path, plan, files, timeout, &|| stop.is_set())?;
     match (given, generator.machine().instance()) {
         (Some(given), running) if given != running => Err(instance::differs(given, running)),
         _ => Ok(generator),
@@ -479,10 +494,12 @@ impl From<LoadError> for Error {
                 Status::Unreachable
             }
             LoadError::Refused { .. } | LoadError::Interrupted => Status::No,
+            LoadError::Path(path) if path.is_denied() => Status::Permission,
             LoadError::Io(source) => return Self::io("io_uring", source),
             LoadError::Name(_)
             | LoadError::Socket(_)
             | LoadError::Ring(_)
+            | LoadError::Path(_)
             | LoadError::Version { .. }
             | LoadError::File(_) => Status::Usage,
         };

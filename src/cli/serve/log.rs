@@ -52,7 +52,11 @@ impl Lines {
         let (to, from) = mpsc::sync_channel(LINES_MAX);
         let lost = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&lost);
-        thread::Builder::new().name("log".to_owned()).spawn(move || write(&from, &counted, out, is_journal))?;
+        thread::Builder::new().name("log".to_owned()).spawn(move || {
+            // This thread starts before the network path is chosen.
+            crate::engine::xdp::give_up_capabilities();
+            write(&from, &counted, out, is_journal);
+        })?;
         Ok(Self { to, lost, level: Level::INFO })
     }
 

@@ -59,6 +59,7 @@ impl From<StartError> for Error {
                 Self::permission(format!("{}: {cause}", path.display()))
             }
             StartError::Stats(file) if file.is_denied() => Self::permission(file),
+            StartError::Path(ref path) if path.is_denied() => Self::permission(error),
             StartError::Memory(memory) => memory.into(),
             StartError::Socket(SocketError::Forbidden { .. })
             | StartError::Ring(UringError::Forbidden)

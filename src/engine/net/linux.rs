@@ -10,7 +10,7 @@
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use nix::sys::socket::{
     self, AddressFamily, GetSockOpt, SetSockOpt, SockFlag, SockType, SockaddrStorage, TimestampingFlag, getsockopt,
@@ -171,6 +171,16 @@ impl Socket {
         }
     }
 
+    /// Whether its IPv4 datagrams have the flag "don't fragment", however [`Self::set_fragments`] is used.
+    #[cfg(feature = "server")]
+    pub(in crate::engine) const fn sets_dont_fragment(&self) -> bool {
+        self.discovery.is_on_by_default()
+    }
+
+    pub(in crate::engine) fn watch_drops(&self, drops: &mut Drops) -> io::Result<()> {
+        drops.watch(self.socket.as_fd(), dropped)
+    }
+
     /// Sends datagrams that the kernel has refused as too long, and lets it fragment them.
     #[cfg(feature = "server")]
     pub(crate) fn send_in_fragments<'a>(
@@ -246,28 +256,34 @@ impl AsRawFd for Socket {
 
 /// Reads the kernel's drop counters of some sockets, for a thread that may block. A datagram reports only the drops
 /// before it was queued (SO_RXQ_OVFL), so the roles never see drops after the last datagram.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Drops {
-    /// Each socket with its last seen count, which wraps.
-    sockets: Vec<(UdpSocket, u32)>,
+    /// Each socket, how to read its count, and the last one seen. Counts wrap.
+    sockets: Vec<(OwnedFd, DropCounter, u32)>,
     total: u64,
 }
+
+type DropCounter = fn(BorrowedFd<'_>) -> Option<u32>;
 
 impl Drops {
     /// Watches these sockets, and keeps them open.
     ///
     /// # Errors
     /// If there are too many descriptors.
-    pub fn of<'a>(sockets: impl Iterator<Item = &'a Socket>) -> io::Result<Self> {
-        let sockets = sockets.map(|socket| Ok((socket.socket.try_clone()?, 0))).collect::<io::Result<_>>()?;
-        Ok(Self { sockets, total: 0 })
+    pub fn of<'a>(mut sockets: impl Iterator<Item = &'a Socket>) -> io::Result<Self> {
+        let mut drops = Self::default();
+        sockets.try_for_each(|socket| socket.watch_drops(&mut drops)).map(|()| drops)
+    }
+
+    pub(in crate::engine) fn watch(&mut self, socket: BorrowedFd<'_>, counter: DropCounter) -> io::Result<()> {
+        socket.try_clone_to_owned().map(|socket| self.sockets.push((socket, counter, 0)))
     }
 
     /// Datagrams dropped at all the sockets since they were created. Costs one system call per socket. Returns 0 on a
     /// kernel that does not report drops (before Linux 4.12).
     pub fn total(&mut self) -> u64 {
-        for (socket, seen) in &mut self.sockets {
-            let dropped = dropped(socket).unwrap_or(*seen);
+        for (socket, counter, seen) in &mut self.sockets {
+            let dropped = counter(socket.as_fd()).unwrap_or(*seen);
             self.total += u64::from(dropped.wrapping_sub(*seen));
             *seen = dropped;
         }
@@ -276,9 +292,9 @@ impl Drops {
 }
 
 /// SK_MEMINFO_DROPS: the ninth of the numbers that SO_MEMINFO gives.
-fn dropped(socket: &UdpSocket) -> Option<u32> {
+fn dropped(socket: BorrowedFd<'_>) -> Option<u32> {
     sockopt_impl!(MemInfo, GetOnly, libc::SOL_SOCKET, libc::SO_MEMINFO, [u32; 9]);
-    getsockopt(socket, MemInfo).ok().map(|info| info[8])
+    getsockopt(&socket, MemInfo).ok().map(|info| info[8])
 }
 
 fn open(host: IpAddr) -> io::Result<OwnedFd> {

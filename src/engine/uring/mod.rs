@@ -29,6 +29,7 @@
 //! **Not here**: sockets (`net`), wake-ups (`waker`).
 //! Source: io_uring(7), io_uring_setup(2), io_uring_enter(2).
 
+mod beside;
 mod forbidden;
 mod local_addresses;
 mod memory;
@@ -40,12 +41,14 @@ mod setup;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::RawFd;
 use std::time::Duration;
 
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
 
 use self::local_addresses::LocalAddresses;
 use self::memory::BufferRing;
+pub(super) use self::memory::Pages;
 use self::message::Layout;
 use self::outbox::Outbox;
 pub use self::setup::{
@@ -53,7 +56,7 @@ pub use self::setup::{
 };
 use super::backend::{Backend, Counters, Io, Received, SendRefused, SocketId};
 use super::clock;
-use super::net::Socket;
+use super::net::{Drops, Socket};
 use super::route::Fragments;
 use super::waker::Sleeper;
 use crate::types::{LocalTime, Span};
@@ -63,6 +66,7 @@ const KIND_SHIFT: u32 = 56;
 const RECEIVE: u64 = 1;
 const SEND: u64 = 2;
 const WAKE: u64 = 3;
+const WATCH: u64 = 4;
 
 /// What a send's user data holds.
 #[derive(Clone, Copy, Debug)]
@@ -170,6 +174,12 @@ struct Port {
     drops_seen: u32,
 }
 
+impl Port {
+    fn source(&self, id: SocketId) -> Option<IpAddr> {
+        Some(self.socket.local().ip()).filter(|own| !own.is_unspecified()).or(self.locals.address(id.local))
+    }
+}
+
 /// A [`Backend`] over one io_uring.
 pub struct Uring {
     // First, so that it is closed before the memory it uses is given back.
@@ -183,6 +193,10 @@ pub struct Uring {
     layout: Layout,
     sleeper: Sleeper,
     wake_armed: bool,
+    /// A further descriptor that ends a sleep, and whether its poll is armed.
+    watched: Option<(RawFd, bool)>,
+    /// The end of [`Backend::describe`].
+    remark: String,
     /// Whether the kernel flagged deferred work but had none. The kernel sets its flag after queueing the work, so if
     /// this thread takes the work in between, the flag stays set until the next datagram. Trusting it would make the
     /// thread spin until then. A sleep always checks for work first, whatever the flag says.
@@ -227,6 +241,8 @@ impl Uring {
             layout,
             sleeper,
             wake_armed: false,
+            watched: None,
+            remark: String::new(),
             empty_flag: false,
             features,
             counters: Counters::default(),
@@ -421,8 +437,7 @@ impl Io for Uring {
     }
 
     fn source(&self, socket: SocketId) -> Option<IpAddr> {
-        let port = self.ports.get(socket.index())?;
-        Some(port.socket.local().ip()).filter(|own| !own.is_unspecified()).or(port.locals.address(socket.local))
+        self.ports.get(socket.index())?.source(socket)
     }
 
     fn allow_fragments(&mut self, socket: SocketId, is_allowed: bool) {
@@ -498,6 +513,7 @@ impl Backend for Uring {
             match done.user_data() >> KIND_SHIFT {
                 RECEIVE => count += self.received(index, &done, take),
                 SEND => Sent::of(done.user_data()).into_iter().for_each(|sent| self.send_failed(sent, -done.result())),
+                WATCH => self.watched = self.watched.map(|(fd, _)| (fd, false)),
                 _ => {
                     self.counters.rung += 1;
                     self.wake_armed &= cqueue::more(done.flags());
@@ -535,6 +551,7 @@ impl Backend for Uring {
             return self.flush();
         }
         self.counters.waits += 1;
+        self.arm_watch();
         self.enter(Some(timeout.map(Duration::from_nanos)));
         self.sleeper.clear();
     }
@@ -555,7 +572,11 @@ impl Backend for Uring {
         if self.ports.iter().any(|port| port.socket.merges()) {
             text += " gro";
         }
-        text
+        text + &self.remark
+    }
+
+    fn watch_drops(&self, drops: &mut Drops) -> io::Result<()> {
+        self.sockets().try_for_each(|socket| socket.watch_drops(drops))
     }
 }
 

@@ -264,10 +264,38 @@ impl Outbox {
         let batch = self.batches[..self.submitted].get(usize::from(number))?;
         let slot = |index: u16| self.slots[usize::from(index)];
         let slots = std::iter::successors(Some(slot(batch.first)), move |before| Some(slot(before.next)));
+        Some((batch.source, batch.to, slots.take(batch.count.into()).map(|slot| self.payload(slot))))
+    }
+
+    fn payload(&self, slot: Slot) -> &[u8] {
         // SAFETY: a used slot lies in `data` and was written by `add`. Nobody writes to it while `self` is borrowed.
-        let payload =
-            |slot: Slot| unsafe { std::slice::from_raw_parts(self.data.at(slot.start).cast_const(), slot.len) };
-        Some((batch.source, batch.to, slots.take(batch.count.into()).map(payload)))
+        unsafe { std::slice::from_raw_parts(self.data.at(slot.start).cast_const(), slot.len) }
+    }
+
+    /// Removes the pending datagrams that `take` accepts. It is not offered batches of `bulk` or more, nor what follows a
+    /// datagram that stays on the way to the same destination.
+    pub(super) fn divert(&mut self, bulk: u16, mut take: impl FnMut(SocketId, SocketAddr, &[u8]) -> bool) {
+        let (mut kept, mut staying) = (self.submitted, 0_u64);
+        for at in self.submitted..self.begun {
+            let Batch { socket, to, mut first, mut count, .. } = self.batches[at];
+            let destination = 1 << hash_slot(socket, to);
+            if count < bulk && staying & destination == 0 {
+                while count > 0 && take(socket, to, self.payload(self.slots[usize::from(first)])) {
+                    (first, count) = (self.slots[usize::from(first)].next, count - 1);
+                }
+            }
+            if count > 0 {
+                staying |= destination;
+                self.batches.swap(kept, at);
+                let batch = &mut self.batches[kept];
+                (batch.first, batch.count, batch.segment) = (first, count, self.slots[usize::from(first)].len);
+                (batch.ended, kept) = (true, kept + 1);
+            }
+        }
+        self.begun = kept;
+        if kept == 0 {
+            self.release_all();
+        }
     }
 
     /// Frees all buffers, once the kernel is done with them.
@@ -375,6 +403,25 @@ mod tests {
         add(&mut outbox);
         add(&mut outbox);
         assert_eq!(outbox.entry(|_| None).map(|(_, sent)| sent.count), Some(2));
+    }
+
+    #[test]
+    fn diverting_leaves_bulk_and_keeps_the_order_to_each_destination() {
+        let mut outbox = Outbox::new(16, 100).expect("memory");
+        // A batch that is refused half-way, and a single after it; bulk, and a single after it; a single.
+        for (port, len) in [(1, 30), (1, 30), (1, 9), (1, 20), (2, 40), (2, 40), (2, 40), (2, 40), (2, 50), (3, 60)] {
+            outbox.add(SocketId::new(0), to(port), usize::MAX, &mut |_| len).expect("room");
+        }
+        let (mut offered, mut left) = (Vec::new(), Vec::new());
+        outbox.divert(4, |_, _, data| {
+            offered.push(data.len());
+            data.len() != 9
+        });
+        while let Some((_, Sent { count, segment, .. })) = outbox.entry(|_| None) {
+            left.push((count, segment));
+            outbox.entry_queued();
+        }
+        assert_eq!((offered, left), (vec![30, 30, 9, 60], vec![(1, 9), (1, 20), (4, 40), (1, 50)]));
     }
 
     #[test]

@@ -94,9 +94,9 @@ impl UringConfig {
         Ok(())
     }
 
-    /// Room for every send, and for arming every socket and the eventfd.
+    /// Room for every send, and for arming every socket, the eventfd and a watched descriptor.
     fn submissions(&self) -> u32 {
-        let armings = u32::try_from(SOCKETS_MAX).unwrap_or(u32::MAX) + 1;
+        let armings = u32::try_from(SOCKETS_MAX).unwrap_or(u32::MAX) + 2;
         (u32::from(self.send_buffers) + armings).next_power_of_two()
     }
 

@@ -160,6 +160,18 @@ choice! {
 }
 
 choice! {
+    /// How datagrams travel between the network device and a worker.
+    NetworkPath {
+        /// AF_XDP where it is possible and better.
+        Auto = "auto",
+        /// Through the kernel's network stack.
+        IoUring = "io_uring",
+        /// Past it.
+        AfXdp = "af_xdp",
+    }
+}
+
+choice! {
     /// Whether several datagrams to one destination pass the network stack as one.
     Offload {
         /// When sending (UDP GSO) and when receiving (GRO).
@@ -446,6 +458,10 @@ settings! {
         /// pinned too: `order@2 | ingress@3 | house@0`. `auto`: chosen from the number of processors and of servers
         /// that share them; nothing is pinned.
         map: Option<Map> = "auto", Local, Kind::Map;
+        /// `io_uring` uses the kernel's network stack. `af_xdp` bypasses it, and with it the host's firewall; a server that
+        /// cannot do so does not start. `auto`: `af_xdp` if the server has the rights, and the driver has zero copy or
+        /// `offload` is `off`.
+        path: NetworkPath = "auto", Local, Kind::Choice(NetworkPath::WORDS);
         /// UDP segmentation offload: `both` (GSO and GRO), `send` (GSO only), or `off`.
         offload: Offload = "both", Local, Kind::Choice(Offload::WORDS);
         /// The number of receive buffers of each socket.

@@ -25,7 +25,7 @@ use super::ingress::{self, About, Ingress};
 use super::key_rotation::{Reload, usage};
 use super::messages::{Done, Outgoing, PageSlot, QuerySlot, RequestSlot, SavedInstance};
 use super::order::delivery_budget::SLICE;
-use super::order::peer_resolver::PeerResolver;
+use super::order::peer_resolver::{NOWHERE, PeerResolver};
 use super::order::queries::{self, ReaderLink};
 use super::order::{self, IngressLink, Order, PeerSocket};
 use super::supervisor::POLL_EVERY;
@@ -34,14 +34,15 @@ use super::supervisor::latency_logs::LatencyLogs;
 use super::supervisor::metrics_view::RoleMetrics;
 use super::supervisor::stats_file::{self, StatsFile};
 use crate::engine::affinity::Placement;
-use crate::engine::backend::SocketId;
+use crate::engine::backend::{Backend as _, SocketId};
 use crate::engine::clock;
 use crate::engine::huge_pages::{self, Advised};
 use crate::engine::link::{Outlet, link, local_link};
 use crate::engine::net::{Drops, Socket, SocketError};
+use crate::engine::path::{Backends, XdpError};
 use crate::engine::ring::{Consumer, ring};
 use crate::engine::stop::Stop;
-use crate::engine::uring::{Uring, UringError, probe};
+use crate::engine::uring::{UringError, probe};
 use crate::engine::waker::Sleeper;
 use crate::engine::worker::{Role, Running, Worker, WorkerError, WorkerReport, WorkerStats};
 use crate::keys::KeyError;
@@ -89,6 +90,9 @@ pub enum StartError {
     /// The `io_uring` cannot be set up.
     #[error(transparent)]
     Ring(#[from] UringError),
+    /// `engine.path` asks for AF_XDP, and that is not possible.
+    #[error("engine.path = {0}")]
+    Path(#[from] XdpError),
     /// A worker thread did not start.
     #[error(transparent)]
     Core(#[from] WorkerError),
@@ -344,26 +348,30 @@ fn rows(plan: &Plan<'_>, peer: &[Socket], clients: &[Vec<Socket>], stamped: bool
     rows
 }
 
+/// Deals out what belongs to `order` and to each ingress: for each worker, in the order of its roles.
+fn by_worker<T>(plan: &Plan<'_>, order: T, ingresses: impl IntoIterator<Item = T>) -> Vec<Vec<T>> {
+    let (mut order, mut ingresses) = (Some(order), ingresses.into_iter());
+    let mut next = |part: &Part| if *part == Part::Order { order.take() } else { ingresses.next() };
+    plan.map.cores().map(|worker| worker.roles.iter().filter_map(&mut next).collect()).collect()
+}
+
 /// Starts the workers of a map, each with the sockets of its roles, once all their memory is in place.
 fn run(
     plan: &Plan<'_>,
-    sleepers: Vec<Sleeper>,
-    mut order: Option<RoleWithSockets>,
-    ingresses: Vec<RoleWithSockets>,
+    (sleepers, mut backends): (Vec<Sleeper>, Backends),
+    roles: Vec<Vec<RoleWithSockets>>,
     stats: Vec<WorkerStats>,
     stop: &Stop,
-) -> Result<(Vec<Running>, Advised), StartError> {
-    let mut ingresses = ingresses.into_iter();
-    let mut workers = Vec::new();
-    for (((worker, sleeper), name), counting) in plan.map.cores().zip(sleepers).zip(plan.worker_names()).zip(stats) {
-        let mut roles = Vec::new();
-        for part in &worker.roles {
-            roles.extend(if *part == Part::Order { order.take() } else { ingresses.next() });
-        }
+) -> Result<(Vec<Running>, Advised, Drops), StartError> {
+    let (mut workers, mut drops) = (Vec::new(), Drops::default());
+    let named = plan.map.cores().zip(plan.worker_names());
+    for ((((worker, name), sleeper), roles), counting) in named.zip(sleepers).zip(roles).zip(stats) {
         let (roles, sockets): (Vec<_>, Vec<_>) =
             roles.into_iter().map(|RoleWithSockets { role, sockets }| (role, sockets)).unzip();
-        let uring = Uring::new(plan.uring(), sockets.into_iter().flatten().collect(), sleeper)?;
-        let mut thread = Worker::new(plan.thread(&name, worker.cpu), uring).counting(counting);
+        let backend = backends.make(plan.uring(), sockets.into_iter().flatten().collect(), sleeper)?;
+        let watched = backend.watch_drops(&mut drops);
+        watched.map_err(|cause| StartError::System { what: "descriptors to watch the sockets", cause })?;
+        let mut thread = Worker::new(plan.thread(&name, worker.cpu), backend).counting(counting);
         for (at, role) in roles.into_iter().enumerate() {
             let sockets: Vec<_> = (first_socket(plan, at)..first_socket(plan, at + 1)).map(SocketId::new).collect();
             thread = thread.with(role, &sockets);
@@ -371,7 +379,7 @@ fn run(
         workers.push(thread);
     }
     let pages = huge_pages::advise();
-    Ok((workers.into_iter().map(|thread| thread.spawn(stop)).collect::<Result<_, _>>()?, pages))
+    Ok((workers.into_iter().map(|thread| thread.spawn(stop)).collect::<Result<_, _>>()?, pages, drops))
 }
 
 /// An ingress' ends of its rings with `order`.
@@ -439,12 +447,16 @@ fn ingresses(
     roles.unzip()
 }
 
-/// Returns the buffer space that the kernel did not grant the sockets, and a reader of their drop counters.
-fn watched(clients: &[Vec<Socket>], peer: &[Socket]) -> Result<(Option<Shortage>, Drops), StartError> {
-    let sockets: Vec<&Socket> = clients.iter().flatten().chain(peer).collect();
-    let drops = Drops::of(sockets.iter().copied());
-    let drops = drops.map_err(|cause| StartError::System { what: "descriptors to watch the sockets", cause })?;
-    Ok((Shortage::of(&sockets), drops))
+/// Chooses the network path. Threads that start after this lack the capabilities that it needs.
+fn backends(
+    plan: &Plan<'_>,
+    order: &[Socket],
+    clients: &[Vec<Socket>],
+    peers: &[Option<SocketAddr>],
+) -> Result<Backends, XdpError> {
+    let roles = by_worker(plan, order, clients.iter().map(Vec::as_slice));
+    let workers: Vec<Vec<&Socket>> = roles.into_iter().map(|roles| roles.into_iter().flatten().collect()).collect();
+    Backends::open(plan.path(), &workers, peers.iter().flatten().copied().find(|peer| *peer != NOWHERE))
 }
 
 /// Creates the stats file. Call this after binding the ports, so that a running server's file is not replaced.
@@ -503,14 +515,15 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let (keyring, peers) = (config.keyring()?, plan.peers());
     let (for_peers, clients) = sockets(&mut plan, &peers)?;
     let (whereabouts, resolver) = plan.peer_tracking(peers);
-    let (shortage, drops) = watched(&clients, &for_peers)?;
+    let shortage = Shortage::of(&clients.iter().flatten().chain(&for_peers).collect::<Vec<_>>());
     let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
     let mut blocks = blocks(&plan, &keyring)?;
     let (instance_file, before, kept) = open_instance_file(config, id, &keyring)?;
     let mut protocol = plan.settings(seed()?, seed()?, &before)?;
+    let backends = backends(&plan, &for_peers, &clients, &peers)?;
     memory_check::check(plan.bytes(&protocol), &shares(&plan, &protocol))?;
     let stamped = probe::stamps_come() != Some(false);
-    let (rows, bytes) = (rows(&plan, &for_peers, &clients, stamped), plan.bytes(&protocol));
+    let (rows, bytes) = (rows(&plan, &for_peers, &clients, stamped), plan.bytes(&protocol) + backends.bytes());
     let metrics = stats_file::views(&blocks.order, &blocks.ingresses);
 
     let (about, sleepers) = (about(&plan, &metrics, &blocks.file), sleepers(&plan, &stop)?);
@@ -544,7 +557,8 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let order = order.with_slow_policy(plan.slow_policy()).with_sockets(peer_sockets(&plan));
     let order = order.with_write_allowed(settings.write.allowed.clone()).watching(&settings.cluster.vm_clock);
     let order = RoleWithSockets { role: Box::new(order), sockets: for_peers };
-    let (cores, pages) = run(&plan, sleepers, Some(order), ingresses, blocks.cores, &stop)?;
+    let (cores, pages, drops) =
+        run(&plan, (sleepers, backends), by_worker(&plan, order, ingresses), blocks.cores, &stop)?;
     publish(&plan, &mut blocks.file, &cores, drops)?;
     Ok(Assembly {
         id,

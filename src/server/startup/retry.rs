@@ -41,6 +41,7 @@ fn is_managed() -> bool {
 pub(crate) fn is_transient(error: &StartError) -> bool {
     match error {
         StartError::Room(error) => error.is_transient(),
+        StartError::Path(error) => error.is_transient(),
         StartError::Journal { is_transient, .. } => *is_transient,
         // Locked memory is counted by user, and the rings of a process that has just ended still count.
         StartError::Ring(UringError::Memory { .. } | UringError::TooManyFiles)

@@ -11,6 +11,7 @@ use crate::engine::affinity::{cpus, is_set_apart};
 use crate::engine::clock;
 use crate::engine::device::{DeviceClock, clock_of};
 use crate::engine::net::{Coalesce, Socket, SocketOptions};
+use crate::engine::path::Path;
 use crate::engine::route::Fragments;
 use crate::engine::tx_timestamps::TxTimestampSocket;
 use crate::engine::uring::UringConfig;
@@ -103,6 +104,14 @@ impl<'a> Plan<'a> {
             send_buffers: count(self.engine().send_buffers),
             // Other servers may be configured for longer datagrams, and this one may have to relay their frames.
             payload_max: PAYLOAD_MAX,
+        }
+    }
+
+    pub(super) fn path(&self) -> Path {
+        match self.engine().path {
+            schema::NetworkPath::Auto => Path::Auto,
+            schema::NetworkPath::IoUring => Path::IoUring,
+            schema::NetworkPath::AfXdp => Path::AfXdp,
         }
     }
 

@@ -15,10 +15,10 @@ mod interrupts;
 mod service;
 
 pub(crate) use interrupts::IRQBALANCE;
-pub(crate) use service::DROP_IN;
+pub(crate) use service::{DROP_IN, RIGHTS_DROP_IN};
 
 /// The stages, in the order they are applied.
-pub const STAGES: [&str; 13] = [
+pub const STAGES: [&str; 14] = [
     "buffers",
     "pages",
     "clock",
@@ -31,6 +31,7 @@ pub const STAGES: [&str; 13] = [
     "stamps",
     "interrupts",
     "service",
+    "af_xdp",
     "boot",
 ];
 
@@ -94,6 +95,7 @@ pub fn look(host: &Host, profile: &Profile) -> Result<Vec<Finding>, ProfileError
     checker.devices();
     checker.interrupts();
     checker.service();
+    checker.af_xdp();
     checker.boot();
     Ok(checker.found)
 }

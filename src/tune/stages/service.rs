@@ -1,4 +1,4 @@
-//! The stage `service`: a drop-in for the servers' systemd unit.
+//! The stages `service` and `af_xdp`: drop-ins for the servers' systemd unit.
 //!
 //! **Why a variable of its own.** The last drop-in that sets a variable wins. `ORDAIN_OPTIONS` is the operator's, and
 //! comes after `ORDAIN_TUNING` on the command line, so it can override one setting without erasing the others.
@@ -11,7 +11,23 @@ const STAGE: &str = "service";
 /// The drop-in for the servers.
 pub(crate) const DROP_IN: &str = "/etc/systemd/system/ordain@.service.d/50-tune.conf";
 
+/// Apart from the other, so that a host which was tuned without this stage does not gain rights at its next boot.
+pub(crate) const RIGHTS_DROP_IN: &str = "/etc/systemd/system/ordain@.service.d/51-af-xdp.conf";
+
 impl Checker<'_> {
+    /// What attaching needs. A server gives up the capabilities before it reads its first datagram.
+    pub(super) fn af_xdp(&mut self) {
+        let lines = [
+            "AmbientCapabilities=CAP_BPF CAP_NET_ADMIN CAP_NET_RAW",
+            "CapabilityBoundingSet=CAP_BPF CAP_NET_ADMIN CAP_NET_RAW",
+            "RestrictAddressFamilies=AF_XDP",
+            "SystemCallFilter=bpf capset",
+        ];
+        if self.profile.af_xdp {
+            let effect = "documented: servers cannot bypass the kernel's network stack (engine.path)";
+            self.drop_in("af_xdp", RIGHTS_DROP_IN, &lines.map(str::to_owned), effect, "ordain@.service");
+        }
+    }
     pub(super) fn service(&mut self) {
         let mut options = Vec::new();
         if self.profile.fifo {

@@ -45,8 +45,9 @@ use crate::client::sans_io::{Ask, Choice, Config, Counters, Event, Machine, Subm
 use crate::engine::backend::{Backend, Io as _, Received, SocketId};
 use crate::engine::clock;
 use crate::engine::net::{Coalesce, Socket, SocketError, SocketOptions};
+use crate::engine::path::{Backends, Path, XdpError};
 use crate::engine::route::Fragments;
-use crate::engine::uring::{Uring, UringConfig, UringError};
+use crate::engine::uring::{UringConfig, UringError};
 use crate::engine::waker::Sleeper;
 use crate::types::{Instance, LocalTime, NodeId, Refusal, ServerId, Span, TxId};
 use crate::wire::VERSION;
@@ -128,6 +129,9 @@ pub enum LoadError {
     /// The ring could not be created.
     #[error(transparent)]
     Ring(#[from] UringError),
+    /// AF_XDP was asked for, and is not possible.
+    #[error(transparent)]
+    Path(#[from] XdpError),
     /// Another system call failed.
     #[error("io_uring: {0}")]
     Io(#[from] io::Error),
@@ -187,7 +191,9 @@ pub struct Generator {
     plan: Plan,
     machine: Machine,
     /// It has one socket for each server.
-    backend: Uring,
+    backend: Box<dyn Backend>,
+    /// It never sleeps.
+    spins: bool,
     participants: Participants,
     ids: Vec<NodeId>,
     data: Data,
@@ -226,12 +232,16 @@ impl Generator {
     /// # Errors
     /// [`LoadError`], which says what failed and how to fix it.
     pub fn connect(plan: Plan, files: Files, timeout: Span, stop: &dyn Fn() -> bool) -> Result<Self, LoadError> {
-        Self::connect_to(Instance::NONE, plan, files, timeout, stop)
+        Self::connect_to(Instance::NONE, Path::IoUring, plan, files, timeout, stop)
     }
 
-    /// The same, for a caller that knows the instance.
-    pub(crate) fn connect_to(
+    /// The same over a network path, for a caller that may know the instance.
+    ///
+    /// # Errors
+    /// As [`Generator::connect`].
+    pub fn connect_to(
         instance: Instance,
+        path: Path,
         plan: Plan,
         files: Files,
         timeout: Span,
@@ -262,7 +272,8 @@ impl Generator {
         let mut machine = Machine::new(config)?;
         plan.cluster.measure_paths(&mut machine);
         let uring = UringConfig { receive_buffers: 1024, send_buffers: 256, payload_max: *payload_max };
-        let mut backend = Uring::new(uring, sockets, Sleeper::new()?)?;
+        let mut backends = Backends::open(path, &[sockets.iter().collect()], servers.first().copied())?;
+        let mut backend = backends.make(uring, sockets, Sleeper::new()?)?;
         backend.start()?;
         let (least, most) = plan.participants;
         let participants = Participants::new(plan.seed, least, most, plan.participant_space, plan.skew);
@@ -271,6 +282,7 @@ impl Generator {
             plan,
             machine,
             backend,
+            spins: false,
             participants,
             ids,
             data: Data::default(),
@@ -290,6 +302,11 @@ impl Generator {
     /// Names participants that are reserved for tests from now on, instead of those from 1.
     pub(crate) const fn use_test_ids(&mut self) {
         self.participants.use_test_ids();
+    }
+
+    /// Polls instead of sleeping from now on, which takes a whole processor.
+    pub const fn spin(&mut self) {
+        self.spins = true;
     }
 
     /// Sends this many bytes of data with each transaction from now on, at most [`DATA_MAX`](crate::types::DATA_MAX).
@@ -467,7 +484,7 @@ impl Generator {
         if now < end {
             until = until.min(end);
         }
-        if rate <= SPIN_RATE_MAX && start.since(now) <= SPIN {
+        if self.spins || (rate <= SPIN_RATE_MAX && start.since(now) <= SPIN) {
             return self.backend.flush();
         }
         if rate <= SPIN_RATE_MAX && start != LocalTime::NEVER {

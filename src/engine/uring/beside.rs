@@ -1,0 +1,60 @@
+//! What another back end needs to work in front of this one: it shares the send queue, the sleep and the counters.
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::RawFd;
+
+use io_uring::{opcode, types};
+
+use super::{KIND_SHIFT, Uring, WATCH};
+use crate::engine::backend::{Counters, SocketId};
+
+impl Uring {
+    /// Ends its description with `remark`.
+    pub(in crate::engine) fn with_remark(self, remark: String) -> Self {
+        Self { remark, ..self }
+    }
+
+    /// Makes a sleep also end when `fd` is readable.
+    pub(in crate::engine) fn watching(self, fd: RawFd) -> Self {
+        Self { watched: Some((fd, false)), ..self }
+    }
+
+    /// Arms the poll for one event. A multishot poll would cost a spinning worker a system call for every datagram.
+    pub(super) fn arm_watch(&mut self) {
+        if let Some((fd, false)) = self.watched {
+            let entry = opcode::PollAdd::new(types::Fd(fd), libc::POLLIN.unsigned_abs().into()).build();
+            self.watched = Some((fd, self.push(&entry.user_data(WATCH << KIND_SHIFT))));
+        }
+    }
+
+    pub(in crate::engine) fn counters_mut(&mut self) -> &mut Counters {
+        &mut self.counters
+    }
+
+    /// The id for a datagram that has arrived at the address `local` of the socket with this index.
+    pub(in crate::engine) fn socket_at(&mut self, index: u16, local: IpAddr) -> SocketId {
+        let (port, mut id) = (&mut self.ports[usize::from(index)], SocketId::new(index));
+        if port.socket.local().ip().is_unspecified() {
+            id.local = port.locals.number(local);
+        }
+        id
+    }
+
+    pub(in crate::engine) fn has_queued(&self) -> bool {
+        self.sends.has_pending()
+    }
+
+    pub(in crate::engine) fn is_full(&self) -> bool {
+        self.sends.is_full()
+    }
+
+    /// Offers `take` the queued datagrams that are in batches shorter than `bulk`, each with its socket, its source unless
+    /// the kernel is to pick that, and its destination. Those for which it returns true leave the queue.
+    pub(in crate::engine) fn divert(
+        &mut self,
+        bulk: u16,
+        mut take: impl FnMut(SocketId, Option<IpAddr>, SocketAddr, &[u8]) -> bool,
+    ) {
+        let ports = &self.ports;
+        self.sends.divert(bulk, |socket, to, data| take(socket, ports[socket.index()].source(socket), to, data));
+    }
+}

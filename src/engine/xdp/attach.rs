@@ -1,0 +1,195 @@
+//! Sets AF_XDP up on one network device: a socket for each queue and each ordinary socket, then the program.
+//!
+//! **Invariants.** The program is attached last and through a link, which the kernel removes when the process ends in
+//! any way. A failure leaves the device as it was. Another program is never replaced.
+//! **Limits**: [`QUEUES_MAX`], [`RELEASE_TIMEOUT`]. **Not here**: whether AF_XDP is wanted (`path`).
+use std::io;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
+
+use super::error::USE_IO_URING;
+use super::netlink::{self, Netlink};
+use super::program::{self, Rule, SocketMap};
+use super::socket::{self, FRAME, Receiver, Sender, Sizes};
+use super::{Bypass, XdpError, neighbours};
+use crate::engine::net::Socket;
+use crate::engine::{clock, device};
+use crate::types::Span;
+
+/// Each queue costs frames for every socket, and a look at its rings in every turn.
+pub(super) const QUEUES_MAX: u32 = 16;
+/// How long to wait for the kernel to release the device from a process that has just ended.
+const RELEASE_TIMEOUT: Span = Span::secs(2);
+
+/// The device in use.
+struct Device {
+    name: String,
+    index: u32,
+    addresses: Vec<IpAddr>,
+}
+
+/// An ordinary socket that the device serves.
+struct Served<'a> {
+    worker: usize,
+    index: u16,
+    socket: &'a Socket,
+}
+
+impl Device {
+    fn of(local: SocketAddr, peer: Option<SocketAddr>) -> Result<Self, XdpError> {
+        let toward = |peer| {
+            let probe = UdpSocket::bind((local.ip(), 0)).ok()?;
+            probe.connect(peer).and_then(|()| probe.local_addr()).ok()
+        };
+        let own = if local.ip().is_unspecified() { peer.and_then(toward) } else { Some(local) };
+        let no_route = || XdpError::new("no route to a server shows which device to use", USE_IO_URING);
+        let own = own.ok_or_else(no_route)?;
+        let all = device::addresses();
+        let zone = if let SocketAddr::V6(own) = own { own.scope_id() } else { 0 };
+        let index = |name: &str| nix::net::if_::if_nametoindex(name).unwrap_or(0);
+        let found = all.iter().find(|(name, ip)| *ip == own.ip() && (zone == 0 || zone == index(name)));
+        let Some((name, _)) = found.filter(|_| !own.ip().is_loopback()) else {
+            let reason = format!("{} is not the address of a network device", own.ip());
+            return Err(XdpError::new(reason, format!("use such an address, or {USE_IO_URING}")));
+        };
+        let addresses = all.iter().filter(|(other, _)| other == name).map(|(_, ip)| *ip).collect();
+        Ok(Self { name: name.clone(), index: index(name), addresses })
+    }
+
+    fn failed(&self, what: &'static str) -> impl Fn(io::Error) -> XdpError {
+        move |cause| XdpError::system(what, &self.name, &cause)
+    }
+
+    /// The device's addresses at which a socket receives.
+    fn addresses_of(&self, socket: &Socket) -> impl Iterator<Item = IpAddr> {
+        let own = socket.local().ip();
+        self.addresses
+            .iter()
+            .copied()
+            .filter(move |ip| *ip == own || own.is_unspecified() && ip.is_ipv4() == own.is_ipv4())
+    }
+
+    /// Checks that the device is ours to use.
+    fn check(&self, netlink: &mut Netlink) -> Result<(), XdpError> {
+        let name = &self.name;
+        let link = until_released(|| netlink.link(self.index), |link| link.as_ref().is_ok_and(|it| it.program != 0));
+        let link = link.map_err(self.failed("read the state of"))?;
+        if !link.is_ethernet {
+            return Err(XdpError::new(format!("{name} is not an Ethernet device"), USE_IO_URING));
+        }
+        if link.program != 0 {
+            let named = program::name(link.program).map(|name| format!(" `{name}`")).unwrap_or_default();
+            let reason = format!("{name} has the XDP program{named} with id {} already", link.program);
+            return Err(XdpError::new(reason, format!("stop its owner (`ip link show {name}`), or {USE_IO_URING}")));
+        }
+        if netlink::has_ipsec_policies() {
+            return Err(XdpError::new("this host has IPsec policies, which it would bypass", USE_IO_URING));
+        }
+        Ok(())
+    }
+
+    /// The driver has refused.
+    fn unsupported(&self, what: &str, fix: &str, cause: &io::Error) -> Option<XdpError> {
+        let is_refusal = matches!(cause.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EINVAL | libc::ERANGE));
+        is_refusal.then(|| XdpError::new(format!("the driver of {} has no {what}", self.name), fix))
+    }
+}
+
+/// Repeats `attempt` while its result `is_busy`, for at most [`RELEASE_TIMEOUT`].
+fn until_released<T>(mut attempt: impl FnMut() -> T, is_busy: impl Fn(&T) -> bool) -> T {
+    let end = clock::monotonic().plus(RELEASE_TIMEOUT);
+    loop {
+        let result = attempt();
+        if !is_busy(&result) || clock::monotonic() >= end {
+            return result;
+        }
+        std::thread::park_timeout(Duration::from_millis(5));
+    }
+}
+
+/// One rule for each address and port. Sockets that share a port are neighbours in `served`.
+fn rules(device: &Device, served: &[Served<'_>]) -> Vec<Rule> {
+    let (mut rules, mut first) = (Vec::new(), 0);
+    for sharing in served.chunk_by(|one, other| one.socket.local() == other.socket.local()) {
+        let (socket, count) = (sharing[0].socket, sharing.len());
+        rules.extend(device.addresses_of(socket).map(|ip| Rule {
+            to: (ip, socket.local().port()).into(),
+            first,
+            count,
+        }));
+        first += count;
+    }
+    rules
+}
+
+/// Returns each worker's share of the device.
+pub(in crate::engine) fn attach(
+    workers: &[Vec<&Socket>],
+    peer: Option<SocketAddr>,
+    needs_zero_copy: bool,
+) -> Result<Vec<Bypass>, XdpError> {
+    let first = workers.iter().flatten().next().filter(|_| cfg!(target_endian = "little"));
+    let first = first.ok_or_else(|| XdpError::new("it needs a socket and a little-endian processor", USE_IO_URING))?;
+    let device = Device::of(first.local(), peer)?;
+    let all = workers
+        .iter()
+        .enumerate()
+        .flat_map(|(worker, sockets)| (0..).zip(sockets).map(move |(index, socket)| Served { worker, index, socket }));
+    let mut served: Vec<_> = all.filter(|it| device.addresses_of(it.socket).next().is_some()).collect();
+    served.sort_by_key(|it| it.socket.local());
+    let all_queues = device::receive_queues(&device.name);
+    let queues = all_queues.min(QUEUES_MAX);
+    let map = SocketMap::new(queues, served.len()).map_err(device.failed("make a socket map for"))?;
+    let mut netlink = Netlink::open().map_err(device.failed("read the state of"))?;
+    device.check(&mut netlink)?;
+
+    let sizes = Sizes {
+        sockets: served.len(),
+        receive: (first.receive_buffer().got / FRAME / queues as usize).next_power_of_two().clamp(512, 8_192),
+        driver: device::receive_ring(&device.name),
+    };
+    let mut receivers: Vec<Vec<(u16, Receiver)>> = workers.iter().map(|_| Vec::new()).collect();
+    let mut senders: Vec<Vec<Option<(u16, Sender)>>> =
+        workers.iter().map(|sockets| sockets.iter().map(|_| None).collect()).collect();
+    let mut is_zero_copy = false;
+    for queue in 0..queues {
+        let is_busy = |opened: &io::Result<_>| opened.as_ref().is_err_and(|it| it.raw_os_error() == Some(libc::EBUSY));
+        let opened = until_released(|| socket::open(device.index, queue, sizes, needs_zero_copy), is_busy);
+        let opened = opened.map_err(|cause| {
+            let what = "zero copy, and copying loses to the kernel's offloads under bulk load";
+            let refused = device.unsupported(what, "choose the path af_xdp", &cause).filter(|_| needs_zero_copy);
+            refused.unwrap_or_else(|| device.failed("open a socket on")(cause))
+        })?;
+        for (slot, (it, (receiver, sender))) in served.iter().zip(opened).enumerate() {
+            map.insert(queue, slot, receiver.fd()).map_err(device.failed("fill the socket map of"))?;
+            is_zero_copy = receiver.is_zero_copy();
+            receivers[it.worker].push((it.index, receiver));
+            if let Some(sender) = sender.filter(|_| it.socket.sets_dont_fragment()) {
+                senders[it.worker][usize::from(it.index)] = Some((it.socket.local().port(), sender));
+            }
+        }
+    }
+    let program = program::load(&map, device.index, &rules(&device, &served));
+    let program = program.map_err(device.failed("load the XDP program, which needs Linux 6.1, for"))?;
+    let link = program::attach(&program, device.index).map_err(|cause| {
+        let refused = device.unsupported("native XDP, or none at this MTU", USE_IO_URING, &cause);
+        refused.unwrap_or_else(|| device.failed("attach the XDP program to")(cause))
+    })?;
+
+    let mode = if is_zero_copy { "zero-copy" } else { "copy" };
+    let description = format!("af_xdp {mode} on {}, {queues} of {all_queues} queues", device.name);
+    let link = Arc::new(link);
+    let neighbours = neighbours::start(netlink, device.index, device.name.clone(), workers.len());
+    let neighbours = neighbours.map_err(device.failed("start the thread for the neighbours of"))?;
+    let bypass = |((receivers, senders), neighbours): ((Vec<(u16, Receiver)>, _), _)| {
+        let readable = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
+        receivers.iter().try_for_each(|(_, it)| readable.add(it.fd(), EpollEvent::new(EpollFlags::EPOLLIN, 0)))?;
+        let (description, _link) = (description.clone(), Arc::clone(&link));
+        Ok(Bypass { receivers, senders, neighbours, readable, device: device.index, description, _link })
+    };
+    let bypasses = receivers.into_iter().zip(senders).zip(neighbours).map(bypass);
+    bypasses.collect::<io::Result<_>>().map_err(device.failed("watch the sockets on"))
+}

@@ -1,0 +1,149 @@
+//! Asks the kernel about a device, a route or a neighbour. It changes nothing.
+//!
+//! **Why no library.** These are four fixed questions; the crates for them bring an async runtime or a dozen others.
+//! **Limits**: an answer has at most [`ANSWER_MAX`] bytes. Source: netlink(7), rtnetlink(7), linux/xfrm.h.
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::net::{IpAddr, SocketAddr};
+
+use super::neighbours::Hop;
+use super::socket::raw_socket;
+
+const ANSWER_MAX: usize = 32 << 10;
+const HEADER: usize = 16;
+const REQUEST: u16 = 1;
+const ERROR: u16 = 2;
+const IFLA_XDP_PROG_ID: u16 = 4;
+const RTAX_MTU: u16 = 2;
+const RTA_VIA: u16 = 18;
+const RTA_ENCAP: u16 = 22;
+const XFRM_MSG_GETSPDINFO: u16 = 0x25;
+const XFRMA_SPD_INFO: u16 = 1;
+/// The states of a neighbour in which the kernel would send to it.
+const USABLE: u16 = libc::NUD_PERMANENT | libc::NUD_REACHABLE | libc::NUD_STALE | libc::NUD_DELAY | libc::NUD_PROBE;
+
+/// A network device.
+pub(super) struct Link {
+    index: u32,
+    mac: [u8; 6],
+    mtu: u32,
+    pub(super) is_ethernet: bool,
+    pub(super) is_up: bool,
+    /// The id of its XDP program; 0 if it has none.
+    pub(super) program: u32,
+}
+
+/// A connection to the kernel.
+pub(super) struct Netlink(File, Vec<u8>);
+
+fn short(bytes: &[u8], at: usize) -> Option<u16> {
+    Some(u16::from_ne_bytes(*bytes.get(at..)?.first_chunk()?))
+}
+
+fn number(bytes: &[u8]) -> Option<u32> {
+    Some(u32::from_ne_bytes(*bytes.first_chunk()?))
+}
+
+fn address(bytes: &[u8]) -> Option<IpAddr> {
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+}
+
+fn octets(ip: IpAddr) -> Vec<u8> {
+    match ip {
+        IpAddr::V4(ip) => ip.octets().into(),
+        IpAddr::V6(ip) => ip.octets().into(),
+    }
+}
+
+/// The value of the attribute of this kind in a list.
+fn attribute(mut list: &[u8], kind: u16) -> Option<&[u8]> {
+    loop {
+        let len = usize::from(short(list, 0)?);
+        let value = list.get(4..len)?;
+        // The top two bits are flags.
+        if short(list, 2)? & 0x3fff == kind {
+            return Some(value);
+        }
+        list = list.get(len.next_multiple_of(4)..)?;
+    }
+}
+
+impl Netlink {
+    pub(super) fn open() -> io::Result<Self> {
+        Self::of(libc::NETLINK_ROUTE)
+    }
+
+    fn of(protocol: i32) -> io::Result<Self> {
+        // It need not block: the answer is there when the question's system call returns.
+
+        Ok(Self(raw_socket(libc::AF_NETLINK, protocol)?.into(), vec![0; ANSWER_MAX]))
+    }
+
+    /// Returns the answer's fixed part, which is as long as the question's, and its attributes. Values have whole words.
+    fn ask(&mut self, kind: u16, fixed: &[u8], attributes: &[(u16, Vec<u8>)]) -> io::Result<(&[u8], &[u8])> {
+        let mut question = [&[0; 4][..], &kind.to_ne_bytes(), &REQUEST.to_ne_bytes(), &[0; 8], fixed].concat();
+        for (kind, value) in attributes {
+            let len = u16::try_from(4 + value.len()).map_err(io::Error::other)?;
+            question.extend([&len.to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat());
+        }
+        let len = u32::try_from(question.len()).map_err(io::Error::other)?;
+        question[..4].copy_from_slice(&len.to_ne_bytes());
+        self.0.write_all(&question)?;
+        let len = self.0.read(&mut self.1)?;
+        let body = self.1[..len].get(HEADER..).unwrap_or_default();
+        if short(&self.1, 4) == Some(ERROR) {
+            return Err(io::Error::from_raw_os_error(number(body).unwrap_or(0).cast_signed().wrapping_neg()));
+        }
+        body.split_at_checked(fixed.len()).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    }
+
+    pub(super) fn link(&mut self, index: u32) -> io::Result<Link> {
+        let (fixed, list) = self.ask(libc::RTM_GETLINK, [0, index, 0, 0].map(u32::to_ne_bytes).as_flattened(), &[])?;
+        let mac = attribute(list, libc::IFLA_ADDRESS).and_then(|mac| mac.try_into().ok());
+        let program = attribute(list, libc::IFLA_XDP).and_then(|xdp| attribute(xdp, IFLA_XDP_PROG_ID));
+        Ok(Link {
+            index,
+            mac: mac.unwrap_or_default(),
+            mtu: attribute(list, libc::IFLA_MTU).and_then(number).unwrap_or(0),
+            is_ethernet: short(fixed, 2) == Some(libc::ARPHRD_ETHER),
+            is_up: number(&fixed[8..]).is_some_and(|flags| flags & libc::IFF_UP.cast_unsigned() != 0),
+            program: program.and_then(number).unwrap_or(0),
+        })
+    }
+
+    /// How the kernel would send to `to`; `None` unless that is straight through `link` to a neighbour that it knows.
+    pub(super) fn hop(&mut self, link: &Link, source: Option<IpAddr>, to: SocketAddr) -> Option<Hop> {
+        let (family, bits) = if to.is_ipv4() { (libc::AF_INET, 32) } else { (libc::AF_INET6, 128) };
+        let family = u8::try_from(family).ok()?;
+        let mut wanted = vec![(libc::RTA_DST, octets(to.ip()))];
+        wanted.extend(source.map(|source| (libc::RTA_SRC, octets(source))));
+        if let SocketAddr::V6(to) = to {
+            wanted.push((libc::RTA_OIF, to.scope_id().to_ne_bytes().into()));
+        }
+        let fixed = [family, bits, if source.is_some() { bits } else { 0 }, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+        let (fixed, route) = self.ask(libc::RTM_GETROUTE, &fixed, &wanted).ok()?;
+        let is_plain =
+            fixed[7] == libc::RTN_UNICAST && attribute(route, RTA_VIA).or(attribute(route, RTA_ENCAP)).is_none();
+        attribute(route, libc::RTA_OIF).and_then(number).filter(|device| *device == link.index && is_plain)?;
+        let source = source.or_else(|| attribute(route, libc::RTA_PREFSRC).and_then(address));
+        let source = source.filter(|source| source.is_ipv4() == to.is_ipv4())?;
+        let mtu = attribute(route, libc::RTA_METRICS).and_then(|metrics| attribute(metrics, RTAX_MTU)).and_then(number);
+        let next = attribute(route, libc::RTA_GATEWAY).and_then(address).unwrap_or(to.ip());
+
+        let fixed = [[family, 0, 0, 0], link.index.to_ne_bytes(), [0; 4]];
+        let (fixed, neighbour) =
+            self.ask(libc::RTM_GETNEIGH, fixed.as_flattened(), &[(libc::NDA_DST, octets(next))]).ok()?;
+        short(fixed, 8).filter(|state| state & USABLE != 0)?;
+        let mac = attribute(neighbour, libc::NDA_LLADDR)?.try_into().ok()?;
+        Some(Hop { source, macs: [mac, link.mac], mtu: mtu.unwrap_or(u32::MAX).min(link.mtu) as usize })
+    }
+}
+
+/// Whether the kernel encrypts any traffic by policy.
+pub(super) fn has_ipsec_policies() -> bool {
+    let outgoing = |mut netlink: Netlink| {
+        let (_, list) = netlink.ask(XFRM_MSG_GETSPDINFO, &[0; 4], &[]).ok()?;
+        number(attribute(list, XFRMA_SPD_INFO)?.get(4..)?)
+    };
+    Netlink::of(libc::NETLINK_XFRM).ok().and_then(outgoing).is_some_and(|count| count > 0)
+}

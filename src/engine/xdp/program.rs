@@ -1,0 +1,250 @@
+#![expect(unsafe_code, reason = "the system call bpf, which nix lacks")]
+//! The XDP program: it redirects whole UDP datagrams for our addresses and ports to their sockets, and passes all else.
+//!
+//! A redirected frame has its arrival time (`CLOCK_TAI`) in its first eight bytes, over the MAC addresses. Not every
+//! driver has room for metadata.
+//! **Why it is assembled here.** It is a few comparisons for each address and port. A compiled one would need clang in
+//! the build, and a loader of twenty crates.
+//! **Invariants**: a frame that is passed is unchanged. Source: bpf(2), Documentation/bpf/standardization.
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd};
+
+use super::packet::{ETHERNET, IPV4, IPV6, UDP};
+use super::socket::RECEIVED_MAX;
+
+// Commands, types and helpers of linux/bpf.h.
+const MAP_CREATE: u32 = 0;
+const MAP_UPDATE: u32 = 2;
+const PROGRAM_LOAD: u32 = 5;
+const PROGRAM_BY_ID: u32 = 13;
+const OBJECT_INFO: u32 = 15;
+const LINK_CREATE: u32 = 28;
+const XSKMAP: u32 = 17;
+const PROGRAM_XDP: u32 = 6;
+const ATTACH_XDP: u32 = 37;
+const NATIVE: u32 = 4;
+const REDIRECT_MAP: u32 = 51;
+const TAI_NS: u32 = 208;
+const XDP_PASS: u32 = 2;
+const XDP_REDIRECT: u32 = 4;
+
+// Opcodes. Those without `_REGISTER` take a constant.
+const ADD: u8 = 0x07;
+const ADD_REGISTER: u8 = 0x0f;
+const MULTIPLY: u8 = 0x27;
+const AND: u8 = 0x57;
+const MODULO: u8 = 0x97;
+const MOVE: u8 = 0xb7;
+const MOVE_REGISTER: u8 = 0xbf;
+const LOAD_MAP: u8 = 0x18;
+const LOAD_32: u8 = 0x61;
+const LOAD_16: u8 = 0x69;
+const LOAD_8: u8 = 0x71;
+const STORE_64: u8 = 0x7b;
+const IF_ABOVE_REGISTER: u8 = 0x2d;
+const IF_AT_MOST_REGISTER: u8 = 0xbd;
+const IF_NOT: u8 = 0x56;
+const CALL: u8 = 0x85;
+const EXIT: u8 = 0x95;
+
+// Registers. A call takes its arguments from 1 on, returns in 0, and keeps 6 to 9.
+const RESULT: u8 = 0;
+const SCRATCH: u8 = 5;
+const CONTEXT: u8 = 6;
+const DATA: u8 = 7;
+const END: u8 = 8;
+
+// Offsets in `struct xdp_md`.
+const DATA_AT: usize = 0;
+const END_AT: usize = 4;
+const DEVICE_AT: usize = 12;
+const QUEUE_AT: usize = 16;
+
+/// `struct bpf_insn`.
+#[derive(Clone, Copy)]
+#[repr(C)]
+struct Instruction {
+    opcode: u8,
+    registers: u8,
+    offset: u16,
+    constant: u32,
+}
+
+fn word(number: usize) -> u32 {
+    u32::try_from(number).expect("sizes, offsets and counts are small")
+}
+
+fn op(opcode: u8, to: u8, from: u8, offset: usize, constant: u32) -> Instruction {
+    let offset = u16::try_from(offset).expect("frames and blocks are short");
+    Instruction { opcode, registers: to | (from << 4), offset, constant }
+}
+
+/// Makes every condition in `code` jump to its end.
+fn block(mut code: Vec<Instruction>) -> Vec<Instruction> {
+    for (behind, instruction) in (0..).zip(code.iter_mut().rev()) {
+        if [IF_NOT, IF_ABOVE_REGISTER, IF_AT_MOST_REGISTER].contains(&instruction.opcode) && instruction.offset == 0 {
+            instruction.offset = behind;
+        }
+    }
+    code
+}
+
+/// Datagrams to one address go to one of `count` sockets from slot `first` on, chosen by the sender's port.
+pub(super) struct Rule {
+    pub(super) to: SocketAddr,
+    pub(super) first: usize,
+    pub(super) count: usize,
+}
+
+/// Compares the end of the frame with this length.
+fn length(condition: u8, len: usize) -> [Instruction; 3] {
+    [op(MOVE_REGISTER, SCRATCH, DATA, 0, 0), op(ADD, SCRATCH, 0, 0, word(len)), op(condition, SCRATCH, END, 0, 0)]
+}
+
+/// Requires these one, two or four bytes at `offset`, in the bits of `mask`.
+fn require(offset: usize, bytes: &[u8], mask: [u8; 4]) -> [Instruction; 3] {
+    let mut value = [0; 4];
+    value[..bytes.len()].copy_from_slice(bytes);
+    [
+        op([LOAD_8, LOAD_16, LOAD_32][bytes.len() / 2], SCRATCH, DATA, offset, 0),
+        op(AND, SCRATCH, 0, 0, u32::from_le_bytes(mask)),
+        op(IF_NOT, SCRATCH, 0, 0, u32::from_le_bytes(value)),
+    ]
+}
+
+impl Rule {
+    fn code(&self, map: &SocketMap) -> Vec<Instruction> {
+        let equal = |offset, bytes: &[u8]| require(offset, bytes, [0xff; 4]);
+        let udp = ETHERNET + if self.to.is_ipv4() { IPV4 } else { IPV6 };
+        let mut code = vec![length(IF_ABOVE_REGISTER, udp + UDP), equal(udp + 2, &self.to.port().to_be_bytes())];
+        match self.to.ip() {
+            // IPv4 without options, not a fragment, UDP.
+            IpAddr::V4(ip) => code.extend([
+                equal(12, &[0x08, 0x00]),
+                equal(ETHERNET, &[0x45]),
+                require(ETHERNET + 6, &[0, 0], [0x3f, 0xff, 0, 0]),
+                equal(ETHERNET + 9, &[17]),
+                equal(ETHERNET + 16, &ip.octets()),
+            ]),
+            // IPv6, and UDP without an extension header such as that of a fragment.
+            IpAddr::V6(ip) => {
+                code.extend([equal(12, &[0x86, 0xdd]), equal(ETHERNET + 6, &[17])]);
+                code.extend((0..4).map(|at| equal(ETHERNET + 24 + 4 * at, &ip.octets()[4 * at..][..4])));
+            }
+        }
+        let mut code = code.into_flattened();
+        code.extend([
+            op(LOAD_16, 2, DATA, udp, 0),
+            // A prime first, so that both bytes of the port count.
+            op(MODULO, 2, 0, 0, 251),
+            op(MODULO, 2, 0, 0, word(self.count)),
+            op(ADD, 2, 0, 0, word(self.first)),
+            op(LOAD_32, SCRATCH, CONTEXT, QUEUE_AT, 0),
+            op(MULTIPLY, SCRATCH, 0, 0, word(map.sockets)),
+            op(ADD_REGISTER, 2, SCRATCH, 0, 0),
+            op(LOAD_MAP, 1, 1, 0, map.fd.as_raw_fd().cast_unsigned()),
+            op(0, 0, 0, 0, 0),
+            // The result if the queue has no socket.
+            op(MOVE, 3, 0, 0, XDP_PASS),
+            op(CALL, 0, 0, 0, REDIRECT_MAP),
+            op(IF_NOT, RESULT, 0, 0, XDP_REDIRECT),
+            op(CALL, 0, 0, 0, TAI_NS),
+            op(STORE_64, DATA, RESULT, 0, 0),
+            op(MOVE, RESULT, 0, 0, XDP_REDIRECT),
+            op(EXIT, 0, 0, 0, 0),
+        ]);
+        block(code)
+    }
+}
+
+/// A pointer as two words of an attribute.
+fn pointer<T>(to: *const T) -> [u32; 2] {
+    let [a, b, c, d, high @ ..] = (to.expose_provenance() as u64).to_le_bytes();
+    [u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes(high)]
+}
+
+/// Calls bpf(2) with an attribute that begins with these words.
+///
+/// # Safety
+/// The pointers among them must be valid for what the command reads and writes.
+unsafe fn bpf(command: u32, words: &[u32]) -> io::Result<i32> {
+    let mut attribute = [0; 32];
+    attribute[..words.len()].copy_from_slice(words);
+    // SAFETY: the attribute has the size given, and the caller answers for its pointers.
+    let result = unsafe { libc::syscall(libc::SYS_bpf, command, attribute.as_mut_ptr(), size_of_val(&attribute)) };
+    i32::try_from(result).ok().filter(|result| *result >= 0).ok_or_else(io::Error::last_os_error)
+}
+
+/// The same, for a command that returns a descriptor.
+unsafe fn create(command: u32, words: &[u32]) -> io::Result<OwnedFd> {
+    // SAFETY: the caller's.
+    let fd = unsafe { bpf(command, words) }?;
+    // SAFETY: the descriptor is new.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+fn number(fd: &OwnedFd) -> u32 {
+    fd.as_raw_fd().cast_unsigned()
+}
+
+/// The program's sockets, by queue and slot.
+pub(super) struct SocketMap {
+    fd: OwnedFd,
+    sockets: usize,
+}
+
+impl SocketMap {
+    pub(super) fn new(queues: u32, sockets: usize) -> io::Result<Self> {
+        // SAFETY: no pointers.
+        let fd = unsafe { create(MAP_CREATE, &[XSKMAP, 4, 4, queues * word(sockets)]) }?;
+        Ok(Self { fd, sockets })
+    }
+
+    pub(super) fn insert(&self, queue: u32, slot: usize, socket: BorrowedFd<'_>) -> io::Result<()> {
+        let (key, value) = (queue * word(self.sockets) + word(slot), socket.as_raw_fd());
+        let words = [[number(&self.fd), 0], pointer(&raw const key), pointer(&raw const value)];
+        // SAFETY: key and value have the four bytes that the map was made for.
+        unsafe { bpf(MAP_UPDATE, words.as_flattened()) }.map(drop)
+    }
+}
+
+/// Loads the program for these rules.
+pub(super) fn load(map: &SocketMap, device: u32, rules: &[Rule]) -> io::Result<OwnedFd> {
+    let mut code = vec![
+        op(MOVE_REGISTER, CONTEXT, 1, 0, 0),
+        op(LOAD_32, DATA, CONTEXT, DATA_AT, 0),
+        op(LOAD_32, END, CONTEXT, END_AT, 0),
+        // A bond hands its program to its members, whose frames could not be redirected to our sockets.
+        op(LOAD_32, SCRATCH, CONTEXT, DEVICE_AT, 0),
+        op(IF_NOT, SCRATCH, 0, 0, device),
+    ];
+    code.extend(length(IF_AT_MOST_REGISTER, RECEIVED_MAX + 1));
+    code.extend(rules.iter().flat_map(|rule| rule.code(map)));
+    let mut code = block(code);
+    code.extend([op(MOVE, RESULT, 0, 0, XDP_PASS), op(EXIT, 0, 0, 0, 0)]);
+    let name = [*b"orda", *b"in\0\0"].map(u32::from_le_bytes);
+    let (head, license) = ([PROGRAM_XDP, word(code.len())], pointer(c"Apache-2.0".as_ptr()));
+    let words = [head, pointer(code.as_ptr()), license, [0; 2], [0; 2], [0; 2], name];
+    // SAFETY: the code has the length given, and the license ends with a zero.
+    unsafe { create(PROGRAM_LOAD, words.as_flattened()) }
+}
+
+/// Runs the program in the device's driver, until the returned descriptor is closed.
+pub(super) fn attach(program: &OwnedFd, device: u32) -> io::Result<OwnedFd> {
+    // SAFETY: no pointers.
+    unsafe { create(LINK_CREATE, &[number(program), device, ATTACH_XDP, NATIVE]) }
+}
+
+/// The name of any loaded program; `None` without CAP_SYS_ADMIN.
+pub(super) fn name(id: u32) -> Option<String> {
+    // SAFETY: no pointers.
+    let program = unsafe { create(PROGRAM_BY_ID, &[id]) }.ok()?;
+    // `struct bpf_prog_info`, up to the end of its name.
+    let mut info = [0_u8; 80];
+    let words = [[number(&program), word(info.len())], pointer(info.as_mut_ptr())];
+    // SAFETY: the buffer has the length given, and the pointers in it are null.
+    unsafe { bpf(OBJECT_INFO, words.as_flattened()) }.ok()?;
+    let name = std::ffi::CStr::from_bytes_until_nul(&info[64..]).ok()?;
+    Some(name.to_string_lossy().into_owned()).filter(|name| !name.is_empty())
+}
