@@ -17,7 +17,7 @@ use std::fmt;
 
 use aes::Aes128Enc;
 use aes::cipher::{BlockCipherEncrypt as _, KeyInit as _};
-use polyval::Polyval;
+
 use polyval::universal_hash::UniversalHash as _;
 
 use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
@@ -31,10 +31,41 @@ const CLIENT_CONTEXT: &str = "ordain 2026 client datagrams, AES-GCM-SIV";
 /// How long a server gets SipHash after it did not offer this MAC. Two processes may claim to be the same server.
 const HOLD: Span = Span::secs(1);
 
+/// POLYVAL, by the fastest code for this processor.
+#[derive(Clone)]
+#[cfg_attr(target_arch = "x86_64", expect(clippy::large_enum_variant, reason = "the large one is the usual one"))]
+enum Hash {
+    #[cfg(target_arch = "x86_64")]
+    Own(super::polyval::Polyval),
+    Portable([u8; 16]),
+}
+
+impl Hash {
+    fn new(key: [u8; 16]) -> Self {
+        #[cfg(target_arch = "x86_64")]
+        if let Some(own) = super::polyval::Polyval::new(key) {
+            return Self::Own(own);
+        }
+        Self::Portable(key)
+    }
+
+    fn of(&self, blocks: &[[u8; 16]], end: &[[u8; 16]]) -> [u8; 16] {
+        match self {
+            #[cfg(target_arch = "x86_64")]
+            Self::Own(own) => own.hash(blocks, end),
+            Self::Portable(key) => {
+                let mut hash = polyval::Polyval::new(key.into());
+                [blocks, end].iter().for_each(|part| hash.update_padded(part.as_flattened()));
+                hash.finalize().into()
+            }
+        }
+    }
+}
+
 /// The key of these MACs.
 #[derive(Clone)]
 pub struct AesKey {
-    hash: Polyval,
+    hash: Hash,
     cipher: Aes128Enc,
 }
 
@@ -61,16 +92,16 @@ impl AesKey {
         let mut blocks = [0_u128, 1, 2, 3].map(|counter| counter.to_le_bytes().into());
         Aes128Enc::new(&key.into()).encrypt_blocks(&mut blocks);
         let halves = |first: usize| -> [u8; 16] { std::array::from_fn(|at| blocks[first + at / 8][at % 8]) };
-        Self { hash: Polyval::new(&halves(0).into()), cipher: Aes128Enc::new(&halves(2).into()) }
+        Self { hash: Hash::new(halves(0)), cipher: Aes128Enc::new(&halves(2).into()) }
     }
 }
 
 impl AesMac for AesKey {
     fn aes_tag(&self, bytes: &[u8]) -> [u8; TAG_LEN] {
-        let mut hash = self.hash.clone();
-        hash.update_padded(bytes);
-        hash.update(&[(bytes.len() as u128 * 8).to_le_bytes().into()]);
-        let mut block = (u128::from_le_bytes(hash.finalize().into()) & (u128::MAX >> 1)).to_le_bytes().into();
+        let ((blocks, rest), mut end) = (bytes.as_chunks(), [[0; 16], (bytes.len() as u128 * 8).to_le_bytes()]);
+        end[0][..rest.len()].copy_from_slice(rest);
+        let hash = self.hash.of(blocks, &end[usize::from(rest.is_empty())..]);
+        let mut block = (u128::from_le_bytes(hash) & (u128::MAX >> 1)).to_le_bytes().into();
         self.cipher.encrypt_block(&mut block);
         block.into()
     }

@@ -28,6 +28,8 @@ pub mod aes_mac;
 #[cfg(feature = "server")]
 pub(crate) mod digest;
 pub mod keyring;
+#[cfg(all(feature = "aes-tag", target_arch = "x86_64"))]
+mod polyval;
 pub mod regular;
 
 #[cfg(all(feature = "aes-tag", not(test)))]
