@@ -60,6 +60,7 @@ pub struct Producer<T> {
     shared: Arc<Shared<T>>,
     tail: usize,
     cached_head: usize,
+    capacity: usize,
     refused: u64,
     one_thread: PhantomData<Cell<()>>,
 }
@@ -106,8 +107,14 @@ pub fn ring<T: Default + Send>(capacity: usize) -> (Producer<T>, Consumer<T>) {
         tail: CachePadded::new(AtomicUsize::new(0)),
         head: CachePadded::new(AtomicUsize::new(0)),
     });
-    let producer =
-        Producer { shared: Arc::clone(&shared), tail: 0, cached_head: 0, refused: 0, one_thread: PhantomData };
+    let producer = Producer {
+        shared: Arc::clone(&shared),
+        tail: 0,
+        cached_head: 0,
+        capacity,
+        refused: 0,
+        one_thread: PhantomData,
+    };
     (producer, Consumer { shared, head: 0, cached_tail: 0, one_thread: PhantomData })
 }
 
@@ -172,7 +179,7 @@ impl<T> Producer<T> {
     /// The total number of slots.
     #[must_use]
     pub fn capacity(&self) -> usize {
-        self.shared.mask + 1
+        self.capacity
     }
 
     /// Messages not yet taken by the consumer; it may be taking some now.
@@ -191,23 +198,23 @@ impl<T> Producer<T> {
     /// Whether at least `least` slots are free. Reads the consumer's index only if the cached one shows fewer.
     #[inline]
     pub fn has_room(&mut self, least: usize) -> bool {
-        let free = |tail: usize, seen: usize, capacity: usize| capacity - tail.wrapping_sub(seen);
-        if free(self.tail, self.cached_head, self.capacity()) < least {
+        if self.known_free() < least {
             // Pairs with the Release store in `Consumer::release`: the consumer has finished reading these slots.
             self.cached_head = self.shared.head.load(Ordering::Acquire);
         }
-        free(self.tail, self.cached_head, self.capacity()) >= least
+        self.known_free() >= least
+    }
+
+    #[inline(always)]
+    fn known_free(&self) -> usize {
+        self.cached_head.wrapping_add(self.capacity).wrapping_sub(self.tail)
     }
 
     /// The number of slots known to be free. Reads the consumer's index only if the cached one shows none.
     #[inline]
     fn free(&mut self) -> usize {
-        let capacity = self.shared.mask + 1;
-        if self.tail.wrapping_sub(self.cached_head) == capacity {
-            // Pairs with the Release store in `Consumer::release`: the consumer has finished reading these slots.
-            self.cached_head = self.shared.head.load(Ordering::Acquire);
-        }
-        capacity - self.tail.wrapping_sub(self.cached_head)
+        self.has_room(1);
+        self.known_free()
     }
 
     #[inline(always)]

@@ -130,7 +130,7 @@ impl Control {
     }
 
     /// Like [`Control::admit`], for a request of any cost. Any free capacity is enough, or large requests could starve.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn admit_costing(&mut self, now: LocalTime, principal: Principal, cost: Cost) -> Result<Share, Span> {
         let share = self.shares.of(principal, now).costing(cost);
         if self.in_flight >= self.open_to_all() && self.is_on && self.capacity(share).0 == 0 {
@@ -245,7 +245,12 @@ impl Control {
     /// Records how long a request waited before it was processed.
     #[inline]
     pub fn waited(&mut self, wait: Span) {
-        self.window.waited(wait);
+        self.all_waited(wait, 1);
+    }
+
+    /// The same for `count` requests.
+    pub(crate) fn all_waited(&mut self, wait: Span, count: u32) {
+        self.window.waited(wait, count);
     }
 
     /// Records that `count` consecutive entries kept the processor busy for `busy`.
@@ -295,7 +300,7 @@ impl Control {
 
     /// The credit: how many requests the clients of this share may have in flight; 0 if unspecified.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn grant(&self, share: Share) -> u16 {
         if !self.is_on {
             return 0;

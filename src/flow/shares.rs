@@ -152,7 +152,7 @@ impl Shares {
     }
 
     /// The row of a principal that asks now; a new one if it has none and one is free.
-    #[inline]
+    #[inline(always)]
     pub(super) fn of(&mut self, principal: Principal, now: LocalTime) -> Share {
         let share = match self.last {
             Some((last, share)) if last == principal => share,

@@ -224,8 +224,8 @@ impl Window {
     }
 
     #[inline]
-    pub(super) fn waited(&mut self, wait: Span) {
-        self.waits.add(wait, 1);
+    pub(super) fn waited(&mut self, wait: Span, count: u32) {
+        self.waits.add(wait, count);
     }
 
     pub(super) fn took(&mut self, busy: Span, count: u32) {

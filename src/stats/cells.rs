@@ -151,6 +151,33 @@ impl Scalar for Gauge {
     }
 }
 
+/// Counts equal values that follow each other, so that a run is recorded at once. Requests that come together wait alike.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Run<T> {
+    value: T,
+    count: u32,
+}
+
+impl<T: Copy + PartialEq> Run<T> {
+    /// Counts a value. If it differs from the last, `record` gets the run that it ends.
+    #[inline(always)]
+    pub(crate) fn add(&mut self, value: T, record: impl FnOnce(T, u32)) {
+        if value != self.value {
+            self.end(record);
+            self.value = value;
+        }
+        self.count = self.count.wrapping_add(1);
+    }
+
+    /// Passes the values that are not recorded yet to `record`.
+    #[inline(never)]
+    pub(crate) fn end(&mut self, record: impl FnOnce(T, u32)) {
+        if self.count > 0 {
+            record(self.value, core::mem::take(&mut self.count));
+        }
+    }
+}
+
 /// The bucket of a value: the value itself below 64, then 32 buckets for each doubling.
 ///
 /// With `shift` such that `value >> shift` lies in 32..64, it is `32 * shift + (value >> shift)`.

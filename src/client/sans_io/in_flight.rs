@@ -8,7 +8,7 @@
 
 use super::provisional::Provisional;
 use super::types::Verdict;
-use crate::types::{DATA_MAX, LocalTime, NodeId, OrderNo, RequestNo, ServerId, ServerSet, TxId};
+use crate::types::{DATA_MAX, LocalTime, NodeId, OrderNo, RequestNo, ServerId, ServerSet, TxId, prefetch};
 
 pub(super) const NONE: u32 = u32::MAX;
 
@@ -157,7 +157,7 @@ impl InFlight {
 
     /// Records that the request was written for this server, with so many bytes of its data. Returns whether that
     /// completes the attempt.
-    #[inline]
+    #[inline(always)]
     pub(super) fn note_written(&mut self, server: ServerId, bytes: usize) -> bool {
         if self.data_sent == 0 {
             if self.once.contains(server) {
@@ -258,6 +258,15 @@ impl Pool {
     /// The data of a request that has some.
     pub(super) fn data(&self, slot: u32) -> &[u8] {
         &self.data[index(slot) * DATA_MAX..][..usize::from(self.get(slot).data_len)]
+    }
+
+    /// Prefetches the request behind this one in its queue. Answers mostly come in that order, and under load their
+    /// requests have left the cache.
+    #[inline(always)]
+    pub(super) fn warm_next(&self, slot: u32) {
+        if let Some(next) = self.flights.get(index(self.queues.0[index(slot)].1)) {
+            prefetch(next);
+        }
     }
 
     /// Whether there is such a slot.

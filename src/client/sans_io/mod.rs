@@ -608,13 +608,15 @@ impl Machine {
             }
             return;
         };
-        if view.total() != self.pool.get(slot).participants {
+        self.pool.warm_next(slot);
+        let InFlight { participants, sent, early, .. } = *self.pool.get(slot);
+        if view.total() != participants {
             return self.drop(DropReason::Malformed);
         }
         if !head.provisional {
-            self.latest.on_order(now, self.pool.get(slot).sent, head.order);
+            self.latest.on_order(now, sent, head.order);
         }
-        let was_provisional = self.pool.get(slot).early.is_some();
+        let was_provisional = early.is_some();
         if !was_provisional {
             self.measure(now, server, slot);
             self.confirm_size(now, server, slot);
@@ -624,6 +626,19 @@ impl Machine {
         if view.is_whole() || (head.provisional && was_provisional) {
             return self.on_whole_answer(now, server, slot, view, sink);
         }
+        self.on_part(now, server, slot, &{ *view }, sink);
+    }
+
+    /// Handles a part of an answer that is too long for one message.
+    #[inline(never)]
+    fn on_part(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        slot: u32,
+        view: &AnswerView<'_>,
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
         let mut answers = std::mem::take(&mut self.answers);
         let mut held = self.pool.get(slot).assembly;
         if answers.add(&mut held, server, view).is_err() {
@@ -650,7 +665,7 @@ impl Machine {
         sink: &mut impl FnMut(Event<'_>),
     ) {
         if view.head().provisional {
-            self.on_provisional(now, server, slot, view, sink);
+            self.on_provisional(now, server, slot, &{ *view }, sink);
         } else {
             self.finish(slot, End::Ordered(*view), view.head().order, sink);
         }
@@ -658,7 +673,7 @@ impl Machine {
 
     /// Records the server's response time for the first answer to a request, and a lower bound for the other servers
     /// asked.
-    #[inline]
+    #[inline(always)]
     fn measure(&mut self, now: LocalTime, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
         let asked_unless_lost = |at: ServerId, health: &ServerHealth| {
@@ -683,6 +698,7 @@ impl Machine {
     }
 
     /// Reports how a request ended, and frees its slot.
+    #[inline(always)]
     fn finish(&mut self, slot: u32, end: End<'_>, order: OrderNo, sink: &mut impl FnMut(Event<'_>)) {
         let queue = self.pool.get(slot).queue;
         self.dequeue(slot);
@@ -741,6 +757,7 @@ impl Machine {
     }
 
     /// Frees a request number in its session's window.
+    #[inline(always)]
     fn release(&mut self, session: u32, request: RequestNo, order: OrderNo) {
         self.sessions.finish_request(session, request, order);
         if self.sessions.renewable(session) {

@@ -3,8 +3,8 @@
 //! **Not here**: which server a request goes to, and when (`retries`); the rules for requests with data (`data`).
 
 use super::in_flight::Queue;
-use super::{LEVELS, Machine};
-use crate::types::{LocalTime, ServerId, SessionId};
+use super::{LEVELS, Machine, backoff};
+use crate::types::{LocalTime, ServerId, SessionId, Span};
 use crate::wire::client::{RequestView, put_session};
 use crate::wire::since::put_since;
 use crate::wire::{BodyWriter, OVERHEAD, Participants};
@@ -18,7 +18,7 @@ impl Machine {
             flight if flight.data_len > 0 && !reads_data => (self.label(first), 1),
             flight => (self.sessions.get(flight.session).id, self.config.requests_per_datagram),
         };
-        let (mut in_force, mut named) = (envelope, None);
+        let (mut in_force, mut named, timeout) = (envelope, None, self.attempt_timeout(server, 0));
         for _ in 0..most {
             let Some(slot) = self.out[server.index()].first() else { break };
             let since = *self.pool.get_mut(slot).since.get_or_insert(self.latest.last);
@@ -45,9 +45,7 @@ impl Machine {
             if !self.pool.get_mut(slot).note_written(server, bytes) {
                 break;
             }
-            self.dequeue(slot);
-            self.pool.get_mut(slot).datagram_len = u16::try_from(body.len() + OVERHEAD).unwrap_or(u16::MAX);
-            self.note_sent(slot, now, server);
+            self.note_sent(slot, (now, timeout), server, body);
         }
         envelope
     }
@@ -64,21 +62,29 @@ impl Machine {
         }
     }
 
-    fn note_sent(&mut self, slot: u32, now: LocalTime, server: ServerId) {
-        let attempts = self.pool.get(slot).attempts;
-        self.counters.retries += u64::from(attempts > 0);
-        // The first retry at a live server does not raise the backoff level.
-        let is_repeat = self.pool.get(slot).here > 0 && !self.health[server.index()].avoid;
-        let level = u8::try_from(attempts - u32::from(is_repeat)).unwrap_or(LEVELS).min(LEVELS - 1);
-        let expires = now.plus(self.attempt_timeout(server, level));
-        let flight = self.pool.get_mut(slot);
+    /// Moves a request that was written to the end of `body` from the server's queue to those that wait for its answer.
+    /// `timeout` is that of a first attempt.
+    #[inline(always)]
+    fn note_sent(&mut self, slot: u32, (now, timeout): (LocalTime, Span), server: ServerId, body: &BodyWriter<'_>) {
+        let (flight, at) = (self.pool.get_mut(slot), server.index());
+        let mut level = 0;
         if flight.attempts == 0 {
             flight.sent = now;
+        } else {
+            self.counters.retries += 1;
+            // The first retry at a live server does not raise the backoff level.
+            let is_repeat = flight.here > 0 && !self.health[at].avoid;
+            level = u8::try_from(flight.attempts - u32::from(is_repeat)).unwrap_or(LEVELS).min(LEVELS - 1);
         }
         flight.attempts += 1;
         flight.here = flight.here.saturating_add(1);
+        flight.datagram_len = u16::try_from(body.len() + OVERHEAD).unwrap_or(u16::MAX);
         flight.resent = now;
-        flight.expires = expires;
-        self.enqueue(slot, Queue::Wait(level));
+        flight.expires = now.plus(if level == 0 { timeout } else { backoff(timeout, level) });
+        // It stays at the same server, so the credits do not change.
+        flight.queue = Queue::Wait(level);
+        self.pool.queues.remove(&mut self.out[at], slot);
+        self.pool.queues.push_back(&mut self.wait[at][usize::from(level)], slot);
+        self.waits_used[at] = self.waits_used[at].max(usize::from(level) + 1);
     }
 }

@@ -127,7 +127,7 @@ impl Sessions {
     }
 
     /// Whether the session's next number may be used.
-    #[inline]
+    #[inline(always)]
     fn is_window_open(&self, session: u32) -> bool {
         let it = self.get(session);
         let below = it.next.saturating_sub(it.window);
@@ -136,14 +136,18 @@ impl Sessions {
 
     /// A session with an open window, and its next request number. The same one again until [`Sessions::rotate`], so
     /// that requests of one turn share a datagram.
-    #[inline]
+    #[inline(always)]
     pub(super) fn next(&mut self) -> Option<(u32, RequestNo)> {
+        let session = self.current.filter(|session| self.is_window_open(*session)).or_else(|| self.next_ready())?;
+        Some((session, RequestNo::new(self.get(session).next)))
+    }
+
+    #[inline(never)]
+    fn next_ready(&mut self) -> Option<u32> {
         loop {
-            let session = self.current.or_else(|| self.ready.pop_front())?;
-            self.current = None;
+            let session = self.current.take().or_else(|| self.ready.pop_front())?;
             if self.is_window_open(session) {
-                self.current = Some(session);
-                return Some((session, RequestNo::new(self.get(session).next)));
+                return Some(*self.current.insert(session));
             }
             self.get_mut(session).is_ready = false;
         }
@@ -167,7 +171,7 @@ impl Sessions {
     }
 
     /// Records that a request has finished, with its order number if it got one.
-    #[inline]
+    #[inline(always)]
     pub(super) fn finish_request(&mut self, session: u32, request: RequestNo, order: OrderNo) {
         let at = Self::at(session, request.get());
         (self.slots[at], self.orders[at]) = (NONE, order.get());
@@ -239,7 +243,7 @@ impl Sessions {
     }
 
     /// Whether a lost session has no request left, and forgets its id if so.
-    #[inline]
+    #[inline(always)]
     pub(super) fn renewable(&mut self, session: u32) -> bool {
         let it = self.get_mut(session);
         if it.state != State::Lost || it.in_flight > 0 {

@@ -348,10 +348,10 @@ impl ParticipantTable {
         let mut at = self.hasher.node(id) as usize & self.mask;
         loop {
             let line = &self.lines[at];
-            for row in 0..ROWS {
-                if line.ids[row] == id && line.seqs[row].get() != 0 {
-                    return address(at, row);
-                }
+            // Without a branch: the row is as good as random, and a wrong guess costs more than the whole search.
+            let row = usize::from(line.ids[0] != id) << usize::from(line.ids[1] != id);
+            if line.ids[row] == id && line.seqs[row].get() != 0 {
+                return address(at, row);
             }
             if line.seqs[ROWS - 1].get() == 0 {
                 return NEW;

@@ -323,7 +323,7 @@ impl Streams {
 
     /// Appends an entry to the frame of this turn. If that frame is full, closes it and begins the next. Returns false
     /// if there is no room for a new frame. A new frame carries `share`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn write(
         &mut self,
         now: LocalTime,

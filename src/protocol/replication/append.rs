@@ -11,6 +11,7 @@ use crate::wire::frame::{EntryView, FrameView};
 
 impl<W: Copy> Replica<W> {
     /// The cluster time to stamp with: this server's clock, capped by the peers' clocks (S36).
+    #[inline(always)]
     pub(crate) fn capped_clock(&self, now: Now) -> Timestamp {
         if self.settings.plant.is(RemovedRule::StampFarAhead) {
             return now.clock;
@@ -20,6 +21,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// R-STAMP: `ts := max(hlc + 1, clock)`, appended to the frame of this turn. False if there is no room for it.
+    #[inline(always)]
     pub(crate) fn stamp(&mut self, now: Now, request: &Request<'_>, since: OrderNo, data: &[u8]) -> bool {
         if !self.streams.can_write() {
             return false;

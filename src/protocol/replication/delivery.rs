@@ -15,7 +15,7 @@ use crate::protocol::replica::events::Event;
 use crate::protocol::replica::io::{Now, Outbox, Refused};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::requests::answer::{Answer, Standing};
-use crate::protocol::requests::in_flight::{AnswerState, Waiting};
+use crate::protocol::requests::in_flight::AnswerState;
 use crate::types::{Cause, FrameNo, OrderNo, Refusal, RequestNo, ServerId, Span, Timestamp};
 use crate::wire::frame::{Entries, EntryView, FRAME_HEAD_LEN, Purpose, Since, id_share};
 
@@ -201,34 +201,31 @@ impl<W: Copy> Replica<W> {
         Outcome::Refused(Refusal::Malformed)
     }
 
-    /// Ends the oldest request in flight, whose entry has just been delivered.
+    /// Ends the oldest request in flight, whose entry has just been delivered, and answers its client. One with a
+    /// provisional answer gets a confirmation if `predicted`, otherwise a correction.
     #[inline(never)]
     fn finish_own(&mut self, request: RequestNo, outcome: Outcome, predicted: bool, out: &mut impl Outbox<W>) {
-        let Some(waiting) = self.in_flight.pop() else {
+        let instance = self.instance();
+        let Some(waiting) = self.in_flight.pop_in_place() else {
             panic!("own entry of request {request} is missing from the in-flight table");
         };
         assert_eq!(waiting.key.request, request, "own entries and requests in flight are out of step");
         self.flow.leave(waiting.share);
-        if let Some(waiter) = waiting.waiter {
-            self.answer(&waiting, waiter, outcome, predicted, out);
-        }
-    }
-
-    /// Answers a waiting client. A client with a provisional answer gets a confirmation if `predicted`, otherwise a
-    /// correction.
-    fn answer(&mut self, waiting: &Waiting<W>, waiter: W, outcome: Outcome, predicted: bool, out: &mut impl Outbox<W>) {
+        let Some(waiter) = waiting.waiter else { return };
         let was_provisional = waiting.told == AnswerState::Provisionally;
         if was_provisional && predicted {
             self.counters.confirmed += 1;
             return out.confirm(waiter, &waiting.key);
         }
-        self.counters.corrected += u64::from(was_provisional);
-        if was_provisional && self.settings.plant.is(RemovedRule::WithholdCorrections) {
-            return;
+        if was_provisional {
+            self.counters.corrected += 1;
+            if self.settings.plant.is(RemovedRule::WithholdCorrections) {
+                return;
+            }
         }
         match outcome {
             Outcome::Numbered(order) | Outcome::Repeated(order) => {
-                let (key, depth, instance) = (waiting.key, waiting.depth, self.instance());
+                let (key, depth) = (waiting.key, waiting.depth);
                 let standing = if was_provisional { Standing::Corrected } else { Standing::Certain };
                 let (ledger, grant) = (&self.ledger, self.flow.grant(waiting.share));
                 out.answer(waiter, &Answer { key, order, depth, instance, standing, grant, ledger, overlay: None });

@@ -191,6 +191,12 @@ impl<W: Copy> InFlight<W> {
     /// Removes the oldest, when its entry is delivered.
     #[inline(always)]
     pub fn pop(&mut self) -> Option<Waiting<W>> {
+        self.pop_in_place().copied()
+    }
+
+    /// The same without a copy.
+    #[inline(always)]
+    pub(crate) fn pop_in_place(&mut self) -> Option<&Waiting<W>> {
         self.len = self.len.checked_sub(1)?;
         let at = self.head;
         if let Some(slot) = self.slots.get(at + AHEAD) {
@@ -198,7 +204,7 @@ impl<W: Copy> InFlight<W> {
         }
         self.head = if self.len == 0 { 0 } else { self.after_head(1) };
         self.first = self.first.wrapping_add(1);
-        self.slots[at].map(|(waiting, ..)| waiting)
+        self.slots[at].as_ref().map(|(waiting, ..)| waiting)
     }
 }
 

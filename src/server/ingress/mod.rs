@@ -38,6 +38,7 @@ use crate::engine::worker::{Now, Role, Turn};
 use crate::keys::LOCAL;
 use crate::keys::accepted::ClientKeys;
 use crate::keys::keyring::KeySlot;
+use crate::stats::cells::Run;
 use crate::stats::digest::Digest;
 use crate::stats::file::Owner;
 use crate::stats::metrics;
@@ -536,10 +537,13 @@ impl Ingress {
         let waiting = replies.len() as u64;
         metrics.told_depth.set(waiting);
         metrics.told_high.raise(waiting);
+        let mut queued = Run::default();
+        let record = |at, count: u32| metrics.answer_wait_ns.record_n(now.since(at).get(), count.into());
         count += replies.pop_batch(TAKE_MAX, |slot| {
-            metrics.answer_wait_ns.record(now.since(slot.at).get());
+            queued.add(slot.at, record);
             packets.add(&slot.reply, slot.instance, slot.grant, slot.message(), &mut send);
         });
+        queued.end(record);
         count += pages.pop_batch(TAKE_MAX, |slot| {
             packets.add(&slot.reply, slot.instance, 0, slot.message(), &mut send);
         });

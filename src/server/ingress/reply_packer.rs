@@ -76,16 +76,16 @@ impl Packet {
     /// Appends a message, preceded by a session switch if needed. Returns false if it does not fit.
     #[inline(always)]
     fn append(&mut self, session: SessionId, message: &[u8], body_max: usize) -> bool {
-        let Some(free) = self.bytes.get_mut(ENVELOPE_LEN + self.len..ENVELOPE_LEN + body_max) else { return false };
-        let mut body = BodyWriter::new(free);
-        let mut in_force = self.session;
-        let Some(([kind, aux, _, _], payload)) = message.split_first_chunk::<HEAD_LEN>() else { return true };
-        let put = put_session(&mut body, &mut in_force, session).and_then(|()| body.put_payload(*kind, *aux, payload));
-        if put.is_err() {
+        let switch = if session == self.session { 0 } else { HEAD_LEN + size_of::<SessionId>() };
+        let Some(free) = self.bytes[ENVELOPE_LEN..][..body_max].get_mut(self.len..self.len + switch + message.len())
+        else {
             return false;
-        }
-        self.len += body.len();
-        self.session = in_force;
+        };
+        let (head, rest) = free.split_at_mut(switch);
+        let fits = switch == 0 || put_session(&mut BodyWriter::new(head), &mut self.session, session).is_ok();
+        debug_assert!(fits, "the space is of its size");
+        self.len += switch + message.len();
+        rest.copy_from_slice(message);
         true
     }
 
@@ -146,7 +146,7 @@ impl Packets {
         Self { open, used: 0, body_max: body_max(payload_max) }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn add(
         &mut self,
         reply: &Reply,

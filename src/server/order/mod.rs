@@ -47,6 +47,7 @@ use crate::protocol::replication::blocked::Blocked;
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::protocol::slow_servers::Policy;
 use crate::protocol::transport::anti_replay::{AntiReplay, Arrival};
+use crate::stats::cells::Run;
 use crate::stats::file::Owner;
 use crate::stats::metrics;
 use crate::types::{
@@ -352,7 +353,7 @@ impl Order {
         let Self { replica, out, requests, .. } = self;
         out.instance = replica.instance();
         out.lost = if replica.is_lost() { replica.instance() } else { Instance::NONE };
-        let mut taken = 0;
+        let (mut taken, mut arrivals) = (0, Run::default());
         for (ingress, Requests { ring, data }) in requests.iter_mut().enumerate() {
             let depth = wide(ring.len());
             if let (Some(last), Some(most)) =
@@ -369,6 +370,9 @@ impl Order {
             {
                 let most = [TOGETHER, 1].into_iter().find(|most| replies.has_room(most * LONGEST_ANSWER));
                 let got = ring.pop_batch(most.unwrap_or(0).min(left), |slot| {
+                    if slot.want != Want::Data {
+                        arrivals.add(slot.at, |at, count| waited(replica, now.local.since(at), count, out));
+                    }
                     take(replica, now, slot, data, Waiter { ingress, reply: slot.reply }, rules, out);
                 });
                 if got == 0 {
@@ -377,6 +381,7 @@ impl Order {
                 (left, taken) = (left - got, taken + got);
             }
         }
+        arrivals.end(|at, count| waited(replica, now.local.since(at), count, out));
         out.metrics.under_way_high.raise(wide(replica.under_way()));
         taken
     }
@@ -501,7 +506,14 @@ fn wide(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
+/// Records how long `count` requests have waited in their ring.
+fn waited(replica: &mut Replica<Waiter>, wait: Span, count: u32, out: &Out) {
+    out.metrics.ring_wait_ns.record_n(wait.get(), count.into());
+    replica.flow().all_waited(wait, count);
+}
+
 /// Handles one client request, or keeps a part of its data in `ahead`.
+#[inline(always)]
 fn take(
     replica: &mut Replica<Waiter>,
     now: Now,
@@ -515,20 +527,12 @@ fn take(
         Want::Send | Want::Data => slot.gather(ahead),
         _ => &[],
     };
-    if slot.want == Want::Data {
-        return;
-    }
-    let wait = now.local.since(slot.at);
-    out.metrics.ring_wait_ns.record(wait.get());
     match slot.want {
         Want::End if may_number => replica.end_session(now, slot.reply.principal, slot.reply.session),
         Want::End | Want::Data => {}
         _ if !may_number => refuse(replica, slot, waiter, out),
         Want::Open => open(replica, now, slot, waiter, payload_max, out),
-        Want::Place | Want::Send => {
-            replica.flow().waited(wait);
-            submit(replica, now, slot, data, waiter, write, out);
-        }
+        Want::Place | Want::Send => submit(replica, now, slot, data, waiter, write, out),
     }
 }
 
@@ -725,6 +729,7 @@ impl Role for Order {
         self.out.flush_journal();
         self.out.narrow = ServerSet::from_bits(self.replica.narrow_paths());
         self.out.delivering = None;
+        self.out.waits.end_turn(now.clock, &self.out.metrics);
         let delivered = self.out.slice.end();
         if let Some((busy, count)) = delivered {
             self.replica.note_work(busy, count);

@@ -45,6 +45,7 @@ impl Outbox<Waiter> for Out {
         self.slice.goes_on(delivered, self.now, &mut self.replies)
     }
 
+    #[inline(always)]
     fn answer(&mut self, mut waiter: Waiter, answer: &Answer<'_>) {
         if self.delivering.is_some() {
             waiter.reply.trust = waiter.reply.trust.max(Trust::Ordered);
@@ -54,11 +55,10 @@ impl Outbox<Waiter> for Out {
             self.metrics.answer_dropped.add(1);
             return;
         };
-        if let Some(clock) = self.delivering.filter(|_| answer.standing != Standing::Corrected) {
-            self.metrics.order_ns.record(clock.since(record.ts()).get());
-            if answer.standing == Standing::Certain {
-                self.waits.answered(record.ts(), clock, &self.metrics);
-            }
+        match (self.delivering, answer.standing) {
+            (Some(clock), Standing::Certain) => self.waits.answered(record.ts(), clock, &self.metrics),
+            (Some(clock), Standing::Provisional) => self.metrics.order_ns.record(clock.since(record.ts()).get()),
+            _ => {}
         }
         let head = AnswerHead {
             request: answer.key.request,
@@ -77,12 +77,18 @@ impl Outbox<Waiter> for Out {
         let mut first = 0;
         while first < record.total() {
             let mut next = record.total();
-            self.reply(waiter, answer.instance, answer.grant, |body| {
-                let left = first..record.total();
-                let parts = left.clone().map(|index| record.part_at(index));
-                let parts = parts.map(|part| (part.id, part.seq, answer.history(part)));
-                next = put_parts(body, kind, &head, left, parts).unwrap_or(next);
-            });
+            self.reply(
+                waiter,
+                answer.instance,
+                answer.grant,
+                #[inline(always)]
+                |body| {
+                    let left = first..record.total();
+                    let parts = left.clone().map(|index| record.part_at(index));
+                    let parts = parts.map(|part| (part.id, part.seq, answer.history(part)));
+                    next = put_parts(body, kind, &head, left, parts).unwrap_or(next);
+                },
+            );
             first = next;
         }
     }
@@ -158,6 +164,7 @@ impl Outbox<Waiter> for Out {
 impl Out {
     /// Encodes one message into the ring to the waiter's ingress. If the ring is full, the message is dropped and
     /// counted, and the client retries.
+    #[inline(always)]
     pub(super) fn reply(
         &mut self,
         waiter: Waiter,
@@ -166,15 +173,18 @@ impl Out {
         write: impl FnOnce(&mut BodyWriter<'_>),
     ) {
         let Some(replies) = self.replies.get_mut(usize::from(waiter.ingress)) else { return };
-        let pushed = replies.push_with(|slot| {
-            slot.reply = waiter.reply;
-            slot.instance = instance;
-            slot.grant = grant;
-            slot.at = self.now;
-            let mut body = BodyWriter::new(&mut slot.bytes);
-            write(&mut body);
-            slot.len = body.len();
-        });
+        let pushed = replies.push_with(
+            #[inline(always)]
+            |slot| {
+                slot.reply = waiter.reply;
+                slot.instance = instance;
+                slot.grant = grant;
+                slot.at = self.now;
+                let mut body = BodyWriter::new(&mut slot.bytes);
+                write(&mut body);
+                slot.len = body.len();
+            },
+        );
         if pushed.is_err() {
             self.metrics.answer_dropped.add(1);
         }

@@ -8,6 +8,7 @@
 //! mark, so that a long stall is attributed to its real cause.
 //! **Not here**: when an entry may be delivered (`protocol::replication::delivery`).
 use crate::protocol::replica::Replica;
+use crate::stats::cells::Run;
 use crate::stats::metrics::Order;
 use crate::types::{Span, Timestamp};
 
@@ -68,9 +69,19 @@ impl Front {
     }
 }
 
+/// The entries of one turn are stamped a nanosecond apart. Those within so many share one record in the histograms.
+const GRAIN: u64 = 32;
+
 /// The progress of majority acknowledgements and of promises for this server's own entries.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
+    fronts: Fronts,
+    /// The entries answered last, by their timestamps rounded down to [`GRAIN`].
+    answered: Run<Timestamp>,
+}
+
+#[derive(Debug, Default)]
+struct Fronts {
     held: Front,
     promised: Front,
 }
@@ -83,20 +94,33 @@ impl Waits {
         let Some((row, own)) = open().find(|(_, stream)| stream.id.server == me) else { return };
         let (Some(head), Some(acks)) = (own.head(), replica.acks()) else { return };
         if let Some(frame) = own.store.held(acks.decided(row)) {
-            self.held.reach(frame.last_ts, now, head);
+            self.fronts.held.reach(frame.last_ts, now, head);
         }
         let others = open().filter(|(at, _)| *at != row).map(|(_, stream)| stream.promise());
         if let Some(promise) = others.min() {
-            self.promised.reach(promise, now, head);
+            self.fronts.promised.reach(promise, now, head);
         }
     }
 
     /// Records the waits of this server's entry with timestamp `ts`, which is answered at `now`.
     #[inline]
     pub(crate) fn answered(&mut self, ts: Timestamp, now: Timestamp, metrics: &Order) {
+        let rounded = Timestamp::new(ts.get() / GRAIN * GRAIN);
+        self.answered.add(rounded, |ts, count| self.fronts.record(ts, count, now, metrics));
+    }
+
+    /// Records the rest, after the turn's delivery.
+    pub(crate) fn end_turn(&mut self, now: Timestamp, metrics: &Order) {
+        self.answered.end(|ts, count| self.fronts.record(ts, count, now, metrics));
+    }
+}
+
+impl Fronts {
+    fn record(&mut self, ts: Timestamp, count: u32, now: Timestamp, metrics: &Order) {
         let (majority, promise) = self.of(ts, now);
-        metrics.majority_wait_ns.record(majority.get());
-        metrics.promise_wait_ns.record(promise.get());
+        metrics.order_ns.record_n(now.since(ts).get(), count.into());
+        metrics.majority_wait_ns.record_n(majority.get(), count.into());
+        metrics.promise_wait_ns.record_n(promise.get(), count.into());
     }
 
     /// How long an entry waited for a majority, and then for promises. Progress without a mark happened in this turn.
@@ -121,7 +145,7 @@ mod tests {
 
     #[test]
     fn the_later_part_of_a_wait_is_for_promises_unless_they_were_there_before() {
-        let mut waits = Waits::default();
+        let mut waits = Fronts::default();
         waits.held.reach(at(100), at(130), at(100));
         waits.promised.reach(at(105), at(170), at(100));
         assert_eq!(waits.of(at(100), at(180)), us(30, 40), "10 us more it waited for its turn");
@@ -134,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_standstill_is_put_down_to_what_it_waits_for() {
-        let mut waits = Waits::default();
+        let mut waits = Fronts::default();
         // A majority holds each entry 10 us after its stamp; one server promises nothing for a long time.
         let last = 4 * MARKS as u64;
         (1..=last).for_each(|n| waits.held.reach(at(20 * n), at(20 * n + 10), at(20)));

@@ -104,7 +104,7 @@ pub(crate) const fn data_len(len: usize) -> usize {
 #[inline(always)]
 fn split_data(flags: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     if flags & DATA == 0 {
-        return Some((&[], bytes));
+        return Some((&bytes[..0], bytes));
     }
     let (len, bytes) = bytes.split_first_chunk()?;
     bytes.split_at_checked(u16::from_le_bytes(*len).into())
@@ -244,11 +244,12 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
     let (n, flags) = (head[52], part::<3>(head, 53));
     let [flags, zeros @ ..] = flags;
     let (flag, since_len) = (flags & !Since::FLAG, Since::len(flags));
-    let (has_data, flag) = (flag == DATA, if flag == DATA { 0 } else { flag });
-    if (flag > FORGET && flag != COMMAND) || (since_len == 0 && zeros != [0; 2]) {
+    let has_data = flag == DATA;
+    let is_control = flag & !DATA != 0;
+    if (is_control && flag > FORGET && flag != COMMAND) || (since_len == 0 && zeros != [0; 2]) {
         return Err(r.not_zero("reserved"));
     }
-    if (n == 0) != (flag != 0) || usize::from(n) > PARTICIPANTS_MAX {
+    if !(if is_control { 0..=0 } else { 1..=PARTICIPANTS_MAX }).contains(&n.into()) {
         return Err(r.range("participants", n, 1, PARTICIPANTS_MAX));
     }
     let participants = Participants::new(&r.slice(4 * usize::from(n) + since_len)?[since_len..]);
@@ -261,11 +262,15 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
         return Err(r.range("base ts", base, 0, usize::try_from(TS_MAX).unwrap_or(usize::MAX)));
     };
     let entry = entry(head, ts, participants);
-    if (entry.request.get() == 0) != (flag >= LIMITS) {
-        return Err(r.range("request", entry.request.get(), u64::from(flag < LIMITS), usize::MAX));
-    }
-    if flag >= LIMITS && flag != entry.purpose().flag() {
-        return Err(r.not_zero("reserved"));
+    if is_control || entry.request.get() == 0 {
+        core::hint::cold_path();
+        let is_numberless = is_control && flag >= LIMITS;
+        if (entry.request.get() == 0) != is_numberless {
+            return Err(r.range("request", entry.request.get(), u64::from(!is_numberless), usize::MAX));
+        }
+        if is_numberless && flag != entry.purpose().flag() {
+            return Err(r.not_zero("reserved"));
+        }
     }
     Ok((delta, entry))
 }

@@ -128,6 +128,7 @@ impl PhaseRecorder {
         }
     }
 
+    #[inline(always)]
     pub(super) fn on_event(&mut self, now: LocalTime, event: Event<'_>) {
         match event {
             Event::Done(done) => self.done(now, &done),
@@ -154,6 +155,7 @@ impl PhaseRecorder {
         }
     }
 
+    #[inline(always)]
     fn done(&mut self, now: LocalTime, done: &Completion<'_>) {
         let due = LocalTime::new(done.user & !MEASURED);
         if let End::Ordered(view) = done.end {
@@ -175,6 +177,7 @@ impl PhaseRecorder {
         }
     }
 
+    #[inline(always)]
     fn record(&mut self, now: LocalTime, due: LocalTime, done: &Completion<'_>) {
         if let Some(early) = done.early {
             return self.recorder.settled(done.end.outcome(), early.proof);

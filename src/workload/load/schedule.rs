@@ -24,36 +24,44 @@ pub struct Schedule {
     start: LocalTime,
     /// The next intended start, in nanoseconds after `start`.
     next_ns: f64,
+    next: LocalTime,
 }
 
 impl Schedule {
     /// A schedule of `rate` requests a second, beginning at `start`.
     #[must_use]
     pub fn new(seed: u64, arrival: Arrival, rate: f64, start: LocalTime) -> Self {
-        let mut schedule =
-            Self { random: fastrand::Rng::with_seed(seed), arrival, gap_ns: 1e9 / rate, start, next_ns: 0.0 };
+        let mut schedule = Self {
+            random: fastrand::Rng::with_seed(seed),
+            arrival,
+            gap_ns: 1e9 / rate,
+            start,
+            next_ns: 0.0,
+            next: start,
+        };
         schedule.advance();
         schedule
     }
 
     /// The next intended start.
     #[must_use]
+    pub fn next(&self) -> LocalTime {
+        self.next
+    }
+
+    /// Advances to the following start.
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "not negative; saturates after centuries"
     )]
-    pub fn next(&self) -> LocalTime {
-        self.start.plus(Span::new(self.next_ns as u64))
-    }
-
-    /// Advances to the following start.
     pub fn advance(&mut self) {
         self.next_ns += match self.arrival {
             Arrival::Uniform => self.gap_ns,
-            // 1 - f64() is above 0, so the logarithm is finite.
-            Arrival::Poisson => -(1.0 - self.random.f64()).ln() * self.gap_ns,
+            // 1 - f64() is above 0, so the logarithm is finite. In single precision it takes a third of the time.
+            Arrival::Poisson => f64::from(-((1.0 - self.random.f64()) as f32).ln()) * self.gap_ns,
         };
+        self.next = self.start.plus(Span::new(self.next_ns as u64));
     }
 }
 

@@ -14,6 +14,7 @@ impl<W: Copy> Replica<W> {
 
     /// Whether a majority, including this server, was recently reachable in both directions, and can vote. (Servers with
     /// only one-way links decide nothing, and their clients must be told so.)
+    #[inline(always)]
     #[must_use]
     pub fn has_quorum(&self, now: Now) -> bool {
         let can_vote =
