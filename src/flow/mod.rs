@@ -140,6 +140,13 @@ impl Control {
         Ok(share)
     }
 
+    /// Something else than the window has no room for another request. Credits must say so, or clients keep sending.
+    #[cold]
+    pub(crate) fn shrink_to_in_flight(&mut self) {
+        // Credits exceed the window by a quarter.
+        self.window.shrink_to(self.in_flight - self.in_flight / 4);
+    }
+
     /// Charges a request in flight anew, because a retry has changed what its answer costs.
     #[cold]
     pub(crate) fn recharge(&mut self, share: &mut Share, cost: Cost) {

@@ -205,6 +205,10 @@ impl Window {
         self.admitted += cost;
     }
 
+    pub(super) fn shrink_to(&mut self, size: u32) {
+        self.size = self.size.min(size.max(SIZE_MIN));
+    }
+
     /// Counts a refusal, and returns the retry delay.
     pub(super) fn refused(&mut self, cost: u32) -> Span {
         self.refused += cost;

@@ -123,6 +123,9 @@ impl<W: Copy> Replica<W> {
         } else if has_room && self.supports_data(now).is_ok() && self.offer_data_limits(now) {
             return true;
         } else {
+            if !has_room {
+                self.flow.shrink_to_in_flight();
+            }
             ((Refusal::Overloaded, 0), NO_ROOM)
         };
         self.refuse_with(key, waiter, why, Some(retry_after), out);
