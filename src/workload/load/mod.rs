@@ -58,8 +58,9 @@ pub use report::HELD_BACK;
 pub const IN_FLIGHT_MAX: usize = 1 << 16;
 /// Maximum number of datagrams handled before checking for due requests again.
 const RECEIVE_BATCH: usize = 64;
-/// Requests started in one turn, so that answers are not left waiting while a backlog is worked off.
-const SUBMIT_BATCH: u32 = 1_024;
+/// Requests started in one turn beyond those that have just ended, so that answers are not left waiting while a backlog
+/// is worked off.
+const SUBMIT_BATCH: usize = 1_024;
 /// Up to this rate the generator spins just before each start.
 const SPIN_RATE_MAX: f64 = 2_000.0;
 /// How early a spinning generator wakes, to cover the timer's lateness.
@@ -394,6 +395,7 @@ impl Generator {
         let (mut next_progress, mut next_turn) = (start, start);
         let before = (self.machine.counters(), self.datagrams());
         loop {
+            let most = self.machine.in_flight() + SUBMIT_BATCH;
             let now = self.receive(&mut |now, event| recorder.on_event(now, event));
             let end = recorder.end_at(stop(), now);
             while due.next() <= now && due.next() < end {
@@ -402,7 +404,7 @@ impl Generator {
             }
             let mut backlog = Backlog::None;
             if now >= next_turn {
-                backlog = self.submit_due(now, end, &due, &mut submitted, &mut recorder);
+                backlog = self.submit_due(now, most, &due, &mut submitted, &mut recorder);
                 next_turn = now.plus(pace);
             }
             self.send(now);
@@ -500,14 +502,15 @@ impl Generator {
     fn submit_due(
         &mut self,
         now: LocalTime,
-        end: LocalTime,
+        in_flight_max: usize,
         due: &Schedule,
         submitted: &mut Schedule,
         recorder: &mut PhaseRecorder,
     ) -> Backlog {
-        for _ in 0..SUBMIT_BATCH {
+        let end = recorder.end_at(false, now).min(due.next());
+        for _ in self.machine.in_flight()..in_flight_max {
             let start = submitted.next();
-            if start >= due.next() || start >= end {
+            if start >= end {
                 return Backlog::None;
             }
             if start.plus(self.plan.timeout) < now {
@@ -519,7 +522,7 @@ impl Generator {
                 Ok(()) => submitted.advance(),
                 Err(SubmitError::Full) if self.machine.held_back().is_some() => {
                     // No credit can arrive before the next datagram, so all requests that are due now are dropped.
-                    while submitted.next() < due.next().min(end) {
+                    while submitted.next() < end {
                         recorder.held_back(submitted.next(), now);
                         submitted.advance();
                     }
