@@ -1,6 +1,12 @@
-//! Rings, workers and the io_uring backend.
+//! Rings, workers and the back ends.
 #![cfg(test)]
 
+#[path = "../support/hosts.rs"]
+mod hosts;
+#[path = "../support/network_namespace.rs"]
+#[expect(dead_code, reason = "no links are cut here")]
+mod network_namespace;
+mod paths;
 #[path = "../support/retry.rs"]
 mod retry;
 mod ring;

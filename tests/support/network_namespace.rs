@@ -3,6 +3,7 @@
 //! **How.** The thread moves to a new network namespace that has only a loopback, and its child processes inherit it.
 //! nftables rules drop what one socket sends to another. All of it disappears with the thread and its processes.
 //! **Limits**: needs root, iproute2 and nftables. **Also used** by the tests of whole systems.
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::fs;
 use std::process::Command;
@@ -38,12 +39,20 @@ fn ports_beside(port: u16) -> Vec<u16> {
 }
 
 impl Links {
-    /// Moves this thread into a network of its own.
+    /// Moves this thread into a network of its own, unless it has done so before.
     pub(crate) fn make() -> Result<Self, String> {
+        thread_local!(static IS_OWN: Cell<bool> = const { Cell::new(false) });
+        if IS_OWN.get() {
+            return Ok(Self(()));
+        }
         unshare(CloneFlags::CLONE_NEWNET).map_err(|errno| format!("no network namespace: {errno}"))?;
         run("ip", &["link", "set", "lo", "up"])?;
         run("nft", &["add", "table", "ip", "cut"])?;
-        run("nft", &["add chain ip cut in { type filter hook input priority 0 ; }"])?;
+        run("nft", &["add chain ip cut in"])?;
+        for hook in ["input", "forward"] {
+            run("nft", &[&format!("add chain ip cut at_{hook} {{ type filter hook {hook} priority 0 ; jump in ; }}")])?;
+        }
+        IS_OWN.set(true);
         Ok(Self(()))
     }
 

@@ -22,6 +22,8 @@
 mod counted;
 mod data;
 mod faults;
+#[path = "../support/hosts.rs"]
+mod hosts;
 mod journal;
 mod load;
 mod monitoring;

@@ -60,8 +60,8 @@ struct Lossy {
 }
 
 impl Lossy {
-    fn before(server: SocketAddr) -> Self {
-        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    fn before(cluster: &Cluster, id: u8) -> Self {
+        let (socket, server) = (UdpSocket::bind((cluster.client_host(), 0)).unwrap(), cluster.client_address(id));
         socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
         let lossy = Self { address: socket.local_addr().unwrap(), is_healed: Arc::default() };
         let (shared, mut client, mut buf) = (Arc::downgrade(&lossy.is_healed), server, [0; 2_048]);
@@ -99,7 +99,7 @@ fn stderr(output: &Output) -> String {
 #[test]
 fn the_command_that_order_prints_gets_the_first_place_and_later_a_refusal() {
     let cluster = start(&SMALL);
-    let (lossy, key) = (Lossy::before(cluster.client_address(1)), cluster.config().with_file_name("it's a key"));
+    let (lossy, key) = (Lossy::before(&cluster, 1), cluster.config().with_file_name("it's a key"));
     let keygen = ordain().args(["keygen", "--client", "bank", "--config"]).arg(cluster.config()).arg(&key).output();
     assert!(keygen.unwrap().status.success());
     let mut order = ordain();
@@ -122,7 +122,7 @@ fn the_command_that_order_prints_gets_the_first_place_and_later_a_refusal() {
 #[test]
 fn clients_name_the_first_attempt_by_themselves_and_a_restarted_program_by_its_saved_token() {
     let cluster = start(&SMALL);
-    let lossy = [1, 2].map(|server| Lossy::before(cluster.client_address(server)));
+    let lossy = [1, 2].map(|server| Lossy::before(&cluster, server));
     let options = Options { timeout: Span::secs(2), ..Options::default() };
     let mut blocking = Client::connect(target(&cluster, vec![lossy[0].address]), options).unwrap();
     assert!(matches!(blocking.order(tx_id(1), &MINE, 0), Err(OrderError::Deadline(_))));

@@ -2,6 +2,7 @@
 
 mod address_change;
 mod addresses_and_names;
+mod af_xdp;
 mod bulk_transfer;
 mod distance;
 mod emulator;

@@ -10,6 +10,8 @@ use ordain::wire::auth::ClusterKey;
 use super::status::{is_safe, wait_status};
 use super::{TIMEOUT, ordain, poll_until, wait_for};
 use crate::counted::assert_is_counter;
+use crate::hosts::Host;
+use crate::network_namespace::Links;
 use crate::wan::Wan;
 
 /// A D so long that no stall of the host changes the configuration or costs the quorum.
@@ -17,12 +19,14 @@ pub(crate) const STEADY: &str = "insurance.fixed_d=2s";
 /// For tests that need all of their load ordered.
 pub(crate) const UNLIMITED: &str = "flow.enabled=false";
 
-/// A cluster of real processes on the loopback; its processes end with it.
+/// A cluster of real processes; they end with it. They use the loopback, unless `ORDAIN_TEST_PATH` is `af_xdp`.
 pub(crate) struct Cluster {
     dir: tempfile::TempDir,
     base_port: u16,
     /// The address of a server, by its id.
     host: fn(u8) -> Ipv4Addr,
+    /// The servers' own hosts, if they use AF_XDP.
+    hosts: Vec<Host>,
     servers: Vec<Option<Child>>,
     settings: Vec<String>,
 }
@@ -60,18 +64,48 @@ impl Cluster {
     }
 
     /// Gives each server of a prepared cluster its own host. It keeps its ports, by which links are cut.
-    pub(crate) fn moved_to(mut self, _: &Wan) -> Self {
+    pub(crate) fn moved_to(self, _: &Wan) -> Self {
+        self.at(Wan::address)
+    }
+
+    /// Gives each server of a prepared cluster a host with an Ethernet device, and has it use AF_XDP there. The calling
+    /// thread's network becomes their router.
+    pub(crate) fn on_af_xdp(mut self) -> Self {
+        let links = Links::make().unwrap();
+        self.hosts = self.ids().map(|id| Host::make(&links, id, 2).unwrap()).collect();
+        self.settings.push("engine.path=af_xdp".to_owned());
+        self.at(Host::address)
+    }
+
+    pub(crate) fn has_hosts(&self) -> bool {
+        !self.hosts.is_empty()
+    }
+
+    /// The address that clients bind.
+    pub(crate) fn client_host(&self) -> Ipv4Addr {
+        if self.has_hosts() { Host::router(1) } else { Ipv4Addr::LOCALHOST }
+    }
+
+    /// Does `work` on a server's host.
+    pub(crate) fn within<T: Send>(&self, id: u8, work: impl FnOnce() -> T + Send) -> T {
+        match self.hosts.get(usize::from(id) - 1) {
+            Some(host) => host.within(work),
+            None => work(),
+        }
+    }
+
+    fn at(mut self, address: fn(u8) -> Ipv4Addr) -> Self {
         let line = |host: Ipv4Addr| format!("host = \"{host}\"");
         let mut text = fs::read_to_string(self.config()).unwrap();
         for id in self.ids() {
-            text = text.replacen(&line(Ipv4Addr::LOCALHOST), &line(Wan::address(id)), 1);
+            text = text.replacen(&line(Ipv4Addr::LOCALHOST), &line(address(id)), 1);
         }
         fs::write(self.config(), text).unwrap();
-        self.host = Wan::address;
+        self.host = address;
         self
     }
 
-    fn started(mut self) -> Self {
+    pub(crate) fn started(mut self) -> Self {
         self.spawn_all();
         self.ids().for_each(|id| self.wait_log(id, "ready: instance"));
         let tolerates_faults = self.servers.len() > 1 && !self.settings.iter().any(|set| set == "insurance.mode=off");
@@ -106,7 +140,9 @@ impl Cluster {
             .unwrap();
         assert!(status.success());
         let settings = settings.iter().map(|text| (*text).to_owned()).collect();
-        Self { dir, base_port, host: |_| Ipv4Addr::LOCALHOST, servers: (0..n).map(|_| None).collect(), settings }
+        let (hosts, servers) = (Vec::new(), (0..n).map(|_| None).collect());
+        let cluster = Self { dir, base_port, host: |_| Ipv4Addr::LOCALHOST, hosts, servers, settings };
+        if std::env::var("ORDAIN_TEST_PATH").is_ok_and(|path| path == "af_xdp") { cluster.on_af_xdp() } else { cluster }
     }
 
     /// Starts one server; its log is a new file of its own.
@@ -125,7 +161,8 @@ impl Cluster {
         for setting in self.settings.iter().map(String::as_str).chain(more.iter().copied()) {
             command.args(["--set", setting]);
         }
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        let child = self.within(id, || command.spawn().unwrap());
         self.servers[usize::from(id) - 1] = Some(child);
     }
 

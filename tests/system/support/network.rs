@@ -17,7 +17,11 @@ pub(crate) struct Network(Links);
 impl Network {
     /// What server `from` sends to server `to` is lost from now on.
     pub(crate) fn cut(&self, cluster: &Cluster, from: u8, to: u8) {
-        self.0.cut(cluster.peer_address(from).port(), cluster.peer_address(to).port()).unwrap();
+        let (from, to) = (cluster.peer_address(from), cluster.peer_address(to).port());
+        if cluster.has_hosts() {
+            return lose(&format!("ip saddr {} udp dport {to}", from.ip()));
+        }
+        self.0.cut(from.port(), to).unwrap();
     }
 
     /// Lets only 50 long datagrams a second reach server `to`: headers pass, and a snapshot takes many seconds.

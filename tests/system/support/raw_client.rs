@@ -40,7 +40,7 @@ pub(crate) struct RawClient {
 impl RawClient {
     /// For the principal `name` of the cluster.
     pub(crate) fn new(cluster: &Cluster, name: &str) -> Self {
-        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let socket = UdpSocket::bind((cluster.client_host(), 0)).unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
         let key = cluster.key().principal(principal_id(name).unwrap());
         Self { socket, name: name.to_owned(), key, instance: Instance::NONE, session: SessionId::default() }

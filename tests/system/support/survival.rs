@@ -117,7 +117,8 @@ impl Survival {
 
 /// The incarnations of the other servers, from the datagrams that they send to server 1, which must be down.
 fn incarnations(cluster: &Cluster) -> BTreeMap<u8, Incarnation> {
-    let socket = wait_for("the port of server 1", || UdpSocket::bind(cluster.peer_address(1)).ok());
+    let socket =
+        wait_for("the port of server 1", || cluster.within(1, || UdpSocket::bind(cluster.peer_address(1)).ok()));
     socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
     let (key, mut buf, mut found) = (cluster.key().peer(), [0; 2_048], BTreeMap::new());
     wait_for("a datagram from every other server", || {
