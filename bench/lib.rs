@@ -25,6 +25,7 @@ pub fn by_name(name: &str, ordain: &str) -> ExitCode {
         "light" => runs::light::run,
         "networks" => runs::networks::run,
         "overload" => runs::overload::run,
+        "paths" => runs::paths::run,
         "peers" => runs::peers::run,
         "saturation" => runs::saturation::run,
         "stages" => runs::stages::run,

@@ -4,6 +4,8 @@
 //! servers. If another system provides less, its `answers` field says so, and its metrics are not adjusted.
 //! **Not here**: the peers themselves (`redis`, `corosync`), the floor ([`crate::support::floor`]).
 
+use std::path::Path;
+
 use ordain::types::Span;
 use serde_json::{Map, Value, json};
 
@@ -13,11 +15,19 @@ use crate::support::cluster::Cluster;
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, Spread, against_before, count, judged, spreads};
-use crate::support::{Args, Failure, Found};
+use crate::support::{Args, Failure, Found, process};
 
 /// Sessions of 64 requests in flight at saturation.
 const SESSIONS: usize = 256;
 const RATE: f64 = 1_000.0;
+/// With the deepest pipeline, Redis has as many requests in flight as Ordain.
+const REDIS_RUNS: [(&str, Asked, usize); 5] = [
+    ("incr_pipelined_328", Asked::Incr, 328),
+    ("incr_pipelined_16", Asked::Incr, 16),
+    ("incr_single", Asked::Incr, 1),
+    ("script_pipelined_16", Asked::Script, 16),
+    ("script_single", Asked::Script, 1),
+];
 
 /// Runs of one kind, by name; the first of each name says what it is.
 #[derive(Default)]
@@ -49,23 +59,22 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let mut engine = String::new();
     let (mut ordains, mut redises, mut corosyncs, mut floors) =
         (Runs::default(), Runs::default(), Runs::default(), Vec::new());
-    let mut before = Vec::new();
+    let mut before = Runs::default();
     for _ in 0..rounds {
         floors.push(floor.open(RATE, duration)?);
         if let Some(program) = &args.before {
-            before.push(load::closed_by(program, duration)?);
+            ordain(program, &mut before, duration, &mut String::new())?;
         }
-        ordain(&mut ordains, duration, &mut engine)?;
+        ordain(crate::support::ordain(), &mut ordains, duration, &mut engine)?;
         if let Ok(corosync) = &corosync {
             corosyncs.add("saturation_1024", corosync.run(1_024, 0, seconds)?);
             corosyncs.add("saturation_64", corosync.run(64, 0, seconds)?);
             corosyncs.add("light_1000", corosync.run(64, 333, seconds)?);
         }
         if let Ok(redis) = &redis {
-            redises.add("incr_pipelined_16", redis.run(Asked::Incr, 16, seconds)?);
-            redises.add("incr_single", redis.run(Asked::Incr, 1, seconds)?);
-            redises.add("script_pipelined_16", redis.run(Asked::Script, 16, seconds)?);
-            redises.add("script_single", redis.run(Asked::Script, 1, seconds)?);
+            for (name, asked, pipelined) in REDIS_RUNS {
+                redises.add(name, redis.run(asked, pipelined, duration)?);
+            }
         }
     }
     let mut metrics = Map::new();
@@ -79,7 +88,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     metrics.insert("redis".to_owned(), redis.as_ref().map_or_else(unavailable, |redis| json!({
         "version": redis.version(),
         "answers": "one process in memory, no disk: INCR one number; script: a number and two participants', no history",
-        "load": "redis-benchmark, 50 connections, closed loop",
+        "load": "a lean client, 50 connections, closed loop",
         "runs": redises.json(),
     })));
     metrics.insert(
@@ -93,8 +102,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
             })
         }),
     );
-    let compared = ["ordered_per_s", "cpu_us", "server_cpu_us"];
-    metrics.insert("before".to_owned(), against_before(&before, ordains.of("saturation_16384"), &compared));
+    metrics.insert("before".to_owned(), against(&before, &ordains));
     metrics.insert("ratios".to_owned(), ratios(&ordains, &redises, &corosyncs));
     Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&floors)}), metrics })
 }
@@ -103,12 +111,38 @@ fn unavailable(why: &Failure) -> Value {
     json!({"unavailable": why.to_string()})
 }
 
-fn ordain(runs: &mut Runs, duration: Span, engine: &mut String) -> Result<(), Failure> {
-    let cluster = Cluster::start(3, &[("engine.waiting", "park")])?;
+/// An older build against today's. The closed loop is today's generator for both; the open loop is each program's own.
+fn against(before: &Runs, today: &Runs) -> Value {
+    let compared = |name, metrics: &[&str]| against_before(before.of(name), today.of(name), metrics);
+    let mut found = compared("saturation_16384", &["ordered_per_s", "cpu_us", "server_cpu_us"]);
+    if let Some(found) = found.as_object_mut() {
+        found.insert("open_loop_max".to_owned(), compared("open_loop_max", &["per_s"]));
+        found.insert("light_1000".to_owned(), compared("light_1000", &["latency_p50_us", "server_cpu_us"]));
+    }
+    found
+}
+
+/// The result of `ordain load --rate max`: the highest rate at which all is ordered, with a p99 within 10 ms.
+fn open_loop_max(program: &Path, cluster: &Cluster, duration: Span) -> Result<Metrics, Failure> {
+    let (clients, millis) = (SESSIONS, 4 * duration.get() / 1_000_000);
+    let flags = format!(
+        "load --json --rate max --participants 2..2 --history 1 --clients {clients} --duration {millis}ms --config"
+    );
+    let output = process::command(program).args(flags.split(' ')).arg(cluster.config()).output()?;
+    let report: Value = serde_json::from_slice(&output.stdout)
+        .map_err(|_| format!("{} said: {}", program.display(), String::from_utf8_lossy(&output.stderr)))?;
+    // A search that confirms no rate counts as zero.
+    let found = report["ordered_per_s"].as_f64().filter(|_| output.status.success());
+    Ok(Metrics::from([("per_s", found.unwrap_or(0.0))]))
+}
+
+fn ordain(program: &Path, runs: &mut Runs, duration: Span, engine: &mut String) -> Result<(), Failure> {
+    let cluster = Cluster::start_program(program, 3, &[("engine.waiting", "park")])?;
     *engine = cluster.engine();
     let mut closed = load::closed(&cluster, Shape { sessions: SESSIONS, ..PLAIN }, duration)?;
     closed.insert("per_s", closed["ordered_per_s"]);
     runs.add("saturation_16384", closed);
+    runs.add("open_loop_max", open_loop_max(program, &cluster, duration)?);
     let mut single = load::closed(&cluster, Shape { sessions: SESSIONS, per_datagram: 1, ..PLAIN }, duration)?;
     single.insert("per_s", single["ordered_per_s"]);
     runs.add("saturation_one_a_datagram", single);
@@ -145,6 +179,9 @@ fn ratios(ordain: &Runs, redis: &Runs, corosync: &Runs) -> Value {
             with(ratio(("light_1000", "cpu_us"), (corosync, "light_1000", "cpu_us")), "target_max", 1.0 / 3.0),
         "rate_to_redis_incr_pipelined":
             with(ratio(("saturation_16384", "per_s"), (redis, "incr_pipelined_16", "per_s")), "target_min", 0.8),
+        "rate_to_redis_incr_as_many_in_flight": ratio(("saturation_16384", "per_s"), (redis, "incr_pipelined_328", "per_s")),
+        "open_to_closed_loop":
+            with(ratio(("open_loop_max", "per_s"), (ordain, "saturation_16384", "per_s")), "target_min", 0.9),
         "cpu_to_redis_script_pipelined":
             with(ratio(("saturation_16384", "cpu_us"), (redis, "script_pipelined_16", "cpu_us")), "target_max", 1.0),
     })

@@ -1,34 +1,33 @@
-//! Measures Redis with its own load generator: INCR, and a script that returns a global number and two participants'
-//! numbers.
+//! Measures Redis: INCR, and a script that returns a global number and two participants' numbers.
 //!
 //! **What is compared.** One process in memory, without disk: a number is held by one copy. INCR answers less than an
 //! entry's place; the script answers the same question without histories. Its clients are closed loops.
+//! **Why a client of our own.** `redis-benchmark` is slower than the server. This one sends prepared bytes and counts lines;
+//! `server_cores` and `client_cores` show which of the two is the limit.
 
-use std::path::PathBuf;
+use std::io::{self, Read as _, Write as _};
+use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-use ordain::types::Span;
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
+use ordain::engine::clock;
+use ordain::types::{LocalTime, Span};
 
 use crate::support::Failure;
 use crate::support::cluster::{WAIT_MAX, free_ports};
-use crate::support::metrics::Metrics;
+use crate::support::metrics::{Metrics, count, percentile_us};
 use crate::support::process::{self, Meter, Process};
 
 /// A global number, then the next number of each participant.
 const SCRIPT: &str = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2]), redis.call('INCR', KEYS[3])}";
-/// Connections.
-const CLIENTS: &str = "50";
-/// Requests of the first run.
-const FIRST: u64 = 8_000;
-/// A run that takes longer is ended.
-const RUN_MAX: Span = Span::secs(60);
+const CONNECTIONS: u64 = 50;
 
 /// A dedicated Redis server on a free port.
 pub(super) struct Redis {
     server: Process,
     port: u16,
     script: String,
-    dir: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 /// What clients ask.
@@ -41,7 +40,7 @@ pub(super) enum Asked {
 impl Redis {
     /// Starts the server, or returns why that failed.
     pub(super) fn start() -> Result<Self, Failure> {
-        for program in ["redis-server", "redis-benchmark", "redis-cli"] {
+        for program in ["redis-server", "redis-cli"] {
             if Command::new(program).arg("--version").stdout(Stdio::null()).status().is_err() {
                 return Err(format!("{program} is not installed: apt-get install redis-server redis-tools").into());
             }
@@ -52,7 +51,7 @@ impl Redis {
         command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]);
         command.args(["--daemonize", "no", "--dir"]).arg(dir.path());
         let server = Process::start(&mut command, &dir.path().join("log"))?;
-        let mut redis = Self { server, port, script: String::new(), dir };
+        let mut redis = Self { server, port, script: String::new(), _dir: dir };
         if !process::wait_for(WAIT_MAX, || redis.server.ended().is_some() || redis.cli(&["PING"]) == "PONG") {
             return Err("redis-server did not answer".into());
         }
@@ -76,54 +75,83 @@ impl Redis {
         crate::support::output_of("redis-cli", &all)
     }
 
-    /// Runs for about `seconds` over fifty connections, with `pipelined` requests in flight on each. A short run first
-    /// determines how many requests that takes.
-    pub(super) fn run(&self, asked: Asked, pipelined: u32, seconds: f64) -> Result<Metrics, Failure> {
-        let first = self.requests(asked, pipelined, FIRST)?;
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "requests of some seconds")]
-        let requests = (first["per_s"] * seconds) as u64;
-        self.requests(asked, pipelined, requests.max(FIRST))
-    }
-
-    fn requests(&self, asked: Asked, pipelined: u32, requests: u64) -> Result<Metrics, Failure> {
-        let log: PathBuf = self.dir.path().join("run");
-        let mut command = process::command("redis-benchmark");
-        command.args(["-p", &self.port.to_string(), "-c", CLIENTS, "-P", &pipelined.to_string()]);
-        command.args(["-n", &requests.to_string(), "-r", "1000", "--csv"]);
-        match asked {
-            Asked::Incr => command.args(["INCR", "order"]),
-            Asked::Script => command.args(["EVALSHA", &self.script, "3", "order", "p:__rand_int__", "q:__rand_int__"]),
-        };
-        let (meter, children) = (Meter::start(vec![self.server.pid()]), process::children_us());
-        let mut load = Process::start(&mut command, &log)?;
-        if !process::wait_for(RUN_MAX, || load.ended().is_some()) {
-            return Err("redis-benchmark did not end in time".into());
+    /// Runs for `duration`, with `pipelined` requests in flight on each connection.
+    pub(super) fn run(&self, asked: Asked, pipelined: usize, duration: Span) -> Result<Metrics, Failure> {
+        let (mut random, epoll) = (fastrand::Rng::with_seed(1), Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?);
+        let mut connections = Vec::new();
+        for at in 0..CONNECTIONS {
+            let stream = TcpStream::connect(("127.0.0.1", self.port))?;
+            stream.set_nodelay(true)?;
+            epoll.add(&stream, EpollEvent::new(EpollFlags::EPOLLIN, at))?;
+            let requests: String = (0..pipelined).map(|_| self.request(asked, &mut random)).collect();
+            connections.push(Connection { stream, requests, missing: 0, sent: LocalTime::default() });
         }
-        drop(load);
-        let (_, server_us) = meter.used_us();
-        let client_us = process::children_us() - children;
-        let mut metrics = read(&std::fs::read_to_string(&log)?)?;
-        let requests = crate::support::metrics::count(requests);
-        metrics.extend([
+        // An answer is a line for a number, or a line for the list and one for each of its three numbers.
+        let lines = pipelined * if matches!(asked, Asked::Incr) { 1 } else { 4 };
+        let (meter, begun) = (Meter::start(vec![self.server.pid()]), clock::monotonic());
+        connections.iter_mut().try_for_each(|connection| connection.send(lines))?;
+        let (mut events, mut buffer, mut trips) = ([EpollEvent::empty(); 64], vec![0; 64 << 10], Vec::new());
+        while clock::monotonic().since(begun) < duration {
+            let ready = epoll.wait(&mut events, 1_000_u16)?;
+            for event in &events[..ready] {
+                let connection = &mut connections[usize::try_from(event.data())?];
+                if connection.read(&mut buffer)? {
+                    trips.push(clock::monotonic().since(connection.sent));
+                    connection.send(lines)?;
+                }
+            }
+        }
+        let ((client_us, server_us), took) = (meter.used_us(), count(clock::monotonic().since(begun).get()));
+        let requests = count((trips.len() * pipelined) as u64);
+        trips.sort_unstable();
+        Ok(Metrics::from([
+            ("per_s", requests * 1e9 / took),
+            ("p50_us", percentile_us(&trips, 50)),
+            ("p99_us", percentile_us(&trips, 99)),
+            ("server_cores", server_us * 1e3 / took),
+            ("client_cores", client_us * 1e3 / took),
             ("server_cpu_us", server_us / requests),
             ("client_cpu_us", client_us / requests),
             ("cpu_us", (server_us + client_us) / requests),
-        ]);
-        Ok(metrics)
+        ]))
+    }
+
+    /// One request in RESP, for two of a thousand participants.
+    fn request(&self, asked: Asked, random: &mut fastrand::Rng) -> String {
+        let [one, other] = ["p", "q"].map(|list| format!("{list}:{}", random.u32(..500)));
+        let words = match asked {
+            Asked::Incr => vec!["INCR", "order"],
+            Asked::Script => vec!["EVALSHA", &self.script, "3", "order", &one, &other],
+        };
+        words.iter().fold(format!("*{}\r\n", words.len()), |text, word| format!("{text}${}\r\n{word}\r\n", word.len()))
     }
 }
 
-/// The last row of its table: test, requests a second, then latencies in ms: mean, least, median, 95 %, 99 %, greatest.
-fn read(csv: &str) -> Result<Metrics, Failure> {
-    let failed = || format!("redis-benchmark said: {csv}");
-    // The name of the test may hold commas; the seven metrics are the last seven fields.
-    let row = csv.lines().rfind(|line| line.starts_with('"')).ok_or_else(failed)?;
-    let fields: Vec<f64> = row
-        .rsplit(',')
-        .take(7)
-        .map(|field| field.trim_matches('"').parse())
-        .collect::<Result<_, _>>()
-        .map_err(|_| failed())?;
-    let [_, p99, _, p50, _, _, per_s] = fields[..] else { return Err(failed().into()) };
-    Ok(Metrics::from([("per_s", per_s), ("p50_us", p50 * 1e3), ("p99_us", p99 * 1e3)]))
+struct Connection {
+    stream: TcpStream,
+    /// A whole pipeline, which is sent again and again.
+    requests: String,
+    /// The lines of its answers that have not come yet.
+    missing: usize,
+    sent: LocalTime,
+}
+
+impl Connection {
+    fn send(&mut self, lines: usize) -> io::Result<()> {
+        (self.missing, self.sent) = (lines, clock::monotonic());
+        self.stream.write_all(self.requests.as_bytes())
+    }
+
+    /// Reads what has come. Returns whether all answers are there.
+    fn read(&mut self, buffer: &mut [u8]) -> Result<bool, Failure> {
+        let len = self.stream.read(buffer)?;
+        let bytes = &buffer[..len];
+        // No number is negative, so this begins an error.
+        if bytes.is_empty() || bytes.contains(&b'-') {
+            return Err(format!("redis said: {}", String::from_utf8_lossy(bytes)).into());
+        }
+        let lines = bytes.iter().filter(|byte| **byte == b'\n').count();
+        self.missing = self.missing.checked_sub(lines).ok_or("redis answered more than it was asked")?;
+        Ok(self.missing == 0)
+    }
 }

@@ -19,6 +19,7 @@ use ordain::stats::read::Snapshot;
 use ordain::types::Span;
 
 use super::Failure;
+use super::hosts::Host;
 use super::metrics::count;
 use super::process::{self, Process};
 use super::wan::Wan;
@@ -70,6 +71,8 @@ impl Error for NotReady {}
 pub(crate) struct Cluster {
     servers: Vec<Process>,
     program: PathBuf,
+    /// The files of the servers' network namespaces, if they have their own.
+    namespaces: Vec<String>,
     peer_ports: Vec<u16>,
     dir: tempfile::TempDir,
     addresses: Addresses,
@@ -123,23 +126,29 @@ impl Cluster {
 
     /// Like `start_program`, on an emulated network, where each server is the host of its id.
     pub(crate) fn start_on(_: &Wan, program: &Path, n: u8, settings: &[(&str, &str)]) -> Result<Self, Failure> {
-        Self::try_start(program, &(1..=n).map(Wan::address).collect::<Vec<_>>(), settings, &[])
+        Self::try_start(program, (&(1..=n).map(Wan::address).collect::<Vec<_>>(), &[]), settings, &[])
+    }
+
+    /// Like `start`, with a server on each of these hosts, which are numbered from 1.
+    pub(crate) fn start_on_hosts(hosts: &[Host], settings: &[(&str, &str)]) -> Result<Self, Failure> {
+        let addresses: Vec<_> = (1..).map(Host::address).take(hosts.len()).collect();
+        Self::try_start(super::ordain(), (&addresses, hosts), settings, &[])
     }
 
     fn start_anew(program: &Path, n: u8, settings: &[(&str, &str)], each: &[Vec<String>]) -> Result<Self, Failure> {
         let hosts = vec![Ipv4Addr::LOCALHOST; usize::from(n)];
         for _ in 0..STARTS - 1 {
-            match Self::try_start(program, &hosts, settings, each) {
+            match Self::try_start(program, (&hosts, &[]), settings, each) {
                 Err(failure) if failure.to_string().contains("port is in use") => {}
                 done => return done,
             }
         }
-        Self::try_start(program, &hosts, settings, each)
+        Self::try_start(program, (&hosts, &[]), settings, each)
     }
 
     fn try_start(
         program: &Path,
-        hosts: &[Ipv4Addr],
+        (hosts, namespaces): (&[Ipv4Addr], &[Host]),
         settings: &[(&str, &str)],
         each: &[Vec<String>],
     ) -> Result<Self, Failure> {
@@ -161,7 +170,8 @@ impl Cluster {
             payload_max: config.settings().wire.payload,
         };
         let peer_ports = entries.iter().map(|entry| entry.peer_port).collect();
-        let mut cluster = Self { servers: Vec::new(), program: program.to_owned(), peer_ports, dir, addresses };
+        let (program, namespaces) = (program.to_owned(), namespaces.iter().map(Host::path).collect());
+        let mut cluster = Self { servers: Vec::new(), program, namespaces, peer_ports, dir, addresses };
         for id in 1..=n {
             let own = each.get(usize::from(id) - 1).map_or(&[][..], Vec::as_slice);
             cluster.servers.push(cluster.spawn(id, own)?);
@@ -172,6 +182,10 @@ impl Cluster {
 
     fn spawn(&self, id: u8, own: &[String]) -> Result<Process, Failure> {
         let mut command = process::command(&self.program);
+        if let Some(namespace) = self.namespaces.get(usize::from(id) - 1) {
+            command = process::command("nsenter");
+            command.arg(format!("--net={namespace}")).arg(&self.program);
+        }
         command.args(["serve", "--config"]).arg(self.config()).args(["--id", &id.to_string()]);
         for setting in own {
             command.args(["--set", setting]);
@@ -276,7 +290,9 @@ impl Cluster {
     /// The servers' engine and waiting mode, from the log.
     pub(crate) fn engine(&self) -> String {
         let said = self.said(1);
-        let line = said.lines().find_map(|line| Some(line[line.find("uring")?..].to_owned()));
+        let line = said.lines().find_map(|line| {
+            Some(line[line.find("af_xdp ").filter(|_| line.contains("beside")).or(line.find("uring"))?..].to_owned())
+        });
         line.unwrap_or_else(|| "unknown".to_owned())
     }
 

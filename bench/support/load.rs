@@ -12,7 +12,8 @@ use ordain::client::cluster::Cluster as Addresses;
 use ordain::client::sans_io::Choice;
 use ordain::client::seed;
 use ordain::engine::net::Coalesce;
-use ordain::types::Span;
+use ordain::engine::path::Path as NetworkPath;
+use ordain::types::{Instance, Span};
 use ordain::workload::load::report::Report;
 use ordain::workload::load::{Arrival, Files, Generator, HELD_BACK, Phase, Plan, Skew};
 use ordain::workload::output_file::Output;
@@ -40,6 +41,8 @@ pub(crate) struct Shape {
     pub(crate) sessions: usize,
     /// Whether datagrams to one destination pass the stack as one, at the generator and at the servers.
     pub(crate) offload: Coalesce,
+    /// The generator's network path.
+    pub(crate) path: NetworkPath,
     /// The request timeout.
     pub(crate) timeout: Span,
 }
@@ -51,6 +54,7 @@ pub(crate) const PLAIN: Shape = Shape {
     per_datagram: usize::MAX,
     sessions: 256,
     offload: Coalesce::Both,
+    path: NetworkPath::IoUring,
     timeout: Span::secs(10),
 };
 
@@ -77,7 +81,7 @@ fn connect(cluster: &Addresses, shape: Shape, files: Files) -> Result<Generator,
         seed: run,
         run,
     };
-    Ok(Generator::connect(plan, files, WAIT_MAX, &|| false)?)
+    Ok(Generator::connect_to(Instance::NONE, shape.path, plan, files, WAIT_MAX, &|| false)?)
 }
 
 /// `rate` a second for `duration`, each request when it is due.

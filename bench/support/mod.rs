@@ -4,7 +4,7 @@
 //! engine, waiting mode, and the results of bare sockets on the same host at the same time. Compared runs are
 //! interleaved, so that a disturbance hits both sides. Each result is a median with its minimum and maximum.
 //! **Invariants**: every process started ends with its owner, and with this program even if that is killed.
-//! **Limits**: one host, loopback. **Not here**: what each benchmark measures (`runs`).
+//! **Limits**: one machine. **Not here**: what each benchmark measures (`runs`).
 
 pub(crate) mod calm;
 pub(crate) mod cluster;
@@ -15,6 +15,8 @@ pub(crate) mod curves;
 mod duties;
 pub(crate) mod floor;
 pub(crate) mod gauges;
+#[path = "../../tests/support/hosts.rs"]
+pub(crate) mod hosts;
 pub(crate) mod load;
 pub(crate) mod metrics;
 #[path = "../../tests/support/network_namespace.rs"]
