@@ -150,7 +150,9 @@ fn check(host: &Host, args: &Check) -> Result<ExitCode, Error> {
             profile.name
         ))?;
         if found.iter().any(|finding| matches!(finding.verdict, Verdict::Short(..))) {
-            out::note(format_args!("Fix them all with: ordain tune apply {}", profile.name));
+            let stages = &args.stages.stages;
+            let only = if stages.is_empty() { String::new() } else { format!(" --stage {}", stages.join(",")) };
+            out::note(format_args!("Fix them all with: ordain tune apply {}{only}", profile.name));
         }
     }
     Ok(if short == 0 { Status::Done } else { Status::No }.into())

@@ -389,6 +389,26 @@ fn workers_share_a_port_and_all_queues() {
 }
 
 #[test]
+fn one_senders_burst_has_the_whole_buffer_however_many_queues_there_are() {
+    on_host(8, |_, host| {
+        let options = SocketOptions { receive_bytes: Some(4 << 20), ..SocketOptions::default() };
+        let socket = host.within(|| Socket::bind(address(V4), options).unwrap());
+        let mut backends = host.within(|| Backends::open(Path::AfXdp, &[vec![&socket]], None).unwrap());
+        let sleeper = Sleeper::new().unwrap();
+        let (waker, backend) = (sleeper.waker(), backends.make(CONFIG, vec![socket], sleeper).unwrap());
+        let (mut worker, peer) = (Worker { backend, waker, path: Path::AfXdp }, peer(V4));
+        worker.backend.start().unwrap();
+        worker.settle(&peer);
+        (0..2_000).for_each(|_| assert_eq!(peer.send(&[7; 1_400]).unwrap(), 1_400));
+        let mut received = 0;
+        eventually("the whole burst", || {
+            received += worker.turn(Span::millis(10)).iter().filter(|got| got.data.len() == 1_400).count();
+            received == 2_000
+        });
+    });
+}
+
+#[test]
 fn other_traffic_passes_even_while_nobody_reads_the_frames() {
     on_host(1, |_, host| {
         host.sh("ip addr add 10.8.1.3/24 dev eth0").unwrap();
@@ -439,6 +459,9 @@ fn auto_takes_the_better_path_and_says_why_not() {
         declines("127.0.0.1:700", Coalesce::Off, "127.0.0.1 is not the address of a network device");
         host.sh("ip link add switch up type bridge; ip addr add 10.8.9.2/24 dev switch").unwrap();
         declines("10.8.9.2:700", Coalesce::Off, "the driver of switch has no native XDP");
+
+        host.sh("ip link set eth0 mtu 9000").and_then(|()| run("ip", &["link", "set", "v1", "mtu", "9000"])).unwrap();
+        declines(V4, Coalesce::Off, "the driver of eth0 has no native XDP at its MTU of 9000");
 
         // A kernel without IPsec has no policy to bypass.
         if host.sh("ip xfrm policy add dst 10.8.9.9 dir out tmpl proto esp mode transport").is_ok() {

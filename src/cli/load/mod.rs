@@ -101,7 +101,7 @@ pub struct Args {
     /// Coalesce datagrams to one server in the network stack (GSO, GRO): both ways, only when sending, or never
     #[arg(long, value_name = "both|send|off", default_value = "both", value_parser = offload)]
     offload: Coalesce,
-    /// The generator's own network path, as engine.path is a server's; af_xdp needs root
+    /// The generator's own network path, as engine.path is a server's; af_xdp needs root, or capabilities
     #[arg(long, value_name = "io_uring|af_xdp|auto", default_value = "io_uring", value_parser = path)]
     path: Path,
     /// Poll instead of sleeping, which takes a whole processor
@@ -287,6 +287,9 @@ fn connect(args: &Args, plan: Plan, files: Files, stop: &Interrupt) -> Result<Ge
     let (given, timeout) = (args.expected.instance, args.timeout.max(Span::secs(1)));
     let generator =
         Generator::connect_to(given.unwrap_or_default(), args.path, plan, files, timeout, &|| stop.is_set())?;
+    if args.path != Path::IoUring {
+        out::note(format_args!("ordain: engine: {}", generator.engine()));
+    }
     match (given, generator.machine().instance()) {
         (Some(given), running) if given != running => Err(instance::differs(given, running)),
         _ => Ok(generator),

@@ -106,6 +106,15 @@ fn head(report: &Report, page: &mut Page) {
         or_dash(clock.stamps)
     ));
     page.line(format_args!("  engine     {}; {}", or_dash(report.engine.as_ref()), or_dash(report.waiting.as_ref())));
+    let sum = |name| -> u64 {
+        let blocks = report.metrics.iter().filter(|(block, _)| block.starts_with("io."));
+        blocks.filter_map(|(_, metrics)| metrics.get(name)?.as_u64()).sum()
+    };
+    if report.engine.as_ref().is_some_and(|engine| engine.starts_with("af_xdp")) && sum("received") > 0 {
+        let [bypassed_in, received, bypassed_out, sent] =
+            ["bypass_received", "received", "bypass_sent", "sent"].map(sum);
+        page.line(format_args!("  bypassed   {bypassed_in} of {received} received, {bypassed_out} of {sent} sent"));
+    }
 }
 
 /// Lists the settings whose offered value is not in force yet.

@@ -52,7 +52,7 @@ impl Device {
         let index = |name: &str| nix::net::if_::if_nametoindex(name).unwrap_or(0);
         let found = all.iter().find(|(name, ip)| *ip == own.ip() && (zone == 0 || zone == index(name)));
         let Some((name, _)) = found.filter(|_| !own.ip().is_loopback()) else {
-            let reason = format!("{} is not the address of a network device", own.ip());
+            let reason = format!("{} is not the address of a network device other than the loopback", own.ip());
             return Err(XdpError::new(reason, format!("use such an address, or {USE_IO_URING}")));
         };
         let addresses = all.iter().filter(|(other, _)| other == name).map(|(_, ip)| *ip).collect();
@@ -72,8 +72,8 @@ impl Device {
             .filter(move |ip| *ip == own || own.is_unspecified() && ip.is_ipv4() == own.is_ipv4())
     }
 
-    /// Checks that the device is ours to use.
-    fn check(&self, netlink: &mut Netlink) -> Result<(), XdpError> {
+    /// Checks that the device is ours to use, and returns its MTU.
+    fn check(&self, netlink: &mut Netlink) -> Result<u32, XdpError> {
         let name = &self.name;
         let link = until_released(|| netlink.link(self.index), |link| link.as_ref().is_ok_and(|it| it.program != 0));
         let link = link.map_err(self.failed("read the state of"))?;
@@ -88,7 +88,7 @@ impl Device {
         if netlink::has_ipsec_policies() {
             return Err(XdpError::new("this host has IPsec policies, which it would bypass", USE_IO_URING));
         }
-        Ok(())
+        Ok(link.mtu)
     }
 
     /// The driver has refused.
@@ -144,11 +144,12 @@ pub(in crate::engine) fn attach(
     let queues = all_queues.min(QUEUES_MAX);
     let map = SocketMap::new(queues, served.len()).map_err(device.failed("make a socket map for"))?;
     let mut netlink = Netlink::open().map_err(device.failed("read the state of"))?;
-    device.check(&mut netlink)?;
+    let mtu = device.check(&mut netlink)?;
 
     let sizes = Sizes {
         sockets: served.len(),
-        receive: (first.receive_buffer().got / FRAME / queues as usize).next_power_of_two().clamp(512, 8_192),
+        // One sender's burst, such as a state transfer, arrives at one queue.
+        receive: (first.receive_buffer().got / FRAME).next_power_of_two().clamp(512, 8_192),
         driver: device::receive_ring(&device.name),
     };
     let mut receivers: Vec<Vec<(u16, Receiver)>> = workers.iter().map(|_| Vec::new()).collect();
@@ -175,14 +176,19 @@ pub(in crate::engine) fn attach(
     let program = program::load(&map, device.index, &rules(&device, &served));
     let program = program.map_err(device.failed("load the XDP program, which needs Linux 6.1, for"))?;
     let link = program::attach(&program, device.index).map_err(|cause| {
-        let refused = device.unsupported("native XDP, or none at this MTU", USE_IO_URING, &cause);
+        let refused = if mtu > 1_500 {
+            let fix = format!("many drivers need a lower one, such as 1500; or {USE_IO_URING}");
+            device.unsupported(&format!("native XDP at its MTU of {mtu}"), &fix, &cause)
+        } else {
+            device.unsupported("native XDP", USE_IO_URING, &cause)
+        };
         refused.unwrap_or_else(|| device.failed("attach the XDP program to")(cause))
     })?;
 
     let mode = if is_zero_copy { "zero-copy" } else { "copy" };
     let description = format!("af_xdp {mode} on {}, {queues} of {all_queues} queues", device.name);
     let link = Arc::new(link);
-    let neighbours = neighbours::start(netlink, device.index, device.name.clone(), workers.len());
+    let neighbours = neighbours::start(netlink, device.index, device.name.clone(), all_queues, workers.len());
     let neighbours = neighbours.map_err(device.failed("start the thread for the neighbours of"))?;
     let bypass = |((receivers, senders), neighbours): ((Vec<(u16, Receiver)>, _), _)| {
         let readable = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;

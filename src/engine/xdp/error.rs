@@ -26,7 +26,7 @@ impl XdpError {
         let error = match errno.unwrap_or(0) {
             libc::EPERM | libc::EACCES => Self::new(
                 "this process lacks CAP_NET_RAW, CAP_NET_ADMIN or CAP_BPF",
-                "run it as root; or, for the service, run `ordain tune apply dedicated --stage af_xdp`",
+                "give it all three, or run it as root; for a server's systemd unit, run `ordain tune apply dedicated --stage af_xdp`",
             ),
             libc::EAFNOSUPPORT => Self::new(
                 "the kernel or the unit does not offer AF_XDP",
@@ -34,7 +34,7 @@ impl XdpError {
             ),
             libc::ENOBUFS => Self::new(
                 format!("this user may lock only {} bytes of memory", huge_pages::lock_limit()),
-                "raise `ulimit -l` or LimitMEMLOCK=, or give the process CAP_IPC_LOCK",
+                "set `ulimit -l unlimited` or LimitMEMLOCK=infinity, or give the process CAP_IPC_LOCK",
             ),
             libc::ENETDOWN => Self::new(format!("{device} is down"), format!("run `ip link set {device} up`")),
             libc::EBUSY => Self::new(

@@ -97,8 +97,15 @@ impl Neighbours {
     }
 }
 
-/// Starts the thread for the device with this index, and returns a cache for each worker.
-pub(super) fn start(mut netlink: Netlink, device: u32, name: String, workers: usize) -> io::Result<Vec<Neighbours>> {
+/// Starts the thread for the device with this index, and returns a cache for each worker. The thread also warns if the
+/// device is gone, or has gained queues.
+pub(super) fn start(
+    mut netlink: Netlink,
+    device: u32,
+    name: String,
+    mut queues: u32,
+    workers: usize,
+) -> io::Result<Vec<Neighbours>> {
     let (ours, mut theirs): (Vec<_>, Vec<_>) = (0..workers)
         .map(|_| (ring::<(usize, Entry)>(QUESTIONS), ring(QUESTIONS)))
         .map(|((ask, asked), (answer, answered))| ((ask, answered), (asked, answer)))
@@ -114,6 +121,13 @@ pub(super) fn start(mut netlink: Netlink, device: u32, name: String, workers: us
             let link = netlink.link(device);
             if link.as_ref().is_err_and(|cause| cause.raw_os_error() == Some(libc::ENODEV)) {
                 return tracing::warn!("af_xdp: {name} is gone; datagrams take the network stack until the next start");
+            }
+            let now = crate::engine::device::receive_queues(&name);
+            if now > queues {
+                queues = now;
+                tracing::warn!(
+                    "af_xdp: {name} has {now} queues now; the new ones take the network stack until the next start"
+                );
             }
             let link = link.ok().filter(|link| link.is_up);
             for (asked, answer) in &mut theirs {

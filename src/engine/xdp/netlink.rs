@@ -26,7 +26,7 @@ const USABLE: u16 = libc::NUD_PERMANENT | libc::NUD_REACHABLE | libc::NUD_STALE 
 pub(super) struct Link {
     index: u32,
     mac: [u8; 6],
-    mtu: u32,
+    pub(super) mtu: u32,
     pub(super) is_ethernet: bool,
     pub(super) is_up: bool,
     /// The id of its XDP program; 0 if it has none.

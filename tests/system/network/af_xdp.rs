@@ -42,6 +42,8 @@ fn load_kill_cut_and_rejoin_keep_the_order() {
         for id in cluster.ids() {
             assert!(has_program(&cluster, id) && bypassed(&cluster, id).iter().all(|count| *count > 100));
         }
+        let details = ordain().arg("status").arg(crate::support::status::file(&cluster, 1)).output().unwrap();
+        assert!(String::from_utf8_lossy(&details.stdout).contains("\n  bypassed   "));
         let [load] = load;
         assert_each_ordered_or_shed(&load.finish());
         assert_verified(&[trace]);
