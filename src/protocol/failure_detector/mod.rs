@@ -140,7 +140,7 @@ impl FailureDetector {
         self.since
     }
 
-    /// How long this server waited for a peer before it suspected it, if it did in this configuration.
+    /// How long this server waited for a peer before it last began to suspect it, if it did in this configuration.
     pub(crate) fn waited_for(&self, server: ServerId) -> Option<Waited> {
         self.waits[server.index()]
     }
@@ -249,7 +249,9 @@ impl FailureDetector {
             }
             let bound = if silence <= promise { timeouts.silence() } else { timeouts.promise() };
             let waited = Span::new(now.local.since(due).get() + bound.get());
-            self.waits[server.index()].get_or_insert(Waited { waited, bound, silent: silence <= promise });
+            if !self.suspects.contains(server) || self.waits[server.index()].is_none() {
+                self.waits[server.index()] = Some(Waited { waited, bound, silent: silence <= promise });
+            }
         }
         // A server without a stream blocks no entry, but promoting a successor depends on whether it is alive.
         for server in view.quorum.peers() - writers - vacant {

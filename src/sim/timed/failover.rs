@@ -436,3 +436,21 @@ fn one_that_leaves_just_after_another_died_stays_until_that_one_is_back() {
     timed.run(timed.now + 5 * MS);
     assert_eq!(timed.took.len(), timed.asked.len() - SETTLED, "B answered all the time");
 }
+
+#[test]
+fn an_exclusion_is_reported_with_its_own_wait_and_not_with_an_earlier_one() {
+    let (mut timed, long) = (Timed::settled(3, None), crate::types::Span::millis(500));
+    timed.cut(A, C);
+    timed.load(&[B], MS, 200 * MS);
+    assert!(timed.sim.replicas[A].counters().suspicions > 0 && timed.sim.epoch(A) == 0);
+    timed.connect(C);
+    timed.load(&[B], MS, 200 * MS);
+    timed.sim.replicas.iter_mut().for_each(|replica| replica.set_insurance(Insurance::Fixed(long)));
+    timed.lose(C);
+    timed.load(&[B], 10 * MS, 2_000 * MS);
+    let waited = timed.sim.events.iter().find_map(|(server, event)| match event {
+        Event::Closed { waited, .. } if *server == A => *waited,
+        _ => None,
+    });
+    assert!(waited.is_some_and(|waited| waited.bound >= long), "{waited:?}");
+}
