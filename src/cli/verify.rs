@@ -44,7 +44,8 @@ pub struct Args {
     /// The traces were taken on different hosts: compare times only within each
     #[arg(long)]
     clock_per_trace: bool,
-    /// Records the servers retain (`ledger.retain_entries`): histories may end where the next step is older
+    /// The fewest records that the servers retained: histories may end where the next step is older. That is
+    /// `ledger.retain_entries`, or fewer if `retain_parts` or `retain_data` ran out first (metric `ordain_records_used`)
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     retained: Option<u64>,
     /// Also compare what a reader got, as `ordain query --json` prints it, with what was sent: numbers, data, and that

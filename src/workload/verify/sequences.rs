@@ -188,7 +188,9 @@ fn length(checker: &mut Checker<'_>, index: &Index, own: ParticipantRows<'_>, at
     }
     let next = number_of(checker.lines, index, own, part.seq.get().saturating_sub(depth + 1));
     let what = || {
-        format!("participant {} at {}: {depth} entries of history, not min({h}, {} - 1)", part.id, part.seq, part.seq)
+        let hint = if depth < wanted { "; if the rest had left retention, say so with --retained" } else { "" };
+        let (id, seq) = (part.id, part.seq);
+        format!("participant {id} at {seq}: {depth} entries of history, not min({h}, {seq} - 1){hint}")
     };
     match next {
         _ if depth > wanted => checker.violation(Kind::HistoryLength, &[at], what),
