@@ -109,7 +109,8 @@ assemble() {
 boot() {
   local host=$1 dir=$work/$1
   systemd-nspawn -q -D "$dir/root" --boot --register=no --keep-unit --machine="$tag-$host" --console=pipe \
-    --network-namespace-path="/run/netns/$tag-$host" --capability=CAP_NET_ADMIN,CAP_NET_RAW,CAP_IPC_LOCK,CAP_SYS_NICE \
+    --network-namespace-path="/run/netns/$tag-$host" --system-call-filter=bpf \
+    --capability=CAP_NET_ADMIN,CAP_NET_RAW,CAP_BPF,CAP_IPC_LOCK,CAP_SYS_NICE \
     </dev/null >>"$dir/console" 2>&1 &
   container[$host]=$!
 }
@@ -350,7 +351,7 @@ unit=/etc/systemd/system/ordain@.service.d/50-tune.conf
 on 2 ordain tune apply dedicated >"$work/apply" 2>&1 || true
 on 2 test -e $unit || fail "tune apply wrote no drop-in: $(cat "$work/apply")"
 # The operator's own drop-in adds to it. A file stands in for the device that only some hypervisors offer.
-on 2 sh -c 'printf "[Service]\nEnvironment=\"ORDAIN_OPTIONS=--set engine.fifo_priority=7\"\n" \
+on 2 sh -c 'printf "[Service]\nEnvironment=\"ORDAIN_OPTIONS=--set engine.path=af_xdp --set engine.fifo_priority=7\"\n" \
     >/etc/systemd/system/ordain@.service.d/override.conf
   echo VCLK >/dev/vmclock0 && chgrp ordain /dev/vmclock0 && chmod 640 /dev/vmclock0
   systemctl daemon-reload && systemctl restart ordain@2'
@@ -361,11 +362,16 @@ on 2 ps -ww -o args= -p "$(pid 2)" | grep -q 'engine.fifo=true.*engine.fifo_prio
 on 2 systemctl show -P DeviceAllow ordain@2 | grep '/dev/vmclock0 r' >/dev/null || fail "/dev/vmclock0 is not allowed"
 [ "$(on 2 systemctl show -P MemorySwapMax ordain@2)" = 0 ] || fail "the server may be swapped"
 log_has 2 2 'memory is locked' || fail "the server has not locked its memory"
+log_has 2 2 'not af_xdp: ' || fail "the untuned unit has not said why it does without AF_XDP"
+log_has 2 2 'af_xdp copy on e0' || fail "the tuned unit does not use AF_XDP"
+on 2 grep -q '^CapPrm:.0*804000$' "/proc/$(pid 2)/status" || fail "the server has more than CAP_IPC_LOCK and CAP_SYS_NICE"
+has_bypassed() { on 2 ordain status --json | grep '"bypass_received":[1-9]' | grep '"bypass_sent":[1-9]'; }
+until_true 60 "datagrams bypass the stack" has_bypassed
 for relation in Wants After; do
   on 2 systemctl show -P $relation ordain-tune | grep -q network-online || fail "tuning does not wait for the network"
 done
 on 2 ordain tune revert >"$work/revert" 2>&1 || fail "$(cat "$work/revert")"
-on 2 test ! -e $unit || fail "tune revert left its drop-in"
+on 2 test ! -e $unit -a ! -e "${unit%/*}/51-af-xdp.conf" || fail "tune revert left a drop-in"
 
 # ---- removed ----
 on 3 dpkg --purge ordain >"$work/purge" 2>&1 || fail "$(cat "$work/purge")"
