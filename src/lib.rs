@@ -43,7 +43,7 @@
 // | `keys` | key files, key rotation, the AES MAC | `types`, `wire` |
 // | `stats` | the metrics, and the mapped file that they live in | `protocol`, `types`, `wire` |
 // | `hist` | interval logs of latencies: write, read, merge, compare, plot | `types` |
-// | `engine` | pinned workers, rings, io_uring; the only reader of clocks | `stats`, `types` |
+// | `engine` | pinned workers, rings, io_uring and AF_XDP; the only reader of clocks | `stats`, `types` |
 // | `journal` | the journal on disk: blocks, files, and the thread that syncs them | `engine`, `hist`, `protocol`, `stats`, `types`, `wire` |
 // | `sim` | deterministic simulation of the replica, with checkers | `flow`, `journal`, `protocol`, `types`, `wire` |
 // | `client` | the client library: sessions, retries, failover, queries, the participant's gate | `engine`, `keys`, `types`, `wire` |
