@@ -131,6 +131,13 @@ impl Shard {
             // Nobody waits for the commit of an entry that is undecided, or of a skipped transaction.
             tokio::time::timeout(Duration::from_millis(100), self.decided.notified()).await.ok();
             yield_now().await; // Entries that are about to be decided join this commit.
+            let verdicts = async {
+                while self.changes.borrow().entries.values().any(|(_, paid)| paid.is_none()) {
+                    self.decided.notified().await;
+                }
+            };
+            // A verdict is usually on its way. Waiting for it saves a commit, and writing its entry twice.
+            tokio::time::timeout(Duration::from_millis(1), verdicts).await.ok();
             let rows = self.changes.borrow_mut().take();
             if rows.entries.is_empty() && rows.progress.0 == *committed.borrow() && self.store.is_connected() {
                 continue;
