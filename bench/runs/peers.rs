@@ -139,6 +139,8 @@ fn open_loop_max(program: &Path, cluster: &Cluster, duration: Span) -> Result<Me
 fn ordain(program: &Path, runs: &mut Runs, duration: Span, engine: &mut String) -> Result<(), Failure> {
     let cluster = Cluster::start_program(program, 3, &[("engine.waiting", "park")])?;
     *engine = cluster.engine();
+    // A ledger that is still filling costs less than a full one.
+    load::closed(&cluster, PLAIN, Span::secs(1))?;
     let mut closed = load::closed(&cluster, Shape { sessions: SESSIONS, ..PLAIN }, duration)?;
     closed.insert("per_s", closed["ordered_per_s"]);
     runs.add("saturation_16384", closed);
