@@ -59,8 +59,7 @@ fn checksum(parts: &[&[u8]]) -> [u8; 2] {
     for part in parts {
         let ((words, rest), mut last) = (part.as_chunks(), [0; 4]);
         last[..rest.len()].copy_from_slice(rest);
-        let add = |sum: u64, word: &[u8; 4]| sum.wrapping_add(u32::from_ne_bytes(*word).into());
-        sum = add(words.iter().fold(sum, add), &last);
+        sum = words.iter().chain([&last]).fold(sum, |sum, word| sum.wrapping_add(u32::from_ne_bytes(*word).into()));
     }
     // In ones' complement, the sum is the remainder. The result is never 0, which would mean "no checksum" in UDP.
     u16::try_from(0xffff - sum % 0xffff).unwrap_or(0).to_ne_bytes()

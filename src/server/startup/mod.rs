@@ -517,7 +517,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let (whereabouts, resolver) = plan.peer_tracking(peers);
     let shortage = Shortage::of(&clients.iter().flatten().chain(&for_peers).collect::<Vec<_>>());
     let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
-    let mut blocks = blocks(&plan, &keyring)?;
+    let (mut blocks, mut reload) = (blocks(&plan, &keyring)?, Reload::new(config, &keyring));
     let (instance_file, before, kept) = open_instance_file(config, id, &keyring)?;
     let mut protocol = plan.settings(seed()?, seed()?, &before)?;
     let backends = backends(&plan, &for_peers, &clients, &peers)?;
@@ -529,7 +529,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let (about, sleepers) = (about(&plan, &metrics, &blocks.file), sleepers(&plan, &stop)?);
     let started = recovery::start(&plan, &mut protocol, &mut blocks.file, sleepers[plan.order_worker()].waker())?;
     let (journal, ended) = JournalWatch::new(config, id, protocol.limits.bytes() as u64, started.link.as_ref());
-    let mut reload = Reload::new(config, &keyring);
+
     let ingress = |ends: IngressEnds, socket, metrics, sleeper: &Sleeper| {
         let setup = ends.setup(&plan, socket, &keyring, metrics, (&about, &done, &stop));
         Ingress::new(setup).reloading(reload.link_ingress(sleeper))
@@ -556,9 +556,8 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let order = Order::resume(setup, started, ended).reloading(reload.link_order(&sleepers[plan.order_worker()]));
     let order = order.with_slow_policy(plan.slow_policy()).with_sockets(peer_sockets(&plan));
     let order = order.with_write_allowed(settings.write.allowed.clone()).watching(&settings.cluster.vm_clock);
-    let order = RoleWithSockets { role: Box::new(order), sockets: for_peers };
-    let (cores, pages, drops) =
-        run(&plan, (sleepers, backends), by_worker(&plan, order, ingresses), blocks.cores, &stop)?;
+    let roles = by_worker(&plan, RoleWithSockets { role: Box::new(order), sockets: for_peers }, ingresses);
+    let (cores, pages, drops) = run(&plan, (sleepers, backends), roles, blocks.cores, &stop)?;
     publish(&plan, &mut blocks.file, &cores, drops)?;
     Ok(Assembly {
         id,
