@@ -15,6 +15,8 @@ mod sync {
     pub(crate) use loom::sync::Arc;
     pub(crate) use loom::sync::atomic::{AtomicU8, AtomicUsize};
     pub(crate) use std::sync::atomic::Ordering;
+
+    pub(crate) fn prefetch_start<T>(_: &T, _: usize) {}
 }
 
 #[expect(dead_code, unreachable_pub, reason = "the product's source; a model uses a part of it")]

@@ -20,7 +20,12 @@ use core::marker::PhantomData;
 
 use crossbeam_utils::CachePadded;
 
-use super::sync::{Arc, AtomicUsize, Ordering, UnsafeCell};
+use super::sync::{Arc, AtomicUsize, Ordering, UnsafeCell, prefetch_start};
+
+/// A slot has left the cache when its turn comes again, and slots are too far apart for the processor to foresee that. So
+/// the producer prefetches the slot that is so many ahead, as far as most messages reach.
+const AHEAD: usize = 4;
+const PREFETCHED: usize = 256;
 
 /// The ring is full; the message was not taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -219,6 +224,7 @@ impl<T> Producer<T> {
 
     #[inline(always)]
     fn fill_next(&mut self, fill: impl FnOnce(&mut T)) {
+        prefetch_start(&self.shared.slots[self.tail.wrapping_add(AHEAD) & self.shared.mask], PREFETCHED);
         let slot = &self.shared.slots[self.tail & self.shared.mask];
         slot.with_mut(
             #[inline(always)]

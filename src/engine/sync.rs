@@ -10,6 +10,8 @@ pub(crate) use std::sync::{
     atomic::{AtomicU8, AtomicUsize},
 };
 
+/// A hint, which models leave out.
+pub(crate) use crate::types::prefetch::prefetch_start;
 /// For metrics and flags that order nothing else; models leave them out.
 pub(crate) use std::sync::atomic::AtomicU64;
 pub(crate) use std::sync::atomic::Ordering;

@@ -17,7 +17,7 @@ pub(crate) mod macros;
 mod mutation;
 mod numbers;
 mod participants;
-mod prefetch;
+pub(crate) mod prefetch;
 mod refusal;
 #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "clients use only its limit"))]
 mod round_trip;

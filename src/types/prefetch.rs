@@ -2,19 +2,31 @@
 
 /// Starts to load the cache lines of `value`.
 #[inline(always)]
-#[cfg(target_arch = "x86_64")]
-#[expect(unsafe_code, reason = "the standard library has no safe prefetch")]
 pub fn prefetch(value: &impl Copy) {
-    use core::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-    for offset in (0..size_of_val(value)).step_by(64) {
-        // SAFETY: every x86-64 processor has SSE, and a prefetch reads nothing that the program can see.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(core::ptr::from_ref(value).cast::<i8>().wrapping_add(offset)) };
+    if cfg!(target_arch = "x86_64") {
+        prefetch_start(value, usize::MAX);
+    } else {
+        // A read lets several cache misses overlap too.
+        core::hint::black_box(*value);
     }
 }
 
-/// Reads `value`, so that several cache misses can overlap.
+/// Starts to load at most the first `bytes` of `value`, which another thread may be using. Only x86-64 can do so.
 #[inline(always)]
-#[cfg(not(target_arch = "x86_64"))]
-pub fn prefetch(value: &impl Copy) {
-    core::hint::black_box(*value);
+pub(crate) fn prefetch_start<T>(value: &T, bytes: usize) {
+    for offset in (0..size_of::<T>().min(bytes)).step_by(64) {
+        line(core::ptr::from_ref(value).cast::<i8>().wrapping_add(offset));
+    }
 }
+
+#[inline(always)]
+#[cfg(target_arch = "x86_64")]
+#[expect(unsafe_code, reason = "the standard library has no safe prefetch")]
+fn line(at: *const i8) {
+    use core::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+    // SAFETY: every x86-64 processor has SSE, and a prefetch reads nothing that the program can see.
+    unsafe { _mm_prefetch::<_MM_HINT_T0>(at) };
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+const fn line(_: *const i8) {}

@@ -3,8 +3,7 @@
 //! **Why lines.** Every delivery looks up participants, so keys and rows are stored together, three per cache line. A
 //! look-up then costs one cache miss instead of two. A full line overflows into the next.
 //! **Why two sizes.** In the full table, a thousand participants lie on as many pages, and most look-ups miss the TLB.
-//! So the first [`FEW`] share a small table. Beyond that, all move once into the full table, and the ledger prefetches
-//! their lines.
+//! So the first [`FEW`] share a small table. Beyond that, all move once into the full table.
 //! **Anchors.** Reading a sequence from a given number requires finding that number, but each part links only to the
 //! previous one. So every 128th part of a participant also links 128 parts back, and every 16,384th links 16,384 back.
 //! The newest anchor of each level is stored outside the lines, and only anchors touch it. Delivery pays almost
@@ -174,7 +173,7 @@ impl ParticipantTable {
         true
     }
 
-    /// Whether the rows lie too far apart to stay in the processor's caches.
+    /// Whether this is the full table.
     #[inline]
     pub(super) const fn is_spread(&self) -> bool {
         self.mask >= FEW_LINES

@@ -245,9 +245,9 @@ impl Ledger {
     /// processor overlap the misses of the next few entries.
     #[inline]
     pub fn warm<'a>(&self, entries: impl Iterator<Item = Entry<'a>> + Clone) {
-        entries.clone().for_each(|entry| self.records.warm(entry.tx));
-        if self.participants.is_spread() {
-            entries.clone().for_each(|entry| self.participants.warm(entry.participants));
+        for entry in entries.clone() {
+            self.records.warm(entry.tx);
+            self.participants.warm(entry.participants);
         }
         if self.sessions.len() > CACHED_SESSIONS {
             entries.for_each(|entry| self.sessions.warm(entry.session, entry.request));

@@ -53,7 +53,7 @@ pub struct Waiting<W> {
     pub share: Share,
 }
 
-/// Under load a request has left the cache when its entry is delivered. So slots are prefetched this far ahead.
+/// Under load a slot has left the cache when it is filled, and again when it is emptied. So prefetch this far ahead.
 const AHEAD: usize = 3;
 
 /// A request, the ticket of the one that entered its bucket before it, and the number that its entry names (R-ONCE).
@@ -184,6 +184,9 @@ impl<W: Copy> InFlight<W> {
         let (bucket, tail) = (self.bucket(&waiting.key), self.after_head(self.len));
         let before = core::mem::replace(&mut self.index[bucket], self.first.wrapping_add(self.len as u32));
         self.slots[tail] = Some((waiting, before, since));
+        if let Some(slot) = self.slots.get(tail + AHEAD) {
+            prefetch(slot);
+        }
         self.len += 1;
         true
     }
