@@ -58,14 +58,15 @@ impl UringConfig {
     /// The number and payload size of a socket's receive buffers. They are fewer and larger if datagrams are coalesced.
     pub(super) fn receive(&self, gro: bool) -> (u16, usize) {
         if gro {
-            (self.receive_buffers.min(MERGING_BUFFERS_MAX), MERGED_MAX)
+            let most = (self.receive_buffers / 4).clamp(MERGING_BUFFERS_MAX / 2, MERGING_BUFFERS_MAX);
+            (self.receive_buffers.min(most), MERGED_MAX)
         } else {
             (self.receive_buffers, self.payload_max)
         }
     }
 
     /// Maximum memory in bytes for a ring over `sockets` sockets, excluding the kernel's socket buffers. A socket that
-    /// coalesces ([`crate::engine::net::Coalesce::Both`]) has 64 buffers of 64 KiB, and any other has the configured
+    /// coalesces ([`crate::engine::net::Coalesce::Both`]) has up to 64 buffers of 64 KiB, and any other has the configured
     /// ones; the larger total is counted.
     #[must_use]
     pub fn bytes(&self, sockets: usize) -> usize {
