@@ -12,7 +12,7 @@
 //! | [`supervisor`] | the main thread: signals, the log, the stats file, Prometheus, systemd |
 //! | [`local`] | a whole cluster in one process, for tests and examples |
 //!
-//! **Budget**: 6,300 instructions an entry at three servers and the client, without MACs and copying
+//! **Budget**: 6,200 instructions an entry at three servers and the client, without MACs and copying
 //! (`bench/budget.rs`).
 
 pub mod config;

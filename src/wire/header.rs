@@ -28,7 +28,7 @@
 //!
 //! **Limits**: [`HEADER_LEN_MAX`] bytes.
 //!
-//! **Budget**: 300 instructions an entry to write and read headers at three servers (`bench/budget.rs`).
+//! **Budget**: 175 instructions an entry to write and read headers at three servers (`bench/budget.rs`).
 
 use super::bytes::{BodyWriter, Few, Full, Reader};
 use super::{PAYLOAD_MIN, WireError, body_max};

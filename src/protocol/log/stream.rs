@@ -7,7 +7,7 @@
 //! **Limits**: the sizes of its frame ring and its reorder buffer.
 //! **Not here**: which streams there are (`configuration`), when an entry may be delivered (`replication::delivery`).
 //!
-//! **Budget**: 450 instructions an entry to check, hold and read frames at three servers (`bench/budget.rs`).
+//! **Budget**: 400 instructions an entry to check, hold and read frames at three servers (`bench/budget.rs`).
 use super::frame_ring::{FrameMeta, FrameRing};
 use super::reorder_buffer::ReorderBuffer;
 use crate::protocol::failure_detector::deadline_misses::FrameArrival;

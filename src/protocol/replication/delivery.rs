@@ -7,7 +7,7 @@
 //! **Invariants**, asserted in release: delivered timestamps rise strictly by (ts, server).
 //! It stops at the first entry that may not be delivered, and when [`Outbox::goes_on`] says so.
 //!
-//! **Budget**: 2,100 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
+//! **Budget**: 2,250 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use super::blocked::Blocked;
 use crate::protocol::ledger::{Command, Ledger, Limits, Outcome};
 use crate::protocol::replica::Replica;

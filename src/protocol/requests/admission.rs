@@ -7,7 +7,7 @@
 //! **Invariants**: nothing refused here was stamped here; every stamped request is in the in-flight table.
 //! **Limits**: the window, and never more than [`Settings::inflight`](crate::protocol::replica::settings::Settings) requests in flight.
 //!
-//! **Budget**: 350 instructions an entry to admit it, with flow control (`bench/budget.rs`).
+//! **Budget**: 300 instructions an entry to admit it, with flow control (`bench/budget.rs`).
 use super::answer::{Answer, Standing};
 use super::in_flight::{AnswerState, RequestKey, Waiting};
 use crate::flow::Cost;
