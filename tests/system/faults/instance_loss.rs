@@ -187,6 +187,9 @@ fn vacant_server_slots_are_left_out_and_filled_later() {
 /// The file is never treated as absent, and stays unchanged.
 #[test]
 fn a_hostile_instance_file_is_refused_by_name() {
+    let other = Cluster::start(3);
+    let foreign = wait_for("its file", || fs::read(instance_file(&other, 2)).ok());
+    drop(other);
     let mut cluster = Cluster::start(1);
     let mut client = RawClient::new(&cluster, "local");
     client.open(cluster.client_address(1));
@@ -196,7 +199,8 @@ fn a_hostile_instance_file_is_refused_by_name() {
     let whole = fs::read_to_string(&path).unwrap();
     assert!(whole.contains(&format!("instance {id_of}\n")), "{whole}");
     let refuses = |words: &str| {
-        let output = ordain().args(["serve", "--id", "1", "--config"]).arg(cluster.config()).output().unwrap();
+        let serve = || ordain().args(["serve", "--id", "1", "--config"]).arg(cluster.config()).output().unwrap();
+        let output = cluster.within(1, serve);
         let err = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(2), "{err}");
         assert!(err.contains(words) && err.contains("state-1/instance") && !err.contains("panicked"), "{err}");
@@ -209,9 +213,7 @@ fn a_hostile_instance_file_is_refused_by_name() {
         refuses("damaged");
         assert_eq!(fs::read_to_string(&path).unwrap(), damaged);
     }
-    let other = Cluster::start(3);
-    wait_for("its file", || instance_file(&other, 2).exists().then_some(()));
-    fs::copy(instance_file(&other, 2), &path).unwrap();
+    fs::write(&path, foreign).unwrap();
     refuses("of another cluster");
     fs::remove_file(&path).unwrap();
     fs::create_dir(&path).unwrap();
