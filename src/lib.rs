@@ -29,7 +29,7 @@
 //! transaction whose attempts carry its [`RetryToken`]. A majority of the servers holds every answered request, so it
 //! survives crashes of a minority, and a clean stop of all. With the servers' journal on, that majority has it on disk, and
 //! it also survives a power cut of all. Clock errors can delay answers, but cannot change the order. New requests are
-//! answered while a majority of the servers run and have their state. `docs/protocol.md` says why.
+//! answered while a majority of the servers run and have their state. `docs/internals/protocol.md` says why.
 
 // The map of the code. `tests/tidy.rs` enforces the last column.
 //
@@ -54,7 +54,7 @@
 // | `bindings` | the clients for C, Python and Java: crates of their own | the public library |
 //
 // `protocol`, `flow`, `wire` and `clock` compile without std (`tests/pure/lib.rs`), so they cannot use a socket, clock,
-// thread or random source. `docs/contributing.md` follows a transaction through these folders.
+// thread or random source. `docs/internals/contributing.md` follows a transaction through these folders.
 
 extern crate alloc;
 
@@ -159,25 +159,15 @@ mod readme {}
 
 /// The programs of the page on clients compile.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/clients.md")]
+#[doc = include_str!("../docs/develop/clients.md")]
 mod readme_clients {}
 
 /// The programs of the page on participants compile.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/participants.md")]
+#[doc = include_str!("../docs/develop/participants.md")]
 mod readme_participants {}
 
 /// The programs of the page on forwards compile.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/forwards.md")]
+#[doc = include_str!("../docs/develop/forwards.md")]
 mod readme_forwards {}
-
-/// The programs of the page on reading the order compile.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/reading.md")]
-mod readme_reading {}
-
-/// The program of the page on keys compiles, too.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/keys.md")]
-mod readme_keys {}

@@ -41,7 +41,7 @@ put systemd/ordain.udev usr/lib/udev/rules.d/60-ordain.rules
 put systemd/ordain.tmpfiles usr/lib/tmpfiles.d/ordain.conf
 put systemd/needrestart.conf etc/needrestart/conf.d/ordain.conf
 for profile in tuning/*.toml; do put "$profile" "usr/share/ordain/$profile"; done
-for page in docs/*.md; do put "$page" "usr/share/doc/ordain/$(basename "$page")"; done
+for page in docs/*.{md,txt} docs/*/*; do put "$page" "usr/share/doc/ordain/${page#docs/}"; done
 cat >"$root/usr/share/doc/ordain/copyright" <<END
 Copyright 2026 the Ordain developers
 License: Apache-2.0, whose text is in /usr/share/common-licenses/Apache-2.0
@@ -49,7 +49,7 @@ END
 gzip -9n >"$root/usr/share/doc/ordain/changelog.gz" <<END
 ordain ($version) unstable; urgency=medium
 
-  * Version $version. The commits of the repository list its changes.
+  * Version $version. Its changes are in reference/changelog.md.
 
  -- $maintainer  $(date -uR -d "@${SOURCE_DATE_EPOCH:-$(date +%s)}")
 END

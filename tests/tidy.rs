@@ -47,12 +47,12 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn files(dir: &Path, found: &mut Vec<PathBuf>) {
+fn files(dir: &Path, extension: &str, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            files(&path, found);
-        } else if path.extension().is_some_and(|ext| ext == "rs") {
+            files(&path, extension, found);
+        } else if path.extension().is_some_and(|ext| ext == extension) {
             found.push(path);
         }
     }
@@ -63,7 +63,7 @@ fn sources() -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
     for dir in ["src", "tests", "bench"] {
         if root.join(dir).is_dir() {
-            files(&root.join(dir), &mut found);
+            files(&root.join(dir), "rs", &mut found);
         }
     }
     assert!(found.len() > 40, "only {} files found under {}", found.len(), root.display());
@@ -275,7 +275,8 @@ fn the_map_in_lib_rs_shows_the_layers() {
     }
 }
 
-/// The rules of `docs/protocol.md`: the name of each, and the paragraph after it, which names its code and tests.
+/// The rules of `docs/internals/protocol.md`: the name of each, and the paragraph after it, which names its code and
+/// tests.
 fn rules(page: &str) -> impl Iterator<Item = (&str, &str)> {
     let paragraphs = page.split("\n\n");
     paragraphs
@@ -287,7 +288,7 @@ fn rules(page: &str) -> impl Iterator<Item = (&str, &str)> {
 
 #[test]
 fn every_rule_names_its_file_and_its_test() {
-    let page = fs::read_to_string(root().join("docs/protocol.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/internals/protocol.md")).unwrap();
     let all: String = sources().into_iter().map(|(_, text)| text).collect();
     let quoted = |text: &'_ str| -> Vec<String> { text.split('`').skip(1).step_by(2).map(str::to_owned).collect() };
     let mut wrong = Vec::new();
@@ -314,7 +315,7 @@ fn every_rule_names_its_file_and_its_test() {
 fn names_of_rules_scenarios_and_invariants_are_explained() {
     let root = root();
     let head = |file: &str| fs::read_to_string(root.join(file)).unwrap();
-    let (table, page) = (head("src/sim/mod.rs"), head("docs/protocol.md"));
+    let (table, page) = (head("src/sim/mod.rs"), head("docs/internals/protocol.md"));
     let rows = table.lines().filter_map(|line| line.strip_prefix("//! | ")?.split('|').next());
     let explained: Vec<&str> =
         rows.flat_map(|cell| cell.trim().split(", ")).chain(rules(&page).map(|rule| rule.0)).collect();
@@ -335,10 +336,13 @@ fn names_of_rules_scenarios_and_invariants_are_explained() {
                 if is_name(word) && !explained.contains(&plain) {
                     wrong.push(format!("{}:{}: {word} is in no table", path.display(), number + 1));
                 }
-                if word.ends_with(".md") && !root.join(word).is_file() && !root.join("docs").join(word).is_file() {
+                found += usize::from(is_name(word));
+            }
+            for word in said.split(|c: char| !(c.is_ascii_alphanumeric() || "-./".contains(c))) {
+                let word = word.trim_end_matches('.');
+                if word.ends_with(".md") && !root.join(word).is_file() {
                     wrong.push(format!("{}:{}: {word} is not there", path.display(), number + 1));
                 }
-                found += usize::from(is_name(word));
             }
         }
     }
@@ -368,10 +372,8 @@ fn every_atomic_ordering_names_its_partner() {
 
 /// README.md and the pages under docs/: path and text.
 fn pages() -> Vec<(PathBuf, String)> {
-    let root = root();
-    let docs = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
-    let mut pages: Vec<PathBuf> = docs.filter(|path| path.extension().is_some_and(|ext| ext == "md")).collect();
-    pages.push(root.join("README.md"));
+    let mut pages = vec![root().join("README.md")];
+    files(&root().join("docs"), "md", &mut pages);
     pages.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
 
@@ -420,7 +422,7 @@ fn links_of_the_documentation_lead_somewhere() {
 fn documentation_fits_a_reader() {
     let mut wrong = Vec::new();
     for (path, text) in pages() {
-        if path.ends_with("README.md") && text.lines().count() > 150 {
+        if path == root().join("README.md") && text.lines().count() > 150 {
             wrong.push(format!("{}: {} lines; at most 150", path.display(), text.lines().count()));
         }
         for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| line.chars().count() > 120) {
@@ -435,13 +437,13 @@ fn the_code_of_the_postgres_tutorial_is_that_of_the_example() {
     let unindented = |text: &str| text.lines().map(str::trim).collect::<Vec<_>>().join("\n");
     let bank = fs::read_dir(root().join("tests/examples/postgres/bank")).unwrap();
     let bank: String = bank.map(|file| unindented(&fs::read_to_string(file.unwrap().path()).unwrap())).collect();
-    let page = fs::read_to_string(root().join("docs/postgres.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/start/postgres.md")).unwrap();
     let blocks = page.split("```").skip(1).step_by(2);
     let code: Vec<_> =
         blocks.filter_map(|block| block.strip_prefix("rust\n").or(block.strip_prefix("sql\n"))).collect();
     assert!(code.len() > 4, "only {} blocks found", code.len());
     for block in code {
-        assert!(bank.contains(&unindented(block)), "docs/postgres.md has code that the example lacks:\n{block}");
+        assert!(bank.contains(&unindented(block)), "docs/start/postgres.md has code that the example lacks:\n{block}");
     }
 }
 
@@ -475,7 +477,7 @@ fn comments_and_pages_use_the_terms_of_the_field() {
         (1..).zip(text.lines()).filter_map(move |(number, line)| Some((path, number, line.split_once("//")?.1)))
     });
     // The glossary explains the released names.
-    let pages = pages.iter().filter(|(path, _)| !path.ends_with("glossary.md"));
+    let pages = pages.iter().filter(|(path, _)| !path.ends_with("docs/README.md"));
     let lines = pages.flat_map(|(path, text)| prose(text).map(move |(number, line)| (path, number, line)));
     let mut wrong = Vec::new();
     for (path, number, line) in comments.chain(lines) {

@@ -23,13 +23,13 @@ with_cluster() (
   ORDAIN_SERVERS=$(field servers) ORDAIN_KEY=$(field key) ORDAIN_CONFIG=$(field config) ORDAIN_PIDS=$(field pids) "$@"
 )
 
-# Writes the first program of a language on a page of the manual to an empty folder, as a reader would.
+# Writes the first program of a language in the manual to an empty folder, as a reader would.
 # It must be the example that `ordain dev` prints, and short.
 copy_from_manual() {
-  local page=$1 language=$2 name=$3
+  local language=$1 name=$2
   mkdir -p "$scratch/reader"
   awk -v fence='```'"$language" '$0 == fence { inside = 1; next } inside && /^```/ { exit } inside' \
-    "$root/docs/$page" >"$scratch/reader/$name"
+    "$root/docs/develop/languages.md" >"$scratch/reader/$name"
   diff "examples/$name" "$scratch/reader/$name"
   [ "$(wc -l <"$scratch/reader/$name")" -le 25 ]
 }

@@ -23,7 +23,8 @@ pub struct Cluster {
     pub name: String,
     /// The principal's key.
     pub key: PrincipalKey,
-    /// The longest datagram to send, in bytes of UDP payload. Lower it for a path with a small MTU (`docs/paths.md`).
+    /// The longest datagram to send, in bytes of UDP payload. Lower it for a path with a small MTU
+    /// (`docs/operate/networks.md`).
     pub payload_max: usize,
 }
 

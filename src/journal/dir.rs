@@ -2,7 +2,8 @@
 //!
 //! **Why a subdirectory.** `journal.dir` may be a mount point with other things in it. Our files are in `segments/`
 //! below it, so one atomic rename discards them all, or moves them aside.
-//! **Why `fdatasync`.** O_DIRECT measured no faster (`docs/journal-format.md`), and not every file system has it.
+//! **Why `fdatasync`.** O_DIRECT measured no faster (`docs/reference/journal-format.md`), and not every file system has
+//! it.
 //! **Invariants**: only the owner has access. No link below `journal.dir` is followed. What root creates gets the owner
 //! of its directory, so the service can use it.
 

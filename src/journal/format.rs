@@ -1,4 +1,4 @@
-//! The headers of files and blocks, in format version 1. `docs/journal-format.md` has the tables.
+//! The headers of files and blocks, in format version 1. `docs/reference/journal-format.md` has the tables.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -1,4 +1,5 @@
-//! The journal on disk: checksummed blocks of records in preallocated files. `docs/journal-format.md` specifies them.
+//! The journal on disk: checksummed blocks of records in preallocated files. `docs/reference/journal-format.md`
+//! specifies them.
 //!
 //! **Map.**
 //! - `format` lays out files and blocks; `error` has what can go wrong, with the fix.

@@ -6,7 +6,7 @@
 //!     = AES(POLYVAL(bytes, their length) without its top bit)
 //! ```
 //!
-//! That is the key between servers. `docs/wire.md` has the key and the negotiation of clients.
+//! That is the key between servers. `docs/reference/wire.md` has the key and the negotiation of clients.
 //!
 //! **Why a fixed nonce.** A restored virtual machine would repeat any other. The page on security says why this one is safe.
 //! **Why not the crate `aes-gcm-siv`.** It derives the two inner keys for every MAC, which takes away most of the gain.

@@ -1,7 +1,7 @@
 //! The ordering protocol as a pure state machine: it takes messages and time, and produces messages and timers.
 //!
-//! `docs/protocol.md` defines its terms and its rules (R-STAMP and the others), and says why it is safe. `sim` lists the
-//! scenarios (S1 ..) and invariants (I1 ..) that comments name.
+//! `docs/internals/protocol.md` defines its terms and its rules (R-STAMP and the others), and says why it is safe.
+//! `sim` lists the scenarios (S1 ..) and invariants (I1 ..) that comments name.
 //!
 //! | module | mechanism |
 //! |---|---|

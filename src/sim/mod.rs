@@ -37,8 +37,8 @@
 //! | I16 | from the first entry with data or a command, no older build is a member or gets a snapshot |
 //!
 //! # Scenarios
-//! The rules (R-..) are those of `docs/protocol.md`. Each scenario passes with all rules, and fails with its rule
-//! removed (`protocol::replica::mutations`). A script shows this, or random schedules do within a stated number of
+//! The rules (R-..) are those of `docs/internals/protocol.md`. Each scenario passes with all rules, and fails with its
+//! rule removed (`protocol::replica::mutations`). A script shows this, or random schedules do within a stated number of
 //! seeds.
 //!
 //! | | what happens | rule | where |

@@ -1,6 +1,6 @@
 //! ANSWER and CORRECTED: a transaction's place, whole or in parts.
 //!
-//! `docs/wire-ordering.md` has the layout. [`Assembly`] keeps track of the parts.
+//! `docs/reference/wire.md` has the layout. [`Assembly`] keeps track of the parts.
 //!
 //! **Replay.** Both name instance, session and request, and a client accepts them only while it waits for that request.
 //!

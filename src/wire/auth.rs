@@ -1,7 +1,7 @@
 //! Keys and message authentication codes (MACs).
 //!
-//! `docs/wire.md` specifies a principal's id, its key and the MAC, and `docs/wire-examples.txt` has test vectors. The
-//! other keys use the same functions of BLAKE3:
+//! `docs/reference/wire.md` specifies a principal's id, its key and the MAC, and `docs/wire-examples.txt` has test
+//! vectors. The other keys use the same functions of BLAKE3:
 //!
 //! ```text
 //! cluster key (32 bytes, a file)

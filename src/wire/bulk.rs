@@ -1,7 +1,7 @@
 //! Two optional extensions that make long datagrams cheaper: an AES-based MAC, and padding.
 //!
-//! `docs/wire.md` specifies both, and the flags with which clients and servers announce their [`Extras`]. Servers
-//! announce both extensions to each other in [`super::features`].
+//! `docs/reference/wire.md` specifies both, and the flags with which clients and servers announce their [`Extras`].
+//! Servers announce both extensions to each other in [`super::features`].
 //!
 //! **Replay**: PAD has no effect. Only a validated address gets it.
 

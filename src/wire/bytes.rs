@@ -1,7 +1,7 @@
 //! Reading and writing little-endian fields in place, and messages in a body.
 //!
-//! A **body** is a run of messages, each with the header of 4 bytes that `docs/wire.md` specifies. Between servers,
-//! `aux` is zero unless the message says otherwise.
+//! A **body** is a run of messages, each with the header of 4 bytes that `docs/reference/wire.md` specifies. Between
+//! servers, `aux` is zero unless the message says otherwise.
 //!
 //! **Why no serialisation crate.** The layout is the contract with clients in other languages, so diagrams specify it,
 //! not derived code.

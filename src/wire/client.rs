@@ -1,6 +1,6 @@
 //! Messages between clients and servers: sessions, requests and refusals, and the parsers of both directions.
 //!
-//! `docs/wire.md` lists the messages, and `docs/wire-ordering.md` has their layouts and a client's rules. Each
+//! `docs/reference/wire.md` lists the messages, with their layouts and a client's rules. Each
 //! message's **Replay** note says what happens if a server or client does process a replay.
 //!
 //! **Replay.** SESSION and CLOSE change nothing. END ends a session that its client has given up, and no session's id

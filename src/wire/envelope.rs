@@ -10,7 +10,7 @@
 //!     +-------+----+----+----+-------------+------------+-------------+------------+----------+-----------+------+-----+
 //! ```
 //!
-//! `docs/wire.md` specifies the envelope between clients and servers ([`ClientEnvelope`]).
+//! `docs/reference/wire.md` specifies the envelope between clients and servers ([`ClientEnvelope`]).
 //!
 //! The MAC covers all bytes before it ([`super::auth`]). Bytes 2 and 3 are the version and the kind. The reserved bytes
 //! carry extensions ([`super::features`], [`super::anti_replay`]); version 1 sends them as zero and ignores them. The

@@ -1,7 +1,7 @@
 //! Feature negotiation and credit, in the envelope bytes that version 1 reserves.
 //!
-//! Between servers, the features are a `u32` in bytes 36..39. `docs/wire.md` specifies the flags and the credit between
-//! clients and servers ([`Notice`]).
+//! Between servers, the features are a `u32` in bytes 36..39. `docs/reference/wire.md` specifies the flags and the
+//! credit between clients and servers ([`Notice`]).
 //!
 //! | bit | between servers, the sender |
 //! |---|---|

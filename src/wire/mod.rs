@@ -1,5 +1,6 @@
-//! The wire format: the byte layout and authentication of every datagram. **To write a client**, read `docs/wire.md`,
-//! which specifies all that passes between clients and servers. The modules here specify the rest.
+//! The wire format: the byte layout and authentication of every datagram. **To write a client**, read
+//! `docs/reference/wire.md`, which specifies all that passes between clients and servers. The modules here specify the
+//! rest.
 //!
 //! A UDP datagram has an envelope of 40 bytes, then messages, then a MAC of 16 bytes over all that precedes it.
 //! Integers are little-endian. Nothing is aligned, and nothing is padded unless a diagram shows it. The set of messages
@@ -26,7 +27,7 @@
 //! | | [`anti_replay`], [`path`] | replay protection; path MTU discovery and fragmentation |
 //! | | [`ping`], [`clock`] | detection of slow servers; clock synchronisation |
 //!
-//! Names such as R-FRESH refer to the rules in `docs/protocol.md`.
+//! Names such as R-FRESH refer to the rules in `docs/internals/protocol.md`.
 //!
 //! Parsing borrows from the datagram, and never panics. A body is validated once, so iterating over the result cannot
 //! fail. A message is written whole or not at all, and no writer allocates.

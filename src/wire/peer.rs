@@ -1,4 +1,4 @@
-//! Messages between servers. `docs/protocol.md` says what they mean.
+//! Messages between servers. `docs/internals/protocol.md` says what they mean.
 //!
 //! | type | message | layout | type | message | layout |
 //! |---|---|---|---|---|---|

@@ -1,6 +1,6 @@
 //! QUERY, FOLLOW and RECORDS: reading the order.
 //!
-//! `docs/wire-reading.md` has the layouts and the rules.
+//! `docs/reference/wire.md` has the layouts and the rules.
 //!
 //! **Replay.** A QUERY changes nothing, and [`super::address_validation`] limits its answer. Old RECORDS and refusals
 //! name another reader's session: a reader puts a random one into its envelope, and the server echoes it. Its own old

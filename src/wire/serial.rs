@@ -1,6 +1,6 @@
 //! The serial number of a client's datagram, in byte 7 of its envelope. It tells a retry from a duplicate.
 //!
-//! `docs/wire.md` has the rule and its reason.
+//! `docs/reference/wire.md` has the rule and its reason.
 //!
 //! **Compatibility**: version 1 sends 0 there, and ignores the byte.
 

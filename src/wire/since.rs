@@ -1,6 +1,6 @@
 //! SINCE: the retry token, an order number that a client knew before its first attempt at a transaction.
 //!
-//! `docs/wire-ordering.md` has the layout and the rules.
+//! `docs/reference/wire.md` has the layout and the rules.
 //!
 //! **Why a session's form.** No session is created at that time, and version 1 reads any number of SESSION messages in
 //! a row. So a client need not know the server's release, and never loses the number by guessing wrong.

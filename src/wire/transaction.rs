@@ -1,6 +1,6 @@
 //! A whole transaction as bytes: its place, its participants and its data. Readers get it, and backlogs store it.
 //!
-//! `docs/wire-reading.md` has the layout.
+//! `docs/reference/wire.md` has the layout.
 //!
 //! Snapshots and journals store these bytes, so every later release must read them.
 use super::WireError;

@@ -331,7 +331,7 @@ all_at_once "restarted at once, to turn the journal off" restart
 until_true 60 "the journals are off" journals_are off
 all_at_once "restarted at once, journal off" restart
 
-# ---- two of three lose their memory: the steps of docs/crashes.md ----
+# ---- two of three lose their memory: the steps of docs/operate/durability.md ----
 for host in 2 3; do on $host systemctl kill -s STOP --kill-who=main ordain@$host; done
 for host in 2 3; do on $host systemctl kill -s KILL --kill-who=main ordain@$host; done
 until_true 60 "the survivor's log asks for an export" log_has 1 1 'is lost.*export' err

@@ -224,7 +224,7 @@ fn keys_and_macs_are_golden() {
     assert_eq!(hex(&tag(&reference, &[0])), "da87c1d86b99af44347659119b22fc45");
 }
 
-/// The example in `docs/wire.md`.
+/// The example in `docs/reference/wire.md`.
 #[test]
 fn first_datagram_is_as_documented() {
     let alpha = principal_id("alpha").unwrap();
@@ -234,7 +234,7 @@ fn first_datagram_is_as_documented() {
     let body_len = body.len();
     let envelope = ClientEnvelope { instance: Instance::NONE, principal: alpha, session: SessionId::default() };
     assert_eq!(seal_client(&mut buf, &envelope, body_len, &cluster().principal(alpha)), 74);
-    let documented: String = include_str!("../../docs/wire.md")
+    let documented: String = include_str!("../../docs/reference/wire.md")
         .lines()
         .skip_while(|line| !line.contains("magic, version 1, kind 2"))
         .take_while(|line| !line.contains("```"))

@@ -154,7 +154,8 @@ debug_as_text!(QueryError);
 /// A server returns what it has delivered. That includes everything that it has answered itself and, a moment later,
 /// what the other servers have answered. Servers may be ahead of each other, but never contradict each other. The
 /// reader trusts the instance that a majority of the servers report, or [the one that it is
-/// given](Reader::with_instance), and reads nothing from a server of another. `docs/reading.md` is the guide.
+/// given](Reader::with_instance), and reads nothing from a server of another. `docs/develop/participants.md` is the
+/// guide.
 ///
 /// ```no_run
 /// use ordain::{Cluster, Identity, Lookup, NodeId, OrderNo, ParticipantSeq, QueryError, Reader, Span, TxId};

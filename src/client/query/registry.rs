@@ -125,7 +125,7 @@ impl Reply {
 /// A registered participant can stay away for any time and miss nothing. Once its backlog has reached its quota,
 /// transactions that name it are refused as `backlogged`. Registrations are part of the order, so they last as long as
 /// the instance. Every call blocks until it is in force, and is safe to repeat after an error. The principal must be
-/// allowed to read the participant. `docs/operating.md` is the guide.
+/// allowed to read the participant. `docs/operate/operating.md` is the guide.
 ///
 /// ```no_run
 /// use ordain::{Cluster, Identity, NodeId, Registry};

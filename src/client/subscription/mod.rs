@@ -45,7 +45,7 @@ const RECEIVE_MAX: usize = 8_192;
 ///
 /// Every transaction comes once, without a gap. The subscription repairs losses, leaves a server that fails or lags,
 /// and waits if all are down. It has no thread, and works only during its calls; however long the caller takes between
-/// them, nothing is lost that the servers still retain. `docs/reading.md` is the guide.
+/// them, nothing is lost that the servers still retain. `docs/develop/participants.md` is the guide.
 ///
 /// ```no_run
 /// use ordain::{Cluster, Identity, NodeId, Position, Span, Subscription};

@@ -244,7 +244,7 @@ impl TurnResults {
 ///
 /// You must give every transaction a unique id, and retry with the same id after [`OrderError::Deadline`]. The retry
 /// returns the same place, or [`OrderError::WindowExceeded`] once the servers can no longer tell. To retry through
-/// another client, as after a restart, save a [`RetryToken`] with the id. `docs/clients.md` is the guide.
+/// another client, as after a restart, save a [`RetryToken`] with the id. `docs/develop/clients.md` is the guide.
 ///
 /// # One at a time
 /// ```

@@ -1,4 +1,4 @@
-//! The records of the journal. They are a stored format: `docs/journal-format.md` specifies them.
+//! The records of the journal. They are a stored format: `docs/reference/journal-format.md` specifies them.
 //!
 //! ```text
 //! offset  0      1             3

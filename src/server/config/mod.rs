@@ -1,7 +1,7 @@
 //! Reads, validates, overrides and shows a cluster's configuration file, `ordain.toml`.
 //!
 //! - [`schema`] declares every setting once; [`template`] and `reference` generate `ordain.toml` and
-//!   `docs/settings.md` from it.
+//!   `docs/reference/settings.md` from it.
 //! - [`value`] and [`units`] parse values; [`error`] has the errors, each with its fix.
 //! - [`server_list`], [`thread_map`], [`acl`] and [`flow_weights`] parse the structured settings.
 //! - [`shared`] has the settings that servers compare.

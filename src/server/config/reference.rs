@@ -1,4 +1,4 @@
-//! Generates `docs/settings.md` from the table of settings, and tests that the page is up to date.
+//! Generates `docs/reference/settings.md` from the table of settings, and tests that the page is up to date.
 use super::schema::{SECTIONS, SETTINGS, Scope, Setting};
 use super::value::Kind;
 
@@ -30,7 +30,7 @@ beat = "5ms"           # the setting broadcast.beat
 A duration needs a unit: `ns`, `us`, `ms`, `s`, `min` or `h`. A size is in bytes, `KiB`, `MiB` or `GiB`. A relative path
 starts at the directory of the file.
 
-A server reads its settings at start; [operating.md](operating.md) shows how to change them with a rolling restart.
+A server reads its settings at start; [operating.md](../operate/operating.md) shows how to change them with a rolling restart.
 Servers may have different values, except for the settings that are marked:
 
 - **Same on all servers**: servers with different values refuse each other.
@@ -101,10 +101,10 @@ fn page() -> String {
 
 #[test]
 fn settings_page_matches_the_table() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/settings.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/settings.md");
     if std::env::var_os("ORDAIN_UPDATE_DOCS").is_some() {
         std::fs::write(path, page()).unwrap();
     }
     let is_current = std::fs::read_to_string(path).is_ok_and(|text| text == page());
-    assert!(is_current, "docs/settings.md differs from the table of settings; run `{REGENERATE}`");
+    assert!(is_current, "docs/reference/settings.md differs from the table of settings; run `{REGENERATE}`");
 }

@@ -1,8 +1,8 @@
 //! Declares every setting once: name, type, default, range, help, and what happens if servers' values differ.
 //!
-//! The table at the end drives `docs/settings.md`, the typed [`Settings`], the parser for the file and `--set`,
-//! `config show`, the commented file that `ordain init` writes, the suggestions for unknown keys, and what servers
-//! compare in their handshake. The table holds no setting that has no effect.
+//! The table at the end drives `docs/reference/settings.md`, the typed [`Settings`], the parser for the file and
+//! `--set`, `config show`, the commented file that `ordain init` writes, the suggestions for unknown keys, and what
+//! servers compare in their handshake. The table holds no setting that has no effect.
 //!
 //! **Why a macro.** Two declarations of one setting would sooner or later diverge.
 //! **Invariants** (tested): every default is in its own range, and fits its field.

@@ -1,7 +1,7 @@
 //! Address validation: tracks which clients have echoed a cookie. Every other address has an *account* of its traffic,
 //! which enforces an anti-amplification limit on the replies to it.
 //!
-//! `docs/wire.md` has the rules as a client sees them.
+//! `docs/reference/wire.md` has the rules as a client sees them.
 //!
 //! **Why two tables.** Anybody can replay a recorded datagram from many addresses. That fills only the table of
 //! accounts, and so evicts no proof. A cookie needs no table: it is a keyed hash of principal, address and time.

@@ -1,6 +1,6 @@
 //! BACKLOG and BACKLOGS: registering participants, acknowledging their transactions, and listing them.
 //!
-//! `docs/wire-reading.md` has the layouts and the rules.
+//! `docs/reference/wire.md` has the layouts and the rules.
 //!
 //! **Replay.** An add or a remove does nothing once a later one has been delivered, because of its `seen`. An
 //! acknowledgement stays true. Another instance refuses all three. Old BACKLOGS name another reader's session or an

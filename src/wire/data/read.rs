@@ -1,6 +1,6 @@
 //! READ, SUBSCRIBE and TRANSACTIONS: reading whole transactions, with their data.
 //!
-//! `docs/wire-reading.md` has the layouts, and the rules for pages and subscriptions.
+//! `docs/reference/wire.md` has the layouts, and the rules for pages and subscriptions.
 //!
 //! **Replay.** A READ changes nothing. From another address, neither message gets more than address validation allows.
 //! With the forged address of a live subscriber, an old SUBSCRIBE has a lower id, or costs one page. With that of a

@@ -1,6 +1,6 @@
 //! SEND: asks for the place of a transaction that carries data.
 //!
-//! `docs/wire-ordering.md` has the layout, and the rules for data that goes in pieces.
+//! `docs/reference/wire.md` has the layout, and the rules for data that goes in pieces.
 //!
 //! **Replay**: as for a REQUEST. A piece alone has no effect.
 

@@ -8,7 +8,7 @@ use crate::support::outage::{CUTS, Clients, journal_dir, journal_files, seeded, 
 use crate::support::{Cluster, ordain};
 
 const DAMAGED: &str = "is damaged";
-/// From `docs/journal-format.md`.
+/// From `docs/reference/journal-format.md`.
 const SECTOR: usize = 4_096;
 const BLOCK_HEADER: usize = 56;
 

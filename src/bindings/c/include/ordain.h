@@ -1,4 +1,4 @@
-/* Ordain's client for C and C++. The guide is docs/c.md.
+/* Ordain's client for C and C++. The guide is docs/develop/languages.md.
  *
  * - A function that can fail returns ORDAIN_OK or an ordain_code. On failure it fills `error`, unless that is NULL.
  * - The library copies what it needs of your arguments. What it returns by pointer belongs to the object, and is valid

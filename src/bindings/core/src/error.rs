@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn manual_lists_every_code_with_its_number() {
-        let page = include_str!("../../../../docs/bindings.md");
+        let page = include_str!("../../../../docs/develop/languages.md");
         for (number, code) in (1..).zip(Code::ALL) {
             let row = format!("| {number} | `{}` |", code.name().to_string_lossy());
             assert!(*code as i32 == number && page.contains(&row), "{row}");

@@ -51,7 +51,7 @@ public enum ErrorCode {
     /** The servers refused for another reason, which the text gives. */
     REFUSED;
 
-    /** Its number, as docs/bindings.md lists it. */
+    /** Its number, as docs/develop/languages.md lists it. */
     public int number() {
         return ordinal() + 1;
     }

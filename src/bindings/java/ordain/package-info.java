@@ -1,2 +1,2 @@
-/** Client for Ordain, a fault-tolerant sequencer for distributed transactions. The guide is docs/java.md. */
+/** Client for Ordain, a fault-tolerant sequencer for distributed transactions. See docs/develop/languages.md. */
 package ordain;

@@ -1,4 +1,4 @@
-"""Client for Ordain, a fault-tolerant sequencer for distributed transactions. The guide is `docs/python.md`."""
+"""Client for Ordain, a fault-tolerant sequencer for distributed transactions. See `docs/develop/languages.md`."""
 
 from ._asyncio import AsyncClient, AsyncReader, AsyncSubscription
 from ._blocking import Client, Reader, Subscription

@@ -1,4 +1,4 @@
-"""The exceptions. `docs/bindings.md` lists their numbers."""
+"""The exceptions. `docs/develop/languages.md` lists their numbers."""
 
 
 class OrdainError(Exception):
