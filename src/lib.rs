@@ -8,9 +8,14 @@
 //! # Using the library
 //! | to do this | use |
 //! |---|---|
-//! | name the servers and the client | [`Cluster`], [`Identity`] |
-//! | have transactions ordered | [`Client`], or [`AsyncClient`] in async code |
+//! | name the servers and the client | [`Connector`], [`Identity`] |
+//! | send a transaction, and wait for its place | [`Client::send`] |
+//! | send many at once, which are ordered in any order | [`Client::try_send`] |
+//! | send from async code | [`AsyncClient::send`] |
 //! | receive a participant's transactions in order, with their data | [`Subscription`], or [`AsyncSubscription`] |
+//! | save how far a participant has come | [`Bookmark`] |
+//! | have the servers keep a participant's transactions | [`Registry`] |
+//! | end a wait from another thread or a signal handler | [`Interrupter`] |
 //! | retry idempotently, also after a restart | [`RetryToken`] |
 //! | forward a transaction's numbers (its *place*) to its participants | [`Place::forward`] |
 //! | apply transactions in order | [`Forward`], [`Participant`] |
@@ -20,6 +25,7 @@
 //!
 //! The feature `server` is on by default. It adds the server, `LocalCluster`, the simulator, the commands, and the
 //! writing of key files. Tx hosts and participants can leave it out with `default-features = false`.
+//! The feature `log` then keeps [warnings](Connector::on_warning) going to the program's logger.
 //!
 //! [`client`] and [`types`] have the other types that these lead to, and [`wire`] describes the datagrams for clients in
 //! other languages. All other modules are internals. They are hidden here, and their released paths keep compiling.
@@ -127,6 +133,8 @@ pub mod workload;
 #[doc(inline)]
 pub use client::cluster::Cluster;
 #[doc(inline)]
+pub use client::connector::{Connector, ConnectorError};
+#[doc(inline)]
 pub use client::gate::backfill::FetchError;
 #[doc(inline)]
 pub use client::gate::{GateError, Participant, Response};
@@ -135,12 +143,16 @@ pub use client::query::{QueryError, Reader, Registry, RegistryError};
 #[doc(inline)]
 pub use client::retry_token::{RetryToken, RetryTokenError};
 #[doc(inline)]
-pub use client::subscription::{AsyncSubscription, Batch, Position, Subscription, SubscriptionError, Transaction};
+pub use client::subscription::{
+    AsyncSubscription, Batch, Bookmark, BookmarkError, Position, Subscription, SubscriptionError, Transaction,
+};
 #[doc(inline)]
 pub use client::tx_host::{
     Ask, AsyncClient, Choice, Client, Done, Handle, OpenError, Options, OrderError, Place, PlacePart, Proof,
     Provisional, SendError, Sent, SubmitError,
 };
+#[doc(inline)]
+pub use engine::poll::Interrupter;
 #[doc(inline)]
 pub use keys::{Forwarding, Identity, KeyError};
 #[cfg(feature = "server")]

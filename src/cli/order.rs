@@ -14,9 +14,7 @@ use super::{Error, Status, out};
 use crate::client::retry_token::RetryToken;
 use crate::client::seed;
 use crate::client::trace::{DataHash, Extra, Line};
-use crate::client::tx_host::{
-    Ask, Client, Options, OrderError, Place, Proof, Provisional, SendError, Sent, SubmitError,
-};
+use crate::client::tx_host::{Ask, Options, OrderError, Place, Proof, Provisional, SendError, Sent, SubmitError};
 use crate::engine::clock;
 use crate::types::{Cause, DATA_MAX, Instance, NodeId, PARTICIPANTS_MAX, Span, TxId};
 
@@ -125,7 +123,7 @@ fn is_stdin(path: &Path) -> bool {
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let ids = participants(&Ids::all(&args.participants))?;
     let data = data(args)?;
-    let (cluster, config) = args.target.cluster_and_config()?;
+    let (cluster, config) = args.target.connector()?;
     let tx = args.tx.unwrap_or_else(|| TxId::new(((u128::from(seed()) << 64) | u128::from(seed())).to_be_bytes()));
     // Report refusals at once: the user can decide whether to try again.
     let provisional = if args.provisional { Provisional::PassOn } else { Provisional::Hold };
@@ -135,7 +133,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         Options { in_flight_max: 1, instance, timeout, confirm_wait, insist: false, provisional, ..Options::default() };
     let begun = clock::monotonic();
     let ask = Ask { tx, participants: &ids, depth: args.history, user: 0 };
-    let connected = Client::connect(cluster, options).map_err(|error| explained(error.into(), args, tx, None));
+    let connected = cluster.connect(options).map_err(|error| explained(error.into(), args, tx, None));
     let asked = connected.and_then(|mut client| {
         let token = args.retry_token.map_or_else(|| client.retry_token(), Ok)?;
         client.try_send_with(token, &ask, &data).map_err(|error| explained(error, args, tx, Some(token)))?;

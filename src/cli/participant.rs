@@ -121,7 +121,7 @@ struct At {
 
 impl At {
     fn registry(&self) -> Result<Registry, Error> {
-        let (cluster, config) = self.target.cluster_and_config()?;
+        let (cluster, config) = self.target.connector()?;
         Ok(self.expected.reader((&cluster, config.as_ref()), None, self.timeout)?.into())
     }
 }

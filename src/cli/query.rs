@@ -12,7 +12,7 @@ use super::load::Interrupt;
 use super::target::instance::Expected;
 use super::target::{Target, check_server, number, server_id, span, tx_id};
 use super::{Error, Status, out};
-use crate::client::cluster::Cluster;
+use crate::client::connector::Connector;
 use crate::client::query::{QueryError, Reader, write_place};
 use crate::client::subscription::{Batch, Position, Subscription, SubscriptionError, Transaction};
 use crate::protocol::ledger::ROWS_MAX;
@@ -134,9 +134,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 }
 
 impl At {
-    fn reader(&self) -> Result<(Reader, Cluster), Error> {
-        let (cluster, config) = self.target.cluster_and_config()?;
-        self.server.map_or(Ok(()), |server| check_server(&cluster, server))?;
+    fn reader(&self) -> Result<(Reader, Connector), Error> {
+        let (cluster, config) = self.target.connector()?;
+        self.server.map_or(Ok(()), |server| check_server(cluster.cluster(), server))?;
         Ok((self.expected.reader((&cluster, config.as_ref()), self.server, self.timeout)?, cluster))
     }
 }
@@ -176,7 +176,7 @@ impl<'a> Listing<'a> {
         if !reader.is_older() {
             let position = Position::new(reader.instance(), ParticipantSeq::new(self.next.map_or(0, |next| next - 1)));
             let feed =
-                Subscription::open_with(cluster, self.participant, position, self.at.server, self.next.is_none());
+                Subscription::open_with(&cluster, self.participant, position, self.at.server, self.next.is_none());
             self.subscribe(feed?, &stop)?;
         }
         self.poll(&mut reader, &stop)

@@ -8,6 +8,9 @@
 // | `subscription` | follows a participant's transactions, with their data |
 // | `gate` | a participant's reordering buffer |
 // | `cluster` | the servers' addresses, and the client's identity |
+// | `connector`, `names` | opens all of these, and has them follow host names |
+// | `warnings` | what no call can return |
+// | `io_thread` | the thread behind the async types |
 // | `instance_quorum` | which instance of the order a client trusts |
 // | `retry_token` | the token that makes a late retry idempotent |
 // | `trace` | one JSON line for each request, as `ordain verify` reads it |
@@ -15,9 +18,12 @@
 
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod cluster;
+pub(crate) mod connector;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod gate;
 pub(crate) mod instance_quorum;
+mod io_thread;
+pub(crate) mod names;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod query;
 pub(crate) mod retry_token;
@@ -29,6 +35,7 @@ pub(crate) mod subscription;
 pub mod trace;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod tx_host;
+mod warnings;
 
 #[doc(inline)]
 pub use self::{
@@ -50,7 +57,18 @@ pub use compat::*;
 use std::hash::{BuildHasher as _, Hasher as _};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::types::{Span, TxId};
+use crate::types::{Principal, Span, TxId};
+use crate::wire::auth::{NameError, principal_id};
+
+impl Principal {
+    /// The principal with this name, to compare with [`Transaction::sender`](crate::Transaction::sender).
+    ///
+    /// # Errors
+    /// If no principal can have this name.
+    pub fn of(name: &str) -> Result<Self, NameError> {
+        principal_id(name)
+    }
+}
 
 impl TxId {
     /// A random id, so that no other client can order it first.

@@ -60,7 +60,7 @@ pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
     let mut votes = InstanceVotes::new(cluster.servers.len());
     let reader = Reader::new(cluster.clone(), None, REPLY_TIMEOUT);
     reader
-        .and_then(|reader| reader.ask_all(&mut votes, REPLY_TIMEOUT, InstanceVotes::is_complete))
+        .and_then(|mut reader| reader.ask_all(&mut votes, REPLY_TIMEOUT, InstanceVotes::is_complete))
         .map_err(io::Error::other)?;
     let own = votes.majority().unwrap_or(Instance::NONE);
     if own == Instance::NONE && votes.other_instances(own).next().is_some() {

@@ -3,9 +3,12 @@
 //! **Why not a socket timeout.** That rounds up to the tick of the kernel's timer wheel, milliseconds here, and costs a
 //! system call to change. **Not here**: workers, which wait in their ring (`worker`).
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::unix::net::UnixDatagram;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -26,6 +29,85 @@ type Interrupt = fn() -> bool;
 thread_local! {
     /// Set during [`interruptible`], with the time at which to ask next.
     static INTERRUPT: Cell<Option<(Interrupt, LocalTime)>> = const { Cell::new(None) };
+    /// Set during [`Interrupter::watch`].
+    static WATCHED: RefCell<Option<Interrupter>> = const { RefCell::new(None) };
+}
+
+/// Ends a blocking call from another thread or from a signal handler. Clones are the same interrupter; use one for each
+/// thread that waits.
+///
+/// The call fails with its error's variant `Io`, of the kind [`io::ErrorKind::Interrupted`], and its object can still be
+/// used. A subscription loses nothing. An interrupted `send` may still be ordered.
+///
+/// ```
+/// use ordain::{Batch, Interrupter, Span, Subscription, SubscriptionError};
+///
+/// /// Waits until there are transactions, or somebody calls `stop.interrupt()`.
+/// fn next(feed: &mut Subscription, stop: &Interrupter) -> Result<Batch, SubscriptionError> {
+///     stop.watch(|| feed.next_batch(1_000, Span::secs(60)))
+/// }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Interrupter(Arc<Alarm>);
+
+/// The flag decides. A datagram only ends the sleep.
+#[derive(Debug)]
+struct Alarm {
+    is_set: AtomicBool,
+    waker: UnixDatagram,
+    woken: UnixDatagram,
+}
+
+impl Interrupter {
+    /// Creates one.
+    ///
+    /// # Errors
+    /// If the system refuses its two descriptors.
+    pub fn new() -> io::Result<Self> {
+        let (waker, woken) = UnixDatagram::pair()?;
+        waker.set_nonblocking(true)?;
+        woken.set_nonblocking(true)?;
+        Ok(Self(Arc::new(Alarm { is_set: AtomicBool::new(false), waker, woken })))
+    }
+
+    /// Ends the wait that is being watched, or else the next one. It is async-signal-safe.
+    pub fn interrupt(&self) {
+        let errno = Errno::last_raw();
+        // Release: pairs with `take`, so that the waiter sees why it was interrupted.
+        self.0.is_set.store(true, Ordering::Release);
+        // The send fails only if unread datagrams wake the waiter anyway.
+        drop(self.0.waker.send(&[0]));
+        Errno::set_raw(errno);
+    }
+
+    /// Clears an interrupt that has not ended a wait, and says whether there was one. A loop that may be too busy to
+    /// wait should ask this.
+    #[must_use]
+    pub fn take(&self) -> bool {
+        // Acquire: pairs with `interrupt`.
+        self.0.is_set.swap(false, Ordering::Acquire)
+    }
+
+    /// Runs `call`, in which [`Interrupter::interrupt`] ends a wait of any client, subscription, reader or registry.
+    pub fn watch<T>(&self, call: impl FnOnce() -> T) -> T {
+        struct Restore(Option<Interrupter>);
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                let _thread_is_ending = WATCHED.try_with(|watched| watched.replace(self.0.take()));
+            }
+        }
+        let _restore = WATCHED.try_with(|watched| Restore(watched.replace(Some(self.clone()))));
+        call()
+    }
+
+    /// Like [`wait`], for at most three descriptors.
+    fn wait(&self, fds: &[BorrowedFd<'_>], timeout: Duration) -> nix::Result<libc::c_int> {
+        let fd = |at| PollFd::new(fds.get(at).copied().unwrap_or(self.0.woken.as_fd()), PollFlags::POLLIN);
+        let mut all: [_; 4] = std::array::from_fn(fd);
+        let ready = wait(&mut all[..=fds.len()], timeout)?;
+        let is_woken = all[fds.len()].any() == Some(true) && self.0.woken.recv(&mut [0]).is_ok();
+        Ok(ready - libc::c_int::from(is_woken))
+    }
 }
 
 /// Runs `call`. Any wait in it fails with [`io::ErrorKind::Interrupted`] once `is_interrupted` says so, which is asked
@@ -61,7 +143,14 @@ pub fn any_readable<const N: usize>(fds: [BorrowedFd<'_>; N], until: LocalTime) 
     }
     let until = interrupt.map_or(until, |(_, at)| at.min(until));
     let timeout = Duration::from_nanos(until.since(now).min(WAIT_MAX).get());
-    match wait(&mut fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)), timeout) {
+    // A client may be closed by a destructor, when the thread's own variables are gone.
+    let watched = WATCHED.try_with(|watched| watched.borrow().clone()).ok().flatten();
+    let ready = match watched.filter(|_| N <= 3 && !timeout.is_zero()) {
+        Some(watched) if watched.take() => return Err(io::ErrorKind::Interrupted.into()),
+        Some(watched) => watched.wait(&fds, timeout),
+        None => wait(&mut fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)), timeout),
+    };
+    match ready {
         Err(Errno::EINTR) => {
             INTERRUPT.set(interrupt.map(|(is_interrupted, _)| (is_interrupted, now)));
             Ok(false)
@@ -90,7 +179,6 @@ pub fn has_gone(fd: BorrowedFd<'_>) -> bool {
 mod tests {
     use super::*;
     use std::net::UdpSocket;
-    use std::os::fd::AsFd as _;
 
     #[test]
     fn endless_wait_can_be_interrupted_and_later_ones_are_as_before() {

@@ -2,7 +2,7 @@
 //! ([`crate::client::instance_quorum`]).
 
 use crate::cli::{Error, out};
-use crate::client::cluster::Cluster;
+use crate::client::connector::Connector;
 use crate::client::instance_quorum::InstanceVotes;
 use crate::client::query::{QueryError, Reader};
 use crate::server::config::Config;
@@ -84,11 +84,11 @@ impl Expected {
     /// A reader of the cluster's own instance: the one given, or the majority's, or the one that this host remembers.
     pub(crate) fn reader(
         self,
-        (cluster, config): (&Cluster, Option<&Config>),
+        (connector, config): (&Connector, Option<&Config>),
         server: Option<ServerId>,
         timeout: Span,
     ) -> Result<Reader, Error> {
-        let reader = Reader::new(cluster.clone(), server, timeout)?;
+        let (mut reader, cluster) = (Reader::open_with(connector, server, timeout)?, connector.cluster());
         let mut votes = InstanceVotes::new(cluster.servers.len());
         let own = |votes: &InstanceVotes, known: Option<Instance>| {
             known.filter(|known| votes.heard().any(|(_, named)| named == *known)).or(votes.majority())

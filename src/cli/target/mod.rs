@@ -6,7 +6,7 @@
 pub(super) mod instance;
 use std::fmt::Display;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -14,10 +14,12 @@ use std::str::FromStr;
 use super::config::{load, locate};
 use super::{Error, out};
 use crate::client::cluster::Cluster;
+use crate::client::connector::Connector;
+use crate::client::names::{Host, unspecified};
 use crate::client::trace::parse_hex;
 use crate::engine::resolver::Resolver;
 use crate::keys::{Identity, LOCAL};
-use crate::server::config::server_list::{LOOKUP_TIMEOUT, addresses};
+use crate::server::config::server_list::LOOKUP_TIMEOUT;
 use crate::server::config::units::{self, Flaw, Measure};
 use crate::server::config::value::{Kind, Value, Wrong};
 use crate::server::config::{Config, template};
@@ -93,6 +95,11 @@ impl Target {
     /// # Errors
     /// What is wrong with the configuration, the key, or an address.
     pub fn cluster_and_config(&self) -> Result<(Cluster, Option<Config>), Error> {
+        self.connector().map(|(connector, config)| (connector.probed().cluster, config))
+    }
+
+    /// The same for a command that follows the servers' names.
+    pub(super) fn connector(&self) -> Result<(Connector, Option<Config>), Error> {
         let has_config = self.config.is_some() || self.servers.is_empty();
         let config = has_config.then(|| load(&locate(self.config.as_deref())?, &self.set)).transpose()?;
         let identity = match (&self.key, &config) {
@@ -100,20 +107,19 @@ impl Target {
             (None, Some(config)) => Identity::derive(&config.cluster_key()?, LOCAL)?,
             (None, None) => return Err(Error::usage("give --config FILE, or --servers HOST:PORT,... and --key FILE")),
         };
-        let servers = match &config {
-            Some(config) => reachable(addresses(config.servers(), |server| server.client_port), |at| {
-                config.servers()[at].host.clone()
-            })?,
-            None => {
-                let hosts = words(&self.servers).map(host_and_port).collect::<Result<Vec<_>, _>>()?;
-                reachable(Resolver::new(hosts.clone()).all(LOOKUP_TIMEOUT), |at| hosts[at].0.clone())?
-            }
+        let hosts: Vec<_> = match &config {
+            Some(config) => config.servers().iter().map(|server| (server.host.clone(), server.client_port)).collect(),
+            None => words(&self.servers).map(host_and_port).collect::<Result<_, _>>()?,
         };
+        let mut names = Resolver::new(hosts.clone());
+        let servers = reachable(names.all(LOOKUP_TIMEOUT), |at| hosts[at].0.clone())?;
         if !matches!(servers.len(), 1 | 3 | 5 | SERVERS_MAX) {
             return Err(Error::usage(format!("--servers: {} addresses; a cluster has 1, 3, 5 or 7", servers.len())));
         }
         let payload_max = config.as_ref().map_or(PAYLOAD_DEFAULT, |config| config.settings().wire.payload);
-        Ok((Cluster { servers, name: identity.name().to_owned(), key: *identity.key(), payload_max }, config))
+        let cluster = Cluster { payload_max, ..Cluster::new(servers, &identity) };
+        let host = |(at, (name, port))| Host { name, port, addresses: names.known(at).to_vec() };
+        Ok((Connector::of_hosts(cluster, hosts.into_iter().enumerate().map(host).collect()), config))
     }
 }
 
@@ -146,10 +152,7 @@ fn host_and_port(text: &str) -> Result<(String, u16), Error> {
 /// nobody.
 fn reachable(found: Vec<io::Result<SocketAddr>>, host: impl Fn(usize) -> String) -> Result<Vec<SocketAddr>, Error> {
     let known = found.iter().flatten().next().copied();
-    let nobody = known.map(|known| match known {
-        SocketAddr::V4(_) => SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0),
-        SocketAddr::V6(_) => SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 0),
-    });
+    let nobody = known.map(|known| unspecified(known.is_ipv4()));
     let message = |at: usize, cause: &io::Error| {
         format!("server {}: its name {} has no address here ({cause})", at + 1, host(at))
     };

@@ -2,7 +2,6 @@
 //!
 //! It polls the servers with an OPEN: every release answers that, and it costs a server no memory.
 
-use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 
 use super::link::Heard;
@@ -14,7 +13,7 @@ use crate::wire::PAYLOAD_MAX;
 use crate::wire::client::{Open, Refused};
 
 /// The first and the longest pause before silent servers are asked again.
-const BACKOFF: (Span, Span) = (Span::millis(10), Span::millis(250));
+const BACKOFF: (Span, Span) = (Span::millis(10), Span::millis(125));
 
 impl Reader {
     /// Reads only from this instance. One server of it is then enough, so this can read from the last survivor of a
@@ -27,21 +26,22 @@ impl Reader {
 
     /// Polls the servers for their instance until `is_enough`, or for `timeout`. Pages that arrive meanwhile are lost.
     pub(crate) fn ask_all(
-        &self,
+        &mut self,
         votes: &mut InstanceVotes,
         timeout: Span,
         is_enough: impl Fn(&InstanceVotes) -> bool,
     ) -> Result<(), QueryError> {
         let (mut waited, mut backoff, mut retry_at) = (Span::default(), BACKOFF.0, LocalTime::default());
-        let open = Open { nonce: self.link.session.nonce, name: &self.link.cluster.name };
+        let name = self.link.cluster.name.clone();
+        let open = Open { nonce: self.link.session.nonce, name: &name };
         let mut buffer = vec![0; PAYLOAD_MAX];
         while !is_enough(votes) && waited < timeout {
             let now = clock::monotonic();
             if now >= retry_at {
-                let servers = (0..).map_while(ServerId::from_index).zip(&self.link.cluster.servers);
-                for (_, address) in servers.filter(|(server, _)| votes.of(*server).is_none()) {
+                let servers = (0..self.link.cluster.servers.len()).filter_map(ServerId::from_index);
+                for server in servers.filter(|server| votes.of(*server).is_none()) {
                     // A server that cannot be sent to is silent, and the others may be enough.
-                    drop(self.send_to(*address, |body| open.put(body)));
+                    drop(self.send_to(server, |body| open.put(body)));
                 }
                 (retry_at, backoff) = (now.plus(backoff), sum(backoff, backoff).min(BACKOFF.1));
             }
@@ -49,16 +49,15 @@ impl Reader {
             poll::readable(self.link.as_fd(), until)?;
             // Time during which this process was stopped does not count as the servers' silence.
             waited = sum(waited, clock::monotonic().min(until).since(now));
-            if let Some((from, datagram)) = self.link.receive(&mut buffer)? {
-                self.on_vote(votes, from, datagram)?;
+            if let Some((Some(server), datagram)) = self.link.receive(&mut buffer)? {
+                self.on_vote(votes, server, datagram)?;
             }
         }
         Ok(())
     }
 
-    fn on_vote(&self, votes: &mut InstanceVotes, from: SocketAddr, datagram: &[u8]) -> Result<(), QueryError> {
-        let Some(server) = self.link.cluster.server_at(from) else { return Ok(()) };
-        match self.link.read(from, datagram) {
+    fn on_vote(&mut self, votes: &mut InstanceVotes, server: ServerId, datagram: &[u8]) -> Result<(), QueryError> {
+        match self.link.read(server, datagram) {
             Heard::Messages(instance, _) => votes.record(server, instance),
             Heard::OtherVersion(version) => return Err(QueryError::Version { server, version }),
             _ => {}
@@ -66,7 +65,7 @@ impl Reader {
         Ok(())
     }
 
-    fn poll_votes(&self, timeout: Span) -> Result<InstanceVotes, QueryError> {
+    fn poll_votes(&mut self, timeout: Span) -> Result<InstanceVotes, QueryError> {
         let mut votes = InstanceVotes::new(self.link.cluster.servers.len());
         self.ask_all(&mut votes, timeout, |votes| votes.majority().is_some())?;
         Ok(votes)
@@ -85,7 +84,7 @@ impl Reader {
     }
 
     /// Handles a reply from another instance. Unless a majority reports that instance, the server counts as no member.
-    pub(super) fn on_other_instance(&self) -> Result<Received, QueryError> {
+    pub(super) fn on_other_instance(&mut self) -> Result<Received, QueryError> {
         if let Some(new) = self.poll_votes(self.server_timeout())?.majority().filter(|named| *named != self.instance) {
             return Err(QueryError::InstanceChanged(new));
         }

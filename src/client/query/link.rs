@@ -5,9 +5,12 @@ use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
 
 use crate::client::cluster::Cluster;
+use crate::client::connector::Connector;
+use crate::client::names::Names;
 use crate::client::seed;
+use crate::engine::clock;
 use crate::engine::net::portable;
-use crate::types::{Instance, Principal, SessionId};
+use crate::types::{Instance, Principal, ServerId, SessionId};
 use crate::wire::address_validation::Challenge;
 use crate::wire::auth::{NameError, principal_id};
 use crate::wire::client::{ToClientMessages, parse_to_client};
@@ -27,6 +30,9 @@ pub(crate) struct Link {
     pub(super) session: SessionId,
     principal: Principal,
     socket: UdpSocket,
+    names: Names,
+    /// The instance of the last datagram sent. A server of another one is as good as silent.
+    instance: Instance,
 }
 
 /// What a datagram holds.
@@ -42,16 +48,32 @@ pub(crate) enum Heard<'a> {
 
 impl Link {
     /// Opens a socket that reaches `server`, and the other servers of the cluster.
-    pub(crate) fn open<E: From<io::Error> + From<NameError>>(cluster: Cluster, server: SocketAddr) -> Result<Self, E> {
-        let socket = UdpSocket::bind(cluster.bind_address(server))?;
+    pub(crate) fn open<E: From<io::Error> + From<NameError>>(
+        connector: &Connector,
+        server: SocketAddr,
+    ) -> Result<Self, E> {
+        let (cluster, mut names) = (connector.cluster.clone(), connector.names());
+        let socket = UdpSocket::bind(names.bind_address(&cluster, server))?;
         socket.set_nonblocking(true)?;
         let (buffer_bytes, principal) = (portable::receive_buffer(&socket, BUFFER)?, principal_id(&cluster.name)?);
         let session = SessionId { nonce: seed(), ..SessionId::default() };
-        Ok(Self { cluster, buffer_bytes, session, principal, socket })
+        Ok(Self { cluster, buffer_bytes, session, principal, socket, names, instance: Instance::NONE })
     }
 
     /// Sends one datagram. `reply_max` limits the size of the replies; 0 leaves it to the server.
     pub(crate) fn send(
+        &mut self,
+        server: ServerId,
+        instance: Instance,
+        reply_max: u16,
+        write: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>,
+    ) -> io::Result<()> {
+        self.instance = instance;
+        let to = self.names.route(&mut self.cluster, server, clock::monotonic());
+        self.send_to(to, instance, reply_max, write)
+    }
+
+    fn send_to(
         &self,
         to: SocketAddr,
         instance: Instance,
@@ -67,33 +89,37 @@ impl Link {
         let len = seal_client_proving(&mut datagram, &envelope, reply_max, len, &self.cluster.key);
         match self.socket.send_to(&datagram[..len], to) {
             Ok(_) => Ok(()),
-            // Treat a server whose name did not resolve as silent.
-            Err(_) if to.port() == 0 => Ok(()),
+            // A name may have no address, or a better one than this.
+            Err(_) if to.port() == 0 || self.names.is_following() => Ok(()),
             // An earlier datagram hit a closed port, or the send buffer is full. Both are like a loss.
             Err(error) if is_transient(error.kind()) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// The next datagram that has arrived, and its source. Does not block.
-    pub(crate) fn receive<'b>(&self, buffer: &'b mut [u8]) -> io::Result<Option<(SocketAddr, &'b [u8])>> {
+    /// The next datagram that has arrived, and its server if it is from one. Does not block.
+    pub(crate) fn receive<'b>(&mut self, buffer: &'b mut [u8]) -> io::Result<Option<(Option<ServerId>, &'b [u8])>> {
         match self.socket.recv_from(buffer) {
-            Ok((len, from)) => Ok(Some((from, &buffer[..len]))),
+            Ok((len, from)) => Ok(Some((self.names.server_at(&mut self.cluster, from), &buffer[..len]))),
             Err(error) if is_transient(error.kind()) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
     /// Opens a datagram from the address of a server.
-    pub(crate) fn read<'a>(&self, from: SocketAddr, datagram: &'a [u8]) -> Heard<'a> {
+    pub(crate) fn read<'a>(&mut self, server: ServerId, datagram: &'a [u8]) -> Heard<'a> {
         match open_server(datagram, self.principal, &self.cluster.key) {
             Ok(Opened::Body(envelope, body)) if envelope.session == self.session => {
                 let Some(challenge) = Challenge::of(body) else {
+                    if [Instance::NONE, envelope.instance].contains(&self.instance) {
+                        self.names.on_reply(server);
+                    }
                     let messages = parse_to_client(body, envelope.session);
                     return messages.map_or(Heard::Nothing, |messages| Heard::Messages(envelope.instance, messages));
                 };
+                let from = self.names.for_socket(self.cluster.servers[server.index()]);
                 // If the PROOF does not leave, the next retry brings another CHALLENGE.
-                drop(self.send(from, Instance::NONE, 0, |body| challenge.proof().put(body)));
+                drop(self.send_to(from, Instance::NONE, 0, |body| challenge.proof().put(body)));
                 Heard::Challenge
             }
             Ok(Opened::OtherVersion(_, version)) => Heard::OtherVersion(version),

@@ -18,11 +18,11 @@
 use std::error::Error;
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 use std::time::Duration;
 
 use super::cluster::Cluster;
+use super::connector::Connector;
 use crate::engine::{clock, poll};
 use crate::types::{Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, Timestamp, TxId};
 use crate::wire::auth::NameError;
@@ -228,9 +228,17 @@ impl Reader {
     /// # Errors
     /// If no socket can be created, the server does not exist, or the principal's name is invalid.
     pub fn new(cluster: Cluster, server: Option<ServerId>, timeout: Span) -> Result<Self, QueryError> {
+        Self::open_with(&cluster.into(), server, timeout)
+    }
+
+    pub(crate) fn open_with(
+        connector: &Connector,
+        server: Option<ServerId>,
+        timeout: Span,
+    ) -> Result<Self, QueryError> {
         let index = server.map_or(0, ServerId::index);
-        let address = *cluster.servers.get(index).ok_or(QueryError::Unreachable)?;
-        let link = Link::open::<QueryError>(cluster, address)?;
+        let address = *connector.cluster.servers.get(index).ok_or(QueryError::Unreachable)?;
+        let link = Link::open::<QueryError>(connector, address)?;
         let slots = (link.buffer_bytes / link.cluster.payload_max.max(1)).clamp(SLOTS.0, SLOTS.1);
         let id = super::seed().to_le_bytes();
         Ok(Self {
@@ -238,7 +246,7 @@ impl Reader {
             server: index,
             is_fixed: server.is_some(),
             timeout,
-            instance: Instance::NONE,
+            instance: connector.instance,
             id: u32::from_le_bytes([id[0], id[1], id[2], id[3]]),
             page_size: 0,
             buffer: vec![0; PAYLOAD_MAX],
@@ -359,7 +367,7 @@ impl Reader {
         loop {
             let (now, until) = (clock::monotonic(), begun.plus(self.server_timeout().min(left)));
             if now >= retry.due(&self.range_read.transfer.round_trip) {
-                self.send(|body| self.put(Query { id, limit, lookup }, body))?;
+                self.ask_for(&[Query { id, limit, lookup }])?;
                 retry.sent(now);
             }
             let due = retry.due(&self.range_read.transfer.round_trip);
@@ -415,17 +423,18 @@ impl Reader {
     /// Sends one datagram of the queries that are due.
     fn send_queries(&mut self, now: LocalTime) -> Result<(), QueryError> {
         let queries: Vec<Query> = std::iter::from_fn(|| self.range_read.query(now)).take(BATCH).collect();
-        if queries.is_empty() {
-            Ok(())
-        } else {
-            self.send(|body| queries.iter().try_for_each(|query| self.put(*query, body)))
-        }
+        if queries.is_empty() { Ok(()) } else { self.ask_for(&queries) }
     }
 
-    /// Appends a QUERY, or the READ that stands for it.
-    fn put(&self, query: Query, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+    /// Sends each QUERY, or the READ that stands for it, in one datagram.
+    fn ask_for(&mut self, queries: &[Query]) -> Result<(), QueryError> {
         let with_data = self.with_data.as_ref().filter(|_| !self.is_older);
-        if let Some(with_data) = with_data { with_data.read(query).put(body) } else { query.put(body) }
+        Ok(self.link.send(self.server(), self.instance, PAGE_SIZES[self.page_size], |body| {
+            queries.iter().try_for_each(|query| match with_data {
+                Some(with_data) => with_data.read(*query).put(body),
+                None => query.put(body),
+            })
+        })?)
     }
 
     fn fail_over(&mut self) {
@@ -449,13 +458,13 @@ impl Reader {
         }
     }
 
-    fn send(&self, write: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>) -> Result<(), QueryError> {
-        self.send_to(self.address(), write)
+    fn send(&mut self, write: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>) -> Result<(), QueryError> {
+        self.send_to(self.server(), write)
     }
 
     fn send_to(
-        &self,
-        to: SocketAddr,
+        &mut self,
+        to: ServerId,
         write: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>,
     ) -> Result<(), QueryError> {
         Ok(self.link.send(to, self.instance, PAGE_SIZES[self.page_size], write)?)
@@ -480,14 +489,15 @@ impl Reader {
         Ok(heard)
     }
 
-    fn on_datagram(&mut self, len: usize, from: SocketAddr, take: OnPage<'_>) -> Result<Received, QueryError> {
-        if from != self.address() {
+    fn on_datagram(&mut self, len: usize, from: Option<ServerId>, take: OnPage<'_>) -> Result<Received, QueryError> {
+        let server = self.server();
+        if from != Some(server) {
             return Ok(Received::Nothing);
         }
-        let (instance, messages) = match self.link.read(from, &self.buffer[..len]) {
+        let (instance, messages) = match self.link.read(server, &self.buffer[..len]) {
             Heard::Nothing => return Ok(Received::Nothing),
             Heard::Challenge => return Ok(Received::Challenge),
-            Heard::OtherVersion(version) => return Err(QueryError::Version { server: self.server(), version }),
+            Heard::OtherVersion(version) => return Err(QueryError::Version { server, version }),
             Heard::Messages(instance, messages) => (instance, messages),
         };
         if self.instance == Instance::NONE {
@@ -506,7 +516,9 @@ impl Reader {
                 ToClient::Transactions(page) if page.id == self.id => {
                     match self.with_data.as_mut().map_or(Step::Ignore, |with_data| with_data.on_page(&page)) {
                         Step::Ignore => {}
-                        Step::Continue(read) => self.send(|body| read.put(body))?,
+                        Step::Continue(read) => {
+                            self.link.send(server, self.instance, PAGE_SIZES[self.page_size], |body| read.put(body))?
+                        }
                         Step::Records(records) => {
                             RecordsView::parse(&records).iter().for_each(|view| take(&mut self.range_read, view));
                             heard = Received::Pages;
@@ -525,8 +537,10 @@ impl Reader {
         Ok(heard)
     }
 
-    fn address(&self) -> SocketAddr {
-        self.link.cluster.servers[self.server]
+    /// The addresses that are in use now.
+    #[cfg(feature = "server")]
+    pub(crate) const fn cluster(&self) -> &Cluster {
+        &self.link.cluster
     }
 }
 

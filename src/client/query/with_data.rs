@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::{QueryError, Reader};
+use crate::client::subscription::Bookmark;
 use crate::client::subscription::batch::{Batch, Position, split};
 use crate::types::{OrderNo, ParticipantSeq, Principal};
 use crate::wire::data::read::{Read, Transactions};
@@ -104,6 +105,8 @@ impl Reader {
             Lookup::Tx(_) => records.last().map_or(0, |record| record.order.get()),
             _ => page.from.saturating_sub(1).saturating_add(records.len() as u64),
         };
-        Ok((Batch::new(bytes, records.len(), Position::new(self.instance, ParticipantSeq::new(last))), page))
+        let participant = if let Lookup::Participant(id, _) = lookup { Some(id) } else { None };
+        let bookmark = Bookmark::new(participant, Position::new(self.instance, ParticipantSeq::new(last)));
+        Ok((Batch::new(bytes, records.len(), bookmark), page))
     }
 }

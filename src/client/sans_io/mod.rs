@@ -368,6 +368,13 @@ impl Machine {
         }
     }
 
+    /// Ends all requests in flight as [`End::Unanswered`].
+    pub(crate) fn give_up_all(&mut self, sink: &mut impl FnMut(Event<'_>)) {
+        while let Some(slot) = self.age.first() {
+            self.finish(slot, End::Unanswered, OrderNo::default(), sink);
+        }
+    }
+
     /// A server for which there is something to send.
     #[must_use]
     pub fn output(&self) -> Option<ServerId> {

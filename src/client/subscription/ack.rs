@@ -2,6 +2,9 @@
 //!
 //! **Why it is paced.** A subscriber may acknowledge thousands of batches a second, and only the newest counts. So
 //! acknowledgements are frequent only while the backlog holds a good part of its quota.
+//! **Why it asks first.** A participant that died between commit and acknowledgement may have left its backlog full. No
+//! transaction would then come to make it acknowledge, so a subscription that resumes asks what is in force. It
+//! does so by acknowledging 0, which changes nothing.
 
 use crate::types::{LocalTime, ParticipantSeq, Span};
 use crate::wire::command::Declined;
@@ -14,6 +17,7 @@ const UNREGISTERED: Span = Span::millis(250);
 /// The longest pause between repetitions. They go on for an unregistered participant, which may be registered later.
 const REPEAT_MAX: Span = Span::millis(100);
 const REPEAT_UNREGISTERED: Span = Span::secs(2);
+const SHOW_EVERY: Span = Span::millis(250);
 
 #[derive(Debug, Default)]
 pub(super) struct Acks {
@@ -27,9 +31,27 @@ pub(super) struct Acks {
     /// What the last reply showed.
     is_unregistered: bool,
     is_urgent: bool,
+    has_backlog: bool,
+    /// The caller waits until this number is in force.
+    awaited: ParticipantSeq,
+    /// When to ask what is in force; `None` once there is no need.
+    show_at: Option<LocalTime>,
 }
 
 impl Acks {
+    pub(super) fn new(resumes: bool) -> Self {
+        Self { show_at: resumes.then(LocalTime::default), ..Self::default() }
+    }
+
+    /// Whether the servers keep transactions up to `seq` that the caller has not acknowledged.
+    pub(super) fn is_owed(&self, seq: ParticipantSeq) -> bool {
+        self.has_backlog && self.in_force.max(self.wanted) < seq
+    }
+
+    pub(super) const fn hurry(&mut self) {
+        self.awaited = self.wanted;
+    }
+
     pub(super) fn raise(&mut self, seq: ParticipantSeq) {
         self.wanted = self.wanted.max(seq);
     }
@@ -44,14 +66,15 @@ impl Acks {
     }
 
     pub(super) fn due(&self) -> LocalTime {
+        let is_urgent = self.is_urgent || self.awaited > self.in_force;
         let pause = match (self.wanted > self.sent, self.is_unregistered) {
-            _ if self.pending().is_none() => return LocalTime::NEVER,
+            _ if self.pending().is_none() => return self.show_at.unwrap_or(LocalTime::NEVER),
             (true, true) => UNREGISTERED,
             (false, true) => REPEAT_UNREGISTERED,
-            (true, false) if self.is_urgent => URGENT,
+            (true, false) if is_urgent => URGENT,
             (true, false) => RELAXED,
             (false, false) => {
-                let first = if self.is_urgent { URGENT } else { RELAXED };
+                let first = if is_urgent { URGENT } else { RELAXED };
                 Span::new(first.get() << self.repeats.min(8)).min(REPEAT_MAX)
             }
         };
@@ -61,6 +84,10 @@ impl Acks {
     /// The number to send now, if any.
     pub(super) fn poll(&mut self, now: LocalTime) -> Option<ParticipantSeq> {
         (now >= self.due()).then(|| {
+            if self.pending().is_none() {
+                self.show_at = Some(now.plus(SHOW_EVERY));
+                return ParticipantSeq::default();
+            }
             self.repeats = if self.wanted > self.sent { 0 } else { self.repeats.saturating_add(1) };
             (self.sent, self.sent_at) = (self.wanted, now);
             self.wanted
@@ -68,7 +95,8 @@ impl Acks {
     }
 
     pub(super) fn on_reply(&mut self, reply: &BacklogsView<'_>) {
-        self.is_unregistered = reply.head.declined == Some(Declined::NotRegistered);
+        self.is_unregistered = self.sent.get() > 0 && reply.head.declined == Some(Declined::NotRegistered);
+        (self.show_at, self.has_backlog) = (None, reply.states().next().is_some());
         if let Some(state) = reply.states().next() {
             self.in_force = self.in_force.max(state.acked);
             self.is_urgent = state.bytes >= state.quota / 8;

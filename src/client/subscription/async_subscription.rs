@@ -6,41 +6,40 @@
 //! **Invariants**: the thread holds no lock while it sleeps or wakes a task.
 
 use std::future::poll_fn;
-use std::io::{self, Read as _, Write as _};
+use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
-use std::thread;
 
-use super::{Batch, Position, Subscription, SubscriptionError};
+use super::{Batch, Bookmark, Position, Subscription, SubscriptionError};
 use crate::client::cluster::Cluster;
+use crate::client::io_thread::{IoThread, must_end};
 use crate::client::lock;
 use crate::engine::poll;
 use crate::types::{LocalTime, NodeId, ServerId, Span};
 
 /// A [`Subscription`] for async programs, under any runtime.
 ///
-/// A background thread receives, renews and repeats acknowledgements, also while no task waits. It ends when this value
-/// is dropped.
+/// A background thread receives, renews and repeats acknowledgements, also while no task waits. Dropping this value ends
+/// it, and blocks for at most 2 s unless [`AsyncSubscription::is_acked`].
 ///
 /// ```
 /// use ordain::{AsyncSubscription, SubscriptionError};
 ///
 /// async fn apply(feed: &mut AsyncSubscription) -> Result<(), SubscriptionError> {
-///     feed.ack(feed.position()); // After a restart, a full backlog would otherwise let no batch come.
+///     feed.acknowledge(feed.bookmark())?; // After a restart, a full backlog would otherwise let no batch come.
 ///     loop {
 ///         let batch = feed.next_batch(1_000).await?;
 ///         batch.iter().for_each(|tx| println!("{}: {} bytes", tx.seq, tx.data.len()));
-///         feed.ack(batch.position());
+///         feed.acknowledge(batch.bookmark())?;
 ///     }
 /// }
 /// ```
 #[derive(Debug)]
 pub struct AsyncSubscription {
     shared: Arc<Mutex<Shared>>,
-    /// A byte written here wakes the thread, and so does closing it.
-    alarm: UnixStream,
+    thread: IoThread,
 }
 
 #[derive(Debug)]
@@ -71,23 +70,19 @@ impl AsyncSubscription {
         Ok(Self::start(Subscription::of_order(cluster, position)?)?)
     }
 
-    fn start(subscription: Subscription) -> io::Result<Self> {
+    pub(super) fn start(subscription: Subscription) -> io::Result<Self> {
         let socket = subscription.as_fd().try_clone_to_owned()?;
-        let (alarm, woken) = UnixStream::pair()?;
-        alarm.set_nonblocking(true)?;
-        woken.set_nonblocking(true)?;
         let shared = Shared { subscription, task: None, sleeps_until: LocalTime::default(), failure: None };
         let shared = Arc::new(Mutex::new(shared));
-        let weak = Arc::downgrade(&shared);
-        let run = move || {
-            if let (Err(error), Some(shared)) = (drive(&weak, &socket, &woken), weak.upgrade()) {
-                lock(&shared).failure = Some(error);
-                let task = lock(&shared).task.take();
+        let driven = Arc::clone(&shared);
+        let thread = IoThread::start("ordain-feed", move |woken| {
+            if let Err(error) = drive(&driven, &socket, woken) {
+                lock(&driven).failure = Some(error);
+                let task = lock(&driven).task.take();
                 task.into_iter().for_each(Waker::wake);
             }
-        };
-        thread::Builder::new().name("ordain-feed".to_owned()).spawn(run)?;
-        Ok(Self { shared, alarm })
+        })?;
+        Ok(Self { shared, thread })
     }
 
     /// Waits for the next transactions, and returns at most `most`, but at least one. Dropping the future loses no
@@ -102,7 +97,7 @@ impl AsyncSubscription {
                 if let Some(error) = &shared.failure {
                     return Poll::Ready(Err(io::Error::new(error.kind(), error.to_string()).into()));
                 }
-                let batch = shared.subscription.machine.take(most.max(1));
+                let batch = shared.subscription.take(most);
                 if !batch.as_ref().is_ok_and(Batch::is_empty) {
                     return Poll::Ready(batch);
                 }
@@ -113,7 +108,21 @@ impl AsyncSubscription {
         .await
     }
 
-    /// Like [`Subscription::ack`], but the thread repeats it.
+    /// Like [`Subscription::acknowledge`], but the thread repeats it.
+    ///
+    /// # Errors
+    /// As [`Subscription::acknowledge`].
+    pub fn acknowledge(&self, bookmark: Bookmark) -> Result<(), SubscriptionError> {
+        self.with(|shared| shared.subscription.acknowledge(bookmark))
+    }
+
+    /// See [`Subscription::bookmark`].
+    #[must_use]
+    pub fn bookmark(&self) -> Bookmark {
+        lock(&self.shared).subscription.bookmark()
+    }
+
+    /// **Older**: use [`AsyncSubscription::acknowledge`]. See [`Subscription::ack`].
     pub fn ack(&self, position: Position) {
         self.with(|shared| shared.subscription.ack(position));
     }
@@ -148,19 +157,16 @@ impl AsyncSubscription {
         let result = change(&mut shared);
         if shared.subscription.machine.due() < shared.sleeps_until {
             shared.sleeps_until = LocalTime::default();
-            // The write fails if the thread has ended, or if unread bytes wake it anyway.
-            drop((&self.alarm).write(&[0]));
+            self.thread.wake();
         }
         result
     }
 }
 
-/// The thread. Its reference is weak, so the owner ends the subscription itself, and never waits for the thread.
-fn drive(shared: &Weak<Mutex<Shared>>, socket: &OwnedFd, mut woken: &UnixStream) -> io::Result<()> {
-    while let Some(shared) = shared.upgrade() {
-        drop(woken.read(&mut [0; 64]));
-        let (task, due) = turn(&mut lock(&shared))?;
-        drop(shared);
+/// The thread.
+fn drive(shared: &Mutex<Shared>, socket: &OwnedFd, woken: &UnixStream) -> io::Result<()> {
+    while !must_end(woken) {
+        let (task, due) = turn(&mut lock(shared))?;
         task.into_iter().for_each(Waker::wake);
         poll::any_readable([socket.as_fd(), woken.as_fd()], due)?;
     }
@@ -171,7 +177,7 @@ fn drive(shared: &Weak<Mutex<Shared>>, socket: &OwnedFd, mut woken: &UnixStream)
 fn turn(shared: &mut Shared) -> io::Result<(Option<Waker>, LocalTime)> {
     let now = shared.subscription.receive()?;
     shared.subscription.send(now);
-    let is_ready = shared.subscription.machine.is_ready();
+    let is_ready = shared.subscription.is_ready();
     let task = shared.task.take_if(|_| is_ready);
     shared.sleeps_until = shared.subscription.machine.due();
     Ok((task, shared.sleeps_until))

@@ -2,10 +2,11 @@
 
 use std::fmt;
 
+use super::bookmark::Bookmark;
 use crate::types::{Instance, NodeId, OrderNo, ParticipantSeq, Principal, Timestamp, TxId};
 use crate::wire::transaction::TransactionView;
 
-/// How far a subscriber has come. Store both numbers together with the effects of the transactions, in one commit.
+/// How far a subscriber has come, as two numbers of 64 bits without a sign. A [`Bookmark`] is easier to store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Position {
@@ -27,7 +28,7 @@ impl Position {
 }
 
 /// An ordered transaction, with its data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Eq)]
 #[non_exhaustive]
 pub struct Transaction<'a> {
     /// Its order number.
@@ -43,9 +44,24 @@ pub struct Transaction<'a> {
     /// Its data; empty if it has none.
     pub data: &'a [u8],
     view: TransactionView<'a>,
+    bookmark: Bookmark,
+}
+
+/// The sequence in which it was read does not count, only its number there.
+impl PartialEq for Transaction<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        let fields = |it: &Self| (it.order, it.ts, it.tx, it.seq, it.sender, it.data, it.view);
+        fields(self) == fields(other)
+    }
 }
 
 impl<'a> Transaction<'a> {
+    /// The bookmark after it, for a participant that commits each transaction by itself.
+    #[must_use]
+    pub const fn bookmark(&self) -> Bookmark {
+        self.bookmark
+    }
+
     /// Its participants in the order of the request, each with the transaction's number in its sequence.
     #[must_use]
     pub fn parts(&self) -> impl ExactSizeIterator<Item = (NodeId, ParticipantSeq)> + Clone + use<'a> {
@@ -54,27 +70,28 @@ impl<'a> Transaction<'a> {
 }
 
 /// Consecutive transactions of one sequence. It owns its bytes, so it can be kept, or sent to another thread.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Eq)]
 #[non_exhaustive]
 pub struct Batch {
     /// Whole, validated transactions.
     bytes: Vec<u8>,
     len: usize,
-    position: Position,
+    bookmark: Bookmark,
 }
 
 impl Batch {
-    /// `len` encoded transactions, the last of which has the number of `position`.
-    pub(crate) const fn new(bytes: Vec<u8>, len: usize, position: Position) -> Self {
-        Self { bytes, len, position }
+    /// `len` encoded transactions, the last of which has the number of `bookmark`.
+    pub(crate) const fn new(bytes: Vec<u8>, len: usize, bookmark: Bookmark) -> Self {
+        Self { bytes, len, bookmark }
     }
 
     /// The transactions, in their order.
     pub fn iter(&self) -> impl Iterator<Item = Transaction<'_>> {
-        let first = self.position.seq.get() - self.len as u64;
+        let first = self.position().seq.get() - self.len as u64;
         split(&self.bytes).zip(1..).map(move |((view, _), count)| {
             let TransactionView { order, ts, tx, sender, data, .. } = view;
-            Transaction { order, ts, tx, seq: ParticipantSeq::new(first + count), sender, data, view }
+            let seq = ParticipantSeq::new(first + count);
+            Transaction { order, ts, tx, seq, sender, data, view, bookmark: self.bookmark.at(seq) }
         })
     }
 
@@ -93,13 +110,25 @@ impl Batch {
     /// The position after its last transaction. That of an empty batch is the position so far.
     #[must_use]
     pub const fn position(&self) -> Position {
-        self.position
+        self.bookmark.position()
+    }
+
+    /// The bookmark after its last transaction. That of an empty batch is the bookmark so far.
+    #[must_use]
+    pub const fn bookmark(&self) -> Bookmark {
+        self.bookmark
+    }
+}
+
+impl PartialEq for Batch {
+    fn eq(&self, other: &Self) -> bool {
+        self.position() == other.position() && self.bytes == other.bytes
     }
 }
 
 impl fmt::Debug for Batch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Batch").field("len", &self.len).field("position", &self.position).finish_non_exhaustive()
+        f.debug_struct("Batch").field("len", &self.len).field("position", &self.position()).finish_non_exhaustive()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::{fmt, io};
 
-use crate::types::{Instance, ParticipantSeq, SERVERS_MAX};
+use crate::types::{Instance, NodeId, ParticipantSeq, SERVERS_MAX, Span};
 use crate::wire::VERSION;
 use crate::wire::auth::NameError;
 
@@ -48,6 +48,49 @@ pub enum SubscriptionError {
     Name(NameError),
     /// The socket failed, or the system refused a thread or a descriptor.
     Io(io::Error),
+    /// An acknowledgement went beyond what the subscription has returned. It had no effect.
+    #[non_exhaustive]
+    NotDelivered {
+        /// The number that was acknowledged.
+        given: ParticipantSeq,
+        /// The last number that was returned.
+        last: ParticipantSeq,
+    },
+    /// An acknowledgement was of another instance than the subscription's. It had no effect.
+    #[non_exhaustive]
+    ForeignAck {
+        /// The acknowledgement's instance.
+        given: Instance,
+        /// The subscription's.
+        subscribed: Instance,
+    },
+    /// The bookmark is of another participant. `None` stands for the whole order.
+    #[non_exhaustive]
+    OtherSequence {
+        /// Whose bookmark it is.
+        given: Option<NodeId>,
+        /// Whose subscription it is.
+        subscribed: Option<NodeId>,
+    },
+    /// No server has served the subscription for as long as [its limit](crate::Subscription::set_silence_limit).
+    #[non_exhaustive]
+    Silent {
+        /// For how long.
+        silence: Span,
+        /// Whether a server answers, but has no quorum.
+        is_stalled: bool,
+    },
+    /// The subscription was closed before the servers confirmed its last acknowledgement. Nothing is lost.
+    #[non_exhaustive]
+    Unconfirmed {
+        /// The number that was acknowledged.
+        seq: ParticipantSeq,
+    },
+}
+
+/// Names a sequence in a message.
+pub(super) fn sequence(participant: Option<NodeId>) -> String {
+    participant.map_or_else(|| "the whole order".to_owned(), |id| format!("participant {id}"))
 }
 
 impl fmt::Display for SubscriptionError {
@@ -84,6 +127,37 @@ impl fmt::Display for SubscriptionError {
             }
             Self::Name(error) => write!(f, "{error}"),
             Self::Io(error) => write!(f, "socket: {error}"),
+            Self::NotDelivered { given, last } => write!(
+                f,
+                "cannot acknowledge {given}: the subscription has only delivered up to {last}; acknowledge the bookmark \
+                 or position of a batch that it has returned"
+            ),
+            Self::ForeignAck { given, subscribed } => write!(
+                f,
+                "cannot acknowledge a position of instance {given}: the subscription reads instance {subscribed}; \
+                 acknowledge the bookmark or position of a batch that it has returned"
+            ),
+            Self::OtherSequence { given, subscribed } => write!(
+                f,
+                "the bookmark is of {}, but the subscription is to {}; keep one bookmark for each",
+                sequence(*given),
+                sequence(*subscribed)
+            ),
+            Self::Silent { silence, is_stalled } => {
+                let seconds = std::time::Duration::from_nanos(silence.get()).as_secs_f64();
+                write!(f, "no server has served the subscription for {seconds:.1} s: ")?;
+                f.write_str(if *is_stalled {
+                    "those that answer have no quorum; see `ordain status`"
+                } else {
+                    "the servers are down or have too many subscribers, the addresses or client ports (UDP) are wrong \
+                     or blocked, or the key is revoked or of another cluster"
+                })
+            }
+            Self::Unconfirmed { seq } => write!(
+                f,
+                "closing gave up the acknowledgement of {seq}, which no server has confirmed; the servers may keep \
+                 those transactions until the participant acknowledges again"
+            ),
         }
     }
 }

@@ -174,6 +174,8 @@ pub(super) struct Machine {
     farewell: Option<Outgoing>,
     search: Search,
     acks: Acks,
+    /// The number of the position that it was opened at.
+    opened: ParticipantSeq,
     /// Bytes that may be in flight or wait for the caller, and the most that the socket allows.
     window: u64,
     window_max: u64,
@@ -183,6 +185,9 @@ pub(super) struct Machine {
     /// How long the subscriber has waited for a page, and up to when that is counted.
     silence: Span,
     counted: LocalTime,
+    /// Like `silence`, but the pages of a server without a quorum do not end it. `is_stalled`: the last page was one.
+    unserved: Span,
+    is_stalled: bool,
 }
 
 impl Machine {
@@ -201,13 +206,16 @@ impl Machine {
             id: READ_ID + 1,
             farewell: None,
             search: Search::new(servers, pick(probed), now),
-            acks: Acks::default(),
+            acks: Acks::new(participant.is_some() && position.seq.get() > 0),
+            opened: position.seq,
             window: WINDOW_FIRST.min(window_max),
             window_max,
             payload_max: payload_max.max(PAYLOAD_MIN),
             quiet: RENEW_EVERY,
             silence: Span::default(),
             counted: now,
+            unserved: Span::default(),
+            is_stalled: false,
         }
     }
 
@@ -227,11 +235,43 @@ impl Machine {
         self.acks.is_settled()
     }
 
+    pub(super) const fn participant(&self) -> Option<NodeId> {
+        self.stream.participant
+    }
+
+    pub(super) const fn unserved(&self) -> Span {
+        self.unserved
+    }
+
+    pub(super) const fn why_unserved(&self) -> SubscriptionError {
+        SubscriptionError::Silent { silence: self.unserved, is_stalled: self.is_stalled && self.server().is_some() }
+    }
+
     /// Acknowledging frees transactions for good, so it never goes past what the caller was handed.
-    pub(super) fn ack(&mut self, position: Position) {
-        if self.stream.participant.is_some() && position.instance == self.instance && self.instance != Instance::NONE {
-            self.acks.raise(position.seq.min(self.stream.last()));
+    pub(super) fn ack(&mut self, Position { instance, seq }: Position) -> Result<(), SubscriptionError> {
+        // The position that it was opened at need not name an instance.
+        if instance != self.instance && (instance != Instance::NONE || seq > self.opened) {
+            return Err(SubscriptionError::ForeignAck { given: instance, subscribed: self.instance });
         }
+        if seq > self.stream.last() {
+            return Err(SubscriptionError::NotDelivered { given: seq, last: self.stream.last() });
+        }
+        if self.stream.participant.is_some() {
+            self.acks.raise(seq);
+        }
+        Ok(())
+    }
+
+    pub(super) const fn hurry_ack(&mut self) {
+        self.acks.hurry();
+    }
+
+    pub(super) fn unconfirmed(&self) -> Option<ParticipantSeq> {
+        self.acks.pending().filter(|_| !self.is_acked())
+    }
+
+    pub(super) fn is_ack_due(&self) -> bool {
+        self.acks.is_owed(self.opened) && self.at.end.checked_sub(1) == Some(self.opened.get())
     }
 
     /// Whether [`Self::take`] has transactions or an error.
@@ -267,8 +307,10 @@ impl Machine {
 
     /// Counts the time since the last call, except that by which the caller is late. Call it before anything else.
     pub(super) fn advance(&mut self, now: LocalTime) {
-        if self.at.tries > 0 || self.at.service == Service::Down {
-            let waited = now.min(self.due()).since(self.counted).get();
+        let is_silent = self.at.tries > 0 || self.at.service == Service::Down;
+        let waited = if is_silent || self.is_stalled { now.min(self.due()).since(self.counted).get() } else { 0 };
+        self.unserved = Span::new(self.unserved.get() + waited);
+        if is_silent {
             self.silence = Span::new(self.silence.get() + waited);
             self.at.waited = Span::new(self.at.waited.get() + waited);
         }
@@ -351,8 +393,9 @@ impl Machine {
     }
 
     /// What to send when the subscription ends.
-    pub(super) fn close(&self) -> impl Iterator<Item = Outgoing> {
-        self.acks.pending().and_then(|seq| self.acknowledgement(seq)).into_iter().chain([self.cancellation()])
+    pub(super) fn close(&self) -> impl Iterator<Item = Outgoing> + use<> {
+        let pending = self.acks.pending().filter(|_| self.instance != Instance::NONE);
+        pending.and_then(|seq| self.acknowledgement(seq)).into_iter().chain([self.cancellation()])
     }
 
     fn subscription(&self) -> Subscribe {
@@ -521,6 +564,8 @@ impl Machine {
         }
         (at.tries, at.waited, self.silence) = Default::default();
         (at.heard, at.end, at.more) = (now, page.end, page.more);
+        self.is_stalled = page.stalled && page.bytes.is_empty();
+        self.unserved = if self.is_stalled { self.unserved } else { Span::default() };
         at.lead.take_if(|lead| page.end >= lead.end);
     }
 

@@ -8,7 +8,7 @@
 //! | `search` | probes of the other servers, and when their replies are an error |
 //! | `stream` | joins pages into transactions |
 //! | `ack` | repeats an acknowledgement until it is in force |
-//! | `batch`, `error` | what the caller gets |
+//! | `batch`, `bookmark`, `error` | what the caller gets |
 //!
 //! **Invariants**: every transaction after the position is returned once and in order, or an error says why not.
 //! **Limits**: what is in flight or waits for the caller fits the socket's receive buffer, of at most 4 MiB.
@@ -16,6 +16,7 @@
 mod ack;
 mod async_subscription;
 pub(crate) mod batch;
+mod bookmark;
 mod error;
 mod machine;
 mod search;
@@ -25,21 +26,27 @@ mod tests;
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 pub use self::async_subscription::AsyncSubscription;
 pub use self::batch::{Batch, Position, Transaction};
+pub use self::bookmark::{Bookmark, BookmarkError};
 pub use self::error::SubscriptionError;
 use self::machine::{Config, Machine, Outgoing};
 use self::search::Obstacle;
 use super::cluster::Cluster;
+use super::connector::Connector;
 use super::query::link::{Heard, Link};
+use super::warnings::Warnings;
 use crate::engine::{clock, poll};
 use crate::types::{LocalTime, NodeId, SERVERS_MAX, ServerId, ServerSet, Span};
 use crate::wire::PAYLOAD_MAX;
 
 /// Maximum number of datagrams that are read in a row: more than credit allows, so it only bounds a flood.
 const RECEIVE_MAX: usize = 8_192;
+/// The longest that dropping a subscription waits for its acknowledgement.
+const DROP_WAIT: Span = Span::secs(2);
 
 /// A participant's transactions with their data, in their order, from a saved position on.
 ///
@@ -48,19 +55,18 @@ const RECEIVE_MAX: usize = 8_192;
 /// them, nothing is lost that the servers still retain. `docs/develop/participants.md` is the guide.
 ///
 /// ```no_run
-/// use ordain::{Cluster, Identity, NodeId, Position, Span, Subscription};
+/// use ordain::{Bookmark, Connector, Identity, NodeId, Span};
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let servers = vec!["10.0.0.1:7101".parse()?, "10.0.0.2:7101".parse()?, "10.0.0.3:7101".parse()?];
-/// let cluster = Cluster::new(servers, &Identity::read("shard-12.key".as_ref())?);
-/// let mut feed = Subscription::open(cluster, NodeId::new(12), Position::START)?;
+/// let cluster = Connector::new("db-1:7101,db-2:7101,db-3:7101", &Identity::read("shard-12.key".as_ref())?)?;
+/// let mut feed = cluster.subscribe(Some(NodeId::new(12)), Bookmark::START)?;
 /// loop {
 ///     let batch = feed.next_batch(1_000, Span::secs(1))?;
 ///     for tx in batch.iter() {
 ///         println!("{}: {} bytes", tx.seq, tx.data.len());
 ///     }
-///     // Commit the effects and `batch.position()` together. Then:
-///     feed.ack(batch.position());
+///     // Commit the effects and `batch.bookmark()` together. Then, also after an empty batch:
+///     feed.acknowledge(batch.bookmark())?;
 /// }
 /// # }
 /// ```
@@ -69,6 +75,13 @@ pub struct Subscription {
     link: Link,
     machine: Machine,
     buffer: Vec<u8>,
+    warnings: Warnings,
+    silence_limit: Option<Span>,
+    /// How much of the present silence has been returned as an error.
+    silence_returned: Span,
+    /// Why [`Subscription::ack`] had no effect, until a call can return that.
+    bad_ack: AssertUnwindSafe<Option<SubscriptionError>>,
+    is_closed: bool,
 }
 
 impl Subscription {
@@ -77,7 +90,7 @@ impl Subscription {
     /// # Errors
     /// If no socket can be created, or the number of servers or the principal's name is invalid.
     pub fn open(cluster: Cluster, participant: NodeId, position: Position) -> Result<Self, SubscriptionError> {
-        Self::open_with(cluster, Some(participant), position, None, false)
+        Self::open_with(&cluster.into(), Some(participant), position, None, false)
     }
 
     /// Subscribes to all transactions. The numbers in positions and in [`Transaction::seq`] are then order numbers.
@@ -85,40 +98,59 @@ impl Subscription {
     /// # Errors
     /// As [`Subscription::open`].
     pub fn of_order(cluster: Cluster, position: Position) -> Result<Self, SubscriptionError> {
-        Self::open_with(cluster, None, position, None, false)
+        Self::open_with(&cluster.into(), None, position, None, false)
     }
 
     /// Uses only the server `only`, if given. With `may_skip`, it begins with the oldest retained transaction if the
     /// position is past retention.
     pub(crate) fn open_with(
-        cluster: Cluster,
+        connector: &Connector,
         participant: Option<NodeId>,
         position: Position,
         only: Option<ServerId>,
         may_skip: bool,
     ) -> Result<Self, SubscriptionError> {
+        let cluster = &connector.cluster;
         let (count, payload_max) = (cluster.servers.len(), cluster.payload_max.min(PAYLOAD_MAX));
         if !(1..=SERVERS_MAX).contains(&count) {
             return Err(SubscriptionError::Servers(count));
         }
         let servers = only.map_or(ServerSet::all(count), ServerSet::of);
         let address = cluster.servers[0];
-        let link = Link::open::<SubscriptionError>(cluster, address)?;
+        let link = Link::open::<SubscriptionError>(connector, address)?;
         let (buffer, seed) = (link.buffer_bytes, super::seed());
         let config = Config { participant, position, may_skip, servers, payload_max, buffer, seed };
-        Ok(Self { link, machine: Machine::new(&config, clock::monotonic()), buffer: vec![0; PAYLOAD_MAX] })
+        Ok(Self {
+            link,
+            machine: Machine::new(&config, clock::monotonic()),
+            buffer: vec![0; PAYLOAD_MAX],
+            warnings: connector.warnings.clone(),
+            silence_limit: None,
+            silence_returned: Span::default(),
+            bad_ack: AssertUnwindSafe(None),
+            is_closed: false,
+        })
+    }
+
+    /// Hands the subscription to a background thread, for async code.
+    ///
+    /// # Errors
+    /// If the system refuses a thread or a descriptor.
+    pub fn into_async(self) -> io::Result<AsyncSubscription> {
+        AsyncSubscription::start(self)
     }
 
     /// Returns the next transactions as soon as there are any: at most `most`, but at least one. The batch is empty if
     /// none came within `wait`. With a `wait` of zero it does not block.
     ///
     /// # Errors
-    /// If the subscription cannot go on from its position. An outage is no error: see [`Subscription::silence`].
+    /// If the subscription cannot go on from its position. An outage is only
+    /// [a warning](Connector::on_warning), unless you [set a limit](Subscription::set_silence_limit).
     pub fn next_batch(&mut self, most: usize, wait: Span) -> Result<Batch, SubscriptionError> {
         let until = clock::monotonic().plus(wait);
         loop {
             let now = self.receive()?;
-            let batch = self.machine.take(most.max(1));
+            let batch = self.take(most);
             self.send(now);
             if now >= until || !batch.as_ref().is_ok_and(Batch::is_empty) {
                 return batch;
@@ -127,23 +159,117 @@ impl Subscription {
         }
     }
 
-    /// Tells the servers that a registered participant no longer needs the transactions up to `position`. Call it only
-    /// when their effects are durable.
+    fn take(&mut self, most: usize) -> Result<Batch, SubscriptionError> {
+        self.bad_ack.take().map_or(Ok(()), Err)?;
+        if self.is_too_silent() && !self.machine.is_ready() {
+            self.silence_returned = self.machine.unserved();
+            return Err(self.machine.why_unserved());
+        }
+        self.machine.take(most.max(1))
+    }
+
+    /// Whether [`Self::take`] has transactions or an error.
+    fn is_ready(&self) -> bool {
+        self.machine.is_ready() || self.bad_ack.is_some() || self.is_too_silent()
+    }
+
+    fn is_too_silent(&self) -> bool {
+        let unreported = self.machine.unserved().get().saturating_sub(self.silence_returned.get());
+        self.silence_limit.is_some_and(|limit| unreported > limit.get())
+    }
+
+    /// Makes [`Subscription::next_batch`] fail with [`SubscriptionError::Silent`] each time that no server with a quorum
+    /// has served the subscription for this long. An idle sequence is not silence. Default: `None`.
+    pub const fn set_silence_limit(&mut self, limit: Option<Span>) {
+        self.silence_limit = limit;
+    }
+
+    /// Tells the servers that a registered participant no longer needs the transactions up to `bookmark`. Call it only
+    /// when their effects are durable. It has no effect if the participant is not registered.
     ///
-    /// It does not block: calls of [`Subscription::next_batch`] repeat it until it is in force. It has no effect if the
-    /// participant is not registered, on a position of another instance, or beyond [`Subscription::position`].
-    pub fn ack(&mut self, position: Position) {
-        self.machine.ack(position);
+    /// It does not block. [`Subscription::next_batch`], [`Subscription::wait_acked`] and closing repeat it until the
+    /// servers confirm it.
+    ///
+    /// # Errors
+    /// If the bookmark is of another instance or sequence, or beyond what was returned. Nothing is acknowledged then.
+    pub fn acknowledge(&mut self, bookmark: Bookmark) -> Result<(), SubscriptionError> {
+        self.machine.ack(bookmark.position_in(self.machine.participant())?)?;
         // The caller may be away for long. Timers must wait until what has arrived is read.
         if let Some(ack) = self.machine.poll_ack(clock::monotonic()) {
             self.transmit(&ack);
         }
+        Ok(())
+    }
+
+    /// **Older**: use [`Subscription::acknowledge`]. This takes a position, and leaves an error to the next call of
+    /// `next_batch`, `wait_acked` or `close`.
+    pub fn ack(&mut self, position: Position) {
+        if let Err(error) = self.acknowledge(position.into()) {
+            *self.bad_ack = Some(error);
+        }
+    }
+
+    /// Repeats the last acknowledgement until [it is in force](Subscription::is_acked), at most for `wait`, and says
+    /// whether it is. Call it before a long time away. With a `wait` of zero it does not block.
+    ///
+    /// # Errors
+    /// If the socket failed, or the wait was interrupted.
+    pub fn wait_acked(&mut self, wait: Span) -> Result<bool, SubscriptionError> {
+        let until = clock::monotonic().plus(wait);
+        if wait > Span::default() {
+            self.machine.hurry_ack();
+        }
+        loop {
+            let now = self.receive()?;
+            self.send(now);
+            if now >= until || self.machine.is_acked() {
+                break;
+            }
+            poll::readable(self.as_fd(), self.machine.due().min(until))?;
+        }
+        self.bad_ack.take().map_or(Ok(self.machine.is_acked()), Err)
+    }
+
+    /// Whether no transaction follows the position that it was opened at, and the servers still wait for that position's
+    /// acknowledgement. A loop that also acknowledges empty batches need not ask.
+    #[must_use]
+    pub fn is_ack_due(&self) -> bool {
+        self.machine.is_ack_due()
+    }
+
+    /// Waits at most `wait` until the last acknowledgement is in force, and ends the subscription.
+    ///
+    /// # Errors
+    /// [`SubscriptionError::Unconfirmed`] if it gave up.
+    pub fn close(mut self, wait: Span) -> Result<(), SubscriptionError> {
+        self.finish(wait)
+    }
+
+    fn finish(&mut self, wait: Span) -> Result<(), SubscriptionError> {
+        if std::mem::replace(&mut self.is_closed, true) {
+            return Ok(());
+        }
+        let waited = self.wait_acked(wait).map(drop);
+        self.machine.close().for_each(|outgoing| self.transmit(&outgoing));
+        self.machine.unconfirmed().map_or(waited, |seq| Err(SubscriptionError::Unconfirmed { seq }))
+    }
+
+    fn warn(&self, error: &SubscriptionError) {
+        let (sequence, Cluster { name, servers, .. }) =
+            (error::sequence(self.machine.participant()), &self.link.cluster);
+        self.warnings.say(format_args!("{error} ({sequence}, principal {name}, servers {servers:?})"));
+    }
+
+    /// The bookmark after the last transaction that was returned.
+    #[must_use]
+    pub const fn bookmark(&self) -> Bookmark {
+        Bookmark::new(self.machine.participant(), self.position())
     }
 
     /// Whether the last acknowledgement is in force, or a server has said that the participant is not registered.
     #[must_use]
     pub fn is_acked(&self) -> bool {
-        self.machine.is_acked()
+        self.machine.is_acked() && self.bad_ack.is_none()
     }
 
     /// The position after the last transaction that was returned.
@@ -169,7 +295,7 @@ impl Subscription {
     /// [`Subscription::next_batch`] with a `wait` of zero. It is zero while transactions are waiting to be returned.
     #[must_use]
     pub fn sleep_max(&self) -> Duration {
-        let due = if self.machine.is_ready() { LocalTime::default() } else { self.machine.due() };
+        let due = if self.is_ready() { LocalTime::default() } else { self.machine.due() };
         Duration::from_nanos(due.since(clock::monotonic()).get())
     }
 
@@ -179,14 +305,18 @@ impl Subscription {
         self.machine.advance(now);
         for _ in 0..RECEIVE_MAX {
             let Some((from, datagram)) = self.link.receive(&mut self.buffer)? else { break };
-            let Some(server) = self.link.cluster.server_at(from) else { continue };
-            match self.link.read(from, datagram) {
+            let Some(server) = from else { continue };
+            match self.link.read(server, datagram) {
                 Heard::Messages(instance, messages) => {
                     messages.for_each(|(_, message)| self.machine.on_message(now, server, instance, &message));
                 }
                 Heard::OtherVersion(version) => self.machine.on_obstacle(server, Obstacle::Version(version)),
                 Heard::Challenge | Heard::Nothing => {}
             }
+        }
+        self.silence_returned = self.silence_returned.min(self.machine.unserved());
+        if self.warnings.is_due(self.machine.unserved()) {
+            self.warn(&self.machine.why_unserved());
         }
         Ok(now)
     }
@@ -197,11 +327,10 @@ impl Subscription {
         }
     }
 
-    fn transmit(&self, outgoing: &Outgoing) {
-        let to = self.link.cluster.servers[outgoing.server.index()];
+    fn transmit(&mut self, outgoing: &Outgoing) {
         let reply_max = u16::try_from(outgoing.reply_max).unwrap_or(u16::MAX);
         // A route that is down or a firewall's veto is a loss like any other.
-        drop(self.link.send(to, self.position().instance, reply_max, |body| outgoing.message.put(body)));
+        drop(self.link.send(outgoing.server, self.position().instance, reply_max, |body| outgoing.message.put(body)));
     }
 }
 
@@ -212,9 +341,11 @@ impl AsFd for Subscription {
     }
 }
 
-/// Sends the last acknowledgement once more, and frees the subscription's slot at its server.
+/// [Closes](Subscription::close) it with a wait of at most 2 s, and [warns](Connector::on_warning) if it gave up.
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.machine.close().for_each(|outgoing| self.transmit(&outgoing));
+        if let Err(error) = self.finish(DROP_WAIT) {
+            self.warn(&error);
+        }
     }
 }

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::batch::{Batch, Position, split};
+use super::bookmark::Bookmark;
 use crate::types::{Instance, LocalTime, NodeId, ParticipantSeq};
 use crate::wire::data::read::{Cursor, Transactions};
 use crate::wire::transaction::TransactionView;
@@ -177,6 +178,6 @@ impl Stream {
         if 2 * self.taken >= self.bytes.len() {
             self.bytes.drain(..std::mem::take(&mut self.taken));
         }
-        Batch::new(bytes, count, Position::new(instance, self.last()))
+        Batch::new(bytes, count, Bookmark::new(self.participant, Position::new(instance, self.last())))
     }
 }

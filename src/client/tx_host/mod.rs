@@ -8,16 +8,16 @@
 //! | `place`, `error` | the results of a request |
 //! | `retry_tokens` | the tokens that make late retries idempotent |
 //! | `forward` | passes a place on to its participants |
-//! | `resolver` | resolves the host name of a silent server again |
+//! | `close` | waits for what is in flight, and reports what is given up |
 //!
 //! **Why one socket.** A server tells clients apart by session and key, not by port.
 //! **Why no `io_uring`.** A library must run where it is forbidden, and be driven by its host's event loop.
 
 mod async_client;
+mod close;
 mod error;
 mod forward;
 mod place;
-mod resolver;
 mod retry_tokens;
 mod send;
 
@@ -31,9 +31,12 @@ pub use self::error::{OpenError, OrderError};
 pub use self::place::{Done, Place, PlacePart, Sent};
 pub use self::send::SendError;
 use super::cluster::Cluster;
+use super::connector::Connector;
+use super::names::{Host, Names};
 use super::retry_token::RetryToken;
 use super::sans_io::{self, End, Event, Machine, ServerView, Verdict};
 pub use super::sans_io::{Ask, Choice, Early, Handle, Proof, SubmitError};
+use super::warnings::Warnings;
 use crate::engine::net::portable::{self, ClientSocket};
 use crate::engine::{clock, poll};
 use crate::types::{Instance, LocalTime, NodeId, PARTICIPANTS_MAX, Refusal, SERVERS_MAX, ServerId, Span, TxId, WINDOW};
@@ -51,6 +54,8 @@ const CONFIRM_WAIT: (Span, Span) = (Span::millis(1), Span::secs(60));
 const RECEIVE_BATCH: usize = 256;
 /// Delay before retrying a send that would have blocked.
 const SEND_RETRY: Span = Span::millis(1);
+/// The most that the time between two turns counts as the servers' silence: the caller may have been away.
+const TURN_GAP_MAX: Span = Span::secs(1);
 /// Bytes of the socket's receive buffer for each request in flight.
 const ANSWER_BYTES: usize = 1_024;
 
@@ -368,7 +373,10 @@ pub struct Client {
     unsent: Option<(ServerId, usize, LocalTime)>,
     out: Vec<u8>,
     counters: Counters,
-    resolver: Option<resolver::NameResolver>,
+    names: Names,
+    warnings: Warnings,
+    /// How long the client has been trying to open a session, and up to when that is counted.
+    unserved: (Span, LocalTime),
 }
 
 impl Client {
@@ -377,13 +385,18 @@ impl Client {
     /// # Errors
     /// If the cluster or an option is invalid, or the socket cannot be created.
     pub fn open(cluster: Cluster, options: Options) -> Result<Self, OpenError> {
+        Connector::from(cluster).client(options)
+    }
+
+    pub(super) fn open_with(connector: &Connector, options: Options) -> Result<Self, OpenError> {
+        let (cluster, mut names) = (connector.cluster.clone(), connector.names());
         let config = options.config(&cluster)?;
         let first = cluster.servers.first().copied().ok_or(OpenError::Servers(0))?;
         if cluster.servers.iter().any(|server| server.is_ipv4() != first.is_ipv4()) {
             return Err(OpenError::Families);
         }
         let bytes = (options.in_flight_max * ANSWER_BYTES).clamp(256 << 10, 4 << 20);
-        let socket = ClientSocket::bind(cluster.bind_address(first), bytes)?;
+        let socket = ClientSocket::bind(names.bind_address(&cluster, first), bytes)?;
         let mut machine = Machine::new(sans_io::Config { receive_buffer: socket.receive_bytes(), ..config })?;
         cluster.measure_paths(&mut machine);
         let passes_on = options.provisional == Provisional::PassOn;
@@ -404,7 +417,9 @@ impl Client {
             unsent: None,
             out: vec![0; PAYLOAD_MAX],
             counters: Counters::default(),
-            resolver: None,
+            names,
+            warnings: connector.warnings.clone(),
+            unserved: (Span::default(), clock::monotonic()),
         })
     }
 
@@ -413,20 +428,28 @@ impl Client {
     /// # Errors
     /// [`OrderError::Open`] if the client cannot be created; otherwise the reason why no server opened a session.
     pub fn connect(cluster: Cluster, options: Options) -> Result<Self, OrderError> {
-        let mut client = Self::open(cluster, options)?;
-        let deadline = clock::monotonic().plus(client.timeout);
+        Connector::from(cluster).connect(options)
+    }
+
+    pub(super) fn await_session(mut self) -> Result<Self, OrderError> {
+        let deadline = clock::monotonic().plus(self.timeout);
         loop {
-            if let Some(to) = client.results.changed {
+            if let Some(to) = self.results.changed {
                 return Err(OrderError::InstanceChanged(to));
             }
-            if client.is_ready() {
-                return Ok(client);
+            if self.is_ready() {
+                return Ok(self);
             }
             if clock::monotonic() >= deadline {
-                return Err(client.no_session());
+                return Err(self.no_session());
             }
-            client.turn(deadline)?;
+            self.turn(deadline)?;
         }
+    }
+
+    /// Gives the client its servers' host names and client ports, server 1 first, which it then follows.
+    pub fn follow_names(&mut self, names: impl IntoIterator<Item = (String, u16)>) {
+        self.names.follow(names.into_iter().map(|(name, port)| Host::new(name, port)), true);
     }
 
     /// Orders a transaction, and returns its certain place within [`Options::timeout`]. For each participant, the place
@@ -584,9 +607,6 @@ impl Client {
     /// Waits until nothing is in flight, at most for the timeout, and closes the client. Returns the uncollected
     /// results.
     ///
-    /// Dropping a client closes it at once. Requests in flight may then still be ordered, and their sessions count
-    /// against `ledger.sessions_per_key` until `ledger.session_ttl` has passed.
-    ///
     /// # Errors
     /// If the socket failed: see [`OrderError::Io`].
     pub fn end(mut self) -> io::Result<Vec<Done>> {
@@ -671,18 +691,21 @@ impl Client {
     /// Handles at most one batch of datagrams, then the timers; returns true if more may be queued. Reads the clock
     /// after each datagram has arrived, so that no answer is dated too early.
     fn receive(&mut self) -> io::Result<bool> {
-        let Self { machine, cluster, socket, results, buffer, counters, .. } = self;
+        let Self { machine, cluster, socket, results, buffer, counters, names, .. } = self;
         let mut taken = 0;
         while taken < RECEIVE_BATCH {
             match socket.plain().recv_from(buffer) {
                 Ok((len, from)) => {
                     taken += 1;
-                    let Some(server) = cluster.server_at(from) else {
+                    let Some(server) = names.server_at(cluster, from) else {
                         counters.foreign += 1;
                         continue;
                     };
                     let now = clock::monotonic();
                     machine.receive(now, server, &buffer[..len], &mut |event| results.on_event(now, event));
+                    if names.is_following() && machine.other_instances().all(|(other, _)| other != server) {
+                        names.on_reply(server);
+                    }
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -691,14 +714,25 @@ impl Client {
         }
         let now = clock::monotonic();
         machine.tick(now, &mut |event| results.on_event(now, event));
-        self.resolve_silent(now);
+        self.report_silence(now);
         Ok(taken == RECEIVE_BATCH)
+    }
+
+    /// Without a session nothing is submitted, so no request would ever time out and tell why.
+    fn report_silence(&mut self, now: LocalTime) {
+        let (so_far, counted) = self.unserved;
+        let unserved = if self.is_ready() { 0 } else { so_far.get() + now.since(counted).min(TURN_GAP_MAX).get() };
+        self.unserved = (Span::new(unserved), now);
+        if self.warnings.is_due(self.unserved.0) {
+            let seconds = Duration::from_nanos(unserved).as_secs();
+            self.warnings.say(format_args!("the client has had no session for {seconds} s: {}", self.no_session()));
+        }
     }
 
     /// Sends until nothing is left or the socket would block. A failed send counts as a lost datagram, so another
     /// server is asked.
     fn flush(&mut self) {
-        let Self { machine, cluster, socket, unsent, out, counters, .. } = self;
+        let Self { machine, cluster, socket, unsent, out, counters, names, .. } = self;
         let now = clock::monotonic();
         loop {
             let (server, len) = match (unsent.take(), machine.output()) {
@@ -706,7 +740,8 @@ impl Client {
                 (None, Some(server)) => (server, machine.fill(now, server, out)),
                 (None, None) => return,
             };
-            match socket.plain().send_to(&out[..len], cluster.servers[server.index()]) {
+            let to = names.route(cluster, server, now);
+            match socket.plain().send_to(&out[..len], to) {
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     *unsent = Some((server, len, now.plus(SEND_RETRY)));
@@ -714,23 +749,10 @@ impl Client {
                 }
                 Err(error) if portable::is_too_long(&error) => {
                     cluster.measure_paths(machine);
-                    let sent = socket.send_in_fragments(cluster.servers[server.index()], &out[..len]);
+                    let sent = socket.send_in_fragments(to, &out[..len]);
                     counters.send_failed += u64::from(sent.is_err());
                 }
                 Err(_) => counters.send_failed += 1,
-            }
-        }
-    }
-}
-
-/// Ends the sessions, so that servers which support this free them at once.
-impl Drop for Client {
-    fn drop(&mut self) {
-        while let Some(server) = self.machine.ends_at() {
-            let len = self.machine.fill_ends(&mut self.out);
-            if len == 0 || self.socket.plain().send_to(&self.out[..len], self.cluster.servers[server.index()]).is_err()
-            {
-                return;
             }
         }
     }

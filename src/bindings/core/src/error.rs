@@ -2,7 +2,10 @@
 use std::{fmt, io};
 
 use ordain::types::Refusal;
-use ordain::{Client, KeyError, OpenError, OrderError, QueryError, SendError, Span, SubmitError, SubscriptionError};
+use ordain::{
+    BookmarkError, Client, ConnectorError, KeyError, OpenError, OrderError, QueryError, RegistryError, SendError, Span,
+    SubmitError, SubscriptionError,
+};
 
 /// The result of every call of a binding.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -206,15 +209,48 @@ impl From<SubscriptionError> for Error {
     fn from(error: SubscriptionError) -> Self {
         let code = match error {
             SubscriptionError::Io(cause) => return cause.into(),
-            SubscriptionError::OtherInstance { .. } => Code::InstanceChanged,
+            SubscriptionError::OtherInstance { .. } | SubscriptionError::ForeignAck { .. } => Code::InstanceChanged,
             SubscriptionError::Gone { .. } => Code::Gone,
-            SubscriptionError::PastTheEnd { .. } => Code::PastTheEnd,
+            SubscriptionError::PastTheEnd { .. } | SubscriptionError::NotDelivered { .. } => Code::PastTheEnd,
             SubscriptionError::Forbidden => Code::Forbidden,
             SubscriptionError::Unsupported | SubscriptionError::Version(_) => Code::Unsupported,
-            SubscriptionError::Servers(_) | SubscriptionError::Name(_) => Code::InvalidArgument,
+            SubscriptionError::Servers(_) | SubscriptionError::Name(_) | SubscriptionError::OtherSequence { .. } => {
+                Code::InvalidArgument
+            }
+            SubscriptionError::Silent { .. } => Code::Unreachable,
+            SubscriptionError::Unconfirmed { .. } => Code::Timeout,
             _ => Code::Refused,
         };
-        Self::new(code, error)
+        Self { retry: code == Code::Unreachable, ..Self::new(code, error) }
+    }
+}
+
+impl From<ConnectorError> for Error {
+    fn from(error: ConnectorError) -> Self {
+        match error {
+            ConnectorError::Io(cause) => cause.into(),
+            _ => Self { retry: matches!(error, ConnectorError::Unresolved(_)), ..Self::argument(error) },
+        }
+    }
+}
+
+impl From<BookmarkError> for Error {
+    fn from(error: BookmarkError) -> Self {
+        Self::argument(error)
+    }
+}
+
+impl From<RegistryError> for Error {
+    fn from(error: RegistryError) -> Self {
+        let code = match error {
+            RegistryError::Query(cause) => return cause.into(),
+            RegistryError::Forbidden(_) => Code::Forbidden,
+            RegistryError::Unsupported => Code::Unsupported,
+            RegistryError::PastTheEnd { .. } => Code::PastTheEnd,
+            RegistryError::Undecided => Code::Timeout,
+            _ => Code::Refused,
+        };
+        Self { retry: code == Code::Timeout, ..Self::new(code, error) }
     }
 }
 

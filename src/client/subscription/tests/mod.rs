@@ -42,7 +42,7 @@ fn every_transaction_comes_once_and_in_order_whatever_fails() {
                     let away = world.random.u64(..900 * MS);
                     world.pass(world.now + away, false);
                 }
-                _ => world.machine.ack(world.machine.position()),
+                _ => world.machine.ack(world.machine.position()).unwrap(),
             }
             let long = world.random.u64(..300 * MS);
             world.run(long);
@@ -54,7 +54,7 @@ fn every_transaction_comes_once_and_in_order_whatever_fails() {
         }
         world.interval = 0;
         world.catch_up();
-        world.machine.ack(world.machine.position());
+        world.machine.ack(world.machine.position()).unwrap();
         world.until(|world| world.machine.is_acked()).unwrap();
         assert_eq!(world.acked, Some(world.end - 1), "seed {seed}");
     }
@@ -140,9 +140,10 @@ fn outage_of_all_servers_is_no_error_and_causes_no_flood() {
         world.run(30_000 * MS);
         assert!(world.sent < 30 * 8, "{fault:?}: {}", world.sent);
         assert_eq!(world.machine.silence() > Span::secs(29), !matches!(fault, State::Stalled(_)));
+        assert!(world.machine.unserved() > Span::secs(29), "{fault:?}");
         (world.states[1], world.end) = (State::Up, world.end + 10);
         assert!(world.catch_up() <= 510 * MS);
-        assert_eq!(world.machine.silence(), Span::default());
+        assert_eq!([world.machine.silence(), world.machine.unserved()], [Span::default(); 2]);
     }
 }
 
@@ -248,11 +249,32 @@ fn start_trusts_only_the_instance_of_a_majority() {
 fn acknowledgement_covers_only_what_was_handed_out_and_waits_for_the_registration() {
     let mut world = World::new(1, at(0), 10);
     world.catch_up();
-    world.machine.ack(Position::new(OTHER, ParticipantSeq::new(5)));
+    for instance in [OTHER, Instance::NONE] {
+        let foreign = world.machine.ack(Position::new(instance, ParticipantSeq::new(5)));
+        assert!(matches!(foreign, Err(SubscriptionError::ForeignAck { .. })));
+    }
+    assert!(matches!(world.machine.ack(at(11)), Err(SubscriptionError::NotDelivered { .. })));
+    world.machine.ack(Position::START).unwrap();
     assert!(world.machine.is_acked());
-    world.machine.ack(at(99));
+    world.machine.ack(at(10)).unwrap();
     assert!(!world.machine.is_acked());
     world.until(|world| world.machine.is_acked()).unwrap();
     world.acked = Some(0);
     world.until(|world| world.acked == Some(10)).unwrap();
+}
+
+#[test]
+fn resumed_subscription_finds_a_lost_acknowledgement_but_leaves_it_to_the_caller() {
+    for (seed, acked) in (0..30).zip([Some(4), Some(10), None].into_iter().cycle()) {
+        let mut world = World::new(seed, at(10), 10);
+        (world.acked, world.loss) = (acked, 20);
+        world.run(5_000 * MS);
+        world.loss = 0;
+        world.until(|world| world.machine.server().is_some()).unwrap();
+        assert_eq!((world.machine.is_ack_due(), world.acked), (acked == Some(4), acked), "seed {seed}");
+        world.machine.ack(at(10)).unwrap();
+        assert!(!world.machine.is_ack_due());
+        world.until(|world| world.machine.is_acked()).unwrap();
+        assert_eq!(world.acked, acked.map(|_| 10));
+    }
 }

@@ -1,27 +1,27 @@
 //! The thread behind an async client: it submits queued requests in their order, drives the client, and wakes the
 //! tasks.
-//!
-//! **Why a weak reference.** The last handle drops the client itself, unless a turn is running. So the sessions are
-//! freed even if the process exits right afterwards, and dropping never waits for this thread.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _};
+use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
-use std::sync::{Arc, Weak};
-use std::thread;
 
 use super::oneshot::Reply;
 use super::{Shared, lock};
+use crate::client::io_thread::{IoThread, must_end};
 use crate::client::retry_token::RetryToken;
+use crate::client::tx_host::close::failure;
 use crate::client::tx_host::{Ask, Client, Handle, OrderError, Place};
 use crate::engine::{clock, poll};
-use crate::types::{LocalTime, NodeId, TxId};
+use crate::types::{LocalTime, NodeId, Span, TxId};
 
 /// Requests submitted before answers have their turn.
 const SUBMIT_BATCH: usize = 256;
+/// The longest that closing waits for requests whose futures were dropped. It blocks a thread of the runtime.
+const CLOSE_WAIT: Span = Span::secs(2);
 
 /// What a task asks for.
 pub(super) enum Call {
@@ -53,36 +53,53 @@ struct Driver {
     tokens: Vec<Reply<RetryToken>>,
 }
 
-/// Starts the thread. It ends when `shared` is dropped or the socket fails.
-pub(super) fn start(shared: &Arc<Shared>, queue: Receiver<Call>, waker: UnixStream) -> io::Result<()> {
+/// Starts the thread. It ends when the result is dropped or the socket fails.
+pub(super) fn start(shared: Arc<Shared>, queue: Receiver<Call>) -> io::Result<IoThread> {
     let socket = lock(&shared.client).as_fd().try_clone_to_owned()?;
-    let shared = Arc::downgrade(shared);
     let mut driver =
         Driver { queue, held: None, in_flight: BTreeMap::new(), submitted: 0, ended: Vec::new(), tokens: Vec::new() };
-    let run = move || {
-        if let Err(error) = driver.run(&shared, &socket, &waker) {
+    let run = move |waker: &UnixStream| {
+        if let Err(error) = driver.run(&shared, &socket, waker) {
             for (_, request) in driver.in_flight.into_values() {
                 drop(request.reply.with(Err(io::Error::new(error.kind(), error.to_string()).into())));
             }
         }
     };
-    thread::Builder::new().name("ordain-client".to_owned()).spawn(run).map(drop)
+    IoThread::start("ordain-client", run)
 }
 
 impl Driver {
-    fn run(&mut self, shared: &Weak<Shared>, socket: &OwnedFd, mut waker: &UnixStream) -> io::Result<()> {
-        while let Some(shared) = shared.upgrade() {
-            // The waker may be empty. It is drained before the flag is cleared, so that a later wake-up is not lost.
-            drop(waker.read(&mut [0; 64]));
+    fn run(&mut self, shared: &Shared, socket: &OwnedFd, waker: &UnixStream) -> io::Result<()> {
+        // The waker is drained before the flag is cleared, so that a later wake-up is not lost.
+        while !must_end(waker) {
             // AcqRel: pairs with the swap of each task that queued a request.
             shared.is_woken.swap(false, Ordering::AcqRel);
             let due = self.turn(&mut lock(&shared.client))?;
-            drop(shared);
             self.ended.clear();
             self.tokens.clear();
             poll::any_readable([socket.as_fd(), waker.as_fd()], due)?;
         }
+        self.close(&mut lock(&shared.client));
         Ok(())
+    }
+
+    /// Finishes the requests that are left. No task waits for them, so failures become a warning.
+    fn close(&mut self, client: &mut Client) {
+        let (until, mut lost) = (clock::monotonic().plus(CLOSE_WAIT), Vec::new());
+        for call in self.held.take().into_iter().chain(self.queue.try_iter()) {
+            let Call::Order(mut request) = call else { continue };
+            request.deadline = request.deadline.min(until);
+            let submitted = loop {
+                lost.extend(std::iter::from_fn(|| client.next_sent()).filter_map(failure));
+                match self.submit_one(client, &request) {
+                    Ok(None) => drop(client.turn(request.deadline)),
+                    submitted => break submitted,
+                }
+            };
+            lost.extend(submitted.err().map(|error| (request.tx, error.into())));
+        }
+        lost.extend(client.drain(until.since(clock::monotonic())).into_iter().filter_map(failure));
+        client.report_lost(&lost);
     }
 
     /// Returns when the next turn is due. Results come first, because they free capacity for requests.

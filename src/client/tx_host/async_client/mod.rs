@@ -11,15 +11,16 @@
 mod driver;
 mod oneshot;
 
-use std::io::Write as _;
-use std::os::unix::net::UnixStream;
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, SyncSender, TrySendError};
 use std::sync::{Arc, Mutex};
 
 use self::driver::{Call, Request};
-use super::{Client, Counters, Options, OrderError, Place, Provisional, SendError, SubmitError};
+use super::{Client, Counters, Options, OrderError, Place, SendError, SubmitError};
 use crate::client::cluster::Cluster;
+use crate::client::connector::Connector;
+use crate::client::io_thread::IoThread;
 use crate::client::lock;
 use crate::client::retry_token::RetryToken;
 use crate::engine::clock;
@@ -31,6 +32,10 @@ use crate::types::{Instance, NodeId, Span, TxId};
 /// Clones share the thread and its socket, which close with the last clone. Only certain places are reported, whatever
 /// [`Options::provisional`] says. See [`Client`] for the rules on retries.
 ///
+/// [`AsyncClient::send`] is the call to use. Calls that overlap are ordered in any order; await one before the next if
+/// it must come first. If futures were dropped while their requests were in flight, dropping the last clone blocks for
+/// those at most 2 s, and [warns](Connector::on_warning) of any that got no place.
+///
 /// ```
 /// use ordain::{AsyncClient, NodeId, OrderNo, SendError, TxId};
 ///
@@ -39,7 +44,7 @@ use crate::types::{Instance, NodeId, Span, TxId};
 /// }
 /// ```
 #[derive(Clone, Debug)]
-pub struct AsyncClient(Arc<Shared>);
+pub struct AsyncClient(Arc<Shared>, Arc<IoThread>);
 
 #[derive(Debug)]
 struct Shared {
@@ -47,8 +52,6 @@ struct Shared {
     timeout: Span,
     queue: SyncSender<Call>,
     queue_full: AtomicU64,
-    /// A byte written here wakes the thread, and so does closing it.
-    waker: UnixStream,
     /// Set while the thread is sure to check the queue again, so that a burst of requests writes one byte.
     is_woken: AtomicBool,
 }
@@ -74,21 +77,20 @@ impl AsyncClient {
     /// # Errors
     /// [`OrderError::Open`], or [`OrderError::Io`] if the system refuses a thread or a descriptor.
     pub fn open(cluster: Cluster, options: Options) -> Result<Self, OrderError> {
-        let client = Client::open(cluster, Options { provisional: Provisional::Hold, ..options })?;
-        let (queue, queued) = mpsc::sync_channel(options.in_flight_max);
-        let (waker, woken) = UnixStream::pair()?;
-        waker.set_nonblocking(true)?;
-        woken.set_nonblocking(true)?;
+        Connector::from(cluster).async_client(options)
+    }
+
+    pub(crate) fn start(client: Client) -> io::Result<Self> {
+        let (queue, queued) = mpsc::sync_channel(client.in_flight_max);
         let shared = Arc::new(Shared {
+            timeout: client.timeout,
             client: Mutex::new(client),
-            timeout: options.timeout,
             queue,
             queue_full: AtomicU64::new(0),
-            waker,
             is_woken: AtomicBool::new(false),
         });
-        driver::start(&shared, queued, woken)?;
-        Ok(Self(shared))
+        let thread = driver::start(Arc::clone(&shared), queued)?;
+        Ok(Self(shared, Arc::new(thread)))
     }
 
     /// Orders a transaction together with its data, like [`Client::send`]. The future completes within
@@ -184,7 +186,7 @@ impl AsyncClient {
     }
 
     fn call(&self, call: Call) -> Result<(), OrderError> {
-        let Shared { queue, queue_full, waker, is_woken, .. } = &*self.0;
+        let Shared { queue, queue_full, is_woken, .. } = &*self.0;
         // If the thread has ended, the call is dropped here, and its reply says so.
         if let Err(TrySendError::Full(_)) = queue.try_send(call) {
             // Relaxed: only a count.
@@ -193,8 +195,7 @@ impl AsyncClient {
         }
         // AcqRel: pairs with the thread's swap, after which the thread sees this request.
         if !is_woken.swap(true, Ordering::AcqRel) {
-            // The write fails if the thread has ended, or if unread bytes wake it anyway.
-            drop((&*waker).write(&[0]));
+            self.1.wake();
         }
         Ok(())
     }

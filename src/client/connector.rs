@@ -1,0 +1,254 @@
+//! [`Connector`]: what all clients, subscriptions and readers of one cluster have in common.
+
+use std::error::Error;
+use std::net::SocketAddr;
+use std::{fmt, io};
+
+use super::cluster::Cluster;
+use super::names::{self, Host, Names};
+use super::query::{QueryError, Reader};
+use super::subscription::{Bookmark, Subscription, SubscriptionError};
+use super::tx_host::{AsyncClient, Client, OpenError, Options, OrderError, Provisional};
+use super::warnings::Warnings;
+use crate::keys::Identity;
+use crate::types::{Instance, NodeId, SERVERS_MAX, Span, majority_of};
+
+/// Opens clients, subscriptions and readers that follow their servers' host names.
+///
+/// While a server is silent, they try all addresses of its name, and look the names up again every 2 s. Lookups run on
+/// short-lived threads, so no call waits for the name service.
+///
+/// ```no_run
+/// use ordain::{Bookmark, Connector, Identity, NodeId, Options, Registry, Span};
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let cluster = Connector::new("db-1:7101,db-2:7101,db-3:7101", &Identity::read("bank-3.key".as_ref())?)?;
+/// let client = cluster.connect(Options::default())?;
+/// let feed = cluster.subscribe(Some(NodeId::new(12)), Bookmark::START)?;
+/// let registry = Registry::from(cluster.reader(Span::secs(5))?);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Connector {
+    pub(crate) cluster: Cluster,
+    /// Empty if all servers were given by address.
+    hosts: Vec<Host>,
+    has_threads: bool,
+    /// A warning for each name that did not resolve.
+    missing: Vec<String>,
+    pub(super) instance: Instance,
+    pub(super) warnings: Warnings,
+}
+
+/// Why a list of servers cannot be used. The text says what to do.
+#[non_exhaustive]
+pub enum ConnectorError {
+    /// The list is malformed.
+    Invalid(String),
+    /// No majority of the names has an address. That may pass.
+    Unresolved(String),
+    /// The wait for the name service failed, or was interrupted.
+    Io(io::Error),
+}
+
+impl fmt::Display for ConnectorError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Invalid(text) | Self::Unresolved(text) => f.write_str(text),
+            Self::Io(error) => write!(f, "waiting for the name service: {error}"),
+        }
+    }
+}
+
+impl Error for ConnectorError {}
+
+error_from!(ConnectorError: Io(io::Error));
+
+debug_as_text!(ConnectorError);
+
+/// For servers at fixed addresses.
+impl From<Cluster> for Connector {
+    fn from(cluster: Cluster) -> Self {
+        Self::of_hosts(cluster, Vec::new())
+    }
+}
+
+impl Connector {
+    /// Takes the servers' client addresses as `host:port,host:port,...`, server 1 first, and resolves them. It blocks
+    /// for that: at most 1 s if a majority resolves, and otherwise 30 s. It sends nothing to the servers.
+    ///
+    /// # Errors
+    /// If the list is malformed, or no majority of the names resolves.
+    pub fn new(servers: &str, identity: &Identity) -> Result<Self, ConnectorError> {
+        Self::resolve(servers, identity, true)
+    }
+
+    /// Like [`Connector::new`], but starts no thread for lookups. The names are resolved only now, for as long as the
+    /// name service takes.
+    ///
+    /// # Errors
+    /// As [`Connector::new`].
+    pub fn without_threads(servers: &str, identity: &Identity) -> Result<Self, ConnectorError> {
+        Self::resolve(servers, identity, false)
+    }
+
+    fn resolve(servers: &str, identity: &Identity, has_threads: bool) -> Result<Self, ConnectorError> {
+        let (mut hosts, mut missing) = (parse(servers).map_err(ConnectorError::Invalid)?, Vec::new());
+        for (found, host) in names::look_up(&hosts, has_threads)?.into_iter().zip(&mut hosts) {
+            match found {
+                Ok(addresses) => host.addresses = addresses,
+                Err(cause) => missing.push(format!("server {:?} has no address ({cause})", host.name)),
+            }
+        }
+        if hosts.len() - missing.len() < majority_of(hosts.len()) {
+            let fix = "a majority must resolve: give HOST:PORT, and check the names and the name service";
+            return Err(ConnectorError::Unresolved(format!("{}; {fix}", missing.join(", "))));
+        }
+        let addresses = first_addresses(&hosts).map_err(ConnectorError::Invalid)?;
+        Ok(Self { has_threads, missing, ..Self::of_hosts(Cluster::new(addresses, identity), hosts) })
+    }
+
+    pub(crate) fn of_hosts(cluster: Cluster, hosts: Vec<Host>) -> Self {
+        let hosts = if hosts.iter().any(Host::is_name) { hosts } else { Vec::new() };
+        let (missing, warnings) = Default::default();
+        Self { cluster, hosts, has_threads: true, missing, instance: Instance::NONE, warnings }
+    }
+
+    /// Hands warnings to `handler`: that no server has answered for 10 s, and what closing gave up. It is called within
+    /// the calls of the object that warns, or on its thread, and must not use that object.
+    ///
+    /// Without a handler, they go to the program's logger if it has one and the feature `log` is on, and otherwise to
+    /// standard error.
+    #[must_use]
+    pub fn on_warning(self, handler: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        Self { warnings: Warnings::to(handler), ..self }
+    }
+
+    /// Expects this instance of the order. One server of it is then enough, and a majority of another is an error.
+    #[must_use]
+    pub fn with_instance(self, instance: Instance) -> Self {
+        Self { instance, ..self }
+    }
+
+    /// Sets [`Cluster::payload_max`], for a path with a small MTU.
+    #[must_use]
+    pub const fn with_payload_max(mut self, bytes: usize) -> Self {
+        self.cluster.payload_max = bytes;
+        self
+    }
+
+    /// The identity, and the addresses that are tried first.
+    #[must_use]
+    pub const fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// Creates a client, and waits until it has a session.
+    ///
+    /// # Errors
+    /// As [`Client::connect`].
+    pub fn connect(&self, options: Options) -> Result<Client, OrderError> {
+        self.client(options)?.await_session()
+    }
+
+    /// Creates a client without waiting for the servers.
+    ///
+    /// # Errors
+    /// As [`Client::open`].
+    pub fn client(&self, options: Options) -> Result<Client, OpenError> {
+        let instance = if options.instance == Instance::NONE { self.instance } else { options.instance };
+        Client::open_with(self, Options { instance, ..options })
+    }
+
+    /// Creates a client for async code, without waiting for the servers.
+    ///
+    /// # Errors
+    /// As [`AsyncClient::open`].
+    pub fn async_client(&self, options: Options) -> Result<AsyncClient, OrderError> {
+        Ok(AsyncClient::start(self.client(Options { provisional: Provisional::Hold, ..options })?)?)
+    }
+
+    /// Subscribes to a participant's transactions after a bookmark, or with `None` to the whole order. It does not wait
+    /// for a server. For async code, there is [`Subscription::into_async`].
+    ///
+    /// # Errors
+    /// As [`Subscription::open`], and if the bookmark is of another sequence, or not of the expected instance.
+    pub fn subscribe(&self, participant: Option<NodeId>, after: Bookmark) -> Result<Subscription, SubscriptionError> {
+        let mut position = after.position_in(participant)?;
+        if position.instance == Instance::NONE {
+            position.instance = self.instance;
+        } else if ![Instance::NONE, position.instance].contains(&self.instance) {
+            return Err(SubscriptionError::OtherInstance { expected: position.instance, running: self.instance });
+        }
+        Subscription::open_with(self, participant, position, None, false)
+    }
+
+    /// Creates a reader whose calls fail after `timeout` without an answer. A [`Registry`](crate::Registry) is made
+    /// from one.
+    ///
+    /// # Errors
+    /// As [`Reader::new`].
+    pub fn reader(&self, timeout: Span) -> Result<Reader, QueryError> {
+        Reader::open_with(self, None, timeout)
+    }
+
+    /// The names for a new object to follow.
+    pub(crate) fn names(&self) -> Names {
+        self.missing.iter().for_each(|missing| self.warnings.say(format_args!("{missing}; the others are asked")));
+        Names::new(self.hosts.iter().cloned(), self.has_threads)
+    }
+
+    /// Finds out at which of their addresses the servers answer, for a command that asks each of them only once.
+    #[cfg(feature = "server")]
+    pub(crate) fn probed(mut self) -> Self {
+        use super::instance_quorum::InstanceVotes;
+        let most = self.hosts.iter().map(|host| host.addresses.len()).max().unwrap_or(0).min(8);
+        let (mut votes, wait) = (InstanceVotes::new(self.hosts.len()), Span::millis(300 * most as u64));
+        if most > 1
+            && let Ok(mut reader) = (Self { has_threads: false, ..self.clone() }).reader(wait)
+            && reader.ask_all(&mut votes, wait, InstanceVotes::is_complete).is_ok()
+            && let Some((first, _)) = votes.heard().next()
+        {
+            let found = &reader.cluster().servers;
+            let is_ipv4 = found[first.index()].is_ipv4();
+            let mut servers = in_family(&self.hosts, is_ipv4).unwrap_or(self.cluster.servers);
+            for at in votes.heard().map(|(server, _)| server.index()) {
+                if found[at].is_ipv4() == servers[at].is_ipv4() {
+                    servers[at] = found[at];
+                }
+            }
+            self.cluster.servers = servers;
+        }
+        self
+    }
+}
+
+fn parse(servers: &str) -> Result<Vec<Host>, String> {
+    let count = if servers.trim().is_empty() { 0 } else { servers.split(',').count() };
+    if !(1..=SERVERS_MAX).contains(&count) {
+        return Err(format!("{count} servers: give the 1 to {SERVERS_MAX} addresses of a cluster"));
+    }
+    let host = |server: &str| {
+        let (name, port) = server.trim().rsplit_once(':')?;
+        let name = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
+        let is_valid = !name.is_empty() && !name.contains([' ', '/', ';', '[', ']']);
+        port.parse().ok().filter(|port| is_valid && *port > 0).map(|port| Host::new(name.to_owned(), port))
+    };
+    let invalid = |server| format!("server {server:?} is invalid; give HOST:PORT, and commas between servers");
+    servers.split(',').map(|server| host(server).ok_or_else(|| invalid(server))).collect()
+}
+
+fn in_family(hosts: &[Host], is_ipv4: bool) -> Option<Vec<SocketAddr>> {
+    let nobody = |host: &Host| host.addresses.is_empty().then_some(names::unspecified(is_ipv4));
+    hosts.iter().map(|host| host.in_family(is_ipv4).or_else(|| nobody(host))).collect()
+}
+
+fn first_addresses(hosts: &[Host]) -> Result<Vec<SocketAddr>, String> {
+    let all = in_family(hosts, true).or_else(|| in_family(hosts, false));
+    let all = all.ok_or_else(|| OpenError::Families.to_string())?;
+    match (1..all.len()).find(|at| all[*at].port() > 0 && all[..*at].contains(&all[*at])) {
+        Some(at) => Err(format!("server {} is given twice; give each once", all[at])),
+        None => Ok(all),
+    }
+}

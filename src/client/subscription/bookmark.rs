@@ -1,0 +1,166 @@
+//! [`Bookmark`]: a position as opaque text.
+//!
+//! **Format.** `b1-INSTANCE-SEQUENCE-NUMBER-CHECKSUM`. The sequence is `pID`, `all` or `any`. The checksum is the first 8
+//! hexadecimal digits of the BLAKE3 hash of what precedes its hyphen. A format that says more, such as which history of
+//! an instance is meant, gets another number than 1 and keeps the checksum, so that older clients know it as newer.
+
+use std::error::Error;
+use std::fmt;
+use std::str::FromStr;
+
+use super::{Position, SubscriptionError};
+use crate::types::{Instance, NodeId, ParticipantSeq};
+
+/// How far a subscriber has come, and in which sequence. Store its text with the effects of the transactions, in one
+/// commit.
+///
+/// The text is opaque: at most [`Bookmark::LEN_MAX`] ASCII letters, digits and hyphens, which do not sort. The clients
+/// of all languages and of later releases read it.
+///
+/// ```
+/// # use ordain::Bookmark;
+/// let saved: String = Bookmark::START.to_string();
+/// assert_eq!(saved.parse::<Bookmark>().unwrap(), Bookmark::START);
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Bookmark {
+    instance: Instance,
+    sequence: Sequence,
+    seq: ParticipantSeq,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Sequence {
+    /// A position does not say whose it is.
+    Any,
+    /// A participant's, or the whole order.
+    Of(Option<NodeId>),
+}
+
+impl Bookmark {
+    /// Before the first transaction of any sequence, of whichever instance the cluster runs.
+    pub const START: Self = Self { sequence: Sequence::Any, ..Self::new(None, Position::START) };
+    /// The length that no bookmark's text exceeds, also in later releases.
+    pub const LEN_MAX: usize = 127;
+
+    pub(crate) const fn new(participant: Option<NodeId>, position: Position) -> Self {
+        Self { instance: position.instance, sequence: Sequence::Of(participant), seq: position.seq }
+    }
+
+    /// Its instance and number.
+    #[must_use]
+    pub const fn position(self) -> Position {
+        Position::new(self.instance, self.seq)
+    }
+
+    /// The bookmark of another transaction of the same batch.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn at(self, seq: ParticipantSeq) -> Self {
+        Self { seq, ..self }
+    }
+
+    /// Its position, unless it is known to be of another sequence.
+    pub(crate) fn position_in(self, subscribed: Option<NodeId>) -> Result<Position, SubscriptionError> {
+        match self.sequence {
+            Sequence::Of(given) if given != subscribed => Err(SubscriptionError::OtherSequence { given, subscribed }),
+            _ => Ok(self.position()),
+        }
+    }
+
+    fn of_fields(fields: &str) -> Option<Self> {
+        let [instance, sequence, seq] = fields.split('-').collect::<Vec<_>>().try_into().ok()?;
+        let sequence = match sequence {
+            "any" => Sequence::Any,
+            "all" => Sequence::Of(None),
+            id => Sequence::Of(Some(NodeId::new(id.strip_prefix('p')?.parse().ok()?))),
+        };
+        let instance = Instance::new(u64::from_str_radix(instance, 16).ok()?);
+        Some(Self { instance, sequence, seq: ParticipantSeq::new(seq.parse().ok()?) })
+    }
+}
+
+/// For a program that has stored positions.
+impl From<Position> for Bookmark {
+    fn from(position: Position) -> Self {
+        Self { sequence: Sequence::Any, ..Self::new(None, position) }
+    }
+}
+
+fn checksum(body: &str) -> String {
+    blake3::hash(body.as_bytes()).to_hex()[..8].to_owned()
+}
+
+impl fmt::Display for Bookmark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let sequence = match self.sequence {
+            Sequence::Any => "any".to_owned(),
+            Sequence::Of(None) => "all".to_owned(),
+            Sequence::Of(Some(id)) => format!("p{}", id.get()),
+        };
+        let body = format!("b1-{:016x}-{sequence}-{}", self.instance.get(), self.seq.get());
+        write!(f, "{body}-{}", checksum(&body))
+    }
+}
+
+/// Ignores white space around the text, as a file or a padded column adds it. The empty text is [`Bookmark::START`].
+impl FromStr for Bookmark {
+    type Err = BookmarkError;
+
+    fn from_str(text: &str) -> Result<Self, BookmarkError> {
+        if text.trim().is_empty() {
+            return Ok(Self::START);
+        }
+        let checked = text.trim().rsplit_once('-').filter(|(body, sum)| checksum(body) == *sum);
+        let fields = checked.ok_or(BookmarkError::Invalid)?.0.strip_prefix("b1-").ok_or(BookmarkError::Newer)?;
+        Self::of_fields(fields).ok_or(BookmarkError::Invalid)
+    }
+}
+
+/// Why a text is not a [`Bookmark`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum BookmarkError {
+    /// It is something else, or was cut short or changed.
+    Invalid,
+    /// A later release has written it. Upgrade the client.
+    Newer,
+}
+
+impl fmt::Display for BookmarkError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Invalid => write!(
+                f,
+                "this is not a bookmark, or it was cut short or changed; store the text that a batch or a transaction \
+                 gives as it is, with room for {} characters",
+                Bookmark::LEN_MAX
+            ),
+            Self::Newer => write!(f, "a later release has written this bookmark; upgrade the client"),
+        }
+    }
+}
+
+impl Error for BookmarkError {}
+
+debug_as_text!(Bookmark, BookmarkError);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_is_read_back_and_any_damage_is_noticed() {
+        let last = Position::new(Instance::new(u64::MAX), ParticipantSeq::new(u64::MAX));
+        for bookmark in [Bookmark::START, Bookmark::new(None, last), Bookmark::new(Some(NodeId::new(u32::MAX)), last)] {
+            let text = bookmark.to_string();
+            assert!(text.len() <= Bookmark::LEN_MAX && format!("{text} \n").parse() == Ok(bookmark), "{text}");
+            for at in 1..text.len() {
+                for damaged in [text[..at].to_owned(), format!("{}{}", &text[..at], &text[at + 1..])] {
+                    assert_eq!(damaged.parse::<Bookmark>(), Err(BookmarkError::Invalid), "{damaged}");
+                }
+            }
+        }
+        assert_eq!(format!("b2-more-{}", checksum("b2-more")).parse::<Bookmark>(), Err(BookmarkError::Newer));
+    }
+}

@@ -1,0 +1,58 @@
+//! Closes a [`Client`] so that nothing that it accepted vanishes unreported.
+
+use super::{Client, SendError, Sent};
+use crate::engine::clock;
+use crate::types::{Span, TxId};
+
+/// The longest that dropping a client waits for its requests.
+const DROP_WAIT: Span = Span::secs(5);
+/// How many transactions a warning names.
+const NAMED_MAX: usize = 8;
+
+impl Client {
+    /// Sends what is queued, waits at most `wait` for all requests in flight, and returns every uncollected result.
+    /// Requests that are still unanswered then, or when the wait is interrupted, end as
+    /// [`OrderError::Deadline`](crate::OrderError::Deadline). The client can still be used.
+    #[must_use = "the results say which transactions were not ordered"]
+    pub fn drain(&mut self, wait: Span) -> Vec<Sent> {
+        let until = clock::monotonic().plus(wait);
+        while self.in_flight() > 0 && self.turn(until).is_ok() && clock::monotonic() < until {}
+        let (Self { machine, results, .. }, now) = (self, clock::monotonic());
+        machine.give_up_all(&mut |event| results.on_event(now, event));
+        results.done.drain(..).collect()
+    }
+
+    /// Warns of the failures that the program will never collect.
+    pub(super) fn report_lost(&self, lost: &[(TxId, SendError)]) {
+        let Some((_, first)) = lost.first() else { return };
+        let undecided = lost.iter().filter(|(_, error)| error.is_undecided()).count();
+        let named: Vec<_> = lost.iter().take(NAMED_MAX).map(|(tx, _)| tx.to_string()).collect();
+        self.warnings.say(format_args!(
+            "closing the client gave up {} of its transactions, of which {undecided} may still be ordered: {}{}. The \
+             first: {first}. Collect all results before closing",
+            lost.len(),
+            named.join(", "),
+            if lost.len() > NAMED_MAX { " and more" } else { "" }
+        ));
+    }
+}
+
+pub(super) fn failure(sent: Sent) -> Option<(TxId, SendError)> {
+    Some((sent.tx, sent.result.err()?))
+}
+
+/// Waits at most 5 s for the requests in flight, and [warns](crate::Connector::on_warning) of those that got no place.
+/// Then it ends the sessions. To wait longer or not at all, or for the results, call [`Client::drain`] first.
+impl Drop for Client {
+    fn drop(&mut self) {
+        let lost: Vec<_> = self.drain(DROP_WAIT).into_iter().filter_map(failure).collect();
+        self.report_lost(&lost);
+        while let Some(server) = self.machine.ends_at() {
+            let len = self.machine.fill_ends(&mut self.out);
+            let to = self.names.for_socket(self.cluster.servers[server.index()]);
+            if len == 0 || self.socket.plain().send_to(&self.out[..len], to).is_err() {
+                return;
+            }
+        }
+    }
+}

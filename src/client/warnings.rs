@@ -1,0 +1,60 @@
+//! What a client has to say that no call can return: silence, and what closing gave up.
+
+use std::fmt;
+use std::io::Write as _;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use crate::types::Span;
+
+/// Silence is reported after the first of these times, and again after each second one.
+const SILENCE: (Span, Span) = (Span::secs(10), Span::secs(60));
+
+type Handler = AssertUnwindSafe<Box<dyn Fn(&str) + Send + Sync>>;
+
+#[derive(Clone, Default)]
+pub(crate) struct Warnings {
+    handler: Option<Arc<Handler>>,
+    /// How often the present silence has been reported.
+    reported: u64,
+}
+
+impl Warnings {
+    pub(super) fn to(handler: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        Self { handler: Some(Arc::new(AssertUnwindSafe(Box::new(handler)))), reported: 0 }
+    }
+
+    #[cold]
+    pub(super) fn say(&self, text: impl fmt::Display) {
+        match &self.handler {
+            Some(handler) => (handler.0)(&text.to_string()),
+            #[cfg(feature = "log")]
+            None if log::max_level() != log::LevelFilter::Off => log::warn!(target: "ordain", "{text}"),
+            None => drop(std::io::stderr().write_all(format!("ordain: warning: {text}\n").as_bytes())),
+        }
+    }
+
+    /// Whether a silence of this length is to be reported now.
+    pub(super) fn is_due(&mut self, silence: Span) -> bool {
+        let due = silence.get().checked_sub(SILENCE.0.get()).map_or(0, |beyond| 1 + beyond / SILENCE.1.get());
+        std::mem::replace(&mut self.reported, due) < due
+    }
+}
+
+impl fmt::Debug for Warnings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Warnings").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_silence_is_reported_after_ten_seconds_and_then_each_minute() {
+        let mut warnings = Warnings::default();
+        let reported: Vec<_> = (0..140).chain(0..20).filter(|second| warnings.is_due(Span::secs(*second))).collect();
+        assert_eq!(reported, [10, 70, 130, 10]);
+    }
+}
