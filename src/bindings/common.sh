@@ -38,3 +38,15 @@ copy_from_manual() {
 says_hello() {
   (cd "$scratch/reader" && with_cluster "$@") | grep -x '1: hello'
 }
+
+# Prints the Nth program of a language on a page of the first release that had bindings.
+released_program() {
+  local page=$1 language=$2 wanted=$3
+  git show "84588e9:docs/$page" | awk -v fence='```'"$language" -v wanted="$wanted" \
+    '/^```/ { inside = $0 == fence && ++seen == wanted; next } inside'
+}
+
+# Tests the table of behaviours against a language's driver: behaves LANGUAGE DRIVER... Needs root.
+behaves() {
+  unshare --net sh -ec 'ip link set lo up; exec "$@"' - python3 -B "$root/src/bindings/behaviours/table.py" "$@"
+}

@@ -79,9 +79,13 @@ impl Request<'_> {
     /// # Errors
     /// It was not queued. [`Code::Full`] is backpressure.
     pub fn submit(&self, client: &mut Client, user: u64) -> Result<()> {
+        self.queue(client, user).map(drop)
+    }
+
+    pub(crate) fn queue(&self, client: &mut Client, user: u64) -> Result<ordain::Handle> {
         self.with_ask(user, |ask, token| match token {
-            Some(token) => client.try_send_with(token, ask, self.data).map(drop),
-            None => client.try_send(ask, self.data).map(drop),
+            Some(token) => client.try_send_with(token, ask, self.data),
+            None => client.try_send(ask, self.data),
         })
     }
 

@@ -113,6 +113,10 @@ impl Error {
         Self::new(Code::InvalidArgument, text)
     }
 
+    pub(crate) fn closed() -> Self {
+        Self::new(Code::Closed, "this object is closed")
+    }
+
     /// Why a request has found no room in `client` for as long as it could wait. Nothing was sent.
     #[must_use]
     pub fn no_room(client: &Client) -> Self {

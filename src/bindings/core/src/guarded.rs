@@ -56,10 +56,10 @@ impl<T> Guarded<T> {
 
     #[cold]
     fn why_not(&self) -> Error {
-        if !self.owner.is_me() {
-            Error::new(Code::Forked, "this object belongs to the parent process; open a new one after fork")
+        if let Err(forked) = self.owner.check() {
+            forked
         } else if self.inner.is_none() {
-            Error::new(Code::Closed, "this object is closed")
+            Error::closed()
         } else {
             internal("an earlier call failed")
         }
@@ -85,7 +85,7 @@ impl<T> Drop for Guarded<T> {
 
 /// Tells the process that made it from its children.
 #[derive(Debug)]
-struct Owner {
+pub(crate) struct Owner {
     pid: u32,
     /// A page that the kernel wipes in a child. Reading it saves a system call in every call.
     page: Option<std::ptr::NonNull<u8>>,
@@ -97,7 +97,12 @@ unsafe impl Send for Owner {}
 unsafe impl Sync for Owner {}
 
 impl Owner {
-    fn new() -> Self {
+    pub(crate) fn check(&self) -> Result<()> {
+        let text = "this object belongs to the parent process; open a new one after fork";
+        if self.is_me() { Ok(()) } else { Err(Error::new(Code::Forked, text)) }
+    }
+
+    pub(crate) fn new() -> Self {
         Self { pid: std::process::id(), page: Self::page() }
     }
 

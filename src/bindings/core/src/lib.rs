@@ -5,6 +5,7 @@
 mod arguments;
 mod error;
 mod guarded;
+pub mod shared;
 
 pub use arguments::{ClientOptions, Query, Request, cluster};
 pub use error::{Code, Error, Result};

@@ -1,6 +1,7 @@
 package ordain;
 
 import java.nio.ByteBuffer;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
@@ -11,6 +12,7 @@ import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.locks.LockSupport;
+import java.util.concurrent.locks.ReentrantLock;
 
 /**
  * Has transactions ordered. It retries each for the timeout, at whichever server answers. Thread-safe: share one, and
@@ -24,13 +26,24 @@ public final class Client implements AutoCloseable {
     // threads, which would be a third of the latency.
 
     private static final byte[] NO_DATA = {};
+    /** How long closing waits by default, and for a request whose caller is blocked and so learns of the failure. */
+    private static final long CLOSE_WAIT_NS = TimeUnit.SECONDS.toNanos(5);
+    private static final long CLOSE_WAIT_BLOCKED_NS = TimeUnit.SECONDS.toNanos(1);
+    private static final int NAMED_MAX = 8;
+    private static final String UNDECIDED = "it may still be ordered, so retry it with the same id";
 
     private final Handle handle;
     private final int waker;
     private final long timeoutNs;
+    private final long instance;
     private final Semaphore room;
+    /** Both are fair, so that a thread which calls again and again does not keep others out. */
+    private final ReentrantLock turns = new ReentrantLock(true);
+    private final ReentrantLock lineForRoom = new ReentrantLock(true);
+    private final Thread exitHook = Handle.daemon(this::finish);
+    private volatile boolean isClosing;
     private final Thread driver = Handle.daemon(this::drive);
-    /** The requests of the turn that is running. Guarded by the handle's lock. */
+    /** The requests of the turn that is running. Guarded by the lock of turns. */
     private ByteBuffer taken = newInput();
 
     /** Guards all fields below. */
@@ -46,10 +59,20 @@ public final class Client implements AutoCloseable {
     private static final class Pending extends CompletableFuture<Place> {
         /** A turn has its result, and is about to complete it. Guarded by the state. */
         private boolean isCollected;
+        private volatile boolean hasPlace;
+
+        private final UUID tx;
+        private final boolean isAsync;
+
+        Pending(UUID tx, boolean isAsync) {
+            this.tx = tx;
+            this.isAsync = isAsync;
+        }
     }
 
     private Client(Config config, ByteBuffer opened) {
         waker = opened.getInt();
+        instance = opened.getLong();
         handle = new Handle(opened.getLong());
         timeoutNs = config.timeout().toNanos();
         room = new Semaphore(config.inFlightMax());
@@ -62,10 +85,20 @@ public final class Client implements AutoCloseable {
 
     /** Makes a client, and waits until it has a session. */
     public static Client connect(Config config) {
-        ByteBuffer input = Codec.config(Objects.requireNonNull(config, "config"));
-        Client client = new Client(config, Native.run(0, Native.OPEN_CLIENT, input));
+        return connect(config, 0);
+    }
+
+    /** The same, but fails with {@link ErrorCode#INSTANCE_CHANGED} if the cluster runs another instance of the order. */
+    public static Client connect(Config config, long instance) {
+        Client client = new Client(config, Native.run(Native.OPEN_CLIENT, Codec.config(config, instance, 0)));
         client.driver.start();
+        unlessExiting(() -> Runtime.getRuntime().addShutdownHook(client.exitHook));
         return client;
+    }
+
+    /** The instance of the order that its places belong to. */
+    public long instance() {
+        return instance;
     }
 
     /** Orders a transaction with up to 1,024 bytes of data, and waits for its place. */
@@ -80,6 +113,7 @@ public final class Client implements AutoCloseable {
 
     /** Orders a transaction, and waits for its place. */
     public Place send(Request request) {
+        long begun = System.nanoTime();
         Pending future = enqueue(request, false);
         try {
             while (true) {
@@ -96,7 +130,10 @@ public final class Client implements AutoCloseable {
                     }
                 } catch (TimeoutException again) {
                     // The client's thread may be in a callback, so look whether to take a turn.
-                    continue;
+                }
+                // The native timeout, whose error is more precise, does not count the wait for room.
+                if (System.nanoTime() - begun > timeoutNs + 2 * Handle.SLICE_NS && !future.isDone()) {
+                    throw new OrdainException(ErrorCode.TIMEOUT, "no answer in time: " + UNDECIDED, true, true);
                 }
             }
         } catch (InterruptedException interrupted) {
@@ -124,7 +161,7 @@ public final class Client implements AutoCloseable {
     /** Like {@link #sendAsync(Request)}, but never blocks: it throws {@link ErrorCode#FULL} instead. */
     public CompletableFuture<Place> trySend(Request request) {
         Objects.requireNonNull(request, "request");
-        if (!room.tryAcquire()) {
+        if (!tryRoom()) {
             throw full();
         }
         return put(request, true);
@@ -132,14 +169,113 @@ public final class Client implements AutoCloseable {
 
     /** A token for transactions that have not been attempted yet. It makes their retries safe, however late. */
     public String retryToken() {
-        wake();
-        return Codec.text(handle.run(Native.RETRY_TOKEN, ByteBuffer.allocate(0)));
+        long begun = System.nanoTime();
+        String token = "";
+        while (token.isEmpty()) {
+            requireOpen();
+            wake();
+            turns.lock();
+            try {
+                long waitNs = Math.max(0, Math.min(Handle.SLICE_NS, timeoutNs - (System.nanoTime() - begun)));
+                token = Codec.text(handle.run(Native.RETRY_TOKEN, ByteBuffer.allocate(8).putLong(waitNs)));
+            } finally {
+                turns.unlock();
+            }
+        }
+        return token;
     }
 
-    /** Ends the client. Futures in flight fail with {@link ErrorCode#CLOSED}; their transactions may be ordered. */
+    /** Like {@link #close(Duration)} with the client's timeout, but at most 5 s. */
     @Override
     public void close() {
-        fail(ErrorCode.CLOSED, "this object is closed");
+        close(Duration.ofNanos(Math.min(timeoutNs, CLOSE_WAIT_NS)));
+    }
+
+    /**
+     * Refuses new requests, and waits at most {@code wait} for those in flight; for a blocked {@code send}, at most 1 s.
+     * The rest fail with {@link ErrorCode#CLOSED}, and may still be ordered.
+     *
+     * @return the transactions that were given up or failed meanwhile, which a warning in the log counts too
+     */
+    public List<UUID> close(Duration wait) {
+        long waitNs = Codec.nanos("wait", wait);
+        isClosing = true;
+        List<Pending> inFlight = drain(waitNs);
+        fail(ErrorCode.CLOSED, givenUp().getMessage());
+        Handle.join(driver);
+        List<UUID> failed = failed(inFlight);
+        if (!failed.isEmpty()) {
+            Native.warn("the client was closed, and " + describe(failed));
+        }
+        return failed;
+    }
+
+    /** At the JVM's exit. It does not close, since other hooks may use the client, and logging may have shut down. */
+    private void finish() {
+        List<UUID> failed = failed(drain(Math.min(timeoutNs, CLOSE_WAIT_NS)));
+        if (!failed.isEmpty()) {
+            System.err.println("ordain: the JVM exits, and " + describe(failed));
+        }
+    }
+
+    private static void unlessExiting(Runnable changeHooks) {
+        try {
+            changeHooks.run();
+        } catch (IllegalStateException exiting) {
+            // The hooks are running, and cannot be changed any more.
+        }
+    }
+
+    private static OrdainException givenUp() {
+        return new OrdainException(ErrorCode.CLOSED, "the client was closed before the answer: " + UNDECIDED, true, false);
+    }
+
+    private static List<UUID> failed(List<Pending> requests) {
+        return requests.stream().filter(future -> !future.hasPlace).map(future -> future.tx).toList();
+    }
+
+    private static String describe(List<UUID> failed) {
+        return failed.size() + " transactions were given up or had failed, among them "
+                + failed.subList(0, Math.min(NAMED_MAX, failed.size())) + "; retry them with the same ids";
+    }
+
+    private List<Pending> inFlight() {
+        synchronized (state) {
+            return futures.stream().filter(Objects::nonNull).toList();
+        }
+    }
+
+    /** Waits for the requests that are in flight now, and returns them. An interrupt does not shorten that. */
+    private List<Pending> drain(long waitNs) {
+        long begun = System.nanoTime();
+        List<Pending> all = inFlight();
+        List<Pending> left = new ArrayList<>(all);
+        for (long waited = 0; waited < waitNs; waited = System.nanoTime() - begun) {
+            if (waited >= CLOSE_WAIT_BLOCKED_NS && isClosing) {
+                left.stream().filter(future -> !future.isAsync).forEach(future -> future.completeExceptionally(givenUp()));
+            }
+            synchronized (state) {
+                left.removeIf(future -> isClosed || future.isCollected || (!future.isAsync && future.isDone()));
+            }
+            if (left.isEmpty()) {
+                break;
+            }
+            // The client's thread may be in a callback, or be this one.
+            turns.lock();
+            turn(null);
+        }
+        return all;
+    }
+
+    private void requireOpen() {
+        if (isClosing) {
+            throw OrdainException.closed(false);
+        }
+    }
+
+    private boolean tryRoom() {
+        requireOpen();
+        return !lineForRoom.isLocked() && !lineForRoom.hasQueuedThreads() && room.tryAcquire();
     }
 
     /** A turn's input begins with its longest wait. */
@@ -154,7 +290,7 @@ public final class Client implements AutoCloseable {
 
     private Pending enqueue(Request request, boolean isAsync) {
         Objects.requireNonNull(request, "request");
-        if (!room.tryAcquire()) {
+        if (!tryRoom()) {
             awaitRoom();
         }
         return put(request, isAsync);
@@ -163,10 +299,18 @@ public final class Client implements AutoCloseable {
     private void awaitRoom() {
         long begun = System.nanoTime();
         try {
-            while (!room.tryAcquire(tryTurn(null) ? 0 : Handle.SLICE_NS, TimeUnit.NANOSECONDS)) {
-                if (System.nanoTime() - begun >= timeoutNs) {
-                    throw full();
+            if (!lineForRoom.tryLock(timeoutNs, TimeUnit.NANOSECONDS)) {
+                throw full();
+            }
+            try {
+                while (!room.tryAcquire() && !room.tryAcquire(tryTurn(null) ? 0 : Handle.SLICE_NS, TimeUnit.NANOSECONDS)) {
+                    requireOpen();
+                    if (System.nanoTime() - begun >= timeoutNs) {
+                        throw full();
+                    }
                 }
+            } finally {
+                lineForRoom.unlock();
             }
         } catch (InterruptedException interrupted) {
             throw OrdainException.interrupted(false);
@@ -175,13 +319,11 @@ public final class Client implements AutoCloseable {
 
     /** Queues a request that has got room. */
     private Pending put(Request request, boolean isAsync) {
-        Pending future = new Pending();
+        Pending future = new Pending(request.tx(), isAsync);
         boolean isFirst;
         synchronized (state) {
             try {
-                if (isClosed) {
-                    throw OrdainException.closed(false);
-                }
+                requireOpen();
                 if (queued.remaining() < Codec.REQUEST_MAX) {
                     queued = ByteBuffer.allocate(2 * queued.capacity()).put(queued.flip());
                 }
@@ -226,7 +368,7 @@ public final class Client implements AutoCloseable {
     private void drive() {
         while (true) {
             if (hasWork()) {
-                handle.lock.lock();
+                turns.lock();
                 turn(null);
                 continue;
             }
@@ -242,10 +384,10 @@ public final class Client implements AutoCloseable {
     }
 
     private boolean tryTurn(Pending awaited) {
-        return !handle.lock.hasQueuedThreads() && handle.lock.tryLock() && turn(awaited);
+        return !turns.hasQueuedThreads() && turns.tryLock() && turn(awaited);
     }
 
-    /** Takes one turn with the handle's lock, which it releases before it completes futures. False if needless. */
+    /** Takes one turn with the lock of turns, which it releases before it completes futures. False if needless. */
     private boolean turn(Pending awaited) {
         boolean isNeeded = take(awaited);
         List<Runnable> completions = new ArrayList<>();
@@ -263,7 +405,7 @@ public final class Client implements AutoCloseable {
             completions.add(() -> fail(broken.code(), broken.getMessage()));
         } finally {
             room.release(completions.size());
-            handle.lock.unlock();
+            turns.unlock();
         }
         completions.forEach(Runnable::run);
         return isNeeded;
@@ -291,6 +433,7 @@ public final class Client implements AutoCloseable {
         free[freeCount++] = slot;
         try {
             Place place = Codec.place(results);
+            future.hasPlace = true;
             return () -> future.complete(place);
         } catch (OrdainException error) {
             return () -> future.completeExceptionally(error);
@@ -301,12 +444,14 @@ public final class Client implements AutoCloseable {
         List<Pending> inFlight;
         synchronized (state) {
             wake();
+            isClosing = true;
             isClosed = true;
-            inFlight = futures.stream().filter(Objects::nonNull).toList();
+            inFlight = inFlight();
             futures.replaceAll(future -> null);
             freeCount = free.length;
         }
-        handle.close();
+        handle.close(0);
+        unlessExiting(() -> Runtime.getRuntime().removeShutdownHook(exitHook));
         room.release(inFlight.size());
         LockSupport.unpark(driver);
         inFlight.forEach(future -> future.completeExceptionally(new OrdainException(code, text, true, false)));

@@ -2,8 +2,11 @@ package ordain;
 
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
+import java.time.Duration;
 import java.util.List;
+import java.util.Objects;
 import java.util.UUID;
+import java.util.concurrent.TimeUnit;
 
 /** The bytes that cross to and from the native library. Its {@code codec.rs} is the other side. */
 final class Codec {
@@ -12,12 +15,13 @@ final class Codec {
 
     private Codec() {}
 
-    /** The input of an operation that opens an object, with room for 32 more bytes. */
-    static ByteBuffer config(Config config) {
+    /** The input of an operation that opens an object, with room for {@code more} bytes. */
+    static ByteBuffer config(Config config, long instance, int more) {
+        Objects.requireNonNull(config, "config");
         byte[] servers = config.servers().getBytes(StandardCharsets.UTF_8);
         byte[] key = config.keyFile().toString().getBytes(StandardCharsets.UTF_8);
-        ByteBuffer out = ByteBuffer.allocate(servers.length + key.length + 64);
-        out.putInt(servers.length).put(servers).putInt(key.length).put(key);
+        ByteBuffer out = ByteBuffer.allocate(servers.length + key.length + 28 + more);
+        out.putInt(servers.length).put(servers).putInt(key.length).put(key).putLong(instance);
         return out.putLong(config.timeout().toMillis()).putInt(config.inFlightMax());
     }
 
@@ -29,8 +33,25 @@ final class Codec {
         return out.putLong(tx.getMostSignificantBits()).putLong(tx.getLeastSignificantBits());
     }
 
-    static ByteBuffer put(ByteBuffer out, Position position) {
-        return out.putLong(position.instance()).putLong(position.seq());
+    static long nanos(String name, Duration duration) {
+        long nanos = TimeUnit.NANOSECONDS.convert(Objects.requireNonNull(duration, name));
+        return OrdainException.within(name + " in ns", nanos, 0, Long.MAX_VALUE);
+    }
+
+    static ByteBuffer text(String text) {
+        byte[] bytes = text.getBytes(StandardCharsets.UTF_8);
+        return ByteBuffer.allocate(4 + bytes.length).putInt(bytes.length).put(bytes);
+    }
+
+    static ByteBuffer bookmark(Position position) {
+        Objects.requireNonNull(position, "position");
+        return ByteBuffer.allocate(16).putLong(position.seq()).putLong(position.instance());
+    }
+
+    /** With room for one more number. */
+    static ByteBuffer bookmark(String bookmark) {
+        ByteBuffer text = text(Objects.requireNonNull(bookmark, "bookmark")).flip();
+        return ByteBuffer.allocate(16 + text.limit()).putLong(-1).put(text);
     }
 
     /** Appends a request, or nothing if it throws. */
@@ -50,9 +71,12 @@ final class Codec {
         }
     }
 
-    /** Reads an error code. Throws the error, or returns what follows. */
+    /** Logs warnings, and reads an error code. Throws the error, or returns what follows. */
     static ByteBuffer result(ByteBuffer in) {
         int code = in.getInt();
+        for (; code == -1; code = in.getInt()) {
+            Native.warn(text(in));
+        }
         if (code == 0) {
             return in;
         }
@@ -76,12 +100,12 @@ final class Codec {
         return new UUID(in.getLong(), in.getLong());
     }
 
-    private static List<Part> parts(ByteBuffer in) {
+    private static Part[] parts(ByteBuffer in) {
         Part[] parts = new Part[in.getInt()];
         for (int at = 0; at < parts.length; at++) {
             parts[at] = new Part(Integer.toUnsignedLong(in.getInt()), in.getLong(), history(in));
         }
-        return List.of(parts);
+        return parts;
     }
 
     private static List<Part.Earlier> history(ByteBuffer in) {
@@ -93,15 +117,21 @@ final class Codec {
     }
 
     static Place place(ByteBuffer in) {
-        return new Place(tx(result(in)), in.getLong(), in.getLong(), in.getLong(), parts(in));
+        return new Place(tx(result(in)), in.getLong(), in.getLong(), in.getLong(), List.of(parts(in)));
     }
 
     static Batch batch(ByteBuffer in) {
         Position position = new Position(in.getLong(), in.getLong());
+        String bookmark = text(in);
         Transaction[] all = new Transaction[in.getInt()];
         for (int at = 0; at < all.length; at++) {
-            all[at] = new Transaction(tx(in), in.getLong(), in.getLong(), in.getLong(), in.getLong(), bytes(in), parts(in));
+            all[at] = new Transaction(tx(in), in.getLong(), in.getLong(), in.getLong(), in.getLong(), bytes(in),
+                    new Bookmarked<>(parts(in), bookmark));
         }
-        return new Batch(position, List.of(all));
+        return new Batch(position, new Bookmarked<>(all, bookmark));
+    }
+
+    static Backlog backlog(ByteBuffer in) {
+        return new Backlog(in.getLong(), in.getLong(), in.getLong(), in.getLong(), in.getLong(), in.getLong());
     }
 }

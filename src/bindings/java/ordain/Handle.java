@@ -1,39 +1,54 @@
 package ordain;
 
-import java.lang.ref.Cleaner;
+import java.lang.ref.PhantomReference;
 import java.lang.ref.Reference;
+import java.lang.ref.ReferenceQueue;
 import java.nio.ByteBuffer;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.locks.ReentrantLock;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Supplier;
 
-/** An object of the native library. One thread at a time uses it, and none after it is freed. */
+/** An object of the native library. It is freed when it is closed and its last call has returned. */
 final class Handle {
-    /** The longest that a native call waits, so that interrupts and {@link #close} are noticed. */
+    /** The longest that a native call waits, so that interrupts are noticed. */
     static final long SLICE_NS = 50_000_000;
 
     private static final int QUEUED_MAX = 1024;
-    private static final Cleaner CLEANER = Cleaner.create();
-
-    /** Fair, so that a thread which calls again and again does not keep others out. */
-    final ReentrantLock lock = new ReentrantLock(true);
+    /** How long closing waits for a thread that is in a callback. */
+    private static final long JOIN_MS = 1000;
+    /** The next open frees objects that nobody has closed. A Cleaner would leave its thread behind. */
+    private static final ReferenceQueue<Handle> UNREACHABLE = new ReferenceQueue<>();
+    private static final Map<Reference<?>, Long> ADDRESSES = new ConcurrentHashMap<>();
 
     private final long address;
-    private final Cleaner.Cleanable free;
+    private final Reference<Handle> reference = new PhantomReference<>(this, UNREACHABLE);
+    /** The calls that are running, plus one until it is closed. */
+    private final AtomicInteger users = new AtomicInteger(1);
+    private volatile Thread workerThread;
     /** Its thread exists only while there is work. */
     private final ExecutorService worker = new ThreadPoolExecutor(
-            0, 1, 10, TimeUnit.SECONDS, new LinkedBlockingQueue<>(QUEUED_MAX), Handle::daemon);
-
-    private boolean isClosed;
+            0, 1, 10, TimeUnit.SECONDS, new LinkedBlockingQueue<>(QUEUED_MAX), work -> workerThread = daemon(work));
 
     Handle(long address) {
         this.address = address;
-        free = CLEANER.register(this, () -> Native.close(address));
+        ADDRESSES.put(reference, address);
+        for (Reference<?> forgotten = UNREACHABLE.poll(); forgotten != null; forgotten = UNREACHABLE.poll()) {
+            free(forgotten);
+        }
+    }
+
+    private static void free(Reference<?> reference) {
+        Long address = ADDRESSES.remove(reference);
+        if (address != null) {
+            Native.free(address);
+        }
     }
 
     static Thread daemon(Runnable work) {
@@ -42,16 +57,31 @@ final class Handle {
         return thread;
     }
 
-    ByteBuffer run(int operation, ByteBuffer input) {
-        lock.lock();
+    static void join(Thread thread) {
         try {
-            if (isClosed) {
-                throw OrdainException.closed(false);
+            if (thread != null && thread != Thread.currentThread()) {
+                thread.join(JOIN_MS);
             }
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+        }
+    }
+
+    ByteBuffer run(int operation, ByteBuffer input) {
+        if (users.getAndUpdate(count -> count == 0 ? 0 : count + 1) == 0) {
+            throw OrdainException.closed(false);
+        }
+        try {
             return Native.run(address, operation, input);
         } finally {
-            lock.unlock();
+            release();
             Reference.reachabilityFence(this);
+        }
+    }
+
+    private void release() {
+        if (users.decrementAndGet() == 0) {
+            free(reference);
         }
     }
 
@@ -59,19 +89,25 @@ final class Handle {
     <T> CompletableFuture<T> async(Supplier<T> call) {
         try {
             return CompletableFuture.supplyAsync(call, worker);
-        } catch (RejectedExecutionException full) {
+        } catch (RejectedExecutionException rejected) {
+            if (worker.isShutdown()) {
+                return CompletableFuture.failedFuture(OrdainException.closed(false));
+            }
             String text = QUEUED_MAX + " calls wait already; try again when one has ended";
             return CompletableFuture.failedFuture(new OrdainException(ErrorCode.FULL, text, false, true));
         }
     }
 
-    void close() {
-        lock.lock();
-        try {
-            isClosed = true;
-            free.clean();
-        } finally {
-            lock.unlock();
+    /** Ends the calls that wait, and gives the object {@code waitNs} to finish its work. */
+    void close(long waitNs) {
+        synchronized (this) {
+            if (worker.isShutdown()) {
+                return;
+            }
+            worker.shutdown();
+            run(Native.CLOSE, ByteBuffer.allocate(8).putLong(waitNs));
+            release();
         }
+        join(workerThread);
     }
 }

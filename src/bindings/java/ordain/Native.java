@@ -1,13 +1,8 @@
 package ordain;
 
-import java.io.IOException;
-import java.io.InputStream;
 import java.nio.ByteBuffer;
-import java.nio.file.Files;
-import java.nio.file.Path;
-import java.util.Locale;
 
-/** Loads the Rust client from the jar, and calls it. */
+/** Calls the Rust client. */
 final class Native {
     static final int OPEN_CLIENT = 1;
     static final int OPEN_SUBSCRIPTION = 2;
@@ -19,50 +14,37 @@ final class Native {
     static final int QUERY_TX = 8;
     static final int QUERY_PARTICIPANT = 9;
     static final int QUERY_ORDER = 10;
-
-    static {
-        String given = System.getProperty("ordain.library");
-        if (given != null) {
-            System.load(Path.of(given).toAbsolutePath().toString());
-        } else {
-            loadFromJar();
-        }
-    }
+    static final int OPEN_REGISTRY = 11;
+    static final int CLOSE = 12;
+    static final int STATE = 13;
+    static final int SILENCE_LIMIT = 14;
+    static final int ADD = 15;
+    static final int REMOVE = 16;
+    static final int LIST = 17;
+    static final int PRINCIPAL = 18;
+    static final int BOOKMARK_AT = 19;
 
     private Native() {}
 
-    private static void loadFromJar() {
-        String system = System.getProperty("os.name").toLowerCase(Locale.ROOT).replace(" ", "");
-        String platform = system + "-" + System.getProperty("os.arch");
-        String name = System.mapLibraryName("ordain_jni");
-        String fix = "; name a copy of " + name + " with -Dordain.library=FILE";
-        try (InputStream library = Native.class.getResourceAsStream("native/" + platform + "/" + name)) {
-            if (library == null) {
-                throw new UnsatisfiedLinkError("this jar has no native library for " + platform + fix);
-            }
-            // Only this user can write to the directory, so nobody else can swap the file.
-            Path directory = Files.createTempDirectory("ordain");
-            Path file = directory.resolve(name);
-            try {
-                Files.copy(library, file);
-                System.load(file.toString());
-            } finally {
-                Files.deleteIfExists(file);
-                Files.delete(directory);
-            }
-        } catch (IOException cause) {
-            throw new UnsatisfiedLinkError("cannot unpack the native library: " + cause + fix);
-        }
+    /** Runs an operation that needs no object. */
+    static ByteBuffer run(int operation, ByteBuffer input) {
+        Library.load();
+        return run(0, operation, input);
     }
 
     /** Runs an operation on what has been put into {@code input}, and returns its result. */
     static ByteBuffer run(long handle, int operation, ByteBuffer input) {
-        return Codec.result(ByteBuffer.wrap(call(handle, operation, input.array(), input.position())));
+        return Codec.result(ByteBuffer.wrap(invoke(handle, operation, input.array(), input.position())));
     }
 
-    private static native byte[] call(long handle, int operation, byte[] input, int length);
+    static void warn(String text) {
+        System.getLogger("ordain").log(System.Logger.Level.WARNING, text);
+    }
+
+    /** An older library lacks this function, so it cannot misread the input. */
+    static native byte[] invoke(long handle, int operation, byte[] input, int length);
 
     static native void wake(int waker);
 
-    static native void close(long handle);
+    static native void free(long handle);
 }

@@ -1,5 +1,6 @@
 package ordain;
 
+import java.io.Serializable;
 import java.util.List;
 import java.util.UUID;
 
@@ -12,4 +13,4 @@ import java.util.UUID;
  * @param tsNs its timestamp, in nanoseconds since 1970
  * @param parts its participants, in the order of the request
  */
-public record Place(UUID tx, long instance, long order, long tsNs, List<Part> parts) {}
+public record Place(UUID tx, long instance, long order, long tsNs, List<Part> parts) implements Serializable {}

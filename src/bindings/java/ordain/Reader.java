@@ -18,8 +18,12 @@ public final class Reader implements AutoCloseable {
 
     /** Makes a reader. It does not wait for a server. */
     public static Reader open(Config config) {
-        ByteBuffer input = Codec.config(Objects.requireNonNull(config, "config"));
-        return new Reader(new Handle(Native.run(0, Native.OPEN_READER, input).getLong()));
+        return open(config, 0);
+    }
+
+    /** The same, for only this instance of the order. */
+    public static Reader open(Config config, long instance) {
+        return new Reader(new Handle(Native.run(Native.OPEN_READER, Codec.config(config, instance, 0)).getLong()));
     }
 
     /** A transaction, unless it is unknown or past retention. */
@@ -50,8 +54,9 @@ public final class Reader implements AutoCloseable {
         return Codec.batch(handle.run(operation, input)).transactions();
     }
 
+    /** Queries that wait fail with {@link ErrorCode#CLOSED}. */
     @Override
     public void close() {
-        handle.close();
+        handle.close(0);
     }
 }

@@ -1,5 +1,8 @@
 package ordain;
 
+import java.io.Serializable;
+import java.util.Arrays;
+import java.util.HexFormat;
 import java.util.Objects;
 import java.util.UUID;
 
@@ -12,7 +15,8 @@ import java.util.UUID;
  * @param history how many predecessors the place lists for each participant, 0 to 16
  * @param retryToken from {@link Client#retryToken} before its first attempt, or empty
  */
-public record Request(UUID tx, long[] participants, byte[] data, int history, String retryToken) {
+public record Request(UUID tx, long[] participants, byte[] data, int history, String retryToken)
+        implements Serializable {
     /** Checks the lengths. */
     public Request {
         Objects.requireNonNull(tx, "tx");
@@ -33,5 +37,25 @@ public record Request(UUID tx, long[] participants, byte[] data, int history, St
     /** The same with a retry token. */
     public Request withRetryToken(String token) {
         return new Request(tx, participants, data, history, token);
+    }
+
+    private Object[] fields() {
+        return new Object[] {tx, participants, data, history, retryToken};
+    }
+
+    @Override
+    public boolean equals(Object other) {
+        return other instanceof Request that && Arrays.deepEquals(fields(), that.fields());
+    }
+
+    @Override
+    public int hashCode() {
+        return Arrays.deepHashCode(fields());
+    }
+
+    @Override
+    public String toString() {
+        return "Request[tx=%s, participants=%s, data=%s, history=%s, retryToken=%s]"
+                .formatted(tx, Arrays.toString(participants), HexFormat.of().formatHex(data), history, retryToken);
     }
 }

@@ -4,36 +4,63 @@ import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.ReentrantLock;
 
 /** A participant's transactions after a position, without gaps. It outlasts failures of servers. Thread-safe. */
 public final class Subscription implements AutoCloseable {
+    private static final long WHOLE_ORDER = -1;
+    private static final long LONG_WAIT_NS = TimeUnit.MINUTES.toNanos(1);
+    private static final Duration CLOSE_WAIT = Duration.ofSeconds(2);
+
     private final Handle handle;
-    private volatile long silenceNs;
+    /** An empty batch at the position after all that was returned. */
+    private volatile Batch empty;
     /** Held from taking a batch until it has an owner or is put back, so that no later batch overtakes it. */
     private final ReentrantLock taking = new ReentrantLock(true);
     /** What was taken for a future that had been cancelled, and its instance. At most one batch. */
     private final List<Transaction> unclaimed = new ArrayList<>();
     private long instance;
+    private boolean isAckDue;
+    private boolean hasOfferedAck;
 
-    private Subscription(Handle handle) {
-        this.handle = handle;
+    private Subscription(Config config, long participant, ByteBuffer from) {
+        ByteBuffer input = Codec.config(config, 0, 8 + from.position()).putLong(participant).put(from.flip());
+        ByteBuffer opened = Native.run(Native.OPEN_SUBSCRIPTION, input);
+        empty = Codec.batch(opened);
+        handle = new Handle(opened.getLong());
     }
 
     /** Subscribes. It does not wait for a server. */
     public static Subscription open(Config config, long participant, Position position) {
-        ByteBuffer input = Codec.config(Objects.requireNonNull(config, "config")).putInt(Codec.participant(participant));
-        Codec.put(input, Objects.requireNonNull(position, "position"));
-        return new Subscription(new Handle(Native.run(0, Native.OPEN_SUBSCRIPTION, input).getLong()));
+        return new Subscription(config, Integer.toUnsignedLong(Codec.participant(participant)), Codec.bookmark(position));
     }
 
-    /** The next transactions, at most {@code most}, as soon as there are any. Empty if none came within the wait. */
+    /** Subscribes after a bookmark. The empty text stands for the start. */
+    public static Subscription openAt(Config config, long participant, String bookmark) {
+        return new Subscription(config, Integer.toUnsignedLong(Codec.participant(participant)), Codec.bookmark(bookmark));
+    }
+
+    /** Subscribes to all transactions. Sequence numbers are then order numbers. */
+    public static Subscription ofOrder(Config config, Position position) {
+        return new Subscription(config, WHOLE_ORDER, Codec.bookmark(position));
+    }
+
+    /** Subscribes to all transactions after a bookmark. */
+    public static Subscription ofOrder(Config config, String bookmark) {
+        return new Subscription(config, WHOLE_ORDER, Codec.bookmark(bookmark));
+    }
+
+    /**
+     * The next transactions, at most {@code most}, as soon as there are any. Empty if none came within the wait.
+     *
+     * <p>Acknowledge empty batches too. If the servers lack the acknowledgement of the opening position, one wait of over
+     * a minute ends early for that purpose.
+     */
     public Batch nextBatch(int most, Duration wait) {
         CompletableFuture<Batch> result = new CompletableFuture<>();
-        deliver(most, wait, result);
+        deliver(most, System.nanoTime(), wait, result);
         return result.join();
     }
 
@@ -43,23 +70,31 @@ public final class Subscription implements AutoCloseable {
      */
     public CompletableFuture<Batch> nextBatchAsync(int most, Duration wait) {
         CompletableFuture<Batch> result = new CompletableFuture<>();
-        handle.async(() -> deliver(most, wait, result)).exceptionally(result::completeExceptionally);
+        long begun = System.nanoTime();
+        handle.async(() -> deliver(most, begun, wait, result)).exceptionally(result::completeExceptionally);
         return result;
     }
 
     /** Completes {@code result} with the next batch. Returns false if somebody else has completed it. */
-    private boolean deliver(int most, Duration wait, CompletableFuture<Batch> result) {
+    private boolean deliver(int most, long begun, Duration wait, CompletableFuture<Batch> result) {
         OrdainException.within("most", most, 1, Integer.MAX_VALUE);
-        long waitNs = TimeUnit.NANOSECONDS.convert(Objects.requireNonNull(wait, "wait"));
-        OrdainException.within("wait in ns", waitNs, 0, Long.MAX_VALUE);
-        long begun = System.nanoTime();
+        long waitNs = Codec.nanos("wait", wait);
         while (!result.isDone()) {
-            long left = Math.max(0, waitNs - (System.nanoTime() - begun));
-            taking.lock();
+            if (!takeTurn(waitNs - (System.nanoTime() - begun))) {
+                return result.complete(empty);
+            }
             try {
+                long left = Math.max(0, waitNs - (System.nanoTime() - begun));
                 Batch batch = take(most, Math.min(left, Handle.SLICE_NS));
-                if (!batch.transactions().isEmpty() || left <= Handle.SLICE_NS) {
+                boolean offersAck = isAckDue && !hasOfferedAck && waitNs > LONG_WAIT_NS;
+                if (!batch.transactions().isEmpty() || left <= Handle.SLICE_NS || offersAck) {
+                    Batch before = empty;
                     if (result.complete(batch)) {
+                        hasOfferedAck |= offersAck;
+                        // A callback may have taken a later batch.
+                        if (empty == before) {
+                            empty = new Batch(batch.position(), new Bookmarked<>(new Transaction[0], batch.bookmark()));
+                        }
                         return true;
                     }
                     putBack(batch);
@@ -74,16 +109,25 @@ public final class Subscription implements AutoCloseable {
         return false;
     }
 
+    private boolean takeTurn(long waitNs) {
+        try {
+            return (!taking.hasQueuedThreads() && taking.tryLock()) || taking.tryLock(waitNs, TimeUnit.NANOSECONDS);
+        } catch (InterruptedException interrupted) {
+            throw OrdainException.interrupted(false);
+        }
+    }
+
     private Batch take(int most, long waitNs) {
         if (unclaimed.isEmpty()) {
             ByteBuffer reply = handle.run(Native.NEXT_BATCH, ByteBuffer.allocate(12).putInt(most).putLong(waitNs));
-            silenceNs = reply.getLong();
+            isAckDue = reply.getInt() != 0;
             return Codec.batch(reply);
         }
         List<Transaction> first = unclaimed.subList(0, Math.min(most, unclaimed.size()));
-        Batch batch = new Batch(new Position(instance, first.get(first.size() - 1).seq()), List.copyOf(first));
+        Transaction last = first.get(first.size() - 1);
+        List<Transaction> taken = new Bookmarked<>(first.toArray(Transaction[]::new), last.bookmark());
         first.clear();
-        return batch;
+        return new Batch(new Position(instance, last.seq()), taken);
     }
 
     private void putBack(Batch batch) {
@@ -91,18 +135,46 @@ public final class Subscription implements AutoCloseable {
         unclaimed.addAll(0, batch.transactions());
     }
 
-    /** Tells the servers that a registered participant's transactions up to this position are durable. */
+    /**
+     * Tells the servers that a registered participant's transactions up to this position are durable. It does not wait,
+     * and is repeated until they confirm it. It throws if the position was not delivered, or is of another instance.
+     */
     public void ack(Position position) {
-        handle.run(Native.ACK, Codec.put(ByteBuffer.allocate(16), Objects.requireNonNull(position, "position")));
+        handle.run(Native.ACK, Codec.bookmark(position));
     }
 
-    /** How long no server had served it at the last batch. Seconds mean an outage, wrong addresses or a wrong key. */
+    /** The same for a bookmark. */
+    public void ack(String bookmark) {
+        handle.run(Native.ACK, Codec.bookmark(bookmark));
+    }
+
+    /** Whether the servers have confirmed the last acknowledgement, or the participant is not registered. */
+    public boolean isAcked() {
+        return handle.run(Native.STATE, ByteBuffer.allocate(0)).slice().getInt(Long.BYTES) != 0;
+    }
+
+    /** How long no server has served it; zero once closed. Seconds mean an outage, wrong addresses or a wrong key. */
     public Duration silence() {
-        return Duration.ofNanos(silenceNs);
+        try {
+            return Duration.ofNanos(handle.run(Native.STATE, ByteBuffer.allocate(0)).getLong());
+        } catch (OrdainException closed) {
+            return Duration.ZERO;
+        }
     }
 
+    /** Makes waits fail with {@link ErrorCode#UNREACHABLE} after this much silence. By default it is only logged. */
+    public void setSilenceLimit(Duration limit) {
+        handle.run(Native.SILENCE_LIMIT, ByteBuffer.allocate(8).putLong(Codec.nanos("limit", limit)));
+    }
+
+    /** Like {@link #close(Duration)} with 2 s. */
     @Override
     public void close() {
-        handle.close();
+        close(CLOSE_WAIT);
+    }
+
+    /** Ends the calls that wait. Logs a warning unless the last acknowledgement is confirmed within {@code wait}. */
+    public void close(Duration wait) {
+        handle.close(Codec.nanos("wait", wait));
     }
 }

@@ -9,7 +9,8 @@ use std::os::unix::net::UnixStream;
 
 use ordain_binding::ordain::engine::{clock, poll};
 use ordain_binding::ordain::types::LocalTime;
-use ordain_binding::ordain::{Client, Cluster, Options, Span};
+use ordain_binding::ordain::{Client, Connector, Options, Span};
+use ordain_binding::shared::retry_token;
 use ordain_binding::{Code, Error, Request, Result, drive};
 
 use crate::codec::{Input, Output};
@@ -26,11 +27,11 @@ pub(crate) struct Driver {
 
 impl Driver {
     /// Writes the descriptor that ends a turn's wait.
-    pub(crate) fn connect(cluster: Cluster, options: Options, out: &mut Output) -> Result<Self> {
-        let (client, (woken, waker)) = (Client::connect(cluster, options)?, UnixStream::pair()?);
+    pub(crate) fn connect(connector: &Connector, options: Options, out: &mut Output) -> Result<Self> {
+        let (client, (woken, waker)) = (connector.connect(options)?, UnixStream::pair()?);
         woken.set_nonblocking(true)?;
         waker.set_nonblocking(true)?;
-        out.u32(waker.as_raw_fd().cast_unsigned());
+        out.u32(waker.as_raw_fd().cast_unsigned()).u64(client.instance().get());
         Ok(Self {
             client,
             timeout: options.timeout,
@@ -41,8 +42,14 @@ impl Driver {
         })
     }
 
-    pub(crate) fn retry_token(&mut self, out: &mut Output) -> Result<()> {
-        out.bytes(self.client.retry_token()?.to_string().as_bytes());
+    /// Writes a token, or an empty text if none came within `wait`. A `wait` of zero is the last attempt.
+    pub(crate) fn retry_token(&mut self, wait: Span, out: &mut Output) -> Result<()> {
+        let token = retry_token(&mut self.client, wait == Span::default())?;
+        if token.is_none() {
+            poll::readable(self.client.as_fd(), clock::monotonic().plus(wait).min(self.client.deadline()))?;
+            drive(&mut self.client, Span::default())?;
+        }
+        out.bytes(token.unwrap_or_default().as_bytes());
         Ok(())
     }
 
@@ -109,6 +116,13 @@ impl Driver {
             has_results = true;
         }
         has_results
+    }
+}
+
+/// `ordain.Client` has waited for what is in flight, and has reported it.
+impl Drop for Driver {
+    fn drop(&mut self) {
+        drop(self.client.drain(Span::default()));
     }
 }
 

@@ -1,7 +1,9 @@
 //! The bytes that cross to and from Java, big-endian. `ordain.Codec` is the other side.
 //!
 //! A text or data is a length (4 bytes) and its bytes. A reply begins with an error code (4); 0 is followed by the result.
-use ordain_binding::ordain::{Batch, Instance, NodeId, ParticipantSeq, Place, Position, TxId};
+//! Warnings come before it, each as the code -1 and a text.
+use ordain_binding::ordain::{BacklogState, Batch, Bookmark, Instance, NodeId, ParticipantSeq, Place, Position, TxId};
+use ordain_binding::shared::warnings;
 use ordain_binding::{Error, Result};
 
 pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
@@ -36,8 +38,21 @@ impl<'a> Input<'a> {
         str::from_utf8(self.bytes()?).map_err(Error::argument)
     }
 
-    pub(crate) fn position(&mut self) -> Result<Position> {
-        Ok(Position::new(Instance::new(self.u64()?), ParticipantSeq::new(self.u64()?)))
+    pub(crate) fn participant(&mut self) -> Result<NodeId> {
+        self.u32().map(NodeId::new)
+    }
+
+    /// A number, for which -1 stands for none.
+    pub(crate) fn optional(&mut self) -> Result<Option<u64>> {
+        Ok(Some(self.u64()?).filter(|number| *number != u64::MAX))
+    }
+
+    /// A position, or -1 and a bookmark's text.
+    pub(crate) fn bookmark(&mut self) -> Result<Bookmark> {
+        match self.optional()? {
+            Some(seq) => Ok(Position::new(Instance::new(self.u64()?), ParticipantSeq::new(seq)).into()),
+            None => self.text()?.parse().map_err(Error::argument),
+        }
     }
 }
 
@@ -54,6 +69,11 @@ impl Output {
             self.0.clear();
             self.error(&error);
         }
+        let mut warned = Self(Vec::new());
+        for text in warnings::take() {
+            warned.u32(u32::MAX).bytes(text.as_bytes());
+        }
+        self.0.splice(..0, warned.0);
         self.0
     }
 
@@ -98,8 +118,19 @@ impl Output {
         }
     }
 
+    pub(crate) fn backlog(&mut self, state: &BacklogState) {
+        self.u64(state.id.get().into()).u64(state.acked.get()).u64(state.last.get()).u64(state.bytes).u64(state.quota);
+        self.u64(state.oldest.unwrap_or_default().get());
+    }
+
+    /// What comes before the transactions of a batch.
+    pub(crate) fn batch_head(&mut self, bookmark: Bookmark, len: usize) {
+        let position = bookmark.position();
+        self.u64(position.instance.get()).u64(position.seq.get()).bytes(bookmark.to_string().as_bytes()).count(len);
+    }
+
     pub(crate) fn batch(&mut self, batch: &Batch) {
-        self.u64(batch.position().instance.get()).u64(batch.position().seq.get()).count(batch.len());
+        self.batch_head(batch.bookmark(), batch.len());
         for found in batch.iter() {
             self.raw(&found.tx.bytes()).u64(found.order.get()).u64(found.ts.get()).u64(found.seq.get());
             self.u64(found.sender.unwrap_or_default().get()).bytes(found.data).count(found.parts().len());

@@ -1,3 +1,7 @@
+import java.io.ByteArrayInputStream;
+import java.io.ByteArrayOutputStream;
+import java.io.ObjectInputStream;
+import java.io.ObjectOutputStream;
 import java.nio.ByteBuffer;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -8,6 +12,7 @@ import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.IntStream;
 import java.util.stream.LongStream;
 import ordain.*;
@@ -29,8 +34,12 @@ public final class ClientTest {
             threadsAndCallbacksShareAClient(client);
             nothingIsLostWhenAServerIsKilled(client);
             aCancelledBatchIsNotLost(client);
+            registryBookmarksAndValues(client);
         }
+        threadsTakeTurnsAtScarceRoom();
+        aCallbackClosesItsClient();
         interruptTimeoutAndClose();
+        check(Thread.getAllStackTraces().keySet().stream().noneMatch(thread -> thread.getName().matches("ordain|Cleaner-.*")));
         System.out.println("Java tests passed");
     }
 
@@ -176,6 +185,57 @@ public final class ClientTest {
         }
     }
 
+    private static void registryBookmarksAndValues(Client client) throws Exception {
+        try (var registry = Registry.open(CONFIG); var feed = Subscription.open(CONFIG, 9, Position.START)) {
+            check(registry.add(9, 1 << 16).equals(new Backlog(9, 0, 0, 0, 1 << 16, 0)));
+            Place first = client.send(UUID.randomUUID(), ids(9), new byte[] {42});
+            Batch batch = feed.nextBatch(1, LONG);
+            var bytes = new ByteArrayOutputStream();
+            new ObjectOutputStream(bytes).writeObject(batch);
+            Batch copy = (Batch) new ObjectInputStream(new ByteArrayInputStream(bytes.toByteArray())).readObject();
+            check(copy.equals(batch) && copy.hashCode() == batch.hashCode() && copy.toString().contains("data=2a"));
+            Transaction tx = copy.transactions().get(0);
+            check(tx.sender() == Transaction.principal("dev") && tx.bookmark().equals(batch.bookmark()));
+            feed.ack(tx.bookmark());
+            while (!feed.isAcked()) {
+                Thread.yield();
+            }
+            check(List.of(registry.ack(9, 1)).equals(registry.list()));
+            registry.remove(9);
+            fails(ErrorCode.REFUSED, "not registered", () -> registry.remove(9));
+            invalid("bookmark", () -> Subscription.ofOrder(CONFIG, tx.bookmark()));
+            try (var all = Subscription.ofOrder(CONFIG, new Position(client.instance(), first.order() - 1))) {
+                check(all.nextBatch(1, LONG).transactions().get(0).tx().equals(first.tx()));
+            }
+        }
+        fails(ErrorCode.INSTANCE_CHANGED, "instance", () -> Client.connect(CONFIG, client.instance() ^ 1));
+    }
+
+    private static void threadsTakeTurnsAtScarceRoom() {
+        try (Client client = Client.connect(CONFIG.withInFlightMax(1))) {
+            AtomicInteger left = new AtomicInteger(800);
+            Runnable work = () -> {
+                int sent = 0;
+                for (; left.getAndDecrement() > 0; sent++) {
+                    client.send(UUID.randomUUID(), ids(10), NONE);
+                }
+                check(sent >= 40);
+            };
+            var threads = IntStream.range(0, 4).mapToObj(at -> CompletableFuture.runAsync(work, it -> new Thread(it).start()));
+            threads.toList().forEach(CompletableFuture::join);
+        }
+    }
+
+    private static void aCallbackClosesItsClient() {
+        Client client = Client.connect(CONFIG);
+        var last = client.sendAsync(UUID.randomUUID(), ids(11), NONE).thenCompose(first -> {
+            try (client) {
+                return client.sendAsync(UUID.randomUUID(), ids(11), NONE);
+            }
+        });
+        check(last.join().parts().get(0).seq() == 2);
+    }
+
     private static void interruptTimeoutAndClose() {
         Client client = Client.connect(CONFIG.withInFlightMax(2));
         Client impatient = Client.connect(CONFIG.withTimeout(Duration.ofSeconds(2)));
@@ -192,11 +252,15 @@ public final class ClientTest {
         CompletableFuture<Place> inFlight = client.trySend(request);
         check(!fails(ErrorCode.FULL, "in flight", () -> client.trySend(request)).mayHavePlace());
         CompletableFuture<Batch> waiting = feed.nextBatchAsync(1, LONG);
+        Reader reader = Reader.open(CONFIG);
+        var query = reader.async(it -> it.order(0, 1));
         for (int twice = 0; twice < 2; twice++) {
             client.close();
             impatient.close();
             feed.close();
+            reader.close();
         }
+        fails(ErrorCode.CLOSED, "", query::join);
         check(fails(ErrorCode.CLOSED, "", inFlight::join).mayHavePlace());
         check(!fails(ErrorCode.CLOSED, "", () -> client.send(request)).mayHavePlace());
         fails(ErrorCode.CLOSED, "", waiting::join);

@@ -1,23 +1,35 @@
 //! Converts arguments and errors.
 use std::path::Path;
 
-use ordain_binding::ordain::{Cluster, Options, Span, TxId};
-use ordain_binding::{ClientOptions, Error, cluster};
+use ordain_binding::ordain::{Connector, Options, Span, TxId};
+use ordain_binding::{ClientOptions, Error, shared};
 use pyo3::exceptions::{PyOverflowError, PyTypeError};
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyString, PyType};
 
+use crate::calls::checked;
+
 /// Longer waits are as good as endless, and could overflow a deadline.
 const WAIT_MAX_S: f64 = 1e9;
 
+/// The arguments of `ordain._errors.make`.
+pub(crate) type ErrorFields = (i32, String, String, bool, bool, Option<u32>);
+
+pub(crate) fn error_fields(error: &Error) -> ErrorFields {
+    let Error { code, text, may_have_place, retry, participant, .. } = error.clone();
+    (code as i32, code.name().to_string_lossy().into(), text, may_have_place, retry, participant)
+}
+
 /// The exception for an error.
 pub(crate) fn exception(py: Python<'_>, error: &Error) -> PyErr {
+    exception_of(py, error_fields(error))
+}
+
+pub(crate) fn exception_of(py: Python<'_>, fields: ErrorFields) -> PyErr {
     static MAKE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let Error { code, text, may_have_place, retry, participant, .. } = error;
-    let arguments = (*code as i32, code.name().to_string_lossy(), text, may_have_place, retry, participant);
-    let made = MAKE.import(py, "ordain._errors", "make").and_then(|make| make.call1(arguments));
+    let made = MAKE.import(py, "ordain._errors", "make").and_then(|make| make.call1(fields));
     made.map_or_else(|failed| failed, PyErr::from_value)
 }
 
@@ -75,21 +87,23 @@ pub(crate) fn uuid(py: Python<'_>, tx: TxId) -> PyResult<Bound<'_, PyAny>> {
 }
 
 /// `servers` is one string or several. Names are resolved without the GIL.
-pub(crate) fn configured(
+pub(crate) fn connector(
     servers: &Bound<'_, PyAny>,
     key: &Path,
-    timeout: f64,
-    in_flight_max: usize,
-) -> PyResult<(Cluster, Options)> {
-    let py = servers.py();
+    instance: Option<&Bound<'_, PyAny>>,
+) -> PyResult<Connector> {
+    let instance = number_or(instance, "instance", 0)?;
     let list =
         if servers.is_instance_of::<PyString>() { servers.extract().map(|one| vec![one]) } else { servers.extract() };
     let list: Vec<String> = list.map_err(|_| wrong_type(servers, "servers", "a str or a sequence of str"))?;
+    checked(servers.py(), || shared::connector(&list.join(","), key, instance))
+}
+
+pub(crate) fn options(py: Python<'_>, timeout: f64, in_flight_max: usize) -> PyResult<Options> {
     if !(0.001..=3_600.0).contains(&timeout) || in_flight_max == 0 {
         let text =
             format_args!("timeout {timeout}, in_flight_max {in_flight_max}; allowed: 0.001 to 3600 s, and from 1");
         return Err(exception(py, &Error::argument(text)));
     }
-    let cluster = py.detach(|| cluster(&list.join(","), key)).map_err(|error| exception(py, &error))?;
-    Ok((cluster, ClientOptions { timeout_ms: (timeout * 1e3).ceil() as u64, in_flight_max }.into()))
+    Ok(ClientOptions { timeout_ms: (timeout * 1e3).ceil() as u64, in_flight_max }.into())
 }

@@ -1,16 +1,22 @@
 //! `ordain._native`. `package/ordain/_native.pyi` has its types and documentation.
 
+mod calls;
 mod client;
 mod convert;
 mod reading;
-mod shared;
+mod registry;
+mod results;
 
 use pyo3::prelude::*;
 
 #[pymodule]
 mod _native {
     #[pymodule_export]
-    use super::client::{Client, Outcome, Place};
+    use super::client::Client;
     #[pymodule_export]
-    use super::reading::{Batch, Reader, Subscription, Transaction};
+    use super::reading::{Reader, Subscription, principal};
+    #[pymodule_export]
+    use super::registry::Registry;
+    #[pymodule_export]
+    use super::results::{Batch, Outcome, Place, Transaction};
 }

@@ -1,159 +1,123 @@
-//! `Subscription` and `Reader`, and the transactions that they return.
+//! `Subscription` and `Reader`.
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::PathBuf;
 
-use ordain_binding::ordain::{self, Instance, Lookup, NodeId, OrderNo, ParticipantSeq, Position};
-use ordain_binding::{Query, next_batch};
+use ordain_binding::ordain::{self, Bookmark, Instance, Lookup, NodeId, OrderNo, ParticipantSeq, Position, Principal};
+use ordain_binding::shared::{Exclusive, SharedSubscription};
+use ordain_binding::{Error, Query};
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyBytes, PyIterator, PyTuple, PyType};
+use pyo3::types::PyString;
 
-use crate::client::parts;
-use crate::convert::{configured, named, number, number_or, tx_id, uuid, wait, wrong_type};
-use crate::shared::Shared;
+use crate::calls::{blocking, check, checked, returned};
+use crate::convert::{connector, number, number_or, options, tx_id, wait, wrong_type};
+use crate::results::{Batch, Transaction, bookmark, transactions};
 
-#[pyclass(frozen, module = "ordain")]
-pub(crate) struct Transaction {
-    id: ordain::TxId,
-    #[pyo3(get)]
-    order: u64,
-    #[pyo3(get)]
-    ts_ns: u64,
-    #[pyo3(get)]
-    seq: u64,
-    #[pyo3(get)]
-    sender: Option<u64>,
-    #[pyo3(get)]
-    data: Py<PyBytes>,
-    places: Vec<(NodeId, ParticipantSeq)>,
+#[pyfunction]
+pub(crate) fn principal(py: Python<'_>, name: &str) -> PyResult<u64> {
+    Ok(returned(py, Principal::of(name).map_err(Error::argument))?.get())
 }
 
-#[pymethods]
-impl Transaction {
-    #[getter]
-    fn tx<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        uuid(py, self.id)
+fn position(value: &Bound<'_, PyAny>) -> PyResult<Bookmark> {
+    if let Ok(text) = value.cast::<PyString>() {
+        return bookmark(value.py(), text.to_str()?);
     }
-
-    #[getter]
-    fn parts<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
-        parts(py, self.places.iter().map(|(id, seq)| Ok((id.get(), seq.get(), PyTuple::empty(py)))))
-    }
-
-    fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
-        Ok(format!("Transaction(tx={}, order={}, seq={}, data={})", self.tx(py)?, self.order, self.seq, self.data))
-    }
-}
-
-fn transactions(py: Python<'_>, batch: &ordain::Batch) -> Vec<Transaction> {
-    let owned = |found: ordain::Transaction<'_>| Transaction {
-        id: found.tx,
-        order: found.order.get(),
-        ts_ns: found.ts.get(),
-        seq: found.seq.get(),
-        sender: found.sender.map(|sender| sender.get()),
-        data: PyBytes::new(py, found.data).unbind(),
-        places: found.parts().collect(),
-    };
-    batch.iter().map(owned).collect()
-}
-
-#[pyclass(frozen, module = "ordain")]
-pub(crate) struct Batch {
-    #[pyo3(get)]
-    transactions: Py<PyTuple>,
-    #[pyo3(get)]
-    position: Py<PyAny>,
-}
-
-#[pymethods]
-impl Batch {
-    fn __len__(&self, py: Python<'_>) -> usize {
-        self.transactions.bind(py).len()
-    }
-
-    fn __iter__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyIterator>> {
-        self.transactions.bind(py).try_iter()
-    }
-}
-
-fn position(value: &Bound<'_, PyAny>) -> PyResult<Position> {
     let pair: (Bound<'_, PyAny>, Bound<'_, PyAny>) =
-        value.extract().map_err(|_| wrong_type(value, "position", "an ordain.Position"))?;
-    Ok(Position::new(Instance::new(number(&pair.0, "instance")?), ParticipantSeq::new(number(&pair.1, "seq")?)))
+        value.extract().map_err(|_| wrong_type(value, "position", "an ordain.Position or a bookmark"))?;
+    Ok(Position::new(Instance::new(number(&pair.0, "instance")?), ParticipantSeq::new(number(&pair.1, "seq")?)).into())
 }
 
 #[pyclass(frozen, subclass, module = "ordain._native")]
-pub(crate) struct Subscription(Shared<ordain::Subscription>);
+pub(crate) struct Subscription(SharedSubscription);
 
 #[pymethods]
 impl Subscription {
     #[new]
-    #[pyo3(signature = (servers, key, participant, position = None))]
+    #[pyo3(signature = (servers, key, participant, position = None, *, instance = None, silence_limit = None))]
     fn new(
         servers: &Bound<'_, PyAny>,
         key: PathBuf,
-        participant: &Bound<'_, PyAny>,
+        participant: Option<&Bound<'_, PyAny>>,
         position: Option<&Bound<'_, PyAny>>,
+        instance: Option<&Bound<'_, PyAny>>,
+        silence_limit: Option<f64>,
     ) -> PyResult<Self> {
-        let (id, from) = (NodeId::new(number(participant, "participant")?), position.map(self::position).transpose()?);
-        let (cluster, _) = configured(servers, &key, 1.0, 1)?;
-        Shared::open(servers.py(), || Ok(ordain::Subscription::open(cluster, id, from.unwrap_or(Position::START))?))
-            .map(Self)
+        let id = participant.map(|id| number(id, "participant").map(NodeId::new)).transpose()?;
+        let from = position.map_or(Ok(Bookmark::START), self::position)?;
+        let limit = silence_limit.map(|seconds| wait(servers.py(), Some(seconds))).transpose()?;
+        let connector = connector(servers, &key, instance)?;
+        let open = || {
+            let mut feed = connector.subscribe(id, from)?;
+            feed.set_silence_limit(limit);
+            Ok(feed)
+        };
+        blocking(servers.py(), || SharedSubscription::open(open)).map(Self)
     }
 
-    fn _next_batch(&self, most: &Bound<'_, PyAny>, timeout: Option<f64>) -> PyResult<Batch> {
-        static POSITION: PyOnceLock<Py<PyType>> = PyOnceLock::new();
+    fn _next_batch(
+        &self,
+        most: &Bound<'_, PyAny>,
+        timeout: Option<f64>,
+        ends_for_ack: bool,
+    ) -> PyResult<(Batch, bool)> {
         let py = most.py();
         let (most, wait) = (number(most, "most")?, wait(py, timeout)?);
-        let batch = self.0.slow(py, |feed| next_batch(feed, most, wait))?;
-        let position =
-            named(py, &POSITION, "Position")?.call1((batch.position().instance.get(), batch.position().seq.get()))?;
-        Ok(Batch { transactions: PyTuple::new(py, transactions(py, &batch))?.unbind(), position: position.unbind() })
+        let (batch, is_ack_due) = blocking(py, || self.0.next_batch(most, wait, ends_for_ack, check))?;
+        Ok((Batch::of(py, &batch)?, is_ack_due))
     }
 
     fn ack(&self, position: &Bound<'_, PyAny>) -> PyResult<()> {
         let through = self::position(position)?;
-        self.0.quick(position.py(), |feed| {
-            feed.ack(through);
-            Ok(())
-        })
+        returned(position.py(), self.0.with(|feed| Ok(feed.acknowledge(through)?)))
+    }
+
+    fn is_acked(&self, py: Python<'_>) -> PyResult<bool> {
+        returned(py, self.0.with(|feed| Ok(feed.is_acked())))
     }
 
     fn silence(&self, py: Python<'_>) -> PyResult<f64> {
-        self.0.quick(py, |feed| Ok(feed.silence().get() as f64 / 1e9))
+        returned(py, self.0.with(|feed| Ok(feed.silence().get() as f64 / 1e9)))
     }
 
     fn fileno(&self, py: Python<'_>) -> PyResult<i32> {
-        self.0.quick(py, |feed| Ok(feed.as_fd().as_raw_fd()))
+        returned(py, self.0.with(|feed| Ok(feed.as_fd().as_raw_fd())))
     }
 
     fn sleep_max(&self, py: Python<'_>) -> PyResult<f64> {
-        self.0.quick(py, |feed| Ok(feed.sleep_max().as_secs_f64()))
+        Ok(returned(py, self.0.sleep_max())?.get() as f64 / 1e9)
     }
 
-    fn close(&self, py: Python<'_>) -> PyResult<()> {
-        self.0.close(py)
+    #[pyo3(signature = (timeout = 2.0))]
+    fn close(&self, py: Python<'_>, timeout: f64) -> PyResult<()> {
+        let wait = wait(py, Some(timeout))?;
+        checked(py, || {
+            self.0.close(wait);
+            Ok(())
+        })
     }
 }
 
 #[pyclass(frozen, subclass, module = "ordain._native")]
-pub(crate) struct Reader(Shared<ordain::Reader>);
+pub(crate) struct Reader(Exclusive<ordain::Reader>);
 
 impl Reader {
     fn query(&self, py: Python<'_>, lookup: Lookup, limit: Option<&Bound<'_, PyAny>>) -> PyResult<Vec<Transaction>> {
         let query = Query { lookup, limit: number_or(limit, "limit", 1_000)? };
-        Ok(transactions(py, &self.0.slow(py, |reader| query.run(reader))?))
+        Ok(transactions(&blocking(py, || self.0.call(check, |reader| query.run(reader)))?))
     }
 }
 
 #[pymethods]
 impl Reader {
     #[new]
-    #[pyo3(signature = (servers, key, *, timeout = 5.0))]
-    fn new(servers: &Bound<'_, PyAny>, key: PathBuf, timeout: f64) -> PyResult<Self> {
-        let (cluster, options) = configured(servers, &key, timeout, 1)?;
-        Shared::open(servers.py(), || Ok(ordain::Reader::new(cluster, None, options.timeout)?)).map(Self)
+    #[pyo3(signature = (servers, key, *, timeout = 5.0, instance = None))]
+    fn new(
+        servers: &Bound<'_, PyAny>,
+        key: PathBuf,
+        timeout: f64,
+        instance: Option<&Bound<'_, PyAny>>,
+    ) -> PyResult<Self> {
+        let (timeout, connector) = (options(servers.py(), timeout, 1)?.timeout, connector(servers, &key, instance)?);
+        returned(servers.py(), Exclusive::open(timeout, || Ok(connector.reader(timeout)?))).map(Self)
     }
 
     fn tx(&self, tx: &Bound<'_, PyAny>) -> PyResult<Option<Transaction>> {
@@ -181,7 +145,7 @@ impl Reader {
         self.query(py, Lookup::Order(OrderNo::new(number_or(first, "first", 0)?)), limit)
     }
 
-    fn close(&self, py: Python<'_>) -> PyResult<()> {
-        self.0.close(py)
+    fn close(&self) {
+        self.0.close();
     }
 }

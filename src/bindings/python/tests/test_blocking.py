@@ -1,3 +1,4 @@
+import asyncio
 import itertools
 import json
 import os
@@ -178,3 +179,41 @@ def test_each_bad_argument_is_named(cluster):
         with pytest.raises(kind, match=words):
             call()
     assert client.send(tx, [1]).order == 1
+
+
+def test_results_are_values(cluster):
+    with ordain.Client(*cluster.address) as client, ordain.Subscription(*cluster.address, 1) as feed:
+        outcomes = [next(client.send_many([(tx, [1], data)])) for tx in [uuid4()] for data in (b"a", b"b")]
+        place, batch = client.order(uuid4(), [1], history=1), feed.next_batch(1)
+        results = [*outcomes, outcomes[0].result(), place, batch, *batch, later := feed.next_batch(), *later]
+    assert outcomes[1].error.name == "tx_differs"
+    for result in results:
+        copy = pickle.loads(pickle.dumps(result))
+        assert (results.count(copy), hash(copy), repr(copy)) == (1, hash(result), repr(result))
+
+
+def test_registry_whole_order_bookmarks_senders_and_instance(cluster):
+    with ordain.Client(*cluster.address) as client, ordain.Registry(*cluster.address) as registry:
+        assert registry.add(1, 1 << 16) == ordain.Backlog(1, 0, 0, 0, 1 << 16, None)
+        places = [client.send(uuid4(), [to], b"x") for to in (1, 2)]
+        assert [registry.ack(1, 1)] == registry.list() and client.instance() == places[0].instance
+        registry.remove(1)
+        with pytest.raises(ordain.RefusedError, match="not registered"):
+            registry.remove(1)
+    with ordain.Subscription(*cluster.address, None, instance=places[0].instance) as feed:
+        first = feed.next_batch().transactions[0]
+    assert first.sender == ordain.principal("dev")
+    with ordain.Subscription(*cluster.address, None, first.bookmark) as feed:
+        assert [tx.tx for tx in feed.next_batch()] == [places[1].tx]
+    with pytest.raises(ordain.InvalidArgumentError):
+        ordain.Subscription(*cluster.address, 1, first.bookmark)
+    other = places[0].instance ^ 1
+    for call in [
+        lambda: ordain.Client(*cluster.address, instance=other),
+        lambda: asyncio.run(ordain.AsyncClient(*cluster.address, instance=other).__aenter__()),
+        lambda: asyncio.run(ordain.AsyncRegistry(*cluster.address, instance=other).list()),
+        ordain.Reader(*cluster.address, instance=other).order,
+        ordain.Subscription(*cluster.address, 1, instance=other).next_batch,
+    ]:
+        with pytest.raises(ordain.InstanceChangedError):
+            call()

@@ -1,7 +1,7 @@
 """Client for Ordain, a fault-tolerant sequencer for distributed transactions. See `docs/develop/languages.md`."""
 
-from ._asyncio import AsyncClient, AsyncReader, AsyncSubscription
-from ._blocking import Client, Reader, Subscription
+from ._asyncio import AsyncClient, AsyncReader, AsyncRegistry, AsyncSubscription
+from ._blocking import Client, Reader, Registry, Subscription
 from ._errors import (
     BackloggedError,
     ClosedError,
@@ -15,14 +15,16 @@ from ._errors import (
     RefusedError,
     UnavailableError,
 )
-from ._native import Batch, Outcome, Place, Transaction
-from ._types import START, Part, Position
+from ._native import Batch, Outcome, Place, Transaction, principal
+from ._types import START, Backlog, Part, Position
 
 __all__ = [
     "START",
     "AsyncClient",
     "AsyncReader",
+    "AsyncRegistry",
     "AsyncSubscription",
+    "Backlog",
     "BackloggedError",
     "Batch",
     "Client",
@@ -40,7 +42,9 @@ __all__ = [
     "PositionError",
     "Reader",
     "RefusedError",
+    "Registry",
     "Subscription",
     "Transaction",
     "UnavailableError",
+    "principal",
 ]

@@ -1,14 +1,17 @@
 """The classes for asyncio. Each belongs to the event loop in which it is first used, and needs no thread to send."""
 
 import asyncio
+import contextlib
+import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
 from . import _native
-from ._errors import OrdainError, closed
-from ._native import Batch, Place, Transaction
-from ._types import START, Data, KeyFile, Position, Servers
+from ._blocking import ACK_WAIT, Client, Subscription
+from ._errors import OrdainError, closed, timed_out
+from ._native import Batch, Outcome, Place, Transaction
+from ._types import START, Backlog, Data, KeyFile, Position, Servers
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -16,11 +19,40 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 # The longest sleep of a call that waits for room, so that it notices its deadline.
 _LOOK_EVERY = 0.05
+# How long closing a client waits: in a task, and while it blocks the event loop.
+_CLOSE_WAIT, _CLOSE_WAIT_BLOCKING = 5.0, 1.0
 
 
 def _wake(waiter: "asyncio.Future[None] | None") -> None:
     if waiter is not None and not waiter.done():
         waiter.set_result(None)
+
+
+def _time_out(future: "asyncio.Future[Place]") -> None:
+    if not future.done():
+        future.set_exception(timed_out())
+
+
+def _call_in(loop: asyncio.AbstractEventLoop | None, call: Callable[[], None]) -> None:
+    """Calls at once if that is safe. From another thread, it leaves the call to the loop."""
+    if loop is None or not loop.is_running():
+        call()
+    elif asyncio._get_running_loop() is loop:
+        call()
+        # A handler of `signal.signal` runs while the loop sleeps, and does not wake it.
+        loop.call_soon_threadsafe(_wake, None)
+    else:
+        loop.call_soon_threadsafe(call)
+
+
+async def _settle(is_done: Callable[[], bool], timeout: float) -> None:
+    """Lets other tasks run until `is_done`, for at most `timeout`."""
+    deadline, pause = time.monotonic() + timeout, 0.0
+    while True:
+        await asyncio.sleep(pause)
+        if is_done() or not time.monotonic() < deadline:
+            return
+        pause = 0.005
 
 
 class AsyncClient:
@@ -29,13 +61,22 @@ class AsyncClient:
     A task that is cancelled stops waiting, but its transaction may still be ordered.
     """
 
-    def __init__(self, servers: Servers, key: KeyFile, *, timeout: float = 5.0, in_flight_max: int = 1024) -> None:
-        self._native = _native.Client(servers, key, timeout=timeout, in_flight_max=in_flight_max, wait=False)
+    def __init__(
+        self,
+        servers: Servers,
+        key: KeyFile,
+        *,
+        timeout: float = 5.0,
+        in_flight_max: int = 1024,
+        instance: int | None = None,
+    ) -> None:
+        self._native = Client(servers, key, timeout=timeout, in_flight_max=in_flight_max, wait=False, instance=instance)
         self._timeout, self._fd = timeout, self._native.fileno()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._in_flight: set[asyncio.Future[Place]] = set()
         self._timer: asyncio.Handle | None = None
-        self._is_due = False
+        self._is_due = self._is_closing = False
+        self._waiting = 0
         # Only the first task in line waits for the next turn.
         self._line = asyncio.Lock()
         self._first: asyncio.Future[None] | None = None
@@ -50,7 +91,7 @@ class AsyncClient:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self.close()
+        await self.aclose()
 
     async def send(
         self,
@@ -68,11 +109,17 @@ class AsyncClient:
         def submit() -> bool:
             return self._native.submit(tx, ids, data, history=history, retry_token=retry_token, user=future)
 
-        if self._line.locked() or not submit():
-            await self._until(submit)
-        self._in_flight.add(future)
-        self._turn_soon()
-        return await future
+        if not self._waiting and submit():
+            return await self._outcome(future)
+        # The wait for room counts towards the timeout.
+        loop = future.get_loop()
+        deadline = loop.time() + self._timeout
+        await self._until(submit)
+        timer = loop.call_at(deadline + _LOOK_EVERY, _time_out, future)
+        try:
+            return await self._outcome(future)
+        finally:
+            timer.cancel()
 
     async def order(
         self, tx: UUID, participants: Iterable[int], *, history: int = 0, retry_token: str | None = None
@@ -84,11 +131,36 @@ class AsyncClient:
         """A token for transactions that have not been attempted yet. It makes their retries safe, however late."""
         return await self._until(self._native._try_retry_token)
 
+    def instance(self) -> int:
+        """The instance of the order; 0 before it is known."""
+        return self._native.instance()
+
+    async def aclose(self, wait: float | None = None) -> None:
+        """Waits for the calls that have begun: by default for the timeout, but at most 5 s.
+
+        The rest raise `ClosedError`, and a warning is logged. Their transactions may still be ordered.
+        """
+        try:
+            # Tasks that were just created have not begun yet.
+            await asyncio.sleep(0)
+            self._is_closing = True
+            wait = min(self._timeout, _CLOSE_WAIT) if wait is None else wait
+            await _settle(lambda: not self._in_flight and not self._waiting, wait)
+        finally:
+            self._end(0, closed(may_have_place=True))
+
     def close(self) -> None:
-        """Ends the client. Calls in flight raise `ClosedError`, and their transactions may still be ordered."""
-        self._fail(closed(may_have_place=True))
+        """Like `aclose`, from any thread. It waits only for what is in flight, and blocks the loop for at most 1 s."""
+        _call_in(self._loop, lambda: self._end(_CLOSE_WAIT_BLOCKING, closed(may_have_place=True)))
+
+    def _outcome(self, future: "asyncio.Future[Place]") -> "asyncio.Future[Place]":
+        self._in_flight.add(future)
+        self._turn_soon()
+        return future
 
     def _attach(self) -> asyncio.AbstractEventLoop:
+        if self._is_closing:
+            raise closed(may_have_place=False)
         loop = asyncio.get_running_loop()
         if self._loop is None:
             loop.add_reader(self._native.fileno(), self._turn)
@@ -102,14 +174,18 @@ class AsyncClient:
         """Repeats `attempt` after every turn, until it succeeds or the timeout has passed."""
         loop = self._attach()
         deadline = loop.time() + self._timeout
-        async with self._line:
-            while not (result := attempt()):
-                if loop.time() >= deadline:
-                    raise self._native._no_room()
-                self._first = loop.create_future()
-                self._schedule()
-                await self._first
-            return result
+        self._waiting += 1
+        try:
+            async with self._line:
+                while not (result := attempt()):
+                    if loop.time() >= deadline:
+                        raise self._native._no_room()
+                    self._first = loop.create_future()
+                    self._schedule()
+                    await self._first
+                return result
+        finally:
+            self._waiting -= 1
 
     def _turn_soon(self) -> None:
         """Requests of tasks that run before the next turn share datagrams."""
@@ -120,20 +196,23 @@ class AsyncClient:
     def _turn(self) -> None:
         self._is_due = False
         try:
-            for outcome in self._native.poll():
-                future: asyncio.Future[Place] = outcome.user
-                self._in_flight.discard(future)
-                if future.done():
-                    continue
-                if (error := outcome.error) is None:
-                    future.set_result(outcome.result())
-                else:
-                    future.set_exception(error)
-            _wake(self._first)
+            self._complete(self._native.poll())
             self._schedule()
         except OrdainError as error:
             error.may_have_place = True
-            self._fail(error)
+            self._end(0, error)
+
+    def _complete(self, outcomes: list[Outcome]) -> None:
+        for outcome in outcomes:
+            future: asyncio.Future[Place] = outcome.user
+            self._in_flight.discard(future)
+            if future.done():
+                continue
+            if (error := outcome.error) is None:
+                future.set_result(outcome.result())
+            else:
+                future.set_exception(error)
+        _wake(self._first)
 
     def _schedule(self) -> None:
         sleep = self._native.sleep_max()
@@ -144,7 +223,7 @@ class AsyncClient:
         if sleep is not None and self._loop is not None:
             self._timer = self._loop.call_later(sleep, self._turn)
 
-    def _fail(self, error: OrdainError) -> None:
+    def _end(self, wait: float, error: OrdainError) -> None:
         try:
             self._native.fileno()
         except OrdainError as unusable:
@@ -155,19 +234,30 @@ class AsyncClient:
             self._timer.cancel()
         if self._loop is not None and not self._loop.is_closed():
             self._loop.remove_reader(self._fd)
-            _wake(self._first)
+            self._complete(self._native.close(wait))
             for future in self._in_flight:
                 if not future.done():
                     future.set_exception(error)
         self._in_flight.clear()
-        self._native.close()
+        self._native.close(wait)
 
 
 class AsyncSubscription:
     """Like `Subscription`. Cancelling `next_batch` loses nothing."""
 
-    def __init__(self, servers: Servers, key: KeyFile, participant: int, position: Position = START) -> None:
-        self._native = _native.Subscription(servers, key, participant, position)
+    def __init__(
+        self,
+        servers: Servers,
+        key: KeyFile,
+        participant: int | None,
+        position: Position | str = START,
+        *,
+        instance: int | None = None,
+        silence_limit: float | None = None,
+    ) -> None:
+        self._native = Subscription(servers, key, participant, position, instance=instance, silence_limit=silence_limit)
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._has_offered_ack = False
         self._fd = self._native.fileno()
         self._line = asyncio.Lock()
         self._waiter: asyncio.Future[None] | None = None
@@ -176,20 +266,27 @@ class AsyncSubscription:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self.close()
+        await self.aclose()
 
     async def __aiter__(self) -> AsyncIterator[Batch]:
-        """Yields batches for ever."""
+        """Yields batches until the subscription is closed, which raises `ClosedError`."""
         while True:
             yield await self.next_batch()
 
     async def next_batch(self, most: int = 1000) -> Batch:
-        """The next transactions, as soon as there are any. Use `asyncio.wait_for` to limit the wait."""
-        loop = asyncio.get_running_loop()
+        """The next transactions, as soon as there are any. Use `asyncio.wait_for` to limit the wait.
+
+        If the servers lack the acknowledgement of the opening position, one batch is empty. Acknowledge it too.
+        """
+        loop = self._loop = asyncio.get_running_loop()
         async with self._line:
             # Other tasks must run even if there is always more.
             await asyncio.sleep(0)
-            while not (batch := self._native._next_batch(most, 0)):
+            while True:
+                batch, is_ack_due = self._native._next_batch(most, 0, False)
+                if batch or (is_ack_due and not self._has_offered_ack):
+                    self._has_offered_ack |= is_ack_due
+                    return batch
                 waiter = self._waiter = loop.create_future()
                 timer = loop.call_later(self._native.sleep_max(), _wake, waiter)
                 loop.add_reader(self._fd, _wake, waiter)
@@ -198,20 +295,34 @@ class AsyncSubscription:
                 finally:
                     timer.cancel()
                     self._stop_waiting()
-            return batch
 
-    def ack(self, position: Position) -> None:
+    def ack(self, position: Position | str) -> None:
         """Tells the servers that a registered participant's transactions up to `position` are durable."""
         self._native.ack(position)
+
+    def is_acked(self) -> bool:
+        """Whether the servers have confirmed the last acknowledgement, or the participant is not registered."""
+        return self._native.is_acked()
 
     def silence(self) -> float:
         """For how many seconds no server has served it: an outage, or wrong addresses or a wrong key."""
         return self._native.silence()
 
+    async def aclose(self, wait: float = ACK_WAIT) -> None:
+        """Logs a warning unless the last acknowledgement is confirmed within `wait`. Calls raise `ClosedError`."""
+        try:
+            with contextlib.suppress(OrdainError):
+                await _settle(self.is_acked, wait)
+        finally:
+            self._end(0)
+
     def close(self) -> None:
-        """Ends the subscription. A call that waits raises `ClosedError`."""
+        """Like `aclose`, from any thread. It blocks the loop while it waits."""
+        _call_in(self._loop, lambda: self._end(ACK_WAIT))
+
+    def _end(self, wait: float) -> None:
         self._stop_waiting()
-        self._native.close()
+        self._native.close(wait)
 
     def _stop_waiting(self) -> None:
         waiter, self._waiter = self._waiter, None
@@ -223,14 +334,14 @@ class AsyncSubscription:
 class AsyncReader:
     """Like `Reader`. Each query runs in the event loop's thread pool."""
 
-    def __init__(self, servers: Servers, key: KeyFile, *, timeout: float = 5.0) -> None:
-        self._native = _native.Reader(servers, key, timeout=timeout)
+    def __init__(self, servers: Servers, key: KeyFile, *, timeout: float = 5.0, instance: int | None = None) -> None:
+        self._native = _native.Reader(servers, key, timeout=timeout, instance=instance)
 
     async def __aenter__(self) -> "Self":
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await asyncio.to_thread(self._native.close)
+        self.close()
 
     async def tx(self, tx: UUID) -> Transaction | None:
         """A transaction; None if it is unknown or past retention."""
@@ -245,5 +356,38 @@ class AsyncReader:
         return await asyncio.to_thread(self._native.order, first, limit)
 
     def close(self) -> None:
-        """Ends the reader, after a query that is running."""
+        """Ends the reader. Queries that wait raise `ClosedError`."""
+        self._native.close()
+
+
+class AsyncRegistry:
+    """Like `Registry`. Each call runs in the event loop's thread pool."""
+
+    def __init__(self, servers: Servers, key: KeyFile, *, timeout: float = 5.0, instance: int | None = None) -> None:
+        self._native = _native.Registry(servers, key, timeout=timeout, instance=instance)
+
+    async def __aenter__(self) -> "Self":
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    async def add(self, participant: int, quota: int | None = None) -> Backlog:
+        """Registers a participant, or changes its quota, in bytes."""
+        return await asyncio.to_thread(self._native.add, participant, quota)
+
+    async def ack(self, participant: int, seq: int) -> Backlog:
+        """Lets the servers drop a participant's transactions up to and including `seq`."""
+        return await asyncio.to_thread(self._native.ack, participant, seq)
+
+    async def remove(self, participant: int) -> None:
+        """Ends a registration, and drops the backlog."""
+        await asyncio.to_thread(self._native.remove, participant)
+
+    async def list(self) -> list[Backlog]:
+        """The registered participants that this key may read."""
+        return await asyncio.to_thread(self._native.list)
+
+    def close(self) -> None:
+        """Ends the registry. Calls that wait raise `ClosedError`."""
         self._native.close()

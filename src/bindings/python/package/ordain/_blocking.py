@@ -1,16 +1,38 @@
-"""The blocking classes. Their calls release the GIL, and end on Ctrl-C. Threads may share them, and take turns."""
+"""The blocking classes. Their calls release the GIL, and end on Ctrl-C. Threads may share them."""
 
+import atexit
+import contextlib
+import itertools
+import threading
 import time
+import weakref
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 from uuid import UUID
 
 from . import _native
+from ._errors import OrdainError
 from ._native import Batch, Outcome, Place
-from ._types import Data, KeyFile, Servers
+from ._types import START, Data, KeyFile, Position, Servers
 
 if TYPE_CHECKING:
     from typing_extensions import Self
+
+# `send_many` lets transactions share datagrams for at most this many seconds.
+_LINGER = 0.001
+# A wait of more seconds than this counts as endless.
+_LONG_WAIT = 60
+# How long closing waits for the last acknowledgement.
+ACK_WAIT = 2.0
+_channels = itertools.count(1)
+_open: "weakref.WeakValueDictionary[int, Client | Subscription]" = weakref.WeakValueDictionary()
+
+
+@atexit.register
+def _finish() -> None:
+    """Waits for unfinished work. Only objects that fail are closed: later exit handlers may use the others."""
+    for unclosed in list(_open.values()):
+        unclosed._finish()
 
 
 class _Closing:
@@ -20,7 +42,7 @@ class _Closing:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def close(self) -> None:
+    def close(self) -> object:
         raise NotImplementedError
 
 
@@ -28,13 +50,22 @@ class Client(_native.Client, _Closing):
     """Has transactions ordered. It retries each for `timeout` seconds, at whichever server answers."""
 
     def __init__(
-        self, servers: Servers, key: KeyFile, *, timeout: float = 5.0, in_flight_max: int = 1024, wait: bool = True
+        self,
+        servers: Servers,
+        key: KeyFile,
+        *,
+        timeout: float = 5.0,
+        in_flight_max: int = 1024,
+        wait: bool = True,
+        instance: int | None = None,
     ) -> None:
-        """Waits for a session, unless `wait` is false."""
-        self._timeout = timeout
-        # The latest call of `send_many`, and how many of its outcomes are still to be collected.
-        self._run: object = None
-        self._pending = 0
+        """Waits for a session, unless `wait` is false. With `instance`, it refuses any other instance of the order."""
+        # The channel of each thread's latest `send_many`.
+        self._latest = threading.local()
+        _open[id(self)] = self
+
+    def __del__(self) -> None:
+        super().close()
 
     def order(
         self, tx: UUID, participants: Iterable[int], *, history: int = 0, retry_token: str | None = None
@@ -45,53 +76,92 @@ class Client(_native.Client, _Closing):
     def send_many(self, transactions: Iterable[tuple[UUID, Iterable[int], Data]]) -> Iterator[Outcome]:
         """Keeps as many transactions in flight as there is room for, and yields their outcomes as they come.
 
-        They are ordered in any order. `user` is a transaction's index. Use no `submit` or `poll` meanwhile. If one is
-        invalid or finds no room in time, or `transactions` raises, the outcomes of all before it are yielded first.
-        If you leave the loop early, those in flight may still be ordered, and the next call discards their outcomes.
+        They are ordered in any order. `user` is a transaction's index. If one is invalid or finds no room in time, or
+        `transactions` raises, the outcomes of all before it are yielded first. If you leave the loop early, those in
+        flight go on, and this thread's next call discards their outcomes.
         """
-        run = self._run = object()
-        while self._pending > 0:
-            self._pending -= len(self.poll(None))
+        latest = vars(self._latest)
+        channel = latest["channel"] = next(_channels)
+        pending, due = 0, 0.0
 
         def collect(timeout: float | None) -> Iterator[Outcome]:
-            outcomes = self.poll(timeout)
-            self._pending -= len(outcomes)
+            nonlocal pending, due
+            outcomes = self._poll(channel, timeout)
+            pending -= len(outcomes)
             yield from outcomes
-            if self._run is not run:
+            due = time.monotonic() + _LINGER
+            if latest["channel"] != channel:
+                pending = 0
                 raise RuntimeError("a later send_many has discarded the outcomes of this one; use one at a time")
 
-        failure: Exception | None = None
         try:
             for index, (tx, ids, data) in enumerate(transactions):
-                participants, deadline = ids if isinstance(ids, (list, tuple)) else list(ids), None
-                while not self.submit(tx, participants, data, user=index):
-                    deadline = deadline or time.monotonic() + self._timeout
-                    if not self._pending and time.monotonic() >= deadline:
-                        raise self._no_room()
+                participants = ids if isinstance(ids, (list, tuple)) else list(ids)
+                while not self._submit_to(channel, tx, participants, data, index, not pending):
                     yield from collect(0.05)
-                self._pending += 1
-                # A slow source must not keep requests from being sent.
-                if self._pending == 1 or index % 256 == 0:
+                pending += 1
+                if time.monotonic() >= due:
                     yield from collect(0)
-        except Exception as error:  # noqa: BLE001 - raised below, after the outcomes in flight
-            failure = error
-        while self._pending > 0 and self._run is run:
-            yield from collect(None)
-        if failure is not None:
-            raise failure
+            while pending:
+                yield from collect(None)
+        except Exception:
+            while pending:
+                yield from collect(None)
+            raise
+        finally:
+            self._abandon(channel)
 
 
 class Subscription(_native.Subscription, _Closing):
-    """A participant's transactions after a position, without gaps. It outlasts failures of servers."""
+    """A participant's transactions after a position or bookmark, without gaps. It outlasts failures of servers."""
+
+    _has_offered_ack = False
+
+    def __new__(
+        cls,
+        servers: Servers,
+        key: KeyFile,
+        participant: int | None,
+        position: Position | str = START,
+        *,
+        instance: int | None = None,
+        silence_limit: float | None = None,
+    ) -> "Self":
+        """A `participant` of None reads the whole order. After `silence_limit` seconds without service, waits raise."""
+        self = super().__new__(cls, servers, key, participant, position, instance=instance, silence_limit=silence_limit)
+        _open[id(self)] = self
+        return self
+
+    def __del__(self) -> None:
+        super().close()
+
+    def _finish(self) -> None:
+        deadline = time.monotonic() + ACK_WAIT
+        with contextlib.suppress(OrdainError):
+            while not self.is_acked():
+                if time.monotonic() >= deadline:
+                    super().close(0)
+                time.sleep(0.005)
 
     def next_batch(self, most: int = 1000, *, timeout: float | None = None) -> Batch:
-        """The next transactions, as soon as there are any. Empty if none came within `timeout` seconds."""
-        return self._next_batch(most, timeout)
+        """The next transactions, as soon as there are any. Empty if none came within `timeout` seconds.
+
+        If the servers lack the acknowledgement of the opening position, one wait of over a minute ends with an empty
+        batch. Acknowledge it like any other.
+        """
+        ends_for_ack = not self._has_offered_ack and (timeout is None or timeout > _LONG_WAIT)
+        batch, is_ack_due = self._next_batch(most, timeout, ends_for_ack)
+        self._has_offered_ack |= ends_for_ack and is_ack_due
+        return batch
 
     def __iter__(self) -> Iterator[Batch]:
-        """Yields batches for ever."""
+        """Yields batches until the subscription is closed, which raises `ClosedError`."""
         while True:
             yield self.next_batch()
+
+
+class Registry(_native.Registry, _Closing):
+    """Registers participants, whose transactions the servers then keep until they are acknowledged."""
 
 
 class Reader(_native.Reader, _Closing):

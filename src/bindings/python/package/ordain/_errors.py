@@ -81,3 +81,8 @@ def make(code: int, name: str, text: str, may_have_place: bool, retry: bool, par
 def closed(may_have_place: bool) -> OrdainError:
     """For a call that was waiting when its object was closed."""
     return make(3, "closed", "this object is closed", may_have_place, False, None)
+
+
+def timed_out() -> OrdainError:
+    """For a request that is still in flight at its deadline."""
+    return make(9, "timeout", "no answer in time: it may still be ordered, so retry with the same id", True, True, None)

@@ -5,7 +5,10 @@ from uuid import UUID
 from typing_extensions import Self
 
 from ._errors import OrdainError
-from ._types import Data, KeyFile, Part, Position, Servers
+from ._types import Backlog, Data, KeyFile, Part, Position, Servers
+
+def principal(name: str) -> int:
+    """The `sender` of the transactions that are sent with the key of this name."""
 
 @final
 class Place:
@@ -54,6 +57,9 @@ class Transaction:
     @property
     def data(self) -> bytes: ...
     @property
+    def bookmark(self) -> str:
+        """Marks the point after it in the sequence that is read."""
+    @property
     def parts(self) -> tuple[Part, ...]: ...
 
 @final
@@ -65,6 +71,9 @@ class Batch:
     @property
     def position(self) -> Position:
         """The position after the last of them."""
+    @property
+    def bookmark(self) -> str:
+        """The same point, as opaque text. Save it together with the effects."""
     def __len__(self) -> int: ...
     def __iter__(self) -> Iterator[Transaction]: ...
 
@@ -77,6 +86,7 @@ class Client:
         timeout: float = 5.0,
         in_flight_max: int = 1024,
         wait: bool = True,
+        instance: int | None = None,
     ) -> Self: ...
     def send(
         self,
@@ -98,7 +108,7 @@ class Client:
         retry_token: str | None = None,
         user: object = None,
     ) -> bool:
-        """Queues a transaction, which `poll` sends. False is backpressure: poll, and try again."""
+        """Queues a transaction, whose outcome `poll` returns. False is backpressure: poll, and try again."""
     def poll(self, timeout: float | None = 0.0) -> list[Outcome]:
         """Sends, retries and receives. Waits at most `timeout` for an outcome or for the end of backpressure."""
     def retry_token(self) -> str:
@@ -106,26 +116,61 @@ class Client:
     def fileno(self) -> int: ...
     def sleep_max(self) -> float | None:
         """How long an event loop may wait for `fileno` before the next `poll`."""
-    def close(self) -> None:
-        """Ends the client. Requests in flight may still be ordered."""
+    def instance(self) -> int:
+        """The instance of the order; 0 before it is known."""
+    def close(self, timeout: float | None = None) -> list[Outcome]:
+        """Waits for what is in flight: by default for the client's timeout, but at most 5 s. It gives up the rest.
+
+        Returns the outcomes of `submit` that were not collected, and logs a warning if any of them is an error.
+        """
+    def _submit_to(
+        self, channel: int, tx: UUID, participants: Iterable[int], data: Data, user: object, wait: bool
+    ) -> bool: ...
+    def _poll(self, channel: int, timeout: float | None) -> list[Outcome]: ...
+    def _finish(self) -> None: ...
+    def _abandon(self, channel: int) -> None: ...
     def _try_retry_token(self) -> str | None: ...
     def _is_ready(self) -> bool: ...
     def _no_room(self) -> OrdainError: ...
 
 class Subscription:
-    def __new__(cls, servers: Servers, key: KeyFile, participant: int, position: Position = ...) -> Self: ...
-    def ack(self, position: Position) -> None:
+    def __new__(
+        cls,
+        servers: Servers,
+        key: KeyFile,
+        participant: int | None,
+        position: Position | str = ...,
+        *,
+        instance: int | None = None,
+        silence_limit: float | None = None,
+    ) -> Self: ...
+    def ack(self, position: Position | str) -> None:
         """Tells the servers that a registered participant's transactions up to `position` are durable."""
+    def is_acked(self) -> bool:
+        """Whether the servers have confirmed the last acknowledgement, or the participant is not registered."""
     def silence(self) -> float:
         """For how many seconds no server has served it: an outage, or wrong addresses or a wrong key."""
     def fileno(self) -> int: ...
     def sleep_max(self) -> float:
         """How long an event loop may wait for `fileno` before the next `next_batch`."""
+    def close(self, timeout: float = 2.0) -> None:
+        """Ends the calls that wait. Logs a warning unless the last acknowledgement is confirmed within `timeout`."""
+    def _next_batch(self, most: int, timeout: float | None, ends_for_ack: bool) -> tuple[Batch, bool]: ...
+
+class Registry:
+    def __new__(cls, servers: Servers, key: KeyFile, *, timeout: float = 5.0, instance: int | None = None) -> Self: ...
+    def add(self, participant: int, quota: int | None = None) -> Backlog:
+        """Registers a participant, or changes its quota, in bytes."""
+    def ack(self, participant: int, seq: int) -> Backlog:
+        """Lets the servers drop a participant's transactions up to and including `seq`."""
+    def remove(self, participant: int) -> None:
+        """Ends a registration, and drops the backlog."""
+    def list(self) -> list[Backlog]:
+        """The registered participants that this key may read."""
     def close(self) -> None: ...
-    def _next_batch(self, most: int, timeout: float | None) -> Batch: ...
 
 class Reader:
-    def __new__(cls, servers: Servers, key: KeyFile, *, timeout: float = 5.0) -> Self: ...
+    def __new__(cls, servers: Servers, key: KeyFile, *, timeout: float = 5.0, instance: int | None = None) -> Self: ...
     def tx(self, tx: UUID) -> Transaction | None:
         """A transaction; None if it is unknown or past retention."""
     def participant(self, participant: int, first: int = 0, limit: int = 1000) -> list[Transaction]:

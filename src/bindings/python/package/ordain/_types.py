@@ -11,7 +11,7 @@ Data: TypeAlias = bytes | bytearray | memoryview
 
 
 class Position(NamedTuple):
-    """How far a participant has come. Save both numbers (unsigned, 64 bits) together with the effects."""
+    """How far a participant has come. Both numbers are unsigned, with 64 bits; a bookmark is easier to store."""
 
     instance: int
     seq: int
@@ -19,6 +19,17 @@ class Position(NamedTuple):
 
 START = Position(0, 0)
 """Before the first transaction, of whichever instance the cluster runs."""
+
+
+class Backlog(NamedTuple):
+    """What the servers keep for a registered participant: its transactions after `acked`, up to `last`."""
+
+    id: int
+    acked: int
+    last: int
+    bytes: int
+    quota: int
+    oldest_ts_ns: int | None
 
 
 class Part(NamedTuple):

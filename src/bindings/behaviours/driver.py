@@ -1,0 +1,67 @@
+"""The driver of the blocking Python client: see harness.py."""
+
+import contextlib
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from uuid import uuid4
+
+import ordain
+
+ADDRESS, DATA = (sys.argv[1], sys.argv[2]), bytes(200)
+
+
+class Driver:
+    reader: ordain.Reader | None = None
+
+    def run(self, words: list[str]) -> object:
+        match words:
+            case "connect", ms:
+                self.client = ordain.Client(*ADDRESS, timeout=int(ms) / 1000)
+            case "send", to:
+                self.client.send(uuid4(), [int(to)], DATA)
+            case "submit", to, count:
+                for _ in range(int(count)):
+                    while not self.client.submit(uuid4(), [int(to)], DATA):
+                        self.client.poll(None)
+            case "share", to, count, total:
+                left = iter(range(int(total)))
+                with ThreadPoolExecutor(int(count)) as pool:
+                    return min(pool.map(lambda _: len([self.run(["send", to]) for _ in left]), range(int(count))))
+            case ["close-client"]:
+                return sum(outcome.error is not None for outcome in self.client.close())
+            case "subscribe", to, bookmark, ms:
+                position = ordain.START if bookmark == "-" else bookmark
+                self.feed = ordain.Subscription(*ADDRESS, int(to), position, silence_limit=int(ms) / 1000 or None)
+            case "next", ms:
+                batch = self.feed.next_batch(timeout=int(ms) / 1000)
+                return f"{len(batch)} {batch.bookmark}"
+            case "ack", bookmark:
+                self.feed.ack(bookmark)
+            case "loop", ms:
+                threading.Timer(int(ms) / 1000, self.feed.close).start()
+                with contextlib.suppress(ordain.ClosedError):
+                    for batch in self.feed:
+                        self.feed.ack(batch.position)
+            case ["close-feed"]:
+                self.feed.close()
+            case "query", to:
+                self.reader = self.reader or ordain.Reader(*ADDRESS, timeout=1)
+                return len(self.reader.participant(int(to)))
+            case ["stop-next"]:
+                threading.Timer(0.1, self.feed.close).start()
+                self.feed.next_batch()
+            case "stop-send", to:
+                threading.Timer(0.1, self.client.close).start()
+                self.run(["send", to])
+            case _:
+                raise ValueError(words)
+        return ""
+
+
+driver = Driver()
+for line in sys.stdin:
+    try:
+        print("ok", driver.run(line.split()), flush=True)
+    except ordain.OrdainError as error:
+        print("error", error.name, flush=True)

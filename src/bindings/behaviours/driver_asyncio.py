@@ -1,0 +1,76 @@
+"""The driver of the Python client for asyncio: see harness.py."""
+
+import asyncio
+import contextlib
+import sys
+import threading
+from collections.abc import Iterator
+from uuid import uuid4
+
+import ordain
+
+ADDRESS, DATA = (sys.argv[1], sys.argv[2]), bytes(200)
+
+
+class Driver:
+    reader: ordain.AsyncReader | None = None
+
+    async def run(self, words: list[str]) -> object:
+        match words:
+            case "connect", ms:
+                self.client = await ordain.AsyncClient(*ADDRESS, timeout=int(ms) / 1000).__aenter__()
+            case "send", to:
+                await self.client.send(uuid4(), [int(to)], DATA)
+            case "submit", to, count:
+                self.sent = asyncio.gather(*(self.run(["send", to]) for _ in range(int(count))), return_exceptions=True)
+            case "share", to, count, total:
+                left = iter(range(int(total)))
+                return min(await asyncio.gather(*(self.send_all(to, left) for _ in range(int(count)))))
+            case ["close-client"]:
+                await self.client.aclose()
+                return sum(isinstance(result, ordain.OrdainError) for result in await self.sent)
+            case "subscribe", to, bookmark, ms:
+                position = ordain.START if bookmark == "-" else bookmark
+                self.feed = ordain.AsyncSubscription(*ADDRESS, int(to), position, silence_limit=int(ms) / 1000 or None)
+            case "next", ms:
+                with contextlib.suppress(asyncio.TimeoutError):
+                    batch = await asyncio.wait_for(self.feed.next_batch(), int(ms) / 1000)
+                    return f"{len(batch)} {batch.bookmark}"
+                return "0 -"
+            case "ack", bookmark:
+                self.feed.ack(bookmark)
+            case "loop", ms:
+                asyncio.get_running_loop().call_later(int(ms) / 1000, self.feed.close)
+                with contextlib.suppress(ordain.ClosedError):
+                    async for batch in self.feed:
+                        self.feed.ack(batch.position)
+            case ["close-feed"]:
+                await self.feed.aclose()
+            case "query", to:
+                self.reader = self.reader or ordain.AsyncReader(*ADDRESS, timeout=1)
+                return len(await self.reader.participant(int(to)))
+            case ["stop-next"]:
+                threading.Timer(0.1, self.feed.close).start()
+                await self.feed.next_batch()
+            case "stop-send", to:
+                threading.Timer(0.1, self.client.close).start()
+                await self.run(["send", to])
+            case _:
+                raise ValueError(words)
+        return ""
+
+    async def send_all(self, to: str, left: Iterator[int]) -> int:
+        return len([await self.run(["send", to]) for _ in left])
+
+
+async def main() -> None:
+    driver = Driver()
+    # This blocks the loop between commands, as a busy program would.
+    for line in sys.stdin:
+        try:
+            print("ok", await driver.run(line.split()), flush=True)
+        except ordain.OrdainError as error:
+            print("error", error.name, flush=True)
+
+
+asyncio.run(main())

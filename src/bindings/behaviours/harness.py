@@ -1,0 +1,177 @@
+"""Runs a client's driver behind a relay that can drop datagrams and change its addresses.
+
+A driver is started as `DRIVER SERVERS KEY_FILE`. It reads a command a line, and answers `ok [VALUES]` or `error NAME`.
+The library's warnings go to its standard error.
+
+| command | what the driver does | values |
+|---|---|---|
+| connect TIMEOUT_MS | opens the client | |
+| send P | sends 200 bytes to participant P | |
+| submit P N | the same N times, without waiting for results | |
+| share P THREADS TOTAL | sends TOTAL from threads that share the client | the fewest of any thread |
+| close-client | | how many it gave up |
+| subscribe P BOOKMARK LIMIT_MS | `-` is the start; silence is an error after LIMIT_MS, unless that is 0 | |
+| next MS | takes a batch | its length and bookmark |
+| ack BOOKMARK | | |
+| loop MS | runs the manual's loop of a participant | |
+| close-feed | | |
+| query P | asks a reader, which stays open and has a timeout of 1 s | the number of transactions |
+| stop-next, stop-send P | waits, while another thread closes or interrupts the object | |
+"""
+
+import contextlib
+import json
+import os
+import select
+import selectors
+import socket
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+# Anything that takes longer has hung.
+PATIENCE = 60
+PORT = 7101
+
+
+def wait_for(what: str, holds: Callable[[], object]) -> None:
+    deadline = time.monotonic() + PATIENCE
+    while not holds():
+        assert time.monotonic() < deadline, f"waited in vain until {what}"
+        time.sleep(0.05)
+
+
+@contextlib.contextmanager
+def cluster(servers: int) -> Iterator[dict[str, Any]]:
+    command = [os.environ["ORDAIN"], "dev", "--json", "--exit-with-stdin", "--servers", str(servers)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as dev:
+        assert dev.stdout
+        yield json.loads(dev.stdout.readline())
+
+
+class Relay:
+    """Forwards datagrams. Each server has an address at site 1 and at site 2, and only those of `site` work."""
+
+    def __init__(self, number: int, servers: list[str]) -> None:
+        self.number, self.dropped = number, 0
+        self.site: int | None = 1
+        self._selector = selectors.DefaultSelector()
+        for site in (1, 2):
+            for server, address in enumerate(servers, 1):
+                host, port = address.split(":")
+                self._socket((self.address(site, server), PORT), (site, None, (host, int(port))))
+        threading.Thread(target=self._forward, daemon=True).start()
+
+    def address(self, site: int, server: int) -> str:
+        return f"127.{self.number}.{site}.{server}"
+
+    def _socket(self, address: tuple[str, int], route: object) -> socket.socket:
+        new = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        new.bind(address)
+        self._selector.register(new, selectors.EVENT_READ, (new, route))
+        return new
+
+    def _forward(self) -> None:
+        upstream: dict[object, socket.socket] = {}
+        while True:
+            for key, _ in self._selector.select():
+                incoming, (site, outgoing, to) = key.data
+                datagram, source = incoming.recvfrom(65536)
+                if site != self.site:
+                    self.dropped += 1
+                    continue
+                if not outgoing and (key.fd, source) not in upstream:
+                    upstream[key.fd, source] = self._socket(("127.0.0.1", 0), (site, incoming, source))
+                (outgoing or upstream[key.fd, source]).sendto(datagram, to)
+
+
+class Driver:
+    def __init__(self, command: list[str], log: Path) -> None:
+        with log.open("w") as errors:
+            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors)
+        self.log = log.read_text
+
+    def tell(self, command: str) -> None:
+        assert self.process.stdin
+        os.write(self.process.stdin.fileno(), f"{command}\n".encode())
+
+    def answer(self) -> str:
+        assert self.process.stdout and select.select([self.process.stdout], [], [], PATIENCE)[0], "the call hangs"
+        return self.process.stdout.readline().decode().strip()
+
+    def ask(self, command: str) -> str:
+        self.tell(command)
+        return self.answer()
+
+    def ok(self, command: str) -> list[str]:
+        answer = self.ask(command)
+        assert answer.startswith("ok"), f"{command}: {answer}"
+        return answer.split()[1:]
+
+    def fails(self, command: str, *names: str) -> None:
+        answer = self.ask(command)
+        assert answer in [f"error {name}" for name in names], f"{command}: {answer}"
+
+    def read(self, count: int) -> str:
+        """Takes so many transactions, and returns the bookmark after them."""
+        while True:
+            got, bookmark = self.ok("next 50000")
+            assert 0 < int(got) <= count, f"{got} transactions, when {count} were due"
+            if not (count := count - int(got)):
+                return bookmark
+
+    def has_library_threads(self) -> bool:
+        for name in Path(f"/proc/{self.process.pid}/task").glob("*/comm"):
+            with contextlib.suppress(OSError):
+                if name.parent.name != str(self.process.pid) and name.read_text().startswith("ordain"):
+                    return True
+        return False
+
+
+class Case(contextlib.ExitStack):
+    """What one row of the table has for itself: a participant, a relay, host names, and its drivers."""
+
+    def __init__(self, number: int, program: list[str], own: dict[str, Any], other: dict[str, Any]) -> None:
+        super().__init__()
+        self.id, self.other, self.relay = number, other, Relay(number, own["servers"])
+        self.drivers: list[Driver] = []
+        self._program, self._own = program, own
+        self._folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        (self._folder / "nsswitch.conf").write_text("hosts: files\n")
+        self.name([1])
+
+    def name(self, sites: list[int], servers: tuple[int, ...] = (1, 2, 3)) -> None:
+        lines = [f"{self.relay.address(site, server)} server-{server}\n" for site in sites for server in servers]
+        (self._folder / "hosts").write_text("".join(lines))
+
+    def start(self, key: str = "", servers: str = "") -> Driver:
+        mount = 'for file in hosts nsswitch.conf; do mount --bind "$0/$file" /etc/$file; done; exec "$@"'
+        private = ["env", "RESOLV_MULTI=on", "unshare", "--mount", "sh", "-ec", mount, str(self._folder)]
+        servers = servers or ",".join(f"server-{server}:{PORT}" for server in (1, 2, 3))
+        log = self._folder / f"log-{len(self.drivers)}"
+        driver = Driver([*private, *self._program, servers, key or self._own["key"]], log)
+        self.enter_context(driver.process)
+        self.callback(driver.process.kill)
+        self.drivers.append(driver)
+        return driver
+
+    def open(self) -> Driver:
+        """A driver with a client and a subscription."""
+        driver = self.start()
+        driver.ok("connect 3600000")
+        driver.ok(f"subscribe {self.id} - 0")
+        return driver
+
+    def register(self) -> None:
+        self._participant("add", str(self.id), "--quota", "16KiB")
+
+    def acked(self) -> int:
+        states = map(json.loads, self._participant("list", "--json").splitlines())
+        return next(int(state["acked"]) for state in states if state["participant"] == self.id)
+
+    def _participant(self, *words: str) -> bytes:
+        return subprocess.check_output([os.environ["ORDAIN"], "participant", *words, "--config", self._own["config"]])

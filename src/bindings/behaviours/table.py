@@ -1,0 +1,200 @@
+"""What every client must do, in whichever language. Usage: `table.py LANGUAGE DRIVER...`, by `behaves` of common.sh."""
+
+import sys
+import traceback
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+
+from harness import Case, Driver, cluster, wait_for
+
+Row = Callable[[Case], None]
+TABLE: list[tuple[Row, tuple[str, ...]]] = []
+
+
+def row(*, not_for: tuple[str, ...] = ()) -> Callable[[Row], None]:
+    return lambda check: TABLE.append((check, not_for))
+
+
+def lose_an_ack(case: Case) -> Driver:
+    case.register()
+    driver = case.open()
+    driver.ok(f"send {case.id}")
+    bookmark = driver.read(1)
+    case.relay.site = None
+    driver.ok(f"ack {bookmark}")
+    driver.ok("next 100")
+    assert case.acked() == 0
+    return driver
+
+
+def is_served(case: Case, driver: Driver, total: int) -> None:
+    driver.ok(f"send {case.id}")
+    driver.read(1)
+    wait_for("the reader is served", lambda: driver.ask(f"query {case.id}") == f"ok {total}")
+
+
+@row()
+def silence_is_logged_and_an_idle_feed_is_not(case: Case) -> None:
+    idle, driver = case.start(), case.start(key=case.other["key"])
+    for each in (idle, driver):
+        each.ok(f"subscribe {case.id} - 0")
+        each.tell("loop 600000")
+    wait_for("the key is named as a cause", lambda: "key" in driver.log())
+    assert "key" not in idle.log()
+
+
+@row()
+def silence_is_an_error_on_request_and_the_feed_goes_on(case: Case) -> None:
+    driver = case.start()
+    driver.ok("connect 60000")
+    driver.ok(f"send {case.id}")
+    case.relay.site = None
+    driver.ok(f"subscribe {case.id} - 300")
+    driver.fails("next 3600000", "unreachable")
+    case.relay.site = 1
+    wait_for("it is served", lambda: driver.ask("next 1000").startswith("ok 1 "))
+
+
+@row()
+def close_is_bounded_and_says_what_it_gave_up(case: Case) -> None:
+    driver = case.open()
+    case.relay.site = None
+    driver.ok(f"submit {case.id} 3")
+    assert driver.ok("close-client") == ["3"]
+
+
+@row()
+def close_waits_for_what_is_in_flight_and_leaves_no_thread(case: Case) -> None:
+    driver = case.open()
+    driver.ok(f"submit {case.id} 100")
+    assert driver.ok("close-client") == ["0"]
+    driver.ok(f"ack {driver.read(100)}")
+    driver.ok("close-feed")
+    wait_for("no thread is left", lambda: not driver.has_library_threads())
+
+
+@row()
+def another_thread_ends_a_wait(case: Case) -> None:
+    driver = case.open()
+    driver.fails("stop-next", "closed", "interrupted")
+    case.relay.site = None
+    driver.fails(f"stop-send {case.id}", "closed", "interrupted")
+
+
+@row(not_for=("c",))  # One thread at a time may use its objects.
+def threads_get_a_fair_share(case: Case) -> None:
+    fewest = int(case.open().ok(f"share {case.id} 4 1000")[0])
+    assert fewest >= 50, fewest
+
+
+@row()
+def names_are_followed_when_all_servers_move(case: Case) -> None:
+    driver = case.open()
+    is_served(case, driver, 1)
+    case.relay.site = 2
+    case.name([2])
+    is_served(case, driver, 2)
+
+
+@row()
+def names_have_all_their_addresses_tried(case: Case) -> None:
+    case.name([1, 2, 3])
+    case.relay.site = 2
+    is_served(case, case.open(), 1)
+
+
+@row()
+def names_may_be_missing_while_a_majority_resolves(case: Case) -> None:
+    case.name([1], servers=(2, 3))
+    driver = case.open()
+    is_served(case, driver, 1)
+    case.name([1], servers=(3,))
+    case.start().fails("connect 1000", "invalid_argument")
+
+
+@row()
+def ack_is_repeated_while_the_feed_is_idle(case: Case) -> None:
+    lose_an_ack(case).tell("next 50000")
+    case.relay.site = 1
+    wait_for("it is in force", case.acked)
+
+
+@row(not_for=("c", "rust"))  # Their blocking subscriptions have no thread.
+def ack_is_repeated_while_the_program_makes_no_call(case: Case) -> None:
+    lose_an_ack(case)
+    case.relay.site = 1
+    wait_for("it is in force", case.acked)
+
+
+@row()
+def ack_is_repeated_at_close(case: Case) -> None:
+    driver, dropped = lose_an_ack(case), case.relay.dropped
+    driver.tell("close-feed")
+    wait_for("its first attempts are lost", lambda: case.relay.dropped > dropped + 2)
+    case.relay.site = 1
+    assert driver.answer() == "ok"
+    wait_for("it is in force", case.acked)
+
+
+@row()
+def ack_that_close_gives_up_is_reported(case: Case) -> None:
+    driver = lose_an_ack(case)
+    assert driver.ask("close-feed") == "error timeout" or "acknowledg" in driver.log()
+
+
+@row()
+def ack_lost_in_a_crash_is_made_by_the_loop_but_not_by_reading(case: Case) -> None:
+    case.register()
+    first, sent = case.open(), 0
+    while sent < 1000 and first.ask(f"send {case.id}") == "ok":
+        sent += 1
+    bookmark = first.read(sent)
+    first.ok("close-feed")
+    first.ok(f"subscribe {case.id} {bookmark} 0")
+    assert first.ok("next 1500")[0] == "0"
+    first.ok("close-feed")
+    first.fails(f"send {case.id}", "backlogged")
+    restarted = case.start()
+    restarted.ok(f"subscribe {case.id} {bookmark} 0")
+    restarted.tell("loop 600000")
+    wait_for("transactions are taken again", lambda: first.ask(f"send {case.id}") == "ok")
+
+
+@row()
+def ack_of_what_was_not_delivered_is_an_error(case: Case) -> None:
+    case.register()
+    driver, other = case.open(), case.start(case.other["key"], case.other["servers"][0])
+    for command in ("connect 60000", f"send {case.id}", f"subscribe {case.id} - 0"):
+        other.ok(command)
+    bookmarks = []
+    for _ in range(2):
+        driver.ok(f"send {case.id}")
+        bookmarks.append(driver.read(1))
+    driver.ok("close-feed")
+    driver.ok(f"subscribe {case.id} {bookmarks[0]} 0")
+    driver.fails(f"ack {bookmarks[1]}", "past_the_end")
+    driver.fails(f"ack {other.read(1)}", "instance_changed")
+    driver.fails(f"ack {bookmarks[0][:-1]}", "invalid_argument")
+    assert driver.read(1) == bookmarks[1] and case.acked() == 0
+
+
+def main(language: str, program: list[str]) -> bool:
+    def passes(number: int, check: Row) -> bool:
+        with Case(number, program, own, other) as case:
+            try:
+                check(case)
+            except AssertionError:
+                logs = "".join(driver.log() for driver in case.drivers)
+                print(f"FAILED in {language}: {check.__name__}\n{traceback.format_exc()}{logs}", flush=True)
+                return False
+        return True
+
+    checks = [check for check, not_for in TABLE if language not in not_for]
+    with cluster(3) as own, cluster(1) as other, ThreadPoolExecutor(4) as pool:
+        passed = sum(pool.map(passes, range(1, len(checks) + 1), checks))
+    print(f"{language}: {passed} of {len(checks)} behaviours")
+    return passed == len(checks)
+
+
+if __name__ == "__main__":
+    sys.exit(not main(sys.argv[1], sys.argv[2:]))

@@ -1,0 +1,336 @@
+//! A client that threads share. Their requests are in flight together, and each outcome goes to its request's channel.
+//!
+//! **Limits**: a channel has at most `in_flight_max` requests in flight plus uncollected outcomes.
+use std::collections::{BTreeMap, HashMap};
+use std::os::fd::{AsRawFd as _, RawFd};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use ordain::engine::clock;
+use ordain::types::LocalTime;
+use ordain::{Client, Handle, Options, Place, Span, TxId};
+
+use super::socket::{Driven, Shared, Turn};
+use super::{Check, warnings};
+use crate::arguments::Request;
+use crate::error::{Code, Error, Result};
+
+/// How long closing waits by default, if the client's timeout is not shorter.
+const CLOSE_WAIT: Span = Span::secs(5);
+/// How long it waits for a request whose caller is blocked, and so learns of the failure itself.
+const CLOSE_WAIT_BLOCKED: Span = Span::secs(1);
+/// How many transactions the warning at close names.
+const NAMED_MAX: usize = 8;
+
+/// Who collects an outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Channel {
+    /// [`SharedClient::poll`] with this number. Closing returns what is left of number 0.
+    Polled(u64),
+    /// One call of [`SharedClient::send`].
+    Blocked(u64),
+}
+
+/// How a request has ended.
+pub struct Outcome<U> {
+    /// Its transaction.
+    pub tx: TxId,
+    /// What was submitted with it.
+    pub user: Option<U>,
+    /// Its place, or why it has none.
+    pub result: Result<Place>,
+}
+
+struct Queue<U> {
+    in_flight: usize,
+    outcomes: Vec<Outcome<U>>,
+    /// A request was refused for backpressure, whose end is to end the next poll.
+    was_held_back: bool,
+}
+
+struct State<U> {
+    client: Option<Client>,
+    requests: HashMap<u64, (Handle, Channel, Option<U>)>,
+    queues: BTreeMap<Channel, Queue<U>>,
+    submitted: u64,
+    in_flight_max: usize,
+    /// Failures that nobody has collected.
+    failures: Failures,
+    is_closing: bool,
+    has_event_loop: bool,
+}
+
+#[derive(Default)]
+struct Failures {
+    count: usize,
+    named: Vec<String>,
+    first: Option<Error>,
+}
+
+impl Failures {
+    fn add<U>(&mut self, outcome: &Outcome<U>) {
+        let Err(error) = &outcome.result else { return };
+        self.count += 1;
+        self.named.extend((self.count <= NAMED_MAX).then(|| outcome.tx.to_string()));
+        self.first.get_or_insert_with(|| error.clone());
+    }
+
+    fn warn(self) {
+        let Self { count, named, first: Some(first) } = self else { return };
+        let (named, more) = (named.join(", "), if count > NAMED_MAX { ", ..." } else { "" });
+        warnings::push(&format!(
+            "the client was closed, and {count} transactions were given up or had failed ({named}{more}); the first: {first}"
+        ));
+    }
+}
+
+/// One attempt to get a retry token, which does not wait.
+///
+/// # Errors
+/// If there is none and it `is_late`, or if the instance has changed.
+pub fn retry_token(client: &mut Client, is_late: bool) -> Result<Option<String>> {
+    match client.try_retry_token() {
+        // This returns at once now, and also checks the instance.
+        Some(_) => Ok(Some(client.retry_token()?.to_string())),
+        None if is_late => Err(client.no_session().into()),
+        None => Ok(None),
+    }
+}
+
+impl<U> State<U> {
+    fn client(&mut self) -> Result<&mut Client> {
+        self.client.as_mut().filter(|_| !self.is_closing).ok_or_else(Error::closed)
+    }
+
+    fn queue(&mut self, channel: Channel) -> &mut Queue<U> {
+        self.queues.entry(channel).or_insert(Queue { in_flight: 0, outcomes: Vec::new(), was_held_back: false })
+    }
+
+    fn has_polled_requests(&self) -> bool {
+        self.requests.values().any(|(_, channel, _)| matches!(channel, Channel::Polled(_)))
+    }
+
+    fn is_held_back(&self) -> bool {
+        self.requests.len() >= self.in_flight_max
+            || self.client.as_ref().is_some_and(|client| !client.is_ready() || client.held_back().is_some())
+    }
+
+    /// False if there is no room.
+    fn submit(&mut self, request: &Request<'_>, channel: Channel, user: &mut Option<U>) -> Result<bool> {
+        let used = self.queues.get(&channel).map_or(0, |queue| queue.in_flight + queue.outcomes.len());
+        let (id, has_room, client) = (self.submitted, used < self.in_flight_max, self.client()?);
+        let handle = match has_room.then(|| request.queue(client, id)) {
+            Some(Ok(handle)) => handle,
+            Some(Err(error)) if error.code != Code::Full => return Err(error),
+            _ => return Ok(false),
+        };
+        self.requests.insert(id, (handle, channel, user.take()));
+        self.submitted += 1;
+        let queue = self.queue(channel);
+        (queue.in_flight, queue.was_held_back) = (queue.in_flight + 1, false);
+        Ok(true)
+    }
+
+    /// Moves results to their channels. `reason` replaces their errors.
+    fn collect(&mut self, reason: Option<&Error>) {
+        while let Some(sent) = self.client.as_mut().and_then(Client::next_sent) {
+            let Some((_, channel, user)) = self.requests.remove(&sent.user) else { continue };
+            let result = sent.result.map_err(|error| reason.cloned().unwrap_or_else(|| error.into()));
+            let outcome = Outcome { tx: sent.tx, user, result };
+            if let Some(queue) = self.queues.get_mut(&channel) {
+                queue.in_flight -= 1;
+                queue.outcomes.push(outcome);
+            } else {
+                self.failures.add(&outcome);
+            }
+        }
+    }
+
+    fn give_up(&mut self, is_chosen: impl Fn(Channel) -> bool, reason: Option<&Error>) {
+        let Some(client) = &mut self.client else { return };
+        let chosen = self.requests.values().filter(|(_, channel, _)| is_chosen(*channel));
+        chosen.for_each(|(handle, ..)| client.give_up(*handle));
+        self.collect(reason);
+    }
+}
+
+impl<U: Send + 'static> Driven for State<U> {
+    fn drive(&mut self) -> Result<()> {
+        let driven = self.client.as_mut().map_or(Ok(()), |client| crate::drive(client, Span::default()));
+        self.collect(None);
+        driven
+    }
+
+    fn wait(&self) -> Option<(RawFd, LocalTime)> {
+        self.client.as_ref().map(|client| (client.as_raw_fd(), client.deadline()))
+    }
+
+    fn has_work(&self) -> bool {
+        !self.has_event_loop && self.has_polled_requests()
+    }
+}
+
+/// A client that threads share. `U` is the language's own value for a request.
+pub struct SharedClient<U: Send + 'static> {
+    shared: Shared<State<U>>,
+    timeout: Span,
+    sends: AtomicU64,
+    /// Calls that wait for room. No request overtakes them.
+    waiting: AtomicUsize,
+}
+
+impl<U: Send + 'static> SharedClient<U> {
+    /// Shares what `open` returns, which has these options.
+    pub fn open(options: &Options, open: impl FnOnce() -> Result<Client>) -> Result<Self> {
+        let shared = Shared::open(|| {
+            Ok(State {
+                client: Some(open()?),
+                requests: HashMap::new(),
+                queues: BTreeMap::new(),
+                submitted: 0,
+                in_flight_max: options.in_flight_max,
+                failures: Failures::default(),
+                is_closing: false,
+                has_event_loop: false,
+            })
+        })?;
+        Ok(Self { shared, timeout: options.timeout, sends: AtomicU64::new(0), waiting: AtomicUsize::new(0) })
+    }
+
+    /// A call that neither waits nor submits.
+    pub fn with<R>(&self, call: impl FnOnce(&mut Client) -> Result<R>) -> Result<R> {
+        self.shared.with(|state| call(state.client()?))
+    }
+
+    /// The socket, for an event loop. No background thread reads it from now on.
+    pub fn socket(&self) -> Result<RawFd> {
+        self.shared.with(|state| {
+            state.has_event_loop = true;
+            Ok(state.client()?.as_raw_fd())
+        })
+    }
+
+    /// How long an event loop may sleep before it polls channel 0.
+    pub fn sleep_max(&self) -> Result<Option<std::time::Duration>> {
+        self.shared.with(|state| {
+            let sleep = state.client()?.sleep_max();
+            Ok(if state.queue(Channel::Polled(0)).outcomes.is_empty() { sleep } else { Some(Default::default()) })
+        })
+    }
+
+    fn has_line(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) > 0
+    }
+
+    /// Queues a request, and takes `user`. False if there is no room.
+    pub fn try_submit(&self, request: &Request<'_>, channel: Channel, user: &mut Option<U>) -> Result<bool> {
+        self.shared.with(|state| {
+            let has_line = self.has_line();
+            let is_taken = !has_line && state.submit(request, channel, user)?;
+            if !is_taken && matches!(channel, Channel::Polled(_)) {
+                state.queue(channel).was_held_back = has_line || state.is_held_back();
+            }
+            Ok(is_taken)
+        })
+    }
+
+    /// Queues a request. Waits in line for room, at most for the timeout.
+    pub fn submit(&self, request: &Request<'_>, channel: Channel, mut user: Option<U>, check: Check) -> Result<()> {
+        if self.try_submit(request, channel, &mut user)? {
+            return Ok(());
+        }
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        let result = self.shared.wait(Turn::InLine, clock::monotonic().plus(self.timeout), check, |state, is_late| {
+            if is_late {
+                return Err(Error::no_room(state.client()?));
+            }
+            Ok(state.submit(request, channel, &mut user)?.then_some(()))
+        });
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        result
+    }
+
+    /// Sends a request and waits for its place, all within the timeout.
+    pub fn send(&self, request: &Request<'_>, check: Check) -> Result<Place> {
+        let until = clock::monotonic().plus(self.timeout);
+        let channel = Channel::Blocked(self.sends.fetch_add(1, Ordering::Relaxed));
+        self.submit(request, channel, None, check)?;
+        let waited = self.shared.wait(Turn::Any, until, check, |state, is_late| {
+            Ok((is_late || state.queue(channel).in_flight == 0).then_some(()))
+        });
+        self.shared.with(|state| {
+            if state.queue(channel).in_flight > 0 {
+                state.give_up(|other| other == channel, waited.map_err(Error::undecided).err().as_ref());
+            }
+            let outcome = state.queues.remove(&channel).and_then(|mut queue| queue.outcomes.pop());
+            outcome.map_or_else(|| Err(Error::closed().undecided()), |outcome| outcome.result)
+        })
+    }
+
+    /// Waits at most `wait` for outcomes of a channel, or for the end of backpressure.
+    pub fn poll(&self, channel: Channel, wait: Span, check: Check) -> Result<Vec<Outcome<U>>> {
+        self.shared.wait(Turn::Any, clock::monotonic().plus(wait), check, |state, is_late| {
+            let (has_room, is_closing) = (!self.has_line() && !state.is_held_back(), state.is_closing);
+            let queue = state.queue(channel);
+            if is_closing && queue.in_flight == 0 && queue.outcomes.is_empty() {
+                return Err(Error::closed());
+            }
+            let takes_more = has_room && std::mem::take(&mut queue.was_held_back);
+            Ok((is_late || takes_more || !queue.outcomes.is_empty()).then(|| std::mem::take(&mut queue.outcomes)))
+        })
+    }
+
+    /// Ends a channel for good. Its requests go on, and closing reports those that fail.
+    pub fn abandon(&self, channel: Channel) {
+        let _dropped_outside_the_lock = self.shared.with(|state| {
+            let outcomes = state.queues.remove(&channel).map(|queue| queue.outcomes).unwrap_or_default();
+            outcomes.iter().for_each(|outcome| state.failures.add(outcome));
+            Ok(outcomes)
+        });
+    }
+
+    /// Waits for a retry token, at most for the timeout.
+    pub fn retry_token(&self, check: Check) -> Result<String> {
+        let until = clock::monotonic().plus(self.timeout);
+        self.shared.wait(Turn::Any, until, check, |state, is_late| retry_token(state.client()?, is_late))
+    }
+
+    /// For the program's exit: waits like [`Self::close`], but closes only if there is a failure to report.
+    pub fn finish(&self, check: Check) -> Vec<Outcome<U>> {
+        let until = clock::monotonic().plus(self.timeout.min(CLOSE_WAIT));
+        let is_well = self.shared.wait(Turn::Any, until, check, |state, is_late| {
+            if state.has_polled_requests() {
+                return Ok(is_late.then_some(false));
+            }
+            let mut outcomes = state.queues.values().flat_map(|queue| &queue.outcomes);
+            Ok(Some(state.failures.count == 0 && outcomes.all(|outcome| outcome.result.is_ok())))
+        });
+        if is_well == Ok(true) { Vec::new() } else { self.close(Some(Span::default()), check) }
+    }
+
+    /// Refuses new requests, waits at most `wait` for those in flight, and gives up the rest. Warns of failures that
+    /// nobody has collected. Returns the uncollected outcomes of channel 0.
+    pub fn close(&self, wait: Option<Span>, check: Check) -> Vec<Outcome<U>> {
+        let (now, wait) = (clock::monotonic(), wait.unwrap_or(self.timeout.min(CLOSE_WAIT)));
+        let text = "the client was closed before an answer came; the transaction may still be ordered, so retry it with \
+                    the same id";
+        let reason = Error::new(Code::Closed, text).undecided();
+        let _the_rest_is_given_up = self.shared.wait(Turn::Any, now.plus(wait), check, |state, is_late| {
+            state.is_closing = true;
+            if clock::monotonic().since(now) >= CLOSE_WAIT_BLOCKED {
+                state.give_up(|channel| matches!(channel, Channel::Blocked(_)), Some(&reason));
+            }
+            Ok((is_late || state.requests.is_empty()).then_some(()))
+        });
+        let closed = self.shared.close(|state| {
+            state.is_closing = true;
+            state.give_up(|_| true, Some(&reason));
+            if state.client.take().is_some() {
+                let polled = state.queues.iter().filter(|(channel, _)| matches!(channel, Channel::Polled(_)));
+                polled.flat_map(|(_, queue)| &queue.outcomes).for_each(|outcome| state.failures.add(outcome));
+                std::mem::take(&mut state.failures).warn();
+            }
+            Ok(std::mem::take(&mut state.queue(Channel::Polled(0)).outcomes))
+        });
+        closed.unwrap_or_default()
+    }
+}

@@ -1,0 +1,107 @@
+//! An object that serves one blocking call at a time, in the order in which the calls came.
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+
+use ordain::Span;
+use ordain::engine::{clock, poll};
+use ordain::types::LocalTime;
+
+use super::{CHECK_EVERY, Check, duration, lock};
+use crate::error::{Code, Error, Result};
+use crate::guarded::{Guarded, Owner};
+
+/// A reader or a registry that threads share.
+pub struct Exclusive<T> {
+    state: Mutex<State<T>>,
+    changed: Condvar,
+    is_closed: Arc<AtomicBool>,
+    timeout: Span,
+    owner: Owner,
+}
+
+struct State<T> {
+    /// `None` while a call has it.
+    object: Option<Guarded<T>>,
+    line: VecDeque<u64>,
+    tickets: u64,
+}
+
+/// What ends a call early.
+#[derive(Clone)]
+struct Limits {
+    is_closed: Arc<AtomicBool>,
+    until: LocalTime,
+    check: Check,
+}
+
+thread_local! {
+    static RUNNING: RefCell<Option<Limits>> = const { RefCell::new(None) };
+}
+
+impl Limits {
+    fn passed(&self) -> Option<Error> {
+        if self.is_closed.load(Ordering::Relaxed) {
+            return Some(Error::closed());
+        }
+        let text = "no answer within the timeout, part of which was spent behind other calls on this object; check the \
+                    servers, their addresses and the key";
+        (clock::monotonic() >= self.until).then(|| Error { retry: true, ..Error::new(Code::Unreachable, text) })
+    }
+
+    fn check(&self) -> Result<()> {
+        (self.check)().and_then(|()| self.passed().map_or(Ok(()), Err))
+    }
+}
+
+impl<T> Exclusive<T> {
+    /// Shares what `open` returns. The time that a call spends behind others counts towards `timeout`.
+    pub fn open(timeout: Span, open: impl FnOnce() -> Result<T>) -> Result<Self> {
+        let state = Mutex::new(State { object: Some(Guarded::open(open)?), line: VecDeque::new(), tickets: 0 });
+        Ok(Self { state, changed: Condvar::new(), is_closed: Arc::default(), timeout, owner: Owner::new() })
+    }
+
+    /// Waits for its turn, and calls the object.
+    pub fn call<R>(&self, check: Check, call: impl FnOnce(&mut T) -> Result<R>) -> Result<R> {
+        self.owner.check()?;
+        let mut limits = Limits { is_closed: Arc::clone(&self.is_closed), until: LocalTime::NEVER, check };
+        let mut object = self.take(&mut limits)?;
+        let outer = RUNNING.replace(Some(limits.clone()));
+        let must_end = || RUNNING.with_borrow(Clone::clone).is_some_and(|limits| limits.check().is_err());
+        let result = poll::interruptible(must_end, || object.with(call));
+        RUNNING.set(outer);
+        let mut state = lock(&self.state);
+        state.object = Some(object).filter(|_| !self.is_closed.load(Ordering::Relaxed));
+        self.changed.notify_all();
+        result.map_err(|error| limits.passed().filter(|_| error.code == Code::Interrupted).unwrap_or(error))
+    }
+
+    /// A call that need not wait gets no deadline here, because the object's own timeout gives a more precise error.
+    fn take(&self, limits: &mut Limits) -> Result<Guarded<T>> {
+        let mut state = lock(&self.state);
+        state.tickets += 1;
+        let ticket = state.tickets;
+        state.line.push_back(ticket);
+        let is_due = |state: &State<T>| state.line.front() == Some(&ticket) && state.object.is_some();
+        let mut waited = limits.passed().map_or(Ok(()), Err);
+        while waited.is_ok() && !is_due(&state) {
+            limits.until = limits.until.min(clock::monotonic().plus(self.timeout));
+            let slept = self.changed.wait_timeout_while(state, duration(CHECK_EVERY), |state| !is_due(state));
+            drop(slept.unwrap_or_else(PoisonError::into_inner));
+            waited = limits.check();
+            state = lock(&self.state);
+        }
+        state.line.retain(|other| *other != ticket);
+        self.changed.notify_all();
+        waited.and_then(|()| state.object.take().ok_or_else(Error::closed))
+    }
+
+    /// Closes the object. Calls that wait fail with [`Code::Closed`].
+    pub fn close(&self) {
+        if self.owner.check().is_ok() {
+            self.is_closed.store(true, Ordering::Relaxed);
+            lock(&self.state).object = None;
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Lets any number of threads wait on an object that has one socket.
+//!
+//! **Nobody waits with the lock.** One waiting thread polls the socket for all, and the others sleep until it has
+//! received something. So a call that need not wait never does, and a signal handler may use the object.
+//! **The background thread** drives unfinished work while no caller does. It ends a second after the work.
+use std::collections::VecDeque;
+use std::io::{Read as _, Write as _};
+use std::os::fd::{AsFd as _, BorrowedFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+
+use ordain::Span;
+use ordain::engine::{clock, poll};
+use ordain::types::LocalTime;
+
+use super::{CHECK_EVERY, Check, duration, lock};
+use crate::error::{Error, Result};
+use crate::guarded::{Guarded, Owner};
+
+/// How often the background thread looks for work that no caller drives.
+const TICK: Span = Span::millis(10);
+const IDLE_TICKS_MAX: u32 = 100;
+
+pub(super) trait Driven: Send + 'static {
+    /// Receives and sends, without waiting.
+    fn drive(&mut self) -> Result<()>;
+    /// The socket, and when to drive if nothing arrives. `None` once closed.
+    fn wait(&self) -> Option<(RawFd, LocalTime)>;
+    /// Whether it must be driven even if no call comes.
+    fn has_work(&self) -> bool;
+}
+
+/// Whether a call competes with others for what it waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Turn {
+    Any,
+    /// Only the call that has waited longest makes attempts.
+    InLine,
+}
+
+struct State<T> {
+    object: Guarded<T>,
+    /// Until when a thread polls the socket; 0 once it has been woken.
+    polling: Option<LocalTime>,
+    /// A byte written to the first end wakes that thread. `None` once closed.
+    waker: Option<Arc<(UnixStream, UnixStream)>>,
+    sleepers: usize,
+    /// Threads that wait for polling to end, so that they can close the socket.
+    closers: usize,
+    line: VecDeque<u64>,
+    tickets: u64,
+    /// A caller has driven the object at this time, or has promised to.
+    attended: LocalTime,
+    background: Option<JoinHandle<()>>,
+}
+
+struct Inner<T> {
+    state: Mutex<State<T>>,
+    changed: Condvar,
+}
+
+pub(super) struct Shared<T: Driven> {
+    inner: Arc<Inner<T>>,
+    /// Checked before the lock, which a fork may have copied while it was held.
+    owner: Owner,
+}
+
+impl<T: Driven> Shared<T> {
+    pub(super) fn open(open: impl FnOnce() -> Result<T>) -> Result<Self> {
+        let (waker, woken) = UnixStream::pair()?;
+        woken.set_nonblocking(true)?;
+        let state = Mutex::new(State {
+            object: Guarded::open(open)?,
+            polling: None,
+            waker: Some(Arc::new((waker, woken))),
+            sleepers: 0,
+            closers: 0,
+            line: VecDeque::new(),
+            tickets: 0,
+            attended: LocalTime::default(),
+            background: None,
+        });
+        Ok(Self { inner: Arc::new(Inner { state, changed: Condvar::new() }), owner: Owner::new() })
+    }
+
+    fn lock(&self) -> Result<MutexGuard<'_, State<T>>> {
+        self.owner.check().map(|()| lock(&self.inner.state))
+    }
+
+    /// A call that does not wait.
+    pub(super) fn with<R>(&self, call: impl FnOnce(&mut T) -> Result<R>) -> Result<R> {
+        let mut state = self.lock()?;
+        let result = state.object.with(call);
+        self.hand_over(&mut state);
+        result
+    }
+
+    /// Keeps the background thread from taking the datagrams that an event loop sleeps for.
+    pub(super) fn leave_to_caller(&self, until: LocalTime) -> Result<()> {
+        self.lock().map(|mut state| state.attended = until)
+    }
+
+    /// Drives the object until `attempt` has a result. From `until` on, `attempt` is told that it is late, and must end.
+    pub(super) fn wait<R>(
+        &self,
+        turn: Turn,
+        until: LocalTime,
+        check: Check,
+        mut attempt: impl FnMut(&mut T, bool) -> Result<Option<R>>,
+    ) -> Result<R> {
+        let (inner, mut state) = (&*self.inner, self.lock()?);
+        state.tickets += 1;
+        let (ticket, mut check_at) = (state.tickets, clock::monotonic().plus(CHECK_EVERY));
+        state.line.extend((turn == Turn::InLine).then_some(ticket));
+        let result = loop {
+            let now = clock::monotonic();
+            let may_attempt = turn == Turn::Any || state.line.front() == Some(&ticket) || now >= until;
+            let attempted = inner.drive(&mut state, now).and_then(|()| {
+                state.object.with(|object| if may_attempt { attempt(object, now >= until) } else { Ok(None) })
+            });
+            if let Some(result) = attempted.transpose() {
+                break result;
+            }
+            let waited;
+            if now >= check_at {
+                drop(state);
+                waited = check();
+                (state, check_at) = (self.lock()?, clock::monotonic().plus(CHECK_EVERY));
+            } else {
+                (state, waited) = inner.sleep(state, until.min(check_at));
+            }
+            if let Err(error) = waited {
+                break Err(error);
+            }
+        };
+        if turn == Turn::InLine {
+            state.line.retain(|other| *other != ticket);
+            inner.wake_all(&mut state);
+        }
+        self.hand_over(&mut state);
+        result
+    }
+
+    /// Runs `close`, which drops the socket, and ends the background thread.
+    pub(super) fn close<R>(&self, close: impl FnOnce(&mut T) -> Result<R>) -> Result<R> {
+        let mut state = self.lock()?;
+        state.closers += 1;
+        self.inner.wake_all(&mut state);
+        let waited = self.inner.changed.wait_while(state, |state| state.polling.is_some());
+        state = waited.unwrap_or_else(PoisonError::into_inner);
+        state.closers -= 1;
+        state.waker = None;
+        let (result, background) = (state.object.with(close), state.background.take());
+        self.inner.notify(&state);
+        drop(state);
+        if let Some(background) = background {
+            background.thread().unpark();
+            let _its_panics_are_caught = background.join();
+        }
+        result
+    }
+
+    /// Sees to it that what a call has left to do gets done.
+    fn hand_over(&self, state: &mut State<T>) {
+        self.inner.wake_if_due(state);
+        if state.background.is_none() && state.has_work() {
+            let inner = Arc::clone(&self.inner);
+            // If the system refuses a thread, later calls and closing do the work.
+            state.background = thread::Builder::new().name("ordain".into()).spawn(move || inner.run()).ok();
+        }
+    }
+}
+
+impl<T: Driven> Drop for Shared<T> {
+    fn drop(&mut self) {
+        let _nobody_is_left_to_tell = self.close(|_| Ok(()));
+    }
+}
+
+impl<T: Driven> State<T> {
+    fn has_work(&mut self) -> bool {
+        self.object.with(|object| Ok(object.has_work())).unwrap_or(false)
+    }
+
+    fn wait(&mut self) -> Option<(RawFd, LocalTime)> {
+        self.object.with(|object| Ok(object.wait())).ok().flatten()
+    }
+}
+
+impl<T: Driven> Inner<T> {
+    /// Does nothing while another thread polls, which would miss what is received here.
+    fn drive(&self, state: &mut State<T>, now: LocalTime) -> Result<()> {
+        if state.polling.is_some() || state.closers > 0 {
+            return Ok(());
+        }
+        state.attended = now;
+        self.notify(state);
+        state.object.with(T::drive)
+    }
+
+    fn sleep<'a>(
+        &'a self,
+        mut state: MutexGuard<'a, State<T>>,
+        until: LocalTime,
+    ) -> (MutexGuard<'a, State<T>>, Result<()>) {
+        let Some(((socket, due), waker)) = state.wait().zip(state.waker.clone()) else {
+            return (state, Err(Error::closed()));
+        };
+        if state.polling.is_some() || state.closers > 0 {
+            self.wake_if_due(&mut state);
+            state.sleepers += 1;
+            let waited = self.changed.wait_timeout(state, duration(until.since(clock::monotonic())));
+            (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+            state.sleepers -= 1;
+            return (state, Ok(()));
+        }
+        let until = *state.polling.insert(until.min(due));
+        drop(state);
+        // SAFETY: `close` waits until nobody polls.
+        let polled = poll::any_readable([unsafe { BorrowedFd::borrow_raw(socket) }, waker.1.as_fd()], until);
+        let mut state = lock(&self.state);
+        if state.polling.take() != Some(until) {
+            let _one_byte_was_written = (&waker.1).read(&mut [0]);
+        }
+        self.notify(&state);
+        (state, polled.map(drop).map_err(Error::from))
+    }
+
+    fn notify(&self, state: &State<T>) {
+        if state.sleepers + state.closers > 0 {
+            self.changed.notify_all();
+        }
+    }
+
+    fn wake_poller(&self, state: &mut State<T>) {
+        if state.polling > Some(LocalTime::default())
+            && let Some(waker) = &state.waker
+        {
+            state.polling = Some(LocalTime::default());
+            let _its_next_check_wakes_it_too = (&waker.0).write(&[0]);
+        }
+    }
+
+    fn wake_all(&self, state: &mut State<T>) {
+        self.wake_poller(state);
+        self.notify(state);
+    }
+
+    fn wake_if_due(&self, state: &mut State<T>) {
+        if state.polling.is_some_and(|until| state.wait().is_some_and(|(_, due)| due < until)) {
+            self.wake_poller(state);
+        }
+    }
+
+    /// The background thread.
+    fn run(&self) {
+        let mut idle_ticks = 0;
+        loop {
+            thread::park_timeout(duration(TICK));
+            let (mut state, now) = (lock(&self.state), clock::monotonic());
+            if state.background.as_ref().is_none_or(|own| own.thread().id() != thread::current().id()) {
+                return;
+            }
+            idle_ticks = if state.has_work() { 0 } else { idle_ticks + 1 };
+            if idle_ticks == IDLE_TICKS_MAX {
+                state.background = None;
+                return;
+            }
+            if idle_ticks == 0 && now.since(state.attended) >= TICK {
+                let _the_next_call_meets_it_too = self.drive(&mut state, now);
+            }
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! A subscription that threads share, and that repeats its acknowledgement also while the program makes no call.
+use std::os::fd::{AsFd as _, AsRawFd as _, RawFd};
+
+use ordain::engine::clock;
+use ordain::types::LocalTime;
+use ordain::{Batch, Span, Subscription};
+
+use super::socket::{Driven, Shared, Turn};
+use super::{Check, warnings};
+use crate::error::{Error, Result};
+
+/// A transaction that comes this soon after opening saves the program an empty batch.
+const ACK_DUE_AFTER: Span = Span::secs(1);
+
+fn due(subscription: &Subscription) -> LocalTime {
+    let sleep = Span::new(u64::try_from(subscription.sleep_max().as_nanos()).unwrap_or(u64::MAX));
+    clock::monotonic().plus(sleep)
+}
+
+impl Driven for Option<Subscription> {
+    fn drive(&mut self) -> Result<()> {
+        Ok(self.as_mut().ok_or_else(Error::closed)?.wait_acked(Span::default()).map(drop)?)
+    }
+
+    fn wait(&self) -> Option<(RawFd, LocalTime)> {
+        self.as_ref().map(|subscription| (subscription.as_fd().as_raw_fd(), due(subscription)))
+    }
+
+    fn has_work(&self) -> bool {
+        self.as_ref().is_some_and(|subscription| !subscription.is_acked())
+    }
+}
+
+/// A subscription that threads share.
+pub struct SharedSubscription {
+    shared: Shared<Option<Subscription>>,
+    opened: LocalTime,
+}
+
+impl SharedSubscription {
+    /// Shares what `open` returns.
+    pub fn open(open: impl FnOnce() -> Result<Subscription>) -> Result<Self> {
+        Ok(Self { shared: Shared::open(|| open().map(Some))?, opened: clock::monotonic() })
+    }
+
+    /// A call that does not wait.
+    pub fn with<R>(&self, call: impl FnOnce(&mut Subscription) -> Result<R>) -> Result<R> {
+        self.shared.with(|subscription| call(subscription.as_mut().ok_or_else(Error::closed)?))
+    }
+
+    /// The next batch, and whether it is empty while [`Subscription::is_ack_due`]. If `ends_for_ack`, that ends the wait.
+    pub fn next_batch(&self, most: usize, wait: Span, ends_for_ack: bool, check: Check) -> Result<(Batch, bool)> {
+        self.shared.wait(Turn::InLine, clock::monotonic().plus(wait), check, |subscription, is_late| {
+            let subscription = subscription.as_mut().ok_or_else(Error::closed)?;
+            let batch = crate::next_batch(subscription, most, Span::default())?;
+            let is_ack_due =
+                batch.is_empty() && subscription.is_ack_due() && clock::monotonic().since(self.opened) >= ACK_DUE_AFTER;
+            Ok((is_late || !batch.is_empty() || (is_ack_due && ends_for_ack)).then_some((batch, is_ack_due)))
+        })
+    }
+
+    /// How long an event loop may sleep. The socket is left to it for that time.
+    pub fn sleep_max(&self) -> Result<Span> {
+        let due = self.with(|subscription| Ok(due(subscription)))?;
+        self.shared.leave_to_caller(due).map(|()| due.since(clock::monotonic()))
+    }
+
+    /// Ends the calls that wait. Then waits at most `wait` for the last acknowledgement, and warns if it is unconfirmed.
+    pub fn close(&self, wait: Span) {
+        if let Ok(Some(subscription)) = self.shared.close(|subscription| Ok(subscription.take()))
+            && let Err(error) = crate::catch(|| Ok(subscription.close(wait)?))
+        {
+            warnings::push(&error.text);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The objects behind handles, and their operations.
+use std::sync::{Mutex, PoisonError};
+
+use ordain_binding::ordain::{Lookup, NodeId, Options, OrderNo, ParticipantSeq, Principal, Reader, Registry, Span};
+use ordain_binding::shared::{Exclusive, SharedSubscription, connector};
+use ordain_binding::{ClientOptions, Error, Guarded, Query, Result};
+
+use crate::client::Driver;
+use crate::codec::{Input, Output};
+
+/// The operations, as `ordain.Native` numbers them.
+mod op {
+    pub(super) const OPEN_CLIENT: i32 = 1;
+    pub(super) const OPEN_SUBSCRIPTION: i32 = 2;
+    pub(super) const OPEN_READER: i32 = 3;
+    pub(super) const TURN: i32 = 4;
+    pub(super) const RETRY_TOKEN: i32 = 5;
+    pub(super) const NEXT_BATCH: i32 = 6;
+    pub(super) const ACK: i32 = 7;
+    pub(super) const QUERY_TX: i32 = 8;
+    pub(super) const QUERY_PARTICIPANT: i32 = 9;
+    pub(super) const QUERY_ORDER: i32 = 10;
+    pub(super) const OPEN_REGISTRY: i32 = 11;
+    pub(super) const CLOSE: i32 = 12;
+    pub(super) const STATE: i32 = 13;
+    pub(super) const SILENCE_LIMIT: i32 = 14;
+    pub(super) const ADD: i32 = 15;
+    pub(super) const REMOVE: i32 = 16;
+    pub(super) const LIST: i32 = 17;
+    pub(super) const PRINCIPAL: i32 = 18;
+    pub(super) const BOOKMARK_AT: i32 = 19;
+}
+
+pub(crate) enum Object {
+    Client(Box<Mutex<Guarded<Driver>>>),
+    Subscription(SharedSubscription),
+    Reader(Box<Exclusive<Reader>>),
+    Registry(Box<Exclusive<Registry>>),
+}
+
+/// The JVM handles signals on threads of its own.
+fn no_check() -> Result<()> {
+    Ok(())
+}
+
+fn unknown(operation: i32) -> Error {
+    Error::argument(format_args!("operation {operation}: the jar and its native library do not match"))
+}
+
+pub(crate) fn call(object: Option<&Object>, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
+    match (object, operation) {
+        (None, op::PRINCIPAL) => _ = out.u64(Principal::of(input.text()?).map_err(Error::argument)?.get()),
+        (None, op::BOOKMARK_AT) => {
+            out.bytes(input.bookmark()?.at(ParticipantSeq::new(input.u64()?)).to_string().as_bytes());
+        }
+        (None, _) => {
+            let object = Box::new(open(operation, input, out)?);
+            out.u64(Box::into_raw(object).expose_provenance() as u64);
+        }
+        (Some(Object::Client(driver)), _) => {
+            let mut driver = driver.lock().unwrap_or_else(PoisonError::into_inner);
+            match operation {
+                op::TURN => driver.with(|driver| driver.turn(input, out))?,
+                op::RETRY_TOKEN => driver.with(|driver| driver.retry_token(Span::new(input.u64()?), out))?,
+                op::CLOSE => driver.close(),
+                _ => return Err(unknown(operation)),
+            }
+        }
+        (Some(Object::Subscription(feed)), _) => subscription(feed, operation, input, out)?,
+        (Some(Object::Reader(reader)), op::CLOSE) => reader.close(),
+        (Some(Object::Reader(reader)), _) => {
+            out.batch(&reader.call(no_check, |reader| query(operation, input)?.run(reader))?);
+        }
+        (Some(Object::Registry(shared)), op::CLOSE) => shared.close(),
+        (Some(Object::Registry(shared)), _) => shared.call(no_check, |own| registry(own, operation, input, out))?,
+    }
+    Ok(())
+}
+
+fn open(operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<Object> {
+    let connector = connector(input.text()?, input.text()?.as_ref(), input.u64()?)?;
+    let options: Options = ClientOptions { timeout_ms: input.u64()?, in_flight_max: input.u32()? as usize }.into();
+    let reader = || Ok(connector.reader(options.timeout)?);
+    Ok(match operation {
+        op::OPEN_CLIENT => {
+            Object::Client(Mutex::new(Guarded::open(|| Driver::connect(&connector, options, out))?).into())
+        }
+        op::OPEN_SUBSCRIPTION => {
+            let (participant, from) = (input.optional()?.map(|id| NodeId::new(id as u32)), input.bookmark()?);
+            out.batch_head(from, 0);
+            Object::Subscription(SharedSubscription::open(|| Ok(connector.subscribe(participant, from)?))?)
+        }
+        op::OPEN_READER => Object::Reader(Exclusive::open(options.timeout, reader)?.into()),
+        op::OPEN_REGISTRY => {
+            Object::Registry(Exclusive::open(options.timeout, || reader().map(Registry::from))?.into())
+        }
+        _ => return Err(unknown(operation)),
+    })
+}
+
+fn subscription(feed: &SharedSubscription, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
+    match operation {
+        op::NEXT_BATCH => {
+            let (batch, is_ack_due) =
+                feed.next_batch(input.u32()? as usize, Span::new(input.u64()?), false, no_check)?;
+            out.u32(is_ack_due.into()).batch(&batch);
+        }
+        op::ACK => feed.with(|feed| Ok(feed.acknowledge(input.bookmark()?)?))?,
+        op::STATE => {
+            let (silence, is_acked) = feed.with(|feed| Ok((feed.silence(), feed.is_acked())))?;
+            out.u64(silence.get()).u32(is_acked.into());
+        }
+        op::SILENCE_LIMIT => {
+            feed.with(|feed| input.u64().map(|limit| feed.set_silence_limit(Some(Span::new(limit)))))?
+        }
+        op::CLOSE => feed.close(Span::new(input.u64()?)),
+        _ => return Err(unknown(operation)),
+    }
+    Ok(())
+}
+
+fn query(operation: i32, input: &mut Input<'_>) -> Result<Query> {
+    let lookup = match operation {
+        op::QUERY_TX => return Ok(Query { lookup: Lookup::Tx(input.tx()?), limit: 1 }),
+        op::QUERY_PARTICIPANT => Lookup::Participant(input.participant()?, ParticipantSeq::new(input.u64()?)),
+        op::QUERY_ORDER => Lookup::Order(OrderNo::new(input.u64()?)),
+        _ => return Err(unknown(operation)),
+    };
+    Ok(Query { lookup, limit: input.u32()? })
+}
+
+fn registry(registry: &mut Registry, operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<()> {
+    match operation {
+        op::ADD => out.backlog(&registry.add(input.participant()?, input.optional()?)?),
+        op::ACK => out.backlog(&registry.ack(input.participant()?, ParticipantSeq::new(input.u64()?))?),
+        op::REMOVE => registry.remove(input.participant()?)?,
+        op::LIST => registry.list()?.iter().for_each(|state| out.backlog(state)),
+        _ => return Err(unknown(operation)),
+    }
+    Ok(())
+}
