@@ -148,7 +148,7 @@ fn check_tells_every_fault_with_file_line_range_and_fix() {
     let dir = cluster();
     let file = dir.path().join("d/ordain.toml");
     let text = fs::read_to_string(&file).unwrap();
-    let text = text.replace("# payload = 1472", "payload = 9000").replace("# beat = \"10ms\"", "beet = \"10ms\"");
+    let text = text.replace("# payload = 1472", "payload = 9000") + "[broadcast]\nbeet = \"10ms\"\n";
     fs::write(&file, &text).unwrap();
     let line = |part: &str| text.lines().position(|line| line.contains(part)).unwrap() + 1;
     let run = ordain(dir.path(), &["config", "check", "d/ordain.toml"]);

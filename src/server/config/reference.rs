@@ -1,5 +1,7 @@
 //! Generates `docs/reference/settings.md` from the table of settings, and tests that the page is up to date.
+//! Also checks the main values in `docs/reference/limits.md`.
 use super::schema::{SECTIONS, SETTINGS, Scope, Setting};
+use super::template::BASIC;
 use super::value::Kind;
 
 const REGENERATE: &str = "ORDAIN_UPDATE_DOCS=1 cargo test --lib settings_page";
@@ -22,7 +24,7 @@ beat = "5ms"           # the setting broadcast.beat
 
 | to | run |
 |---|---|
-| write a file with all defaults | `ordain init DIR` |
+| write a file with the basic settings | `ordain init DIR` |
 | find the errors in a file | `ordain config check FILE` |
 | see each value and where it comes from | `ordain config show FILE` |
 | override a value for one command | `--set broadcast.beat=5ms` |
@@ -30,7 +32,7 @@ beat = "5ms"           # the setting broadcast.beat
 A duration needs a unit: `ns`, `us`, `ms`, `s`, `min` or `h`. A size is in bytes, `KiB`, `MiB` or `GiB`. A relative path
 starts at the directory of the file.
 
-A server reads its settings at start; [operating.md](../operate/operating.md) shows how to change them with a rolling restart.
+A server reads its settings at start, so [change them by a rolling restart](../operate/operating.md#change-a-setting).
 Servers may have different values, except for the settings that are marked:
 
 - **Same on all servers**: servers with different values refuse each other.
@@ -82,17 +84,21 @@ fn entry(setting: &Setting) -> String {
         Scope::Told => " **Announced.**",
         Scope::Local => "",
     };
-    let facts = paragraph(&format!("Default `{default}`{laptop}. {}.{scope}", values(*kind)));
+    let advanced = if BASIC.contains(key) { "" } else { "*Advanced.* " };
+    let facts = paragraph(&format!("{advanced}Default `{default}`{laptop}. {}.{scope}", values(*kind)));
     format!("\n### `{key}`\n{}{facts}", paragraph(&setting.help.concat()))
 }
 
 fn page() -> String {
-    let (mut contents, mut body) = (String::from("\n| section | about |\n|---|---|\n"), String::new());
+    let basic: Vec<_> = BASIC.iter().map(|key| format!("[`{key}`](#{})", key.replace('.', ""))).collect();
+    let contents = paragraph(&format!(
+        "The basic settings are {}. The others are marked *advanced*: leave them alone unless a message or this manual \
+         names them.",
+        basic.join(", ")
+    ));
+    let mut body = String::new();
     for (name, help) in SECTIONS {
         let (title, help) = (if name.is_empty() { "General" } else { name }, help.concat());
-        let topic = help.split(':').next().and_then(|topic| topic.split(". ").next()).unwrap_or_default();
-        let topic = topic.split(", at ").next().unwrap_or_default().trim().trim_end_matches('.');
-        contents += &format!("| [{title}](#{}) | {topic} |\n", title.to_lowercase().replace('.', ""));
         body += &format!("\n## {title}\n{}", paragraph(&help));
         body.extend(SETTINGS.iter().filter(|setting| setting.section == *name).map(entry));
     }
@@ -107,4 +113,22 @@ fn settings_page_matches_the_table() {
     }
     let is_current = std::fs::read_to_string(path).is_ok_and(|text| text == page());
     assert!(is_current, "docs/reference/settings.md differs from the table of settings; run `{REGENERATE}`");
+}
+
+#[test]
+fn limits_in_the_manual_are_those_of_the_code() {
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/limits.md")).unwrap();
+    let page = page.replace(',', "");
+    for (limit, value) in [
+        ("participants of a transaction", crate::types::PARTICIPANTS_MAX),
+        ("bytes of data", crate::types::DATA_MAX),
+        ("history depth", crate::types::HISTORY_MAX),
+        ("requests in flight in a session", crate::types::WINDOW),
+        ("registered participants", crate::wire::command::REGISTERED_MAX),
+        ("subscribers of a server", crate::server::order::queries::SUBSCRIBERS_MAX),
+        ("queued queries and renewals of an ingress", crate::server::order::queries::QUERY_SLOTS),
+        ("connections to the metrics port", crate::server::supervisor::prometheus::CONNECTIONS_MAX),
+    ] {
+        assert!(page.contains(&format!("| {limit} | {value} ")), "{limit}: the code has {value}");
+    }
 }

@@ -1,4 +1,4 @@
-//! The commented `ordain.toml` that `ordain init` writes: every setting with its help, range and default.
+//! The commented `ordain.toml` that `ordain init` writes: the basic settings, with help, range and default.
 //!
 //! **Why generated.** It follows the table of settings, so it can show neither a key that is not known nor an old
 //! default; a test reads it back.
@@ -14,6 +14,26 @@ use super::value::{literal, quoted};
 pub const BASE_PORT: u16 = 7100;
 /// Ports a server uses: one for servers, one for clients.
 pub const PORTS: u16 = 2;
+
+/// What an operator decides for a new cluster. All other settings are advanced, and written only if they are set.
+pub(super) const BASIC: &[&str] = &[
+    "key",
+    "state_dir",
+    "wire.payload",
+    "ledger.profile",
+    "ledger.retain_entries",
+    "ledger.retain_parts",
+    "ledger.retain_data",
+    "ledger.backlog",
+    "journal.on",
+    "journal.dir",
+    "journal.patience",
+    "engine.path",
+    "metrics.port",
+    "metrics.listen",
+    "read.allowed",
+    "write.allowed",
+];
 
 /// A server to be written: its host and its two ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,9 +67,17 @@ pub fn render(entries: &[Entry], set: &[(&str, &str)]) -> String {
     let mut out = String::from(
         "# Ordain: the configuration of one cluster. Copy this file and the key, unchanged, to every host.\n\
          # Lines that begin with `#` show defaults; remove the `#` to change one. Durations: 50us, 10ms, 60s; sizes: 1472,\n\
-         # 16MiB. `ordain config check FILE` explains what is wrong; `ordain config show FILE` prints what is in force.\n",
+         # 16MiB. `ordain config check FILE` explains what is wrong; `ordain config show FILE` prints what is in force.\n\
+         # That includes the advanced settings, which you can add here: see reference/settings.md in the manual.\n",
     );
+    let value = |setting: &Setting| set.iter().find(|(key, _)| *key == setting.key).map(|(_, value)| *value);
     for (name, help) in SECTIONS {
+        let section = SETTINGS.iter().filter(|setting| setting.section == *name);
+        let shown: Vec<_> =
+            section.filter(|setting| BASIC.contains(&setting.key) || value(setting).is_some()).collect();
+        if shown.is_empty() {
+            continue;
+        }
         out.push('\n');
         if name.is_empty() {
             comment(&mut out, help);
@@ -62,10 +90,7 @@ pub fn render(entries: &[Entry], set: &[(&str, &str)]) -> String {
                 out.push_str("# To use this section, remove the `#` before its name too. Releases without a journal refuse it.\n");
             }
         }
-        for setting in SETTINGS.iter().filter(|setting| setting.section == *name) {
-            let value = set.iter().find(|(key, _)| *key == setting.key).map(|(_, value)| *value);
-            write_setting(&mut out, setting, value, is_laptop);
-        }
+        shown.into_iter().for_each(|setting| write_setting(&mut out, setting, value(setting), is_laptop));
         if name.is_empty() {
             servers(&mut out, entries);
         }
@@ -154,6 +179,15 @@ mod tests {
             .map(|line| format!("{line}\n"))
             .collect();
         let config = Config::parse(Path::new("ordain.toml"), &bare, &[]).unwrap();
+        assert_eq!(config.rows().filter(|row| matches!(row.origin, Origin::File(_))).count(), BASIC.len());
+    }
+
+    #[test]
+    fn advanced_setting_is_written_only_if_it_is_set() {
+        let entries = entries(&hosts(&["a"]), 7100).unwrap();
+        assert!(!render(&entries, &[]).contains("[broadcast]"));
+        let all: Vec<_> = SETTINGS.iter().map(|setting| (setting.key, setting.default)).collect();
+        let config = Config::parse(Path::new("ordain.toml"), &render(&entries, &all), &[]).unwrap();
         assert!(config.rows().all(|row| matches!(row.origin, Origin::File(_))));
     }
 
