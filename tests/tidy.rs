@@ -408,7 +408,9 @@ fn links_of_the_documentation_lead_somewhere() {
                 let target = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
                 let leads = target.exists()
                     && (anchor.is_empty() || fs::read_to_string(&target).is_ok_and(|page| has_heading(&page, anchor)));
-                if !leads {
+                let leaves_book = path.starts_with(root().join("docs"))
+                    && link.matches("../").count() + 2 > path.strip_prefix(root()).unwrap().components().count();
+                if !leads || leaves_book {
                     wrong.push(format!("{}:{number}: {link} leads nowhere", path.display()));
                 }
             }
@@ -416,6 +418,36 @@ fn links_of_the_documentation_lead_somewhere() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(found > 50, "only {found} links found");
+}
+
+#[test]
+fn the_book_has_every_page_and_names_only_files_that_exist() {
+    let (docs, mut wrong) = (root().join("docs"), Vec::new());
+    let contents = fs::read_to_string(docs.join("SUMMARY.md")).unwrap() + "(SUMMARY.md)";
+    for (path, text) in pages() {
+        if path.strip_prefix(&docs).is_ok_and(|page| !contents.contains(&format!("({})", page.display()))) {
+            wrong.push(format!("{} is not in SUMMARY.md", path.display()));
+        }
+        for (number, line) in prose(&text) {
+            let words = line.split('`').skip(1).step_by(2).flat_map(str::split_whitespace);
+            let paths =
+                words.filter(|word| ["src/", "tests/", "bench/", ".ci/"].iter().any(|top| word.starts_with(top)));
+            let missing = paths.filter(|file| !file.contains('*') && !root().join(file).exists());
+            wrong.extend(missing.map(|file| format!("{}:{number}: {file} is not there", path.display())));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn the_changelog_begins_with_the_version_of_all_packages() {
+    let after = |file: &str, start: &str| {
+        let text = fs::read_to_string(root().join(file)).unwrap();
+        text.lines().find_map(|line| line.strip_prefix(start)).unwrap().trim_matches('"').to_owned()
+    };
+    for manifest in ["Cargo.toml", "src/bindings/Cargo.toml"] {
+        assert_eq!(after(manifest, "version = "), after("docs/reference/changelog.md", "## "), "{manifest}");
+    }
 }
 
 #[test]

@@ -13,9 +13,12 @@
 //! **Not here**: what the commands do.
 
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{CommandFactory as _, Parser as _};
+use clap::{CommandFactory as _, FromArgMatches as _};
+
+use crate::stats::commit::Commit;
 
 pub mod config;
 mod core_dumps;
@@ -51,18 +54,21 @@ pub use compat::*;
 
 pub use error::{Error, Status};
 
-/// Declares the commands: `Name(module)`, the comment above being the help; makes the parser and the dispatch.
+/// Declares the commands in groups: `Name(module)`, the comment above being the help; makes the parser and the dispatch.
 macro_rules! commands {
-    ($($(#[doc = $help:literal])+ $name:ident($module:ident),)*) => {
+    ($($heading:literal { $($(#[doc = $help:literal])+ $name:ident($module:ident),)+ })*) => {
+        /// The headings of `--help`, and how many commands stand under each.
+        const GROUPS: &[(&str, usize)] = &[$(($heading, [$(stringify!($name)),+].len())),*];
+
         #[derive(Debug, clap::Subcommand)]
         enum Command {
-            $($(#[doc = $help])+ $name($module::Args),)*
+            $($($(#[doc = $help])+ $name($module::Args),)+)*
         }
 
         impl Command {
             fn run(&self) -> Result<ExitCode, Error> {
                 match self {
-                    $(Self::$name(args) => $module::run(args),)*
+                    $($(Self::$name(args) => $module::run(args),)+)*
                 }
             }
         }
@@ -70,74 +76,103 @@ macro_rules! commands {
 }
 
 commands! {
-    /// Run a cluster on this machine, load it, verify the order
-    Demo(demo),
-    /// Keep a cluster up on this machine, to develop and test clients against
-    Dev(dev),
-    /// Write the configuration and the key of a new cluster
-    Init(init),
-    /// Check a configuration, or show what is in force
-    Config(config),
-    /// Make a cluster key, or the key of one principal
-    Keygen(keygen),
-    /// Change the cluster key while the cluster runs, or revoke a principal
-    Key(key),
-    /// Run one server
-    Serve(serve),
-    /// Stop a whole cluster on purpose; the order is kept
-    Stop(stop),
-    /// After an instance is lost: let this host's server help to form a new one
-    NewInstance(new_instance),
-    /// Verify a server's journal on disk
-    Journal(journal),
-    /// Show whether the cluster orders, and the state of each server, running or dead
-    Status(status),
-    /// Show the status live
-    Top(top),
-    /// Order one transaction
-    Order(order),
-    /// Read what was ordered: a transaction, a participant's sequence, the stream
-    Query(query),
-    /// Register participants, whose transactions are then kept until they are acknowledged
-    Participant(participant),
-    /// Generate load, and report throughput and latency
-    Load(load),
-    /// Show, merge, compare and draw interval logs of latencies
-    Hist(hist),
-    /// Check that traces taken together keep the contract
-    Verify(verify),
-    /// Try to break the order: the real protocol code under simulated faults
-    Sim(sim),
-    /// Check how this host is tuned, tune it, undo it
-    Tune(tune),
-    /// Write man pages, and completions for bash, zsh and fish
-    Manual(manual),
+    "For developers" {
+        /// Run a cluster on this machine, load it, verify the order
+        Demo(demo),
+        /// Keep a cluster up on this machine, to develop and test clients against
+        Dev(dev),
+        /// Order one transaction
+        Order(order),
+        /// Read what was ordered: a transaction, a participant's sequence, the stream
+        Query(query),
+        /// Register participants, whose transactions are then kept until they are acknowledged
+        Participant(participant),
+    }
+    "For operators" {
+        /// Write the configuration and the key of a new cluster
+        Init(init),
+        /// Check a configuration, or show what is in force
+        Config(config),
+        /// Run one server
+        Serve(serve),
+        /// Show whether the cluster orders, and the state of each server, running or dead
+        Status(status),
+        /// Show the status live
+        Top(top),
+        /// Stop a whole cluster on purpose; the order is kept
+        Stop(stop),
+        /// Make a cluster key, or the key of one principal
+        Keygen(keygen),
+        /// Change the cluster key while the cluster runs, or revoke a principal
+        Key(key),
+        /// Verify a server's journal on disk
+        Journal(journal),
+        /// After an instance is lost: let this host's server help to form a new one
+        NewInstance(new_instance),
+        /// Check how this host is tuned, tune it, undo it
+        Tune(tune),
+    }
+    "For testers" {
+        /// Generate load, and report throughput and latency
+        Load(load),
+        /// Show, merge, compare and draw interval logs of latencies
+        Hist(hist),
+        /// Check that traces taken together keep the contract
+        Verify(verify),
+        /// Try to break the order: the real protocol code under simulated faults
+        Sim(sim),
+    }
+    "For packagers" {
+        /// Write man pages, and completions for bash, zsh and fish
+        Manual(manual),
+    }
 }
 
 /// Ordain: one global order for transactions, with dense numbers, no leader, and no loss while a majority is up.
 #[derive(Debug, clap::Parser)]
-#[command(name = "ordain", version = VERSION, arg_required_else_help = true, after_help = AFTER_HELP)]
+#[command(name = "ordain", version = VERSION.as_str(), arg_required_else_help = true, after_help = AFTER_HELP)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
 }
 
-/// The definition of all commands, for generating documentation.
+/// The definition of all commands. The parser has no headings for commands, so their list is laid out here.
 fn definition() -> clap::Command {
-    Cli::command()
+    let all = Cli::command();
+    let width = all.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
+    let mut rows = all.get_subcommands().map(|command| {
+        let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+        let lines = out::wrap(about.split(' '), 80 - (width + 4));
+        format!("  {:width$}  {}\n", command.get_name(), lines.join(&format!("\n{:width$}    ", "")))
+    });
+    let group = move |(heading, count): &(&str, usize)| {
+        format!("{heading}:\n{}\n", rows.by_ref().take(*count).collect::<String>())
+    };
+    let groups: String = GROUPS.iter().map(group).collect();
+    all.help_template(format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}Options:\n{{options}}{{after-help}}"
+    ))
 }
 
-/// What `ordain --version` says after the name: product, wire and stats-file versions.
-const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (wire 1, stats file 1)");
-// `concat!` cannot use numeric constants, so check that the text matches them.
-const _: () = assert!(crate::wire::VERSION == 1, "VERSION must name the wire version");
-const _: () = assert!(crate::stats::LAYOUT_VERSION == 1, "VERSION must name the stats file's version");
+/// What `ordain --version` says after the name.
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let (wire, stats) = (crate::wire::VERSION, crate::stats::LAYOUT_VERSION);
+    let commit = Commit::own().hash().unwrap_or_else(|| "unknown".to_owned());
+    format!("{} (wire {wire}, stats file {stats}), commit {commit}", env!("CARGO_PKG_VERSION"))
+});
 
 const AFTER_HELP: &str = "Example:
   ordain init d && ordain config check d/ordain.toml
 
 Exit status: 0 done; 1 the answer is no; 2 usage or configuration; 69 no quorum, no answer in time, or \
 another failure that may pass; 77 permission.";
+
+/// Like [`main`], for a program that was built from the commit with this hash. Any other text means that it is unknown.
+#[must_use]
+pub fn main_at(commit: &str) -> ExitCode {
+    Commit::set(commit);
+    main()
+}
 
 /// Runs the command line of this process; returns its exit status.
 #[must_use]
@@ -146,7 +181,7 @@ pub fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|command| command == "serve") {
         let _serve_reports_a_failure = crate::server::supervisor::sighup::catch();
     }
-    let cli = match Cli::try_parse() {
+    let cli = match definition().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => return refused(&guided(error), &command(std::env::args().skip(1))),
     };
@@ -220,6 +255,16 @@ fn one_line(text: &str, command: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use clap::Parser as _;
+
+    #[test]
+    fn help_lists_every_command_once_under_its_heading() {
+        let help = definition().render_help().to_string();
+        for command in Cli::command().get_subcommands() {
+            assert_eq!(help.matches(&format!("\n  {} ", command.get_name())).count(), 1, "{help}");
+        }
+        assert!(help.contains("For operators:\n  init ") && help.contains("For testers:\n  load "), "{help}");
+    }
 
     #[test]
     fn command_table_is_sound() {

@@ -158,6 +158,7 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "backlog_bytes"),
     ("order", "backlog_quota_bytes"),
     ("order", "backlog_age_ms"),
+    ("house", "commit"),
 ];
 
 /// Packs the metrics of a running server.

@@ -41,6 +41,7 @@ const LEFT_OUT: &[&str] = &[
     "clock_stamps",
     "clock_device",
     "ended",
+    "commit",
     "share_under_way",
     "share_part",
     "share_name",

@@ -706,6 +706,8 @@ blocks! {
         stored_local_ns: Gauge, "ns";
         /// Errors and events that are missing in the files, because too many waited for the disk.
         disk_writes_dropped: Counter, "";
+        /// The commit of the server's program: 2^28 plus the first seven digits of its hash; 0: unknown.
+        commit: Gauge, "";
         /// How the server ended: [`Ended`]; 0: it runs, or was killed.
         ended: Gauge, "";
         /// 1 once the server has ended with its state on disk.

@@ -7,7 +7,7 @@
 //! - [`digest`] packs metrics for remote queries; [`exposition`] formats them for Prometheus.
 //! - [`recent`] computes percentiles of the last second; [`poisson_bounds`] bounds the rate of a rare event;
 //!   [`warnings`] has the thresholds that call for an operator; [`backlogs`] has the lag of registered participants;
-//!   [`clock_probe`] reads cluster time, for tests.
+//!   [`clock_probe`] reads cluster time, for tests; `commit` identifies the build.
 //!
 //! **Why a mapped file.** Counting costs one store to memory, with no lock or system call. The kernel keeps the pages
 //! when the process is killed, so a dead server's last metrics can be read. The design follows Aeron's
@@ -61,6 +61,7 @@
 pub mod backlogs;
 pub mod cells;
 pub mod clock_probe;
+pub(crate) mod commit;
 pub mod digest;
 pub mod directory;
 pub mod errors;

@@ -72,9 +72,10 @@ fn head(report: &Report, page: &mut Page) {
     page.line(format_args!("server {id} of {servers}: {life}; {state}"));
     let written = report.written_ago_ms.map_or_else(|| "never".to_owned(), |ms| format!("{} ago", long(ms)));
     page.line(format_args!(
-        "  process    {}, version {}, up {}, last wrote {written}",
+        "  process    {}, version {}, commit {}, up {}, last wrote {written}",
         or_dash(report.pid),
         or_dash(report.version.as_ref()),
+        or_dash(report.commit.as_ref()),
         or_dash(report.uptime_ms.map(long))
     ));
     page.line(format_args!(

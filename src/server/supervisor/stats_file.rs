@@ -20,6 +20,7 @@ use crate::engine::clock;
 use crate::engine::net::Drops;
 use crate::engine::worker::{Running, WorkerReport, WorkerStats};
 use crate::protocol::replica::Step;
+use crate::stats::commit::Commit;
 use crate::stats::errors::{CHANGES, ErrorLog, Errors, PanicMessage};
 use crate::stats::file::{BlockSlot, Builder, FileError, Mirror, Owner, Stats, View};
 use crate::stats::file_name;
@@ -296,6 +297,7 @@ impl StatsFile {
     }
 
     fn refresh(&mut self) {
+        self.block.commit.set(Commit::own().0);
         self.block.written_local_ns.set(clock::monotonic().get());
         self.block.written_ns.set(clock::realtime().get());
         self.block.disk_writes_dropped.set(self.writer.dropped());

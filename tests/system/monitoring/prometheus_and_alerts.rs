@@ -38,7 +38,10 @@ fn remote_status_shows_every_server_and_a_lost_majority_is_reported_once() {
         (lines.len() == 3 && lines.iter().all(|line| line["n_ordered"] == 1 && line["state"] == "member"))
             .then_some(lines)
     });
+    let version = text(&ordain().arg("--version").output().unwrap().stdout);
     for (id, line) in (1..).zip(&lines) {
+        let commit = line["commit"].as_str().unwrap_or("unknown");
+        assert!(version.ends_with(&format!(", commit {commit}\n")), "{commit}: {version}");
         assert_eq!(
             (&line["id"], &line["told_by"], &line["file"]),
             (&Value::from(id), &Value::from("server"), &Value::Null)

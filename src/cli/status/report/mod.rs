@@ -20,6 +20,7 @@ use super::retention::Retention;
 use super::slow::SlowServer;
 use crate::protocol::replica::InForce;
 use crate::stats::cells::Distribution;
+use crate::stats::commit::Commit;
 use crate::stats::errors::Noted;
 use crate::stats::metrics::{Ended, State};
 use crate::stats::poisson_bounds::Share;
@@ -94,6 +95,8 @@ pub struct Report {
     pub written_ago_ms: Option<f64>,
     /// The program's version.
     pub version: Option<String>,
+    /// The commit that the program was built from; null for version 0.1.0, or if the build did not know it.
+    pub commit: Option<String>,
     /// The I/O backend.
     pub engine: Option<String>,
     /// How its workers wait.
@@ -513,6 +516,7 @@ impl Report {
             uptime_ms: Some(view.uptime_ms(runs)),
             written_ago_ms: view.written_ago_ms(),
             version: read.labels.get("version").and_then(Value::as_str).map(str::to_owned),
+            commit: Commit::of(read).hash(),
             engine: view.engine(),
             waiting: view.of_workers("waiting"),
             n_ordered: order("ordered"),
