@@ -173,17 +173,21 @@ impl Names {
 
     fn on_send(&mut self, address: &mut SocketAddr, at: usize, now: LocalTime) {
         if self.servers[at].unanswered >= 2 && now.since(self.servers[at].since) >= SILENT_AFTER {
-            self.try_next(address, at);
-            if now >= self.look_up_at {
-                self.look_up_at = now.plus(LOOK_UP_EVERY);
-                for Server { host, lookup, .. } in &mut self.servers {
-                    lookup.get_or_insert_with(|| Lookup::start(host, true));
-                }
-            }
+            self.on_silence(address, at, now);
         }
         let server = &mut self.servers[at];
         server.since = if server.unanswered == 0 { now } else { server.since };
         server.unanswered = server.unanswered.saturating_add(1);
+    }
+
+    fn on_silence(&mut self, address: &mut SocketAddr, at: usize, now: LocalTime) {
+        self.try_next(address, at);
+        if now >= self.look_up_at {
+            self.look_up_at = now.plus(LOOK_UP_EVERY);
+            for Server { host, lookup, .. } in &mut self.servers {
+                lookup.get_or_insert_with(|| Lookup::start(host, true));
+            }
+        }
     }
 
     /// Goes round the addresses by value, because a name service may rotate its list with every lookup.
@@ -228,6 +232,15 @@ impl Names {
             *cluster.servers.get_mut(at)? = from;
             ServerId::from_index(at)
         })
+    }
+
+    /// For a caller that asks all servers with sockets and retries of its own: notes which of them have replied.
+    #[cfg(feature = "server")]
+    pub(crate) fn on_round(&mut self, cluster: &mut Cluster, replied: impl Iterator<Item = bool>) {
+        self.collect(cluster);
+        for (at, _) in replied.enumerate().take(self.servers.len()).filter(|(_, has_replied)| !has_replied) {
+            self.on_silence(&mut cluster.servers[at], at, clock::monotonic());
+        }
     }
 
     /// Notes a reply of the client's own cluster.

@@ -28,6 +28,7 @@ use super::serve::count_signals;
 use super::target::instance::{self, Expected};
 use super::target::{Target, check_server, confirm_wait, number, rate, server_id, span};
 use super::{Error, Status, out};
+use crate::client::names::Names;
 use crate::client::sans_io::Choice;
 use crate::client::seed;
 use crate::engine::clock;
@@ -219,7 +220,7 @@ fn arrival(text: &str) -> Result<Arrival, String> {
 /// # Errors
 /// Wrong usage, no servers, or files that cannot be written.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
-    let (plan, config) = plan(args)?;
+    let (plan, names, config) = plan(args)?;
     let (files, page) = files(args)?;
     let stop = Interrupt::catch()?;
     let processes = Processes::find(&plan.cluster.servers);
@@ -242,6 +243,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if args.spin {
         generator.spin();
     }
+    generator.follow(names);
     generator.send_data(args.data_bytes);
     let first = generator.machine().instance();
     instance::compare(config.as_ref(), first);
@@ -307,8 +309,9 @@ pub struct Outcome {
     pub best: Option<f64>,
 }
 
-fn plan(args: &Args) -> Result<(Plan, Option<Config>), Error> {
-    let (cluster, config) = args.target.cluster_and_config()?;
+fn plan(args: &Args) -> Result<(Plan, Names, Option<Config>), Error> {
+    let (connector, config) = args.target.connector()?;
+    let (names, cluster) = (connector.names(), connector.probed().cluster);
     if cluster.name.starts_with(MONITOR) {
         let name = &cluster.name;
         return Err(Error::permission(format!(
@@ -351,7 +354,7 @@ fn plan(args: &Args) -> Result<(Plan, Option<Config>), Error> {
         seed: args.seed.unwrap_or(run),
         run,
     };
-    Ok((plan, config))
+    Ok((plan, names, config))
 }
 
 /// The epoch changes known to this host's servers, with wall-clock times, for annotating the latency plot.

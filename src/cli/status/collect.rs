@@ -15,7 +15,7 @@ use super::{keys, other_instances, remote};
 use crate::cli::config::{load, locate};
 use crate::cli::target::{Target, instance};
 use crate::cli::{Error, Status, out};
-use crate::client::cluster::Cluster;
+use crate::client::connector::Connector;
 use crate::engine::clock;
 use crate::server::config::Config;
 use crate::stats::file::draft_path;
@@ -53,9 +53,9 @@ pub(crate) enum Source {
     /// These stats files.
     Files(Vec<PathBuf>),
     /// A whole cluster; without its key no server can be asked.
-    Cluster(Box<Config>, Result<Cluster, Error>),
+    Cluster(Box<Config>, Result<Connector, Error>),
     /// A whole cluster, whose servers are all asked.
-    Addresses(Cluster),
+    Addresses(Connector),
 }
 
 impl Files {
@@ -69,8 +69,8 @@ impl Files {
         }
         let Some(key) = &self.key else { return Source::cluster(&locate(self.config.as_deref())?, &self.set) };
         let (config, set, servers) = (self.config.clone(), self.set.clone(), self.servers.clone());
-        let cluster = Target { config, set, servers, key: Some(key.clone()) }.cluster()?;
-        keys::may_read_status(key, &cluster.name)?;
+        let cluster = Target { config, set, servers, key: Some(key.clone()) }.connector()?.0.probed();
+        keys::may_read_status(key, &cluster.cluster().name)?;
         // Stats files would hide that the servers do not accept the key.
         Ok(Source::Addresses(cluster))
     }
@@ -90,17 +90,22 @@ impl Source {
     /// The cluster of the configuration at `path`, with the overrides in `set`.
     pub(crate) fn cluster(path: &Path, set: &[String]) -> Result<Self, Error> {
         let config = load(path, set)?;
-        let cluster = Target::of_config(path, set).cluster().inspect_err(|error| {
+        let cluster = Target::of_config(path, set).connector().map(|(it, _)| it.probed()).inspect_err(|error| {
             out::note(format_args!("ordain: {error}; only servers of this host are shown"));
         });
         Ok(Self::Cluster(Box::new(config), cluster))
+    }
+
+    /// Where the servers are asked, if they are.
+    pub(crate) const fn connector(&mut self) -> Option<&mut Connector> {
+        if let Self::Cluster(_, Ok(connector)) | Self::Addresses(connector) = self { Some(connector) } else { None }
     }
 
     /// The source's name, for display.
     pub(crate) fn name(&self) -> String {
         match self {
             Self::Files(_) => "stats files".to_owned(),
-            Self::Addresses(cluster) => cluster.name.clone(),
+            Self::Addresses(cluster) => cluster.cluster().name.clone(),
             Self::Cluster(config, _) => config.path().display().to_string(),
         }
     }
@@ -127,9 +132,11 @@ impl Source {
                 seen
             }
             Self::Cluster(config, cluster) => collect_cluster(config, cluster),
-            Self::Addresses(cluster) => {
-                ServerReports { servers: super::ask_all(cluster, None).0, is_cluster: true, unread: Vec::new() }
-            }
+            Self::Addresses(cluster) => ServerReports {
+                servers: super::ask_all(cluster.cluster(), None).0,
+                is_cluster: true,
+                unread: Vec::new(),
+            },
         }
     }
 
@@ -198,7 +205,7 @@ fn read(file: &Path) -> Result<Report, ReadError> {
     Snapshot::read(file).map(|snapshot| Report::new(file, &snapshot, moment()))
 }
 
-fn collect_cluster(config: &Config, cluster: &Result<Cluster, Error>) -> ServerReports {
+fn collect_cluster(config: &Config, cluster: &Result<Connector, Error>) -> ServerReports {
     let files: Vec<PathBuf> = files(config).collect();
     let local = read_all(&files, FILE_TIMEOUT);
     let remembered =
@@ -207,7 +214,9 @@ fn collect_cluster(config: &Config, cluster: &Result<Cluster, Error>) -> ServerR
     let denied_key = cluster.as_ref().err().filter(|error| error.status() == Status::Permission);
     let denied = denied_key.map(|_| config.key_path().display().to_string());
     let no_key = |at: &usize| Report { denied: denied.clone(), ..Report::untold(id(*at), files.len(), "no_key") };
-    let asked = cluster.as_ref().map_or_else(|_| unknown.iter().map(no_key).collect(), |to| remote::all(to, &unknown));
+    let asked = cluster
+        .as_ref()
+        .map_or_else(|_| unknown.iter().map(no_key).collect(), |to| remote::all(to.cluster(), &unknown));
     let (mut asked, mut unread) = (asked.into_iter(), Vec::new());
     let mut one = |(found, file): (Result<Report, ReadError>, &PathBuf)| match found {
         Ok(report) if is_live(&report) => Some(report),

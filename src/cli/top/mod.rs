@@ -88,13 +88,14 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 }
 
 /// Polls the servers `pages` times on a separate thread; the first result says whether there is anything to show.
-fn start_polling(source: Source, every: Span, pages: u64) -> Result<Receiver<Result<ServerReports, Error>>, Error> {
+fn start_polling(mut source: Source, every: Span, pages: u64) -> Result<Receiver<Result<ServerReports, Error>>, Error> {
     // Queue only one result: older ones would be stale.
     let (to, from) = mpsc::sync_channel(1);
     let polling = move || {
         // Yield the processor to servers on this host.
         give_way();
         let mut due = clock::monotonic();
+        let mut names = source.connector().map(|connector| connector.names()).unwrap_or_default();
         for page in 0..pages {
             while clock::monotonic() < due {
                 std::thread::park_timeout(Duration::from_nanos(due.since(clock::monotonic()).get()));
@@ -102,6 +103,9 @@ fn start_polling(source: Source, every: Span, pages: u64) -> Result<Receiver<Res
             // Missed updates are skipped.
             due = due.plus(every).max(clock::monotonic());
             let mut seen = source.collect();
+            if let Some(connector) = source.connector() {
+                names.on_round(&mut connector.cluster, seen.servers.iter().map(|server| server.running == Some(true)));
+            }
             // Later on, a file may be missing only while its server restarts.
             let is_wrong_file = page == 0 && seen.servers.is_empty();
             let wrong = source.nobody(&seen).or_else(|| seen.unread.pop_if(|_| is_wrong_file));

@@ -41,6 +41,7 @@ use self::report::{Datagrams, Report, Silent, human, micros};
 pub use self::schedule::{Arrival, Participants, Schedule, Skew};
 use super::output_file::OutputError;
 use crate::client::cluster::{Cluster, SessionRefusals};
+use crate::client::names::Names;
 use crate::client::sans_io::{Ask, Choice, Config, Counters, Event, Machine, SubmitError, Verdict};
 use crate::engine::backend::{Backend, Io as _, Received, SocketId};
 use crate::engine::clock;
@@ -200,6 +201,7 @@ pub struct Generator {
     data: Data,
     transactions: u64,
     phases: u64,
+    names: Names,
     files: Files,
 }
 
@@ -289,6 +291,7 @@ impl Generator {
             data: Data::default(),
             transactions: 0,
             phases: 0,
+            names: Names::default(),
             files,
         };
         generator.open_sessions(timeout, stop)?;
@@ -298,6 +301,11 @@ impl Generator {
     /// The client that sends the requests.
     pub(crate) const fn machine(&self) -> &Machine {
         &self.machine
+    }
+
+    /// Follows the servers' names from now on.
+    pub(crate) fn follow(&mut self, names: Names) {
+        self.names = names;
     }
 
     /// Names participants that are reserved for tests from now on, instead of those from 1.
@@ -552,13 +560,14 @@ impl Generator {
     /// Handles received datagrams and the machine's timers. Reads the clock after each datagram has arrived, so that no
     /// answer is dated too early.
     fn receive(&mut self, sink: &mut impl FnMut(LocalTime, Event<'_>)) -> LocalTime {
-        let Self { machine, backend, plan, .. } = self;
+        let Self { machine, backend, plan, names, .. } = self;
         backend.fetch();
         let mut now = clock::monotonic();
         while backend.receive(RECEIVE_BATCH, &mut |got: Received<'_>| {
             let server = ServerId::from_index(got.socket.index());
             if let Some(server) = server.filter(|server| plan.cluster.servers[server.index()] == got.from) {
                 now = clock::monotonic();
+                names.on_reply(server);
                 machine.receive(now, server, got.data, &mut |event| sink(now, event));
             }
         }) == RECEIVE_BATCH
@@ -568,12 +577,12 @@ impl Generator {
     }
 
     fn send(&mut self, now: LocalTime) {
-        let Self { machine, backend, plan, .. } = self;
+        let Self { machine, backend, plan, names, .. } = self;
         if std::iter::from_fn(|| backend.narrow_path(u64::MAX)).count() > 0 {
             plan.cluster.measure_paths(machine);
         }
         while let Some(server) = machine.output() {
-            let address = plan.cluster.servers[server.index()];
+            let address = names.route(&mut plan.cluster, server, now);
             let socket = SocketId::new(u16::from(server.byte()));
             let is_alone = machine.sends_alone(server);
             let mut fill = |buf: &mut [u8]| machine.fill(now, server, buf);

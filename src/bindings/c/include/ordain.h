@@ -4,7 +4,8 @@
  * - The library copies what it needs of your arguments. What it returns by pointer belongs to the object, and is valid
  *   until the next call on that object. On failure such a pointer is set to NULL.
  * - One thread at a time may use an object. Different objects share nothing: the library has no global state, starts
- *   no thread and installs no signal handler.
+ *   no thread (unless you ask for ORDAIN_FOLLOW_NAMES) and installs no signal handler.
+ * - Any thread or signal handler may interrupt an object: see the end of this file.
  * - After fork, the child gets ORDAIN_FORKED from its parent's objects. It may close them, and open its own. */
 #ifndef ORDAIN_H
 #define ORDAIN_H
@@ -20,6 +21,7 @@ extern "C" {
 #define ORDAIN_PARTICIPANTS_MAX 64
 #define ORDAIN_DATA_MAX 1024
 #define ORDAIN_HISTORY_MAX 16
+#define ORDAIN_BOOKMARK_SIZE 128 /* holds any bookmark, with its final zero */
 
 /* These numbers never change. Later releases may add some. */
 enum ordain_code {
@@ -30,7 +32,7 @@ enum ordain_code {
     ORDAIN_FORKED = 4, /* The object was made before a fork, in the parent. */
     ORDAIN_INTERNAL = 5, /* A defect in the library. The object cannot be used any more. */
     ORDAIN_IO = 6, /* A socket failed. */
-    ORDAIN_INTERRUPTED = 7, /* A signal ended the wait. */
+    ORDAIN_INTERRUPTED = 7, /* The object was interrupted. */
     ORDAIN_FULL = 8, /* Backpressure, or no session is open yet: nothing was sent. Collect results, and try again. */
     ORDAIN_TIMEOUT = 9, /* No answer came in time. */
     ORDAIN_UNREACHABLE = 10, /* No server answered. */
@@ -67,6 +69,23 @@ typedef struct ordain_config {
     uint32_t timeout_ms;    /* how long a request or query is retried; 0: 5 s */
     uint32_t in_flight_max; /* requests in flight plus uncollected results, up to 65,536; 0: 1,024 */
 } ordain_config;
+
+/* Look the servers' names up again while one is silent, on short-lived threads. Without it they are resolved once, when
+ * the object is made. Either way all addresses of a name are tried, and a majority of the names must resolve. */
+#define ORDAIN_FOLLOW_NAMES 1u
+
+/* Set all to zero, then `size`, then what you need. Later releases add fields at the end; an older library answers
+ * ORDAIN_UNSUPPORTED if you set one of those. NULL for the options means the defaults. */
+typedef struct ordain_options {
+    size_t size;  /* sizeof(ordain_options) */
+    size_t flags; /* ORDAIN_FOLLOW_NAMES, or 0 */
+    /* Gets the warnings: that no server has answered for 10 s, and what closing gave up. It is called within the
+     * object's calls, and may do nothing to the object but interrupt it. NULL: they go to standard error. */
+    void (*on_warning)(void *context, const char *text);
+    void *context;
+    uint64_t instance;         /* the instance that the cluster must run; 0: whichever a majority names */
+    uint64_t silence_limit_ms; /* ordain_next_batch gives ORDAIN_UNREACHABLE after so long without a server; 0: never */
+} ordain_options;
 
 typedef struct ordain_tx_id {
     uint8_t bytes[16];
@@ -127,14 +146,19 @@ typedef struct ordain_result {
 
 /* Makes a client, and waits until it has a session. */
 int ordain_connect(const ordain_config *config, ordain_client **client, ordain_error *error);
+int ordain_connect_with(const ordain_config *config, const ordain_options *options, ordain_client **client,
+                        ordain_error *error);
 
 /* Makes a client without waiting. ordain_submit gives ORDAIN_FULL until ordain_poll has opened a session. */
 int ordain_open(const ordain_config *config, ordain_client **client, ordain_error *error);
+int ordain_open_with(const ordain_config *config, const ordain_options *options, ordain_client **client,
+                     ordain_error *error);
 
 /* Orders a transaction, and waits for its place. `place` may be NULL. */
 int ordain_send(ordain_client *client, const ordain_request *request, const ordain_place **place, ordain_error *error);
 
-/* Queues a transaction; ordain_poll sends it. ORDAIN_FULL is backpressure: poll, collect results, and try again. */
+/* Queues a transaction; ordain_poll sends it. ORDAIN_FULL is backpressure: poll, collect results, and try again.
+ * Transactions that are in flight together are ordered in any order. */
 int ordain_submit(ordain_client *client, const ordain_request *request, ordain_error *error);
 
 /* Sends, retries and receives. Waits at most `wait_ms` for a result or for the end of backpressure; 0 never blocks. */
@@ -150,14 +174,19 @@ int ordain_client_wait(ordain_client *client, ordain_wait *wait, ordain_error *e
  * late it comes, also through another client. */
 int ordain_retry_token(ordain_client *client, const char **token, ordain_error *error);
 
-/* Frees the client, if it is not NULL. Requests in flight may still be ordered. */
+/* Waits for all requests in flight. After `wait_ms`, or at an interrupt, it ends the rest as ORDAIN_TIMEOUT. `failed` is
+ * the number of errors among the results that ordain_next_result then has. */
+int ordain_drain(ordain_client *client, uint32_t wait_ms, size_t *failed, ordain_error *error);
+
+/* Frees the client, if it is not NULL. Before that it waits at most 5 s for the requests in flight, and warns of those
+ * that got no place. To wait longer or not at all, or for the results, call ordain_drain first. */
 void ordain_client_close(ordain_client *client);
 
 /* ---- Receiving ---- */
 
 typedef struct ordain_subscription ordain_subscription;
 
-/* How far a participant has come. Save it together with the transactions' effects. Zeros are the start. */
+/* How far a participant has come, as two numbers. Zeros are the start. A bookmark is easier to store. */
 typedef struct ordain_position {
     uint64_t instance;
     uint64_t seq;
@@ -179,19 +208,38 @@ typedef struct ordain_batch {
     const ordain_transaction *transactions;
     size_t count;
     ordain_position position; /* after the last of them */
+    const char *bookmark;     /* the same as opaque text: save it together with the transactions' effects */
 } ordain_batch;
+
+/* The bookmark after batch->transactions[index]. */
+int ordain_transaction_bookmark(const ordain_batch *batch, size_t index, char bookmark[ORDAIN_BOOKMARK_SIZE],
+                                ordain_error *error);
+
+/* The `sender` of the transactions that the principal with this name sends. */
+int ordain_principal(const char *name, uint64_t *sender, ordain_error *error);
 
 /* Subscribes to a participant's transactions after `position` (NULL: from the start). Does not wait for a server. */
 int ordain_subscribe(const ordain_config *config, uint32_t participant, const ordain_position *position,
                      ordain_subscription **subscription, ordain_error *error);
 
+/* The same after a bookmark (NULL or "": from the start). If `participant` is NULL, it subscribes to the whole order. */
+int ordain_subscribe_with(const ordain_config *config, const ordain_options *options, const uint32_t *participant,
+                          const char *bookmark, ordain_subscription **subscription, ordain_error *error);
+
 /* Gets the next transactions, at most `most`, as soon as there are any. The batch is empty if none came in `wait_ms`. */
 int ordain_next_batch(ordain_subscription *subscription, size_t most, uint32_t wait_ms, const ordain_batch **batch,
                       ordain_error *error);
 
-/* Tells the servers that a registered participant's transactions up to `position` are durable. It does not block, and
- * leaves the last batch valid. */
+/* Tell the servers that a registered participant's transactions up to there are durable. Call one after every batch, also
+ * an empty one. They do not block, and leave the last batch valid. ordain_next_batch, ordain_is_acked and closing repeat
+ * the acknowledgement until it is confirmed. One beyond what was delivered is ORDAIN_PAST_THE_END, and one of another
+ * instance is ORDAIN_INSTANCE_CHANGED. */
+int ordain_acknowledge(ordain_subscription *subscription, const char *bookmark, ordain_error *error);
 int ordain_ack(ordain_subscription *subscription, ordain_position position, ordain_error *error);
+
+/* Whether the last acknowledgement is confirmed, or the participant is not registered. It waits at most `wait_ms` for
+ * that, and leaves the last batch valid. */
+int ordain_is_acked(ordain_subscription *subscription, uint32_t wait_ms, bool *is_acked, ordain_error *error);
 
 /* What to wait for before the next ordain_next_batch. */
 int ordain_subscription_wait(ordain_subscription *subscription, ordain_wait *wait, ordain_error *error);
@@ -199,7 +247,8 @@ int ordain_subscription_wait(ordain_subscription *subscription, ordain_wait *wai
 /* How long no server has served it. Seconds mean an outage, or wrong addresses or a wrong key. */
 int ordain_subscription_silence(ordain_subscription *subscription, uint64_t *ms, ordain_error *error);
 
-/* Frees the subscription, if it is not NULL. */
+/* Frees the subscription, if it is not NULL. Before that it waits at most 2 s until the last acknowledgement is
+ * confirmed, and warns if it is not. */
 void ordain_subscription_close(ordain_subscription *subscription);
 
 /* ---- Queries. They block. A batch may be shorter than `limit`: ask again after its last, until one is empty. ---- */
@@ -207,6 +256,8 @@ void ordain_subscription_close(ordain_subscription *subscription);
 typedef struct ordain_reader ordain_reader;
 
 int ordain_reader_open(const ordain_config *config, ordain_reader **reader, ordain_error *error);
+int ordain_reader_open_with(const ordain_config *config, const ordain_options *options, ordain_reader **reader,
+                            ordain_error *error);
 
 /* The batch is empty if the transaction is unknown or past retention. */
 int ordain_query_tx(ordain_reader *reader, const ordain_tx_id *tx, const ordain_batch **batch, ordain_error *error);
@@ -221,6 +272,49 @@ int ordain_query_order(ordain_reader *reader, uint64_t first, uint32_t limit, co
 
 /* Frees the reader, if it is not NULL. */
 void ordain_reader_close(ordain_reader *reader);
+
+/* ---- Registered participants. A call blocks until it is in force, and is safe to repeat. `backlog` may be NULL. ---- */
+
+typedef struct ordain_registry ordain_registry;
+
+typedef struct ordain_backlog {
+    uint32_t participant;
+    uint64_t acked;        /* the servers keep all transactions after this number */
+    uint64_t last;         /* the last number of its sequence */
+    uint64_t bytes;        /* of its quota that are in use */
+    uint64_t quota;
+    uint64_t oldest_ts_ns; /* of the oldest transaction that is kept; 0 if there is none */
+} ordain_backlog;
+
+int ordain_registry_open(const ordain_config *config, const ordain_options *options, ordain_registry **registry,
+                         ordain_error *error);
+
+/* Registers a participant, or changes its quota, in bytes. 0: the default, or the quota that it has. */
+int ordain_registry_add(ordain_registry *registry, uint32_t participant, uint64_t quota, ordain_backlog *backlog,
+                        ordain_error *error);
+
+/* Acknowledges up to `seq` for a participant that has no subscription. */
+int ordain_registry_ack(ordain_registry *registry, uint32_t participant, uint64_t seq, ordain_backlog *backlog,
+                        ordain_error *error);
+
+/* Ends a registration, and drops its backlog. */
+int ordain_registry_remove(ordain_registry *registry, uint32_t participant, ordain_error *error);
+
+/* The registered participants that this key may read, by ascending id. */
+int ordain_registry_list(ordain_registry *registry, const ordain_backlog **backlogs, size_t *count, ordain_error *error);
+
+/* Frees the registry, if it is not NULL. */
+void ordain_registry_close(ordain_registry *registry);
+
+/* ---- Ending a wait ----
+ *
+ * The call that waits on the object, or else the next that may wait, gives ORDAIN_INTERRUPTED once. The object can still
+ * be used. An interrupted ordain_send may have a place; other calls lose nothing. Any thread or signal handler may call
+ * these, with NULL or with an object that is not being closed. */
+void ordain_client_interrupt(ordain_client *client);
+void ordain_subscription_interrupt(ordain_subscription *subscription);
+void ordain_reader_interrupt(ordain_reader *reader);
+void ordain_registry_interrupt(ordain_registry *registry);
 
 #ifdef __cplusplus
 }

@@ -1,12 +1,15 @@
 //! `ordain_client`: sending.
+use std::collections::VecDeque;
 use std::ffi::{CString, c_char, c_int};
 use std::ptr::null;
 
 use ordain_binding::ordain::types::{DATA_MAX, PARTICIPANTS_MAX};
-use ordain_binding::ordain::{Client, Place, Span, TxId};
-use ordain_binding::{Code, Error, Guarded, Request, Result, drive};
+use ordain_binding::ordain::{Client, Place, Sent, Span, TxId};
+use ordain_binding::{Code, Error, Request, Result, drive};
 
-use crate::{CError, Config, Earlier, Out, Part, Wait, cleared, configured, create, given, report, string, utf8};
+use crate::config::{COptions, Config, configured};
+use crate::object::Object;
+use crate::{CError, Earlier, Out, Part, Wait, cleared, given, report, string, utf8};
 
 #[repr(C)]
 pub struct CRequest {
@@ -70,13 +73,15 @@ pub struct CResult {
 
 /// What the last call has returned by pointer.
 #[derive(Default)]
-struct Returned {
+pub struct Returned {
     place: Option<CPlace>,
     parts: Vec<Part>,
     history: Vec<Earlier>,
     error: Option<CError>,
     result: Option<CResult>,
     token: CString,
+    /// The results that `ordain_drain` has left to be collected.
+    drained: VecDeque<Sent>,
 }
 
 impl Returned {
@@ -95,14 +100,7 @@ impl Returned {
     }
 }
 
-pub struct CClient {
-    client: Guarded<Client>,
-    returned: Returned,
-}
-
-fn guard(open: impl FnOnce() -> Result<Client>) -> Result<CClient> {
-    Ok(CClient { client: Guarded::open(open)?, returned: Returned::default() })
-}
+type CClient = Object<Client, Returned>;
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ordain_connect(
@@ -111,9 +109,19 @@ pub unsafe extern "C" fn ordain_connect(
     error: Out<'_, CError>,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    let connect =
-        || unsafe { configured(config) }.and_then(|(cluster, options)| Ok(Client::connect(cluster, options)?));
-    report(error, || create(client, "client", || guard(connect)))
+    unsafe { ordain_connect_with(config, null(), client, error) }
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_connect_with(
+    config: Option<&Config>,
+    options: *const COptions,
+    client: Out<'_, Option<Box<CClient>>>,
+    error: Out<'_, CError>,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    let open = || unsafe { configured(config, options) }.and_then(|it| Ok(it.connector.connect(it.client)?));
+    report(error, || Object::create(client, "client", open))
 }
 
 #[unsafe(no_mangle)]
@@ -123,56 +131,90 @@ pub unsafe extern "C" fn ordain_open(
     error: Out<'_, CError>,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    let open = || unsafe { configured(config) }.and_then(|(cluster, options)| Ok(Client::open(cluster, options)?));
-    report(error, || create(client, "client", || guard(open)))
+    unsafe { ordain_open_with(config, null(), client, error) }
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_open_with(
+    config: Option<&Config>,
+    options: *const COptions,
+    client: Out<'_, Option<Box<CClient>>>,
+    error: Out<'_, CError>,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    let open = || unsafe { configured(config, options) }.and_then(|it| Ok(it.connector.client(it.client)?));
+    report(error, || Object::create(client, "client", open))
 }
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ordain_send(
-    client: Option<&mut CClient>,
+    client: Option<&CClient>,
     request: Option<&CRequest>,
     place: Out<'_, *const CPlace>,
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
         let place = place.map(|place| place.write(null()));
-        let CClient { client, returned } = given(client, "client")?;
+        let client = given(client, "client")?;
         // SAFETY: the caller's promise.
         let request = unsafe { given(request, "request")?.read() }?;
-        let got = client.with(|client| request.send(client))?;
-        place.into_iter().for_each(|place| *place = returned.place(&got));
-        Ok(())
+        client.waiting(true, |client, returned| {
+            let got = request.send(client)?;
+            place.into_iter().for_each(|place| *place = returned.place(&got));
+            Ok(())
+        })
     })
 }
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ordain_submit(
-    client: Option<&mut CClient>,
+    client: Option<&CClient>,
     request: Option<&CRequest>,
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
         let request = given(request, "request")?;
         // SAFETY: the caller's promise.
-        given(client, "client")?.client.with(|client| unsafe { request.read() }?.submit(client, request.user))
+        given(client, "client")?.with(|client, _| unsafe { request.read() }?.submit(client, request.user))
     })
 }
 
 #[unsafe(no_mangle)]
-pub extern "C" fn ordain_poll(client: Option<&mut CClient>, wait_ms: u32, error: Out<'_, CError>) -> c_int {
-    report(error, || given(client, "client")?.client.with(|client| drive(client, Span::millis(wait_ms.into()))))
+pub extern "C" fn ordain_poll(client: Option<&CClient>, wait_ms: u32, error: Out<'_, CError>) -> c_int {
+    report(error, || {
+        given(client, "client")?.waiting(wait_ms > 0, |client, returned| {
+            drive(client, Span::millis(if returned.drained.is_empty() { wait_ms.into() } else { 0 }))
+        })
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ordain_drain(
+    client: Option<&CClient>,
+    wait_ms: u32,
+    failed: Out<'_, usize>,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        let failed = given(failed, "failed")?.write(0);
+        given(client, "client")?.waiting(wait_ms > 0, |client, returned| {
+            returned.drained.extend(client.drain(Span::millis(wait_ms.into())));
+            *failed = returned.drained.iter().filter(|sent| sent.result.is_err()).count();
+            Ok(())
+        })
+    })
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_next_result(
-    client: Option<&mut CClient>,
+    client: Option<&CClient>,
     result: Out<'_, *const CResult>,
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let (result, CClient { client, returned }) = (cleared(result, "result")?, given(client, "client")?);
-        client.with(|client| {
-            let Some(sent) = client.next_sent() else { return Ok(()) };
+        let (result, client) = (cleared(result, "result")?, given(client, "client")?);
+        client.with(|client, returned| {
+            let Some(sent) = returned.drained.pop_front().or_else(|| client.next_sent()) else { return Ok(()) };
             let (place, error): (_, *const CError) = match sent.result {
                 Ok(place) => (returned.place(&place), null()),
                 Err(error) => (null(), returned.error.insert(CError::from(&Error::from(error)))),
@@ -184,30 +226,34 @@ pub extern "C" fn ordain_next_result(
 }
 
 #[unsafe(no_mangle)]
-pub extern "C" fn ordain_client_wait(
-    client: Option<&mut CClient>,
-    wait: Out<'_, Wait>,
-    error: Out<'_, CError>,
-) -> c_int {
+pub extern "C" fn ordain_client_wait(client: Option<&CClient>, wait: Out<'_, Wait>, error: Out<'_, CError>) -> c_int {
     report(error, || {
         given(wait, "wait")?
-            .write(given(client, "client")?.client.with(|client| Ok(Wait::of(client, client.sleep_max())))?);
+            .write(given(client, "client")?.with(|client, _| Ok(Wait::of(client, client.sleep_max())))?);
         Ok(())
     })
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_retry_token(
-    client: Option<&mut CClient>,
+    client: Option<&CClient>,
     token: Out<'_, *const c_char>,
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let (token, CClient { client, returned }) = (cleared(token, "token")?, given(client, "client")?);
-        returned.token = CString::new(client.with(|client| Ok(client.retry_token()?.to_string()))?).unwrap_or_default();
-        *token = returned.token.as_ptr();
-        Ok(())
+        let (token, client) = (cleared(token, "token")?, given(client, "client")?);
+        client.waiting(true, |client, returned| {
+            returned.token = CString::new(client.retry_token()?.to_string()).unwrap_or_default();
+            *token = returned.token.as_ptr();
+            Ok(())
+        })
     })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_client_interrupt(client: *const CClient) {
+    // SAFETY: the caller's promise.
+    unsafe { Object::interrupt(client) }
 }
 
 #[unsafe(no_mangle)]

@@ -4,16 +4,18 @@
 #![expect(missing_docs, reason = "the header is the documentation")]
 
 mod client;
+mod config;
+mod object;
 mod reading;
+mod registry;
 
-use std::ffi::{CStr, OsStr, c_char, c_int};
+use std::ffi::{CStr, c_char, c_int};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd as _};
-use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
-use ordain_binding::ordain::{Cluster, Options, TxId};
-use ordain_binding::{ClientOptions, Code, Error, Result, catch, cluster};
+use ordain_binding::ordain::{Principal, TxId};
+use ordain_binding::{Code, Error, Result, catch};
 
 /// Where a function writes a result.
 type Out<'a, T> = Option<&'a mut MaybeUninit<T>>;
@@ -59,13 +61,6 @@ fn cleared<'a, T>(out: Out<'a, *const T>, name: &str) -> Result<&'a mut *const T
     Ok(given(out, name)?.write(std::ptr::null()))
 }
 
-/// Hands a new object to the caller.
-fn create<T>(out: Out<'_, Option<Box<T>>>, name: &str, open: impl FnOnce() -> Result<T>) -> Result<()> {
-    let out = given(out, name)?.write(None);
-    *out = Some(Box::new(open()?));
-    Ok(())
-}
-
 unsafe fn string<'a>(pointer: *const c_char) -> Option<&'a CStr> {
     // SAFETY: the caller's strings end with a zero.
     (!pointer.is_null()).then(|| unsafe { CStr::from_ptr(pointer) })
@@ -75,21 +70,9 @@ fn utf8<'a>(text: &'a CStr, name: &str) -> Result<&'a str> {
     text.to_str().map_err(|_| Error::argument(format_args!("{name} is not UTF-8")))
 }
 
-#[repr(C)]
-pub struct Config {
-    servers: *const c_char,
-    key_file: *const c_char,
-    timeout_ms: u32,
-    in_flight_max: u32,
-}
-
-unsafe fn configured(config: Option<&Config>) -> Result<(Cluster, Options)> {
-    let config = given(config, "config")?;
+unsafe fn text<'a>(pointer: *const c_char, name: &str) -> Result<&'a str> {
     // SAFETY: the caller's promise.
-    let (servers, key_file) = unsafe { (string(config.servers), string(config.key_file)) };
-    let (servers, key_file) = (given(servers, "config.servers")?, given(key_file, "config.key_file")?);
-    let options = ClientOptions { timeout_ms: config.timeout_ms.into(), in_flight_max: config.in_flight_max as usize };
-    Ok((cluster(utf8(servers, "config.servers")?, OsStr::from_bytes(key_file.to_bytes()).as_ref())?, options.into()))
+    utf8(given(unsafe { string(pointer) }, name)?, name)
 }
 
 #[repr(C)]
@@ -130,6 +113,15 @@ pub extern "C" fn ordain_code_name(code: c_int) -> *const c_char {
 pub extern "C" fn ordain_random_tx_id(tx: Out<'_, [u8; 16]>, error: Out<'_, CError>) -> c_int {
     report(error, || {
         given(tx, "tx")?.write(TxId::random()?.bytes());
+        Ok(())
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_principal(name: *const c_char, sender: Out<'_, u64>, error: Out<'_, CError>) -> c_int {
+    report(error, || {
+        // SAFETY: the caller's promise.
+        given(sender, "sender")?.write(Principal::of(unsafe { text(name, "name") }?).map_err(Error::argument)?.get());
         Ok(())
     })
 }

@@ -1,12 +1,15 @@
 //! `ordain_subscription` and `ordain_reader`: receiving.
-use std::ffi::c_int;
+use std::ffi::{c_char, c_int};
+use std::ptr::null;
 
 use ordain_binding::ordain::{
-    Batch, Instance, Lookup, NodeId, OrderNo, ParticipantSeq, Position, Reader, Span, Subscription, TxId,
+    Batch, Bookmark, Instance, Lookup, NodeId, OrderNo, ParticipantSeq, Position, Reader, Span, Subscription, TxId,
 };
-use ordain_binding::{Guarded, Query, Result, next_batch};
+use ordain_binding::{Error, Query, Result, next_batch};
 
-use crate::{CError, Config, Out, Part, Wait, cleared, configured, create, given, report};
+use crate::config::{COptions, Config, configured};
+use crate::object::Object;
+use crate::{CError, Out, Part, Wait, cleared, given, report, text};
 
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
@@ -39,41 +42,36 @@ pub struct CBatch {
     transactions: *const CTransaction,
     count: usize,
     position: CPosition,
+    bookmark: *const c_char,
 }
 
-/// A subscription or a reader, and the batch that it has returned last.
-pub struct Source<T> {
-    source: Guarded<T>,
+type CBookmark = [u8; Bookmark::LEN_MAX + 1];
+
+fn to_text(bookmark: Bookmark) -> CBookmark {
+    let text = bookmark.to_string();
+    std::array::from_fn(|at| text.as_bytes().get(at).copied().unwrap_or(0))
+}
+
+/// The batch that a subscription or a reader has returned last.
+#[derive(Default)]
+pub struct Returned {
     batch: Option<Batch>,
     parts: Vec<Part>,
     transactions: Vec<CTransaction>,
-    returned: Option<CBatch>,
+    bookmark: Option<CBookmark>,
+    head: Option<CBatch>,
 }
 
-impl<T> Source<T> {
-    fn open(open: impl FnOnce() -> Result<T>) -> Result<Self> {
-        Ok(Self {
-            source: Guarded::open(open)?,
-            batch: None,
-            parts: Vec::new(),
-            transactions: Vec::new(),
-            returned: None,
-        })
-    }
-
-    fn read(
-        source: Option<&mut Self>,
-        name: &str,
-        out: Out<'_, *const CBatch>,
-        read: impl FnOnce(&mut T) -> Result<Batch>,
-    ) -> Result<()> {
-        let (out, Self { source, batch, parts, transactions, returned }) =
-            (cleared(out, "batch")?, given(source, name)?);
-        let batch = &*batch.insert(source.with(read)?);
+impl Returned {
+    fn batch(&mut self, new: Batch) -> *const CBatch {
+        let Self { batch, parts, transactions, bookmark, head } = self;
+        bookmark.take_if(|_| batch.as_ref().map(Batch::bookmark) != Some(new.bookmark()));
+        let bookmark = bookmark.get_or_insert_with(|| to_text(new.bookmark())).as_ptr().cast();
+        let batch = &*batch.insert(new);
         let part = |(id, seq): (NodeId, ParticipantSeq)| Part {
             id: id.get(),
             seq: seq.get(),
-            history: std::ptr::null(),
+            history: null(),
             history_count: 0,
         };
         parts.clear();
@@ -96,105 +94,195 @@ impl<T> Source<T> {
             }
         }));
         let position = CPosition { instance: batch.position().instance.get(), seq: batch.position().seq.get() };
-        *out = returned.insert(CBatch { transactions: transactions.as_ptr(), count: transactions.len(), position });
-        Ok(())
+        head.insert(CBatch { transactions: transactions.as_ptr(), count: transactions.len(), position, bookmark })
     }
 }
 
-type CSubscription<'a> = Option<&'a mut Source<Subscription>>;
-type CReader<'a> = Option<&'a mut Source<Reader>>;
+type CSubscription = Object<Subscription, Returned>;
+type CReader = Object<Reader, Returned>;
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_transaction_bookmark(
+    batch: Option<&CBatch>,
+    index: usize,
+    bookmark: Out<'_, CBookmark>,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        let batch = given(batch, "batch")?;
+        if index >= batch.count {
+            return Err(Error::argument(format_args!("index {index}, but the batch has {} transactions", batch.count)));
+        }
+        // SAFETY: the batch is still valid.
+        let (last, seq) = unsafe { (text(batch.bookmark, "batch.bookmark")?, (*batch.transactions.add(index)).seq) };
+        given(bookmark, "bookmark")?.write(to_text(last.parse::<Bookmark>()?.at(ParticipantSeq::new(seq))));
+        Ok(())
+    })
+}
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ordain_subscribe(
     config: Option<&Config>,
     participant: u32,
     position: Option<&CPosition>,
-    subscription: Out<'_, Option<Box<Source<Subscription>>>>,
+    subscription: Out<'_, Option<Box<CSubscription>>>,
     error: Out<'_, CError>,
 ) -> c_int {
-    let position = position.copied().unwrap_or_default().into();
+    let after = to_text(Position::from(position.copied().unwrap_or_default()).into());
     // SAFETY: the caller's promise.
-    let open = || Ok(Subscription::open(unsafe { configured(config) }?.0, NodeId::new(participant), position)?);
-    report(error, || create(subscription, "subscription", || Source::open(open)))
+    unsafe { ordain_subscribe_with(config, null(), Some(&participant), after.as_ptr().cast(), subscription, error) }
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_subscribe_with(
+    config: Option<&Config>,
+    options: *const COptions,
+    participant: Option<&u32>,
+    bookmark: *const c_char,
+    subscription: Out<'_, Option<Box<CSubscription>>>,
+    error: Out<'_, CError>,
+) -> c_int {
+    let open = || {
+        // SAFETY: the caller's promise.
+        let after =
+            if bookmark.is_null() { Bookmark::START } else { unsafe { text(bookmark, "bookmark") }?.parse()? };
+        // SAFETY: the caller's promise.
+        let settings = unsafe { configured(config, options) }?;
+        let mut feed = settings.connector.subscribe(participant.copied().map(NodeId::new), after)?;
+        feed.set_silence_limit(settings.silence_limit);
+        Ok(feed)
+    };
+    report(error, || Object::create(subscription, "subscription", open))
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_next_batch(
-    subscription: CSubscription<'_>,
+    subscription: Option<&CSubscription>,
     most: usize,
     wait_ms: u32,
     batch: Out<'_, *const CBatch>,
     error: Out<'_, CError>,
 ) -> c_int {
-    let wait = Span::millis(wait_ms.into());
-    report(error, || Source::read(subscription, "subscription", batch, |feed| next_batch(feed, most, wait)))
+    report(error, || {
+        let (batch, feed) = (cleared(batch, "batch")?, given(subscription, "subscription")?);
+        let wait = Span::millis(wait_ms.into());
+        *batch = feed.waiting(wait_ms > 0, |feed, returned| Ok(returned.batch(next_batch(feed, most, wait)?)))?;
+        Ok(())
+    })
+}
+
+fn acknowledge(subscription: Option<&CSubscription>, bookmark: Bookmark) -> Result<()> {
+    given(subscription, "subscription")?.with(|feed, _| Ok(feed.acknowledge(bookmark)?))
 }
 
 #[unsafe(no_mangle)]
-pub extern "C" fn ordain_ack(subscription: CSubscription<'_>, position: CPosition, error: Out<'_, CError>) -> c_int {
+pub extern "C" fn ordain_ack(
+    subscription: Option<&CSubscription>,
+    position: CPosition,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || acknowledge(subscription, Position::from(position).into()))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_acknowledge(
+    subscription: Option<&CSubscription>,
+    bookmark: *const c_char,
+    error: Out<'_, CError>,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    report(error, || acknowledge(subscription, unsafe { text(bookmark, "bookmark") }?.parse()?))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ordain_is_acked(
+    subscription: Option<&CSubscription>,
+    wait_ms: u32,
+    is_acked: Out<'_, bool>,
+    error: Out<'_, CError>,
+) -> c_int {
     report(error, || {
-        given(subscription, "subscription")?.source.with(|feed| {
-            feed.ack(position.into());
-            Ok(())
-        })
+        let (is_acked, feed) = (given(is_acked, "is_acked")?.write(false), given(subscription, "subscription")?);
+        *is_acked = feed.waiting(wait_ms > 0, |feed, _| Ok(feed.wait_acked(Span::millis(wait_ms.into()))?))?;
+        Ok(())
     })
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_subscription_wait(
-    subscription: CSubscription<'_>,
+    subscription: Option<&CSubscription>,
     wait: Out<'_, Wait>,
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
-        let source = &mut given(subscription, "subscription")?.source;
-        given(wait, "wait")?.write(source.with(|feed| Ok(Wait::of(feed, Some(feed.sleep_max()))))?);
+        let source = given(subscription, "subscription")?;
+        given(wait, "wait")?.write(source.with(|feed, _| Ok(Wait::of(feed, Some(feed.sleep_max()))))?);
         Ok(())
     })
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_subscription_silence(
-    subscription: CSubscription<'_>,
+    subscription: Option<&CSubscription>,
     ms: Out<'_, u64>,
     error: Out<'_, CError>,
 ) -> c_int {
     report(error, || {
         given(ms, "ms")?
-            .write(given(subscription, "subscription")?.source.with(|feed| Ok(feed.silence().get() / 1_000_000))?);
+            .write(given(subscription, "subscription")?.with(|feed, _| Ok(feed.silence().get() / 1_000_000))?);
         Ok(())
     })
 }
 
 #[unsafe(no_mangle)]
-pub extern "C" fn ordain_subscription_close(_: Option<Box<Source<Subscription>>>) {}
+pub unsafe extern "C" fn ordain_subscription_interrupt(subscription: *const CSubscription) {
+    // SAFETY: the caller's promise.
+    unsafe { Object::interrupt(subscription) }
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ordain_subscription_close(_: Option<Box<CSubscription>>) {}
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ordain_reader_open(
     config: Option<&Config>,
-    reader: Out<'_, Option<Box<Source<Reader>>>>,
+    reader: Out<'_, Option<Box<CReader>>>,
     error: Out<'_, CError>,
 ) -> c_int {
-    let open = || {
-        // SAFETY: the caller's promise.
-        unsafe { configured(config) }.and_then(|(cluster, options)| Ok(Reader::new(cluster, None, options.timeout)?))
-    };
-    report(error, || create(reader, "reader", || Source::open(open)))
+    // SAFETY: the caller's promise.
+    unsafe { ordain_reader_open_with(config, null(), reader, error) }
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_reader_open_with(
+    config: Option<&Config>,
+    options: *const COptions,
+    reader: Out<'_, Option<Box<CReader>>>,
+    error: Out<'_, CError>,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    let open = || unsafe { configured(config, options) }.and_then(|it| Ok(it.connector.reader(it.client.timeout)?));
+    report(error, || Object::create(reader, "reader", open))
 }
 
 fn query(
-    reader: CReader<'_>,
+    reader: Option<&CReader>,
     lookup: impl FnOnce() -> Result<Lookup>,
     limit: u32,
     batch: Out<'_, *const CBatch>,
     error: Out<'_, CError>,
 ) -> c_int {
-    report(error, || Source::read(reader, "reader", batch, |reader| Query { lookup: lookup()?, limit }.run(reader)))
+    report(error, || {
+        let (batch, reader) = (cleared(batch, "batch")?, given(reader, "reader")?);
+        let query = Query { lookup: lookup()?, limit };
+        *batch = reader.waiting(true, |reader, returned| Ok(returned.batch(query.run(reader)?)))?;
+        Ok(())
+    })
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_query_tx(
-    reader: CReader<'_>,
+    reader: Option<&CReader>,
     tx: Option<&[u8; 16]>,
     batch: Out<'_, *const CBatch>,
     error: Out<'_, CError>,
@@ -204,7 +292,7 @@ pub extern "C" fn ordain_query_tx(
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_query_participant(
-    reader: CReader<'_>,
+    reader: Option<&CReader>,
     participant: u32,
     first: u64,
     limit: u32,
@@ -216,7 +304,7 @@ pub extern "C" fn ordain_query_participant(
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_query_order(
-    reader: CReader<'_>,
+    reader: Option<&CReader>,
     first: u64,
     limit: u32,
     batch: Out<'_, *const CBatch>,
@@ -226,4 +314,10 @@ pub extern "C" fn ordain_query_order(
 }
 
 #[unsafe(no_mangle)]
-pub extern "C" fn ordain_reader_close(_: Option<Box<Source<Reader>>>) {}
+pub unsafe extern "C" fn ordain_reader_interrupt(reader: *const CReader) {
+    // SAFETY: the caller's promise.
+    unsafe { Object::interrupt(reader) }
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ordain_reader_close(_: Option<Box<CReader>>) {}

@@ -148,6 +148,95 @@ static void child_of_a_fork_shares_no_session(ordain_client *client) {
     CHECK(place->parts[0].seq == 1);
 }
 
+static void options_of_older_and_newer_programs(ordain_client *connected) {
+    struct { ordain_options known; uint64_t later; } options{};
+    ordain_client *client;
+    INVALID(ordain_open_with(&config, &options.known, &client, &error), "options.size is 0");
+    options.known.size = sizeof options, options.later = 1;
+    FAILS(ordain_open_with(&config, &options.known, &client, &error), ORDAIN_UNSUPPORTED, "upgrade");
+    const uint32_t id = 9;
+    const std::string none;
+    const ordain_request request = request_of(&id, 1, none);
+    const ordain_place *place;
+    OK(ordain_send(connected, &request, &place, &error));
+    options.later = 0, options.known.instance = place->instance + 1;
+    FAILS(ordain_connect_with(&config, &options.known, &client, &error), ORDAIN_INSTANCE_CHANGED, "instance");
+    options.known.size = offsetof(ordain_options, instance);
+    std::string warning;
+    options.known.context = &warning;
+    options.known.on_warning = [](void *context, const char *text) { *static_cast<std::string *>(context) += text; };
+    OK(ordain_connect_with(&config, &options.known, &client, &error));
+    ordain_request differs = request;
+    differs.data = "x", differs.data_len = 1;
+    OK(ordain_submit(client, &differs, &error));
+    ordain_client_close(client);
+    CHECK(warning.find("gave up 1 ") != std::string::npos);
+}
+
+static void registry_bookmarks_and_closing() {
+    const uint32_t id = 10;
+    const std::string data = "x";
+    ordain_registry *registry;
+    ordain_backlog backlog;
+    OK(ordain_registry_open(&config, nullptr, &registry, &error));
+    FAILS(ordain_registry_add(registry, id, 1, nullptr, &error), ORDAIN_REFUSED, "at least");
+    OK(ordain_registry_add(registry, id, 65536, &backlog, &error));
+    CHECK(backlog.participant == id && backlog.quota == 65536);
+    ordain_client *client;
+    OK(ordain_connect(&config, &client, &error));
+    const ordain_request first = request_of(&id, 1, data), second = request_of(&id, 1, data);
+    const ordain_result *result;
+    size_t count;
+    OK(ordain_submit(client, &first, &error) || ordain_drain(client, 60000, &count, &error));
+    OK(ordain_next_result(client, &result, &error));
+    CHECK(count == 0 && result && result->place);
+    OK(ordain_submit(client, &second, &error));
+    ordain_client_close(client);
+
+    ordain_subscription *feed;
+    const ordain_batch *batch;
+    char bookmark[ORDAIN_BOOKMARK_SIZE];
+    uint64_t sender;
+    OK(ordain_subscribe_with(&config, nullptr, &id, "", &feed, &error));
+    OK(ordain_next_batch(feed, 2, 60000, &batch, &error) || ordain_principal("dev", &sender, &error));
+    INVALID(ordain_transaction_bookmark(batch, 2, bookmark, &error), "index 2");
+    OK(ordain_transaction_bookmark(batch, 0, bookmark, &error));
+    CHECK(batch->transactions[0].sender == sender);
+    FAILS(ordain_ack(feed, {batch->position.instance, 3}, &error), ORDAIN_PAST_THE_END, "delivered");
+    bool is_acked;
+    OK(ordain_acknowledge(feed, bookmark, &error) || ordain_is_acked(feed, 60000, &is_acked, &error));
+    CHECK(is_acked);
+    ordain_subscription_close(feed);
+    const ordain_backlog *all;
+    do OK(ordain_registry_list(registry, &all, &count, &error)) while (all[0].acked == 0);
+    CHECK(count == 1 && all[0].acked == 1);
+    OK(ordain_subscribe_with(&config, nullptr, &id, bookmark, &feed, &error) || ordain_next_batch(feed, 9, 60000, &batch, &error));
+    CHECK(batch->count == 1 && !std::memcmp(&batch->transactions[0].tx, &second.tx, sizeof second.tx));
+    ordain_subscription_close(feed);
+    INVALID(ordain_subscribe_with(&config, nullptr, nullptr, bookmark, &feed, &error), "participant 10");
+    OK(ordain_subscribe_with(&config, nullptr, nullptr, nullptr, &feed, &error) || ordain_next_batch(feed, 1, 60000, &batch, &error));
+    CHECK(batch->count == 1 && batch->transactions[0].order == 1);
+    ordain_subscription_close(feed);
+    OK(ordain_registry_ack(registry, id, 2, &backlog, &error));
+    CHECK(backlog.acked == 2 && backlog.bytes == 0);
+    ordain_registry_interrupt(registry);
+    FAILS(ordain_registry_remove(registry, id, &error), ORDAIN_INTERRUPTED, "interrupted");
+    OK(ordain_registry_remove(registry, id, &error));
+    ordain_registry_close(registry);
+}
+
+static void signal_handler_ends_a_wait_once() {
+    static ordain_subscription *feed;
+    const ordain_batch *batch;
+    OK(ordain_subscribe(&config, 11, nullptr, &feed, &error));
+    signal(SIGCHLD, [](int) { ordain_subscription_interrupt(feed); });
+    if (fork() == 0) execlp("sleep", "sleep", "0.1", nullptr);
+    FAILS(ordain_next_batch(feed, 1, UINT32_MAX, &batch, &error), ORDAIN_INTERRUPTED, "interrupted");
+    signal(SIGCHLD, SIG_DFL);
+    OK(ordain_next_batch(feed, 1, 10, &batch, &error));
+    ordain_subscription_close(feed);
+}
+
 // One event loop sends and receives, by descriptors alone.
 static void nothing_is_lost_when_a_server_is_killed(ordain_client *client, pid_t victim) {
     const uint32_t id = 7;
@@ -222,6 +311,9 @@ int main() {
     bad_requests(client);
     places_retries_and_queries(client);
     child_of_a_fork_shares_no_session(client);
+    options_of_older_and_newer_programs(client);
+    registry_bookmarks_and_closing();
+    signal_handler_ends_a_wait_once();
     nothing_is_lost_when_a_server_is_killed(client, pids[0]);
     ordain_client_close(client);
     request_without_an_answer_may_have_a_place(pids[1]);

@@ -1,0 +1,82 @@
+/* The driver of the C client: see harness.py. */
+#define _POSIX_C_SOURCE 200809L
+#include <ordain.h>
+#include <poll.h>
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+static ordain_config config;
+static ordain_options options = {.size = sizeof options, .flags = ORDAIN_FOLLOW_NAMES};
+static ordain_client *client;
+static ordain_subscription *feed;
+static ordain_reader *reader;
+static char values[200];
+
+static int send_to(uint32_t participant, bool waits) {
+    static const char data[200];
+    ordain_request request = {.participants = &participant, .participant_count = 1, .data = data, .data_len = sizeof data};
+    int code = ordain_random_tx_id(&request.tx, NULL);
+    if (code || waits) return code ? code : ordain_send(client, &request, NULL, NULL);
+    while ((code = ordain_submit(client, &request, NULL)) == ORDAIN_FULL && !ordain_poll(client, 10, NULL)) continue;
+    return code;
+}
+
+static void *interrupt_soon(void *object) {
+    poll(NULL, 0, 100);
+    if (object == feed) ordain_subscription_interrupt(feed);
+    else ordain_client_interrupt(client);
+    return NULL;
+}
+
+static int run(const char *line) {
+    uint32_t id = 0, number;
+    char bookmark[ORDAIN_BOOKMARK_SIZE];
+    const ordain_batch *batch;
+    int code = ORDAIN_OK;
+    if (sscanf(line, "connect %u", &config.timeout_ms) == 1) return ordain_connect_with(&config, &options, &client, NULL);
+    if (sscanf(line, "send %u", &id) == 1) return send_to(id, true);
+    if (sscanf(line, "ack %127s", bookmark) == 1) return ordain_acknowledge(feed, bookmark, NULL);
+    if (sscanf(line, "submit %u %u", &id, &number) == 2) {
+        while (!code && number--) code = send_to(id, false);
+    } else if (!strcmp(line, "close-client\n")) {
+        size_t failed;
+        if (!(code = ordain_drain(client, 5000, &failed, NULL))) sprintf(values, " %zu", failed);
+        ordain_client_close(client);
+    } else if (sscanf(line, "subscribe %u %127s %u", &id, bookmark, &number) == 3) {
+        options.silence_limit_ms = number;
+        code = ordain_subscribe_with(&config, &options, &id, strcmp(bookmark, "-") ? bookmark : NULL, &feed, NULL);
+    } else if (sscanf(line, "next %u", &number) == 1) {
+        code = ordain_next_batch(feed, 1000, number, &batch, NULL);
+        if (!code) sprintf(values, " %zu %s", batch->count, batch->bookmark);
+    } else if (sscanf(line, "loop %u", &number) == 1) {
+        for (time_t end = time(NULL) + number / 1000; !code && time(NULL) <= end;)
+            if (!(code = ordain_next_batch(feed, 1000, 5000, &batch, NULL))) code = ordain_ack(feed, batch->position, NULL);
+    } else if (!strcmp(line, "close-feed\n")) {
+        ordain_subscription_close(feed);
+    } else if (sscanf(line, "query %u", &id) == 1) {
+        config.timeout_ms = 1000;
+        if (!reader && (code = ordain_reader_open_with(&config, &options, &reader, NULL))) return code;
+        if (!(code = ordain_query_participant(reader, id, 0, 1000, &batch, NULL))) sprintf(values, " %zu", batch->count);
+    } else if (!strcmp(line, "stop-next\n") || sscanf(line, "stop-send %u", &id) == 1) {
+        pthread_t thread;
+        if (pthread_create(&thread, NULL, interrupt_soon, id ? (void *)client : (void *)feed)) abort();
+        code = id ? send_to(id, true) : ordain_next_batch(feed, 1000, 3600000, &batch, NULL);
+        pthread_join(thread, NULL);
+    } else {
+        abort();
+    }
+    return code;
+}
+
+int main(int count, char **words) {
+    if (count != 3) return 2;
+    config.servers = words[1], config.key_file = words[2];
+    for (char line[300]; fgets(line, sizeof line, stdin); values[0] = 0) {
+        const int code = run(line);
+        printf("%s%s%s\n", code ? "error " : "", ordain_code_name(code), values);
+        fflush(stdout);
+    }
+}

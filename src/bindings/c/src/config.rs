@@ -1,0 +1,85 @@
+//! `ordain_config` and `ordain_options`.
+use std::ffi::{CString, OsStr, c_char, c_void};
+use std::mem::MaybeUninit;
+use std::os::unix::ffi::OsStrExt as _;
+
+use ordain_binding::ordain::{Connector, Identity, Instance, Options, Span};
+use ordain_binding::{ClientOptions, Code, Error, Result};
+
+use crate::{given, string, text};
+
+#[repr(C)]
+pub struct Config {
+    servers: *const c_char,
+    key_file: *const c_char,
+    timeout_ms: u32,
+    in_flight_max: u32,
+}
+
+/// It grows only at its end, without padding, by fields whose default is zero.
+#[repr(C)]
+pub struct COptions {
+    size: usize,
+    flags: usize,
+    on_warning: Option<unsafe extern "C" fn(*mut c_void, *const c_char)>,
+    context: *mut c_void,
+    instance: u64,
+    silence_limit_ms: u64,
+}
+
+const FOLLOW_NAMES: usize = 1;
+/// A larger size is not that of a later release, but was never set.
+const SIZE_MAX: usize = 4_096;
+
+impl COptions {
+    /// Reads the options of a program that was built against this header, an older or a newer one.
+    unsafe fn read(options: *const Self) -> Result<Self> {
+        let (mut known, mut unknown) = (MaybeUninit::<Self>::zeroed(), &[][..]);
+        // SAFETY: the caller's options begin with their size, and have that many bytes. Zeros are valid in every field.
+        let known = unsafe {
+            if let Some(&size) = options.cast::<usize>().as_ref() {
+                if !(1..=SIZE_MAX).contains(&size) || !size.is_multiple_of(size_of::<usize>()) {
+                    return Err(Error::argument(format_args!(
+                        "options.size is {size}; set it to sizeof(ordain_options)"
+                    )));
+                }
+                let len = size.min(size_of::<Self>());
+                known.as_mut_ptr().cast::<u8>().copy_from(options.cast(), len);
+                unknown = std::slice::from_raw_parts(options.cast::<u8>().add(len), size - len);
+            }
+            known.assume_init()
+        };
+        if known.flags & !FOLLOW_NAMES != 0 || unknown.iter().any(|byte| *byte != 0) {
+            let text = "an option is set that this libordain does not have; set it to zero, or upgrade the library";
+            return Err(Error::new(Code::Unsupported, text));
+        }
+        Ok(known)
+    }
+}
+
+pub(crate) struct Settings {
+    pub(crate) connector: Connector,
+    pub(crate) client: Options,
+    pub(crate) silence_limit: Option<Span>,
+}
+
+pub(crate) unsafe fn configured(config: Option<&Config>, options: *const COptions) -> Result<Settings> {
+    let config = given(config, "config")?;
+    // SAFETY: the caller's promise.
+    let (servers, key_file, options) =
+        unsafe { (text(config.servers, "config.servers")?, string(config.key_file), COptions::read(options)?) };
+    let identity = Identity::read(OsStr::from_bytes(given(key_file, "config.key_file")?.to_bytes()).as_ref())?;
+    let resolve = if options.flags & FOLLOW_NAMES == 0 { Connector::without_threads } else { Connector::new };
+    let mut connector = resolve(servers, &identity)?.with_instance(Instance::new(options.instance));
+    if let Some(handler) = options.on_warning {
+        let context = options.context.expose_provenance();
+        connector = connector.on_warning(move |warning| {
+            let warning = CString::new(warning).unwrap_or_default();
+            // SAFETY: the caller's function and context outlive the object.
+            unsafe { handler(std::ptr::with_exposed_provenance_mut(context), warning.as_ptr()) }
+        });
+    }
+    let client = ClientOptions { timeout_ms: config.timeout_ms.into(), in_flight_max: config.in_flight_max as usize };
+    let limit_ns = options.silence_limit_ms.saturating_mul(1_000_000);
+    Ok(Settings { connector, client: client.into(), silence_limit: (limit_ns > 0).then_some(Span::new(limit_ns)) })
+}
