@@ -63,6 +63,7 @@ impl Resolver {
     }
 
     /// Prefers addresses of the same family as `address`.
+    #[cfg(feature = "server")]
     pub(crate) fn like(self, address: Option<SocketAddr>) -> Self {
         Self { is_ipv6: address.map(|address| address.is_ipv6()), ..self }
     }

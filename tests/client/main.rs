@@ -3,6 +3,7 @@
 
 mod async_client;
 mod blocking;
+mod closing;
 mod gate;
 mod released;
 #[path = "../support/retry.rs"]

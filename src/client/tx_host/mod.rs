@@ -5,6 +5,7 @@
 //! | `mod` | [`Client`] and its [`Options`] |
 //! | `async_client` | [`AsyncClient`]: a thread that drives a `Client` for async tasks |
 //! | `send` | transactions with data, and [`SendError`] |
+//! | `without_data` | the older calls |
 //! | `place`, `error` | the results of a request |
 //! | `retry_tokens` | the tokens that make late retries idempotent |
 //! | `forward` | passes a place on to its participants |
@@ -20,6 +21,7 @@ mod forward;
 mod place;
 mod retry_tokens;
 mod send;
+mod without_data;
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -39,7 +41,7 @@ pub use super::sans_io::{Ask, Choice, Early, Handle, Proof, SubmitError};
 use super::warnings::Warnings;
 use crate::engine::net::portable::{self, ClientSocket};
 use crate::engine::{clock, poll};
-use crate::types::{Instance, LocalTime, NodeId, PARTICIPANTS_MAX, Refusal, SERVERS_MAX, ServerId, Span, TxId, WINDOW};
+use crate::types::{Instance, LocalTime, PARTICIPANTS_MAX, Refusal, SERVERS_MAX, ServerId, Span, WINDOW};
 use crate::wire::{PAYLOAD_MAX, PAYLOAD_MIN};
 
 /// Most requests in flight of one client.
@@ -242,10 +244,16 @@ impl TurnResults {
 /// A blocking or polled client, which has transactions ordered, one or thousands at a time.
 ///
 /// The client handles sessions, batching, flow control, retries and failover, and ends every request exactly once. It
-/// has one UDP socket, and needs no runtime. For async code, there is [`AsyncClient`].
+/// has one UDP socket, and needs no runtime. A [`Connector`] opens one by host names.
 ///
-/// [`Client::send`] orders a transaction with its data, which the participants get from the servers. [`Client::order`]
-/// is for participants that already have the content: you [forward](Place::forward) the place to them.
+/// | to send | call |
+/// |---|---|
+/// | one transaction, and wait | [`Client::send`] |
+/// | many at once | [`Client::try_send`] |
+/// | from async code | [`AsyncClient::send`] |
+///
+/// All three fail with [`SendError`]. Their variants add a retry token or a history; the other calls that submit are
+/// [older](#older-calls).
 ///
 /// You must give every transaction a unique id, and retry with the same id after [`OrderError::Deadline`]. The retry
 /// returns the same place, or [`OrderError::WindowExceeded`] once the servers can no longer tell. To retry through
@@ -274,11 +282,13 @@ impl TurnResults {
 /// ```
 ///
 /// # Many at once
-/// Call [`Client::try_submit`] until it returns [`SubmitError::Full`], [`Client::poll`] to send, wait and receive, and
-/// [`Client::next`] to collect the results. Requests submitted between two polls share datagrams. With data, use
-/// [`Client::try_send`] and [`Client::next_sent`] in the same way.
+/// Call [`Client::try_send`] until it returns [`SubmitError::Full`], [`Client::poll`] to send, wait and receive, and
+/// [`Client::next_sent`] to collect the results. Requests submitted between two polls share datagrams.
+///
+/// **Transactions that are in flight together are ordered in any order.** If one must come first, wait for its place
+/// before you submit the next.
 /// ```
-/// # use ordain::{Ask, Client, Cluster, NodeId, Options, Span, SubmitError, TxId};
+/// # use ordain::{Ask, Client, Cluster, NodeId, Options, Span, SendError, SubmitError, TxId};
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let local = ordain::LocalCluster::start(1)?;
 /// # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
@@ -287,14 +297,14 @@ impl TurnResults {
 /// while ordered < 2_000 {
 ///     while submitted < 2_000 {
 ///         let tx = TxId::new(u128::from(submitted).to_be_bytes());
-///         match client.try_submit(&Ask { tx, participants: &[NodeId::new(7)], depth: 1, user: submitted }) {
+///         match client.try_send(&Ask { tx, participants: &[NodeId::new(7)], depth: 1, user: submitted }, b"") {
 ///             Ok(_) => submitted += 1,
-///             Err(SubmitError::Full) => break,
+///             Err(SendError::Submit(SubmitError::Full)) => break,
 ///             Err(error) => return Err(error.into()),
 ///         }
 ///     }
 ///     client.poll(Span::millis(100))?;
-///     while let Some(done) = client.next() {
+///     while let Some(done) = client.next_sent() {
 ///         let place = done.result?;
 ///         assert!(place.order.get() <= 2_000 && done.user < 2_000);
 ///         ordered += 1;
@@ -311,16 +321,16 @@ impl TurnResults {
 /// [`Client::poll`], wakes up in time. Pass the backpressure on to the code that starts transactions: a queue here
 /// would only make all of them late.
 /// ```
-/// # use ordain::{Ask, Client, Cluster, NodeId, Options, SubmitError, TxId};
+/// # use ordain::{Ask, Client, Cluster, NodeId, Options, SendError, SubmitError, TxId};
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let local = ordain::LocalCluster::start(1)?;
 /// # let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
 /// let mut client = Client::connect(cluster, Options { in_flight_max: 1, ..Options::default() })?;
 /// for number in 0..2 {
 ///     let ask = Ask { tx: TxId::new([number; 16]), participants: &[NodeId::new(7)], depth: 0, user: 0 };
-///     match (client.try_submit(&ask), client.held_back()) {
-///         (Err(SubmitError::Full), Some(wait)) => println!("503 Service Unavailable, Retry-After: {wait:?}"),
-///         (Err(SubmitError::Full), None) => println!("503 Service Unavailable"),
+///     match (client.try_send(&ask, b""), client.held_back()) {
+///         (Err(SendError::Submit(SubmitError::Full)), Some(wait)) => println!("503, Retry-After: {wait:?}"),
+///         (Err(SendError::Submit(SubmitError::Full)), None) => println!("503"),
 ///         (submitted, _) => drop(submitted?),
 ///     }
 /// }
@@ -346,10 +356,10 @@ impl TurnResults {
 /// let place = loop {
 ///     if !asked && client.is_ready() {
 ///         let ask = Ask { tx: TxId::new([9; 16]), participants: &[NodeId::new(7)], depth: 0, user: 0 };
-///         asked = client.try_submit(&ask).is_ok();
+///         asked = client.try_send(&ask, b"").is_ok();
 ///     }
 ///     let more = client.drive()?;
-///     if let Some(done) = client.next() {
+///     if let Some(done) = client.next_sent() {
 ///         break done.result?;
 ///     }
 ///     if !more {
@@ -447,20 +457,11 @@ impl Client {
         }
     }
 
+    /// **Older**: use a [`Connector`].
+    ///
     /// Gives the client its servers' host names and client ports, server 1 first, which it then follows.
     pub fn follow_names(&mut self, names: impl IntoIterator<Item = (String, u16)>) {
         self.names.follow(names.into_iter().map(|(name, port)| Host::new(name, port)), true);
-    }
-
-    /// Orders a transaction, and returns its certain place within [`Options::timeout`]. For each participant, the place
-    /// lists up to `depth` (0 to 16) preceding transactions.
-    ///
-    /// Requests that were submitted earlier continue meanwhile; collect their results with [`Client::next`].
-    ///
-    /// # Errors
-    /// After some errors the transaction may still have been ordered: see [`OrderError::is_undecided`].
-    pub fn order(&mut self, tx: TxId, participants: &[NodeId], depth: u8) -> Result<Place, OrderError> {
-        self.send_by(&Ask { tx, participants, depth, user: 0 }, &[], None).map_err(SendError::nearest)
     }
 
     fn send_by(&mut self, ask: &Ask<'_>, data: &[u8], token: Option<RetryToken>) -> Result<Place, SendError> {
@@ -514,15 +515,6 @@ impl Client {
         }
     }
 
-    /// Queues a request. The next [`Client::poll`] or [`Client::drive`] sends it, and [`Client::next`] returns its
-    /// result.
-    ///
-    /// # Errors
-    /// The request was not queued. [`SubmitError::Full`] is backpressure: see [`Client::held_back`].
-    pub fn try_submit(&mut self, ask: &Ask<'_>) -> Result<Handle, SubmitError> {
-        self.submit(ask, &[], None)
-    }
-
     fn submit(&mut self, ask: &Ask<'_>, data: &[u8], token: Option<RetryToken>) -> Result<Handle, SubmitError> {
         if let Some(to) = self.results.changed {
             return Err(SubmitError::InstanceChanged(to));
@@ -561,13 +553,6 @@ impl Client {
         }
     }
 
-    /// Collects the oldest result. `None` if there is none at the moment. [`Client::next_sent`] has more precise
-    /// errors.
-    #[expect(clippy::should_implement_trait, reason = "an iterator would end; this only has nothing now")]
-    pub fn next(&mut self) -> Option<Done> {
-        self.next_sent().map(Done::of)
-    }
-
     /// Receives, retries and sends, without waiting. Returns true if more datagrams may be queued: then call it again
     /// before sleeping, because an edge-triggered event loop would not wake up for them.
     ///
@@ -602,18 +587,6 @@ impl Client {
     pub fn give_up(&mut self, handle: Handle) {
         let (Self { machine, results, .. }, now) = (self, clock::monotonic());
         machine.give_up(handle, &mut |event| results.on_event(now, event));
-    }
-
-    /// Waits until nothing is in flight, at most for the timeout, and closes the client. Returns the uncollected
-    /// results.
-    ///
-    /// # Errors
-    /// If the socket failed: see [`OrderError::Io`].
-    pub fn end(mut self) -> io::Result<Vec<Done>> {
-        while self.machine.in_flight() > 0 {
-            self.turn(LocalTime::NEVER)?;
-        }
-        Ok(self.results.done.drain(..).map(Done::of).collect())
     }
 
     /// Whether a session is open, so that requests can be submitted.
@@ -773,6 +746,7 @@ impl AsRawFd for Client {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::{NodeId, TxId};
     use crate::wire::auth::PrincipalKey;
 
     fn cluster() -> Cluster {

@@ -7,10 +7,10 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use super::{Ask, Client, Handle, IN_FLIGHT_MAX, OrderError, Place, SendError, SubmitError};
+use super::{Client, IN_FLIGHT_MAX, OrderError};
 use crate::client::retry_token::RetryToken;
 use crate::engine::clock;
-use crate::types::{LocalTime, NodeId, TxId};
+use crate::types::{LocalTime, TxId};
 
 /// All requests in flight may end undecided together.
 const TOKENS_MAX: usize = IN_FLIGHT_MAX;
@@ -48,7 +48,7 @@ impl Undecided {
 
 impl Client {
     /// Gets a token for transactions that have not been attempted yet. Save it with their ids, and pass it to
-    /// [`Client::send_with`] or [`Client::order_with`] for every attempt, including the first. If the client has been
+    /// [`Client::send_with`] or [`Client::try_send_with`] for every attempt, including the first. If the client has been
     /// idle, this takes a round trip to a server.
     ///
     /// # Errors
@@ -78,28 +78,6 @@ impl Client {
             None if clock::monotonic() >= deadline => Err(self.no_session()),
             token => Ok(token),
         }
-    }
-
-    /// Like [`Client::order`], with the token from before the transaction's first attempt.
-    ///
-    /// # Errors
-    /// As [`Client::order`]. [`OrderError::InstanceChanged`] if the token is of another instance: get a new token then.
-    pub fn order_with(
-        &mut self,
-        token: RetryToken,
-        tx: TxId,
-        participants: &[NodeId],
-        depth: u8,
-    ) -> Result<Place, OrderError> {
-        self.send_by(&Ask { tx, participants, depth, user: 0 }, &[], Some(token)).map_err(SendError::nearest)
-    }
-
-    /// Like [`Client::try_submit`], with the token from before the transaction's first attempt.
-    ///
-    /// # Errors
-    /// As [`Client::try_submit`]. [`SubmitError::InstanceChanged`] if the token is of another instance.
-    pub fn try_submit_with(&mut self, token: RetryToken, ask: &Ask<'_>) -> Result<Handle, SubmitError> {
-        self.submit(ask, &[], Some(token))
     }
 
     /// The token that this client keeps for a transaction that ended [undecided](OrderError::is_undecided). Pass it on

@@ -178,7 +178,7 @@ impl Client {
     }
 
     /// Queues a transaction with a copy of its data. The next [`Client::poll`] or [`Client::drive`] sends it, and
-    /// [`Client::next_sent`] returns its result.
+    /// [`Client::next_sent`] returns its result. Transactions in flight together are ordered in any order.
     ///
     /// # Errors
     /// The request was not queued: [`SendError::DataTooLong`], or [`SendError::Submit`]. [`SubmitError::Full`] is
@@ -197,8 +197,7 @@ impl Client {
         Ok(self.submit(ask, data, Some(token))?)
     }
 
-    /// Collects the oldest result, like [`Client::next`], with the precise reason of a refusal. Both take from the same
-    /// queue, however the request was submitted.
+    /// Collects the oldest result, however its request was submitted. `None` if there is none at the moment.
     pub fn next_sent(&mut self) -> Option<Sent> {
         self.results.done.pop_front()
     }

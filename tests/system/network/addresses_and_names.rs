@@ -1,5 +1,6 @@
 //! Addresses as hosts have them: several on a host or for a name, the loopback for a host's own name, zones, families.
-use std::process::Command;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
 
 use crate::support::releases::{FIRST, each_since};
 use crate::support::routed::{CLIENT, HOSTS, Routed, on_routed, printed, router};
@@ -103,6 +104,29 @@ fn servers_try_the_next_address_of_a_name_that_stays_silent() {
         router("nft add rule inet router forward ip daddr { 10.7.1.2, 10.7.2.2, 10.7.3.2 } drop");
         net.name(CLIENT, |n| format!("10.7.{n}.3"));
         let _cluster = net.start(name, &[]);
+        net.wait_well(CLIENT);
+    });
+}
+
+#[test]
+fn commands_try_all_addresses_of_a_name_and_follow_it() {
+    on_routed(|net| {
+        HOSTS.into_iter().for_each(|host| net.name(host, |n| format!("10.7.{n}.2 10.7.{n}.3")));
+        net.name(CLIENT, |n| format!("10.7.{n}.2"));
+        let _cluster = net.start(name, &[]);
+        net.wait_well(CLIENT);
+        let order = || printed(&mut net.client(CLIENT, ordain(), "order --participants 7 --timeout 30s"));
+        let mut follow = net.client(CLIENT, ordain(), "query participant 7 --follow --limit 2 --timeout 30s --json");
+        let mut follow = follow.stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(follow.stdout.take().unwrap()).lines();
+        order();
+        lines.next().unwrap().unwrap();
+        let first = "{ 10.7.1.2, 10.7.2.2, 10.7.3.2 }";
+        router(&format!("nft add rule inet router forward ip saddr 10.7.{CLIENT}.0/24 ip daddr {first} drop"));
+        router(&format!("nft add rule inet router forward ip daddr 10.7.{CLIENT}.0/24 ip saddr {first} drop"));
+        net.name(CLIENT, |n| format!("10.7.{n}.2 10.7.{n}.3"));
+        order();
+        assert!(follow.wait().unwrap().success() && lines.count() == 1);
         net.wait_well(CLIENT);
     });
 }

@@ -1,41 +1,8 @@
 //! Turns the plain values of other languages into the client's types, and says what is wrong with them.
-use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::path::Path;
-
-use ordain::types::{HISTORY_MAX, PARTICIPANTS_MAX, SERVERS_MAX};
-use ordain::{
-    Ask, Batch, Client, Cluster, Identity, Lookup, NodeId, Options, Place, Reader, RetryToken, SendError, Span, TxId,
-};
+use ordain::types::{HISTORY_MAX, PARTICIPANTS_MAX};
+use ordain::{Ask, Batch, Client, Lookup, NodeId, Options, Place, Reader, RetryToken, SendError, Span, TxId};
 
 use crate::error::{Code, Error, Result};
-
-/// The servers' client addresses, as `host:port,host:port,...` in the order of their ids, and a client's key file.
-///
-/// # Errors
-/// If an address is invalid or does not resolve, or the key cannot be read.
-pub fn cluster(servers: &str, key_file: &Path) -> Result<Cluster> {
-    let resolve = |server: &str| {
-        let found = server.trim().to_socket_addrs().map(Iterator::collect::<Vec<SocketAddr>>);
-        found.map_err(|cause| Error::argument(format_args!("server {server:?}: {cause}; give HOST:PORT")))
-    };
-    let count = if servers.trim().is_empty() { 0 } else { servers.split(',').count() };
-    if !(1..=SERVERS_MAX).contains(&count) {
-        return Err(Error::argument(format_args!(
-            "{count} servers: give the 1 to {SERVERS_MAX} addresses of a cluster"
-        )));
-    }
-    let found = servers.split(',').map(resolve).collect::<Result<Vec<_>>>()?;
-    // One socket reaches one family, and a name may have both.
-    let of_family = |is_ipv4: bool| -> Option<Vec<SocketAddr>> {
-        found.iter().map(|all| all.iter().copied().find(|address| address.is_ipv4() == is_ipv4)).collect()
-    };
-    let mixed = || Error::argument("the servers' addresses mix IPv4 and IPv6; give all in one family");
-    let addresses = of_family(true).or_else(|| of_family(false)).ok_or_else(mixed)?;
-    if let Some(at) = (1..count).find(|at| addresses[..*at].contains(&addresses[*at])) {
-        return Err(Error::argument(format_args!("server {} is given twice; give each once", addresses[at])));
-    }
-    Ok(Cluster::new(addresses, &Identity::read(key_file)?))
-}
 
 /// The options of a client that bindings offer. 0 stands for the default.
 #[derive(Clone, Copy, Debug, Default)]
@@ -149,26 +116,5 @@ impl Query {
             return Err(Error::new(Code::Gone, text));
         }
         Ok(batch)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn bad_lists_of_servers_are_named() {
-        let cases = [
-            ("", "0 servers"),
-            ("127.0.0.1", "give HOST:PORT"),
-            ("127.0.0.1:1,", "give HOST:PORT"),
-            ("127.0.0.1:1,[::1]:2", "one family"),
-            ("127.0.0.1:1, 127.0.0.1:1", "twice"),
-        ];
-        for (servers, wanted) in cases {
-            let error = cluster(servers, "none".as_ref()).expect_err(servers);
-            assert!(error.code == Code::InvalidArgument && error.text.contains(wanted), "{error}");
-        }
-        assert_eq!(cluster("127.0.0.1:1", "none".as_ref()).expect_err("no key").code, Code::Key);
     }
 }

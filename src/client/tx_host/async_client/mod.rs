@@ -119,6 +119,8 @@ impl AsyncClient {
         self.send_by(Some(token), tx, participants, 0, data).await
     }
 
+    /// **Older**: use [`AsyncClient::send`], unless you need a history.
+    ///
     /// Orders a transaction, like [`Client::order`]. The future completes within [`Options::timeout`].
     ///
     /// Dropping the future does not withdraw the request. Treat that like [`OrderError::Deadline`]: the transaction may
@@ -130,6 +132,8 @@ impl AsyncClient {
         self.send_by(None, tx, participants, depth, &[]).await.map_err(SendError::nearest)
     }
 
+    /// **Older**: use [`AsyncClient::send_with`], unless you need a history.
+    ///
     /// Like [`AsyncClient::order`], with a token from before the transaction's first attempt.
     ///
     /// # Errors

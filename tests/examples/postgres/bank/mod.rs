@@ -5,7 +5,7 @@
 //! | [`transfer`] | a transfer as the data of a transaction, and which transactions count |
 //! | [`teller`] | the Tx host: sends a transfer, and learns its outcome |
 //! | [`participant`] | applies one shard's transfers in order |
-//! | [`store`] | the shard's database: effects and position in one commit |
+//! | [`store`] | the shard's database: effects and bookmark in one commit |
 //! | [`outcomes`] | asks a participant whether a transfer was paid |
 
 pub(crate) mod outcomes;

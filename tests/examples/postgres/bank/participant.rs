@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ordain::{AsyncSubscription, Cluster, NodeId, OrderNo, Position, Principal};
+use ordain::{Bookmark, Cluster, Connector, NodeId, OrderNo, Principal};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::{JoinSet, yield_now};
 
@@ -48,7 +48,7 @@ struct Shard {
 
 pub(crate) async fn run(Settings { me, cluster, database, sockets, tellers }: Settings) -> Result<()> {
     let (store, mut saved) = Store::open(&database).await?;
-    let (waiting, (position, seen)) = (take(&mut saved.entries), saved.progress);
+    let (waiting, (bookmark, seen)) = (take(&mut saved.entries), saved.progress);
     let shard = Rc::new(Shard {
         store,
         peers: Links::new(&sockets),
@@ -58,7 +58,7 @@ pub(crate) async fn run(Settings { me, cluster, database, sockets, tellers }: Se
         open: RefCell::default(),
         seen: watch::Sender::new(seen),
     });
-    let (committed, mut to_ack) = watch::channel(position);
+    let (committed, mut to_ack) = watch::channel(bookmark);
     let mut tasks = JoinSet::new();
     for (key, (transfer, _)) in waiting {
         tasks.spawn_local(shard.enter(key, transfer));
@@ -68,14 +68,14 @@ pub(crate) async fn run(Settings { me, cluster, database, sockets, tellers }: Se
     let answer = move |key, stage| Rc::clone(&answering).answer(key, stage);
     tasks.spawn_local(outcomes::serve(sockets[&me].clone(), answer));
 
-    let mut feed = AsyncSubscription::open(cluster, me, position)?;
-    feed.ack(position); // A crash may have come between the last commit and its acknowledgement.
+    let mut feed = Connector::from(cluster).subscribe(Some(me), bookmark)?.into_async()?;
+    feed.acknowledge(bookmark)?; // A crash may have come between the last commit and its acknowledgement.
     loop {
         tokio::select! {
             batch = feed.next_batch(1000) => {
                 let batch = batch?;
                 for tx in batch.iter() {
-                    shard.changes.borrow_mut().progress = (Position::new(batch.position().instance, tx.seq), tx.order);
+                    shard.changes.borrow_mut().progress = (tx.bookmark(), tx.order);
                     shard.seen.send_replace(tx.order);
                     let Some(transfer) = Transfer::decode(&tx, &tellers) else { continue };
                     for (side, account) in [(Side::Debit, transfer.from), (Side::Credit, transfer.to)] {
@@ -85,7 +85,7 @@ pub(crate) async fn run(Settings { me, cluster, database, sockets, tellers }: Se
                     }
                 }
             }
-            Ok(()) = to_ack.changed() => feed.ack(*to_ack.borrow()),
+            Ok(()) = to_ack.changed() => feed.acknowledge(*to_ack.borrow())?,
             Some(ended) = tasks.join_next() => ended??,
         }
     }
@@ -126,7 +126,7 @@ impl Shard {
     }
 
     /// Commits all that has changed during the previous commit.
-    async fn keep_committing(self: Rc<Self>, committed: watch::Sender<Position>) -> Result<()> {
+    async fn keep_committing(self: Rc<Self>, committed: watch::Sender<Bookmark>) -> Result<()> {
         loop {
             // Nobody waits for the commit of an entry that is undecided, or of a skipped transaction.
             tokio::time::timeout(Duration::from_millis(100), self.decided.notified()).await.ok();

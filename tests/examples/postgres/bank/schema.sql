@@ -8,5 +8,5 @@ CREATE TABLE entries (
 CREATE INDEX ON entries (order_no) WHERE paid IS NULL;
 
 -- One row: the last transaction that the tables above reflect.
-CREATE TABLE progress (instance bigint NOT NULL, seq bigint NOT NULL, order_no bigint NOT NULL);
-INSERT INTO progress VALUES (0, 0, 0);
+CREATE TABLE progress (bookmark text NOT NULL, order_no bigint NOT NULL);
+INSERT INTO progress VALUES ('', 0);

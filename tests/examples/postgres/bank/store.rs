@@ -1,9 +1,9 @@
-//! A shard's database (`schema.sql`). Effects and position are committed together, so a crash cannot separate them.
+//! A shard's database (`schema.sql`). Effects and bookmark are committed together, so a crash cannot separate them.
 
 use std::collections::BTreeMap;
 use std::mem::take;
 
-use ordain::{Instance, OrderNo, ParticipantSeq, Position};
+use ordain::{Bookmark, OrderNo};
 use tokio_postgres::{Client, Config, NoTls, Row, Statement};
 
 use super::Result;
@@ -20,13 +20,13 @@ const COMMIT: &str = "
         INSERT INTO accounts SELECT * FROM unnest($7::int8[], $8::int8[])
         ON CONFLICT (id) DO UPDATE SET balance = excluded.balance
     )
-    UPDATE progress SET instance = $9, seq = $10, order_no = $11";
+    UPDATE progress SET bookmark = $9, order_no = $10";
 
 /// Rows of the three tables.
 pub(crate) struct Rows {
     pub(crate) entries: BTreeMap<Key, (Transfer, Option<bool>)>,
     pub(crate) balances: BTreeMap<u32, i64>,
-    pub(crate) progress: (Position, OrderNo),
+    pub(crate) progress: (Bookmark, OrderNo),
 }
 
 impl Rows {
@@ -49,15 +49,15 @@ pub(crate) async fn connect(config: &Config) -> Result<Client> {
 }
 
 impl Store {
-    /// Returns the balances, the entries that still wait, and the position.
+    /// Returns the balances, the entries that still wait, and the bookmark.
     pub(crate) async fn open(config: &Config) -> Result<(Self, Rows)> {
         let db = connect(config).await?;
         // There is one writer. This also waits for a commit that a killed predecessor has left running.
         db.execute("SELECT pg_advisory_lock(1)", &[]).await?;
         let number = |row: &Row, column: &str| row.get::<_, i64>(column).cast_unsigned();
         let row = db.query_one("SELECT * FROM progress", &[]).await?;
-        let position = Position::new(Instance::new(number(&row, "instance")), ParticipantSeq::new(number(&row, "seq")));
-        let progress = (position, OrderNo::new(number(&row, "order_no")));
+        let bookmark = row.get::<_, &str>("bookmark").parse()?;
+        let progress = (bookmark, OrderNo::new(number(&row, "order_no")));
         let mut rows = Rows { entries: BTreeMap::new(), balances: BTreeMap::new(), progress };
         for row in db.query("SELECT * FROM accounts", &[]).await? {
             rows.balances.insert(number(&row, "id").try_into()?, row.get("balance"));
@@ -73,7 +73,7 @@ impl Store {
         Ok((Self { db, commit, paid }, rows))
     }
 
-    pub(crate) async fn commit(&self, Rows { entries, balances, progress: (position, order) }: &Rows) -> Result<()> {
+    pub(crate) async fn commit(&self, Rows { entries, balances, progress: (bookmark, order) }: &Rows) -> Result<()> {
         let column = |of: fn(&Transfer) -> u32| Vec::from_iter(entries.values().map(|entry| i64::from(of(&entry.0))));
         let values: [&(dyn tokio_postgres::types::ToSql + Sync); _] = [
             &Vec::from_iter(entries.keys().map(|(order, _)| order.get().cast_signed())),
@@ -84,8 +84,7 @@ impl Store {
             &Vec::from_iter(entries.values().map(|(_, paid)| paid)),
             &Vec::from_iter(balances.keys().copied().map(i64::from)),
             &Vec::from_iter(balances.values()),
-            &position.instance.get().cast_signed(),
-            &position.seq.get().cast_signed(),
+            &bookmark.to_string(),
             &order.get().cast_signed(),
         ];
         self.db.execute(&self.commit, &values).await?;

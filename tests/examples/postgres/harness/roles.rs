@@ -47,7 +47,7 @@ pub(crate) async fn participant(shard: &str) -> Result<()> {
         cluster: layout.cluster(&format!("shard-{shard}"))?,
         database: layout.database(shard, "ordered"),
         sockets: layout.sockets(),
-        tellers: TELLERS.into_iter().map(ordain::wire::auth::principal_id).collect::<std::result::Result<_, _>>()?,
+        tellers: TELLERS.into_iter().map(ordain::Principal::of).collect::<std::result::Result<_, _>>()?,
     })
     .await
 }

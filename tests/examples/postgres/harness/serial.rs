@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use ordain::{Position, Principal, Span, Subscription, Transaction};
+use ordain::{Bookmark, Position, Principal, Span, Subscription, Transaction};
 
 use super::answers::Answer;
 use super::site::{Site, TELLERS};
@@ -82,8 +82,10 @@ impl Serial {
             }
             let mut same = true;
             for (db, [transactions, ..]) in dbs.iter().zip(self.shards) {
-                let query = "SELECT seq = $1 AND NOT EXISTS (SELECT FROM entries WHERE paid IS NULL) FROM progress";
-                same &= db.query_one(query, &[&transactions.cast_signed()]).await?.get::<_, bool>(0);
+                let query = "SELECT bookmark, NOT EXISTS (SELECT FROM entries WHERE paid IS NULL) FROM progress";
+                let row = db.query_one(query, &[]).await?;
+                let applied = row.get::<_, &str>(0).parse::<Bookmark>()?.position().seq;
+                same &= applied.get() == transactions && row.get::<_, bool>(1);
             }
             Ok(same.then_some(()))
         };
