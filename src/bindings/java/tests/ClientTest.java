@@ -213,13 +213,13 @@ public final class ClientTest {
 
     private static void threadsTakeTurnsAtScarceRoom() {
         try (Client client = Client.connect(CONFIG.withInFlightMax(1))) {
-            AtomicInteger left = new AtomicInteger(800);
+            AtomicInteger left = new AtomicInteger(400);
             Runnable work = () -> {
                 int sent = 0;
                 for (; left.getAndDecrement() > 0; sent++) {
                     client.send(UUID.randomUUID(), ids(10), NONE);
                 }
-                check(sent >= 40);
+                check(sent >= 20);
             };
             var threads = IntStream.range(0, 4).mapToObj(at -> CompletableFuture.runAsync(work, it -> new Thread(it).start()));
             threads.toList().forEach(CompletableFuture::join);

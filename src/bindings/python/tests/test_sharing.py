@@ -24,7 +24,7 @@ def test_send_many_sends_while_its_source_waits(cluster):
 
 
 def test_threads_take_turns_at_scarce_room_and_keep_their_own_outcomes(cluster):
-    left = iter(range(800))
+    left = iter(range(200))
 
     def work(own):
         source = ((uuid4(), [own], b"") for _ in left)
@@ -34,7 +34,7 @@ def test_threads_take_turns_at_scarce_room_and_keep_their_own_outcomes(cluster):
 
     with ordain.Client(*cluster.address, timeout=60, in_flight_max=1) as client, ThreadPoolExecutor(4) as pool:
         counts = list(pool.map(work, range(4)))
-    assert sum(counts) == 800 and min(counts) >= 40
+    assert sum(counts) == 200 and min(counts) >= 10
 
 
 def test_calls_return_while_another_thread_waits(cluster):

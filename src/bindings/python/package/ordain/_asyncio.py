@@ -299,6 +299,9 @@ class AsyncSubscription:
     def ack(self, position: Position | str) -> None:
         """Tells the servers that a registered participant's transactions up to `position` are durable."""
         self._native.ack(position)
+        if self._waiter is not None:
+            # Its timer does not know of this acknowledgement.
+            _call_in(self._loop, lambda: _wake(self._waiter))
 
     def is_acked(self) -> bool:
         """Whether the servers have confirmed the last acknowledgement, or the participant is not registered."""
