@@ -210,11 +210,11 @@ public final class Client implements AutoCloseable {
         return failed;
     }
 
-    /** At the JVM's exit. It does not close, since other hooks may use the client, and logging may have shut down. */
+    /** At the JVM's exit. It does not close, since other hooks may use the client. */
     private void finish() {
         List<UUID> failed = failed(drain(Math.min(timeoutNs, CLOSE_WAIT_NS)));
         if (!failed.isEmpty()) {
-            System.err.println("ordain: the JVM exits, and " + describe(failed));
+            Native.warn("the JVM exits, and " + describe(failed));
         }
     }
 

@@ -38,6 +38,13 @@ final class Native {
     }
 
     static void warn(String text) {
+        try {
+            Runtime.getRuntime().removeShutdownHook(Thread.currentThread());
+        } catch (IllegalStateException exiting) {
+            // Logging has its own shutdown hook, which may have run already.
+            System.err.println("ordain: warning: " + text);
+            return;
+        }
         System.getLogger("ordain").log(System.Logger.Level.WARNING, text);
     }
 
