@@ -486,13 +486,11 @@ impl Report {
     }
 
     fn of(view: &View<'_>) -> Self {
-        let read = view.read;
-        let order = |name: &str| read.block("order").and_then(|order| order.value(name));
+        let (read, of_order, running) = (view.read, view.read.block("order"), view.is_running());
+        let order = |name: &str| of_order.and_then(|order| order.value(name));
         let instance = order("instance").filter(|instance| *instance != 0);
         let [id, servers] = ["id", "servers"].map(|name| read.labels.get(name).and_then(Value::as_u64));
-
-        let (peers, running) = (view.peers(id, servers), view.is_running());
-        let (runs, of_order) = (running == Some(true), read.block("order"));
+        let (peers, runs) = (view.peers(id, servers), running == Some(true));
         Self {
             schema: 1,
             file: None,
