@@ -78,3 +78,16 @@ def test_job_that_never_closes_loses_nothing(cluster, end):
     assert subprocess.run([sys.executable, "-c", f"{job}; {end}"], check=True, capture_output=True).stderr == b""
     with ordain.Subscription(*cluster.address, 1) as feed:
         assert feed.next_batch(timeout=30)
+
+
+def test_program_exits_while_daemon_threads_are_in_calls(cluster):
+    job = f"""if True:
+        import threading, time, ordain
+        class SlowExit:
+            def __del__(self, sleep=time.sleep):
+                sleep(0.2)
+        feed, slow = ordain.Subscription(*{cluster.address}, 1), SlowExit()
+        for batches in (feed, map(ordain.Client{cluster.address}.poll, [0.01] * 1000)):
+            threading.Thread(target=list, args=[batches], daemon=True).start()
+        feed.next_batch(timeout=0.1)"""
+    subprocess.run([sys.executable, "-c", job], check=True)
