@@ -21,6 +21,7 @@ const LOOK_UP_EVERY: Span = Span::secs(2);
 const FIRST_WAIT: (Span, Span) = (Span::secs(1), Span::secs(30));
 /// How long closing waits for lookups, which cannot be cancelled.
 const CLOSE_WAIT: Span = Span::millis(500);
+const CHECK_EVERY: Span = Span::millis(1);
 
 type Found = io::Result<Vec<SocketAddr>>;
 
@@ -79,11 +80,6 @@ impl Lookup {
     }
 }
 
-/// A short wait that can be interrupted.
-fn pause() -> io::Result<()> {
-    poll::any_readable([], clock::monotonic().plus(Span::millis(1))).map(drop)
-}
-
 /// The first lookup of all names. It fails only if it is interrupted.
 pub(super) fn look_up(hosts: &[Host], has_threads: bool) -> io::Result<Vec<Found>> {
     let begun = clock::monotonic();
@@ -95,7 +91,7 @@ pub(super) fn look_up(hosts: &[Host], has_threads: bool) -> io::Result<Vec<Found
         if lookups.iter().all(Lookup::is_done) || clock::monotonic() >= begun.plus(wait) {
             return Ok(lookups.into_iter().map(Lookup::result).collect());
         }
-        pause()?;
+        poll::pause(CHECK_EVERY)?;
     }
 }
 
@@ -256,7 +252,7 @@ impl Drop for Names {
     fn drop(&mut self) {
         let until = clock::monotonic().plus(CLOSE_WAIT);
         for lookup in self.servers.iter_mut().filter_map(|server| server.lookup.take()) {
-            while !lookup.is_done() && clock::monotonic() < until && pause().is_ok() {}
+            while !lookup.is_done() && clock::monotonic() < until && poll::pause(CHECK_EVERY).is_ok() {}
             drop(lookup.result());
         }
     }

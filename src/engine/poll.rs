@@ -159,6 +159,11 @@ pub fn any_readable<const N: usize>(fds: [BorrowedFd<'_>; N], until: LocalTime) 
     }
 }
 
+/// Sleeps for at most `span`, as a wait that can be interrupted.
+pub(crate) fn pause(span: Span) -> io::Result<()> {
+    any_readable([], clock::monotonic().plus(span)).map(drop)
+}
+
 fn wait(fds: &mut [PollFd<'_>], timeout: Duration) -> nix::Result<libc::c_int> {
     #[cfg(target_os = "linux")]
     if super::net::portable::has_extras() {

@@ -19,7 +19,6 @@ use std::error::Error;
 use std::fmt;
 use std::io;
 use std::os::fd::AsFd as _;
-use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::connector::Connector;
@@ -301,7 +300,7 @@ impl Reader {
                 Err(error @ (QueryError::NotMember(_) | QueryError::Overloaded(_))) => {
                     // Another server may be able to answer; this one is asked again in a moment.
                     last = error;
-                    std::thread::park_timeout(Duration::from_millis(5));
+                    poll::pause(Span::millis(5))?;
                 }
                 Err(error) => return Err(error),
             }
@@ -613,7 +612,7 @@ impl Subscriber<'_> {
             Received::Refused(refused) => match reader.refusal(&refused) {
                 error @ (QueryError::NotMember(_) | QueryError::Overloaded(_)) => {
                     self.last = error;
-                    std::thread::park_timeout(Duration::from_nanos(POLL_WAIT.get()));
+                    poll::pause(POLL_WAIT)?;
                     self.fail_over();
                 }
                 error => return Err(error),

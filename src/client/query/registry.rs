@@ -6,12 +6,11 @@
 
 use std::error::Error;
 use std::fmt;
-use std::time::Duration;
 
 use super::range_read::Retry;
 use super::{QueryError, Reader, Received, is_unreadable, sum};
 use crate::client::cluster::Cluster;
-use crate::engine::clock;
+use crate::engine::{clock, poll};
 use crate::types::{Instance, NodeId, ParticipantSeq, ServerSet, Span, majority_of};
 use crate::wire::command::{BacklogState, Change, Declined, QUOTA_MIN, REGISTERED_MAX};
 use crate::wire::data::backlog::{Action, Backlog, BacklogsHead, BacklogsView};
@@ -260,7 +259,7 @@ impl Registry {
             if waited >= self.reader.timeout {
                 return Err(RegistryError::Undecided);
             }
-            std::thread::park_timeout(Duration::from_nanos(pause.get()));
+            poll::pause(pause).map_err(QueryError::Io)?;
             pause = sum(pause, pause).clamp(BACKOFF.0, BACKOFF.1);
             reply = self.ask(id, Action::Change(change))?;
         }
