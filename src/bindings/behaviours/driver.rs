@@ -57,6 +57,7 @@ fn share(to: NodeId, threads: u32, total: u32) -> Result<u32> {
     let (client, begun) = (cluster()?.async_client(Options::default())?, AtomicU32::new(0));
     let send = || -> Result<u32> {
         let mut sent = 0;
+        // Relaxed: only a count.
         while begun.fetch_add(1, Ordering::Relaxed) < total {
             block_on(client.send(TxId::random()?, &[to], DATA))?;
             sent += 1;
