@@ -40,7 +40,7 @@ tests:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
               summary: None of the scraped servers accepts requests.
-              description: Run `ordain status --config FILE --check`. It names the missing servers and the fix.
+              description: Run `ordain status --config FILE --check`. It names the cause and the fix.
       - eval_time: 2m
         alertname: OrdainServerDown
         exp_alerts:
@@ -282,7 +282,9 @@ tests:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               summary: Server 1 has lost its vote to its disk.
-              description: Stop no other server. Its log names the fix; if its journal has failed, restart it afterwards.
+              description: >-
+                Keep all servers running, and fix the disk; then restart each server whose journal has failed,
+                one at a time, and with SIGTERM, so that it saves its state.
       - {eval_time: 1m, alertname: OrdainPowerCutNotSurvived}
       - eval_time: 4m
         alertname: OrdainPowerCutNotSurvived
@@ -299,3 +301,18 @@ tests:
             exp_annotations:
               summary: Server 2 has read the order from its disk, and waits for the others.
               description: Do not run `ordain new-instance`. Start the servers that `ordain status` names.
+
+  - name: one disk is steadily slow
+    interval: 5s
+    input_series:
+      - {series: 'ordain_journal_state{job="ordain",server="1"}', values: "1x60"}
+      - {series: 'ordain_journal_unsynced_seconds{job="ordain",server="1"}', values: "0x6 2 0x16 3x36"}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: OrdainDiskSlow}
+      - eval_time: 4m
+        alertname: OrdainDiskSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, server: "1"}
+            exp_annotations:
+              summary: Server 1 votes late, since its disk is slow.
+              description: Keep all servers running, and fix the disk.

@@ -10,7 +10,7 @@ groups:
           severity: critical
         annotations:
           summary: None of the scraped servers accepts requests.
-          description: Run `ordain status --config FILE --check`. It names the missing servers and the fix.
+          description: Run `ordain status --config FILE --check`. It names the cause and the fix.
       - alert: OrdainNotScraped
         expr: max by (job) (up{job="ordain"}) == 0
         for: 10s
@@ -203,7 +203,19 @@ groups:
           severity: warning
         annotations:
           summary: Server {{ $labels.server }} has lost its vote to its disk.
-          description: Stop no other server. Its log names the fix; if its journal has failed, restart it afterwards.
+          description: >-
+            Keep all servers running, and fix the disk; then restart each server whose journal has failed,
+            one at a time, and with SIGTERM, so that it saves its state.
+      - alert: OrdainDiskSlow
+        expr: |
+          avg_over_time(ordain_journal_unsynced_seconds{job="ordain"}[1m]) > 1
+            and ordain_journal_state{job="ordain"} < 3
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Server {{ $labels.server }} votes late, since its disk is slow.
+          description: Keep all servers running, and fix the disk.
       - alert: OrdainPowerCutNotSurvived
         # Silent while the journal is off everywhere.
         expr: |

@@ -217,6 +217,8 @@ struct Outcome {
     /// Times that a server saw a slow one set aside.
     set_asides: u64,
     pauses: u64,
+    with_slow_disks: u64,
+    slow_syncs: u64,
     power_cuts: u64,
     power_cuts_of_all: u64,
     stops_of_all: u64,
@@ -294,6 +296,8 @@ fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
         catch_ups: tally.catch_ups,
         set_asides: tally.set_asides,
         pauses: tally.pauses,
+        with_slow_disks: tally.with_slow_disks,
+        slow_syncs: tally.slow_syncs,
         power_cuts: tally.power_cuts,
         power_cuts_of_all: tally.power_cuts_of_all,
         stops_of_all: tally.stops_of_all,
@@ -337,7 +341,9 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
     let Outcome { power_cuts, power_cuts_of_all, stops_of_all, disk_failures, journals_spoilt, .. } = outcome;
     let Outcome { cuts, partitions, pauses, clock_jumps, steps, seconds, crashes, drains, epochs, violations, .. } =
         outcome;
-    let Outcome { recovery_ms: Recovery { p50, p99, max, .. }, catch_ups, set_asides, .. } = outcome;
+    let Outcome {
+        recovery_ms: Recovery { p50, p99, max, .. }, catch_ups, set_asides, slow_syncs, with_slow_disks, ..
+    } = outcome;
     let Outcome { entries_with_data, registrations, acks, backlogged, read, read_past_retention, .. } = outcome;
     let early = match campaign.mode {
         sim::Mode::Quorum => String::new(),
@@ -365,6 +371,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
          crashes       {crashes:>12}   {drains} graceful stops, {epochs} epochs, {clock_jumps} clock steps\n\
          power cuts    {power_cuts:>12}   {power_cuts_of_all} of all; {stops_of_all} stops of all, {disk_failures} failed disks, \
          {journals_spoilt} spoilt journals\n\
+         slow syncs    {slow_syncs:>12}   of up to seconds, in {with_slow_disks} schedules\n\
          catch-ups     {catch_ups:>12}   by state transfer, of servers that were far behind\n\
          set aside     {set_asides:>12}   times that a server saw a slow one step aside\n\
          recovery ms   {p50:>12.1}   from the faults' end until all is answered, p50; p99 {p99:.1}, at most {max:.1}\n\

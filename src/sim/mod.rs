@@ -124,6 +124,8 @@
 //! | S103 | a duplicate of a remove arrives after the participant was added again | R-BACKLOG | `scenarios`, `mutations` |
 //! | S104 | a registered participant stays away until its quota is used up | R-BACKLOG | `scenarios`, `mutations` |
 //! | S105 | a backlog is acknowledged and overwritten while a snapshot of it is sent | R-BACKLOG | `scenarios` |
+//! | S130 | syncs take seconds, on any or all servers, while one crashes or all lose their power | R-WAIT | `scenarios`, `mutations` |
+//! | S131 | a majority of the disks is steadily slow, or hangs | R-DISK | `scenarios` |
 use std::fmt;
 
 mod check;
@@ -170,7 +172,7 @@ pub enum Faults {
     /// at any moment. In some, frame memory is small, and servers fall far behind: by long pauses, by links that flap
     /// or leak, or by many epochs. In some, servers and clients are far apart.
     /// In some, servers have slow links or stutter, and are set aside. In some, they have journals, and lose their power;
-    /// disks freeze, fail, and are set back.
+    /// disks are slow, freeze, fail, and are set back.
     All,
     /// All of the above for longer, under a load that keeps filling the frame memory, so that a returning server needs
     /// truncated frames; as many servers as can be spared are killed at once.
@@ -287,6 +289,10 @@ pub struct Tally {
     pub drains: u64,
     /// Schedules in which the servers have disks.
     pub with_disks: u64,
+    /// Those in which syncs take up to seconds, also after the other faults.
+    pub with_slow_disks: u64,
+    /// The slow syncs in them.
+    pub slow_syncs: u64,
     /// Power cuts, of one server or several at once.
     pub power_cuts: u64,
     /// Those that hit all servers.
@@ -373,6 +379,8 @@ impl Tally {
         self.crashes += other.crashes;
         self.drains += other.drains;
         self.with_disks += other.with_disks;
+        self.with_slow_disks += other.with_slow_disks;
+        self.slow_syncs += other.slow_syncs;
         self.power_cuts += other.power_cuts;
         self.power_cuts_of_all += other.power_cuts_of_all;
         self.stops_of_all += other.stops_of_all;

@@ -118,6 +118,7 @@ caught! {
     s94_checkpoints_without_the_frames: CheckpointWithoutFrames, All, 100, "I13", "recover";
     s95_records_replayed_past_a_gap: ReplayPastGap, All, 8_000, "I13", "recover";
     s97_votes_after_a_failed_sync: VoteAfterDiskFailure, All, 4_000, "I13", "recover";
+    s130_ballots_that_outrun_the_disks: OutrunDisks, All, 4_000, "stuck", "SlowDisks";
     s99_a_saved_state_that_outlives_a_vote: KeepStopFile, All, 4_000, "I13", "recover";
     s100_data_lost_when_stamped_again: RestampWithoutData, All, 100, "I14", "no client has sent";
     s101_data_without_the_support_of_all: DataWithoutSupport, All, 200, "I16", "older build";

@@ -73,6 +73,9 @@ pub(super) struct Disk {
     pub(super) room: Option<usize>,
     /// It syncs nothing.
     pub(super) is_frozen: bool,
+    pub(super) sync_time: Span,
+    /// When the running sync ends, and the bytes that it covers.
+    syncing: Option<(u64, usize)>,
 }
 
 impl Disk {
@@ -93,7 +96,14 @@ impl Disk {
 
     /// What a new process finds if only `len` bytes have reached the disk.
     pub(super) fn cut_at(&self, len: usize) -> Self {
-        Self { bytes: self.bytes[..len].to_vec(), synced: len, inherited: len, room: self.room, is_frozen: false }
+        Self {
+            bytes: self.bytes[..len].to_vec(),
+            synced: len,
+            inherited: len,
+            is_frozen: false,
+            syncing: None,
+            ..*self
+        }
     }
 
     /// Where recovery begins, if there is a state.
@@ -208,6 +218,8 @@ pub(super) struct Sim {
     pub(super) disks: Vec<Disk>,
     /// The servers that do not run. Only `step` and what builds on it heed this.
     pub(super) down: Vec<usize>,
+    /// What no datagram says, as if all senders were of an older release.
+    pub(super) unsaid: Features,
     /// A setting of new processes that must be the same at all servers.
     pub(super) shared_setting: Option<u64>,
     /// The instance that new processes find in their state directory.
@@ -258,6 +270,7 @@ impl Sim {
             journal: Options::default(),
             disks: vec![Disk::default(); servers],
             down: Vec::new(),
+            unsaid: Features::NOTHING,
             shared_setting: None,
             remembered: Instance::NONE,
             lives: 0,
@@ -359,6 +372,7 @@ impl Sim {
         act(&mut self.replicas[server], now, &mut output);
         self.disks[server] = output.disk;
         for (to, sender, body) in output.datagrams {
+            let sender = Sender { speaks: sender.speaks.without(self.unsaid), ..sender };
             for to in super::check::receivers(to, server, self.replicas.len()) {
                 self.queue.push(Datagram { from: server, to, sender, sent: now.clock, body: body.clone() });
             }
@@ -539,11 +553,14 @@ impl Sim {
         self
     }
 
-    /// Syncs all that a server has appended, unless its disk is frozen.
+    /// Syncs all that a server has appended, unless its disk is frozen. A slow disk begins or ends a sync.
     pub(super) fn sync(&mut self, server: usize) {
         let disk = &mut self.disks[server];
-        if !disk.is_frozen {
-            disk.synced = disk.bytes.len();
+        if disk.sync_time > Span::default() && disk.synced < disk.bytes.len() {
+            disk.syncing.get_or_insert((self.local + disk.sync_time.get(), disk.bytes.len()));
+        }
+        if !disk.is_frozen && disk.syncing.is_none_or(|(ends_at, _)| self.local >= ends_at) {
+            disk.synced = disk.syncing.take().map_or(disk.bytes.len(), |(_, len)| len);
             self.replicas[server].on_journal_synced(LocalTime::new(self.local), (disk.synced - disk.inherited) as u64);
         }
     }

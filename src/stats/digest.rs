@@ -159,6 +159,7 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "backlog_quota_bytes"),
     ("order", "backlog_age_ms"),
     ("house", "commit"),
+    ("order", "outage"),
 ];
 
 /// Packs the metrics of a running server.

@@ -38,6 +38,7 @@ const LEFT_OUT: &[&str] = &[
     "clock_cluster_ns",
     "clock_known",
     "unready",
+    "outage",
     "clock_stamps",
     "clock_device",
     "ended",
@@ -356,8 +357,10 @@ fn in_touch(read: &Snapshot, now_ns: u64, page: &mut Page) {
     let help = "How many servers are in touch with this one, both ways, itself included.";
     page.gauge("ordain_servers_in_touch", help, "", real(together as u64));
     let is_member = [State::Member, State::Fenced].iter().any(|known| state == Some(known.number()));
-    let orders = is_member && together >= majority_of(usize::try_from(servers).unwrap_or(usize::MAX));
-    let help = "1 while this server is a member and in touch with a majority, so that it takes requests.";
+    let has_outage = read.block("order").and_then(|order| order.value("outage")).is_some_and(|cause| cause != 0);
+    let orders = is_member && !has_outage && together >= majority_of(usize::try_from(servers).unwrap_or(usize::MAX));
+    let help =
+        "1 while this server takes requests: it is a member, a majority can vote, and no epoch change is overdue.";
     page.gauge("ordain_orders", help, "", f64::from(u8::from(orders)));
 }
 

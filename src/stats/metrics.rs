@@ -462,6 +462,9 @@ with_counters! {
         clock_known: Gauge, "";
         /// 1 while this server refuses all requests, because it has not saved its instance or knows no time yet.
         unready: Gauge, "";
+        /// Why this member orders nothing. Low byte: 0: it orders; 1: not ready; 2: far behind; 3: no majority; 4: disks cost
+        /// too many votes; 5: an epoch change is overdue. Next byte: whose disks, as a bit mask.
+        outage: Gauge, "";
         /// Flags for the clock's datagrams that the kernel timestamps: 1 received ones, 2 sent ones.
         clock_stamps: Gauge, "";
         /// The status code of the network device's timestamps; 6: they are used for received datagrams.

@@ -7,7 +7,8 @@
 //! - [`digest`] packs metrics for remote queries; [`exposition`] formats them for Prometheus.
 //! - [`recent`] computes percentiles of the last second; [`poisson_bounds`] bounds the rate of a rare event;
 //!   [`warnings`] has the thresholds that call for an operator; [`backlogs`] has the lag of registered participants;
-//!   [`clock_probe`] reads cluster time, for tests; `commit` identifies the build.
+//!   [`clock_probe`] reads cluster time, for tests; `commit` identifies the build;
+//!   `outage` says whether a server orders.
 //!
 //! **Why a mapped file.** Counting costs one store to memory, with no lock or system call. The kernel keeps the pages
 //! when the process is killed, so a dead server's last metrics can be read. The design follows Aeron's
@@ -68,6 +69,7 @@ pub mod errors;
 pub mod exposition;
 pub mod file;
 pub mod metrics;
+pub(crate) mod outage;
 pub mod poisson_bounds;
 pub mod process;
 pub mod read;

@@ -78,7 +78,7 @@ impl Features {
     pub const ASIDE: Self = Self(8192);
     /// HELD, and the votes of heirs.
     pub(crate) const JOURNAL: Self = Self(4096);
-    /// The sender is an heir (R-HEIR). This and the next two come and go, so they are not part of [`Self::ALL`].
+    /// The sender is an heir (R-HEIR). This and the next three come and go, so they are not part of [`Self::ALL`].
     #[cfg(feature = "server")]
     pub(crate) const HEIR: Self = Self(1 << 14);
     /// The sender's journal is whole and current.
@@ -87,6 +87,9 @@ impl Features {
     /// The sender's disk keeps it from voting (R-DISK).
     #[cfg(feature = "server")]
     pub(crate) const NO_VOTE: Self = Self(1 << 16);
+    /// The sender's vote in an epoch change waits for its disk (R-WAIT). Older releases ignore it.
+    #[cfg(feature = "server")]
+    pub(crate) const SYNCING: Self = Self(1 << 24);
     /// Entries with data, commands, and their rows in snapshots.
     pub(crate) const DATA: Self = Self(1 << 17);
     /// All features that this release supports.

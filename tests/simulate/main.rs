@@ -118,6 +118,10 @@ fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
     assert!(disks.schedules >= 5_000 && disks.entries >= 20 * disks.schedules, "{disks:?}");
     assert!(disks.power_cuts_of_all >= disks.schedules / 2 && disks.stops_of_all >= disks.schedules / 4, "{disks:?}");
     assert!(disks.disk_failures >= disks.schedules / 20 && disks.journals_spoilt >= disks.schedules / 10, "{disks:?}");
+    assert!(
+        disks.with_slow_disks >= disks.schedules / 100 && disks.slow_syncs >= 10 * disks.with_slow_disks,
+        "{disks:?}"
+    );
     assert_eq!(disks.restarts, disks.crashes + disks.drains, "whoever ended came back: {disks:?}");
     assert!(disks.recoveries >= disks.restarts / 2 && disks.checkpoints >= 3 * disks.schedules, "{disks:?}");
     assert!(tally.entries >= 20 * tally.schedules && tally.losses >= 5 * tally.schedules, "{tally:?}");

@@ -10,6 +10,7 @@ use super::report::{Report, ms, us};
 use super::table::{long, or_dash};
 use super::verdict::{is_live, is_member, of_order};
 use crate::stats::metrics::State;
+use crate::stats::outage::{FIX_DISK, FIX_JOURNAL, SLOW_SYNC};
 use crate::stats::read::Snapshot;
 use crate::types::{ServerSet, majority_of};
 
@@ -131,20 +132,35 @@ pub(crate) fn named(ids: impl IntoIterator<Item = u64>) -> String {
     format!("server{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
 }
 
-/// Why a server's disk costs it its vote, if it does, and the fix.
+/// Why a server's disk costs it its vote, if it does.
 pub(super) fn lost_vote(server: &Report) -> Option<String> {
     let (id, journal) = (server.id?, of_live(server)?);
     let why = match journal.state {
-        "failed" => "its journal has failed; fix what its log names, then restart this server".to_owned(),
-        "stalled" => format!("a sync has taken {} so far; check the disk", long(journal.unsynced_ms)),
+        "failed" => "its journal has failed, and its log says why".to_owned(),
+        "stalled" => format!("a sync has taken {} so far", long(journal.unsynced_ms)),
         // Before it is a member, it has no vote to lose.
         "rewriting" if has_no_state(server) => return None,
         "rewriting" if server.epoch.is_some() && !matches!(server.state, Some("learner" | "lost")) => {
-            "it writes a whole checkpoint first; check the disk if this lasts".to_owned()
+            "it writes a whole checkpoint first".to_owned()
         }
         _ => return None,
     };
-    Some(format!("server {id} has lost its vote to its disk: {why}, and stop no other"))
+    Some(format!("server {id} has lost its vote to its disk ({why})"))
+}
+
+/// Describes a disk that is steadily slow, and so keeps its server's vote.
+fn late_vote(server: &Report) -> Option<String> {
+    let journal = of_live(server).filter(|it| it.state == "synced" && it.unsynced_ms >= ms(SLOW_SYNC.get()))?;
+    Some(format!("server {} votes late, since its disk is slow ({} behind)", server.id?, long(journal.unsynced_ms)))
+}
+
+/// The disks that cost or delay votes, with one fix for all.
+pub(super) fn bad_disks(servers: &[Report]) -> Option<String> {
+    let all: Vec<String> =
+        servers.iter().filter_map(|server| lost_vote(server).or_else(|| late_vote(server))).collect();
+    let has_failed = servers.iter().filter_map(of_live).any(|journal| journal.state == "failed");
+    let then = if has_failed { format!("; {FIX_JOURNAL}") } else { String::new() };
+    (!all.is_empty()).then(|| format!("{}: {FIX_DISK}{then}", all.join(", and ")))
 }
 
 /// Whom the heirs wait for, if there are any, and what `journal.patience` will do.
@@ -262,7 +278,7 @@ pub(crate) fn details(server: &Report) -> Vec<String> {
     let alone = std::slice::from_ref(server);
     lines.extend(no_room(alone));
     lines.extend(power_cut(server, alone).filter(|_| journal.state != "off" || !journal.durable.is_empty()));
-    lines.extend(lost_vote(server));
+    lines.extend(bad_disks(alone));
     lines.extend(journal.recovered.map(|last| format!("read from disk at its start: the order up to number {last}")));
     lines.extend(is_heir(server).then(|| "an heir: it waits to be a member again".to_owned()));
     lines
@@ -341,7 +357,8 @@ mod tests {
         let off = asked(0, |_, _| ());
         assert_eq!((details(&off).len(), lines(&[off])), (1, format!("journal {OFF}\n")));
         // The journal has twelve rows of one zero each, and one of four. Data follows: seven of one, six of eight.
-        let older = asked(12 * 2 + 5 + 7 * 2 + 6 * 9, |_, _| ());
+        // Then comes `outage`.
+        let older = asked(12 * 2 + 5 + 7 * 2 + 6 * 9 + 2, |_, _| ());
         assert!(older.journal.is_none() && older.keys.is_some() == asked(0, |_, _| ()).keys.is_some());
     }
 }

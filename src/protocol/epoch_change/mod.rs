@@ -17,7 +17,8 @@
 //! | 6. a server that missed the change asks for its result | `catch_up` | R-LEARN | CONFIG_REQ, CONFIG |
 //!
 //! `paxos` holds the state of one change, and `history` the recent configurations. `reopen` decides when a request for
-//! a change is due, and `drain` when a server may stop (R-LEAVE). Both read a `roster`.
+//! a change is due, and `drain` when a server may stop (R-LEAVE). Both read a `roster`. `takeover` decides when
+//! a ballot is given up (R-WAIT).
 //!
 //! Incoming messages only change state, and [`Replica::turn`] sends the resulting messages, so a report is always built
 //! after its fence.
@@ -43,10 +44,14 @@ pub(crate) mod paxos;
 mod prepare;
 pub(crate) mod reopen;
 pub(crate) mod roster;
+mod takeover;
 
 pub use drain::Stays;
 pub use history::CHAIN;
 pub use paxos::Reported;
+
+/// A change that takes this much longer than its round trips counts as an outage.
+const OVERDUE_AFTER: Span = Span::secs(1);
 
 impl<W: Copy> Replica<W> {
     /// Advances the change as far as possible. Returns when to call again.
@@ -115,7 +120,13 @@ impl<W: Copy> Replica<W> {
 
     /// Sends or retransmits the message of the current phase. A vote waits for the journal (R-SYNC).
     fn send_current_phase(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        self.state.change.send_at(now.local.plus(self.retry_interval()));
+        let least =
+            if self.state.change.takeover.waits_for_slow_disks() { self.settings.beat } else { Span::default() };
+        self.state.change.send_at(now.local.plus(self.retry_interval().max(least)));
+        if self.is_syncing_vote() {
+            // The peers' timeouts may be shorter than a heartbeat (R-WAIT).
+            self.quorum.peers().into_iter().for_each(|peer| self.state.heartbeat.schedule_header(peer));
+        }
         let change = &self.state.change;
         if !change.is_leading() {
             match change.accepted().filter(|accepted| accepted.ballot == change.promised()) {
@@ -193,6 +204,13 @@ impl<W: Copy> Replica<W> {
     /// Whether this server takes part in a change, or has yet to complete one.
     pub(super) fn is_changing(&self) -> bool {
         self.state.change.is_in_progress() || self.lacks_bases
+    }
+
+    /// If a change has held up the order for long: the servers whose disks it waits for now, which may be none.
+    pub(crate) fn overdue_change(&self, now: LocalTime) -> Option<ServerSet> {
+        let is_overdue =
+            || self.state.change.age(now).get() >= OVERDUE_AFTER.get() + 4 * self.majority_round_trip().get();
+        (self.fence() != 0 && is_overdue()).then(|| self.state.change.takeover.awaited())
     }
 
     /// A human-readable description of the change in progress.

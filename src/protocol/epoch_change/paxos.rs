@@ -3,6 +3,7 @@
 //! **Invariants**, asserted in release: the promised ballot only rises; an epoch has one next configuration.
 //! **Limits**: one report and one vote per server.
 //! **Not here**: the messages, and when they are sent (`prepare`, `accept`).
+use super::takeover::Takeover;
 use crate::protocol::configuration::Configuration;
 use crate::protocol::quorum::Quorum;
 use crate::protocol::replica::mutations::{Mutation, RemovedRule};
@@ -93,12 +94,12 @@ pub(crate) struct Change {
     holder: Option<ServerId>,
 
     reason: Option<Reason>,
+    /// When this process promised its first ballot, and its latest.
+    began_at: Option<LocalTime>,
     promised_at: LocalTime,
     /// When to send the message of the current phase, or send it again.
     send_at: LocalTime,
-    /// When to take the change over under a ballot of one's own.
-    takeover_at: LocalTime,
-    timeouts: u32,
+    pub(super) takeover: Takeover,
     /// By server: the heir that has taken part, or 0.
     heirs: [Incarnation; SERVERS_MAX],
     /// R-ONE-MORE: since when a bare majority has waited for another server, and whether it has stopped waiting.
@@ -157,6 +158,7 @@ impl Change {
         assert!(ballot > self.promised, "fence {} must not fall to {ballot}", self.promised);
         (self.promised, self.reason) = (ballot, Some(reason));
         (self.promised_at, self.send_at) = (now, now);
+        self.began_at.get_or_insert(now);
         self.note_ballot(ballot);
     }
 
@@ -375,7 +377,7 @@ impl Change {
         match (self.promised, &self.decided) {
             (0, _) => LocalTime::NEVER,
             (_, Some(_)) => self.send_at,
-            (_, None) => self.send_at.min(self.takeover_at),
+            (_, None) => self.send_at.min(self.takeover.due()),
         }
     }
 
@@ -392,18 +394,13 @@ impl Change {
         self.reason == Some(Reason::Suspected) && now.since(self.promised_at) < within
     }
 
-    /// Sets the time at which this server takes over. Each of the first two timeouts doubles `wait`, and so do later
-    /// ones until it reaches `longest`.
-    pub(super) fn set_takeover(&mut self, now: LocalTime, wait: Span, longest: Span, extra: Span) {
-        let doubled = |times: u32| wait.get() << self.timeouts.min(times);
-        self.takeover_at = now.plus(Span::new(doubled(2).max(doubled(16).min(longest.get())) + extra.get()));
+    pub(super) fn send_by(&mut self, at: LocalTime) {
+        self.send_at = self.send_at.min(at);
     }
 
-    /// Whether it is time to take over. Counts the timeout.
-    pub(super) fn poll_timeout(&mut self, now: LocalTime) -> bool {
-        let is_due = now >= self.takeover_at;
-        self.timeouts += u32::from(is_due);
-        is_due
+    /// For how long this process has taken part in the change.
+    pub(super) fn age(&self, now: LocalTime) -> Span {
+        now.since(self.began_at.unwrap_or(now))
     }
 }
 

@@ -5,20 +5,21 @@
 //! **Invariants**: a report is built after the fence, never from cached values (S4, S28).
 //! **Limits**: at most [`FRAMES_MAX`] frames per stream accompany a report; the rest is pulled.
 use super::paxos::{Reported, ballot_above, owner_of};
+use crate::protocol::membership::heirs::suffice;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Outbox, To};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::types::{FrameNo, LocalTime, ROWS_MAX, ServerId, ServerSet, Span};
-use crate::wire::Few;
 use crate::wire::config::CONFIG_LEN_MAX;
 use crate::wire::peer::{Prepare, Reason, Refuse, Report};
+use crate::wire::{Features, Few};
 
 /// Maximum number of frames per stream that accompany a REPORT or an ACCEPT.
 const FRAMES_MAX: u64 = 64;
 /// An heir's first ballot is up to this much above those that it knows.
 const HEIR_SKIP_MAX: u32 = 1 << 18;
-/// With journals, the takeover timeout doubles up to this, since another server's disk may be much slower than D.
-const TAKEOVER_WITH_DISKS: Span = Span::millis(500);
+/// A server takes over from an owner that is syncing only if its own disk is so many times quicker.
+const QUICKER: u64 = 4;
 
 impl<W: Copy> Replica<W> {
     /// Promises a ballot; no other function does. Nothing more is acknowledged in this epoch.
@@ -74,22 +75,60 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Takes over the change at once if a majority suspects the ballot's owner and this server has the next ballot
-    /// among the unsuspected servers; otherwise on timeout. Never takes over unless a majority is reachable.
+    /// among the unsuspected servers; otherwise on timeout, if a majority is reachable and no disk is awaited.
     pub(super) fn poll_takeover(&mut self, now: Now) {
         if self.fence() == 0 || self.state.change.decided().is_some() {
             return;
+        }
+        let heeds_disks = !self.settings.plant.is(RemovedRule::OutrunDisks);
+        if heeds_disks && self.has_disks() {
+            self.watch_disks(now);
         }
         let next_ballot = |server: &ServerId| ballot_above(self.state.change.highest_ballot(), *server, self.quorum);
         let successor = self.leaders_against(owner_of(self.fence(), self.quorum)).into_iter().min_by_key(next_ballot);
         if successor == Some(self.quorum.me()) && !self.is_heir() {
             self.promise_own_ballot(now, Reason::Suspected);
-        } else if self.state.change.poll_timeout(now.local) {
+        } else if self.state.change.takeover.poll(now.local) {
             let is_possible = if self.is_heir() { self.are_heirs_needed(now) } else { self.reaches_majority(now) };
-            if is_possible && !self.journal.withholds_votes() && self.are_votes_synced() {
+            let can_lead = !self.journal.withholds_votes() && self.are_votes_synced();
+            if is_possible && can_lead && self.state.change.takeover.awaited().is_empty() {
+                // Ballots that lack voters have not failed for lack of time.
+                let lacks_voters = self.state.change.waits_for_one_more().is_some();
+                if heeds_disks && !lacks_voters {
+                    self.state.change.takeover.give_up_ballot();
+                }
                 self.promise_own_ballot(now, self.state.change.reason());
             } else {
                 self.set_takeover(now.local);
             }
+        }
+    }
+
+    /// R-WAIT: finds the servers that are syncing a vote which a higher ballot would have to wait for again.
+    #[inline(never)]
+    fn watch_disks(&mut self, now: Now) {
+        let (me, owner) = (self.quorum.me(), owner_of(self.fence(), self.quorum));
+        let heirs = if self.is_heir() { self.heirs_heard(now).with(me) } else { self.heirs_heard(now) };
+        let heard = ((self.members_heard(now) - self.state.failure_detector.silent()) | heirs).with(me);
+        let speaks = |server| if server == me { self.sender().speaks } else { self.state.features.of(server).1 };
+        let [syncing, stalled] =
+            [Features::SYNCING, Features::NO_VOTE].map(|flag| heard.filter(|server| speaks(server).has(flag)));
+        let (ready, working, change) = (heard - syncing - stalled, syncing - stalled, &mut self.state.change);
+        let mut awaited = if !self.quorum.is_majority(ready) {
+            syncing
+        } else if suffice(self.quorum, ready, heirs) || change.trusts_journals() {
+            syncing & ServerSet::of(me)
+        } else {
+            // A disk that never answers must not keep a bare majority from beginning its wait (R-ONE-MORE).
+            working
+        };
+        let owner_has_had = change.takeover.unblocked_for(now.local, !awaited.is_empty());
+        if working.contains(owner) && owner_has_had.get() < QUICKER * self.journal.recent_wait().get() {
+            awaited.insert(owner);
+        }
+        if change.takeover.observe(heard, awaited) {
+            self.set_takeover(now.local);
+            self.state.change.send_by(now.local.plus(self.retry_interval()));
         }
     }
 
@@ -104,8 +143,7 @@ impl<W: Copy> Replica<W> {
         let wait = Span::new((2 + distance as u64) * timeout);
         // A ballot takes three syncs, one after the other.
         let extra = jitter + 3 * self.journal.sync_allowance().get();
-        let longest = if self.has_disks() { TAKEOVER_WITH_DISKS } else { Span::default() };
-        self.state.change.set_takeover(now, wait, longest, Span::new(extra));
+        self.state.change.takeover.start(now, wait, self.has_disks(), Span::new(extra));
     }
 
     /// Sends PREPARE to the peers that have not reported.

@@ -11,6 +11,12 @@ const MARKS_MAX: usize = 256;
 /// One sync raises the expected time to at most twice its value plus this, since a stall says little about the next sync.
 const SYNC_TIME_STEP: Span = Span::millis(1);
 const SYNC_TIME_MAX: Span = Span::millis(100);
+/// A disk has stalled once a record has waited for this long, and for [`STALL_FACTOR`] times its recent wait. With a
+/// fixed mark, a majority of steadily slow disks would count as none.
+const STALLED_AFTER: Span = Span::secs(1);
+const STALL_FACTOR: u64 = 4;
+/// One sync raises the recent wait by at most this, beyond doubling it, so that a long freeze does not hide the next.
+const RECENT_WAIT_STEP: Span = Span::secs(3);
 
 /// An epoch, and the lengths of its open streams.
 pub(super) type Lengths = (Epoch, Few<FrameNo, SERVERS_MAX>);
@@ -32,6 +38,8 @@ pub(super) struct SyncMarks {
     synced: Option<Lengths>,
     /// The longest recent wait for a sync.
     sync_time: Span,
+    /// The same without an upper limit. It rises and falls within a few syncs.
+    recent_wait: Span,
 }
 
 impl SyncMarks {
@@ -51,9 +59,10 @@ impl SyncMarks {
 
     pub(super) fn on_synced(&mut self, now: LocalTime, bytes: u64) {
         if let Some(oldest) = self.waiting.front().filter(|mark| mark.end <= bytes) {
-            let before = self.sync_time.get();
+            let (waited, before, recent) = (now.since(oldest.at).get(), self.sync_time.get(), self.recent_wait.get());
             let most = (2 * before + SYNC_TIME_STEP.get()).min(SYNC_TIME_MAX.get());
-            self.sync_time = Span::new(now.since(oldest.at).get().min(most).max(before - before / 16));
+            self.sync_time = Span::new(waited.min(most).max(before - before / 16));
+            self.recent_wait = Span::new(waited.min(2 * recent + RECENT_WAIT_STEP.get()).max(recent / 2));
         }
         while let Some(mark) = self.waiting.pop_front_if(|mark| mark.end <= bytes) {
             self.synced = mark.lengths.or(self.synced);
@@ -70,6 +79,16 @@ impl SyncMarks {
     #[inline]
     pub(super) fn waited(&self, now: LocalTime) -> Span {
         self.waiting.front().map_or(Span::default(), |mark| now.since(mark.at))
+    }
+
+    #[inline]
+    pub(super) fn is_stalled(&self, now: LocalTime) -> bool {
+        let waited = self.waited(now);
+        waited >= STALLED_AFTER && waited.get() >= STALL_FACTOR * self.recent_wait.get()
+    }
+
+    pub(super) fn recent_wait(&self) -> Span {
+        self.recent_wait
     }
 
     pub(super) fn sync_time(&self) -> Span {

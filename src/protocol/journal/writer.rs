@@ -20,8 +20,6 @@ use crate::types::{Epoch, FrameNo, Incarnation, LocalTime, ServerId, ServerSet, 
 use crate::wire::frame::{EntryView, FRAME_HEAD_LEN};
 use crate::wire::snapshot::Row;
 
-/// A disk that has not synced a record after this time has stalled, and the other servers stop counting on it.
-const STALLED_AFTER: Span = Span::secs(1);
 /// So many slices of a checkpoint may wait for a sync, since votes wait behind them.
 const SLICES_UNSYNCED: usize = 4;
 /// The slices in one turn of a checkpoint that must hurry.
@@ -52,6 +50,7 @@ pub(crate) enum Health {
     Synced,
     /// It has a gap, or is new. Votes wait for a checkpoint.
     Rewriting,
+    /// A sync takes much longer than is usual for this disk, and the other servers stop counting on it.
     Stalled,
     /// A write or sync has failed, so this process votes no more.
     Failed,
@@ -156,6 +155,11 @@ impl Journal {
 
     pub(crate) fn checkpoints(&self) -> u64 {
         self.checkpoints
+    }
+
+    /// How long records have lately waited for this disk.
+    pub(crate) fn recent_wait(&self) -> Span {
+        self.marks.recent_wait()
     }
 
     /// How much longer a vote may take because of the disk, if the peers' disks are like this one.
@@ -267,7 +271,7 @@ impl Journal {
             self.whole_at.map(|_| (source.configuration.epoch, lengths))
         });
         self.health = match self.is_whole() {
-            _ if self.marks.waited(now) >= STALLED_AFTER => Health::Stalled,
+            _ if self.marks.is_stalled(now) => Health::Stalled,
             true => Health::Synced,
             false => Health::Rewriting,
         };

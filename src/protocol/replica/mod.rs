@@ -294,6 +294,7 @@ impl<W: Copy> Replica<W> {
             .with(flag(Features::ONCE_IN_FORCE, self.ledger.checks_retries()))
             .with(flag(Features::ASIDE, self.is_aside()))
             .with(flag(Features::HEIR, self.state.heirs.is_heir()))
+            .with(flag(Features::SYNCING, self.is_syncing_vote()))
             .with(match self.journal.health() {
                 Health::Off => Features::NOTHING,
                 Health::Synced => Features::DURABLE,

@@ -132,6 +132,8 @@ pub enum RemovedRule {
     ReplayPastGap,
     /// R-DISK: a server whose disk has failed votes from memory (S97).
     VoteAfterDiskFailure,
+    /// R-WAIT: ballots are given up after half a second, whatever the disks take (S130).
+    OutrunDisks,
     /// R-SAVE: an heir votes, and leaves the state of the clean stop on the disk (S99).
     KeepStopFile,
     /// R-DATA: an entry that is stamped again loses its data (S100).

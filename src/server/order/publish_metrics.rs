@@ -7,6 +7,7 @@ use crate::engine::worker::Now as EngineNow;
 use crate::flow::shares::Asker;
 use crate::stats::backlogs;
 use crate::stats::metrics::{NAME_WORDS, SHARES, State};
+use crate::stats::outage::Outage;
 use crate::stats::warnings::RETENTION_LEAST;
 use crate::types::{Instance, LocalTime, ServerId, ServerSet, Span, Timestamp};
 use crate::wire::ping::Slow;
@@ -44,6 +45,7 @@ impl Order {
         }
         self.published.metrics = now.local;
         self.out.metrics.insurance.set(self.replica.in_force(now) as u64);
+        self.out.metrics.outage.set(Outage::of(&self.replica, now, self.may_number()).map_or(0, Outage::number));
         self.publish_retention(now.clock);
         if now.local.since(self.published.usage) >= USAGE_EVERY {
             self.published.usage = now.local;

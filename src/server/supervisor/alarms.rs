@@ -21,6 +21,7 @@ use crate::engine::worker::WorkerReport;
 use crate::server::startup::Assembly;
 use crate::stats::backlogs::Lag;
 use crate::stats::metrics::{NAME_WORDS, Order, State};
+use crate::stats::outage::Outage;
 use crate::stats::read::Share;
 use crate::stats::warnings::{DISK_STALL, LIMITS, RETENTION_LEAST, retention_settings};
 use crate::types::{Instance, LocalTime, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
@@ -87,6 +88,7 @@ pub(crate) struct Alarms {
     id: ServerId,
     servers: usize,
     quorum: Lasting,
+    votes: Lasting,
     /// When this server began to order with the others; `None` if it does not.
     counting: Option<LocalTime>,
     clock: Lasting,
@@ -116,6 +118,7 @@ impl Alarms {
             self.resumed = now;
         }
         let is_alone = self.check_quorum(metrics, stats, now);
+        self.check_votes(metrics, stats, now);
         self.check_clock(metrics, stats, now, is_alone);
         self.check_retention(metrics, stats, now, is_alone == Some(false));
         if now.since(self.counted.0) >= Span::secs(1) {
@@ -124,6 +127,28 @@ impl Alarms {
             self.check_refusals(metrics, stats, now);
         }
         self.check_disk(stats, now);
+    }
+
+    /// Why this member orders nothing. As in status and metrics, [`SILENCE`] counts even if D is still longer.
+    pub(super) fn outage(&self, metrics: &RoleMetrics) -> Option<Outage> {
+        if self.quorum.is_logged { Some(Outage::NoMajority) } else { Outage::from_number(metrics.order.outage.get()) }
+    }
+
+    /// Logs an outage among servers that are in touch. The other causes have lines of their own.
+    fn check_votes(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
+        let outage = self.outage(metrics);
+        let lacks_votes = match outage {
+            _ if self.counting.is_none() => None,
+            Some(outage) => outage.lacks_votes().then_some(true),
+            None => Some(false),
+        };
+        match (self.votes.update(lacks_votes, now, WARNING_GRACE), outage) {
+            (Change::Begun, Some(outage)) => {
+                stats.error("no_votes", &format!("server {} orders nothing: {}", self.id, outage.words()));
+            }
+            (Change::Over(after), _) => info!("server {} orders again after {} s", self.id, seconds(after)),
+            _ => {}
+        }
     }
 
     fn check_disk(&mut self, stats: &mut StatsFile, now: LocalTime) {

@@ -22,6 +22,7 @@ use crate::server::config::Config;
 use crate::server::order::Waiter;
 use crate::server::order::journal::LastState;
 use crate::stats::metrics::Order;
+use crate::stats::outage::{FIX_DISK, FIX_JOURNAL, SLOW_SYNC};
 use crate::types::{LocalTime, ServerId, ServerSet, Span};
 
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -133,7 +134,7 @@ impl JournalWatch {
     fn check_failure(&mut self, stats: &mut StatsFile) -> bool {
         let thread = self.thread.take_if(|thread| thread.error().is_some());
         if let Some(error) = thread.as_ref().and_then(Monitor::error) {
-            let cost = if self.is_on { NO_VOTE } else { NO_HEIR };
+            let cost = if self.is_on { &format!("{NO_VOTE}: {FIX_DISK}; {FIX_JOURNAL}") } else { NO_HEIR };
             stats.error("journal_failed", &format!("{error}. {cost}"));
             self.has_failed = true;
         }
@@ -142,17 +143,18 @@ impl JournalWatch {
 
     fn check_stall(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
         let is = |health: Health| order.journal_state.get() == health as u64;
-        if !is(Health::Synced) {
+        let is_slow = order.journal_unsynced_ns.get() >= SLOW_SYNC.get();
+        if is_slow || !is(Health::Synced) {
             self.behind_at = now;
         }
-        let is_stalled = is(Health::Stalled) || (self.stall.is_logged && now.since(self.behind_at) < STALL_OVER);
+        let is_stalled = is_slow || (self.stall.is_logged && now.since(self.behind_at) < STALL_OVER);
         match self.stall.update((!is(Health::Failed)).then_some(is_stalled), now, STALL_GRACE) {
             Change::Nothing => {}
             Change::Begun => stats.warn(
                 "journal_stalled",
                 &format!(
-                    "the disk of the journal in {} takes more than a second to sync. Until it has caught up, this server \
-                     does not vote, and the order needs a majority of the others: keep all running, and look at the disk",
+                    "the disk of the journal in {} takes more than a second to sync. This server's votes wait for it, and so does \
+                     the order unless a majority of the others is quicker: {FIX_DISK}",
                     self.dir.display()
                 ),
             ),
@@ -255,7 +257,7 @@ impl<F: FnMut(&[u8], &[u8])> Outbox<Waiter> for Saver<F> {
 }
 
 const NO_VOTE: &str = "This server does not vote any more, so the order needs a majority of the others; with them it still \
-                       serves clients. Fix the disk, and then stop it cleanly, so that it saves its state, and start it again";
+                       serves clients";
 const NO_HEIR: &str = "The state of the last stop is still there, so this server cannot help to restart the order. Restart it \
                        once the disk is fixed";
 const TAIL_LOST: &str = "The journal's last records are not synced; this server had not voted on them";

@@ -109,7 +109,7 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         progress.poll(&mut server, &manager, now);
         report.poll(&mut server, &engine, progress.is_ready, now);
         restorer.poll(&mut server, now);
-        manager.poll(&server.counts, now);
+        manager.poll(&server.counts, alarms.outage(&server.counts), now);
         alarms.poll(&server.counts, &mut server.figures, now);
         server.journal.poll(&server.counts.order, &mut server.figures, now);
         // Relaxed: the signal count guards no other data; its partner is the handler's add.

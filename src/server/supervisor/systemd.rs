@@ -17,6 +17,7 @@ use tracing::warn;
 
 use super::metrics_view::RoleMetrics;
 use crate::stats::metrics::State;
+use crate::stats::outage::Outage;
 use crate::types::{Instance, LocalTime, Span};
 
 /// The length of each extension of the start timeout, and the interval between extensions.
@@ -33,6 +34,7 @@ pub(crate) struct Manager {
     reported: String,
     next: String,
     since: LocalTime,
+    outage_since: Option<LocalTime>,
 }
 
 impl Manager {
@@ -46,7 +48,7 @@ impl Manager {
                 warn!(%cause, "no thread to feed the service manager's watchdog: it will end this server");
             }
         }
-        Self { ready, reported: String::new(), next: String::new(), since: LocalTime::default() }
+        Self { ready, reported: String::new(), next: String::new(), since: LocalTime::default(), outage_since: None }
     }
 
     /// Reports that the server is a member and takes requests.
@@ -62,12 +64,15 @@ impl Manager {
     }
 
     /// Reports the server's state once it has settled.
-    pub(crate) fn poll(&mut self, metrics: &RoleMetrics, now: LocalTime) {
-        let words = status(metrics);
+    pub(crate) fn poll(&mut self, metrics: &RoleMetrics, outage: Option<Outage>, now: LocalTime) {
+        let words = status(metrics, outage);
         if words != self.next {
             (self.next, self.since) = (words, now);
         }
-        if self.next != self.reported && (self.reported.is_empty() || now.since(self.since) >= SETTLED) {
+        // The cause of an outage may change all the time.
+        self.outage_since = outage.map(|_| self.outage_since.unwrap_or(now));
+        let since = self.since.min(self.outage_since.unwrap_or(now));
+        if self.next != self.reported && (self.reported.is_empty() || now.since(since) >= SETTLED) {
             notify(&[NotifyState::Status(&self.next)]);
             self.reported.clone_from(&self.next);
         }
@@ -118,15 +123,18 @@ fn keep_alive(metrics: &RoleMetrics, ready: &AtomicBool) {
 }
 
 /// What the server does, in words for `systemctl status`.
-fn status(metrics: &RoleMetrics) -> String {
+fn status(metrics: &RoleMetrics, outage: Option<Outage>) -> String {
     let order = &metrics.order;
     let (state, epoch, awaited, safe) =
         (order.state.get(), order.epoch.get(), order.awaited.get(), order.safe_to_stop.get());
     let (instance, remembered) = (Instance::new(order.instance.get()), Instance::new(order.remembered.get()));
     let state = State::ALL.into_iter().find(|known| known.number() == state).unwrap_or_default();
+    if let (State::Member | State::Fenced, Some(outage)) = (state, outage) {
+        return format!("orders nothing: {}", outage.words());
+    }
     match state {
         State::Member if safe == 1 => format!("orders: member of instance {instance}, epoch {epoch}"),
-        State::Member => {
+        State::Member | State::Fenced => {
             format!("orders: member of instance {instance}, epoch {epoch}; do not stop this server, others are missing")
         }
         State::Draining => "stops: finishes what it holds".to_owned(),
@@ -134,7 +142,6 @@ fn status(metrics: &RoleMetrics) -> String {
             format!("has recovered instance {instance} from disk: waits for the other servers")
         }
         State::Learner => format!("catches up with instance {instance}: takes no requests yet"),
-        State::Fenced => "orders nothing: waits for a majority of the servers".to_owned(),
         State::Lost => format!("lost: nothing is ordered any more in instance {instance}; the log says what to do"),
         State::NoQuorum if remembered != Instance::NONE => {
             format!("orders nothing: waits for a member of instance {remembered}")

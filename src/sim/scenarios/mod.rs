@@ -14,6 +14,7 @@ mod provisional;
 mod recorded_journal;
 mod rejoin;
 mod settings;
+mod slow_disks;
 
 use std::collections::BTreeSet;
 

@@ -7,6 +7,7 @@
 //! and disks that lose or lie, count against f.
 //! **Why a separate generator.** The other schedules then draw the same values.
 
+use super::slow_disks::SlowDisks;
 use super::{Event, World};
 use crate::journal::memory::{Loss, Memory};
 use crate::journal::{Journal, Space, Storage, Writer};
@@ -106,13 +107,15 @@ impl Disks {
         }
         let usual = [50_000, 500_000, 3_000_000][random.usize(0..3)];
         let disk = |_| Disk { slowest_ns: if random.u32(0..12) == 0 { 20_000_000 } else { usual }, ..Disk::default() };
+        // Slow disks would take hundreds of syncs through a tiny ring. And a server stays away, so journals are trusted.
+        let is_slow = SlowDisks::draw(schedule).is_some();
         Some(Self {
             of: (0..schedule.servers).map(disk).collect(),
             on_of_four: [4, 4, 4, 4, 3, 2, 0][random.usize(0..7)],
-            room: [3_000, 10_000, 1 << 20][random.usize(0..3)],
+            room: [3_000, 10_000, 1 << 20][if is_slow { 2 } else { random.usize(0..3) }],
             checkpoint_bytes: [500, 4_000, 1 << 20][random.usize(0..3)],
             patience: Span::millis([5, 50, 300][random.usize(0..3)]),
-            has_lies: random.u32(0..3) == 0,
+            has_lies: random.u32(0..3) == 0 && !is_slow,
             faults: [2, 4, 4, 8, 8, 8, 16, 200][random.usize(0..8)],
             random,
         })
@@ -285,7 +288,9 @@ impl World {
                 let records = std::mem::take(&mut process.unwritten);
                 process.written += records.len() as u64;
                 process.has_failed |= process.writer.as_mut().is_some_and(|writer| writer.write(&records).is_err());
-                let (at, bytes) = (self.now + random.u64(1..*slowest_ns), process.written);
+                let delay = self.slow_disks.as_mut().map_or(0, |slow| slow.delay(server, self.now));
+                self.tally.slow_syncs += u64::from(delay > 0);
+                let (at, bytes) = (self.now + delay + random.u64(1..*slowest_ns), process.written);
                 self.enqueue(at, Event::Disk(DiskEvent::Sync { server, life, bytes }));
             }
             DiskEvent::Sync { bytes, .. } => {

@@ -13,8 +13,8 @@ use self::data::{ChangeRequest, DataEvent, DataUse};
 use self::datagrams::{BlackHoles, Datagram};
 use self::disks::{DiskEvent, Disks};
 use self::distances::Distances;
-pub(super) use self::distances::LIVENESS_MORE_NS;
 use self::replays::Replays;
+use self::slow_disks::SlowDisks;
 use super::check::{Broken, Checks};
 use super::client::{Done, SimulatedClients};
 use super::clock::{Clock, Resolution};
@@ -39,6 +39,7 @@ mod disks;
 mod distances;
 mod replays;
 mod slow;
+mod slow_disks;
 mod storms;
 mod stuck;
 
@@ -47,6 +48,8 @@ pub const FAULTS_END_NS: u64 = 2_000_000_000;
 /// After the faults stop, every request must be answered within this time. All servers must be back within it too,
 /// counted from the last step of a rolling restart if that is later. Distances add to it.
 pub const LIVENESS_NS: u64 = 3_000_000_000;
+/// The most that distances and slow disks add.
+pub(super) const LIVENESS_MORE_NS: u64 = distances::LIVENESS_MORE_NS + slow_disks::LIVENESS_MORE_NS;
 /// The failure timeouts to draw from. The shortest D (listed twice) is below many datagrams' delay, so all servers
 /// are suspected and many lead changes at once.
 const FAILURE_TIMEOUTS: [Insurance; 8] = [
@@ -221,6 +224,7 @@ pub struct World {
     /// The generator of a stormy schedule.
     storm: Option<fastrand::Rng>,
     slowdowns: Option<slow::Slowdowns>,
+    slow_disks: Option<SlowDisks>,
     disks: Option<Disks>,
     data: Option<DataUse>,
 }
@@ -291,6 +295,7 @@ impl World {
             replays: Replays::draw(schedule),
             storm,
             slowdowns,
+            slow_disks: None,
             data,
             flapping: None,
             rng,
@@ -325,6 +330,8 @@ impl World {
             self.enqueue(at, Event::Fault);
         }
         if self.disks.is_some() {
+            self.slow_disks = SlowDisks::draw(&self.schedule);
+            self.tally.with_slow_disks = self.slow_disks.is_some().into();
             self.tally.with_disks = 1;
             (0..self.servers.len()).try_for_each(|server| self.open_journal(server)).expect("the disks are empty");
             // Disk faults are few, and most are skipped while no instance has formed, which takes some round trips.
@@ -408,8 +415,12 @@ impl World {
                     self.heal();
                 }
             }
-            Some(at) if self.now > at + self.distances.liveness() => return Err(self.stuck("faults have ceased")),
-            Some(_) if self.tally.steps > STEPS_MAX => return Err(self.stuck("too many steps")),
+            Some(at) if self.now > at + self.distances.liveness() + self.time_for_slow_disks() => {
+                return Err(self.stuck("faults have ceased"));
+            }
+            Some(_) if self.tally.steps > STEPS_MAX + self.steps_for_slow_disks() => {
+                return Err(self.stuck("too many steps"));
+            }
             Some(_) => {}
         }
         Ok(false)
@@ -425,6 +436,7 @@ impl World {
     }
 
     fn heal(&mut self) {
+        self.crash_beside_slow_disks();
         self.healed_at = Some(self.now);
         self.network.heal();
         self.conditions.end();
@@ -465,6 +477,7 @@ impl World {
             Event::Open { client } => self.open(client),
             Event::Send { ask } => self.send(ask),
             Event::Fault => self.fault(),
+            Event::Restart { server } if self.stays_away(server) => self.enqueue(self.now + 50_000_000, what),
             Event::Restart { server } => self.restart(server)?,
             Event::Disk(what) => self.on_disk_event(what),
             Event::Data(what) => self.on_data_event(what)?,

@@ -30,10 +30,11 @@ impl World {
             what: format!(
                 "{why}, yet of {} entries delivered somewhere, servers have \
                  (delivered, blocked, in flight, change, streams) {blocked:?}; \
-                 {} requests are open (client, number, start, attempts): {open:?}; {:?}; {:?}",
+                 {} requests are open (client, number, start, attempts): {open:?}; {:?}; {:?}; {:?}",
                 self.checks.ordered(),
                 self.workload.open,
                 self.disks,
+                self.slow_disks,
                 self.data,
             ),
         }

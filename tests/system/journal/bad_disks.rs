@@ -3,13 +3,15 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::support::Cluster;
 use crate::support::disk::{Disk, Disks, with_disks};
 use crate::support::network::run;
 use crate::support::outage::{
     CUTS, Clients, journal_dir, journal_files, prepare_durable, start_durable, wait_all_durable,
 };
-use crate::support::status::wait_status;
+use crate::support::probes::{get, metrics_port, wait_check};
+use crate::support::service_manager::Manager;
+use crate::support::status::{metric, wait_status};
+use crate::support::{Cluster, free_ports, wait_for};
 
 /// Two servers do not wait long for a third whose disk does not work.
 const IMPATIENT: &str = "journal.patience=100ms";
@@ -102,6 +104,32 @@ fn a_server_whose_journal_is_removed_serves_without_a_vote_until_it_is_restarted
     cluster.spawn(3, &[]);
     assert_third_votes(&mut cluster, &mut clients);
     clients.assert_one_order();
+}
+
+#[test]
+fn status_metrics_log_and_systemd_agree_that_two_failed_journals_stop_the_order() {
+    const FIX: &str = "keep all servers running, and fix the disk; then restart each server whose journal has failed";
+    let mut cluster = prepare_durable(3, &[]);
+    let (mut manager, server) = Manager::new();
+    cluster.spawn_by(server, 1, &[&format!("metrics.port={}", free_ports(1))]);
+    (2..=3).for_each(|id| cluster.spawn(id, &[]));
+    manager.wait("STATUS=orders: member");
+    wait_all_durable(&cluster);
+    let port = metrics_port(&cluster, 1);
+    // A server waits for a manager that does not read.
+    let shows = |manager: &mut Manager, line: &str| {
+        wait_for(line, || get(port, "/metrics").filter(|(_, page)| manager.hears("READY") && page.contains(line)));
+    };
+    shows(&mut manager, "ordain_orders{server=\"1\"} 1");
+    for id in [2, 3] {
+        fs::rename(journal_dir(&cluster, id), cluster.config().with_file_name(format!("gone-{id}"))).unwrap();
+    }
+    shows(&mut manager, "ordain_orders{server=\"1\"} 0");
+    let verdict = format!("orders nothing: too few servers can vote, because of the disks of servers 2, 3: {FIX}");
+    manager.wait(&format!("STATUS={verdict}"));
+    cluster.ids().for_each(|id| cluster.wait_log(id, &verdict));
+    [false, true].into_iter().for_each(|is_remote| wait_check(&cluster, is_remote, 69, &["does not order", FIX]));
+    assert_eq!(metric(&cluster, 1, "ordered"), 0, "the verdict takes no number");
 }
 
 /// Nothing is ordered meanwhile, but the order is still in the memory of all three.

@@ -3,8 +3,9 @@
 //!
 //! **Why from all servers.** One server cannot know why another one is silent, and a server that was just killed still
 //! looks healthy in the others' metrics for a moment.
-//! **Invariants**: "orders" needs a live member that is in touch, both ways, with a majority. "Does not order" needs
-//! evidence about a majority. Nothing is to be stopped, restarted or given up without evidence.
+//! **Invariants**: "orders" needs a live member that is in touch, both ways, with a majority, and whose own verdict
+//! (`stats::outage`) agrees. "Does not order" needs evidence about a majority.
+//! Nothing is to be stopped, restarted or given up without evidence.
 //! **Files**: why a server is not live (`absence`), what is wrong in a cluster that orders (`trouble`), and why one
 //! does not (`outage`).
 use super::backlogs;
@@ -13,6 +14,7 @@ use super::limits;
 use super::report::{Peer, Report};
 use super::slow::SlowServer;
 use crate::cli::Status;
+use crate::stats::outage::Outage;
 use crate::types::majority_of;
 
 mod absence;
@@ -44,7 +46,11 @@ impl Verdict {
     }
 
     fn apart_from_keys(servers: &[Report]) -> Self {
-        let orders = servers.iter().any(|server| is_member(server) && of_order(server, "unready") != Some(1));
+        // An older release has no verdict, and does not outweigh a member that has one.
+        let members = servers.iter().filter(|server| is_member(server));
+        let is_stuck = members.clone().any(|server| outage_of(server).is_some_and(Outage::lacks_votes));
+        let mut judges = members.filter(|server| !is_stuck || of_order(server, "outage").is_some());
+        let orders = judges.any(|server| outage_of(server).is_none());
         // A member notices only after a while that too few are left.
         let is_out = |server: &&Report| {
             server.running == Some(false) || is_copying(server) || is_heir(server) || lost_vote(server).is_some()
@@ -120,9 +126,16 @@ pub(super) fn is_member(server: &Report) -> bool {
     is_live(server) && matches!(server.state, Some("member" | "fenced")) && !is_heir(server)
 }
 
+/// Why a member says that it orders nothing. Older releases say only whether they are ready.
+fn outage_of(server: &Report) -> Option<Outage> {
+    let unready = (of_order(server, "unready") == Some(1)).then_some(Outage::Unready);
+    of_order(server, "outage").and_then(Outage::from_number).or(unready).filter(|_| is_member(server))
+}
+
 /// Whether a server copies the order from another, after a start or because it is far behind.
 fn is_copying(server: &Report) -> bool {
-    is_live(server) && (server.state == Some("learner") || of_order(server, "catching_up") == Some(1))
+    let is_behind = of_order(server, "catching_up") == Some(1) || outage_of(server) == Some(Outage::CatchingUp);
+    is_live(server) && (server.state == Some("learner") || is_behind)
 }
 
 /// Whether the server replies, but is too old a version to report its status.

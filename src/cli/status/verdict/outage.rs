@@ -3,9 +3,10 @@
 //! **Invariants**: `ordain new-instance` is advised only if the servers themselves, or their stats files, show that no
 //! majority holds the order. A closed port is not enough: a firewall that rejects looks the same.
 //! **Not here**: a cluster that orders (`trouble`).
-use super::{Absence, is_copying, is_live, is_member, is_older, of_order};
-use crate::cli::status::journal::{heirs, lost_vote};
+use super::{Absence, is_copying, is_live, is_older, of_order, outage_of};
+use crate::cli::status::journal::{bad_disks, heirs};
 use crate::cli::status::report::Report;
+use crate::stats::outage::Outage;
 use crate::types::{ServerId, ServerSet, majority_of};
 
 /// It mentions the key because servers ignore a client with the wrong one.
@@ -85,15 +86,24 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
     }
 }
 
-/// What to do if servers wait after a restart, or their disks have cost them their votes.
+/// What to do if servers wait after a restart, or for votes.
 fn of_disks(servers: &[Report], absent: &str) -> Option<String> {
-    let mut parts: Vec<String> = heirs(servers).into_iter().chain(servers.iter().filter_map(lost_vote)).collect();
+    let heirs = heirs(servers);
+    // A change that waits for no disk is better explained by heirs, by a copy, or by too few servers.
+    let is_explained = heirs.is_some()
+        || servers.iter().any(is_copying)
+        || servers.iter().filter(|server| is_live(server)).count() < majority_of(servers.len());
+    let adds =
+        |outage: &Outage| outage.lacks_votes() && !(is_explained && *outage == Outage::Changing(ServerSet::EMPTY));
+    let said = servers.iter().filter_map(outage_of).filter(adds).max_by_key(|outage| outage.number());
+    let votes = bad_disks(servers).or_else(|| said.map(Outage::words));
+    let mut parts: Vec<String> = heirs.into_iter().chain(votes.clone()).collect();
     if parts.is_empty() {
         return None;
     }
     if !absent.is_empty() {
         parts.push(format!("{absent}: start those that do not run"));
-    } else if servers.iter().all(|server| lost_vote(server).is_none()) {
+    } else if votes.is_none() {
         parts.push("if this lasts, check whether UDP gets through between them".to_owned());
     }
     Some(parts.join("; "))
@@ -124,7 +134,7 @@ pub(super) fn why_not(servers: &[Report]) -> String {
             "{others}server {id} still copies the order: stop no server, and check the network between them if this lasts"
         );
     }
-    if servers.iter().any(is_member) {
+    if servers.iter().any(|server| outage_of(server) == Some(Outage::Unready)) {
         return "no server has saved its instance and learnt the time yet: read their logs if this lasts".to_owned();
     }
     if text.is_empty() {

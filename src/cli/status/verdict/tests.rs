@@ -2,6 +2,8 @@
 use super::*;
 use crate::cli::status::journal::Journal;
 use crate::cli::status::retention::Retention;
+use crate::stats::outage::{FIX_DISK, FIX_JOURNAL};
+use crate::types::ServerSet;
 
 fn up(id: u8, state: &'static str) -> Report {
     let untold = Report::untold(id, 3, "no_answer");
@@ -298,10 +300,36 @@ fn a_disk_that_costs_a_vote_fails_the_check_and_two_stop_the_order() {
         |states: [&'static str; 3]| said(&[1, 2, 3].map(|id| with_journal(id, states[usize::from(id) - 1], &[1, 2])));
     let (status, line) = with(["synced", "synced", "failed"]);
     assert!(status == Status::No && line.starts_with("orders, but server 3 has lost its vote to its disk"), "{line}");
-    assert!(line.contains("then restart this server, and stop no other"), "{line}");
+    assert!(line.contains(FIX_JOURNAL), "{line}");
     assert_eq!(with(["synced", "synced", "rewriting"]).0, Status::No);
     let (status, line) = with(["synced", "stalled", "failed"]);
     assert!(status == Status::Unreachable && line.starts_with("does not order: server 2 has lost its vote"), "{line}");
+    assert_eq!([FIX_DISK, FIX_JOURNAL].map(|fix| line.matches(fix).count()), [1, 1], "{line}");
+    assert!(!with(["synced", "stalled", "stalled"]).1.contains("restart"));
+}
+
+#[test]
+fn steadily_slow_disks_order_and_fail_the_check() {
+    let mut servers = [1, 2, 3].map(|id| with_journal(id, "synced", &[1, 2, 3]));
+    servers.iter_mut().for_each(|server| server.journal.as_mut().unwrap().unsynced_ms = 2_500.0);
+    let (status, line) = said(&servers);
+    assert!(status == Status::No && line.starts_with("orders, but server 1 votes late"), "{line}");
+}
+
+#[test]
+fn the_members_own_verdict_decides_also_beside_an_older_release() {
+    let second = ServerSet::from_bits(0b010);
+    for outage in [Outage::Changing(second), Outage::Changing(ServerSet::EMPTY), Outage::NoVotes(second)] {
+        let with = |id, number: u64| {
+            let order = serde_json::json!({ "outage": number });
+            Report { metrics: [("order".to_owned(), order)].into_iter().collect(), ..up(id, "fenced") }
+        };
+        for other in [with(2, outage.number()), up(2, "fenced")] {
+            let (status, line) = said(&[with(1, outage.number()), other, ended(3, "port_closed")]);
+            assert!(status == Status::Unreachable && line.contains(&outage.words()), "{line}");
+        }
+        assert!(said(&[with(1, outage.number()), with(2, 0), with(3, 0)]).1.starts_with("orders"));
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::absence::foreign;
 use super::{Absence, CHECK_THIS_HOST, heard_by, is_copying, is_live, is_older};
-use crate::cli::status::journal::{is_heir, is_on, lost_vote, named};
+use crate::cli::status::journal::{bad_disks, is_heir, is_on, lost_vote, named};
 use crate::cli::status::report::Report;
 use crate::cli::status::slow::SlowServer;
 use crate::stats::warnings::DISK_STALL;
@@ -18,7 +18,7 @@ const BUSY_MS: u64 = 500;
 /// Every trouble, the most urgent first.
 pub(super) fn all(servers: &[Report]) -> Vec<String> {
     let of_servers = servers.iter().filter_map(|server| of_server(server, servers));
-    second_processes(servers).into_iter().chain(of_servers).chain(disks(servers)).collect()
+    second_processes(servers).into_iter().chain(of_servers).chain(bad_disks(servers)).chain(disks(servers)).collect()
 }
 
 /// A server that does not find it safe to stop any one. What a slow server knows of the others is out of date.
@@ -67,8 +67,9 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
     if !is_live(server) {
         return foreign(server).or_else(|| Some(of_absent(id, server, all)));
     }
-    if let Some(lost) = lost_vote(server) {
-        return Some(lost);
+    if lost_vote(server).is_some() {
+        // `bad_disks` names it.
+        return None;
     }
     if is_heir(server) {
         return Some(format!(

@@ -52,6 +52,12 @@ impl<W: Copy> Replica<W> {
         self.journal.has_synced(self.state.change.votes(), self.state.heirs.is_heir())
     }
 
+    /// R-WAIT: whether this server's vote in a change waits for a disk that has not failed.
+    #[inline]
+    pub(crate) fn is_syncing_vote(&self) -> bool {
+        self.fence() != 0 && self.journal.health() != Health::Failed && !self.are_votes_synced()
+    }
+
     /// Whether JOIN may leave. An epoch that names this process is lost on a successor that does not know its name. A
     /// server whose disk is out joins anyway, to serve clients.
     pub(crate) fn may_ask_to_join(&self) -> bool {
@@ -66,8 +72,8 @@ impl<W: Copy> Replica<W> {
 
     /// Whether any server's votes wait for a disk.
     pub(crate) fn has_disks(&self) -> bool {
-        let features = &self.state.features;
-        self.journal.is_on() || features.any_supports(Features::DURABLE) || features.any_supports(Features::HEIR)
+        let signs = [Features::DURABLE, Features::NO_VOTE, Features::HEIR];
+        self.journal.is_on() || signs.into_iter().any(|sign| self.state.features.any_supports(sign))
     }
 
     /// Appends what has changed. The frame of the turn must be closed. Returns when to call again.

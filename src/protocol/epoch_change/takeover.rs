@@ -1,0 +1,99 @@
+//! R-WAIT: when a server gives up on a ballot, and leads a higher one.
+//!
+//! **Why it waits for disks.** A higher ballot outdates every vote that is not synced yet. So a timeout that is shorter
+//! than a needed voter's sync would keep that voter from ever voting (S130). Voters say that they are syncing.
+//! **Why the back-off has no cap.** An older release does not say so, and no constant is above every disk. It grows
+//! only with ballots that fail among the same servers, so a partition or an outage leaves no long timeout behind.
+use crate::types::{LocalTime, ServerSet, Span};
+
+/// With journals, every timeout doubles the next up to this. Beyond it, only a ballot that is given up does.
+const WITH_DISKS: Span = Span::millis(500);
+
+/// The takeover timer of one change.
+#[derive(Debug, Default)]
+pub(super) struct Takeover {
+    at: LocalTime,
+    timeouts: u32,
+    /// The current timeout, without its jitter.
+    timeout: Span,
+    /// The timeout of the last ballot that was given up, while these servers were heard.
+    too_short: Span,
+    heard: ServerSet,
+    /// The servers whose disks the ballot waits for.
+    awaited: ServerSet,
+    /// When the ballot last could not have gone on, whoever led it.
+    blocked_at: LocalTime,
+}
+
+impl Takeover {
+    pub(super) fn due(&self) -> LocalTime {
+        self.at
+    }
+
+    /// Starts the timer. Each of the first two timeouts doubles `wait`, and with disks so do later ones.
+    pub(super) fn start(&mut self, now: LocalTime, wait: Span, has_disks: bool, extra: Span) {
+        let doubled = |times: u32| wait.get() << self.timeouts.min(times);
+        let for_disks = doubled(16).min(WITH_DISKS.get()).max(2 * self.too_short.get());
+        self.timeout = Span::new(doubled(2).max(if has_disks { for_disks } else { 0 }));
+        self.at = now.plus(self.timeout).plus(extra);
+    }
+
+    /// Whether the timer has expired. Counts the timeout.
+    pub(super) fn poll(&mut self, now: LocalTime) -> bool {
+        let is_due = now >= self.at;
+        self.timeouts = self.timeouts.saturating_add(is_due.into());
+        is_due
+    }
+
+    pub(super) fn give_up_ballot(&mut self) {
+        self.too_short = self.timeout;
+    }
+
+    /// Records who is heard, and whose disks are awaited. Returns true if the timer must start anew: the disks are
+    /// done, or a long back-off was earned among other servers.
+    pub(super) fn observe(&mut self, heard: ServerSet, awaited: ServerSet) -> bool {
+        let is_outdated = core::mem::replace(&mut self.heard, heard) != heard
+            && 2 * core::mem::take(&mut self.too_short).get() > WITH_DISKS.get();
+        let was_waiting = !core::mem::replace(&mut self.awaited, awaited).is_empty();
+        is_outdated || (was_waiting && awaited.is_empty())
+    }
+
+    pub(super) fn awaited(&self) -> ServerSet {
+        self.awaited
+    }
+
+    /// Whether disks have held the change up for longer than lost datagrams would.
+    pub(super) fn waits_for_slow_disks(&self) -> bool {
+        self.timeouts > 0 && !self.awaited.is_empty()
+    }
+
+    /// For how long the ballot has depended on its owner alone.
+    pub(super) fn unblocked_for(&mut self, now: LocalTime, is_blocked: bool) -> Span {
+        if is_blocked {
+            self.blocked_at = now;
+        }
+        now.since(self.blocked_at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_ballots_that_fail_among_the_same_servers_lengthen_the_timeout_without_limit() {
+        let mut timer = Takeover::default();
+        let expire = |timer: &mut Takeover| {
+            timer.start(timer.due(), Span::millis(4), true, Span::default());
+            assert!(timer.poll(timer.due()));
+            timer.timeout
+        };
+        assert_eq!((0..100).map(|_| expire(&mut timer)).max(), Some(WITH_DISKS));
+        for doublings in 0..12 {
+            timer.give_up_ballot();
+            assert_eq!(expire(&mut timer), Span::secs(1 << doublings));
+        }
+        assert!(timer.observe(ServerSet::all(3), ServerSet::EMPTY));
+        assert_eq!(expire(&mut timer), WITH_DISKS);
+    }
+}

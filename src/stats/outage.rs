@@ -1,0 +1,99 @@
+//! A server's verdict on whether it orders, and if not, why not and what to do.
+//!
+//! **Why one.** The `order` role judges by the same test with which it refuses requests, and publishes the result.
+//! `ordain status`, `ordain_orders`, the log and systemd only read it, so they cannot disagree with clients.
+//! **Not here**: what only all servers together show, such as why one is silent (`cli::status::verdict`).
+use crate::protocol::replica::{Now, Replica};
+use crate::types::{ServerSet, Span};
+
+/// A disk that keeps a record waiting for this long is reported, whether or not its server still votes.
+pub(crate) const SLOW_SYNC: Span = Span::secs(1);
+
+/// What to do about a disk that is slow or stalled.
+pub(crate) const FIX_DISK: &str = "keep all servers running, and fix the disk";
+/// What to do then, if its journal has failed. The state is only in memory until a clean stop saves it.
+pub(crate) const FIX_JOURNAL: &str =
+    "then restart each server whose journal has failed, one at a time, and with SIGTERM, so that it saves its state";
+
+/// Why a member orders nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outage {
+    /// It has yet to save its instance, or to learn cluster time.
+    Unready,
+    CatchingUp,
+    NoMajority,
+    /// A majority is in touch, but these servers' disks keep them from voting.
+    NoVotes(ServerSet),
+    /// An epoch change is overdue. It waits for these servers' disks, if for any.
+    Changing(ServerSet),
+}
+
+impl Outage {
+    /// `None` for a member that orders, or would if it were asked; and for a process that is no member.
+    pub(crate) fn of<W: Copy>(replica: &Replica<W>, now: Now, is_ready: bool) -> Option<Self> {
+        if !replica.is_in_configuration() {
+            None
+        } else if !replica.reaches_majority(now) {
+            Some(Self::NoMajority)
+        } else if !replica.is_member() || replica.is_catching_up() {
+            Some(Self::CatchingUp)
+        } else if !is_ready {
+            Some(Self::Unready)
+        } else if !replica.has_quorum(now) {
+            Some(Self::NoVotes(replica.no_vote()))
+        } else {
+            replica.overdue_change(now.local).map(Self::Changing)
+        }
+    }
+
+    /// Whether a majority is in touch, and yet decides nothing.
+    pub(crate) fn lacks_votes(self) -> bool {
+        matches!(self, Self::NoVotes(_) | Self::Changing(_))
+    }
+
+    /// The value of the gauge `outage`. It is one word, so that no reader sees the servers of another cause.
+    pub(crate) fn number(self) -> u64 {
+        let (cause, servers) = match self {
+            Self::Unready => (1, ServerSet::EMPTY),
+            Self::CatchingUp => (2, ServerSet::EMPTY),
+            Self::NoMajority => (3, ServerSet::EMPTY),
+            Self::NoVotes(servers) => (4, servers),
+            Self::Changing(servers) => (5, servers),
+        };
+        u16::from_le_bytes([cause, servers.bits()]).into()
+    }
+
+    /// A cause that only a later release knows is still an outage.
+    pub(crate) fn from_number(number: u64) -> Option<Self> {
+        let [cause, servers, ..] = number.to_le_bytes();
+        Some(match cause {
+            0 => return None,
+            1 => Self::Unready,
+            2 => Self::CatchingUp,
+            4 => Self::NoVotes(ServerSet::from_bits(servers)),
+            5 => Self::Changing(ServerSet::from_bits(servers)),
+            _ => Self::NoMajority,
+        })
+    }
+
+    /// The cause, and the fix.
+    pub(crate) fn words(self) -> String {
+        let disks = |servers: ServerSet| {
+            let ids: Vec<String> = servers.into_iter().map(|server| server.to_string()).collect();
+            format!("the disk{0} of server{0} {1}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
+        };
+        match self {
+            Self::Unready => "waits until it has saved its instance and learnt the time".to_owned(),
+            Self::CatchingUp => "is far behind, and copies the order".to_owned(),
+            Self::NoMajority => "waits for a majority of the servers".to_owned(),
+            Self::NoVotes(servers) => {
+                format!("too few servers can vote, because of {}: {FIX_DISK}; {FIX_JOURNAL}", disks(servers))
+            }
+            Self::Changing(servers) if servers.is_empty() => {
+                "an epoch change does not end: keep all servers running, and check their disks and the network"
+                    .to_owned()
+            }
+            Self::Changing(servers) => format!("an epoch change waits for {}: {FIX_DISK}", disks(servers)),
+        }
+    }
+}
