@@ -283,8 +283,9 @@ tests:
             exp_annotations:
               summary: Server 1 has lost its vote to its disk.
               description: >-
-                Keep all servers running, and fix the disk; then restart each server whose journal has failed,
-                one at a time, and with SIGTERM, so that it saves its state.
+                Keep all servers running, and fix the disk; then restart a server whose journal has failed,
+                with SIGTERM, which saves its state; if a majority has failed, run `ordain stop --all` instead,
+                and start all again.
       - {eval_time: 1m, alertname: OrdainPowerCutNotSurvived}
       - eval_time: 4m
         alertname: OrdainPowerCutNotSurvived

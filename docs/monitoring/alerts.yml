@@ -204,8 +204,9 @@ groups:
         annotations:
           summary: Server {{ $labels.server }} has lost its vote to its disk.
           description: >-
-            Keep all servers running, and fix the disk; then restart each server whose journal has failed,
-            one at a time, and with SIGTERM, so that it saves its state.
+            Keep all servers running, and fix the disk; then restart a server whose journal has failed,
+            with SIGTERM, which saves its state; if a majority has failed, run `ordain stop --all` instead,
+            and start all again.
       - alert: OrdainDiskSlow
         expr: |
           avg_over_time(ordain_journal_unsynced_seconds{job="ordain"}[1m]) > 1

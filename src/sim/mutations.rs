@@ -17,6 +17,7 @@
 //! - a vote for a value whose streams have no room, now or after a restart (S89);
 //! - an heir that leads its predecessor's ballot (S93);
 //! - a snapshot of cells that were overwritten (S105);
+//! - ballots that outrun a slow disk (S130);
 //! - a back-off that delays recovery (S64, in `timed`: it costs only time).
 //!
 //! **Rules that hold by construction** cannot be removed. Only a configuration creates a stream, never a frame, so a
@@ -118,7 +119,6 @@ caught! {
     s94_checkpoints_without_the_frames: CheckpointWithoutFrames, All, 100, "I13", "recover";
     s95_records_replayed_past_a_gap: ReplayPastGap, All, 8_000, "I13", "recover";
     s97_votes_after_a_failed_sync: VoteAfterDiskFailure, All, 4_000, "I13", "recover";
-    s130_ballots_that_outrun_the_disks: OutrunDisks, All, 4_000, "stuck", "SlowDisks";
     s99_a_saved_state_that_outlives_a_vote: KeepStopFile, All, 4_000, "I13", "recover";
     s100_data_lost_when_stamped_again: RestampWithoutData, All, 100, "I14", "no client has sent";
     s101_data_without_the_support_of_all: DataWithoutSupport, All, 200, "I16", "older build";

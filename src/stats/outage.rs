@@ -12,8 +12,8 @@ pub(crate) const SLOW_SYNC: Span = Span::secs(1);
 /// What to do about a disk that is slow or stalled.
 pub(crate) const FIX_DISK: &str = "keep all servers running, and fix the disk";
 /// What to do then, if its journal has failed. The state is only in memory until a clean stop saves it.
-pub(crate) const FIX_JOURNAL: &str =
-    "then restart each server whose journal has failed, one at a time, and with SIGTERM, so that it saves its state";
+pub(crate) const FIX_JOURNAL: &str = "then restart a server whose journal has failed, with SIGTERM, which saves its state; \
+     if a majority has failed, run `ordain stop --all` instead, and start all again";
 
 /// Why a member orders nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
