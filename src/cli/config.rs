@@ -14,7 +14,9 @@ use crate::server::config::error::Faults;
 use crate::server::config::schema::{Auth, find};
 use crate::server::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
 use crate::server::config::value::{Kind, literal, quoted};
-use crate::types::{HISTORY_MAX, PARTICIPANTS_MAX, WINDOW};
+use crate::server::startup::listen_addresses::is_here;
+use crate::server::startup::preflight;
+use crate::types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
 
 const EXAMPLES: &str = "Examples:
   ordain config check d/ordain.toml
@@ -35,7 +37,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Say whether a configuration and its key are right, and what is wrong
+    /// Say whether a configuration and its key are right, and this host's server would start
     #[command(after_help = CHECK_EXAMPLE)]
     Check(File),
     /// Print every setting in force, with its unit and where it comes from
@@ -154,8 +156,9 @@ fn check(file: &File) -> Result<ExitCode, Error> {
         }
     };
     let _key_is_good = config.cluster_key()?;
-    check_hosts(&config)?;
+    let here = check_hosts(&config)?;
     check_journal_dirs(&config)?;
+    here.into_iter().try_for_each(|id| check_start(&config, id))?;
     warn_if_open(&config);
     let auth = config.rows().find(|row| row.key == "auth").map(|row| row.value).unwrap_or_default();
     let servers = config.servers().len();
@@ -163,6 +166,15 @@ fn check(file: &File) -> Result<ExitCode, Error> {
     let journal = if config.settings().journal.on { ", journal on" } else { "" };
     out::line(format_args!("{}: ok: {servers} server{plural}, auth {auth}{journal}", path.display()))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails with the text and the status with which the start of a server on this host would.
+fn check_start(config: &Config, id: ServerId) -> Result<(), Error> {
+    let failed = |error: Error| Error::new(error.status(), format!("server {id} would not start here: {error}"));
+    for warning in preflight::check(config, id).map_err(|error| failed(error.into()))? {
+        out::warning(format_args!("ordain: warning: server {id}: {warning}"));
+    }
+    Ok(())
 }
 
 /// Checks the journal directories as if all servers got the same `--set`, and against this host's files.
@@ -178,8 +190,8 @@ fn check_journal_dirs(config: &Config) -> Result<(), Error> {
 }
 
 /// Resolves the hosts, as a server here would. A name without an address is not an error: it may have one elsewhere,
-/// or later.
-fn check_hosts(config: &Config) -> Result<(), Error> {
+/// or later. Returns the servers whose address this host has.
+fn check_hosts(config: &Config) -> Result<Vec<ServerId>, Error> {
     let (path, mut names) = (config.path().display(), names(config.servers(), |server| server.peer_port));
     for (server, found) in config.servers().iter().zip(names.all(LOOKUP_TIMEOUT)) {
         let (id, host, known) = (server.id, &server.host, names.known(server.id.index()));
@@ -197,7 +209,9 @@ fn check_hosts(config: &Config) -> Result<(), Error> {
             Ok(_) => {}
         }
     }
-    mixed_families(&names).map_or(Ok(()), |text| Err(Error::usage(format!("{path}: {text}"))))
+    let ids = config.servers().iter().map(|server| server.id);
+    let here = ids.filter(|id| names.known(id.index()).iter().copied().any(is_here)).collect();
+    mixed_families(&names).map_or(Ok(here), |text| Err(Error::usage(format!("{path}: {text}"))))
 }
 
 /// Warns on stderr if authentication is off.

@@ -31,6 +31,13 @@ enum_with_text! {
     pub const fn name;
 }
 
+impl Path {
+    /// Checks what can be known without changing the device, which a running server may be using.
+    pub(crate) fn check(self, local: SocketAddr, peer: Option<SocketAddr>) -> Result<(), XdpError> {
+        if self == Self::AfXdp { xdp::find_device(local, peer) } else { Ok(()) }
+    }
+}
+
 /// Makes the back ends of a process's workers.
 #[derive(Debug)]
 #[non_exhaustive]

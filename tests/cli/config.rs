@@ -233,7 +233,7 @@ fn control_characters_are_shown_and_not_sent() {
     }
 }
 
-/// A size that passes `config check` but is too large for this host is refused with the setting's name.
+/// A size that is allowed but too large for this host is refused with the setting's name.
 #[test]
 fn sizes_that_a_host_cannot_have_are_refused_by_their_settings() {
     let dir = scratch();

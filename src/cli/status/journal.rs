@@ -357,8 +357,8 @@ mod tests {
         let off = asked(0, |_, _| ());
         assert_eq!((details(&off).len(), lines(&[off])), (1, format!("journal {OFF}\n")));
         // The journal has twelve rows of one zero each, and one of four. Data follows: seven of one, six of eight.
-        // Then comes `outage`.
-        let older = asked(12 * 2 + 5 + 7 * 2 + 6 * 9 + 2, |_, _| ());
+        // Then come `commit` and `outage`.
+        let older = asked(12 * 2 + 5 + 7 * 2 + 6 * 9 + 2 * 2, |_, _| ());
         assert!(older.journal.is_none() && older.keys.is_some() == asked(0, |_, _| ()).keys.is_some());
     }
 }

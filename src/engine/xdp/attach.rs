@@ -98,6 +98,11 @@ impl Device {
     }
 }
 
+/// Checks that there is a device for this address.
+pub(in crate::engine) fn find_device(local: SocketAddr, peer: Option<SocketAddr>) -> Result<(), XdpError> {
+    Device::of(local, peer).map(drop)
+}
+
 /// Repeats `attempt` while its result `is_busy`, for at most [`RELEASE_TIMEOUT`].
 fn until_released<T>(mut attempt: impl FnMut() -> T, is_busy: impl Fn(&T) -> bool) -> T {
     let end = clock::monotonic().plus(RELEASE_TIMEOUT);

@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use nix::sys::epoll::Epoll;
 
-pub(super) use self::attach::attach;
+pub(super) use self::attach::{attach, find_device};
 pub(crate) use self::capabilities::give_up_capabilities;
 pub use self::error::XdpError;
 use self::neighbours::Neighbours;

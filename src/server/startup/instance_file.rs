@@ -14,6 +14,9 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access};
+
 use super::permissions;
 use crate::engine::clock;
 use crate::keys::keyring::{KeyId, KeySlot, Keyring};
@@ -137,7 +140,7 @@ pub struct InstanceFile {
     /// During a key change the file may name the cluster by its second key.
     second: Option<KeyId>,
     /// Locked as long as it is open.
-    lock: File,
+    lock: Option<File>,
 }
 
 impl InstanceFile {
@@ -146,16 +149,30 @@ impl InstanceFile {
     /// # Errors
     /// If the server is already running, or the directory cannot be used.
     pub fn open(dir: &Path, id: ServerId, keyring: &Keyring) -> Result<Self, InstanceFileError> {
-        let lock = take_lock(dir, id, LOCK_TIMEOUT)?;
+        Ok(Self { lock: Some(take_lock(dir, id, LOCK_TIMEOUT)?), ..Self::unlocked(dir, id, keyring) })
+    }
+
+    fn unlocked(dir: &Path, id: ServerId, keyring: &Keyring) -> Self {
         let second = keyring.id(KeySlot::Old).or(keyring.id(KeySlot::Next));
-        Ok(Self { dir: dir.to_owned(), id, cluster: KeyId::of(keyring.current()), second, lock })
+        Self { dir: dir.to_owned(), id, cluster: KeyId::of(keyring.current()), second, lock: None }
+    }
+
+    /// What a start would read, if it may use the directory. Takes no lock, and creates nothing.
+    pub(super) fn peek(dir: &Path, id: ServerId, keyring: &Keyring) -> Result<Remembered, InstanceFileError> {
+        let nearest = dir.ancestors().find(|at| at.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
+        access(&nearest.join("."), AccessFlags::W_OK).map_err(|errno| failed(dir, dir, errno.into()))?;
+        let lock = dir.join("lock");
+        match if lock.is_symlink() { Err(Errno::ELOOP) } else { access(&lock, AccessFlags::W_OK) } {
+            Ok(()) | Err(Errno::ENOENT) => Self::unlocked(dir, id, keyring).read(),
+            Err(errno) => Err(failed(dir, &lock, errno.into())),
+        }
     }
 
     /// Takes a new lock if the file of the old one is gone, also with its directory; returns whether it did.
     pub(crate) fn restore_lock(&mut self) -> Result<bool, InstanceFileError> {
-        let is_gone = !is_at(&self.lock, &self.dir.join("lock"));
+        let is_gone = self.lock.as_ref().is_none_or(|lock| !is_at(lock, &self.dir.join("lock")));
         if is_gone {
-            self.lock = take_lock(&self.dir, self.id, Span::default())?;
+            self.lock = Some(take_lock(&self.dir, self.id, Span::default())?);
         }
         Ok(is_gone)
     }

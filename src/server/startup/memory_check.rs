@@ -57,30 +57,25 @@ const fn mib(bytes: u64) -> u64 {
 /// # Errors
 /// If too little is free. The error gives the free amount and the setting that needs the most.
 pub fn check(needed: usize, shares: &[(&'static str, usize)]) -> Result<(), NotEnoughMemory> {
-    let (needed, since) = (needed as u64, clock::monotonic());
+    let since = clock::monotonic();
     loop {
-        let limits_under = limits_under(Path::new("/"));
-        // A limit that can never be met is the one to name.
-        let short = limits_under
-            .into_iter()
-            .filter(|least| least.bytes < needed)
-            .min_by_key(|least| (least.most >= needed, least.bytes));
-        let Some(FreeMemory { bytes: free, most, bound }) = short else {
-            return Ok(());
-        };
-        if clock::monotonic().since(since) >= TIMEOUT || shares.is_empty() {
-            let (key, share) = shares.iter().max_by_key(|(_, share)| *share).copied().unwrap_or_default();
-            return Err(NotEnoughMemory {
-                needed,
-                free,
-                bound,
-                key,
-                share: share as u64,
-                is_transient: most >= needed,
-            });
+        let checked = check_now(needed, 0, shares);
+        if checked.is_ok() || clock::monotonic().since(since) >= TIMEOUT || shares.is_empty() {
+            return checked;
         }
         std::thread::park_timeout(Duration::from_millis(50));
     }
+}
+
+/// Like [`check`], without a wait, and as if another process had `freed` so many bytes.
+pub(super) fn check_now(needed: usize, freed: u64, shares: &[(&'static str, usize)]) -> Result<(), NotEnoughMemory> {
+    let (needed, limits) = (needed as u64, limits_under(Path::new("/")).into_iter());
+    let limits = limits.map(|limit| FreeMemory { bytes: limit.bytes.saturating_add(freed).min(limit.most), ..limit });
+    // A limit that can never be met is the one to name.
+    let short = limits.filter(|least| least.bytes < needed).min_by_key(|least| (least.most >= needed, least.bytes));
+    let Some(FreeMemory { bytes: free, most, bound }) = short else { return Ok(()) };
+    let (key, share) = shares.iter().max_by_key(|(_, share)| *share).copied().unwrap_or_default();
+    Err(NotEnoughMemory { needed, free, bound, key, share: share as u64, is_transient: most >= needed })
 }
 
 /// The free memory under each limit. Files are looked up below `root`.
@@ -103,7 +98,7 @@ fn limits_under(root: &Path) -> Vec<FreeMemory> {
 }
 
 /// The value of a line such as `MemAvailable:  123 kB`, in bytes.
-fn kib(text: &str, name: &str) -> Option<u64> {
+pub(super) fn kib(text: &str, name: &str) -> Option<u64> {
     let value = text.lines().find_map(|line| line.strip_prefix(name))?;
     value.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }

@@ -5,6 +5,7 @@
 //! - [`instance_file`] is the state that survives a restart; `permissions` keeps root's files usable for the service.
 //! - `recovery` reads the journal, and starts its thread.
 //! - [`memory_check`] checks for enough free memory; [`socket_buffers`] warns of buffers that are too small.
+//! - `preflight` runs these checks without a start; `service` tells it what a running server holds.
 //!
 //! **Why here.** Roles know their links and workers know their roles. Only this file knows both, and the configuration.
 //! **Invariants**: all memory is allocated before the first datagram is read; the printed table of roles shows what
@@ -59,8 +60,10 @@ pub mod instance_file;
 pub(crate) mod listen_addresses;
 pub mod memory_check;
 pub(crate) mod permissions;
+pub(crate) mod preflight;
 pub(crate) mod recovery;
 pub(crate) mod retry;
+mod service;
 mod sizing;
 pub mod socket_buffers;
 

@@ -1,8 +1,10 @@
 //! What operators do: start, stop, reconfigure, upgrade and query.
 
 mod cluster_stop;
+mod config_check;
 mod lifecycle;
 mod older_files;
+mod purge;
 mod queries;
 mod restricted_hosts;
 mod rolling_settings;

@@ -1,0 +1,71 @@
+//! Finds what would keep a server from starting on this host, with the start's own checks (`ordain config check`).
+//!
+//! **Invariants**: no file is changed, and a running server is not disturbed. What it holds counts as free, since a
+//! restart gives that back.
+//! **Limits**: the resource limits are this process's, not the unit's. AF_XDP is not attached, and no journal is replayed.
+use std::net::SocketAddr;
+
+use super::instance_file::{InstanceFile, Remembered};
+use super::listen_addresses::{self, with_port};
+use super::service::Service;
+use super::sizing::{Plan, shares};
+use super::{StartError, memory_check, permissions};
+use crate::engine::net::{Socket, SocketError, SocketOptions};
+use crate::engine::uring::Uring;
+use crate::engine::waker::Sleeper;
+use crate::keys::keyring::Keyring;
+use crate::server::config::Config;
+use crate::server::order::peer_resolver::NOWHERE;
+use crate::types::ServerId;
+
+/// Returns the warnings, or the error with which the start would fail.
+pub(crate) fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
+    let (mut plan, service) = (Plan::new(config, id, &|| true), Service::of(config, id));
+    let (keyring, peers) = (config.keyring()?, plan.peers());
+    plan.own = listen_addresses::addresses(config.server(id), &peers)?;
+    let own = plan.own[0].address;
+    let mut warnings = ports(&plan, own, &service)?;
+    plan.path().check(own, peers.into_iter().flatten().find(|peer| *peer != NOWHERE))?;
+    let settings = plan.settings(0, 0, &Remembered::default())?;
+    memory_check::check_now(plan.bytes(&settings), service.memory(), &shares(&plan, &settings))?;
+    let sleeper = Sleeper::new().map_err(|cause| StartError::System { what: "an event descriptor", cause })?;
+    Uring::new(plan.uring(), vec![Socket::bind(with_port(own, 0), SocketOptions::default())?], sleeper)?;
+    for dir in [config.state_dir(id), config.journal_dir(id)].iter().filter(|dir| service.is_read_only(dir)) {
+        warnings.push(format!(
+            "{} is read-only for the running server: add it to the unit's ReadWritePaths=",
+            dir.display()
+        ));
+    }
+    match service.as_its_user(|| files(&plan, &keyring)) {
+        Ok(more) => warnings.extend(more?),
+        Err(_) => warnings.push("its directories were not checked, since it runs as another user: use sudo".to_owned()),
+    }
+    Ok(warnings)
+}
+
+/// A port in use is only a warning: its holder may be this very server, started with another `state_dir`.
+fn ports(plan: &Plan<'_>, own: SocketAddr, service: &Service) -> Result<Vec<String>, StartError> {
+    let (server, mut warnings) = (plan.config.server(plan.id), Vec::new());
+    for port in [server.peer_port, server.client_port].into_iter().filter(|port| !service.may_hold(*port)) {
+        let bind = || Socket::bind(with_port(own, port), SocketOptions::default()).map(drop);
+        // Another check may hold it for a moment.
+        let again = |_| {
+            std::thread::park_timeout(std::time::Duration::from_millis(50));
+            bind()
+        };
+        match bind().or_else(again) {
+            Err(busy @ SocketError::InUse { .. }) => warnings.push(busy.to_string()),
+            other => other?,
+        }
+    }
+    Ok(warnings)
+}
+
+fn files(plan: &Plan<'_>, keyring: &Keyring) -> Result<Vec<String>, StartError> {
+    let path = plan.config.path();
+    let unread =
+        |cause| StartError::System { what: "the configuration", cause: permissions::explain_public(cause, path) };
+    std::fs::File::open(path).map_err(unread)?;
+    let _before = InstanceFile::peek(&plan.config.state_dir(plan.id), plan.id, keyring)?;
+    Ok(Vec::new())
+}

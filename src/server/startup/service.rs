@@ -1,0 +1,113 @@
+//! How a server runs on this host, seen from another process: its user, and the ports and memory that it holds.
+//!
+//! **Limits**: its process is found through its stats file. Of a server that does not run, only the package's user is known.
+use std::ffi::CString;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use nix::sys::statvfs::{FsFlags, statvfs};
+use nix::unistd::{Gid, Uid, User, getegid, geteuid, getgrouplist, getgroups, setgroups, setresgid, setresuid};
+
+use super::memory_check::kib;
+use crate::server::config::Config;
+use crate::stats::process::Life;
+use crate::stats::read::Snapshot;
+use crate::types::ServerId;
+
+/// The user of the package's unit.
+const PACKAGED: &str = "ordain";
+
+struct Credentials {
+    user: Uid,
+    group: Gid,
+    groups: Vec<Gid>,
+}
+
+impl Credentials {
+    fn of_process(status: &str) -> Option<Self> {
+        let ids = |name| {
+            let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+            line.split_whitespace().flat_map(str::parse::<u32>)
+        };
+        let groups = ids("Groups:").map(Gid::from).collect();
+        Some(Self { user: ids("Uid:").nth(1)?.into(), group: ids("Gid:").nth(1)?.into(), groups })
+    }
+
+    /// The package's user, if it owns the state directory, or the one in which that would be created.
+    fn of_package(state_dir: &Path) -> Option<Self> {
+        let owner = state_dir.ancestors().find_map(|dir| fs::metadata(dir).ok())?.uid();
+        let user = User::from_name(PACKAGED).ok()?.filter(|user| user.uid.as_raw() == owner)?;
+        let groups = getgrouplist(&CString::new(PACKAGED).ok()?, user.gid).ok()?;
+        Some(Self { user: user.uid, group: user.gid, groups })
+    }
+
+    /// Root stays the saved user, so that this can be undone.
+    fn assume(&self) -> nix::Result<()> {
+        let root = Uid::from_raw(0);
+        setresuid(root, root, root)?;
+        setgroups(&self.groups)?;
+        setresgid(self.group, self.group, self.group)?;
+        setresuid(self.user, self.user, root)
+    }
+}
+
+pub(super) struct Service {
+    /// Its directory in `/proc`, if it is seen to run.
+    process: Option<PathBuf>,
+    /// It may run in a container, or hidden from this user.
+    is_hidden: bool,
+    state_dir: PathBuf,
+}
+
+impl Service {
+    pub(super) fn of(config: &Config, id: ServerId) -> Self {
+        let found = Snapshot::read(&config.stats_path(id)).ok().map(|stats| (stats.process.life(), stats.process.pid));
+        Self {
+            process: found.filter(|(life, _)| *life == Life::Running).map(|(_, pid)| format!("/proc/{pid}").into()),
+            is_hidden: matches!(found, Some((Life::Elsewhere, _))),
+            state_dir: config.state_dir(id),
+        }
+    }
+
+    fn read(&self, file: &str) -> String {
+        self.process.as_ref().and_then(|process| fs::read_to_string(process.join(file)).ok()).unwrap_or_default()
+    }
+
+    /// The most memory that its end would free.
+    pub(super) fn memory(&self) -> u64 {
+        if self.is_hidden { u64::MAX } else { kib(&self.read("status"), "RssAnon:").unwrap_or(0) }
+    }
+
+    /// False if it is known not to hold this UDP port.
+    pub(super) fn may_hold(&self, port: u16) -> bool {
+        let Some(process) = &self.process else { return self.is_hidden };
+        let open = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
+        let open: Vec<PathBuf> = open.flat_map(|file| fs::read_link(file.path())).collect();
+        let is_its = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [_, local, _, _, _, _, _, _, _, inode, ..] => {
+                local.ends_with(&format!(":{port:04X}")) && open.contains(&format!("socket:[{inode}]").into())
+            }
+            _ => false,
+        };
+        open.is_empty() || (self.read("net/udp") + &self.read("net/udp6")).lines().any(is_its)
+    }
+
+    /// Whether its sandbox keeps it from writing to a directory.
+    pub(super) fn is_read_only(&self, dir: &Path) -> bool {
+        let (Some(process), Ok(dir)) = (&self.process, std::path::absolute(dir)) else { return false };
+        let inside = process.join("root").join(dir.strip_prefix("/").unwrap_or(&dir));
+        let found = inside.ancestors().take_while(|at| at != process).find_map(|at| statvfs(at).ok());
+        found.is_some_and(|found| found.flags().contains(FsFlags::ST_RDONLY))
+    }
+
+    /// Runs `work` with the whole process as the server's user, since root may write where the server may not. Fails if
+    /// that is another user, and this one is not root.
+    pub(super) fn as_its_user<T>(&self, work: impl FnOnce() -> T) -> nix::Result<T> {
+        let its = Credentials::of_process(&self.read("status")).or_else(|| Credentials::of_package(&self.state_dir));
+        let Some(its) = its.filter(|its| its.user != geteuid()) else { return Ok(work()) };
+        let own = Credentials { user: geteuid(), group: getegid(), groups: getgroups()? };
+        let done = its.assume().map(|()| work());
+        own.assume().and(done)
+    }
+}
