@@ -222,6 +222,11 @@ fn power_cut(server: &Report, all: &[Report]) -> Option<String> {
 
 /// The warning, if journals are on and yet a power cut would end the order.
 pub(super) fn warning(servers: &[Report]) -> Option<String> {
+    // After an epoch change, members count no journal until it has synced that, which takes a slow disk a while.
+    let is_current = |server: &&Report| of_live(server).is_some_and(|it| it.state == "synced" && !it.in_memory);
+    if servers.iter().filter(|server| is_member(server)).filter(is_current).count() >= majority_of(servers.len()) {
+        return None;
+    }
     judge(servers).filter(|judge| !survives(judge)).and_then(|judge| power_cut(judge, servers))
 }
 

@@ -310,10 +310,11 @@ fn a_disk_that_costs_a_vote_fails_the_check_and_two_stop_the_order() {
 
 #[test]
 fn steadily_slow_disks_order_and_fail_the_check() {
-    let mut servers = [1, 2, 3].map(|id| with_journal(id, "synced", &[1, 2, 3]));
+    let mut servers = [1, 2, 3].map(|id| with_journal(id, "synced", &[]));
     servers.iter_mut().for_each(|server| server.journal.as_mut().unwrap().unsynced_ms = 2_500.0);
     let (status, line) = said(&servers);
     assert!(status == Status::No && line.starts_with("orders, but server 1 votes late"), "{line}");
+    assert!(line.ends_with(FIX_DISK), "{line}");
 }
 
 #[test]
