@@ -21,6 +21,7 @@ use crate::types::{NodeId, SERVERS_MAX};
 const EXAMPLES: &str = "Examples:
   ordain init d                                   three servers on this host, ports 7100 to 7105
   ordain init d --hosts 10.0.0.1,10.0.0.2,10.0.0.3   one server on each host, ports 7100 and 7101
+  ordain init /etc/ordain --production --hosts a,b,c   the same, and an empty disk never begins an order
 
 The journal lets the order survive a power cut of all servers, and costs each answer a sync of a disk. It is on with \
 --hosts, unless all of them are the loopback.";
@@ -47,6 +48,9 @@ pub struct Args {
     /// Leave the journal off, also on real hosts
     #[arg(long, conflicts_with = "journal")]
     no_journal: bool,
+    /// For a system of record: the journal is on, and only `ordain new-instance` lets servers begin with number 1
+    #[arg(long)]
+    production: bool,
 }
 
 /// Why the cluster's files were not created.
@@ -80,7 +84,11 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     } else {
         set.push(("load.test_ids", "true"));
     }
-    let has_journal = args.journal || !(args.no_journal || hosts.iter().all(|host| is_loopback(host)));
+    let has_journal =
+        !args.no_journal && (args.journal || args.production || !hosts.iter().all(|host| is_loopback(host)));
+    if args.production {
+        set.push(("bootstrap", "manual"));
+    }
     if has_journal {
         set.push(("journal.on", "true"));
     }
@@ -116,6 +124,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     } else {
         "The journal is off: the order survives a clean stop of all servers, but not a power cut of most. See [journal] in the file."
     });
+    if args.production {
+        out::note(format_args!(
+            "Before the first start of server N, and never in a start script, run on its host: ordain new-instance --config {} --id N",
+            config.display()
+        ));
+    }
     match args.hosts {
         None => out::note(format_args!("Start each server N with: ordain serve --config {} --id N", config.display())),
         Some(_) if args.dir == Path::new("/etc/ordain") => out::note(

@@ -5,21 +5,22 @@
 //! server whose instance file names no instance would take up a journal that is still there.
 //! **Not here**: the file ([`crate::server::startup::instance_file`]), what servers do about it (`protocol`).
 use std::io::{self, BufRead as _, IsTerminal as _};
-use std::path::Path;
 use std::process::ExitCode;
 
 use super::target::{Ids, OneServer, ids, instance};
 use super::{Error, Status, out};
-use crate::journal::{Dir, Journal, JournalError, move_aside};
+use crate::journal::{Dir, Journal, JournalError};
 use crate::server::config::Config;
 use crate::server::startup::instance_file::{InstanceFile, InstanceFileError, Remembered};
+use crate::server::startup::lineage_file::LineageFile;
 use crate::types::{Instance, ServerId, ServerSet, majority_of};
 
 const EXAMPLES: &str = "Examples:
+  ordain new-instance --config d/ordain.toml --id 1                before a first start, with bootstrap = manual
   ordain new-instance --config d/ordain.toml --id 1 --yes 00c0ffee00c0ffee
   ordain new-instance --config d/ordain.toml --id 1 --vacant 3     a first start without server 3
 
-Run this if no majority of the servers remembers the order any more, as every server's log then says (`lost`), or to end \
+Run this once for each server of a cluster from `ordain init --production`. Run it again only if no majority of the servers remembers the order any more, as every server's log then says (`lost`), or to end \
 an order on purpose. A clean stop does not call for it, nor does a crash with the journal on: the servers continue the order \
 when they are started.
 
@@ -89,10 +90,29 @@ fn journal_error(error: JournalError) -> Error {
     Error::new(status, error)
 }
 
-/// The instance that the journal in `dir` could continue, if any.
-fn journal_instance(dir: &Path, id: ServerId) -> Result<Option<Instance>, JournalError> {
-    let found = *Journal::open(Dir::open_read_only(dir)?.0, id, |_, _| {})?.found();
-    Ok(found.checkpoint.filter(|_| found.damage.is_none()).and_then(|contents| contents.instance))
+/// The instance that a journal could continue, if any.
+fn instance_of(journal: &Journal<Dir>) -> Option<Instance> {
+    journal.found().checkpoint.filter(|_| journal.found().damage.is_none())?.instance
+}
+
+/// The journal in `journal.dir`, and the one that the server had if that is elsewhere, as by `--set` in its unit.
+fn journals(config: &Config, id: ServerId, file: &LineageFile) -> Result<Vec<Journal<Dir>>, JournalError> {
+    let dir = config.journal_dir(id);
+    let mut journals = vec![Journal::open(Dir::open(&dir)?, id, |_, _| {})?];
+    let had = file.lineage().map_or(0, |lineage| lineage.journal);
+    // A copy of a whole state directory must leave the original's journal alone.
+    if had != 0 && journals[0].mark().journal != had {
+        let last = file.elsewhere(&dir);
+        let other = last.map(|dir| Journal::inspect(Dir::open(dir)?, |_, _| {})).transpose()?;
+        journals.extend(other.filter(|other| other.mark().journal == had));
+        if journals.len() == 1 {
+            out::note(format_args!(
+                "ordain: server {id}: the journal that it had is not in {}; if that disk is only not mounted, mount it first",
+                last.unwrap_or(&dir).display()
+            ));
+        }
+    }
+    Ok(journals)
 }
 
 /// The servers to leave out.
@@ -141,8 +161,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         )),
         other => other.into(),
     })?;
-    let journal_dir = config.journal_dir(id);
-    let saved = journal_instance(&journal_dir, id).map_err(journal_error)?;
+    let lineage = LineageFile::read(&config.state_dir(id), id);
+    let journals = journals(&config, id, &lineage).map_err(journal_error)?;
+    let saved = journals.iter().rev().find_map(instance_of);
     let held = match file.read() {
         // Without the file, the journal alone says where the server belongs.
         Ok(remembered) if remembered.instance == Instance::NONE => saved.unwrap_or(Instance::NONE),
@@ -159,13 +180,15 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             Some(_) => {}
         }
     }
-    if let Some(aside) = move_aside(&journal_dir).map_err(journal_error)? {
-        let of = saved.map_or_else(String::new, |saved| format!(" of instance {saved}"));
+    for mut journal in journals {
+        let of = instance_of(&journal).map_or_else(String::new, |saved| format!(" of instance {saved}"));
+        let Some(aside) = journal.move_aside().map_err(journal_error)? else { continue };
         out::note(format_args!(
             "ordain: server {id}: its journal{of} was moved to {}; delete it when it is no longer needed",
             aside.display()
         ));
     }
+    lineage.remove().map_err(|cause| Error::file("state_dir", lineage.path(), &cause))?;
     file.write(&Remembered { instance: Instance::NONE, vacant })?;
     let without = match left_out.as_slice() {
         [] => String::new(),

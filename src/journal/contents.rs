@@ -20,16 +20,18 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
+    /// Whether nothing was ever sent to be ordered.
+    pub(super) fn is_unused(&self) -> bool {
+        self.frames == 0 && self.last_order.is_none_or(|last| last.get() == 0)
+    }
+
     pub(super) fn note(&mut self, Record { kind, body }: Record<'_>) {
         match kind {
             Kind::Frame => {
                 self.frames += 1;
                 self.entries += FrameView::again(body).map_or(0, |frame| frame.count().into());
             }
-            Kind::Checkpoint | Kind::CheckpointAfterGap => {
-                let incarnations = body.first().map_or(0, |&count| 1 + 8 * usize::from(count));
-                self.note_rows(body.get(incarnations..).unwrap_or_default());
-            }
+            Kind::Checkpoint | Kind::CheckpointAfterGap => self.note_rows(split_head(body).1),
             Kind::Install => self.note_rows(body),
             Kind::Rows if self.last_order.is_none() => self.note_rows(body),
             _ => {}
@@ -48,4 +50,9 @@ impl Contents {
             }
         }
     }
+}
+
+/// The incarnations and the rows in a checkpoint's first record.
+pub(super) fn split_head(body: &[u8]) -> (&[u8], &[u8]) {
+    body.split_first().and_then(|(&count, rest)| rest.split_at_checked(8 * usize::from(count))).unwrap_or_default()
 }

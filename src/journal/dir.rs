@@ -5,24 +5,29 @@
 //! **Why `fdatasync`.** O_DIRECT measured no faster (`docs/reference/journal-format.md`), and not every file system has
 //! it.
 //! **Invariants**: only the owner has access. No link below `journal.dir` is followed. What root creates gets the owner
-//! of its directory, so the service can use it.
+//! of its directory, so the service can use it. Names change only in the directories that were opened, since a disk may
+//! be mounted over their paths at any time.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, PosixFadviseAdvice, openat, posix_fadvise, posix_fallocate, renameat};
+use nix::fcntl::{
+    FallocateFlags, OFlag, PosixFadviseAdvice, fallocate, openat, posix_fadvise, posix_fallocate, renameat,
+};
 use nix::sys::stat::Mode;
-use nix::sys::statvfs::statvfs;
 use nix::unistd::{UnlinkatFlags, geteuid, unlinkat};
 
 use super::error::JournalError;
 use super::format::{file_name, file_number};
-use super::storage::Storage;
+use super::space::{self, ASIDE, free_bytes};
+use super::storage::{Storage, Volume};
 use crate::engine::clock;
 use crate::hist::time::utc;
 
@@ -35,6 +40,24 @@ const NEW_FILE: &str = "new.tmp";
 /// is followed by this many zeros, and one sync pays for the next 64.
 static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
 
+/// Shows another thread that a disk is slow, and not frozen.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Progress(Arc<AtomicBool>);
+
+impl Progress {
+    fn note<T>(&self, result: T) -> T {
+        // Relaxed: the flag guards no other data; its partner is the swap in `take`.
+        self.0.store(true, Ordering::Relaxed);
+        result
+    }
+
+    /// Whether a read or a sync has ended since the last call.
+    pub(crate) fn take(&self) -> bool {
+        // Relaxed: the flag guards no other data; its partner is the store in `note`.
+        self.0.swap(false, Ordering::Relaxed)
+    }
+}
+
 /// The directory of a journal. It is created with its first file.
 #[derive(Debug)]
 pub(crate) struct Dir {
@@ -43,6 +66,9 @@ pub(crate) struct Dir {
     top: Option<File>,
     /// The directory of the files, if it exists.
     segments: Option<(File, PathBuf)>,
+    /// Its name in `top`.
+    name: String,
+    progress: Progress,
     access: OFlag,
     current: Option<Current>,
     /// The files that were reused, so that all their sectors have been written before.
@@ -88,7 +114,45 @@ impl Dir {
 
     fn with(path: &Path, top: Option<File>, access: OFlag) -> io::Result<Self> {
         let segments = if_exists(open_segments(path.join(SEGMENTS)))?;
-        Ok(Self { path: path.to_owned(), top, segments, access, current: None, reused: BTreeSet::new() })
+        Ok(Self { top, segments, ..Self::empty(path, access) })
+    }
+
+    fn empty(path: &Path, access: OFlag) -> Self {
+        let (path, name, progress) = (path.to_owned(), SEGMENTS.to_owned(), Progress::default());
+        Self { path, top: None, segments: None, name, progress, access, current: None, reused: BTreeSet::new() }
+    }
+
+    pub(crate) fn reporting(self, progress: Progress) -> Self {
+        Self { progress, ..self }
+    }
+
+    /// The length of all files. A running server may rename one meanwhile.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.segments
+            .iter()
+            .flat_map(|(_, path)| space::entries(path))
+            .flat_map(|file| file.metadata())
+            .map(|it| it.len())
+            .sum()
+    }
+
+    /// Allocates the holes that a sparse copy leaves in the files, and the blocks that a clone shares.
+    pub(crate) fn reserve(&mut self) -> io::Result<()> {
+        for (file, len) in self.list_again()? {
+            let (file, len) = (&self.file(file)?.file, u32::try_from(len).unwrap_or(u32::MAX));
+            if file.metadata()?.blocks() * 512 < len.into() {
+                allocate(file, len)?;
+            }
+            // Few file systems share blocks, and the others do not know the flag.
+            if fallocate(file, FallocateFlags::FALLOC_FL_UNSHARE_RANGE, 0, len.into()) == Err(Errno::ENOSPC) {
+                return Err(Errno::ENOSPC.into());
+            }
+        }
+        Ok(())
+    }
+
+    fn top(&self) -> io::Result<&File> {
+        self.top.as_ref().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn segments(&self) -> io::Result<&File> {
@@ -114,39 +178,69 @@ impl Dir {
         }
         match fs::remove_dir(&path) {
             // Somebody has put a file of their own among ours.
-            Err(cause) if cause.kind() == io::ErrorKind::DirectoryNotEmpty => self.rename_aside(DISCARDED).map(drop),
+            Err(cause) if cause.kind() == io::ErrorKind::DirectoryNotEmpty => {
+                self.rename_directory(&discarded, DISCARDED, &self.aside_name())
+            }
             removed => removed,
         }
     }
 
-    fn rename_aside(&self, name: &str) -> io::Result<PathBuf> {
+    /// An unused name, after the time.
+    fn aside_name(&self) -> String {
         let time: String = utc(clock::realtime()).chars().filter(char::is_ascii_digit).take(14).collect();
-        let mut aside = self.path.join(format!("aside-{}-{}", &time[..8], &time[8..]));
-        for attempt in 2_u32.. {
-            if aside.symlink_metadata().is_err() {
-                break;
-            }
-            aside.set_extension(attempt.to_string());
+        let first = format!("{ASIDE}{}-{}", &time[..8], &time[8..]);
+        let mut names = [first.clone()].into_iter().chain((2..u32::MAX).map(|attempt| format!("{first}.{attempt}")));
+        names.find(|name| self.path.join(name).symlink_metadata().is_err()).unwrap_or_default()
+    }
+
+    /// Renames an open directory, durably. Fails if another has taken its name.
+    fn rename_directory(&self, open: &File, from: &str, to: &str) -> io::Result<()> {
+        let (top, flags) = (self.top()?, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC);
+        if !is_same(open, &File::from(openat(top, from, flags, Mode::empty())?).metadata()?)? {
+            return Err(io::Error::new(io::ErrorKind::NotFound, "its files were replaced"));
         }
-        fs::rename(self.path.join(name), &aside)?;
-        self.top.iter().try_for_each(File::sync_all)?;
-        Ok(aside)
+        renameat(top, from, top, to)?;
+        self.progress.note(top.sync_all())
+    }
+
+    /// Takes the directory of the files from its place. Returns whether there was one.
+    fn rename_segments(&mut self, to: &str) -> io::Result<bool> {
+        self.current = None;
+        let Some((segments, _)) = self.segments.take() else { return Ok(false) };
+        self.rename_directory(&segments, &self.name, to).map(|()| true)
     }
 }
 
-/// The free space of the file system on which `path` is, or would be created.
-pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
-    let found = statvfs(path.ancestors().find(|path| path.exists()).unwrap_or(Path::new(".")))?;
-    // Some file systems do not say how large they are.
-    Ok(if found.blocks() == 0 { u64::MAX } else { found.blocks_available().saturating_mul(found.fragment_size()) })
-}
+impl Volume for Dir {
+    fn release(&mut self, file: u64, offset: u32) -> io::Result<()> {
+        let Current { file, len, .. } = self.file(file)?;
+        let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        Ok(fallocate(&*file, flags, offset.into(), len.cast_signed() - i64::from(offset))?)
+    }
 
-/// Moves the journal in `dir` to a subdirectory that is named after the time, and returns that; `None` if there is no
-/// journal. Deletes nothing. Fails while a [`Dir`] has the journal open, also one of this process.
-pub(crate) fn move_aside(dir: &Path) -> Result<Option<PathBuf>, JournalError> {
-    let dir = Dir::open(dir)?;
-    let moved = dir.segments.as_ref().map(|_| dir.rename_aside(SEGMENTS)).transpose();
-    moved.map_err(|cause| JournalError::io(&dir.path, "move", cause))
+    fn move_aside(&mut self) -> io::Result<Option<PathBuf>> {
+        let name = self.aside_name();
+        Ok(self.rename_segments(&name)?.then(|| self.path.join(name)))
+    }
+
+    fn step_aside(&mut self) -> PathBuf {
+        (self.segments, self.current, self.name) = (None, None, self.aside_name());
+        self.path.join(&self.name)
+    }
+
+    fn asides(&mut self) -> Vec<Self> {
+        let open = |path: PathBuf| {
+            let name = path.file_name()?.to_str()?.to_owned();
+            Some(Self { name, segments: Some(open_segments(path).ok()?), ..Self::empty(&self.path, self.access) })
+        };
+        space::asides(&self.path).filter_map(open).collect()
+    }
+
+    fn move_back(&mut self, aside: &Self) -> io::Result<()> {
+        self.rename_directory(aside.segments()?, &aside.name, &self.name)?;
+        self.segments = Some((aside.segments()?.try_clone()?, self.path.join(&self.name)));
+        Ok(())
+    }
 }
 
 impl Storage for Dir {
@@ -171,11 +265,9 @@ impl Storage for Dir {
     fn list_again(&mut self) -> io::Result<Vec<(u64, u64)>> {
         let Some((open, path)) = &self.segments else { return Ok(Vec::new()) };
         // Another directory may have taken its place.
-        let (open, named) = (open.metadata()?, if_exists(fs::metadata(path))?);
-        if named.is_some_and(|named| (named.dev(), named.ino()) == (open.dev(), open.ino())) {
-            list(path)
-        } else {
-            Ok(Vec::new())
+        match if_exists(fs::metadata(path))? {
+            Some(named) if is_same(open, &named)? => list(path),
+            _ => Ok(Vec::new()),
         }
     }
 
@@ -184,7 +276,8 @@ impl Storage for Dir {
     }
 
     fn read(&mut self, file: u64, offset: u32, bytes: &mut [u8]) -> io::Result<()> {
-        self.file(file)?.file.read_exact_at(bytes, offset.into())
+        let read = self.file(file)?.file.read_exact_at(bytes, offset.into());
+        self.progress.note(read)
     }
 
     fn write(&mut self, file: u64, offset: u32, bytes: &[u8]) -> io::Result<()> {
@@ -199,7 +292,8 @@ impl Storage for Dir {
     }
 
     fn sync(&mut self, file: u64) -> io::Result<()> {
-        self.file(file)?.file.sync_data()
+        let synced = self.file(file)?.file.sync_data();
+        self.progress.note(synced)
     }
 
     fn create(&mut self, file: u64, len: u32, header: &[u8]) -> io::Result<()> {
@@ -209,8 +303,8 @@ impl Storage for Dir {
         }
         if self.segments.is_none() {
             // This fails if another server has begun a journal here since we looked.
-            make_new_directory(&self.path.join(SEGMENTS))?;
-            self.segments = Some(open_segments(self.path.join(SEGMENTS))?);
+            self.progress.note(make_new_directory(&self.path.join(&self.name)))?;
+            self.segments = Some(open_segments(self.path.join(&self.name))?);
         }
         let segments = self.segments()?;
         if_exists(unlink(segments, NEW_FILE))?;
@@ -218,7 +312,7 @@ impl Storage for Dir {
         let new = File::from(openat(segments, NEW_FILE, flags, Mode::S_IRUSR | Mode::S_IWUSR)?);
         hand_over(&new, segments);
         let filled = allocate(&new, len).and_then(|()| new.write_all_at(header, 0)).and_then(|()| new.sync_all());
-        filled.inspect_err(|_| drop(unlink(segments, NEW_FILE)))?;
+        self.progress.note(filled).inspect_err(|_| drop(unlink(segments, NEW_FILE)))?;
         Ok(renameat(segments, NEW_FILE, segments, file_name(file).as_str())?)
     }
 
@@ -233,19 +327,23 @@ impl Storage for Dir {
 
     fn sync_names(&mut self) -> io::Result<()> {
         // An earlier process may have ended between creating, moving or discarding `segments` and syncing that.
-        self.segments.iter().map(|(segments, _)| segments).chain(&self.top).try_for_each(File::sync_all)
+        self.segments
+            .iter()
+            .map(|(segments, _)| segments)
+            .chain(&self.top)
+            .try_for_each(|dir| self.progress.note(dir.sync_all()))
     }
 
     fn clear(&mut self) -> io::Result<()> {
-        self.current = None;
-        if let Some((_, path)) = self.segments.take() {
-            fs::rename(path, self.path.join(DISCARDED))?;
-        }
-        self.sync_names()?;
+        self.rename_segments(DISCARDED)?;
         // The journal is gone for good. If its space cannot be freed now, the next start tries again.
         let _left_over = self.sweep();
         Ok(())
     }
+}
+
+fn is_same(open: &File, named: &fs::Metadata) -> io::Result<bool> {
+    open.metadata().map(|open| (named.dev(), named.ino()) == (open.dev(), open.ino()))
 }
 
 fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {

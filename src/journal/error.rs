@@ -3,8 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use nix::errno::Errno;
+
 use super::format::{VERSION, file_name};
-use crate::types::ServerId;
+use crate::protocol::replica::recovery::RecoveryError;
+use crate::types::{Instance, ServerId};
 
 /// Evidence that a journal has lost synced data. No crash or power cut leaves any of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,6 +24,10 @@ pub(crate) enum Damage {
     LostBlock { file: u64, offset: u32 },
     #[error("the block at byte {offset} of file {} holds an invalid record", file_name(*.file))]
     Record { file: u64, offset: u32 },
+    #[error("file {} cannot be read, even at a second attempt: {cause}", file_name(*.file))]
+    Unreadable { file: u64, cause: Errno },
+    #[error("{0} does not fit the records before it")]
+    Inconsistent(&'static str),
 }
 
 /// Why a journal cannot be used.
@@ -40,7 +47,7 @@ pub(crate) enum JournalError {
     )]
     Version { dir: PathBuf, version: u32 },
     #[error(
-        "the journal in {} belongs to server {found}, and this is server {me}; start this server with its own id, or \
+        "the journal in {} belongs to server {found}, and this is server {me}; mount its own disk, start it with its own id, or \
          give each server its own journal.dir",
         .dir.display()
     )]
@@ -51,12 +58,38 @@ pub(crate) enum JournalError {
         .dir.display(), .needed.div_ceil(1 << 20), .free >> 20
     )]
     NoRoom { dir: PathBuf, needed: u64, free: u64 },
-    #[error("the journal in {} is damaged: {damage}; check the disk, and move the journal aside", .dir.display())]
+    #[error("the journal in {} is damaged: {damage}", .dir.display())]
     Damaged { dir: PathBuf, damage: Damage },
+    #[error("the journal that this server had is not in {}", .dir.display())]
+    Missing { dir: PathBuf },
+    #[error("the journal in {} is outdated: this server has had a newer one since", .dir.display())]
+    Outdated { dir: PathBuf },
+    #[error("the journal in {} is of instance {found}, and the file `instance` names {named}", .dir.display())]
+    OtherInstance { dir: PathBuf, found: Instance, named: Instance, is_unused: bool },
+    #[error(
+        "the journal in {} is of a cluster of {found} servers, and {configured} are configured; put the list of servers back, \
+         since an order keeps its number of servers. To begin a new order instead, run `ordain new-instance` for each server",
+        .dir.display()
+    )]
+    Servers { dir: PathBuf, found: usize, configured: usize },
+    #[error(
+        "the state in {} needs {} MiB more memory than this server has, since it was written under larger limits; free some \
+         memory, and start this server again",
+        .dir.display(), .bytes.div_ceil(1 << 20)
+    )]
+    NoMemory { dir: PathBuf, bytes: usize },
 }
 
 impl JournalError {
-    pub(super) fn io(dir: &Path, action: &'static str, cause: io::Error) -> Self {
+    pub(crate) fn of_recovery(dir: PathBuf, error: RecoveryError) -> Self {
+        match error {
+            RecoveryError::Servers { found, configured } => Self::Servers { dir, found, configured },
+            RecoveryError::NoMemory { bytes } => Self::NoMemory { dir, bytes },
+            RecoveryError::Invalid(what) => Self::Damaged { dir, damage: Damage::Inconsistent(what) },
+        }
+    }
+
+    pub(crate) fn io(dir: &Path, action: &'static str, cause: io::Error) -> Self {
         Self::Io { dir: dir.to_owned(), action, cause }
     }
 }

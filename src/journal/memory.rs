@@ -3,10 +3,10 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use super::storage::Storage;
+use super::storage::{Storage, Volume};
 
 const SECTOR: usize = Memory::SECTOR as usize;
 
@@ -42,6 +42,9 @@ struct Disk {
     capacity: Option<u64>,
     /// The changes and syncs that succeed before all fail.
     steps_left: Option<u64>,
+    /// Reads fail beyond the headers of the files.
+    is_unreadable: bool,
+    asides: Vec<Memory>,
 }
 
 #[derive(Clone, Debug)]
@@ -55,12 +58,19 @@ enum Undo {
 impl Memory {
     /// An independent disk in the same state: a backup, to which a server can be set back.
     pub(crate) fn copy(&self) -> Self {
-        Self(Rc::new(RefCell::new(self.0.borrow().clone())))
+        Self(Rc::new(RefCell::new(Disk { asides: Vec::new(), ..self.0.borrow().clone() })))
     }
 
     /// Lets so many more changes and syncs succeed, and all later ones fail. `None` repairs the disk.
     pub(crate) fn fail_after(&self, steps: Option<u64>) {
         self.0.borrow_mut().steps_left = steps;
+    }
+
+    /// Makes reads of all files fail, also of those that are moved aside, or repairs that.
+    pub(crate) fn set_unreadable(&self, is_unreadable: bool) {
+        let disk = &mut *self.0.borrow_mut();
+        disk.is_unreadable = is_unreadable;
+        disk.asides.iter().for_each(|aside| aside.set_unreadable(is_unreadable));
     }
 
     /// Limits the total length of the files.
@@ -133,6 +143,9 @@ impl Storage for Memory {
 
     fn read(&mut self, file: u64, offset: u32, bytes: &mut [u8]) -> io::Result<()> {
         let disk = self.0.borrow();
+        if disk.is_unreadable && offset > 0 {
+            return Err(io::Error::from_raw_os_error(libc::EIO));
+        }
         let found = disk.files.get(&file).and_then(|file| file.get(offset as usize..)?.get(..bytes.len()));
         bytes.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
@@ -195,6 +208,38 @@ impl Storage for Memory {
         self.step(|disk| {
             disk.files.clear();
             disk.unsynced.clear();
+            Some(())
+        })
+    }
+}
+
+impl Volume for Memory {
+    fn release(&mut self, file: u64, offset: u32) -> io::Result<()> {
+        self.step(|disk| disk.files.get_mut(&file)?.get_mut(offset as usize..).map(|unused| unused.fill(0)))
+    }
+
+    fn move_aside(&mut self) -> io::Result<Option<PathBuf>> {
+        let aside = self.copy();
+        self.clear()?;
+        let disk = &mut *self.0.borrow_mut();
+        // The bad sectors go with their files.
+        disk.is_unreadable = false;
+        disk.asides.push(aside);
+        Ok(Some("aside".into()))
+    }
+
+    fn step_aside(&mut self) -> PathBuf {
+        std::mem::take(self).0.borrow_mut().asides.push(self.clone());
+        "aside".into()
+    }
+
+    fn asides(&mut self) -> Vec<Self> {
+        self.0.borrow().asides.clone()
+    }
+
+    fn move_back(&mut self, aside: &Self) -> io::Result<()> {
+        self.step(|disk| {
+            disk.files = aside.0.take().files;
             Some(())
         })
     }

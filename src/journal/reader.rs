@@ -5,19 +5,23 @@
 //! **Limits**: loss that takes all later blocks with it looks like a torn tail. R-ONE-MORE guards against that.
 
 use std::io;
+use std::path::PathBuf;
+
+use nix::errno::Errno;
 
 use super::contents::Contents;
 use super::error::{Damage, JournalError};
 use super::format::{
     BLOCK_HEADER_LEN, BlockHeader, FILE_HEADER_LEN, FIRST_FILE, FileHeader, Position, VERSION, block_len, verify,
 };
+use super::lineage::Mark;
 use super::storage::Storage;
 use super::writer::{Files, Space, Tail, Writer};
 use crate::protocol::journal::record::{Kind, Record};
 use crate::types::ServerId;
 
 /// The most bytes that are read at once.
-const WINDOW: usize = 1 << 20;
+pub(super) const WINDOW: usize = 1 << 20;
 
 /// What a journal holds. Of a damaged one: what precedes the damage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,11 +62,15 @@ impl<S: Storage> Journal<S> {
         me: ServerId,
         goes_on: impl FnMut(u64, u64) -> bool,
     ) -> Result<Self, JournalError> {
-        let mut journal = Self::scan(storage, goes_on)?;
-        journal.files.server = me.id().into();
-        match journal.found.server.filter(|&found| found != journal.files.server) {
-            Some(found) => Err(JournalError::OtherServer { dir: journal.files.storage.path().to_owned(), found, me }),
-            None => Ok(journal),
+        Self::scan(storage, goes_on)?.of(me)
+    }
+
+    /// Fails if the journal is another server's.
+    pub(super) fn of(mut self, me: ServerId) -> Result<Self, JournalError> {
+        self.files.server = me.id().into();
+        match self.found.server.filter(|&found| found != self.files.server) {
+            Some(found) => Err(JournalError::OtherServer { dir: self.path(), found, me }),
+            None => Ok(self),
         }
     }
 
@@ -85,6 +93,30 @@ impl<S: Storage> Journal<S> {
         &self.found
     }
 
+    pub(crate) fn mark(&self) -> Mark {
+        self.tail.mark(self.files.journal)
+    }
+
+    pub(crate) fn path(&self) -> PathBuf {
+        self.files.storage.path().to_owned()
+    }
+
+    pub(crate) fn storage(&mut self) -> &mut S {
+        &mut self.files.storage
+    }
+
+    pub(crate) fn into_storage(self) -> S {
+        self.files.storage
+    }
+
+    /// Becomes an empty journal. The caller must get the files out of the way.
+    pub(super) fn forget(&mut self) -> &mut S {
+        self.tail = Tail { at: Position { file: FIRST_FILE, offset: S::SECTOR }, ..Tail::default() };
+        (self.found, self.files.first, self.files.journal) = (Found::default(), FIRST_FILE, 0);
+        self.files.lens.clear();
+        self.storage()
+    }
+
     /// Passes the records from the last complete checkpoint on to `visit`, until it returns false. After an error,
     /// whatever was built from them must be thrown away.
     pub(crate) fn read(&mut self, visit: &mut dyn FnMut(Record<'_>) -> bool) -> Result<(), JournalError> {
@@ -102,7 +134,7 @@ impl<S: Storage> Journal<S> {
     }
 
     fn explain(&self, stop: Stop) -> JournalError {
-        let dir = self.files.storage.path().to_owned();
+        let dir = self.path();
         match stop {
             Stop::Io(cause) => JournalError::Io { dir, action: "read", cause },
             Stop::Version(version) => JournalError::Version { dir, version },
@@ -119,14 +151,14 @@ impl<S: Storage> Journal<S> {
         for (file, len) in listed {
             let mut bytes = [0; FILE_HEADER_LEN];
             if len >= FILE_HEADER_LEN as u64 {
-                files.storage.read(file, 0, &mut bytes)?;
+                read(&mut files.storage, file, 0, &mut bytes)?;
             }
             let header = FileHeader::decode(&bytes).ok_or(Damage::Header { file })?;
             if header.version != VERSION {
                 return Err(Stop::Version(header.version));
             }
             if found.server.is_none() {
-                (found.server, files.journal) = (Some(header.server), header.journal);
+                (found.server, files.server, files.journal) = (Some(header.server), header.server, header.journal);
             }
             if file != files.end() {
                 return Err(Damage::MissingFile { file: files.end() }.into());
@@ -151,7 +183,7 @@ impl<S: Storage> Journal<S> {
             let (Position { file, offset }, len) = (header.at, u64::from(block_len(rest.len(), S::SECTOR)));
             while !rest.is_empty() {
                 let (record, after) = Record::split(rest).ok_or(Damage::Record { file, offset })?;
-                tail.checkpoint.note(record.kind, (header.at, header.len as usize - rest.len()));
+                tail.note(record, (header.at, header.len as usize - rest.len()));
                 match record.kind {
                     Kind::Checkpoint | Kind::CheckpointAfterGap => begun = Some(Contents::default()),
                     Kind::CheckpointEnd => found.checkpoint = begun.take().or(found.checkpoint),
@@ -165,6 +197,7 @@ impl<S: Storage> Journal<S> {
             for contents in begun.iter_mut().chain(&mut found.checkpoint) {
                 contents.padding += len - u64::from(header.len);
             }
+            tail.writer = header.nonce;
             (found.blocks, found.bytes) = (found.blocks + 1, found.bytes + len);
             if !goes_on(found.bytes, found.allocated_bytes) {
                 return Err(Stop::Io(io::ErrorKind::Interrupted.into()));
@@ -201,6 +234,18 @@ fn to_the_end(mut progress: impl FnMut(u64, u64)) -> impl FnMut(u64, u64) -> boo
     }
 }
 
+/// Reads from a file. A bad sector, or a checksum of the file system that does not match, fails each time: that is damage.
+fn read(storage: &mut impl Storage, file: u64, offset: u32, bytes: &mut [u8]) -> Result<(), Stop> {
+    storage.read(file, offset, bytes).or_else(|_| storage.read(file, offset, bytes)).map_err(|error| {
+        match error.raw_os_error().map(Errno::from_raw) {
+            Some(cause @ (Errno::EIO | Errno::EBADMSG | Errno::EUCLEAN | Errno::ENODATA)) => {
+                Damage::Unreadable { file, cause }.into()
+            }
+            _ => error.into(),
+        }
+    })
+}
+
 /// Why reading ends early.
 #[derive(Debug, thiserror::Error)]
 enum Stop {
@@ -229,7 +274,7 @@ impl<'a, S: Storage> Cursor<'a, S> {
     }
 
     /// The next block and its records. It follows the last one directly, or begins the next file.
-    fn next(&mut self) -> io::Result<Option<(BlockHeader, &[u8])>> {
+    fn next(&mut self) -> Result<Option<(BlockHeader, &[u8])>, Stop> {
         let next_file = self.chain.map(|_| Position { file: self.at.file + 1, offset: S::SECTOR });
         for at in [self.at].into_iter().chain(next_file) {
             if let Some((header, Some(checksum))) = self.block(at)?
@@ -269,14 +314,14 @@ impl<'a, S: Storage> Cursor<'a, S> {
         Ok(torn)
     }
 
-    fn begins_with_block(&mut self, file: u64) -> io::Result<bool> {
+    fn begins_with_block(&mut self, file: u64) -> Result<bool, Stop> {
         let mut bytes = [0; BLOCK_HEADER_LEN];
-        self.files.storage.read(file, S::SECTOR, &mut bytes)?;
+        read(&mut self.files.storage, file, S::SECTOR, &mut bytes)?;
         Ok(BlockHeader::decode(&bytes, Position { file, offset: S::SECTOR }).is_some())
     }
 
     /// The header at `at`, if there is one, and the block's checksum, if that is right.
-    fn block(&mut self, at: Position) -> io::Result<Option<(BlockHeader, Option<u64>)>> {
+    fn block(&mut self, at: Position) -> Result<Option<(BlockHeader, Option<u64>)>, Stop> {
         let header = self.bytes(at, BLOCK_HEADER_LEN)?.and_then(|bytes| BlockHeader::decode(bytes, at));
         let (Some(header), journal) = (header, self.files.journal) else { return Ok(None) };
         let block = self.bytes(at, BLOCK_HEADER_LEN + header.len as usize)?;
@@ -284,7 +329,7 @@ impl<'a, S: Storage> Cursor<'a, S> {
     }
 
     /// `len` bytes at `at`; `None` if the file ends before.
-    fn bytes(&mut self, at: Position, len: usize) -> io::Result<Option<&[u8]>> {
+    fn bytes(&mut self, at: Position, len: usize) -> Result<Option<&[u8]>, Stop> {
         let left = self.files.len_of(at.file).saturating_sub(at.offset) as usize;
         if len > left {
             return Ok(None);
@@ -296,7 +341,7 @@ impl<'a, S: Storage> Cursor<'a, S> {
                 .is_some_and(|skip| skip as usize + len <= self.window.len());
         if !is_in_window {
             self.window.resize(left.min(WINDOW), 0);
-            self.files.storage.read(at.file, at.offset, &mut self.window)?;
+            read(&mut self.files.storage, at.file, at.offset, &mut self.window)?;
             self.window_at = at;
         }
         Ok(Some(&self.window[(at.offset - self.window_at.offset) as usize..][..len]))

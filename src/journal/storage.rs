@@ -1,7 +1,7 @@
 //! The file operations that a journal needs, and what each of them promises after a power cut.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// A set of numbered files.
 pub(crate) trait Storage {
@@ -45,4 +45,22 @@ pub(crate) trait Storage {
 
     /// Removes all files, atomically and durably.
     fn clear(&mut self) -> io::Result<()>;
+}
+
+/// A journal's files, and the directories beside them that hold what was in the way.
+pub(crate) trait Volume: Storage + Sized {
+    /// Gives back the space of a file from `offset` on. It keeps its length, and reads as zeros there.
+    fn release(&mut self, file: u64, offset: u32) -> io::Result<()>;
+
+    /// Moves all files to a new directory, atomically and durably. Returns it, unless there was nothing to move.
+    fn move_aside(&mut self) -> io::Result<Option<PathBuf>>;
+
+    /// From now on uses a new directory in place of the files, and returns it.
+    fn step_aside(&mut self) -> PathBuf;
+
+    /// Those directories, as far as they can be opened.
+    fn asides(&mut self) -> Vec<Self>;
+
+    /// Puts one of them in the place of the files, of which there must be none.
+    fn move_back(&mut self, aside: &Self) -> io::Result<()>;
 }

@@ -12,7 +12,7 @@ use fastrand::Rng;
 use super::format::{BLOCK_HEADER_LEN, FileHeader, file_name};
 use super::memory::{Loss, Memory};
 use super::thread::{Job, Link, spawn};
-use super::{Damage, Dir, Journal, JournalError, Space, Storage, Writer, move_aside, save};
+use super::{Damage, Dir, Journal, JournalError, Saved, Space, Stopping, Storage, Writer};
 use crate::protocol::journal::record::{Kind, LastCheckpoint, RECORD_MAX, Record};
 use crate::types::ServerId;
 
@@ -392,7 +392,13 @@ fn save_records(path: &Path, records: &Records) {
         records.iter().for_each(|(kind, body)| sink(&kind.head(body), body));
         true
     };
-    assert!(save(path, me(), &mut Rng::with_seed(records.len() as u64), fill).unwrap());
+    let stopping = Stopping { read: open(dir(path)).mark(), ..Stopping::default() };
+    let saved = stopping.save(dir(path), &mut Rng::with_seed(records.len() as u64), fill);
+    assert!(matches!(saved, Ok(Saved::InPlace { aside: None, .. })), "{saved:?}");
+}
+
+fn move_aside(path: &Path) -> Result<Option<std::path::PathBuf>, JournalError> {
+    open(Dir::open(path)?).move_aside()
 }
 
 /// Starts a thread, and returns a function that waits until it has synced so many bytes, or has failed.
@@ -429,7 +435,7 @@ fn records_of_all_lengths_pass_through_the_thread_and_reused_files() {
     }
     wait(&link, appended);
     assert_eq!(link.synced(), appended);
-    assert!(link.next_sync_time().is_some() && link.padding() > 0 && link.finish(TIMEOUT));
+    assert!(link.next_sync_time().is_some() && link.padding() > 0 && link.finish(TIMEOUT) && !link.has_failed());
     assert_eq!(read(&mut open(dir(top.path()))), records);
     assert!(!top.path().join("segments").join(file_name(1)).exists());
 }
@@ -450,7 +456,7 @@ fn a_frozen_disk_holds_up_nobody_and_a_failed_one_reports_no_sync() {
     drop(frozen);
     wait(&link, 1);
     assert_eq!((link.synced(), link.has_failed()), (0, true));
-    assert!(!link.finish(TIMEOUT));
+    assert!(link.finish(TIMEOUT) && link.has_failed());
     assert!(monitor.error().unwrap().to_string().contains("free some space"));
 }
 
@@ -458,7 +464,8 @@ fn a_frozen_disk_holds_up_nobody_and_a_failed_one_reports_no_sync() {
 fn a_clean_stop_takes_little_space_and_replaces_the_old_journal() {
     let top = tempfile::tempdir().unwrap();
     let path = top.path().join("state/journal");
-    assert!(!save(&path, me(), &mut Rng::with_seed(0), |_| false).unwrap() && !path.exists());
+    let saved = Stopping::default().save(dir(&path), &mut Rng::with_seed(0), |_| false).unwrap();
+    assert!(saved == Saved::Nothing && !path.exists());
     let mut large = checkpoint(1);
     large.splice(1..1, (0..40).map(|name| (Kind::Rows, vec![name; 50_000])));
     save_records(&path, &large);
@@ -496,7 +503,7 @@ fn discarding_and_moving_aside_leave_other_files_alone() {
     let appended = append(&mut link, &[(Kind::Discard, vec![])]);
     wait(&link, appended);
     assert_eq!((link.synced(), names(path)), (appended, before.clone()));
-    assert!(link.finish(TIMEOUT) && !Dir::open_read_only(path).unwrap().1);
+    assert!(link.finish(TIMEOUT) && !link.has_failed() && !Dir::open_read_only(path).unwrap().1);
 
     // A crash in the middle of discarding.
     save_records(path, &checkpoint(4));

@@ -7,7 +7,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use rtrb::{Consumer, Producer, RingBuffer};
 
 use super::error::JournalError;
 use super::format::PAYLOAD_MAX;
+use super::lineage::Mark;
 use super::storage::Storage;
 use super::writer::Writer;
 use crate::engine::clock;
@@ -44,6 +45,8 @@ struct Shared {
     padding: AtomicU64,
     is_closed: AtomicBool,
     error: OnceLock<JournalError>,
+    /// The order thread never locks it.
+    mark: Mutex<Mark>,
 }
 
 fn load(counter: &AtomicU64) -> u64 {
@@ -61,6 +64,11 @@ fn store(counter: &AtomicU64, value: u64) {
 pub(crate) struct Monitor(Arc<Shared>);
 
 impl Monitor {
+    /// How far the journal is synced.
+    pub(crate) fn synced(&self) -> Mark {
+        *self.0.mark.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Why the thread has ended. Its text has the fix.
     pub(crate) fn error(&self) -> Option<&JournalError> {
         self.0.error.get()
@@ -151,11 +159,11 @@ impl Link {
         Monitor(Arc::clone(&self.shared))
     }
 
-    /// Lets the thread sync all records and end. Returns whether it did so within `timeout`.
-    pub(crate) fn finish(mut self, timeout: Duration) -> bool {
+    /// Lets the thread sync all records and end. Returns whether it has ended within `timeout`.
+    pub(crate) fn finish(&mut self, timeout: Duration) -> bool {
         self.flush();
         self.close();
-        self.ended.recv_timeout(timeout) == Err(mpsc::RecvTimeoutError::Disconnected) && !self.has_failed()
+        self.ended.recv_timeout(timeout) == Err(mpsc::RecvTimeoutError::Disconnected)
     }
 
     fn close(&self) {
@@ -202,6 +210,7 @@ impl<F: Fn()> Worker<F> {
     fn write<S: Storage>(&mut self, mut writer: Writer<S>) -> io::Result<()> {
         let (mut records, mut synced, mut synced_at) = (Vec::with_capacity(PAYLOAD_MAX), 0, clock::monotonic());
         let mut checked_at = synced_at;
+        self.show(writer.synced());
         loop {
             let (is_closed, now) = (self.is_closed(), clock::monotonic());
             if is_closed || now.since(checked_at) >= CHECK_EVERY {
@@ -221,8 +230,9 @@ impl<F: Fn()> Worker<F> {
                 let _dropped_if_full = self.sync_times.push(synced_at.since(now));
                 store(&self.shared.padding, writer.padding());
                 self.report(synced);
+                self.show(writer.synced());
             } else if is_closed {
-                return writer.close();
+                return writer.close().map(|mark| self.show(mark));
             } else if writer.recycle()? {
                 // One file at a time, so that new records wait for no more than that.
             } else if now.since(synced_at) < IDLE {
@@ -259,6 +269,10 @@ impl<F: Fn()> Worker<F> {
                 thread::park();
             }
         }
+    }
+
+    fn show(&self, mark: Mark) {
+        *self.shared.mark.lock().unwrap_or_else(PoisonError::into_inner) = mark;
     }
 
     fn report(&self, synced: u64) {

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use super::error::JournalError;
 use super::format::{BLOCK_HEADER_LEN, BlockHeader, FIRST_FILE, FileHeader, PAYLOAD_MAX, Position, VERSION, block_len};
+use super::lineage::{Mark, Writers};
 use super::storage::Storage;
 use crate::protocol::journal::record::{LastCheckpoint, Record};
 
@@ -37,6 +38,11 @@ impl Space {
         let file_bytes = file_bytes(needed / 16);
         // The first and the last file are partly unused, and one is spare.
         Self { reserved: needed.saturating_add(3 * u64::from(file_bytes)), file_bytes }
+    }
+
+    /// What a journal whose files have `allocated` bytes must add to them.
+    pub(crate) fn missing(self, allocated: u64) -> u64 {
+        self.reserved.saturating_sub(allocated).next_multiple_of(self.file_bytes.into())
     }
 }
 
@@ -75,6 +81,12 @@ impl<S: Storage> Files<S> {
         self.lens.iter().copied().map(u64::from).sum()
     }
 
+    fn remove_last(&mut self) -> io::Result<()> {
+        self.lens.pop_back();
+        self.storage.remove(self.end())?;
+        self.storage.sync_names()
+    }
+
     fn create(&mut self, len: u32) -> io::Result<()> {
         let header = FileHeader { version: VERSION, server: self.server, journal: self.journal, len: len.into() };
         self.storage.create(self.end(), len, &header.encode())?;
@@ -93,6 +105,22 @@ pub(super) struct Tail {
     pub(super) sequence: u64,
     /// A record's position is its block, and its offset among that block's records.
     pub(super) checkpoint: LastCheckpoint<(Position, usize)>,
+    /// The nonce of the process that writes, or did last.
+    pub(super) writer: u64,
+    pub(super) writers: Writers,
+}
+
+impl Tail {
+    #[inline]
+    pub(super) fn note(&mut self, record: Record<'_>, at: (Position, usize)) {
+        self.checkpoint.note(record.kind, at);
+        self.writers.note(record);
+    }
+
+    pub(super) fn mark(&self, journal: u64) -> Mark {
+        let vote = self.checkpoint.position().and_then(|_| self.writers.vote());
+        Mark { journal, blocks: self.sequence, writer: self.writer, vote }
+    }
 }
 
 /// Appends to a journal. After an error, every call fails without touching the disk (R-DISK).
@@ -100,9 +128,9 @@ pub(crate) struct Writer<S> {
     files: Files<S>,
     tail: Tail,
     space: Space,
-    nonce: u64,
-    /// The number of blocks that are synced.
-    synced: u64,
+    synced: Mark,
+    /// It has outgrown its reservation, and so will probably do so again.
+    has_grown: bool,
     /// The files before this one are released.
     needed_from: u64,
     /// Whether the last block has no records.
@@ -115,7 +143,7 @@ pub(crate) struct Writer<S> {
 impl<S: Storage> Writer<S> {
     pub(super) fn start(
         mut files: Files<S>,
-        tail: Tail,
+        mut tail: Tail,
         padding: u64,
         space: Space,
         rng: &mut fastrand::Rng,
@@ -137,10 +165,16 @@ impl<S: Storage> Writer<S> {
             files.storage.sync(tail.at.file).map_err(failed)?;
         }
         (0..missing).try_for_each(|_| files.create(file_bytes)).map_err(failed)?;
+        // `journal.size` may have been lowered. The file after the tail's stays as the spare.
+        let is_surplus = |files: &Files<S>| files.bytes() - u64::from(files.len_of(files.end() - 1)) >= space.reserved;
+        while space.reserved > 0 && files.end() > tail.at.file + 2 && is_surplus(&files) {
+            files.remove_last().map_err(failed)?;
+        }
+        tail.writer = rng.u64(..);
         Ok(Self {
             space: Space { file_bytes, ..space },
-            nonce: rng.u64(..),
-            synced: tail.sequence,
+            synced: tail.mark(files.journal),
+            has_grown: false,
             needed_from: tail.checkpoint.position().map_or(files.first, |(at, _)| at.file),
             is_sealed: true,
             has_failed: false,
@@ -160,6 +194,11 @@ impl<S: Storage> Writer<S> {
         self.padding
     }
 
+    /// How far the journal is synced.
+    pub(crate) fn synced(&self) -> Mark {
+        self.synced
+    }
+
     /// Appends whole records. They are durable after the next [`Self::sync`], and may be so earlier.
     pub(crate) fn write(&mut self, records: &[u8]) -> io::Result<()> {
         assert_eq!(self.write_whole(records)?, records.len(), "only whole records are appended");
@@ -174,7 +213,7 @@ impl<S: Storage> Writer<S> {
                 let room = writer.make_room(rest.len() - after.len())?;
                 let (fitting, mut len) = (&rest[..room.min(rest.len())], 0);
                 while let Some((record, after)) = Record::split(&fitting[len..]) {
-                    writer.tail.checkpoint.note(record.kind, (writer.tail.at, len));
+                    writer.tail.note(record, (writer.tail.at, len));
                     len = fitting.len() - after.len();
                 }
                 writer.put_block(&rest[..len])?;
@@ -222,16 +261,14 @@ impl<S: Storage> Writer<S> {
     }
 
     /// Seals and syncs the journal. If no space is reserved, removes the files that it does not need.
-    pub(crate) fn close(mut self) -> io::Result<()> {
+    pub(crate) fn close(mut self) -> io::Result<Mark> {
         self.seal()?;
         self.sync()?;
         while self.space.reserved == 0 && self.recycle()? {}
         while self.space.reserved == 0 && self.files.end() > self.tail.at.file + 1 {
-            self.files.lens.pop_back();
-            self.files.storage.remove(self.files.end())?;
-            self.files.storage.sync_names()?;
+            self.files.remove_last()?;
         }
-        Ok(())
+        Ok(self.synced)
     }
 
     fn unless_failed<T>(&mut self, step: impl FnOnce(&mut Self) -> io::Result<T>) -> io::Result<T> {
@@ -243,9 +280,9 @@ impl<S: Storage> Writer<S> {
     }
 
     fn sync_blocks(&mut self) -> io::Result<()> {
-        if self.synced < self.tail.sequence {
+        if self.synced.blocks < self.tail.sequence {
             self.files.storage.sync(self.tail.at.file)?;
-            self.synced = self.tail.sequence;
+            self.synced = self.tail.mark(self.files.journal);
             self.needed_from = self.tail.checkpoint.position().map_or(self.needed_from, |(at, _)| at.file);
         }
         Ok(())
@@ -282,6 +319,7 @@ impl<S: Storage> Writer<S> {
         }
         // Without a reservation the files grow with the journal, so they are few, and little space is left unused.
         let len = if self.space.reserved == 0 { file_bytes(self.files.bytes() / 4) } else { self.space.file_bytes };
+        self.has_grown = true;
         self.files.create(len.min(GROWTH_MAX).max(least))
     }
 
@@ -290,8 +328,9 @@ impl<S: Storage> Writer<S> {
         if files.first >= self.needed_from {
             return Ok(false);
         }
-        // A journal that has outgrown its reservation will probably do so again.
-        if files.bytes() - u64::from(files.lens[0]) >= self.space.reserved.saturating_mul(2) {
+        let has_spare = self.space.reserved == 0 || files.end() > self.tail.at.file + 1;
+        let kept = self.space.reserved.saturating_mul(1 + u64::from(self.has_grown));
+        if has_spare && files.bytes() - u64::from(files.lens[0]) >= kept {
             files.storage.remove(files.first)?;
             files.lens.pop_front();
         } else {
@@ -305,7 +344,7 @@ impl<S: Storage> Writer<S> {
     fn put_block(&mut self, records: &[u8]) -> io::Result<()> {
         let Tail { at, previous, sequence, .. } = self.tail;
         let len = u32::try_from(records.len()).expect("at most `PAYLOAD_MAX`");
-        let header = BlockHeader { previous, sequence, synced: self.synced, nonce: self.nonce, at, len };
+        let header = BlockHeader { previous, sequence, synced: self.synced.blocks, nonce: self.tail.writer, at, len };
         self.tail.previous = header.encode(self.files.journal, records, S::SECTOR, &mut self.block);
         self.tail.sequence += 1;
         self.tail.at.offset += block_len(records.len(), S::SECTOR);

@@ -160,6 +160,7 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "backlog_age_ms"),
     ("house", "commit"),
     ("order", "outage"),
+    ("house", "disk_finding"),
 ];
 
 /// Packs the metrics of a running server.

@@ -148,7 +148,7 @@ enum_with_text! {
     pub enum Ended {
         /// All it held was finished.
         Drained = 1 => "drained",
-        /// It was forced to stop, and left requests unanswered.
+        /// It left requests unanswered, or could not save its state.
         Cut = 2 => "cut",
         /// A worker thread ended unexpectedly.
         Died = 3 => "died",
@@ -715,6 +715,9 @@ blocks! {
         ended: Gauge, "";
         /// 1 once the server has ended with its state on disk.
         state_saved: Gauge, "";
+        /// What this process found in place of its state. 0: nothing amiss; 1: no permission to begin; 2: another, empty
+        /// state directory; its journal 3: missing, 4: outdated, 5: another's, 6: damaged.
+        disk_finding: Gauge, "";
         /// With the journal off: about how much more free space `journal.dir` needs to save the state at a stop.
         save_lacks_bytes: Gauge, "bytes";
         /// Order numbers assigned here in the last full second.

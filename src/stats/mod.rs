@@ -68,6 +68,7 @@ pub mod directory;
 pub mod errors;
 pub mod exposition;
 pub mod file;
+pub(crate) mod findings;
 pub mod metrics;
 pub(crate) mod outage;
 pub mod poisson_bounds;

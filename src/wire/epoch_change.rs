@@ -1,4 +1,5 @@
-//! Messages of an epoch change: PREPARE, REPORT, ACCEPT, ACCEPTED, VALUE_REQ, VALUE, REFUSE.
+//! Messages of an epoch change: PREPARE, REPORT, ACCEPT, ACCEPTED, VALUE_REQ, VALUE, REFUSE; and RECOVERED and
+//! SET_BACK, which decide whether an heir takes part.
 //!
 //! One step of single-decree Paxos (Lamport, "The Part-Time Parliament") among the members of an epoch; a value is a
 //! configuration. **Why frames are not in REPORT and ACCEPT**: they follow as FRAME messages, so that a message has a
@@ -8,7 +9,7 @@ use super::bytes::{BodyWriter, Few, Field, Fields, Full, HEAD_LEN, Reader, fixed
 use super::config::{CONFIG_LEN_MAX, ConfigView};
 use super::{PAYLOAD_MIN, WireError, body_max};
 use crate::types::macros::enum_with_text;
-use crate::types::{Epoch, FrameNo, ROWS_MAX, Timestamp};
+use crate::types::{Epoch, FrameNo, Incarnation, ROWS_MAX, SERVERS_MAX, Timestamp};
 
 fixed_message! {
     /// PREPARE: phase 1. The receiver fences itself under ballot `b` of epoch `e`, and replies with REPORT.
@@ -180,6 +181,65 @@ impl<'a> Report<'a> {
 }
 
 const _: () = assert!(HEAD_LEN + Report::LEN_MAX <= body_max(PAYLOAD_MIN));
+
+/// RECOVERED: how far an heir's journal had got when the member for which it votes ended. It precedes each JOIN.
+///
+/// ```text
+/// offset  0             8        12     13
+///         | member, u64 | e, u32 | rows | rows x length, u64 |
+/// ```
+///
+/// Replayed: it stays true, and counts only for the incarnation that sent it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Recovered {
+    /// The incarnation for which the heir votes.
+    pub member: Incarnation,
+    /// The epoch that was installed.
+    pub epoch: Epoch,
+    /// The length of each open stream, by row.
+    pub lens: Few<FrameNo, SERVERS_MAX>,
+}
+
+impl Recovered {
+    /// Message type.
+    pub const KIND: u8 = 46;
+
+    /// Appends it to a body.
+    ///
+    /// # Errors
+    /// [`Full`] if it does not fit; nothing is written then.
+    pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        let mut f = body.message(Self::KIND, 0, 13 + 8 * self.lens.len())?;
+        f.field(self.member).field(self.epoch).field(self.lens.count()).all(self.lens.as_slice()).done();
+        Ok(())
+    }
+
+    pub(super) fn read(payload: &[u8]) -> Result<Self, WireError> {
+        let mut r = Reader::new(Self::KIND, payload);
+        let (member, epoch, rows) = (r.field("member")?, r.field("e")?, r.field("rows")?);
+        let lens = r.few("rows", rows)?;
+        r.end()?;
+        Ok(Self { member, epoch, lens })
+    }
+}
+
+fixed_message! {
+    /// SET_BACK: the sender has seen acknowledgements that the receiver's journal lacks.
+    ///
+    /// ```text
+    /// offset  0           8
+    ///         | heir, u64 |
+    /// ```
+    ///
+    /// Replayed: it stays true, and counts only for the incarnation that it names.
+    #[non_exhaustive]
+    #[derive(Default)]
+    SetBack = 47, 8 {
+        /// The incarnation that has sent RECOVERED.
+        heir: Incarnation,
+    }
+}
 
 macro_rules! with_value {
     ($(#[$doc:meta])* $name:ident = $kind:literal) => {

@@ -23,6 +23,7 @@
 //! | 32768 | has a journal that is whole and current |
 //! | 65536 | has lost its vote to its disk, for now or for good |
 //! | 131072 | supports data and commands in entries, and their rows in snapshots |
+//! | 1048576 | supports RECOVERED and SET_BACK |
 //!
 //! **Compatibility.** Version 1 sends these bytes as zero and ignores them, so old and new processes understand each
 //! other. An unknown message or flag is an error in version 1, so nobody sends one before the receiver has announced
@@ -78,6 +79,8 @@ impl Features {
     pub const ASIDE: Self = Self(8192);
     /// HELD, and the votes of heirs.
     pub(crate) const JOURNAL: Self = Self(4096);
+    /// RECOVERED and SET_BACK (R-WITNESS).
+    pub(crate) const WITNESS: Self = Self(1 << 20);
     /// The sender is an heir (R-HEIR). This and the next three come and go, so they are not part of [`Self::ALL`].
     #[cfg(feature = "server")]
     pub(crate) const HEIR: Self = Self(1 << 14);
@@ -103,6 +106,7 @@ impl Features {
             | Self::PATHS.0
             | Self::ONCE.0
             | Self::RANGES.0
+            | Self::WITNESS.0
             | Self::JOURNAL.0
             | Self::DATA.0
             | Self::PAD.0,

@@ -16,6 +16,7 @@
 //! | 12 | SETTINGS_MISMATCH | [`SettingsMismatch`] | 25, 26, 27 | DELAY_REQ, SYNC, FOLLOW_UP | [`super::clock`] |
 //! | 13 | CHALLENGE | [`Challenge`] | 30 | OFFER | [`Offer`] |
 //! | 40, 41, 42 | PROBE, PROBED, PIECE | [`super::path`] | 43 | CHECK | [`super::anti_replay`] |
+//! | 46 | RECOVERED | [`Recovered`] | 47 | SET_BACK | [`SetBack`] |
 //! | 96 | PAD | [`super::bulk`] | 28 | SNAP_RANGE | [`SnapRange`] |
 //! | 44, 45 | PING, PONG | [`super::ping`] | 29 | HELD | [`Held`] |
 //!
@@ -46,7 +47,9 @@ use super::ping::{Ping, Pong};
 use crate::types::{Epoch, FrameNo, ServerId, StreamId, Timestamp};
 
 pub use super::bootstrap::{Challenge, Exists, Hello, Join, Offer, Pledge, SETTINGS_MAX, SettingsMismatch, Terms};
-pub use super::epoch_change::{Accept, Accepted, Prepare, Reason, Refuse, Report, Value, ValueRequest};
+pub use super::epoch_change::{
+    Accept, Accepted, Prepare, Reason, Recovered, Refuse, Report, SetBack, Value, ValueRequest,
+};
 
 /// The maximum number of frames of one PULL.
 pub const PULL_MAX: u64 = 64;
@@ -344,7 +347,7 @@ peer_messages! {
     [
         Header, Held, Gone, Ask, Own, Sketch, Ping, Pong,
         Hello, Pledge, Exists, SettingsMismatch, Challenge, Join, Offer, ConfigRequest,
-        Prepare, Report<'a>, Accept<'a>, Accepted, ValueRequest, Value<'a>, Refuse,
+        Prepare, Report<'a>, Accept<'a>, Accepted, ValueRequest, Value<'a>, Refuse, Recovered, SetBack,
         SnapRequest, SnapRange, Snap<'a>,
     ]
     /// FRAME.

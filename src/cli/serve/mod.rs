@@ -35,7 +35,7 @@ const EXAMPLES: &str = "Examples:
   ordain serve --config d/ordain.toml --id 1 --set engine.waiting=park
 
 Exit status: 0 stopped gracefully; 1 it runs already, or failed while it ran; 2 usage or configuration; 77 permission; \
-69 a failure that may pass, such as a busy port or too little free memory, or it stopped with requests unanswered. Starting \
+69 a failure that may pass, such as a busy port or too little free memory, or it stopped with requests unanswered or its state unsaved. Starting \
 it again helps after 1 and 69, never after 2 and 77.";
 
 /// What `ordain serve` takes.
@@ -198,6 +198,9 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
         End::Cut { left } => Err(Error::unreachable(format!(
             "server {id} ended with {left} requests unanswered: too few other servers answered"
         ))),
+        End::Unsaved => {
+            Err(Error::unreachable(format!("server {id} ended without saving its state; the log above says why")))
+        }
         End::Died => Err(Error::no(format!("server {id}: a worker thread ended unexpectedly; the log above says why"))),
     }
 }

@@ -52,6 +52,10 @@ impl<W: Copy> Replica<W> {
             self.hlc.raise(row.ts0);
         }
 
+        if let Some(installed) = old.as_ref().zip(self.state.acks.as_ref()) {
+            self.state.witness.on_leave(installed);
+        }
+        let was_heir = self.state.heirs.is_heir();
         self.state.configuration = Some(new);
         self.state.acks = Some(Acks::new(&new));
         self.state.change = Change::default();
@@ -63,6 +67,9 @@ impl<W: Copy> Replica<W> {
 
         self.counters.epochs += 1;
         out.event(Event::Entered { epoch: new.epoch, instance: new.instance, step });
+        if was_heir && !self.state.heirs.is_heir() && !is_named {
+            out.event(Event::JournalSuperseded);
+        }
         for row in new.rows().iter().filter(|_| old.is_some()) {
             let (server, epoch) = (row.stream.server, new.epoch);
             let waited = old_detector.waited_for(server);

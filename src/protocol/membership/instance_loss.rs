@@ -42,6 +42,8 @@ struct Applicant {
 pub(crate) struct InstanceLoss {
     /// The instance this server belongs to, once that is certain: from an earlier incarnation's file, or from this run.
     remembered: Instance,
+    /// R-BEGIN: that no instance is remembered proves nothing here, since the disk may be missing.
+    needs_permission: bool,
     applicants: [Applicant; SERVERS_MAX],
     /// A running instance that differs from the remembered one.
     other: Option<Instance>,
@@ -59,6 +61,15 @@ impl InstanceLoss {
 
     pub(crate) fn remember(&mut self, instance: Instance) {
         self.remembered = instance;
+    }
+
+    pub(crate) fn forbid_bootstrap(&mut self) {
+        self.needs_permission = true;
+    }
+
+    /// Whether this process may help to form an instance.
+    pub(crate) fn may_bootstrap(&self) -> bool {
+        self.remembered == Instance::NONE && !self.needs_permission
     }
 
     pub(crate) fn is_lost(&self) -> bool {

@@ -9,6 +9,7 @@
 //! | `rejoin` | the steps from a restart to learner, and from learner to member |
 //! | `promotion` | which learners have caught up, and may be proposed |
 //! | `heirs` | processes that vote for their predecessors, from a journal |
+//! | `witness` | exposes an heir whose journal was set back |
 //! | `nonces` | challenges that prove a request recent |
 //! | `instance_loss` | detects that a majority has lost its state |
 //! | `features` | feature negotiation between builds |
@@ -22,3 +23,4 @@ pub(crate) mod nonces;
 pub(crate) mod promotion;
 mod rejoin;
 pub(crate) mod settings_exchange;
+pub(crate) mod witness;

@@ -27,6 +27,10 @@ impl<W: Copy> Replica<W> {
             self.reset(SnapshotReason::Replaced, out);
             return now.local;
         }
+        if let Some(witness) = self.state.exposed_by.filter(|_| self.state.heirs.is_heir()) {
+            self.reset(SnapshotReason::SetBack { witness }, out);
+            return now.local;
+        }
         if self.lacks_bases && self.configuration().is_some_and(|installed| self.streams.holds(installed)) {
             self.lacks_bases = false;
             self.state.failure_detector.restart(now.local);
@@ -102,7 +106,10 @@ impl<W: Copy> Replica<W> {
             let (inc, pos, terms) = (self.incarnation, self.ledger.delivered(), self.settings.terms);
             for peer in self.quorum.peers() {
                 let join = Join { inc, nonce: self.state.nonces.echo_for(peer), pos, terms };
-                self.send_message(To::One(peer), out, |body| join.put(body));
+                let recovered = self.recovered_for(peer);
+                self.send_message(To::One(peer), out, |body| {
+                    recovered.map_or(Ok(()), |recovered| recovered.put(body)).and_then(|()| join.put(body))
+                });
             }
         }
         self.state.promotion.join_due()

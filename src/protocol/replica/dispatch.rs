@@ -115,6 +115,8 @@ impl<W: Copy> Replica<W> {
             M::Config(config) => self.on_config(from.server, &config.body(), out),
 
             // Membership and state transfer.
+            M::Recovered(stated) => self.on_recovered(now, from, stated, out),
+            M::SetBack(set_back) => self.on_set_back(from.server, *set_back),
             M::Join(join) => self.on_join(now, from, join, out),
             M::Offer(offer) => self.on_offer(from, offer, out),
             M::Exists(exists) => self.on_own_instance_exists(now, from, exists, out),

@@ -168,6 +168,8 @@ pub enum Event {
         /// Which server.
         server: ServerId,
     },
+    /// The journal that this process has read is not its server's latest: the peers know a member that never wrote it.
+    JournalSuperseded,
     /// R-ONE-MORE: a bare majority that includes heirs goes on without another server.
     TrustsJournals {
         /// How long it has waited for one.
@@ -218,6 +220,11 @@ pub enum SnapshotReason {
     Restored {
         /// The server that has heard more; none: the hypervisor says so.
         witness: Option<ServerId>,
+    },
+    /// Its journal lacks what it has acknowledged (R-WITNESS).
+    SetBack {
+        /// The server that has seen those acknowledgements.
+        witness: ServerId,
     },
     /// The other servers' ledger needs more memory than is available here.
     NoMemory {

@@ -122,6 +122,8 @@ pub enum RemovedRule {
     ForgetPredecessors,
     /// R-ONE-MORE: a bare majority with heirs suffices at once (S93).
     NoOneMore,
+    /// R-WITNESS: an heir counts although its journal lacks what was acknowledged (S120).
+    NoWitness,
     /// R-HEIR: an heir leads ballots that its predecessor may have led (S93).
     HeirLeadsOldBallots,
     /// R-CHECKPOINT: the fence and the accepted value are left out (S94).

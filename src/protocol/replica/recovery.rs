@@ -25,6 +25,7 @@ use crate::protocol::requests::in_flight::RequestKey;
 use crate::protocol::state_transfer::receiver::Preamble;
 use crate::types::{Epoch, Incarnation, Instance, LocalTime, OrderNo, ServerId, Span, Timestamp};
 use crate::wire::frame::FrameView;
+use crate::wire::peer;
 use crate::wire::snapshot::{Row, rows};
 
 /// What a journal has yielded.
@@ -106,6 +107,7 @@ impl<W: Copy> Replica<W> {
         let installed = self.state.configuration.ok_or(Invalid("the configuration"))?;
         self.lacks_bases = !self.streams.holds(&installed);
         self.state.heirs.on_install(self.quorum, &installed, self.incarnation);
+        self.note_member_end();
         self.hlc.raise(self.streams.max_ts());
         self.journal.resume(self.incarnation, &mut self.streams, self.state.change.votes(), bytes);
         self.counters = Counters::default();
@@ -173,6 +175,14 @@ impl<W: Copy> Replica<W> {
         Ok(())
     }
 
+    /// R-WITNESS: a writer's records end here, so the member that is named has acknowledged nothing beyond them.
+    fn note_member_end(&mut self) {
+        let member = self.configuration().and_then(|it| it.incarnation(self.quorum.me())).unwrap_or_default();
+        if self.state.recovered.is_none_or(|earlier| earlier.member != member) {
+            self.state.recovered = Some(peer::Recovered { member, epoch: self.epoch(), lens: self.streams.lens() });
+        }
+    }
+
     fn inherit(&mut self, incarnation: [u8; 8]) {
         if self.settings.plant.is(RemovedRule::ForgetPredecessors) {
             self.state.heirs = Default::default();
@@ -185,7 +195,10 @@ impl<W: Copy> Replica<W> {
     /// The second pass. A later checkpoint that was never finished repeats frames and votes, which changes nothing.
     fn replay(&mut self, now: Now, record: Record<'_>, out: &mut impl Outbox<W>) -> Result<(), RecoveryError> {
         match record.kind {
-            Kind::Start => self.inherit(record.body.try_into().map_err(|_| Invalid("a start"))?),
+            Kind::Start => {
+                self.note_member_end();
+                self.inherit(record.body.try_into().map_err(|_| Invalid("a start"))?);
+            }
             Kind::Frame => self.replay_frame(now, record.body, out)?,
             Kind::Delivered => {
                 let Some((ts, [server])) = record.body.split_first_chunk() else { return Err(Invalid("a delivery")) };

@@ -14,13 +14,15 @@ use crate::protocol::membership::heirs::Heirs;
 use crate::protocol::membership::nonces::Nonces;
 use crate::protocol::membership::promotion::Promotion;
 use crate::protocol::membership::settings_exchange::SettingsExchange;
+use crate::protocol::membership::witness::Witness;
 use crate::protocol::repair::nack::AskTimer;
 use crate::protocol::repair::retransmit::Retransmitter;
 use crate::protocol::replication::acks::Acks;
 use crate::protocol::replication::heartbeat::Heartbeat;
 use crate::protocol::requests::participant_expiry::ParticipantExpiry;
 use crate::protocol::state_transfer::lagging::Lagging;
-use crate::types::{Instance, SERVERS_MAX, ServerSet};
+use crate::types::{Instance, SERVERS_MAX, ServerId, ServerSet};
+use crate::wire::peer::Recovered;
 
 #[derive(Debug, Default)]
 pub(crate) struct State {
@@ -51,6 +53,10 @@ pub(crate) struct State {
     pub(crate) nonces: Nonces,
     pub(crate) promotion: Promotion,
     pub(crate) heirs: Heirs,
+    pub(crate) witness: Witness,
+    /// R-WITNESS: how far the recovered journal had got when its member ended, and a peer that has seen more.
+    pub(crate) recovered: Option<Recovered>,
+    pub(crate) exposed_by: Option<ServerId>,
     /// The installed configuration has named this process.
     pub(crate) was_member: bool,
     pub(crate) features: PeerFeatures,

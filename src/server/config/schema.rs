@@ -112,6 +112,16 @@ choice! {
 }
 
 choice! {
+    /// Who decides that servers with empty state directories begin an order.
+    Bootstrap {
+        /// They do, unless one finds a trace of an earlier order.
+        Auto = "auto",
+        /// The operator, by `ordain new-instance`.
+        Manual = "manual",
+    }
+}
+
+choice! {
     /// What is kept when a server cannot keep up with the others.
     Keep {
         /// Its vote: flow control waits for it.
@@ -293,6 +303,9 @@ settings! {
         key: PathBuf = "cluster.key", Local, Kind::Path;
         /// Directory for a server's state that survives a restart; `{id}` stands for its id.
         state_dir: PathBuf = "state-{id}", Local, Kind::Path;
+        /// `manual`: a server with an empty `state_dir` helps to begin an order only after `ordain new-instance`, so
+        /// disks that are not mounted cannot restart the numbers. `auto`: it needs no such step.
+        bootstrap: Bootstrap = "auto", Local, Kind::Choice(Bootstrap::WORDS);
         /// The absolute path of the device that shows when this virtual machine was restored from a snapshot. A host
         /// need not have it; `/dev/null` disables the check.
         vm_clock: PathBuf = "/dev/vmclock0", Local, Kind::Path;

@@ -50,7 +50,7 @@ pub enum InstanceFileError {
     OtherCluster(PathBuf),
     /// Written under another `auth` than this server has now.
     #[error("{}: written when `auth` was {}, and it is not now: set it back. If the change is meant, stop all servers, give all \
-             the same `auth`, and remove this file of each: they then begin a new order", .path.display(), auth(*.had_key))]
+             the same `auth`, and remove this file of each: they then go on with the order that they have saved", .path.display(), auth(*.had_key))]
     OtherAuth {
         /// The file.
         path: PathBuf,
@@ -67,6 +67,15 @@ pub enum InstanceFileError {
         found: u8,
         /// This server's id.
         mine: ServerId,
+    },
+    /// The file of another instance has appeared while the server runs.
+    #[error("{}: now names instance {found}, and is left alone: if its disk was mounted late, restart this server", .path.display())]
+    #[non_exhaustive]
+    OtherInstance {
+        /// The file.
+        path: PathBuf,
+        /// The instance in the file.
+        found: Instance,
     },
     /// The server is already running.
     #[error("{}: held by another process: server {id} runs here; stop it first", .path.display())]
@@ -183,12 +192,31 @@ impl InstanceFile {
 
     /// Names the cluster by these keys from now on, also in the file, which holds `saved`. An error changes nothing.
     pub(crate) fn follow_keys(&mut self, keyring: &Keyring, saved: &Remembered) -> Result<(), InstanceFileError> {
+        let is_free = self.make_way(saved);
         let before = std::mem::replace(&mut self.cluster, KeyId::of(keyring.current()));
-        if before != self.cluster {
-            self.write(saved).inspect_err(|_| self.cluster = before)?;
+        // A file without an instance permits a bootstrap, so none is created here.
+        if before != self.cluster && (saved.instance != Instance::NONE || self.path().exists()) {
+            is_free.and_then(|()| self.write(saved)).inspect_err(|_| self.cluster = before)?;
         }
         self.second = keyring.id(KeySlot::Old).or(keyring.id(KeySlot::Next));
         Ok(())
+    }
+
+    /// Writes the file of a running server, over whose directory a disk may have been mounted since the start.
+    pub(crate) fn update(&self, own: &Remembered) -> Result<(), InstanceFileError> {
+        self.make_way(own).and_then(|()| self.write(own))
+    }
+
+    /// Fails if the file is another's, or names another instance. Moves a damaged one aside.
+    fn make_way(&self, own: &Remembered) -> Result<(), InstanceFileError> {
+        match self.read() {
+            Ok(found) if [Instance::NONE, own.instance].contains(&found.instance) => Ok(()),
+            Ok(found) => Err(InstanceFileError::OtherInstance { path: self.path(), found: found.instance }),
+            Err(InstanceFileError::Damaged { path, .. }) => {
+                fs::rename(&path, path.with_extension("damaged")).map_err(|source| failed(&self.dir, &path, source))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Where the file is.
@@ -300,7 +328,7 @@ fn open_lock(path: &Path) -> io::Result<File> {
     Ok(lock)
 }
 
-fn digest(contents: &str) -> String {
+pub(super) fn digest(contents: &str) -> String {
     blake3::hash(contents.as_bytes()).to_hex().as_str().chars().take(16).collect()
 }
 

@@ -4,6 +4,7 @@
 //! - `listen_addresses` chooses the addresses to bind; `retry` waits for a port or the network.
 //! - [`instance_file`] is the state that survives a restart; `permissions` keeps root's files usable for the service.
 //! - `recovery` reads the journal, and starts its thread.
+//! - `lineage_file` remembers which journal the server had; `first_start` decides whether it may begin an order.
 //! - [`memory_check`] checks for enough free memory; [`socket_buffers`] warns of buffers that are too small.
 //! - `preflight` runs these checks without a start; `service` tells it what a running server holds.
 //!
@@ -15,6 +16,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use self::first_start::Marker;
 use self::instance_file::{InstanceFile, InstanceFileError, Remembered, make_dir};
 use self::memory_check::NotEnoughMemory;
 use self::retry::with_retries;
@@ -56,7 +58,9 @@ use crate::stats::metrics;
 use crate::types::{Instance, ServerId, Span};
 use crate::wire::peer::SETTINGS_MAX;
 
+mod first_start;
 pub mod instance_file;
+pub(crate) mod lineage_file;
 pub(crate) mod listen_addresses;
 pub mod memory_check;
 pub(crate) mod permissions;
@@ -157,6 +161,7 @@ pub struct Assembly {
     saved_instance: SavedInstance,
     /// What the instance file said at start.
     before: Remembered,
+    marker: Marker,
     /// Whether datagrams carry the kernel's receive timestamps, as probed at start.
     pub stamped: bool,
     /// Socket buffers smaller than asked for.
@@ -212,7 +217,8 @@ impl Assembly {
     pub fn keep(&self) -> Result<bool, InstanceFileError> {
         let instance = Instance::new(self.counts.order.remembered.get());
         if instance != Instance::NONE && instance != self.saved_instance.get() {
-            self.memory.write(&Remembered { instance, vacant: 0 })?;
+            self.memory.update(&Remembered { instance, vacant: 0 })?;
+            self.marker.leave();
             self.saved_instance.set(instance);
         }
         Ok(instance != Instance::NONE)
@@ -520,6 +526,8 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let (whereabouts, resolver) = plan.peer_tracking(peers);
     let shortage = Shortage::of(&clients.iter().flatten().chain(&for_peers).collect::<Vec<_>>());
     let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
+    let marker = Marker::new(config, id, &keyring);
+    let objection = marker.at_start();
     let (mut blocks, mut reload) = (blocks(&plan, &keyring)?, Reload::new(config, &keyring));
     let (instance_file, before, kept) = open_instance_file(config, id, &keyring)?;
     let mut protocol = plan.settings(seed()?, seed()?, &before)?;
@@ -530,8 +538,9 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let metrics = stats_file::views(&blocks.order, &blocks.ingresses);
 
     let (about, sleepers) = (about(&plan, &metrics, &blocks.file), sleepers(&plan, &stop)?);
-    let started = recovery::start(&plan, &mut protocol, &mut blocks.file, sleepers[plan.order_worker()].waker())?;
-    let (journal, ended) = JournalWatch::new(config, id, protocol.limits.bytes() as u64, started.link.as_ref());
+    let order = sleepers[plan.order_worker()].waker();
+    let started = recovery::start(&plan, &mut protocol, objection, (&mut blocks.file, &metrics), order)?;
+    let (journal, ended) = JournalWatch::new(config, id, protocol.limits.bytes() as u64, &started);
 
     let ingress = |ends: IngressEnds, socket, metrics, sleeper: &Sleeper| {
         let setup = ends.setup(&plan, socket, &keyring, metrics, (&about, &done, &stop));
@@ -573,6 +582,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         memory: instance_file,
         saved_instance: kept,
         before,
+        marker,
         stamped,
         shortage,
         servers: config.servers().len(),

@@ -9,7 +9,7 @@ use super::instance_file::{InstanceFile, Remembered};
 use super::listen_addresses::{self, with_port};
 use super::service::Service;
 use super::sizing::{Plan, shares};
-use super::{StartError, memory_check, permissions};
+use super::{StartError, memory_check, permissions, recovery};
 use crate::engine::net::{Socket, SocketError, SocketOptions};
 use crate::engine::uring::Uring;
 use crate::engine::waker::Sleeper;
@@ -66,6 +66,6 @@ fn files(plan: &Plan<'_>, keyring: &Keyring) -> Result<Vec<String>, StartError> 
     let unread =
         |cause| StartError::System { what: "the configuration", cause: permissions::explain_public(cause, path) };
     std::fs::File::open(path).map_err(unread)?;
-    let _before = InstanceFile::peek(&plan.config.state_dir(plan.id), plan.id, keyring)?;
-    Ok(Vec::new())
+    let before = InstanceFile::peek(&plan.config.state_dir(plan.id), plan.id, keyring)?;
+    recovery::preflight(plan, &plan.settings(0, 0, &before)?, keyring)
 }

@@ -1,30 +1,34 @@
-//! Reads the journal at the start, decides whether it may be used, and starts the thread that goes on with it.
+//! Reads the journal at the start, says what was found, and starts the thread that goes on with it.
 //!
 //! **Why also with the journal off.** A clean stop leaves a journal that holds one checkpoint.
-//! **Why it is safe to ignore one.** The process then has no state and a new incarnation, so what the journal says of the
-//! old one stays true. With the journal off, no problem with it keeps a server from starting.
-//! **Invariants**: nothing is deleted here; only a journal of the instance file's instance is used; a damaged one never
-//! votes. **Not here**: the files (`journal`), replaying records (`protocol`), writing at a stop (`supervisor::journal`).
+//! **Not here**: which journal may be used (`journal::start`), replaying records (`protocol`), writing at a stop
+//! (`supervisor::save`).
 use std::io;
 use std::path::{Path, PathBuf};
 
-use nix::sys::statfs::{TMPFS_MAGIC, statfs};
-use tracing::{info, warn};
+use nix::unistd::{AccessFlags, access};
+use tracing::info;
 
+use super::first_start::Marker;
+use super::lineage_file::LineageFile;
 use super::retry::is_shortage;
 use super::sizing::Plan;
 use super::{StartError, memory_check, seed};
 use crate::engine::waker::Waker;
 use crate::engine::{affinity, clock, huge_pages};
 use crate::journal::thread::{self, Job, Link};
-use crate::journal::{Dir, Found, Journal, JournalError, Space, free_bytes, move_aside};
+use crate::journal::{self, Dir, Found, Journal, JournalError, Known, Mark, Progress, Space, Start, free_bytes, space};
+use crate::keys::keyring::Keyring;
 use crate::protocol::journal::Options;
 use crate::protocol::journal::record::Record;
-use crate::protocol::replica::recovery::{Recovered, RecoveryError};
+use crate::protocol::replica::recovery::Recovered;
 use crate::protocol::replica::{Replica, Settings};
 use crate::server::order::Waiter;
+use crate::server::supervisor::metrics_view::RoleMetrics;
 use crate::server::supervisor::stats_file::StatsFile;
 use crate::server::supervisor::systemd;
+use crate::stats::findings::Finding;
+use crate::stats::metrics::Ended;
 use crate::types::{Instance, LocalTime, Span};
 
 /// A recovery that takes longer reports its progress, and then again at the second interval.
@@ -32,62 +36,6 @@ const PROGRESS_AFTER: Span = Span::secs(1);
 const PROGRESS_EVERY: Span = Span::secs(5);
 /// So many records are replayed between two looks at the time and the signals.
 const RECORDS_UNWATCHED: u64 = 256;
-/// The type of a ramfs in `statfs`.
-const RAMFS_MAGIC: u32 = 0x8584_58f6;
-
-/// Why a journal is not used.
-#[derive(Debug, thiserror::Error)]
-enum Problem {
-    #[error(transparent)]
-    Disk(#[from] JournalError),
-    #[error("the journal in {} is damaged: {what}", .dir.display())]
-    Damaged { dir: PathBuf, what: String },
-    #[error("the journal in {} is of instance {found}, and the file `instance` names {}", .dir.display(), name(*.named))]
-    OtherInstance { dir: PathBuf, found: Instance, named: Instance, is_unused: bool },
-    #[error(
-        "the journal in {} is of a cluster of {found} servers, and {configured} are configured; put the list of servers back, \
-         since an order keeps its number of servers. To begin a new order instead, run `ordain new-instance` for each server",
-        .dir.display()
-    )]
-    Servers { dir: PathBuf, found: usize, configured: usize },
-    #[error(
-        "the state in {} needs {} MiB more memory than this server has, since it was written under larger limits; free some \
-         memory, and start this server again",
-        .dir.display(), .bytes.div_ceil(1 << 20)
-    )]
-    NoMemory { dir: PathBuf, bytes: usize },
-    #[error("asked to stop")]
-    Stopped,
-}
-
-fn name(instance: Instance) -> String {
-    if instance == Instance::NONE { "none".to_owned() } else { instance.to_string() }
-}
-
-impl Problem {
-    /// The error of a server that does not start because of this.
-    fn refusal(self) -> StartError {
-        let fix = match &self {
-            Self::Stopped => return StartError::Stopped,
-            Self::Damaged { .. } => {
-                ". No other server has the order, and going on from what is readable could give a number twice. Check the \
-                 disk. To begin a new order, run `ordain new-instance`, which keeps the journal's files"
-            }
-            Self::OtherInstance { .. } => {
-                ". One of the two was copied here, or journal.dir is wrong: put the right one back. To give up the journal's \
-                 order, move its directory `segments` elsewhere"
-            }
-            _ => "",
-        };
-        let cause = if let Self::Disk(JournalError::Io { cause, .. }) = &self { Some(cause) } else { None };
-        let is_short = matches!(self, Self::NoMemory { .. } | Self::Disk(JournalError::NoRoom { .. }));
-        StartError::Journal {
-            text: format!("{self}{fix}"),
-            is_transient: is_short || cause.is_some_and(is_shortage),
-            is_denied: cause.is_some_and(|cause| cause.kind() == io::ErrorKind::PermissionDenied),
-        }
-    }
-}
 
 /// A replica with all that its journal held, before its first turn.
 pub(crate) struct Started {
@@ -96,81 +44,128 @@ pub(crate) struct Started {
     /// There is none if the journal is off and held nothing.
     pub(crate) link: Option<Link>,
     pub(crate) is_in_memory: bool,
+    /// The journal as it was read.
+    pub(crate) read: Mark,
+    pub(crate) lineage: LineageFile,
+    pub(crate) progress: Progress,
 }
 
-/// Creates the replica, recovers its state, and starts the journal's thread, which wakes `order`.
+/// Creates the replica, recovers its state, and starts the journal's thread, which wakes `order`. `objection` is why it
+/// must not help to form an instance.
 pub(super) fn start(
     plan: &Plan<'_>,
     settings: &mut Settings,
-    stats: &mut StatsFile,
+    objection: Option<Finding>,
+    (stats, metrics): (&mut StatsFile, &RoleMetrics),
     order: Waker,
 ) -> Result<Started, StartError> {
-    let (dir, is_on) = (plan.config.journal_dir(plan.id), plan.journal().on);
-    let mut recovery = Recovery { plan, dir: &dir, since: clock::monotonic(), reported: None };
-    let rng = &mut fastrand::Rng::with_seed(seed()?);
-    let loaded = recovery.load(settings, rng).or_else(|problem| {
-        set_aside(plan, &dir, problem, stats)?;
-        recovery.load(settings, rng)
-    });
-    let (replica, recovered, job) = match loaded {
-        Ok(loaded) => loaded,
-        Err(problem) if is_on || matches!(problem, Problem::Stopped) => return Err(problem.refusal()),
-        Err(problem) => {
-            stats.error("journal_unused", &format!("{problem}. Meanwhile this server runs without that state"));
-            (recovery.replica(settings), None, None)
+    let loaded = Recovery::new(plan).load(settings, stats, &mut fastrand::Rng::with_seed(seed()?));
+    let (mut started, job) = loaded.map_err(|problem| {
+        if (plan.is_stopped)() {
+            return StartError::Stopped;
         }
-    };
-    let is_in_memory = is_on && is_in_memory(&dir);
-    if is_in_memory {
-        let text = format!(
-            "the journal in {} is on a file system in memory, so it does not survive a power cut; set journal.dir to a disk",
-            dir.display()
-        );
-        stats.warn("journal_in_memory", &text);
+        if let Some(finding) = finding(&problem) {
+            // So that `ordain status` says why this server does not run.
+            stats.block().disk_finding.set(finding as u64);
+            let _the_log_has_it = stats.publish(&plan.labels(&[]));
+            stats.ended(Ended::Drained, metrics);
+        }
+        refusal(&problem)
+    })?;
+    if let Some(objection) = objection.filter(|_| settings.remembered == Instance::NONE) {
+        started.replica.forbid_bootstrap();
+        stats.block().disk_finding.set(objection as u64);
+        stats.warn("no_state", &objection_message(plan, objection));
     }
     // A worker may spin at real-time priority, and every vote waits for this thread.
     let pinned: Vec<usize> = plan.map.cores().filter_map(|worker| worker.cpu).collect();
     let spawn = |job| affinity::away_from(&pinned, || thread::spawn(job, plan.journal_ring(), move || order.wake()));
     let link =
         job.map(spawn).transpose().map_err(|cause| StartError::System { what: "the journal's thread", cause })?;
-    Ok(Started { replica, recovered, link, is_in_memory })
+    Ok(Started { link, ..started })
 }
 
-/// Moves the journal aside if the server can do without it; otherwise returns the problem.
-fn set_aside(plan: &Plan<'_>, dir: &Path, problem: Problem, stats: &mut StatsFile) -> Result<(), Problem> {
-    let (is_off, has_peers) = (!plan.journal().on, plan.config.servers().len() > 1);
-    let is_damaged = match problem {
-        Problem::Damaged { .. } if is_off || has_peers => true,
-        Problem::OtherInstance { is_unused, .. } if is_off || is_unused => false,
-        _ => return Err(problem),
-    };
-    let aside = move_aside(dir)?.unwrap_or_default();
-    let text = format!("{problem}. It was moved to {}, and this server starts without state", aside.display());
-    if is_damaged {
-        stats.error("journal_damaged", &format!("{text}. Check the disk; remove those files once the cluster orders"));
-    } else {
-        stats.warn("journal_moved", &format!("{text}. Remove those files unless you need that order"));
+/// What a start would warn of, or why it would fail. Changes nothing, and works while the server runs.
+pub(super) fn preflight(plan: &Plan<'_>, settings: &Settings, keyring: &Keyring) -> Result<Vec<String>, StartError> {
+    let recovery = Recovery::new(plan);
+    let objection = Marker::new(plan.config, plan.id, keyring).objection();
+    let mut warnings: Vec<String> = objection.map(|it| objection_message(plan, it)).into_iter().collect();
+    match recovery.dry_run(settings, &mut warnings) {
+        Err(problem) if plan.journal().on => return Err(refusal(&problem)),
+        problem => warnings.extend(problem.err().map(|problem| problem.to_string())),
     }
-    Ok(())
+    Ok(warnings)
 }
 
-fn is_in_memory(dir: &Path) -> bool {
-    let kind = statfs(dir).map(|found| found.filesystem_type());
-    kind.is_ok_and(|kind| kind == TMPFS_MAGIC || i128::from(kind.0) == RAMFS_MAGIC.into())
+fn objection_message(plan: &Plan<'_>, objection: Finding) -> String {
+    let (dir, what, fix) = (plan.config.state_dir(plan.id), objection.what(), objection.fix());
+    format!(
+        "{}: this server finds {what}. It joins an order that the others have, but begins none: {fix}",
+        dir.display()
+    )
 }
 
-/// The replica, what it has recovered, and the work for the journal's thread.
-type Loaded = (Replica<Waiter>, Option<Recovered>, Option<Job<Dir>>);
+fn finding(problem: &JournalError) -> Option<Finding> {
+    match problem {
+        JournalError::Missing { .. } => Some(Finding::JournalMissing),
+        JournalError::Outdated { .. } => Some(Finding::JournalOutdated),
+        JournalError::Damaged { .. } => Some(Finding::JournalDamaged),
+        JournalError::OtherServer { .. } | JournalError::OtherInstance { is_unused: false, .. } => {
+            Some(Finding::JournalForeign)
+        }
+        _ => None,
+    }
+}
+
+/// The error of a server that does not start because of its journal.
+fn refusal(problem: &JournalError) -> StartError {
+    let fix = finding(problem).map_or("", Finding::fix);
+    let text = match problem {
+        JournalError::Damaged { .. } | JournalError::Outdated { .. } => format!(
+            "{problem}. No other server has the order, and going on from this could give a number twice: {fix}. To begin a new \
+             order, run `ordain new-instance`, which keeps the journal's files"
+        ),
+        JournalError::OtherInstance { .. } => {
+            format!("{problem}: {fix}. To give up the journal's order, move its directory `segments` elsewhere")
+        }
+        JournalError::NoRoom { dir, .. } if space::aside_bytes(dir) > 0 => format!(
+            "{problem}. Journals that were moved aside take {} MiB in {}/aside-*: move them elsewhere, or delete them",
+            space::aside_bytes(dir).div_ceil(1 << 20),
+            dir.display()
+        ),
+        _ => problem.to_string(),
+    };
+    let cause = if let JournalError::Io { cause, .. } = problem { Some(cause) } else { None };
+    let is = |kind| cause.is_some_and(|cause| cause.kind() == kind);
+    let is_short = matches!(problem, JournalError::NoMemory { .. } | JournalError::NoRoom { .. });
+    StartError::Journal {
+        text,
+        // Files vanish when a disk is mounted or cleaned during the start.
+        is_transient: is_short || cause.is_some_and(is_shortage) || is(io::ErrorKind::NotFound),
+        is_denied: is(io::ErrorKind::PermissionDenied),
+    }
+}
 
 struct Recovery<'a> {
     plan: &'a Plan<'a>,
-    dir: &'a Path,
+    dir: PathBuf,
+    lineage: LineageFile,
     since: LocalTime,
     /// When progress was last reported.
     reported: Option<LocalTime>,
 }
 
-impl Recovery<'_> {
+impl<'a> Recovery<'a> {
+    fn new(plan: &'a Plan<'a>) -> Self {
+        let lineage = LineageFile::read(&plan.config.state_dir(plan.id), plan.id);
+        Self { plan, dir: plan.config.journal_dir(plan.id), lineage, since: clock::monotonic(), reported: None }
+    }
+
+    fn known(&self, settings: &Settings) -> Known {
+        let (is_on, has_peers) = (self.plan.journal().on, settings.servers > 1);
+        Known { is_on, has_peers, instance: settings.remembered, lineage: self.lineage.lineage() }
+    }
+
     fn replica(&self, settings: &Settings) -> Replica<Waiter> {
         let (mut replica, journal) = (Replica::new(settings.clone()), self.plan.journal());
         replica.reserve_data(self.plan.data_limits());
@@ -178,69 +173,135 @@ impl Recovery<'_> {
         replica
     }
 
-    fn load(&mut self, settings: &mut Settings, rng: &mut fastrand::Rng) -> Result<Loaded, Problem> {
-        let opened = Journal::open_while(Dir::open(self.dir)?, self.plan.id, |done, most| {
-            self.goes_on(|| format!("{} of at most {} MiB are checked", done >> 20, most >> 20))
+    /// Also returns the work for the journal's thread.
+    fn load(
+        mut self,
+        settings: &mut Settings,
+        stats: &mut StatsFile,
+        rng: &mut fastrand::Rng,
+    ) -> Result<(Started, Option<Job<Dir>>), JournalError> {
+        let (known, progress) = (self.known(settings), Progress::default());
+        let opened = Dir::open(&self.dir).and_then(|dir| {
+            Journal::open_while(dir.reporting(progress.clone()), self.plan.id, |done, most| {
+                self.goes_on(|| format!("{} of at most {} MiB are checked", done >> 20, most >> 20))
+            })
         });
+        let Start { journal, state, instance, problem, aside } = journal::start(&known, opened, |journal| {
+            let mut replica = self.replica(settings);
+            let recovered = self.replay(journal, &mut replica)?;
+            info!("{}", found_message(&self.dir, journal.found(), &recovered, clock::monotonic().since(self.since)));
+            Ok((replica, Some(recovered)))
+        })?;
         self.unless_stopped()?;
-        let (mut journal, is_on) = (opened?, self.plan.journal().on);
-        let found = *journal.found();
-        self.check(&found, settings)?;
-        let mut replica = self.replica(settings);
-        let recovered = found.checkpoint.map(|_| self.replay(&mut journal, &mut replica)).transpose()?;
-        let job = if is_on {
-            Some(Job::Write(Box::new(journal.into_writer(self.space(&found, settings), rng)?)))
-        } else {
-            drop(journal);
-            recovered.map(|_| Dir::open(self.dir).map(Job::Discard)).transpose()?
-        };
-        match recovered {
-            Some(recovered) => {
-                info!("{}", found_message(self.dir, &found, &recovered, clock::monotonic().since(self.since)))
+        problem.inspect(|problem| self.report(problem, aside.as_deref(), stats));
+        let (mut replica, recovered) = state.unwrap_or_else(|| (self.replica(settings), None));
+        replica.remember(instance);
+        settings.remembered = instance;
+        let read = journal.as_ref().map(Journal::mark).unwrap_or_default();
+        let job = match journal {
+            Some(mut journal) if known.is_on => {
+                if let Err(cause) = journal.storage().reserve() {
+                    stats.warn("journal_unreserved", &self.unreserved(&format!("its files have holes ({cause})")));
+                }
+                let space = self.space(journal.found(), settings, &mut |key, text| stats.warn(key, &text));
+                Some(Job::Write(Box::new(journal.into_writer(space, rng)?)))
             }
-            None if is_on => info!("journal in {}: it holds no state yet", self.dir.display()),
-            None => {}
+            journal => journal.map(|journal| Job::Discard(journal.into_storage())),
+        };
+        if known.is_on && recovered.is_none() {
+            info!("journal in {}: it holds no state yet", self.dir.display());
         }
-        Ok((replica, recovered, job))
+        let is_in_memory = known.is_on && space::is_in_memory(&self.dir);
+        Ok((Started { replica, recovered, link: None, is_in_memory, read, lineage: self.lineage, progress }, job))
+    }
+
+    /// Like `load`, as far as that goes without writing or replaying.
+    fn dry_run(&self, settings: &Settings, warnings: &mut Vec<String>) -> Result<(), JournalError> {
+        let (known, (dir, is_in_use)) = (self.known(settings), Dir::open_read_only(&self.dir)?);
+        access(space::nearest(&self.dir), AccessFlags::W_OK)
+            .map_err(|it| JournalError::io(&self.dir, "write", it.into()))?;
+        // A running server has checked its journal, and changes it while it is read.
+        let found = if is_in_use {
+            Found { allocated_bytes: dir.bytes(), checkpoint: Some(Default::default()), ..Found::default() }
+        } else {
+            let journal = Journal::open(dir, self.plan.id, |_, _| {})?;
+            let problem = match known.check(&journal) {
+                Err(problem) if !known.moves_aside(&problem) => return Err(problem),
+                Err(problem) => Some(problem),
+                Ok(()) => known.missing(&journal).map(|_| JournalError::Missing { dir: self.dir.clone() }),
+            };
+            warnings.extend(problem.map(|problem| self.message(&problem, None)));
+            *journal.found()
+        };
+        if !known.is_on {
+            return Ok(());
+        }
+        let needed = self.space(&found, settings, &mut |_, text| warnings.push(text)).missing(found.allocated_bytes);
+        let free = free_bytes(&self.dir).unwrap_or(u64::MAX);
+        if needed > free { Err(JournalError::NoRoom { dir: self.dir.clone(), needed, free }) } else { Ok(()) }
+    }
+
+    /// Says why this server starts without its state.
+    fn report(&self, problem: &JournalError, aside: Option<&Path>, stats: &mut StatsFile) {
+        let (text, finding) = (self.message(problem, aside), finding(problem));
+        stats.block().disk_finding.set(finding.map_or(0, |finding| finding as u64));
+        match finding {
+            Some(Finding::JournalMissing) => stats.error("journal_missing", &text),
+            Some(Finding::JournalOutdated) => stats.error("journal_outdated", &text),
+            Some(Finding::JournalDamaged) => stats.error("journal_damaged", &text),
+            _ if aside.is_some() => stats.warn("journal_moved", &text),
+            _ => stats.error("journal_unused", &text),
+        }
+    }
+
+    fn message(&self, problem: &JournalError, aside: Option<&Path>) -> String {
+        let mut text = problem.to_string();
+        text.extend(self.lineage.elsewhere(&self.dir).map(|dir| format!(" (journal.dir was {})", dir.display())));
+        text.extend(aside.map(|to| format!(". It was moved to {}; delete that once the cluster orders", to.display())));
+        text += ". This server runs without that state, and rejoins if the others have the order";
+        text.extend(
+            finding(problem).map(|finding| format!(". Unless that journal is gone for good, {}", finding.fix())),
+        );
+        text
+    }
+
+    fn unreserved(&self, why: &str) -> String {
+        format!(
+            "the space of the journal in {} is not reserved, because {why}: it fails if the disk fills up. Keep other writers \
+             off that disk, or set journal.dir to an ext4 or XFS with enough free space",
+            self.dir.display()
+        )
     }
 
     /// The disk space to reserve. A checkpoint is smaller than the tables that it is made of. A journal that holds an
     /// order goes on without the reserve for data if the disk lacks it: the order may never have any.
-    fn space(&self, found: &Found, settings: &Settings) -> Space {
+    fn space(&self, found: &Found, settings: &Settings, warn: &mut dyn FnMut(&str, String)) -> Space {
+        let dir = self.dir.display();
+        if space::is_in_memory(&self.dir) {
+            let text = format!(
+                "the journal in {dir} is on a file system in memory, so it does not survive a power cut; set journal.dir to a disk"
+            );
+            warn("journal_in_memory", text);
+        }
+        if let Some(name) = space::copy_on_write(&self.dir) {
+            warn("journal_unreserved", self.unreserved(&format!("{name} is a copy-on-write file system")));
+        }
         let with = |data: usize| Space::new(self.plan.journal().size, (settings.limits.bytes() + data) as u64);
         let whole = with(self.plan.data_limits().bytes());
-        let missing = whole.reserved.saturating_sub(found.allocated_bytes).next_multiple_of(whole.file_bytes.into());
-        let lacks = missing.saturating_sub(free_bytes(self.dir).unwrap_or(u64::MAX));
+        let lacks = whole.missing(found.allocated_bytes).saturating_sub(free_bytes(&self.dir).unwrap_or(u64::MAX));
         if lacks == 0 || found.checkpoint.is_none() {
             return whole;
         }
-        warn!(
-            "the disk of {} lacks {} MiB for checkpoints with data, so the journal can fail once transactions carry \
+        let text = format!(
+            "the disk of {dir} lacks {} MiB for checkpoints with data, so the journal can fail once transactions carry \
              much of it; free some space, or lower ledger.retain_data and ledger.backlog",
-            self.dir.display(),
             lacks.div_ceil(1 << 20)
         );
-        with(0)
+        warn("journal_unreserved", text);
+        Space { reserved: with(0).reserved.max(found.allocated_bytes), ..with(0) }
     }
 
-    /// Checks that the journal is whole, and of this server's instance. If the instance file names none, a journal
-    /// that is on supplies it.
-    fn check(&self, found: &Found, settings: &mut Settings) -> Result<(), Problem> {
-        let (dir, contents) = (self.dir.to_owned(), found.checkpoint.unwrap_or_default());
-        if let Some(instance) = contents.instance.filter(|instance| *instance != settings.remembered) {
-            let is_unused = contents.frames == 0 && contents.last_order.is_none_or(|last| last.get() == 0);
-            if settings.remembered != Instance::NONE || !self.plan.journal().on {
-                return Err(Problem::OtherInstance { dir, found: instance, named: settings.remembered, is_unused });
-            }
-            // Otherwise the power may have failed during bootstrap, and the servers must be free to start over.
-            if !is_unused {
-                (settings.remembered, settings.terms.vacant) = (instance, 0);
-            }
-        }
-        found.damage.map_or(Ok(()), |damage| Err(Problem::Damaged { dir, what: damage.to_string() }))
-    }
-
-    fn replay(&mut self, journal: &mut Journal<Dir>, replica: &mut Replica<Waiter>) -> Result<Recovered, Problem> {
+    fn replay(&mut self, journal: &mut Journal<Dir>, replica: &mut Replica<Waiter>) -> Result<Recovered, JournalError> {
         // The tables are filled much faster once they are in huge pages.
         let _reported_later = huge_pages::advise();
         let (most, mut failure) = (journal.found().records, None);
@@ -258,12 +319,7 @@ impl Recovery<'_> {
         // A replay that was cut short looks like a shorter journal.
         self.unless_stopped()?;
         failure.map_or(Ok(()), Err)?;
-        let dir = self.dir.to_owned();
-        recovered.map_err(|error| match error {
-            RecoveryError::Servers { found, configured } => Problem::Servers { dir, found, configured },
-            RecoveryError::NoMemory { bytes } => Problem::NoMemory { dir, bytes },
-            RecoveryError::Invalid(_) => Problem::Damaged { dir, what: error.to_string() },
-        })
+        recovered.map_err(|error| JournalError::of_recovery(self.dir.clone(), error))
     }
 
     /// Reports progress if that is due. Returns false once the server was asked to stop.
@@ -278,8 +334,12 @@ impl Recovery<'_> {
         !(self.plan.is_stopped)()
     }
 
-    fn unless_stopped(&self) -> Result<(), Problem> {
-        if (self.plan.is_stopped)() { Err(Problem::Stopped) } else { Ok(()) }
+    fn unless_stopped(&self) -> Result<(), JournalError> {
+        if (self.plan.is_stopped)() {
+            Err(JournalError::io(&self.dir, "read", io::ErrorKind::Interrupted.into()))
+        } else {
+            Ok(())
+        }
     }
 }
 

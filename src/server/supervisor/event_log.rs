@@ -13,6 +13,7 @@ use super::{REPORT_EVERY, ids};
 use crate::protocol::replica::{Apart, Event, SnapshotReason, Step, Waited};
 use crate::server::config::as_written;
 use crate::server::startup::Assembly;
+use crate::stats::findings::Finding;
 use crate::stats::metrics::{CHANGEABLE, State};
 use crate::types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 use crate::wire::PAYLOAD_MIN;
@@ -114,6 +115,7 @@ impl LogLine {
                 let (level, text) = path_message(server, bytes, configured);
                 Self::new(level, "path", text).about(server)
             }
+            Event::JournalSuperseded => Self::new(Warn, "journal_outdated", superseded_message(journal_dir)),
             Event::TrustsJournals { waited } => Self::new(Warn, "trusts_journals", trusts_message(waited)),
             Event::IdsForgotten { count } => Self::new(Warn, "ids_forgotten", forgotten_message(count)),
             Event::PeerTooOld { server } => Self::new(Error, "too_old", too_old_message(server)).about(server),
@@ -164,6 +166,9 @@ impl EventLog {
         if let Event::Entered { epoch, step: Some(step), .. } = event {
             stats.changed(epoch, step);
         }
+        if matches!(event, Event::JournalSuperseded | Event::GaveUp { why: SnapshotReason::SetBack { .. } }) {
+            stats.block().disk_finding.set(Finding::JournalOutdated as u64);
+        }
         let LogLine { level, kind, key, text } = LogLine::of(event, shared, &self.journal_dir);
         if level != Level::Info {
             stats.note(&key, &text);
@@ -203,7 +208,7 @@ impl EventLog {
 /// Whether an event only says that a server has to catch up. A lost instance has nothing to catch up with.
 const fn is_about_catching_up(event: &Event) -> bool {
     matches!(event, Event::NotNamed { .. } | Event::GaveUp { .. } | Event::PeerNotNamed { is_second: false, .. })
-        && !matches!(event, Event::GaveUp { why: SnapshotReason::Restored { .. } })
+        && !matches!(event, Event::GaveUp { why: SnapshotReason::Restored { .. } | SnapshotReason::SetBack { .. } })
 }
 
 /// A parenthesis for a log message that says how long a server was waited for; empty if it was not.
@@ -248,6 +253,15 @@ fn lost_message(instance: Instance, journal_dir: &Path) -> String {
          Numbers start again from 1 only when you say so: stop all servers, run \
          `ordain new-instance --config FILE --id N --yes {instance}` for each, and start them",
         journal_dir.display()
+    )
+}
+
+fn superseded_message(journal_dir: &Path) -> String {
+    format!(
+        "the journal in {} is outdated: the others know a later process of this server, which did not write it. This server has \
+         no vote until it has rejoined. If it cannot, {}",
+        journal_dir.display(),
+        Finding::JournalOutdated.fix()
     )
 }
 
@@ -375,6 +389,10 @@ fn reason_message(why: SnapshotReason) -> String {
         }
         SnapshotReason::Restored { witness: Some(server) } => format!(
             "server {server} has heard more from this process than it remembers, so its virtual machine was restored or copied"
+        ),
+        SnapshotReason::SetBack { witness } => format!(
+            "its journal is outdated, since it lacks what server {witness} has seen it acknowledge. If it cannot rejoin, {}",
+            Finding::JournalOutdated.fix()
         ),
         SnapshotReason::Unused => "too few servers are left of an instance in which nothing was ordered".to_owned(),
         SnapshotReason::NoMemory { bytes } => format!(

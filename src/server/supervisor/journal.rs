@@ -1,31 +1,26 @@
-//! The supervisor's side of the journal: logs trouble with its disk, and leaves the state on disk at a clean stop.
+//! The supervisor's side of the journal: logs trouble with its disk.
 //!
-//! **Why a thread saves the state.** A frozen file system never answers, and the server must still end.
 //! **Invariants**: the supervisor touches no file of the journal; each problem is logged once, with its fix.
-//! **Limits**: a stop waits [`DISK_TIMEOUT`] for a disk that makes no progress. **Not here**: `startup::recovery`.
+//! **Not here**: the start (`startup::recovery`), the stop (`save`).
 use std::path::PathBuf;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::time::Duration;
+use std::sync::mpsc::{self, Receiver};
 
 use tracing::info;
 
 use super::alarms::{Change, Lasting, SILENCE, seconds};
 use super::ids;
+use super::save::{Keeper, OnDisk};
 use super::stats_file::StatsFile;
-use crate::engine::clock;
+use crate::journal;
 use crate::journal::thread::{Link, Monitor};
-use crate::journal::{self, JournalError};
 use crate::protocol::journal::Health;
-use crate::protocol::replica::{Answer, Event, Outbox, Refused, Replica, Sender, To};
-use crate::protocol::requests::in_flight::RequestKey;
 use crate::server::config::Config;
-use crate::server::order::Waiter;
 use crate::server::order::journal::LastState;
+use crate::server::startup::recovery::Started;
 use crate::stats::metrics::Order;
 use crate::stats::outage::{FIX_DISK, FIX_JOURNAL, SLOW_SYNC};
-use crate::types::{LocalTime, ServerId, ServerSet, Span};
+use crate::types::{Instance, LocalTime, ServerId, ServerSet, Span};
 
-const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a pause of the whole process, the disk seems stalled for a moment.
 const STALL_GRACE: Span = Span::millis(200);
 /// A stall is over once the journal has been current for this long, so that a slow disk does not fill the log.
@@ -46,7 +41,7 @@ pub(crate) struct JournalWatch {
     patience: Option<Span>,
     /// The journal's thread, until its failure is logged.
     thread: Option<Monitor>,
-    has_failed: bool,
+    keeper: Keeper,
     last_state: Receiver<LastState>,
     stall: Lasting,
     /// When the journal was last seen to be behind.
@@ -64,7 +59,7 @@ impl JournalWatch {
         config: &Config,
         id: ServerId,
         table_bytes: u64,
-        link: Option<&Link>,
+        started: &Started,
     ) -> (Self, mpsc::Sender<LastState>) {
         let (ended, last_state) = mpsc::channel();
         let watch = Self {
@@ -73,8 +68,8 @@ impl JournalWatch {
             dir: config.journal_dir(id),
             is_on: config.settings().journal.on,
             patience: config.settings().journal.patience,
-            thread: link.map(Link::monitor),
-            has_failed: false,
+            thread: started.link.as_ref().map(Link::monitor),
+            keeper: Keeper::new(config.journal_dir(id), config.settings().journal.on, started),
             last_state,
             stall: Lasting::default(),
             behind_at: LocalTime::default(),
@@ -88,6 +83,7 @@ impl JournalWatch {
 
     /// Logs the problems that began or ended.
     pub(super) fn poll(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
+        self.keeper.poll(order);
         self.check_failure(stats);
         self.check_stall(order, stats, now);
         if !self.is_on {
@@ -130,15 +126,12 @@ impl JournalWatch {
         }
     }
 
-    /// Returns whether the journal's thread has failed.
-    fn check_failure(&mut self, stats: &mut StatsFile) -> bool {
+    fn check_failure(&mut self, stats: &mut StatsFile) {
         let thread = self.thread.take_if(|thread| thread.error().is_some());
         if let Some(error) = thread.as_ref().and_then(Monitor::error) {
             let cost = if self.is_on { &format!("{NO_VOTE}: {FIX_DISK}; {FIX_JOURNAL}") } else { NO_HEIR };
             stats.error("journal_failed", &format!("{error}. {cost}"));
-            self.has_failed = true;
         }
-        self.has_failed
     }
 
     fn check_stall(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
@@ -162,63 +155,10 @@ impl JournalWatch {
         }
     }
 
-    /// After the last turn: syncs the journal's tail, or saves the whole state if the journal is off or has failed.
-    /// Returns whether the disk holds all that this server has voted on.
-    pub(super) fn finish(mut self, stats: &mut StatsFile) -> bool {
-        let Ok(LastState { replica, link }) = self.last_state.try_recv() else { return false };
-        let since = clock::monotonic();
-        // With the journal off, the thread may still be removing the state that this process began with.
-        let is_finished = link.is_none_or(|link| link.finish(DISK_TIMEOUT));
-        let is_frozen = !self.check_failure(stats) && !is_finished;
-        if self.is_on && !self.has_failed {
-            if is_frozen {
-                stats.warn("journal_not_closed", &format!("{}. {TAIL_LOST}", self.frozen()));
-            }
-            return replica.journal_status(since).health != Health::Rewriting;
-        }
-        let (instance, last) = (replica.instance(), replica.ledger().last_order());
-        let saved = match replica.configuration() {
-            None => Ok(false),
-            Some(_) if is_frozen => Err(self.frozen()),
-            Some(_) => self.save(replica),
-        };
-        match &saved {
-            Ok(true) => {
-                let ms = clock::monotonic().since(since).get() / 1_000_000;
-                info!("state saved in {}: instance {instance} up to number {last}, in {ms} ms", self.dir.display());
-            }
-            Ok(false) => {}
-            Err(why) => stats.error("state_not_saved", &format!("{NOT_SAVED}: {why}")),
-        }
-        saved == Ok(true)
-    }
-
-    /// Returns whether there was a state to save.
-    fn save(&self, mut replica: Replica<Waiter>) -> Result<bool, String> {
-        let mut rng = fastrand::Rng::with_seed(getrandom::u64().map_err(|cause| format!("getrandom: {cause}"))?);
-        let (dir, id, (progress, steps)) = (self.dir.clone(), self.id, mpsc::sync_channel(1));
-        let save = move || -> Result<bool, JournalError> {
-            journal::save(&dir, id, &mut rng, |append| {
-                let append = |head: &[u8], body: &[u8]| {
-                    append(head, body);
-                    let _one_is_enough = progress.try_send(());
-                };
-                replica.save_state(clock::monotonic(), &mut Saver(append))
-            })
-        };
-        let thread = std::thread::Builder::new().name("journal".to_owned()).spawn(save);
-        let thread =
-            thread.map_err(|cause| format!("no thread to write it: {cause}; see `ulimit -u` and TasksMax="))?;
-        if std::iter::repeat_with(|| steps.recv_timeout(DISK_TIMEOUT)).find_map(Result::err)
-            == Some(RecvTimeoutError::Timeout)
-        {
-            return Err(self.frozen());
-        }
-        thread.join().map_err(|_| "its thread panicked".to_owned())?.map_err(|error| error.to_string())
-    }
-
-    fn frozen(&self) -> String {
-        format!("the disk of {} took no write for {} s; look at that disk", self.dir.display(), DISK_TIMEOUT.as_secs())
+    /// After the last turn: leaves the state on disk. `named` is what the instance file says now.
+    pub(super) fn finish(mut self, named: Instance, stats: &mut StatsFile) -> OnDisk {
+        self.check_failure(stats);
+        self.last_state.try_recv().map_or(OnDisk::NoState, |last| self.keeper.finish(last, named, stats))
     }
 }
 
@@ -237,31 +177,10 @@ fn save_bytes(order: &Order, table_bytes: u64) -> u64 {
     SAVE_BASE_BYTES + data + data / 8 + sizes.into_iter().max().unwrap_or(0).min(table_bytes)
 }
 
-/// The outbox of a replica that has had its last turn, and only appends to a journal.
-struct Saver<F>(F);
-
-impl<F: FnMut(&[u8], &[u8])> Outbox<Waiter> for Saver<F> {
-    fn datagram(&mut self, _: To, _: Sender, _: &[u8]) {}
-    fn answer(&mut self, _: Waiter, _: &Answer<'_>) {}
-    fn confirm(&mut self, _: Waiter, _: &RequestKey) {}
-    fn refuse(&mut self, _: Waiter, _: &Refused) {}
-    fn event(&mut self, _: Event) {}
-
-    fn journal_room(&self) -> usize {
-        usize::MAX
-    }
-
-    fn journal_append(&mut self, head: &[u8], body: &[u8]) {
-        self.0(head, body);
-    }
-}
-
 const NO_VOTE: &str = "This server does not vote any more, so the order needs a majority of the others; with them it still \
                        serves clients";
 const NO_HEIR: &str = "The state of the last stop is still there, so this server cannot help to restart the order. Restart it \
                        once the disk is fixed";
-const TAIL_LOST: &str = "The journal's last records are not synced; this server had not voted on them";
-const NOT_SAVED: &str = "this server's state is not saved, so this stop counts as a crash";
 
 /// The log message of a bare majority of restarted servers (R-ONE-MORE).
 fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) -> String {

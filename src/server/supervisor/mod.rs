@@ -1,7 +1,7 @@
 //! The supervisor: the main thread of a running server. It handles readiness, signals, the log and shutdown.
 //!
 //! - `event_log` logs the replica's events; `alarms` logs lasting problems, each with its fix.
-//! - `journal` watches the journal's disk, and saves the state at a clean stop.
+//! - `journal` watches the journal's disk; `save` leaves the state there at a clean stop.
 //! - [`metrics_view`] reads the roles' metrics; [`prometheus`] serves them.
 //! - [`stats_file`] maintains the stats file and [`latency_logs`] the interval logs; `stats_writer` is the thread that
 //!   waits for the disk on their behalf.
@@ -21,6 +21,7 @@ pub mod latency_logs;
 pub mod metrics_view;
 pub mod prometheus;
 mod restore_files;
+mod save;
 pub(crate) mod sighup;
 pub mod stats_file;
 mod stats_writer;
@@ -35,6 +36,7 @@ use tracing::{error, info, warn};
 use self::alarms::{Alarms, Report};
 use self::event_log::EventLog;
 use self::restore_files::FileRestorer;
+use self::save::OnDisk;
 use self::stats_file::StatsFile;
 use self::systemd::Manager;
 use super::order::ENDS_ORDER;
@@ -70,6 +72,8 @@ pub enum End {
     },
     /// A worker thread ended unexpectedly. This is a bug.
     Died,
+    /// It could not save its state, so the stop counts as a crash.
+    Unsaved,
 }
 
 /// Monitors a running server until it ends. `signals` counts the stop signals received.
@@ -148,7 +152,8 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
     }
     let left = metrics.order.under_way.get();
     let needed = metrics.order.needed.get();
-    let is_saved = server.journal.finish(&mut stats_file);
+    let on_disk = server.journal.finish(server.memory.read().unwrap_or_default().instance, &mut stats_file);
+    let is_saved = on_disk == OnDisk::State;
     stats_file.block().state_saved.set(is_saved.into());
     match (needed, is_saved) {
         (0, _) => {}
@@ -162,6 +167,10 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
         error!(left, "ended before all was finished: other servers did not answer in time");
         stats_file.ended(Ended::Cut, &metrics);
         return End::Cut { left };
+    }
+    if on_disk == OnDisk::Failed {
+        stats_file.ended(Ended::Cut, &metrics);
+        return End::Unsaved;
     }
     if needed == 0 || needed == ENDS_ORDER {
         info!("stopped gracefully");

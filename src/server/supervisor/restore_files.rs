@@ -9,7 +9,7 @@
 use tracing::{error, warn};
 
 use crate::server::startup::Assembly;
-use crate::types::{LocalTime, Span};
+use crate::types::{Instance, LocalTime, Span};
 
 /// How often the files are checked.
 const EVERY: Span = Span::millis(500);
@@ -61,13 +61,13 @@ fn restore(server: &mut Assembly, restored: &mut Vec<&'static str>) -> Result<()
     if server.memory.restore_lock()? {
         restored.push("lock");
     }
-    let saved = server.saved();
-    if server.memory.read().ok() != Some(saved) {
-        server.memory.write(&saved)?;
-        restored.push("instance");
+    let (saved, mut instance) = (server.saved(), Ok(()));
+    // A file without an instance permits a bootstrap, which is for the operator to do.
+    if saved.instance != Instance::NONE && server.memory.read().ok() != Some(saved) {
+        instance = server.memory.update(&saved).map(|()| restored.push("instance"));
     }
     if server.figures.restore()? {
         restored.push("the stats file");
     }
-    Ok(())
+    Ok(instance?)
 }

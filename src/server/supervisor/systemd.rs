@@ -84,6 +84,11 @@ pub(crate) fn still_starting(status: &str) {
     notify(&[NotifyState::Status(status), extension()]);
 }
 
+/// Asks for more time to stop, and feeds the watchdog, which no turn does any more.
+pub(super) fn still_stopping() {
+    notify(&[NotifyState::Watchdog, extension()]);
+}
+
 fn extension() -> NotifyState<'static> {
     NotifyState::ExtendTimeoutUsec(u32::try_from(EXTEND_BY.as_micros()).unwrap_or(u32::MAX))
 }

@@ -18,6 +18,7 @@ use crate::stats::outage::Outage;
 use crate::types::majority_of;
 
 mod absence;
+mod findings;
 mod outage;
 #[cfg(test)]
 mod tests;
@@ -65,6 +66,7 @@ impl Verdict {
         // or to turn journals on.
         let warnings = backlogs::warning(servers).into_iter().chain(limits::warnings(servers));
         let warnings = warnings.chain(journal::warning(servers)).chain(journal::no_room(servers));
+        let warnings = warnings.chain(findings::unresolved(servers, true)).chain(findings::resolved(servers));
         verdict.line.extend(warnings.map(|warning| format!("; {warning}")));
         verdict
     }

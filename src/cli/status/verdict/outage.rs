@@ -111,6 +111,15 @@ fn of_disks(servers: &[Report], absent: &str) -> Option<String> {
 
 /// Why nothing is ordered, and what to do.
 pub(super) fn why_not(servers: &[Report]) -> String {
+    let mut found: Vec<String> = super::findings::unresolved(servers, false).collect();
+    if !found.is_empty() {
+        let absent = Some(absent(servers)).filter(|absent| !absent.is_empty());
+        found.extend(absent.map(|absent| format!("{absent}: the order may go on once they run")));
+        found.extend(
+            of_lost(servers).map(|_| "if those disks are gone for good, see `ordain new-instance --help`".into()),
+        );
+        return found.join("; ");
+    }
     if let Some(lost) = of_lost(servers) {
         return lost;
     }

@@ -15,7 +15,12 @@ impl<W: Copy> Replica<W> {
 
     /// Whether this process is to form an instance. One that belongs to an instance only looks for its members.
     fn coordinates(&self) -> bool {
-        self.remembered() == Instance::NONE && self.quorum.me() == coordinator(self.founders())
+        self.instance_loss.may_bootstrap() && self.quorum.me() == coordinator(self.founders())
+    }
+
+    /// R-BEGIN: this process may join an instance, but helps to form none.
+    pub(crate) fn forbid_bootstrap(&mut self) {
+        self.instance_loss.forbid_bootstrap();
     }
 
     /// The peers that bootstrap waits for; for the log.
@@ -65,7 +70,7 @@ impl<W: Copy> Replica<W> {
             return self.send_exists(from, out);
         }
         let is_coordinator = from.instance == Instance::NONE && from.server == coordinator(self.founders());
-        if !is_coordinator || self.remembered() != Instance::NONE {
+        if !is_coordinator || !self.instance_loss.may_bootstrap() {
             return;
         }
         if hello.inc != from.incarnation {

@@ -4,10 +4,11 @@ use crate::protocol::epoch_change::choose::Wishes;
 use crate::protocol::membership::heirs::suffice;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::Event;
-use crate::protocol::replica::io::{Now, Outbox, Sender};
+use crate::protocol::replica::io::{Now, Outbox, Sender, To};
 use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::{LocalTime, ServerSet, Span};
-use crate::wire::peer::Reason;
+use crate::types::{LocalTime, ServerId, ServerSet, Span};
+use crate::wire::Features;
+use crate::wire::peer::{Reason, Recovered, SetBack};
 
 impl<W: Copy> Replica<W> {
     /// Whether this process votes in the name of a predecessor whose journal it has read.
@@ -22,12 +23,46 @@ impl<W: Copy> Replica<W> {
         self.is_member() || self.is_heir()
     }
 
+    /// Whether the installed configuration names this process or a predecessor, whether or not it holds the bases.
+    pub(crate) fn is_named_or_heir(&self) -> bool {
+        self.is_in_configuration() || self.state.heirs.is_heir()
+    }
+
     /// Whether the sender is an heir whose vote counts. That of a copy, which runs beside the member, does not.
     pub(crate) fn is_voting_heir(&self, now: Now, from: Sender) -> bool {
-        let is_copy = || {
-            self.instance_loss.is_duplicate(from, &self.state.peers) && self.members_heard(now).contains(from.server)
-        };
-        self.state.heirs.contains(from) && !is_copy()
+        self.state.heirs.contains(from) && !self.is_copy(now, from) && !self.doubts(from)
+    }
+
+    fn is_copy(&self, now: Now, from: Sender) -> bool {
+        self.instance_loss.is_duplicate(from, &self.state.peers) && self.members_heard(now).contains(from.server)
+    }
+
+    fn doubts(&self, heir: Sender) -> bool {
+        let judges = self.settings.speaks.has(Features::WITNESS) && !self.settings.plant.is(RemovedRule::NoWitness);
+        judges && self.configuration().zip(self.acks()).is_some_and(|it| self.state.witness.doubts(heir, it))
+    }
+
+    /// What this process states to `peer` with each JOIN, if it is an heir and that one understands it.
+    pub(crate) fn recovered_for(&self, peer: ServerId) -> Option<Recovered> {
+        let member = self.configuration()?.incarnation(self.quorum.me())?;
+        let is_understood = self.state.features.of(peer).1.and(self.settings.speaks).has(Features::WITNESS);
+        (self.state.heirs.is_heir() && is_understood).then_some(Recovered { member, ..self.state.recovered? })
+    }
+
+    /// Handles RECOVERED (R-WITNESS). The journal of a member that has been replaced is old, but not set back.
+    pub(crate) fn on_recovered(&mut self, now: Now, from: Sender, stated: &Recovered, out: &mut impl Outbox<W>) {
+        self.state.witness.on_recovered(from, stated);
+        let is_of_member = self.is_named(Sender { incarnation: stated.member, ..from });
+        if is_of_member && self.doubts(from) && !self.is_copy(now, from) {
+            self.send_message(To::One(from.server), out, |body| SetBack { heir: from.incarnation }.put(body));
+        }
+    }
+
+    /// Handles SET_BACK. The next turn discards the state.
+    pub(crate) fn on_set_back(&mut self, from: ServerId, set_back: SetBack) {
+        if set_back.heir == self.incarnation {
+            self.state.exposed_by = Some(from);
+        }
     }
 
     pub(crate) fn heirs_heard(&self, now: Now) -> ServerSet {

@@ -12,6 +12,14 @@ impl<W: Copy> Replica<W> {
         self.instance_loss.remembered()
     }
 
+    /// Binds a process that has had no turn to the instance that its disks name, if they name one.
+    pub(crate) fn remember(&mut self, instance: Instance) {
+        if instance != Instance::NONE {
+            self.instance_loss.remember(instance);
+            self.settings.terms.vacant = 0;
+        }
+    }
+
     /// Whether this server's instance is lost, or another instance is running. The server then stops ordering, and an
     /// operator decides.
     #[must_use]
@@ -55,7 +63,7 @@ impl<W: Copy> Replica<W> {
                 now.local,
                 self.quorum,
                 installed,
-                self.is_in_configuration() || self.state.heirs.is_heir(),
+                self.is_named_or_heir(),
                 peers,
                 round_trip,
             )

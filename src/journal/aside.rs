@@ -1,0 +1,70 @@
+//! Moves a journal out of the way, and back.
+//!
+//! **Invariants**: every block is kept. Only the unused ends of the files are given back to the file system.
+
+use std::io;
+use std::path::PathBuf;
+
+use super::error::JournalError;
+use super::format::{BlockHeader, FILE_HEADER_LEN, FileHeader, Position, VERSION, block_len};
+use super::lineage::Lineage;
+use super::reader::{Journal, WINDOW};
+use super::storage::Volume;
+
+impl<S: Volume> Journal<S> {
+    /// Moves the files to a directory beside them, and returns that if there were any. This journal is then empty.
+    pub(crate) fn move_aside(&mut self) -> Result<Option<PathBuf>, JournalError> {
+        let dir = self.path();
+        let storage = self.forget();
+        for (file, len) in storage.list().unwrap_or_default() {
+            let _else_it_keeps_its_space = trim(storage, file, len);
+        }
+        storage.move_aside().map_err(|cause| JournalError::io(&dir, "move", cause))
+    }
+
+    /// Leaves the files alone, and becomes an empty journal in a directory beside them. Returns that directory.
+    pub(super) fn step_aside(&mut self) -> PathBuf {
+        self.forget().step_aside()
+    }
+
+    /// Changes places with the journal that `lineage` names, if that lies aside, and is whole and current.
+    pub(super) fn bring_back(mut self, lineage: &Lineage) -> Result<Self, JournalError> {
+        for mut aside in self.storage().asides() {
+            let first = aside.list().ok().and_then(|files| files.into_iter().min());
+            if first.and_then(|(file, _)| header(&mut aside, file)).is_some_and(|it| it.journal == lineage.journal)
+                && let Ok(mut aside) = Self::inspect(aside, |_, _| {})
+                && aside.found().damage.is_none()
+                && !lineage.is_ahead_of(aside.mark())
+            {
+                self.move_aside()?;
+                let moved = self.storage().move_back(aside.storage());
+                moved.map_err(|cause| JournalError::io(&self.path(), "move", cause))?;
+                std::mem::swap(self.storage(), aside.storage());
+                return Ok(aside);
+            }
+        }
+        Ok(self)
+    }
+}
+
+fn header(storage: &mut impl Volume, file: u64) -> Option<FileHeader> {
+    let mut bytes = [0; FILE_HEADER_LEN];
+    storage.read(file, 0, &mut bytes).ok()?;
+    FileHeader::decode(&bytes).filter(|header| header.version == VERSION)
+}
+
+/// Gives back what follows a file's last block, valid or not.
+fn trim<S: Volume>(storage: &mut S, file: u64, len: u64) -> io::Result<()> {
+    let (Some(_), Ok(len)) = (header(storage, file), u32::try_from(len)) else { return Ok(()) };
+    let (mut window, mut end) = (Vec::new(), S::SECTOR);
+    for from in (S::SECTOR..len).step_by(WINDOW) {
+        window.resize(WINDOW.min((len - from) as usize), 0);
+        storage.read(file, from, &mut window)?;
+        for (sector, offset) in window.chunks_exact(S::SECTOR as usize).zip((from..len).step_by(S::SECTOR as usize)) {
+            if let Some(block) = BlockHeader::decode(sector, Position { file, offset }) {
+                end = end.max(offset.saturating_add(block_len(block.len as usize, S::SECTOR)));
+            }
+        }
+    }
+    if end < len { storage.release(file, end) } else { Ok(()) }
+}

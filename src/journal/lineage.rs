@@ -1,0 +1,97 @@
+//! R-LINEAGE: which journal a server had, and how far that had got. It is kept outside the journal.
+//!
+//! **Why.** A journal cannot show that it is an old copy, and an empty directory cannot show that a disk is missing.
+//! **Invariants**: a lineage is never ahead of what is synced. It may lag by any amount, or be lost: then less is
+//! noticed, but no current journal is refused. **Not here**: its file (`server::startup::lineage_file`).
+
+use crate::protocol::journal::record::{Kind, Record};
+use crate::types::{Epoch, Incarnation, Instance};
+use crate::wire::config::ConfigBody;
+use crate::wire::snapshot::{Row, rows};
+
+/// An epoch whose configuration gives a state a vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Vote {
+    pub(crate) instance: Instance,
+    pub(crate) epoch: Epoch,
+}
+
+/// A journal's identity, and where it ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Mark {
+    /// The random id in its files; 0 if there are none.
+    pub(crate) journal: u64,
+    /// All blocks since it was begun, released ones too.
+    pub(crate) blocks: u64,
+    /// The nonce of the process that writes it, or did last.
+    pub(crate) writer: u64,
+    /// There is none unless its last configuration names one of its writers.
+    pub(crate) vote: Option<Vote>,
+}
+
+/// Follows the records, to know whether a journal holds a vote without replaying it.
+#[derive(Debug, Default)]
+pub(super) struct Writers {
+    incarnations: Vec<Incarnation>,
+    configuration: Option<ConfigBody>,
+}
+
+impl Writers {
+    #[inline]
+    pub(super) fn note(&mut self, Record { kind, body }: Record<'_>) {
+        let (incarnations, rest) = match kind {
+            Kind::Start => (body, &[][..]),
+            Kind::Install => (&[][..], body),
+            Kind::Checkpoint | Kind::CheckpointAfterGap => {
+                self.incarnations.clear();
+                super::contents::split_head(body)
+            }
+            _ => return,
+        };
+        self.incarnations.extend(incarnations.as_chunks().0.iter().map(|it| Incarnation::new(u64::from_le_bytes(*it))));
+        if let Some(Ok(Row::Configuration(configuration))) = rows(rest).next() {
+            self.configuration = Some(configuration);
+        }
+    }
+
+    pub(super) fn vote(&self) -> Option<Vote> {
+        let ConfigBody { instance, epoch, incs, .. } = self.configuration?;
+        incs.as_slice().iter().any(|named| self.incarnations.contains(named)).then_some(Vote { instance, epoch })
+    }
+}
+
+/// Where a server's vote was last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Lineage {
+    pub(crate) vote: Vote,
+    /// 0: in memory only, with the journal off.
+    pub(crate) journal: u64,
+    pub(crate) blocks: u64,
+    /// The journal whose place this one has taken; 0 if none.
+    pub(crate) parent: u64,
+}
+
+impl Lineage {
+    /// The lineage once `mark` is synced. A journal without a vote takes no other's place, which may yet come back.
+    pub(crate) fn follow(before: Option<Self>, mark: Mark) -> Option<Self> {
+        let Mark { journal, blocks, vote: Some(vote), .. } = mark else { return before };
+        let before = before.filter(|before| before.vote.instance == vote.instance && journal != 0);
+        let parent = before.map_or(0, |before| if before.journal == journal { before.parent } else { before.journal });
+        Some(Self { vote, journal, blocks, parent })
+    }
+
+    /// Whether `found` is an old copy of this journal, or one that this server has left behind.
+    pub(super) fn is_ahead_of(&self, found: Mark) -> bool {
+        if found.journal == self.journal {
+            return found.blocks < self.blocks;
+        }
+        found.vote.filter(|vote| vote.instance == self.vote.instance).is_some_and(|Vote { epoch, .. }| {
+            epoch < self.vote.epoch || (epoch == self.vote.epoch && found.journal == self.parent)
+        })
+    }
+
+    /// Whether this journal should be there, and `found` is neither it nor a successor.
+    pub(super) fn misses(&self, found: Mark) -> bool {
+        self.journal != 0 && found.journal != self.journal && found.vote.is_none()
+    }
+}

@@ -1,0 +1,56 @@
+//! What the file system under a journal has left, and whether space that is allocated there is really reserved.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use nix::sys::statfs::statfs;
+use nix::sys::statvfs::statvfs;
+
+/// How the names of the directories begin that hold what was in the way.
+pub(super) const ASIDE: &str = "aside-";
+/// tmpfs and ramfs, by their types in `statfs`.
+const IN_MEMORY: [i128; 2] = [0x0102_1994, 0x8584_58f6];
+/// File systems on which a write may need new space, even in an allocated file.
+const COPY_ON_WRITE: [(i128, &str); 4] =
+    [(0x9123_683e, "btrfs"), (0x2fc1_2fc1, "ZFS"), (0xca45_1a4e, "bcachefs"), (0x3434, "NILFS")];
+
+/// `path`, or the directory in which it would be created.
+pub(crate) fn nearest(path: &Path) -> &Path {
+    path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."))
+}
+
+/// The free space of the file system on which `path` is, or would be created.
+pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
+    let found = statvfs(nearest(path))?;
+    // Some file systems do not say how large they are.
+    Ok(if found.blocks() == 0 { u64::MAX } else { found.blocks_available().saturating_mul(found.fragment_size()) })
+}
+
+fn kind(path: &Path) -> i128 {
+    statfs(nearest(path)).map_or(0, |found| found.filesystem_type().0.into())
+}
+
+pub(crate) fn is_in_memory(path: &Path) -> bool {
+    IN_MEMORY.contains(&kind(path))
+}
+
+/// The name of the file system, if it copies on write.
+pub(crate) fn copy_on_write(path: &Path) -> Option<&'static str> {
+    let kind = kind(path);
+    COPY_ON_WRITE.into_iter().find_map(|(of, name)| (of == kind).then_some(name))
+}
+
+pub(super) fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
+}
+
+/// The journals that were moved aside in `dir`.
+pub(super) fn asides(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    entries(dir).filter(|entry| entry.file_name().to_string_lossy().starts_with(ASIDE)).map(|entry| entry.path())
+}
+
+/// The space that those take.
+pub(crate) fn aside_bytes(dir: &Path) -> u64 {
+    asides(dir).flat_map(|aside| entries(&aside)).flat_map(|file| file.metadata()).map(|it| it.blocks() * 512).sum()
+}

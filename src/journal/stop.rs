@@ -1,0 +1,114 @@
+//! R-SAVE: where a stopping server leaves its state. The simulator runs this code too.
+//!
+//! **Why it looks first.** A disk may have been mounted, or a journal put back, since the start.
+//!
+//! | it finds | its state has a vote | it has none |
+//! |---|---|---|
+//! | nothing, or what this process has read or written | appends a checkpoint | the same |
+//! | a newer journal, or one that belongs to somebody else | saves beside it | saves nothing |
+//! | any other | moves that aside, and saves | saves nothing |
+//!
+//! **Invariants**: a crash meanwhile leaves an incomplete checkpoint, so what was there before still counts.
+
+use std::path::PathBuf;
+
+use super::error::JournalError;
+use super::format::PAYLOAD_MAX;
+use super::lineage::{Mark, Vote};
+use super::reader::Journal;
+use super::storage::Volume;
+use super::writer::Space;
+use crate::protocol::replica::Replica;
+use crate::types::{Instance, ServerId};
+
+/// What a process knows after its last turn.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Stopping {
+    pub(crate) me: ServerId,
+    /// The journal as this process has read it, and as it has last synced it.
+    pub(crate) read: Mark,
+    pub(crate) synced: Mark,
+    pub(crate) vote: Option<Vote>,
+    /// The vote is its own, and not a predecessor's.
+    pub(crate) is_member: bool,
+    /// What the instance file names now.
+    pub(crate) named: Instance,
+}
+
+/// What has become of the state.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Saved {
+    /// There was none, or it had no vote and a journal was in the way.
+    Nothing,
+    /// The next start reads it. `aside` has what was in the way.
+    InPlace { mark: Mark, aside: Option<PathBuf> },
+    /// The next start reads another journal.
+    Beside(PathBuf),
+}
+
+impl Stopping {
+    pub(crate) fn new<W: Copy>(replica: &Replica<W>, read: Mark, synced: Mark, named: Instance) -> Self {
+        let installed = replica.configuration().filter(|_| replica.is_named_or_heir());
+        let vote = installed.map(|installed| Vote { instance: installed.instance, epoch: installed.epoch });
+        Self { me: replica.sender().server, read, synced, vote, is_member: replica.is_in_configuration(), named }
+    }
+
+    fn owns(&self, journal: &Journal<impl Volume>) -> bool {
+        let (found, mark) = (journal.found(), journal.mark());
+        let is_written = mark.journal == self.synced.journal && (mark.writer == self.synced.writer || mark.blocks == 0);
+        let is_known = mark == self.read || is_written;
+        found.files == 0 || (found.damage.is_none() && is_known && mark.blocks >= self.synced.blocks)
+    }
+
+    /// Whether a journal that this process does not own goes before its vote.
+    fn yields_to(&self, journal: &Journal<impl Volume>, own: Vote) -> bool {
+        let (found, mark) = (journal.found(), journal.mark());
+        if found.server.is_some_and(|server| server != u32::from(self.me.id())) {
+            return true;
+        }
+        let Some(other) = mark.vote.filter(|_| found.damage.is_none()) else { return false };
+        if other.instance != own.instance {
+            return self.named != own.instance;
+        }
+        // This process has started from a copy, and the original is back.
+        let is_original =
+            mark.journal == self.read.journal && mark.blocks > self.read.blocks && mark.writer != self.synced.writer;
+        other.epoch > own.epoch || (is_original && !self.is_member)
+    }
+
+    /// Writes one checkpoint. `fill` passes the head and the body of each record to its argument, and returns whether
+    /// there was a state.
+    pub(crate) fn save<S: Volume>(
+        &self,
+        storage: S,
+        rng: &mut fastrand::Rng,
+        fill: impl FnOnce(&mut dyn FnMut(&[u8], &[u8])) -> bool,
+    ) -> Result<Saved, JournalError> {
+        let mut journal = Journal::inspect(storage, |_, _| {})?;
+        let (dir, mut aside, mut beside) = (journal.path(), None, None);
+        match self.vote {
+            _ if self.owns(&journal) => {}
+            None => return Ok(Saved::Nothing),
+            Some(own) if self.yields_to(&journal, own) => beside = Some(journal.step_aside()),
+            Some(_) => aside = journal.move_aside()?,
+        }
+        let mut writer = journal.of(self.me)?.into_writer(Space::ON_DEMAND, rng)?;
+        let (mut records, mut written) = (Vec::new(), Ok(()));
+        let has_state = fill(&mut |head, body| {
+            if records.len() + head.len() + body.len() > PAYLOAD_MAX {
+                if written.is_ok() {
+                    written = writer.write(&records);
+                }
+                records.clear();
+            }
+            records.extend_from_slice(head);
+            records.extend_from_slice(body);
+        });
+        if !has_state {
+            return Ok(Saved::Nothing);
+        }
+        let mark = written.and_then(|()| writer.write(&records)).and_then(|()| writer.close());
+        let mark = mark.map_err(|cause| JournalError::io(&dir, "write", cause))?;
+        Ok(beside.map_or(Saved::InPlace { mark, aside }, Saved::Beside))
+    }
+}

@@ -1,0 +1,94 @@
+//! R-BEGIN: tells a first start from a state directory whose disk is missing.
+//!
+//! **How.** With `bootstrap = "manual"`, only the instance file of `ordain new-instance` permits one. Otherwise a server
+//! leaves a *marker* beside its configuration, if it may write there. The marker identifies its state directory and each
+//! directory above it. If the nearest of these that exists is still the same, the state was deleted, as scripts do to start
+//! over. If it is another, the disk has changed.
+use std::fs;
+use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use super::permissions;
+use crate::keys::keyring::{KeyId, Keyring};
+use crate::keys::regular;
+use crate::server::config::Config;
+use crate::server::config::schema::Bootstrap;
+use crate::stats::findings::Finding;
+use crate::types::ServerId;
+
+const MARKER_BYTES_MAX: u64 = 64 << 10;
+
+/// The marker of one server.
+#[derive(Debug)]
+pub(crate) struct Marker {
+    path: PathBuf,
+    state_dir: PathBuf,
+    /// Its first lines. The marker of another cluster or state directory says nothing about this one.
+    head: String,
+    bootstrap: Bootstrap,
+}
+
+impl Marker {
+    pub(crate) fn new(config: &Config, id: ServerId, keyring: &Keyring) -> Self {
+        let state_dir = std::path::absolute(config.state_dir(id)).unwrap_or_default();
+        let (cluster, bootstrap) = (KeyId::of(keyring.current()), config.settings().cluster.bootstrap);
+        let head = format!("ordain marker, version 1\ncluster {cluster}\nstate_dir {}\n", state_dir.display());
+        Self { path: config.path().with_file_name(format!(".ordain-{id}.marker")), state_dir, head, bootstrap }
+    }
+
+    fn read(&self) -> Option<String> {
+        let mut text = String::new();
+        regular::open(&self.path).ok()?.take(MARKER_BYTES_MAX).read_to_string(&mut text).ok()?;
+        text.strip_prefix(&self.head).map(str::to_owned)
+    }
+
+    /// Why the server must not help to form an instance, if it has no instance file. Call this before its state
+    /// directory is created.
+    pub(crate) fn objection(&self) -> Option<Finding> {
+        if self.has_instance_file() {
+            return None;
+        }
+        let before = self.read().unwrap_or_default();
+        let mut pairs = self.state_dir.ancestors().zip(before.lines());
+        if pairs.find_map(|(dir, before)| Some(identity(dir)? != before)) == Some(true) {
+            return Some(Finding::StateMissing);
+        }
+        (self.bootstrap == Bootstrap::Manual).then_some(Finding::NotPermitted)
+    }
+
+    /// Records the directories as they are, now that they hold an instance file.
+    pub(super) fn leave(&self) {
+        let dirs: String = self.state_dir.ancestors().map(|dir| identity(dir).unwrap_or_default() + "\n").collect();
+        if self.read().as_ref() != Some(&dirs) {
+            let _usually_absent = fs::remove_file(&self.path);
+            // The directory of the configuration is often read-only.
+            if regular::create(&self.path, &format!("{}{dirs}", self.head), 0o644).is_ok() {
+                permissions::hand_over(&self.path, 0o644, 0);
+            }
+        }
+    }
+
+    /// Like [`Self::objection`], and brings the marker up to date.
+    pub(super) fn at_start(&self) -> Option<Finding> {
+        let objection = self.objection();
+        if self.has_instance_file() {
+            self.leave();
+        } else if objection != Some(Finding::StateMissing) && self.read().is_some() {
+            let _as_far_as_possible = fs::remove_file(&self.path);
+        }
+        objection
+    }
+
+    fn has_instance_file(&self) -> bool {
+        self.state_dir.join("instance").exists()
+    }
+}
+
+/// The inode and its time of birth, which a reboot keeps, unlike the number of the device.
+fn identity(dir: &Path) -> Option<String> {
+    let found = fs::metadata(dir).ok()?;
+    let born = found.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+    Some(format!("{} {}", found.ino(), born.as_nanos()))
+}

@@ -1,0 +1,152 @@
+//! The file `lineage` in a server's state directory: which journal the server had ([`Lineage`]), and where.
+//!
+//! **Why not in the instance file.** Earlier releases must go on reading that, and this one changes with every sync.
+//! **How it is written**: in place, since what changes lies in the first sector. It is synced only when more than the count
+//! of blocks has changed: a sync here would delay the journal's.
+//! **Invariants**: a file that this process has not seen is overwritten only by a later lineage of the same instance.
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use super::instance_file::digest;
+use super::permissions;
+use crate::journal::{Lineage, Vote};
+use crate::keys::regular;
+use crate::types::{Epoch, Instance, ServerId};
+
+const FILE_BYTES_MAX: u64 = 8 << 10;
+const TITLE: &str = "ordain lineage file, version 1\n";
+
+#[derive(Clone, Debug)]
+pub(crate) struct LineageFile {
+    path: PathBuf,
+    id: ServerId,
+    /// What this process has read or written last.
+    seen: Option<Contents>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Contents {
+    server: u64,
+    lineage: Lineage,
+    dir: PathBuf,
+}
+
+impl LineageFile {
+    /// A file that cannot be read counts as none: it only ever adds evidence.
+    pub(crate) fn read(state_dir: &Path, id: ServerId) -> Self {
+        let path = state_dir.join("lineage");
+        Self { seen: Contents::read(&path), path, id }
+    }
+
+    fn own(&self) -> Option<&Contents> {
+        self.seen.as_ref().filter(|seen| seen.server == u64::from(self.id.id()))
+    }
+
+    pub(crate) fn lineage(&self) -> Option<Lineage> {
+        self.own().map(|own| own.lineage)
+    }
+
+    /// Where the journal was, unless that is `dir`.
+    pub(crate) fn elsewhere(&self, dir: &Path) -> Option<&Path> {
+        let real = |dir: &Path| dir.canonicalize().or_else(|_| std::path::absolute(dir)).ok();
+        self.own().filter(|own| own.lineage.journal != 0 && real(&own.dir) != real(dir)).map(|own| own.dir.as_path())
+    }
+
+    pub(crate) fn write(&mut self, lineage: Lineage, dir: &Path) -> io::Result<()> {
+        let new = Contents { server: self.id.id().into(), lineage, dir: std::path::absolute(dir)? };
+        let old = Contents::read(&self.path);
+        if old != self.seen && old.as_ref().is_some_and(|old| !new.follows(old)) {
+            return Err(io::Error::other("another file has taken its place, and is left alone; restart this server"));
+        }
+        let (text, flags) = (new.text(), libc::O_NOFOLLOW | libc::O_NONBLOCK);
+        if old.is_none() {
+            // What is there is no lineage, and may be a link to another file.
+            self.remove()?;
+        }
+        let file = File::options().write(true).create_new(old.is_none()).custom_flags(flags).open(&self.path)?;
+        file.write_all_at(text.as_bytes(), 0)?;
+        if old.is_none_or(|old| old.dir != new.dir || Lineage { blocks: lineage.blocks, ..old.lineage } != lineage) {
+            permissions::hand_over(&self.path, 0o644, 0o020);
+            file.set_len(text.len() as u64).and_then(|()| file.sync_all())?;
+        }
+        self.seen = Some(new);
+        Ok(())
+    }
+
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        fs::remove_file(&self.path)
+            .or_else(|cause| if cause.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(cause) })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Contents {
+    fn follows(&self, old: &Self) -> bool {
+        let (new_vote, old_vote) = (self.lineage.vote, old.lineage.vote);
+        (self.server, new_vote.instance) == (old.server, old_vote.instance) && new_vote.epoch > old_vote.epoch
+    }
+
+    fn text(&self) -> String {
+        let Lineage { vote: Vote { instance, epoch }, journal, blocks, parent } = self.lineage;
+        let (server, epoch, dir) = (self.server, epoch.get(), self.dir.display());
+        let fields = format!(
+            "server {server}\ninstance {instance}\nepoch {epoch:08x}\njournal {journal:016x}\nblocks {blocks:016x}\n\
+             parent {parent:016x}\ndir {dir}\n"
+        );
+        format!("{TITLE}check {}\n{fields}", digest(&fields))
+    }
+
+    fn read(path: &Path) -> Option<Self> {
+        let mut text = String::new();
+        regular::open(path).ok()?.take(FILE_BYTES_MAX).read_to_string(&mut text).ok()?;
+        let mut values = text.lines().skip(2).filter_map(|line| Some(line.split_once(' ')?.1));
+        let mut number = || u64::from_str_radix(values.next()?, 16).ok();
+        let (server, instance, epoch) = (number()?, Instance::new(number()?), Epoch::new(number()?.try_into().ok()?));
+        let lineage =
+            Lineage { vote: Vote { instance, epoch }, journal: number()?, blocks: number()?, parent: number()? };
+        Some(Self { server, lineage, dir: values.next()?.into() }).filter(|contents| contents.text() == text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lineage(instance: u64, epoch: u32) -> Lineage {
+        let vote = Vote { instance: Instance::new(instance), epoch: Epoch::new(epoch) };
+        Lineage { vote, journal: 7, blocks: 300, parent: 5 }
+    }
+
+    #[test]
+    fn a_changed_file_counts_as_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let read = || LineageFile::read(dir.path(), ServerId::default());
+        read().write(lineage(1, 2), Path::new("/a disk/journal")).unwrap();
+        assert_eq!(read().lineage(), Some(lineage(1, 2)));
+        assert_eq!(read().elsewhere(dir.path()), Some(Path::new("/a disk/journal")));
+        let whole = fs::read(read().path()).unwrap();
+        for at in 0..whole.len() {
+            let mut flipped = whole.clone();
+            flipped[at] ^= 1;
+            fs::write(read().path(), flipped).unwrap();
+            assert_eq!(read().lineage(), None, "byte {at}");
+        }
+    }
+
+    #[test]
+    fn a_file_that_appears_later_gives_way_only_to_a_later_epoch_of_its_instance() {
+        let dir = tempfile::tempdir().unwrap();
+        let read = || LineageFile::read(dir.path(), ServerId::default());
+        let mut running = read();
+        read().write(lineage(1, 2), dir.path()).unwrap();
+        for (own, is_written) in [(lineage(9, 3), false), (lineage(1, 1), false), (lineage(1, 3), true)] {
+            assert_eq!(running.write(own, dir.path()).is_ok(), is_written);
+            assert_eq!(read().lineage(), Some(if is_written { own } else { lineage(1, 2) }));
+        }
+    }
+}

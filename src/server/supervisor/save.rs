@@ -1,0 +1,225 @@
+//! Keeps the file `lineage` up to date, and leaves the server's state on disk at a clean stop.
+//!
+//! **Why threads do the writing.** A frozen file system never answers, and the server must still end.
+//! **Limits**: a stop waits for as long as its disk makes progress, and tells the service manager so. It gives up after
+//! [`SAVE_TIMEOUT`] without any, or [`CLOSE_TIMEOUT`] if no vote is at stake.
+//! **Not here**: where the state goes (`journal::stop`).
+use std::io;
+use std::path::PathBuf;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::time::Duration;
+
+use tracing::{info, warn};
+
+use super::stats_file::StatsFile;
+use super::systemd;
+use crate::engine::clock;
+use crate::journal::thread::{Link, Monitor};
+use crate::journal::{Dir, Lineage, Mark, Progress, Saved, Stopping, Vote};
+use crate::protocol::journal::Health;
+use crate::protocol::replica::{Answer, Event, Outbox, Refused, Replica, Sender, To};
+use crate::protocol::requests::in_flight::RequestKey;
+use crate::server::order::Waiter;
+use crate::server::order::journal::LastState;
+use crate::server::startup::lineage_file::LineageFile;
+use crate::server::startup::recovery::Started;
+use crate::stats::metrics::Order;
+use crate::types::{Epoch, Instance, Span};
+
+const SAVE_TIMEOUT: Span = Span::secs(30);
+const CLOSE_TIMEOUT: Span = Span::secs(5);
+/// Well within the shortest `WatchdogSec=`.
+const REPORT_EVERY: Duration = Duration::from_millis(200);
+
+/// What a stop has left on disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OnDisk {
+    /// All that this server has voted on.
+    State,
+    /// It had no vote to save.
+    NoState,
+    Failed,
+}
+
+pub(super) struct Keeper {
+    dir: PathBuf,
+    is_on: bool,
+    read: Mark,
+    thread: Option<Monitor>,
+    progress: Progress,
+    /// The last mark that the lineage's thread has taken.
+    sent: Mark,
+    /// The way to that thread, and a channel that closes when it ends.
+    lineage: Option<(SyncSender<Mark>, Receiver<()>)>,
+}
+
+impl Keeper {
+    pub(super) fn new(dir: PathBuf, is_on: bool, started: &Started) -> Self {
+        let ((marks, received), file, to) = (mpsc::sync_channel(1), started.lineage.clone(), dir.clone());
+        let ended = in_thread("lineage", move || write_lineage(file, &to, &received));
+        let lineage = ended.inspect_err(|cause| warn!("the file `lineage` is not written: {cause}")).ok();
+        let (thread, progress) = (started.link.as_ref().map(Link::monitor), started.progress.clone());
+        Self {
+            dir,
+            is_on,
+            read: started.read,
+            thread,
+            progress,
+            sent: Mark::default(),
+            lineage: Some(marks).zip(lineage),
+        }
+    }
+
+    fn synced(&self) -> Mark {
+        self.thread.as_ref().map(Monitor::synced).unwrap_or_default()
+    }
+
+    /// Passes on where this server's vote is now.
+    pub(super) fn poll(&mut self, order: &Order) {
+        let instance = Instance::new(order.remembered.get());
+        let is_member = order.member.get() == 1 && instance != Instance::NONE;
+        let epoch = Epoch::new(order.epoch.get().try_into().unwrap_or(0));
+        let in_memory = Mark { vote: is_member.then_some(Vote { instance, epoch }), ..Mark::default() };
+        let mark = if self.is_on { self.synced() } else { in_memory };
+        if mark != self.sent && self.lineage.as_ref().is_some_and(|(marks, _)| marks.try_send(mark).is_ok()) {
+            self.sent = mark;
+        }
+    }
+
+    /// After the last turn: syncs the journal's tail, or saves the whole state if the journal is off or has failed.
+    /// `named` is what the instance file says now.
+    pub(super) fn finish(
+        &mut self,
+        LastState { replica, link }: LastState,
+        named: Instance,
+        stats: &mut StatsFile,
+    ) -> OnDisk {
+        // With the journal off, the thread may still be removing the state that this process began with.
+        let timeout = if self.is_on { CLOSE_TIMEOUT } else { SAVE_TIMEOUT };
+        let closed = link.map_or(Ok(()), |mut link| self.wait(timeout, || link.finish(REPORT_EVERY).then_some(())));
+        let (on_disk, mark) = if self.is_on && self.thread.as_ref().is_some_and(|thread| thread.error().is_none()) {
+            if let Err(why) = closed {
+                stats.warn("journal_not_closed", &format!("{why}. {TAIL_LOST}"));
+            }
+            let is_whole = replica.journal_status(clock::monotonic()).health != Health::Rewriting;
+            (if is_whole { OnDisk::State } else { OnDisk::NoState }, self.synced())
+        } else if replica.configuration().is_none() {
+            (OnDisk::NoState, self.sent)
+        } else {
+            match closed.and_then(|()| self.save(replica, named)) {
+                Ok(Some(mark)) => (OnDisk::State, mark),
+                Ok(None) => (OnDisk::NoState, self.sent),
+                Err(why) => {
+                    stats.error("state_not_saved", &format!("{NOT_SAVED}: {why}"));
+                    (OnDisk::Failed, self.sent)
+                }
+            }
+        };
+        if let Some((marks, ended)) = self.lineage.take() {
+            let mut marks = Some(marks);
+            let _a_lineage_may_lag = self.wait(CLOSE_TIMEOUT, || {
+                marks.take_if(|marks| marks.try_send(mark).is_ok());
+                result_of(&ended)
+            });
+        }
+        on_disk
+    }
+
+    /// Returns the journal that holds the state, if there was one to save.
+    fn save(&self, mut replica: Replica<Waiter>, named: Instance) -> Result<Option<Mark>, String> {
+        let mut rng = fastrand::Rng::with_seed(getrandom::u64().map_err(|cause| format!("getrandom: {cause}"))?);
+        let (since, instance, last) = (clock::monotonic(), replica.instance(), replica.ledger().last_order());
+        let stopping = Stopping::new(&replica, self.read, self.synced(), named);
+        let (dir, progress) = (self.dir.clone(), self.progress.clone());
+        let saved = in_thread("journal", move || {
+            let dir = Dir::open(&dir)?.reporting(progress);
+            stopping.save(dir, &mut rng, |append| replica.save_state(clock::monotonic(), &mut Saver(append)))
+        });
+        let saved = saved.map_err(|cause| format!("no thread to write it: {cause}; see `ulimit -u` and TasksMax="))?;
+        let saved = self.wait(SAVE_TIMEOUT, || result_of(&saved))?.ok_or("its thread panicked")?;
+        let dir = self.dir.display();
+        match saved.map_err(|error| error.to_string())? {
+            Saved::Nothing => {
+                info!("this process has no vote to save, and leaves {dir} as it is");
+                Ok(None)
+            }
+            Saved::InPlace { mark, aside } => {
+                if let Some(aside) = aside {
+                    warn!("the journal in {dir} was not this server's latest, and was moved to {}", aside.display());
+                }
+                let ms = clock::monotonic().since(since).get() / 1_000_000;
+                info!("state saved in {dir}: instance {instance} up to number {last}, in {ms} ms");
+                Ok(Some(mark))
+            }
+            Saved::Beside(beside) => Err(format!(
+                "{dir} now holds a newer journal, or another's, which is left for the next start; check what is mounted there. \
+                 Instance {instance} up to number {last} was written to {}",
+                beside.display()
+            )),
+        }
+    }
+
+    /// Calls `result`, which waits a little, until it has one or the disk has been silent for `timeout`.
+    fn wait<T>(&self, timeout: Span, mut result: impl FnMut() -> Option<T>) -> Result<T, String> {
+        let mut progressed = clock::monotonic();
+        while clock::monotonic().since(progressed) < timeout {
+            if let Some(result) = result() {
+                return Ok(result);
+            }
+            systemd::still_stopping();
+            if self.progress.take() {
+                progressed = clock::monotonic();
+            }
+        }
+        let (dir, seconds) = (self.dir.display(), timeout.get() / 1_000_000_000);
+        Err(format!("the disk of {dir} took no write for {seconds} s; look at that disk"))
+    }
+}
+
+fn write_lineage(mut file: LineageFile, dir: &std::path::Path, marks: &Receiver<Mark>) {
+    let mut is_failing = false;
+    for mark in marks.iter().filter(|mark| mark.vote.is_some()) {
+        let failure = Lineage::follow(file.lineage(), mark).and_then(|lineage| file.write(lineage, dir).err());
+        if let (false, Some(cause)) = (std::mem::replace(&mut is_failing, failure.is_some()), failure) {
+            warn!(
+                "{}: {cause}. Until it is written, a start may not notice an outdated journal",
+                file.path().display()
+            );
+        }
+    }
+}
+
+fn in_thread<T: Send + 'static>(name: &str, work: impl FnOnce() -> T + Send + 'static) -> io::Result<Receiver<T>> {
+    let (done, result) = mpsc::channel();
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || done.send(work()).is_ok()).map(|_| result)
+}
+
+/// `None` while the thread runs; then its result, unless it has panicked.
+fn result_of<T>(thread: &Receiver<T>) -> Option<Option<T>> {
+    match thread.recv_timeout(REPORT_EVERY) {
+        Err(RecvTimeoutError::Timeout) => None,
+        ended => Some(ended.ok()),
+    }
+}
+
+/// The outbox of a replica that has had its last turn, and only appends to a journal.
+struct Saver<F>(F);
+
+impl<F: FnMut(&[u8], &[u8])> Outbox<Waiter> for Saver<F> {
+    fn datagram(&mut self, _: To, _: Sender, _: &[u8]) {}
+    fn answer(&mut self, _: Waiter, _: &Answer<'_>) {}
+    fn confirm(&mut self, _: Waiter, _: &RequestKey) {}
+    fn refuse(&mut self, _: Waiter, _: &Refused) {}
+    fn event(&mut self, _: Event) {}
+
+    fn journal_room(&self) -> usize {
+        usize::MAX
+    }
+
+    fn journal_append(&mut self, head: &[u8], body: &[u8]) {
+        self.0(head, body);
+    }
+}
+
+const TAIL_LOST: &str = "The journal's last records are not synced; this server had not voted on them";
+const NOT_SAVED: &str = "this server's state is not saved, so this stop counts as a crash";

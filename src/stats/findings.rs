@@ -1,0 +1,67 @@
+//! What a server has found in place of its state, and the fix: the same words for the log and for `ordain status`.
+
+/// The values of the gauge `disk_finding`, where 0 means none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Finding {
+    /// `bootstrap = "manual"`, and the state directory is empty.
+    NotPermitted = 1,
+    /// The state directory is empty, and is not the one that the server had.
+    StateMissing = 2,
+    JournalMissing = 3,
+    JournalOutdated = 4,
+    JournalForeign = 5,
+    JournalDamaged = 6,
+}
+
+impl Finding {
+    pub(crate) const ALL: [Self; 6] = [
+        Self::NotPermitted,
+        Self::StateMissing,
+        Self::JournalMissing,
+        Self::JournalOutdated,
+        Self::JournalForeign,
+        Self::JournalDamaged,
+    ];
+
+    /// What follows "server 1 found".
+    pub(crate) const fn what(self) -> &'static str {
+        match self {
+            Self::NotPermitted => "an empty state directory, and no permission to begin an order (bootstrap = manual)",
+            Self::StateMissing => "an empty state directory in place of the one used before",
+            Self::JournalMissing => "the journal missing",
+            Self::JournalOutdated => "an outdated journal",
+            Self::JournalForeign => "the journal of another server or instance",
+            Self::JournalDamaged => "a damaged journal",
+        }
+    }
+
+    /// What to do while the server is no member.
+    pub(crate) const fn fix(self) -> &'static str {
+        match self {
+            Self::NotPermitted | Self::StateMissing => {
+                "if this cluster has ordered before, see that the disk of state_dir is mounted, and restart the server; only to \
+                 begin with number 1, stop every server, run `ordain new-instance` for each, and start them"
+            }
+            Self::JournalMissing => {
+                "see that journal.dir is right and that the same disk is mounted there as before, and restart the server"
+            }
+            Self::JournalOutdated => {
+                "put the newer journal back, or unmount the disk that hides it, and restart the server; never restore a journal \
+                 from a backup"
+            }
+            Self::JournalForeign => "mount the server's own disk, or correct journal.dir, and restart the server",
+            Self::JournalDamaged => "repair the disk, and restart the server, which then reads that journal again",
+        }
+    }
+
+    /// What is left to do once the server has rejoined, if anything.
+    pub(crate) const fn afterwards(self) -> Option<&'static str> {
+        match self {
+            Self::StateMissing | Self::JournalMissing | Self::JournalForeign => {
+                Some("if a disk is not mounted, mount it and restart its server, one server at a time")
+            }
+            Self::JournalOutdated | Self::JournalDamaged => Some("check the disk, and see the log"),
+            Self::NotPermitted => None,
+        }
+    }
+}
