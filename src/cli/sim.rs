@@ -226,6 +226,12 @@ struct Outcome {
     checkpoints: u64,
     disk_failures: u64,
     journals_spoilt: u64,
+    disks_missing: u64,
+    disks_unreadable: u64,
+    disks_swapped: u64,
+    disks_back: u64,
+    journals_outdated: u64,
+    journals_trusted: u64,
 
     overloads: u64,
     /// Times that new limits of the ledger came into force.
@@ -305,6 +311,12 @@ fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
         checkpoints: tally.checkpoints,
         disk_failures: tally.disk_failures,
         journals_spoilt: tally.journals_spoilt,
+        disks_missing: tally.disks_missing,
+        disks_unreadable: tally.disks_unreadable,
+        disks_swapped: tally.disks_swapped,
+        disks_back: tally.disks_back,
+        journals_outdated: tally.journals_outdated,
+        journals_trusted: tally.journals_trusted,
 
         overloads: tally.overloads,
         settings: tally.settings,
@@ -339,6 +351,7 @@ fn json(outcome: &Outcome) -> String {
 fn text(outcome: &Outcome, campaign: &Campaign) -> String {
     let Outcome { seed, schedules, entries, retries, losses, duplicated, reordered, replays, moves, .. } = outcome;
     let Outcome { power_cuts, power_cuts_of_all, stops_of_all, disk_failures, journals_spoilt, .. } = outcome;
+    let Outcome { disks_missing, disks_unreadable, disks_swapped, disks_back, .. } = outcome;
     let Outcome { cuts, partitions, pauses, clock_jumps, steps, seconds, crashes, drains, epochs, violations, .. } =
         outcome;
     let Outcome {
@@ -372,6 +385,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
          power cuts    {power_cuts:>12}   {power_cuts_of_all} of all; {stops_of_all} stops of all, {disk_failures} failed disks, \
          {journals_spoilt} spoilt journals\n\
          slow syncs    {slow_syncs:>12}   of up to seconds, in {with_slow_disks} schedules\n\
+         disks         {disks_missing:>12}   missing; {disks_unreadable} unreadable, {disks_swapped} swapped, {disks_back} back later\n\
          catch-ups     {catch_ups:>12}   by state transfer, of servers that were far behind\n\
          set aside     {set_asides:>12}   times that a server saw a slow one step aside\n\
          recovery ms   {p50:>12.1}   from the faults' end until all is answered, p50; p99 {p99:.1}, at most {max:.1}\n\

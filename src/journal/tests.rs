@@ -512,6 +512,35 @@ fn discarding_and_moving_aside_leave_other_files_alone() {
 }
 
 #[test]
+fn a_discard_spares_a_journal_that_has_taken_the_place_of_its_own() {
+    let top = tempfile::tempdir().unwrap();
+    let [path, hidden] = ["journal", "hidden"].map(|name| top.path().join(name));
+    save_records(&path, &checkpoint(1));
+    let mut own = dir(&path);
+    fs::rename(&path, &hidden).unwrap();
+    save_records(&path, &checkpoint(2));
+    own.clear().unwrap();
+    assert!(!hidden.join("segments").exists());
+    assert_eq!(read(&mut open(dir(&path))), checkpoint(2));
+}
+
+#[test]
+fn space_is_reserved_again_in_a_sparse_copy_and_given_back_when_it_is_not_needed() {
+    let top = tempfile::tempdir().unwrap();
+    let (path, segments) = (top.path(), top.path().join("segments"));
+    let taken = |dir: &Path| super::space::entries(dir).map(|it| it.metadata().unwrap().blocks() * 512).sum::<u64>();
+    commit(&mut writer(dir(path), Space::new(16 << 20, 0), 0), &checkpoint(1));
+    let aside = move_aside(path).unwrap().unwrap();
+    assert!(taken(&aside) < 1 << 20, "{}", taken(&aside));
+    fs::rename(aside, &segments).unwrap();
+    dir(path).reserve().unwrap();
+    assert!(taken(&segments) >= 16 << 20);
+    drop(writer(dir(path), Space::new(4 << 20, 0), 1));
+    assert!((4 << 20..6 << 20).contains(&taken(&segments)), "{}", taken(&segments));
+    assert_eq!(read(&mut open(dir(path))), checkpoint(1));
+}
+
+#[test]
 fn links_are_not_followed() {
     let top = tempfile::tempdir().unwrap();
     let [other, linked_dir, linked_file] = ["other", "dir", "file"].map(|name| top.path().join(name));

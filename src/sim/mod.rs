@@ -124,6 +124,8 @@
 //! | S103 | a duplicate of a remove arrives after the participant was added again | R-BACKLOG | `scenarios`, `mutations` |
 //! | S104 | a registered participant stays away until its quota is used up | R-BACKLOG | `scenarios`, `mutations` |
 //! | S105 | a backlog is acknowledged and overwritten while a snapshot of it is sent | R-BACKLOG | `scenarios` |
+//! | S120 | a journal is set back, and a live server has seen more | R-WITNESS | `scenarios` |
+//! | S121 | disks are missing, unreadable or swapped, and come back under running servers | R-START, R-SAVE | random schedules |
 //! | S130 | syncs take seconds, on any or all servers, while one crashes or all lose their power | R-WAIT | `scenarios`, [`Faults::All`] |
 //! | S131 | a majority of the disks is steadily slow, or hangs | R-DISK | `scenarios` |
 use std::fmt;
@@ -307,6 +309,18 @@ pub struct Tally {
     pub disk_failures: u64,
     /// Journals that were deleted, damaged or set back.
     pub journals_spoilt: u64,
+    /// Times that servers started without their journal or state directory.
+    pub disks_missing: u64,
+    /// Times that their journals could not be read.
+    pub disks_unreadable: u64,
+    /// Times that a server got another's journal, or an old copy of its own.
+    pub disks_swapped: u64,
+    /// Disks that were mounted or repaired later.
+    pub disks_back: u64,
+    /// Journals that a lineage or a witness exposed.
+    pub journals_outdated: u64,
+    /// Times that a server stopped waiting for one more.
+    pub journals_trusted: u64,
     /// Configurations that came after the first.
     pub epochs: u64,
     /// Snapshots received in full.
@@ -388,6 +402,12 @@ impl Tally {
         self.checkpoints += other.checkpoints;
         self.disk_failures += other.disk_failures;
         self.journals_spoilt += other.journals_spoilt;
+        self.disks_missing += other.disks_missing;
+        self.disks_unreadable += other.disks_unreadable;
+        self.disks_swapped += other.disks_swapped;
+        self.disks_back += other.disks_back;
+        self.journals_outdated += other.journals_outdated;
+        self.journals_trusted += other.journals_trusted;
         self.epochs += other.epochs;
         self.snapshots += other.snapshots;
         self.restored += other.restored;

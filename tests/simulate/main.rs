@@ -118,6 +118,9 @@ fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
     assert!(disks.schedules >= 5_000 && disks.entries >= 20 * disks.schedules, "{disks:?}");
     assert!(disks.power_cuts_of_all >= disks.schedules / 2 && disks.stops_of_all >= disks.schedules / 4, "{disks:?}");
     assert!(disks.disk_failures >= disks.schedules / 20 && disks.journals_spoilt >= disks.schedules / 10, "{disks:?}");
+    let accidents = [disks.disks_missing, disks.disks_unreadable, disks.disks_swapped, disks.disks_back];
+    assert!(accidents.iter().all(|count| *count >= disks.schedules / 200), "{disks:?}");
+    assert!(disks.journals_outdated.min(disks.journals_trusted) >= disks.schedules / 200, "{disks:?}");
     assert!(
         disks.with_slow_disks >= disks.schedules / 100 && disks.slow_syncs >= 10 * disks.with_slow_disks,
         "{disks:?}"

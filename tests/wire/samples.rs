@@ -22,8 +22,8 @@ use ordain::wire::header::{Header, HeaderFlags, Held, OwnPart};
 use ordain::wire::path::{PathMessage, Piece, Probe, Probed};
 use ordain::wire::peer::{
     Accept, Accepted, Ask, Challenge, ConfigRequest, Exists, Gone, Hello, Join, Offer, Own, PeerMessage, Pledge,
-    Prepare, Pull, Reason, Refuse, Report, SettingsMismatch, Sketch, Snap, SnapRange, SnapRequest, Terms, Value,
-    ValueRequest,
+    Prepare, Pull, Reason, Recovered, Refuse, Report, SetBack, SettingsMismatch, Sketch, Snap, SnapRange, SnapRequest,
+    Terms, Value, ValueRequest,
 };
 use ordain::wire::records::{Follow, Lookup, Page, Query, RECORDS, RecordSource, RecordsWriter};
 use ordain::wire::status::{Look, StateView};
@@ -160,6 +160,11 @@ pub(crate) fn each_peer_message(mut with: impl FnMut(&str, PeerMessage<'_>)) {
     with("VALUE_REQ", PeerMessage::ValueRequest(ValueRequest { epoch, digest: 0xd1 }));
     with("VALUE", PeerMessage::Value(Value { epoch, ballot, value }));
     with("REFUSE", PeerMessage::Refuse(Refuse { epoch, ballot, entered: Epoch::new(4) }));
+    let (mut recovered, mut set_back) = (Recovered::default(), SetBack::default());
+    (recovered.member, recovered.epoch, set_back.heir) = (inc, epoch, inc);
+    recovered.lens.push(FrameNo::new(10)).unwrap();
+    with("RECOVERED", PeerMessage::Recovered(recovered));
+    with("SET_BACK", PeerMessage::SetBack(set_back));
     with("SNAP_REQ", PeerMessage::SnapRequest(SnapRequest { id: 0xd2, from: 1024, credit: 4096 }));
     with("SNAP_RANGE", PeerMessage::SnapRange(SnapRange { id: 0xd2, from: 1024, positions: 63, room: 1416 }));
     with("SNAP", PeerMessage::Snap(Snap { id: 0xd2, from: 1024, to: 1027, end: 1028, rows: b"abc" }));

@@ -17,7 +17,7 @@ use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Serv
 use crate::wire::Features;
 
 /// How long a process counts as stateless after it last said so.
-const STATELESS_TTL: Span = Span::secs(1);
+pub(crate) const STATELESS_TTL: Span = Span::secs(1);
 /// Another process proves a member dead only if it is heard after this much of the member's silence. Before that it may
 /// be a second process, or a predecessor.
 const DEAD_AFTER: Span = Span::millis(500);

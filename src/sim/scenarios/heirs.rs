@@ -108,6 +108,55 @@ fn s93_without_one_more_a_number_is_given_twice() {
     assert_eq!(answers(&sim), [(1, 1), (2, 1)]);
 }
 
+/// S120. A sees B acknowledge request 1, and misses request 2. C pauses, and B restarts from a backup that lacks both.
+/// With `epochs`, the backup is that many epochs old.
+fn s120(epochs: u32, removed: Option<RemovedRule>) -> Sim {
+    let mut sim = cluster(3, IMPATIENT, removed);
+    let backup = sim.disks[B].clone();
+    order(&mut sim, A, 1);
+    for _ in 0..epochs {
+        sim.begin_change(A);
+        sim.run(Span::millis(100), all);
+    }
+    sim.run(Span::millis(50), all);
+    assert_eq!(try_order(&mut sim, B, 2, LONG, |datagram| datagram.to != A), Some(2));
+    sim.down.push(C);
+    sim.disks[B] = backup;
+    sim.reboot(B);
+    sim
+}
+
+/// R-WITNESS: nothing is ordered until C is back, even if the witness and the heir restart meanwhile.
+#[test]
+fn s120_an_heir_that_lacks_what_it_acknowledged_is_never_trusted() {
+    for epochs in [0, 2] {
+        let mut sim = s120(epochs, None);
+        assert_eq!(try_order(&mut sim, A, 3, Span::secs(3), all), None);
+        [A, B].into_iter().for_each(|server| sim.reboot(server));
+        assert_eq!(try_order(&mut sim, A, 3, Span::secs(3), all), None);
+        sim.down.clear();
+        order_all(&mut sim, A, [3, 2, 1]);
+        heal(&mut sim);
+    }
+}
+
+/// The heir fetches all that A has seen, and restarts before it is told.
+#[test]
+fn s120_catching_up_does_not_make_up_for_the_loss() {
+    let mut sim = s120(0, None);
+    sim.run(LONG, |datagram| !datagram.has(|message| matches!(message, crate::wire::peer::PeerMessage::SetBack(_))));
+    assert_eq!(sim.replicas[B].streams()[A].len(), sim.replicas[A].streams()[A].len());
+    sim.reboot(B);
+    assert_eq!(try_order(&mut sim, A, 3, Span::secs(3), all), None);
+}
+
+#[test]
+fn s120_without_the_witness_a_number_is_given_twice() {
+    for epochs in [0, 2] {
+        assert_eq!(order(&mut s120(epochs, Some(RemovedRule::NoWitness)), A, 3), 2);
+    }
+}
+
 const PATIENT: Options = Options { patience: Some(Span::secs(2)), ..ON };
 
 /// R-ONE-MORE: a server that stays away costs `patience`, once.

@@ -479,7 +479,7 @@ impl World {
             Event::Fault => self.fault(),
             Event::Restart { server } if self.stays_away(server) => self.enqueue(self.now + 50_000_000, what),
             Event::Restart { server } => self.restart(server)?,
-            Event::Disk(what) => self.on_disk_event(what),
+            Event::Disk(what) => self.on_disk_event(what)?,
             Event::Data(what) => self.on_data_event(what)?,
             Event::Storm(step) => self.advance_storm(step),
             Event::Slow(what) => self.slow_down(what),

@@ -28,6 +28,11 @@ fn survives(mut harm: impl FnMut(&Cluster, u8, &mut fastrand::Rng) -> &'static s
     clients.assert_one_order();
 }
 
+/// Leaves it to the protocol to cope with a journal that was set back, as when a whole host is restored.
+fn forget_lineage(cluster: &Cluster, id: u8) {
+    fs::remove_file(journal_dir(cluster, id).with_file_name("lineage")).unwrap();
+}
+
 #[test]
 fn one_journal_is_deleted() {
     survives(|cluster, id, _| {
@@ -56,6 +61,7 @@ fn one_journal_has_a_flipped_bit() {
         let [.., whole, last] = &blocks[..] else { panic!("too few blocks") };
         if rng.u8(..4) == 0 {
             // This looks like a torn tail, although the server may have voted on it.
+            forget_lineage(cluster, id);
             last.flip_a_bit(rng);
             return ": recovered instance";
         }
@@ -78,6 +84,7 @@ fn one_journal_is_restored_from_a_backup() {
         clients.survive(|| {
             cluster.kill_all();
             fs::remove_dir_all(&dir).unwrap();
+            forget_lineage(&cluster, id);
             fs::rename(&backup, &dir).unwrap();
             cluster.spawn_all();
             cluster.wait_log(id, ": recovered instance");

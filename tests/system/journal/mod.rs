@@ -3,5 +3,6 @@
 mod bad_disks;
 mod clean_stop;
 mod damage;
+mod mounts;
 mod power_cuts;
 mod rolling;

@@ -2,17 +2,22 @@
 //!
 //! **Faults.** Power cuts of one, some or all servers lose, tear and reorder what was not synced. Disks are slow, freeze
 //! and fail. Journals are deleted, damaged, or set back to a backup. All servers are stopped at once. In some schedules
-//! each process decides anew whether its journal is on; if it is off, a clean stop saves the state.
+//! each process decides anew whether its journal is on; if it is off, a clean stop saves the state. `mounts` takes
+//! whole directories away, and brings them back. Starts and stops run the server's own policy.
 //! **The fault budget.** A crash is free if the server's vote is in its journal. So is a clean stop. Only other deaths,
 //! and disks that lose or lie, count against f.
 //! **Why a separate generator.** The other schedules then draw the same values.
 
+mod mounts;
+
+use self::mounts::Unmounted;
 use super::slow_disks::SlowDisks;
 use super::{Event, World};
 use crate::journal::memory::{Loss, Memory};
-use crate::journal::{Journal, Space, Storage, Writer};
+use crate::journal::{self, Journal, JournalError, Known, Lineage, Mark, Saved, Space, Stopping, Storage, Writer};
+use crate::protocol::journal::record::Record;
 use crate::protocol::journal::{Health, Options};
-use crate::protocol::replica::Event as ReplicaEvent;
+use crate::protocol::replica::{Event as ReplicaEvent, SnapshotReason};
 use crate::sim::Schedule;
 use crate::sim::check::{Broken, hold};
 use crate::sim::outbox::StepOutput;
@@ -25,6 +30,8 @@ const SPACE: Space = Space { reserved: 8_192, file_bytes: 4_096 };
 #[derive(Clone, Copy, Debug)]
 pub(super) enum DiskEvent {
     Fault,
+    /// The disks that are missing come back.
+    Mount,
     Write {
         server: usize,
         life: u32,
@@ -46,8 +53,8 @@ pub(super) enum DiskEvent {
 struct Disk {
     files: Memory,
     backup: Option<Memory>,
-    /// What the instance file says.
-    remembered: Instance,
+    state: StateDir,
+    unmounted: Option<Unmounted>,
     /// The longest time that a write and a sync take.
     slowest_ns: u64,
     frozen_until: u64,
@@ -59,12 +66,28 @@ struct Disk {
     process: Process,
 }
 
+/// The files `instance` and `lineage`.
+#[derive(Clone, Copy, Default)]
+struct StateDir {
+    remembered: Instance,
+    lineage: Option<Lineage>,
+    /// It lacks even the operator's permission to begin.
+    is_empty: bool,
+}
+
+impl StateDir {
+    fn follow(&mut self, mark: Mark) {
+        self.lineage = Lineage::follow(self.lineage, mark);
+    }
+}
+
 /// The disk side of one process.
 #[derive(Default)]
 struct Process {
     incarnation: Incarnation,
     is_on: bool,
     writer: Option<Writer<Memory>>,
+    read: Mark,
     unwritten: Vec<u8>,
     written: u64,
     synced: u64,
@@ -89,6 +112,9 @@ pub(super) struct Disks {
     faults: u32,
     /// Journals are set back. That is harmless only until a bare majority trusts them, so none does before the end.
     has_lies: bool,
+    has_mounts: bool,
+    /// Until then, a server may not have heard that a majority has its disks back.
+    was_lost_until: u64,
 }
 
 impl std::fmt::Debug for Disks {
@@ -116,6 +142,8 @@ impl Disks {
             checkpoint_bytes: [500, 4_000, 1 << 20][random.usize(0..3)],
             patience: Span::millis([5, 50, 300][random.usize(0..3)]),
             has_lies: random.u32(0..3) == 0 && !is_slow,
+            has_mounts: fastrand::Rng::with_seed(schedule.seed ^ !SALT).bool() && !is_slow,
+            was_lost_until: 0,
             faults: [2, 4, 4, 8, 8, 8, 16, 200][random.usize(0..8)],
             random,
         })
@@ -147,7 +175,7 @@ impl World {
 
     /// The instance that a new process finds in its state directory.
     pub(super) fn remembered(&self, server: usize) -> Instance {
-        self.disk(server).map_or(Instance::NONE, |disk| disk.remembered)
+        self.disk(server).map_or(Instance::NONE, |disk| disk.state.remembered)
     }
 
     fn patience(&self) -> Option<Span> {
@@ -162,40 +190,56 @@ impl World {
         let (patience, Some(disks)) = (self.patience(), &mut self.disks) else { return };
         disks.of.iter_mut().for_each(|disk| disk.frozen_until = 0);
         self.servers.iter_mut().for_each(|server| server.replica.set_patience(patience));
+        self.enqueue(self.now, Event::Disk(DiskEvent::Mount));
     }
 
     /// A new process opens its journal, as a real server does. Checks I13.
     pub(super) fn open_journal(&mut self, server: usize) -> Result<(), Broken> {
         let (patience, Some(disks)) = (self.patience(), &mut self.disks) else { return Ok(()) };
+        let has_peers = disks.of.len() > 1;
         let (disk, node) = (&mut disks.of[server], &mut self.servers[server]);
         let (is_on, me) = (disks.random.u32(0..4) < disks.on_of_four, ServerId::from_index(server).unwrap_or_default());
         node.replica.set_journal(Options { is_on, checkpoint_bytes: disks.checkpoint_bytes, patience });
         disk.files.fail_after(None);
-        let open = |files: &Memory| Journal::open(files.clone(), me, |_, _| {});
-        let mut journal = match open(&disk.files) {
-            Ok(journal) if journal.found().damage.is_none() => journal,
-            damaged => {
-                let why = damaged.map(|journal| journal.found().damage);
-                hold!(disk.lies, "I13", "the journal of server {me} is taken for damaged: {why:?}");
-                disk.files = Memory::default();
-                open(&disk.files).expect("an empty disk opens")
+        let StateDir { remembered: instance, lineage, is_empty } = disk.state;
+        let (known, now) = (Known { is_on, has_peers, instance, lineage }, node.clock.read(self.now).local);
+        let mut failure = None;
+        let started = journal::start(&known, Journal::open(disk.files.clone(), me, |_, _| {}), |journal| {
+            let recovered = node.replica.recover(now, |visit| journal.read(visit).expect("it was verified"), |_| true);
+            failure = recovered.err();
+            recovered.map_err(|error| JournalError::of_recovery(journal.path(), error))
+        });
+        hold!(failure.is_none(), "I13", "server {me} cannot recover: {failure:?}");
+        let start = match started {
+            Ok(start) => start,
+            Err(refusal) => {
+                disk.holds_vote = !has_peers;
+                hold!(self.mount(server), "I13", "server {me} does not start: {refusal}");
+                return self.open_journal(server);
             }
         };
-        let has_state = journal.found().checkpoint.is_some();
-        if has_state {
-            let now = node.clock.read(self.now).local;
-            let recovered = node.replica.recover(now, |visit| journal.read(visit).expect("it was verified"), |_| true);
-            hold!(recovered.is_ok(), "I13", "server {me} cannot recover: {recovered:?}");
-            self.tally.recoveries += 1;
-            node.has_recovered = true;
+        let is_damaged = matches!(start.problem, Some(JournalError::Damaged { .. }));
+        let may_be = disk.lies || disk.unmounted.is_some();
+        hold!(!is_damaged || may_be, "I13", "the journal of server {me} is taken for damaged: {:?}", start.problem);
+        self.tally.journals_outdated += u64::from(matches!(start.problem, Some(JournalError::Outdated { .. })));
+        node.replica.remember(start.instance);
+        if is_empty {
+            node.replica.forbid_bootstrap();
         }
+        let has_state = start.state.is_some();
+        self.tally.recoveries += u64::from(has_state);
+        node.has_recovered = has_state;
         if disk.lies {
             self.checks.forgive(server);
         }
         self.checks.recovered(server, &node.replica, disk.holds_vote)?;
-        let writer = is_on.then(|| journal.into_writer(SPACE, &mut disks.random).expect("the disk has room"));
+        let read = start.journal.as_ref().map(Journal::mark).unwrap_or_default();
+        let writer = start
+            .journal
+            .filter(|_| is_on)
+            .map(|journal| journal.into_writer(SPACE, &mut disks.random).expect("the disk has room"));
         let incarnation = node.replica.sender().incarnation;
-        disk.process = Process { incarnation, is_on, writer, is_in_journal: has_state, ..Process::default() };
+        disk.process = Process { incarnation, is_on, writer, read, is_in_journal: has_state, ..Process::default() };
         Ok(())
     }
 
@@ -207,11 +251,19 @@ impl World {
         (disk.holds_vote, disk.life) = (keeps_vote, disk.life + 1);
         let mut saved = StepOutput { journal_room: usize::MAX, ..StepOutput::default() };
         let saves = is_clean && (!disk.process.is_on || disk.process.has_failed);
-        if saves && node.replica.save_state(node.clock.read(self.now).local, &mut saved) {
-            let journal = Journal::open(disk.files.clone(), node.replica.sender().server, |_, _| {});
-            let writer = journal.and_then(|journal| journal.into_writer(Space { reserved: 0, ..SPACE }, random));
-            let is_saved = writer.is_ok_and(|mut writer| writer.write(&saved.journal).and(writer.close()).is_ok());
-            assert!(is_saved || disk.process.is_doomed, "a sound disk takes the state");
+        if saves && node.replica.configuration().is_some() {
+            let synced = disk.process.writer.as_ref().map(Writer::synced).unwrap_or_default();
+            let stopping = Stopping::new(&node.replica, disk.process.read, synced, disk.state.remembered);
+            let has_state = node.replica.save_state(node.clock.read(self.now).local, &mut saved);
+            let records = std::iter::successors(Record::split(&saved.journal), |(_, rest)| Record::split(rest));
+            match stopping.save(disk.files.clone(), random, |append| {
+                records.for_each(|(Record { kind, body }, _)| append(&kind.head(body), body));
+                has_state
+            }) {
+                Ok(Saved::InPlace { mark, .. }) => disk.state.follow(mark),
+                Ok(Saved::Nothing | Saved::Beside(_)) => {}
+                Err(error) => assert!(disk.process.is_doomed, "a sound disk takes the state: {error}"),
+            }
         }
         disk.process.writer = None;
     }
@@ -243,16 +295,41 @@ impl World {
         process.is_in_journal = process.was_synced || (process.is_in_journal && health == Health::Rewriting);
         // A server that has lost its vote is back once the epoch that names it is synced.
         let is_back = !process.is_on || status.durable.contains(node.replica.sender().server);
-        if self.checks.is_living(server) && is_back && !process.is_doomed {
+        let has_disk = disk.unmounted.as_ref().is_none_or(Unmounted::has_stand_in);
+        if self.checks.is_living(server) && is_back && !process.is_doomed && has_disk {
             (disk.holds_vote, disk.lies) =
                 (true, disk.lies && !process.is_on && disk.files.clone().list().is_ok_and(|files| !files.is_empty()));
         }
-        disk.remembered = node.replica.remembered();
+        let is_new = disk
+            .unmounted
+            .as_ref()
+            .is_some_and(|it| ![Instance::NONE, it.state.remembered].contains(&node.replica.instance()));
+        hold!(!is_new, "R-BEGIN", "server {} begins an order on an empty disk", server + 1);
+        disk.state.remembered = node.replica.remembered();
+        let is_member = node.replica.is_member() && disk.state.remembered != Instance::NONE;
+        let vote = node
+            .replica
+            .configuration()
+            .filter(|_| is_member)
+            .map(|it| journal::Vote { instance: it.instance, epoch: it.epoch });
+        disk.state.follow(process.writer.as_ref().map_or(Mark { vote, ..Mark::default() }, Writer::synced));
+        for event in &self.output.events {
+            let is_exposed = matches!(event, ReplicaEvent::GaveUp { why: SnapshotReason::SetBack { .. } });
+            hold!(!is_exposed || disk.lies, "R-WITNESS", "the journal of server {} is taken for set back", server + 1);
+            self.tally.journals_outdated += u64::from(is_exposed);
+            self.tally.journals_trusted += u64::from(matches!(event, ReplicaEvent::TrustsJournals { .. }));
+        }
+        let was_lost = self.now < disks.was_lost_until;
         process.unwritten.extend_from_slice(&self.output.journal);
         self.start_write(server);
         let is_lost = self.output.events.iter().any(|event| matches!(event, ReplicaEvent::Lost { .. }));
         let up = (0..self.servers.len()).filter(|at| self.is_up(*at)).count();
-        hold!(!is_lost || up * 2 < self.servers.len(), "I11", "server {} calls {up} votes lost", server + 1);
+        hold!(
+            !is_lost || was_lost || up * 2 < self.servers.len(),
+            "I11",
+            "server {} calls {up} votes lost",
+            server + 1
+        );
         Ok(())
     }
 
@@ -265,19 +342,26 @@ impl World {
         }
     }
 
-    pub(super) fn on_disk_event(&mut self, event: DiskEvent) {
-        let (DiskEvent::Write { server, life }
-        | DiskEvent::Sync { server, life, .. }
-        | DiskEvent::Repair { server, life }) = event
-        else {
-            return self.disk_fault();
-        };
+    pub(super) fn on_disk_event(&mut self, event: DiskEvent) -> Result<(), Broken> {
+        match event {
+            DiskEvent::Fault => self.disk_fault(),
+            DiskEvent::Mount => self.mount_all()?,
+            DiskEvent::Write { server, life }
+            | DiskEvent::Sync { server, life, .. }
+            | DiskEvent::Repair { server, life } => {
+                self.on_event_of(server, life, event);
+            }
+        }
+        Ok(())
+    }
+
+    fn on_event_of(&mut self, server: usize, life: u32, event: DiskEvent) {
         let Some(Disks { of, random, .. }) = self.disks.as_mut().filter(|disks| disks.of[server].life == life) else {
             return;
         };
         let Disk { files, process, slowest_ns, frozen_until, .. } = &mut of[server];
         match event {
-            DiskEvent::Repair { .. } | DiskEvent::Fault => {
+            DiskEvent::Repair { .. } | DiskEvent::Fault | DiskEvent::Mount => {
                 files.fail_after(None);
                 let is_clean = random.bool();
                 self.tally.crashes += 1;
@@ -318,8 +402,11 @@ impl World {
         disks.faults -= 1;
         let (mut random, count) = (disks.random.fork(), self.servers.len());
         let server = random.usize(0..count);
-        let disk = &mut disks.of[server];
+        let unmounts = disks.has_mounts && !disks.has_lies && random.bool();
+        let is_taken = disks.unmounted() > 0 || (unmounts && self.unmount(server, &mut random));
+        let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.of[server]) else { return };
         match random.u32(0..16) {
+            _ if is_taken => {}
             0..=2 => self.cut_power(u32::MAX, &mut random),
             3..=5 => self.cut_power(random.u32(..), &mut random),
             6 | 7 => self.cut_power(1 << server, &mut random),
@@ -331,7 +418,9 @@ impl World {
             12 => self.fail_disk(server, &mut random),
             _ => self.spoil_journal(server, &mut random),
         }
-        for disk in self.disks.iter_mut().filter(|disks| disks.has_lies).flat_map(|disks| &mut disks.of) {
+        for disk in
+            self.disks.iter_mut().filter(|disks| disks.has_lies || disks.has_mounts).flat_map(|disks| &mut disks.of)
+        {
             if disk.backup.is_none() || random.bool() {
                 disk.backup = Some(disk.files.copy());
             }
@@ -389,6 +478,8 @@ impl World {
         let disk = &mut of[server];
         (disk.holds_vote, disk.lies) = (false, disk.lies || may_lie);
         disk.files = disk.backup.take().filter(|_| may_lie).unwrap_or_default();
+        // A backup of the whole host, which the lineage cannot expose.
+        disk.state.lineage.take_if(|_| may_lie);
         disk.files.cut_power(Loss::Nothing, random);
         if may_lie && random.u32(0..4) == 0 {
             disk.files.edit(|files| {

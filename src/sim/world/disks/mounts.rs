@@ -1,0 +1,154 @@
+//! Accidents of mounts (S121): servers start without their own files, which come back while they run.
+//!
+//! **The fault budget.** One server counts as down until it has rejoined. A majority may lack its files too: then nothing
+//! is ordered, and once they are back the order must go on, whether the operator stops or kills the processes.
+//! **Limits**: one accident at a time, and no other fault of a disk meanwhile.
+
+use super::{DiskEvent, Disks, Event, StateDir, World};
+use crate::journal::memory::{Loss, Memory};
+use crate::journal::{Journal, Mark, Volume as _};
+use crate::protocol::membership::instance_loss::STATELESS_TTL;
+use crate::sim::check::{Broken, hold};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    JournalMissing,
+    StateMissing,
+    Unreadable,
+    /// It gets another server's journal.
+    Swapped,
+    /// An old copy replaces its journal for good, and the state directory stays.
+    Restored,
+}
+
+/// The files that a server lacks.
+pub(super) struct Unmounted {
+    kind: Kind,
+    files: Memory,
+    pub(super) state: StateDir,
+}
+
+impl Unmounted {
+    /// Whether the server can keep a state in what it has instead.
+    pub(super) fn has_stand_in(&self) -> bool {
+        self.kind != Kind::Swapped
+    }
+}
+
+/// The end of a journal that is whole and holds a vote.
+fn mark_of(files: &Memory) -> Option<Mark> {
+    let journal = Journal::inspect(files.clone(), |_, _| {}).ok()?;
+    Some(journal.mark()).filter(|mark| mark.vote.is_some() && journal.found().damage.is_none())
+}
+
+impl Disks {
+    pub(super) fn unmounted(&self) -> usize {
+        self.of.iter().filter(|disk| disk.unmounted.is_some()).count()
+    }
+}
+
+impl World {
+    /// Returns false unless every server has its vote, and would keep it through a stop.
+    pub(super) fn unmount(&mut self, first: usize, random: &mut fastrand::Rng) -> bool {
+        let count = self.servers.len();
+        let is_well = |at| self.is_up(at) && self.keeps_vote(at, true) && self.remembered(at) != Default::default();
+        if !(0..count).all(is_well) {
+            return false;
+        }
+        let victims = if count == 1 || random.bool() { random.usize(count / 2 + 1..=count) } else { 1 };
+        let kinds = [Kind::JournalMissing, Kind::StateMissing, Kind::Unreadable, Kind::Swapped, Kind::Restored];
+        let kind = kinds[random.usize(0..if victims * 2 > count { 3 } else { kinds.len() })];
+        for server in (first..first + victims).map(|at| at % count) {
+            self.end_process(server, random.bool() || !self.keeps_vote(server, false));
+            let Some(Disks { of, .. }) = &mut self.disks else { break };
+            let others = of[(server + 1) % count].files.copy();
+            let disk = &mut of[server];
+            disk.files.cut_power(Loss::ALL[random.usize(0..Loss::ALL.len())], random);
+            disk.unmounted = Some(Unmounted { kind, files: disk.files.clone(), state: disk.state });
+            disk.holds_vote = false;
+            match kind {
+                Kind::JournalMissing => disk.files = Memory::default(),
+                Kind::StateMissing => {
+                    (disk.files, disk.state) = (Memory::default(), StateDir { is_empty: true, ..StateDir::default() });
+                }
+                Kind::Unreadable => disk.files.set_unreadable(true),
+                Kind::Swapped => disk.files = others,
+                Kind::Restored => {
+                    let id = |files: &Memory| mark_of(files).map(|mark| mark.journal);
+                    let copy = disk.backup.take().inspect(|copy| copy.cut_power(Loss::All, random));
+                    disk.files =
+                        copy.filter(|copy| id(copy).is_some() && id(copy) == id(&disk.files)).unwrap_or_default();
+                    disk.unmounted = None;
+                }
+            }
+        }
+        *match kind {
+            Kind::JournalMissing | Kind::StateMissing => &mut self.tally.disks_missing,
+            Kind::Unreadable => &mut self.tally.disks_unreadable,
+            Kind::Swapped | Kind::Restored => &mut self.tally.disks_swapped,
+        } += 1;
+        let longest = [60_000_000, 200_000_000, 1_000_000_000][random.usize(0..3)];
+        self.enqueue(self.now + random.u64(1..longest), Event::Disk(DiskEvent::Mount));
+        true
+    }
+
+    fn end_process(&mut self, server: usize, is_clean: bool) {
+        if !self.servers[server].dead {
+            self.tally.crashes += 1;
+            self.end(server, is_clean);
+        }
+    }
+
+    /// Gives a server its files back, under its process if it runs. Returns whether it had lacked them.
+    pub(super) fn mount(&mut self, server: usize) -> bool {
+        let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.of[server]) else { return false };
+        let Some(Unmounted { kind, files, state }) = disk.unmounted.take() else { return false };
+        files.set_unreadable(false);
+        disk.files = files;
+        disk.process.has_failed |= kind != Kind::Unreadable;
+        if kind == Kind::StateMissing {
+            disk.state = state;
+        }
+        self.tally.disks_back += 1;
+        true
+    }
+
+    /// The operator mounts or repairs all disks, and restarts their servers. Checks that no stop harms what it finds.
+    pub(super) fn mount_all(&mut self) -> Result<(), Broken> {
+        let Some(disks) = &mut self.disks else { return Ok(()) };
+        let (is_outage, mut random) = (disks.unmounted() * 2 > disks.of.len(), disks.random.fork());
+        if is_outage {
+            disks.was_lost_until = self.now + STATELESS_TTL.get() + self.distances.trips(1);
+        }
+        for server in 0..self.servers.len() {
+            let others = (0..self.servers.len()).filter(|at| *at != server && self.is_up(*at)).count();
+            let is_needed = !is_outage && others * 2 <= self.servers.len();
+            let is_clean = !self.servers[server].dead && (is_needed || random.bool());
+            let keeps_vote = is_clean && self.keeps_vote(server, true);
+            if self.disk(server).is_none_or(|disk| disk.unmounted.is_none()) {
+                continue;
+            } else if is_needed && !keeps_vote {
+                // The mount would hide a vote that the budget cannot spare.
+                self.enqueue(self.now + 10_000_000, Event::Disk(DiskEvent::Mount));
+                continue;
+            }
+            let is_unread = self
+                .disk(server)
+                .and_then(|disk| disk.unmounted.as_ref())
+                .is_some_and(|it| it.kind != Kind::Unreadable);
+            self.mount(server);
+            let before = self.disk(server).filter(|_| is_unread).and_then(|disk| mark_of(&disk.files));
+            self.end_process(server, is_clean);
+            let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.of[server]) else { break };
+            disk.holds_vote = is_outage || keeps_vote;
+            let is_kept = disk.files.asides().iter().chain([&disk.files]).any(|files| mark_of(files) == before);
+            hold!(
+                before.is_none() || is_kept,
+                "R-SAVE",
+                "server {} has changed a journal that it never read",
+                server + 1
+            );
+        }
+        Ok(())
+    }
+}
