@@ -6,15 +6,17 @@
 //! heartbeats take many steps.
 //! **Why a separate generator.** The other schedules then draw the same values.
 use super::World;
-use crate::sim::Schedule;
+use crate::sim::client::ASKS_MAX;
+use crate::sim::{Faults, Schedule};
 
 /// One in so many schedules with disks has slow ones.
 const ONE_IN: u32 = 48;
 /// The slowest sync of a schedule is one of these, in ns.
 const SYNCS: [u64; 6] = [150_000_000, 400_000_000, 700_000_000, 700_000_000, 1_500_000_000, SLOWEST];
 const SLOWEST: u64 = 4_000_000_000;
-/// Enough for a failover, the requests, which may pass four at a time, and a rejoin of each server.
-const LIVENESS_SYNCS: u64 = 100;
+/// A failover and a rejoin of each of seven servers take up to eight syncs each. With small tables, requests may pass one
+/// at a time, and each waits for the running sync and for its own.
+const LIVENESS_SYNCS: u64 = 8 * 8 + 2 * ASKS_MAX as u64;
 /// The most that slow disks add to the time after the faults.
 pub(super) const LIVENESS_MORE_NS: u64 = LIVENESS_SYNCS * SLOWEST;
 
@@ -34,7 +36,7 @@ impl SlowDisks {
     /// Whether the disks of a schedule are slow, if it has any.
     pub(super) fn draw(schedule: &Schedule) -> Option<Self> {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x736c_6f77_7379_6e63);
-        if random.u32(0..ONE_IN) > 0 {
+        if random.u32(0..ONE_IN) > 0 || schedule.faults != Faults::All {
             return None;
         }
         let (slowest, shape) = (SYNCS[random.usize(0..SYNCS.len())], random.usize(0..4));
@@ -60,7 +62,16 @@ impl SlowDisks {
 impl World {
     /// The time that slow disks add to what a schedule may take after its faults.
     pub(super) fn time_for_slow_disks(&self) -> u64 {
-        LIVENESS_SYNCS * self.slow_disks.iter().flat_map(|slow| slow.sync_ns.iter().copied()).max().unwrap_or(0)
+        LIVENESS_SYNCS * self.slowest_sync()
+    }
+
+    /// Retries that are much quicker than the disks only cost steps.
+    pub(super) fn retry_delay_for_slow_disks(&self) -> u64 {
+        self.healed_at.map_or(0, |_| self.slowest_sync() / 4)
+    }
+
+    fn slowest_sync(&self) -> u64 {
+        self.slow_disks.iter().flat_map(|slow| slow.sync_ns.iter().copied()).max().unwrap_or(0)
     }
 
     /// The steps in that time: each server hears each other once a millisecond at most.

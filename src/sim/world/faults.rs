@@ -1,0 +1,74 @@
+//! Draws the next of the common faults: a pause, a crash, a stop, a clock step, a cut link or a partition.
+use super::{Event, World};
+use crate::sim::Faults;
+
+impl World {
+    pub(super) fn fault(&mut self) {
+        if self.healed_at.is_some() {
+            return;
+        }
+        let server = self.rng.usize(0..self.servers.len());
+        let is_long = self.schedule.faults == Faults::Long && self.rng.usize(0..2) == 1;
+        let until =
+            self.now + self.distances.stretch(self.rng.u64(200_000..if is_long { 300_000_000 } else { 20_000_000 }));
+        if let Some(server) = self.flapping.filter(|_| self.rng.bool()) {
+            self.pause(server, until);
+            let again = until + self.distances.stretch(self.rng.u64(100_000..10_000_000));
+            self.enqueue(again, Event::Fault);
+            return;
+        }
+        match self.rng.u32(0..4) {
+            _ if self.schedule.faults == Faults::Crash => self.crash(server),
+            _ if self.schedule.faults == Faults::Long && self.rng.u32(0..8) == 0 => self.kill_many(),
+            _ if self.schedule.faults.come_back() && self.rng.u32(0..3) == 0 => {
+                if self.rng.u32(0..3) == 0 {
+                    self.ask_to_leave(server)
+                } else {
+                    self.kill(server)
+                }
+            }
+            // Only for some seeds, so that the schedules that once found a bug stay unchanged.
+            _ if self.schedule.seed.is_multiple_of(5) && self.rng.u32(0..3) == 0 => self.partition(),
+            0 => self.pause(server, until),
+            1 => {
+                let ahead = self.schedule.faults.come_back() && self.rng.bool();
+                let clock = &mut self.servers[server].clock;
+                if ahead {
+                    clock.step_ahead(&mut self.rng)
+                } else {
+                    clock.step_back(&mut self.rng)
+                }
+                self.tally.clock_jumps += 1;
+            }
+            _ => {
+                let other = self.rng.usize(0..self.servers.len());
+                self.network.cut(server, other, until);
+                self.tally.cuts += u64::from(other != server);
+            }
+        }
+        // The others must get on, or nobody falls behind in a storm, and no slow server can be spared.
+        let is_sparse = self.storm.is_some() || self.slowdowns.is_some();
+        let pause = self.rng.u64(500_000..8_000_000) * if is_sparse { 16 } else { 1 };
+        self.enqueue(self.now + self.distances.stretch(pause), Event::Fault);
+    }
+
+    pub(super) fn pause(&mut self, server: usize, until: u64) {
+        self.servers[server].paused_until = until;
+        self.tally.pauses += 1;
+        self.wake(server, until);
+    }
+
+    /// Partitions the servers into two sides for a while.
+    fn partition(&mut self) {
+        let (count, until) =
+            (self.servers.len(), self.now + self.distances.stretch(self.rng.u64(1_000_000..60_000_000)));
+        let side = self.rng.u32(0..1 << count);
+        let is_on_it = |server: usize| side & (1 << server) != 0;
+        for from in 0..count {
+            for to in (0..count).filter(|to| is_on_it(*to) != is_on_it(from)) {
+                self.network.cut(from, to, until);
+            }
+        }
+        self.tally.partitions += u64::from((0..count).any(|server| is_on_it(server) != is_on_it(0)));
+    }
+}
