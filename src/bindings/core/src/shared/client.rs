@@ -218,6 +218,7 @@ impl<U: Send + 'static> SharedClient<U> {
     }
 
     fn has_line(&self) -> bool {
+        // Relaxed: only a count, which publishes nothing.
         self.waiting.load(Ordering::Relaxed) > 0
     }
 
@@ -245,6 +246,7 @@ impl<U: Send + 'static> SharedClient<U> {
             }
             Ok(state.submit(request, channel, &mut user)?.then_some(()))
         });
+        // Relaxed: a poll that misses this sees it at its next check.
         self.waiting.fetch_sub(1, Ordering::Relaxed);
         result
     }

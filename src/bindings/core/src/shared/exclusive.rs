@@ -42,6 +42,7 @@ thread_local! {
 
 impl Limits {
     fn passed(&self) -> Option<Error> {
+        // Relaxed: the store in `close` publishes nothing else.
         if self.is_closed.load(Ordering::Relaxed) {
             return Some(Error::closed());
         }
@@ -72,6 +73,7 @@ impl<T> Exclusive<T> {
         let result = poll::interruptible(must_end, || object.with(call));
         RUNNING.set(outer);
         let mut state = lock(&self.state);
+        // Relaxed: `close` takes the lock after its store, so one of the two drops the object.
         state.object = Some(object).filter(|_| !self.is_closed.load(Ordering::Relaxed));
         self.changed.notify_all();
         result.map_err(|error| limits.passed().filter(|_| error.code == Code::Interrupted).unwrap_or(error))

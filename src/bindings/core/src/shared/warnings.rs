@@ -18,6 +18,7 @@ pub(super) fn push(text: &str) {
         *dropped += 1;
     }
     texts.push_back(text.to_owned());
+    // Relaxed: a hint for `take`; the lock guards the texts.
     HAS_ANY.store(true, Ordering::Relaxed);
 }
 
