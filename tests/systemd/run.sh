@@ -147,7 +147,7 @@ told() {
 log_has() { on "$1" journalctl -u "ordain@$2" -p "${4:-debug}" -o cat | grep -e "$3" >/dev/null; }
 told 1 1 'ordain init'
 begun=$(now)
-on 1 ordain init /etc/ordain --hosts 10.79.0.1,10.79.0.2,10.79.0.3 >/dev/null 2>&1
+on 1 ordain init /etc/ordain --production --hosts 10.79.0.1,10.79.0.2,10.79.0.3 >/dev/null 2>&1
 etc=$work/1/root/etc/ordain
 sed -i 's/^# profile = "standard"/profile = "laptop"/' "$etc/ordain.toml"
 for host in 2 3; do cp -p "$etc/ordain.toml" "$etc/cluster.key" "$work/$host/root/etc/ordain/"; done
@@ -155,6 +155,7 @@ chmod 644 "$etc/cluster.key"
 told 1 1 'chmod 600'
 chmod 600 "$etc/cluster.key"
 told 1 7 'servers 1 to 3'
+for host in 1 2 3; do on "$host" ordain new-instance --id "$host" >/dev/null; done
 
 # ---- a busy port is tried again ----
 on 1 systemd-run -q --unit=squatter ordain serve --id 1 --set state_dir=/run/squatter

@@ -19,6 +19,7 @@ pub const PORTS: u16 = 2;
 pub(super) const BASIC: &[&str] = &[
     "key",
     "state_dir",
+    "bootstrap",
     "wire.payload",
     "ledger.profile",
     "ledger.retain_entries",
