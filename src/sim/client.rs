@@ -59,7 +59,7 @@ pub(super) struct SimulatedClients {
     pub(super) open: usize,
     /// Whether servers of an older build take part, which do not read what requests name.
     pub(super) meets_older: bool,
-    /// Whether a server has run that does not support data, or a member may have been unheard for a second.
+    /// Whether a server has run that does not support data.
     pub(super) may_lack_data: bool,
     /// The changes of participants that were asked for.
     pub(super) changes: Vec<(u32, Change)>,

@@ -4,7 +4,7 @@
 //! schedule takes a millisecond, and a failed one can be replayed bit for bit.
 //! **How.** [`run`] plays one schedule in a [`world`], which is driven by a heap of events. Datagrams travel as bytes.
 //! Servers handle several inputs per turn, pause, crash and restart, and clients retry. After every step of a server,
-//! the simulator checks the invariants (I1 to I16) and then the replies to clients. At the end the faults stop; every
+//! the simulator checks the invariants below, and then the replies to clients. At the end the faults stop; every
 //! request must then be answered, and all servers must agree. Only deaths count against the fault budget, and no
 //! schedule is excused.
 //! **Map.** `net`, `clock` and `client` simulate the environment, and `outbox` collects a replica's output. `check`
@@ -35,6 +35,8 @@
 //! | I14 | every server has the same data for a number, and it is what the client sent; every change of a participant is one that a client asked for |
 //! | I15 | limits, backlogs and `backlogged` are those of the reference ledger; every server can read all that a registered participant has not acknowledged; a subscriber gets nothing twice, and no gap but what is neither retained nor kept for it |
 //! | I16 | from the first entry with data or a command, no older build is a member or gets a snapshot |
+//! | I17 | no ledger grows on a host without the memory; no limit of data is in force that a member has not offered |
+//! | I18 | behind a barrier, a reader sees every entry that was delivered anywhere when it came |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/internals/protocol.md`. Each scenario passes with all rules, and fails with its
@@ -128,6 +130,11 @@
 //! | S121 | disks are missing, unreadable or swapped, and come back under running servers | R-START, R-SAVE | random schedules |
 //! | S130 | syncs take seconds, on any or all servers, while one crashes or all lose their power | R-WAIT | `scenarios`, [`Faults::All`] |
 //! | S131 | a majority of the disks is steadily slow, or hangs | R-DISK | `scenarios` |
+//! | S140 | data is first used while one host offers more memory than the others have | R-LIMITS | `scenarios`, `mutations` |
+//! | S141 | data is first used after a restart of all, and one host stays dead | R-PROFILE | `scenarios` |
+//! | S142 | a host offers less than is in use | R-LIMITS | `scenarios` |
+//! | S143 | an entry needs memory that a host lacks, at delivery or in recovery | R-MEMORY | `scenarios`, `mutations` |
+//! | S144 | a server that lags is asked whether a participant is registered | R-BARRIER | `scenarios`, `mutations` |
 use std::fmt;
 
 mod check;
@@ -363,6 +370,10 @@ pub struct Tally {
     pub read_past_retention: u64,
     /// Servers that came back as an older build after data was in force.
     pub kept_out: u64,
+    /// Schedules whose hosts have different memory for data.
+    pub different_memory: u64,
+    /// Times that a host refused its server more memory.
+    pub memory_refused: u64,
     /// Refusals given to clients.
     pub refusals: u64,
     /// Provisional answers given.
@@ -429,6 +440,8 @@ impl Tally {
         self.read += other.read;
         self.read_past_retention += other.read_past_retention;
         self.kept_out += other.kept_out;
+        self.different_memory += other.different_memory;
+        self.memory_refused += other.memory_refused;
         self.refusals += other.refusals;
         self.provisional += other.provisional;
         self.corrected += other.corrected;

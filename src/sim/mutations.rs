@@ -45,9 +45,9 @@ fn violation(schedule: &Schedule, has_data: bool) -> Option<String> {
 }
 
 /// Plays schedules until one violates `check` with a message that contains `words`. They have data if and only if the
-/// rule is about data, which I14 to I16 check.
+/// rule is about data, which I14 to I18 check.
 fn is_caught(removed: RemovedRule, faults: Faults, most: u64, check: &str, words: &str) {
-    let has_data = matches!(check, "I14" | "I15" | "I16") || removed == RemovedRule::IgnoreQuota;
+    let has_data = matches!(check, "I14" | "I15" | "I16" | "I17" | "I18") || removed == RemovedRule::IgnoreQuota;
     let mut others = Vec::new();
     for at in 0..most {
         let seed = schedule_seed(SEED, at);
@@ -125,4 +125,7 @@ caught! {
     s102_an_older_build_let_in: AdmitWithoutData, All, 200, "I16", "older build";
     s103_a_late_duplicate_of_a_remove: RemoveUnseen, All, 200, "I15", "has the backlogs";
     s104_quotas_ignored: IgnoreQuota, All, 100, "assertion", "backlog of participant";
+    s140_an_offer_in_force_alone: OfferAlone, All, 100, "I17", "are in force";
+    s143_allocation_without_asking: AllocateUnasked, All, 1000, "I17", "grows";
+    s144_a_read_without_a_barrier: ReadWithoutBarrier, All, 100, "I18", "a reader";
 }

@@ -48,6 +48,9 @@ pub(super) struct StepOutput {
     /// The records appended to the journal, and the room for more.
     pub(super) journal: Vec<u8>,
     pub(super) journal_room: usize,
+    /// The host has no memory to spare, and how often it was asked for some.
+    pub(super) is_short: bool,
+    pub(super) memory_refused: u64,
 }
 
 impl StepOutput {
@@ -99,6 +102,11 @@ impl Outbox<u32> for StepOutput {
 
     fn event(&mut self, event: Event) {
         self.events.push(event);
+    }
+
+    fn has_memory(&mut self, _: usize) -> bool {
+        self.memory_refused += u64::from(self.is_short);
+        !self.is_short
     }
 
     fn journal_room(&self) -> usize {

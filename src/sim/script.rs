@@ -240,7 +240,12 @@ pub(super) const LIMITS: Limits = Limits {
 impl Sim {
     /// Servers before bootstrap, with a rule removed or none.
     pub(super) fn fresh(servers: usize, removed: Option<RemovedRule>) -> Self {
-        Self::fresh_with(servers, removed, 0, Features::ALL.without(Features::PATHS).without(Features::QUIET))
+        Self::fresh_with(
+            servers,
+            removed,
+            0,
+            Features::ALL.without(Features::PATHS.with(Features::QUIET).with(Features::PROFILES)),
+        )
     }
 
     fn fresh_with(servers: usize, removed: Option<RemovedRule>, provisional_max: usize, features: Features) -> Self {

@@ -131,6 +131,15 @@ impl Lag {
     }
 }
 
+/// What to say of a server whose next entry needs more memory than its host has.
+pub(crate) fn lacks_memory(bytes: u64) -> String {
+    format!(
+        "serves no client, because the limits in force are above its settings and need {} more memory: free that on its \
+         host, and it goes on by itself",
+        size(bytes)
+    )
+}
+
 /// A number of bytes, short.
 pub(crate) fn size(bytes: u64) -> String {
     match [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)].into_iter().find(|(_, unit)| bytes >= *unit) {

@@ -161,6 +161,9 @@ pub const ROWS: &[(&str, &str)] = &[
     ("house", "commit"),
     ("order", "outage"),
     ("house", "disk_finding"),
+    ("order", "memory_lacking_bytes"),
+    ("order", "data_offer_bytes"),
+    ("order", "backlog_offer_bytes"),
 ];
 
 /// Packs the metrics of a running server.

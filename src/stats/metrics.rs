@@ -516,6 +516,12 @@ with_counters! {
         backlog_quotas_bytes: Gauge, "bytes";
         /// The most that all quotas together may be (`ledger.backlog`); 0: data is not in force.
         backlog_limit_bytes: Gauge, "bytes";
+        /// The `ledger.retain_data` that each member offers; 0: not known.
+        data_offer_bytes: Gauge of SERVERS, "bytes";
+        /// The `ledger.backlog` that each member offers; 0: not known.
+        backlog_offer_bytes: Gauge of SERVERS, "bytes";
+        /// The memory that the next entry needs and the host lacks. Unless it is 0, this server delivers nothing.
+        memory_lacking_bytes: Gauge, "bytes";
         /// The ids of the registered participants that have used the largest share of their quota, the fullest first.
         backlog_participant: Gauge of BACKLOGS, "";
         /// The last sequence number that each of them has acknowledged.

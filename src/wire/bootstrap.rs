@@ -1,11 +1,11 @@
-//! Bootstrap and membership: HELLO, PLEDGE, EXISTS, SETTINGS_MISMATCH, CHALLENGE, JOIN, OFFER.
+//! Bootstrap and membership: HELLO, PLEDGE, EXISTS, SETTINGS_MISMATCH, CHALLENGE, JOIN, OFFER, PROFILE.
 //!
 //! These messages carry settings, because servers with different limits would assign different numbers.
 //!
 //! **Limits**: [`SETTINGS_MAX`] settings.
 
 use super::bytes::{Few, Fields, HEAD_LEN, Reader, fixed_message};
-use super::{PAYLOAD_MIN, WireError, body_max};
+use super::{Features, PAYLOAD_MIN, WireError, body_max};
 use crate::types::{Epoch, Incarnation, Instance, SERVERS_MAX};
 
 /// The maximum number of settings that servers compare.
@@ -212,3 +212,28 @@ fixed_message! {
         nonce: u64,
     }
 }
+
+fixed_message! {
+    /// PROFILE: what a member supports, and its memory for data. Servers pass it on, and journals store it.
+    ///
+    /// ```text
+    /// offset  0     8              12                20            28
+    ///         | inc | features u32 | retain_data u64 | backlog u64 | wanted u8 |
+    /// ```
+    ///
+    /// Replayed: it names its incarnation, whose features and settings never change.
+    Profile = 52, 29 {
+        /// The member's incarnation.
+        inc: Incarnation,
+        /// What it supports.
+        features: Features,
+        /// Its `ledger.retain_data`; 0: not known.
+        retain_data: u64,
+        /// Its `ledger.backlog`; 0: not known.
+        backlog: u64,
+        /// 1: the receiver should reply with all profiles that it knows.
+        wanted: u8,
+    }
+}
+
+const _: () = assert!((SERVERS_MAX + 1) * (HEAD_LEN + Profile::LEN) <= body_max(PAYLOAD_MIN));

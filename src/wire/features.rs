@@ -24,6 +24,7 @@
 //! | 65536 | has lost its vote to its disk, for now or for good |
 //! | 131072 | supports data and commands in entries, and their rows in snapshots |
 //! | 1048576 | supports RECOVERED and SET_BACK |
+//! | 4194304 | supports PROFILE, and leaves it to all members together to set the limits of data |
 //!
 //! **Compatibility.** Version 1 sends these bytes as zero and ignores them, so old and new processes understand each
 //! other. An unknown message or flag is an error in version 1, so nobody sends one before the receiver has announced
@@ -34,6 +35,9 @@
 //! needs no vote: a server that supports it accepts it at any time, and only the sender has to wait.
 //!
 //! **Invariants**: these bytes are covered by the MAC. Read them only after the datagram was opened.
+
+use super::WireError;
+use super::bytes::{Field, Fields, Reader};
 
 /// Offset of these bytes in a datagram to a client.
 const TO_CLIENT: usize = 4;
@@ -95,6 +99,8 @@ impl Features {
     pub(crate) const SYNCING: Self = Self(1 << 24);
     /// Entries with data, commands, and their rows in snapshots.
     pub(crate) const DATA: Self = Self(1 << 17);
+    /// PROFILE, and limits of data that the members agree on.
+    pub(crate) const PROFILES: Self = Self(1 << 22);
     /// All features that this release supports.
     pub const ALL: Self = Self(
         Self::SESSION_END.0
@@ -109,6 +115,7 @@ impl Features {
             | Self::WITNESS.0
             | Self::JOURNAL.0
             | Self::DATA.0
+            | Self::PROFILES.0
             | Self::PAD.0,
     );
 
@@ -146,6 +153,18 @@ impl Features {
     /// The value on the wire.
     pub(super) const fn word(self) -> u32 {
         self.0
+    }
+}
+
+impl Field for Features {
+    const LEN: usize = u32::LEN;
+
+    fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
+        r.field(name).map(Self)
+    }
+
+    fn write(self, f: &mut Fields<'_>) {
+        f.field(self.0);
     }
 }
 

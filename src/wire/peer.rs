@@ -19,6 +19,7 @@
 //! | 46 | RECOVERED | [`Recovered`] | 47 | SET_BACK | [`SetBack`] |
 //! | 96 | PAD | [`super::bulk`] | 28 | SNAP_RANGE | [`SnapRange`] |
 //! | 44, 45 | PING, PONG | [`super::ping`] | 29 | HELD | [`Held`] |
+//! | 52 | PROFILE | [`Profile`] | | | |
 //!
 //! `aux` is zero in all of them. Fields follow each other as in the diagrams, without padding. A **stream** is 8 bytes:
 //! server index `k` u8, three zeros, `g` u32.
@@ -46,7 +47,9 @@ use super::path::PathMessage;
 use super::ping::{Ping, Pong};
 use crate::types::{Epoch, FrameNo, ServerId, StreamId, Timestamp};
 
-pub use super::bootstrap::{Challenge, Exists, Hello, Join, Offer, Pledge, SETTINGS_MAX, SettingsMismatch, Terms};
+pub use super::bootstrap::{
+    Challenge, Exists, Hello, Join, Offer, Pledge, Profile, SETTINGS_MAX, SettingsMismatch, Terms,
+};
 pub use super::epoch_change::{
     Accept, Accepted, Prepare, Reason, Recovered, Refuse, Report, SetBack, Value, ValueRequest,
 };
@@ -346,7 +349,7 @@ macro_rules! peer_messages {
 peer_messages! {
     [
         Header, Held, Gone, Ask, Own, Sketch, Ping, Pong,
-        Hello, Pledge, Exists, SettingsMismatch, Challenge, Join, Offer, ConfigRequest,
+        Hello, Pledge, Exists, SettingsMismatch, Challenge, Join, Offer, Profile, ConfigRequest,
         Prepare, Report<'a>, Accept<'a>, Accepted, ValueRequest, Value<'a>, Refuse, Recovered, SetBack,
         SnapRequest, SnapRange, Snap<'a>,
     ]

@@ -22,8 +22,8 @@ use ordain::wire::header::{Header, HeaderFlags, Held, OwnPart};
 use ordain::wire::path::{PathMessage, Piece, Probe, Probed};
 use ordain::wire::peer::{
     Accept, Accepted, Ask, Challenge, ConfigRequest, Exists, Gone, Hello, Join, Offer, Own, PeerMessage, Pledge,
-    Prepare, Pull, Reason, Recovered, Refuse, Report, SetBack, SettingsMismatch, Sketch, Snap, SnapRange, SnapRequest,
-    Terms, Value, ValueRequest,
+    Prepare, Profile, Pull, Reason, Recovered, Refuse, Report, SetBack, SettingsMismatch, Sketch, Snap, SnapRange,
+    SnapRequest, Terms, Value, ValueRequest,
 };
 use ordain::wire::records::{Follow, Lookup, Page, Query, RECORDS, RecordSource, RecordsWriter};
 use ordain::wire::status::{Look, StateView};
@@ -170,6 +170,8 @@ pub(crate) fn each_peer_message(mut with: impl FnMut(&str, PeerMessage<'_>)) {
     with("SNAP", PeerMessage::Snap(Snap { id: 0xd2, from: 1024, to: 1027, end: 1028, rows: b"abc" }));
     with("SKETCH", PeerMessage::Sketch(Sketch { link: server(2), samples: 300, points }));
     with("OFFER", PeerMessage::Offer(Offer { inc, wanted: 1, terms: terms() }));
+    let features = ordain::wire::Features::SETTINGS;
+    with("PROFILE", PeerMessage::Profile(Profile { inc, features, retain_data: 4096, backlog: 16384, wanted: 1 }));
     each_clock_message(|name, message| with(name, PeerMessage::Clock(message)));
     let piece = Piece { id: 0xea, part: 1, parts: 2, whole: 5, bytes: b"de" };
     with("PROBE", PeerMessage::Path(PathMessage::Probe(Probe { nonce: 0xe9, padding: 3 })));

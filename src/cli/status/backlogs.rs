@@ -6,8 +6,9 @@ use serde::Serialize;
 use super::report::Report;
 use super::table::{long, or_dash};
 use super::verdict::is_member;
-use crate::stats::backlogs::{Lag, size};
+use crate::stats::backlogs::{Lag, lacks_memory, size};
 use crate::stats::read::ReadBlock;
+use crate::types::SERVERS_MAX;
 
 /// The transactions' data that a server retains.
 #[derive(Debug, Serialize)]
@@ -19,6 +20,22 @@ pub struct Data {
     pub retained_bytes: u64,
     /// The most that is retained (`ledger.retain_data`); null until data is in force.
     pub limit_bytes: Option<u64>,
+    /// The members' settings, as far as this server knows them.
+    pub offers: Vec<Offer>,
+    /// The memory that this server waits for before it can deliver again.
+    pub memory_lacking_bytes: u64,
+}
+
+/// The limits for which a member has set memory aside.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Offer {
+    /// The server's id.
+    pub server: usize,
+    /// Its `ledger.retain_data`.
+    pub retain_data_bytes: u64,
+    /// Its `ledger.backlog`.
+    pub backlog_bytes: u64,
 }
 
 /// The registered participants.
@@ -39,7 +56,14 @@ impl Data {
     pub(super) fn of(order: &ReadBlock) -> Option<Self> {
         let limit_bytes = Some(order.value("data_limit_bytes")?).filter(|bytes| *bytes > 0);
         let (in_force, retained_bytes) = (order.value("data_in_force")? == 1, order.value("data_retained_bytes")?);
-        Some(Self { in_force, retained_bytes, limit_bytes })
+        let offer = |at| {
+            let bytes = |name| order.metric(name)?.value(at).filter(|bytes| *bytes > 0);
+            let (retain_data_bytes, backlog_bytes) = (bytes("data_offer_bytes")?, bytes("backlog_offer_bytes")?);
+            Some(Offer { server: at + 1, retain_data_bytes, backlog_bytes })
+        };
+        let offers = (0..SERVERS_MAX).filter_map(offer).collect();
+        let memory_lacking_bytes = order.value("memory_lacking_bytes").unwrap_or(0);
+        Some(Self { in_force, retained_bytes, limit_bytes, offers, memory_lacking_bytes })
     }
 }
 
@@ -54,23 +78,46 @@ impl Backlogs {
     }
 }
 
-/// The backlogs at the member that has delivered the most.
-fn latest(servers: &[Report]) -> Option<&Backlogs> {
-    let members = servers.iter().filter(|server| is_member(server) && server.backlogs.is_some());
-    members.max_by_key(|server| server.n_ordered)?.backlogs.as_ref()
+/// The member that has delivered the most.
+fn latest(servers: &[Report]) -> Option<&Report> {
+    servers.iter().filter(|server| is_member(server) && server.backlogs.is_some()).max_by_key(|server| server.n_ordered)
 }
 
-/// The warning, if a backlog is near its quota.
+/// The warning, if a server lacks memory or a backlog is near its quota.
 pub(super) fn warning(servers: &[Report]) -> Option<String> {
-    Lag::warning(&latest(servers)?.fullest)
+    let shortage = servers.iter().filter(|server| is_member(server)).find_map(shortage);
+    shortage.or_else(|| Lag::warning(&latest(servers)?.backlogs.as_ref()?.fullest))
 }
 
-/// The table in the cluster's overview; empty if no participant is registered.
+fn shortage(server: &Report) -> Option<String> {
+    let bytes = server.data.as_ref()?.memory_lacking_bytes;
+    (bytes > 0).then(|| format!("server {} {}", server.id.unwrap_or_default(), lacks_memory(bytes)))
+}
+
+/// A line for each limit on which the offers differ from each other, or from what is in force.
+fn offers(server: &Report) -> Vec<String> {
+    let (Some(data), Some(backlogs)) = (&server.data, &server.backlogs) else { return Vec::new() };
+    let line = |key: &str, in_force: Option<u64>, bytes: fn(&Offer) -> u64| {
+        let usual = in_force.or(data.offers.first().map(bytes))?;
+        let each: Vec<_> =
+            data.offers.iter().map(|it| format!("server {} offers {}", it.server, size(bytes(it)))).collect();
+        let in_force = in_force.map(|bytes| format!("{} is in force; ", size(bytes))).unwrap_or_default();
+        data.offers.iter().any(|offer| bytes(offer) != usual).then(|| format!("{key}: {in_force}{}", each.join(", ")))
+    };
+    let retain_data = line("ledger.retain_data", data.limit_bytes, |offer| offer.retain_data_bytes);
+    retain_data.into_iter().chain(line("ledger.backlog", backlogs.limit_bytes, |offer| offer.backlog_bytes)).collect()
+}
+
+/// The cluster's overview: offers that differ, and the table of registered participants.
 pub(super) fn lines(servers: &[Report]) -> String {
-    let Some(backlogs) = latest(servers).filter(|backlogs| !backlogs.fullest.is_empty()) else { return String::new() };
+    let Some(server) = latest(servers) else { return String::new() };
+    let offers: String = offers(server).into_iter().map(|line| line + "\n").collect();
+    let Some(backlogs) = server.backlogs.as_ref().filter(|backlogs| !backlogs.fullest.is_empty()) else {
+        return offers;
+    };
     let more = backlogs.registered.saturating_sub(backlogs.fullest.len() as u64);
     let more = if more > 0 { format!("and {more} more: `ordain participant list`\n") } else { String::new() };
-    table(&backlogs.fullest) + &more
+    offers + &table(&backlogs.fullest) + &more
 }
 
 /// A line for each backlog, under headings.
@@ -92,13 +139,15 @@ pub(crate) fn table(lags: &[Lag]) -> String {
 pub(super) fn details(server: &Report) -> Vec<String> {
     let (Some(data), Some(backlogs)) = (&server.data, &server.backlogs) else { return Vec::new() };
     let Some((retain_data, backlog)) = data.limit_bytes.zip(backlogs.limit_bytes) else {
-        return vec!["not in force: no transaction has had data, and no participant was registered".to_owned()];
+        let unused = "not in force: no transaction has had data, and no participant was registered".to_owned();
+        return [unused].into_iter().chain(offers(server)).chain(shortage(server)).collect();
     };
     let (count, quotas) = (backlogs.registered, size(backlogs.quotas_bytes));
     let mut lines = vec![
         format!("in force; {} of {} retained", size(data.retained_bytes), size(retain_data)),
         format!("{count} registered participants, whose quotas take {quotas} of {}", size(backlog)),
     ];
+    lines.extend(offers(server).into_iter().chain(shortage(server)));
     lines.extend(Lag::warning(&backlogs.fullest));
     lines
 }

@@ -293,21 +293,24 @@ pub(crate) fn details(server: &Report) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::cli::status::report::Moment;
-    use crate::stats::digest::{Digest, unpack};
+    use crate::stats::digest::{Digest, ROWS, unpack};
     use crate::stats::file::Owner;
     use crate::stats::metrics::{Order, Supervisor};
+    use crate::stats::read::ReadBlock;
 
-    /// The report of a member that was asked, from a digest without its last `cut` bytes.
+    /// The report of a member that was asked, from a digest without its last `cut` rows.
     fn asked(cut: usize, fill: impl Fn(&Order, &Supervisor)) -> Report {
         let (order, house) = (Owner::<Order>::in_memory(), Owner::<Supervisor>::in_memory());
         order.state.set(State::Member.number());
         fill(&order, &house);
         let mut buffer = [0; 1_400];
         let len = Digest::new(&order.view(), &house.view(), &[]).pack(&mut buffer);
+        let is_cut =
+            |blocks: &Vec<ReadBlock>| blocks.iter().map(|it| it.metrics.len()).sum::<usize>() + cut <= ROWS.len();
         let labels = [("id", 1), ("servers", 3)].map(|(name, value)| (name.to_owned(), value.into()));
         let read = Snapshot {
             labels: labels.into_iter().collect(),
-            blocks: unpack(&buffer[..len - cut]),
+            blocks: (0..=len).rev().map(|len| unpack(&buffer[..len])).find(is_cut).unwrap(),
             ..Snapshot::default()
         };
         Report::asked(&read, Moment { wall_ns: 0, local_ns: 0 })
@@ -361,9 +364,7 @@ mod tests {
     fn a_journal_that_is_off_takes_one_line_and_an_older_server_has_none() {
         let off = asked(0, |_, _| ());
         assert_eq!((details(&off).len(), lines(&[off])), (1, format!("journal {OFF}\n")));
-        // The journal has twelve rows of one zero each, and one of four. Data follows: seven of one, six of eight.
-        // Then come `commit` and `outage`.
-        let older = asked(12 * 2 + 5 + 7 * 2 + 6 * 9 + 2 * 2, |_, _| ());
+        let older = asked(ROWS.iter().skip_while(|(_, name)| *name != "journal_state").count(), |_, _| ());
         assert!(older.journal.is_none() && older.keys.is_some() == asked(0, |_, _| ()).keys.is_some());
     }
 }

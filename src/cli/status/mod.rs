@@ -118,7 +118,9 @@ unknown:
                  transaction ids (ids_s); null while none was dropped;
                  retries_checked: a retry that comes later is refused
   data           in_force: the order has had data or a registered participant,
-                 so older releases cannot join; retained_bytes of limit_bytes
+                 so older releases cannot join; retained_bytes of limit_bytes;
+                 offers: each server's retain_data_bytes and backlog_bytes;
+                 memory_lacking_bytes: what delivery waits for
   backlogs       how many participants are registered; their quotas_bytes of
                  limit_bytes; fullest: at most eight, with the fields of
                  `ordain participant list --json`

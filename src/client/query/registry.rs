@@ -2,7 +2,8 @@
 //!
 //! **Why it repeats a change.** A server does not answer when a change is done. It shows the participant's state, so
 //! the same message goes out until that state is the one wanted, to whichever server answers.
-//! **Invariant**: no reply counts that is older than one before it.
+//! **Invariant**: every call begins with a show or a list, which reflects all that was ordered before it. No reply counts
+//! that is older than one before it. So no call succeeds or fails on a state from before it began.
 
 use std::error::Error;
 use std::fmt;
@@ -268,6 +269,7 @@ impl Registry {
     /// Gets one reply, from any server that is not behind those before it.
     fn ask(&mut self, participant: NodeId, action: Action) -> Result<Reply, RegistryError> {
         let (seen, mut older) = (self.seen, ServerSet::EMPTY);
+        self.reader.id = self.reader.id.wrapping_add(Backlog::IDS_APART);
         let reply = self.reader.with_failover(|reader, left| {
             let message = Backlog::new(reader.next_id(), participant, action);
             match reader.exchange(&message, left)? {

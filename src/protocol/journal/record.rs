@@ -26,7 +26,7 @@ pub(crate) enum Kind {
     /// The next configuration was installed. Body: its row.
     Install = 4,
     /// The votes in this epoch. Body: the fence, u32; the accepted ballot, u32; the accepted value's row, unless that
-    /// ballot is 0.
+    /// ballot is 0; PROFILE messages, if there is news of the members. Builds without profiles ignore those.
     Vote = 5,
     /// A checkpoint begins. Body: a count, u8; so many incarnations, u64; the rows that precede a snapshot's ledger.
     Checkpoint = 6,

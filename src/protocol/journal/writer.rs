@@ -14,9 +14,11 @@ use crate::protocol::epoch_change::paxos::Votes;
 use crate::protocol::ledger::Ledger;
 use crate::protocol::log::Streams;
 use crate::protocol::log::stream::Stream;
+use crate::protocol::membership::profiles::Profiles;
 use crate::protocol::replica::io::Outbox;
 use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 use crate::types::{Epoch, FrameNo, Incarnation, LocalTime, ServerId, ServerSet, Span, Timestamp};
+use crate::wire::BodyWriter;
 use crate::wire::frame::{EntryView, FRAME_HEAD_LEN};
 use crate::wire::snapshot::Row;
 
@@ -79,6 +81,7 @@ pub(crate) struct Source<'a> {
     pub(crate) streams: &'a mut Streams,
     pub(crate) ledger: &'a mut Ledger,
     pub(crate) votes: Votes<'a>,
+    pub(crate) profiles: &'a Profiles,
     pub(crate) hlc: Timestamp,
     pub(crate) incarnation: Incarnation,
     pub(crate) predecessors: &'a [Incarnation],
@@ -104,6 +107,8 @@ pub(crate) struct Journal {
     start: Option<Incarnation>,
     /// The fence and the accepted ballot that were appended last in this epoch, and where that record ends.
     votes: ((u32, u32), u64),
+    /// How many changes of the profiles are appended since the last checkpoint began.
+    profiles: u64,
     delivered: (Timestamp, ServerId),
     checkpoint: Option<Checkpoint>,
     /// The bytes of other records since the last checkpoint.
@@ -287,7 +292,7 @@ impl Journal {
         let must_be_exact = has_voted && !self.mutation.is(RemovedRule::VoteWithoutDelivered);
         self.is_following
             && self.append_log(source.streams, must_be_exact, out)
-            && (!has_voted || self.append_votes(source.votes, out))
+            && ((!has_voted && self.profiles == source.profiles.changes()) || self.append_votes(source, out))
     }
 
     /// Appends the new frames, oldest first, so that recovery can deliver as it reads. The delivery position goes with
@@ -327,14 +332,23 @@ impl Journal {
     }
 
     #[cold]
-    fn append_votes<W>(&mut self, votes: Votes<'_>, out: &mut impl Outbox<W>) -> bool {
+    fn append_votes<W>(&mut self, source: &Source<'_>, out: &mut impl Outbox<W>) -> bool {
+        let Source { votes, profiles, .. } = *source;
         let (fence, accepted) = votes.ballots();
         self.buffer[..4].copy_from_slice(&fence.to_le_bytes());
         self.buffer[4..8].copy_from_slice(&accepted.to_le_bytes());
         let value = votes.accepted.and_then(|(_, value)| Row::Configuration(value.body()).write(&mut self.buffer[8..]));
-        let is_appended = self.append_buffer(Kind::Vote, 8 + value.unwrap_or(0), out);
+        let mut len = 8 + value.unwrap_or(0);
+        let mut rest = BodyWriter::new(&mut self.buffer[len..]);
+        if self.profiles != profiles.changes() && profiles.put(&mut rest).is_ok() {
+            len += rest.len();
+        }
+        let is_appended = self.append_buffer(Kind::Vote, len, out);
         if is_appended {
-            self.votes = ((fence, accepted), self.appended);
+            self.profiles = profiles.changes();
+            if self.votes.0 != (fence, accepted) {
+                self.votes = ((fence, accepted), self.appended);
+            }
         }
         is_appended
     }
@@ -410,6 +424,7 @@ impl Journal {
         }
         let skips_votes = self.mutation.is(RemovedRule::CheckpointWithoutVotes);
         self.votes.0 = if skips_votes { votes.ballots() } else { Default::default() };
+        self.profiles = 0;
         // The delivery position is repeated too: if this checkpoint is never finished, recovery does not learn it here.
         (self.checkpoint, self.is_following, self.delivered) = (Some(checkpoint), true, Default::default());
     }

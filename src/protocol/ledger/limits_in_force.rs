@@ -10,9 +10,11 @@
 //! Otherwise a late duplicate of its request would be numbered again.
 //! **Growing.** Members already have the capacity when a limit is raised, since they all offered it, and a learner
 //! grows its tables before it installs a snapshot. In any other case a server copies its ledger into larger tables
-//! while the order waits. That loses nothing, and takes as long as a snapshot.
+//! while the order waits. That loses nothing, and takes as long as a snapshot. The caller first checks that the
+//! host has the memory (R-MEMORY).
 //! **Not here**: who proposes new limits, and when (`membership::settings_exchange`).
 
+use super::data::commands::Command;
 use super::data::limits::DataLimits;
 use super::limits::Limits;
 use super::participants::ParticipantTable;
@@ -21,6 +23,7 @@ use super::sessions::Sessions;
 use super::snapshot::SnapshotLoader;
 use super::state::Ledger;
 use crate::types::Timestamp;
+use crate::wire::frame::{EntryView, Purpose};
 use crate::wire::snapshot::{LimitsRow, Row};
 
 impl Ledger {
@@ -49,6 +52,24 @@ impl Ledger {
             self.move_into(limits.or_larger(&self.capacity), None);
         }
         self.apply(limits);
+    }
+
+    /// The most bytes that are allocated when this entry is delivered next.
+    pub(crate) fn growth_for_entry(&self, entry: &EntryView<'_>, data_len: usize) -> usize {
+        let copy = |capacity: Limits| {
+            let data = self.data_capacity().into_iter().chain(self.data_limits());
+            capacity.bytes() + data.reduce(|one, other| one.with(other, usize::max)).map_or(0, |data| data.bytes())
+        };
+        let bytes = match (entry.purpose(), Command::of(entry)) {
+            (Purpose::Order, _) => self.room_for_data(data_len).map(|_| copy(self.capacity)),
+            (Purpose::Limits, _) => {
+                let capacity = Limits::of_entry(entry).map(|limits| limits.or_larger(&self.capacity));
+                capacity.filter(|capacity| *capacity != self.capacity).map(copy)
+            }
+            (Purpose::Command, Some(Command::Add { id, quota, seen })) => self.room_for_add(id, quota, seen),
+            _ => None,
+        };
+        bytes.unwrap_or(0)
     }
 
     pub(super) fn apply(&mut self, limits: Limits) {

@@ -189,6 +189,9 @@ impl Ledger {
         if self.data_limits().is_none() {
             self.apply_offers();
         }
+        if let Some(limits) = self.room_for_data(data.len()) {
+            self.reserve_data(limits);
+        }
         self.begin_delivery(entry, share);
         self.evaluate_and_count::<ANY>(Scalar, entry, share, data)
     }

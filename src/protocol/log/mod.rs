@@ -220,6 +220,11 @@ impl Streams {
         self.last_delivered = entry;
     }
 
+    /// The entry that was noted last could not be delivered after all.
+    pub(super) fn undo_delivered(&mut self, previous: (Timestamp, ServerId)) {
+        self.last_delivered = previous;
+    }
+
     /// Offers a peer's frame to the stream in `row`.
     #[inline]
     pub(super) fn accept(

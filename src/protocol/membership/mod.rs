@@ -13,6 +13,7 @@
 //! | `nonces` | challenges that prove a request recent |
 //! | `instance_loss` | detects that a majority has lost its state |
 //! | `features` | feature negotiation between builds |
+//! | `profiles` | what each member supports and offers for data, remembered while it is down |
 //! | `settings_exchange` | the settings that servers compare, and how the limits in force change |
 
 pub mod bootstrap;
@@ -20,6 +21,7 @@ pub(crate) mod features;
 pub(crate) mod heirs;
 pub(crate) mod instance_loss;
 pub(crate) mod nonces;
+pub(crate) mod profiles;
 pub(crate) mod promotion;
 mod rejoin;
 pub(crate) mod settings_exchange;

@@ -89,6 +89,7 @@ impl<W: Copy> Replica<W> {
         if self.state.not_named.replace(exists.instance) != Some(exists.instance) {
             out.event(Event::NotNamed { instance: exists.instance, standing: exists.standing });
         }
+        self.snapshot_receiver.poll_memory(now.local, |bytes| out.has_memory(bytes));
         self.snapshot_receiver.begin_first(now.local, from);
     }
 

@@ -7,6 +7,8 @@
 //! at the same position. A learner gets the limits with its snapshot.
 //! **Why all members.** A server that offers a limit already has tables of that size, so none has to allocate while the
 //! order waits. The last offer of a server that is down still counts, because it may restart with the old file.
+//! **Limits of data** are offered in profiles, and need not be equal, not even at bootstrap: the smallest offer is
+//! agreed, unless more is in use ([`DataOffers`]).
 //! **Older builds** compare all values, and number entries by their own settings. While one is a member or asks to
 //! join, the values must be the same everywhere.
 //! **Invariants**: this module decides no outcome. If two servers append limits at once, or one does so late, that only
@@ -14,12 +16,13 @@
 //! **Limits**: one offer per server. A member whose offer is unknown is asked every [`ASK_EVERY`].
 //! **Not here**: what limits do (`ledger::limits_in_force`).
 use super::features::PeerFeatures;
+use super::profiles::Profiles;
 use crate::protocol::configuration::Configuration;
-use crate::protocol::ledger::Limits;
+use crate::protocol::ledger::{DataLimits, Ledger, Limits};
 use crate::protocol::replica::events::Apart;
 use crate::protocol::replica::io::Sender;
 use crate::protocol::replica::settings::{Differs, Settings};
-use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use crate::types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 use crate::wire::Features;
 use crate::wire::peer::{SettingsMismatch, Terms};
 
@@ -43,6 +46,76 @@ pub(crate) struct View<'a> {
     pub(crate) in_force: &'a Limits,
 }
 
+/// New limits, for which every member has the memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Agreed {
+    pub(crate) tables: Option<Limits>,
+    pub(crate) data: Option<DataLimits>,
+}
+
+/// The members' offers for data.
+///
+/// The ledger has a value for each server, and the smallest is in force. A build without profiles writes its own offer
+/// there. All other values are the agreed limits, so no server's offer is ever in force alone.
+pub(crate) struct DataOffers<'a> {
+    pub(crate) me: ServerId,
+    pub(crate) own: DataLimits,
+    pub(crate) configuration: &'a Configuration,
+    pub(crate) profiles: &'a Profiles,
+    pub(crate) ledger: &'a Ledger,
+    /// The servers whose offers count.
+    pub(crate) members: ServerSet,
+}
+
+impl DataOffers<'_> {
+    fn told(&self, server: ServerId) -> Option<DataLimits> {
+        if server == self.me { Some(self.own) } else { self.profiles.offer(self.configuration, server) }
+    }
+
+    /// What a server is known to have memory for.
+    pub(crate) fn of(&self, server: ServerId) -> Option<DataLimits> {
+        self.told(server).or(self.ledger.offer_of(server))
+    }
+
+    /// The members whose profiles are to be asked for.
+    pub(crate) fn missing(&self) -> ServerSet {
+        self.members.without(self.me).filter(|server| self.profiles.lacks(self.configuration, server))
+    }
+
+    fn reduce(&self, servers: ServerSet, choose: fn(usize, usize) -> usize) -> DataLimits {
+        servers.into_iter().filter_map(|server| self.of(server)).fold(self.own, |all, one| all.with(one, choose))
+    }
+
+    pub(crate) fn smallest_known(&self) -> DataLimits {
+        self.reduce(self.members, usize::min)
+    }
+
+    /// The limits that should be in force; `None` while a member that is up has yet to tell its offer.
+    pub(crate) fn agreed(&self) -> Option<DataLimits> {
+        let (up, in_force) = (self.configuration.writers() & self.members, self.ledger.data_limits());
+        if !(self.missing() & up).is_empty() {
+            return None;
+        }
+        let mut limits = self.smallest_known();
+        if self.members.into_iter().any(|server| self.of(server).is_none()) {
+            // Nothing rises without that member. At first it is trusted with the smallest default.
+            limits = limits.with(in_force.unwrap_or(DataLimits::LAPTOP), usize::min);
+        }
+        if let Some(in_force) = in_force.filter(|_| limits.retain_data < self.ledger.data_retained()) {
+            // One host's setting drops no records. A host that is down may be waiting for a lower limit.
+            limits.retain_data = in_force.retain_data.min(self.reduce(up, usize::max).retain_data);
+        }
+        Some(limits.with(DataLimits::from_words([0, self.ledger.quotas()]), usize::max))
+    }
+
+    /// The servers whose values in the ledger have to be set to `limits`.
+    pub(crate) fn outdated(&self, limits: DataLimits) -> ServerSet {
+        let is_outdated =
+            |server| self.ledger.offer_of(server).is_none_or(|it| it != limits && self.told(server).is_some());
+        self.members.filter(is_outdated)
+    }
+}
+
 /// The peers' offers, and the timers of the exchange.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SettingsExchange {
@@ -50,9 +123,10 @@ pub(crate) struct SettingsExchange {
     /// The earliest and the latest time of the next check.
     check_at: LocalTime,
     poll_at: LocalTime,
-    ask_at: LocalTime,
+    /// When to ask again, unless a later epoch brings new members.
+    ask_at: (Epoch, LocalTime),
     /// The new limits that all offer, and when this server appends them.
-    pending: Option<(Limits, LocalTime)>,
+    pending: Option<(Agreed, LocalTime)>,
 }
 
 impl SettingsExchange {
@@ -116,22 +190,20 @@ impl SettingsExchange {
         self.poll_at = self.poll_at.min(at.max(self.check_at));
     }
 
-    /// Which of the members with `missing` offers to ask now.
-    pub(crate) fn ask(&mut self, now: LocalTime, missing: ServerSet) -> ServerSet {
-        if missing.is_empty() {
-            return missing;
-        }
-        let is_due = now >= self.ask_at;
+    /// Whether to ask for what is missing now.
+    pub(crate) fn ask(&mut self, now: LocalTime, epoch: Epoch) -> bool {
+        let is_due = (epoch, now) >= self.ask_at;
         if is_due {
-            self.ask_at = now.plus(ASK_EVERY);
+            self.ask_at = (epoch, now.plus(ASK_EVERY));
         }
-        self.wake_at(self.ask_at);
-        if is_due { missing } else { ServerSet::EMPTY }
+        self.wake_at(self.ask_at.1);
+        is_due
     }
 
     /// The `agreed` limits, once it is this server's turn to append them. The caller reports to
     /// [`on_append`](Self::on_append).
-    pub(crate) fn limits_to_append(&mut self, now: LocalTime, me: ServerId, agreed: Option<Limits>) -> Option<Limits> {
+    pub(crate) fn limits_to_append(&mut self, now: LocalTime, me: ServerId, agreed: Agreed) -> Option<Agreed> {
+        let agreed = Some(agreed).filter(|agreed| *agreed != Agreed::default());
         let first_due = |limits| (limits, now.plus(Span::new(STAGGER.get() * me.index() as u64)));
         self.pending = self.pending.filter(|(limits, _)| Some(*limits) == agreed).or(agreed.map(first_due));
         let (limits, due) = self.pending?;
@@ -141,7 +213,7 @@ impl SettingsExchange {
         (now >= due).then_some(limits)
     }
 
-    pub(crate) fn on_append(&mut self, now: LocalTime, limits: Limits, has_succeeded: bool) {
+    pub(crate) fn on_append(&mut self, now: LocalTime, limits: Agreed, has_succeeded: bool) {
         if has_succeeded {
             self.pending = Some((limits, now.plus(RETRY_AFTER)));
         } else {

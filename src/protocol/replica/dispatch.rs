@@ -119,6 +119,7 @@ impl<W: Copy> Replica<W> {
             M::SetBack(set_back) => self.on_set_back(from.server, *set_back),
             M::Join(join) => self.on_join(now, from, join, out),
             M::Offer(offer) => self.on_offer(from, offer, out),
+            M::Profile(profile) => self.on_profile(from, profile, out),
             M::Exists(exists) => self.on_own_instance_exists(now, from, exists, out),
             M::SnapRequest(request) => self.on_snap_request(now, from, request, out),
             M::SnapRange(range) => self.on_snap_range(now, from, range, out),

@@ -122,6 +122,18 @@ pub enum Event {
         /// Which server.
         server: ServerId,
     },
+    /// New limits of data are in force from this position in the order.
+    DataInForce {
+        /// `ledger.retain_data`.
+        retain_data: usize,
+        /// `ledger.backlog`.
+        backlog: usize,
+    },
+    /// This server delivers nothing until its host has more memory.
+    LacksMemory {
+        /// How much the next entry needs.
+        bytes: usize,
+    },
     /// All members offered a new value for a ledger limit. It is in force from this position in the order.
     InForce {
         /// The limit's index in [`Limits::words`].

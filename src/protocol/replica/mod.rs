@@ -166,7 +166,6 @@ impl<W: Copy> Replica<W> {
         }
         due = due.min(self.poll_settings_exchange(now, out));
         due = due.min(self.poll_participant_expiry(now));
-        self.poll_data(now);
         // The polls below may send a header, whose promise must cover all that is stamped.
         self.streams.close_frame(now.local);
         due = due.min(self.poll_delays(now, out));

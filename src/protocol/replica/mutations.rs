@@ -150,6 +150,14 @@ pub enum RemovedRule {
     IgnoreQuota,
     /// R-BACKLOG: a snapshot sends cells that were acknowledged since it began, and may be overwritten (S105).
     SnapshotOfFreedCells,
+    /// R-LIMITS: a server puts its own limits of data into the order, whatever the others offer (S140).
+    OfferAlone,
+    /// R-PROFILE: recovery skips the members' profiles (S141).
+    ForgetProfiles,
+    /// R-MEMORY: delivery allocates without asking (S143).
+    AllocateUnasked,
+    /// R-BARRIER: a reader does not wait for its barrier (S144).
+    ReadWithoutBarrier,
 }
 
 /// Which rule, if any, is removed in a server.

@@ -25,7 +25,7 @@ use crate::protocol::requests::in_flight::RequestKey;
 use crate::protocol::state_transfer::receiver::Preamble;
 use crate::types::{Epoch, Incarnation, Instance, LocalTime, OrderNo, ServerId, Span, Timestamp};
 use crate::wire::frame::FrameView;
-use crate::wire::peer;
+use crate::wire::peer::{self, PeerMessage, messages};
 use crate::wire::snapshot::{Row, rows};
 
 /// What a journal has yielded.
@@ -204,6 +204,9 @@ impl<W: Copy> Replica<W> {
                 let Some((ts, [server])) = record.body.split_first_chunk() else { return Err(Invalid("a delivery")) };
                 let server = ServerId::from_index((*server).into()).ok_or(Invalid("a delivery"))?;
                 self.deliver_through(now, (Timestamp::new(u64::from_le_bytes(*ts)), server), out);
+                if let Some((bytes, _)) = self.state.shortage {
+                    return Err(RecoveryError::NoMemory { bytes });
+                }
             }
             Kind::Install => {
                 let next = self.next_configuration(record.body).filter(|next| self.streams.holds(next));
@@ -241,6 +244,14 @@ impl<W: Copy> Replica<W> {
         let ballot = u32::from_le_bytes(*ballot);
         let accepted = if ballot == 0 { None } else { Some((ballot, self.next_configuration(value)?)) };
         self.state.change.restore(self.quorum.me(), u32::from_le_bytes(*fence), accepted);
+        let row_len = accepted.map_or(0, |(_, value)| Row::Configuration(value.body()).bytes());
+        for message in messages(value.get(row_len..)?) {
+            if let (Ok(PeerMessage::Profile(profile)), false) =
+                (message, self.settings.plant.is(RemovedRule::ForgetProfiles))
+            {
+                self.learn_profile(profile);
+            }
+        }
         Some(())
     }
 

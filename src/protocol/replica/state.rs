@@ -12,6 +12,7 @@ use crate::protocol::membership::bootstrap::Bootstrap;
 use crate::protocol::membership::features::PeerFeatures;
 use crate::protocol::membership::heirs::Heirs;
 use crate::protocol::membership::nonces::Nonces;
+use crate::protocol::membership::profiles::Profiles;
 use crate::protocol::membership::promotion::Promotion;
 use crate::protocol::membership::settings_exchange::SettingsExchange;
 use crate::protocol::membership::witness::Witness;
@@ -21,7 +22,7 @@ use crate::protocol::replication::acks::Acks;
 use crate::protocol::replication::heartbeat::Heartbeat;
 use crate::protocol::requests::participant_expiry::ParticipantExpiry;
 use crate::protocol::state_transfer::lagging::Lagging;
-use crate::types::{Instance, SERVERS_MAX, ServerId, ServerSet};
+use crate::types::{Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet};
 use crate::wire::peer::Recovered;
 
 #[derive(Debug, Default)]
@@ -60,7 +61,10 @@ pub(crate) struct State {
     /// The installed configuration has named this process.
     pub(crate) was_member: bool,
     pub(crate) features: PeerFeatures,
+    pub(crate) profiles: Profiles,
     pub(crate) settings_exchange: SettingsExchange,
     pub(crate) participant_expiry: ParticipantExpiry,
     pub(crate) lagging: Lagging,
+    /// The bytes that the next entry needs and this host lacks, and when to ask for them again (R-MEMORY).
+    pub(crate) shortage: Option<(usize, LocalTime)>,
 }

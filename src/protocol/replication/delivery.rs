@@ -6,16 +6,18 @@
 //! entry, and those behind it in its frame need one comparison each (`run_end`).
 //! **Invariants**, asserted in release: delivered timestamps rise strictly by (ts, server).
 //! It stops at the first entry that may not be delivered, and when [`Outbox::goes_on`] says so.
+//! **R-MEMORY.** It also stops at an entry for which the ledger has to grow, while the host lacks that memory.
 //!
 //! **Budget**: 2,250 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use super::blocked::Blocked;
 use crate::protocol::ledger::{Command, Ledger, Limits, Outcome};
 use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::Event;
+use crate::protocol::replica::events::{Event, SnapshotReason};
 use crate::protocol::replica::io::{Now, Outbox, Refused};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::requests::answer::{Answer, Standing};
 use crate::protocol::requests::in_flight::AnswerState;
+use crate::protocol::state_transfer::receiver::MEMORY_EVERY;
 use crate::types::{Cause, FrameNo, OrderNo, Refusal, RequestNo, ServerId, Span, Timestamp};
 use crate::wire::frame::{Entries, EntryView, FRAME_HEAD_LEN, Purpose, Since, id_share};
 
@@ -93,7 +95,7 @@ impl<W: Copy> Replica<W> {
             if !out.goes_on(delivered)
                 || !self.deliver_run(now, row, self.run_end(row, self.promises()), &mut delivered, out)
             {
-                return false;
+                return self.waits_for_memory(now, out);
             }
             // The next frame of this closed stream may be missing (S39).
             if !self.streams.is_open(row) && self.lacking_row() == Some(row) {
@@ -109,12 +111,14 @@ impl<W: Copy> Replica<W> {
         while let Some((row, _)) =
             self.streams.smallest().filter(|(row, ts)| (*ts, self.streams[*row].id.server) <= last)
         {
-            self.deliver_run(now, row, self.run_end(row, [before].into_iter()), &mut 0, out);
+            if !self.deliver_run(now, row, self.run_end(row, [before].into_iter()), &mut 0, out) {
+                return;
+            }
         }
     }
 
     /// Delivers the head of `row`, which must satisfy R-DELIVER, and the following entries of its frame up to `end`.
-    /// Returns false if the caller ends the turn first.
+    /// Returns false if the caller ends the turn first, or memory is short.
     #[inline(never)]
     fn deliver_run(
         &mut self,
@@ -139,11 +143,23 @@ impl<W: Copy> Replica<W> {
         let (mut entries, mut so_far, has_overlay) =
             (Entries::from(frame, first), *delivered, self.speculation.is_some());
         let is_own = self.streams.is_awaited(id, oldest);
+        let previous = self.streams.last_delivered();
         // Timestamps rise within a frame, so the ends of a run stand for all of it.
         self.streams.note_delivered((oldest, id.server));
         let goes_on = loop {
             let since = Since::at(entries.rest(), 0);
             let Some((entry, data)) = entries.next_with_data() else { panic!("stream {id} lost an undelivered entry") };
+            if (entry.participants.is_empty() || (!data.is_empty() && self.ledger.may_grow_for_data()))
+                && !self.has_memory_for(now, &entry, data.len(), out)
+            {
+                if so_far == *delivered {
+                    self.streams[row].store.take_back(bytes);
+                    self.streams.undo_delivered(previous);
+                    return false;
+                }
+                entries = entries_after(frame, first, so_far - *delivered);
+                break false;
+            }
             self.ledger.expect(since);
             so_far += 1;
             // Control entries have no waiter, so their refusals are never sent.
@@ -185,6 +201,39 @@ impl<W: Copy> Replica<W> {
         goes_on
     }
 
+    /// R-MEMORY: whether the host has what the ledger allocates for this entry.
+    #[cold]
+    fn has_memory_for(&mut self, now: Now, entry: &EntryView<'_>, data_len: usize, out: &mut impl Outbox<W>) -> bool {
+        if self.state.shortage.is_some_and(|(_, ask_at)| now.local < ask_at) {
+            return false;
+        }
+        let (bytes, was_short) = (self.ledger.growth_for_entry(entry, data_len), self.state.shortage.take().is_some());
+        if bytes == 0 {
+            return true;
+        }
+        if self.settings.plant.is(RemovedRule::AllocateUnasked) || out.has_memory(bytes) {
+            // The overlay refers to the tables that are replaced.
+            self.discard_speculation();
+            return true;
+        }
+        if !was_short {
+            out.event(Event::LacksMemory { bytes });
+        }
+        self.state.shortage = Some((bytes, now.local.plus(MEMORY_EVERY)));
+        false
+    }
+
+    /// Whether delivery waits for memory. A peer's snapshot may lead past the entry, to lower limits.
+    #[cold]
+    fn waits_for_memory(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
+        let Some((bytes, _)) = self.state.shortage else { return false };
+        if self.snapshot_receiver.may_begin(now.local) {
+            self.catch_up_by_snapshot(now, SnapshotReason::NoMemory { bytes }, self.quorum.peers(), out);
+            self.snapshot_receiver.on_no_memory(now.local, bytes);
+        }
+        true
+    }
+
     /// Delivers an entry that asks for no number.
     #[cold]
     fn deliver_control(&mut self, entry: &EntryView<'_>, out: &mut impl Outbox<W>) -> Outcome {
@@ -192,11 +241,18 @@ impl<W: Copy> Replica<W> {
             Purpose::Order => unreachable!("it asks for a number"),
             Purpose::End => {
                 self.ledger.end_session(entry.ts, entry.principal, entry.session);
+                self.commands.barriers.on_session_end(entry.session);
                 return Outcome::Refused(Refusal::SessionUnknown);
             }
             Purpose::Forget => self.counters.ids_forgotten += forget_idle(&mut self.ledger, entry, out),
             Purpose::Limits => put_in_force(&mut self.ledger, entry, out),
-            Purpose::Command => self.ledger.deliver_command(entry.ts, Command::of(entry)),
+            Purpose::Command => {
+                let before = self.ledger.data_limits();
+                self.ledger.deliver_command(entry.ts, Command::of(entry));
+                if let Some(limits) = self.ledger.data_limits().filter(|limits| Some(*limits) != before) {
+                    out.event(Event::DataInForce { retain_data: limits.retain_data, backlog: limits.backlog });
+                }
+            }
         }
         Outcome::Refused(Refusal::Malformed)
     }
@@ -250,6 +306,14 @@ impl<W: Copy> Replica<W> {
             }
         }
     }
+}
+
+/// The entries of a frame from `offset` on, without the first `count`.
+#[cold]
+fn entries_after(frame: &[u8], offset: usize, count: u32) -> Entries<'_> {
+    let mut entries = Entries::from(frame, offset);
+    (0..count).for_each(|_| _ = entries.next_with_data());
+    entries
 }
 
 /// Delivers an entry that forgets idle participants. Reports and returns how many they were.

@@ -107,7 +107,7 @@ impl<W: Copy> Replica<W> {
         true
     }
 
-    /// R-DATA: refuses a request with data, unless all members can follow it and this server's offer goes before it.
+    /// R-DATA: refuses a request with data, unless all members can follow it and the agreed limits go before it.
     #[inline(never)]
     fn admits_data(&mut self, now: Now, key: RequestKey, data: &[u8], waiter: W, out: &mut impl Outbox<W>) -> bool {
         let by_name = |cause: Cause| ((cause.refusal(), cause.detail()), Span::default());
@@ -120,7 +120,7 @@ impl<W: Copy> Replica<W> {
             ((Refusal::NoQuorum, 0), UNAVAILABLE)
         } else if self.supports_data(now) == Err(Declined::Unsupported) {
             by_name(Cause::DataUnsupported)
-        } else if has_room && self.supports_data(now).is_ok() && self.offer_data_limits(now) {
+        } else if has_room && self.supports_data(now).is_ok() && self.begin_data(now) {
             return true;
         } else {
             if !has_room {

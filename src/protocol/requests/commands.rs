@@ -8,17 +8,22 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
+use super::barriers::Barriers;
 use crate::protocol::ledger::DataLimits;
 use crate::types::{LocalTime, Span};
 use crate::wire::command::REGISTERED_MAX;
 
 const ACK_EVERY: Span = Span::millis(200);
+/// How long older builds get to make their offers, which they do only once data is in force.
+const OFFERS_WITHIN: Span = Span::millis(500);
 
 /// What one server needs beside the ledger.
 #[derive(Debug)]
 pub(crate) struct Commands {
     /// The limits that this server offers.
     pub(crate) offer: DataLimits,
+    offers_until: LocalTime,
+    pub(crate) barriers: Barriers,
     /// When the next small ack may be appended, by a participant's place among the registered ones.
     ack_at: Box<[LocalTime]>,
 }
@@ -27,7 +32,21 @@ impl Commands {
     pub(crate) const BYTES: usize = REGISTERED_MAX * size_of::<LocalTime>();
 
     pub(crate) fn new() -> Self {
-        Self { offer: DataLimits::LAPTOP, ack_at: vec![LocalTime::default(); REGISTERED_MAX].into() }
+        Self {
+            offer: DataLimits::LAPTOP,
+            offers_until: LocalTime::default(),
+            barriers: Barriers::default(),
+            ack_at: vec![LocalTime::default(); REGISTERED_MAX].into(),
+        }
+    }
+
+    /// The first limits are lower than the known offers, because others are not known.
+    pub(crate) fn expect_offers(&mut self, now: LocalTime) {
+        self.offers_until = now.plus(OFFERS_WITHIN);
+    }
+
+    pub(crate) fn expects_offers(&self, now: LocalTime) -> bool {
+        now < self.offers_until
     }
 
     /// Whether an ack has to wait, given its participant's place and whether it is large.

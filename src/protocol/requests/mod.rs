@@ -8,10 +8,12 @@
 //! | `provisional` | speculative answers at a deadline, and their confirmation (R-PROVISIONAL, R-CONFIRM) |
 //! | `idempotency` | lets the ledger refuse a retry that it could no longer recognise (R-ONCE) |
 //! | `commands` | puts data in force, and changes to registered participants into the order (R-DATA, R-BACKLOG) |
+//! | `barriers` | lets a reader see all that is in the order (R-BARRIER) |
 //! | `participant_expiry` | the time to live of participant ids |
 
 mod admission;
 pub(crate) mod answer;
+pub(crate) mod barriers;
 pub(crate) mod commands;
 pub(crate) mod idempotency;
 pub mod in_flight;

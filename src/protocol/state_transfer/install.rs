@@ -102,6 +102,7 @@ impl<W: Copy> Replica<W> {
 
     fn install_ledger(&mut self) {
         self.snapshot_receiver.swap_ledger(&mut self.ledger);
+        self.state.shortage = None;
         self.snapshot_sender.abort();
         self.counters.snapshots_taken += 1;
     }

@@ -31,6 +31,8 @@ const SILENT_TIMEOUTS: u64 = 8;
 const RETRY_MAX: Span = Span::millis(100);
 /// The retry delay after there was not enough memory, so that other servers can get a snapshot meanwhile.
 const NO_MEMORY_BACKOFF: Span = Span::secs(5);
+/// How often a host that lacks memory is asked for it again.
+pub(crate) const MEMORY_EVERY: Span = Span::millis(100);
 
 /// What a SNAP leaves for the caller to do.
 pub(crate) enum Arrival {
@@ -89,6 +91,8 @@ pub(crate) struct SnapshotReceiver {
     spare: Option<Box<Ledger>>,
     is_spare_dirty: bool,
     backoff_until: LocalTime,
+    /// The bytes that were lacking, and when to ask for them again.
+    shortage: (usize, LocalTime),
 }
 
 /// Beginning and ending a transfer.
@@ -101,6 +105,7 @@ impl SnapshotReceiver {
             spare: spare.map(Box::new),
             is_spare_dirty: false,
             backoff_until: LocalTime::default(),
+            shortage: Default::default(),
         }
     }
 
@@ -155,8 +160,19 @@ impl SnapshotReceiver {
         self.transfer = None;
     }
 
-    pub(crate) fn on_no_memory(&mut self, now: LocalTime) {
-        self.backoff_until = now.plus(NO_MEMORY_BACKOFF);
+    pub(crate) fn on_no_memory(&mut self, now: LocalTime, bytes: usize) {
+        (self.backoff_until, self.shortage) = (now.plus(NO_MEMORY_BACKOFF), (bytes, now.plus(MEMORY_EVERY)));
+    }
+
+    /// Ends that delay once the host has the memory.
+    pub(crate) fn poll_memory(&mut self, now: LocalTime, has_memory: impl FnOnce(usize) -> bool) {
+        let (bytes, ask_at) = &mut self.shortage;
+        if (*ask_at..self.backoff_until).contains(&now) {
+            *ask_at = now.plus(MEMORY_EVERY);
+            if has_memory(*bytes) {
+                self.backoff_until = now;
+            }
+        }
     }
 }
 

@@ -420,10 +420,10 @@ settings! {
         /// How many participants all retained records may have together. At this limit, records are discarded early.
         retain_parts: usize = "3000000" / "500000", Agreed, Kind::Count { min: 1_000, max: 1 << 30, unit: "participants" };
         /// How much data all retained records may have together. At this limit, records are discarded early. The
-        /// smallest value among the servers is in force.
+        /// smallest value among the servers is in force. It falls below what is retained only once all are set lower.
         retain_data: usize = "64MiB" / "8MiB", Local, bytes(DataLimits::RETAIN_DATA);
         /// Memory for the transactions that registered participants have not acknowledged: the most that their quotas
-        /// may add up to. The smallest value among the servers is in force.
+        /// may add up to. The smallest value among the servers is in force, but never less than the quotas.
         backlog: usize = "64MiB" / "8MiB", Local, bytes(DataLimits::BACKLOG);
         /// Memory for the frames that are kept for lagging servers.
         frames: usize = "64MiB" / "3MiB", Local, Kind::Bytes { min: MIB, max: 4_096 * MIB };

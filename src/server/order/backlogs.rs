@@ -2,17 +2,26 @@
 //!
 //! **Why after the readers.** A BACKLOG waits in the readers' queue, which limits each principal, and which is served
 //! only while the ledger is up to date. But readers only borrow the ledger, and a change needs the replica.
+//! **Why reads wait.** A client takes a state that it likes for the outcome of its change. So a show or a list is
+//! answered only behind a barrier (R-BARRIER), and the client ignores replies that are older than that one.
+//! **Limits**: [`WAITING_MAX`] reads wait, a quarter of them of one principal. More are refused as `overloaded`.
 //! **Invariants**: a principal learns nothing of a participant that it may not read, and changes nothing of it.
 //! **Not here**: what a change does (`protocol`).
 use super::{Now, Order, Waiter, wide};
 use crate::server::messages::{QuerySlot, Trust};
-use crate::types::{Instance, Refusal, RequestNo};
+use crate::types::{Instance, LocalTime, Refusal, RequestNo, Span};
 use crate::wire::client::Refused;
 use crate::wire::command::Declined;
 use crate::wire::data::backlog::{Action, Backlog, BacklogsHead};
 
 /// How long a client should avoid a server that cannot answer.
 const RETRY_AFTER_US: u32 = 50_000;
+const WAITING_MAX: usize = 256;
+/// A client turns to the next server after 250 ms, so it may miss a reply that takes this long. If ordering is that
+/// slow, its next attempt here must not begin the wait anew.
+const LATE: Span = Span::millis(100);
+/// How long a read is kept for that attempt.
+const KEEP: Span = Span::secs(5);
 
 /// A BACKLOG that was taken from the queue of an ingress.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +38,58 @@ impl Pending {
     }
 }
 
+/// A show or a list, and the barrier that it waits for.
+#[derive(Clone, Copy, Debug)]
+struct Read {
+    pending: Pending,
+    barrier: u64,
+    /// When its latest attempt began.
+    since: LocalTime,
+    is_answered: bool,
+}
+
+/// The latest read of each client.
+#[derive(Debug)]
+pub(super) struct WaitingReads {
+    reads: Vec<Read>,
+    pub(super) refused: u64,
+}
+
+impl WaitingReads {
+    pub(super) fn new() -> Self {
+        Self { reads: Vec::with_capacity(WAITING_MAX), refused: 0 }
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.reads.is_empty()
+    }
+
+    /// Lets a read wait for `barrier`, or for that of its earlier attempt. Returns false if there is no room.
+    fn add(&mut self, now: LocalTime, pending: Pending, barrier: u64) -> bool {
+        let client = |of: &Pending| (of.waiter.reply.principal, of.waiter.reply.session, of.waiter.reply.address);
+        let new = Read { pending, barrier, since: now, is_answered: false };
+        if let Some(read) = self.reads.iter_mut().find(|read| client(&read.pending) == client(&pending)) {
+            *read = match pending.message.id.wrapping_sub(read.pending.message.id) {
+                0 => Read { barrier: read.barrier, since: read.since, ..new },
+                1..Backlog::IDS_APART => Read { barrier: read.barrier, ..new },
+                _ => new,
+            };
+            return true;
+        }
+        let is_own = |read: &&Read| read.pending.waiter.reply.principal == pending.waiter.reply.principal;
+        let is_full =
+            |reads: &[Read]| reads.len() == WAITING_MAX || reads.iter().filter(is_own).count() >= WAITING_MAX / 4;
+        if is_full(&self.reads) {
+            self.reads.retain(|read| !read.is_answered);
+        }
+        let has_room = !is_full(&self.reads);
+        self.reads.extend(has_room.then_some(new));
+        self.refused += u64::from(!has_room);
+        has_room
+    }
+}
+
 impl Order {
     /// Answers the BACKLOGs that the readers have taken in this turn. Returns whether there were any: an entry may have
     /// been appended, which only the next turn sends.
@@ -38,13 +99,44 @@ impl Order {
             has_served = true;
             match self.why_not_backlog(now, &pending) {
                 Some(reason) => self.refuse_backlog(pending.waiter, reason),
-                None => self.answer_backlog(now, &pending),
+                None if matches!(pending.message.action, Action::Change(_)) => self.answer_backlog(now, &pending),
+                None => self.begin_read(now, pending),
             }
         }
-        has_served
+        self.finish_reads(now) || has_served
     }
 
-    /// A client takes a state that it likes for the outcome of its change, so a server that may lag shows none.
+    fn begin_read(&mut self, now: Now, pending: Pending) {
+        match self.replica.supports_data(now) {
+            Ok(()) if self.waiting_reads.add(now.local, pending, self.replica.barriers().next()) => {}
+            // Nobody is registered while a member is that old, and it may not be able to read a barrier.
+            Err(Declined::Unsupported) => self.answer_backlog(now, &pending),
+            _ => self.refuse_backlog(pending.waiter, Refusal::Overloaded),
+        }
+    }
+
+    /// Answers the reads whose barrier is delivered. Returns whether it has appended one for the others.
+    #[inline(never)]
+    fn finish_reads(&mut self, now: Now) -> bool {
+        let mut reads = std::mem::take(&mut self.waiting_reads.reads);
+        reads.retain_mut(|read| {
+            let (waited, refusal) = (now.local.since(read.since), self.why_not_backlog(now, &read.pending));
+            match refusal {
+                _ if read.is_answered => {}
+                Some(reason) => self.refuse_backlog(read.pending.waiter, reason),
+                None if self.replica.barriers().is_passed(read.barrier) => {
+                    self.answer_backlog(now, &read.pending);
+                    read.is_answered = true;
+                }
+                None => {}
+            }
+            refusal.is_none() && waited < KEEP && (!read.is_answered || waited >= LATE)
+        });
+        let is_awaited = reads.iter().any(|read| !read.is_answered);
+        self.waiting_reads.reads = reads;
+        is_awaited && self.replica.append_barrier(now)
+    }
+
     fn why_not_backlog(&self, now: Now, pending: &Pending) -> Option<Refusal> {
         let replica = &self.replica;
         if !self.may_number() || replica.is_catching_up() || replica.steps_aside() {

@@ -172,6 +172,7 @@ pub struct Order {
     requests: Vec<Requests>,
     write_allowed: Allowed,
     readers: Readers,
+    waiting_reads: backlogs::WaitingReads,
     saved_instance: SavedInstance,
     done: Done,
     stop: Stop,
@@ -307,6 +308,7 @@ impl Order {
             requests,
             write_allowed: Allowed::default(),
             readers,
+            waiting_reads: backlogs::WaitingReads::new(),
             saved_instance: setup.kept,
             done,
             stop,
@@ -741,7 +743,8 @@ impl Role for Order {
         } else {
             (0, if self.readers.has_requests() { now.local } else { LocalTime::NEVER })
         };
-        let wake = if read > 0 && self.serve_backlogs(now) { LocalTime::default() } else { wake };
+        let has_backlogs = read > 0 || !self.waiting_reads.is_empty();
+        let wake = if has_backlogs && self.serve_backlogs(now) { LocalTime::default() } else { wake };
         let wake = wake.min(self.poll_clock(began));
         let wake = wake.min(self.publish_when_due(began, now));
         if self.is_done(now) {

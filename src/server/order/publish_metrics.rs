@@ -87,7 +87,7 @@ impl Order {
         let read = self.readers.counters();
         metrics.followers.set(wide(self.readers.subscribers()));
         metrics.queries.set(read.queries);
-        metrics.query_refused.set(read.refused);
+        metrics.query_refused.set(read.refused + self.waiting_reads.refused);
         metrics.pages_followed.set(read.pages_followed);
         metrics.subscription_restarts.set(read.restarts);
         metrics.follower_silent.set(read.silent);
@@ -149,6 +149,14 @@ impl Order {
         metrics.data_retained_bytes.set(wide(ledger.data_retained()));
         metrics.data_limit_bytes.set(limits.map_or(0, |limits| wide(limits.retain_data)));
         metrics.backlog_limit_bytes.set(limits.map_or(0, |limits| wide(limits.backlog)));
+        metrics.memory_lacking_bytes.set(wide(self.replica.memory_lacking()));
+        if let Some(offers) = self.replica.data_offers() {
+            for server in offers.members {
+                let [retain_data, backlog] = offers.of(server).map_or([0; 2], |offer| offer.words());
+                metrics.data_offer_bytes[server.index()].set(retain_data);
+                metrics.backlog_offer_bytes[server.index()].set(backlog);
+            }
+        }
         backlogs::publish(ledger.backlogs(), clock.max(ledger.time()), metrics);
     }
 

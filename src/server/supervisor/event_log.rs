@@ -13,6 +13,7 @@ use super::{REPORT_EVERY, ids};
 use crate::protocol::replica::{Apart, Event, SnapshotReason, Step, Waited};
 use crate::server::config::as_written;
 use crate::server::startup::Assembly;
+use crate::stats::backlogs::{lacks_memory, size};
 use crate::stats::findings::Finding;
 use crate::stats::metrics::{CHANGEABLE, State};
 use crate::types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
@@ -83,6 +84,14 @@ impl LogLine {
             Event::SettingsDiffer { server, index, mine, theirs, why } => {
                 let text = differ_message(server, index, [mine, theirs], why, shared);
                 Self::new(Error, "settings_differ", text).about(server).about(index)
+            }
+            Event::DataInForce { retain_data, backlog } => {
+                let [retain_data, backlog] = [retain_data, backlog].map(|bytes| size(bytes as u64));
+                let text = format!("in force for data: ledger.retain_data = {retain_data}, ledger.backlog = {backlog}");
+                Self::new(Info, "data_in_force", text)
+            }
+            Event::LacksMemory { bytes } => {
+                Self::new(Error, "lacks_memory", format!("this server {}", lacks_memory(bytes as u64)))
             }
             Event::InForce { limit, value } => Self::new(Info, "in_force", in_force_message(limit, value)),
             Event::Suspected { server, waited } => {
@@ -397,7 +406,7 @@ fn reason_message(why: SnapshotReason) -> String {
         SnapshotReason::Unused => "too few servers are left of an instance in which nothing was ordered".to_owned(),
         SnapshotReason::NoMemory { bytes } => format!(
             "the other servers keep more than it has memory for, by {} MiB: free some memory on this host, or lower \
-             ledger.retain_entries on all servers",
+             ledger.retain_entries, ledger.retain_data or ledger.backlog on all servers",
             bytes.div_ceil(1 << 20)
         ),
     }

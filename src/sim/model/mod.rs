@@ -73,7 +73,7 @@ pub(super) struct Model {
     since: Option<u64>,
     forgotten: u64,
     /// How many entries it has seen.
-    delivered: u64,
+    pub(crate) delivered: u64,
     pub(super) data: Data,
     /// What has happened in the order.
     pub(super) tally: Tally,

@@ -22,6 +22,7 @@ const SOON: Span = Span::millis(5);
 
 fn cluster(retain_data: usize, removed: Option<RemovedRule>) -> Sim {
     let mut sim = Sim::fresh(3, removed);
+    sim.features = sim.features.with(Features::PROFILES);
     (sim.data_limits, sim.capacity) = (Some(DataLimits::new(retain_data, QUOTA_MIN)), (16, 600_000));
     sim.form_with_disks()
 }
@@ -31,7 +32,7 @@ fn data_of(request: u8) -> Vec<u8> {
 }
 
 /// Sends a request with data, and returns its place or the cause of its refusal.
-fn send(sim: &mut Sim, request: u8, arrives: impl Fn(&Datagram) -> bool) -> Result<u64, Option<Cause>> {
+pub(super) fn send(sim: &mut Sim, request: u8, arrives: impl Fn(&Datagram) -> bool) -> Result<u64, Option<Cause>> {
     sim.data = data_of(request);
     ask(sim, A, request.into());
     sim.pass_if(&arrives);
@@ -43,7 +44,12 @@ fn send(sim: &mut Sim, request: u8, arrives: impl Fn(&Datagram) -> bool) -> Resu
     })
 }
 
-fn change(sim: &mut Sim, server: usize, change: Change, arrives: impl Fn(&Datagram) -> bool) -> Result<(), Declined> {
+pub(super) fn change(
+    sim: &mut Sim,
+    server: usize,
+    change: Change,
+    arrives: impl Fn(&Datagram) -> bool,
+) -> Result<(), Declined> {
     let now = sim.at(server);
     let result = sim.replicas[server].change_backlog(now, ID, change);
     sim.run(SOON, arrives);

@@ -4,6 +4,7 @@
 //! after a restart, and `power_cuts` whole clusters that stop; `durable` is what those three share. `data` has
 //! data and registered participants.
 mod data;
+mod data_limits;
 mod durable;
 mod epoch_change;
 mod heirs;

@@ -8,13 +8,13 @@
 //! **Older builds.** In some schedules servers begin without data, and are upgraded one by one. Once data is in force, a
 //! server now and then comes back as an older build, and must stay out until it is upgraded again.
 //! **Not simulated**: a downgrade at the very moment at which data is first used.
+use super::memory::Memory;
 use super::{Event, Input, World};
-use crate::protocol::ledger::DataLimits;
 use crate::protocol::replica::{Now, Replica, Settings};
 use crate::sim::check::{Broken, hold};
 use crate::sim::client::SimulatedClients;
 use crate::sim::{Faults, Schedule};
-use crate::types::{NodeId, ParticipantSeq, SERVERS_MAX};
+use crate::types::{Incarnation, NodeId, ParticipantSeq, SERVERS_MAX};
 use crate::wire::Features;
 use crate::wire::command::QUOTA_MIN;
 use crate::wire::command::{Change, Declined};
@@ -67,13 +67,14 @@ struct Subscriber {
 /// The actors of a schedule with data.
 #[derive(Debug)]
 pub(super) struct DataUse {
-    random: fastrand::Rng,
+    pub(super) random: fastrand::Rng,
     /// The time within which the requests begin.
     span_ns: u64,
     operators: Vec<Operator>,
     subscribers: [Subscriber; WATCHED as usize],
-    /// What each server's process offers.
-    offers: [DataLimits; SERVERS_MAX],
+    pub(super) memory: Memory,
+    /// By server: the process at which a reader waits, its barrier, and how many entries were in the order when it came.
+    readers: [Option<(Incarnation, u64, u64)>; SERVERS_MAX],
 }
 
 /// Whether a schedule has data. One that may lose its instance has none.
@@ -101,7 +102,14 @@ impl DataUse {
         }
         workload.add_data(&mut random, WATCHED);
         let operators = vec![Operator::Idle; [0, 2, 6, 16][random.usize(0..4)]];
-        Self { random, span_ns, operators, subscribers: Default::default(), offers: [DataLimits::LAPTOP; SERVERS_MAX] }
+        Self {
+            random,
+            span_ns,
+            operators,
+            subscribers: Default::default(),
+            memory: Memory::draw(schedule),
+            readers: Default::default(),
+        }
     }
 
     /// The servers that begin as a build without data, a bit each.
@@ -126,12 +134,16 @@ impl World {
         self.tally.with_data = 1;
     }
 
-    /// A new process reads its limits.
-    pub(super) fn reserve_data(&mut self, server: usize) {
-        let Some(DataUse { random, offers, .. }) = &mut self.data else { return };
-        let retain_data = [4, 6, 16, 64][random.usize(0..4)] * KIB;
-        offers[server] = DataLimits::new(retain_data, [20, 40, 64, 64, 64, 300][random.usize(0..6)] * KIB);
-        self.servers[server].replica.reserve_data(offers[server]);
+    /// I18: behind its barrier, a reader sees every entry that any server had delivered when it came.
+    pub(super) fn check_barrier(&mut self, server: usize) -> Result<(), Broken> {
+        let (Some(data), replica) = (&mut self.data, &self.servers[server].replica) else { return Ok(()) };
+        let reader = &mut data.readers[server];
+        reader.take_if(|(process, ..)| *process != replica.sender().incarnation);
+        if let Some((.., least)) = reader.take_if(|(_, barrier, _)| replica.barriers().is_passed(*barrier)) {
+            let seen = replica.ledger().delivered();
+            hold!(seen >= least, "I18", "a reader at server {} sees {seen} of {least} entries", server + 1);
+        }
+        Ok(())
     }
 
     /// Whether a server comes back as an older build. With a disk, that would not even read its journal.
@@ -159,18 +171,15 @@ impl World {
         Ok(())
     }
 
-    /// Whether all changes are made, all subscribers have read all, and the smallest offers are in force.
+    /// Whether all changes are made, all subscribers have read all, and the agreed limits are in force.
     pub(super) fn is_data_settled(&self) -> bool {
         let (Some(data), model) = (&self.data, &self.checks.model) else { return true };
         let has_all = |(id, subscriber): (u32, &Subscriber)| {
             model.was_forgotten(id) || model.sequence(id, u64::MAX).len() as u64 == subscriber.seq
         };
-        let offers = data.offers[..self.servers.len()].iter().map(|it| [it.retain_data as u64, it.backlog as u64]);
-        let smallest = offers.reduce(|one, other| [one[0].min(other[0]), one[1].min(other[1])]);
-        let is_any_dead = self.servers.iter().any(|server| server.dead);
         data.operators.iter().all(|operator| matches!(operator, Operator::Done))
             && (0..).zip(&data.subscribers).all(has_all)
-            && (model.data.limits.is_none() || model.data.limits == smallest || is_any_dead)
+            && self.are_data_limits_settled()
     }
 
     pub(super) fn on_data_event(&mut self, event: DataEvent) -> Result<(), Broken> {
@@ -239,6 +248,13 @@ impl World {
             }
             (Ok(()), _) => replica.ledger().backlog(id).is_none(),
         };
+        if let (Some(data), Some(_), true, Ok(())) =
+            (&mut self.data, request.operator, is_done, replica.supports_data(now))
+        {
+            let reader = (replica.sender().incarnation, replica.barriers().next(), self.checks.model.delivered);
+            data.readers[server].get_or_insert(reader);
+            replica.append_barrier(now);
+        }
         if let (Some(data), Some(operator), true) = (&mut self.data, request.operator, is_done) {
             data.operators[operator] = Operator::Done;
         }

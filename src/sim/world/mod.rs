@@ -24,7 +24,6 @@ use super::{Faults, Mode, Schedule, Tally};
 use crate::flow;
 use crate::protocol::failure_detector::timeout;
 use crate::protocol::ledger::{Limits, Participants};
-use crate::protocol::membership::features::HEARD;
 use crate::protocol::replica::{Insurance, Now, Redundancy, Replica, Request, Settings, Standing};
 use crate::types::{Instance, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Span, Timestamp};
 use crate::wire::auth::{ClusterKey, PeerKey};
@@ -38,6 +37,7 @@ mod datagrams;
 mod disks;
 mod distances;
 mod faults;
+mod memory;
 mod replays;
 mod slow;
 mod slow_disks;
@@ -244,7 +244,8 @@ impl World {
             &Schedule { faults: if asked.faults == Faults::Far { Faults::All } else { asked.faults }, ..*asked };
         let mut rng = fastrand::Rng::with_seed(schedule.seed);
         let (holes, mut settings) = (BlackHoles::draw(schedule), draw_settings(&mut rng, schedule));
-        settings.speaks = holes.features();
+        // Profiles come with data.
+        settings.speaks = holes.features().without(Features::PROFILES);
         let mut network = Network::draw(&mut rng, schedule.faults);
         let resolution = Resolution::draw(&mut rng);
         let mut workload = SimulatedClients::draw(&mut rng, schedule.faults);
@@ -266,7 +267,11 @@ impl World {
                 seed,
                 table_seed: seed,
                 frames: storms::frames(&settings, storm.is_some(), seed),
-                speaks: conditions.first_features().and(settings.speaks).without(lacks),
+                speaks: conditions
+                    .first_features()
+                    .and(settings.speaks)
+                    .without(lacks)
+                    .without(data.as_ref().map_or(Features::NOTHING, |data| data.memory.first_lacks(me))),
                 ..settings.clone()
             };
             Server::draw(settings, &mut rng, resolution)
@@ -493,11 +498,10 @@ impl World {
     /// One turn of a server's loop, and all checks.
     fn step(&mut self, server: usize) -> Result<(), Broken> {
         self.tally.steps += 1;
-        self.workload.may_lack_data |=
-            self.now >= HEARD.get() && (self.tally.restarts > 0 || self.distances.are_drawn());
         self.output.clear();
         self.output.slice = self.conditions.slice();
         self.poll_disk(server);
+        let allocated = self.limit_memory(server);
         let node = &mut self.servers[server];
         let now = node.clock.read(self.now);
         let batch = self.rng.usize(1..=node.batch_max);
@@ -545,6 +549,8 @@ impl World {
         self.wake(server, at);
         self.checks.after(server, &self.servers[server].replica, &self.output, &self.workload)?;
         self.check_older_builds()?;
+        self.check_memory(server, allocated)?;
+        self.check_barrier(server)?;
         if self.checks.instances > self.instances {
             self.instances = self.checks.instances;
             if self.instances > 1 {

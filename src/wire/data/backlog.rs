@@ -40,6 +40,8 @@ impl Backlog {
     pub const KIND: u8 = 0x4b;
     /// Bytes of the payload.
     pub const LEN: usize = 25;
+    /// A show or a list whose id is less than this after the client's last may be taken for another attempt at that one.
+    pub(crate) const IDS_APART: u32 = 8;
 
     /// Creates the message.
     #[must_use]

@@ -5,7 +5,7 @@
 //! and does nothing if that is outdated. So a duplicate is harmless at any time, and nothing has to remember it.
 //! **Why an ack names a cell.** A snapshot leaves out what was acknowledged while it was sent (`rows`). Its receiver
 //! must still count the same bytes as everyone else when it delivers that ack.
-use super::backlog::cells_of;
+use super::backlog::{cells_of, narrow};
 use super::limits::DataLimits;
 use crate::protocol::ledger::records::Link;
 use crate::protocol::ledger::state::Ledger;
@@ -79,7 +79,7 @@ impl Command {
 }
 
 impl Ledger {
-    /// What a server has offered last.
+    /// The limits that were last put into the order for a server.
     pub(crate) fn offer_of(&self, server: ServerId) -> Option<DataLimits> {
         self.data.offers[server.index()]
     }
@@ -165,7 +165,18 @@ impl Ledger {
         }
     }
 
+    /// The bytes that all quotas take after an add, if the arena is too small for them.
+    pub(crate) fn room_for_add(&self, id: NodeId, bytes: u64, seen: u64) -> Option<usize> {
+        let quota = self.new_quota(id, bytes, seen, self.data.limits.unwrap_or(DataLimits::LEAST)).ok()??;
+        let backlogs = &self.data.backlogs;
+        let others = backlogs.quotas() - backlogs.get(id).map_or(0, |backlog| backlog.row.quota);
+        Some(narrow(others + quota) * CELL).filter(|all| *all > backlogs.capacity())
+    }
+
     fn add(&mut self, id: NodeId, bytes: u64, seen: u64) {
+        if let Some(room) = self.room_for_add(id, bytes, seen) {
+            self.data.backlogs.reserve(room);
+        }
         let limits = self.data.limits.unwrap_or(DataLimits::LEAST);
         let (Ok(Some(quota)), position) = (self.new_quota(id, bytes, seen, limits), self.delivered()) else { return };
         let (end, backlogs) = (self.participants.sequence_end(id), &mut self.data.backlogs);

@@ -1,5 +1,6 @@
 //! Puts limits of data in force (R-DATA), allocates for them, and says what is kept.
 use super::limits::{DataLimits, smallest};
+use super::ring::cells_of;
 use crate::protocol::ledger::state::Ledger;
 use crate::protocol::replica::mutations::Mutation;
 use crate::types::NodeId;
@@ -8,7 +9,7 @@ use crate::wire::snapshot::CELL;
 
 impl Ledger {
     /// Allocates the memory for data and backlogs within `limits`, unless the ledger has as much. Without this, it is
-    /// allocated when limits come into force.
+    /// allocated when an entry needs it.
     pub fn reserve_data(&mut self, limits: DataLimits) {
         if !self.records.reserve_data(limits.retain_data) {
             self.move_into(self.capacity, Some(limits));
@@ -62,11 +63,24 @@ impl Ledger {
         self.data.backlogs.quotas() * CELL as u64
     }
 
-    /// Puts the smallest offers in force.
+    /// Whether the limit in force allows more data than the ring holds.
+    #[inline]
+    pub(crate) fn may_grow_for_data(&self) -> bool {
+        self.data.limits.is_none_or(|limits| limits.retain_data > self.records.data_capacity())
+    }
+
+    /// What to [reserve](Ledger::reserve_data) before `len` bytes of data are added, if anything.
+    #[inline]
+    pub(crate) fn room_for_data(&self, len: usize) -> Option<DataLimits> {
+        let is_full = || self.data_retained() + cells_of(len) * CELL > self.records.data_capacity();
+        (self.may_grow_for_data() && is_full()).then(|| self.data.limits.unwrap_or(DataLimits::LEAST))
+    }
+
+    /// Puts the smallest offers in force. That allocates nothing: an older build may have put a large offer in force
+    /// for a moment.
     #[cold]
     pub(crate) fn apply_offers(&mut self) {
         let limits = smallest(self.data.offers);
-        self.reserve_data(limits);
         self.counters.records_dropped += self.records.limit_data(limits.retain_data);
         self.data.limits = Some(limits);
     }

@@ -67,15 +67,15 @@ impl DataLimits {
         (self.backlog / 16 / CELL * CELL).max(QUOTA_MIN)
     }
 
-    pub(super) fn with(self, other: Self, choose: fn(usize, usize) -> usize) -> Self {
+    pub(crate) fn with(self, other: Self, choose: fn(usize, usize) -> usize) -> Self {
         Self { retain_data: choose(self.retain_data, other.retain_data), backlog: choose(self.backlog, other.backlog) }
     }
 
-    pub(super) const fn words(self) -> [u64; 2] {
+    pub(crate) const fn words(self) -> [u64; 2] {
         [self.retain_data as u64, self.backlog as u64]
     }
 
-    pub(super) fn from_words(words: [u64; 2]) -> Self {
+    pub(crate) fn from_words(words: [u64; 2]) -> Self {
         let [retain_data, backlog] = words.map(narrow);
         Self::new(retain_data, backlog)
     }

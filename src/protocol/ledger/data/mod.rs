@@ -2,8 +2,8 @@
 //!
 //! **In force** (R-DATA) from the first entry with data or the first command, for good. Until then the ledger, its
 //! snapshots and its frames are those of an older build.
-//! **Limits in force.** Each server offers its `DataLimits` in a command, and the smallest offers apply. So a limit
-//! falls when one server is restarted with less, and rises when all offer more, at the same position at every server.
+//! **Limits in force.** Commands set `DataLimits` for each server, and the smallest apply, from the same position at
+//! every server. `membership::settings_exchange` chooses them.
 //! **Not here**: when a server appends a command (`requests::commands`).
 //!
 //! | file | holds |

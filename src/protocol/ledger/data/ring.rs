@@ -52,7 +52,7 @@ impl DataRef {
 #[derive(Debug, Default)]
 pub(crate) struct DataRing {
     bytes: Vec<u8>,
-    /// The highest limit that it can have, in bytes.
+    /// The most that it can retain, in bytes.
     capacity: usize,
     cells: usize,
     /// Where the next item begins.
@@ -85,7 +85,6 @@ impl DataRing {
     }
 
     pub(crate) fn set_limit(&mut self, limit: usize) {
-        assert!(limit <= self.capacity, "retained data would be overwritten");
         self.limit = limit / CELL;
     }
 
@@ -109,7 +108,7 @@ impl DataRing {
     /// Adds an item that [`DataRing::expire`] has found room for.
     pub(crate) fn push(&mut self, order: OrderNo, sender: Principal, data: &[u8]) -> DataRef {
         let (at, cells) = (self.next, cells_of(data.len()));
-        assert!(self.retained + cells <= self.limit, "retained data would be overwritten");
+        assert!(self.retained + cells <= self.limit.min(self.cells), "retained data would be overwritten");
         while self.held + cells > self.cells {
             let (order, _, data) = self.item(self.back(self.held));
             (self.held, self.overwritten) = (self.held - cells_of(data.len()), order);

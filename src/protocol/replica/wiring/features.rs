@@ -21,7 +21,8 @@ impl<W: Copy> Replica<W> {
         self.members_support(feature, now, |member, (heard, features)| heard == member && features.has(feature))
     }
 
-    /// Like `all_support`, but `supports` judges a member by the process that was heard last, and its features.
+    /// Like `all_support`, but `supports` judges a member by the process that was heard last, and its features. If
+    /// none was heard, the member's profile stands in.
     pub(crate) fn members_support(
         &self,
         feature: Features,
@@ -29,6 +30,10 @@ impl<W: Copy> Replica<W> {
         supports: impl Fn(Incarnation, (Incarnation, Features)) -> bool,
     ) -> bool {
         let Some(configuration) = &self.state.configuration else { return false };
+        let supports = |member, heard: (Incarnation, Features)| {
+            let remembered = (heard.0.get() == 0).then(|| self.state.profiles.features(member)).flatten();
+            supports(member, remembered.map_or(heard, |features| (member, features)))
+        };
         self.settings.speaks.has(feature)
             && self.state.features.members_support(feature, now.local, self.quorum.peers(), configuration, supports)
     }

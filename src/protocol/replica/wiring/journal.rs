@@ -88,6 +88,7 @@ impl<W: Copy> Replica<W> {
             streams: &mut self.streams,
             ledger: &mut self.ledger,
             votes: self.state.change.votes(),
+            profiles: &self.state.profiles,
             hlc: self.hlc.last(),
             incarnation: self.incarnation,
             predecessors: self.state.heirs.predecessors(),

@@ -4,7 +4,7 @@ use crate::protocol::membership::features::HEARD;
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Sender};
 use crate::protocol::replica::mutations::RemovedRule;
-
+use crate::protocol::requests::barriers::Barriers;
 use crate::protocol::requests::in_flight::RequestKey;
 use crate::types::{LocalTime, NodeId, OrderNo, Principal, RequestNo, SessionId, Timestamp, TxId};
 use crate::wire::Features;
@@ -83,7 +83,7 @@ impl<W: Copy> Replica<W> {
 /// Data and commands (R-DATA, R-BACKLOG).
 impl<W: Copy> Replica<W> {
     /// Sets the limits that this server offers, and allocates [`DataLimits::memory`] for them. Without this call it
-    /// offers [`DataLimits::LAPTOP`], and allocates when data comes into force.
+    /// offers [`DataLimits::LAPTOP`], and allocates when data needs it.
     pub fn reserve_data(&mut self, limits: DataLimits) {
         self.commands.offer = DataLimits::new(limits.retain_data, limits.backlog);
         self.ledger.reserve_data(self.commands.offer);
@@ -104,34 +104,36 @@ impl<W: Copy> Replica<W> {
         {
             return Ok(());
         }
+        if !all_do(true) {
+            return Err(Declined::Unsupported);
+        }
+        // Older builds keep no profiles. If no member that is up knows of one that is down, waiting would never end.
         let is_early = now.local.since(self.state.promotion.installed_at()) < HEARD;
-        Err(if is_early && all_do(true) { Declined::NotNow } else { Declined::Unsupported })
+        let is_unheard = |peer| self.state.features.of(peer).0.get() == 0;
+        let awaited =
+            self.quorum.peers().filter(is_unheard) | self.data_offers().map(|it| it.missing()).unwrap_or_default();
+        if is_early || !(awaited & self.writers()).is_empty() { Err(Declined::NotNow) } else { Ok(()) }
     }
 
-    /// Appends this server's offer, unless the ledger has it or it is in flight. Returns false if there is no room.
-    pub(crate) fn offer_data_limits(&mut self, now: Now) -> bool {
-        let (server, limits) = (self.settings.me, self.commands.offer);
-        self.ledger.offer_of(server) == Some(limits) || {
-            let vacant = self.configuration().map(|configuration| configuration.vacant()).unwrap_or_default();
-            self.append_command(now, Command::Offer { server, limits, vacant })
+    /// Appends the first limits of data, unless some are in force. Returns whether data and commands may follow.
+    pub(crate) fn begin_data(&mut self, now: Now) -> bool {
+        if self.ledger.data_limits().is_some() {
+            return true;
         }
-    }
-
-    /// Makes this server's offer once data is in force.
-    #[inline]
-    pub(crate) fn poll_data(&mut self, now: Now) {
-        if self.ledger.data_limits().is_some() && !self.is_catching_up() {
-            self.ledger.expire_data();
-            self.offer_data_limits(now);
+        let Some(limits) = self.data_offers().and_then(|offers| offers.agreed()) else { return false };
+        if limits != self.data_limits_or_offer() {
+            self.commands.expect_offers(now.local);
         }
+        self.append_data_limits(now, limits)
     }
 
-    /// The limits in force or, before that, those that this server would offer.
+    /// The limits in force or, before that, the smallest offer that is known.
     pub(crate) fn data_limits_or_offer(&self) -> DataLimits {
-        self.ledger.data_limits().unwrap_or(self.commands.offer)
+        let smallest = || self.data_offers().map_or(self.commands.offer, |offers| offers.smallest_known());
+        self.ledger.data_limits().unwrap_or_else(smallest)
     }
 
-    /// Appends the command for a change, unless it is needless, in flight, or an ack that can wait.
+    /// Appends the command for a change, unless it is needless, in flight, or should wait.
     ///
     /// # Errors
     /// Why the change is not made.
@@ -139,23 +141,61 @@ impl<W: Copy> Replica<W> {
         if !self.is_member() || self.is_catching_up() || !self.has_quorum(now) {
             return Err(Declined::NotNow);
         }
-        let Some(command) = self.ledger.command_for(id, change, self.data_limits_or_offer())? else { return Ok(()) };
-        self.supports_data(now)?;
-        let ack = if let Command::Ack { through, .. } = command { self.ledger.weigh_ack(id, through) } else { None };
-        if ack.is_some_and(|ack| self.commands.ack_waits(now.local, ack)) {
+        let is_add = matches!(change, Change::Add { .. });
+        if is_add && self.are_data_limits_changing(now) {
             return Ok(());
         }
-        if !self.offer_data_limits(now) || !self.append_command(now, command) {
+        let Some(command) = self.ledger.command_for(id, change, self.data_limits_or_offer())? else { return Ok(()) };
+        self.supports_data(now)?;
+        if !self.begin_data(now) {
+            return Err(Declined::NotNow);
+        }
+        let ack = if let Command::Ack { through, .. } = command { self.ledger.weigh_ack(id, through) } else { None };
+        if ack.is_some_and(|ack| self.commands.ack_waits(now.local, ack))
+            || (is_add && self.commands.expects_offers(now.local))
+        {
+            return Ok(());
+        }
+        if !self.append_command(now, command) {
             return Err(Declined::NotNow);
         }
         ack.into_iter().for_each(|ack| self.commands.note_ack(now.local, ack));
         Ok(())
     }
 
+    /// Whether a quota would be judged by limits that are about to be replaced.
+    fn are_data_limits_changing(&self, now: Now) -> bool {
+        let (Some(in_force), Some(offers)) = (self.ledger.data_limits(), self.data_offers()) else { return false };
+        let is_new = |limits: DataLimits| limits.backlog != in_force.backlog && !offers.outdated(limits).is_empty();
+        self.commands.expects_offers(now.local) || offers.agreed().is_none_or(is_new)
+    }
+
     /// Returns whether it, or one of its kind, is in flight now.
-    fn append_command(&mut self, now: Now, command: Command) -> bool {
+    pub(crate) fn append_command(&mut self, now: Now, command: Command) -> bool {
         let (principal, session, tx) = command.fields();
         let key = RequestKey { principal, session, request: RequestNo::default() };
         self.in_flight.find(&key).is_some() || self.append_control_entry(now, key, tx)
+    }
+}
+
+/// Read barriers (R-BARRIER).
+impl<W: Copy> Replica<W> {
+    pub(crate) fn barriers(&self) -> &Barriers {
+        &self.commands.barriers
+    }
+
+    /// Appends the next barrier, unless one is in flight. Returns whether it did. All members must support data.
+    pub(crate) fn append_barrier(&mut self, now: Now) -> bool {
+        let barriers = &self.commands.barriers;
+        let (last, next) = (barriers.last_key(), barriers.next_key(self.incarnation));
+        let is_appended = last.is_none_or(|key| self.in_flight.find(&key).is_none())
+            && self.append_control_entry(now, next, TxId::default());
+        if is_appended {
+            self.commands.barriers.on_append(next);
+            if self.settings.plant.is(RemovedRule::ReadWithoutBarrier) {
+                self.commands.barriers.on_session_end(next.session);
+            }
+        }
+        is_appended
     }
 }

@@ -1,14 +1,16 @@
 //! Connects the exchange of settings (R-LIMITS) to the replica: sends offers and mismatches, and appends new limits.
-use crate::protocol::ledger::Entry;
-use crate::protocol::membership::settings_exchange::{View, mismatch_reason};
+use crate::protocol::ledger::{Command, DataLimits, Entry, Limits};
+use crate::protocol::membership::profiles::profile;
+use crate::protocol::membership::settings_exchange::{Agreed, DataOffers, View, mismatch_reason};
 use crate::protocol::replica::Replica;
 use crate::protocol::replica::events::{Apart, Event};
 use crate::protocol::replica::io::{Now, Outbox, Sender, To};
+use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replica::settings::Differs;
 use crate::protocol::requests::in_flight::RequestKey;
-use crate::types::{Instance, LocalTime, ServerId, Timestamp};
-use crate::wire::Features;
-use crate::wire::peer::{Offer, SettingsMismatch, Terms};
+use crate::types::{Instance, LocalTime, ServerId, ServerSet, Timestamp};
+use crate::wire::peer::{Offer, Profile, SettingsMismatch, Terms};
+use crate::wire::{Features, PAYLOAD_MIN, body_max};
 
 impl<W: Copy> Replica<W> {
     /// Asks for missing offers, and appends limits that all members offer. Returns when to call again.
@@ -22,21 +24,33 @@ impl<W: Copy> Replica<W> {
     }
 
     fn check_offers(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        if !self.is_member() || self.settings.differ.iter().all(|differs| *differs == Differs::Never) {
+        let lacks_profiles = self.note_profiles();
+        if !self.is_member() {
             return;
         }
-        let (exchange, view) = (&self.state.settings_exchange, self.settings_view());
-        let missing = exchange.missing_offers(&view, &self.state.features);
-        let agreed = exchange.agreed_limits(&view).filter(|_| self.all_support(Features::SETTINGS, now));
-        for server in self.state.settings_exchange.ask(now.local, missing) {
-            self.send_offer(server, true, out);
+        let (mut missing, mut agreed) = (ServerSet::EMPTY, Agreed { data: self.new_data_limits(), tables: None });
+        if self.settings.differ.iter().any(|differs| *differs != Differs::Never) {
+            let (exchange, view) = (&self.state.settings_exchange, self.settings_view());
+            missing = exchange.missing_offers(&view, &self.state.features);
+            agreed.tables = exchange.agreed_limits(&view).filter(|_| self.all_support(Features::SETTINGS, now));
         }
-        if let Some(limits) = self.state.settings_exchange.limits_to_append(now.local, self.quorum.me(), agreed) {
-            let Entry { principal, session, request, tx, .. } = limits.entry(Timestamp::default());
-            let key = RequestKey { principal, session, request };
-            let has_succeeded = self.streams.own_row().is_some() && self.append_control_entry(now, key, tx);
-            self.state.settings_exchange.on_append(now.local, limits, has_succeeded);
+        let may_know = |peer| lacks_profiles && self.state.features.of(peer).1.has(Features::PROFILES);
+        let (informed, epoch) = (self.quorum.peers().filter(may_know), self.epoch());
+        if !(missing | informed).is_empty() && self.state.settings_exchange.ask(now.local, epoch) {
+            missing.into_iter().for_each(|server| self.send_offer(server, true, out));
+            informed.into_iter().for_each(|server| self.send_profiles(server, true, out));
         }
+        if let Some(agreed) = self.state.settings_exchange.limits_to_append(now.local, self.quorum.me(), agreed) {
+            let has_succeeded = self.streams.own_row().is_some()
+                && agreed.data.is_none_or(|limits| self.append_data_limits(now, limits))
+                && agreed.tables.is_none_or(|limits| self.append_limits(now, limits));
+            self.state.settings_exchange.on_append(now.local, agreed, has_succeeded);
+        }
+    }
+
+    fn append_limits(&mut self, now: Now, limits: Limits) -> bool {
+        let Entry { principal, session, request, tx, .. } = limits.entry(Timestamp::default());
+        self.append_control_entry(now, RequestKey { principal, session, request }, tx)
     }
 
     fn send_offer(&mut self, to: ServerId, wants_reply: bool, out: &mut impl Outbox<W>) {
@@ -98,6 +112,71 @@ impl<W: Copy> Replica<W> {
             member_of: self.state.configuration.as_ref().filter(|_| self.is_member()),
             has_instance: self.state.configuration.is_some() || self.remembered() != Instance::NONE,
             in_force: self.ledger.limits(),
+        }
+    }
+}
+
+/// Profiles, and the limits of data.
+impl<W: Copy> Replica<W> {
+    pub(crate) fn data_offers(&self) -> Option<DataOffers<'_>> {
+        let (configuration, me) = (self.configuration()?, self.quorum.me());
+        let is_alone = !self.settings.speaks.has(Features::PROFILES) || self.settings.plant.is(RemovedRule::OfferAlone);
+        let members = if is_alone { ServerSet::of(me) } else { self.quorum.all() - configuration.vacant() };
+        let (own, profiles, ledger) = (self.commands.offer, &self.state.profiles, &self.ledger);
+        Some(DataOffers { me, own, configuration, profiles, ledger, members })
+    }
+
+    /// The agreed limits, if data is in force and the ledger does not have them yet.
+    fn new_data_limits(&mut self) -> Option<DataLimits> {
+        self.ledger.data_limits().filter(|_| !self.is_catching_up())?;
+        self.ledger.expire_data();
+        let offers = self.data_offers()?;
+        offers.agreed().filter(|limits| !offers.outdated(*limits).is_empty())
+    }
+
+    /// Returns whether all entries that these limits need are in flight.
+    pub(crate) fn append_data_limits(&mut self, now: Now, limits: DataLimits) -> bool {
+        let Some(offers) = self.data_offers() else { return false };
+        let (outdated, vacant) = (offers.outdated(limits), offers.configuration.vacant());
+        outdated.into_iter().all(|server| self.append_command(now, Command::Offer { server, limits, vacant }))
+    }
+
+    fn own_profile(&self) -> Profile {
+        profile(self.incarnation, self.settings.speaks, Some(self.commands.offer))
+    }
+
+    /// Records what the members' own datagrams have shown. Returns whether there is more to learn.
+    fn note_profiles(&mut self) -> bool {
+        let has_profiles = self.settings.speaks.has(Features::PROFILES);
+        let Some(configuration) = self.state.configuration.as_ref().filter(|_| has_profiles) else { return false };
+        let lacks = |server| self.state.profiles.lacks(configuration, server);
+        let lacking = (self.quorum.all() - configuration.vacant()).filter(lacks);
+        for server in lacking {
+            let (heard, features) = self.state.features.of(server);
+            let known = if server == self.quorum.me() { self.own_profile() } else { profile(heard, features, None) };
+            self.state.profiles.learn(configuration, known);
+        }
+        !lacking.is_empty()
+    }
+
+    fn send_profiles(&mut self, to: ServerId, wants_reply: bool, out: &mut impl Outbox<W>) {
+        let own = Profile { wanted: wants_reply.into(), ..self.own_profile() };
+        self.send_within(body_max(PAYLOAD_MIN), To::One(to), out, |body, replica| {
+            let fits = replica.state.profiles.put(body).and_then(|()| own.put(body));
+            debug_assert!(fits.is_ok(), "all profiles fit the smallest datagram");
+        });
+    }
+
+    pub(crate) fn on_profile(&mut self, from: Sender, profile: &Profile, out: &mut impl Outbox<W>) {
+        self.learn_profile(*profile);
+        if profile.wanted != 0 {
+            self.send_profiles(from.server, false, out);
+        }
+    }
+
+    pub(crate) fn learn_profile(&mut self, profile: Profile) {
+        if let Some(configuration) = &self.state.configuration {
+            self.state.profiles.learn(configuration, profile);
         }
     }
 }

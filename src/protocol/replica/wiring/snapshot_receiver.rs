@@ -19,9 +19,14 @@ impl<W: Copy> Replica<W> {
         self.snapshot_receiver.is_first()
     }
 
-    /// Whether this server has state, and is receiving a snapshot because it is too far behind.
+    /// Whether this server has state, and is behind: it is receiving a snapshot, or lacks the memory to deliver.
     pub(crate) fn is_catching_up(&self) -> bool {
-        self.snapshot_receiver.lag().is_some()
+        self.snapshot_receiver.lag().is_some() || self.state.shortage.is_some()
+    }
+
+    /// The bytes of memory that delivery waits for.
+    pub(crate) fn memory_lacking(&self) -> usize {
+        self.state.shortage.map_or(0, |(bytes, _)| bytes)
     }
 
     /// Begins to fetch a snapshot from one of `sources`. If that fails, the cause shows again.
@@ -39,6 +44,7 @@ impl<W: Copy> Replica<W> {
         if self.settings.plant.is(RemovedRule::ForgetWhenBehind) {
             return self.reset(why, out);
         }
+        self.snapshot_receiver.poll_memory(now.local, |bytes| out.has_memory(bytes));
         if self.snapshot_receiver.may_begin(now.local)
             && let Some(source) = self.state.lagging.pick_source(now.local, sources & self.snapshot_sources(now))
         {
@@ -83,6 +89,7 @@ impl<W: Copy> Replica<W> {
                 self.streams[row].len() < frame && self.streams[row].fin().is_none_or(|fin| frame <= fin)
             }),
             SnapshotReason::NoRoom { .. } => lag.delivered == self.ledger.delivered() && self.lacks_capacity(),
+            SnapshotReason::NoMemory { .. } => self.state.shortage.is_some(),
             _ => lag.epoch == self.epoch(),
         }
     }
@@ -145,8 +152,8 @@ impl<W: Copy> Replica<W> {
             self.state.lagging.on_source_failed(now.local, source);
             out.event(Event::CopyFailed { why });
         }
-        if matches!(why, SnapshotReason::NoMemory { .. }) {
-            self.snapshot_receiver.on_no_memory(now.local);
+        if let SnapshotReason::NoMemory { bytes } = why {
+            self.snapshot_receiver.on_no_memory(now.local, bytes);
         }
     }
 }

@@ -1,0 +1,66 @@
+//! R-PROFILE: what each member supports, and the limits of data that it offers.
+//!
+//! **Why remembered.** A member that is down says nothing, and may come back as it was. So servers pass profiles on, and
+//! keep them in their journals.
+//! **Why no vote.** A profile describes one incarnation, and never changes. Whoever tells it tells the same.
+//! **Limits**: one profile per server.
+//! **Not here**: which limits follow from the offers (`settings_exchange`).
+use crate::protocol::configuration::Configuration;
+use crate::protocol::ledger::DataLimits;
+use crate::types::{Incarnation, SERVERS_MAX, ServerId};
+use crate::wire::peer::Profile;
+use crate::wire::{BodyWriter, Features, Full};
+
+/// The profile of a process, without the features that come and go.
+pub(crate) fn profile(inc: Incarnation, features: Features, offer: Option<DataLimits>) -> Profile {
+    let [retain_data, backlog] = offer.map_or([0; 2], DataLimits::words);
+    Profile { inc, features: features.and(Features::ALL).without(Features::QUIET), retain_data, backlog, wanted: 0 }
+}
+
+/// The profile that was learned last of each server's member.
+#[derive(Debug, Default)]
+pub(crate) struct Profiles {
+    of: [Option<Profile>; SERVERS_MAX],
+    changes: u64,
+}
+
+impl Profiles {
+    /// Keeps a profile if it is of a member, and adds to what is known.
+    pub(crate) fn learn(&mut self, configuration: &Configuration, new: Profile) {
+        let at = configuration.incarnations().iter().position(|inc| *inc == new.inc && inc.get() != 0);
+        let is_news = |at: &usize| self.of[*at].is_none_or(|old| old.inc != new.inc || old.backlog < new.backlog);
+        if let Some(at) = at.filter(is_news) {
+            self.of[at] = Some(Profile { wanted: 0, ..new });
+            self.changes += 1;
+        }
+    }
+
+    /// Rises with all that is learned.
+    #[inline]
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    #[inline(never)]
+    pub(crate) fn features(&self, member: Incarnation) -> Option<Features> {
+        self.of.iter().flatten().find(|known| known.inc == member).map(|known| known.features)
+    }
+
+    fn of_member(&self, configuration: &Configuration, server: ServerId) -> Option<&Profile> {
+        self.of[server.index()].as_ref().filter(|known| Some(known.inc) == configuration.incarnation(server))
+    }
+
+    pub(crate) fn offer(&self, configuration: &Configuration, server: ServerId) -> Option<DataLimits> {
+        let known = self.of_member(configuration, server).filter(|known| known.backlog > 0)?;
+        Some(DataLimits::from_words([known.retain_data, known.backlog]))
+    }
+
+    /// Whether there is more to learn of a member. An older build tells no offer.
+    pub(crate) fn lacks(&self, configuration: &Configuration, server: ServerId) -> bool {
+        self.of_member(configuration, server).is_none_or(|it| it.backlog == 0 && it.features.has(Features::PROFILES))
+    }
+
+    pub(crate) fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        self.of.iter().flatten().try_for_each(|known| known.put(body))
+    }
+}

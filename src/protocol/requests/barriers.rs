@@ -1,0 +1,48 @@
+//! R-BARRIER: how a server makes sure that its ledger is not behind what any client has been told.
+//!
+//! **How.** It appends an entry, and waits until it has delivered it. All that was delivered anywhere before that entry
+//! existed precedes it in the order.
+//! **Why the end of a session.** That session never existed, so the entry changes nothing, takes no number, and does not
+//! put data in force.
+//! **Limits**: one barrier in flight. All readers that arrive meanwhile share the next.
+use super::in_flight::RequestKey;
+use crate::types::{Incarnation, RequestNo, SessionId, Timestamp};
+
+/// The barriers of one process, numbered from 1.
+#[derive(Debug, Default)]
+pub(crate) struct Barriers {
+    appended: u64,
+    last: Option<RequestKey>,
+    delivered: u64,
+}
+
+impl Barriers {
+    /// The barrier that a reader who arrives now has to wait for.
+    pub(crate) fn next(&self) -> u64 {
+        self.appended + 1
+    }
+
+    pub(crate) fn is_passed(&self, barrier: u64) -> bool {
+        barrier <= self.delivered
+    }
+
+    pub(crate) fn last_key(&self) -> Option<RequestKey> {
+        self.last
+    }
+
+    /// The incarnation is random, so no other process uses this key.
+    pub(crate) fn next_key(&self, incarnation: Incarnation) -> RequestKey {
+        let session = SessionId { created: Timestamp::default(), nonce: incarnation.get().wrapping_add(self.next()) };
+        RequestKey { session, request: RequestNo::new(u64::MAX), ..RequestKey::default() }
+    }
+
+    pub(crate) fn on_append(&mut self, key: RequestKey) {
+        (self.appended, self.last) = (self.next(), Some(key));
+    }
+
+    pub(crate) fn on_session_end(&mut self, session: SessionId) {
+        if self.last.is_some_and(|key| key.session == session) {
+            self.delivered = self.appended;
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Different memory on each host (S140 to S143), in the schedules with data.
+//!
+//! Each process offers its own limits. Some hosts have no memory beyond that until the faults end. In some schedules
+//! servers begin as a build without profiles, which puts its own offer in force.
+use super::World;
+use crate::protocol::ledger::{DataLimits, Limits};
+use crate::sim::check::{Broken, hold};
+use crate::sim::{Faults, Schedule};
+use crate::types::{SERVERS_MAX, ServerId, ServerSet};
+use crate::wire::Features;
+
+const SALT: u64 = 0x6d65_6d6f_7279;
+const KIB: usize = 1 << 10;
+
+#[derive(Debug)]
+pub(super) struct Memory {
+    /// What each server's process offers, and the most that any of its processes has.
+    offers: [DataLimits; SERVERS_MAX],
+    most: [DataLimits; SERVERS_MAX],
+    short: ServerSet,
+    without_profiles: ServerSet,
+    /// The servers that no epoch has gone on without.
+    always_up: ServerSet,
+}
+
+/// The sizes of a server's ledger, and how many snapshots have replaced it.
+pub(super) type Allocated = (Limits, Option<DataLimits>, u64);
+
+impl Memory {
+    pub(super) fn draw(schedule: &Schedule) -> Self {
+        let (mut random, all) = (fastrand::Rng::with_seed(schedule.seed ^ SALT), ServerSet::all(schedule.servers));
+        let mut some = |one_in| {
+            let is_drawn = schedule.faults != Faults::None && random.u32(0..one_in) == 0;
+            if is_drawn { ServerSet::from_bits(random.u8(..) & all.bits()) } else { ServerSet::EMPTY }
+        };
+        let least = [DataLimits::new(0, 0); SERVERS_MAX];
+        Self { offers: least, most: least, short: some(2), without_profiles: some(4), always_up: all }
+    }
+
+    /// The features that a server's first process lacks.
+    pub(super) fn first_lacks(&self, server: ServerId) -> Features {
+        if self.without_profiles.contains(server) { Features::PROFILES } else { Features::NOTHING }
+    }
+}
+
+impl World {
+    /// A new process reads its limits.
+    pub(super) fn reserve_data(&mut self, server: usize) {
+        let Some(data) = &mut self.data else { return };
+        let retain_data = [4, 6, 16, 64][data.random.usize(0..4)] * KIB;
+        let offer = DataLimits::new(retain_data, [20, 40, 64, 64, 64, 300][data.random.usize(0..6)] * KIB);
+        let Memory { offers, most, .. } = &mut data.memory;
+        (offers[server], most[server]) = (offer, most[server].with(offer, usize::max));
+        self.tally.different_memory |= u64::from(offer != offers[0]);
+        self.servers[server].replica.reserve_data(offer);
+    }
+
+    fn allocated(&self, server: usize) -> Allocated {
+        let replica = &self.servers[server].replica;
+        (*replica.ledger().room(), replica.ledger().data_capacity(), replica.counters().snapshots_taken)
+    }
+
+    /// Begins a step. Returns what the server has, if its host has no more.
+    pub(super) fn limit_memory(&mut self, server: usize) -> Option<Allocated> {
+        let short = self.data.as_ref()?.memory.short;
+        self.output.is_short = self.healed_at.is_none() && short.contains(ServerId::from_index(server)?);
+        self.output.is_short.then(|| self.allocated(server))
+    }
+
+    /// I17: no ledger grows on a host without the memory, and no limit is in force that a member never had memory for.
+    pub(super) fn check_memory(&mut self, server: usize, before: Option<Allocated>) -> Result<(), Broken> {
+        if let Some(before) = before {
+            self.tally.memory_refused += std::mem::take(&mut self.output.memory_refused);
+            let now = self.allocated(server);
+            hold!(now == before || now.2 > before.2, "I17", "server {} grows from {before:?} to {now:?}", server + 1);
+        }
+        let replica = &self.servers[server].replica;
+        let (Some(data), Some(configuration)) = (&mut self.data, replica.configuration()) else { return Ok(()) };
+        let memory = &mut data.memory;
+        // An older build tells no offer.
+        let tells = |id| self.servers[ServerId::index(id)].replica.sender().speaks.has(Features::PROFILES);
+        memory.always_up = (memory.always_up & configuration.writers()).filter(tells);
+        let Some(limits) = replica.ledger().data_limits().filter(|_| memory.without_profiles.is_empty()) else {
+            return Ok(());
+        };
+        for id in memory.always_up {
+            let most = memory.most[id.index()];
+            hold!(most.with(limits, usize::max) == most, "I17", "{limits:?} are in force; server {id} offers {most:?}");
+        }
+        Ok(())
+    }
+
+    /// Whether the smallest offers are in force, or more only because more is in use.
+    pub(super) fn are_data_limits_settled(&self) -> bool {
+        let ledger = self.servers[0].replica.ledger();
+        let (Some(data), Some(limits)) = (&self.data, ledger.data_limits()) else { return true };
+        let offers = &data.memory.offers[..self.servers.len()];
+        let [least, most] =
+            [usize::min, usize::max].map(|choose| offers.iter().fold(offers[0], |all, one| all.with(*one, choose)));
+        let is_in_use = ledger.data_retained() > least.retain_data && limits.retain_data <= most.retain_data;
+        let is_backlog_right = limits.backlog as u64 == ledger.quotas().max(least.backlog as u64);
+        (is_backlog_right && (limits.retain_data == least.retain_data || is_in_use))
+            || self.servers.iter().any(|server| server.dead)
+    }
+}
