@@ -11,7 +11,9 @@ use ordain::{
 };
 use serde_json::{Value, json};
 
+use crate::support::data::registry_at;
 use crate::support::keys::{client, command};
+use crate::support::network::on_wan;
 use crate::support::outage::{JOURNAL, wait_all_durable};
 use crate::support::probes::{check, get, metrics_port, status, wait_check};
 use crate::support::status::{objects, text, wait_all_safe, wait_status};
@@ -265,4 +267,26 @@ fn a_principal_can_neither_see_nor_change_a_participant_that_it_may_not_read() {
     // A change would have been ordered before this transaction.
     send(&mut connect(&cluster), 2, &[NodeId::new(9)]).unwrap();
     assert_eq!(operator.list().unwrap(), before);
+}
+
+/// Server 3 hears of everything later than a client waits for one server, and believes that it is up to date.
+#[test]
+fn a_server_that_lags_reports_nothing_from_its_old_view() {
+    on_wan(|wan| {
+        let cluster = Cluster::start_on(wan, 3, &[&SMALL[..], &[STEADY]].concat());
+        registry_at(&cluster, Some(3)).add(AWAY, None).unwrap();
+        wan.set_one_way(2, 3, Span::millis(400), 0.0).unwrap();
+        let at = |id| registry_at(&cluster, Some(id));
+        at(1).remove(AWAY).unwrap();
+        at(3).add(AWAY, None).unwrap();
+        assert_eq!(at(1).list().unwrap().len(), 1, "the add is in the order");
+        at(1).remove(AWAY).unwrap();
+        let acked = at(3).ack(AWAY, ParticipantSeq::new(0));
+        assert!(matches!(acked, Err(RegistryError::NotRegistered(AWAY))), "{acked:?}");
+        at(1).add(AWAY, None).unwrap();
+        at(3).remove(AWAY).unwrap();
+        // With a client that turns from one server to the next.
+        wan.set(&[1, 2, 3], &[1, 2, 3], Span::millis(200), 0.0).unwrap();
+        assert_eq!(registry(&cluster, "local").list().unwrap(), []);
+    });
 }

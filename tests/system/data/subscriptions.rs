@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::support::keys::command;
 use crate::support::outage::JOURNAL;
-use crate::support::releases::{FIRST, each_since};
+use crate::support::releases::{FIRST, THIRD, each_between};
 use crate::support::status::{metric, objects, text, wait_all_safe};
 use crate::support::{Cluster, Running, STEADY, TIMEOUT, UNLIMITED, keep_checking, tx_id, wait_for};
 use crate::untested::not_tested;
@@ -362,7 +362,7 @@ fn every_query_prints_the_data() {
 
 #[test]
 fn released_servers_answer_every_query_but_have_no_subscriptions() {
-    each_since(FIRST, |release| {
+    each_between(FIRST, THIRD, |release| {
         let mut cluster = Cluster::prepare_by(release(), 3, &[]);
         cluster.ids().for_each(|id| cluster.spawn_by(release(), id, &[]));
         let mut client = connect(&cluster);

@@ -5,7 +5,7 @@ use ordain::types::Refusal;
 use ordain::{Client, NodeId, OrderError, Place, SendError};
 
 use crate::support::data::{assert_holds, connect, send};
-use crate::support::releases::{FIRST, each_since};
+use crate::support::releases::{FIRST, THIRD, each_between};
 use crate::support::status::{is_safe, of};
 use crate::support::{Cluster, ordain, replace, tx_id, wait_for};
 
@@ -14,7 +14,7 @@ const NO_QUOTA: [&str; 1] = ["ledger.participants_share=100"];
 
 #[test]
 fn data_waits_for_the_last_upgrade_and_then_keeps_older_releases_out() {
-    each_since(FIRST, upgrade);
+    each_between(FIRST, THIRD, upgrade);
 }
 
 /// A refusal of a retransmitted request is undecided, and the sender then sends again.

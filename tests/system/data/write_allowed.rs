@@ -5,7 +5,7 @@ use ordain::types::{Cause, NodeId, Refusal};
 use ordain::{OrderError, SendError};
 
 use crate::support::data::{connect, send};
-use crate::support::releases::{FIRST, each_since};
+use crate::support::releases::{FIRST, THIRD, each_between, each_since};
 use crate::support::status::{metric, text};
 use crate::support::{Cluster, RawClient, Reply, ordain, tx_id, wait_for};
 
@@ -46,7 +46,8 @@ fn a_released_client_is_refused_at_once_as_malformed() {
         assert!(!refused.status.success() && text(&refused.stderr).contains(words), "{refused:?}");
     };
     check(&ordain, "write.allowed");
-    each_since(FIRST, |old| check(old, "not allowed"));
+    each_since(THIRD, |old| check(old, "write.allowed"));
+    each_between(FIRST, THIRD, |old| check(old, "not allowed"));
 }
 
 #[test]

@@ -4,15 +4,19 @@
 //! |---|---|
 //! | 713c5e6 | configuration, keys, instance file, stats file, trace, interval log of a load |
 //! | 13f2b22 | key file with two keys or a revocation, `cluster.principals`, a server's interval log, the record of `tune` |
+//! | 84588e9 | journal and saved state, with data and backlogs |
 use std::fs;
 use std::process::Command;
 
 use ordain::tune::host::{Host, Knob};
 use ordain::tune::record::{self, Record, Undone};
-use ordain::{Forwarding, Identity, NodeId};
+use ordain::{Forwarding, Identity, NodeId, ParticipantSeq};
 use serde_json::Value;
 
-use crate::support::releases::{FIRST, each_since};
+use crate::support::data::{assert_holds, connect, registry_at, send};
+use crate::support::outage::{JOURNAL, SMALL};
+use crate::support::releases::{FIRST, THIRD, each_since};
+use crate::support::status::{is_safe, wait_status};
 use crate::support::{Cluster, ordain, wait_for};
 
 const SECOND: &str = "13f2b22";
@@ -24,6 +28,11 @@ fn run(mut program: Command, cluster: &Cluster, arguments: &str) -> String {
     let printed = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success(), "{arguments}: {printed}{}", String::from_utf8_lossy(&output.stderr));
     printed
+}
+
+/// Whether the release has saved its state at a clean stop.
+fn has_saved(cluster: &Cluster) -> bool {
+    cluster.config().with_file_name("state-1/journal/segments").exists()
 }
 
 fn json(text: &str) -> Value {
@@ -68,8 +77,51 @@ fn files_say_the_same(old: &dyn Fn() -> Command) {
     same(old, &cluster, status, "/n_ordered");
     let stats = same(old, &cluster, status, "/instance");
 
+    let has_saved = has_saved(&cluster);
+    let instance = stats["instance"].as_str().unwrap();
     cluster.spawn(1, &[]);
-    cluster.wait_log(1, &format!("instance {} is lost", stats["instance"].as_str().unwrap()));
+    cluster.wait_log(
+        1,
+        &if has_saved { format!("ready: instance {instance}") } else { format!("instance {instance} is lost") },
+    );
+}
+
+/// All servers end at once, and the other build goes on from their files: this one, and then the release again.
+#[test]
+fn journals_and_saved_states_open_with_their_data_and_backlogs_in_both_directions() {
+    for journal in [JOURNAL, "journal.on=false"] {
+        each_since(THIRD, |old| {
+            let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[journal]].concat());
+            let (mut lens, mut backlogs, participant) = (Vec::new(), Vec::new(), NodeId::new(1));
+            for program in [old, &ordain, old] {
+                // The release puts the larger offer in force alone, so the quota tells whether its journal means the same.
+                cluster.spawn_by(program(), 1, &["ledger.backlog=4MiB"]);
+                (2..=3).for_each(|id| cluster.spawn_by(program(), id, &[]));
+                cluster.ids().for_each(|id| cluster.wait_log(id, "ready: instance"));
+                wait_for("all to be members", || is_safe(&cluster).then_some(()));
+                for id in cluster.ids() {
+                    assert_holds(&cluster, id, &lens);
+                    wait_for("the same backlogs", || {
+                        (registry_at(&cluster, Some(id)).list().unwrap() == backlogs).then_some(())
+                    });
+                }
+                let (mut client, mut registry) = (connect(&cluster, "billing"), registry_at(&cluster, Some(1)));
+                assert_eq!(registry.add(participant, None).unwrap().quota, 256 << 10);
+                for len in [0, 1, 500, 1_024] {
+                    lens.push(len);
+                    assert_eq!(send(&mut client, lens.len() as u64, 2, len).unwrap().order.get(), lens.len() as u64);
+                }
+                backlogs = vec![registry.ack(participant, ParticipantSeq::new(lens.len() as u64 - 2)).unwrap()];
+                wait_status(&cluster, 1, |server| server["backlogs"]["limit_bytes"] == 1 << 20);
+                if journal == JOURNAL {
+                    cluster.kill_all();
+                } else {
+                    cluster.signal_together(&[1, 2, 3], "-TERM");
+                    cluster.ids().for_each(|id| assert!(cluster.ended(id).success()));
+                }
+            }
+        });
+    }
 }
 
 /// Starts a server of this build without a past, and checks which of these key files it serves.
@@ -142,7 +194,9 @@ fn the_interval_log_of_a_server_is_read_and_continued() {
         for field in ["/logs/0/tag", "/logs/0/count", "/logs/0/latency_us/max"] {
             same(old, &cluster, show, field);
         }
-        fs::remove_file(cluster.config().with_file_name("state-1/instance")).unwrap();
+        if !has_saved(&cluster) {
+            fs::remove_file(cluster.config().with_file_name("state-1/instance")).unwrap();
+        }
         let after = order_one(&mut cluster, ordain());
         assert!(before > 0 && after > before, "{before} values, then {after}");
     });

@@ -1,10 +1,14 @@
 //! Servers of each release and of this build form one cluster during an upgrade under load, and each can be downgraded.
 use std::process::Command;
 
+use ordain::{Lookup, NodeId, ParticipantSeq, Reader, ServerId, Span};
+
+use crate::support::data::{connect, data_of, registry_at, servers};
 use crate::support::load::{self, Load};
-use crate::support::releases::{FIRST, each_since};
-use crate::support::status::is_safe;
-use crate::support::{Cluster, assert_verified, ordain, replace, wait_for};
+use crate::support::outage::{JOURNAL, SMALL, wait_all_durable};
+use crate::support::releases::{FIRST, THIRD, each_since};
+use crate::support::status::{is_safe, wait_status};
+use crate::support::{Cluster, assert_verified, ordain, replace, tx_id, wait_for};
 
 #[test]
 fn a_cluster_is_upgraded_server_by_server_under_load_and_can_go_back() {
@@ -33,4 +37,45 @@ fn upgrade_and_go_back(old: &dyn Fn() -> Command) {
         client.assert_nothing_lost();
     }
     assert_verified(&traces);
+}
+
+/// Each host has other limits of data, and all servers must still refuse and keep the same.
+#[test]
+fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load() {
+    const AWAY: NodeId = NodeId::new(5_000);
+    let limits =
+        |id: u8| [["ledger.backlog=4MiB"], ["ledger.backlog=2MiB"], ["ledger.retain_data=2MiB"]][usize::from(id) - 1];
+    each_since(THIRD, |old| {
+        let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL]].concat());
+        (1..=3).for_each(|id| cluster.spawn_by(old(), id, &limits(id)));
+        wait_all_durable(&cluster);
+        registry_at(&cluster, None).add(AWAY, Some(64 << 10)).unwrap();
+        let traces = ["old.trace", "new.trace"].map(|name| cluster.config().with_file_name(name));
+        let start =
+            |program, trace| Load::endless_by(load::command(program, &cluster, &["--data-bytes", "500"]), 300, trace);
+        let loads = [start(old(), &traces[0]), start(ordain(), &traces[1])];
+        let (mut client, mut sent) = (connect(&cluster, "billing"), Vec::new());
+        for (id, program) in [&ordain, old].into_iter().flat_map(|program| [1, 2, 3].map(|id| (id, program))) {
+            replace(&mut cluster, id, program(), &limits(id));
+            wait_all_durable(&cluster);
+            assert!(cluster.log(id).contains("recovered instance"), "{}", cluster.log(id));
+            let number = sent.len() as u64 + 1;
+            let data = data_of(number, 1_024);
+            sent.push((client.send(tx_id(number), &[AWAY], &data).unwrap().order, data));
+            registry_at(&cluster, Some(id)).add(AWAY, Some((64 + number) << 10)).unwrap();
+            for id in cluster.ids() {
+                wait_status(&cluster, id, |server| {
+                    let (data, backlogs) = (&server["data"], &server["backlogs"]);
+                    [&data["limit_bytes"], &backlogs["limit_bytes"]] == [1 << 20; 2]
+                        && backlogs["quotas_bytes"] == (64 + number) << 10
+                });
+                let server = ServerId::from_index(usize::from(id) - 1);
+                let mut reader = Reader::new(servers(&cluster, "local"), server, Span::secs(60)).unwrap();
+                let (kept, _) = reader.read(Lookup::Participant(AWAY, ParticipantSeq::new(1)), 100).unwrap();
+                assert!(kept.iter().map(|tx| (tx.order, tx.data.to_vec())).eq(sent.iter().cloned()), "server {id}");
+            }
+        }
+        loads.into_iter().for_each(|load| _ = load.assert_nothing_lost());
+        assert_verified(&traces);
+    });
 }

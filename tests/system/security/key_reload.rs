@@ -10,7 +10,7 @@ use ordain::wire::records::Follow;
 use ordain::wire::stop::Stop;
 
 use crate::support::keys::{REMOTE, assert_refused, assert_served, client, command, expect, has_dropped, load, orders};
-use crate::support::releases::each_since;
+use crate::support::releases::{THIRD, each_between};
 use crate::support::status::{of, wait_status};
 use crate::support::{Cluster, RawClient, Reply, STEADY, assert_verified, keep_checking, ordain, wait_for};
 
@@ -240,7 +240,7 @@ fn a_reload_names_a_server_of_this_host_that_it_cannot_find() {
 
 #[test]
 fn an_older_server_gets_no_sighup_drops_a_monitor_and_has_not_diverged() {
-    each_since("13f2b22", |older| {
+    each_between("13f2b22", THIRD, |older| {
         let mut cluster = Cluster::prepare_by(older(), 3, &[SMALL]);
         expect(&cluster, "key revoke a --force", 0, "");
         expect(&cluster, "keygen --monitor nagios watch", 0, "");

@@ -1,12 +1,12 @@
 //! Sends transactions whose data follows from their ids, and checks what a server has kept of them.
 use ordain::wire::records::Lookup;
-use ordain::{Client, Identity, NodeId, Options, OrderNo, Place, Reader, SendError, ServerId, Span};
+use ordain::{Client, Identity, NodeId, Options, OrderNo, Place, Reader, Registry, SendError, ServerId, Span};
 
 use super::{Cluster, tx_id, wait_for};
 
 const TIMEOUT: Span = Span::secs(60);
 
-fn servers(cluster: &Cluster, name: &str) -> ordain::Cluster {
+pub(crate) fn servers(cluster: &Cluster, name: &str) -> ordain::Cluster {
     let addresses = cluster.ids().map(|id| cluster.client_address(id)).collect();
     ordain::Cluster::new(addresses, &Identity::derive(&cluster.key(), name).unwrap())
 }
@@ -14,6 +14,12 @@ fn servers(cluster: &Cluster, name: &str) -> ordain::Cluster {
 /// A client of the principal `name`, which outlasts stalls of the host.
 pub(crate) fn connect(cluster: &Cluster, name: &str) -> Client {
     Client::connect(servers(cluster, name), Options { timeout: TIMEOUT, insist: true, ..Options::default() }).unwrap()
+}
+
+/// The operator's registry, at one server or at any.
+pub(crate) fn registry_at(cluster: &Cluster, id: Option<u8>) -> Registry {
+    let server = id.and_then(|id| ServerId::from_index(usize::from(id) - 1));
+    Reader::new(servers(cluster, "local"), server, TIMEOUT).unwrap().into()
 }
 
 /// The data of transaction `number`.
