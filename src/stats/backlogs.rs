@@ -132,10 +132,10 @@ impl Lag {
 }
 
 /// What to say of a server whose next entry needs more memory than its host has.
-pub(crate) fn lacks_memory(bytes: u64) -> String {
+pub(crate) fn lacks_memory(server: &str, bytes: u64) -> String {
     format!(
-        "serves no client, because the limits in force are above its settings and need {} more memory: free that on its \
-         host, and it goes on by itself",
+        "{server} serves no client, because the limits in force are above its settings and need {} more memory: free \
+         that on its host, and it goes on by itself",
         size(bytes)
     )
 }

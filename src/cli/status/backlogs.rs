@@ -91,7 +91,7 @@ pub(super) fn warning(servers: &[Report]) -> Option<String> {
 
 fn shortage(server: &Report) -> Option<String> {
     let bytes = server.data.as_ref()?.memory_lacking_bytes;
-    (bytes > 0).then(|| format!("server {} {}", server.id.unwrap_or_default(), lacks_memory(bytes)))
+    (bytes > 0).then(|| lacks_memory(&format!("server {}", server.id.unwrap_or_default()), bytes))
 }
 
 /// A line for each limit on which the offers differ from each other, or from what is in force.

@@ -85,14 +85,8 @@ impl LogLine {
                 let text = differ_message(server, index, [mine, theirs], why, shared);
                 Self::new(Error, "settings_differ", text).about(server).about(index)
             }
-            Event::DataInForce { retain_data, backlog } => {
-                let [retain_data, backlog] = [retain_data, backlog].map(|bytes| size(bytes as u64));
-                let text = format!("in force for data: ledger.retain_data = {retain_data}, ledger.backlog = {backlog}");
-                Self::new(Info, "data_in_force", text)
-            }
-            Event::LacksMemory { bytes } => {
-                Self::new(Error, "lacks_memory", format!("this server {}", lacks_memory(bytes as u64)))
-            }
+            Event::DataInForce { retain_data, backlog } => data_in_force_line(retain_data, backlog),
+            Event::LacksMemory { bytes } => Self::new(Error, "lacks_memory", lacks_memory("this server", bytes as u64)),
             Event::InForce { limit, value } => Self::new(Info, "in_force", in_force_message(limit, value)),
             Event::Suspected { server, waited } => {
                 let text = match waited {
@@ -358,6 +352,12 @@ fn lacks_data_message(server: ServerId) -> String {
         "server {server} is kept out: this order has transactions with data or registered participants, which its \
          version does not support; upgrade it"
     )
+}
+
+fn data_in_force_line(retain_data: usize, backlog: usize) -> LogLine {
+    let [retain_data, backlog] = [retain_data, backlog].map(|bytes| size(bytes as u64));
+    let text = format!("in force for data: ledger.retain_data = {retain_data}, ledger.backlog = {backlog}");
+    LogLine::new(Level::Info, "data_in_force", text)
 }
 
 /// The log message of a process that finds that it is a duplicate of a running server.
