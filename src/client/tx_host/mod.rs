@@ -14,13 +14,15 @@
 //! **Why one socket.** A server tells clients apart by session and key, not by port.
 //! **Why no `io_uring`.** A library must run where it is forbidden, and be driven by its host's event loop.
 
+// First, so that `cargo doc` lists its calls first.
+mod send;
+
 mod async_client;
 mod close;
 mod error;
 mod forward;
 mod place;
 mod retry_tokens;
-mod send;
 mod without_data;
 
 use std::collections::VecDeque;

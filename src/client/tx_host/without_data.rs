@@ -11,7 +11,7 @@ use crate::types::{LocalTime, NodeId, TxId};
 impl Client {
     /// **Older**: use [`Client::send`].
     ///
-    /// Orders a transaction, and returns its certain place within [`Options::timeout`]. For each participant, the place
+    /// Orders a transaction, and returns its certain place within the timeout. For each participant, the place
     /// lists up to `depth` (0 to 16) preceding transactions.
     ///
     /// Requests that were submitted earlier continue meanwhile; collect their results with [`Client::next`].

@@ -14,7 +14,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd as _};
 use std::time::Duration;
 
-use ordain_binding::ordain::{Principal, TxId};
+use ordain_binding::ordain::TxId;
 use ordain_binding::{Code, Error, Result, catch};
 
 /// Where a function writes a result.
@@ -113,15 +113,6 @@ pub extern "C" fn ordain_code_name(code: c_int) -> *const c_char {
 pub extern "C" fn ordain_random_tx_id(tx: Out<'_, [u8; 16]>, error: Out<'_, CError>) -> c_int {
     report(error, || {
         given(tx, "tx")?.write(TxId::random()?.bytes());
-        Ok(())
-    })
-}
-
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn ordain_principal(name: *const c_char, sender: Out<'_, u64>, error: Out<'_, CError>) -> c_int {
-    report(error, || {
-        // SAFETY: the caller's promise.
-        given(sender, "sender")?.write(Principal::of(unsafe { text(name, "name") }?).map_err(Error::argument)?.get());
         Ok(())
     })
 }

@@ -3,7 +3,8 @@ use std::ffi::{c_char, c_int};
 use std::ptr::null;
 
 use ordain_binding::ordain::{
-    Batch, Bookmark, Instance, Lookup, NodeId, OrderNo, ParticipantSeq, Position, Reader, Span, Subscription, TxId,
+    Batch, Bookmark, Instance, Lookup, NodeId, OrderNo, ParticipantSeq, Position, Principal, Reader, Span,
+    Subscription, TxId,
 };
 use ordain_binding::{Error, Query, Result, next_batch};
 
@@ -144,8 +145,7 @@ pub unsafe extern "C" fn ordain_subscribe_with(
 ) -> c_int {
     let open = || {
         // SAFETY: the caller's promise.
-        let after =
-            if bookmark.is_null() { Bookmark::START } else { unsafe { text(bookmark, "bookmark") }?.parse()? };
+        let after = unsafe { if bookmark.is_null() { "" } else { text(bookmark, "bookmark")? } }.parse()?;
         // SAFETY: the caller's promise.
         let settings = unsafe { configured(config, options) }?;
         let mut feed = settings.connector.subscribe(participant.copied().map(NodeId::new), after)?;
@@ -321,3 +321,12 @@ pub unsafe extern "C" fn ordain_reader_interrupt(reader: *const CReader) {
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_reader_close(_: Option<Box<CReader>>) {}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_principal(name: *const c_char, sender: Out<'_, u64>, error: Out<'_, CError>) -> c_int {
+    report(error, || {
+        // SAFETY: the caller's promise.
+        given(sender, "sender")?.write(Principal::of(unsafe { text(name, "name") }?).map_err(Error::argument)?.get());
+        Ok(())
+    })
+}
