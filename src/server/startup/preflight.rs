@@ -29,7 +29,9 @@ pub(crate) fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartE
     let settings = plan.settings(0, 0, &Remembered::default())?;
     memory_check::check_now(plan.bytes(&settings), service.memory(), &shares(&plan, &settings))?;
     let sleeper = Sleeper::new().map_err(|cause| StartError::System { what: "an event descriptor", cause })?;
-    Uring::new(plan.uring(), vec![Socket::bind(with_port(own, 0), SocketOptions::default())?], sleeper)?;
+    let most = plan.map.cores().map(|worker| worker.roles.len() * plan.own.len()).max().unwrap_or(1);
+    let sockets = (0..most).map(|_| Socket::bind(with_port(own, 0), SocketOptions::default()));
+    Uring::new(plan.uring(), sockets.collect::<Result<_, _>>()?, sleeper)?;
     for dir in [config.state_dir(id), config.journal_dir(id)].iter().filter(|dir| service.is_read_only(dir)) {
         warnings.push(format!(
             "{} is read-only for the running server: add it to the unit's ReadWritePaths=",

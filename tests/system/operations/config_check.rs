@@ -34,7 +34,7 @@ fn what_a_running_server_holds_counts_as_free_and_the_rest_is_checked() {
         disk.fill();
         assert_eq!(expect(&cluster, SAME, 0, ""), "");
         expect(&cluster, "journal.size=2GiB", 69, "lower journal.size");
-        expect(&cluster, "engine.send_buffers=32768", 2, "server 1 would not start here: engine.send_buffers");
+        expect(&cluster, "engine.send_buffers=32768", 2, "engine.send_buffers = 32768");
         expect(&cluster, "engine.path=af_xdp", 2, "loopback");
         let busy = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = busy.local_addr().unwrap();
@@ -60,7 +60,7 @@ fn the_files_of_another_server_are_found() {
     let [first, second] = [1, 2].map(|id| journal_dir(&cluster, id));
     fs::remove_dir_all(&first).unwrap();
     fs::rename(&second, &first).unwrap();
-    expect(&cluster, SAME, 2, "of server 2");
+    expect(&cluster, SAME, 2, "belongs to server 2");
     fs::copy(second.with_file_name("instance"), first.with_file_name("instance")).unwrap();
     expect(&cluster, SAME, 2, "instance: of server 2, and this is server 1");
 }
