@@ -2,8 +2,8 @@
 //!
 //! **Why it never ends.** Any disk that syncs must make progress, so these stay slow after the other faults. A server
 //! is then killed, and stays away until all requests are answered, so that the others need every disk.
-//! **Limits**: such a schedule has [`LIVENESS_SYNCS`] of its slowest syncs more to finish. They are few, since their
-//! heartbeats take many steps.
+//! **Limits**: such a schedule has [`LIVENESS_SYNCS`] of its slowest syncs more to finish, and more for each request.
+//! They are few, since their heartbeats take many steps.
 //! **Why a separate generator.** The other schedules then draw the same values.
 use super::World;
 use crate::sim::client::ASKS_MAX;
@@ -14,11 +14,12 @@ const ONE_IN: u32 = 48;
 /// The slowest sync of a schedule is one of these, in ns.
 const SYNCS: [u64; 6] = [150_000_000, 400_000_000, 700_000_000, 700_000_000, 1_500_000_000, SLOWEST];
 const SLOWEST: u64 = 4_000_000_000;
-/// A failover and a rejoin of each of seven servers take up to eight syncs each. With small tables, requests may pass one
-/// at a time, and each waits for the running sync and for its own.
-const LIVENESS_SYNCS: u64 = 8 * 8 + 2 * ASKS_MAX as u64;
-/// The most that slow disks add to the time after the faults.
-pub(super) const LIVENESS_MORE_NS: u64 = LIVENESS_SYNCS * SLOWEST;
+/// A failover and a rejoin of each of seven servers take up to eight syncs each.
+const LIVENESS_SYNCS: u64 = 8 * 8;
+/// With small tables, requests may pass one at a time, and each waits for the running sync and for its own.
+const SYNCS_PER_REQUEST: u64 = 2;
+/// The most that slow disks add to the time after the faults: a storm has the requests of up to seven full sessions.
+pub(super) const LIVENESS_MORE_NS: u64 = (LIVENESS_SYNCS + SYNCS_PER_REQUEST * 7 * ASKS_MAX as u64) * SLOWEST;
 
 #[derive(Debug)]
 pub(super) struct SlowDisks {
@@ -62,7 +63,7 @@ impl SlowDisks {
 impl World {
     /// The time that slow disks add to what a schedule may take after its faults.
     pub(super) fn time_for_slow_disks(&self) -> u64 {
-        LIVENESS_SYNCS * self.slowest_sync()
+        (LIVENESS_SYNCS + SYNCS_PER_REQUEST * self.workload.asks.len() as u64) * self.slowest_sync()
     }
 
     /// Retries that are much quicker than the disks only cost steps.
@@ -87,11 +88,13 @@ impl World {
         self.kill(server);
     }
 
-    /// Whether a server's restart is put off, because the others can answer the open requests without it.
+    /// Whether a server's restart is put off, because the others can answer the open requests without it. The
+    /// first data needs word from every member (R-DATA), which this one may not have given.
     pub(super) fn stays_away(&self, server: usize) -> bool {
+        let takes_data = || self.servers.iter().any(|it| !it.dead && it.replica.ledger().data_limits().is_some());
         let serves = |at: &usize| *at != server && self.is_up(*at) && !self.servers[*at].replica.is_draining();
         self.slow_disks.as_ref().is_some_and(|slow| slow.absent == Some(server))
-            && self.workload.open > 0
+            && self.workload.asks.iter().any(|ask| ask.done.is_none() && (ask.body.data.is_empty() || takes_data()))
             && (0..self.servers.len()).filter(serves).count() * 2 > self.servers.len()
     }
 }
