@@ -177,7 +177,7 @@ impl Lives {
                 _ => writer.sync().map(|()| self.synced = self.appended.len())?,
             }
         }
-        writer.close().map(|()| self.synced = self.appended.len())
+        writer.close().map(|_| self.synced = self.appended.len())
     }
 }
 

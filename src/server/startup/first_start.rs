@@ -71,14 +71,14 @@ impl Marker {
     }
 
     /// Like [`Self::objection`], and brings the marker up to date.
-    pub(super) fn at_start(&self) -> Option<Finding> {
+    pub(super) fn at_start(self) -> (Option<Finding>, Self) {
         let objection = self.objection();
         if self.has_instance_file() {
             self.leave();
         } else if objection != Some(Finding::StateMissing) && self.read().is_some() {
             let _as_far_as_possible = fs::remove_file(&self.path);
         }
-        objection
+        (objection, self)
     }
 
     fn has_instance_file(&self) -> bool {

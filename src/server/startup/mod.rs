@@ -304,8 +304,15 @@ struct RoleWithSockets {
     sockets: Vec<Socket>,
 }
 
+struct Sockets {
+    for_peers: Vec<Socket>,
+    /// By ingress.
+    clients: Vec<Vec<Socket>>,
+    shortage: Option<Shortage>,
+}
+
 /// Binds the sockets of `order`, and those of each ingress, at every address of the server. It needs only the first.
-fn sockets(plan: &mut Plan<'_>, peers: &[Option<SocketAddr>]) -> Result<(Vec<Socket>, Vec<Vec<Socket>>), StartError> {
+fn sockets(plan: &mut Plan<'_>, peers: &[Option<SocketAddr>]) -> Result<Sockets, StartError> {
     let mut roles: Vec<Vec<Socket>> = (0..=plan.map.ingresses()).map(|_| Vec::new()).collect();
     for own in with_retries(plan.is_stopped, || listen_addresses::addresses(plan.config.server(plan.id), peers))? {
         let parts = (0..roles.len()).map(|at| if at == 0 { Part::Order } else { Part::Ingress });
@@ -320,7 +327,9 @@ fn sockets(plan: &mut Plan<'_>, peers: &[Option<SocketAddr>]) -> Result<(Vec<Soc
             Err(error) => return Err(error),
         }
     }
-    Ok((roles.remove(0), roles))
+    let for_peers = roles.remove(0);
+    let shortage = Shortage::of(&roles.iter().flatten().chain(&for_peers).collect::<Vec<_>>());
+    Ok(Sockets { for_peers, clients: roles, shortage })
 }
 
 /// The id of the first socket of a worker's role. The role's other sockets follow it.
@@ -522,24 +531,20 @@ pub fn start(config: &Config, id: ServerId) -> Result<Assembly, StartError> {
 pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool) -> Result<Assembly, StartError> {
     let (mut plan, settings) = (Plan::new(config, id, is_stopped), config.settings());
     let (keyring, peers) = (config.keyring()?, plan.peers());
-    let (for_peers, clients) = sockets(&mut plan, &peers)?;
+    let Sockets { for_peers, clients, shortage } = sockets(&mut plan, &peers)?;
     let (whereabouts, resolver) = plan.peer_tracking(peers);
-    let shortage = Shortage::of(&clients.iter().flatten().chain(&for_peers).collect::<Vec<_>>());
     let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
-    let marker = Marker::new(config, id, &keyring);
-    let objection = marker.at_start();
+    let (objection, marker) = Marker::new(config, id, &keyring).at_start();
     let (mut blocks, mut reload) = (blocks(&plan, &keyring)?, Reload::new(config, &keyring));
     let (instance_file, before, kept) = open_instance_file(config, id, &keyring)?;
     let mut protocol = plan.settings(seed()?, seed()?, &before)?;
     let backends = backends(&plan, &for_peers, &clients, &peers)?;
     memory_check::check(plan.bytes(&protocol), &shares(&plan, &protocol))?;
-    let stamped = probe::stamps_come() != Some(false);
+    let (stamped, metrics) = (probe::stamps_come() != Some(false), stats_file::views(&blocks.order, &blocks.ingresses));
     let (rows, bytes) = (rows(&plan, &for_peers, &clients, stamped), plan.bytes(&protocol) + backends.bytes());
-    let metrics = stats_file::views(&blocks.order, &blocks.ingresses);
 
     let (about, sleepers) = (about(&plan, &metrics, &blocks.file), sleepers(&plan, &stop)?);
-    let order = sleepers[plan.order_worker()].waker();
-    let started = recovery::start(&plan, &mut protocol, objection, (&mut blocks.file, &metrics), order)?;
+    let started = recovery::start(&plan, &mut protocol, objection, (&mut blocks.file, &metrics), &sleepers)?;
     let (journal, ended) = JournalWatch::new(config, id, protocol.limits.bytes() as u64, &started);
 
     let ingress = |ends: IngressEnds, socket, metrics, sleeper: &Sleeper| {

@@ -14,7 +14,7 @@ use super::lineage_file::LineageFile;
 use super::retry::is_shortage;
 use super::sizing::Plan;
 use super::{StartError, memory_check, seed};
-use crate::engine::waker::Waker;
+use crate::engine::waker::Sleeper;
 use crate::engine::{affinity, clock, huge_pages};
 use crate::journal::thread::{self, Job, Link};
 use crate::journal::{self, Dir, Found, Journal, JournalError, Known, Mark, Progress, Space, Start, free_bytes, space};
@@ -57,7 +57,7 @@ pub(super) fn start(
     settings: &mut Settings,
     objection: Option<Finding>,
     (stats, metrics): (&mut StatsFile, &RoleMetrics),
-    order: Waker,
+    sleepers: &[Sleeper],
 ) -> Result<Started, StartError> {
     let loaded = Recovery::new(plan).load(settings, stats, &mut fastrand::Rng::with_seed(seed()?));
     let (mut started, job) = loaded.map_err(|problem| {
@@ -77,6 +77,7 @@ pub(super) fn start(
         stats.block().disk_finding.set(objection as u64);
         stats.warn("no_state", &objection_message(plan, objection));
     }
+    let order = sleepers[plan.order_worker()].waker();
     // A worker may spin at real-time priority, and every vote waits for this thread.
     let pinned: Vec<usize> = plan.map.cores().filter_map(|worker| worker.cpu).collect();
     let spawn = |job| affinity::away_from(&pinned, || thread::spawn(job, plan.journal_ring(), move || order.wake()));
