@@ -76,6 +76,7 @@ pub mod process;
 pub mod read;
 pub mod recent;
 mod sigbus;
+mod states;
 pub mod warnings;
 
 #[cfg(not(test))]
