@@ -88,13 +88,11 @@ impl World {
         self.kill(server);
     }
 
-    /// Whether a server's restart is put off, because the others can answer the open requests without it. The
-    /// first data needs word from every member (R-DATA), which this one may not have given.
+    /// Whether a server's restart is put off, because the others can answer the open requests without it.
     pub(super) fn stays_away(&self, server: usize) -> bool {
-        let takes_data = || self.servers.iter().any(|it| !it.dead && it.replica.ledger().data_limits().is_some());
         let serves = |at: &usize| *at != server && self.is_up(*at) && !self.servers[*at].replica.is_draining();
         self.slow_disks.as_ref().is_some_and(|slow| slow.absent == Some(server))
-            && self.workload.asks.iter().any(|ask| ask.done.is_none() && (ask.body.data.is_empty() || takes_data()))
+            && self.workload.open > 0
             && (0..self.servers.len()).filter(serves).count() * 2 > self.servers.len()
     }
 }
