@@ -11,6 +11,7 @@ use super::target::{Ids, OneServer, ids, instance};
 use super::{Error, Status, out};
 use crate::journal::{Dir, Journal, JournalError};
 use crate::server::config::Config;
+use crate::server::startup::first_start::Marker;
 use crate::server::startup::instance_file::{InstanceFile, InstanceFileError, Remembered};
 use crate::server::startup::lineage_file::LineageFile;
 use crate::types::{Instance, ServerId, ServerSet, majority_of};
@@ -190,6 +191,11 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     lineage.remove().map_err(|cause| Error::file("state_dir", lineage.path(), &cause))?;
     file.write(&Remembered { instance: Instance::NONE, vacant })?;
+    let marker = Marker::new(&config, id, &config.keyring()?);
+    marker.leave();
+    if marker.objection().is_some() {
+        return Err(Error::permission(format!("{}: cannot be replaced; use sudo", marker.path().display())));
+    }
     let without = match left_out.as_slice() {
         [] => String::new(),
         left_out => {

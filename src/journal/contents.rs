@@ -1,8 +1,8 @@
 //! Sums up the records of a journal, without replaying them.
 
 use crate::protocol::journal::record::{Kind, Record};
-use crate::types::{Epoch, Instance, OrderNo};
-use crate::wire::frame::FrameView;
+use crate::types::{Epoch, Instance, OrderNo, Timestamp};
+use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
 use crate::wire::snapshot::{Row, rows};
 
 /// A checkpoint, and what follows its beginning.
@@ -15,6 +15,9 @@ pub(crate) struct Contents {
     pub(crate) last_order: Option<OrderNo>,
     pub(crate) frames: u64,
     pub(crate) entries: u64,
+    /// The largest timestamp of an entry, and of one that was delivered.
+    pub(super) max_ts: Timestamp,
+    pub(super) delivered_ts: Timestamp,
     /// The bytes that block headers and padding take.
     pub(crate) padding: u64,
 }
@@ -30,6 +33,11 @@ impl Contents {
             Kind::Frame => {
                 self.frames += 1;
                 self.entries += FrameView::again(body).map_or(0, |frame| frame.count().into());
+                // A frame is held whole, so its first entry stands for all.
+                self.max_ts = self.max_ts.max(EntryView::ts_at(body, FRAME_HEAD_LEN).unwrap_or_default());
+            }
+            Kind::Delivered => {
+                self.delivered_ts = Timestamp::new(body.first_chunk().map_or(0, |ts| u64::from_le_bytes(*ts)));
             }
             Kind::Checkpoint | Kind::CheckpointAfterGap => self.note_rows(split_head(body).1),
             Kind::Install => self.note_rows(body),
@@ -42,6 +50,7 @@ impl Contents {
         for row in rows(bytes).flatten() {
             match row {
                 Row::Head(head) => self.last_order = Some(head.last),
+                Row::Moment(moment) => (self.max_ts, self.delivered_ts) = (moment.max_ts, moment.merged.0),
                 Row::Configuration(configuration) => {
                     self.instance = Some(configuration.instance);
                     self.epoch = self.epoch.max(Some(configuration.epoch));

@@ -19,7 +19,7 @@ use super::reader::Journal;
 use super::storage::Volume;
 use super::writer::Space;
 use crate::protocol::replica::Replica;
-use crate::types::{Instance, ServerId};
+use crate::types::{Instance, ServerId, Timestamp};
 
 /// What a process knows after its last turn.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,6 +31,8 @@ pub(crate) struct Stopping {
     pub(crate) vote: Option<Vote>,
     /// The vote is its own, and not a predecessor's.
     pub(crate) is_member: bool,
+    /// The largest timestamp of any entry that it has held.
+    pub(crate) max_ts: Timestamp,
     /// What the instance file names now.
     pub(crate) named: Instance,
 }
@@ -50,7 +52,8 @@ impl Stopping {
     pub(crate) fn new<W: Copy>(replica: &Replica<W>, read: Mark, synced: Mark, named: Instance) -> Self {
         let installed = replica.configuration().filter(|_| replica.is_named_or_heir());
         let vote = installed.map(|installed| Vote { instance: installed.instance, epoch: installed.epoch });
-        Self { me: replica.sender().server, read, synced, vote, is_member: replica.is_in_configuration(), named }
+        let (is_member, max_ts) = (replica.is_in_configuration(), replica.max_ts());
+        Self { me: replica.sender().server, read, synced, vote, is_member, max_ts, named }
     }
 
     fn owns(&self, journal: &Journal<impl Volume>) -> bool {
@@ -70,10 +73,12 @@ impl Stopping {
         if other.instance != own.instance {
             return self.named != own.instance;
         }
-        // This process has started from a copy, and the original is back.
-        let is_original =
-            mark.journal == self.read.journal && mark.blocks > self.read.blocks && mark.writer != self.synced.writer;
-        other.epoch > own.epoch || (is_original && !self.is_member)
+        // This process may have started from an old copy, and its epochs then say nothing about the original. Of another
+        // journal only what is delivered counts: its last frames may have been cut.
+        let (contents, is_twin) = (found.checkpoint.unwrap_or_default(), mark.journal == self.read.journal);
+        let has_more = self.max_ts < if is_twin { contents.max_ts } else { contents.delivered_ts };
+        let is_longer = is_twin && mark.blocks > self.read.blocks && mark.writer != self.synced.writer;
+        other.epoch > own.epoch || has_more || (is_longer && !self.is_member)
     }
 
     /// Writes one checkpoint. `fill` passes the head and the body of each record to its argument, and returns whether

@@ -11,16 +11,19 @@ pub(crate) enum Finding {
     JournalOutdated = 4,
     JournalForeign = 5,
     JournalDamaged = 6,
+    /// Any other problem with it has kept the server from starting.
+    JournalUnusable = 7,
 }
 
 impl Finding {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::NotPermitted,
         Self::StateMissing,
         Self::JournalMissing,
         Self::JournalOutdated,
         Self::JournalForeign,
         Self::JournalDamaged,
+        Self::JournalUnusable,
     ];
 
     /// What follows "server 1 found".
@@ -32,6 +35,7 @@ impl Finding {
             Self::JournalOutdated => "an outdated journal",
             Self::JournalForeign => "the journal of another server or instance",
             Self::JournalDamaged => "a damaged journal",
+            Self::JournalUnusable => "the journal unusable, and did not start",
         }
     }
 
@@ -51,6 +55,7 @@ impl Finding {
             }
             Self::JournalForeign => "mount the server's own disk, or correct journal.dir, and restart the server",
             Self::JournalDamaged => "repair the disk, and restart the server, which then reads that journal again",
+            Self::JournalUnusable => "the last line of the log has the fix",
         }
     }
 
@@ -61,7 +66,7 @@ impl Finding {
                 Some("if a disk is not mounted, mount it and restart its server, one server at a time")
             }
             Self::JournalOutdated | Self::JournalDamaged => Some("check the disk, and see the log"),
-            Self::NotPermitted => None,
+            Self::NotPermitted | Self::JournalUnusable => None,
         }
     }
 }

@@ -661,7 +661,7 @@ blocks! {
         /// 1 once the server has ended with its state on disk.
         state_saved: Gauge, "";
         /// What this process found in place of its state. 0: nothing amiss; 1: no permission to begin; 2: another, empty
-        /// state directory; its journal 3: missing, 4: outdated, 5: another's, 6: damaged.
+        /// state directory; its journal 3: missing, 4: outdated, 5: another's, 6: damaged, 7: unusable.
         disk_finding: Gauge, "";
         /// With the journal off: about how much more free space `journal.dir` needs to save the state at a stop.
         save_lacks_bytes: Gauge, "bytes";

@@ -1,7 +1,7 @@
 //! R-BEGIN: tells a first start from a state directory whose disk is missing.
 //!
-//! **How.** With `bootstrap = "manual"`, only the instance file of `ordain new-instance` permits one. Otherwise a server
-//! leaves a *marker* beside its configuration, if it may write there. The marker identifies its state directory and each
+//! **How.** With `bootstrap = "manual"`, only the instance file of `ordain new-instance` permits one. That command and the server
+//! also leave a *marker* beside the configuration, if they may write there. It identifies the state directory and each
 //! directory above it. If the nearest of these that exists is still the same, the state was deleted, as scripts do to start
 //! over. If it is another, the disk has changed.
 use std::fs;
@@ -44,22 +44,20 @@ impl Marker {
         text.strip_prefix(&self.head).map(str::to_owned)
     }
 
-    /// Why the server must not help to form an instance, if it has no instance file. Call this before its state
+    /// Why the server must not help to form an instance, if it belongs to none. Call this before its state
     /// directory is created.
     pub(crate) fn objection(&self) -> Option<Finding> {
-        if self.has_instance_file() {
-            return None;
-        }
         let before = self.read().unwrap_or_default();
         let mut pairs = self.state_dir.ancestors().zip(before.lines());
         if pairs.find_map(|(dir, before)| Some(identity(dir)? != before)) == Some(true) {
             return Some(Finding::StateMissing);
         }
-        (self.bootstrap == Bootstrap::Manual).then_some(Finding::NotPermitted)
+        (self.bootstrap == Bootstrap::Manual && !self.state_dir.join("instance").exists())
+            .then_some(Finding::NotPermitted)
     }
 
     /// Records the directories as they are, now that they hold an instance file.
-    pub(super) fn leave(&self) {
+    pub(crate) fn leave(&self) {
         let dirs: String = self.state_dir.ancestors().map(|dir| identity(dir).unwrap_or_default() + "\n").collect();
         if self.read().as_ref() != Some(&dirs) {
             let _usually_absent = fs::remove_file(&self.path);
@@ -70,19 +68,17 @@ impl Marker {
         }
     }
 
-    /// Like [`Self::objection`], and brings the marker up to date.
+    /// Like [`Self::objection`], and removes the marker of a state directory that was deleted.
     pub(super) fn at_start(self) -> (Option<Finding>, Self) {
         let objection = self.objection();
-        if self.has_instance_file() {
-            self.leave();
-        } else if objection != Some(Finding::StateMissing) && self.read().is_some() {
+        if objection != Some(Finding::StateMissing) && !self.state_dir.exists() && self.read().is_some() {
             let _as_far_as_possible = fs::remove_file(&self.path);
         }
         (objection, self)
     }
 
-    fn has_instance_file(&self) -> bool {
-        self.state_dir.join("instance").exists()
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
     }
 }
 

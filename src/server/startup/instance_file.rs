@@ -58,7 +58,7 @@ pub enum InstanceFileError {
         had_key: bool,
     },
     /// The file belongs to another server.
-    #[error("{}: of server {found}, and this is server {mine}: give every server a state_dir of its own (state-{{id}}), or \
+    #[error("{}: of server {found}, and this is server {mine}: mount its own disk, give every server a state_dir of its own (state-{{id}}), or \
              start it under its own id", .path.display())]
     OtherServer {
         /// The file.

@@ -3,7 +3,7 @@
 //! **Why not in the instance file.** Earlier releases must go on reading that, and this one changes with every sync.
 //! **How it is written**: in place, since what changes lies in the first sector. It is synced only when more than the count
 //! of blocks has changed: a sync here would delay the journal's.
-//! **Invariants**: a file that this process has not seen is overwritten only by a later lineage of the same instance.
+//! **Invariants**: a file that this process has not seen is never overwritten.
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -57,7 +57,7 @@ impl LineageFile {
     pub(crate) fn write(&mut self, lineage: Lineage, dir: &Path) -> io::Result<()> {
         let new = Contents { server: self.id.id().into(), lineage, dir: std::path::absolute(dir)? };
         let old = Contents::read(&self.path);
-        if old != self.seen && old.as_ref().is_some_and(|old| !new.follows(old)) {
+        if old != self.seen && old.is_some() {
             return Err(io::Error::other("another file has taken its place, and is left alone; restart this server"));
         }
         let (text, flags) = (new.text(), libc::O_NOFOLLOW | libc::O_NONBLOCK);
@@ -67,11 +67,11 @@ impl LineageFile {
         }
         let file = File::options().write(true).create_new(old.is_none()).custom_flags(flags).open(&self.path)?;
         file.write_all_at(text.as_bytes(), 0)?;
+        let new = self.seen.insert(new);
         if old.is_none_or(|old| old.dir != new.dir || Lineage { blocks: lineage.blocks, ..old.lineage } != lineage) {
             permissions::hand_over(&self.path, 0o644, 0o020);
             file.set_len(text.len() as u64).and_then(|()| file.sync_all())?;
         }
-        self.seen = Some(new);
         Ok(())
     }
 
@@ -86,11 +86,6 @@ impl LineageFile {
 }
 
 impl Contents {
-    fn follows(&self, old: &Self) -> bool {
-        let (new_vote, old_vote) = (self.lineage.vote, old.lineage.vote);
-        (self.server, new_vote.instance) == (old.server, old_vote.instance) && new_vote.epoch > old_vote.epoch
-    }
-
     fn text(&self) -> String {
         let Lineage { vote: Vote { instance, epoch }, journal, blocks, parent } = self.lineage;
         let (server, epoch, dir) = (self.server, epoch.get(), self.dir.display());
@@ -139,14 +134,12 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_appears_later_gives_way_only_to_a_later_epoch_of_its_instance() {
+    fn a_file_that_appears_later_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         let read = || LineageFile::read(dir.path(), ServerId::default());
         let mut running = read();
         read().write(lineage(1, 2), dir.path()).unwrap();
-        for (own, is_written) in [(lineage(9, 3), false), (lineage(1, 1), false), (lineage(1, 3), true)] {
-            assert_eq!(running.write(own, dir.path()).is_ok(), is_written);
-            assert_eq!(read().lineage(), Some(if is_written { own } else { lineage(1, 2) }));
-        }
+        assert!(running.write(lineage(1, 3), dir.path()).is_err());
+        assert_eq!(read().lineage(), Some(lineage(1, 2)));
     }
 }

@@ -58,7 +58,7 @@ use crate::stats::metrics;
 use crate::types::{Instance, ServerId, Span};
 use crate::wire::peer::SETTINGS_MAX;
 
-mod first_start;
+pub(crate) mod first_start;
 pub mod instance_file;
 pub(crate) mod lineage_file;
 pub(crate) mod listen_addresses;
@@ -508,9 +508,13 @@ fn open_instance_file(
     config: &Config,
     id: ServerId,
     keyring: &Keyring,
+    marker: &Marker,
 ) -> Result<(InstanceFile, Remembered, SavedInstance), InstanceFileError> {
     let file = InstanceFile::open(&config.state_dir(id), id, keyring)?;
     let (before, named_by) = file.read_with_key()?;
+    if before.instance != Instance::NONE {
+        marker.leave();
+    }
     // A file that names the second key counts as unwritten, so the server rewrites it before that key is removed.
     let written = if named_by == KeyId::of(keyring.current()) { before.instance } else { Instance::NONE };
     Ok((file, before, SavedInstance::of(written)))
@@ -536,7 +540,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
     let (objection, marker) = Marker::new(config, id, &keyring).at_start();
     let (mut blocks, mut reload) = (blocks(&plan, &keyring)?, Reload::new(config, &keyring));
-    let (instance_file, before, kept) = open_instance_file(config, id, &keyring)?;
+    let (instance_file, before, kept) = open_instance_file(config, id, &keyring, &marker)?;
     let mut protocol = plan.settings(seed()?, seed()?, &before)?;
     let backends = backends(&plan, &for_peers, &clients, &peers)?;
     memory_check::check(plan.bytes(&protocol), &shares(&plan, &protocol))?;

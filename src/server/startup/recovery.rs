@@ -64,12 +64,10 @@ pub(super) fn start(
         if (plan.is_stopped)() {
             return StartError::Stopped;
         }
-        if let Some(finding) = finding(&problem) {
-            // So that `ordain status` says why this server does not run.
-            stats.block().disk_finding.set(finding as u64);
-            let _the_log_has_it = stats.publish(&plan.labels(&[]));
-            stats.ended(Ended::Drained, metrics);
-        }
+        // So that `ordain status` says why this server does not run.
+        stats.block().disk_finding.set(finding(&problem).unwrap_or(Finding::JournalUnusable) as u64);
+        let _the_log_has_it = stats.publish(&plan.labels(&[]));
+        stats.ended(Ended::Drained, metrics);
         refusal(&problem)
     })?;
     if let Some(objection) = objection.filter(|_| settings.remembered == Instance::NONE) {
@@ -89,7 +87,8 @@ pub(super) fn start(
 /// What a start would warn of, or why it would fail. Changes nothing, and works while the server runs.
 pub(super) fn preflight(plan: &Plan<'_>, settings: &Settings, keyring: &Keyring) -> Result<Vec<String>, StartError> {
     let recovery = Recovery::new(plan);
-    let objection = Marker::new(plan.config, plan.id, keyring).objection();
+    let objection =
+        Marker::new(plan.config, plan.id, keyring).objection().filter(|_| settings.remembered == Instance::NONE);
     let mut warnings: Vec<String> = objection.map(|it| objection_message(plan, it)).into_iter().collect();
     match recovery.dry_run(settings, &mut warnings) {
         Err(problem) if plan.journal().on => return Err(refusal(&problem)),
@@ -259,7 +258,10 @@ impl<'a> Recovery<'a> {
         let mut text = problem.to_string();
         text.extend(self.lineage.elsewhere(&self.dir).map(|dir| format!(" (journal.dir was {})", dir.display())));
         text.extend(aside.map(|to| format!(". It was moved to {}; delete that once the cluster orders", to.display())));
-        text += ". This server runs without that state, and rejoins if the others have the order";
+        text += match self.plan.config.servers().len() {
+            1 => ". Without that state, this server cannot continue its order",
+            _ => ". This server runs without that state, and rejoins if the others have the order",
+        };
         text.extend(
             finding(problem).map(|finding| format!(". Unless that journal is gone for good, {}", finding.fix())),
         );

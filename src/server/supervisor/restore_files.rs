@@ -35,8 +35,9 @@ impl FileRestorer {
         let failure = restore(server, &mut restored).err();
         if !restored.is_empty() {
             let text = format!(
-                "{}: removed or damaged, and written again: {}. Keep cleaners of old files away from state_dir: if all \
-                 servers restart without the file `instance`, numbers begin again from 1",
+                "{}: removed or damaged, and written again: {}. If a disk was mounted there, restart this server. \
+                 Keep cleaners of old files away from state_dir: if all \
+                 servers restart without the file `instance`, numbers may begin again from 1",
                 server.memory.dir().display(),
                 restored.join(", ")
             );

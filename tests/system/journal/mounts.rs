@@ -135,6 +135,42 @@ fn a_cluster_of_one_refuses_an_old_copy_of_its_journal() {
     assert_orders(&cluster, 3);
 }
 
+/// Nothing exposes a copy of the whole directory at the start, and each start on it adds an epoch.
+#[test]
+fn a_server_that_runs_on_an_old_copy_leaves_the_original_in_place() {
+    for journal in [JOURNAL, "journal.on=false"] {
+        let mut cluster = Cluster::start_with(1, &[&SMALL[..], &[journal]].concat());
+        let dir = state_dir(&cluster, 1);
+        assert_orders(&cluster, 1);
+        stop_all(&mut cluster);
+        run("cp", &["-a", dir.to_str().unwrap(), dir.with_extension("hidden").to_str().unwrap()]).unwrap();
+        cluster.spawn_all();
+        assert_orders(&cluster, 2);
+        stop_all(&mut cluster);
+        exchange(&dir);
+        cluster.spawn_all();
+        cluster.wait_log(1, "ready: instance");
+        stop_all(&mut cluster);
+        cluster.spawn_all();
+        cluster.wait_log(1, "ready: instance");
+        exchange(&dir);
+        assert_eq!(cluster.terminate(1).code(), Some(69), "{}", cluster.log(1));
+        cluster.spawn_all();
+        assert_orders(&cluster, 3);
+    }
+}
+
+#[test]
+fn a_permission_that_was_left_under_a_mount_point_is_void() {
+    let mut cluster = prepare_durable(1, &["bootstrap=manual"]);
+    for _ in 0..2 {
+        command(&cluster, "new-instance --id 1");
+        exchange(&state_dir(&cluster, 1));
+    }
+    cluster.spawn_all();
+    wait_verdict(&cluster, "in place of the one used before");
+}
+
 #[test]
 fn new_instance_finds_a_journal_that_only_the_unit_names() {
     let mut cluster = start_durable(1, &["journal.dir=elsewhere"]);

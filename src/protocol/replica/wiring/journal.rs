@@ -5,7 +5,7 @@ use crate::protocol::replica::Replica;
 use crate::protocol::replica::io::{Now, Outbox};
 use crate::protocol::replica::mutations::RemovedRule;
 use crate::protocol::replication::acks::Acks;
-use crate::types::{LocalTime, ServerId, ServerSet, Span};
+use crate::types::{LocalTime, ServerId, ServerSet, Span, Timestamp};
 use crate::wire::Features;
 
 impl<W: Copy> Replica<W> {
@@ -17,6 +17,11 @@ impl<W: Copy> Replica<W> {
     /// Changes how long a bare majority with heirs waits; for simulations.
     pub(crate) fn set_patience(&mut self, patience: Option<Span>) {
         self.journal.set_patience(patience);
+    }
+
+    /// The largest timestamp of any entry that this server has held.
+    pub(crate) fn max_ts(&self) -> Timestamp {
+        self.streams.max_ts()
     }
 
     /// The promised and the accepted ballot, or 0.
