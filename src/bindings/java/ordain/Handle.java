@@ -6,14 +6,15 @@ import java.lang.ref.ReferenceQueue;
 import java.nio.ByteBuffer;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.RejectedExecutionException;
+import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
-import java.util.function.Supplier;
 
 /** An object of the native library. It is freed when it is closed and its last call has returned. */
 final class Handle {
@@ -33,10 +34,22 @@ final class Handle {
     private final AtomicInteger users = new AtomicInteger(1);
     private volatile Thread workerThread;
     /** Its thread exists only while there is work. */
-    private final ExecutorService worker = new ThreadPoolExecutor(
+    private final ThreadPoolExecutor worker = new ThreadPoolExecutor(
             0, 1, 10, TimeUnit.SECONDS, new LinkedBlockingQueue<>(QUEUED_MAX), work -> workerThread = daemon(work));
+    /** The calls that the worker runs or has queued. */
+    private final AtomicInteger unfinished = new AtomicInteger();
+    /** Completing it ends the time limit of the worker's call. Only the worker uses it. */
+    private CompletableFuture<Void> running;
+    private volatile Thread timerThread;
+    /** The JDK's shared timer would leave its thread behind. */
+    private final ScheduledThreadPoolExecutor timer =
+            new ScheduledThreadPoolExecutor(1, work -> timerThread = daemon(work));
 
     Handle(long address) {
+        timer.setKeepAliveTime(10, TimeUnit.SECONDS);
+        timer.allowCoreThreadTimeOut(true);
+        timer.setRemoveOnCancelPolicy(true);
+        timer.setExecuteExistingDelayedTasksAfterShutdownPolicy(false);
         this.address = address;
         ADDRESSES.put(reference, address);
         for (Reference<?> forgotten = UNREACHABLE.poll(); forgotten != null; forgotten = UNREACHABLE.poll()) {
@@ -75,6 +88,9 @@ final class Handle {
             return Native.run(address, operation, input);
         } finally {
             release();
+            if (Thread.currentThread() == workerThread) {
+                running.complete(null);
+            }
             Reference.reachabilityFence(this);
         }
     }
@@ -85,17 +101,45 @@ final class Handle {
         }
     }
 
-    /** Runs a blocking call on this object's own thread, after those given before. */
-    <T> CompletableFuture<T> async(Supplier<T> call) {
-        try {
-            return CompletableFuture.supplyAsync(call, worker);
-        } catch (RejectedExecutionException rejected) {
-            if (worker.isShutdown()) {
-                return CompletableFuture.failedFuture(OrdainException.closed(false));
+    /**
+     * Has {@code call} complete {@code result} on this object's own thread, after the calls given before. If it is
+     * behind others, and its first native call has not returned within {@code waitNs}, {@code expire} runs.
+     */
+    void async(CompletableFuture<?> result, Runnable call, long waitNs, Runnable expire) {
+        CompletableFuture<Void> served = new CompletableFuture<>();
+        Runnable work = () -> {
+            running = served;
+            try {
+                if (!result.isDone()) {
+                    call.run();
+                }
+            } catch (Throwable thrown) {
+                result.completeExceptionally(
+                        thrown instanceof CompletionException ? thrown : new CompletionException(thrown));
+            } finally {
+                served.complete(null);
+                unfinished.decrementAndGet();
             }
+        };
+        try {
+            if (unfinished.getAndIncrement() > 0) {
+                // Even a call that does not wait needs time to reach the thread.
+                Future<?> expiry = timer.schedule(expire, Math.max(waitNs, SLICE_NS), TimeUnit.NANOSECONDS);
+                served.thenRun(() -> expiry.cancel(false));
+            }
+            worker.execute(work);
+        } catch (RejectedExecutionException rejected) {
+            unfinished.decrementAndGet();
             String text = QUEUED_MAX + " calls wait already; try again when one has ended";
-            return CompletableFuture.failedFuture(new OrdainException(ErrorCode.FULL, text, false, true));
+            result.completeExceptionally(worker.isShutdown()
+                    ? OrdainException.closed(false)
+                    : new OrdainException(ErrorCode.FULL, text, false, true));
         }
+        result.whenComplete((value, error) -> {
+            if (served.complete(null) && worker.remove(work)) {
+                unfinished.decrementAndGet();
+            }
+        });
     }
 
     /** Ends the calls that wait, and gives the object {@code waitNs} to finish its work. */
@@ -105,9 +149,11 @@ final class Handle {
                 return;
             }
             worker.shutdown();
+            timer.shutdown();
             run(Native.CLOSE, ByteBuffer.allocate(8).putLong(waitNs));
             release();
         }
         join(workerThread);
+        join(timerThread);
     }
 }

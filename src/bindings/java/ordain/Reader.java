@@ -6,13 +6,16 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.function.Function;
 
 /** Queries the transactions that the servers retain. Each query blocks for at most the timeout. Thread-safe. */
 public final class Reader implements AutoCloseable {
     private final Handle handle;
+    private final long timeoutNs;
 
-    private Reader(Handle handle) {
+    private Reader(Config config, Handle handle) {
+        timeoutNs = config.timeout().toNanos();
         this.handle = handle;
     }
 
@@ -23,7 +26,8 @@ public final class Reader implements AutoCloseable {
 
     /** The same, for only this instance of the order. */
     public static Reader open(Config config, long instance) {
-        return new Reader(new Handle(Native.run(Native.OPEN_READER, Codec.config(config, instance, 0)).getLong()));
+        ByteBuffer opened = Native.run(Native.OPEN_READER, Codec.config(config, instance, 0));
+        return new Reader(config, new Handle(opened.getLong()));
     }
 
     /** A transaction, unless it is unknown or past retention. */
@@ -42,10 +46,17 @@ public final class Reader implements AutoCloseable {
         return page(Native.QUERY_ORDER, ByteBuffer.allocate(12), first, limit);
     }
 
-    /** Runs a query on a thread of the reader: {@code reader.async(it -> it.tx(id))}. */
+    /** Runs a query on a thread of the reader: {@code reader.async(it -> it.tx(id))}. It can time out in line. */
     public <T> CompletableFuture<T> async(Function<Reader, T> query) {
         Objects.requireNonNull(query, "query");
-        return handle.async(() -> query.apply(this));
+        CompletableFuture<T> result = new CompletableFuture<>();
+        handle.async(result, () -> result.complete(query.apply(this)), timeoutNs, () -> {
+            String text = "no answer within the timeout, part of which was spent behind other calls on this object; "
+                    + "check the servers, their addresses and the key";
+            result.completeExceptionally(
+                    new CompletionException(new OrdainException(ErrorCode.UNREACHABLE, text, false, true)));
+        });
+        return result;
     }
 
     private List<Transaction> page(int operation, ByteBuffer input, long first, int limit) {

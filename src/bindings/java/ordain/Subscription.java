@@ -5,6 +5,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.ReentrantLock;
 
@@ -71,7 +72,13 @@ public final class Subscription implements AutoCloseable {
     public CompletableFuture<Batch> nextBatchAsync(int most, Duration wait) {
         CompletableFuture<Batch> result = new CompletableFuture<>();
         long begun = System.nanoTime();
-        handle.async(() -> deliver(most, begun, wait, result)).exceptionally(result::completeExceptionally);
+        try {
+            OrdainException.within("most", most, 1, Integer.MAX_VALUE);
+            long waitNs = Codec.nanos("wait", wait);
+            handle.async(result, () -> deliver(most, begun, wait, result), waitNs, () -> result.complete(empty));
+        } catch (OrdainException | NullPointerException invalid) {
+            result.completeExceptionally(new CompletionException(invalid));
+        }
         return result;
     }
 

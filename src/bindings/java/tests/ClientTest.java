@@ -35,6 +35,7 @@ public final class ClientTest {
             nothingIsLostWhenAServerIsKilled(client);
             aCancelledBatchIsNotLost(client);
             registryBookmarksAndValues(client);
+            callsInLineKeepTheirDeadlines(client);
         }
         threadsTakeTurnsAtScarceRoom();
         aCallbackClosesItsClient();
@@ -209,6 +210,21 @@ public final class ClientTest {
             }
         }
         fails(ErrorCode.INSTANCE_CHANGED, "instance", () -> Client.connect(CONFIG, client.instance() ^ 1));
+    }
+
+    private static void callsInLineKeepTheirDeadlines(Client client) {
+        try (var feed = Subscription.open(CONFIG, 78, Position.START)) {
+            CompletableFuture<Batch> first = feed.nextBatchAsync(1, LONG);
+            check(feed.nextBatchAsync(1, Duration.ofMillis(100)).join().transactions().isEmpty() && !first.isDone());
+            client.send(UUID.randomUUID(), ids(78), NONE);
+            check(first.join().position().seq() == 1);
+        }
+        try (var reader = Reader.open(CONFIG.withTimeout(Duration.ofMillis(100)))) {
+            CompletableFuture<Boolean> gate = new CompletableFuture<>();
+            var first = reader.async(it -> gate.join());
+            fails(ErrorCode.UNREACHABLE, "behind other calls", reader.async(it -> it.order(0, 1))::join);
+            check(gate.complete(true) && first.join());
+        }
     }
 
     private static void threadsTakeTurnsAtScarceRoom() {

@@ -2,6 +2,8 @@ import json
 import os
 import signal
 import subprocess
+import time
+from pathlib import Path
 
 import pytest
 
@@ -14,6 +16,10 @@ class Cluster:
     def signal(self, servers, number=signal.SIGKILL):
         for server in servers:
             os.kill(self.pids[server - 1], number)
+            # The other threads go on answering until the one that got the signal has run.
+            threads = Path(f"/proc/{self.pids[server - 1]}/task")
+            while number == signal.SIGSTOP and not all(") T " in stat.read_text() for stat in threads.glob("*/stat")):
+                time.sleep(0.005)
 
     def run(self, *words):
         command = [os.environ["ORDAIN"], *words, "--config", self.config]

@@ -1,5 +1,7 @@
 import asyncio
 import signal
+import subprocess
+import sys
 from uuid import uuid4
 
 import ordain
@@ -64,5 +66,47 @@ def test_errors_cancellation_and_close(cluster):
         with pytest.raises(ordain.UnavailableError):
             async with ordain.AsyncClient(*cluster.address, timeout=0.1):
                 pass
+
+    run(main())
+
+
+@pytest.mark.parametrize(("kind", "call"), [("AsyncReader", "order"), ("AsyncRegistry", "list")])
+def test_queries_end_at_their_timeout_and_on_ctrl_c(cluster, kind, call):
+    async def main():
+        await asyncio.get_running_loop().shutdown_default_executor()
+        async with getattr(ordain, kind)(*cluster.address, timeout=60) as shared:
+            assert await asyncio.gather(*(getattr(shared, call)() for _ in range(20))) == [[]] * 20
+        cluster.signal([1, 2, 3])
+        async with getattr(ordain, kind)(*cluster.address, timeout=0.3) as shared:
+            # One timeout after the other would outlast `run`.
+            errors = await asyncio.gather(*(getattr(shared, call)() for _ in range(1000)), return_exceptions=True)
+        assert {error.name for error in errors} == {"unreachable"}
+
+    run(main())
+    job = f"""if True:
+        import asyncio, signal, ordain
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        async def main():
+            asyncio.get_running_loop().call_later(0.1, signal.raise_signal, signal.SIGINT)
+            await ordain.{kind}(*{cluster.address}, timeout=3600).{call}()
+        asyncio.run(main())"""
+    assert subprocess.run([sys.executable, "-c", job], check=False, timeout=60).returncode == -signal.SIGINT
+
+
+def test_cancelled_and_unsent_transactions_are_logged(cluster, caplog):
+    async def main():
+        async with ordain.AsyncClient(*cluster.address, timeout=60, in_flight_max=1) as client:
+            await client.send(tx := uuid4(), [1], b"a")
+            refused = asyncio.create_task(client.send(tx, [1], b"b"))
+            await asyncio.sleep(0)
+            refused.cancel()
+            await client.send(uuid4(), [1])
+            assert [tx.hex in text for text in caplog.messages] == [True]
+            cluster.signal([1, 2, 3])
+            ids = [uuid4() for _ in range(5)]
+            sends = asyncio.gather(*(client.send(tx, [1]) for tx in ids), return_exceptions=True)
+            await client.aclose(0.05)
+            assert [error.may_have_place for error in await sends] == [True] + [False] * 4
+        assert all(tx.hex in caplog.text for tx in ids) and caplog.text.count("gave up 4 transactions") == 1
 
     run(main())

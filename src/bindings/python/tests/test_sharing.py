@@ -91,3 +91,24 @@ def test_program_exits_while_daemon_threads_are_in_calls(cluster):
             threading.Thread(target=list, args=[batches], daemon=True).start()
         feed.next_batch(timeout=0.1)"""
     subprocess.run([sys.executable, "-c", job], check=True)
+
+
+@pytest.mark.parametrize(("method", "early"), [("fork", "ordain"), ("fork", "os"), ("forkserver", "ordain")])
+def test_worker_process_that_never_closes_loses_nothing(cluster, tmp_path, method, early):
+    job = f"""if True:
+        import multiprocessing, uuid, {early}
+        def work():
+            import ordain
+            global client, feed
+            client, feed = ordain.Client{cluster.address}, ordain.Subscription(*{cluster.address}, 1)
+            client.send(uuid.uuid4(), [1])
+            feed.ack(feed.next_batch(timeout=30).bookmark)
+            assert all(client.submit(uuid.uuid4(), [1]) for _ in range(100))
+        if __name__ == "__main__":
+            multiprocessing.get_context("{method}").Process(target=work).start()"""
+    (script := tmp_path / "job.py").write_text(job)
+    with ordain.Registry(*cluster.address) as registry:
+        registry.add(1)
+        assert subprocess.run([sys.executable, script], check=True, capture_output=True).stderr == b""
+        backlog = registry.add(1)
+    assert (backlog.acked, backlog.last) == (1, 101)

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import logging
 import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TYPE_CHECKING, TypeVar
@@ -12,6 +13,7 @@ from ._blocking import ACK_WAIT, Client, Subscription
 from ._errors import OrdainError, closed, timed_out
 from ._native import Batch, Outcome, Place, Transaction
 from ._types import START, Backlog, Data, KeyFile, Position, Servers
+from ._worker import Worker
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -21,6 +23,8 @@ _T = TypeVar("_T")
 _LOOK_EVERY = 0.05
 # How long closing a client waits: in a task, and while it blocks the event loop.
 _CLOSE_WAIT, _CLOSE_WAIT_BLOCKING = 5.0, 1.0
+_NAMED_MAX = 8
+_log = logging.getLogger("ordain")
 
 
 def _wake(waiter: "asyncio.Future[None] | None") -> None:
@@ -31,6 +35,10 @@ def _wake(waiter: "asyncio.Future[None] | None") -> None:
 def _time_out(future: "asyncio.Future[Place]") -> None:
     if not future.done():
         future.set_exception(timed_out())
+
+
+def _named(transactions: list[UUID]) -> str:
+    return ", ".join(tx.hex if isinstance(tx, UUID) else repr(tx) for tx in transactions[:_NAMED_MAX])
 
 
 def _call_in(loop: asyncio.AbstractEventLoop | None, call: Callable[[], None]) -> None:
@@ -58,7 +66,7 @@ async def _settle(is_done: Callable[[], bool], timeout: float) -> None:
 class AsyncClient:
     """Like `Client`. Any number of tasks may send at once; those beyond `in_flight_max` wait for their turn.
 
-    A task that is cancelled stops waiting, but its transaction may still be ordered.
+    A task that is cancelled stops waiting, but its transaction may still be ordered. If it fails, that is logged.
     """
 
     def __init__(
@@ -73,7 +81,8 @@ class AsyncClient:
         self._native = Client(servers, key, timeout=timeout, in_flight_max=in_flight_max, wait=False, instance=instance)
         self._timeout, self._fd = timeout, self._native.fileno()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._in_flight: set[asyncio.Future[Place]] = set()
+        self._in_flight: dict[asyncio.Future[Place], UUID] = {}
+        self._unsent: dict[asyncio.Future[Place], UUID] = {}
         self._timer: asyncio.Handle | None = None
         self._is_due = self._is_closing = False
         self._waiting = 0
@@ -110,14 +119,18 @@ class AsyncClient:
             return self._native.submit(tx, ids, data, history=history, retry_token=retry_token, user=future)
 
         if not self._waiting and submit():
-            return await self._outcome(future)
+            return await self._outcome(future, tx)
         # The wait for room counts towards the timeout.
         loop = future.get_loop()
         deadline = loop.time() + self._timeout
-        await self._until(submit)
+        self._unsent[future] = tx
+        try:
+            await self._until(submit)
+        finally:
+            del self._unsent[future]
         timer = loop.call_at(deadline + _LOOK_EVERY, _time_out, future)
         try:
-            return await self._outcome(future)
+            return await self._outcome(future, tx)
         finally:
             timer.cancel()
 
@@ -153,8 +166,8 @@ class AsyncClient:
         """Like `aclose`, from any thread. It waits only for what is in flight, and blocks the loop for at most 1 s."""
         _call_in(self._loop, lambda: self._end(_CLOSE_WAIT_BLOCKING, closed(may_have_place=True)))
 
-    def _outcome(self, future: "asyncio.Future[Place]") -> "asyncio.Future[Place]":
-        self._in_flight.add(future)
+    def _outcome(self, future: "asyncio.Future[Place]", tx: UUID) -> "asyncio.Future[Place]":
+        self._in_flight[future] = tx
         self._turn_soon()
         return future
 
@@ -203,15 +216,24 @@ class AsyncClient:
             self._end(0, error)
 
     def _complete(self, outcomes: list[Outcome]) -> None:
+        unheard: list[UUID] = []
+        cause = None
         for outcome in outcomes:
             future: asyncio.Future[Place] = outcome.user
-            self._in_flight.discard(future)
+            tx = self._in_flight.pop(future, None)
             if future.done():
+                if future.cancelled() and outcome.error is not None and tx is not None:
+                    unheard.append(tx)
+                    cause = cause or outcome.error
                 continue
             if (error := outcome.error) is None:
                 future.set_result(outcome.result())
             else:
                 future.set_exception(error)
+        if unheard:
+            _log.warning(
+                "%d cancelled sends failed, among them %s; the first: %s", len(unheard), _named(unheard), cause
+            )
         _wake(self._first)
 
     def _schedule(self) -> None:
@@ -240,6 +262,9 @@ class AsyncClient:
                     future.set_exception(error)
         self._in_flight.clear()
         self._native.close(wait)
+        if unsent := list(self._unsent.values()):
+            text = "closing the client gave up %d transactions that waited for room, among them %s; send them again"
+            _log.warning(text, len(unsent), _named(unsent))
 
 
 class AsyncSubscription:
@@ -335,10 +360,11 @@ class AsyncSubscription:
 
 
 class AsyncReader:
-    """Like `Reader`. Each query runs in the event loop's thread pool."""
+    """Like `Reader`. Each query runs in turn on a thread of this object."""
 
     def __init__(self, servers: Servers, key: KeyFile, *, timeout: float = 5.0, instance: int | None = None) -> None:
         self._native = _native.Reader(servers, key, timeout=timeout, instance=instance)
+        self._worker = Worker(timeout)
 
     async def __aenter__(self) -> "Self":
         return self
@@ -348,26 +374,28 @@ class AsyncReader:
 
     async def tx(self, tx: UUID) -> Transaction | None:
         """A transaction; None if it is unknown or past retention."""
-        return await asyncio.to_thread(self._native.tx, tx)
+        return await self._worker.call(self._native.tx, tx)
 
     async def participant(self, participant: int, first: int = 0, limit: int = 1000) -> list[Transaction]:
         """A page of a sequence, from `first` or the oldest on. Ask again after its last, until one is empty."""
-        return await asyncio.to_thread(self._native.participant, participant, first, limit)
+        return await self._worker.call(self._native.participant, participant, first, limit)
 
     async def order(self, first: int = 0, limit: int = 1000) -> list[Transaction]:
         """The same for the whole order."""
-        return await asyncio.to_thread(self._native.order, first, limit)
+        return await self._worker.call(self._native.order, first, limit)
 
     def close(self) -> None:
         """Ends the reader. Queries that wait raise `ClosedError`."""
         self._native.close()
+        self._worker.join()
 
 
 class AsyncRegistry:
-    """Like `Registry`. Each call runs in the event loop's thread pool."""
+    """Like `Registry`. Each call runs in turn on a thread of this object."""
 
     def __init__(self, servers: Servers, key: KeyFile, *, timeout: float = 5.0, instance: int | None = None) -> None:
         self._native = _native.Registry(servers, key, timeout=timeout, instance=instance)
+        self._worker = Worker(timeout)
 
     async def __aenter__(self) -> "Self":
         return self
@@ -377,20 +405,21 @@ class AsyncRegistry:
 
     async def add(self, participant: int, quota: int | None = None) -> Backlog:
         """Registers a participant, or changes its quota, in bytes."""
-        return await asyncio.to_thread(self._native.add, participant, quota)
+        return await self._worker.call(self._native.add, participant, quota)
 
     async def ack(self, participant: int, seq: int) -> Backlog:
         """Lets the servers drop a participant's transactions up to and including `seq`."""
-        return await asyncio.to_thread(self._native.ack, participant, seq)
+        return await self._worker.call(self._native.ack, participant, seq)
 
     async def remove(self, participant: int) -> None:
         """Ends a registration, and drops the backlog."""
-        await asyncio.to_thread(self._native.remove, participant)
+        await self._worker.call(self._native.remove, participant)
 
     async def list(self) -> list[Backlog]:
         """The registered participants that this key may read."""
-        return await asyncio.to_thread(self._native.list)
+        return await self._worker.call(self._native.list)
 
     def close(self) -> None:
         """Ends the registry. Calls that wait raise `ClosedError`."""
         self._native.close()
+        self._worker.join()

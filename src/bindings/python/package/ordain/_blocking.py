@@ -3,10 +3,11 @@
 import atexit
 import contextlib
 import itertools
+import multiprocessing.util
 import threading
 import time
 import weakref
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -33,6 +34,16 @@ def _finish() -> None:
     """Waits for unfinished work. Only objects that fail are closed: later exit handlers may use the others."""
     for unclosed in list(_open.values()):
         unclosed._finish()
+
+
+def _finish_with_worker(finish: Callable[[], None]) -> None:
+    """A forked worker of `multiprocessing` skips `atexit`. Its queues, which may carry the log, end at priority 10."""
+    multiprocessing.util.Finalize(None, finish, exitpriority=20)
+
+
+multiprocessing.util.register_after_fork(_finish, _finish_with_worker)
+if multiprocessing.parent_process() is not None:
+    _finish_with_worker(_finish)
 
 
 class _Closing:
@@ -76,7 +87,9 @@ class Client(_native.Client, _Closing):
     def send_many(self, transactions: Iterable[tuple[UUID, Iterable[int], Data]]) -> Iterator[Outcome]:
         """Keeps as many transactions in flight as there is room for, and yields their outcomes as they come.
 
-        They are ordered in any order. `user` is a transaction's index. If one is invalid or finds no room in time, or
+        It is a generator: it sends nothing unless you iterate over it.
+
+        Transactions get any order. `user` is a transaction's index. If one is invalid or finds no room in time, or
         `transactions` raises, the outcomes of all before it are yielded first. If you leave the loop early, those in
         flight go on, and this thread's next call discards their outcomes.
         """
@@ -165,4 +178,4 @@ class Registry(_native.Registry, _Closing):
 
 
 class Reader(_native.Reader, _Closing):
-    """Queries the transactions that the servers retain."""
+    """Queries the transactions that the servers retain. Their bookmarks are of the whole order."""

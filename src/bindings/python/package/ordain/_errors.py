@@ -86,3 +86,12 @@ def closed(may_have_place: bool) -> OrdainError:
 def timed_out() -> OrdainError:
     """For a request that is still in flight at its deadline."""
     return make(9, "timeout", "no answer in time: it may still be ordered, so retry with the same id", True, True, None)
+
+
+def unanswered() -> OrdainError:
+    """For a call of a reader or registry whose time ran out behind others."""
+    text = (
+        "no answer within the timeout, part of which was spent behind other calls on this object; a change may still "
+        "take effect; check the servers, their addresses and the key"
+    )
+    return make(10, "unreachable", text, False, True, None)
