@@ -48,12 +48,16 @@ fn violation(schedule: &Schedule, has_data: bool) -> Option<String> {
 /// rule is about data, which I14 to I18 check.
 fn is_caught(removed: RemovedRule, faults: Faults, most: u64, check: &str, words: &str) {
     let has_data = matches!(check, "I14" | "I15" | "I16" | "I17" | "I18") || removed == RemovedRule::IgnoreQuota;
+    let needs_disks = check == "I13" || removed == RemovedRule::NoOneMore;
     let mut others = Vec::new();
     for at in 0..most {
         let seed = schedule_seed(SEED, at);
         let servers = if faults == Faults::Loss { servers_of(seed) } else { [3, 5][usize::from(at % 4 == 3)] };
         let mode = if removed == RemovedRule::WithholdCorrections { Mode::Deadline } else { Mode::Quorum };
         let control = Schedule { mode, ..Schedule::new(seed, servers, faults) };
+        if needs_disks && !World::with(&control, has_data).has_disks() {
+            continue;
+        }
         let Some(seen) = violation(&Schedule { plant: Mutation::new(removed), ..control }, has_data) else { continue };
         assert_eq!(violation(&control, has_data), None, "the control run of {control:?}");
         if seen.split_once(": ").is_some_and(|(rule, what)| rule == check && what.contains(words)) {

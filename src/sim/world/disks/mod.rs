@@ -158,6 +158,11 @@ impl World {
         self.disks.as_ref().map(|disks| &disks.of[server])
     }
 
+    #[cfg(test)]
+    pub(crate) fn has_disks(&self) -> bool {
+        self.disks.is_some()
+    }
+
     /// Whether a server counts as up for the fault budget. One that stops may end at any moment.
     pub(super) fn is_up(&self, server: usize) -> bool {
         let is_stopping = !self.servers[server].dead && self.servers[server].replica.is_draining();
