@@ -185,8 +185,8 @@ const _: () = assert!(HEAD_LEN + Report::LEN_MAX <= body_max(PAYLOAD_MIN));
 /// RECOVERED: how far an heir's journal had got when the member for which it votes ended. It precedes each JOIN.
 ///
 /// ```text
-/// offset  0             8        12     13
-///         | member, u64 | e, u32 | rows | rows x length, u64 |
+/// offset  0             8        12      13     14
+///         | member, u64 | e, u32 | later | rows | rows x length, u64 |
 /// ```
 ///
 /// Replayed: it stays true, and counts only for the incarnation that sent it.
@@ -197,6 +197,8 @@ pub struct Recovered {
     pub member: Incarnation,
     /// The epoch that was installed.
     pub epoch: Epoch,
+    /// How many later processes have added to that position, because a checkpoint has replaced the older records.
+    pub later_writers: u8,
     /// The length of each open stream, by row.
     pub lens: Few<FrameNo, SERVERS_MAX>,
 }
@@ -210,17 +212,19 @@ impl Recovered {
     /// # Errors
     /// [`Full`] if it does not fit; nothing is written then.
     pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
-        let mut f = body.message(Self::KIND, 0, 13 + 8 * self.lens.len())?;
-        f.field(self.member).field(self.epoch).field(self.lens.count()).all(self.lens.as_slice()).done();
+        let mut f = body.message(Self::KIND, 0, 14 + 8 * self.lens.len())?;
+        f.field(self.member).field(self.epoch).field(self.later_writers);
+        f.field(self.lens.count()).all(self.lens.as_slice()).done();
         Ok(())
     }
 
     pub(super) fn read(payload: &[u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
-        let (member, epoch, rows) = (r.field("member")?, r.field("e")?, r.field("rows")?);
+        let (member, epoch) = (r.field("member")?, r.field("e")?);
+        let (later_writers, rows) = (r.field("later")?, r.field("rows")?);
         let lens = r.few("rows", rows)?;
         r.end()?;
-        Ok(Self { member, epoch, lens })
+        Ok(Self { member, epoch, later_writers, lens })
     }
 }
 

@@ -36,13 +36,16 @@ impl Witness {
         let member = configuration.incarnation(server)?;
         if acks.voters().contains(server) {
             let lens = Few::from_slice(acks.of(server)).unwrap_or_default();
-            return Some(Recovered { member, epoch: configuration.epoch, lens });
+            return Some(Recovered { member, epoch: configuration.epoch, later_writers: 0, lens });
         }
         self.earlier[server.index()].filter(|earlier| earlier.member == member)
     }
 
+    /// A position to which other heirs have added does not replace the one that the first of them stated.
     pub(crate) fn on_recovered(&mut self, from: Sender, recovered: &Recovered) {
-        self.stated[from.server.index()] = Some((from.incarnation, *recovered));
+        let stated = &mut self.stated[from.server.index()];
+        let first = stated.filter(|(_, first)| first.member == recovered.member && recovered.later_writers > 0);
+        *stated = Some((from.incarnation, first.map_or(*recovered, |(_, first)| first)));
     }
 
     /// Whether an heir has yet to show that its journal holds all that was seen here. An older build cannot show it.

@@ -179,7 +179,9 @@ impl<W: Copy> Replica<W> {
     fn note_member_end(&mut self) {
         let member = self.configuration().and_then(|it| it.incarnation(self.quorum.me())).unwrap_or_default();
         if self.state.recovered.is_none_or(|earlier| earlier.member != member) {
-            self.state.recovered = Some(peer::Recovered { member, epoch: self.epoch(), lens: self.streams.lens() });
+            let later = self.state.heirs.predecessors().iter().rev().take_while(|writer| **writer != member).count();
+            let (later_writers, lens) = (u8::try_from(later).unwrap_or(u8::MAX), self.streams.lens());
+            self.state.recovered = Some(peer::Recovered { member, epoch: self.epoch(), later_writers, lens });
         }
     }
 
