@@ -107,6 +107,8 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn wishes_with_heirs(&self, now: Now) -> Wishes {
         let (change, mut wishes) = (&self.state.change, self.wishes(now));
         let absent = self.quorum.all() - change.reporters() - self.members_heard(now);
+        // A learner that had no disk may have been restarted with it since, and would take the place of its own heir.
+        wishes.admit = Default::default();
         for heir in change.reporters() & change.heirs() {
             wishes.admit[heir.index()] = change.heir_of(heir);
         }

@@ -218,7 +218,6 @@ impl World {
         let start = match started {
             Ok(start) => start,
             Err(refusal) => {
-                disk.holds_vote = !has_peers;
                 hold!(self.mount(server), "I13", "server {me} does not start: {refusal}");
                 return self.open_journal(server);
             }

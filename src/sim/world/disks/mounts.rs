@@ -1,7 +1,8 @@
 //! Accidents of mounts (S121): servers start without their own files, which come back while they run.
 //!
-//! **The fault budget.** One server counts as down until it has rejoined. A majority may lack its files too: then nothing
-//! is ordered, and once they are back the order must go on, whether the operator stops or kills the processes.
+//! **The fault budget.** Such a server counts as down until it has rejoined, since the process without the files may be
+//! promoted. A majority may lack its files too: then nothing is ordered,
+//! and once they are back the order must go on, whether the operator stops or kills the processes.
 //! **Limits**: one accident at a time, and no other fault of a disk meanwhile.
 
 use super::{DiskEvent, Disks, Event, StateDir, World};
@@ -140,7 +141,7 @@ impl World {
             let before = self.disk(server).filter(|_| is_unread).and_then(|disk| mark_of(&disk.files));
             self.end_process(server, is_clean);
             let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.of[server]) else { break };
-            disk.holds_vote = is_outage || keeps_vote;
+            disk.holds_vote = keeps_vote;
             let is_kept = disk.files.asides().iter().chain([&disk.files]).any(|files| mark_of(files) == before);
             hold!(
                 before.is_none() || is_kept,
