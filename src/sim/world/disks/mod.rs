@@ -18,9 +18,9 @@ use crate::journal::{self, Journal, JournalError, Known, Lineage, Mark, Saved, S
 use crate::protocol::journal::record::Record;
 use crate::protocol::journal::{Health, Options};
 use crate::protocol::replica::{Event as ReplicaEvent, SnapshotReason};
-use crate::sim::Schedule;
 use crate::sim::check::{Broken, hold};
 use crate::sim::outbox::StepOutput;
+use crate::sim::{Faults, Schedule};
 use crate::types::{Incarnation, Instance, ServerId, Span};
 
 /// Files are small, so that they are filled, released and reused.
@@ -411,6 +411,8 @@ impl World {
         let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.of[server]) else { return };
         match random.u32(0..16) {
             _ if is_taken => {}
+            // Far schedules have time for few faults, and one accident of mounts may take all of it.
+            _ if self.schedule.faults == Faults::Far && random.u32(0..4) == 0 => self.cut_power(u32::MAX, &mut random),
             0..=2 => self.cut_power(u32::MAX, &mut random),
             3..=5 => self.cut_power(random.u32(..), &mut random),
             6 | 7 => self.cut_power(1 << server, &mut random),
