@@ -83,7 +83,8 @@ fn a_server_that_cannot_write_to_a_full_disk_serves_without_a_vote() {
                 disk.fill();
                 cluster.spawn_all();
             });
-            assert_third_only_serves(cluster, clients, "failed", "No space left on device");
+            assert_third_only_serves(cluster, clients, "failed", "No space left on device (os error 28); ");
+            assert!(cluster.log(3).contains("is not reserved, because its files have holes"));
             assert!(cluster.log(3).contains("free some space"));
             (0..CUTS).for_each(|_| crash_all(cluster, clients));
             disk.make_room();

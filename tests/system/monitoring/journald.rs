@@ -20,7 +20,7 @@ fn lines_have_their_priority_in_the_journal_and_nowhere_else() {
     cluster.wait_log(1, "<6> INFO server 1 ready");
     // A file in the way keeps the state from being saved, so the instance is lost.
     fs::write(cluster.config().with_file_name("state-1/journal"), "").unwrap();
-    assert!(cluster.terminate(1).success());
+    assert_eq!(cluster.terminate(1).code(), Some(69));
     let log = cluster.log(1);
     assert!(log.starts_with("<4>ordain: warning") && log.contains("\n<4> WARN all servers stop"), "{log}");
     assert!(log.lines().all(|line| line.starts_with('<')), "{log}");

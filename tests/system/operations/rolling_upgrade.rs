@@ -3,12 +3,12 @@ use std::process::Command;
 
 use ordain::{Lookup, NodeId, ParticipantSeq, Reader, ServerId, Span};
 
-use crate::support::data::{connect, data_of, registry_at, servers};
+use crate::support::data::{registry_at, servers};
 use crate::support::load::{self, Load};
 use crate::support::outage::{JOURNAL, SMALL, wait_all_durable};
 use crate::support::releases::{FIRST, THIRD, each_since};
 use crate::support::status::{is_safe, wait_status};
-use crate::support::{Cluster, assert_verified, ordain, replace, tx_id, wait_for};
+use crate::support::{Cluster, assert_verified, ordain, replace, wait_for};
 
 #[test]
 fn a_cluster_is_upgraded_server_by_server_under_load_and_can_go_back() {
@@ -50,18 +50,21 @@ fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load() {
         (1..=3).for_each(|id| cluster.spawn_by(old(), id, &limits(id)));
         wait_all_durable(&cluster);
         registry_at(&cluster, None).add(AWAY, Some(64 << 10)).unwrap();
-        let traces = ["old.trace", "new.trace"].map(|name| cluster.config().with_file_name(name));
+        let traces = ["old.trace", "new.trace", "away.trace"].map(|name| cluster.config().with_file_name(name));
         let start =
             |program, trace| Load::endless_by(load::command(program, &cluster, &["--data-bytes", "500"]), 300, trace);
         let loads = [start(old(), &traces[0]), start(ordain(), &traces[1])];
-        let (mut client, mut sent) = (connect(&cluster, "billing"), Vec::new());
+        let (mut lines, mut sent) = (String::new(), Vec::new());
         for (id, program) in [&ordain, old].into_iter().flat_map(|program| [1, 2, 3].map(|id| (id, program))) {
             replace(&mut cluster, id, program(), &limits(id));
             wait_all_durable(&cluster);
             assert!(cluster.log(id).contains("recovered instance"), "{}", cluster.log(id));
             let number = sent.len() as u64 + 1;
-            let data = data_of(number, 1_024);
-            sent.push((client.send(tx_id(number), &[AWAY], &data).unwrap().order, data));
+            let (data, mut order) = (number.to_string().repeat(1_024), ordain());
+            order.args(["order", "--participants", "5000", "--timeout", "60s", "--json", "--data", &data, "--config"]);
+            let line = String::from_utf8(order.arg(cluster.config()).output().unwrap().stdout).unwrap();
+            sent.push((ordain::client::trace::Line::parse(&line).unwrap().order, data.into_bytes()));
+            lines += &line;
             registry_at(&cluster, Some(id)).add(AWAY, Some((64 + number) << 10)).unwrap();
             for id in cluster.ids() {
                 wait_status(&cluster, id, |server| {
@@ -76,6 +79,7 @@ fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load() {
             }
         }
         loads.into_iter().for_each(|load| _ = load.assert_nothing_lost());
+        std::fs::write(&traces[2], lines).unwrap();
         assert_verified(&traces);
     });
 }
