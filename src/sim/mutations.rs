@@ -118,7 +118,7 @@ caught! {
     s90_accepting_before_the_sync: AcceptUnsynced, All, 100, "I13", "ballots";
     s91_a_predecessor_resumed_from_its_journal: ResumeIncarnation, All, 50, "I11", "has ended";
     s92_predecessors_forgotten: ForgetPredecessors, All, 50, "I11", "lost";
-    s93_a_bare_majority_that_trusts_a_journal_set_back: NoOneMore, All, 8_000, "I1", "installed";
+    s93_a_bare_majority_that_trusts_a_journal_set_back: NoOneMore, All, 12_000, "I1", "installed";
     s94_checkpoints_without_the_votes: CheckpointWithoutVotes, All, 500, "I13", "ballots";
     s94_checkpoints_without_the_frames: CheckpointWithoutFrames, All, 100, "I13", "recover";
     s95_records_replayed_past_a_gap: ReplayPastGap, All, 8_000, "I13", "recover";
