@@ -80,6 +80,7 @@ fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load() {
         }
         loads.into_iter().for_each(|load| _ = load.assert_nothing_lost());
         std::fs::write(&traces[2], lines).unwrap();
-        assert_verified(&traces);
+        // Histories end with retention, and 1 MiB holds about 2,000 of these transactions.
+        assert_verified(&[&traces[..], &["--retained=1500".into()]].concat());
     });
 }
