@@ -294,7 +294,7 @@ impl World {
             rolled_at: 0,
             ends_at: u64::MAX,
             instances: 0,
-            disks: Disks::draw(schedule, conditions.is_upgrade()),
+            disks: Disks::draw(schedule, conditions.is_upgrade(), asked.faults == Faults::Far),
             conditions,
             distances,
             holes,

@@ -20,7 +20,7 @@ use crate::protocol::journal::{Health, Options};
 use crate::protocol::replica::{Event as ReplicaEvent, SnapshotReason};
 use crate::sim::check::{Broken, hold};
 use crate::sim::outbox::StepOutput;
-use crate::sim::{Faults, Schedule};
+use crate::sim::Schedule;
 use crate::types::{Incarnation, Instance, ServerId, Span};
 
 /// Files are small, so that they are filled, released and reused.
@@ -113,6 +113,7 @@ pub(super) struct Disks {
     /// Journals are set back. That is harmless only until a bare majority trusts them, so none does before the end.
     has_lies: bool,
     has_mounts: bool,
+    is_far: bool,
     /// Until then, a server may not have heard that a majority has its disks back.
     was_lost_until: u64,
 }
@@ -126,7 +127,7 @@ impl std::fmt::Debug for Disks {
 
 impl Disks {
     /// Whether a schedule has disks. An older build counts no heirs, so an upgrade has none.
-    pub(super) fn draw(schedule: &Schedule, is_upgrade: bool) -> Option<Self> {
+    pub(super) fn draw(schedule: &Schedule, is_upgrade: bool, is_far: bool) -> Option<Self> {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ SALT);
         if !schedule.faults.come_back() || schedule.restarts > 0 || is_upgrade || random.u32(0..3) > 0 {
             return None;
@@ -143,6 +144,7 @@ impl Disks {
             patience: Span::millis([5, 50, 300][random.usize(0..3)]),
             has_lies: random.u32(0..3) == 0 && !is_slow,
             has_mounts: fastrand::Rng::with_seed(schedule.seed ^ !SALT).bool() && !is_slow,
+            is_far,
             was_lost_until: 0,
             faults: [2, 4, 4, 8, 8, 8, 16, 200][random.usize(0..8)],
             random,
@@ -405,14 +407,14 @@ impl World {
         };
         disks.faults -= 1;
         let (mut random, count) = (disks.random.fork(), self.servers.len());
-        let server = random.usize(0..count);
+        let (server, is_far) = (random.usize(0..count), disks.is_far);
         let unmounts = disks.has_mounts && !disks.has_lies && random.bool();
         let is_taken = disks.unmounted() > 0 || (unmounts && self.unmount(server, &mut random));
         let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.of[server]) else { return };
         match random.u32(0..16) {
             _ if is_taken => {}
             // Far schedules have time for few faults, and one accident of mounts may take all of it.
-            _ if self.schedule.faults == Faults::Far && random.u32(0..4) == 0 => self.cut_power(u32::MAX, &mut random),
+            _ if is_far && random.u32(0..4) == 0 => self.cut_power(u32::MAX, &mut random),
             0..=2 => self.cut_power(u32::MAX, &mut random),
             3..=5 => self.cut_power(random.u32(..), &mut random),
             6 | 7 => self.cut_power(1 << server, &mut random),
