@@ -80,6 +80,9 @@ impl<W: Copy> Replica<W> {
         if self.fence() == 0 || self.state.change.decided().is_some() {
             return;
         }
+        if self.state.change.takeover.is_overlong(now.local, || self.reply_timeout()) {
+            self.set_takeover(now.local);
+        }
         let heeds_disks = !self.settings.plant.is(RemovedRule::OutrunDisks);
         if heeds_disks && self.has_disks() {
             self.watch_disks(now);
@@ -143,6 +146,7 @@ impl<W: Copy> Replica<W> {
         let wait = Span::new((2 + distance as u64) * timeout);
         // A ballot takes three syncs, one after the other.
         let extra = jitter + 3 * self.journal.sync_allowance().get();
+        self.state.change.takeover.basis = Span::new(timeout);
         self.state.change.takeover.start(now, wait, self.has_disks(), Span::new(extra));
     }
 

@@ -16,6 +16,8 @@ pub(super) struct Takeover {
     timeouts: u32,
     /// The current timeout, without its jitter.
     timeout: Span,
+    /// The timeout for a reply, from which that was derived.
+    pub(super) basis: Span,
     /// The timeout of the last ballot that was given up, while these servers were heard.
     too_short: Span,
     heard: ServerSet,
@@ -43,6 +45,11 @@ impl Takeover {
         let is_due = now >= self.at;
         self.timeouts = self.timeouts.saturating_add(is_due.into());
         is_due
+    }
+
+    /// Whether a long wait rests on delays far above the present ones, as when none had been measured yet.
+    pub(super) fn is_overlong(&self, now: LocalTime, basis: impl FnOnce() -> Span) -> bool {
+        self.at.since(now) > Span::secs(1) && self.basis.get() > 8 * basis().get()
     }
 
     pub(super) fn give_up_ballot(&mut self) {
