@@ -18,9 +18,9 @@ use crate::journal::{self, Journal, JournalError, Known, Lineage, Mark, Saved, S
 use crate::protocol::journal::record::Record;
 use crate::protocol::journal::{Health, Options};
 use crate::protocol::replica::{Event as ReplicaEvent, SnapshotReason};
+use crate::sim::Schedule;
 use crate::sim::check::{Broken, hold};
 use crate::sim::outbox::StepOutput;
-use crate::sim::Schedule;
 use crate::types::{Incarnation, Instance, ServerId, Span};
 
 /// Files are small, so that they are filled, released and reused.
