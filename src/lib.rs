@@ -62,107 +62,93 @@
 // `protocol`, `flow`, `wire` and `clock` compile without std (`tests/pure/lib.rs`), so they cannot use a socket, clock,
 // thread or random source. `docs/internals/contributing.md` follows a transaction through these folders.
 
-extern crate alloc;
-
 #[cfg(all(feature = "server", not(target_os = "linux")))]
 compile_error!("servers need Linux; for the client alone, depend on ordain with `default-features = false`");
 
-/// Implements `Debug` as `Display` for public errors, because Rust prints an error returned from `main` with `Debug`.
-macro_rules! debug_as_text {
-    ($($error:ty),+) => {
-        $(impl core::fmt::Debug for $error {
-            fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-                core::fmt::Display::fmt(self, f)
-            }
-        })+
-    };
-}
-
-/// Lets `?` wrap other errors in these variants. Clients' errors are written without `thiserror`, which would bring six
-/// more crates into every client.
-macro_rules! error_from {
-    ($error:ty: $($variant:ident($inner:ty)),+) => {
-        $(impl From<$inner> for $error {
-            fn from(inner: $inner) -> Self {
-                Self::$variant(inner)
-            }
-        })+
-    };
-}
-
 #[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod cli;
-pub mod client;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod clock;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod engine;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod flow;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod hist;
-#[cfg(feature = "server")]
-mod journal;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod keys;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod protocol;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod server;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod sim;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod stats;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod tune;
-pub mod types;
-pub mod wire;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod workload;
-
+#[doc(hidden)]
+pub use ordain_cli as cli;
 #[doc(inline)]
-pub use client::cluster::Cluster;
-#[doc(inline)]
-pub use client::connector::{Connector, ConnectorError};
-#[doc(inline)]
-pub use client::gate::backfill::FetchError;
-#[doc(inline)]
-pub use client::gate::{GateError, Participant, Response};
-#[doc(inline)]
-pub use client::query::{QueryError, Reader, Registry, RegistryError};
-#[doc(inline)]
-pub use client::retry_token::{RetryToken, RetryTokenError};
-#[doc(inline)]
-pub use client::subscription::{
-    AsyncSubscription, Batch, Bookmark, BookmarkError, Position, Subscription, SubscriptionError, Transaction,
+pub use ordain_client::{
+    Ask, AsyncClient, AsyncSubscription, Batch, Bookmark, BookmarkError, Choice, Client, Cluster, Connector,
+    ConnectorError, Done, FetchError, GateError, Handle, OpenError, Options, OrderError, Participant, Place, PlacePart,
+    Position, Proof, Provisional, QueryError, Reader, Registry, RegistryError, Response, RetryToken, RetryTokenError,
+    SendError, Sent, SubmitError, Subscription, SubscriptionError, Transaction,
 };
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use ordain_clock as clock;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use ordain_engine as engine;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use ordain_flow as flow;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use ordain_hist as hist;
+#[doc(hidden)]
+pub use ordain_keys as keys;
 #[doc(inline)]
-pub use client::tx_host::{
-    Ask, AsyncClient, Choice, Client, Done, Handle, OpenError, Options, OrderError, Place, PlacePart, Proof,
-    Provisional, SendError, Sent, SubmitError,
-};
+pub use ordain_keys::{Forwarding, Identity, KeyError};
+#[cfg(not(feature = "server"))]
+#[doc(hidden)]
+pub use ordain_os as engine;
 #[doc(inline)]
-pub use engine::poll::Interrupter;
-#[doc(inline)]
-pub use keys::{Forwarding, Identity, KeyError};
+pub use ordain_os::poll::Interrupter;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use ordain_protocol as protocol;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use ordain_server as server;
 #[cfg(feature = "server")]
 #[doc(inline)]
-pub use server::local::{LocalCluster, LocalError};
+pub use ordain_server::local::{LocalCluster, LocalError};
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use ordain_sim as sim;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use ordain_stats as stats;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use ordain_tune as tune;
 #[doc(inline)]
-pub use types::{Instance, NodeId, OrderNo, ParticipantSeq, Principal, ServerId, Span, Timestamp, TxId};
-pub use wire::command::BacklogState;
-pub use wire::forward::{Forward, ForwardError};
-pub use wire::records::Lookup;
+pub use ordain_types as types;
+#[doc(inline)]
+pub use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Principal, ServerId, Span, Timestamp, TxId};
+#[doc(inline)]
+pub use ordain_wire as wire;
+#[doc(inline)]
+pub use ordain_wire::command::BacklogState;
+#[doc(inline)]
+pub use ordain_wire::forward::{Forward, ForwardError};
+#[doc(inline)]
+pub use ordain_wire::records::Lookup;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use ordain_workload as workload;
+
+/// The types that the client library's methods return. The library itself is at the [crate's root](crate).
+pub mod client {
+    #[doc(hidden)]
+    pub use ordain_client::{cluster, fetch, gate, human, machine, query, sans_io, seed, stop, tx_host};
+    #[doc(inline)]
+    pub use ordain_client::{
+        cluster::{RefusedSession, SessionRefusals},
+        gate::{Place as GatePlace, Released, Source, backfill::Fetched},
+        query::{Record, Subscriber},
+        sans_io::{Counters as ProtocolCounters, Early, ServerView, Verdict},
+        trace,
+        tx_host::Counters,
+    };
+    #[doc(inline)]
+    pub use ordain_os::net::SocketError;
+    #[cfg(feature = "server")]
+    #[doc(hidden)]
+    pub use ordain_workload::compat::*;
+}
 
 /// The programs of the README compile.
 #[cfg(doctest)]

@@ -11,10 +11,11 @@ use self::sync::Ordering;
 
 /// What the product has in `engine::sync`.
 mod sync {
+    pub(crate) use std::sync::atomic::Ordering;
+
     pub(crate) use loom::cell::UnsafeCell;
     pub(crate) use loom::sync::Arc;
     pub(crate) use loom::sync::atomic::{AtomicU8, AtomicUsize};
-    pub(crate) use std::sync::atomic::Ordering;
 
     pub(crate) fn prefetch_start<T>(_: &T, _: usize) {}
 }

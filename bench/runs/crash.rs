@@ -28,8 +28,7 @@ use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, Spread, count, judged, spread, spreads};
 use crate::support::network_namespace::Links;
-use crate::support::process;
-use crate::support::{Args, Failure, Found};
+use crate::support::{Args, Failure, Found, process};
 
 const RATE: u32 = 2_000;
 /// The default request rate while a server is cut off.

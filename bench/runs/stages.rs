@@ -51,8 +51,7 @@ use serde_json::{Map, Value, json};
 
 use super::{callgrind, parts};
 use crate::support::metrics::{Metrics, count, round, spreads};
-use crate::support::process;
-use crate::support::{Args, Failure, Found};
+use crate::support::{Args, Failure, Found, process};
 
 /// First argument of the driver.
 pub(crate) const DRIVER: &str = "stages-driver";

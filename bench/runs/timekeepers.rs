@@ -14,10 +14,9 @@ use ordain::engine::clock;
 use ordain::types::{LocalTime, Span};
 use serde_json::{Value, json};
 
-use crate::support::Failure;
 use crate::support::metrics::{count, round};
-use crate::support::output_of;
 use crate::support::process::{self, Process};
+use crate::support::{Failure, output_of};
 
 /// How long both daemons' filters need to converge.
 const LOCK: Span = Span::secs(7);

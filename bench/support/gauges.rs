@@ -2,10 +2,9 @@
 //!
 //! **Not here**: what they counted when they ended (`cluster`).
 
-use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use ordain::engine::clock;
 use ordain::stats::metrics::{Block as _, Order};

@@ -1,3 +1,3 @@
 //! Paths that released programs use. Unit tests are built without them, so our own code cannot.
 
-pub use crate::cli::serve::log;
+pub use crate::serve::log;

@@ -5,18 +5,18 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use ordain_os::resolver::listed;
+use ordain_server::config::Config;
+use ordain_server::config::error::Faults;
+use ordain_server::config::schema::{Auth, find};
+use ordain_server::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
+use ordain_server::config::value::{Kind, literal, quoted};
+use ordain_server::startup::listen_addresses::is_here;
+use ordain_server::startup::preflight;
+use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
 use serde_json::{Value as Json, json};
 
 use super::{Error, Status, out};
-use crate::engine::resolver::listed;
-use crate::server::config::Config;
-use crate::server::config::error::Faults;
-use crate::server::config::schema::{Auth, find};
-use crate::server::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
-use crate::server::config::value::{Kind, literal, quoted};
-use crate::server::startup::listen_addresses::is_here;
-use crate::server::startup::preflight;
-use crate::types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
 
 const EXAMPLES: &str = "Examples:
   ordain config check d/ordain.toml

@@ -7,17 +7,17 @@ use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use ordain_client::cluster::Cluster;
+use ordain_client::tx_host::{Client, Options};
+use ordain_keys::{self as keys, Identity};
+use ordain_os::{clock, poll};
+use ordain_types::Span;
 use serde::Serialize;
 
 use super::demo::servers::{Servers, count};
 use super::load::Interrupt;
 use super::target::number;
 use super::{Error, Status, out};
-use crate::client::cluster::Cluster;
-use crate::client::tx_host::{Client, Options};
-use crate::engine::{clock, poll};
-use crate::keys::{self, Identity};
-use crate::types::Span;
 
 const EXAMPLES: &str = "Examples:
   ordain dev

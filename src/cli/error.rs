@@ -135,8 +135,9 @@ impl From<Broken> for Error {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::io;
+
+    use super::*;
 
     #[test]
     fn closed_pipe_is_silent_success_and_full_disk_is_not() {

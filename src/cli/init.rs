@@ -8,15 +8,16 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use ordain_keys::{self as keys, regular};
+use ordain_os::resolver::Resolver;
+use ordain_server::config::server_list::{LOOKUP_TIMEOUT, mixed_families};
+use ordain_server::config::value::{Kind, Wrong, is_loopback};
+use ordain_server::config::{Config, template};
+use ordain_server::startup::permissions;
+use ordain_types::{NodeId, SERVERS_MAX};
+
 use super::target::number;
 use super::{Error, keygen, out};
-use crate::engine::resolver::Resolver;
-use crate::keys::{self, regular};
-use crate::server::config::server_list::{LOOKUP_TIMEOUT, mixed_families};
-use crate::server::config::value::{Kind, Wrong, is_loopback};
-use crate::server::config::{Config, template};
-use crate::server::startup::permissions;
-use crate::types::{NodeId, SERVERS_MAX};
 
 const EXAMPLES: &str = "Examples:
   ordain init d                                   three servers on this host, ports 7100 to 7105

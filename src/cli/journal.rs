@@ -1,14 +1,15 @@
 //! `ordain journal check`: verifies a server's journal, and says what it holds.
 //!
 //! **Invariants**: it changes nothing, and needs neither the configuration nor the key.
-//! **Not here**: the format, and what counts as damage ([`crate::journal`]).
+//! **Not here**: the format, and what counts as damage ([`ordain_journal`]).
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use ordain_journal::{Damage, Dir, Found, Journal, JournalError};
+
 use super::{Error, Status, out};
-use crate::journal::{Damage, Dir, Found, Journal, JournalError};
 
 const EXAMPLES: &str = "Examples:
   ordain journal check d/state-1

@@ -6,13 +6,14 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use ordain_keys::{self as keys, KeyError};
+use ordain_server::config::schema::Auth;
+use ordain_types::NodeId;
+use ordain_wire::auth::{MONITOR, NAME_MAX, check_name};
+
 use super::config::{load, locate};
 use super::key::principals;
 use super::{Error, out};
-use crate::keys::{self, KeyError};
-use crate::server::config::schema::Auth;
-use crate::types::NodeId;
-use crate::wire::auth::{MONITOR, NAME_MAX, check_name};
 
 const EXAMPLES: &str = "Examples:
   ordain keygen cluster.key

@@ -3,18 +3,19 @@
 //! **Invariants.** The instance is forgotten only while the server is stopped, and only if the operator gives its id. A
 //! file of another cluster or server is left alone. The journal is moved aside, never deleted, and that comes first: a
 //! server whose instance file names no instance would take up a journal that is still there.
-//! **Not here**: the file ([`crate::server::startup::instance_file`]), what servers do about it (`protocol`).
+//! **Not here**: the file ([`ordain_server::startup::instance_file`]), what servers do about it (`protocol`).
 use std::io::{self, BufRead as _, IsTerminal as _};
 use std::process::ExitCode;
 
+use ordain_journal::{Dir, Journal, JournalError};
+use ordain_server::config::Config;
+use ordain_server::startup::first_start::Marker;
+use ordain_server::startup::instance_file::{InstanceFile, InstanceFileError, Remembered};
+use ordain_server::startup::lineage_file::LineageFile;
+use ordain_types::{Instance, ServerId, ServerSet, majority_of};
+
 use super::target::{Ids, OneServer, ids, instance};
 use super::{Error, Status, out};
-use crate::journal::{Dir, Journal, JournalError};
-use crate::server::config::Config;
-use crate::server::startup::first_start::Marker;
-use crate::server::startup::instance_file::{InstanceFile, InstanceFileError, Remembered};
-use crate::server::startup::lineage_file::LineageFile;
-use crate::types::{Instance, ServerId, ServerSet, majority_of};
 
 const EXAMPLES: &str = "Examples:
   ordain new-instance --config d/ordain.toml --id 1                before a first start, with bootstrap = manual

@@ -1,6 +1,6 @@
 //! `ordain order`: have one transaction ordered, and print its place.
 //!
-//! **Not here**: the client ([`crate::client::tx_host`]).
+//! **Not here**: the client ([`ordain_client::tx_host`]).
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -8,15 +8,16 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use ordain_client::retry_token::RetryToken;
+use ordain_client::seed;
+use ordain_client::trace::{DataHash, Extra, Line};
+use ordain_client::tx_host::{Ask, Options, OrderError, Place, Proof, Provisional, SendError, Sent, SubmitError};
+use ordain_os::clock;
+use ordain_types::{Cause, DATA_MAX, Instance, NodeId, PARTICIPANTS_MAX, Span, TxId};
+
 use super::target::instance::{self, Expected};
 use super::target::{Ids, Target, confirm_wait, ids, number, span, tx_id};
 use super::{Error, Status, out};
-use crate::client::retry_token::RetryToken;
-use crate::client::seed;
-use crate::client::trace::{DataHash, Extra, Line};
-use crate::client::tx_host::{Ask, Options, OrderError, Place, Proof, Provisional, SendError, Sent, SubmitError};
-use crate::engine::clock;
-use crate::types::{Cause, DATA_MAX, Instance, NodeId, PARTICIPANTS_MAX, Span, TxId};
 
 const EXAMPLES: &str = "Examples:
   ordain order --config d/ordain.toml --participants 4200000001,4200000002
@@ -246,7 +247,7 @@ impl From<OrderError> for Error {
             OrderError::NoSession(_) | OrderError::NotMember => Status::Unreachable,
             OrderError::Submit(SubmitError::Full | SubmitError::NoSession) => Status::Unreachable,
             OrderError::Submit(_) | OrderError::Open(_) | OrderError::Version { .. } => Status::Usage,
-            OrderError::Malformed(Some(crate::wire::client::Fault::Monitor)) => Status::Permission,
+            OrderError::Malformed(Some(ordain_wire::client::Fault::Monitor)) => Status::Permission,
             OrderError::Io(source) => return Self::io("socket", source),
             _ => Status::No,
         };

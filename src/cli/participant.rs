@@ -4,16 +4,17 @@
 
 use std::process::ExitCode;
 
+use ordain_client::{Registry, RegistryError};
+use ordain_os::clock;
+use ordain_server::config::units::{self, Measure};
+use ordain_stats::backlogs::{Lag, size};
+use ordain_types::{NodeId, ParticipantSeq, Span};
+use ordain_wire::command::{BacklogState, QUOTA_MIN};
+
 use super::status::backlogs::table;
 use super::target::instance::Expected;
 use super::target::{Target, number, span};
 use super::{Error, Status, out};
-use crate::engine::clock;
-use crate::server::config::units::{self, Measure};
-use crate::stats::backlogs::{Lag, size};
-use crate::types::{NodeId, ParticipantSeq, Span};
-use crate::wire::command::{BacklogState, QUOTA_MIN};
-use crate::{Registry, RegistryError};
 
 const EXAMPLES: &str = "Examples:
   ordain participant add 7 --quota 1MiB --config d/ordain.toml

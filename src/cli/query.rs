@@ -1,23 +1,23 @@
 //! `ordain query`: what was ordered: one transaction, a participant's sequence, the stream, also as it grows.
 //!
-//! **Not here**: the reader ([`crate::client::query`]), and subscriptions (`client::subscription`).
+//! **Not here**: the reader ([`ordain_client::query`]), and subscriptions (`client::subscription`).
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ordain_client::connector::Connector;
+use ordain_client::query::{QueryError, Reader, write_place};
+use ordain_client::subscription::{Batch, Position, Subscription, SubscriptionError, Transaction};
+use ordain_protocol::ledger::ROWS_MAX;
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, TxId};
+use ordain_wire::records::{Lookup, Page};
 
 use super::load::Interrupt;
 use super::target::instance::Expected;
 use super::target::{Target, check_server, number, server_id, span, tx_id};
 use super::{Error, Status, out};
-use crate::client::connector::Connector;
-use crate::client::query::{QueryError, Reader, write_place};
-use crate::client::subscription::{Batch, Position, Subscription, SubscriptionError, Transaction};
-use crate::protocol::ledger::ROWS_MAX;
-use crate::types::{NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, TxId};
-use crate::wire::records::{Lookup, Page};
 
 /// The largest `--limit`: more than any server can be configured to retain.
 const LIMIT_MAX: u64 = ROWS_MAX as u64;

@@ -2,20 +2,20 @@
 //!
 //! **Why a command.** Users can try to break the order before they trust it, without a network or a cluster.
 //! **Invariants**: a violation, or an assertion of a replica, exits with 1 and prints the command that replays it.
-//! **Not here**: the simulator ([`crate::sim`]).
+//! **Not here**: the simulator ([`ordain_sim`]).
 
 use std::process::ExitCode;
 
 use clap::ValueEnum;
 use hdrhistogram::Histogram;
 use indicatif::ProgressBar;
+use ordain_os::clock;
+use ordain_protocol::replica::mutations::Mutation;
+use ordain_sim::{self as sim, Campaign, Report, Tally, Violation};
 use serde::Serialize;
 
 use super::target::number;
 use super::{Error, Status, out};
-use crate::engine::clock;
-use crate::protocol::replica::mutations::Mutation;
-use crate::sim::{self, Campaign, Report, Tally, Violation};
 
 const EXAMPLES: &str = "Examples:
   ordain sim --schedules 10000 --faults crash --json

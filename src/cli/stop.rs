@@ -1,13 +1,21 @@
 //! `ordain stop --all`: a planned stop of a whole cluster.
 //!
 //! **Not here**: stopping one server, which is the service manager's (SIGTERM); the stop request
-//! ([`crate::client::stop`]).
+//! ([`ordain_client::stop`]).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
+
+use ordain_client::stop::{END_MAX, Outcome, stop_only};
+use ordain_os::clock;
+use ordain_server::config::Config;
+use ordain_server::config::server_list::Server;
+use ordain_stats::process::{Life, Process};
+use ordain_stats::read::Snapshot;
+use ordain_types::{Instance, LocalTime, majority_of};
 
 use super::config::locate;
 use super::status::journal::{is_heir, named, no_room};
@@ -16,13 +24,6 @@ use super::status::{Absence, CHECK_THIS_HOST, ask_all, heard_by};
 use super::target::Target;
 use super::target::instance::{self, Expected};
 use super::{Error, Status, out};
-use crate::client::stop::{END_MAX, Outcome, stop_only};
-use crate::engine::clock;
-use crate::server::config::Config;
-use crate::server::config::server_list::Server;
-use crate::stats::process::{Life, Process};
-use crate::stats::read::Snapshot;
-use crate::types::{Instance, LocalTime, majority_of};
 
 const HELP: &str = "Example:
   ordain stop --all --config d/ordain.toml
@@ -268,7 +269,7 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::status::journal::Journal;
+    use crate::status::journal::Journal;
 
     const OWN: Instance = Instance::new(7);
 

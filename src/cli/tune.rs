@@ -6,13 +6,13 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::builder::PossibleValuesParser;
+use ordain_tune::host::{Host, Knob};
+use ordain_tune::profile::{Profile, ProfileError};
+use ordain_tune::record::{Record, RecordError, Undone};
+use ordain_tune::stages::{DROP_IN, Finding, IRQBALANCE, RIGHTS_DROP_IN, STAGES, Verdict, look};
 use serde_json::json;
 
 use super::{Error, Status, out};
-use crate::tune::host::{Host, Knob};
-use crate::tune::profile::{Profile, ProfileError};
-use crate::tune::record::{Record, RecordError, Undone};
-use crate::tune::stages::{DROP_IN, Finding, IRQBALANCE, RIGHTS_DROP_IN, STAGES, Verdict, look};
 
 const EXAMPLES: &str = "Examples:
   ordain tune check

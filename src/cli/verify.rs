@@ -1,17 +1,17 @@
 //! `ordain verify`: do these traces, taken together, keep the contract?
 //!
-//! **Not here**: what is checked and why ([`crate::workload::verify`]).
+//! **Not here**: what is checked and why ([`ordain_workload::verify`]).
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use ordain_client::trace;
+use ordain_types::{Instance, OrderNo};
+use ordain_workload::verify::{Kind, Options, Others, Report, SHOWN_MAX, Trace, check_among};
 use serde::Serialize;
 
 use super::target::number;
 use super::{Error, Status, out};
-use crate::client::trace;
-use crate::types::{Instance, OrderNo};
-use crate::workload::verify::{Kind, Options, Others, Report, SHOWN_MAX, Trace, check_among};
 
 const EXAMPLES: &str = "Examples:
   ordain verify run.trace

@@ -5,14 +5,15 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use ordain_keys::Identity;
+use ordain_os::clock;
+use ordain_os::net::portable;
+use ordain_types::{Instance, Refusal, ServerId};
+use ordain_wire::PAYLOAD_DEFAULT;
+use ordain_wire::auth::PrincipalKey;
+
 use super::instance_quorum::InstanceVotes;
 use super::sans_io::Machine;
-use crate::engine::clock;
-use crate::engine::net::portable;
-use crate::keys::Identity;
-use crate::types::{Instance, Refusal, ServerId};
-use crate::wire::PAYLOAD_DEFAULT;
-use crate::wire::auth::PrincipalKey;
 
 /// Where a cluster's servers are, and the identity with which a client talks to them.
 #[derive(Clone, Debug)]
@@ -46,7 +47,8 @@ enum Reply {
 
 impl SessionRefusals {
     /// Whether servers would serve, but too few of them report the same instance.
-    pub(crate) fn lacks_majority(&self) -> bool {
+    #[doc(hidden)]
+    pub fn lacks_majority(&self) -> bool {
         self.0.iter().any(|(_, said)| matches!(said, Reply::Instance(_)))
     }
 }
@@ -96,12 +98,8 @@ impl Cluster {
     }
 
     /// Like [`Cluster::said`], with the servers that did not refuse but named an instance other than `own`.
-    pub(crate) fn heard(
-        &self,
-        refusals: &[Option<RefusedSession>],
-        votes: &InstanceVotes,
-        own: Instance,
-    ) -> SessionRefusals {
+    #[doc(hidden)]
+    pub fn heard(&self, refusals: &[Option<RefusedSession>], votes: &InstanceVotes, own: Instance) -> SessionRefusals {
         let mut all = self.said(refusals);
         for (server, named) in votes.other_instances(own) {
             if let Some((_, said @ Reply::Nothing)) = all.0.get_mut(server.index()) {
@@ -118,7 +116,8 @@ impl Cluster {
     }
 
     /// Tells a client how long its datagrams to each server may be, as far as the kernel knows.
-    pub(crate) fn measure_paths(&self, machine: &mut Machine) {
+    #[doc(hidden)]
+    pub fn measure_paths(&self, machine: &mut Machine) {
         for (index, address) in self.servers.iter().enumerate() {
             if let Some((server, bytes)) = ServerId::from_index(index).zip(portable::path_payload_max(*address)) {
                 machine.path_carries(server, bytes, clock::monotonic());

@@ -4,14 +4,15 @@ use std::error::Error;
 use std::net::SocketAddr;
 use std::{fmt, io};
 
+use ordain_keys::Identity;
+use ordain_types::{Instance, NodeId, SERVERS_MAX, Span, majority_of};
+
 use super::cluster::Cluster;
 use super::names::{self, Host, Names};
 use super::query::{QueryError, Reader};
 use super::subscription::{Bookmark, Subscription, SubscriptionError};
 use super::tx_host::{AsyncClient, Client, OpenError, Options, OrderError, Provisional};
 use super::warnings::Warnings;
-use crate::keys::Identity;
-use crate::types::{Instance, NodeId, SERVERS_MAX, Span, majority_of};
 
 /// Opens clients, subscriptions and readers that follow their servers' host names.
 ///
@@ -31,7 +32,8 @@ use crate::types::{Instance, NodeId, SERVERS_MAX, Span, majority_of};
 /// ```
 #[derive(Clone, Debug)]
 pub struct Connector {
-    pub(crate) cluster: Cluster,
+    #[doc(hidden)]
+    pub cluster: Cluster,
     /// Empty if all servers were given by address.
     hosts: Vec<Host>,
     has_threads: bool,
@@ -63,9 +65,9 @@ impl fmt::Display for ConnectorError {
 
 impl Error for ConnectorError {}
 
-error_from!(ConnectorError: Io(io::Error));
+ordain_types::error_from!(ConnectorError: Io(io::Error));
 
-debug_as_text!(ConnectorError);
+ordain_types::debug_as_text!(ConnectorError);
 
 /// For servers at fixed addresses.
 impl From<Cluster> for Connector {
@@ -109,7 +111,8 @@ impl Connector {
         Ok(Self { has_threads, missing, ..Self::of_hosts(Cluster::new(addresses, identity), hosts) })
     }
 
-    pub(crate) fn of_hosts(cluster: Cluster, hosts: Vec<Host>) -> Self {
+    #[doc(hidden)]
+    pub fn of_hosts(cluster: Cluster, hosts: Vec<Host>) -> Self {
         let hosts = if hosts.iter().any(Host::is_name) { hosts } else { Vec::new() };
         let (missing, warnings) = Default::default();
         Self { cluster, hosts, has_threads: true, missing, instance: Instance::NONE, warnings }
@@ -194,14 +197,15 @@ impl Connector {
     }
 
     /// The names for a new object to follow.
-    pub(crate) fn names(&self) -> Names {
+    #[doc(hidden)]
+    pub fn names(&self) -> Names {
         self.missing.iter().for_each(|missing| self.warnings.say(format_args!("{missing}; the others are asked")));
         Names::new(self.hosts.iter().cloned(), self.has_threads)
     }
 
     /// Finds out at which of their addresses the servers answer, for a command that asks each of them only once.
-    #[cfg(feature = "server")]
-    pub(crate) fn probed(mut self) -> Self {
+    #[doc(hidden)]
+    pub fn probed(mut self) -> Self {
         use super::instance_quorum::InstanceVotes;
         let most = self.hosts.iter().map(|host| host.addresses.len()).max().unwrap_or(0).min(8);
         let (mut votes, wait) = (InstanceVotes::new(self.hosts.len()), Span::millis(300 * most as u64));

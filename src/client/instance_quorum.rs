@@ -5,23 +5,26 @@
 //! instance when a majority of its servers report it. From then on, one server of that instance is enough.
 //! **Not here**: what a client does about such a server (`sans_io::instances`, [`super::query`], [`super::stop`]).
 
-use crate::types::{Instance, SERVERS_MAX, ServerId, majority_of};
+use ordain_types::{Instance, SERVERS_MAX, ServerId, majority_of};
 
 /// The instance that each server named last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct InstanceVotes {
+#[doc(hidden)]
+pub struct InstanceVotes {
     /// `None`: not heard. [`Instance::NONE`]: it belongs to no instance.
     named: [Option<Instance>; SERVERS_MAX],
     servers: usize,
 }
 
 impl InstanceVotes {
-    pub(crate) const fn new(servers: usize) -> Self {
+    #[doc(hidden)]
+    pub const fn new(servers: usize) -> Self {
         Self { named: [None; SERVERS_MAX], servers }
     }
 
     #[inline]
-    pub(crate) const fn record(&mut self, server: ServerId, instance: Instance) {
+    #[doc(hidden)]
+    pub const fn record(&mut self, server: ServerId, instance: Instance) {
         self.named[server.index()] = Some(instance);
     }
 
@@ -31,7 +34,8 @@ impl InstanceVotes {
     }
 
     /// The servers that were heard.
-    pub(crate) fn heard(&self) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
+    #[doc(hidden)]
+    pub fn heard(&self) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
         self.named.iter().enumerate().filter_map(|(index, named)| ServerId::from_index(index).zip(*named))
     }
 
@@ -41,7 +45,8 @@ impl InstanceVotes {
     }
 
     /// The instance that a majority of the servers names.
-    pub(crate) fn majority(&self) -> Option<Instance> {
+    #[doc(hidden)]
+    pub fn majority(&self) -> Option<Instance> {
         let count = |instance: Instance| self.heard().filter(|(_, named)| *named == instance).count();
         self.other_instances(Instance::NONE)
             .map(|(_, named)| named)
@@ -49,16 +54,19 @@ impl InstanceVotes {
     }
 
     /// The servers that report an instance other than `own`.
-    pub(crate) fn other_instances(&self, own: Instance) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
+    #[doc(hidden)]
+    pub fn other_instances(&self, own: Instance) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
         self.heard().filter(move |(_, named)| *named != own && *named != Instance::NONE)
     }
 
-    pub(crate) const fn has_heard(&self, server: ServerId) -> bool {
+    #[doc(hidden)]
+    pub const fn has_heard(&self, server: ServerId) -> bool {
         self.named[server.index()].is_some()
     }
 
     /// Whether every server was heard.
-    pub(crate) fn is_complete(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_complete(&self) -> bool {
         self.heard().count() == self.servers
     }
 }

@@ -9,10 +9,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::panic::AssertUnwindSafe;
 use std::thread::{self, JoinHandle};
 
+use ordain_os::resolver::resolve_all;
+use ordain_os::{clock, poll};
+use ordain_types::{LocalTime, ServerId, Span, majority_of};
+
 use super::cluster::Cluster;
-use crate::engine::resolver::resolve_all;
-use crate::engine::{clock, poll};
-use crate::types::{LocalTime, ServerId, Span, majority_of};
 
 /// A server is silent once two datagrams to it have had no reply, the first for this long.
 const SILENT_AFTER: Span = Span::millis(200);
@@ -27,10 +28,14 @@ type Found = io::Result<Vec<SocketAddr>>;
 
 /// A server's name or IP address, and the addresses that it had at its last lookup.
 #[derive(Clone, Debug)]
-pub(crate) struct Host {
-    pub(crate) name: String,
-    pub(crate) port: u16,
-    pub(crate) addresses: Vec<SocketAddr>,
+#[doc(hidden)]
+pub struct Host {
+    #[doc(hidden)]
+    pub name: String,
+    #[doc(hidden)]
+    pub port: u16,
+    #[doc(hidden)]
+    pub addresses: Vec<SocketAddr>,
 }
 
 impl Host {
@@ -96,7 +101,8 @@ pub(super) fn look_up(hosts: &[Host], has_threads: bool) -> io::Result<Vec<Found
 }
 
 /// Any local address. As a server's address, it stands for a name that has none, and reaches nobody.
-pub(crate) const fn unspecified(is_ipv4: bool) -> SocketAddr {
+#[doc(hidden)]
+pub const fn unspecified(is_ipv4: bool) -> SocketAddr {
     SocketAddr::new(if is_ipv4 { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) }, 0)
 }
 
@@ -111,7 +117,8 @@ struct Server {
 
 /// Keeps the addresses of a [`Cluster`] current. The default has no names, and leaves them as they are.
 #[derive(Debug, Default)]
-pub(crate) struct Names {
+#[doc(hidden)]
+pub struct Names {
     servers: Vec<Server>,
     /// `LocalTime::NEVER` if no thread may be started.
     look_up_at: LocalTime,
@@ -150,7 +157,8 @@ impl Names {
 
     /// Where to send a datagram for `server` now. Never blocks.
     #[inline]
-    pub(crate) fn route(&mut self, cluster: &mut Cluster, server: ServerId, now: LocalTime) -> SocketAddr {
+    #[doc(hidden)]
+    pub fn route(&mut self, cluster: &mut Cluster, server: ServerId, now: LocalTime) -> SocketAddr {
         if server.index() < self.servers.len() {
             self.collect(cluster);
             self.on_send(&mut cluster.servers[server.index()], server.index(), now);
@@ -231,8 +239,8 @@ impl Names {
     }
 
     /// For a caller that asks all servers with sockets and retries of its own: notes which of them have replied.
-    #[cfg(feature = "server")]
-    pub(crate) fn on_round(&mut self, cluster: &mut Cluster, replied: impl Iterator<Item = bool>) {
+    #[doc(hidden)]
+    pub fn on_round(&mut self, cluster: &mut Cluster, replied: impl Iterator<Item = bool>) {
         self.collect(cluster);
         for (at, _) in replied.enumerate().take(self.servers.len()).filter(|(_, has_replied)| !has_replied) {
             self.on_silence(&mut cluster.servers[at], at, clock::monotonic());
@@ -241,7 +249,8 @@ impl Names {
 
     /// Notes a reply of the client's own cluster.
     #[inline]
-    pub(crate) fn on_reply(&mut self, server: ServerId) {
+    #[doc(hidden)]
+    pub fn on_reply(&mut self, server: ServerId) {
         if let Some(server) = self.servers.get_mut(server.index()) {
             server.unanswered = 0;
         }
@@ -260,8 +269,9 @@ impl Drop for Names {
 
 #[cfg(test)]
 mod tests {
+    use ordain_wire::auth::PrincipalKey;
+
     use super::*;
-    use crate::wire::auth::PrincipalKey;
 
     fn at(last: u8) -> SocketAddr {
         ([127, 0, 0, last], 1).into()

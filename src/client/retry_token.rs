@@ -1,12 +1,12 @@
 //! The retry token: what a Tx host keeps with a transaction's id, to make retries idempotent.
 //!
-//! **Not here**: how it travels ([`crate::wire::since`]).
+//! **Not here**: how it travels ([`ordain_wire::since`]).
 
 use std::error::Error;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::types::{Instance, OrderNo};
+use ordain_types::{Instance, OrderNo};
 
 /// Makes a transaction's retries idempotent, even from another client or after a restart. It holds an order number from
 /// before the transaction's first attempt.
@@ -84,7 +84,7 @@ impl fmt::Display for RetryTokenError {
 
 impl Error for RetryTokenError {}
 
-debug_as_text!(RetryTokenError);
+ordain_types::debug_as_text!(RetryTokenError);
 
 #[cfg(test)]
 mod tests {

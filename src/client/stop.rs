@@ -8,17 +8,18 @@ use std::io;
 use std::net::UdpSocket;
 use std::time::Duration;
 
+use ordain_os::clock;
+use ordain_types::{Instance, LocalTime, SERVERS_MAX, ServerId, SessionId, Span};
+use ordain_wire::auth::{NameError, principal_id};
+use ordain_wire::client::{ToClient, parse_to_client};
+use ordain_wire::stop::Stop;
+use ordain_wire::{
+    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Opened, PAYLOAD_MAX, PAYLOAD_MIN, body_max, open_server, seal_client,
+};
+
 use super::cluster::Cluster;
 use super::instance_quorum::InstanceVotes;
 use super::query::Reader;
-use crate::engine::clock;
-use crate::types::{Instance, LocalTime, SERVERS_MAX, ServerId, SessionId, Span};
-use crate::wire::auth::{NameError, principal_id};
-use crate::wire::client::{ToClient, parse_to_client};
-use crate::wire::stop::Stop;
-use crate::wire::{
-    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Opened, PAYLOAD_MAX, PAYLOAD_MIN, body_max, open_server, seal_client,
-};
 
 /// How long to wait for a server's first reply.
 pub const REPLY_TIMEOUT: Span = Span::secs(2);
@@ -70,7 +71,8 @@ pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
 }
 
 /// Stops the servers that are known to be the cluster's own. The others are sent nothing, and count as silent.
-pub(crate) fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Result<Vec<Outcome>> {
+#[doc(hidden)]
+pub fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Result<Vec<Outcome>> {
     let principal = principal_id(&cluster.name).map_err(|error: NameError| io::Error::other(error.to_string()))?;
     let first = cluster.servers.first().ok_or(io::ErrorKind::InvalidInput)?;
     let socket = UdpSocket::bind(cluster.bind_address(*first))?;

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use crate::types::Span;
+use ordain_types::Span;
 
 /// Silence is reported after the first of these times, and again after each second one.
 const SILENCE: (Span, Span) = (Span::secs(10), Span::secs(60));

@@ -4,7 +4,7 @@
 //! known at every instant. **Invariants**: the rule depends only on the host's oscillator; without faults it adds a
 //! constant. **Not here**: enabling the faults (`server`).
 
-use crate::types::Reading;
+use ordain_types::Reading;
 
 /// Readings begin here, so that an oscillator can be far behind.
 const BASE: u64 = 1 << 60;

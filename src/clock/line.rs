@@ -4,7 +4,7 @@
 //! **Invariants**: the line is continuous at a bend; a slew ends by itself, even if no further message arrives.
 //! **Limits**: a slew of [`SLEW_MAX_PPB`]. **Not here**: where the line shall go (`machine`).
 
-use crate::types::{Reading, Span, Timestamp};
+use ordain_types::{Reading, Span, Timestamp};
 
 /// Rates are in parts per billion.
 pub(super) const BILLION: i128 = 1_000_000_000;

@@ -8,13 +8,14 @@
 //! A trusted server follows only lower ids and no server follows an untrusted one, so there are no cycles.
 //! **Limits**: a peer is answered once in [`ANSWER_EVERY`]. **Not here**: the arithmetic of readings (`peer_offset`).
 
+use ordain_types::{Incarnation, Reading, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, majority_of};
+use ordain_wire::clock::{DelayRequest, FollowUp, Sync};
+
 use super::line::{Line, SLEW_MAX_PPB, part};
 use super::mutations::OmittedTerm;
 use super::peer::{Peer, PeerTime};
 use super::peer_offset::{Drift, Exchange, Outcome, half};
 pub use super::types::{Counters, Now, Reason, Role, Settings, Standing};
-use crate::types::{Incarnation, Reading, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, majority_of};
-use crate::wire::clock::{DelayRequest, FollowUp, Sync};
 
 /// The interval between requests while the clock is not trusted.
 const UNTRUSTED_INTERVAL: Span = Span::millis(10);
@@ -140,7 +141,7 @@ impl Clock {
     }
 
     /// What an untrusted clock stamps with: the [floor](Self::floor), or else the guess.
-    pub(crate) fn rough(&self) -> Option<(Timestamp, Reading)> {
+    pub fn rough(&self) -> Option<(Timestamp, Reading)> {
         self.floor.or(self.guess)
     }
 

@@ -15,4 +15,4 @@ pub enum OmittedTerm {
 }
 
 /// Which part, if any, is left out.
-pub type Mutation = crate::types::Mutated<OmittedTerm>;
+pub type Mutation = ordain_types::Mutated<OmittedTerm>;

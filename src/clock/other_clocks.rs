@@ -9,8 +9,9 @@
 //! **Limits**: timestamps older than the last two stretches of 50 ms are not converted.
 //! **Not here**: reading the clocks (`engine`), which events are stamped (`server`).
 
+use ordain_types::{Look, Reading, Span, Timestamp};
+
 use super::line::{BILLION, part};
-use crate::types::{Look, Reading, Span, Timestamp};
 
 /// A new line is started after this time.
 const STRETCH: Span = Span::millis(50);

@@ -2,9 +2,10 @@
 //!
 //! **Not here**: the arithmetic of readings (`peer_offset`), and whom to follow (`machine`).
 
+use ordain_types::{Incarnation, Reading, RoundTrip, ServerId, Span, Timestamp};
+
 use super::peer_offset::{Drift, Exchange, PeerOffset};
 use super::requests::Requests;
-use crate::types::{Incarnation, Reading, RoundTrip, ServerId, Span, Timestamp};
 
 /// What a peer said of its cluster time.
 #[derive(Clone, Copy, Debug)]

@@ -14,9 +14,10 @@
 //! on it.
 //! **Not here**: who is followed, what time it is (`machine`).
 
+use ordain_types::{Reading, Span};
+
 use super::line::BILLION;
 use super::mutations::{Mutation, OmittedTerm};
-use crate::types::{Reading, Span};
 
 /// Readings through which the line is fitted.
 pub(super) const SAMPLES: usize = 32;

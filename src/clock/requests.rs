@@ -4,8 +4,9 @@
 //! **Invariants**: a request is answered once at most, and never after a later one.
 //! **Limits**: [`OPEN_MAX`] requests, each for [`RoundTrip::MAX`]. An older one counts as lost.
 
+use ordain_types::{Reading, RoundTrip};
+
 use super::loss::Loss;
-use crate::types::{Reading, RoundTrip};
 
 const OPEN_MAX: usize = 64;
 

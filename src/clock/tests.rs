@@ -8,13 +8,15 @@
 //! Each server is within its eps of the reference it follows. Cluster time never steps while it is trusted.
 //! **Not checked**: the clock that jumped, until it noticed; a liar's.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use ordain_types::{Incarnation, Reading, ServerId, Span, Timestamp};
+use ordain_wire::clock::{DelayRequest, FollowUp, Sync};
+
 use super::fault_injection::Hook;
 use super::machine::{Clock, Now, Role, Settings};
 use super::mutations::{Mutation, OmittedTerm};
-use crate::types::{Incarnation, Reading, ServerId, Span, Timestamp};
-use crate::wire::clock::{DelayRequest, FollowUp, Sync};
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 
 const MS: u64 = 1_000_000;
 const US: u64 = 1_000;

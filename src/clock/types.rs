@@ -2,8 +2,9 @@
 //!
 //! **Not here**: what it does (`machine`).
 
+use ordain_types::{Reading, ServerId, Span, Timestamp};
+
 use super::mutations::Mutation;
-use crate::types::{Reading, ServerId, Span, Timestamp};
 
 /// The settings that a clock is constructed with.
 #[derive(Clone, Copy, Debug)]

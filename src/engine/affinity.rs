@@ -5,13 +5,11 @@
 //! allowed, and a refusal must be reported. **Invariants**: a refusal never fails the start; the result is a [`Placement`]
 //! to be logged. **Limits**: one processor per thread. **Not here**: isolating processors (tuning).
 
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
-
-use crate::types::Span;
+use ordain_types::Span;
 
 /// To the scheduler, process 0 is the calling thread.
 const THIS_THREAD: Pid = Pid::from_raw(0);
@@ -83,7 +81,7 @@ fn pin(cpu: usize) -> bool {
 }
 
 /// Calls `spawn` so that the threads it starts stay off the processors `taken`, unless no other is allowed.
-pub(crate) fn away_from<T>(taken: &[usize], spawn: impl FnOnce() -> T) -> T {
+pub fn away_from<T>(taken: &[usize], spawn: impl FnOnce() -> T) -> T {
     let Ok(allowed) = sched_getaffinity(THIS_THREAD) else { return spawn() };
     let mut others = allowed;
     // The kernel refuses an empty mask.
@@ -136,7 +134,7 @@ pub fn cpus() -> usize {
 
 /// Whether `cpu` is reserved for pinned threads: the kernel isolates it, or it lies outside this thread's affinity mask
 /// and pinning to it is allowed. [`cpus`] does not count such a processor as spare.
-pub(crate) fn is_set_apart(cpu: usize) -> bool {
+pub fn is_set_apart(cpu: usize) -> bool {
     let is_in_mask = allowed_cpus().is_none_or(|mask| mask.contains(&cpu));
     let isolated = std::fs::read_to_string("/sys/devices/system/cpu/isolated").unwrap_or_default();
     let is_isolated = isolated.trim().split(',').any(|run| {

@@ -11,14 +11,13 @@
 //! **Limits**: sockets are given at construction; payloads are at most [`Io::payload_max`].
 //! **Not here**: creating sockets (`net`), routing datagrams to roles (`worker`).
 
-use std::fmt;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::{fmt, io};
 
-use super::net::Drops;
+use ordain_os::net::Drops;
 /// A backend's counters of work and errors since its start.
-pub use crate::stats::metrics::IoCounters as Counters;
-use crate::types::{LocalTime, Timestamp};
+pub use ordain_stats::metrics::IoCounters as Counters;
+use ordain_types::{LocalTime, Timestamp};
 
 /// Identifies a worker's socket by its index in the list that the backend was created with.
 ///

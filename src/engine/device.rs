@@ -15,9 +15,8 @@ use std::os::fd::{AsRawFd as _, RawFd};
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 use nix::time::ClockId;
-
-use super::clock;
-use crate::types::{Look, Timestamp};
+use ordain_os::clock;
+use ordain_types::{Look, Timestamp};
 
 const ETHTOOL_GRINGPARAM: u32 = 0x10;
 const ETHTOOL_GCHANNELS: u32 = 0x3c;
@@ -91,8 +90,7 @@ impl DeviceClock {
     }
 
     /// Uses a system clock instead of a device's, for tests.
-    #[cfg(test)]
-    pub(crate) fn played_by(id: libc::clockid_t) -> Self {
+    pub fn played_by(id: libc::clockid_t) -> Self {
         Self { _file: None, id }
     }
 

@@ -86,7 +86,7 @@ pub fn advise() -> Advised {
 /// so this takes no more memory. A refusal is logged, as a warning if the host has swap.
 ///
 /// This affects the whole process. Call it once its threads run.
-pub(crate) fn lock() {
+pub fn lock() {
     let mut flags = MlockAllFlags::MCL_CURRENT | MlockAllFlags::from_bits_retain(libc::MCL_ONFAULT);
     // Under a limit, locking later mappings too could make an allocation fail.
     flags.set(MlockAllFlags::MCL_FUTURE, lock_limit() == RLIM_INFINITY);

@@ -7,13 +7,14 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
+use ordain_os::net::Socket;
+use ordain_types::enum_with_text;
+
 use super::backend::Backend;
-use super::net::Socket;
 use super::uring::{Uring, UringConfig, UringError};
 use super::waker::Sleeper;
 pub use super::xdp::XdpError;
 use super::xdp::{self, Bypass, Xdp};
-use crate::types::macros::enum_with_text;
 
 enum_with_text! {
     /// How datagrams travel between the network device and a worker.
@@ -33,7 +34,7 @@ enum_with_text! {
 
 impl Path {
     /// Checks what can be known without changing the device, which a running server may be using.
-    pub(crate) fn check(self, local: SocketAddr, peer: Option<SocketAddr>) -> Result<(), XdpError> {
+    pub fn check(self, local: SocketAddr, peer: Option<SocketAddr>) -> Result<(), XdpError> {
         if self == Self::AfXdp { xdp::find_device(local, peer) } else { Ok(()) }
     }
 }

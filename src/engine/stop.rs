@@ -6,15 +6,13 @@
 //! **Limits**: requesting takes a lock; checking does not. **Not here**: signals; the code that catches one calls
 //! `request`.
 
-use std::sync::Mutex;
-use std::sync::PoisonError;
+use std::sync::{Mutex, PoisonError};
 
 use super::sync::{AtomicU64, Ordering};
 use super::waker::Waker;
 
 const RUNNING: u64 = 0;
 const REQUESTED: u64 = 1;
-#[cfg(feature = "server")]
 const WITH_ALL: u64 = 2;
 const FORCED: u64 = 3;
 
@@ -41,14 +39,12 @@ impl Stop {
     }
 
     /// Like [`Self::request`], as part of a stop of the whole cluster: no role stays for the sake of other servers.
-    #[cfg(feature = "server")]
-    pub(crate) fn request_with_all(&self) {
+    pub fn request_with_all(&self) {
         self.raise(WITH_ALL);
     }
 
     /// Whether the whole cluster stops.
-    #[cfg(feature = "server")]
-    pub(crate) fn is_with_all(&self) -> bool {
+    pub fn is_with_all(&self) -> bool {
         // Relaxed: as in `is_requested`.
         self.0.state.load(Ordering::Relaxed) == WITH_ALL
     }
@@ -91,7 +87,7 @@ impl Stop {
 #[cfg(test)]
 mod tests {
     use super::Stop;
-    use crate::engine::waker::Sleeper;
+    use crate::waker::Sleeper;
 
     #[test]
     fn force_outranks_request_and_wakes() {

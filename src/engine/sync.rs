@@ -5,16 +5,13 @@
 //! the same sources beside another `sync`. **Invariants**: every `Ordering` used with these names its partner.
 //! **Not here**: locks; the hot path has none.
 
-pub(crate) use std::sync::{
-    Arc,
-    atomic::{AtomicU8, AtomicUsize},
-};
+pub use std::sync::Arc;
+/// For metrics and flags that order nothing else; models leave them out.
+pub use std::sync::atomic::AtomicU64;
+pub use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 
 /// A hint, which models leave out.
-pub(crate) use crate::types::prefetch::prefetch_start;
-/// For metrics and flags that order nothing else; models leave them out.
-pub(crate) use std::sync::atomic::AtomicU64;
-pub(crate) use std::sync::atomic::Ordering;
+pub(crate) use ordain_types::prefetch::prefetch_start;
 
 /// `core`'s cell with loom's interface.
 #[derive(Debug, Default)]

@@ -12,9 +12,8 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd as _;
 
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, TimestampingFlag, recvmsg, setsockopt, sockopt};
-
-use super::{clock, net, route};
-use crate::types::Timestamp;
+use ordain_os::{clock, net, route};
+use ordain_types::Timestamp;
 
 /// Longest datagram.
 pub const PAYLOAD_MAX: usize = 512;
@@ -68,7 +67,7 @@ impl TxTimestampSocket {
     }
 
     /// The same from `source`, an address of this host.
-    pub(crate) fn send_from(&mut self, source: Option<IpAddr>, to: SocketAddr, data: &[u8]) -> Option<u32> {
+    pub fn send_from(&mut self, source: Option<IpAddr>, to: SocketAddr, data: &[u8]) -> Option<u32> {
         if route::send(&self.socket, source, to, data).is_ok() {
             let number = self.sent;
             self.sent = self.sent.wrapping_add(1);

@@ -12,19 +12,19 @@
 //! **Limits**: [`ROUNDS_MAX`] rounds of role turns before datagrams leave; [`WorkerConfig::batch`] datagrams a turn.
 //! **Not here**: which roles there are and where (`server`).
 
-use std::fmt;
-use std::io;
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
+use std::{fmt, io};
+
+use ordain_os::clock;
+use ordain_stats as stats;
+use ordain_stats::file::{Owner, View};
+use ordain_stats::metrics::WorkerCounters;
+use ordain_types::{LocalTime, Reading, Span};
 
 use super::affinity::{Placement, cpus, place, shorten_slice};
 use super::backend::{Backend, Counters, Io, Received, SocketId};
-use super::clock;
 use super::stop::Stop;
-use crate::stats;
-use crate::stats::file::{Owner, View};
-use crate::stats::metrics::WorkerCounters;
-use crate::types::{LocalTime, Reading, Span};
 
 /// Maximum number of rounds of role turns before queued datagrams are sent.
 pub const ROUNDS_MAX: usize = 4;

@@ -4,8 +4,8 @@
 //! replicated and recorded at every server, and each step of a history is looked up, encoded and sent. Both are known
 //! on arrival, so a request is charged before any work is done for it.
 //! **Limits**: a history counts as deep as it is asked for, even if the participant has fewer transactions.
-use crate::wire::answer::STEP_LEN;
-use crate::wire::frame::entry_len;
+use ordain_wire::answer::STEP_LEN;
+use ordain_wire::frame::entry_len;
 
 /// A request costs one, and one more for each this many bytes.
 const UNIT: usize = 512;
@@ -17,7 +17,7 @@ const DATA_UNIT: usize = 256;
 
 /// The cost of a request: 1 for 3 participants with history 4, and 57 for the largest without data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Cost {
+pub struct Cost {
     /// What it costs beyond an ordinary request.
     extra: u16,
 }
@@ -29,14 +29,14 @@ impl Cost {
     /// Of a request with this many participants and histories of this depth.
     #[inline(always)]
     #[expect(clippy::cast_possible_truncation, reason = "a request has at most 64 participants")]
-    pub(crate) const fn of(participants: usize, depth: u8) -> Self {
+    pub const fn of(participants: usize, depth: u8) -> Self {
         Self { extra: (participants as u8 as usize * (PARTICIPANT + depth as usize * STEP_LEN) / UNIT) as u16 }
     }
 
     /// The same for a request that also has this many bytes of data.
     #[inline(always)]
     #[expect(clippy::cast_possible_truncation, reason = "a request has at most 1,024 bytes of data")]
-    pub(crate) const fn with_data(self, len: usize) -> Self {
+    pub const fn with_data(self, len: usize) -> Self {
         Self { extra: self.extra.wrapping_add((len / DATA_UNIT) as u16) }
     }
 

@@ -15,8 +15,9 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use ordain_types::{LocalTime, Principal, Span};
+
 use super::cost::Cost;
-use crate::types::{LocalTime, Principal, Span};
 
 /// Principals with a share of their own.
 pub const PRINCIPALS: usize = 4_096;

@@ -15,10 +15,11 @@ use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use ordain_types::{LocalTime, Principal, Span};
+use ordain_wire::frame::entry_len;
+
 use super::shares::Share;
 use super::{Control, Cost, Settings};
-use crate::types::{LocalTime, Principal, Span};
-use crate::wire::frame::entry_len;
 
 const STEP: u64 = 50_000;
 const SERVERS: usize = 3;

@@ -23,8 +23,9 @@
 //!
 //! **Not here**: whose requests they are (`shares`).
 
+use ordain_types::{LocalTime, Span};
+
 use super::View;
-use crate::types::{LocalTime, Span};
 
 /// How often the window is updated.
 pub const INTERVAL: Span = Span::millis(4);

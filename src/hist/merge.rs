@@ -12,10 +12,10 @@ use std::io;
 use std::path::PathBuf;
 
 use hdrhistogram::Histogram;
+use ordain_types::{Span, Timestamp};
 
 use super::read::{Item, ReadError, Reader, Row};
 use super::write::Writer;
-use crate::types::{Span, Timestamp};
 
 /// Length of a row.
 const ROW: Span = Span::secs(1);
@@ -74,7 +74,7 @@ pub fn merge(paths: &[PathBuf], out: File) -> Result<Merged, MergeError> {
 }
 
 /// Merges what `readers` return into an empty file.
-pub(crate) fn merge_from(readers: Vec<Reader>, out: File) -> Result<Merged, MergeError> {
+pub fn merge_from(readers: Vec<Reader>, out: File) -> Result<Merged, MergeError> {
     let mut sources = readers.into_iter().map(Source::new).collect::<Result<Vec<_>, _>>()?;
     let base = sources.iter().filter_map(Source::at).min().unwrap_or_default();
     let mut writer = Writer::begin(out, base)?;
@@ -123,8 +123,8 @@ fn add(open: &mut Open, base: Timestamp, row: Row) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hist::histogram;
-    use crate::hist::series::Log;
+    use crate::histogram;
+    use crate::series::Log;
 
     #[test]
     fn rows_of_one_second_become_one_and_nothing_is_lost() {

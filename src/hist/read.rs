@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use flate2::bufread::MultiGzDecoder;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::Deserializer;
+use ordain_types::{Span, Timestamp};
 
 use super::decode::{self, SHORT};
-use crate::types::{Span, Timestamp};
 
 /// Maximum line length. Even a five-digit histogram with a value in every bucket is shorter.
 const LINE_MAX: usize = 64 << 20;
@@ -379,8 +379,8 @@ mod tests {
     use std::io::Cursor;
 
     use super::*;
-    use crate::hist::histogram;
-    use crate::hist::write::Writer;
+    use crate::histogram;
+    use crate::write::Writer;
 
     /// A log of three rows with ten values each (k ms in row k), and an event during the second row.
     fn log() -> Vec<u8> {

@@ -10,11 +10,12 @@ use std::io::Seek as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use ordain_types::Timestamp;
+
 use super::read::{Filter, ReadError, Reader};
 use super::series::{Log, Point};
 use super::tee::{self, Tee};
 use super::time::{Time, is_dated, utc};
-use crate::types::Timestamp;
 
 /// How rows without a tag are asked for.
 const UNTAGGED: &str = "-";
@@ -22,21 +23,21 @@ const UNTAGGED: &str = "-";
 const TAGS_LISTED: usize = 20;
 
 /// A log that was read once, and can be read again.
-pub(crate) struct Source {
+pub struct Source {
     pub(crate) path: PathBuf,
     file: File,
     /// All of it.
-    pub(crate) log: Log,
+    pub log: Log,
     /// Zero bytes that were skipped.
-    pub(crate) zeros: u64,
+    pub zeros: u64,
     /// Where the rows before the first header count from, if others have a header: they end where those begin.
-    pub(crate) assumed_base: Option<Timestamp>,
+    pub assumed_base: Option<Timestamp>,
     filter: Filter,
 }
 
 impl Source {
     /// Reads a log.
-    pub(crate) fn read(path: &Path) -> Result<Self, ReadError> {
+    pub fn read(path: &Path) -> Result<Self, ReadError> {
         let fail = |source| ReadError::File { path: path.to_owned(), source };
         let mut file = File::open(path).map_err(fail)?;
         let input = file.try_clone().map_err(fail)?;
@@ -59,27 +60,27 @@ impl Source {
     }
 
     /// Reads the chosen part from its beginning.
-    pub(crate) fn reader(&self) -> Result<Reader, ReadError> {
+    pub fn reader(&self) -> Result<Reader, ReadError> {
         let again = self.file.try_clone().and_then(|mut file| file.rewind().map(|()| file));
         let again = again.map_err(|source| ReadError::File { path: self.path.clone(), source })?;
         Ok(Reader::unpacking(&self.path, again)?.only(self.filter.clone(), self.assumed_base))
     }
 
     /// The chosen part, in the order of time: rotated logs may have been joined in any order.
-    pub(crate) fn into_chosen(self) -> Result<Log, ReadError> {
+    pub fn into_chosen(self) -> Result<Log, ReadError> {
         let mut log = if self.filter == Filter::default() { self.log } else { Log::of(&mut self.reader()?)? };
         log.series.iter_mut().for_each(|series| series.points.sort_by_key(|point| point.at));
         Ok(log)
     }
 
     /// Whether any row was chosen.
-    pub(crate) fn has_chosen(&self) -> bool {
+    pub fn has_chosen(&self) -> bool {
         let chosen = self.log.series.iter().filter(|series| self.filter.has_tag(series.tag.as_deref()));
         chosen.flat_map(|series| &series.points).any(|point| self.filter.has_row(point.at, point.length))
     }
 
     /// The time that its first rows count from; the first row's own, if rows have the wall clock.
-    pub(crate) fn beginning(&self) -> Timestamp {
+    pub fn beginning(&self) -> Timestamp {
         let base = |point: &Point| match Timestamp::new(point.start.get()) {
             start if is_dated(start) => point.at,
             start => Timestamp::new(point.at.since(start).get()),
@@ -97,7 +98,7 @@ impl Source {
     }
 
     /// What it holds, for somebody who asked for something else.
-    pub(crate) fn contents(&self, zero: Timestamp) -> String {
+    pub fn contents(&self, zero: Timestamp) -> String {
         let path = self.path.display();
         let Some(Range { start, end }) = self.extent() else { return format!("{path} has no row") };
         let seconds = |at: Timestamp| std::time::Duration::from_nanos(at.since(zero).get()).as_secs_f64();
@@ -113,11 +114,11 @@ impl Source {
 
 /// What was asked for.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Selection {
-    pub(crate) from: Option<Time>,
-    pub(crate) to: Option<Time>,
+pub struct Selection {
+    pub from: Option<Time>,
+    pub to: Option<Time>,
     /// None means all.
-    pub(crate) tags: Vec<String>,
+    pub tags: Vec<String>,
 }
 
 impl Selection {
@@ -128,7 +129,7 @@ impl Selection {
 
     /// Chooses the rows of each log, whose times count from its entry in `zeros`. The error says why no row is left,
     /// and what there is.
-    pub(crate) fn apply(&self, sources: &mut [Source], zeros: &[Timestamp]) -> Result<(), String> {
+    pub fn apply(&self, sources: &mut [Source], zeros: &[Timestamp]) -> Result<(), String> {
         self.choose(sources, zeros).map_err(|why| {
             let contents: Vec<String> = sources.iter().zip(zeros).map(|(log, zero)| log.contents(*zero)).collect();
             format!("{why}: {}", contents.join("; "))

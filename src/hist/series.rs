@@ -6,9 +6,9 @@
 use std::path::Path;
 
 use hdrhistogram::Histogram;
+use ordain_types::{Span, Timestamp};
 
 use super::read::{Item, ReadError, Reader, Row};
-use crate::types::{Span, Timestamp};
 
 /// A row without its histogram.
 #[derive(Clone, Copy, Debug)]
@@ -165,7 +165,7 @@ mod tests {
     fn points_of_a_row_are_those_of_its_histogram() {
         let mut random = fastrand::Rng::with_seed(3);
         for count in [0, 1, 2, 99, 100, 101, 12_345, 200_000] {
-            let mut recorded = crate::hist::histogram();
+            let mut recorded = crate::histogram();
             (0..count).for_each(|_| recorded.record(random.u64(1_000..50_000_000)).unwrap());
             let mut want = [0.5, 0.9, 0.99, 0.999, 0.9999, 1.0].map(|share| recorded.value_at_quantile(share));
             want[5] = recorded.max();

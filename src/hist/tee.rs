@@ -7,9 +7,9 @@ use std::fs::File;
 use std::io::{self, Read, Write as _};
 
 /// Reads `input`, and appends every byte to `copy`.
-pub(crate) struct Tee {
-    pub(crate) input: File,
-    pub(crate) copy: File,
+pub struct Tee {
+    pub input: File,
+    pub copy: File,
 }
 
 impl Read for Tee {
@@ -21,7 +21,7 @@ impl Read for Tee {
 }
 
 /// An empty file for the copy, which vanishes when it is closed.
-pub(crate) fn copy() -> io::Result<File> {
+pub fn copy() -> io::Result<File> {
     tempfile::tempfile().map_err(not_copied)
 }
 

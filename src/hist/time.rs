@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::types::{Span, Timestamp};
+use ordain_types::{Span, Timestamp};
 
 const SECOND: u64 = 1_000_000_000;
 const DAY: u64 = 86_400 * SECOND;
@@ -10,7 +10,7 @@ const YEARS: Range<u64> = 1970..2500;
 
 /// A time in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Time {
+pub enum Time {
     /// So long after the beginning.
     After(Span),
     /// So long after midnight, on the day that the logs cover.
@@ -21,7 +21,7 @@ pub(crate) enum Time {
 
 impl Time {
     /// Reads `14:03`, `14:03:20.5` or `2026-12-26T14:03:20Z`.
-    pub(crate) fn of_clock(text: &str) -> Option<Self> {
+    pub fn of_clock(text: &str) -> Option<Self> {
         let text = text.trim_end_matches("UTC").trim_end().trim_end_matches('Z');
         let Some((date, time)) = text.split_once(['T', ' ']) else { return of_day(text).map(Self::OfDay) };
         let date: Vec<u64> = date.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
@@ -75,12 +75,12 @@ const fn days(year: u64, month: u64) -> u64 {
 }
 
 /// Whether a time is by the wall clock. Without a header, rows count from 0, which would be in 1970.
-pub(crate) const fn is_dated(at: Timestamp) -> bool {
+pub const fn is_dated(at: Timestamp) -> bool {
     at.get() > 365 * DAY
 }
 
 /// Writes a time as [`Time::of_clock`] reads it.
-pub(crate) fn utc(at: Timestamp) -> String {
+pub fn utc(at: Timestamp) -> String {
     let (mut year, mut month, mut day) = (YEARS.start, 1, at.get() / DAY);
     while day >= days(year, month) {
         day -= days(year, month);

@@ -17,8 +17,7 @@ use flate2::write::ZlibEncoder;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::{Serializer as _, V2Serializer};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-
-use crate::types::{Span, Timestamp};
+use ordain_types::{Span, Timestamp};
 
 /// The first word of a compressed histogram in HdrHistogram's encoding V2.
 const COMPRESSED: u32 = 0x1c84_9314;
@@ -113,7 +112,7 @@ impl Writer {
     }
 
     /// The file that is written.
-    pub(crate) const fn file(&self) -> &File {
+    pub const fn file(&self) -> &File {
         &self.file
     }
 
@@ -146,7 +145,7 @@ impl Writer {
 }
 
 /// Makes every write to a regular file go to its end, so that a truncation leaves no hole. Returns whether it is so.
-pub(crate) fn append_only(file: &File) -> bool {
+pub fn append_only(file: &File) -> bool {
     let append = |flags| fcntl(file, FcntlArg::F_SETFL(OFlag::from_bits_retain(flags) | OFlag::O_APPEND));
     file.metadata().is_ok_and(|found| found.is_file()) && fcntl(file, FcntlArg::F_GETFL).and_then(append).is_ok()
 }

@@ -13,7 +13,7 @@ use super::storage::Volume;
 
 impl<S: Volume> Journal<S> {
     /// Moves the files to a directory beside them, and returns that if there were any. This journal is then empty.
-    pub(crate) fn move_aside(&mut self) -> Result<Option<PathBuf>, JournalError> {
+    pub fn move_aside(&mut self) -> Result<Option<PathBuf>, JournalError> {
         let dir = self.path();
         let storage = self.forget();
         for (file, len) in storage.list().unwrap_or_default() {

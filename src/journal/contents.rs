@@ -1,20 +1,20 @@
 //! Sums up the records of a journal, without replaying them.
 
-use crate::protocol::journal::record::{Kind, Record};
-use crate::types::{Epoch, Instance, OrderNo, Timestamp};
-use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
-use crate::wire::snapshot::{Row, rows};
+use ordain_protocol::journal::record::{Kind, Record};
+use ordain_types::{Epoch, Instance, OrderNo, Timestamp};
+use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
+use ordain_wire::snapshot::{Row, rows};
 
 /// A checkpoint, and what follows its beginning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Contents {
-    pub(crate) instance: Option<Instance>,
+pub struct Contents {
+    pub instance: Option<Instance>,
     /// The latest epoch that was installed.
-    pub(crate) epoch: Option<Epoch>,
+    pub epoch: Option<Epoch>,
     /// The last order number in the checkpoint's ledger.
-    pub(crate) last_order: Option<OrderNo>,
-    pub(crate) frames: u64,
-    pub(crate) entries: u64,
+    pub last_order: Option<OrderNo>,
+    pub frames: u64,
+    pub entries: u64,
     /// The largest timestamp of an entry, and of one that was delivered.
     pub(super) max_ts: Timestamp,
     pub(super) delivered_ts: Timestamp,

@@ -23,13 +23,13 @@ use nix::fcntl::{
 };
 use nix::sys::stat::Mode;
 use nix::unistd::{UnlinkatFlags, geteuid, unlinkat};
+use ordain_hist::time::utc;
+use ordain_os::clock;
 
 use super::error::JournalError;
 use super::format::{file_name, file_number};
 use super::space::{self, ASIDE, free_bytes};
 use super::storage::{Storage, Volume};
-use crate::engine::clock;
-use crate::hist::time::utc;
 
 const SEGMENTS: &str = "segments";
 /// What `segments` is called while its files are being removed.
@@ -42,7 +42,7 @@ static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
 
 /// Shows another thread that a disk is slow, and not frozen.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Progress(Arc<AtomicBool>);
+pub struct Progress(Arc<AtomicBool>);
 
 impl Progress {
     fn note<T>(&self, result: T) -> T {
@@ -52,7 +52,7 @@ impl Progress {
     }
 
     /// Whether a read or a sync has ended since the last call.
-    pub(crate) fn take(&self) -> bool {
+    pub fn take(&self) -> bool {
         // Relaxed: the flag guards no other data; its partner is the store in `note`.
         self.0.swap(false, Ordering::Relaxed)
     }
@@ -60,7 +60,7 @@ impl Progress {
 
 /// The directory of a journal. It is created with its first file.
 #[derive(Debug)]
-pub(crate) struct Dir {
+pub struct Dir {
     path: PathBuf,
     /// `path`, if it exists. A writer holds its lock.
     top: Option<File>,
@@ -87,7 +87,7 @@ struct Current {
 
 impl Dir {
     /// Opens the journal in `path` for writing, and locks out other writers until it is dropped. Creates nothing.
-    pub(crate) fn open(path: &Path) -> Result<Self, JournalError> {
+    pub fn open(path: &Path) -> Result<Self, JournalError> {
         let failed = |cause: io::Error| match cause.kind() {
             io::ErrorKind::WouldBlock => JournalError::InUse { dir: path.to_owned() },
             _ => JournalError::io(path, "open", cause),
@@ -98,7 +98,7 @@ impl Dir {
 
     /// Opens the journal in `path` for reading, and says whether a server has it open. `path` may also be `segments`
     /// itself, or a journal that was moved aside.
-    pub(crate) fn open_read_only(path: &Path) -> Result<(Self, bool), JournalError> {
+    pub fn open_read_only(path: &Path) -> Result<(Self, bool), JournalError> {
         let open = || {
             let top = if_exists(open_directory(path, 0))?;
             let mut dir = Self::with(path, top, OFlag::O_RDONLY)?;
@@ -122,12 +122,12 @@ impl Dir {
         Self { path, top: None, segments: None, name, progress, access, current: None, reused: BTreeSet::new() }
     }
 
-    pub(crate) fn reporting(self, progress: Progress) -> Self {
+    pub fn reporting(self, progress: Progress) -> Self {
         Self { progress, ..self }
     }
 
     /// The length of all files. A running server may rename one meanwhile.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.segments
             .iter()
             .flat_map(|(_, path)| space::entries(path))
@@ -137,7 +137,7 @@ impl Dir {
     }
 
     /// Allocates the holes that a sparse copy leaves in the files, and the blocks that a clone shares.
-    pub(crate) fn reserve(&mut self) -> io::Result<()> {
+    pub fn reserve(&mut self) -> io::Result<()> {
         for (file, len) in self.list_again()? {
             let (file, len) = (&self.file(file)?.file, u32::try_from(len).unwrap_or(u32::MAX));
             if file.metadata()?.blocks() * 512 < len.into() {

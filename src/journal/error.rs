@@ -4,14 +4,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
+use ordain_protocol::replica::recovery::RecoveryError;
+use ordain_types::{Instance, ServerId};
 
 use super::format::{VERSION, file_name};
-use crate::protocol::replica::recovery::RecoveryError;
-use crate::types::{Instance, ServerId};
 
 /// Evidence that a journal has lost synced data. No crash or power cut leaves any of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Damage {
+pub enum Damage {
     #[error("file {} is missing", file_name(*.file))]
     MissingFile { file: u64 },
     #[error("file {} has no valid header", file_name(*.file))]
@@ -32,7 +32,7 @@ pub(crate) enum Damage {
 
 /// Why a journal cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum JournalError {
+pub enum JournalError {
     #[error("cannot {action} the journal in {}: {cause}; {}", .dir.display(), fix(.cause))]
     Io { dir: PathBuf, action: &'static str, cause: io::Error },
     #[error(
@@ -81,7 +81,7 @@ pub(crate) enum JournalError {
 }
 
 impl JournalError {
-    pub(crate) fn of_recovery(dir: PathBuf, error: RecoveryError) -> Self {
+    pub fn of_recovery(dir: PathBuf, error: RecoveryError) -> Self {
         match error {
             RecoveryError::Servers { found, configured } => Self::Servers { dir, found, configured },
             RecoveryError::NoMemory { bytes } => Self::NoMemory { dir, bytes },
@@ -89,7 +89,7 @@ impl JournalError {
         }
     }
 
-    pub(crate) fn io(dir: &Path, action: &'static str, cause: io::Error) -> Self {
+    pub fn io(dir: &Path, action: &'static str, cause: io::Error) -> Self {
         Self::Io { dir: dir.to_owned(), action, cause }
     }
 }

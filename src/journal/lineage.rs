@@ -4,29 +4,29 @@
 //! **Invariants**: a lineage is never ahead of what is synced. It may lag by any amount, or be lost: then less is
 //! noticed, but no current journal is refused. **Not here**: its file (`server::startup::lineage_file`).
 
-use crate::protocol::journal::record::{Kind, Record};
-use crate::types::{Epoch, Incarnation, Instance};
-use crate::wire::config::ConfigBody;
-use crate::wire::snapshot::{Row, rows};
+use ordain_protocol::journal::record::{Kind, Record};
+use ordain_types::{Epoch, Incarnation, Instance};
+use ordain_wire::config::ConfigBody;
+use ordain_wire::snapshot::{Row, rows};
 
 /// An epoch whose configuration gives a state a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Vote {
-    pub(crate) instance: Instance,
-    pub(crate) epoch: Epoch,
+pub struct Vote {
+    pub instance: Instance,
+    pub epoch: Epoch,
 }
 
 /// A journal's identity, and where it ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub struct Mark {
     /// The random id in its files; 0 if there are none.
-    pub(crate) journal: u64,
+    pub journal: u64,
     /// All blocks since it was begun, released ones too.
-    pub(crate) blocks: u64,
+    pub blocks: u64,
     /// The nonce of the process that writes it, or did last.
-    pub(crate) writer: u64,
+    pub writer: u64,
     /// There is none unless its last configuration names one of its writers.
-    pub(crate) vote: Option<Vote>,
+    pub vote: Option<Vote>,
 }
 
 /// Follows the records, to know whether a journal holds a vote without replaying it.
@@ -62,18 +62,18 @@ impl Writers {
 
 /// Where a server's vote was last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Lineage {
-    pub(crate) vote: Vote,
+pub struct Lineage {
+    pub vote: Vote,
     /// 0: in memory only, with the journal off.
-    pub(crate) journal: u64,
-    pub(crate) blocks: u64,
+    pub journal: u64,
+    pub blocks: u64,
     /// The journal whose place this one has taken; 0 if none.
-    pub(crate) parent: u64,
+    pub parent: u64,
 }
 
 impl Lineage {
     /// The lineage once `mark` is synced. A journal without a vote takes no other's place, which may yet come back.
-    pub(crate) fn follow(before: Option<Self>, mark: Mark) -> Option<Self> {
+    pub fn follow(before: Option<Self>, mark: Mark) -> Option<Self> {
         let Mark { journal, blocks, vote: Some(vote), .. } = mark else { return before };
         let before = before.filter(|before| before.vote.instance == vote.instance && journal != 0);
         let parent = before.map_or(0, |before| if before.journal == journal { before.parent } else { before.journal });

@@ -12,7 +12,7 @@ const SECTOR: usize = Memory::SECTOR as usize;
 
 /// What a power cut does to the writes and name changes that are not synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Loss {
+pub enum Loss {
     /// All have reached the disk.
     Nothing,
     /// None has.
@@ -26,12 +26,12 @@ pub(crate) enum Loss {
 }
 
 impl Loss {
-    pub(crate) const ALL: [Self; 5] = [Self::Nothing, Self::All, Self::Tail, Self::Scattered, Self::Garbled];
+    pub const ALL: [Self; 5] = [Self::Nothing, Self::All, Self::Tail, Self::Scattered, Self::Garbled];
 }
 
 /// A handle to a disk. Its clones share the disk, so a test keeps one while a journal owns another.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Memory(Rc<RefCell<Disk>>);
+pub struct Memory(Rc<RefCell<Disk>>);
 
 #[derive(Clone, Debug, Default)]
 struct Disk {
@@ -57,17 +57,17 @@ enum Undo {
 
 impl Memory {
     /// An independent disk in the same state: a backup, to which a server can be set back.
-    pub(crate) fn copy(&self) -> Self {
+    pub fn copy(&self) -> Self {
         Self(Rc::new(RefCell::new(Disk { asides: Vec::new(), ..self.0.borrow().clone() })))
     }
 
     /// Lets so many more changes and syncs succeed, and all later ones fail. `None` repairs the disk.
-    pub(crate) fn fail_after(&self, steps: Option<u64>) {
+    pub fn fail_after(&self, steps: Option<u64>) {
         self.0.borrow_mut().steps_left = steps;
     }
 
     /// Makes reads of all files fail, also of those that are moved aside, or repairs that.
-    pub(crate) fn set_unreadable(&self, is_unreadable: bool) {
+    pub fn set_unreadable(&self, is_unreadable: bool) {
         let disk = &mut *self.0.borrow_mut();
         disk.is_unreadable = is_unreadable;
         disk.asides.iter().for_each(|aside| aside.set_unreadable(is_unreadable));
@@ -80,14 +80,14 @@ impl Memory {
     }
 
     /// Gives access to the files by number, to damage them. Nothing may be unsynced: cut the power first.
-    pub(crate) fn edit<T>(&self, edit: impl FnOnce(&mut BTreeMap<u64, Vec<u8>>) -> T) -> T {
+    pub fn edit<T>(&self, edit: impl FnOnce(&mut BTreeMap<u64, Vec<u8>>) -> T) -> T {
         let disk = &mut *self.0.borrow_mut();
         assert!(disk.unsynced.is_empty(), "only synced files are edited");
         edit(&mut disk.files)
     }
 
     /// Cuts the power. Whatever is left is synced. A crash of the process alone needs no call.
-    pub(crate) fn cut_power(&self, loss: Loss, rng: &mut fastrand::Rng) {
+    pub fn cut_power(&self, loss: Loss, rng: &mut fastrand::Rng) {
         let Disk { files, unsynced, .. } = &mut *self.0.borrow_mut();
         let kept = rng.u64(..=unsynced.len() as u64);
         for (index, undo) in unsynced.drain(..).enumerate().rev() {

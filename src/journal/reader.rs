@@ -8,6 +8,8 @@ use std::io;
 use std::path::PathBuf;
 
 use nix::errno::Errno;
+use ordain_protocol::journal::record::{Kind, Record};
+use ordain_types::ServerId;
 
 use super::contents::Contents;
 use super::error::{Damage, JournalError};
@@ -17,33 +19,31 @@ use super::format::{
 use super::lineage::Mark;
 use super::storage::Storage;
 use super::writer::{Files, Space, Tail, Writer};
-use crate::protocol::journal::record::{Kind, Record};
-use crate::types::ServerId;
 
 /// The most bytes that are read at once.
 pub(super) const WINDOW: usize = 1 << 20;
 
 /// What a journal holds. Of a damaged one: what precedes the damage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Found {
+pub struct Found {
     /// The id of the server that wrote it.
-    pub(crate) server: Option<u32>,
+    pub server: Option<u32>,
     /// The last complete checkpoint. Without one there is nothing to recover.
-    pub(crate) checkpoint: Option<Contents>,
-    pub(crate) files: u64,
+    pub checkpoint: Option<Contents>,
+    pub files: u64,
     /// The length of all files.
-    pub(crate) allocated_bytes: u64,
+    pub allocated_bytes: u64,
     /// The length of all valid blocks.
-    pub(crate) bytes: u64,
-    pub(crate) blocks: u64,
-    pub(crate) records: u64,
+    pub bytes: u64,
+    pub blocks: u64,
+    pub records: u64,
     /// The length of the later blocks that were begun but never synced, as far as their headers show.
-    pub(crate) torn_tail_bytes: u64,
-    pub(crate) damage: Option<Damage>,
+    pub torn_tail_bytes: u64,
+    pub damage: Option<Damage>,
 }
 
 /// A journal that was verified, and not yet written to.
-pub(crate) struct Journal<S> {
+pub struct Journal<S> {
     files: Files<S>,
     tail: Tail,
     found: Found,
@@ -52,16 +52,12 @@ pub(crate) struct Journal<S> {
 impl<S: Storage> Journal<S> {
     /// Verifies the journal of server `me`, and writes nothing. No files are an empty journal. `progress` is given the
     /// bytes read so far, and an upper bound of their total.
-    pub(crate) fn open(storage: S, me: ServerId, progress: impl FnMut(u64, u64)) -> Result<Self, JournalError> {
+    pub fn open(storage: S, me: ServerId, progress: impl FnMut(u64, u64)) -> Result<Self, JournalError> {
         Self::open_while(storage, me, to_the_end(progress))
     }
 
     /// Like [`Self::open`], but gives up with an error once `goes_on` returns false.
-    pub(crate) fn open_while(
-        storage: S,
-        me: ServerId,
-        goes_on: impl FnMut(u64, u64) -> bool,
-    ) -> Result<Self, JournalError> {
+    pub fn open_while(storage: S, me: ServerId, goes_on: impl FnMut(u64, u64) -> bool) -> Result<Self, JournalError> {
         Self::scan(storage, goes_on)?.of(me)
     }
 
@@ -75,7 +71,7 @@ impl<S: Storage> Journal<S> {
     }
 
     /// Like [`Self::open`], for any server's journal.
-    pub(crate) fn inspect(storage: S, progress: impl FnMut(u64, u64)) -> Result<Self, JournalError> {
+    pub fn inspect(storage: S, progress: impl FnMut(u64, u64)) -> Result<Self, JournalError> {
         Self::scan(storage, to_the_end(progress))
     }
 
@@ -89,23 +85,23 @@ impl<S: Storage> Journal<S> {
         Ok(journal)
     }
 
-    pub(crate) fn found(&self) -> &Found {
+    pub fn found(&self) -> &Found {
         &self.found
     }
 
-    pub(crate) fn mark(&self) -> Mark {
+    pub fn mark(&self) -> Mark {
         self.tail.mark(self.files.journal)
     }
 
-    pub(crate) fn path(&self) -> PathBuf {
+    pub fn path(&self) -> PathBuf {
         self.files.storage.path().to_owned()
     }
 
-    pub(crate) fn storage(&mut self) -> &mut S {
+    pub fn storage(&mut self) -> &mut S {
         &mut self.files.storage
     }
 
-    pub(crate) fn into_storage(self) -> S {
+    pub fn into_storage(self) -> S {
         self.files.storage
     }
 
@@ -119,13 +115,13 @@ impl<S: Storage> Journal<S> {
 
     /// Passes the records from the last complete checkpoint on to `visit`, until it returns false. After an error,
     /// whatever was built from them must be thrown away.
-    pub(crate) fn read(&mut self, visit: &mut dyn FnMut(Record<'_>) -> bool) -> Result<(), JournalError> {
+    pub fn read(&mut self, visit: &mut dyn FnMut(Record<'_>) -> bool) -> Result<(), JournalError> {
         self.replay(visit).map_err(|stop| self.explain(stop))
     }
 
     /// Syncs what was read, and allocates the files that `space` asks for. Refuses a damaged journal. `rng` must not
     /// repeat what it gave an earlier process.
-    pub(crate) fn into_writer(self, space: Space, rng: &mut fastrand::Rng) -> Result<Writer<S>, JournalError> {
+    pub fn into_writer(self, space: Space, rng: &mut fastrand::Rng) -> Result<Writer<S>, JournalError> {
         if let Some(damage) = self.found.damage {
             return Err(self.explain(damage.into()));
         }

@@ -16,12 +16,12 @@ const COPY_ON_WRITE: [(i128, &str); 4] =
     [(0x9123_683e, "btrfs"), (0x2fc1_2fc1, "ZFS"), (0xca45_1a4e, "bcachefs"), (0x3434, "NILFS")];
 
 /// `path`, or the directory in which it would be created.
-pub(crate) fn nearest(path: &Path) -> &Path {
+pub fn nearest(path: &Path) -> &Path {
     path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."))
 }
 
 /// The free space of the file system on which `path` is, or would be created.
-pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
+pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let found = statvfs(nearest(path))?;
     // Some file systems do not say how large they are.
     Ok(if found.blocks() == 0 { u64::MAX } else { found.blocks_available().saturating_mul(found.fragment_size()) })
@@ -31,12 +31,12 @@ fn kind(path: &Path) -> i128 {
     statfs(nearest(path)).map_or(0, |found| found.filesystem_type().0.into())
 }
 
-pub(crate) fn is_in_memory(path: &Path) -> bool {
+pub fn is_in_memory(path: &Path) -> bool {
     IN_MEMORY.contains(&kind(path))
 }
 
 /// The name of the file system, if it copies on write.
-pub(crate) fn copy_on_write(path: &Path) -> Option<&'static str> {
+pub fn copy_on_write(path: &Path) -> Option<&'static str> {
     let kind = kind(path);
     COPY_ON_WRITE.into_iter().find_map(|(of, name)| (of == kind).then_some(name))
 }
@@ -51,6 +51,6 @@ pub(super) fn asides(dir: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// The space that those take.
-pub(crate) fn aside_bytes(dir: &Path) -> u64 {
+pub fn aside_bytes(dir: &Path) -> u64 {
     asides(dir).flat_map(|aside| entries(&aside)).flat_map(|file| file.metadata()).map(|it| it.blocks() * 512).sum()
 }

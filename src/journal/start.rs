@@ -13,37 +13,38 @@
 
 use std::path::PathBuf;
 
+use ordain_types::Instance;
+
 use super::error::JournalError;
 use super::lineage::Lineage;
 use super::reader::Journal;
 use super::storage::Volume;
-use crate::types::Instance;
 
 /// What a server knows before it has looked at its journal.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Known {
-    pub(crate) is_on: bool,
-    pub(crate) has_peers: bool,
+pub struct Known {
+    pub is_on: bool,
+    pub has_peers: bool,
     /// What the instance file names.
-    pub(crate) instance: Instance,
-    pub(crate) lineage: Option<Lineage>,
+    pub instance: Instance,
+    pub lineage: Option<Lineage>,
 }
 
 /// How a server starts. `T` is a recovered state.
-pub(crate) struct Start<S, T> {
+pub struct Start<S, T> {
     /// The journal to go on with, perhaps an empty one. With the journal off, there is one only if it had a state.
-    pub(crate) journal: Option<Journal<S>>,
-    pub(crate) state: Option<T>,
+    pub journal: Option<Journal<S>>,
+    pub state: Option<T>,
     /// The instance that the server belongs to, by any of its files.
-    pub(crate) instance: Instance,
+    pub instance: Instance,
     /// Why the server lacks its state, unless it never had one.
-    pub(crate) problem: Option<JournalError>,
+    pub problem: Option<JournalError>,
     /// Where the journal with that problem was moved.
-    pub(crate) aside: Option<PathBuf>,
+    pub aside: Option<PathBuf>,
 }
 
 /// Decides what becomes of the journal that was `opened`. `replay` is called at most once.
-pub(crate) fn start<S: Volume, T>(
+pub fn start<S: Volume, T>(
     known: &Known,
     opened: Result<Journal<S>, JournalError>,
     replay: impl FnOnce(&mut Journal<S>) -> Result<T, JournalError>,
@@ -96,13 +97,13 @@ impl Known {
     }
 
     /// The lineage, if it names a journal that is not there.
-    pub(crate) fn missing(&self, journal: &Journal<impl Volume>) -> Option<Lineage> {
+    pub fn missing(&self, journal: &Journal<impl Volume>) -> Option<Lineage> {
         let is_missing = |lineage: &Lineage| lineage.vote.instance == self.instance && lineage.misses(journal.mark());
         self.lineage.filter(is_missing).filter(|_| journal.found().damage.is_none())
     }
 
     /// Checks that a journal is of this server's instance, whole, and not older than what the server had.
-    pub(crate) fn check(&self, journal: &Journal<impl Volume>) -> Result<(), JournalError> {
+    pub fn check(&self, journal: &Journal<impl Volume>) -> Result<(), JournalError> {
         let (dir, contents, named) = (journal.path(), journal.found().checkpoint.unwrap_or_default(), self.instance);
         if let Some(found) = contents.instance.filter(|found| ![Instance::NONE, *found].contains(&named)) {
             Err(JournalError::OtherInstance { dir, found, named, is_unused: contents.is_unused() })
@@ -116,7 +117,7 @@ impl Known {
     }
 
     /// Whether the server clears a journal with this problem out of its way.
-    pub(crate) fn moves_aside(&self, problem: &JournalError) -> bool {
+    pub fn moves_aside(&self, problem: &JournalError) -> bool {
         match problem {
             JournalError::Damaged { .. } | JournalError::Outdated { .. } => self.has_peers || !self.is_on,
             JournalError::OtherInstance { is_unused, .. } => *is_unused,

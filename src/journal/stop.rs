@@ -12,18 +12,19 @@
 
 use std::path::PathBuf;
 
+use ordain_protocol::replica::Replica;
+use ordain_types::{Instance, ServerId, Timestamp};
+
 use super::error::JournalError;
 use super::format::PAYLOAD_MAX;
 use super::lineage::{Mark, Vote};
 use super::reader::Journal;
 use super::storage::Volume;
 use super::writer::Space;
-use crate::protocol::replica::Replica;
-use crate::types::{Instance, ServerId, Timestamp};
 
 /// What a process knows after its last turn.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Stopping {
+pub struct Stopping {
     pub(crate) me: ServerId,
     /// The journal as this process has read it, and as it has last synced it.
     pub(crate) read: Mark,
@@ -39,7 +40,7 @@ pub(crate) struct Stopping {
 
 /// What has become of the state.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Saved {
+pub enum Saved {
     /// There was none, or it had no vote and a journal was in the way.
     Nothing,
     /// The next start reads it. `aside` has what was in the way.
@@ -49,7 +50,7 @@ pub(crate) enum Saved {
 }
 
 impl Stopping {
-    pub(crate) fn new<W: Copy>(replica: &Replica<W>, read: Mark, synced: Mark, named: Instance) -> Self {
+    pub fn new<W: Copy>(replica: &Replica<W>, read: Mark, synced: Mark, named: Instance) -> Self {
         let installed = replica.configuration().filter(|_| replica.is_named_or_heir());
         let vote = installed.map(|installed| Vote { instance: installed.instance, epoch: installed.epoch });
         let (is_member, max_ts) = (replica.is_in_configuration(), replica.max_ts());
@@ -83,7 +84,7 @@ impl Stopping {
 
     /// Writes one checkpoint. `fill` passes the head and the body of each record to its argument, and returns whether
     /// there was a state.
-    pub(crate) fn save<S: Volume>(
+    pub fn save<S: Volume>(
         &self,
         storage: S,
         rng: &mut fastrand::Rng,

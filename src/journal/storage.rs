@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// A set of numbered files.
-pub(crate) trait Storage {
+pub trait Storage {
     /// The unit of writing. A power cut may spoil any sector that was written and not synced, and no other.
     const SECTOR: u32;
 
@@ -48,7 +48,7 @@ pub(crate) trait Storage {
 }
 
 /// A journal's files, and the directories beside them that hold what was in the way.
-pub(crate) trait Volume: Storage + Sized {
+pub trait Volume: Storage + Sized {
     /// Gives back the space of a file from `offset` on. It keeps its length, and reads as zeros there.
     fn release(&mut self, file: u64, offset: u32) -> io::Result<()>;
 

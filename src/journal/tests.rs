@@ -1,20 +1,19 @@
 //! The journal under power cuts, damage and failing disks: on a simulated disk, and then in a real directory.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::Path;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
+use std::{fs, io};
 
 use fastrand::Rng;
+use ordain_protocol::journal::record::{Kind, LastCheckpoint, RECORD_MAX, Record};
+use ordain_types::ServerId;
 
 use super::format::{BLOCK_HEADER_LEN, FileHeader, file_name};
 use super::memory::{Loss, Memory};
 use super::thread::{Job, Link, spawn};
 use super::{Damage, Dir, Journal, JournalError, Saved, Space, Stopping, Storage, Writer};
-use crate::protocol::journal::record::{Kind, LastCheckpoint, RECORD_MAX, Record};
-use crate::types::ServerId;
 
 const TINY: Space = Space { reserved: 2048, file_bytes: 512 };
 const SECTOR: usize = Memory::SECTOR as usize;

@@ -11,6 +11,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use ordain_os::clock;
+use ordain_types::Span;
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use super::error::JournalError;
@@ -18,8 +20,6 @@ use super::format::PAYLOAD_MAX;
 use super::lineage::Mark;
 use super::storage::Storage;
 use super::writer::Writer;
-use crate::engine::clock;
-use crate::types::Span;
 
 /// After so long without a sync, the thread seals the journal.
 const IDLE: Span = Span::millis(100);
@@ -29,7 +29,7 @@ const CHECK_EVERY: Span = Span::millis(500);
 const SYNC_TIMES: usize = 1024;
 
 /// What the thread does with records.
-pub(crate) enum Job<S> {
+pub enum Job<S> {
     /// The journal is on: it writes them.
     Write(Box<Writer<S>>),
     /// The journal is off, so a record can only be `Discard`: it removes the files.
@@ -61,23 +61,23 @@ fn store(counter: &AtomicU64, value: u64) {
 
 /// The thread's state, for any other thread.
 #[derive(Clone, Debug)]
-pub(crate) struct Monitor(Arc<Shared>);
+pub struct Monitor(Arc<Shared>);
 
 impl Monitor {
     /// How far the journal is synced.
-    pub(crate) fn synced(&self) -> Mark {
+    pub fn synced(&self) -> Mark {
         *self.0.mark.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Why the thread has ended. Its text has the fix.
-    pub(crate) fn error(&self) -> Option<&JournalError> {
+    pub fn error(&self) -> Option<&JournalError> {
         self.0.error.get()
     }
 }
 
 /// The order thread's end. Dropping it lets the thread sync what was flushed, and end.
 #[derive(Debug)]
-pub(crate) struct Link {
+pub struct Link {
     ring: Producer<u8>,
     sync_times: Consumer<Span>,
     appended: u64,
@@ -88,7 +88,7 @@ pub(crate) struct Link {
 }
 
 /// Starts the thread, with a ring of `ring_bytes`. It calls `wake` after each sync, and after an error.
-pub(crate) fn spawn<S: Storage + Send + 'static>(
+pub fn spawn<S: Storage + Send + 'static>(
     job: Job<S>,
     ring_bytes: usize,
     wake: impl Fn() + Send + 'static,
@@ -113,20 +113,20 @@ pub(crate) fn spawn<S: Storage + Send + 'static>(
 impl Link {
     /// The bytes that can be appended now.
     #[inline]
-    pub(crate) fn room(&self) -> usize {
+    pub fn room(&self) -> usize {
         self.ring.slots()
     }
 
     /// Appends one record, for which there must be room.
     #[inline]
-    pub(crate) fn append(&mut self, head: &[u8], body: &[u8]) {
+    pub fn append(&mut self, head: &[u8], body: &[u8]) {
         self.ring.push_entire_slice(head).and_then(|()| self.ring.push_entire_slice(body)).expect("there is room");
         self.appended += (head.len() + body.len()) as u64;
     }
 
     /// Hands the appended records to the thread. Makes a system call only if that has to be woken.
     #[inline]
-    pub(crate) fn flush(&mut self) {
+    pub fn flush(&mut self) {
         if self.appended > load(&self.shared.published) {
             store(&self.shared.published, self.appended);
             self.thread.unpark();
@@ -135,32 +135,32 @@ impl Link {
 
     /// How many of the appended bytes are synced.
     #[inline]
-    pub(crate) fn synced(&self) -> u64 {
+    pub fn synced(&self) -> u64 {
         load(&self.shared.synced)
     }
 
     /// [`Writer::padding`], as of the last sync.
     #[inline]
-    pub(crate) fn padding(&self) -> u64 {
+    pub fn padding(&self) -> u64 {
         load(&self.shared.padding)
     }
 
     #[inline]
-    pub(crate) fn has_failed(&self) -> bool {
+    pub fn has_failed(&self) -> bool {
         self.shared.error.get().is_some()
     }
 
     /// How long the next sync that was not yet asked about took, with its write.
-    pub(crate) fn next_sync_time(&mut self) -> Option<Span> {
+    pub fn next_sync_time(&mut self) -> Option<Span> {
         self.sync_times.pop().ok()
     }
 
-    pub(crate) fn monitor(&self) -> Monitor {
+    pub fn monitor(&self) -> Monitor {
         Monitor(Arc::clone(&self.shared))
     }
 
     /// Lets the thread sync all records and end. Returns whether it has ended within `timeout`.
-    pub(crate) fn finish(&mut self, timeout: Duration) -> bool {
+    pub fn finish(&mut self, timeout: Duration) -> bool {
         self.flush();
         self.close();
         self.ended.recv_timeout(timeout) == Err(mpsc::RecvTimeoutError::Disconnected)

@@ -7,11 +7,12 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 
+use ordain_protocol::journal::record::{LastCheckpoint, Record};
+
 use super::error::JournalError;
 use super::format::{BLOCK_HEADER_LEN, BlockHeader, FIRST_FILE, FileHeader, PAYLOAD_MAX, Position, VERSION, block_len};
 use super::lineage::{Mark, Writers};
 use super::storage::Storage;
-use crate::protocol::journal::record::{LastCheckpoint, Record};
 
 const FILE_BYTES_MIN: u32 = 64 << 10;
 /// A start reads up to two files beyond the journal's end.
@@ -21,11 +22,11 @@ const GROWTH_MAX: u32 = 2 << 20;
 
 /// How much of the disk a journal takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Space {
+pub struct Space {
     /// So much is allocated at the start. The journal grows beyond it if it must.
-    pub(crate) reserved: u64,
+    pub reserved: u64,
     /// The length of a new file, unless a record needs more.
-    pub(crate) file_bytes: u32,
+    pub file_bytes: u32,
 }
 
 impl Space {
@@ -33,7 +34,7 @@ impl Space {
     pub(crate) const ON_DEMAND: Self = Self { reserved: 0, file_bytes: FILE_BYTES_MIN };
 
     /// Room for `size` bytes between two checkpoints of about `checkpoint` bytes each.
-    pub(crate) fn new(size: u64, checkpoint: u64) -> Self {
+    pub fn new(size: u64, checkpoint: u64) -> Self {
         let needed = size.saturating_add(checkpoint.saturating_mul(2));
         let file_bytes = file_bytes(needed / 16);
         // The first and the last file are partly unused, and one is spare.
@@ -41,7 +42,7 @@ impl Space {
     }
 
     /// What a journal whose files have `allocated` bytes must add to them.
-    pub(crate) fn missing(self, allocated: u64) -> u64 {
+    pub fn missing(self, allocated: u64) -> u64 {
         self.reserved.saturating_sub(allocated).next_multiple_of(self.file_bytes.into())
     }
 }
@@ -124,7 +125,7 @@ impl Tail {
 }
 
 /// Appends to a journal. After an error, every call fails without touching the disk (R-DISK).
-pub(crate) struct Writer<S> {
+pub struct Writer<S> {
     files: Files<S>,
     tail: Tail,
     space: Space,
@@ -195,12 +196,12 @@ impl<S: Storage> Writer<S> {
     }
 
     /// How far the journal is synced.
-    pub(crate) fn synced(&self) -> Mark {
+    pub fn synced(&self) -> Mark {
         self.synced
     }
 
     /// Appends whole records. They are durable after the next [`Self::sync`], and may be so earlier.
-    pub(crate) fn write(&mut self, records: &[u8]) -> io::Result<()> {
+    pub fn write(&mut self, records: &[u8]) -> io::Result<()> {
         assert_eq!(self.write_whole(records)?, records.len(), "only whole records are appended");
         Ok(())
     }
@@ -224,12 +225,12 @@ impl<S: Storage> Writer<S> {
     }
 
     /// Makes all records durable, and releases the files before the last complete checkpoint.
-    pub(crate) fn sync(&mut self) -> io::Result<()> {
+    pub fn sync(&mut self) -> io::Result<()> {
         self.unless_failed(Self::sync_blocks)
     }
 
     /// Makes a released file a spare, or removes it if there are too many. Returns whether there was one.
-    pub(crate) fn recycle(&mut self) -> io::Result<bool> {
+    pub fn recycle(&mut self) -> io::Result<bool> {
         self.unless_failed(Self::recycle_first)
     }
 

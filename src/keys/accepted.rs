@@ -5,13 +5,14 @@
 //! **Invariants**: a server seals with its current key for other servers, and with the client's own key for a client.
 //! **Not here**: the steps of a change ([`super::keyring`]).
 
+use ordain_types::Principal;
+use ordain_wire::auth::{ClusterKey, KeyCache, PeerKey, PrincipalKey};
+use ordain_wire::bulk::{AesMac as _, open_client_aes};
+use ordain_wire::envelope::{PeerMac, open_peer_with};
+use ordain_wire::{DropReason, Opened, PeerEnvelope, open_client};
+
 use super::aes_mac::AesKey;
 use super::keyring::{KeySlot, Keyring};
-use crate::types::Principal;
-use crate::wire::auth::{ClusterKey, KeyCache, PeerKey, PrincipalKey};
-use crate::wire::bulk::{AesMac as _, open_client_aes};
-use crate::wire::envelope::{PeerMac, open_peer_with};
-use crate::wire::{DropReason, Opened, PeerEnvelope, open_client};
 
 /// The keys between servers.
 #[derive(Clone, Debug)]
@@ -104,7 +105,8 @@ impl ClientKeys {
     }
 
     /// Puts the keys from `new` in force, and leaves there what is no longer needed. Neither allocates nor frees.
-    pub(crate) fn replace(&mut self, new: &mut Option<Box<Self>>) {
+    #[doc(hidden)]
+    pub fn replace(&mut self, new: &mut Option<Box<Self>>) {
         let Some(mut other) = new.take() else { return };
         std::mem::swap(self, &mut other);
         self.generation = other.generation.wrapping_add(1);
@@ -112,14 +114,16 @@ impl ClientKeys {
         self.previous = Some(other);
     }
 
-    pub(crate) const fn generation(&self) -> u8 {
+    #[doc(hidden)]
+    pub const fn generation(&self) -> u8 {
         self.generation
     }
 
     /// The slot that now holds the key which `slot` held in `generation`. `None` if that key is no longer valid: its
     /// holder must get nothing more, since answers are not encrypted.
     #[inline]
-    pub(crate) fn slot_now(&self, principal: Principal, slot: KeySlot, generation: u8) -> Option<KeySlot> {
+    #[doc(hidden)]
+    pub fn slot_now(&self, principal: Principal, slot: KeySlot, generation: u8) -> Option<KeySlot> {
         if generation == self.generation { Some(slot) } else { self.moved(principal, slot, generation) }
     }
 
@@ -183,13 +187,14 @@ impl ClientKeys {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::{Incarnation, Instance, ServerId, SessionId, Timestamp};
+    use ordain_wire::anti_replay::Postmark;
+    use ordain_wire::bulk::{Extras, Seal};
+    use ordain_wire::envelope::seal_marked;
+    use ordain_wire::{ClientEnvelope, Features, OVERHEAD, seal_client, seal_peer};
+
     use super::*;
-    use crate::keys::Identity;
-    use crate::types::{Incarnation, Instance, ServerId, SessionId, Timestamp};
-    use crate::wire::anti_replay::Postmark;
-    use crate::wire::bulk::{Extras, Seal};
-    use crate::wire::envelope::seal_marked;
-    use crate::wire::{ClientEnvelope, Features, OVERHEAD, seal_client, seal_peer};
+    use crate::Identity;
 
     /// The keyring before a change, and after each of its steps.
     fn steps() -> [Keyring; 4] {

@@ -12,19 +12,17 @@
 //! **Why not the crate `aes-gcm-siv`.** It derives the two inner keys for every MAC, which takes away most of the gain.
 //! **Negotiation.** A server that has the instructions offers [`Features::AES_TAG`]. Short datagrams always use SipHash,
 //! so servers of any two builds can talk, whatever they believe of each other. This build accepts both MACs.
-//! **Not here**: the envelope ([`crate::wire::envelope`]).
+//! **Not here**: the envelope ([`ordain_wire::envelope`]).
 use std::fmt;
 
 use aes::Aes128Enc;
 use aes::cipher::{BlockCipherEncrypt as _, KeyInit as _};
-
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use ordain_wire::Features;
+use ordain_wire::auth::{ClusterKey, PrincipalKey, TAG_LEN};
+use ordain_wire::bulk::{AES_BODY_MIN as BODY_MIN, AesMac};
+use ordain_wire::envelope::{KIND_PEER_AES, PeerMac};
 use polyval::universal_hash::UniversalHash as _;
-
-use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
-use crate::wire::Features;
-use crate::wire::auth::{ClusterKey, PrincipalKey, TAG_LEN};
-use crate::wire::bulk::{AES_BODY_MIN as BODY_MIN, AesMac};
-use crate::wire::envelope::{KIND_PEER_AES, PeerMac};
 
 const CONTEXT: &str = "ordain 2026 peer datagrams, AES-GCM-SIV";
 const CLIENT_CONTEXT: &str = "ordain 2026 client datagrams, AES-GCM-SIV";
@@ -152,7 +150,8 @@ impl MacChoice {
 
     /// Seals with `key` from now on, if it seals with this MAC at all.
     #[cfg(feature = "server")]
-    pub(crate) fn replace_key(&mut self, key: AesKey) {
+    #[doc(hidden)]
+    pub fn replace_key(&mut self, key: AesKey) {
         self.key = self.key.is_some().then_some(key);
     }
 

@@ -3,5 +3,5 @@
 #[cfg(feature = "aes-tag")]
 #[expect(missing_docs, reason = "hidden from the documentation")]
 pub mod aes_tag {
-    pub use crate::keys::aes_mac::{MacChoice as TagChoice, *};
+    pub use crate::aes_mac::{MacChoice as TagChoice, *};
 }

@@ -37,10 +37,14 @@ fn quotient(a: &Terms, by: &Terms) -> Terms {
 
 /// One cluster key, and the revocations under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct KeyDigest {
-    pub(crate) id: KeyId,
-    pub(crate) revocations: u64,
-    pub(crate) terms: Terms,
+#[doc(hidden)]
+pub struct KeyDigest {
+    #[doc(hidden)]
+    pub id: KeyId,
+    #[doc(hidden)]
+    pub revocations: u64,
+    #[doc(hidden)]
+    pub terms: Terms,
 }
 
 impl KeyDigest {
@@ -70,36 +74,45 @@ impl KeyDigest {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RingDigest {
-    pub(crate) current: KeyDigest,
-    pub(crate) second: Option<(KeySlot, KeyDigest)>,
+#[doc(hidden)]
+pub struct RingDigest {
+    #[doc(hidden)]
+    pub current: KeyDigest,
+    #[doc(hidden)]
+    pub second: Option<(KeySlot, KeyDigest)>,
 }
 
 impl RingDigest {
-    pub(crate) fn of(ring: &Keyring) -> Self {
+    #[doc(hidden)]
+    pub fn of(ring: &Keyring) -> Self {
         let second = ring.second.as_ref().map(|(slot, entry)| (*slot, KeyDigest::of(entry)));
         Self { current: KeyDigest::of(&ring.current), second }
     }
 
-    pub(crate) fn second_id(&self, slot: KeySlot) -> Option<KeyId> {
+    #[doc(hidden)]
+    pub fn second_id(&self, slot: KeySlot) -> Option<KeyId> {
         self.second.filter(|(held, _)| *held == slot).map(|(_, key)| key.id)
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = KeyDigest> {
+    #[doc(hidden)]
+    pub fn keys(&self) -> impl Iterator<Item = KeyDigest> {
         [self.current].into_iter().chain(self.second.map(|(_, key)| key))
     }
 
-    pub(crate) fn accepts(&self, id: KeyId) -> bool {
+    #[doc(hidden)]
+    pub fn accepts(&self, id: KeyId) -> bool {
         self.keys().any(|key| key.id == id)
     }
 
     /// Whether servers with these two keyrings accept each other's datagrams.
-    pub(crate) fn is_in_touch(&self, other: &Self) -> bool {
+    #[doc(hidden)]
+    pub fn is_in_touch(&self, other: &Self) -> bool {
         self.accepts(other.current.id) && other.accepts(self.current.id)
     }
 
     /// Whether `later` has these keys, or those of the next step of a change.
-    pub(crate) fn keys_lead_to(&self, later: &Self) -> bool {
+    #[doc(hidden)]
+    pub fn keys_lead_to(&self, later: &Self) -> bool {
         let (next, old) = (self.second_id(KeySlot::Next), self.second_id(KeySlot::Old));
         let (later_next, later_old) = (later.second_id(KeySlot::Next), later.second_id(KeySlot::Old));
         if self.current.id == later.current.id {
@@ -110,13 +123,15 @@ impl RingDigest {
     }
 
     /// The same, and `later` has lost no revocation.
-    pub(crate) fn leads_to(&self, later: &Self) -> bool {
+    #[doc(hidden)]
+    pub fn leads_to(&self, later: &Self) -> bool {
         let is_kept = |key: KeyDigest| later.keys().all(|same| same.id != key.id || key.is_within(&same));
         self.keys_lead_to(later) && self.keys().all(is_kept)
     }
 
     /// Sixteen digits that are the same exactly for equal keyrings.
-    pub(crate) fn hex(&self) -> String {
+    #[doc(hidden)]
+    pub fn hex(&self) -> String {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&[self.second.map_or(0, |(slot, _)| slot as u8)]);
         for key in self.keys() {
@@ -138,8 +153,9 @@ impl fmt::Display for RingDigest {
 
 #[cfg(test)]
 mod tests {
+    use ordain_wire::auth::ClusterKey;
+
     use super::*;
-    use crate::wire::auth::ClusterKey;
 
     fn key(byte: u8) -> ClusterKey {
         ClusterKey::from_bytes([byte; 32])

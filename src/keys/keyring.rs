@@ -17,9 +17,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::{fmt, io, mem};
 
+use ordain_types::Principal;
+use ordain_wire::auth::{ClusterKey, KeyCache, NameError, principal_id};
+
 use super::{Identity, KeyError, LOCAL, hex, io_error, lines, parse_hex, read_private};
-use crate::types::Principal;
-use crate::wire::auth::{ClusterKey, KeyCache, NameError, principal_id};
 
 /// The most principals that can be revoked under one cluster key.
 pub const REVOKED_MAX: usize = 256;
@@ -165,7 +166,8 @@ impl Keyring {
         Self::parse(path, &read_private(path, KeyError::Missing)?)
     }
 
-    pub(crate) fn parse(path: &Path, text: &str) -> Result<Self, KeyError> {
+    #[doc(hidden)]
+    pub fn parse(path: &Path, text: &str) -> Result<Self, KeyError> {
         let mut lines = lines(text);
         let mut ring = Self::new(ClusterKey::from_bytes(parse_hex(path, lines.next().map_or("", |(_, hex)| hex))?));
         for (line, text) in lines {
@@ -281,13 +283,15 @@ impl Keyring {
 
     /// The principals that are revoked under either key.
     #[cfg(feature = "server")]
-    pub(crate) fn revoked(&self) -> impl Iterator<Item = &str> {
+    #[doc(hidden)]
+    pub fn revoked(&self) -> impl Iterator<Item = &str> {
         self.entries().flat_map(Entry::revoked).map(|(name, _)| name)
     }
 
     /// A principal with a revoked key that `later` would accept again.
     #[cfg(feature = "server")]
-    pub(crate) fn taken_back_by(&self, later: &Self) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn taken_back_by(&self, later: &Self) -> Option<&str> {
         self.entries().find_map(|entry| {
             let same = later.entries().find(|same| same.key == entry.key)?;
             entry.revoked().find(|(name, times)| same.times_revoked(name) < *times).map(|(name, _)| name)
@@ -330,7 +334,7 @@ mod tests {
         let name = |number: usize| format!("{number:032}");
         let revoked: String = (0..REVOKED_MAX).map(|at| format!("revoked = {} {}\n", name(at), u32::MAX - 1)).collect();
         let ring = parse(&format!("{}\n{revoked}next = {}\n{revoked}", "01".repeat(32), "02".repeat(32))).unwrap();
-        assert!(ring.expose().len() as u64 <= crate::keys::FILE_BYTES_MAX);
+        assert!(ring.expose().len() as u64 <= crate::FILE_BYTES_MAX);
         assert_eq!(ring.clone().revoke("another"), Err(StepError::Full));
         assert_eq!(ring.revoke(&name(0)).unwrap().revoke(&name(0)), Err(StepError::Full), "the count never wraps");
     }

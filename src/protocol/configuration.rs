@@ -5,11 +5,11 @@
 //! **Invariants**: each server has at most one open stream. Open rows precede closed ones, in the same order at every
 //! server. Acknowledgements (open rows) and reports (all rows) are indexed by row.
 //! **Limits**: [`SERVERS_MAX`] servers, [`ROWS_MAX`] rows.
-use crate::types::{
+use ordain_types::{
     Epoch, FrameNo, Incarnation, Instance, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, StreamId, Timestamp,
 };
-use crate::wire::Few;
-use crate::wire::config::{ConfigBody, ConfigRow, RowState};
+use ordain_wire::Few;
+use ordain_wire::config::{ConfigBody, ConfigRow, RowState};
 
 /// One stream as a configuration lists it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl Configuration {
     /// The size of a majority: f + 1 of all n servers, including those that are down.
     #[must_use]
     pub fn majority(&self) -> usize {
-        crate::types::majority_of(self.servers())
+        ordain_types::majority_of(self.servers())
     }
 
     /// The incarnations, by server index.
@@ -111,7 +111,7 @@ impl Configuration {
     }
 
     /// The servers that have an open stream.
-    pub(crate) fn writers(&self) -> ServerSet {
+    pub fn writers(&self) -> ServerSet {
         self.writers
     }
 

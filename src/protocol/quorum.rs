@@ -2,7 +2,7 @@
 //!
 //! **Invariants**: n is fixed for the life of an instance, and a majority is a majority of all n, also of those that are
 //! down. So any two majorities intersect, within an epoch and across epochs.
-use crate::types::{ServerId, ServerSet, majority_of};
+use ordain_types::{ServerId, ServerSet, majority_of};
 
 /// This server's id and the size of its cluster.
 #[derive(Clone, Copy, Debug)]

@@ -25,14 +25,15 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use ordain_keys::{self as keys, Identity, KeyError};
+use ordain_os::clock;
+use ordain_os::net::SocketError;
+use ordain_types::Span;
+
 use super::config::Config;
 use super::config::error::Faults;
 use super::config::template::{Entry, render};
 use super::startup::{self, Assembly, StartError};
-use crate::engine::clock;
-use crate::engine::net::SocketError;
-use crate::keys::{self, Identity, KeyError};
-use crate::types::Span;
 
 /// How long the servers may take to find each other.
 const TIMEOUT: Span = Span::secs(20);
@@ -74,7 +75,7 @@ pub enum LocalError {
     NotReady,
 }
 
-debug_as_text!(LocalError);
+ordain_types::debug_as_text!(LocalError);
 
 /// A real cluster inside this process, on the loopback, for tests. Its servers run until this value is dropped.
 pub struct LocalCluster {

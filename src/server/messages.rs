@@ -8,25 +8,26 @@
 //! have their own ring, with few and large slots, so that readers do not crowd out answers.
 use std::net::SocketAddr;
 
+use ordain_engine::backend::ShortSocketId;
+use ordain_engine::sync::{Arc, AtomicU8, AtomicU64, Ordering};
+use ordain_keys::keyring::KeySlot;
+use ordain_types::{DATA_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
+use ordain_wire::answer::{ANSWER_HEAD_LEN, PART_LEN_MAX};
+use ordain_wire::bulk::Extras;
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::data::backlog::Backlog;
+use ordain_wire::data::read::{Read, Subscribe};
+use ordain_wire::records::{Follow, Query};
+use ordain_wire::{PAYLOAD_MAX, body_max};
+
 use super::order::peer_resolver::NOWHERE;
-use crate::engine::backend::ShortSocketId;
-use crate::engine::sync::{Arc, AtomicU8, AtomicU64, Ordering};
-use crate::keys::keyring::KeySlot;
-use crate::types::{DATA_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
-use crate::wire::answer::{ANSWER_HEAD_LEN, PART_LEN_MAX};
-use crate::wire::bulk::Extras;
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::data::backlog::Backlog;
-use crate::wire::data::read::{Read, Subscribe};
-use crate::wire::records::{Follow, Query};
-use crate::wire::{PAYLOAD_MAX, body_max};
 
 /// Bytes of one encoded message to a client.
 pub const MESSAGE_MAX: usize = 448;
 
 const _: () = assert!(HEAD_LEN + ANSWER_HEAD_LEN + PART_LEN_MAX <= MESSAGE_MAX);
 
-/// How much may be sent to a client's address, from least to most ([`crate::wire::address_validation`]).
+/// How much may be sent to a client's address, from least to most ([`ordain_wire::address_validation`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trust {
     /// Limited in proportion to the traffic received from that address.

@@ -9,10 +9,11 @@
 //! **Not here**: whether answers are right (`check::replies`).
 use std::rc::Rc;
 
+use ordain_types::{DATA_MAX, HISTORY_MAX, OrderNo, Refusal, SessionId, TxId, WINDOW};
+use ordain_wire::command::Change;
+
 use super::Faults;
 use super::model::{Body, Key};
-use crate::types::{DATA_MAX, HISTORY_MAX, OrderNo, Refusal, SessionId, TxId, WINDOW};
-use crate::wire::command::Change;
 
 /// Maximum number of requests per client, and so per session.
 pub(super) const ASKS_MAX: usize = WINDOW;

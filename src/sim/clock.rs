@@ -4,8 +4,8 @@
 //! many entries of many servers get the same reading (ties), and some count in other units.
 //! **Invariants**: the local clock never goes back. **Limits**: readings stay within a second of each other, since a
 //! session's creation is checked against that. **Not here**: time itself (`world`).
-use crate::protocol::replica::Now;
-use crate::types::{LocalTime, Timestamp};
+use ordain_protocol::replica::Now;
+use ordain_types::{LocalTime, Timestamp};
 
 /// True time at the start of a schedule, as the cluster's clocks would show it.
 const EPOCH_NS: u64 = 1_000_000_000_000;

@@ -27,9 +27,10 @@
 //! members vote, that check guards against nothing that can happen.
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use ordain_protocol::replica::mutations::{Mutation, RemovedRule};
+
 use super::world::World;
 use super::{Faults, Mode, Schedule, play, schedule_seed, servers_of};
-use crate::protocol::replica::mutations::{Mutation, RemovedRule};
 
 const SEED: u64 = 20_260_701;
 

@@ -6,7 +6,7 @@
 use super::{Faults, Tally};
 
 /// The endpoint of all clients. The endpoint of a server is its index.
-pub(super) const OUTSIDE: usize = crate::types::SERVERS_MAX;
+pub(super) const OUTSIDE: usize = ordain_types::SERVERS_MAX;
 const ENDPOINTS: usize = OUTSIDE + 1;
 
 /// One direction between two endpoints.

@@ -1,10 +1,10 @@
 //! A replica's output of one step, kept for the checks and for the network.
 use std::rc::Rc;
 
-use crate::protocol::ledger::Ledger;
-use crate::protocol::replica::{Answer, Event, Outbox, Refused, Sender, Standing, To};
-use crate::protocol::requests::in_flight::RequestKey;
-use crate::types::{Instance, OrderNo, StreamId, Timestamp, TxId};
+use ordain_protocol::ledger::Ledger;
+use ordain_protocol::replica::{Answer, Event, Outbox, Refused, Sender, Standing, To};
+use ordain_protocol::requests::in_flight::RequestKey;
+use ordain_types::{Instance, OrderNo, StreamId, Timestamp, TxId};
 
 /// One participant's part of an answer: id, sequence number, history.
 #[derive(Clone, Debug)]

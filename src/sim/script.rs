@@ -2,22 +2,22 @@
 //! and their journals' records wait until it syncs them.
 use std::collections::BTreeMap;
 
-use crate::flow;
-use crate::protocol::journal::Options;
-use crate::protocol::journal::record::{Kind, LastCheckpoint, Record};
-use crate::protocol::ledger::{DataLimits, Ledger, Limits, Participants};
-use crate::protocol::replica::mutations::{Mutation, RemovedRule};
-use crate::protocol::replica::recovery::RecoveryError;
-use crate::protocol::replica::{
+use ordain_flow as flow;
+use ordain_protocol::journal::Options;
+use ordain_protocol::journal::record::{Kind, LastCheckpoint, Record};
+use ordain_protocol::ledger::{DataLimits, Ledger, Limits, Participants};
+use ordain_protocol::replica::mutations::{Mutation, RemovedRule};
+use ordain_protocol::replica::recovery::RecoveryError;
+use ordain_protocol::replica::{
     Answer, Differs, Event, Insurance, Now, Outbox, Redundancy, Refused, Replica, Request, Sender, Settings, Stamps,
     Standing, To,
 };
-use crate::protocol::requests::in_flight::RequestKey;
-use crate::types::{Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId};
-use crate::wire::frame::{FrameView, IdShare};
-use crate::wire::header::{Header, Held};
-use crate::wire::peer::{PeerMessage, SETTINGS_MAX, Terms, messages};
-use crate::wire::{Features, Few};
+use ordain_protocol::requests::in_flight::RequestKey;
+use ordain_types::{Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId};
+use ordain_wire::frame::{FrameView, IdShare};
+use ordain_wire::header::{Header, Held};
+use ordain_wire::peer::{PeerMessage, SETTINGS_MAX, Terms, messages};
+use ordain_wire::{Features, Few};
 
 pub(super) const A: usize = 0;
 pub(super) const B: usize = 1;
@@ -40,7 +40,7 @@ impl Datagram {
     /// Its header, if it has one: HDR or HELD.
     pub(super) fn header(&self) -> Option<Header> {
         messages(&self.body).find_map(|message| match message {
-            Ok(PeerMessage::Header(header) | PeerMessage::Held(Held(header))) => Some(header),
+            Ok(PeerMessage::Header(header) | PeerMessage::Held(Held { 0: header, .. })) => Some(header),
             _ => None,
         })
     }
@@ -339,7 +339,7 @@ impl Sim {
             redundancy: Redundancy::Missing,
             insurance: self.bound.map_or(Insurance::Off, Insurance::Fixed),
             provisional_max: self.provisional_max,
-            delays: crate::protocol::failure_detector::timeout::Limits::DEFAULT,
+            delays: ordain_protocol::failure_detector::timeout::Limits::DEFAULT,
             eps: Span::default(),
             max_ahead: Span::millis(2),
             min_gap: Span::millis(50),
@@ -534,9 +534,9 @@ impl Sim {
     }
 
     /// Delivers a body as if the current incarnation of `from` had sent it.
-    pub(super) fn forge(&mut self, from: usize, to: usize, write: impl FnOnce(&mut crate::wire::BodyWriter<'_>)) {
+    pub(super) fn forge(&mut self, from: usize, to: usize, write: impl FnOnce(&mut ordain_wire::BodyWriter<'_>)) {
         let mut bytes = [0; 1_400];
-        let mut body = crate::wire::BodyWriter::new(&mut bytes);
+        let mut body = ordain_wire::BodyWriter::new(&mut bytes);
         write(&mut body);
         let len = body.len();
         let sender = self.replicas[from].sender();

@@ -4,23 +4,22 @@
 //! participants are registered. `ordain participant list` shows all.
 use std::time::Duration;
 
+use ordain_protocol::ledger::data::backlog::cells_of;
+use ordain_types::Timestamp;
+use ordain_wire::command::BacklogState;
+use ordain_wire::snapshot::CELL;
+use ordain_wire::transaction::TRANSACTION_MAX;
 use serde::Serialize;
 
 use super::exposition::real;
 use super::metrics::{FULLEST, Order};
 use super::warnings::is_near;
-use crate::protocol::ledger::data::backlog::cells_of;
-use crate::types::Timestamp;
-use crate::wire::command::BacklogState;
-use crate::wire::snapshot::CELL;
-use crate::wire::transaction::TRANSACTION_MAX;
 
 /// A backlog with less room than this may be too full for the next transaction.
 const ROOM_LEAST: u64 = cells_of(TRANSACTION_MAX) * CELL as u64;
 
 /// A registered participant's backlog.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-#[non_exhaustive]
 pub struct Lag {
     /// The participant's id.
     pub participant: u64,
@@ -59,7 +58,7 @@ fn words(state: &BacklogState, now: Timestamp) -> Words {
 }
 
 /// Publishes how many participants are registered, and the fullest backlogs.
-pub(crate) fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &Order) {
+pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &Order) {
     let mut fullest: [Option<(u64, BacklogState)>; FULLEST] = [None; FULLEST];
     let (mut count, mut quotas) = (0, 0);
     for state in states {
@@ -87,7 +86,7 @@ pub(crate) fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp
 }
 
 impl Lag {
-    pub(crate) fn of(state: &BacklogState, now: Timestamp) -> Self {
+    pub fn of(state: &BacklogState, now: Timestamp) -> Self {
         Self::from_words(words(state, now))
     }
 
@@ -98,7 +97,7 @@ impl Lag {
     }
 
     /// The fullest backlogs, from a server's gauges by name and element; the fullest comes first.
-    pub(crate) fn read(gauge: impl Fn(&str, usize) -> Option<u64>) -> Vec<Self> {
+    pub fn read(gauge: impl Fn(&str, usize) -> Option<u64>) -> Vec<Self> {
         let mut found: Vec<Self> = Vec::new();
         for at in 0..FULLEST {
             let words = GAUGES.map(|name| gauge(name, at));
@@ -113,7 +112,7 @@ impl Lag {
     }
 
     /// The warning, if any of these backlogs is near its quota. It names the fullest, and the fix.
-    pub(crate) fn warning(fullest: &[Self]) -> Option<String> {
+    pub fn warning(fullest: &[Self]) -> Option<String> {
         let mut near = fullest.iter().filter(|lag| is_near(lag.bytes, lag.quota_bytes));
         let Self { participant: id, transactions, quota_bytes, share, full, .. } = *near.next()?;
         let quota = size(quota_bytes);
@@ -132,7 +131,7 @@ impl Lag {
 }
 
 /// What to say of a server whose next entry needs more memory than its host has.
-pub(crate) fn lacks_memory(server: &str, bytes: u64) -> String {
+pub fn lacks_memory(server: &str, bytes: u64) -> String {
     format!(
         "{server} serves no client, because the limits in force are above its settings and need {} more memory: free \
          that on its host, and it goes on by itself",
@@ -141,7 +140,7 @@ pub(crate) fn lacks_memory(server: &str, bytes: u64) -> String {
 }
 
 /// A number of bytes, short.
-pub(crate) fn size(bytes: u64) -> String {
+pub fn size(bytes: u64) -> String {
     match [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)].into_iter().find(|(_, unit)| bytes >= *unit) {
         Some((name, unit)) if bytes.is_multiple_of(unit) => format!("{} {name}", bytes / unit),
         Some((name, unit)) => format!("{:.1} {name}", real(bytes) / real(unit)),
@@ -151,17 +150,18 @@ pub(crate) fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::{NodeId, ParticipantSeq};
+
     use super::*;
-    use crate::stats::file::Builder;
-    use crate::stats::read::InMemory;
-    use crate::types::{NodeId, ParticipantSeq};
+    use crate::file::Builder;
+    use crate::read::InMemory;
 
     const NOW: Timestamp = Timestamp::new(5_000_000_000);
 
     fn state(id: u32, kib: u64, quota_kib: u64) -> BacklogState {
         let (acked, last) = (ParticipantSeq::new(3), ParticipantSeq::new(3 + kib));
         let oldest = (kib > 0).then_some(Timestamp::new(3_500_000_000));
-        BacklogState { id: NodeId::new(id), acked, last, bytes: kib << 10, quota: quota_kib << 10, oldest }
+        BacklogState::from_parts(NodeId::new(id), acked, last, kib << 10, quota_kib << 10, oldest)
     }
 
     #[test]

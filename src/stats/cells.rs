@@ -153,7 +153,7 @@ impl Scalar for Gauge {
 
 /// Counts equal values that follow each other, so that a run is recorded at once. Requests that come together wait alike.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Run<T> {
+pub struct Run<T> {
     value: T,
     count: u32,
 }
@@ -161,7 +161,7 @@ pub(crate) struct Run<T> {
 impl<T: Copy + PartialEq> Run<T> {
     /// Counts a value. If it differs from the last, `record` gets the run that it ends.
     #[inline(always)]
-    pub(crate) fn add(&mut self, value: T, record: impl FnOnce(T, u32)) {
+    pub fn add(&mut self, value: T, record: impl FnOnce(T, u32)) {
         if value != self.value {
             self.end(record);
             self.value = value;
@@ -171,7 +171,7 @@ impl<T: Copy + PartialEq> Run<T> {
 
     /// Passes the values that are not recorded yet to `record`.
     #[inline(never)]
-    pub(crate) fn end(&mut self, record: impl FnOnce(T, u32)) {
+    pub fn end(&mut self, record: impl FnOnce(T, u32)) {
         if self.count > 0 {
             record(self.value, core::mem::take(&mut self.count));
         }

@@ -14,7 +14,7 @@ static OWN: OnceLock<Commit> = OnceLock::new();
 
 /// The first digits of a commit's hash; 0 if it is unknown.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Commit(pub(crate) u64);
+pub struct Commit(pub u64);
 
 impl Commit {
     fn parse(hash: &str) -> Self {
@@ -23,20 +23,20 @@ impl Commit {
     }
 
     /// Names the commit of this process. Only the first call counts.
-    pub(crate) fn set(hash: &str) {
+    pub fn set(hash: &str) {
         OWN.get_or_init(|| Self::parse(hash));
     }
 
-    pub(crate) fn own() -> Self {
+    pub fn own() -> Self {
         OWN.get().copied().unwrap_or_default()
     }
 
     /// That of the server with these metrics.
-    pub(crate) fn of(read: &Snapshot) -> Self {
+    pub fn of(read: &Snapshot) -> Self {
         Self(read.block("house").and_then(|supervisor| supervisor.value("commit")).unwrap_or(0))
     }
 
-    pub(crate) fn hash(self) -> Option<String> {
+    pub fn hash(self) -> Option<String> {
         (self.0 & KNOWN != 0).then(|| format!("{:0DIGITS$x}", self.0 % KNOWN))
     }
 }

@@ -1,23 +1,23 @@
 //! Paths that released programs use. Unit tests are built without them, so our own code cannot.
 #![allow(missing_docs, reason = "hidden aliases")]
 
-pub use crate::stats::poisson_bounds as rare;
+pub use crate::poisson_bounds as rare;
 
 pub mod dial {
-    pub use crate::stats::clock_probe::{ClockState as Shown, *};
+    pub use crate::clock_probe::{ClockState as Shown, *};
 }
 
 pub(super) mod old_metrics {
-    pub use crate::stats::metrics::{
+    pub use crate::metrics::{
         ClockProbe as Dial, IoCounters as IoFigures, Supervisor as House, Worker as Core, Worker as WorkerFigures,
         WorkerCounters as CoreFigures,
     };
 }
 
 pub(super) mod old_digest {
-    pub use crate::stats::digest::ROWS as FIGURES;
+    pub use crate::digest::ROWS as FIGURES;
 }
 
 pub(super) mod old_errors {
-    pub use crate::stats::errors::PanicMessage as LastWords;
+    pub use crate::errors::PanicMessage as LastWords;
 }

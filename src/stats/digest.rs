@@ -1,5 +1,5 @@
 //! The digest: the metrics that a server reports to a remote operator, packed into one datagram
-//! ([`crate::wire::status`]).
+//! ([`ordain_wire::status`]).
 //!
 //! **Why by reference.** [`ROWS`] names metrics of the stats file. A received digest is read like a stats file, so
 //! one program shows both, and adding a metric takes one line here.
@@ -12,14 +12,13 @@
 //! **Invariants**: rows are only ever added at the end, so that servers and readers of different versions understand
 //! each other: a reader skips elements and rows that it does not know. Packing allocates nothing.
 //! **Not here**: histograms: [`super::recent`] has their percentiles.
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use super::compat::old_digest::*;
 use super::directory::Directory;
 use super::file::{Glimpse, View};
 use super::metrics::{Block, Ingress, Metric, Order, Supervisor};
 use super::read::{Read, ReadBlock};
-
-#[cfg(not(test))]
-#[doc(hidden)]
-pub use super::compat::old_digest::*;
 
 /// The reported metrics as (block, metric), each with all its elements. Several ingresses are summed.
 pub const ROWS: &[(&str, &str)] = &[
@@ -263,7 +262,7 @@ pub fn unpack(mut metrics: &[u8]) -> Vec<ReadBlock> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stats::file::Owner;
+    use crate::file::Owner;
 
     fn sample() -> (Owner<Order>, Owner<Supervisor>, [Owner<Ingress>; 2]) {
         let (order, supervisor) = (Owner::<Order>::in_memory(), Owner::<Supervisor>::in_memory());

@@ -11,12 +11,11 @@
 //! **Not here**: what counts as an error (the server's log).
 use core::sync::atomic::{AtomicU64, Ordering, fence};
 
-use super::file::Owner;
-use super::metrics::{BLOCK_ALIGN, Block, Metric};
-
 #[cfg(not(test))]
 #[doc(hidden)]
 pub use super::compat::old_errors::*;
+use super::file::Owner;
+use super::metrics::{BLOCK_ALIGN, Block, Metric};
 
 /// The name of a second table, which holds the latest epoch changes. The key is the epoch, the text is the
 /// reason and how long the order stalled (in ns), and the time is when the configuration was entered.
@@ -219,7 +218,7 @@ impl Owner<PanicMessage> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stats::file::Builder;
+    use crate::file::Builder;
 
     fn log() -> ErrorLog {
         let mut builder = Builder::default();

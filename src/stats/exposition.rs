@@ -10,6 +10,7 @@
 //! not measurements. **Not here**: HTTP (`server::supervisor::prometheus`).
 use std::fmt::Write as _;
 
+use ordain_types::{SERVERS_MAX, majority_of};
 use serde_json::Value;
 
 use super::backlogs::Lag;
@@ -18,7 +19,6 @@ use super::directory::MetricEntry;
 use super::metrics::State;
 use super::read::{Read, ReadBlock, Snapshot};
 use super::warnings::SecondProcess;
-use crate::types::{SERVERS_MAX, majority_of};
 
 /// The HTTP content type.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -102,7 +102,7 @@ pub fn page(read: &Snapshot) -> String {
 }
 
 /// The page for metrics that were read at `now_ns` of the server's monotonic clock.
-pub(crate) fn page_at(read: &Snapshot, now_ns: u64) -> String {
+pub fn page_at(read: &Snapshot, now_ns: u64) -> String {
     let server = read.labels.get("id").map_or_else(String::new, Value::to_string);
     let mut page = Page { server, families: Vec::new() };
     derived(read, &mut page);
@@ -369,8 +369,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::stats::file::Builder;
-    use crate::stats::metrics::{Ingress, Io, Order, Supervisor};
+    use crate::file::Builder;
+    use crate::metrics::{Ingress, Io, Order, Supervisor};
 
     fn sample() -> String {
         page_of(State::Member)

@@ -2,7 +2,7 @@
 
 /// The values of the gauge `disk_finding`, where 0 means none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Finding {
+pub enum Finding {
     /// `bootstrap = "manual"`, and the state directory is empty.
     NotPermitted = 1,
     /// The state directory is empty, and is not the one that the server had.
@@ -16,7 +16,7 @@ pub(crate) enum Finding {
 }
 
 impl Finding {
-    pub(crate) const ALL: [Self; 7] = [
+    pub const ALL: [Self; 7] = [
         Self::NotPermitted,
         Self::StateMissing,
         Self::JournalMissing,
@@ -27,7 +27,7 @@ impl Finding {
     ];
 
     /// What follows "server 1 found".
-    pub(crate) const fn what(self) -> &'static str {
+    pub const fn what(self) -> &'static str {
         match self {
             Self::NotPermitted => "an empty state directory, and no permission to begin an order (bootstrap = manual)",
             Self::StateMissing => "an empty state directory in place of the one used before",
@@ -40,7 +40,7 @@ impl Finding {
     }
 
     /// What to do while the server is no member.
-    pub(crate) const fn fix(self) -> &'static str {
+    pub const fn fix(self) -> &'static str {
         match self {
             Self::NotPermitted | Self::StateMissing => {
                 "if this cluster has ordered before, see that the disk of state_dir is mounted, and restart the server; only to \
@@ -60,7 +60,7 @@ impl Finding {
     }
 
     /// What is left to do once the server has rejoined, if anything.
-    pub(crate) const fn afterwards(self) -> Option<&'static str> {
+    pub const fn afterwards(self) -> Option<&'static str> {
         match self {
             Self::StateMissing | Self::JournalMissing | Self::JournalForeign => {
                 Some("if a disk is not mounted, mount it and restart its server, one server at a time")

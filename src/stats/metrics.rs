@@ -9,12 +9,12 @@
 //! part of the declaration. A name includes its unit, if it has one.
 //! **Limits**: [`INGRESS_ELEMENTS`] ingresses and as many servers as a cluster can have.
 //! **Not here**: the counting itself (the roles).
-use super::cells::{Cell, Counter, Gauge, Histogram, Kind, Scalar};
-use crate::protocol::replica::counters::{CAUSES, Counters, REFUSALS, with_counters};
-use crate::types::SERVERS_MAX;
-use crate::wire::DropReason;
-use crate::wire::snapshot::LIMITS;
+use ordain_protocol::replica::counters::{CAUSES, Counters, REFUSALS, with_counters};
+use ordain_types::SERVERS_MAX;
+use ordain_wire::DropReason;
+use ordain_wire::snapshot::LIMITS;
 
+use super::cells::{Cell, Counter, Gauge, Histogram, Kind, Scalar};
 #[cfg(not(test))]
 #[doc(hidden)]
 pub use super::compat::old_metrics::*;
@@ -428,7 +428,7 @@ with_counters! {
         clock_handovers: Counter, "";
         /// Times this host's wall clock was set, or changed its rate so much that it counts as set.
         clock_wall_set: Counter, "";
-        /// The failure handling that is now in force: [`InForce`](crate::protocol::replica::InForce).
+        /// The failure handling that is now in force: [`InForce`](ordain_protocol::replica::InForce).
         insurance: Gauge, "";
         /// The age of the oldest record, which is how long a retry gets its original place; 0: no record was dropped
         /// yet.

@@ -3,21 +3,21 @@
 //! **Why one.** The `order` role judges by the same test with which it refuses requests, and publishes the result.
 //! `ordain status`, `ordain_orders`, the log and systemd only read it, so they cannot disagree with clients.
 //! **Not here**: what only all servers together show, such as why one is silent (`cli::status::verdict`).
-use crate::protocol::replica::{Now, Replica};
-use crate::types::{ServerSet, Span};
+use ordain_protocol::replica::{Now, Replica};
+use ordain_types::{ServerSet, Span};
 
 /// A disk that keeps a record waiting for this long is reported, whether or not its server still votes.
-pub(crate) const SLOW_SYNC: Span = Span::secs(1);
+pub const SLOW_SYNC: Span = Span::secs(1);
 
 /// What to do about a disk that is slow or stalled.
-pub(crate) const FIX_DISK: &str = "keep all servers running, and fix the disk";
+pub const FIX_DISK: &str = "keep all servers running, and fix the disk";
 /// What to do then, if its journal has failed. The state is only in memory until a clean stop saves it.
-pub(crate) const FIX_JOURNAL: &str = "then restart a server whose journal has failed, with SIGTERM, which saves its state; \
+pub const FIX_JOURNAL: &str = "then restart a server whose journal has failed, with SIGTERM, which saves its state; \
      if a majority has failed, run `ordain stop --all` instead, and start all again";
 
 /// Why a member orders nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outage {
+pub enum Outage {
     /// It has yet to save its instance, or to learn cluster time.
     Unready,
     CatchingUp,
@@ -30,7 +30,7 @@ pub(crate) enum Outage {
 
 impl Outage {
     /// `None` for a member that orders, or would if it were asked; and for a process that is no member.
-    pub(crate) fn of<W: Copy>(replica: &Replica<W>, now: Now, is_ready: bool) -> Option<Self> {
+    pub fn of<W: Copy>(replica: &Replica<W>, now: Now, is_ready: bool) -> Option<Self> {
         if !replica.is_in_configuration() {
             None
         } else if !replica.reaches_majority(now) {
@@ -47,12 +47,12 @@ impl Outage {
     }
 
     /// Whether a majority is in touch, and yet decides nothing.
-    pub(crate) fn lacks_votes(self) -> bool {
+    pub fn lacks_votes(self) -> bool {
         matches!(self, Self::NoVotes(_) | Self::Changing(_))
     }
 
     /// The value of the gauge `outage`. It is one word, so that no reader sees the servers of another cause.
-    pub(crate) fn number(self) -> u64 {
+    pub fn number(self) -> u64 {
         let (cause, servers) = match self {
             Self::Unready => (1, ServerSet::EMPTY),
             Self::CatchingUp => (2, ServerSet::EMPTY),
@@ -64,7 +64,7 @@ impl Outage {
     }
 
     /// A cause that only a later release knows is still an outage.
-    pub(crate) fn from_number(number: u64) -> Option<Self> {
+    pub fn from_number(number: u64) -> Option<Self> {
         let [cause, servers, ..] = number.to_le_bytes();
         Some(match cause {
             0 => return None,
@@ -77,7 +77,7 @@ impl Outage {
     }
 
     /// The cause, and the fix.
-    pub(crate) fn words(self) -> String {
+    pub fn words(self) -> String {
         let disks = |servers: ServerSet| {
             let ids: Vec<String> = servers.into_iter().map(|server| server.to_string()).collect();
             format!("the disk{0} of server{0} {1}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))

@@ -4,9 +4,8 @@
 //! boot id. An id means nothing in another process namespace.
 //! **Invariants**: a process is dead only by evidence. One that `/proc` hides (`hidepid`) is not known to be.
 //! **Limits**: the host's own `/proc`. **Not here**: the file.
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt as _;
+use std::{fs, io};
 
 use nix::errno::Errno;
 use nix::sys::signal::kill;
@@ -65,12 +64,12 @@ impl Process {
     }
 
     /// Whether its boot id is not this one's. Another host has another too, and so have some containers.
-    pub(crate) fn is_of_another_boot(&self) -> bool {
+    pub fn is_of_another_boot(&self) -> bool {
         boot().is_ok_and(|boot| boot != self.boot)
     }
 
     /// Whether it is seen to be stopped by a signal or a debugger.
-    pub(crate) fn is_paused(&self) -> bool {
+    pub fn is_paused(&self) -> bool {
         self.life() == Life::Running && matches!(self.stat(), Some(('T' | 't', _)))
     }
 
@@ -88,7 +87,7 @@ fn is_taken(pid: u64) -> bool {
 }
 
 /// When this host was booted, in nanoseconds since 1970.
-pub(crate) fn booted_ns() -> Option<u64> {
+pub fn booted_ns() -> Option<u64> {
     let stat = fs::read_to_string("/proc/stat").ok()?;
     stat.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<u64>().ok()?.checked_mul(1_000_000_000))
 }

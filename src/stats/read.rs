@@ -297,24 +297,24 @@ fn blocks(directory: &Directory, region: &Region) -> Vec<ReadBlock> {
 
 /// Reads this process's own metrics where their owners write them, so that no disk is involved.
 #[derive(Clone, Debug)]
-pub(crate) struct InMemory {
+pub struct InMemory {
     region: Arc<Region>,
     directory: Arc<Directory>,
     constant: Snapshot,
 }
 
 impl InMemory {
-    pub(crate) fn new(mirror: &Mirror, directory: Directory, started_ns: u64) -> Self {
+    pub fn new(mirror: &Mirror, directory: Directory, started_ns: u64) -> Self {
         let constant = Snapshot { started_ns, ..Snapshot::default() };
         Self { region: mirror.live(), directory: Arc::new(directory), constant }
     }
 
-    pub(crate) fn label(&mut self, labels: &serde_json::Value) {
+    pub fn label(&mut self, labels: &serde_json::Value) {
         self.constant.labels = labels.as_object().cloned().unwrap_or_default();
     }
 
     /// The metrics now, without the tables of errors.
-    pub(crate) fn read(&self) -> Snapshot {
+    pub fn read(&self) -> Snapshot {
         Snapshot { blocks: blocks(&self.directory, &self.region), ..self.constant.clone() }
     }
 }
@@ -362,7 +362,7 @@ enum Unread {
     Front(FrontError),
 }
 
-error_from!(Unread: Io(io::Error), Front(FrontError));
+ordain_types::error_from!(Unread: Io(io::Error), Front(FrontError));
 
 /// The front does not change once the file has its name.
 fn read_front(file: &File, has: u64) -> Result<Front, Unread> {

@@ -57,8 +57,8 @@ pub fn put(values: &[u64], to: &[Gauge]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stats::file::Owner;
-    use crate::stats::metrics::Order;
+    use crate::file::Owner;
+    use crate::metrics::Order;
 
     #[test]
     fn only_what_came_since_the_last_call_counts() {

@@ -1,5 +1,5 @@
 //! The values of the gauges `state` and `ended`.
-use crate::types::macros::enum_with_text;
+use ordain_types::enum_with_text;
 
 enum_with_text! {
     /// A server's state, as far as it knows: the gauge `state`.

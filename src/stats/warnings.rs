@@ -4,16 +4,17 @@
 //! **Not here**: the alerts, which repeat these thresholds (`docs/monitoring/alerts.yml`).
 use std::net::{Ipv6Addr, SocketAddr};
 
+use ordain_types::{LocalTime, ServerId, Span};
+
 use super::metrics::Order;
 use super::read::ReadBlock;
-use crate::types::{LocalTime, ServerId, Span};
 
 /// Retention must cover a request and its retry, each with the library's default timeout.
-pub(crate) const RETENTION_LEAST: Span = Span::secs(10);
+pub const RETENTION_LEAST: Span = Span::secs(10);
 /// A shorter retention is near that limit.
-pub(crate) const RETENTION_NEAR: Span = Span::secs(20);
+pub const RETENTION_NEAR: Span = Span::secs(20);
 /// A disk that has taken no metrics for this long has stalled.
-pub(crate) const DISK_STALL: Span = Span::secs(2);
+pub const DISK_STALL: Span = Span::secs(2);
 /// A second process that was not heard for this long has ended.
 const SECOND_GONE: Span = Span::secs(2);
 /// A limit is near from this percentage on.
@@ -24,7 +25,7 @@ pub(crate) fn is_near(used: u64, limit: u64) -> bool {
 }
 
 /// The settings that limit retention now, from the gauges of `order`.
-pub(crate) fn retention_settings(gauge: impl Fn(&str) -> Option<u64>) -> &'static str {
+pub fn retention_settings(gauge: impl Fn(&str) -> Option<u64>) -> &'static str {
     let data = gauge("data_retained_bytes").zip(gauge("data_limit_bytes").filter(|limit| *limit > 0));
     match data {
         _ if gauge("retention_ns") == gauge("id_retention_ns") => "ledger.retain_entries and ledger.retain_parts",
@@ -35,14 +36,14 @@ pub(crate) fn retention_settings(gauge: impl Fn(&str) -> Option<u64>) -> &'stati
 
 /// A limit beyond which requests are refused.
 #[derive(Debug)]
-pub(crate) struct Limit {
+pub struct Limit {
     /// Its gauges are this name with `_used` and `_limit`.
-    pub(crate) name: &'static str,
-    pub(crate) what: &'static str,
+    pub name: &'static str,
+    pub what: &'static str,
     setting: &'static str,
 }
 
-pub(crate) const LIMITS: [Limit; 4] = [
+pub const LIMITS: [Limit; 4] = [
     Limit { name: "participant_ids", what: "participant ids", setting: "ledger.participants" },
     Limit {
         name: "principal_ids",
@@ -55,19 +56,18 @@ pub(crate) const LIMITS: [Limit; 4] = [
 
 impl Limit {
     /// How much is used, and the limit; `None` if the server does not report them.
-    pub(crate) fn read(&self, gauge: impl Fn(&str) -> Option<u64>) -> Option<(u64, u64)> {
+    pub fn read(&self, gauge: impl Fn(&str) -> Option<u64>) -> Option<(u64, u64)> {
         let [used, limit] = ["used", "limit"].map(|end| gauge(&format!("{}_{end}", self.name)));
         used.zip(limit.filter(|limit| *limit > 0))
     }
 
-    pub(crate) fn warning(&self, (used, limit): (u64, u64)) -> Option<String> {
+    pub fn warning(&self, (used, limit): (u64, u64)) -> Option<String> {
         is_near(used, limit).then(|| format!("{used} of {limit} {} are in use: raise {}", self.what, self.setting))
     }
 }
 
 /// A process that claims the id of a member that is alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
 pub struct SecondProcess {
     /// The id that it claims.
     pub id: u64,
@@ -76,7 +76,7 @@ pub struct SecondProcess {
 }
 
 impl SecondProcess {
-    pub(crate) fn publish(id: ServerId, address: SocketAddr, now: LocalTime, to: &Order) {
+    pub fn publish(id: ServerId, address: SocketAddr, now: LocalTime, to: &Order) {
         let ip = match address {
             SocketAddr::V4(address) => address.ip().to_ipv6_mapped(),
             SocketAddr::V6(address) => *address.ip(),
@@ -89,7 +89,7 @@ impl SecondProcess {
     }
 
     /// The one that a server hears at `now_ns` of its monotonic clock.
-    pub(crate) fn read(order: &ReadBlock, now_ns: u64) -> Option<Self> {
+    pub fn read(order: &ReadBlock, now_ns: u64) -> Option<Self> {
         let is_heard = now_ns.saturating_sub(order.value("second_heard_ns")?) < SECOND_GONE.get();
         let id = order.value("second_id").filter(|id| *id > 0 && is_heard)?;
         let word = |at| order.metric("second_address")?.value(at);
@@ -101,8 +101,8 @@ impl SecondProcess {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stats::file::Builder;
-    use crate::stats::read::InMemory;
+    use crate::file::Builder;
+    use crate::read::InMemory;
 
     #[test]
     fn a_second_process_is_read_with_its_address_until_it_falls_silent() {

@@ -5,9 +5,8 @@
 //! **Limits**: files are relative to [`Host::at`]'s directory, so that tests can use a fake host; devices are always
 //! the real ones.
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 

@@ -39,7 +39,7 @@ pub struct Record {
     pub changes: Vec<Change>,
     /// The files of the interrupts that the kernel refused to move when they were last tried.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) managed: BTreeSet<String>,
+    pub managed: BTreeSet<String>,
 }
 
 /// Why the file cannot be used.

@@ -1,6 +1,8 @@
 //! Macros for declarations that several folders repeat. They are here so that the pure modules can use them too.
 
 /// Declares an enum from rows of `Variant = code => "text"`, with `ALL` and a method that returns the text.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! enum_with_text {
     (
         $(#[$attribute:meta])* pub enum $name:ident {
@@ -27,16 +29,52 @@ macro_rules! enum_with_text {
         }
     };
 }
-pub(crate) use enum_with_text;
 
 /// Declares released modules from rows of `old = path::to::new { New as Old, * }`.
-#[cfg(not(test))]
+#[doc(hidden)]
+#[macro_export]
 macro_rules! released_modules {
     ($($old:ident = $($path:ident)::+ { $($items:tt)+ })+) => {
         $(pub mod $old {
-            pub use crate::$($path)::+::{$($items)+};
+            pub use $($path)::+::{$($items)+};
         })+
     };
 }
-#[cfg(not(test))]
-pub(crate) use released_modules;
+
+/// Implements `Debug` as `Display` for public errors, because Rust prints an error returned from `main` with `Debug`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! debug_as_text {
+    ($($error:ty),+) => {
+        $(impl core::fmt::Debug for $error {
+            fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+                core::fmt::Display::fmt(self, f)
+            }
+        })+
+    };
+}
+
+/// Lets `?` wrap other errors in these variants. Clients' errors are written without `thiserror`, which would bring six
+/// more crates into every client.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! error_from {
+    ($error:ty: $($variant:ident($inner:ty)),+) => {
+        $(impl From<$inner> for $error {
+            fn from(inner: $inner) -> Self {
+                Self::$variant(inner)
+            }
+        })+
+    };
+}
+
+/// `Struct { field: value, ..base }` for a `#[non_exhaustive]` struct of another crate, where Rust forbids that syntax.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! updated {
+    ($base:expr, $($field:ident = $value:expr),+ $(,)?) => {{
+        let mut updated = $base;
+        $(updated.$field = $value;)+
+        updated
+    }};
+}

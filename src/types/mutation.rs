@@ -5,7 +5,7 @@ use core::marker::PhantomData;
 /// Which fault of kind `F`, if any, is injected.
 #[derive(Clone, Copy, Debug)]
 pub struct Mutated<F> {
-    #[cfg(test)]
+    #[cfg(feature = "mutations")]
     fault: Option<F>,
     kind: PhantomData<F>,
 }
@@ -13,27 +13,27 @@ pub struct Mutated<F> {
 impl<F: Copy + PartialEq> Mutated<F> {
     /// No fault.
     pub const NONE: Self = Self {
-        #[cfg(test)]
+        #[cfg(feature = "mutations")]
         fault: None,
         kind: PhantomData,
     };
 
     /// Injects this fault.
-    #[cfg(test)]
+    #[cfg(feature = "mutations")]
     #[must_use]
     pub fn new(fault: F) -> Self {
         Self { fault: Some(fault), kind: PhantomData }
     }
 
     /// Whether `fault` is injected here; always false outside test builds.
-    #[cfg(test)]
+    #[cfg(feature = "mutations")]
     #[must_use]
     pub fn is(self, fault: F) -> bool {
         self.fault == Some(fault)
     }
 
     /// Whether `fault` is injected here; always false outside test builds.
-    #[cfg(not(test))]
+    #[cfg(not(feature = "mutations"))]
     #[must_use]
     #[inline]
     pub const fn is(self, _: F) -> bool {

@@ -196,9 +196,10 @@ impl FusedIterator for ParticipantsIter<'_> {}
 
 #[cfg(test)]
 mod tests {
-    use super::{Participants, ParticipantsError};
-    use crate::types::NodeId;
     use alloc::vec::Vec;
+
+    use super::{Participants, ParticipantsError};
+    use crate::NodeId;
 
     fn bytes(ids: impl IntoIterator<Item = u32>) -> Vec<u8> {
         ids.into_iter().flat_map(u32::to_le_bytes).collect()

@@ -13,7 +13,8 @@ pub fn prefetch(value: &impl Copy) {
 
 /// Starts to load at most the first `bytes` of `value`, which another thread may be using. Only x86-64 can do so.
 #[inline(always)]
-pub(crate) fn prefetch_start<T>(value: &T, bytes: usize) {
+#[doc(hidden)]
+pub fn prefetch_start<T>(value: &T, bytes: usize) {
     for offset in (0..size_of::<T>().min(bytes)).step_by(64) {
         line(core::ptr::from_ref(value).cast::<i8>().wrapping_add(offset));
     }

@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-use super::macros::enum_with_text;
+use crate::enum_with_text;
 
 enum_with_text! {
     /// Why a request got no number. The discriminant is the code on the wire; [`Refusal::name`] is the word in traces.

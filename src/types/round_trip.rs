@@ -8,7 +8,8 @@ const SAMPLES: usize = 4;
 
 /// A windowed minimum of round-trip times.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct RoundTrip {
+#[doc(hidden)]
+pub struct RoundTrip {
     /// The newest first.
     samples: [Option<Span>; SAMPLES],
     least: Option<Span>,
@@ -16,21 +17,25 @@ pub(crate) struct RoundTrip {
 
 impl RoundTrip {
     /// A longer sample is a stall, not a distance.
-    pub(crate) const MAX: Span = Span::secs(1);
+    #[doc(hidden)]
+    pub const MAX: Span = Span::secs(1);
 
-    pub(crate) fn note(&mut self, sample: Span) {
+    #[doc(hidden)]
+    pub fn note(&mut self, sample: Span) {
         self.samples.rotate_right(1);
         self.samples[0] = Some(sample.min(Self::MAX));
         self.least = self.samples.iter().flatten().min().copied();
     }
 
     /// `None` before the first sample.
-    pub(crate) const fn get(&self) -> Option<Span> {
+    #[doc(hidden)]
+    pub const fn get(&self) -> Option<Span> {
         self.least
     }
 
     /// Whether it rests on a full window of samples.
-    pub(crate) const fn is_settled(&self) -> bool {
+    #[doc(hidden)]
+    pub const fn is_settled(&self) -> bool {
         self.samples[SAMPLES - 1].is_some()
     }
 }

@@ -6,76 +6,93 @@ use core::ops::{BitAnd, BitAndAssign, BitOr, BitOrAssign, Sub, SubAssign};
 use super::{SERVERS_MAX, ServerId};
 
 /// The size of a majority of `servers`. It counts all configured servers, also those that are down.
-pub(crate) const fn majority_of(servers: usize) -> usize {
+#[doc(hidden)]
+pub const fn majority_of(servers: usize) -> usize {
     servers / 2 + 1
 }
 
 /// A set of servers. `|` is the union, `&` the intersection and `-` the difference.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct ServerSet(u8);
+#[doc(hidden)]
+pub struct ServerSet(u8);
 
 impl ServerSet {
-    pub(crate) const EMPTY: Self = Self(0);
+    #[doc(hidden)]
+    pub const EMPTY: Self = Self(0);
 
     /// All servers of a cluster of this size.
-    pub(crate) const fn all(servers: usize) -> Self {
+    #[doc(hidden)]
+    pub const fn all(servers: usize) -> Self {
         Self(if servers > SERVERS_MAX { u8::MAX } else { !(u8::MAX << servers) })
     }
 
-    pub(crate) const fn of(server: ServerId) -> Self {
+    #[doc(hidden)]
+    pub const fn of(server: ServerId) -> Self {
         Self(1 << server.index())
     }
 
     /// From the form on the wire and in metrics: bit k is the server with index k.
-    pub(crate) const fn from_bits(bits: u8) -> Self {
+    #[doc(hidden)]
+    pub const fn from_bits(bits: u8) -> Self {
         Self(bits)
     }
 
-    pub(crate) const fn bits(self) -> u8 {
+    #[doc(hidden)]
+    pub const fn bits(self) -> u8 {
         self.0
     }
 
-    pub(crate) const fn contains(self, server: ServerId) -> bool {
+    #[doc(hidden)]
+    pub const fn contains(self, server: ServerId) -> bool {
         self.0 & Self::of(server).0 != 0
     }
 
-    pub(crate) const fn contains_all(self, other: Self) -> bool {
+    #[doc(hidden)]
+    pub const fn contains_all(self, other: Self) -> bool {
         other.0 & !self.0 == 0
     }
 
-    pub(crate) const fn is_empty(self) -> bool {
+    #[doc(hidden)]
+    pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    pub(crate) const fn len(self) -> usize {
+    #[doc(hidden)]
+    pub const fn len(self) -> usize {
         self.0.count_ones() as usize
     }
 
-    pub(crate) const fn with(self, server: ServerId) -> Self {
+    #[doc(hidden)]
+    pub const fn with(self, server: ServerId) -> Self {
         Self(self.0 | Self::of(server).0)
     }
 
-    pub(crate) const fn without(self, server: ServerId) -> Self {
+    #[doc(hidden)]
+    pub const fn without(self, server: ServerId) -> Self {
         Self(self.0 & !Self::of(server).0)
     }
 
-    pub(crate) const fn insert(&mut self, server: ServerId) {
+    #[doc(hidden)]
+    pub const fn insert(&mut self, server: ServerId) {
         *self = self.with(server);
     }
 
-    pub(crate) const fn remove(&mut self, server: ServerId) {
+    #[doc(hidden)]
+    pub const fn remove(&mut self, server: ServerId) {
         *self = self.without(server);
     }
 
     /// The members for which `keep` holds.
-    pub(crate) fn filter(self, mut keep: impl FnMut(ServerId) -> bool) -> Self {
+    #[doc(hidden)]
+    pub fn filter(self, mut keep: impl FnMut(ServerId) -> bool) -> Self {
         self.into_iter().filter(|&server| keep(server)).collect()
     }
 }
 
 /// Iterates over the members of a [`ServerSet`], in ascending order.
 #[derive(Clone, Debug)]
-pub(crate) struct Members(u8);
+#[doc(hidden)]
+pub struct Members(u8);
 
 impl Iterator for Members {
     type Item = ServerId;

@@ -14,11 +14,12 @@ use core::error::Error;
 use core::fmt;
 use core::ops::Range;
 
-use super::WireError;
-use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Reader};
-use crate::types::{
+use ordain_types::{
     HISTORY_MAX, Instance, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, RequestNo, SessionId, Timestamp, TxId,
 };
+
+use super::WireError;
+use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Reader};
 
 /// Message type of ANSWER.
 pub const ANSWER: u8 = 0x62;

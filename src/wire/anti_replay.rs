@@ -12,9 +12,10 @@
 //! **Why no counter.** A counter that never wraps does not fit three bytes, and with a longer envelope the frames that
 //! older servers build would not fit.
 
+use ordain_types::{Incarnation, ServerId, Timestamp};
+
 use super::bytes::{RawMessages, fixed_message};
 use super::{Features, PeerEnvelope};
-use crate::types::{Incarnation, ServerId, Timestamp};
 
 /// The largest era.
 pub const ERA_MAX: u32 = (1 << 21) - 1;
@@ -100,11 +101,12 @@ impl Check {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::Instance;
+
     use super::*;
-    use crate::types::Instance;
-    use crate::wire::auth::ClusterKey;
-    use crate::wire::envelope::seal_marked;
-    use crate::wire::{BodyWriter, OVERHEAD, open_peer};
+    use crate::auth::ClusterKey;
+    use crate::envelope::seal_marked;
+    use crate::{BodyWriter, OVERHEAD, open_peer};
 
     #[test]
     fn postmark_travels_in_the_reserved_bytes_as_drawn() {

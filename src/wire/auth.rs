@@ -50,25 +50,19 @@ use core::error::Error;
 use core::fmt;
 use core::hint::black_box;
 
-use crate::types::{NodeId, Principal};
+#[doc(inline)]
+pub use ordain_types::principal::*;
+use ordain_types::{NodeId, Principal};
 
 /// Bytes of a key.
 pub const KEY_LEN: usize = 32;
 /// Bytes of a MAC.
 pub const TAG_LEN: usize = 16;
-/// Longest name of a principal.
-pub const NAME_MAX: usize = 32;
 /// Slots of a [`KeyCache`].
 pub const KEY_CACHE_SLOTS: usize = 256;
 
 const PEER_CONTEXT: &str = "ordain 2026 peer datagrams";
 const PRINCIPAL_CONTEXT: &str = "ordain 2026 principal keys";
-const NAME_CONTEXT: &str = "ordain 2026 principal names";
-
-/// The names of monitors begin with this. No other name may have a colon.
-pub(crate) const MONITOR: &str = "monitor:";
-/// The bits that are set in the id of every monitor, so that a server knows one without a list.
-const MONITOR_BITS: u64 = 0xffff_ffff_0000_0000;
 
 const _: () = assert!(KEY_CACHE_SLOTS.is_power_of_two() && KEY_LEN == blake3::KEY_LEN);
 
@@ -169,70 +163,6 @@ impl Root {
         }
         PrincipalKey(*blake3::keyed_hash(&self.0, &principal.get().to_le_bytes()).as_bytes())
     }
-}
-
-/// Why a principal's name is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NameError {
-    /// Empty, or too long.
-    Length {
-        /// Its length in bytes.
-        got: usize,
-    },
-    /// A character that is not allowed.
-    Character {
-        /// Where, from 0.
-        at: usize,
-        /// The byte.
-        byte: u8,
-    },
-}
-
-impl fmt::Display for NameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Length { got } => write!(f, "a principal's name has 1 to 32 characters, this has {got}"),
-            Self::Character { at, byte } => {
-                write!(f, "byte {byte:#04x} at position {at} of a principal's name: allowed are A-Z a-z 0-9 . _ -")
-            }
-        }
-    }
-}
-
-impl Error for NameError {}
-
-/// Checks that `name` is one that a principal can have.
-///
-/// # Errors
-/// What is wrong with it.
-pub fn check_name(name: &[u8]) -> Result<(), NameError> {
-    if name.is_empty() || name.len() > NAME_MAX {
-        return Err(NameError::Length { got: name.len() });
-    }
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
-    let prefix = if name.starts_with(MONITOR.as_bytes()) && name.len() > MONITOR.len() { MONITOR.len() } else { 0 };
-    match name.iter().enumerate().skip(prefix).find(|(_, byte)| !allowed(**byte)) {
-        Some((at, byte)) => Err(NameError::Character { at, byte: *byte }),
-        None => Ok(()),
-    }
-}
-
-/// The id of the principal called `name`.
-///
-/// # Errors
-/// If the name is invalid.
-pub fn principal_id(name: &str) -> Result<Principal, NameError> {
-    check_name(name.as_bytes())?;
-    let digest = blake3::derive_key(NAME_CONTEXT, name.as_bytes());
-    let [a, b, c, d, e, f, g, h, ..] = digest;
-    let monitor_bits = if name.starts_with(MONITOR) { MONITOR_BITS } else { 0 };
-    Ok(Principal::new(u64::from_le_bytes([a, b, c, d, e, f, g, h]) | monitor_bits))
-}
-
-/// Whether this principal may only read the servers' status.
-#[inline]
-pub(crate) const fn is_monitor(principal: Principal) -> bool {
-    principal.get() >= MONITOR_BITS
 }
 
 /// A key that can compute MACs.

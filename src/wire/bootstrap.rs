@@ -4,9 +4,10 @@
 //!
 //! **Limits**: [`SETTINGS_MAX`] settings.
 
+use ordain_types::{Epoch, Incarnation, Instance, SERVERS_MAX};
+
 use super::bytes::{Few, Fields, HEAD_LEN, Reader, fixed_message};
 use super::{Features, PAYLOAD_MIN, WireError, body_max};
-use crate::types::{Epoch, Incarnation, Instance, SERVERS_MAX};
 
 /// The maximum number of settings that servers compare.
 pub const SETTINGS_MAX: usize = 24;

@@ -12,11 +12,12 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
+use ordain_types::{DATA_MAX, FrameNo, PARTICIPANTS_MAX, StreamId, Timestamp};
+
 use super::bytes::{Fields, Full};
 use super::frame::{
     DATA, ENTRY_LEN_MAX, EntryView, FRAME_HEAD_LEN, FrameView, IdShare, LONG_FRAME_MAX, Since, TS_MAX, data_len,
 };
-use crate::types::{DATA_MAX, FrameNo, PARTICIPANTS_MAX, StreamId, Timestamp};
 
 /// Builds one frame payload after the other in its own memory, taken at construction.
 #[derive(Debug)]
@@ -103,7 +104,8 @@ impl FrameBuilder {
 
     /// Like [`FrameBuilder::push`], for an entry that may name a number from before its first attempt, and have data.
     #[inline(always)]
-    pub(crate) fn push_with(&mut self, entry: &EntryView<'_>, since: Option<Since>, data: &[u8]) -> Result<(), Full> {
+    #[doc(hidden)]
+    pub fn push_with(&mut self, entry: &EntryView<'_>, since: Option<Since>, data: &[u8]) -> Result<(), Full> {
         let n = entry.participants.len();
         assert!(n <= PARTICIPANTS_MAX && data.len() <= DATA_MAX, "entry of {n} participants, or too much data");
         let rises = self.count == 0 || entry.ts > self.last;
@@ -153,9 +155,10 @@ impl FrameBuilder {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::{Epoch, OrderNo, Principal, RequestNo, ServerId, SessionId, TxId};
+
     use super::*;
-    use crate::types::{Epoch, OrderNo, Principal, RequestNo, ServerId, SessionId, TxId};
-    use crate::wire::Participants;
+    use crate::Participants;
 
     #[test]
     fn entries_with_and_without_a_number_share_a_frame() {

@@ -8,12 +8,13 @@
 use core::fmt::Debug;
 use core::panic::{RefUnwindSafe, UnwindSafe};
 
+use ordain_types::Principal;
+
 use super::address_validation::{FLAGS_AT, PROVES};
 use super::auth::{self, PrincipalKey, TAG_LEN};
 use super::bytes::{BodyWriter, Raw};
 use super::envelope::{ClientEnvelope, Kind, Opened, open_either, seal_by};
 use super::{DropReason, Notice};
-use crate::types::Principal;
 
 /// Message type of PAD.
 pub const PAD: u8 = 0x60;
@@ -98,7 +99,8 @@ impl Seal<'_> {
     }
 
     /// The same, with a [serial number](super::serial).
-    pub(crate) fn with_serial(
+    #[doc(hidden)]
+    pub fn with_serial(
         &self,
         buf: &mut [u8],
         envelope: &ClientEnvelope,
@@ -163,9 +165,10 @@ pub(super) const fn is_pad(raw: &Raw<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::SessionId;
+
     use super::*;
-    use crate::types::SessionId;
-    use crate::wire::client::{parse_to_client, parse_to_server};
+    use crate::client::{parse_to_client, parse_to_server};
 
     #[test]
     fn pad_fills_only_a_small_gap_and_leaks_nothing() {
@@ -178,7 +181,7 @@ mod tests {
             assert!(body.bytes().iter().skip(used + 4).all(|byte| *byte == 0));
             assert_eq!(parse_to_server(body.bytes(), SessionId::default()).unwrap().count(), 0);
             assert_eq!(parse_to_client(body.bytes(), SessionId::default()).unwrap().count(), 0);
-            assert_eq!(crate::wire::peer::messages(body.bytes()).count(), 0);
+            assert_eq!(crate::peer::messages(body.bytes()).count(), 0);
         }
     }
 }

@@ -15,11 +15,12 @@
 use core::error::Error;
 use core::fmt;
 
-use super::WireError;
-use crate::types::{
+use ordain_types::{
     Epoch, FrameNo, Incarnation, Instance, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Principal, Reading,
     RequestNo, ServerId, SessionId, StreamId, Timestamp, TxId,
 };
+
+use super::WireError;
 
 /// Bytes of a message head.
 pub const HEAD_LEN: usize = 4;
@@ -453,7 +454,7 @@ impl Field for ServerId {
     #[inline]
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
         let index: u8 = r.field(name)?;
-        Self::from_index(usize::from(index)).ok_or_else(|| r.range(name, index, 0, crate::types::SERVERS_MAX - 1))
+        Self::from_index(usize::from(index)).ok_or_else(|| r.range(name, index, 0, ordain_types::SERVERS_MAX - 1))
     }
     #[inline]
     fn write(self, f: &mut Fields<'_>) {
@@ -521,8 +522,8 @@ macro_rules! fixed_message {
             /// Appends it to a body.
             ///
             /// # Errors
-            /// [`Full`]($crate::wire::Full) if it does not fit; nothing is written then.
-            pub fn put(&self, body: &mut $crate::wire::BodyWriter<'_>) -> Result<(), $crate::wire::Full> {
+            /// [`Full`]($crate::Full) if it does not fit; nothing is written then.
+            pub fn put(&self, body: &mut $crate::BodyWriter<'_>) -> Result<(), $crate::Full> {
                 let mut fields = body.message($kind, 0, $len $(+ self.$tail.len())?)?;
                 $(fields.field(self.$field);)*
                 $(self.$tail.write(&mut fields);)?
@@ -531,8 +532,8 @@ macro_rules! fixed_message {
             }
 
             #[inline]
-            pub(super) fn read(payload: &[u8]) -> Result<Self, $crate::wire::WireError> {
-                let mut reader = $crate::wire::bytes::Reader::new($kind, payload);
+            pub(super) fn read(payload: &[u8]) -> Result<Self, $crate::WireError> {
+                let mut reader = $crate::bytes::Reader::new($kind, payload);
                 let message = Self {
                     $($field: reader.field(stringify!($field))?,)*
                     $($tail: <$tail_ty>::read(&mut reader)?,)?
@@ -542,7 +543,7 @@ macro_rules! fixed_message {
             }
         }
 
-        const _: () = assert!($len == 0 $(+ <$ty as $crate::wire::bytes::Field>::LEN)*);
+        const _: () = assert!($len == 0 $(+ <$ty as $crate::bytes::Field>::LEN)*);
     };
 }
 pub(super) use fixed_message;

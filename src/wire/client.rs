@@ -14,7 +14,10 @@
 use core::error::Error;
 use core::fmt;
 
-use super::Participants;
+use ordain_types::{
+    HISTORY_MAX, OrderNo, PARTICIPANTS_MAX, Refusal, RequestNo, SessionId, Timestamp, TxId, enum_with_text,
+};
+
 use super::answer::{ANSWER, AnswerKind, AnswerView, CORRECTED};
 use super::auth::{NAME_MAX, NameError, check_name};
 use super::bulk::is_pad;
@@ -26,9 +29,7 @@ use super::records::{Follow, Query, RECORDS, RecordsView};
 use super::since::of_session;
 use super::status::{Look, StateView};
 use super::stop::{Stop, StopWord};
-use super::{WireError, body_max};
-use crate::types::macros::enum_with_text;
-use crate::types::{HISTORY_MAX, OrderNo, PARTICIPANTS_MAX, Refusal, RequestNo, SessionId, Timestamp, TxId};
+use super::{Participants, WireError, body_max};
 
 /// Message type of SESSION, in both directions.
 pub const SESSION: u8 = 0x40;
@@ -163,7 +164,7 @@ fixed_message! {
         reason: Refusal,
         /// Whether no attempt at it was or can be admitted anywhere.
         is_final: bool,
-        /// Depends on the reason: a [`Fault`], a [`Cause`](crate::types::Cause), [`Refused::LOST`] or a version.
+        /// Depends on the reason: a [`Fault`], a [`Cause`](ordain_types::Cause), [`Refused::LOST`] or a version.
         detail: u8,
     }
 }

@@ -12,10 +12,11 @@
 //! **Invariants**: a reply names the requester's incarnation and its t1, so that an older reply cannot be mistaken for
 //! it.
 
+use ordain_types::{Incarnation, Reading, SERVERS_MAX, ServerId, Timestamp};
+
 use super::WireError;
 use super::bytes::{BodyWriter, Full, Raw, Reader, fixed_message};
 use super::frame::TS_MAX;
-use crate::types::{Incarnation, Reading, SERVERS_MAX, ServerId, Timestamp};
 
 fixed_message! {
     /// DELAY_REQ: requests a SYNC.

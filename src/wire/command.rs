@@ -11,8 +11,7 @@
 //! | 4 ack | participant | position of its registration | sequence number, cell after it |
 //!
 //! Journals store these entries, so every later release must read them.
-use crate::types::macros::enum_with_text;
-use crate::types::{NodeId, ParticipantSeq, Timestamp};
+use ordain_types::{NodeId, ParticipantSeq, Timestamp, enum_with_text};
 
 /// Maximum number of registered participants.
 pub const REGISTERED_MAX: usize = 1_024;
@@ -106,5 +105,21 @@ pub struct BacklogState {
     pub oldest: Option<Timestamp>,
 }
 
+impl BacklogState {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn from_parts(
+        id: NodeId,
+        acked: ParticipantSeq,
+        last: ParticipantSeq,
+        bytes: u64,
+        quota: u64,
+        oldest: Option<Timestamp>,
+    ) -> Self {
+        Self { id, acked, last, bytes, quota, oldest }
+    }
+}
+
 /// The time at which the session of every command is created.
-pub(crate) const COMMAND_SESSION: Timestamp = Timestamp::new(u64::MAX);
+#[doc(hidden)]
+pub const COMMAND_SESSION: Timestamp = Timestamp::new(u64::MAX);

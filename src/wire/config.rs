@@ -19,9 +19,10 @@
 //!
 //! **Limits**: [`CONFIG_LEN_MAX`] bytes, which fits the smallest datagram.
 
+use ordain_types::{Epoch, FrameNo, Incarnation, Instance, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp};
+
 use super::WireError;
 use super::bytes::{BodyWriter, Few, Field, Fields, Full, HEAD_LEN, Reader};
-use crate::types::{Epoch, FrameNo, Incarnation, Instance, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, Timestamp};
 
 const FIXED_LEN: usize = 16;
 const ROW_LEN: usize = 22;

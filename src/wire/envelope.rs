@@ -20,13 +20,14 @@
 //! No message is parsed before that. A client's version is checked after its MAC, so that the server can reply to a
 //! mismatch. The receiver must still check the instance and the incarnation, and drop its own reflected datagrams.
 
+use ordain_types::{Incarnation, Instance, Principal, ServerId, SessionId, Timestamp};
+
 use super::address_validation::PROVES;
 use super::anti_replay::Postmark;
 use super::auth::{self, KeyCache, PeerKey, PrincipalKey, TAG_LEN};
 use super::bytes::{Field, Fields, Reader};
 use super::features::{Features, Notice};
 use super::{DropReason, ENVELOPE_LEN, MAGIC, OVERHEAD, PAYLOAD_MAX, VERSION};
-use crate::types::{Incarnation, Instance, Principal, ServerId, SessionId, Timestamp};
 
 /// Byte 3 of a datagram: the roles of sender and receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

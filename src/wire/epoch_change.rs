@@ -5,11 +5,11 @@
 //! configuration. **Why frames are not in REPORT and ACCEPT**: they follow as FRAME messages, so that a message has a
 //! bound. **Limits**: one configuration a message.
 
+use ordain_types::{Epoch, FrameNo, Incarnation, ROWS_MAX, SERVERS_MAX, Timestamp, enum_with_text};
+
 use super::bytes::{BodyWriter, Few, Field, Fields, Full, HEAD_LEN, Reader, fixed_message};
 use super::config::{CONFIG_LEN_MAX, ConfigView};
 use super::{PAYLOAD_MIN, WireError, body_max};
-use crate::types::macros::enum_with_text;
-use crate::types::{Epoch, FrameNo, Incarnation, ROWS_MAX, SERVERS_MAX, Timestamp};
 
 fixed_message! {
     /// PREPARE: phase 1. The receiver fences itself under ballot `b` of epoch `e`, and replies with REPORT.
@@ -204,6 +204,17 @@ pub struct Recovered {
 }
 
 impl Recovered {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn from_parts(
+        member: Incarnation,
+        epoch: Epoch,
+        later_writers: u8,
+        lens: Few<FrameNo, SERVERS_MAX>,
+    ) -> Self {
+        Self { member, epoch, later_writers, lens }
+    }
+
     /// Message type.
     pub const KIND: u8 = 46;
 
@@ -237,7 +248,7 @@ fixed_message! {
     /// ```
     ///
     /// Replayed: it stays true, and counts only for the incarnation that it names.
-    #[non_exhaustive]
+    #[doc(hidden)]
     #[derive(Default)]
     SetBack = 47, 8 {
         /// The incarnation that has sent RECOVERED.

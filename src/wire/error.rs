@@ -7,7 +7,7 @@
 use core::error::Error;
 use core::fmt;
 
-use crate::types::macros::enum_with_text;
+use ordain_types::enum_with_text;
 
 /// Why an authenticated body cannot be parsed. It indicates a bug in the sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -82,25 +82,29 @@ impl Features {
     /// The sender has stepped aside (R-ASIDE). That comes and goes, so it is not part of [`Self::ALL`].
     pub const ASIDE: Self = Self(8192);
     /// HELD, and the votes of heirs.
-    pub(crate) const JOURNAL: Self = Self(4096);
+    #[doc(hidden)]
+    pub const JOURNAL: Self = Self(4096);
     /// RECOVERED and SET_BACK (R-WITNESS).
-    pub(crate) const WITNESS: Self = Self(1 << 20);
+    #[doc(hidden)]
+    pub const WITNESS: Self = Self(1 << 20);
     /// The sender is an heir (R-HEIR). This and the next three come and go, so they are not part of [`Self::ALL`].
-    #[cfg(feature = "server")]
-    pub(crate) const HEIR: Self = Self(1 << 14);
+    #[doc(hidden)]
+    pub const HEIR: Self = Self(1 << 14);
     /// The sender's journal is whole and current.
-    #[cfg(feature = "server")]
-    pub(crate) const DURABLE: Self = Self(1 << 15);
+    #[doc(hidden)]
+    pub const DURABLE: Self = Self(1 << 15);
     /// The sender's disk keeps it from voting (R-DISK).
-    #[cfg(feature = "server")]
-    pub(crate) const NO_VOTE: Self = Self(1 << 16);
+    #[doc(hidden)]
+    pub const NO_VOTE: Self = Self(1 << 16);
     /// The sender's vote in an epoch change waits for its disk (R-WAIT). Older releases ignore it.
-    #[cfg(feature = "server")]
-    pub(crate) const SYNCING: Self = Self(1 << 24);
+    #[doc(hidden)]
+    pub const SYNCING: Self = Self(1 << 24);
     /// Entries with data, commands, and their rows in snapshots.
-    pub(crate) const DATA: Self = Self(1 << 17);
+    #[doc(hidden)]
+    pub const DATA: Self = Self(1 << 17);
     /// PROFILE, and limits of data that the members agree on.
-    pub(crate) const PROFILES: Self = Self(1 << 22);
+    #[doc(hidden)]
+    pub const PROFILES: Self = Self(1 << 22);
     /// All features that this release supports.
     pub const ALL: Self = Self(
         Self::SESSION_END.0
@@ -200,10 +204,11 @@ impl Notice {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::{Incarnation, Instance, Principal, ServerId, SessionId, Timestamp};
+
     use super::*;
-    use crate::types::{Incarnation, Instance, Principal, ServerId, SessionId, Timestamp};
-    use crate::wire::auth::{ClusterKey, KeyCache};
-    use crate::wire::{ClientEnvelope, ENVELOPE_LEN, OVERHEAD, Opened, PeerEnvelope, envelope, open_peer, open_server};
+    use crate::auth::{ClusterKey, KeyCache};
+    use crate::{ClientEnvelope, ENVELOPE_LEN, OVERHEAD, Opened, PeerEnvelope, envelope, open_peer, open_server};
 
     #[test]
     fn reserved_bytes_carry_features_and_credit_and_change_nothing_else() {
@@ -219,7 +224,7 @@ mod tests {
         let _len = envelope::seal_peer_with(&mut datagram, &peer, Features::ALL, 0, &key.peer());
         assert_eq!(open_peer(&datagram, &key.peer()), Ok((peer, &[][..])));
         assert_eq!(Features::of(&datagram), Features::ALL);
-        let _len = crate::wire::seal_peer(&mut datagram, &peer, 0, &key.peer());
+        let _len = crate::seal_peer(&mut datagram, &peer, 0, &key.peer());
         assert_eq!(Features::of(&datagram), Features::NOTHING);
 
         let principal = Principal::new(3);

@@ -46,11 +46,12 @@
 use core::error::Error;
 use core::fmt;
 
+use ordain_types::{HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, Principal, Timestamp, TxId};
+
 use super::auth::{self, ForwardKey, TAG_LEN};
 use super::bytes::{Field, Fields, Full, Reader};
 use super::envelope::Kind;
 use super::{MAGIC, PAYLOAD_MAX, PAYLOAD_MIN, VERSION, WireError};
-use crate::types::{HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, Principal, Timestamp, TxId};
 
 /// The message type that errors report for a response.
 pub const RESPONSE: u8 = 0x70;

@@ -30,9 +30,10 @@
 //!
 //! **Budget**: 175 instructions an entry to write and read headers at three servers (`bench/budget.rs`).
 
+use ordain_types::{Epoch, FrameNo, Incarnation, OrderNo, SERVERS_MAX, ServerId, StreamId, Timestamp};
+
 use super::bytes::{BodyWriter, Few, Full, Reader};
 use super::{PAYLOAD_MIN, WireError, body_max};
-use crate::types::{Epoch, FrameNo, Incarnation, OrderNo, SERVERS_MAX, ServerId, StreamId, Timestamp};
 
 const FIXED_LEN: usize = 72;
 /// Longest payload of a header: seven acknowledgements, seven echoes.
@@ -166,7 +167,8 @@ impl Header {
 
     /// Appends it as HDR or as HELD.
     #[inline]
-    pub(crate) fn put_as(&self, kind: u8, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+    #[doc(hidden)]
+    pub fn put_as(&self, kind: u8, body: &mut BodyWriter<'_>) -> Result<(), Full> {
         let own = self.own.unwrap_or_default();
         let mut f = body.message(kind, 0, self.len())?;
         f.field(self.from).field(self.flag_byte()).field(self.suspects).field(self.ahead);

@@ -189,7 +189,7 @@ impl<'a> PathMessage<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::peer::{PeerMessage, messages};
+    use crate::peer::{PeerMessage, messages};
 
     fn read(body: &[u8]) -> Result<PeerMessage<'_>, WireError> {
         messages(body).next().unwrap()

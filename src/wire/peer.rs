@@ -36,23 +36,23 @@
 //!
 //! **Limits**: [`PULL_MAX`] frames a PULL.
 
+use ordain_types::{Epoch, FrameNo, ServerId, StreamId, Timestamp};
+
 use super::WireError;
+pub use super::bootstrap::{
+    Challenge, Exists, Hello, Join, Offer, Pledge, Profile, SETTINGS_MAX, SettingsMismatch, Terms,
+};
 use super::bulk::is_pad;
 use super::bytes::{BodyWriter, Full, Raw, RawMessages, Reader, fixed_message};
 use super::clock::ClockMessage;
 use super::config::ConfigView;
+pub use super::epoch_change::{
+    Accept, Accepted, Prepare, Reason, Recovered, Refuse, Report, SetBack, Value, ValueRequest,
+};
 use super::frame::{FRAME, FrameView};
 use super::header::{Header, Held};
 use super::path::PathMessage;
 use super::ping::{Ping, Pong};
-use crate::types::{Epoch, FrameNo, ServerId, StreamId, Timestamp};
-
-pub use super::bootstrap::{
-    Challenge, Exists, Hello, Join, Offer, Pledge, Profile, SETTINGS_MAX, SettingsMismatch, Terms,
-};
-pub use super::epoch_change::{
-    Accept, Accepted, Prepare, Reason, Recovered, Refuse, Report, SetBack, Value, ValueRequest,
-};
 
 /// The maximum number of frames of one PULL.
 pub const PULL_MAX: u64 = 64;

@@ -59,12 +59,14 @@ pub enum Slow {
 
 impl Slow {
     /// The code on the wire and in metrics; 0: not slow.
-    pub(crate) fn code(verdict: Option<Self>) -> u8 {
+    #[doc(hidden)]
+    pub fn code(verdict: Option<Self>) -> u8 {
         verdict.map_or(0, |cause| cause as u8)
     }
 
     /// The cause with this code.
-    pub(crate) fn of_code(code: u64) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn of_code(code: u64) -> Option<Self> {
         [Self::Network, Self::Host].into_iter().find(|cause| *cause as u64 == code)
     }
 

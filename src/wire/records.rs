@@ -8,9 +8,10 @@
 //!
 //! **Invariants**: a [`RecordsView`] was validated whole. **Limits**: one datagram a page.
 
+use ordain_types::{NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Timestamp, TxId};
+
 use super::WireError;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Reader, fixed_message};
-use crate::types::{NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Timestamp, TxId};
 
 /// Message type of RECORDS.
 pub const RECORDS: u8 = 0x67;

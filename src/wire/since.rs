@@ -6,9 +6,10 @@
 //! a row. So a client need not know the server's release, and never loses the number by guessing wrong.
 //!
 //! **Replay**: a number that was given stays given.
+use ordain_types::{OrderNo, SessionId, Timestamp};
+
 use super::bytes::{BodyWriter, Full};
 use super::client::put_session;
-use crate::types::{OrderNo, SessionId, Timestamp};
 
 const NEVER: Timestamp = Timestamp::new(u64::MAX);
 
@@ -36,7 +37,7 @@ pub fn put_since(body: &mut BodyWriter<'_>, in_force: &mut SessionId, since: Ord
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::client::{parse_to_server, put_close};
+    use crate::client::{parse_to_server, put_close};
 
     #[test]
     fn a_number_applies_to_all_that_follows_it_and_leaves_the_sessions_alone() {

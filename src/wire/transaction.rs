@@ -3,10 +3,11 @@
 //! `docs/reference/wire.md` has the layout.
 //!
 //! Snapshots and journals store these bytes, so every later release must read them.
+use ordain_types::{DATA_MAX, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Principal, Timestamp, TxId};
+
 use super::WireError;
 use super::bytes::{Field as _, Fields, Reader};
 use super::records::{RECORD_PART_LEN, RecordSource};
-use crate::types::{DATA_MAX, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Principal, Timestamp, TxId};
 
 /// Message type of TRANSACTIONS, for errors.
 const TRANSACTIONS: u8 = 0x6a;

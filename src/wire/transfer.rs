@@ -15,10 +15,11 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::types::{LocalTime, Span};
+use ordain_types::{LocalTime, Span};
 
 /// The most positions in one request.
-pub(crate) const STRIDE_MAX: u64 = 1_024;
+#[doc(hidden)]
+pub const STRIDE_MAX: u64 = 1_024;
 /// The window grows by one chunk for each such part of the shortest round trip.
 const CHUNK_TIME: Span = Span::micros(50);
 /// The window at the start, and the least that loss leaves of it.
@@ -36,7 +37,8 @@ const CHUNK_BYTES_MIN: u64 = super::body_max(super::PAYLOAD_MIN) as u64 - 48;
 
 /// The measured round trip, and the retransmission timeout that follows from it (RFC 6298).
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RttEstimator {
+#[doc(hidden)]
+pub struct RttEstimator {
     smoothed: u64,
     deviation: u64,
     least: Option<u64>,
@@ -44,11 +46,13 @@ pub(crate) struct RttEstimator {
 
 impl RttEstimator {
     /// `guess` is the timeout until the first sample.
-    pub(crate) const fn new(guess: Span) -> Self {
+    #[doc(hidden)]
+    pub const fn new(guess: Span) -> Self {
         Self { smoothed: guess.get(), deviation: 0, least: None }
     }
 
-    pub(crate) fn sample(&mut self, took: Span) {
+    #[doc(hidden)]
+    pub fn sample(&mut self, took: Span) {
         // One pause of either process must not inflate the timeout for long.
         let took = if self.is_measured() { took.get().min(2 * self.timeout(0).get()) } else { took.get() };
         (self.smoothed, self.deviation) = match self.least {
@@ -59,12 +63,14 @@ impl RttEstimator {
     }
 
     /// How long to wait for an answer after `tries` timeouts in a row.
-    pub(crate) fn timeout(&self, tries: u32) -> Span {
+    #[doc(hidden)]
+    pub fn timeout(&self, tries: u32) -> Span {
         let first = self.smoothed + (4 * self.deviation).max(self.smoothed / 8).max(JITTER.get());
         Span::new((first << tries.min(8)).min(first.max(BACKOFF_MAX.get())))
     }
 
-    pub(crate) const fn is_measured(&self) -> bool {
+    #[doc(hidden)]
+    pub const fn is_measured(&self) -> bool {
         self.least.is_some()
     }
 
@@ -127,7 +133,8 @@ impl Density {
 }
 
 #[derive(Debug)]
-pub(crate) struct Transfer {
+#[doc(hidden)]
+pub struct Transfer {
     /// The first position that was not delivered, and the end of what may be requested.
     next: u64,
     end: u64,
@@ -151,15 +158,17 @@ pub(crate) struct Transfer {
     /// When the requests so far would all have left at an even pace.
     paced: LocalTime,
     density: Density,
-    pub(crate) round_trip: RttEstimator,
+    #[doc(hidden)]
+    pub round_trip: RttEstimator,
 }
 
 impl Transfer {
-    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers state their memory"))]
-    pub(crate) const SLOT_BYTES: usize = size_of::<Segment>() + size_of::<Request>() + size_of::<usize>();
+    #[doc(hidden)]
+    pub const SLOT_BYTES: usize = size_of::<Segment>() + size_of::<Request>() + size_of::<usize>();
 
     /// A receiver with this many slots, which keeps `usual` chunks in flight however short the round trip is.
-    pub(crate) fn new(slots: usize, usual: u64, round_trip: RttEstimator) -> Self {
+    #[doc(hidden)]
+    pub fn new(slots: usize, usual: u64, round_trip: RttEstimator) -> Self {
         Self {
             next: 0,
             end: 0,
@@ -181,7 +190,8 @@ impl Transfer {
     }
 
     /// Drops all requests and chunks, and continues with `range`. Keeps what was learnt about the path.
-    pub(crate) fn seek(&mut self, range: Range<u64>) {
+    #[doc(hidden)]
+    pub fn seek(&mut self, range: Range<u64>) {
         self.free.extend(self.segments.drain(..).filter_map(|segment| segment.slot));
         self.requests.clear();
         (self.next, self.covered, self.untouched, self.end) = (range.start, range.start, range.start, range.end);
@@ -189,17 +199,20 @@ impl Transfer {
     }
 
     /// Starts with a small window again.
-    pub(crate) const fn slow_start(&mut self) {
+    #[doc(hidden)]
+    pub const fn slow_start(&mut self) {
         (self.window, self.most, self.density) = (WINDOW_MIN * PARTS, self.slots as u64, Density::UNKNOWN);
     }
 
     /// The sender has refused a request because too many wait there.
-    pub(crate) fn refused(&mut self) {
+    #[doc(hidden)]
+    pub fn refused(&mut self) {
         self.most = self.most.min(self.requests.len() as u64 * 3 / 4).max(1);
     }
 
     /// Moves the end. What lies past it is dropped.
-    pub(crate) fn set_end(&mut self, end: u64) {
+    #[doc(hidden)]
+    pub fn set_end(&mut self, end: u64) {
         self.end = end;
         while self.segments.back().is_some_and(|last| last.range.start >= end) {
             self.drop_last();
@@ -207,17 +220,20 @@ impl Transfer {
     }
 
     /// How many positions a sender may push unasked: the window and `more` chunks, as far as slots are free.
-    pub(crate) fn credit(&self, more: u64) -> u64 {
+    #[doc(hidden)]
+    pub fn credit(&self, more: u64) -> u64 {
         (self.limit() + more).min((self.slots - self.segments.len()) as u64)
             * self.density.fitting(self.density.longest)
     }
 
     /// The first position that was not delivered.
-    pub(crate) const fn next(&self) -> u64 {
+    #[doc(hidden)]
+    pub const fn next(&self) -> u64 {
         self.next
     }
 
-    pub(crate) const fn end(&self) -> u64 {
+    #[doc(hidden)]
+    pub const fn end(&self) -> u64 {
         self.end
     }
 
@@ -231,7 +247,8 @@ impl Transfer {
     }
 
     /// The next range to request, and whether it is a retransmission. Call it until it returns `None`.
-    pub(crate) fn request(&mut self, now: LocalTime) -> Option<(Range<u64>, bool)> {
+    #[doc(hidden)]
+    pub fn request(&mut self, now: LocalTime) -> Option<(Range<u64>, bool)> {
         let (range, is_repeated) = if now >= self.retransmit_at() {
             (self.lost()?, true)
         } else if now >= self.paced_until(BURST) {
@@ -246,7 +263,8 @@ impl Transfer {
     }
 
     /// When [`Self::request`] has something, if no chunk arrives.
-    pub(crate) fn due(&self) -> LocalTime {
+    #[doc(hidden)]
+    pub fn due(&self) -> LocalTime {
         let fresh = if self.next_gap().is_some() { self.paced_until(BURST / 2) } else { LocalTime::NEVER };
         fresh.min(self.retransmit_at())
     }
@@ -322,7 +340,8 @@ impl Transfer {
     }
 
     /// Handles a chunk of `bytes` bytes, requested or not. Returns the slot to keep it in; `None` if it is not needed.
-    pub(crate) fn arrived(&mut self, now: LocalTime, range: Range<u64>, bytes: usize) -> Option<usize> {
+    #[doc(hidden)]
+    pub fn arrived(&mut self, now: LocalTime, range: Range<u64>, bytes: usize) -> Option<usize> {
         if range.is_empty() || range.start < self.next {
             return None;
         }
@@ -362,12 +381,14 @@ impl Transfer {
     }
 
     /// Whether the next chunk has arrived.
-    pub(crate) fn is_ready(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_ready(&self) -> bool {
         self.segments.front().is_some_and(|first| first.range.start == self.next && first.slot.is_some())
     }
 
     /// Delivers the next chunk, if it has arrived. Its slot may be given out again by the next arrival.
-    pub(crate) fn pop(&mut self) -> Option<usize> {
+    #[doc(hidden)]
+    pub fn pop(&mut self) -> Option<usize> {
         let Segment { range, slot } = self.is_ready().then(|| self.segments.pop_front())??;
         self.next = range.end;
         self.free.extend(slot);

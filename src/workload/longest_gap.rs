@@ -5,8 +5,8 @@
 //! **Invariants**: a gap counts only while some request is in flight, as in a report. A provisional answer ends a gap,
 //! because its user stops waiting.
 //! **Not here**: judging the result (`cli`, the benchmarks).
-use crate::client::trace::Line;
-use crate::types::{LocalTime, Span};
+use ordain_client::trace::Line;
+use ordain_types::{LocalTime, Span};
 
 /// A gap that begins later than this after a loss has another cause.
 const COST: Span = Span::secs(1);
@@ -61,8 +61,9 @@ fn longest_gap<'a>(lines: impl IntoIterator<Item = &'a Line>, from_ns: u64, unti
 
 #[cfg(test)]
 mod tests {
+    use ordain_client::trace::Outcome;
+
     use super::*;
-    use crate::client::trace::Outcome;
 
     fn line(sent_ns: u64, done_ns: u64, outcome: Outcome) -> Line {
         Line { sent_ns, done_ns, outcome, ..Line::default() }

@@ -12,7 +12,7 @@ use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::hist::plot;
+use ordain_hist::plot;
 
 /// Number of leading bytes read to recognise a file's kind.
 const HEAD: usize = 4_096;
@@ -20,9 +20,9 @@ const HEAD: usize = 4_096;
 /// The kind of an output file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Lines of [`crate::client::trace`].
+    /// Lines of [`ordain_client::trace`].
     Trace,
-    /// An interval log ([`crate::hist`]).
+    /// An interval log ([`ordain_hist`]).
     Log,
     /// A picture that this program drew.
     Picture,

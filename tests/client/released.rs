@@ -10,16 +10,27 @@ use ordain::{Span, Timestamp};
 mod paths {
     use ordain::cli::status::report::{Fault as _, Parts as _};
     use ordain::client::cluster::Said as _;
-    use ordain::clock::{beside::Beside as _, plant::Fault as _};
+    use ordain::clock::beside::Beside as _;
+    use ordain::clock::plant::Fault as _;
     use ordain::engine::cores::Core as _;
-    use ordain::protocol::{bound::Parts as _, case2::Came as _, inflight::Told as _};
-    use ordain::protocol::{ledger::Parts as _, plant::Fault as _};
+    use ordain::protocol::bound::Parts as _;
+    use ordain::protocol::case2::Came as _;
+    use ordain::protocol::inflight::Told as _;
+    use ordain::protocol::ledger::Parts as _;
+    use ordain::protocol::plant::Fault as _;
+    use ordain::server::assembly::Shortage as _;
+    use ordain::server::counts::take_over as _;
     use ordain::server::fault::{Fault as _, Place as _};
+    use ordain::server::ingress::Parts as _;
+    use ordain::server::map::Place as _;
     use ordain::server::order::{Gate as _, Parts as _};
+    use ordain::server::readers::Desk as _;
+    use ordain::server::run::ALIKE_MAX as _;
     use ordain::server::slots::{Asked as _, Kept as _, Sheet as _, Told as _};
-    use ordain::server::{assembly::Shortage as _, counts::take_over as _, ingress::Parts as _, map::Place as _};
-    use ordain::server::{readers::Desk as _, run::ALIKE_MAX as _, stamps::Came as _, timekeeper::Parts as _};
-    use ordain::stats::{file::Place as _, metrics::Core as _};
+    use ordain::server::stamps::Came as _;
+    use ordain::server::timekeeper::Parts as _;
+    use ordain::stats::file::Place as _;
+    use ordain::stats::metrics::Core as _;
 
     const fn is_sync<T: Sync>() {}
     const _: () = is_sync::<ordain::Client>();

@@ -2,10 +2,9 @@
 
 use std::collections::VecDeque;
 
+use ordain::engine::ring::ring;
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
-
-use ordain::engine::ring::ring;
 
 #[derive(Clone, Debug)]
 enum Step {

@@ -3,10 +3,6 @@
 
 use std::collections::HashMap;
 
-use crate::samples::{
-    Sample, answer_head, backlog_state, backlogs_head, config, each_peer_message, entry, few, frame, header, ids,
-    request, server, session, stream, terms, to_client, to_server,
-};
 use ordain::types::{Instance, OrderNo, Principal, RequestNo, ServerId, SessionId, Timestamp};
 use ordain::wire::answer::{AnswerKind, AnswerView, Assembly, put_answer};
 use ordain::wire::auth::{ClusterKey, principal_id};
@@ -19,6 +15,11 @@ use ordain::wire::records::{RecordSource, RecordsView, RecordsWriter};
 use ordain::wire::{
     BodyWriter, ClientEnvelope, ENVELOPE_LEN, PAYLOAD_DEFAULT, PAYLOAD_MIN, PeerEnvelope, body_max, seal_client,
     seal_peer, seal_server,
+};
+
+use crate::samples::{
+    Sample, answer_head, backlog_state, backlogs_head, config, each_peer_message, entry, few, frame, header, ids,
+    request, server, session, stream, terms, to_client, to_server,
 };
 
 /// Bytes from hexadecimal digits; spaces and line ends are for people.

@@ -1,7 +1,6 @@
 //! Bytes that no sender of ours writes, under a MAC that would be valid: every truncation, flipped bits, garbage.
 //! Parsing never panics, and what it accepts can be read to its end.
 
-use crate::samples::{config, each_peer_message, frame, header, to_client, to_server};
 use fastrand::Rng;
 use ordain::types::{SERVERS_MAX, SessionId};
 use ordain::wire::answer::AnswerView;
@@ -10,6 +9,8 @@ use ordain::wire::client::{ToClient, ToServer, parse_to_client, parse_to_server}
 use ordain::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, TS_MAX};
 use ordain::wire::peer::{self, PeerMessage};
 use ordain::wire::{BodyWriter, WireError};
+
+use crate::samples::{config, each_peer_message, frame, header, to_client, to_server};
 
 /// A seeded generator that, if the test fails, says how to run it again.
 struct Seeded {

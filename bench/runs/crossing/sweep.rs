@@ -7,7 +7,6 @@
 use ordain::types::Span;
 
 use super::Failure;
-
 use super::plan::{Load, Plan};
 use super::point::Crossing;
 use super::rig::{Rig, Side};

@@ -6,11 +6,10 @@
 //! it has missed. A sync is timed from its write, not from its tick.
 
 use std::fs::File;
-use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use ordain::engine::clock;

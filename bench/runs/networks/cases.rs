@@ -6,15 +6,14 @@ use ordain::engine::clock;
 use ordain::types::Span;
 
 use super::rig::{Job, Report, Rig, set_round_trip, within};
-use crate::support::Failure;
 use crate::support::cluster::WAIT_MAX;
 use crate::support::gauges::Gauges;
 use crate::support::metrics::{Metrics, count};
-use crate::support::process;
 use crate::support::stalls::with_longest_stall;
 use crate::support::targets::Target::{self, Least, Most, Never};
 use crate::support::throttle::throttle;
 use crate::support::wan::CLIENTS;
+use crate::support::{Failure, process};
 
 /// The round trip of the case with loss. Without any, the side without loss would bypass the emulator and its cost.
 const NEAR: Span = Span::micros(100);

@@ -3,9 +3,8 @@
 //! **Why commands**, not the library in this process: they can be killed, and an older program brings its own client.
 
 use std::error::Error;
-use std::fmt;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fmt, fs};
 
 use ordain::stats::read::Live;
 use ordain::types::Span;

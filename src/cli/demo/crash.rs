@@ -7,19 +7,19 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use ordain_client::trace::Line;
+use ordain_os::clock;
+use ordain_server::config::Config;
+use ordain_stats::metrics::State;
+use ordain_stats::read::Snapshot;
+use ordain_types::{LocalTime, ServerId, Span};
+use ordain_workload::load::Phase;
+use ordain_workload::load::report::micros;
+use ordain_workload::longest_gap::{Stalls, of_loss};
 use serde::Serialize;
 
 use super::{START_STOP_TIMEOUT, Servers};
-use crate::cli::{Error, out};
-use crate::client::trace::Line;
-use crate::engine::clock;
-use crate::server::config::Config;
-use crate::stats::metrics::State;
-use crate::stats::read::Snapshot;
-use crate::types::{LocalTime, ServerId, Span};
-use crate::workload::load::Phase;
-use crate::workload::load::report::micros;
-use crate::workload::longest_gap::{Stalls, of_loss};
+use crate::{Error, out};
 
 /// The server that is killed.
 const VICTIM: u8 = 1;

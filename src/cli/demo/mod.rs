@@ -4,7 +4,7 @@
 //! but the trace asked for, unless it is killed: then its directory under the system's temporary one stays.
 //!
 //! **Files**: `servers` runs the processes, `crash` kills one and measures the cost.
-//! **Not here**: the load ([`crate::workload::load`]), the checker ([`crate::workload::verify`]).
+//! **Not here**: the load ([`ordain_workload::load`]), the checker ([`ordain_workload::verify`]).
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::OnceLock;
@@ -13,6 +13,15 @@ use std::thread;
 mod crash;
 pub(super) mod servers;
 
+use ordain_client::sans_io::Choice;
+use ordain_client::{seed, trace};
+use ordain_os::clock;
+use ordain_os::net::Coalesce;
+use ordain_types::{OrderNo, Span};
+use ordain_workload::load::report::{self, Report};
+use ordain_workload::load::{Arrival, Files, Generator, Phase, Plan, Skew};
+use ordain_workload::output_file::{Kind, Output};
+use ordain_workload::verify::{Options, Report as Checked, Trace, check};
 use serde::Serialize;
 
 use self::crash::{Cost, Crash};
@@ -21,15 +30,6 @@ use super::load::cpu::Processes;
 use super::load::{self, Interrupt, show};
 use super::target::{confirm_wait, rate, span};
 use super::{Error, Status, out, verify};
-use crate::client::sans_io::Choice;
-use crate::client::{seed, trace};
-use crate::engine::clock;
-use crate::engine::net::Coalesce;
-use crate::types::{OrderNo, Span};
-use crate::workload::load::report::{self, Report};
-use crate::workload::load::{Arrival, Files, Generator, Phase, Plan, Skew};
-use crate::workload::output_file::{Kind, Output};
-use crate::workload::verify::{Options, Report as Checked, Trace, check};
 
 const EXAMPLES: &str = "Examples:
   ordain demo

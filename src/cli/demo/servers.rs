@@ -13,22 +13,22 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use ordain_keys as keys;
+use ordain_os::clock;
+use ordain_server::config::{Config, template};
+use ordain_types::Span;
 
 use super::START_STOP_TIMEOUT;
-use crate::cli::config::load;
-use crate::cli::load::Interrupt;
-use crate::cli::target::Target;
-use crate::cli::{Error, out};
-use crate::engine::clock;
-use crate::keys;
-use crate::server::config::{Config, template};
-use crate::types::Span;
+use crate::config::load;
+use crate::load::Interrupt;
+use crate::target::Target;
+use crate::{Error, out};
 
 /// Servers that stop together have ended by then.
 const SECOND_SIGNAL_AFTER: Span = Span::secs(2);
 
 /// A directory that is removed when dropped.
-pub(in crate::cli) struct Scratch(pub(in crate::cli) PathBuf);
+pub(crate) struct Scratch(pub(crate) PathBuf);
 
 impl Scratch {
     fn new(command: &str) -> Result<Self, Error> {
@@ -45,9 +45,9 @@ impl Drop for Scratch {
 }
 
 /// Server processes; killed when dropped.
-pub(in crate::cli) struct Servers {
+pub(crate) struct Servers {
     children: Vec<Child>,
-    pub(in crate::cli) dir: Scratch,
+    pub(crate) dir: Scratch,
     /// Settings that differ from the configuration's.
     set: Vec<String>,
 }
@@ -69,13 +69,13 @@ fn free_ports(count: u16) -> Result<u16, Error> {
 }
 
 /// Reads a number of servers.
-pub(in crate::cli) fn count(text: &str) -> Result<u8, String> {
+pub(crate) fn count(text: &str) -> Result<u8, String> {
     text.parse().ok().filter(|n| matches!(n, 1 | 3 | 5 | 7)).ok_or_else(|| "allowed: 1, 3, 5 or 7".to_owned())
 }
 
 impl Servers {
     /// Starts `n` servers for a command, on free ports unless the first is given, and waits until they are ready.
-    pub(in crate::cli) fn start(
+    pub(crate) fn start(
         command: &str,
         n: u8,
         base_port: Option<u16>,
@@ -102,7 +102,7 @@ impl Servers {
     }
 
     /// The file of their configuration.
-    pub(in crate::cli) fn config(&self) -> PathBuf {
+    pub(crate) fn config(&self) -> PathBuf {
         self.dir.0.join("ordain.toml")
     }
 
@@ -112,20 +112,20 @@ impl Servers {
     }
 
     /// The target with which a client reaches these servers.
-    pub(in crate::cli) fn target(&self) -> Target {
+    pub(crate) fn target(&self) -> Target {
         Target::of_config(&self.config(), &self.set)
     }
 
-    pub(in crate::cli) fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         self.children.iter().map(Child::id).collect()
     }
 
     /// The ids of those that have not ended.
-    pub(in crate::cli) fn running(&mut self) -> Vec<usize> {
+    pub(crate) fn running(&mut self) -> Vec<usize> {
         (1..).zip(&mut self.children).filter_map(|(id, child)| runs(child).then_some(id)).collect()
     }
 
-    pub(in crate::cli) fn log(&self, id: usize) -> PathBuf {
+    pub(crate) fn log(&self, id: usize) -> PathBuf {
         self.dir.0.join(format!("log-{id}"))
     }
 

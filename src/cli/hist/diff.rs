@@ -5,10 +5,10 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use ordain_hist::compare::{self, Measure, RUNS_MIN, Verdict};
 use serde::Serialize;
 
 use super::{Error, Status, out};
-use crate::hist::compare::{self, Measure, RUNS_MIN, Verdict};
 
 const EXAMPLES: &str = "Examples:
   ordain hist diff a.hlog b.hlog

@@ -1,7 +1,7 @@
 //! `ordain hist`: tools for interval logs, which `ordain load --hist` and servers write in the HdrHistogram format.
 //!
 //! **Files**: `show` and `diff`; `merge` and `plot` are here. **Not here**: the format and the algorithms
-//! ([`crate::hist`]).
+//! ([`ordain_hist`]).
 
 mod diff;
 mod show;
@@ -9,16 +9,17 @@ mod show;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use ordain_hist::merge::{MergeError, merge_from};
+use ordain_hist::plot;
+use ordain_hist::read::ReadError;
+use ordain_hist::select::{Selection, Source};
+use ordain_hist::series::Log;
+use ordain_hist::time::{Time, is_dated};
+use ordain_types::{Span, Timestamp};
+use ordain_workload::output_file::{Kind, Output, OutputError};
+
 use super::target::span;
 use super::{Error, Status, out};
-use crate::hist::merge::{MergeError, merge_from};
-use crate::hist::plot;
-use crate::hist::read::ReadError;
-use crate::hist::select::{Selection, Source};
-use crate::hist::series::Log;
-use crate::hist::time::{Time, is_dated};
-use crate::types::{Span, Timestamp};
-use crate::workload::output_file::{Kind, Output, OutputError};
 
 const EXAMPLES: &str = "Examples:
   ordain hist show run.hlog

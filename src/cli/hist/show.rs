@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use ordain_hist::series::{Log, Point, Series};
+use ordain_types::Timestamp;
+use ordain_workload::load::report::{Latency, micros, seconds};
 use serde::Serialize;
 
 use super::{Error, Status, out};
-use crate::hist::series::{Log, Point, Series};
-use crate::types::Timestamp;
-use crate::workload::load::report::{Latency, micros, seconds};
 
 const EXAMPLES: &str = "Examples:
   ordain hist show run.hlog
@@ -137,14 +137,15 @@ fn table(summaries: &[Summary]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::Span;
+
     use super::*;
-    use crate::types::Span;
 
     #[test]
     fn rows_of_a_log_add_up() {
-        let mut series = Series { tag: None, total: crate::hist::sum(), points: Vec::new() };
+        let mut series = Series { tag: None, total: ordain_hist::sum(), points: Vec::new() };
         for (second, value) in [(0, 1_000_000), (1, 3_000_000)] {
-            let mut recorded = crate::hist::histogram();
+            let mut recorded = ordain_hist::histogram();
             recorded.record_n(value, 50).unwrap();
             series.add(Span::secs(second), Timestamp::default(), Span::secs(1), &recorded);
         }
@@ -155,7 +156,7 @@ mod tests {
         let latency = summaries[0].latency_us;
         assert!((990.0..1_010.0).contains(&latency.p50) && (2_990.0..3_010.0).contains(&latency.p90), "{latency:?}");
         assert_eq!(table(&summaries).lines().count(), 4);
-        let empty = Series { tag: None, total: crate::hist::sum(), points: Vec::new() };
+        let empty = Series { tag: None, total: ordain_hist::sum(), points: Vec::new() };
         assert!(table(&[Summary::of_one("x", &empty, None)]).ends_with("-          -  x\n"));
     }
 }

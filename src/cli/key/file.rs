@@ -7,8 +7,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use crate::keys::keyring::Keyring;
-use crate::server::startup::permissions;
+use ordain_keys::keyring::Keyring;
+use ordain_server::startup::permissions;
 
 /// Returns where the previous file is.
 pub(super) fn replace(path: &Path, before: &Keyring, after: &Keyring) -> io::Result<PathBuf> {

@@ -6,20 +6,21 @@
 //! be at work, or revoke a name that nobody is known to have.
 //! **Files**: `ready` checks that a step is safe, `file` replaces the key file, `reload` hands it to the servers, and
 //! `principals` lists who was given a key.
-//! **Not here**: the file's format, and what a step does to it ([`crate::keys::keyring`]).
+//! **Not here**: the file's format, and what a step does to it ([`ordain_keys::keyring`]).
 use std::path::PathBuf;
 use std::process::ExitCode;
+
+use ordain_keys::generate;
+use ordain_keys::keyring::{KeyId, Keyring, StepError};
+use ordain_server::config::Config;
+use ordain_server::config::schema::{Auth, nearest};
+use ordain_types::Span;
+use ordain_wire::auth::MONITOR;
 
 use super::config::{load, locate};
 use super::status::Source;
 use super::target::span;
 use super::{Error, out};
-use crate::keys::generate;
-use crate::keys::keyring::{KeyId, Keyring, StepError};
-use crate::server::config::Config;
-use crate::server::config::schema::{Auth, nearest};
-use crate::types::Span;
-use crate::wire::auth::MONITOR;
 
 mod file;
 pub(super) mod principals;

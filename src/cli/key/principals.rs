@@ -10,9 +10,9 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
-use crate::keys::{decode, regular};
-use crate::server::config::Config;
-use crate::server::startup::permissions;
+use ordain_keys::{decode, regular};
+use ordain_server::config::Config;
+use ordain_server::startup::permissions;
 
 /// Enough for 30,000 of the longest names.
 const BYTES_MAX: u64 = 1 << 20;

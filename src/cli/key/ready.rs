@@ -4,14 +4,15 @@
 //! moment ago, does not show that nobody uses the old key.
 use std::time::Duration;
 
-use crate::cli::status::Source;
-use crate::cli::status::keys::{Keys, held_by, old_users};
-use crate::cli::status::report::Report;
-use crate::cli::target::instance;
-use crate::cli::{Error, Status};
-use crate::engine::clock;
-use crate::keys::keyring::KeyId;
-use crate::types::Span;
+use ordain_keys::keyring::KeyId;
+use ordain_os::clock;
+use ordain_types::Span;
+
+use crate::status::Source;
+use crate::status::keys::{Keys, held_by, old_users};
+use crate::status::report::Report;
+use crate::target::instance;
+use crate::{Error, Status};
 
 /// How long a server may take to act on a SIGHUP that was sent just before this command.
 const RELOAD_TIMEOUT: Span = Span::millis(1_500);

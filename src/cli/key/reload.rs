@@ -1,17 +1,18 @@
 //! `ordain key reload`: hands this host's key file to its servers, and waits until they use it or refuse it.
 //!
 //! **Why it sends no signal.** SIGHUP stops a server of an older release.
-//! **Not here**: what a server does with the keys ([`crate::server::key_rotation`]).
+//! **Not here**: what a server does with the keys ([`ordain_server::key_rotation`]).
 use std::io::{self, ErrorKind};
 
-use crate::cli::status::report::Report;
-use crate::cli::{Error, out};
-use crate::keys::keyring::Keyring;
-use crate::server::config::Config;
-use crate::server::config::server_list::{Server, addresses};
-use crate::server::key_rotation::socket::hand_over;
-use crate::server::startup::listen_addresses::is_here;
-use crate::stats::read::Snapshot;
+use ordain_keys::keyring::Keyring;
+use ordain_server::config::Config;
+use ordain_server::config::server_list::{Server, addresses};
+use ordain_server::key_rotation::socket::hand_over;
+use ordain_server::startup::listen_addresses::is_here;
+use ordain_stats::read::Snapshot;
+
+use crate::status::report::Report;
+use crate::{Error, out};
 
 /// The name of each server that runs on this host, and its process id if that is known.
 pub(super) fn of_this_host(config: &Config, servers: &[Report]) -> Result<Vec<(String, Option<u32>)>, Error> {

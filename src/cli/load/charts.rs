@@ -1,13 +1,12 @@
 //! Draws a run's rate, refusals and failovers: three panels over one time axis.
 //!
-//! **Not here**: the data ([`crate::workload::load::timeline`]), latencies ([`crate::hist::plot`]).
+//! **Not here**: the data ([`ordain_workload::load::timeline`]), latencies ([`ordain_hist::plot`]).
 
+use ordain_hist::plot::PlotError;
+use ordain_workload::load::report::seconds;
+use ordain_workload::load::timeline::{Count, Timeline};
 use plotters::coord::Shift;
 use plotters::prelude::*;
-
-use crate::hist::plot::PlotError;
-use crate::workload::load::report::seconds;
-use crate::workload::load::timeline::{Count, Timeline};
 
 const WIDTH: u32 = 1_000;
 const PANEL: u32 = 210;

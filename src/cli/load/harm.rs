@@ -2,17 +2,17 @@
 //!
 //! **Why.** Its transactions are real, but nobody forwards them. A participant whose sequence they joined waits for
 //! them.
-//! **Not here**: drawing the ids ([`crate::workload::load`]).
+//! **Not here**: drawing the ids ([`ordain_workload::load`]).
 
 use std::fmt;
 
+use ordain_client::tx_host::Options;
+use ordain_server::config::Config;
+use ordain_types::NodeId;
+use ordain_workload::load::report::{float, human, seconds};
 use serde::Serialize;
 
 use super::{Args, Rate};
-use crate::client::tx_host::Options;
-use crate::server::config::Config;
-use crate::types::NodeId;
-use crate::workload::load::report::{float, human, seconds};
 
 /// The participant ids that a load draws from.
 #[derive(Clone, Copy, Debug, Serialize)]

@@ -2,7 +2,7 @@
 //!
 //! **Files**: `search` finds the highest rate, `targets` decides pass or fail, `harm` warns of side effects, [`cpu`]
 //! measures processor time, [`show`] prints text and JSON, `report` and `charts` write the HTML page.
-//! **Not here**: the generator ([`crate::workload::load`]) and its results ([`crate::workload::load::report`]).
+//! **Not here**: the generator ([`ordain_workload::load`]) and its results ([`ordain_workload::load::report`]).
 
 mod charts;
 pub mod cpu;
@@ -20,6 +20,20 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use ordain_client::names::Names;
+use ordain_client::sans_io::Choice;
+use ordain_client::seed;
+use ordain_engine::path::Path;
+use ordain_os::clock;
+use ordain_os::net::Coalesce;
+use ordain_server::config::Config;
+use ordain_stats::read::Snapshot;
+use ordain_types::{DATA_MAX, PARTICIPANTS_MAX, Refusal, Span, Timestamp};
+use ordain_wire::auth::MONITOR;
+use ordain_workload::load::report::{Report, seconds};
+use ordain_workload::load::{Arrival, Files, Generator, LoadError, Phase, Plan, Progress, Skew};
+use ordain_workload::output_file::{Kind, Output, OutputError};
+
 use self::cpu::Processes;
 use self::search::Tried;
 use self::show::{Bar, Step, Verdict};
@@ -28,19 +42,6 @@ use super::serve::count_signals;
 use super::target::instance::{self, Expected};
 use super::target::{Target, check_server, confirm_wait, number, rate, server_id, span};
 use super::{Error, Status, out};
-use crate::client::names::Names;
-use crate::client::sans_io::Choice;
-use crate::client::seed;
-use crate::engine::clock;
-use crate::engine::net::Coalesce;
-use crate::engine::path::Path;
-use crate::server::config::Config;
-use crate::stats::read::Snapshot;
-use crate::types::{DATA_MAX, PARTICIPANTS_MAX, Refusal, Span, Timestamp};
-use crate::wire::auth::MONITOR;
-use crate::workload::load::report::{Report, seconds};
-use crate::workload::load::{Arrival, Files, Generator, LoadError, Phase, Plan, Progress, Skew};
-use crate::workload::output_file::{Kind, Output, OutputError};
 
 const EXAMPLES: &str = "Examples:
   ordain load --config d/ordain.toml --test-ids --rate 20000 --duration 10s

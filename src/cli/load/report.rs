@@ -2,21 +2,21 @@
 //!
 //! **Why one file.** It is sent by mail and opened years later: nothing in it is fetched from elsewhere, and it has no
 //! script.
-//! **Not here**: the results ([`crate::workload::load::report`]), the charts ([`crate::hist::plot`], [`charts`]).
+//! **Not here**: the results ([`ordain_workload::load::report`]), the charts ([`ordain_hist::plot`], [`charts`]).
 
 use std::fs;
 
+use ordain_hist::plot::{self, PlotError};
+use ordain_hist::series::Log;
+use ordain_server::config::{Config, Origin};
+use ordain_workload::load::report::{Report, micros, seconds};
+use ordain_workload::load::timeline::Timeline;
+use ordain_workload::output_file::REPORT_MARK;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
 use super::show::{self, NEVER_SENT, Verdict};
 use super::{Outcome, charts};
-use crate::hist::plot::{self, PlotError};
-use crate::hist::series::Log;
-use crate::server::config::{Config, Origin};
-use crate::workload::load::report::{Report, micros, seconds};
-use crate::workload::load::timeline::Timeline;
-use crate::workload::output_file::REPORT_MARK;
 
 /// Failovers that the page lists.
 const LISTED_MAX: usize = 10;
@@ -238,10 +238,11 @@ fn escaped(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::LocalTime;
+
     use super::*;
-    use crate::cli::load::harm::Ids;
-    use crate::cli::load::targets::Targets;
-    use crate::types::LocalTime;
+    use crate::load::harm::Ids;
+    use crate::load::targets::Targets;
 
     #[test]
     fn page_is_whole_and_names_are_text() {

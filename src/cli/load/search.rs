@@ -11,8 +11,8 @@
 
 use std::time::Duration;
 
-use crate::types::Span;
-use crate::workload::load::Phase;
+use ordain_types::Span;
+use ordain_workload::load::Phase;
 
 /// First rate tried.
 const FIRST: f64 = 10_000.0;
@@ -116,8 +116,9 @@ fn confirmation(tried: &[Tried], estimate: f64, last: bool) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
+    use ordain_workload::load::report::seconds;
+
     use super::*;
-    use crate::workload::load::report::seconds;
 
     /// Searches a cluster whose steps pass as `passes(rate, seconds)` says, and checks the invariants.
     fn search(whole: Span, passes: impl FnMut(f64, f64) -> bool) -> Option<f64> {

@@ -1,16 +1,16 @@
 //! What `ordain load` shows: progress while it runs, then a table for people or JSON for programs.
 //!
-//! **Not here**: what the results mean ([`crate::workload::load::report`]).
+//! **Not here**: what the results mean ([`ordain_workload::load::report`]).
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use ordain_types::{Cause, Refusal};
+use ordain_workload::load::Progress;
+use ordain_workload::load::report::{HELD_BACK, Report, micros, seconds};
 use serde::Serialize;
 
 use super::Outcome;
 use super::harm::Ids;
 use super::targets::Targets;
-use crate::types::{Cause, Refusal};
-use crate::workload::load::Progress;
-use crate::workload::load::report::{HELD_BACK, Report, micros, seconds};
 
 /// Progress on a terminal; silent elsewhere.
 #[derive(Debug)]
@@ -343,6 +343,7 @@ fn remedy(refusal: &str) -> Option<&'static str> {
             Cause::Forbidden => "write.allowed does not let this key name these participants",
             Cause::DataTooLong => "lower --data-bytes",
             Cause::DataUnsupported => "upgrade all servers, or leave out --data-bytes",
+            _ => return None,
         });
     }
     let refusal = Refusal::ALL.into_iter().find(|known| known.name() == refusal)?;
@@ -370,7 +371,7 @@ mod tests {
 
     #[test]
     fn progress_fits_a_terminal_of_80_columns() {
-        use crate::types::Span;
+        use ordain_types::Span;
         let progress = Progress {
             elapsed: Span::secs(86_400),
             planned: Span::secs(86_400),

@@ -6,11 +6,11 @@
 
 use std::str::FromStr;
 
+use ordain_types::Span;
+use ordain_workload::load::report::{Report, float, human, micros, seconds};
 use serde::{Serialize, Serializer};
 
 use super::{Args, Outcome, Rate, show};
-use crate::types::Span;
-use crate::workload::load::report::{Report, float, human, micros, seconds};
 
 /// A share of the offered requests, in percent.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -150,8 +150,9 @@ fn shortfall(report: &Report) -> String {
 
 #[cfg(test)]
 mod tests {
+    use ordain_workload::load::report::Latency;
+
     use super::*;
-    use crate::workload::load::report::Latency;
 
     /// How a run of 1,000 requests with a p99 of 2 ms misses the targets.
     fn missed(p99_ms: Option<u64>, ordered: Option<&str>, refused: u64, unanswered: u64) -> Vec<String> {

@@ -7,7 +7,7 @@
 use clap::{Arg, Command};
 use roff::{Inline, Roff, bold, italic, roman};
 
-use crate::cli::out::wrap;
+use crate::out::wrap;
 
 /// What man(1) leaves of 80 columns for an example.
 const WIDTH: usize = 71;

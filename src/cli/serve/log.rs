@@ -54,7 +54,7 @@ impl Lines {
         let counted = Arc::clone(&lost);
         thread::Builder::new().name("log".to_owned()).spawn(move || {
             // This thread starts before the network path is chosen.
-            crate::engine::xdp::give_up_capabilities();
+            ordain_engine::xdp::give_up_capabilities();
             write(&from, &counted, out, is_journal);
         })?;
         Ok(Self { to, lost, level: Level::INFO })
@@ -127,10 +127,12 @@ fn write(from: &Receiver<Message>, lost: &AtomicU64, mut out: impl Write, is_jou
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::engine::clock;
-    use crate::types::Span;
     use std::sync::Mutex;
+
+    use ordain_os::clock;
+    use ordain_types::Span;
+
+    use super::*;
 
     /// A writer that works while it is open, and otherwise fails like a full disk.
     #[derive(Clone, Default)]

@@ -14,9 +14,8 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{dup2_stderr, dup2_stdout};
-
-use crate::hist::write::append_only;
-use crate::stats::file::is_at;
+use ordain_hist::write::append_only;
+use ordain_stats::file::is_at;
 
 /// Stderr, with its name if it is a regular file.
 #[derive(Debug)]

@@ -13,6 +13,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
+use ordain_engine::huge_pages;
+use ordain_engine::uring::UringError;
+use ordain_os::clock;
+use ordain_os::net::SocketError;
+use ordain_server::config::error::{ConfigFault, Faults};
+use ordain_server::config::schema::Profile;
+use ordain_server::startup::{StartError, permissions, retry, start_unless};
+use ordain_server::supervisor::{End, sighup, supervise};
+use ordain_stats::file::FileError;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use self::log::Lines;
@@ -21,14 +30,6 @@ use super::config::warn_if_open;
 use super::status::keys::of_peers;
 use super::target::OneServer;
 use super::{Error, Status, out};
-use crate::engine::net::SocketError;
-use crate::engine::uring::UringError;
-use crate::engine::{clock, huge_pages};
-use crate::server::config::error::{ConfigFault, Faults};
-use crate::server::config::schema::Profile;
-use crate::server::startup::{StartError, permissions, retry, start_unless};
-use crate::server::supervisor::{End, sighup, supervise};
-use crate::stats::file::FileError;
 
 const EXAMPLES: &str = "Examples:
   ordain serve --config d/ordain.toml --id 1

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use crate::engine::clock;
-use crate::types::LocalTime;
+use ordain_os::clock;
+use ordain_types::LocalTime;
 
 const THREADS_MAX: usize = 256;
 
@@ -41,8 +41,9 @@ impl<T: Send + 'static> Background<T> {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::Span;
+
     use super::*;
-    use crate::types::Span;
 
     #[test]
     fn work_that_hangs_is_given_up_and_delays_no_other() {

@@ -1,14 +1,14 @@
 //! Data and the registered participants' backlogs, as the fields `data` and `backlogs` of `ordain status --json`.
 //!
-//! **Not here**: what is near a quota ([`crate::stats::backlogs`]).
+//! **Not here**: what is near a quota ([`ordain_stats::backlogs`]).
+use ordain_stats::backlogs::{Lag, lacks_memory, size};
+use ordain_stats::read::ReadBlock;
+use ordain_types::SERVERS_MAX;
 use serde::Serialize;
 
 use super::report::Report;
 use super::table::{long, or_dash};
 use super::verdict::is_member;
-use crate::stats::backlogs::{Lag, lacks_memory, size};
-use crate::stats::read::ReadBlock;
-use crate::types::SERVERS_MAX;
 
 /// The transactions' data that a server retains.
 #[derive(Debug, Serialize)]

@@ -5,22 +5,24 @@
 //! it, or it may run on another host now.
 //! **Invariants**: a cluster always yields one report for each server, in the order of their ids.
 //! **Not here**: what reports mean ([`super::report`], [`super::verdict`]).
-use std::io::{self, ErrorKind::NotADirectory, ErrorKind::NotFound};
+use std::io::ErrorKind::{NotADirectory, NotFound};
+use std::io::{self};
 use std::path::{Path, PathBuf};
+
+use ordain_client::connector::Connector;
+use ordain_os::clock;
+use ordain_server::config::Config;
+use ordain_stats::file::draft_path;
+use ordain_stats::read::{ReadError, Snapshot};
+use ordain_types::Span;
 
 use super::background::Background;
 use super::report::{Moment, Report};
 use super::verdict::{Verdict, hearer, is_live};
 use super::{keys, other_instances, remote};
-use crate::cli::config::{load, locate};
-use crate::cli::target::{Target, instance};
-use crate::cli::{Error, Status, out};
-use crate::client::connector::Connector;
-use crate::engine::clock;
-use crate::server::config::Config;
-use crate::stats::file::draft_path;
-use crate::stats::read::{ReadError, Snapshot};
-use crate::types::Span;
+use crate::config::{load, locate};
+use crate::target::{Target, instance};
+use crate::{Error, Status, out};
 
 /// How long a stats file is waited for, if its server can be asked instead, and if not.
 const FILE_TIMEOUT: Span = Span::secs(2);
@@ -283,7 +285,7 @@ fn file_error(file: &Path, error: ReadError) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::status::Absence;
+    use crate::status::Absence;
 
     #[test]
     fn a_server_that_is_starting_is_not_taken_for_its_killed_predecessor() {

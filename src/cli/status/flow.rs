@@ -1,7 +1,6 @@
 //! What flow control does, as the field `flow` of `ordain status --json`.
+use ordain_stats::read::{ReadBlock, Share};
 use serde::Serialize;
-
-use crate::stats::read::{ReadBlock, Share};
 
 /// Flow control: what is admitted follows from how late entries are delivered.
 #[derive(Debug, Serialize)]

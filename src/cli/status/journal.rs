@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ordain_stats::metrics::State;
+use ordain_stats::outage::{FIX_DISK, FIX_JOURNAL, SLOW_SYNC};
+use ordain_stats::read::Snapshot;
+use ordain_types::{ServerSet, majority_of};
 use serde::Serialize;
 
 use super::report::{Report, ms, us};
 use super::table::{long, or_dash};
 use super::verdict::{is_live, is_member, of_order};
-use crate::stats::metrics::State;
-use crate::stats::outage::{FIX_DISK, FIX_JOURNAL, SLOW_SYNC};
-use crate::stats::read::Snapshot;
-use crate::types::{ServerSet, majority_of};
 
 /// The values of the gauge `journal_state`.
 const STATES: [&str; 5] = ["off", "synced", "rewriting", "stalled", "failed"];
@@ -291,12 +291,13 @@ pub(crate) fn details(server: &Report) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use ordain_stats::digest::{Digest, ROWS, unpack};
+    use ordain_stats::file::Owner;
+    use ordain_stats::metrics::{Order, Supervisor};
+    use ordain_stats::read::ReadBlock;
+
     use super::*;
-    use crate::cli::status::report::Moment;
-    use crate::stats::digest::{Digest, ROWS, unpack};
-    use crate::stats::file::Owner;
-    use crate::stats::metrics::{Order, Supervisor};
-    use crate::stats::read::ReadBlock;
+    use crate::status::report::Moment;
 
     /// The report of a member that was asked, from a digest without its last `cut` rows.
     fn asked(cut: usize, fill: impl Fn(&Order, &Supervisor)) -> Report {

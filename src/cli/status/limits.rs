@@ -1,14 +1,14 @@
 //! How near a server is to the limits beyond which requests are refused, as the field `limits` of
 //! `ordain status --json`.
 //!
-//! **Not here**: which limits these are, and what is near ([`crate::stats::warnings`]).
+//! **Not here**: which limits these are, and what is near ([`ordain_stats::warnings`]).
 use std::collections::BTreeMap;
 
+use ordain_stats::warnings::{LIMITS, Limit};
 use serde::Serialize;
 
 use super::report::Report;
 use super::verdict::is_live;
-use crate::stats::warnings::{LIMITS, Limit};
 
 /// How much of something is in use.
 #[derive(Clone, Copy, Debug, Serialize)]

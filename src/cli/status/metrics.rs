@@ -2,10 +2,9 @@
 //!
 //! **Invariants**: what is not known is null, never an invented number. **Not here**: the fields with a meaning of
 //! their own ([`super::report`]).
+use ordain_stats::cells::Kind;
+use ordain_stats::read::{ReadBlock, Snapshot};
 use serde_json::{Map, Value, json};
-
-use crate::stats::cells::Kind;
-use crate::stats::read::{ReadBlock, Snapshot};
 
 /// Gauges that may be below zero.
 const SIGNED: [&str; 4] = ["clock_drift_ppb", "clock_offset_ns", "rate_ppb", "slew_ppb"];

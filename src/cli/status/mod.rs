@@ -13,12 +13,12 @@
 //! | print | `summary` for the cluster, `table` for one server |
 use std::process::ExitCode;
 
+use ordain_client::cluster::Cluster;
+use ordain_os::clock;
+use ordain_types::{Instance, Span};
 use serde_json::json;
 
 use super::{Error, Status, out};
-use crate::client::cluster::Cluster;
-use crate::engine::clock;
-use crate::types::{Instance, Span};
 
 mod background;
 pub mod backlogs;
@@ -37,11 +37,12 @@ pub(super) mod summary;
 mod table;
 pub mod verdict;
 
-use self::report::Report;
-use self::verdict::Verdict;
 pub(super) use collect::{Files, ServerReports, Source};
 pub(super) use table::{long, micros, or_dash};
 pub(super) use verdict::{Absence, CHECK_THIS_HOST, heard_by};
+
+use self::report::Report;
+use self::verdict::Verdict;
 
 const HELP: &str = "Examples:
   ordain status --config d/ordain.toml

@@ -1,13 +1,14 @@
 //! Finds the servers of another instance among those that answer at the cluster's addresses, so that no command takes
-//! their state for the cluster's ([`crate::client::instance_quorum`]).
+//! their state for the cluster's ([`ordain_client::instance_quorum`]).
 //!
 //! **Invariants**: the report of a foreign server holds nothing but its instance, and whether it has lost that. A lost
 //! one may be of this cluster, on a host that has missed `ordain new-instance`.
+use ordain_client::instance_quorum::InstanceVotes;
+use ordain_types::{Instance, ServerId};
+
 use super::report::Report;
 use super::verdict::{is_live, is_member};
-use crate::cli::target::instance;
-use crate::client::instance_quorum::InstanceVotes;
-use crate::types::{Instance, ServerId};
+use crate::target::instance;
 
 /// The instance that a live server belongs to, which may be [`Instance::NONE`].
 fn named(server: &Report) -> Option<Instance> {
@@ -40,7 +41,7 @@ pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<In
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::status::verdict::Verdict;
+    use crate::status::verdict::Verdict;
 
     /// Which servers are foreign, of live ones in these states and instances; 0 is none, and `None` a silent server.
     fn foreign(all: [Option<(&'static str, u64)>; 3], known: Option<u64>) -> (Vec<u64>, String) {

@@ -1,4 +1,4 @@
-//! Asks servers for their status over the network ([`crate::wire::status`]).
+//! Asks servers for their status over the network ([`ordain_wire::status`]).
 //!
 //! **Why a thread and a socket for each.** All are asked at once, and the kernel tells a connected socket that nobody
 //! listens at the other end, so a server that is down is known at once and not after [`TIMEOUT`].
@@ -9,22 +9,22 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use serde_json::{Map, json};
-
-use super::report::{Moment, Report};
-use crate::client::cluster::Cluster;
-use crate::engine::{clock, route};
-use crate::stats::digest::unpack;
-use crate::stats::read::Snapshot;
-use crate::types::{Instance, Refusal, SessionId, Span};
-use crate::wire::auth::principal_id;
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::client::{ToClient, parse_to_client};
-use crate::wire::status::{Look, StateView};
-use crate::wire::{
+use ordain_client::cluster::Cluster;
+use ordain_os::{clock, route};
+use ordain_stats::digest::unpack;
+use ordain_stats::read::Snapshot;
+use ordain_types::{Instance, Refusal, SessionId, Span};
+use ordain_wire::auth::principal_id;
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::client::{ToClient, parse_to_client};
+use ordain_wire::status::{Look, StateView};
+use ordain_wire::{
     BodyWriter, ClientEnvelope, ENVELOPE_LEN, Opened, PAYLOAD_DEFAULT, PAYLOAD_MAX, PAYLOAD_MIN, body_max, open_server,
     seal_client,
 };
+use serde_json::{Map, json};
+
+use super::report::{Moment, Report};
 
 /// How long an answer is waited for.
 pub(super) const TIMEOUT: Span = Span::millis(1_000);

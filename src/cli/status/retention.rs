@@ -1,10 +1,9 @@
 //! How far back a server remembers, as the field `retention` of `ordain status --json`.
 use std::time::Duration;
 
+use ordain_stats::read::ReadBlock;
+use ordain_stats::warnings::{RETENTION_NEAR, retention_settings};
 use serde::Serialize;
-
-use crate::stats::read::ReadBlock;
-use crate::stats::warnings::{RETENTION_NEAR, retention_settings};
 
 /// How long a retry has to get its answer.
 #[derive(Debug, Serialize)]

@@ -1,12 +1,12 @@
 //! The servers that one server knows to be slow, as the field `slow` of `ordain status --json`.
+use ordain_protocol::slow_servers::GivenUp;
+use ordain_stats::read::ReadBlock;
+use ordain_types::SERVERS_MAX;
+use ordain_wire::ping::Slow;
 use serde::Serialize;
 
 use super::report::{Report, us};
 use super::verdict::is_live;
-use crate::protocol::slow_servers::GivenUp;
-use crate::stats::read::ReadBlock;
-use crate::types::SERVERS_MAX;
-use crate::wire::ping::Slow;
 
 /// A server that is set aside, or cannot keep up.
 #[derive(Debug, Serialize)]

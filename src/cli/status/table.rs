@@ -3,10 +3,11 @@
 //! **Not here**: what the fields mean ([`super::report`]).
 use std::fmt::Write as _;
 
+use ordain_server::config::as_written;
+
 use super::report::{Latency, Report, STAGES};
 use super::verdict::Absence;
 use super::{backlogs, journal, limits};
-use crate::server::config::as_written;
 
 /// A server's page.
 pub(super) fn of(report: &Report) -> String {

@@ -1,13 +1,14 @@
 //! The flag `--instance`, and what commands say about a server of another instance
-//! ([`crate::client::instance_quorum`]).
+//! ([`ordain_client::instance_quorum`]).
 
-use crate::cli::{Error, out};
-use crate::client::connector::Connector;
-use crate::client::instance_quorum::InstanceVotes;
-use crate::client::query::{QueryError, Reader};
-use crate::server::config::Config;
-use crate::stats::read::Snapshot;
-use crate::types::{Instance, SERVERS_MAX, ServerId, Span};
+use ordain_client::connector::Connector;
+use ordain_client::instance_quorum::InstanceVotes;
+use ordain_client::query::{QueryError, Reader};
+use ordain_server::config::Config;
+use ordain_stats::read::Snapshot;
+use ordain_types::{Instance, SERVERS_MAX, ServerId, Span};
+
+use crate::{Error, out};
 
 /// How long a majority is waited for before this host's own record decides.
 const MAJORITY_WAIT: Span = Span::millis(500);

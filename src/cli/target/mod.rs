@@ -1,7 +1,7 @@
 //! The flags that select a cluster (`--config FILE`, or `--servers HOST:PORT,.. --key FILE`) or one server of this
 //! host, and parsers for the values of flags.
 //!
-//! **Files**: `instance` has the flag `--instance`. **Not here**: talking to the servers ([`crate::client`]).
+//! **Files**: `instance` has the flag `--instance`. **Not here**: talking to the servers ([`ordain_client`]).
 
 pub(super) mod instance;
 use std::fmt::Display;
@@ -11,20 +11,21 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use ordain_client::cluster::Cluster;
+use ordain_client::connector::Connector;
+use ordain_client::names::{Host, unspecified};
+use ordain_client::trace::parse_hex;
+use ordain_keys::{Identity, LOCAL};
+use ordain_os::resolver::Resolver;
+use ordain_server::config::server_list::LOOKUP_TIMEOUT;
+use ordain_server::config::units::{self, Flaw, Measure};
+use ordain_server::config::value::{Kind, Value, Wrong};
+use ordain_server::config::{Config, template};
+use ordain_types::{SERVERS_MAX, ServerId, Span, TxId};
+use ordain_wire::PAYLOAD_DEFAULT;
+
 use super::config::{load, locate};
 use super::{Error, out};
-use crate::client::cluster::Cluster;
-use crate::client::connector::Connector;
-use crate::client::names::{Host, unspecified};
-use crate::client::trace::parse_hex;
-use crate::engine::resolver::Resolver;
-use crate::keys::{Identity, LOCAL};
-use crate::server::config::server_list::LOOKUP_TIMEOUT;
-use crate::server::config::units::{self, Flaw, Measure};
-use crate::server::config::value::{Kind, Value, Wrong};
-use crate::server::config::{Config, template};
-use crate::types::{SERVERS_MAX, ServerId, Span, TxId};
-use crate::wire::PAYLOAD_DEFAULT;
 
 /// The flags that select a cluster.
 #[derive(Debug, clap::Args)]

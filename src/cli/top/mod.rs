@@ -14,6 +14,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::time::Duration;
 
+use ordain_engine::affinity::give_way;
+use ordain_os::clock;
+use ordain_os::poll::{has_gone, readable};
+use ordain_types::Span;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::crossterm::{execute, terminal};
 use ratatui::layout::Rect;
@@ -23,10 +27,6 @@ use super::serve::count_signals;
 use super::status::{Files, ServerReports, Source, plain};
 use super::target::span;
 use super::{Error, out};
-use crate::engine::affinity::give_way;
-use crate::engine::clock;
-use crate::engine::poll::{has_gone, readable};
-use crate::types::Span;
 
 mod narrow;
 mod panes;

@@ -3,7 +3,7 @@
 //! **Rule.** A table first loses its padding, then whole columns from the right, then the ends of its labels, and never
 //! a part of a number. What is still too wide is wrapped.
 
-use crate::cli::out::wrap;
+use crate::out::wrap;
 
 /// Columns of a label that are always kept.
 const LABEL_MIN: usize = 12;

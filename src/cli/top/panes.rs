@@ -4,11 +4,12 @@
 //! **Not here**: where they are drawn ([`super::screen`]), what the fields mean (`ordain status --help`).
 use std::collections::BTreeMap;
 
-use crate::cli::out::wrap;
-use crate::cli::status::report::{Latency, Report};
-use crate::cli::status::{journal, long, micros, or_dash};
-use crate::engine::clock::realtime;
-use crate::stats::read::Share;
+use ordain_os::clock::realtime;
+use ordain_stats::read::Share;
+
+use crate::out::wrap;
+use crate::status::report::{Latency, Report};
+use crate::status::{journal, long, micros, or_dash};
 
 /// A pane's lines.
 type Pane = fn(&Report) -> Vec<String>;

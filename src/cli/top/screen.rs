@@ -12,10 +12,10 @@ use ratatui::widgets::{Paragraph, Row, Table, Wrap};
 
 use super::narrow::{narrowed, wrapped};
 use super::panes::PANES;
-use crate::cli::Status;
-use crate::cli::status::ServerReports;
-use crate::cli::status::summary::{HEADINGS, WIDTHS, row};
-use crate::cli::status::verdict::{Verdict, is_live};
+use crate::Status;
+use crate::status::ServerReports;
+use crate::status::summary::{HEADINGS, WIDTHS, row};
+use crate::status::verdict::{Verdict, is_live};
 
 const HEADING: Style = Style::new().add_modifier(Modifier::BOLD);
 const CHOSEN: Style = Style::new().add_modifier(Modifier::REVERSED);

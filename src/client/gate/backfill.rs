@@ -5,10 +5,11 @@
 use std::error::Error;
 use std::fmt;
 
+use ordain_types::{Instance, ParticipantSeq};
+use ordain_wire::records::{Lookup, Page};
+
 use super::{GateError, Participant, Place};
-use crate::client::query::{QueryError, Reader, Record};
-use crate::types::{Instance, ParticipantSeq};
-use crate::wire::records::{Lookup, Page};
+use crate::query::{QueryError, Reader, Record};
 
 /// Why [`Participant::fetch`] or [`Participant::catch_up`] failed.
 #[derive(Debug)]
@@ -37,7 +38,7 @@ impl Error for FetchError {
     }
 }
 
-error_from!(FetchError: Query(QueryError), Gate(GateError));
+ordain_types::error_from!(FetchError: Query(QueryError), Gate(GateError));
 
 /// The result of a fetch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -156,8 +157,9 @@ impl Participant {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::{NodeId, OrderNo, Timestamp, TxId};
+
     use super::*;
-    use crate::types::{NodeId, OrderNo, Timestamp, TxId};
 
     const ME: NodeId = NodeId::new(7);
     const INSTANCE: Instance = Instance::new(9);

@@ -1,6 +1,6 @@
 //! A bitmap of the places after the last released one that are known for certain. With one bit a place, finding the
 //! nearest known place on either side reads only a few words, however wide the gap.
-use crate::types::ParticipantSeq;
+use ordain_types::ParticipantSeq;
 
 /// One bit for every slot of the gate's ring, whose length is a power of two and at least 64.
 #[derive(Debug)]

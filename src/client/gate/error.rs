@@ -3,8 +3,9 @@
 use std::error::Error;
 use std::fmt;
 
+use ordain_types::{Instance, NodeId, ParticipantSeq, TxId};
+
 use super::Place;
-use crate::types::{Instance, NodeId, ParticipantSeq, TxId};
 
 /// Why a [`Participant`](crate::Participant) rejected a response. Errors that [stop the gate](GateError::stops) are
 /// contradictions: what was applied may be wrong, and no later response can repair that.
@@ -125,7 +126,7 @@ impl fmt::Display for GateError {
 
 impl Error for GateError {}
 
-debug_as_text!(GateError);
+ordain_types::debug_as_text!(GateError);
 
 impl GateError {
     /// Whether it stops the gate: nothing is released after it, and every later offer gets the same error.

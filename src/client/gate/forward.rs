@@ -1,14 +1,15 @@
 //! Converts a Tx host's answer into a forward, and a forward into a response for a participant's gate.
 //!
-//! **Not here**: the bytes, and whom a participant must trust ([`crate::wire::forward`]).
+//! **Not here**: the bytes, and whom a participant must trust ([`ordain_wire::forward`]).
 
 use std::iter::Copied;
 use std::slice::Iter;
 
+use ordain_types::{OrderNo, TxId};
+use ordain_wire::forward::{ForwardHead, Forwarded};
+
 use super::{Place, Response};
-use crate::client::tx_host;
-use crate::types::{OrderNo, TxId};
-use crate::wire::forward::{ForwardHead, Forwarded};
+use crate::tx_host;
 
 /// Builds the forward of transaction `tx` for the participant of `part`, from the place that the client returned.
 #[must_use]

@@ -21,9 +21,10 @@ mod forward;
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
+use ordain_types::{HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, TxId};
+
 pub use self::error::GateError;
 pub use self::forward::forwarded;
-use crate::types::{HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, TxId};
 
 /// The largest window. A gate of this size takes about 200 MB.
 pub const WINDOW_MAX: usize = 1 << 20;

@@ -1,16 +1,17 @@
-//! Which instance a reader trusts ([`crate::client::instance_quorum`]).
+//! Which instance a reader trusts ([`crate::instance_quorum`]).
 //!
 //! It polls the servers with an OPEN: every release answers that, and it costs a server no memory.
 
 use std::os::fd::AsFd as _;
 
+use ordain_os::{clock, poll};
+use ordain_types::{Instance, LocalTime, Refusal, RequestNo, ServerId, Span};
+use ordain_wire::PAYLOAD_MAX;
+use ordain_wire::client::{Open, Refused};
+
 use super::link::Heard;
 use super::{QueryError, Reader, Received, sum};
-use crate::client::instance_quorum::InstanceVotes;
-use crate::engine::{clock, poll};
-use crate::types::{Instance, LocalTime, Refusal, RequestNo, ServerId, Span};
-use crate::wire::PAYLOAD_MAX;
-use crate::wire::client::{Open, Refused};
+use crate::instance_quorum::InstanceVotes;
 
 /// The first and the longest pause before silent servers are asked again.
 const BACKOFF: (Span, Span) = (Span::millis(10), Span::millis(125));
@@ -25,7 +26,8 @@ impl Reader {
     }
 
     /// Polls the servers for their instance until `is_enough`, or for `timeout`. Pages that arrive meanwhile are lost.
-    pub(crate) fn ask_all(
+    #[doc(hidden)]
+    pub fn ask_all(
         &mut self,
         votes: &mut InstanceVotes,
         timeout: Span,

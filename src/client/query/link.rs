@@ -4,19 +4,20 @@ use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
 
-use crate::client::cluster::Cluster;
-use crate::client::connector::Connector;
-use crate::client::names::Names;
-use crate::client::seed;
-use crate::engine::clock;
-use crate::engine::net::portable;
-use crate::types::{Instance, Principal, ServerId, SessionId};
-use crate::wire::address_validation::Challenge;
-use crate::wire::auth::{NameError, principal_id};
-use crate::wire::client::{ToClientMessages, parse_to_client};
-use crate::wire::{
+use ordain_os::clock;
+use ordain_os::net::portable;
+use ordain_types::{Instance, Principal, ServerId, SessionId};
+use ordain_wire::address_validation::Challenge;
+use ordain_wire::auth::{NameError, principal_id};
+use ordain_wire::client::{ToClientMessages, parse_to_client};
+use ordain_wire::{
     BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Opened, PAYLOAD_MIN, body_max, open_server, seal_client_proving,
 };
+
+use crate::cluster::Cluster;
+use crate::connector::Connector;
+use crate::names::Names;
+use crate::seed;
 
 /// The receive buffer that is asked for.
 const BUFFER: usize = 4 << 20;

@@ -16,19 +16,19 @@
 //! **Limits**: as many pages are in flight as the socket's buffer holds, and at most [`pages::CREDIT_MAX`] records.
 
 use std::error::Error;
-use std::fmt;
-use std::io;
 use std::os::fd::AsFd as _;
+use std::{fmt, io};
+
+use ordain_os::{clock, poll};
+use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, Timestamp, TxId};
+use ordain_wire::auth::NameError;
+use ordain_wire::bulk::Extras;
+use ordain_wire::client::{Fault, Refused, ToClient};
+use ordain_wire::records::{Follow, Lookup, Page, Query, RecordsView};
+use ordain_wire::{BodyWriter, Full, PAYLOAD_MAX, PAYLOAD_MIN, VERSION};
 
 use super::cluster::Cluster;
 use super::connector::Connector;
-use crate::engine::{clock, poll};
-use crate::types::{Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, Timestamp, TxId};
-use crate::wire::auth::NameError;
-use crate::wire::bulk::Extras;
-use crate::wire::client::{Fault, Refused, ToClient};
-use crate::wire::records::{Follow, Lookup, Page, Query, RecordsView};
-use crate::wire::{BodyWriter, Full, PAYLOAD_MAX, PAYLOAD_MIN, VERSION};
 
 mod instances;
 pub(super) mod link;
@@ -40,16 +40,17 @@ mod subscription;
 mod tests;
 mod with_data;
 
+// The released name.
+#[doc(hidden)]
+pub use Subscriber as Follower;
+pub use pages::Record;
+pub use registry::{Registry, RegistryError};
+
 use self::link::{Heard, Link};
 use self::pages::Joiner;
 use self::range_read::{RangeRead, Retry};
 use self::subscription::Subscription;
 use self::with_data::{Step, WithData};
-pub use pages::Record;
-pub use registry::{Registry, RegistryError};
-// The released name.
-#[doc(hidden)]
-pub use Subscriber as Follower;
 
 /// One server is given this long to answer before another is asked, or [`TIMEOUTS`] RTOs if that is longer.
 const SERVER_TIMEOUT: Span = Span::millis(250);
@@ -143,9 +144,9 @@ impl Error for QueryError {
     }
 }
 
-error_from!(QueryError: Name(NameError), Io(io::Error));
+ordain_types::error_from!(QueryError: Name(NameError), Io(io::Error));
 
-debug_as_text!(QueryError);
+ordain_types::debug_as_text!(QueryError);
 
 /// Reads the order from the servers: a transaction's record, a participant's sequence, or all records as they are
 /// ordered.
@@ -230,11 +231,8 @@ impl Reader {
         Self::open_with(&cluster.into(), server, timeout)
     }
 
-    pub(crate) fn open_with(
-        connector: &Connector,
-        server: Option<ServerId>,
-        timeout: Span,
-    ) -> Result<Self, QueryError> {
+    #[doc(hidden)]
+    pub fn open_with(connector: &Connector, server: Option<ServerId>, timeout: Span) -> Result<Self, QueryError> {
         let index = server.map_or(0, ServerId::index);
         let address = *connector.cluster.servers.get(index).ok_or(QueryError::Unreachable)?;
         let link = Link::open::<QueryError>(connector, address)?;
@@ -537,7 +535,6 @@ impl Reader {
     }
 
     /// The addresses that are in use now.
-    #[cfg(feature = "server")]
     pub(crate) const fn cluster(&self) -> &Cluster {
         &self.link.cluster
     }
@@ -658,7 +655,8 @@ impl Record {
 }
 
 /// Appends the JSON object of a place, without its closing brace.
-pub(crate) fn write_place(
+#[doc(hidden)]
+pub fn write_place(
     out: &mut Vec<u8>,
     (order, ts, tx): (OrderNo, Timestamp, TxId),
     parts: impl Iterator<Item = (NodeId, ParticipantSeq)>,

@@ -3,8 +3,8 @@
 //! **Limits**: one record under construction. **Not here**: lost, late and duplicate pages (`range_read`,
 //! `subscription`).
 
-use crate::types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
-use crate::wire::records::RecordsView;
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
+use ordain_wire::records::RecordsView;
 
 /// Maximum number of records in flight to a subscriber. It asks for fewer if its socket buffer or its path hold fewer.
 pub const CREDIT_MAX: u32 = 65_536;

@@ -7,10 +7,11 @@
 
 use std::ops::Range;
 
+use ordain_types::{LocalTime, OrderNo, Span};
+use ordain_wire::records::{Lookup, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RecordsView};
+use ordain_wire::transfer::{RttEstimator, Transfer};
+
 use super::pages::{Joiner, Record};
-use crate::types::{LocalTime, OrderNo, Span};
-use crate::wire::records::{Lookup, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RecordsView};
-use crate::wire::transfer::{RttEstimator, Transfer};
 
 /// The queries in flight on a short path: half of what a server lets one principal queue by default.
 const QUERIES_IN_FLIGHT: u64 = 32;

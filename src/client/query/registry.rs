@@ -1,4 +1,4 @@
-//! [`Registry`]: registers participants, acknowledges for them, and lists them ([`crate::wire::data::backlog`]).
+//! [`Registry`]: registers participants, acknowledges for them, and lists them ([`ordain_wire::data::backlog`]).
 //!
 //! **Why it repeats a change.** A server does not answer when a change is done. It shows the participant's state, so
 //! the same message goes out until that state is the one wanted, to whichever server answers.
@@ -8,14 +8,15 @@
 use std::error::Error;
 use std::fmt;
 
+use ordain_os::{clock, poll};
+use ordain_types::{Instance, NodeId, ParticipantSeq, ServerSet, Span, majority_of};
+use ordain_wire::command::{BacklogState, Change, Declined, QUOTA_MIN, REGISTERED_MAX};
+use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead, BacklogsView};
+use ordain_wire::snapshot::CELL;
+
 use super::range_read::Retry;
 use super::{QueryError, Reader, Received, is_unreadable, sum};
-use crate::client::cluster::Cluster;
-use crate::engine::{clock, poll};
-use crate::types::{Instance, NodeId, ParticipantSeq, ServerSet, Span, majority_of};
-use crate::wire::command::{BacklogState, Change, Declined, QUOTA_MIN, REGISTERED_MAX};
-use crate::wire::data::backlog::{Action, Backlog, BacklogsHead, BacklogsView};
-use crate::wire::snapshot::CELL;
+use crate::cluster::Cluster;
 
 /// How long [`Registry::open`] lets a call wait.
 const TIMEOUT: Span = Span::secs(5);
@@ -102,9 +103,9 @@ impl Error for RegistryError {
     }
 }
 
-error_from!(RegistryError: Query(QueryError));
+ordain_types::error_from!(RegistryError: Query(QueryError));
 
-debug_as_text!(RegistryError);
+ordain_types::debug_as_text!(RegistryError);
 
 /// A BACKLOGS.
 #[derive(Default)]
@@ -254,7 +255,8 @@ impl Registry {
                     return Err(RegistryError::QuotaTooSmall { least: bytes.max(QUOTA_MIN as u64) });
                 }
                 Some(Declined::Forbidden) => return Err(RegistryError::Forbidden(id)),
-                Some(Declined::NotNow) => self.reader.fail_over(),
+                // `NotNow`.
+                Some(_) => self.reader.fail_over(),
                 None => {}
             }
             if waited >= self.reader.timeout {

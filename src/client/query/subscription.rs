@@ -5,10 +5,11 @@
 //! position, and so reveals a lost last page.
 //! **Limits**: [`CREDIT_MAX`] records in flight. **Not here**: sending and waiting ([`super::Subscriber`]).
 
+use ordain_types::{LocalTime, OrderNo, Span};
+use ordain_wire::records::{Follow, Lookup, RecordsView};
+
 use super::pages::{CREDIT_MAX, Record};
 use super::range_read::{RangeRead, Retry};
-use crate::types::{LocalTime, OrderNo, Span};
-use crate::wire::records::{Follow, Lookup, RecordsView};
 
 /// Interval between a subscriber's keep-alives.
 const KEEP_ALIVE: Span = Span::millis(250);

@@ -1,11 +1,12 @@
 //! A reader against a model of a server, on a path with delay, loss, duplication and reordering, in simulated time.
 use std::collections::BTreeMap;
 
+use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span, Timestamp, TxId};
+use ordain_wire::records::{Follow, Lookup, Page, Query, RecordSource, RecordsView, RecordsWriter};
+
 use super::pages::Record;
 use super::range_read::RangeRead;
 use super::subscription::Subscription;
-use crate::types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span, Timestamp, TxId};
-use crate::wire::records::{Follow, Lookup, Page, Query, RecordSource, RecordsView, RecordsWriter};
 
 const US: u64 = 1_000;
 const MS: u64 = 1_000 * US;

@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 
+use ordain_types::{OrderNo, ParticipantSeq, Principal};
+use ordain_wire::data::read::{Read, Transactions};
+use ordain_wire::records::{Lookup, Page, Query, RECORDS_HEAD_LEN, RecordsWriter};
+use ordain_wire::transaction::{self, TRANSACTION_MAX};
+
 use super::{QueryError, Reader};
-use crate::client::subscription::Bookmark;
-use crate::client::subscription::batch::{Batch, Position, split};
-use crate::types::{OrderNo, ParticipantSeq, Principal};
-use crate::wire::data::read::{Read, Transactions};
-use crate::wire::records::{Lookup, Page, Query, RECORDS_HEAD_LEN, RecordsWriter};
-use crate::wire::transaction::{self, TRANSACTION_MAX};
+use crate::subscription::Bookmark;
+use crate::subscription::batch::{Batch, Position, split};
 
 /// The state of one call of [`Reader::read`].
 #[derive(Debug)]
@@ -79,8 +80,8 @@ impl WithData {
 
 impl Reader {
     /// Whether the server that answered last runs a release without data and subscriptions.
-    #[cfg(feature = "server")]
-    pub(crate) const fn is_older(&self) -> bool {
+    #[doc(hidden)]
+    pub const fn is_older(&self) -> bool {
         self.is_older
     }
 

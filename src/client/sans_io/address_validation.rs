@@ -1,12 +1,13 @@
 //! Answers a server's CHALLENGE, to show that this client receives at its address
-//! ([`crate::wire::address_validation`]).
+//! ([`ordain_wire::address_validation`]).
 //!
 //! The server buffers the client's datagram until the PROOF arrives, so nothing is retransmitted.
 
+use ordain_types::{LocalTime, ServerId, SessionId};
+use ordain_wire::address_validation::Challenge;
+use ordain_wire::{BodyWriter, ENVELOPE_LEN, PAYLOAD_MIN, seal_client_proving};
+
 use super::Machine;
-use crate::types::{LocalTime, ServerId, SessionId};
-use crate::wire::address_validation::Challenge;
-use crate::wire::{BodyWriter, ENVELOPE_LEN, PAYLOAD_MIN, seal_client_proving};
 
 impl Machine {
     pub(super) fn on_challenge(&mut self, now: LocalTime, server: ServerId, challenge: Challenge) {

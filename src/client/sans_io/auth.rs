@@ -1,11 +1,11 @@
 //! Adds and checks the MACs of the client's datagrams, and tracks which extensions each server supports
-//! ([`crate::wire::bulk`]).
+//! ([`ordain_wire::bulk`]).
 //!
 //! **Why support expires.** A server may be replaced by an older release, which could not read such a datagram.
-use crate::types::{LocalTime, Principal, SERVERS_MAX, ServerId, Span};
-use crate::wire::auth::PrincipalKey;
-use crate::wire::bulk::{AesMac, Extras, Seal, open_server_aes};
-use crate::wire::{DropReason, Opened, open_server};
+use ordain_types::{LocalTime, Principal, SERVERS_MAX, ServerId, Span};
+use ordain_wire::auth::PrincipalKey;
+use ordain_wire::bulk::{AesMac, Extras, Seal, open_server_aes};
+use ordain_wire::{DropReason, Opened, open_server};
 
 /// How long a server's extensions are assumed after its last datagram.
 const EXTRAS_TTL: Span = Span::millis(50);
@@ -57,7 +57,7 @@ impl Authenticator {
 
 #[cfg(feature = "aes-tag")]
 fn aes_key(key: &PrincipalKey) -> Option<Box<dyn AesMac>> {
-    use crate::keys::aes_mac::{AesKey, is_accelerated};
+    use ordain_keys::aes_mac::{AesKey, is_accelerated};
     if is_accelerated() { Some(Box::new(AesKey::of_principal(key))) } else { None }
 }
 

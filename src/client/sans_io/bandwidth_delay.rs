@@ -7,7 +7,7 @@
 //! bounds it.
 //! **Limits**: the estimate is zero for a server within [`NEAR`], so that queueing on a local network is not mistaken
 //! for distance.
-use crate::types::{LocalTime, RoundTrip, Span};
+use ordain_types::{LocalTime, RoundTrip, Span};
 
 const NEAR: Span = Span::millis(4);
 

@@ -17,10 +17,11 @@
 //! **Invariants.** No other limit applies to a server that sends no credit, such as one of an older release.
 //! **Not here**: which server a request goes to (`retries`).
 
+use ordain_types::{LocalTime, Span};
+use ordain_wire::Notice;
+use ordain_wire::answer::{ANSWER_HEAD_LEN, part_len};
+
 use super::bandwidth_delay::BandwidthDelay;
-use crate::types::{LocalTime, Span};
-use crate::wire::Notice;
-use crate::wire::answer::{ANSWER_HEAD_LEN, part_len};
 
 /// How long credit stays valid.
 pub(super) const CREDIT_TTL: Span = Span::millis(100);

@@ -1,4 +1,4 @@
-//! Requests with data: how they are submitted, and written as SEND ([`crate::wire::data::send`]).
+//! Requests with data: how they are submitted, and written as SEND ([`ordain_wire::data::send`]).
 //!
 //! **Pieces.** Data that does not fit an empty datagram goes in pieces. The request stays first in its server's queue
 //! until its last piece is written. Its first piece already counts as an attempt that the server may admit, because the
@@ -8,14 +8,15 @@
 //! session. The refusal then belongs to one request, and the usual rules say whether it proves anything (`refusals`).
 //! **Not here**: the memory for the data (`in_flight`), and the size of datagrams (`path_mtu`).
 
+use ordain_types::{Cause, DATA_MAX, LocalTime, Refusal, ServerId, SessionId, Timestamp};
+use ordain_wire::BodyWriter;
+use ordain_wire::bytes::Full;
+use ordain_wire::client::{Fault, Refused};
+use ordain_wire::data::send::SendView;
+
 use super::in_flight::Queue;
 use super::{Ask, Event, Handle, Machine, SubmitError};
-use crate::client::retry_token::RetryToken;
-use crate::types::{Cause, DATA_MAX, LocalTime, Refusal, ServerId, SessionId, Timestamp};
-use crate::wire::BodyWriter;
-use crate::wire::bytes::Full;
-use crate::wire::client::{Fault, Refused};
-use crate::wire::data::send::SendView;
+use crate::retry_token::RetryToken;
 
 impl Machine {
     /// Like [`Machine::submit`], or [`Machine::submit_with`] if there is a token, for a transaction with data. The data
@@ -49,7 +50,8 @@ impl Machine {
     /// how many bytes of data it wrote.
     pub(super) fn put_send(&self, slot: u32, may_cut: bool, body: &mut BodyWriter<'_>) -> Result<usize, Full> {
         let (data, offset) = (self.pool.data(slot), usize::from(self.pool.get(slot).data_sent));
-        let rest = SendView { offset, bytes: &data[offset..], ..SendView::new(self.request(slot), data) };
+        let mut rest = SendView::new(self.request(slot), data);
+        (rest.offset, rest.bytes) = (offset, &data[offset..]);
         let room = if may_cut { body.room() } else { rest.payload_len() };
         let piece = rest.pieces(room).next().unwrap_or(rest);
         piece.put(body).map(|()| piece.bytes.len())

@@ -10,12 +10,13 @@
 
 use std::cmp::Reverse;
 
+use ordain_types::{Instance, LocalTime, OrderNo, ServerId, SessionId, Span, WINDOW};
+use ordain_wire::client::{Open, OpenedSession, put_end, put_session};
+use ordain_wire::{BodyWriter, ENVELOPE_LEN, PAYLOAD_MIN, body_max, seal_client};
+
 use super::idempotency::LatestOrder;
 use super::sessions::State;
 use super::{Machine, backoff, next};
-use crate::types::{Instance, LocalTime, OrderNo, ServerId, SessionId, Span, WINDOW};
-use crate::wire::client::{Open, OpenedSession, put_end, put_session};
-use crate::wire::{BodyWriter, ENVELOPE_LEN, PAYLOAD_MIN, body_max, seal_client};
 
 impl Machine {
     /// Starts to open as many sessions as the requests need.

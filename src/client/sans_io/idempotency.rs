@@ -1,5 +1,5 @@
 //! Makes retries idempotent: each request carries an order number from before its transaction's first attempt
-//! ([`crate::wire::since`]).
+//! ([`ordain_wire::since`]).
 //!
 //! **Which number.** The caller's, or else the latest that this client knows when the request is first sent.
 //! **Why it must be recent.** The servers also refuse a new transaction if they have forgotten ids after its number. A
@@ -8,11 +8,12 @@
 //! probe.
 //! **Invariants.** A request's number never changes. Servers that do not support it are neither sent it nor waited for.
 
+use ordain_types::{LocalTime, OrderNo, ServerId, ServerSet, Span};
+use ordain_wire::BodyWriter;
+use ordain_wire::client::Open;
+
 use super::{Ask, Handle, LEVELS, Machine, SubmitError, backoff};
-use crate::client::retry_token::RetryToken;
-use crate::types::{LocalTime, OrderNo, ServerId, ServerSet, Span};
-use crate::wire::BodyWriter;
-use crate::wire::client::Open;
+use crate::retry_token::RetryToken;
 
 /// How long a number is used before a newer one is needed.
 const FRESH: Span = Span::millis(100);

@@ -6,9 +6,10 @@
 //! **Invariants.** A slot is in the free list or holds a request; never both.
 //! **Not here**: when a request moves ([`super::Machine`]).
 
+use ordain_types::{DATA_MAX, LocalTime, NodeId, OrderNo, RequestNo, ServerId, ServerSet, TxId, prefetch};
+
 use super::provisional::Provisional;
 use super::types::Verdict;
-use crate::types::{DATA_MAX, LocalTime, NodeId, OrderNo, RequestNo, ServerId, ServerSet, TxId, prefetch};
 
 pub(super) const NONE: u32 = u32::MAX;
 

@@ -1,34 +1,38 @@
 //! Which instance the client trusts, and what it does about a server of another.
 //!
-//! The client adopts an instance when a majority of the servers report it ([`crate::client::instance_quorum`]). Until
+//! The client adopts an instance when a majority of the servers report it ([`crate::instance_quorum`]). Until
 //! then, its OPENs go to all servers. A single server of another instance is treated like a silent one: its requests
 //! fail over to the others. If the cluster has begun a new order, these report it too, and form the majority.
 //!
 //! **Invariants.** Only a datagram about one of the client's own sessions or OPENs changes its instance, so a replayed
 //! old datagram changes nothing. Nothing that a server of another instance says ends a request or opens a session.
 
+use ordain_types::{Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span};
+use ordain_wire::client::{ToClient, parse_to_client};
+use ordain_wire::{ClientEnvelope, DropReason};
+
 use super::{End, Event, Machine, Verdict};
-use crate::client::instance_quorum::InstanceVotes;
-use crate::types::{Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span};
-use crate::wire::client::{ToClient, parse_to_client};
-use crate::wire::{ClientEnvelope, DropReason};
+use crate::instance_quorum::InstanceVotes;
 
 /// Number of former instances remembered in order to drop their late datagrams.
 pub(super) const RETIRED_MAX: usize = 8;
 
 impl Machine {
     /// The instance that each server named last.
-    pub(crate) const fn votes(&self) -> &InstanceVotes {
+    #[doc(hidden)]
+    pub const fn votes(&self) -> &InstanceVotes {
         &self.votes
     }
 
     /// The servers whose latest datagram came from another instance than the client's.
-    pub(crate) fn other_instances(&self) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
+    #[doc(hidden)]
+    pub fn other_instances(&self) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
         self.votes.other_instances(self.instance).filter(|_| self.instance != Instance::NONE)
     }
 
     /// Why the responding servers have opened no session.
-    pub(crate) fn no_session(&self) -> Option<Verdict> {
+    #[doc(hidden)]
+    pub fn no_session(&self) -> Option<Verdict> {
         let no_quorum = Verdict { refusal: Refusal::NoQuorum, retry_after: Span::default(), detail: 0 };
         let is_unsure = self.votes.other_instances(self.instance).next().is_some();
         self.open_refused.or(is_unsure.then_some(no_quorum))

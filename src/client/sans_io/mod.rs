@@ -58,6 +58,20 @@ mod types;
 
 use std::collections::VecDeque;
 
+use ordain_types::{
+    HISTORY_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SERVERS_MAX, ServerId,
+    SessionId, Span, WINDOW,
+};
+use ordain_wire::address_validation::Challenge;
+use ordain_wire::answer::AnswerView;
+use ordain_wire::auth::{NameError, principal_id};
+use ordain_wire::bulk::{Extras, pad};
+use ordain_wire::client::{ToClient, parse_to_client};
+use ordain_wire::since::of_session;
+use ordain_wire::{
+    BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Notice, Opened, PAYLOAD_MIN, Participants, body_max, serial,
+};
+
 use self::auth::Authenticator;
 use self::credits::{CREDIT_TTL, Credits, answer_bytes};
 use self::idempotency::LatestOrder;
@@ -70,26 +84,12 @@ use self::retries::REFUSED_LEVELS;
 use self::retry_budget::RetryBudget;
 use self::server_health::ServerHealth;
 use self::sessions::Sessions;
-use super::cluster::RefusedSession;
-use super::instance_quorum::InstanceVotes;
-use super::retry_token::RetryToken;
-use crate::types::{
-    HISTORY_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SERVERS_MAX, ServerId,
-    SessionId, Span, WINDOW,
-};
-use crate::wire::address_validation::Challenge;
-use crate::wire::answer::AnswerView;
-use crate::wire::auth::{NameError, principal_id};
-use crate::wire::bulk::{Extras, pad};
-use crate::wire::client::{ToClient, parse_to_client};
-use crate::wire::since::of_session;
-use crate::wire::{
-    BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Notice, Opened, PAYLOAD_MIN, Participants, body_max, serial,
-};
-
 pub use self::types::{
     Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, Proof, ServerView, SubmitError, Verdict,
 };
+use super::cluster::RefusedSession;
+use super::instance_quorum::InstanceVotes;
+use super::retry_token::RetryToken;
 
 /// The longest backoff, unless the server's answers take longer. It is short so that requests lost in a stall are
 /// retried soon after it; `server_health` prevents retry storms.

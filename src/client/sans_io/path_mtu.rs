@@ -13,12 +13,13 @@
 //! that every path carries. If [`ROUNDS`] such requests, one after the other, got through only as retries in pieces, the
 //! size on the path of their first attempt drops to that of their last.
 //! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
-//! **Not here**: how the server learns the size ([`crate::wire::path`]).
+//! **Not here**: how the server learns the size ([`ordain_wire::path`]).
+use ordain_types::{LocalTime, ServerId, Span};
+use ordain_wire::PAYLOAD_MIN;
+
 use super::Machine;
 use super::in_flight::InFlight;
 use super::server_health::ServerHealth;
-use crate::types::{LocalTime, ServerId, Span};
-use crate::wire::PAYLOAD_MIN;
 
 /// Sizes tried below the configured one: the size that every IPv6 path carries, and the size that every message fits.
 const STEPS: [usize; 2] = [1_232, PAYLOAD_MIN];

@@ -16,10 +16,11 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
+use ordain_types::{LocalTime, RequestNo, ServerId, ServerSet, SessionId};
+use ordain_wire::answer::{AnswerKind, AnswerView};
+
 use super::in_flight::Queue;
 use super::{CONFIRMING, End, Event, Machine};
-use crate::types::{LocalTime, RequestNo, ServerId, ServerSet, SessionId};
-use crate::wire::answer::{AnswerKind, AnswerView};
 
 /// Maximum number of answers kept: as many as a cluster's servers leave unconfirmed at once.
 const BLOCKS_MAX: usize = 4_096;

@@ -6,12 +6,12 @@
 //! provisional ones, and a provisional answer is put together from one server's parts only.
 //! **Limits**: [`SLOTS`] answers at once.
 
-use crate::types::{HISTORY_MAX, OrderNo, PARTICIPANTS_MAX, ServerId, TxId};
-use crate::wire::BodyWriter;
-use crate::wire::answer::{
+use ordain_types::{HISTORY_MAX, OrderNo, PARTICIPANTS_MAX, ServerId, TxId};
+use ordain_wire::BodyWriter;
+use ordain_wire::answer::{
     ANSWER_HEAD_LEN, AnswerKind, AnswerSource, AnswerView, AnswersDiffer, Assembly, PART_LEN_MAX, PartHead, put_answer,
 };
-use crate::wire::bytes::HEAD_LEN;
+use ordain_wire::bytes::HEAD_LEN;
 
 /// Maximum number of answers being reassembled at once.
 pub(super) const SLOTS: u8 = 64;

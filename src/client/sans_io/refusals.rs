@@ -2,14 +2,15 @@
 //!
 //! **Invariants.** A request ends as refused only if none of its attempts can still be admitted, or if no server could
 //! order it. It gets a new number only if no attempt with the old one can be admitted.
-//! **Not here**: what each refusal means to a user of the library ([`crate::client::tx_host`]).
+//! **Not here**: what each refusal means to a user of the library ([`crate::tx_host`]).
+
+use ordain_types::{Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, ServerSet, SessionId, Span};
+use ordain_wire::client::Refused;
 
 use super::credits::Credits;
 use super::in_flight::Queue;
 use super::sessions::State;
 use super::{CONFIRMING, End, Event, MOVES_MAX, Machine, Verdict, next};
-use crate::types::{Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, ServerSet, SessionId, Span};
-use crate::wire::client::Refused;
 
 /// Servers remember a session at least this long after its use: `ledger.session_ttl` is no shorter, and they add
 /// another second.

@@ -16,11 +16,12 @@
 //! **Invariants.** Refused requests come before new ones. Every request ends by its timeout.
 //! **Not here**: what a refusal means (`refusals`).
 
+use ordain_types::{LocalTime, ServerId, Span};
+
 use super::in_flight::Queue;
 use super::retry_budget::{ELSEWHERE, HERE};
 use super::server_health::RETRIES_SPAN;
 use super::{CONFIRMING, Choice, LEVELS, Machine, backoff, next, server};
-use crate::types::{LocalTime, ServerId, Span};
 
 /// Number of attempts at a live server before the request moves to another.
 const ATTEMPTS_HERE: u8 = 3;

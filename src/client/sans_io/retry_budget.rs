@@ -7,7 +7,7 @@
 //! requests were all lost can continue.
 //! **Not here**: retries after a server fell silent or refused; `retries` bounds those.
 
-use crate::types::{LocalTime, Span};
+use ordain_types::{LocalTime, Span};
 
 /// Tokens for an answer: a tenth of the cost of an entry.
 const ANSWER: u32 = 4;

@@ -2,12 +2,13 @@
 //!
 //! **Not here**: which server a request goes to, and when (`retries`); the rules for requests with data (`data`).
 
+use ordain_types::{LocalTime, ServerId, SessionId, Span};
+use ordain_wire::client::{RequestView, put_session};
+use ordain_wire::since::put_since;
+use ordain_wire::{BodyWriter, OVERHEAD, Participants};
+
 use super::in_flight::Queue;
 use super::{LEVELS, Machine, backoff};
-use crate::types::{LocalTime, ServerId, SessionId, Span};
-use crate::wire::client::{RequestView, put_session};
-use crate::wire::since::put_since;
-use crate::wire::{BodyWriter, OVERHEAD, Participants};
 
 impl Machine {
     /// Writes as many requests as fit, and returns the session for the envelope.

@@ -22,8 +22,9 @@
 //!
 //! **Not here**: which server is asked next (`retries`).
 
+use ordain_types::{LocalTime, RoundTrip, Span};
+
 use super::Config;
-use crate::types::{LocalTime, RoundTrip, Span};
 
 /// The longest response time is taken over the current and the previous window of this length.
 const WINDOW: Span = Span::secs(1);
@@ -156,8 +157,9 @@ impl ServerHealth {
 
 #[cfg(test)]
 mod tests {
+    use ordain_wire::auth::PrincipalKey;
+
     use super::*;
-    use crate::wire::auth::PrincipalKey;
 
     fn config() -> Config {
         Config::new(3, "x".to_owned(), PrincipalKey::from_bytes([1; 32]), 1)

@@ -7,8 +7,9 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use ordain_types::{LocalTime, OrderNo, RequestNo, ServerId, SessionId, WINDOW};
+
 use super::in_flight::{NONE, index, slot};
-use crate::types::{LocalTime, OrderNo, RequestNo, ServerId, SessionId, WINDOW};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {

@@ -3,15 +3,16 @@
 use std::error::Error;
 use std::fmt;
 
-use crate::client::retry_token::RetryToken;
-use crate::client::trace::{Earlier, Line, Outcome, Part};
-use crate::types::{
+use ordain_types::{
     Cause, HISTORY_MAX, Instance, LocalTime, NodeId, PARTICIPANTS_MAX, Refusal, RequestNo, ServerId, SessionId, Span,
     TxId, WINDOW,
 };
-use crate::wire::answer::AnswerView;
-use crate::wire::auth::PrincipalKey;
-use crate::wire::{DropReason, PAYLOAD_DEFAULT, Participants};
+use ordain_wire::answer::AnswerView;
+use ordain_wire::auth::PrincipalKey;
+use ordain_wire::{DropReason, PAYLOAD_DEFAULT, Participants};
+
+use crate::retry_token::RetryToken;
+use crate::trace::{Earlier, Line, Outcome, Part};
 
 /// Which server a client sends its requests to first. It fails over to the others in either case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +26,7 @@ pub enum Choice {
 /// The settings of a [`super::Machine`].
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// How many servers there are, 1..[`crate::types::SERVERS_MAX`].
+    /// How many servers there are, 1..[`ordain_types::SERVERS_MAX`].
     pub servers: usize,
     /// Which server to ask first.
     pub choice: Choice,
@@ -152,7 +153,7 @@ impl fmt::Display for SubmitError {
 
 impl Error for SubmitError {}
 
-debug_as_text!(SubmitError);
+ordain_types::debug_as_text!(SubmitError);
 
 /// Identifies a submitted request. Its results carry the same handle, and [`Client::give_up`](crate::Client::give_up)
 /// takes it.
@@ -222,7 +223,7 @@ pub struct Verdict {
     pub refusal: Refusal,
     /// How long to wait before a retry; zero if the server gave no advice.
     pub retry_after: Span,
-    /// For [`Refusal::Malformed`] the code of a [`crate::wire::client::Fault`]. With the reason, it may stand for a
+    /// For [`Refusal::Malformed`] the code of a [`ordain_wire::client::Fault`]. With the reason, it may stand for a
     /// [`Cause`].
     pub detail: u8,
 }

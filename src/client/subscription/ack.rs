@@ -6,9 +6,9 @@
 //! transaction would then come to make it acknowledge, so a subscription that resumes asks what is in force. It
 //! does so by acknowledging 0, which changes nothing.
 
-use crate::types::{LocalTime, ParticipantSeq, Span};
-use crate::wire::command::Declined;
-use crate::wire::data::backlog::BacklogsView;
+use ordain_types::{LocalTime, ParticipantSeq, Span};
+use ordain_wire::command::Declined;
+use ordain_wire::data::backlog::BacklogsView;
 
 /// The pause before a newer acknowledgement: if the backlog is filling up, if it is not, and if there is none.
 const URGENT: Span = Span::millis(2);

@@ -12,12 +12,13 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 
+use ordain_os::poll;
+use ordain_types::{LocalTime, NodeId, ServerId, Span};
+
 use super::{Batch, Bookmark, Position, Subscription, SubscriptionError};
-use crate::client::cluster::Cluster;
-use crate::client::io_thread::{IoThread, must_end};
-use crate::client::lock;
-use crate::engine::poll;
-use crate::types::{LocalTime, NodeId, ServerId, Span};
+use crate::cluster::Cluster;
+use crate::io_thread::{IoThread, must_end};
+use crate::lock;
 
 /// A [`Subscription`] for async programs, under any runtime.
 ///

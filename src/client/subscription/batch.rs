@@ -2,9 +2,10 @@
 
 use std::fmt;
 
+use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Principal, Timestamp, TxId};
+use ordain_wire::transaction::TransactionView;
+
 use super::bookmark::Bookmark;
-use crate::types::{Instance, NodeId, OrderNo, ParticipantSeq, Principal, Timestamp, TxId};
-use crate::wire::transaction::TransactionView;
 
 /// How far a subscriber has come, as two numbers of 64 bits without a sign. A [`Bookmark`] is easier to store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,8 +8,9 @@ use std::error::Error;
 use std::fmt;
 use std::str::FromStr;
 
+use ordain_types::{Instance, NodeId, ParticipantSeq};
+
 use super::{Position, SubscriptionError};
-use crate::types::{Instance, NodeId, ParticipantSeq};
 
 /// How far a subscriber has come, and in which sequence. Store its text with the effects of the transactions, in one
 /// commit.
@@ -143,7 +144,7 @@ impl fmt::Display for BookmarkError {
 
 impl Error for BookmarkError {}
 
-debug_as_text!(Bookmark, BookmarkError);
+ordain_types::debug_as_text!(Bookmark, BookmarkError);
 
 #[cfg(test)]
 mod tests {

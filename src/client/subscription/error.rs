@@ -3,9 +3,9 @@
 use std::error::Error;
 use std::{fmt, io};
 
-use crate::types::{Instance, NodeId, ParticipantSeq, SERVERS_MAX, Span};
-use crate::wire::VERSION;
-use crate::wire::auth::NameError;
+use ordain_types::{Instance, NodeId, ParticipantSeq, SERVERS_MAX, Span};
+use ordain_wire::VERSION;
+use ordain_wire::auth::NameError;
 
 /// Why a subscription cannot go on. Lost datagrams and failed servers are no errors: it waits for the cluster.
 ///
@@ -172,6 +172,6 @@ impl Error for SubscriptionError {
     }
 }
 
-error_from!(SubscriptionError: Name(NameError), Io(io::Error));
+ordain_types::error_from!(SubscriptionError: Name(NameError), Io(io::Error));
 
-debug_as_text!(SubscriptionError);
+ordain_types::debug_as_text!(SubscriptionError);

@@ -7,25 +7,26 @@
 //! **A slow caller.** Credit is given only for what the socket's buffer and the stream can hold. The server drops a
 //! subscription that is not renewed, and the next renewal starts it again. A timeout counts once, however late the
 //! caller comes, so its absence is not mistaken for the server's.
-//! **Not here**: the messages and the server's side ([`crate::wire::data::read`]).
+//! **Not here**: the messages and the server's side ([`ordain_wire::data::read`]).
+
+use ordain_types::{Instance, LocalTime, NodeId, ParticipantSeq, Refusal, ServerId, ServerSet, Span};
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::client::{Refused, ToClient};
+use ordain_wire::command::Change;
+use ordain_wire::data::backlog::{Action, Backlog};
+use ordain_wire::data::read::{Cursor, PAGE_CHARGE, RENEW_EVERY, Read, Subscribe, Transactions};
+use ordain_wire::records::Query;
+use ordain_wire::transfer::RttEstimator;
+use ordain_wire::{BodyWriter, Full, OVERHEAD, PAYLOAD_MIN};
 
 use super::ack::Acks;
 use super::batch::{Batch, Position};
 use super::error::SubscriptionError;
 use super::search::{Obstacle, Search};
 use super::stream::{Invalid, Stream};
-use crate::client::instance_quorum::InstanceVotes;
-use crate::client::query::is_unreadable;
-use crate::client::sans_io::path_mtu::SizeLimit;
-use crate::types::{Instance, LocalTime, NodeId, ParticipantSeq, Refusal, ServerId, ServerSet, Span};
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::client::{Refused, ToClient};
-use crate::wire::command::Change;
-use crate::wire::data::backlog::{Action, Backlog};
-use crate::wire::data::read::{Cursor, PAGE_CHARGE, RENEW_EVERY, Read, Subscribe, Transactions};
-use crate::wire::records::Query;
-use crate::wire::transfer::RttEstimator;
-use crate::wire::{BodyWriter, Full, OVERHEAD, PAYLOAD_MIN};
+use crate::instance_quorum::InstanceVotes;
+use crate::query::is_unreadable;
+use crate::sans_io::path_mtu::SizeLimit;
 
 /// The id of READs and acknowledgements. No subscription has it.
 const READ_ID: u32 = 0;
@@ -377,7 +378,9 @@ impl Machine {
     }
 
     fn read(&self, from: Cursor, limit: u16) -> Read {
-        let lookup = Subscribe { from, ..self.subscription() }.lookup();
+        let mut subscribe = self.subscription();
+        subscribe.from = from;
+        let lookup = subscribe.lookup();
         Read::new(Query { id: READ_ID, limit, lookup }, from.offset)
     }
 
@@ -401,11 +404,13 @@ impl Machine {
     fn subscription(&self) -> Subscribe {
         let credit = u32::try_from(self.credit()).unwrap_or(u32::MAX);
         let (participant, from) = (self.stream.participant, self.stream.frontier());
-        Subscribe { id: self.id, participant, from, spent: self.at.spent, credit, cancel: false }
+        Subscribe::from_parts(self.id, participant, from, self.at.spent, credit, false)
     }
 
     fn cancellation(&self) -> Outgoing {
-        Message::Subscribe(Subscribe { cancel: true, ..self.subscription() }).to(self.at.server)
+        let mut subscribe = self.subscription();
+        subscribe.cancel = true;
+        Message::Subscribe(subscribe).to(self.at.server)
     }
 
     fn acknowledgement(&self, seq: ParticipantSeq) -> Option<Outgoing> {

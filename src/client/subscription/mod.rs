@@ -29,6 +29,10 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
+use ordain_os::{clock, poll};
+use ordain_types::{LocalTime, NodeId, SERVERS_MAX, ServerId, ServerSet, Span};
+use ordain_wire::PAYLOAD_MAX;
+
 pub use self::async_subscription::AsyncSubscription;
 pub use self::batch::{Batch, Position, Transaction};
 pub use self::bookmark::{Bookmark, BookmarkError};
@@ -39,9 +43,6 @@ use super::cluster::Cluster;
 use super::connector::Connector;
 use super::query::link::{Heard, Link};
 use super::warnings::Warnings;
-use crate::engine::{clock, poll};
-use crate::types::{LocalTime, NodeId, SERVERS_MAX, ServerId, ServerSet, Span};
-use crate::wire::PAYLOAD_MAX;
 
 /// Maximum number of datagrams that are read in a row: more than credit allows, so it only bounds a flood.
 const RECEIVE_MAX: usize = 8_192;
@@ -103,7 +104,8 @@ impl Subscription {
 
     /// Uses only the server `only`, if given. With `may_skip`, it begins with the oldest retained transaction if the
     /// position is past retention.
-    pub(crate) fn open_with(
+    #[doc(hidden)]
+    pub fn open_with(
         connector: &Connector,
         participant: Option<NodeId>,
         position: Position,

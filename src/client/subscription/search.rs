@@ -4,11 +4,11 @@
 //! subscriber that is served well probes one server a second, which reveals that its own lags. One that is not served
 //! well *searches*: it probes all servers, in rounds with exponential backoff.
 //! **Why a majority decides an error.** One server may have another retention, another `read.allowed` or another
-//! release, or may even belong to another cluster ([`crate::client::instance_quorum`]).
+//! release, or may even belong to another cluster ([`crate::instance_quorum`]).
 
 use std::mem::discriminant;
 
-use crate::types::{Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
+use ordain_types::{Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
 
 /// The interval between the probes of a subscriber that is served well.
 const PROBE_EVERY: Span = Span::secs(1);

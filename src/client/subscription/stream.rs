@@ -7,12 +7,13 @@
 
 use std::collections::BTreeMap;
 
+use ordain_types::{Instance, LocalTime, NodeId, ParticipantSeq};
+use ordain_wire::data::read::{Cursor, Transactions};
+use ordain_wire::transaction::TransactionView;
+use ordain_wire::transfer::RttEstimator;
+
 use super::batch::{Batch, Position, split};
 use super::bookmark::Bookmark;
-use crate::types::{Instance, LocalTime, NodeId, ParticipantSeq};
-use crate::wire::data::read::{Cursor, Transactions};
-use crate::wire::transaction::TransactionView;
-use crate::wire::transfer::RttEstimator;
 
 /// Missing bytes, from the cursor under which it is kept.
 #[derive(Clone, Copy, Debug)]

@@ -29,9 +29,10 @@ mod parse;
 use std::fs::File;
 use std::io::{self, Write as _};
 
+use ordain_types::{Cause, Instance, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, SessionId, Timestamp, TxId};
+
 #[cfg(feature = "server")]
 pub use self::parse::{ReadError, Reader, Reason, parse_hex, read};
-use crate::types::{Cause, Instance, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, SessionId, Timestamp, TxId};
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,26 +71,32 @@ impl Outcome {
 
 /// Stands for a transaction's data in a trace. All zeros if there is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DataHash([u8; 8]);
+#[doc(hidden)]
+pub struct DataHash([u8; 8]);
 
 impl DataHash {
     #[cfg(feature = "server")]
-    pub(crate) fn of(data: &[u8]) -> Self {
+    #[doc(hidden)]
+    pub fn of(data: &[u8]) -> Self {
         if data.is_empty() { Self::default() } else { Self(blake3::hash(data).as_bytes().as_chunks().0[0]) }
     }
 }
 
 /// What a line of a trace has beyond a [`Line`], which programs build by hand.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Extra {
-    pub(crate) data: DataHash,
+#[doc(hidden)]
+pub struct Extra {
+    #[doc(hidden)]
+    pub data: DataHash,
     /// The precise reason of a refusal.
-    pub(crate) cause: Option<Cause>,
+    #[doc(hidden)]
+    pub cause: Option<Cause>,
 }
 
 impl Extra {
     /// The word for an outcome.
-    pub(crate) fn status(&self, outcome: Outcome) -> &'static str {
+    #[doc(hidden)]
+    pub fn status(&self, outcome: Outcome) -> &'static str {
         self.cause.filter(|cause| outcome == Outcome::Refused(cause.refusal())).map_or(outcome.name(), Cause::name)
     }
 }
@@ -181,7 +188,8 @@ impl Line {
         self.write_with(Extra::default(), out);
     }
 
-    pub(crate) fn write_with(&self, extra: Extra, out: &mut Vec<u8>) {
+    #[doc(hidden)]
+    pub fn write_with(&self, extra: Extra, out: &mut Vec<u8>) {
         out.extend_from_slice(b"{\"session\":\"");
         hex(out, &self.session.to_bytes());
         number(out, b"\",\"req\":", self.req.get());
@@ -270,7 +278,8 @@ impl Writer {
         self.push_with(line, Extra::default())
     }
 
-    pub(crate) fn push_with(&mut self, line: &Line, extra: Extra) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn push_with(&mut self, line: &Line, extra: Extra) -> io::Result<()> {
         line.write_with(extra, &mut self.buffer);
         if self.buffer.len() >= Self::BUFFER_BYTES { self.flush() } else { Ok(()) }
     }

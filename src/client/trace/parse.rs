@@ -11,10 +11,10 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read};
 use std::path::{Path, PathBuf};
 
+use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, RequestNo, SessionId, Timestamp, TxId};
 use serde::{Deserialize, Deserializer};
 
 use super::{DataHash, Earlier, Extra, Line, Outcome, Part};
-use crate::types::{Instance, NodeId, OrderNo, ParticipantSeq, RequestNo, SessionId, Timestamp, TxId};
 
 const ONE_LINE: &str = "several requests on one line: write each on a line of its own, as `jq -c .[]` does";
 
@@ -76,7 +76,8 @@ pub enum ReadError {
 
 impl ReadError {
     /// Adds `lines` to the error's line number.
-    pub(crate) fn further_on(mut self, lines: u64) -> Self {
+    #[doc(hidden)]
+    pub fn further_on(mut self, lines: u64) -> Self {
         if let Self::Line { line, .. } = &mut self {
             *line += lines;
         }
@@ -128,7 +129,8 @@ impl<'a> Reader<'a> {
     /// Reads a part of a trace: whole lines from `offset` on. Only the last part can end with a line that was cut
     /// short.
     #[must_use]
-    pub(crate) const fn part(mut self, offset: u64, is_last: bool) -> Self {
+    #[doc(hidden)]
+    pub const fn part(mut self, offset: u64, is_last: bool) -> Self {
         self.span = (offset, offset);
         self.is_last = is_last;
         self
@@ -166,12 +168,14 @@ impl<'a> Reader<'a> {
     }
 
     /// The rest of that line.
-    pub(crate) const fn extra(&self) -> Extra {
+    #[doc(hidden)]
+    pub const fn extra(&self) -> Extra {
         self.extra
     }
 
     /// Swaps the line read last with `line`, whose memory is then reused.
-    pub(crate) const fn swap(&mut self, line: &mut Line) {
+    #[doc(hidden)]
+    pub const fn swap(&mut self, line: &mut Line) {
         std::mem::swap(&mut self.line, line);
     }
 
@@ -581,7 +585,7 @@ pub fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::trace::tests::{ordered, text};
+    use crate::trace::tests::{ordered, text};
 
     /// Lines of a text, and whether its last was cut short.
     fn lines(text: &str) -> Result<(Vec<Line>, bool), String> {
@@ -620,7 +624,7 @@ mod tests {
 
     #[test]
     fn data_and_cause_are_read_back_by_both_parsers() {
-        let cause = crate::types::Cause::Backlogged(0);
+        let cause = ordain_types::Cause::Backlogged(0);
         let line = Line { outcome: Outcome::Refused(cause.refusal()), warmup: true, ..Line::default() };
         let (extra, mut text) = (Extra { data: DataHash::of(b"abc"), cause: Some(cause) }, Vec::new());
         line.write_with(extra, &mut text);

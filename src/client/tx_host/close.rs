@@ -1,8 +1,9 @@
 //! Closes a [`Client`] so that nothing that it accepted vanishes unreported.
 
+use ordain_os::clock;
+use ordain_types::{Span, TxId};
+
 use super::{Client, SendError, Sent};
-use crate::engine::clock;
-use crate::types::{Span, TxId};
 
 /// The longest that dropping a client waits for its requests.
 const DROP_WAIT: Span = Span::secs(5);

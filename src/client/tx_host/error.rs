@@ -1,19 +1,19 @@
 //! The client's errors, and what a Tx host should do about each.
 //!
-//! **Not here**: which refusal ends a request and which is retried ([`crate::client::sans_io`]).
+//! **Not here**: which refusal ends a request and which is retried ([`crate::sans_io`]).
 
 use std::error::Error;
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
-use crate::client::cluster::SessionRefusals;
-use crate::client::human;
-use crate::client::sans_io::{SubmitError, Verdict};
-use crate::engine::net::SocketError;
-use crate::types::{Instance, Refusal, SERVERS_MAX, ServerId, Span};
-use crate::wire::VERSION;
-use crate::wire::auth::NameError;
-use crate::wire::client::Fault;
+use ordain_os::net::SocketError;
+use ordain_types::{Instance, Refusal, SERVERS_MAX, ServerId, Span};
+use ordain_wire::VERSION;
+use ordain_wire::auth::NameError;
+use ordain_wire::client::Fault;
+
+use crate::cluster::SessionRefusals;
+use crate::human;
+use crate::sans_io::{SubmitError, Verdict};
 
 /// Why a client could not be created.
 pub enum OpenError {
@@ -74,7 +74,7 @@ impl Error for OpenError {
     }
 }
 
-error_from!(OpenError: Name(NameError), Socket(SocketError));
+ordain_types::error_from!(OpenError: Name(NameError), Socket(SocketError));
 
 /// Why a request returned no place. Each variant says what to do.
 ///
@@ -215,9 +215,9 @@ impl Error for OrderError {
     }
 }
 
-error_from!(OrderError: Submit(SubmitError), Open(OpenError), Io(io::Error));
+ordain_types::error_from!(OrderError: Submit(SubmitError), Open(OpenError), Io(io::Error));
 
-debug_as_text!(OpenError, OrderError);
+ordain_types::debug_as_text!(OpenError, OrderError);
 
 /// Formats the latest refusal for an error message.
 fn last(said: Option<Refusal>) -> String {

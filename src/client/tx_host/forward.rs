@@ -1,15 +1,16 @@
 //! Forwards a transaction's place to its participants.
 //!
-//! **Not here**: the bytes, and several places in one forward ([`crate::wire::forward`]).
+//! **Not here**: the bytes, and several places in one forward ([`ordain_wire::forward`]).
 
 use std::io::{self, ErrorKind};
 
+use ordain_keys::Identity;
+use ordain_types::NodeId;
+use ordain_wire::PAYLOAD_MIN;
+use ordain_wire::forward::{ForwardHead, ForwardWriter, PutError};
+
 use super::{Place, PlacePart};
-use crate::client::gate::forwarded;
-use crate::keys::Identity;
-use crate::types::NodeId;
-use crate::wire::PAYLOAD_MIN;
-use crate::wire::forward::{ForwardHead, ForwardWriter, PutError};
+use crate::gate::forwarded;
 
 impl Place {
     /// Forwards this place to its participants: calls `send` with each participant and a message for it, authenticated

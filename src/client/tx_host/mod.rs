@@ -30,6 +30,11 @@ use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
+use ordain_os::net::portable::{self, ClientSocket};
+use ordain_os::{clock, poll};
+use ordain_types::{Instance, LocalTime, PARTICIPANTS_MAX, Refusal, SERVERS_MAX, ServerId, Span, WINDOW};
+use ordain_wire::{PAYLOAD_MAX, PAYLOAD_MIN};
+
 pub use self::async_client::AsyncClient;
 pub use self::error::{OpenError, OrderError};
 pub use self::place::{Done, Place, PlacePart, Sent};
@@ -41,10 +46,6 @@ use super::retry_token::RetryToken;
 use super::sans_io::{self, End, Event, Machine, ServerView, Verdict};
 pub use super::sans_io::{Ask, Choice, Early, Handle, Proof, SubmitError};
 use super::warnings::Warnings;
-use crate::engine::net::portable::{self, ClientSocket};
-use crate::engine::{clock, poll};
-use crate::types::{Instance, LocalTime, PARTICIPANTS_MAX, Refusal, SERVERS_MAX, ServerId, Span, WINDOW};
-use crate::wire::{PAYLOAD_MAX, PAYLOAD_MIN};
 
 /// Most requests in flight of one client.
 pub const IN_FLIGHT_MAX: usize = 1 << 16;
@@ -174,7 +175,7 @@ impl Options {
         if !(1..=SERVERS_MAX).contains(&servers) {
             return Err(OpenError::Servers(servers));
         }
-        let mut config = sans_io::Config::new(servers, cluster.name.clone(), cluster.key, crate::client::seed());
+        let mut config = sans_io::Config::new(servers, cluster.name.clone(), cluster.key, crate::seed());
         config.choice = self.choice;
         if let Choice::Server(server) = self.choice {
             within("choice", usize::from(server.id()), (1, servers))?;
@@ -747,9 +748,10 @@ impl AsRawFd for Client {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::{NodeId, TxId};
+    use ordain_wire::auth::PrincipalKey;
+
     use super::*;
-    use crate::types::{NodeId, TxId};
-    use crate::wire::auth::PrincipalKey;
 
     fn cluster() -> Cluster {
         let servers = vec!["127.0.0.1:7101".parse().unwrap(); 3];

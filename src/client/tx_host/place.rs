@@ -3,14 +3,15 @@
 //! **Why flat.** The histories of all participants share one list, so that a place takes two allocations however many
 //! participants it has.
 
-use super::{OrderError, SendError};
-use crate::client::sans_io::{Completion, Early, End, Handle, Proof};
-use crate::client::trace::{Earlier, Line, Outcome, Part};
-use crate::types::{
+use ordain_types::{
     Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, ServerId, SessionId, Span, Timestamp,
     TxId,
 };
-use crate::wire::answer::AnswerView;
+use ordain_wire::answer::AnswerView;
+
+use super::{OrderError, SendError};
+use crate::sans_io::{Completion, Early, End, Handle, Proof};
+use crate::trace::{Earlier, Line, Outcome, Part};
 
 /// A transaction's place: its number in the total order, and its number in the sequence of each participant.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,10 +7,11 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use ordain_os::clock;
+use ordain_types::{LocalTime, TxId};
+
 use super::{Client, IN_FLIGHT_MAX, OrderError};
-use crate::client::retry_token::RetryToken;
-use crate::engine::clock;
-use crate::types::{LocalTime, TxId};
+use crate::retry_token::RetryToken;
 
 /// All requests in flight may end undecided together.
 const TOKENS_MAX: usize = IN_FLIGHT_MAX;
@@ -113,8 +114,9 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::{Instance, OrderNo};
+
     use super::*;
-    use crate::types::{Instance, OrderNo};
 
     #[test]
     fn the_earliest_token_is_kept_and_the_oldest_transaction_is_evicted() {

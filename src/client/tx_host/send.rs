@@ -1,14 +1,14 @@
 //! Sends transactions with their data through a [`Client`], and says precisely why one was not ordered.
 
 use std::error::Error;
-use std::fmt;
-use std::io;
+use std::{fmt, io};
+
+use ordain_types::{Cause, DATA_MAX, NodeId, TxId};
+use ordain_wire::client::Fault;
 
 use super::{Ask, Client, Handle, OrderError, Place, Sent, SubmitError};
-use crate::client::retry_token::RetryToken;
-use crate::client::sans_io::{Completion, Verdict};
-use crate::types::{Cause, DATA_MAX, NodeId, TxId};
-use crate::wire::client::Fault;
+use crate::retry_token::RetryToken;
+use crate::sans_io::{Completion, Verdict};
 
 /// Why [`Client::send`] returned no place. Each variant says what to do.
 ///
@@ -37,8 +37,8 @@ pub enum SendError {
 
 impl SendError {
     /// The reason as traces name it, without the participant.
-    #[cfg(feature = "server")]
-    pub(crate) const fn cause(&self) -> Option<Cause> {
+    #[doc(hidden)]
+    pub const fn cause(&self) -> Option<Cause> {
         match self {
             Self::Backlogged(_) => Some(Cause::Backlogged(0)),
             Self::Forbidden => Some(Cause::Forbidden),
@@ -49,7 +49,8 @@ impl SendError {
     }
 
     /// Checks the length of the data before it is copied.
-    pub(crate) const fn check(data: &[u8]) -> Result<(), Self> {
+    #[doc(hidden)]
+    pub const fn check(data: &[u8]) -> Result<(), Self> {
         if data.len() > DATA_MAX { Err(Self::DataTooLong { len: data.len() }) } else { Ok(()) }
     }
 
@@ -60,6 +61,7 @@ impl SendError {
             Cause::Forbidden => Some(Self::Forbidden),
             Cause::DataTooLong => Some(Self::DataTooLong { len: request.data_len.into() }),
             Cause::DataUnsupported => Some(Self::DataUnsupported),
+            _ => None,
         });
         precise.unwrap_or_else(|| OrderError::from_verdict(verdict, request.server).into())
     }
@@ -125,9 +127,9 @@ impl Error for SendError {
     }
 }
 
-debug_as_text!(SendError);
+ordain_types::debug_as_text!(SendError);
 
-error_from!(SendError: Submit(SubmitError));
+ordain_types::error_from!(SendError: Submit(SubmitError));
 
 impl From<OrderError> for SendError {
     fn from(error: OrderError) -> Self {

@@ -2,9 +2,10 @@
 
 use std::io;
 
+use ordain_types::{LocalTime, NodeId, TxId};
+
 use super::{Ask, Client, Done, Handle, OrderError, Place, SendError, SubmitError};
-use crate::client::retry_token::RetryToken;
-use crate::types::{LocalTime, NodeId, TxId};
+use crate::retry_token::RetryToken;
 
 /// # Older calls
 /// They stay supported, but carry no data, and their errors are less precise.

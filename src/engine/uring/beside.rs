@@ -5,16 +5,16 @@ use std::os::fd::RawFd;
 use io_uring::{opcode, types};
 
 use super::{KIND_SHIFT, Uring, WATCH};
-use crate::engine::backend::{Counters, SocketId};
+use crate::backend::{Counters, SocketId};
 
 impl Uring {
     /// Ends its description with `remark`.
-    pub(in crate::engine) fn with_remark(self, remark: String) -> Self {
+    pub(crate) fn with_remark(self, remark: String) -> Self {
         Self { remark, ..self }
     }
 
     /// Makes a sleep also end when `fd` is readable.
-    pub(in crate::engine) fn watching(self, fd: RawFd) -> Self {
+    pub(crate) fn watching(self, fd: RawFd) -> Self {
         Self { watched: Some((fd, false)), ..self }
     }
 
@@ -26,12 +26,12 @@ impl Uring {
         }
     }
 
-    pub(in crate::engine) fn counters_mut(&mut self) -> &mut Counters {
+    pub(crate) fn counters_mut(&mut self) -> &mut Counters {
         &mut self.counters
     }
 
     /// The id for a datagram that has arrived at the address `local` of the socket with this index.
-    pub(in crate::engine) fn socket_at(&mut self, index: u16, local: IpAddr) -> SocketId {
+    pub(crate) fn socket_at(&mut self, index: u16, local: IpAddr) -> SocketId {
         let (port, mut id) = (&mut self.ports[usize::from(index)], SocketId::new(index));
         if port.socket.local().ip().is_unspecified() {
             id.local = port.locals.number(local);
@@ -39,17 +39,17 @@ impl Uring {
         id
     }
 
-    pub(in crate::engine) fn has_queued(&self) -> bool {
+    pub(crate) fn has_queued(&self) -> bool {
         self.sends.has_pending()
     }
 
-    pub(in crate::engine) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.sends.is_full()
     }
 
     /// Offers `take` the queued datagrams that are in batches shorter than `bulk`, each with its socket, its source unless
     /// the kernel is to pick that, and its destination. Those for which it returns true leave the queue.
-    pub(in crate::engine) fn divert(
+    pub(crate) fn divert(
         &mut self,
         bulk: u16,
         mut take: impl FnMut(SocketId, Option<IpAddr>, SocketAddr, &[u8]) -> bool,

@@ -3,7 +3,7 @@
 //! **Limits**: [`LOCALS_MAX`] addresses. A further one takes the number of the oldest, and an answer that is still
 //! in flight for that one leaves from the wrong address; its client retries.
 //!
-//! [`SocketId`]: crate::engine::backend::SocketId
+//! [`SocketId`]: crate::backend::SocketId
 use std::net::IpAddr;
 
 const LOCALS_MAX: u8 = u8::MAX;

@@ -13,16 +13,16 @@ use io_uring::{IoUring, types};
 use memmap2::{Advice, MmapOptions, MmapRaw};
 
 use super::setup::UringError;
-use crate::engine::sync::Ordering;
+use crate::sync::Ordering;
 
 pub(super) const PAGE: usize = 4_096;
 
 /// An anonymous mapping: zeroed, faulted in, unmapped on drop.
 #[derive(Debug)]
-pub(in crate::engine) struct Pages(MmapRaw);
+pub(crate) struct Pages(MmapRaw);
 
 impl Pages {
-    pub(in crate::engine) fn new(len: usize) -> io::Result<Self> {
+    pub(crate) fn new(len: usize) -> io::Result<Self> {
         let map = MmapOptions::new().len(len.next_multiple_of(PAGE).max(PAGE)).map_anon()?;
         for advice in [Advice::HugePage, Advice::PopulateWrite] {
             let _only_speed_suffers = map.advise(advice);
@@ -31,7 +31,7 @@ impl Pages {
     }
 
     #[inline]
-    pub(in crate::engine) fn at(&self, offset: usize) -> *mut u8 {
+    pub(crate) fn at(&self, offset: usize) -> *mut u8 {
         assert!(offset < self.0.len(), "offset {offset} lies outside of {} bytes", self.0.len());
         self.0.as_mut_ptr().wrapping_add(offset)
     }

@@ -20,9 +20,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::ptr;
 
 use io_uring::types::RecvMsgOut;
-
-use crate::engine::clock;
-use crate::types::Timestamp;
+use ordain_os::clock;
+use ordain_types::Timestamp;
 
 const HEADER: usize = 16;
 const ADDRESS: usize = size_of::<libc::sockaddr_in6>();

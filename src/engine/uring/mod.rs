@@ -45,6 +45,10 @@ use std::os::fd::RawFd;
 use std::time::Duration;
 
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
+use ordain_os::clock;
+use ordain_os::net::{Drops, Socket};
+use ordain_os::route::Fragments;
+use ordain_types::{LocalTime, Span};
 
 use self::local_addresses::LocalAddresses;
 use self::memory::BufferRing;
@@ -55,11 +59,7 @@ pub use self::setup::{
     BUFFERS_MAX, Features, MERGING_BUFFERS_MAX, PAYLOAD_MAX, SOCKETS_MAX, TaskWork, UringConfig, UringError,
 };
 use super::backend::{Backend, Counters, Io, Received, SendRefused, SocketId};
-use super::clock;
-use super::net::{Drops, Socket};
-use super::route::Fragments;
 use super::waker::Sleeper;
-use crate::types::{LocalTime, Span};
 
 /// An entry's user data has its kind in the highest byte.
 const KIND_SHIFT: u32 = 56;
@@ -588,16 +588,18 @@ impl std::fmt::Debug for Uring {
 
 #[cfg(test)]
 mod tests {
-    use super::{Backoff, GsoLimit, Uring, UringConfig};
-    use crate::engine::backend::{Backend, Io, SocketId};
-    use crate::engine::clock;
-    use crate::engine::net::{Socket, SocketOptions};
-    use crate::engine::waker::Sleeper;
-    use crate::types::{LocalTime, Span};
-    use nix::sys::socket::setsockopt;
-    use nix::{setsockopt_impl, sockopt_impl};
     use std::net::UdpSocket;
     use std::os::fd::AsRawFd;
+
+    use nix::sys::socket::setsockopt;
+    use nix::{setsockopt_impl, sockopt_impl};
+    use ordain_os::clock;
+    use ordain_os::net::{Socket, SocketOptions};
+    use ordain_types::{LocalTime, Span};
+
+    use super::{Backoff, GsoLimit, Uring, UringConfig};
+    use crate::backend::{Backend, Io, SocketId};
+    use crate::waker::Sleeper;
 
     fn socket() -> Socket {
         Socket::bind("127.0.0.1:0".parse().expect("an address"), SocketOptions::default()).expect("a port")

@@ -15,13 +15,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::ptr;
 
 use io_uring::{opcode, squeue, types};
+use ordain_os::route::{Address, Controls};
 
 use super::Sent;
 use super::memory::{PAGE, Pages};
 use super::message::NO_HEADER;
 use super::setup::UringError;
-use crate::engine::backend::SocketId;
-use crate::engine::route::{Address, Controls};
+use crate::backend::SocketId;
 
 /// Maximum number of datagrams in one batch. Every kernel with GSO accepts this many.
 pub(super) const SEGMENTS_MAX: u16 = 64;
@@ -338,9 +338,10 @@ fn hash_slot(socket: SocketId, to: SocketAddr) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{BYTES_MAX, Outbox, Sent, hash_slot};
-    use crate::engine::backend::SocketId;
     use std::net::SocketAddr;
+
+    use super::{BYTES_MAX, Outbox, Sent, hash_slot};
+    use crate::backend::SocketId;
 
     fn to(port: u16) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], port))

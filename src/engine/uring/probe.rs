@@ -3,12 +3,13 @@
 //! **Why a probe.** A kernel may accept SO_TIMESTAMPING and deliver no timestamps with a multishot receive. A server that
 //! learns that from its peers' first datagrams has measured delays wrongly by then.
 //! **Limits**: `TRIES` datagrams of this process to itself over the loopback, `TIMEOUT` each.
+use ordain_os::clock;
+use ordain_os::net::{Socket, SocketOptions};
+use ordain_types::Span;
+
 use super::{Uring, UringConfig};
-use crate::engine::backend::{Backend as _, Io as _, SocketId};
-use crate::engine::clock;
-use crate::engine::net::{Socket, SocketOptions};
-use crate::engine::waker::Sleeper;
-use crate::types::Span;
+use crate::backend::{Backend as _, Io as _, SocketId};
+use crate::waker::Sleeper;
 
 /// The kernel enables timestamping for the host shortly after the first request, so the first datagrams may lack it.
 const TRIES: usize = 20;

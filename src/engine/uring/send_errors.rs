@@ -7,10 +7,11 @@
 use std::mem::ManuallyDrop;
 use std::net::SocketAddr;
 
+use ordain_os::clock;
+use ordain_os::route::{self, Fragments};
+use ordain_types::Span;
+
 use super::{Sent, Uring};
-use crate::engine::clock;
-use crate::engine::route::{self, Fragments};
-use crate::types::Span;
 
 pub(super) const REPORTS_MAX: usize = 64;
 /// Senders to and from clients cannot make their datagrams shorter than this. Sending each one twice would be slow, and

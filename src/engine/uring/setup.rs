@@ -5,18 +5,17 @@
 //! any thread starts and the thread that enables it becomes its only issuer.
 //! **Limits**: the constants here. **Not here**: use of the ring.
 
-use std::fmt;
-use std::io;
 use std::os::fd::{AsRawFd, RawFd};
+use std::{fmt, io};
 
 use io_uring::{IoUring, Probe, opcode};
+use ordain_os::net::Socket;
 
 use super::memory::BufferRing;
 use super::message::Layout;
 use super::outbox::Outbox;
-use crate::engine::huge_pages;
-use crate::engine::net::Socket;
-use crate::engine::waker::Sleeper;
+use crate::huge_pages;
+use crate::waker::Sleeper;
 
 /// Longest payload: that of a jumbo frame of 9000 bytes.
 pub const PAYLOAD_MAX: usize = 8_972;
@@ -66,7 +65,7 @@ impl UringConfig {
     }
 
     /// Maximum memory in bytes for a ring over `sockets` sockets, excluding the kernel's socket buffers. A socket that
-    /// coalesces ([`crate::engine::net::Coalesce::Both`]) has up to 64 buffers of 64 KiB, and any other has the configured
+    /// coalesces ([`ordain_os::net::Coalesce::Both`]) has up to 64 buffers of 64 KiB, and any other has the configured
     /// ones; the larger total is counted.
     #[must_use]
     pub fn bytes(&self, sockets: usize) -> usize {
@@ -285,8 +284,9 @@ fn build(config: &UringConfig, sockets: usize) -> Result<(IoUring, TaskWork), Ur
 
 #[cfg(test)]
 mod tests {
-    use super::{UringConfig, UringError};
     use std::io;
+
+    use super::{UringConfig, UringError};
 
     #[test]
     fn lack_of_locked_memory_names_limit_unit_setting_and_capability() {

@@ -9,15 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
+use ordain_os::clock;
+use ordain_os::net::Socket;
+use ordain_types::Span;
 
 use super::error::USE_IO_URING;
 use super::netlink::{self, Netlink};
 use super::program::{self, Rule, SocketMap};
 use super::socket::{self, FRAME, Receiver, Sender, Sizes};
 use super::{Bypass, XdpError, neighbours};
-use crate::engine::net::Socket;
-use crate::engine::{clock, device};
-use crate::types::Span;
+use crate::device;
 
 /// Each queue costs frames for every socket, and a look at its rings in every turn.
 pub(super) const QUEUES_MAX: u32 = 16;
@@ -99,7 +100,7 @@ impl Device {
 }
 
 /// Checks that there is a device for this address.
-pub(in crate::engine) fn find_device(local: SocketAddr, peer: Option<SocketAddr>) -> Result<(), XdpError> {
+pub(crate) fn find_device(local: SocketAddr, peer: Option<SocketAddr>) -> Result<(), XdpError> {
     Device::of(local, peer).map(drop)
 }
 
@@ -131,7 +132,7 @@ fn rules(device: &Device, served: &[Served<'_>]) -> Vec<Rule> {
 }
 
 /// Returns each worker's share of the device.
-pub(in crate::engine) fn attach(
+pub(crate) fn attach(
     workers: &[Vec<&Socket>],
     peer: Option<SocketAddr>,
     needs_zero_copy: bool,

@@ -11,7 +11,7 @@ const BPF: u32 = 39;
 
 /// Drops them from the calling thread, and so from the threads that it starts later. Does nothing without CAP_BPF,
 /// because then they were not granted for AF_XDP.
-pub(crate) fn give_up_capabilities() {
+pub fn give_up_capabilities() {
     // The effective, permitted and inheritable sets: the low words, then the high words. The ambient set follows these.
     let (mut header, mut sets) = ([VERSION_3, 0], [[0_u32; 3]; 2]);
     let mut call = |number, sets: &mut [[u32; 3]; 2]| {

@@ -1,7 +1,7 @@
 //! Why AF_XDP cannot be used.
 use std::io;
 
-use crate::engine::huge_pages;
+use crate::huge_pages;
 
 /// Why AF_XDP cannot be used, and the fix.
 #[derive(Debug, thiserror::Error)]
@@ -53,12 +53,12 @@ impl XdpError {
     }
 
     /// Whether a permission is missing.
-    pub(crate) fn is_denied(&self) -> bool {
+    pub fn is_denied(&self) -> bool {
         matches!(self.errno, Some(libc::EPERM | libc::EACCES | libc::EAFNOSUPPORT))
     }
 
     /// Whether the same attempt may succeed later.
-    pub(crate) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self.errno, Some(libc::ENETDOWN | libc::EBUSY | libc::ENOMEM | libc::EMFILE | libc::ENFILE))
     }
 }

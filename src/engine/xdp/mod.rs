@@ -31,17 +31,17 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::Arc;
 
 use nix::sys::epoll::Epoll;
+use ordain_os::clock;
+use ordain_os::net::Drops;
+use ordain_types::{LocalTime, Span, Timestamp};
 
 pub(super) use self::attach::{attach, find_device};
-pub(crate) use self::capabilities::give_up_capabilities;
+pub use self::capabilities::give_up_capabilities;
 pub use self::error::XdpError;
 use self::neighbours::Neighbours;
 use self::socket::{FRAME, Kicked, Receiver, Sender};
 use super::backend::{Backend, Counters, Io, Received, SendRefused, SocketId};
-use super::clock;
-use super::net::Drops;
 use super::uring::Uring;
-use crate::types::{LocalTime, Span, Timestamp};
 
 /// From so many datagrams on, a batch is cheaper as one trip through the network stack.
 const BULK: u16 = 4;

@@ -12,10 +12,11 @@ use std::sync::Arc;
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use ordain_os::clock;
+use ordain_types::{LocalTime, Span};
+
 use super::netlink::Netlink;
-use crate::engine::clock;
-use crate::engine::ring::{Consumer, Producer, ring};
-use crate::types::{LocalTime, Span};
+use crate::ring::{Consumer, Producer, ring};
 
 const REFRESH: Span = Span::secs(1);
 /// The thread waits so long before it looks, so that ARP has finished and questions come together.
@@ -122,7 +123,7 @@ pub(super) fn start(
             if link.as_ref().is_err_and(|cause| cause.raw_os_error() == Some(libc::ENODEV)) {
                 return tracing::warn!("af_xdp: {name} is gone; datagrams take the network stack until the next start");
             }
-            let now = crate::engine::device::receive_queues(&name);
+            let now = crate::device::receive_queues(&name);
             if now > queues {
                 queues = now;
                 tracing::warn!(

@@ -18,7 +18,7 @@ use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, getsockopt, recv, send, setsockopt, sockopt};
 use nix::{getsockopt_impl, setsockopt_impl, sockopt_impl};
 
-use crate::engine::uring::Pages;
+use crate::uring::Pages;
 
 /// The bytes of a frame.
 pub(super) const FRAME: usize = 2_048;

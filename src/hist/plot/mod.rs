@@ -11,6 +11,7 @@ mod marks;
 use std::ops::Range;
 
 use hdrhistogram::Histogram;
+use ordain_types::{Span, Timestamp};
 use plotters::coord::Shift;
 use plotters::coord::ranged1d::{DefaultFormatting, KeyPointHint, Ranged};
 use plotters::element::DashedPathElement;
@@ -18,7 +19,6 @@ use plotters::prelude::*;
 
 use super::series::{Log, Point};
 use super::time::is_dated;
-use crate::types::{Span, Timestamp};
 
 /// A marker in every plot, which identifies files that may be overwritten.
 pub const MARK: &str = "<desc>Made by ordain</desc>";
@@ -98,7 +98,7 @@ pub fn svg(logs: &[(String, Log)]) -> Result<String, PlotError> {
 }
 
 /// Draws logs whose times count from `zeros`. If they are a stretch of longer logs, the time axis shows only that.
-pub(crate) fn svg_of_part(logs: &[(String, Log)], zeros: &[Timestamp], is_stretch: bool) -> Result<String, PlotError> {
+pub fn svg_of_part(logs: &[(String, Log)], zeros: &[Timestamp], is_stretch: bool) -> Result<String, PlotError> {
     let mut curves = Vec::new();
     let mut events: Vec<(f64, String)> = Vec::new();
     for ((name, log), zero) in logs.iter().zip(zeros) {
@@ -141,7 +141,7 @@ pub(crate) fn svg_of_part(logs: &[(String, Log)], zeros: &[Timestamp], is_stretc
 }
 
 /// The time origin of each log: the earliest start among the logs that overlap.
-pub(crate) fn zeros<'a>(logs: impl Iterator<Item = &'a Log>) -> Vec<Timestamp> {
+pub fn zeros<'a>(logs: impl Iterator<Item = &'a Log>) -> Vec<Timestamp> {
     let times = |log: &Log| {
         let start = log.points().map(|point| point.at).min().or_else(|| log.events.first().map(|(at, _)| *at));
         // A server's start comes just before its first row.
@@ -396,20 +396,21 @@ fn latency(at: f64) -> String {
 }
 
 /// Replaces control characters, so that text from a file fits on one line of a plot or page.
-pub(crate) fn plain(text: &str) -> String {
+pub fn plain(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::Span;
+
     use super::*;
-    use crate::hist::histogram;
-    use crate::hist::series::Series;
-    use crate::types::Span;
+    use crate::histogram;
+    use crate::series::Series;
 
     /// Ten seconds from `start_s` on, each with latencies from 100 us to 10 ms.
     fn log_from(start_s: u64) -> Log {
-        let mut series = Series { tag: None, total: crate::hist::sum(), points: Vec::new() };
+        let mut series = Series { tag: None, total: crate::sum(), points: Vec::new() };
         for second in 0..10 {
             let mut recorded = histogram();
             (1..=100).for_each(|value| recorded.record(value * 100_000).unwrap());

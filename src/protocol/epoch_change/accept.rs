@@ -8,16 +8,17 @@
 //! **Invariants**: the value with the highest ballot in a majority's reports is adopted unchanged; no ballot below the
 //! promised one is accepted; votes count for one ballot only (S10).
 //! **Limits**: only the highest ACCEPT waits for its bases.
+use ordain_types::{SERVERS_MAX, ServerId};
+use ordain_wire::config::{CONFIG_LEN_MAX, ConfigBody};
+use ordain_wire::peer::{Accept, Accepted, Reason, Value, ValueRequest};
+
 use super::choose::{Wishes, choose, is_idle, without_new_streams};
 use super::paxos::{Proposal, base_in, owner_of};
-use crate::protocol::configuration::Configuration;
-use crate::protocol::log::Streams;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::{Now, Outbox, To};
-use crate::protocol::replica::mutations::{Mutation, RemovedRule};
-use crate::types::{SERVERS_MAX, ServerId};
-use crate::wire::config::{CONFIG_LEN_MAX, ConfigBody};
-use crate::wire::peer::{Accept, Accepted, Reason, Value, ValueRequest};
+use crate::configuration::Configuration;
+use crate::log::Streams;
+use crate::replica::Replica;
+use crate::replica::io::{Now, Outbox, To};
+use crate::replica::mutations::{Mutation, RemovedRule};
 
 /// Whether every base of `value` is held, and there are slots for the streams that it opens.
 fn can_install(streams: &Streams, value: &Configuration, mutation: Mutation) -> bool {

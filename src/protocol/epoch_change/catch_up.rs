@@ -1,12 +1,13 @@
 //! A server that has missed changes fetches their configurations from its peers, one at a time (CONFIG_REQ, CONFIG).
 //!
 //! **Why that is safe.** A configuration that any server has installed is decided (R-LEARN).
-use crate::protocol::configuration::Configuration;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::{Now, Outbox, Sender, To};
-use crate::types::{Epoch, LocalTime, ServerId};
-use crate::wire::config::ConfigBody;
-use crate::wire::peer::ConfigRequest;
+use ordain_types::{Epoch, LocalTime, ServerId};
+use ordain_wire::config::ConfigBody;
+use ordain_wire::peer::ConfigRequest;
+
+use crate::configuration::Configuration;
+use crate::replica::Replica;
+use crate::replica::io::{Now, Outbox, Sender, To};
 
 impl<W: Copy> Replica<W> {
     /// The configuration of an epoch, if it is recent enough to be kept.

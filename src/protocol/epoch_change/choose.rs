@@ -6,11 +6,12 @@
 //! **Policy**: close the stream of a server that a majority of reports suspects, that asked to leave, or that is
 //! replaced. Never close the stream of a server that reported, unless it asked. Open streams for members that ask.
 //! **Not here**: values adopted from an earlier ballot (`accept`).
+use ordain_types::{FrameNo, Incarnation, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, StreamId, Timestamp};
+use ordain_wire::peer::Reason;
+
 use super::paxos::Reported;
-use crate::protocol::configuration::{Configuration, Row};
-use crate::protocol::replica::mutations::{Mutation, RemovedRule};
-use crate::types::{FrameNo, Incarnation, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, StreamId, Timestamp};
-use crate::wire::peer::Reason;
+use crate::configuration::{Configuration, Row};
+use crate::replica::mutations::{Mutation, RemovedRule};
 
 /// What members ask for.
 #[derive(Clone, Copy, Debug, Default)]
@@ -111,8 +112,9 @@ pub fn is_idle(current: &Configuration, value: &Configuration) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::Instance;
+
     use super::*;
-    use crate::types::Instance;
 
     fn report(lens: [u64; 3], max_ts: u64, suspects: u8) -> Option<Reported> {
         let mut held = [FrameNo::default(); ROWS_MAX];

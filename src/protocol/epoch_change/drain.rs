@@ -10,12 +10,13 @@
 //! announced that it stops, and has answered after the last one did. A silent server may only be paused (S62), and one
 //! that has left may have a successor that is not heard here.
 //! **Limits**: none here; the caller decides how long a server may stay.
+use ordain_types::{Incarnation, SERVERS_MAX, ServerId, ServerSet, Timestamp};
+
 use super::roster::Roster;
-use crate::protocol::configuration::Configuration;
-use crate::protocol::replica::io::Sender;
-use crate::protocol::replica::mutations::{Mutation, RemovedRule};
-use crate::protocol::replica::peer::Peer;
-use crate::types::{Incarnation, SERVERS_MAX, ServerId, ServerSet, Timestamp};
+use crate::configuration::Configuration;
+use crate::replica::io::Sender;
+use crate::replica::mutations::{Mutation, RemovedRule};
+use crate::replica::peer::Peer;
 
 /// Why a server that was asked to leave must keep running for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

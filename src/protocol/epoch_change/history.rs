@@ -1,8 +1,9 @@
 //! The recent configurations, kept for peers that are behind, and whom to ask if this server is behind itself.
-use crate::protocol::configuration::Configuration;
-use crate::protocol::quorum::Quorum;
-use crate::protocol::replica::peer::Peer;
-use crate::types::{Epoch, LocalTime, ServerId};
+use ordain_types::{Epoch, LocalTime, ServerId};
+
+use crate::configuration::Configuration;
+use crate::quorum::Quorum;
+use crate::replica::peer::Peer;
 
 /// How many configurations are kept for servers that are behind.
 pub const CHAIN: usize = 16;

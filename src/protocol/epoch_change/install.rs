@@ -5,17 +5,18 @@
 //! **Invariants**: the next configuration is installed only when every base is held (I3), so a closed stream is
 //! complete up to its cut; nothing past a cut is delivered or acknowledged again.
 //! **Limits**: twice as many streams as servers. Installing waits while undelivered closed ones fill all spare slots.
+use ordain_types::{DATA_MAX, Instance, PARTICIPANTS_MAX, ServerId, ServerSet, Span};
+use ordain_wire::peer::Reason;
+
 use super::paxos::Change;
-use crate::protocol::configuration::{Configuration, Row};
-use crate::protocol::ledger::Participants;
-use crate::protocol::log::stream::Stream;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::{Event, Step};
-use crate::protocol::replica::io::{Now, Outbox, Request};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replication::acks::Acks;
-use crate::types::{DATA_MAX, Instance, PARTICIPANTS_MAX, ServerId, ServerSet, Span};
-use crate::wire::peer::Reason;
+use crate::configuration::{Configuration, Row};
+use crate::ledger::Participants;
+use crate::log::stream::Stream;
+use crate::replica::Replica;
+use crate::replica::events::{Event, Step};
+use crate::replica::io::{Now, Outbox, Request};
+use crate::replica::mutations::RemovedRule;
+use crate::replication::acks::Acks;
 
 impl<W: Copy> Replica<W> {
     /// Installs the next configuration if it is decided and all its bases are held. Returns whether it did.

@@ -26,13 +26,15 @@
 //! or installs a value only if it holds the value's bases.
 //! **Not here**: a server that lags by more than [`CHAIN`] epochs, or needs frames that all have discarded, installs a
 //! snapshot (`state_transfer`).
+use alloc::string::String;
+
+use ordain_types::{Epoch, FrameNo, LocalTime, ServerId, ServerSet, Span};
+use ordain_wire::peer::{PeerMessage, Reason};
+
 use super::replica::Replica;
 use super::replica::events::Event;
 use super::replica::io::{Now, Outbox, Sender};
 use super::replica::mutations::RemovedRule;
-use crate::types::{Epoch, FrameNo, LocalTime, ServerId, ServerSet, Span};
-use crate::wire::peer::{PeerMessage, Reason};
-use alloc::string::String;
 
 mod accept;
 mod catch_up;
@@ -207,7 +209,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// If a change has held up the order for long: the servers whose disks it waits for now, which may be none.
-    pub(crate) fn overdue_change(&self, now: LocalTime) -> Option<ServerSet> {
+    pub fn overdue_change(&self, now: LocalTime) -> Option<ServerSet> {
         let is_overdue =
             || self.state.change.age(now).get() >= OVERDUE_AFTER.get() + 4 * self.majority_round_trip().get();
         (self.fence() != 0 && is_overdue()).then(|| self.state.change.takeover.awaited())

@@ -3,15 +3,17 @@
 //! **Invariants**, asserted in release: the promised ballot only rises; an epoch has one next configuration.
 //! **Limits**: one report and one vote per server.
 //! **Not here**: the messages, and when they are sent (`prepare`, `accept`).
-use super::takeover::Takeover;
-use crate::protocol::configuration::Configuration;
-use crate::protocol::quorum::Quorum;
-use crate::protocol::replica::mutations::{Mutation, RemovedRule};
-use crate::types::{
+use core::fmt;
+
+use ordain_types::{
     FrameNo, Incarnation, LocalTime, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, Span, StreamId, Timestamp,
 };
-use crate::wire::peer::Reason;
-use core::fmt;
+use ordain_wire::peer::Reason;
+
+use super::takeover::Takeover;
+use crate::configuration::Configuration;
+use crate::quorum::Quorum;
+use crate::replica::mutations::{Mutation, RemovedRule};
 
 /// The server that may lead a change under `ballot`: the one with index `ballot mod n`.
 pub(super) fn owner_of(ballot: u32, quorum: Quorum) -> ServerId {

@@ -4,15 +4,16 @@
 //! it holds. So the reports of a majority cover everything decided in the epoch.
 //! **Invariants**: a report is built after the fence, never from cached values (S4, S28).
 //! **Limits**: at most [`FRAMES_MAX`] frames per stream accompany a report; the rest is pulled.
+use ordain_types::{FrameNo, LocalTime, ROWS_MAX, ServerId, ServerSet, Span};
+use ordain_wire::config::CONFIG_LEN_MAX;
+use ordain_wire::peer::{Prepare, Reason, Refuse, Report};
+use ordain_wire::{Features, Few};
+
 use super::paxos::{Reported, ballot_above, owner_of};
-use crate::protocol::membership::heirs::suffice;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::{Now, Outbox, To};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::{FrameNo, LocalTime, ROWS_MAX, ServerId, ServerSet, Span};
-use crate::wire::config::CONFIG_LEN_MAX;
-use crate::wire::peer::{Prepare, Reason, Refuse, Report};
-use crate::wire::{Features, Few};
+use crate::membership::heirs::suffice;
+use crate::replica::Replica;
+use crate::replica::io::{Now, Outbox, To};
+use crate::replica::mutations::RemovedRule;
 
 /// Maximum number of frames per stream that accompany a REPORT or an ACCEPT.
 const FRAMES_MAX: u64 = 64;

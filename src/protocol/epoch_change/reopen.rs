@@ -7,12 +7,13 @@
 //! waits for the flapping server anyway, so that gets its stream at once (S64).
 //! **Limits**: the back-off doubles from 10 ms to 10 s, and halves with every quiet minute. The lowest unsuspected
 //! member with an open stream proposes the change; the others do so only if it fails to.
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span};
+
 use super::choose::Wishes;
 use super::roster::Roster;
-use crate::protocol::configuration::Configuration;
-use crate::protocol::membership::promotion::Candidates;
-use crate::protocol::replica::mutations::{Mutation, RemovedRule};
-use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span};
+use crate::configuration::Configuration;
+use crate::membership::promotion::Candidates;
+use crate::replica::mutations::{Mutation, RemovedRule};
 
 const BACKOFF_MIN: Span = Span::millis(10);
 const BACKOFF_MAX: Span = Span::secs(10);

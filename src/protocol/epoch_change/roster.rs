@@ -1,6 +1,7 @@
 //! What this server currently knows about the members, as sets. Changes on request and graceful stops depend on it.
-use crate::protocol::quorum::Quorum;
-use crate::types::ServerSet;
+use ordain_types::ServerSet;
+
+use crate::quorum::Quorum;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Roster {

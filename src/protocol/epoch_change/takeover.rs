@@ -4,7 +4,7 @@
 //! than a needed voter's sync would keep that voter from ever voting (S130). Voters say that they are syncing.
 //! **Why the back-off has no cap.** An older release does not say so, and no constant is above every disk. It grows
 //! only with ballots that fail among the same servers, so a partition or an outage leaves no long timeout behind.
-use crate::types::{LocalTime, ServerSet, Span};
+use ordain_types::{LocalTime, ServerSet, Span};
 
 /// With journals, every timeout doubles the next up to this. Beyond it, only a ballot that is given up does.
 const WITH_DISKS: Span = Span::millis(500);

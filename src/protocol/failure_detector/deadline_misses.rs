@@ -12,7 +12,7 @@
 //! on a deadline, so after a short stall it orders nothing until it has caught up ([`FrameArrival::unread_ns`]).
 //! **Limits**: the last 16 values of D are kept, which covers more than a second. An entry that was due earlier counts
 //! as due at the start of that period. **Not here**: whether the rule is usable at all (`replica/wiring/sampling.rs`).
-use crate::types::{LocalTime, Span, Timestamp};
+use ordain_types::{LocalTime, Span, Timestamp};
 
 /// How many values of D are kept. D is recomputed ten times a second.
 const PERIODS: usize = 16;
@@ -189,8 +189,9 @@ impl DeadlineMisses {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     /// A frame of one entry: its timestamp, and the index of the read that received it.
     type Sent = (u64, usize);

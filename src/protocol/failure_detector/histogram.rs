@@ -10,7 +10,7 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
-use crate::types::{LocalTime, Span};
+use ordain_types::{LocalTime, Span};
 
 /// The cap on recorded delays, far above any [`super::timeout::Limits::ceil`].
 pub const DELAY_MAX: Span = Span::new((1 << 33) - 1);

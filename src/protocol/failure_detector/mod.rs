@@ -20,6 +20,8 @@ pub mod quantile;
 pub(crate) mod sampling;
 pub mod timeout;
 
+use ordain_types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+
 use super::configuration::Configuration;
 use super::log::Streams;
 use super::log::stream::Stream;
@@ -31,7 +33,6 @@ use super::replica::settings::Settings;
 use super::replication::acks::Acks;
 use super::replication::heartbeat::IDLE_BEATS;
 use super::transport::round_trip::RoundTrips;
-use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 
 /// A silent server is suspected after this many idle heartbeat intervals, or after D if that is longer.
 const HEARTBEATS_MISSED: u64 = 4;

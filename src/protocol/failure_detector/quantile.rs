@@ -10,8 +10,9 @@
 //! platform and at every optimisation level.
 //! **Limits**: at least [`SAMPLES_MIN`] samples are needed. **Not here**: where samples come from (`sampling`).
 
+use ordain_types::Span;
+
 use super::histogram::Delays;
-use crate::types::Span;
 
 /// The number of quantiles in a sketch.
 pub const POINTS: usize = 32;

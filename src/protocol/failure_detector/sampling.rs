@@ -13,20 +13,22 @@
 //! **Not here**: how D is used as a timeout (`mod.rs`), the arithmetic (`timeout.rs`).
 //!
 //! **Budget**: 150 instructions an entry for clocks, delays and metrics (`bench/budget.rs`).
+use alloc::vec::Vec;
+
+use ordain_types::{FrameNo, Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
+use ordain_wire::frame::FrameView;
+use ordain_wire::header::Header;
+use ordain_wire::peer::Sketch;
+
 use super::clock_steps::{Reading, StepDetector};
 use super::deadline_misses::{Cause, DeadlineMisses, FrameArrival};
 use super::histogram::Delays;
 use super::quantile::SAMPLES_MIN;
 use super::timeout::{Bound, BoundTerms, Hops, SketchRefused};
-use crate::protocol::configuration::Configuration;
-use crate::protocol::log::stream::Stream;
-use crate::protocol::replica::io::{Now, Stamps};
-use crate::protocol::replica::settings::Settings;
-use crate::types::{FrameNo, Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
-use crate::wire::frame::FrameView;
-use crate::wire::header::Header;
-use crate::wire::peer::Sketch;
-use alloc::vec::Vec;
+use crate::configuration::Configuration;
+use crate::log::stream::Stream;
+use crate::replica::io::{Now, Stamps};
+use crate::replica::settings::Settings;
 
 /// Maximum number of frames sampled from one acknowledgement.
 const ACKNOWLEDGED_MAX: u64 = 64;

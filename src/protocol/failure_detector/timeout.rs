@@ -29,10 +29,11 @@
 
 use alloc::vec::Vec;
 
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+
 use super::histogram::Delays;
 pub use super::quantile::Missed;
 use super::quantile::{Points, SAMPLES_MIN, points, sum_point, sum_point_dependent};
-use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 
 /// How often sketches are made and published.
 pub const PUBLISH_EVERY: Span = Span::millis(100);

@@ -4,12 +4,13 @@
 //! slices while ordering goes on. Frames that were not delivered at that moment, and the votes, are appended again.
 //! **Limits**: a slice is at most [`SLICE_MAX`] bytes and [`POSITIONS_MAX`] positions, so that a turn stays short.
 
-use crate::protocol::configuration::Configuration;
-use crate::protocol::ledger::{Ledger, Overtaken, Snapshot};
-use crate::protocol::log::Streams;
-use crate::protocol::state_transfer::throttle::has_too_many_records;
-use crate::types::{Incarnation, Timestamp};
-use crate::wire::snapshot::{Moment, Row};
+use ordain_types::{Incarnation, Timestamp};
+use ordain_wire::snapshot::{Moment, Row};
+
+use crate::configuration::Configuration;
+use crate::ledger::{Ledger, Overtaken, Snapshot};
+use crate::log::Streams;
+use crate::state_transfer::throttle::has_too_many_records;
 
 /// The least and the most bytes of rows in one record. Every row fits the smaller.
 pub(super) const SLICE_MIN: usize = 512;

@@ -20,8 +20,8 @@
 //! crate's top).
 
 mod checkpoint;
-pub(crate) mod record;
+pub mod record;
 mod sync_marks;
 mod writer;
 
-pub(crate) use writer::{Health, Journal, Options, Source, Status};
+pub use writer::{Health, Journal, Options, Source, Status};

@@ -10,13 +10,12 @@
 /// The length of a record's head.
 pub(crate) const HEAD_LEN: usize = 3;
 /// The length of the longest record.
-#[cfg(test)]
-pub(crate) const RECORD_MAX: usize = HEAD_LEN + u16::MAX as usize;
+pub const RECORD_MAX: usize = HEAD_LEN + u16::MAX as usize;
 
 /// What a record says. Integers are little-endian; rows are those of a snapshot (`wire::snapshot`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// A process has read the journal, and goes on writing it. Body: its incarnation, u64.
     Start = 1,
     /// A frame was stored. Body: the frame, as on the wire.
@@ -56,7 +55,7 @@ impl Kind {
 
     /// The head of a record of this kind.
     #[inline]
-    pub(crate) fn head(self, body: &[u8]) -> [u8; HEAD_LEN] {
+    pub fn head(self, body: &[u8]) -> [u8; HEAD_LEN] {
         let [low, high] = u16::try_from(body.len()).expect("frames and slices of rows are shorter").to_le_bytes();
         [self as u8, low, high]
     }
@@ -64,15 +63,15 @@ impl Kind {
 
 /// One record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Record<'a> {
-    pub(crate) kind: Kind,
-    pub(crate) body: &'a [u8],
+pub struct Record<'a> {
+    pub kind: Kind,
+    pub body: &'a [u8],
 }
 
 impl<'a> Record<'a> {
     /// The first record in `bytes`, and what follows it; `None` if they do not begin with a whole record.
     #[inline]
-    pub(crate) fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+    pub fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let ([kind, low, high], rest) = bytes.split_first_chunk()?;
         let kind = *Kind::ALL.get(usize::from(*kind).checked_sub(1)?)?;
         let (body, rest) = rest.split_at_checked(u16::from_le_bytes([*low, *high]).into())?;
@@ -82,7 +81,7 @@ impl<'a> Record<'a> {
 
 /// Finds where recovery begins: at the last complete checkpoint. `P` is the caller's type for a record's position.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LastCheckpoint<P> {
+pub struct LastCheckpoint<P> {
     begun: Option<P>,
     complete: Option<P>,
 }
@@ -90,7 +89,7 @@ pub(crate) struct LastCheckpoint<P> {
 impl<P: Copy> LastCheckpoint<P> {
     /// Takes the next record of the journal.
     #[inline]
-    pub(crate) fn note(&mut self, kind: Kind, position: P) {
+    pub fn note(&mut self, kind: Kind, position: P) {
         match kind {
             Kind::Checkpoint | Kind::CheckpointAfterGap => self.begun = Some(position),
             Kind::CheckpointEnd => self.complete = self.begun.take().or(self.complete),
@@ -100,7 +99,7 @@ impl<P: Copy> LastCheckpoint<P> {
     }
 
     /// The position of its first record. No earlier record is needed, once all that was noted is synced.
-    pub(crate) fn position(&self) -> Option<P> {
+    pub fn position(&self) -> Option<P> {
         self.complete
     }
 }

@@ -4,8 +4,8 @@
 
 use alloc::collections::VecDeque;
 
-use crate::types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, Span};
-use crate::wire::Few;
+use ordain_types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, Span};
+use ordain_wire::Few;
 
 const MARKS_MAX: usize = 256;
 /// One sync raises the expected time to at most twice its value plus this, since a stall says little about the next sync.

@@ -6,21 +6,22 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
+use ordain_types::{Epoch, FrameNo, Incarnation, LocalTime, ServerId, ServerSet, Span, Timestamp};
+use ordain_wire::BodyWriter;
+use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN};
+use ordain_wire::snapshot::Row;
+
 use super::checkpoint::{Checkpoint, SLICE_MAX, SLICE_MIN, put_head};
 use super::record::{HEAD_LEN, Kind};
 use super::sync_marks::SyncMarks;
-use crate::protocol::configuration::Configuration;
-use crate::protocol::epoch_change::paxos::Votes;
-use crate::protocol::ledger::Ledger;
-use crate::protocol::log::Streams;
-use crate::protocol::log::stream::Stream;
-use crate::protocol::membership::profiles::Profiles;
-use crate::protocol::replica::io::Outbox;
-use crate::protocol::replica::mutations::{Mutation, RemovedRule};
-use crate::types::{Epoch, FrameNo, Incarnation, LocalTime, ServerId, ServerSet, Span, Timestamp};
-use crate::wire::BodyWriter;
-use crate::wire::frame::{EntryView, FRAME_HEAD_LEN};
-use crate::wire::snapshot::Row;
+use crate::configuration::Configuration;
+use crate::epoch_change::paxos::Votes;
+use crate::ledger::Ledger;
+use crate::log::Streams;
+use crate::log::stream::Stream;
+use crate::membership::profiles::Profiles;
+use crate::replica::io::Outbox;
+use crate::replica::mutations::{Mutation, RemovedRule};
 
 /// So many slices of a checkpoint may wait for a sync, since votes wait behind them.
 const SLICES_UNSYNCED: usize = 4;
@@ -29,12 +30,12 @@ const SLICES_HURRIED: usize = 8;
 
 /// The settings of the journal.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Options {
-    pub(crate) is_on: bool,
+pub struct Options {
+    pub is_on: bool,
     /// A checkpoint is due after so many bytes of other records.
-    pub(crate) checkpoint_bytes: u64,
+    pub checkpoint_bytes: u64,
     /// R-ONE-MORE: how long a bare majority with heirs waits for another server; `None`: for ever.
-    pub(crate) patience: Option<Span>,
+    pub patience: Option<Span>,
 }
 
 impl Default for Options {
@@ -45,7 +46,7 @@ impl Default for Options {
 
 /// The state of a server's journal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Health {
+pub enum Health {
     #[default]
     Off,
     /// It follows the server's state, one sync behind.
@@ -60,23 +61,23 @@ pub(crate) enum Health {
 
 /// What an operator is shown of the journal.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Status {
-    pub(crate) health: Health,
-    pub(crate) unsynced_bytes: u64,
-    pub(crate) unsynced_for: Span,
-    pub(crate) checkpoints: u64,
-    pub(crate) is_heir: bool,
+pub struct Status {
+    pub health: Health,
+    pub unsynced_bytes: u64,
+    pub unsynced_for: Span,
+    pub checkpoints: u64,
+    pub is_heir: bool,
     /// R-ONE-MORE: for how long a bare majority has been waiting.
-    pub(crate) waits_for_one_more: Option<Span>,
+    pub waits_for_one_more: Option<Span>,
     /// The members whose journals are whole and current.
-    pub(crate) durable: ServerSet,
-    pub(crate) survives_power_cut: bool,
+    pub durable: ServerSet,
+    pub survives_power_cut: bool,
     /// The members whose disks cost them their vote now.
-    pub(crate) no_vote: ServerSet,
+    pub no_vote: ServerSet,
 }
 
 /// The state that the journal follows.
-pub(crate) struct Source<'a> {
+pub struct Source<'a> {
     pub(crate) configuration: &'a Configuration,
     pub(crate) streams: &'a mut Streams,
     pub(crate) ledger: &'a mut Ledger,
@@ -90,7 +91,7 @@ pub(crate) struct Source<'a> {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Journal {
+pub struct Journal {
     options: Options,
     health: Health,
     /// The bytes that this process has appended, and those that are synced.

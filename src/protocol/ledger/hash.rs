@@ -5,7 +5,7 @@
 //! Tables use a different seed in each process, so that nobody can choose colliding ids; no result depends on the seed.
 //! **Not here**: authentication. These hashes do not resist an attacker who knows the seed.
 
-use crate::types::{NodeId, Participants, Principal, RequestNo, SessionId, TxId};
+use ordain_types::{NodeId, Participants, Principal, RequestNo, SessionId, TxId};
 
 const ODD_A: u64 = 0x2D35_8DCC_AA6C_78A5;
 const ODD_B: u64 = 0x8BB8_4B93_962E_ACC9;

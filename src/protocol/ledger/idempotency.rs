@@ -9,9 +9,10 @@
 //! the ids without a record, which an older build does not have. So all servers decide alike, whatever they are.
 //! **Not here**: when a server writes the number (`requests`).
 
+use ordain_types::{OrderNo, Timestamp, TxId};
+use ordain_wire::frame::Since;
+
 use super::state::Ledger;
-use crate::types::{OrderNo, Timestamp, TxId};
-use crate::wire::frame::Since;
 
 impl Ledger {
     /// Notes the number that the next entry names, whatever that entry is for.
@@ -38,7 +39,7 @@ impl Ledger {
     }
 
     /// Whether R-ONCE is in force.
-    pub(crate) const fn checks_retries(&self) -> bool {
+    pub const fn checks_retries(&self) -> bool {
         self.records.keeps_ids()
     }
 
@@ -48,7 +49,7 @@ impl Ledger {
     }
 
     /// The oldest number whose transaction id is remembered; one past [`Ledger::last_order`] if none is.
-    pub(crate) const fn ids_from(&self) -> OrderNo {
+    pub const fn ids_from(&self) -> OrderNo {
         self.records.first_id()
     }
 
@@ -64,11 +65,13 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::protocol::ledger::{Entry, Limits, Outcome, Participants, SnapshotLoader, Speculation};
-    use crate::types::{Principal, Refusal, RequestNo, ServerId, SessionId};
-    use crate::wire::frame::IdShare;
     use alloc::vec::Vec;
+
+    use ordain_types::{Principal, Refusal, RequestNo, ServerId, SessionId};
+    use ordain_wire::frame::IdShare;
+
+    use super::*;
+    use crate::ledger::{Entry, Limits, Outcome, Participants, SnapshotLoader, Speculation};
 
     const CANNOT_TELL: Outcome = Outcome::Refused(Refusal::WindowExceeded);
     const SMALL: Limits = Limits {
@@ -76,7 +79,7 @@ mod tests {
         retain_parts: 128,
         sessions: 4,
         sessions_per_key: 4,
-        session_ttl: crate::types::Span::secs(60),
+        session_ttl: ordain_types::Span::secs(60),
         participants: 64,
     };
     const IDS: [[u8; 4]; 64] = {

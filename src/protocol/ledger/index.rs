@@ -128,8 +128,9 @@ const fn row(slot: u64) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::Index;
     use alloc::collections::BTreeMap;
+
+    use super::Index;
 
     /// Uses only a few hash values, so that nearly all keys collide, also where the table wraps around.
     #[test]

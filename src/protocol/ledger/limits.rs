@@ -7,12 +7,12 @@
 //! **Limits**: a table has at most [`ROWS_MAX`] rows, since row numbers have 32 bits.
 //! **Not here**: the configuration file's keys (`server`).
 
+use ordain_types::{PARTICIPANTS_MAX, Participants, Principal, RequestNo, SessionId, Span, Timestamp, TxId, WINDOW};
+use ordain_wire::frame::EntryView as Entry;
+use ordain_wire::snapshot::LIMITS;
 use thiserror::Error;
 
 use super::hash::fold;
-use crate::types::{PARTICIPANTS_MAX, Participants, Principal, RequestNo, SessionId, Span, Timestamp, TxId, WINDOW};
-use crate::wire::frame::EntryView as Entry;
-use crate::wire::snapshot::LIMITS;
 
 /// How far a session's creation time may be ahead of ledger time. It comes from a server's clock, not from the ledger.
 pub const CREATED_AHEAD_MAX: Span = Span::secs(1);

@@ -14,6 +14,10 @@
 //! host has the memory (R-MEMORY).
 //! **Not here**: who proposes new limits, and when (`membership::settings_exchange`).
 
+use ordain_types::Timestamp;
+use ordain_wire::frame::{EntryView, Purpose};
+use ordain_wire::snapshot::{LimitsRow, Row};
+
 use super::data::commands::Command;
 use super::data::limits::DataLimits;
 use super::limits::Limits;
@@ -22,9 +26,6 @@ use super::records::{Records, Spare};
 use super::sessions::Sessions;
 use super::snapshot::SnapshotLoader;
 use super::state::Ledger;
-use crate::types::Timestamp;
-use crate::wire::frame::{EntryView, Purpose};
-use crate::wire::snapshot::{LimitsRow, Row};
 
 impl Ledger {
     /// The limits in force.
@@ -150,7 +151,7 @@ impl Ledger {
         assert!(prepared && sent == Ok(snapshot.end()) && whole.is_ok(), "a ledger loads its own snapshot: {whole:?}");
         (larger.hashes_from, larger.snapshots, larger.since) = (self.hashes_from, self.snapshots + 1, self.since);
         core::mem::swap(&mut larger.hashes, &mut self.hashes);
-        #[cfg(test)]
+        #[cfg(feature = "mutations")]
         {
             larger.forget_duplicates = self.forget_duplicates;
         }
@@ -160,9 +161,10 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::{OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
+
     use super::*;
-    use crate::protocol::ledger::{Entry, Outcome, Participants};
-    use crate::types::{OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
+    use crate::ledger::{Entry, Outcome, Participants};
 
     const SMALL: Limits = Limits {
         retain_entries: 8,

@@ -45,7 +45,7 @@
 //! | `queries`, `snapshot`, `speculation` | reading: pages of records, state transfer, predicted outcomes |
 //! | `hash`, `index`, `lru` | hash functions, a fixed-size hash index, least-recently-used lists |
 
-pub(crate) mod data;
+pub mod data;
 pub(crate) mod hash;
 mod idempotency;
 mod index;
@@ -64,19 +64,17 @@ mod speculation;
 mod state;
 mod tx_index;
 
-pub use crate::types::{Participants, ParticipantsError, ParticipantsIter};
-/// A delivered request, in the form in which a stream stores it.
-pub use crate::wire::frame::EntryView as Entry;
-pub(crate) use data::commands::Command;
+pub use data::commands::Command;
 pub use data::limits::DataLimits;
-
 pub use limits::{CREATED_AHEAD_MAX, Limits, LimitsError, ROWS_MAX};
+pub use ordain_types::{Participants, ParticipantsError, ParticipantsIter};
+/// A delivered request, in the form in which a stream stores it.
+pub use ordain_wire::frame::EntryView as Entry;
 pub use queries::{Filled, PAGE_RECORDS_MAX};
 pub use records::{History, Part, Record, RecordParts};
 pub use snapshot::{Overtaken, Snapshot, SnapshotError, SnapshotLoader};
 pub use speculation::{Prediction, Speculation};
 pub use state::{Counters, HASHES_KEPT, Ledger, Lookup, Outcome};
-
 // Names that released programs use. Unit tests are built without them, so our own code cannot.
 #[cfg(not(test))]
 #[doc(hidden)]

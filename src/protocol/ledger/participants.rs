@@ -17,9 +17,10 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use ordain_types::{NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Participants, prefetch};
+
 use super::hash::TableHasher;
 use super::records::{Link, PartRow};
-use crate::types::{NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Participants, prefetch};
 
 /// The size in bytes of a table for this many participants.
 pub(super) const fn bytes(participants: usize) -> usize {
@@ -396,8 +397,9 @@ const fn side_index(address: u32) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::{NodeId, OrderNo};
+
     use super::{ParticipantTable, Participants, TableHasher};
-    use crate::types::{NodeId, OrderNo};
 
     /// Each seed spreads the participants differently, so lines overflow, including the last one.
     #[test]

@@ -12,13 +12,14 @@
 //! **Limits**: [`PAGE_RECORDS_MAX`] records a page; [`Filled::looked`] says what it cost. Nothing is allocated.
 //! **Not here**: the layout (`wire::records`), who asks (`server`).
 
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
+use ordain_wire::PAYLOAD_MAX;
+use ordain_wire::records::{Lookup, Page, RECORD_HEAD_LEN, RECORD_PART_LEN, RecordSource, RecordsWriter};
+use ordain_wire::transaction::{TRANSACTION_MAX, TransactionView};
+
 use super::participants::{LEVELS, anchor_below, stride};
 use super::records::{Link, Part, Record};
 use super::state::Ledger;
-use crate::types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
-use crate::wire::PAYLOAD_MAX;
-use crate::wire::records::{Lookup, Page, RECORD_HEAD_LEN, RECORD_PART_LEN, RecordSource, RecordsWriter};
-use crate::wire::transaction::{TRANSACTION_MAX, TransactionView};
 
 /// Maximum number of records in a page, for any datagram size.
 pub const PAGE_RECORDS_MAX: usize = PAYLOAD_MAX / (RECORD_HEAD_LEN + RECORD_PART_LEN);
@@ -102,7 +103,7 @@ impl Ledger {
         Filled { count: page.count(), len: page.finish(&at), page: at, part: cut.unwrap_or(0), looked }
     }
 
-    /// Passes up to `most` consecutive transactions (at least 1) to `each`, [encoded](crate::wire::transaction) with their
+    /// Passes up to `most` consecutive transactions (at least 1) to `each`, [encoded](ordain_wire::transaction) with their
     /// data. `each` returns whether it took one whole; if not, the read ends, and `next` is that one's number.
     pub fn read(&self, lookup: Lookup, most: usize, mut each: impl FnMut(&[u8]) -> bool) -> Page {
         let mut buf = [0; TRANSACTION_MAX];

@@ -11,10 +11,11 @@
 
 use alloc::vec::Vec;
 
+use ordain_types::{NodeId, OrderNo, Principal};
+use ordain_wire::frame::IdShare;
+use ordain_wire::snapshot::QuotaRow;
+
 use super::participants::ParticipantTable;
-use crate::types::{NodeId, OrderNo, Principal};
-use crate::wire::frame::IdShare;
-use crate::wire::snapshot::QuotaRow;
 
 const PRINCIPALS_MAX: usize = 4_096;
 /// Stands for all principals that found no row.
@@ -129,9 +130,10 @@ impl Quota {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::{NodeId, Refusal, RequestNo, ServerId, SessionId, Timestamp, TxId};
+
     use super::*;
-    use crate::protocol::ledger::{Entry, Ledger, Limits, Outcome, Participants, SnapshotLoader, Speculation};
-    use crate::types::{NodeId, Refusal, RequestNo, ServerId, SessionId, Timestamp, TxId};
+    use crate::ledger::{Entry, Ledger, Limits, Outcome, Participants, SnapshotLoader, Speculation};
 
     const FULL: Outcome = Outcome::Refused(Refusal::ParticipantsFull);
 

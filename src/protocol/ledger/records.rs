@@ -15,11 +15,12 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::iter::FusedIterator;
 
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Participants, Principal, Timestamp, TxId};
+use ordain_wire::transaction::{self, TRANSACTION_MAX};
+
 use super::data::ring::{self, DataRef, DataRing};
 use super::hash::TableHasher;
 use super::tx_index::{self, Retained, Scalar, Search, TxIndex};
-use crate::types::{NodeId, OrderNo, ParticipantSeq, Participants, Principal, Timestamp, TxId};
-use crate::wire::transaction::{self, TRANSACTION_MAX};
 
 /// The size in bytes of the rings, including their spare rows, and of the index.
 pub(super) const fn bytes(entries: usize, parts: usize, spare: Spare) -> usize {

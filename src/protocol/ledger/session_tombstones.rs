@@ -10,9 +10,10 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use ordain_types::SessionId;
+
 use super::hash::TableHasher;
 use super::index::{self, Index};
-use crate::types::SessionId;
 
 /// The capacity for tombstones, as a multiple of the session limit.
 const SPARE: usize = 4;
@@ -102,8 +103,9 @@ fn row(at: usize) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::Timestamp;
+
     use super::*;
-    use crate::types::Timestamp;
 
     #[test]
     fn the_oldest_are_forgotten_first_and_a_full_ring_accepts_none() {

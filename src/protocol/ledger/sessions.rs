@@ -16,13 +16,14 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use ordain_types::{Cause, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, WINDOW, prefetch};
+use ordain_wire::snapshot::{HALF, SessionRow, Slots};
+
 use super::hash::TableHasher;
 use super::index::{self, Index};
 use super::limits::{CREATED_AHEAD_MAX, Limits};
 use super::lru::{Link, List};
 use super::session_tombstones::Tombstones;
-use crate::types::{Cause, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, WINDOW, prefetch};
-use crate::wire::snapshot::{HALF, SessionRow, Slots};
 
 /// The size in bytes of the tables for this many sessions.
 pub(super) const fn bytes(sessions: usize) -> usize {
@@ -120,7 +121,7 @@ pub(super) struct Sessions {
     oldest: Timestamp,
     evicted: u64,
     tombstones: Tombstones,
-    #[cfg(test)]
+    #[cfg(feature = "mutations")]
     forgets_ends: bool,
     /// The number of the snapshot in progress, or zero. `kept` holds the original of each row whose version equals it.
     keeping: u64,
@@ -152,7 +153,7 @@ impl Sessions {
             oldest: Timestamp::new(0),
             evicted: 0,
             tombstones: Tombstones::new(rows),
-            #[cfg(test)]
+            #[cfg(feature = "mutations")]
             forgets_ends: false,
             keeping: 0,
             kept: vec![(Row::FREE, [0; WINDOW]); rows],
@@ -342,7 +343,7 @@ impl Sessions {
 
     /// Whether its client has ended this session: it can not be created again.
     pub(super) fn has_ended(&self, id: SessionId) -> bool {
-        #[cfg(test)]
+        #[cfg(feature = "mutations")]
         if self.forgets_ends {
             return false;
         }
@@ -350,7 +351,7 @@ impl Sessions {
     }
 
     /// The mutation of scenario S50: from now on a session that was ended can be created again.
-    #[cfg(test)]
+    #[cfg(feature = "mutations")]
     pub(super) const fn mutate_forget_ends(&mut self, enabled: bool) {
         self.forgets_ends = enabled;
     }

@@ -12,7 +12,7 @@ pub(super) use x86::Avx2;
 mod x86 {
     use core::arch::x86_64::{__m256i, _mm256_castsi256_ps, _mm256_cmpeq_epi32, _mm256_movemask_ps, _mm256_set1_epi32};
 
-    use crate::protocol::ledger::tx_index::{Line, Search};
+    use crate::ledger::tx_index::{Line, Search};
 
     cpufeatures::new!(features, "avx2", "bmi1", "bmi2");
 

@@ -23,16 +23,16 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
+use ordain_types::{OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Refusal};
+use ordain_wire::Few;
+use ordain_wire::frame::IdShare;
+use ordain_wire::snapshot::{COUNTED, DataRow, Head, NodeRow, PIECE_PARTS, PartFields, RecordRow, Row};
 use thiserror::Error;
 
 use super::data::rows::{self, DATA_ROWS, DataLoader};
 use super::participants::{SequenceEnd, level_of};
 use super::records::{Link, PartRow};
 use super::state::{Counters, INITIAL_HASH, Ledger, hash_slot};
-use crate::types::{OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Refusal};
-use crate::wire::Few;
-use crate::wire::frame::IdShare;
-use crate::wire::snapshot::{COUNTED, DataRow, Head, NodeRow, PIECE_PARTS, PartFields, RecordRow, Row};
 
 /// A session takes two rows: its fields with the first half of its window, then the second half.
 const SESSION_ROWS: u64 = 2;
@@ -486,12 +486,14 @@ const fn stage_of(row: &Row) -> u8 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::protocol::ledger::participants::FEW;
-    use crate::protocol::ledger::{Entry, Limits, Outcome, Participants};
-    use crate::types::{NodeId, Principal, RequestNo, SessionId, Timestamp, TxId};
     use alloc::collections::BTreeMap;
     use alloc::vec::Vec;
+
+    use ordain_types::{NodeId, Principal, RequestNo, SessionId, Timestamp, TxId};
+
+    use super::*;
+    use crate::ledger::participants::FEW;
+    use crate::ledger::{Entry, Limits, Outcome, Participants};
 
     fn deliver(ledger: &mut Ledger, at: u64) {
         let ids = [[1, 0, 0, 0], [u8::try_from(at % 3 + 2).unwrap(), 0, 0, 0]];

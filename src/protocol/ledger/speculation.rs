@@ -14,13 +14,14 @@
 
 use alloc::collections::VecDeque;
 
+use ordain_types::{OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Timestamp, WINDOW};
+use ordain_wire::frame::{EntryView as Entry, IdShare, Since};
+
 use super::hash::{self, TableHasher};
 use super::participants::{self, ParticipantTable};
 use super::records::{self, History, Part, Record, Records, Spare};
 use super::sessions::RequestOutcome;
 use super::state::{Ledger, Outcome};
-use crate::types::{OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Timestamp, WINDOW};
-use crate::wire::frame::{EntryView as Entry, IdShare, Since};
 
 /// The average number of participants per entry that the tables are sized for.
 pub(super) const PARTS: usize = 4;
@@ -274,10 +275,12 @@ impl Speculation {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::protocol::ledger::{Limits, Participants};
-    use crate::types::{Span, TxId};
     use alloc::vec::Vec;
+
+    use ordain_types::{Span, TxId};
+
+    use super::*;
+    use crate::ledger::{Limits, Participants};
 
     /// Draws random entries that repeat and contradict each other, for a ledger so small that every table fills up.
     fn drawn(random: &mut fastrand::Rng, at: u64, ids: &mut Vec<[u8; 4]>) -> Entry<'static> {

@@ -2,6 +2,12 @@
 
 use alloc::boxed::Box;
 
+use ordain_types::{
+    Cause, NodeId, OrderNo, ParticipantSeq, Participants, Principal, Refusal, RequestNo, SessionId, Timestamp, TxId,
+};
+use ordain_wire::frame::{EntryView as Entry, IdShare, Since};
+use ordain_wire::transaction::TRANSACTION_MAX;
+
 use super::data::state::DataState;
 use super::hash::{self, TableHasher};
 use super::limits::Limits;
@@ -12,11 +18,6 @@ use super::sessions::{self, RequestOutcome, Sessions, Why};
 #[cfg(target_arch = "x86_64")]
 use super::simd::Avx2;
 use super::tx_index::{Scalar, Search};
-use crate::types::{
-    Cause, NodeId, OrderNo, ParticipantSeq, Participants, Principal, Refusal, RequestNo, SessionId, Timestamp, TxId,
-};
-use crate::wire::frame::{EntryView as Entry, IdShare, Since};
-use crate::wire::transaction::TRANSACTION_MAX;
 
 /// How many of the last prefix hashes are kept for comparison with other servers.
 pub const HASHES_KEPT: usize = 1024;
@@ -95,7 +96,7 @@ pub struct Ledger {
     pub(super) snapshots: u64,
     #[cfg(target_arch = "x86_64")]
     avx2: Option<Avx2>,
-    #[cfg(test)]
+    #[cfg(feature = "mutations")]
     pub(super) forget_duplicates: bool,
 }
 
@@ -145,7 +146,7 @@ impl Ledger {
             snapshots: 0,
             #[cfg(target_arch = "x86_64")]
             avx2: Avx2::detect(),
-            #[cfg(test)]
+            #[cfg(feature = "mutations")]
             forget_duplicates: false,
         }
     }
@@ -177,7 +178,7 @@ impl Ledger {
     /// As [`Ledger::deliver_with`], for an entry that may have data.
     ///
     /// # Panics
-    /// As [`Ledger::deliver`], and if the data is longer than [`DATA_MAX`](crate::types::DATA_MAX).
+    /// As [`Ledger::deliver`], and if the data is longer than [`DATA_MAX`](ordain_types::DATA_MAX).
     #[inline(always)]
     pub fn deliver_data(&mut self, entry: &Entry<'_>, share: IdShare, data: &[u8]) -> Outcome {
         if data.is_empty() { self.deliver_with(entry, share) } else { self.deliver_some_data(entry, share, data) }
@@ -185,7 +186,7 @@ impl Ledger {
 
     #[inline(never)]
     fn deliver_some_data(&mut self, entry: &Entry<'_>, share: IdShare, data: &[u8]) -> Outcome {
-        assert!(data.len() <= crate::types::DATA_MAX, "{} bytes of data", data.len());
+        assert!(data.len() <= ordain_types::DATA_MAX, "{} bytes of data", data.len());
         if self.data_limits().is_none() {
             self.apply_offers();
         }
@@ -311,7 +312,7 @@ impl Ledger {
     }
 
     /// Whether the client has ended this session, and it is still young enough to be created again.
-    pub(in crate::protocol) fn has_ended(&self, session: SessionId) -> bool {
+    pub(crate) fn has_ended(&self, session: SessionId) -> bool {
         self.sessions.has_ended(session)
     }
 
@@ -394,12 +395,12 @@ impl Ledger {
     }
 
     /// How many sessions could not be evicted at `now`: in all, and of the principal that has the most.
-    pub(crate) fn sessions_in_use(&self, now: Timestamp) -> (usize, usize) {
+    pub fn sessions_in_use(&self, now: Timestamp) -> (usize, usize) {
         self.sessions.in_use(now.max(self.time()))
     }
 
     /// The most participant ids that one principal has introduced, and how many it may have with this share.
-    pub(crate) fn largest_quota(&self, share: IdShare) -> (usize, usize) {
+    pub fn largest_quota(&self, share: IdShare) -> (usize, usize) {
         let (held, free) = (self.quota.largest(), self.limits().participants.saturating_sub(self.participants.len()));
         (held, held + share.room(held, free))
     }
@@ -435,24 +436,24 @@ impl Ledger {
     }
 
     /// The mutation of scenario S27: from now on every duplicate of a request gets a number.
-    #[cfg(test)]
+    #[cfg(feature = "mutations")]
     pub fn mutate_forget_duplicates(&mut self, enabled: bool) {
         self.forget_duplicates = enabled;
     }
 
     /// The mutation of scenario S50.
-    #[cfg(test)]
+    #[cfg(feature = "mutations")]
     pub const fn mutate_forget_ends(&mut self, enabled: bool) {
         self.sessions.mutate_forget_ends(enabled);
     }
 
-    #[cfg(test)]
+    #[cfg(feature = "mutations")]
     const fn forgets_duplicates(&self) -> bool {
         self.forget_duplicates
     }
 
-    #[cfg(not(test))]
-    #[expect(clippy::unused_self, reason = "the same call as under cfg(test)")]
+    #[cfg(not(feature = "mutations"))]
+    #[expect(clippy::unused_self, reason = "the same call as with mutations")]
     const fn forgets_duplicates(&self) -> bool {
         false
     }

@@ -17,7 +17,7 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::types::{OrderNo, prefetch};
+use ordain_types::{OrderNo, prefetch};
 
 const SLOTS: usize = 7;
 /// Every line is swept once within this many order numbers. It is a power of two and exceeds the number of lines.
@@ -241,16 +241,18 @@ const fn low(word: u64) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Retained, Scalar, TxIndex};
-    use crate::types::OrderNo;
     use alloc::collections::VecDeque;
+
+    use ordain_types::OrderNo;
+
+    use super::{Retained, Scalar, TxIndex};
 
     /// The hash stands in each of a line's 16 words in turn, and only 7 of these are hashes.
     #[test]
     #[cfg(target_arch = "x86_64")]
     fn vector_instructions_find_what_the_scalar_search_finds() {
         use super::{Line, SLOTS, Search as _, Slot};
-        use crate::protocol::ledger::simd::Avx2;
+        use crate::ledger::simd::Avx2;
         let Some(avx2) = Avx2::detect() else { return };
         for (at, hash) in (0..16).flat_map(|at| [1, 1 << 31, u32::MAX].map(|hash| (at, hash))) {
             let word = |index: usize| if index == at { hash } else { 0 };

@@ -5,11 +5,13 @@
 //! **Invariants**: frames are dense; each is contiguous; nothing is overwritten before it is dropped.
 //! **Limits**: the bytes and the number of frames are set at construction. The return value reports a full ring.
 //! **Not here**: which frames are acceptable, when they may be dropped.
-use crate::protocol::failure_detector::deadline_misses::{Cause, FrameArrival};
-use crate::types::{FrameNo, LocalTime, Timestamp};
 use alloc::boxed::Box;
 use alloc::vec;
 use core::ops::Range;
+
+use ordain_types::{FrameNo, LocalTime, Timestamp};
+
+use crate::failure_detector::deadline_misses::{Cause, FrameArrival};
 
 /// The minimum frame size assumed when the number of frames is derived from the bytes.
 pub const FRAME_BYTES_MIN: usize = 96;
@@ -259,9 +261,11 @@ impl FrameRing {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use proptest::prelude::*;
     use std::collections::VecDeque;
+
+    use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn a_full_ring_refuses_and_changes_nothing() {

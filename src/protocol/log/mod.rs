@@ -26,18 +26,20 @@ pub(crate) mod reorder_buffer;
 pub mod stream;
 mod truncation;
 
+use alloc::vec::Vec;
+use core::ops::{Index, IndexMut, Range};
+
+use ordain_types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
+use ordain_wire::Few;
+use ordain_wire::builder::FrameBuilder;
+use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, IdShare, LONG_FRAME_MAX, Since, data_len, id_share};
+use ordain_wire::snapshot::{Moment, StreamRow};
+
 use self::stream::{Acceptance, Stream, is_possible};
 use super::configuration::{Configuration, Row};
 use super::failure_detector::deadline_misses::FrameArrival;
 use super::replica::mutations::{Mutation, RemovedRule};
 use super::replica::settings::Settings;
-use crate::types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
-use crate::wire::Few;
-use crate::wire::builder::FrameBuilder;
-use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, IdShare, LONG_FRAME_MAX, Since, data_len, id_share};
-use crate::wire::snapshot::{Moment, StreamRow};
-use alloc::vec::Vec;
-use core::ops::{Index, IndexMut, Range};
 
 /// The streams of a snapshot. A server holds at most twice as many as there are servers.
 pub(crate) type StreamRows = Few<StreamRow, { 2 * SERVERS_MAX }>;

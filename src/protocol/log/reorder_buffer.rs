@@ -4,7 +4,7 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
-use crate::types::FrameNo;
+use ordain_types::FrameNo;
 
 /// How many out-of-order frames are buffered while earlier ones are pulled. A stream with a large ring buffers more.
 pub const REORDER_MAX: usize = 256;

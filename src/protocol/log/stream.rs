@@ -8,17 +8,17 @@
 //! **Not here**: which streams there are (`configuration`), when an entry may be delivered (`replication::delivery`).
 //!
 //! **Budget**: 400 instructions an entry to check, hold and read frames at three servers (`bench/budget.rs`).
-use super::frame_ring::{FrameMeta, FrameRing};
-use super::reorder_buffer::ReorderBuffer;
-use crate::protocol::failure_detector::deadline_misses::FrameArrival;
-use crate::protocol::repair::selective_repeat::{Received, SelectiveRepeat};
-use crate::protocol::replica::mutations::{Mutation, RemovedRule};
-use crate::types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
-use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
-use crate::wire::peer::PULL_MAX;
-use crate::wire::snapshot::StreamRow;
+use ordain_types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
+use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
+use ordain_wire::peer::PULL_MAX;
+use ordain_wire::snapshot::StreamRow;
 
+use super::frame_ring::{FrameMeta, FrameRing};
 pub use super::reorder_buffer::REORDER_MAX;
+use super::reorder_buffer::ReorderBuffer;
+use crate::failure_detector::deadline_misses::FrameArrival;
+use crate::repair::selective_repeat::{Received, SelectiveRepeat};
+use crate::replica::mutations::{Mutation, RemovedRule};
 
 /// The result of offering a frame to a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -633,10 +633,11 @@ impl Stream {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::{Principal, RequestNo, SessionId, TxId};
+    use ordain_wire::builder::FrameBuilder;
+
     use super::*;
-    use crate::protocol::ledger::Participants;
-    use crate::types::{Principal, RequestNo, SessionId, TxId};
-    use crate::wire::builder::FrameBuilder;
+    use crate::ledger::Participants;
 
     const OMEGA: Span = Span::micros(100);
 

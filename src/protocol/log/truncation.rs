@@ -2,9 +2,10 @@
 //!
 //! When memory is short, all unsuspected servers are enough; when it is exhausted, a majority is. No fewer will do: a
 //! server that lacks the frame needs a snapshot, and the order would wait for that if it were one of the last f + 1.
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::settings::Redundancy;
-use crate::types::FrameNo;
+use ordain_types::FrameNo;
+
+use crate::replica::Replica;
+use crate::replica::settings::Redundancy;
 
 const ALL_FRAMES: FrameNo = FrameNo::new(u64::MAX);
 

@@ -10,9 +10,10 @@
 //! **Why every server sends HELLO.** HELLO carries the settings that must match (`settings_exchange`). So a server that
 //! restarts with an edited file learns of the difference before it takes anything from a member.
 //! **Limits**: one HELLO every [`ASK_EVERY`]. **Not here**: joining a running instance (`rejoin`).
-use crate::protocol::quorum::Quorum;
-use crate::protocol::replica::mutations::{Mutation, RemovedRule};
-use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+
+use crate::quorum::Quorum;
+use crate::replica::mutations::{Mutation, RemovedRule};
 
 /// How often a process without a configuration sends HELLO.
 pub const ASK_EVERY: Span = Span::millis(50);

@@ -4,11 +4,12 @@
 //! uses a feature once it knows that every incarnation in the configuration supports it. A joining process with fewer
 //! features is heard long before it is promoted. From then on nothing is sent that it would not understand, and its
 //! snapshot covers everything earlier. So a cluster can be upgraded and downgraded one server at a time.
-//! **Not here**: how features are advertised ([`crate::wire::features`]).
-use crate::protocol::configuration::Configuration;
-use crate::protocol::replica::io::Sender;
-use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
-use crate::wire::Features;
+//! **Not here**: how features are advertised ([`ordain_wire::features`]).
+use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use ordain_wire::Features;
+
+use crate::configuration::Configuration;
+use crate::replica::io::Sender;
 
 /// The maximum interval between the messages of a joining process.
 pub(crate) const HEARD: Span = Span::secs(1);

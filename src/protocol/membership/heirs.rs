@@ -7,11 +7,12 @@
 //! servers have two in common, and one of those remembers (S93).
 //! **Limits**: [`PREDECESSORS_MAX`] restarts without becoming a member. To forget one of those only costs its vote.
 
-use crate::protocol::configuration::Configuration;
-use crate::protocol::quorum::Quorum;
-use crate::protocol::replica::io::Sender;
-use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerSet, Span};
-use crate::wire::{Features, Few};
+use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerSet, Span};
+use ordain_wire::{Features, Few};
+
+use crate::configuration::Configuration;
+use crate::quorum::Quorum;
+use crate::replica::io::Sender;
 
 const PREDECESSORS_MAX: usize = 250;
 

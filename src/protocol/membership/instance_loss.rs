@@ -8,16 +8,17 @@
 //! have been ordered before that, so a server that loses its peers earlier starts over by itself.
 //! **Limits**: a process counts as stateless for [`STATELESS_TTL`] after it said so.
 //! **Not here**: the file (`server::startup::instance_file`).
-use crate::protocol::configuration::Configuration;
-use crate::protocol::quorum::Quorum;
-use crate::protocol::replica::events::Event;
-use crate::protocol::replica::io::Sender;
-use crate::protocol::replica::peer::Peer;
-use crate::types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
-use crate::wire::Features;
+use ordain_types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use ordain_wire::Features;
+
+use crate::configuration::Configuration;
+use crate::quorum::Quorum;
+use crate::replica::events::Event;
+use crate::replica::io::Sender;
+use crate::replica::peer::Peer;
 
 /// How long a process counts as stateless after it last said so.
-pub(crate) const STATELESS_TTL: Span = Span::secs(1);
+pub const STATELESS_TTL: Span = Span::secs(1);
 /// Another process proves a member dead only if it is heard after this much of the member's silence. Before that it may
 /// be a second process, or a predecessor.
 const DEAD_AFTER: Span = Span::millis(500);

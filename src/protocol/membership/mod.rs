@@ -19,7 +19,7 @@
 pub mod bootstrap;
 pub(crate) mod features;
 pub(crate) mod heirs;
-pub(crate) mod instance_loss;
+pub mod instance_loss;
 pub(crate) mod nonces;
 pub(crate) mod profiles;
 pub(crate) mod promotion;

@@ -2,7 +2,7 @@
 //!
 //! **Why.** A delayed or replayed request may come from a process that is gone. It could take the server's seat in a
 //! configuration, or keep others from getting a snapshot.
-use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span};
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span};
 
 /// A nonce is replaced after this time, and stays valid for twice as long.
 pub(super) const NONCE_TTL: Span = Span::millis(500);

@@ -5,11 +5,12 @@
 //! **Why no vote.** A profile describes one incarnation, and never changes. Whoever tells it tells the same.
 //! **Limits**: one profile per server.
 //! **Not here**: which limits follow from the offers (`settings_exchange`).
-use crate::protocol::configuration::Configuration;
-use crate::protocol::ledger::DataLimits;
-use crate::types::{Incarnation, SERVERS_MAX, ServerId};
-use crate::wire::peer::Profile;
-use crate::wire::{BodyWriter, Features, Full};
+use ordain_types::{Incarnation, SERVERS_MAX, ServerId};
+use ordain_wire::peer::Profile;
+use ordain_wire::{BodyWriter, Features, Full};
+
+use crate::configuration::Configuration;
+use crate::ledger::DataLimits;
 
 /// The profile of a process, without the features that come and go.
 pub(crate) fn profile(inc: Incarnation, features: Features, offer: Option<DataLimits>) -> Profile {

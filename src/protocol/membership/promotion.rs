@@ -3,9 +3,10 @@
 //! **Why the predecessor must be gone.** A member proposes a learner only if its server is vacant, has left, or is
 //! suspected by that member. This keeps out a second process of a live server.
 //! **Limits**: one learner per server; no promotion within `epoch.min_gap` of the last change.
+use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+
 use super::nonces::NONCE_TTL;
-use crate::protocol::configuration::Configuration;
-use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use crate::configuration::Configuration;
 
 /// How often a learner sends JOIN to each member.
 const JOIN_INTERVAL: Span = Span::millis(5);

@@ -10,14 +10,15 @@
 //! **Why as a learner.** A restarted process is a new incarnation, and does not vote until an epoch names it. So losing
 //! all memory is equivalent to a permanent crash.
 //! **Invariants**: a learner acknowledges, reports and accepts nothing; it delivers nothing before its ledger is whole.
+use ordain_types::{Epoch, Instance, LocalTime, ServerId, ServerSet};
+use ordain_wire::Features;
+use ordain_wire::peer::{Challenge, Exists, Join};
+
 use super::bootstrap::Bootstrap;
 use super::promotion::Candidates;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::{Event, SnapshotReason};
-use crate::protocol::replica::io::{Now, Outbox, Sender, To};
-use crate::types::{Epoch, Instance, LocalTime, ServerId, ServerSet};
-use crate::wire::Features;
-use crate::wire::peer::{Challenge, Exists, Join};
+use crate::replica::Replica;
+use crate::replica::events::{Event, SnapshotReason};
+use crate::replica::io::{Now, Outbox, Sender, To};
 
 impl<W: Copy> Replica<W> {
     /// Receives or sends a snapshot, or asks for promotion. Returns when to call again.

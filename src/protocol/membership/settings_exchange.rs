@@ -15,16 +15,17 @@
 //! costs an entry: all servers apply the same entries.
 //! **Limits**: one offer per server. A member whose offer is unknown is asked every [`ASK_EVERY`].
 //! **Not here**: what limits do (`ledger::limits_in_force`).
+use ordain_types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use ordain_wire::Features;
+use ordain_wire::peer::{SettingsMismatch, Terms};
+
 use super::features::PeerFeatures;
 use super::profiles::Profiles;
-use crate::protocol::configuration::Configuration;
-use crate::protocol::ledger::{DataLimits, Ledger, Limits};
-use crate::protocol::replica::events::Apart;
-use crate::protocol::replica::io::Sender;
-use crate::protocol::replica::settings::{Differs, Settings};
-use crate::types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
-use crate::wire::Features;
-use crate::wire::peer::{SettingsMismatch, Terms};
+use crate::configuration::Configuration;
+use crate::ledger::{DataLimits, Ledger, Limits};
+use crate::replica::events::Apart;
+use crate::replica::io::Sender;
+use crate::replica::settings::{Differs, Settings};
 
 /// How often offers are checked. They rarely change, so most turns skip the check.
 const CHECK_EVERY: Span = Span::millis(5);
@@ -57,14 +58,14 @@ pub(crate) struct Agreed {
 ///
 /// The ledger has a value for each server, and the smallest is in force. A build without profiles writes its own offer
 /// there. All other values are the agreed limits, so no server's offer is ever in force alone.
-pub(crate) struct DataOffers<'a> {
+pub struct DataOffers<'a> {
     pub(crate) me: ServerId,
     pub(crate) own: DataLimits,
     pub(crate) configuration: &'a Configuration,
     pub(crate) profiles: &'a Profiles,
     pub(crate) ledger: &'a Ledger,
     /// The servers whose offers count.
-    pub(crate) members: ServerSet,
+    pub members: ServerSet,
 }
 
 impl DataOffers<'_> {
@@ -73,7 +74,7 @@ impl DataOffers<'_> {
     }
 
     /// What a server is known to have memory for.
-    pub(crate) fn of(&self, server: ServerId) -> Option<DataLimits> {
+    pub fn of(&self, server: ServerId) -> Option<DataLimits> {
         self.told(server).or(self.ledger.offer_of(server))
     }
 

@@ -5,12 +5,13 @@
 //! lack what only an absent server has seen, so what counts is where the journal was when the member ended.
 //! **Why the heir is told.** It then discards the journal, so the evidence outlives the witness.
 
-use crate::protocol::configuration::Configuration;
-use crate::protocol::replica::io::Sender;
-use crate::protocol::replication::acks::Acks;
-use crate::types::{Incarnation, SERVERS_MAX, ServerId};
-use crate::wire::peer::Recovered;
-use crate::wire::{Features, Few};
+use ordain_types::{Incarnation, SERVERS_MAX, ServerId};
+use ordain_wire::peer::Recovered;
+use ordain_wire::{Features, Few};
+
+use crate::configuration::Configuration;
+use crate::replica::io::Sender;
+use crate::replication::acks::Acks;
 
 #[derive(Debug, Default)]
 pub(crate) struct Witness {
@@ -36,7 +37,7 @@ impl Witness {
         let member = configuration.incarnation(server)?;
         if acks.voters().contains(server) {
             let lens = Few::from_slice(acks.of(server)).unwrap_or_default();
-            return Some(Recovered { member, epoch: configuration.epoch, later_writers: 0, lens });
+            return Some(Recovered::from_parts(member, configuration.epoch, 0, lens));
         }
         self.earlier[server.index()].filter(|earlier| earlier.member == member)
     }

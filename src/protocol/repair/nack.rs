@@ -4,11 +4,12 @@
 //! frames can fill it. One that has truncated them replies GONE, and frames that nobody has any more come by state
 //! transfer.
 //! **Not here**: which frames are pulled, and when (`selective_repeat`).
+use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet, Span, Timestamp};
+
 use super::timeout::ask_backoff;
 use super::view::View;
-use crate::protocol::replica::io::To;
-use crate::protocol::replica::settings::Settings;
-use crate::types::{FrameNo, LocalTime, ServerId, ServerSet, Span, Timestamp};
+use crate::replica::io::To;
+use crate::replica::settings::Settings;
 
 /// Once a peer has truncated a frame, this many unanswered PULLs show that the others cannot send it either.
 const PULLS_AFTER_GONE: u32 = 6;

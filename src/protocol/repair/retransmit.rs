@@ -15,11 +15,12 @@
 //! **Limits**: [`FRAMES_MAX`] frames of a stream to a peer in a turn. Only this limit applies to
 //! [`Redundancy::Always`].
 //! **Cost**: the frames are scanned when the earliest timeout expires, not in every turn.
+use ordain_types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, StreamId, Timestamp};
+
 use super::timeout::relay_delay;
 use super::view::View;
-use crate::protocol::configuration::Configuration;
-use crate::protocol::replica::settings::Redundancy;
-use crate::types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, StreamId, Timestamp};
+use crate::configuration::Configuration;
+use crate::replica::settings::Redundancy;
 
 /// Maximum number of frames of one stream that go to a peer in one turn.
 const FRAMES_MAX: u64 = 64;

@@ -10,12 +10,13 @@
 //! travels.
 //! **Limits**: a burst is [`PULLS`] PULLs or about [`DATAGRAMS`] datagrams of frames, one every [`PACE`].
 //! **Not here**: whom to ask (`nack`).
+use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet, Span};
+use ordain_wire::Few;
+use ordain_wire::peer::PULL_MAX;
+
 use super::timeout::PullTimeout;
-use crate::protocol::log::frame_ring::FrameRing;
-use crate::protocol::log::reorder_buffer::{REORDER_MAX, ReorderBuffer};
-use crate::types::{FrameNo, LocalTime, ServerId, ServerSet, Span};
-use crate::wire::Few;
-use crate::wire::peer::PULL_MAX;
+use crate::log::frame_ring::FrameRing;
+use crate::log::reorder_buffer::{REORDER_MAX, ReorderBuffer};
 
 const PULLS: usize = 8;
 const DATAGRAMS: u64 = 64;

@@ -6,9 +6,10 @@
 //! | another server relays it | eta and a [`relay_delay`] |
 //! | a receiver sends PULL for a gap | omega, the reordering window; again after a [`PullTimeout`] |
 //! | a receiver sends ASK for a blocked entry | eta + omega; again after an [`ask_backoff`] |
-use crate::protocol::replica::peer::Peer;
-use crate::protocol::replica::settings::Settings;
-use crate::types::{ServerId, Span};
+use ordain_types::{ServerId, Span};
+
+use crate::replica::peer::Peer;
+use crate::replica::settings::Settings;
 
 pub(crate) const ETA_MIN: Span = Span::micros(100);
 /// The minimum timeout of a PULL or an ASK.

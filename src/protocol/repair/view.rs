@@ -1,10 +1,11 @@
 //! What loss recovery reads of the replica.
-use crate::protocol::log::Streams;
-use crate::protocol::quorum::Quorum;
-use crate::protocol::replica::peer::Peer;
-use crate::protocol::replica::settings::Settings;
-use crate::protocol::replication::acks::Acks;
-use crate::types::{FrameNo, LocalTime, ServerId, ServerSet};
+use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet};
+
+use crate::log::Streams;
+use crate::quorum::Quorum;
+use crate::replica::peer::Peer;
+use crate::replica::settings::Settings;
+use crate::replication::acks::Acks;
 
 pub(crate) struct View<'a> {
     pub(crate) settings: &'a Settings,

@@ -4,10 +4,12 @@
 //! comment as the metric's help.
 //! **Why a macro.** The replica counts in plain integers and does not depend on `stats`. The macro lets `stats` generate
 //! its metrics from the same table.
-use crate::protocol::failure_detector::deadline_misses::Cause;
-use crate::types::{self, Refusal};
+use ordain_types::{self as types, Refusal};
+
+use crate::failure_detector::deadline_misses::Cause;
 
 /// Calls the macro `$user` with the tokens `$before`, followed by `and { the table }`.
+#[macro_export]
 macro_rules! with_counters {
     ($user:ident $($before:tt)*) => { $user! { $($before)* and {
         /// Requests stamped.
@@ -115,7 +117,7 @@ macro_rules! with_counters {
         refused: Counter of REFUSALS, "";
     } } };
 }
-pub(crate) use with_counters;
+pub use with_counters;
 
 macro_rules! declare {
     (and { $($(#[$help:meta])+ $name:ident: $cell:ident $(of $elements:ident)?, $unit:literal;)* }) => {
@@ -132,7 +134,7 @@ macro_rules! declare {
 self::with_counters!(declare);
 
 /// The names of refusals, indexed by code minus one.
-pub(crate) const REFUSALS: [&str; Refusal::ALL.len()] = {
+pub const REFUSALS: [&str; Refusal::ALL.len()] = {
     let mut names = [""; Refusal::ALL.len()];
     let mut at = 0;
     while at < names.len() {
@@ -144,7 +146,7 @@ pub(crate) const REFUSALS: [&str; Refusal::ALL.len()] = {
 };
 
 /// The names of the causes of a late entry, indexed by cause.
-pub(crate) const CAUSES: [&str; Cause::ALL.len()] = {
+pub const CAUSES: [&str; Cause::ALL.len()] = {
     let mut names = [""; Cause::ALL.len()];
     let mut at = 0;
     while at < names.len() {

@@ -3,12 +3,13 @@
 //! Datagrams arrive here authenticated and checked for replays (`transport::anti_replay`). [`Replica::on_message`] is the
 //! table. Only two kinds of message are handled before it: headers and FRAME, which are the hot path, and the transport's
 //! messages, which have a datagram to themselves.
+use ordain_wire::header::Held;
+use ordain_wire::path::PathMessage;
+use ordain_wire::peer::{PeerMessage, messages};
+
 use super::Replica;
 use super::io::{Now, Outbox, Sender, Stamps};
-use crate::protocol::log::stream::Acceptance;
-use crate::wire::header::Held;
-use crate::wire::path::PathMessage;
-use crate::wire::peer::{PeerMessage, messages};
+use crate::log::stream::Acceptance;
 
 /// How a datagram has arrived.
 #[derive(Clone, Copy)]
@@ -45,7 +46,7 @@ impl<W: Copy> Replica<W> {
         let (mut header, mut is_vote, mut is_newest, mut has_duplicate) = (None, false, false, false);
         for message in messages(body) {
             match message {
-                Ok(PeerMessage::Header(got) | PeerMessage::Held(Held(got))) => {
+                Ok(PeerMessage::Header(got) | PeerMessage::Held(Held { 0: got, .. })) => {
                     is_newest |= self.on_header(now, from, stamps, &got);
                     (header, is_vote) = (Some(got), matches!(message, Ok(PeerMessage::Header(_))));
                 }

@@ -1,11 +1,12 @@
 //! The changes of state that a replica reports for the log.
+use ordain_types::{Epoch, FrameNo, Incarnation, Instance, OrderNo, ServerId, Span, StreamId};
+use ordain_wire::epoch_change::Reason;
 #[cfg(doc)]
-use crate::protocol::ledger::Limits;
-use crate::types::{Epoch, FrameNo, Incarnation, Instance, OrderNo, ServerId, Span, StreamId};
-use crate::wire::epoch_change::Reason;
+use ordain_wire::peer::Terms;
+use ordain_wire::ping::Slow;
+
 #[cfg(doc)]
-use crate::wire::peer::Terms;
-use crate::wire::ping::Slow;
+use crate::ledger::Limits;
 
 /// One step from a configuration to a later one, as a server saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,9 +10,10 @@
 //! **Limits**: a full turn comes at least every [`BEATS_MAX`] heartbeat intervals and [`ENTRIES_MAX`] entries.
 //!
 //! **Budget**: 100 instructions an entry for all that is not on an entry's way (`bench/budget.rs`).
-use crate::protocol::log::Streams;
-use crate::protocol::replication::acks::Acks;
-use crate::types::{LocalTime, Span};
+use ordain_types::{LocalTime, Span};
+
+use crate::log::Streams;
+use crate::replication::acks::Acks;
 
 const BEATS_MAX: u64 = 3;
 const ENTRIES_MAX: u64 = 64;

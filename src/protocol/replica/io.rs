@@ -1,13 +1,14 @@
 //! The inputs of a replica (time, senders, requests) and the outbox that takes its outputs.
-use super::events::Event;
-use crate::protocol::ledger::Ledger;
-use crate::protocol::requests::answer::Answer;
-use crate::protocol::requests::in_flight::RequestKey;
-use crate::types::{
+use ordain_types::{
     Incarnation, Instance, LocalTime, OrderNo, Participants, Principal, Refusal, RequestNo, ServerId, SessionId, Span,
     StreamId, Timestamp, TxId,
 };
-use crate::wire::Features;
+use ordain_wire::Features;
+
+use super::events::Event;
+use crate::ledger::Ledger;
+use crate::requests::answer::Answer;
+use crate::requests::in_flight::RequestKey;
 
 /// The two clocks, read once per turn.
 #[derive(Clone, Copy, Debug, Default)]
@@ -88,7 +89,7 @@ pub struct Refused {
     pub key: RequestKey,
     /// Why.
     pub why: Refusal,
-    /// With `why`, the [precise reason](crate::types::Cause::of); 0 if there is none.
+    /// With `why`, the [precise reason](ordain_types::Cause::of); 0 if there is none.
     pub detail: u8,
     /// A retry would get the same result at any server.
     pub is_final: bool,

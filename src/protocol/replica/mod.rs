@@ -19,6 +19,13 @@
 //! configured for more memory than this server.
 //! **Limits**: [`Settings::inflight`] own requests in flight, [`Settings::frames`] bytes of frames. Beyond that,
 //! requests are refused as `overloaded` and counted.
+use alloc::boxed::Box;
+use alloc::vec;
+
+use ordain_flow as flow;
+use ordain_types::{Incarnation, Instance, LocalTime, Timestamp};
+use ordain_wire::{BodyWriter, Features, Full, PAYLOAD_MAX, body_max};
+
 use self::fast_turn::FastTurn;
 use self::state::State;
 use super::configuration::Configuration;
@@ -40,30 +47,26 @@ use super::slow_servers::SlowServers;
 use super::state_transfer::receiver::SnapshotReceiver;
 use super::state_transfer::sender::SnapshotSender;
 use super::transport::{Transport, frame_max};
-use crate::flow;
-use crate::types::{Incarnation, Instance, LocalTime, Timestamp};
-use crate::wire::{BodyWriter, Features, Full, PAYLOAD_MAX, body_max};
-use alloc::boxed::Box;
-use alloc::vec;
 
-pub(crate) mod counters;
+pub mod counters;
 mod dispatch;
 pub(crate) mod events;
 pub(crate) mod fast_turn;
 pub(crate) mod io;
 pub mod mutations;
 pub(crate) mod peer;
-pub(crate) mod recovery;
+pub mod recovery;
 mod reset;
 pub(crate) mod settings;
 pub(crate) mod state;
 mod wiring;
 
-pub use super::requests::answer::{Answer, Standing};
 pub use counters::Counters;
 pub use events::{Apart, Event, SnapshotReason, Step, Waited};
 pub use io::{Now, Outbox, Refused, Request, Sender, Stamps, To};
 pub use settings::{Differs, InForce, Insurance, Redundancy, Settings};
+
+pub use super::requests::answer::{Answer, Standing};
 
 /// One server's protocol state machine. `W` is the caller's type for the destination of an answer.
 ///
@@ -322,7 +325,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Whether the current configuration names this process.
-    pub(crate) fn is_in_configuration(&self) -> bool {
+    pub fn is_in_configuration(&self) -> bool {
         self.configuration().is_some_and(|installed| installed.incarnation(self.settings.me) == Some(self.incarnation))
     }
 
@@ -399,7 +402,7 @@ impl<W: Copy> Replica<W> {
 fn new_ledger(settings: &Settings) -> Ledger {
     // The tables use a random hash seed, so that no client can choose ids that collide.
     let ledger = Ledger::seeded(settings.limits, settings.table_seed).with_mutation(settings.plant);
-    #[cfg(test)]
+    #[cfg(feature = "mutations")]
     let ledger = {
         let mut ledger = ledger;
         ledger.mutate_forget_duplicates(settings.plant.is(mutations::RemovedRule::LedgerKeepsDuplicates));

@@ -161,4 +161,4 @@ pub enum RemovedRule {
 }
 
 /// Which rule, if any, is removed in a server.
-pub type Mutation = crate::types::Mutated<RemovedRule>;
+pub type Mutation = ordain_types::Mutated<RemovedRule>;

@@ -1,6 +1,6 @@
 //! What a server has learnt about each of its peers from their headers.
-use crate::types::{Incarnation, LocalTime, ServerSet, Span, Timestamp};
-use crate::wire::header::Header;
+use ordain_types::{Incarnation, LocalTime, ServerSet, Span, Timestamp};
+use ordain_wire::header::Header;
 
 /// What this server knows of a peer.
 #[derive(Clone, Copy, Debug, Default)]
@@ -71,11 +71,11 @@ impl Peer {
 
 /// The latest status that a member reported in the current configuration.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Status {
+pub struct Status {
     pub(crate) suspects: ServerSet,
     pub(crate) wants_open: bool,
     /// It has finished its requests and wants its stream closed.
     pub(crate) leaves: bool,
-    /// Its lag, as encoded by [`crate::flow::Control::stated`].
+    /// Its lag, as encoded by [`ordain_flow::Control::stated`].
     pub(crate) lag: u16,
 }

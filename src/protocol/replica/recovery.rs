@@ -7,6 +7,10 @@
 //! repeat its promise.
 //! **Invariants**: nothing is sent, answered or appended; the same records always give the same state.
 
+use ordain_types::{Epoch, Incarnation, Instance, LocalTime, OrderNo, ServerId, Span, Timestamp};
+use ordain_wire::frame::FrameView;
+use ordain_wire::peer::{self, PeerMessage, messages};
+use ordain_wire::snapshot::{Row, rows};
 use thiserror::Error;
 
 use super::Replica;
@@ -14,35 +18,31 @@ use super::counters::Counters;
 use super::events::Event;
 use super::io::{Now, Outbox, Refused, Sender, To};
 use super::mutations::RemovedRule;
-use crate::protocol::configuration::Configuration;
-use crate::protocol::failure_detector::deadline_misses::FrameArrival;
-use crate::protocol::journal::record::{HEAD_LEN, Kind, Record};
-use crate::protocol::ledger::SnapshotLoader;
-use crate::protocol::log::frame_ring::FrameRing;
-use crate::protocol::log::stream::Acceptance;
-use crate::protocol::requests::answer::Answer;
-use crate::protocol::requests::in_flight::RequestKey;
-use crate::protocol::state_transfer::receiver::Preamble;
-use crate::types::{Epoch, Incarnation, Instance, LocalTime, OrderNo, ServerId, Span, Timestamp};
-use crate::wire::frame::FrameView;
-use crate::wire::peer::{self, PeerMessage, messages};
-use crate::wire::snapshot::{Row, rows};
+use crate::configuration::Configuration;
+use crate::failure_detector::deadline_misses::FrameArrival;
+use crate::journal::record::{HEAD_LEN, Kind, Record};
+use crate::ledger::SnapshotLoader;
+use crate::log::frame_ring::FrameRing;
+use crate::log::stream::Acceptance;
+use crate::requests::answer::Answer;
+use crate::requests::in_flight::RequestKey;
+use crate::state_transfer::receiver::Preamble;
 
 /// What a journal has yielded.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Recovered {
-    pub(crate) instance: Instance,
-    pub(crate) epoch: Epoch,
+pub struct Recovered {
+    pub instance: Instance,
+    pub epoch: Epoch,
     /// The last number that the journal shows as delivered. Later entries are delivered once the servers have met.
-    pub(crate) last_order: OrderNo,
-    pub(crate) records: u64,
-    pub(crate) max_ts: Timestamp,
-    pub(crate) is_heir: bool,
+    pub last_order: OrderNo,
+    pub records: u64,
+    pub max_ts: Timestamp,
+    pub is_heir: bool,
 }
 
 /// Why a journal whose checksums are right cannot be used.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
-pub(crate) enum RecoveryError {
+pub enum RecoveryError {
     #[error("it is of a cluster of {found} servers, and {configured} are configured")]
     Servers { found: usize, configured: usize },
     #[error("its state needs {bytes} bytes of memory more than are free")]
@@ -76,7 +76,7 @@ impl<W: Copy> Replica<W> {
     /// Rebuilds the state in a journal, in a replica that has had no turn. `read` passes the records from the last
     /// complete checkpoint on to a visitor, until that returns false; it is called twice. After an error, the replica is
     /// unusable.
-    pub(crate) fn recover(
+    pub fn recover(
         &mut self,
         now: LocalTime,
         mut read: impl FnMut(&mut dyn FnMut(Record<'_>) -> bool),
@@ -181,7 +181,7 @@ impl<W: Copy> Replica<W> {
         if self.state.recovered.is_none_or(|earlier| earlier.member != member) {
             let later = self.state.heirs.predecessors().iter().rev().take_while(|writer| **writer != member).count();
             let (later_writers, lens) = (u8::try_from(later).unwrap_or(u8::MAX), self.streams.lens());
-            self.state.recovered = Some(peer::Recovered { member, epoch: self.epoch(), later_writers, lens });
+            self.state.recovered = Some(peer::Recovered::from_parts(member, self.epoch(), later_writers, lens));
         }
     }
 

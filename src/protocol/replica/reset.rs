@@ -4,11 +4,12 @@
 //! nothing: one that was replaced or restored, a learner without a ledger, or a member of an instance that never
 //! ordered.
 //! **Invariants**: it allocates nothing.
+use ordain_types::{Incarnation, ServerId};
+
 use super::Replica;
 use super::events::{Event, SnapshotReason};
 use super::io::Outbox;
 use super::state::State;
-use crate::types::{Incarnation, ServerId};
 
 impl<W: Copy> Replica<W> {
     /// R-RESTORED. `seed` must be new: the restored generator would draw incarnations and sessions a second time.

@@ -1,12 +1,13 @@
 //! The settings of one replica.
+use ordain_flow as flow;
+use ordain_types::{Instance, ServerId, Span};
+use ordain_wire::Features;
+use ordain_wire::frame::IdShare;
+use ordain_wire::peer::{SETTINGS_MAX, Terms};
+
 use super::mutations::Mutation;
-use crate::flow;
-use crate::protocol::failure_detector::timeout;
-use crate::protocol::ledger::Limits;
-use crate::types::{Instance, ServerId, Span};
-use crate::wire::Features;
-use crate::wire::frame::IdShare;
-use crate::wire::peer::{SETTINGS_MAX, Terms};
+use crate::failure_detector::timeout;
+use crate::ledger::Limits;
 
 /// The settings that a replica is constructed with.
 #[derive(Clone, Debug)]

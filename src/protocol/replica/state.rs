@@ -2,28 +2,29 @@
 //!
 //! **Why one struct.** A reset must look like a crash to the other servers. It replaces this struct whole, so no field
 //! can be forgotten. Nothing in it owns heap memory, so a reset allocates nothing.
+use ordain_types::{Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet};
+use ordain_wire::peer::Recovered;
+
 use super::peer::Peer;
-use crate::protocol::configuration::Configuration;
-use crate::protocol::epoch_change::history::History;
-use crate::protocol::epoch_change::paxos::Change;
-use crate::protocol::epoch_change::reopen::Reopen;
-use crate::protocol::failure_detector::FailureDetector;
-use crate::protocol::membership::bootstrap::Bootstrap;
-use crate::protocol::membership::features::PeerFeatures;
-use crate::protocol::membership::heirs::Heirs;
-use crate::protocol::membership::nonces::Nonces;
-use crate::protocol::membership::profiles::Profiles;
-use crate::protocol::membership::promotion::Promotion;
-use crate::protocol::membership::settings_exchange::SettingsExchange;
-use crate::protocol::membership::witness::Witness;
-use crate::protocol::repair::nack::AskTimer;
-use crate::protocol::repair::retransmit::Retransmitter;
-use crate::protocol::replication::acks::Acks;
-use crate::protocol::replication::heartbeat::Heartbeat;
-use crate::protocol::requests::participant_expiry::ParticipantExpiry;
-use crate::protocol::state_transfer::lagging::Lagging;
-use crate::types::{Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet};
-use crate::wire::peer::Recovered;
+use crate::configuration::Configuration;
+use crate::epoch_change::history::History;
+use crate::epoch_change::paxos::Change;
+use crate::epoch_change::reopen::Reopen;
+use crate::failure_detector::FailureDetector;
+use crate::membership::bootstrap::Bootstrap;
+use crate::membership::features::PeerFeatures;
+use crate::membership::heirs::Heirs;
+use crate::membership::nonces::Nonces;
+use crate::membership::profiles::Profiles;
+use crate::membership::promotion::Promotion;
+use crate::membership::settings_exchange::SettingsExchange;
+use crate::membership::witness::Witness;
+use crate::repair::nack::AskTimer;
+use crate::repair::retransmit::Retransmitter;
+use crate::replication::acks::Acks;
+use crate::replication::heartbeat::Heartbeat;
+use crate::requests::participant_expiry::ParticipantExpiry;
+use crate::state_transfer::lagging::Lagging;
 
 #[derive(Debug, Default)]
 pub(crate) struct State {

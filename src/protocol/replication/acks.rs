@@ -6,9 +6,10 @@
 //! it (HELD). Acknowledgements decide. What is held spares retransmissions, so a slow disk does not look like loss.
 //! **Invariants**: neither an acknowledgement nor `decided` ever decreases.
 //! **Limits**: [`SERVERS_MAX`] servers by [`ROWS_MAX`] rows.
-use crate::protocol::configuration::Configuration;
-use crate::protocol::quorum::reached_by_majority;
-use crate::types::{FrameNo, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet};
+use ordain_types::{FrameNo, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet};
+
+use crate::configuration::Configuration;
+use crate::quorum::reached_by_majority;
 
 /// The acknowledgement vector of every server, and the lengths derived from them.
 #[derive(Debug)]
@@ -155,8 +156,9 @@ impl Acks {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::{Incarnation, Instance};
+
     use super::*;
-    use crate::types::{Incarnation, Instance};
 
     fn frames(of: [u64; 3]) -> [FrameNo; 3] {
         of.map(FrameNo::new)

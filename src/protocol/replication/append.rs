@@ -1,13 +1,14 @@
 //! Appends to the log: own entries (R-STAMP) and peers' frames (R-ACCEPT), and acknowledges them (R-ACK).
 //!
 //! **Invariants**: a server acknowledges only frames that it holds without a gap.
-use crate::protocol::log::stream::Acceptance;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::Event;
-use crate::protocol::replica::io::{Now, Outbox, Request, Stamps};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::{OrderNo, ServerId, Span, Timestamp};
-use crate::wire::frame::{EntryView, FrameView};
+use ordain_types::{OrderNo, ServerId, Span, Timestamp};
+use ordain_wire::frame::{EntryView, FrameView};
+
+use crate::log::stream::Acceptance;
+use crate::replica::Replica;
+use crate::replica::events::Event;
+use crate::replica::io::{Now, Outbox, Request, Stamps};
+use crate::replica::mutations::RemovedRule;
 
 impl<W: Copy> Replica<W> {
     /// The cluster time to stamp with: this server's clock, capped by the peers' clocks (S36).

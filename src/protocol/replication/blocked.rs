@@ -1,5 +1,5 @@
 //! What the order waits for. The failure detector and repair act on it.
-use crate::types::Timestamp;
+use ordain_types::Timestamp;
 
 /// What holds back the first undelivered entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,11 +12,12 @@
 //! **Invariants**: the rule only withholds headers, as a network may. It cannot change what is delivered.
 //! **Limits**: up to [`LIGHT`] entries in [`PERIOD`] are a light load; a server holds back the acknowledgements of at
 //! most [`FRAMES_MAX`] frames.
-use crate::protocol::log::Streams;
-use crate::protocol::log::stream::Stream;
-use crate::protocol::replica::io::Sender;
-use crate::types::{LocalTime, ServerId, ServerSet, Span};
-use crate::wire::Features;
+use ordain_types::{LocalTime, ServerId, ServerSet, Span};
+use ordain_wire::Features;
+
+use crate::log::Streams;
+use crate::log::stream::Stream;
+use crate::replica::io::Sender;
 
 /// Maximum number of entries per [`PERIOD`] at light load. Above it, flow control needs the lag of every server.
 const LIGHT: u64 = 2_048;

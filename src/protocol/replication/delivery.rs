@@ -9,17 +9,18 @@
 //! **R-MEMORY.** It also stops at an entry for which the ledger has to grow, while the host lacks that memory.
 //!
 //! **Budget**: 2,250 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
+use ordain_types::{Cause, FrameNo, OrderNo, Refusal, RequestNo, ServerId, Span, Timestamp};
+use ordain_wire::frame::{Entries, EntryView, FRAME_HEAD_LEN, Purpose, Since, id_share};
+
 use super::blocked::Blocked;
-use crate::protocol::ledger::{Command, Ledger, Limits, Outcome};
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::{Event, SnapshotReason};
-use crate::protocol::replica::io::{Now, Outbox, Refused};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::requests::answer::{Answer, Standing};
-use crate::protocol::requests::in_flight::AnswerState;
-use crate::protocol::state_transfer::receiver::MEMORY_EVERY;
-use crate::types::{Cause, FrameNo, OrderNo, Refusal, RequestNo, ServerId, Span, Timestamp};
-use crate::wire::frame::{Entries, EntryView, FRAME_HEAD_LEN, Purpose, Since, id_share};
+use crate::ledger::{Command, Ledger, Limits, Outcome};
+use crate::replica::Replica;
+use crate::replica::events::{Event, SnapshotReason};
+use crate::replica::io::{Now, Outbox, Refused};
+use crate::replica::mutations::RemovedRule;
+use crate::requests::answer::{Answer, Standing};
+use crate::requests::in_flight::AnswerState;
+use crate::state_transfer::receiver::MEMORY_EVERY;
 
 impl<W: Copy> Replica<W> {
     /// A closed or carried stream whose next frame is not held.

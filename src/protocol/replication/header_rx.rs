@@ -3,16 +3,17 @@
 //!
 //! **Why two steps.** [`Replica::on_header`] runs when the header is parsed. The rest waits for the frames of the same
 //! datagram, because the promise refers to them.
+use ordain_types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
+use ordain_wire::Features;
+use ordain_wire::header::Header;
+
 use super::heartbeat::IDLE_BEATS;
-use crate::protocol::configuration::Configuration;
-use crate::protocol::log::stream::Stream;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::Event;
-use crate::protocol::replica::io::{Now, Outbox, Sender, Stamps};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
-use crate::wire::Features;
-use crate::wire::header::Header;
+use crate::configuration::Configuration;
+use crate::log::stream::Stream;
+use crate::replica::Replica;
+use crate::replica::events::Event;
+use crate::replica::io::{Now, Outbox, Sender, Stamps};
+use crate::replica::mutations::RemovedRule;
 
 impl<W: Copy> Replica<W> {
     /// Records that a peer is alive, whether it hears this server, its clock, and its datagram's delay. Returns false

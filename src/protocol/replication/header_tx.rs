@@ -2,17 +2,18 @@
 //!
 //! **Invariants**: a header is made only when the frame of the turn is closed, so its promise covers all stamped entries.
 //! **Limits**: a header is sent at most once per turn, and at least once per `beat` (once per two beats when idle).
+use ordain_types::{FrameNo, LocalTime, OrderNo, ServerSet, Span};
+use ordain_wire::bulk::pad;
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::frame::put_frame;
+use ordain_wire::header::{Header, HeaderFlags, Held, OwnPart};
+use ordain_wire::{Features, Few};
+
 use super::delayed_acks::Audience;
 use super::heartbeat::Advertised;
-use crate::protocol::log::stream::Stream;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::{Now, Outbox, To};
-use crate::types::{FrameNo, LocalTime, OrderNo, ServerSet, Span};
-use crate::wire::bulk::pad;
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::frame::put_frame;
-use crate::wire::header::{Header, HeaderFlags, Held, OwnPart};
-use crate::wire::{Features, Few};
+use crate::log::stream::Stream;
+use crate::replica::Replica;
+use crate::replica::io::{Now, Outbox, To};
 
 impl<W: Copy> Replica<W> {
     /// Broadcasts unsent own frames together with a header. Without frames, sends a header *now* if acknowledgements or

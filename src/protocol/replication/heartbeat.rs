@@ -4,9 +4,10 @@
 //! **Invariants**: the send times (`sent`) of an incarnation's headers rise strictly.
 //!
 //! **Budget**: 250 instructions an entry to decide what is sent to whom, and when (`bench/budget.rs`).
-use crate::protocol::log::Streams;
-use crate::protocol::log::stream::Stream;
-use crate::types::{Epoch, FrameNo, LocalTime, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
+use ordain_types::{Epoch, FrameNo, LocalTime, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
+
+use crate::log::Streams;
+use crate::log::stream::Stream;
 
 /// A cluster is idle when, for this long, no entry was delivered or waiting, no epoch change was in progress, and D
 /// was known.

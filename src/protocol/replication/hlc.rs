@@ -4,8 +4,9 @@
 //! (Kulkarni et al., *Logical Physical Clocks*, 2014; here with one word, since a timestamp has nanoseconds to spare).
 //! **Invariants**: the value never falls (S14: a promise is kept when the clock is set back); one clock that runs ahead
 //! moves nobody's value further than `max_ahead` past the others' clocks ([`PeerClocks`], S36).
-use crate::protocol::replica::mutations::{Mutation, RemovedRule};
-use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
+
+use crate::replica::mutations::{Mutation, RemovedRule};
 
 /// The largest timestamp given, accepted or promised.
 #[derive(Debug, Default)]

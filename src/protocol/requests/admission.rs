@@ -2,22 +2,23 @@
 //!
 //! **Why flow control comes last.** A request that is already answered or in flight needs no new entry, so a client
 //! that retries under load still gets its answer. Only requests that need stamping count against the window
-//! ([`crate::flow`]). A large answer that is repeated counts towards its principal's share. It may be withheld, but is
+//! ([`ordain_flow`]). A large answer that is repeated counts towards its principal's share. It may be withheld, but is
 //! never refused, because a refusal says that the request has no place.
 //! **Invariants**: nothing refused here was stamped here; every stamped request is in the in-flight table.
-//! **Limits**: the window, and never more than [`Settings::inflight`](crate::protocol::replica::settings::Settings) requests in flight.
+//! **Limits**: the window, and never more than [`Settings::inflight`](crate::replica::settings::Settings) requests in flight.
 //!
 //! **Budget**: 300 instructions an entry to admit it, with flow control (`bench/budget.rs`).
+use ordain_flow::Cost;
+use ordain_types::{Cause, DATA_MAX, Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
+use ordain_wire::Features;
+use ordain_wire::command::Declined;
+
 use super::answer::{Answer, Standing};
 use super::in_flight::{AnswerState, RequestKey, Waiting};
-use crate::flow::Cost;
-use crate::protocol::ledger::{Participants, hash};
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::{Now, Outbox, Refused, Request};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::{Cause, DATA_MAX, Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
-use crate::wire::Features;
-use crate::wire::command::Declined;
+use crate::ledger::{Participants, hash};
+use crate::replica::Replica;
+use crate::replica::io::{Now, Outbox, Refused, Request};
+use crate::replica::mutations::RemovedRule;
 
 /// The retry delays given to a client when there is no room for a frame, and when this server cannot order at all.
 const NO_ROOM: Span = Span::millis(5);
@@ -44,7 +45,7 @@ impl<W: Copy> Replica<W> {
 
     /// Like [`Replica::request`], for a client that may name an order number from before its first attempt (R-ONCE),
     /// and send data.
-    pub(crate) fn request_since(
+    pub fn request_since(
         &mut self,
         now: Now,
         request: &Request<'_>,
@@ -78,7 +79,7 @@ impl<W: Copy> Replica<W> {
     /// Refuses a request that names a participant which its principal may not name. Returns false if it is in flight
     /// or in its session's memory, or the ledger is behind: [`Self::request_since`] then replies, and stamps nothing.
     #[cold]
-    pub(crate) fn forbid(
+    pub fn forbid(
         &mut self,
         request: &Request<'_>,
         since: Option<OrderNo>,
@@ -317,7 +318,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// This server's flow control, for recording measurements and reading its state.
-    pub fn flow(&mut self) -> &mut crate::flow::Control {
+    pub fn flow(&mut self) -> &mut ordain_flow::Control {
         &mut self.flow
     }
 }

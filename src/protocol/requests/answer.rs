@@ -3,9 +3,10 @@
 //! **Why a view.** Answers are encoded into datagrams directly from the stored records. The encoder need not know
 //! whether these are in the ledger or in the overlay of predicted records.
 //! **Not here**: the encoding (`wire`), when an answer is given (`replication::delivery`, `provisional`).
+use ordain_types::{Instance, OrderNo};
+
 use super::in_flight::RequestKey;
-use crate::protocol::ledger::{History, Ledger, Part, Record, Speculation};
-use crate::types::{Instance, OrderNo};
+use crate::ledger::{History, Ledger, Part, Record, Speculation};
 
 /// How sure an answer is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,12 +5,13 @@
 //! **Why the end of a session.** That session never existed, so the entry changes nothing, takes no number, and does not
 //! put data in force.
 //! **Limits**: one barrier in flight. All readers that arrive meanwhile share the next.
+use ordain_types::{Incarnation, RequestNo, SessionId, Timestamp};
+
 use super::in_flight::RequestKey;
-use crate::types::{Incarnation, RequestNo, SessionId, Timestamp};
 
 /// The barriers of one process, numbered from 1.
 #[derive(Debug, Default)]
-pub(crate) struct Barriers {
+pub struct Barriers {
     appended: u64,
     last: Option<RequestKey>,
     delivered: u64,
@@ -18,11 +19,11 @@ pub(crate) struct Barriers {
 
 impl Barriers {
     /// The barrier that a reader who arrives now has to wait for.
-    pub(crate) fn next(&self) -> u64 {
+    pub fn next(&self) -> u64 {
         self.appended + 1
     }
 
-    pub(crate) fn is_passed(&self, barrier: u64) -> bool {
+    pub fn is_passed(&self, barrier: u64) -> bool {
         barrier <= self.delivered
     }
 

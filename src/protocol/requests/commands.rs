@@ -8,10 +8,11 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
+use ordain_types::{LocalTime, Span};
+use ordain_wire::command::REGISTERED_MAX;
+
 use super::barriers::Barriers;
-use crate::protocol::ledger::DataLimits;
-use crate::types::{LocalTime, Span};
-use crate::wire::command::REGISTERED_MAX;
+use crate::ledger::DataLimits;
 
 const ACK_EVERY: Span = Span::millis(200);
 /// How long older builds get to make their offers, which they do only once data is in force.

@@ -1,14 +1,15 @@
 //! R-ONCE at a server: each entry names an order number from before its transaction's first attempt.
 //!
-//! **Which number.** The client's ([`crate::wire::since`]). For a client that names none, the last one delivered here
+//! **Which number.** The client's ([`ordain_wire::since`]). For a client that names none, the last one delivered here
 //! when the request came. An entry that is stamped again keeps its number, however long this server was paused.
 //! **When.** Once all members can read such entries, and from then on whoever is down. Only an older build that asks to
 //! join suspends the rule: the members stop naming numbers, and let it wait until the last such entry is delivered. So a
 //! cluster can be downgraded one server at a time.
 //! **Not here**: what the ledger does with the number (`ledger::idempotency`).
-use crate::protocol::ledger::Ledger;
-use crate::protocol::membership::features::HEARD;
-use crate::types::{Instance, LocalTime, OrderNo, Span};
+use ordain_types::{Instance, LocalTime, OrderNo, Span};
+
+use crate::ledger::Ledger;
+use crate::membership::features::HEARD;
 
 /// How long an older build waits after the rule has ended here, for entries that other members stamped before.
 const SETTLE: Span = Span::millis(250);

@@ -6,11 +6,13 @@
 //! **Invariants**: an entry of the own stream and its waiter leave together, first in, first out.
 //! **Limits**: the capacity is fixed at construction. When the table is full, requests are refused as `overloaded`.
 //! **Not here**: whether a request was answered before (the ledger knows).
-use crate::flow::shares::Share;
-use crate::protocol::ledger::hash::TableHasher;
-use crate::types::{OrderNo, Principal, RequestNo, SessionId, TxId, prefetch};
 use alloc::boxed::Box;
 use alloc::vec;
+
+use ordain_flow::shares::Share;
+use ordain_types::{OrderNo, Principal, RequestNo, SessionId, TxId, prefetch};
+
+use crate::ledger::hash::TableHasher;
 
 /// Identifies a request. All attempts have the same key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -213,10 +215,12 @@ impl<W: Copy> InFlight<W> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::types::Timestamp;
-    use proptest::prelude::*;
     use std::collections::VecDeque;
+
+    use ordain_types::Timestamp;
+    use proptest::prelude::*;
+
+    use super::*;
 
     fn waiting(n: u64) -> Waiting<u64> {
         let session = SessionId { created: Timestamp::new(n / 3), nonce: n % 3 };

@@ -6,7 +6,7 @@
 //! **Why by the local clock.** The entry alone decides, so servers need not agree on the time, and a cluster clock that jumps
 //! ahead makes nobody idle.
 //! **Limits**: [`STEPS`] entries of a server in a time to live, because each makes all ledgers pass over their participants.
-use crate::types::{LocalTime, OrderNo, Refusal, Span};
+use ordain_types::{LocalTime, OrderNo, Refusal, Span};
 
 const STEPS: usize = 4;
 

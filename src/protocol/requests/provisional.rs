@@ -11,19 +11,20 @@
 //! **A retry gets only a certain answer**, and so does a duplicate of a request. So no two servers or incarnations
 //! ever answer one request provisionally, and confirmations cannot be confused.
 //! **Invariants**, asserted in release: a provisionally answered entry is never cut off or skipped.
-//! **Limits**: [`Settings::provisional_max`](crate::protocol::replica::settings::Settings) entries. No provisional answers are given while
+//! **Limits**: [`Settings::provisional_max`](crate::replica::settings::Settings) entries. No provisional answers are given while
 //! the clock is untrusted, while D is unknown or at its ceiling, or while the oldest has waited longer than
 //! [`STUCK_AFTER`] times D, which means that nothing is being decided.
-//! **Not here**: predicting the numbers ([`crate::protocol::ledger::Speculation`]).
+//! **Not here**: predicting the numbers ([`crate::ledger::Speculation`]).
+use ordain_types::{LocalTime, OrderNo, ServerId, Span, Timestamp};
+use ordain_wire::frame::{EntryView, Since};
+
 use super::answer::{Answer, Standing};
 use super::in_flight::{AnswerState, RequestKey};
-use crate::protocol::ledger::{Outcome, Speculation};
-use crate::protocol::log::stream::Next;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::{Now, Outbox};
-use crate::protocol::replica::settings::{InForce, Insurance};
-use crate::types::{LocalTime, OrderNo, ServerId, Span, Timestamp};
-use crate::wire::frame::{EntryView, Since};
+use crate::ledger::{Outcome, Speculation};
+use crate::log::stream::Next;
+use crate::replica::Replica;
+use crate::replica::io::{Now, Outbox};
+use crate::replica::settings::{InForce, Insurance};
 
 /// Provisional answers stop when the oldest has waited for this multiple of D.
 const STUCK_AFTER: u64 = 20;

@@ -9,10 +9,11 @@
 //! for a stalled server sends nothing during the stall. A fixed interval could keep in step with a stutter.
 //! **Why silence counts only briefly.** One long pause is for the failure detector. It is not persistent slowness.
 //! **Limits**: one round at a time, for at most [`ROUND_MAX`].
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use ordain_wire::ping::{Pong, Slow};
+
 use super::score::Score;
-use crate::protocol::quorum::Quorum;
-use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
-use crate::wire::ping::{Pong, Slow};
+use crate::quorum::Quorum;
 
 /// A round that no majority has answered within this time says nothing.
 const ROUND_MAX: Span = Span::secs(2);
@@ -30,15 +31,15 @@ const COST_RATIO: u64 = 4;
 
 /// When a server counts as slow, and what is given up if it cannot keep up.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Policy {
+pub struct Policy {
     /// By how much a peer may exceed twice the reference; `None`: this server finds nobody slow.
-    pub(crate) margin: Option<Span>,
+    pub margin: Option<Span>,
     /// Whether the order waits for a server that cannot keep up.
-    pub(crate) keeps_vote: bool,
+    pub keeps_vote: bool,
     /// The mean time between rounds while a peer is in doubt.
-    pub(crate) interval: Span,
+    pub interval: Span,
     /// How many more bad rounds than good ones make a verdict.
-    pub(crate) rounds: u32,
+    pub rounds: u32,
 }
 
 impl Default for Policy {

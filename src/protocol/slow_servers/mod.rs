@@ -20,7 +20,11 @@
 mod detector;
 mod score;
 
-pub(crate) use detector::Policy;
+pub use detector::Policy;
+use ordain_flow::window::UNIT;
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use ordain_wire::Features;
+use ordain_wire::ping::{Ping, Pong, Slow};
 
 use self::detector::{Detector, Load, Observed};
 use super::configuration::Configuration;
@@ -30,17 +34,13 @@ use super::replica::io::{Now, Sender};
 use super::replica::mutations::RemovedRule;
 use super::replica::peer::Peer;
 use super::replica::settings::Settings;
-use crate::flow::window::UNIT;
-use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
-use crate::wire::Features;
-use crate::wire::ping::{Ping, Pong, Slow};
 
 /// A server that is set aside does not keep up if its lag stays above this.
 const LAG_ALLOWED: Span = Span::millis(500);
 
 /// What is given up for a server that cannot keep up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum GivenUp {
+pub enum GivenUp {
     /// The order waits for it.
     Speed = 1,
     /// It falls behind. If another server dies, the order waits until it has caught up.
@@ -48,11 +48,11 @@ pub(crate) enum GivenUp {
 }
 
 impl GivenUp {
-    pub(crate) fn of_code(code: u64) -> Option<Self> {
+    pub fn of_code(code: u64) -> Option<Self> {
         [Self::Speed, Self::SpareVote].into_iter().find(|what| *what as u64 == code)
     }
 
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Speed => "speed",
             Self::SpareVote => "spare_vote",

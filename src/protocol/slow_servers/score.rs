@@ -4,7 +4,7 @@
 //! good ones, and meanwhile a bad one undoes [`BAD_WEIGHT`] of those. A verdict that returns within [`RELAPSE`] needs twice
 //! as many again.
 //! **Limits**: the number needed doubles at most [`DOUBLINGS_MAX`] times.
-use crate::types::{LocalTime, Span};
+use ordain_types::{LocalTime, Span};
 
 const BAD_WEIGHT: u32 = 4;
 const RELAPSE: Span = Span::secs(60);

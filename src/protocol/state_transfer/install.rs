@@ -6,14 +6,15 @@
 //! configuration. So a server may jump to the epoch of a source that has delivered less (S23).
 //! **Invariants**: no frame is dropped unless the new ledger covers it or it lies past a cut (S25); after a jump the
 //! server does not vote until it holds the bases (I3).
+use ordain_wire::snapshot::rows;
+
 use super::lagging::Lagging;
 use super::receiver::Preamble;
-use crate::protocol::log::frame_ring::FrameRing;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::{Event, SnapshotReason};
-use crate::protocol::replica::io::{Now, Outbox};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::wire::snapshot::rows;
+use crate::log::frame_ring::FrameRing;
+use crate::replica::Replica;
+use crate::replica::events::{Event, SnapshotReason};
+use crate::replica::io::{Now, Outbox};
+use crate::replica::mutations::RemovedRule;
 
 impl<W: Copy> Replica<W> {
     /// Applies the rows that come next in the snapshot.

@@ -3,8 +3,9 @@
 //! **Why it stays who it is.** Only death takes a vote away. A server that forgot its acknowledgements would count as
 //! crashed, so a pause and one real crash would end the order. It therefore keeps its incarnation, promised ballot,
 //! accepted value and frames, and goes on voting with its old ledger while the new one arrives.
-use crate::protocol::replica::events::SnapshotReason;
-use crate::types::{Epoch, LocalTime, ServerId, ServerSet, Span};
+use ordain_types::{Epoch, LocalTime, ServerId, ServerSet, Span};
+
+use crate::replica::events::SnapshotReason;
 
 /// The shortest delay before a request for a snapshot is repeated.
 pub(super) const RETRY_MIN: Span = Span::millis(5);

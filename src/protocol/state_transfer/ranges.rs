@@ -2,16 +2,17 @@
 //!
 //! **Limits**: the buffer takes a [`SHARE`]th of the memory for frames; at least [`SLOTS_MIN`] and at most
 //! [`SLOTS_MAX`] datagrams.
-//! **Not here**: which range is due ([`crate::wire::transfer`]), what the rows mean (`receiver`).
+//! **Not here**: which range is due ([`ordain_wire::transfer`]), what the rows mean (`receiver`).
 use alloc::boxed::Box;
 use alloc::vec;
 use core::ops::Range;
 
-use crate::protocol::replica::settings::Settings;
-use crate::types::{LocalTime, Span};
-use crate::wire::peer::{Snap, SnapRange};
-use crate::wire::transfer::{RttEstimator, Transfer};
-use crate::wire::{BodyWriter, Few, Full};
+use ordain_types::{LocalTime, Span};
+use ordain_wire::peer::{Snap, SnapRange};
+use ordain_wire::transfer::{RttEstimator, Transfer};
+use ordain_wire::{BodyWriter, Few, Full};
+
+use crate::replica::settings::Settings;
 
 const SHARE: usize = 16;
 const SLOTS_MIN: usize = 128;

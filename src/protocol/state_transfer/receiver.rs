@@ -7,19 +7,19 @@
 use alloc::boxed::Box;
 use core::fmt;
 
+use ordain_types::{Incarnation, Instance, LocalTime, ServerId, Span};
+use ordain_wire::peer::{Snap, SnapRequest};
+use ordain_wire::snapshot::{Moment, Row, rows};
+use ordain_wire::transfer::RttEstimator;
+
 use super::lagging::{Lag, RETRY_MIN};
 use super::ranges::{Buffered, RangeRequests, Ranges};
-
-use crate::protocol::configuration::Configuration;
-use crate::protocol::ledger::{DataLimits, Ledger, SnapshotLoader};
-use crate::protocol::log::StreamRows;
-use crate::protocol::replica::io::{Now, Sender};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::settings::Settings;
-use crate::types::{Incarnation, Instance, LocalTime, ServerId, Span};
-use crate::wire::peer::{Snap, SnapRequest};
-use crate::wire::snapshot::{Moment, Row, rows};
-use crate::wire::transfer::RttEstimator;
+use crate::configuration::Configuration;
+use crate::ledger::{DataLimits, Ledger, SnapshotLoader};
+use crate::log::StreamRows;
+use crate::replica::io::{Now, Sender};
+use crate::replica::mutations::RemovedRule;
+use crate::replica::settings::Settings;
 
 /// The bytes of one credit. At most one and a half are in flight, which fits a default socket buffer.
 const CREDIT: u32 = 96 * 1024;

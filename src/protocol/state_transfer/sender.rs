@@ -3,7 +3,7 @@
 //! **Why one moment.** A ledger from one moment with streams from another would miss entries or number some twice (S21,
 //! S26). So configuration, clock, streams and ledger all come from the same turn. The receiver pulls later frames in
 //! the normal way.
-//! **How.** A receiver names the ranges that it wants, and each gets one datagram ([`crate::wire::transfer`]). The
+//! **How.** A receiver names the ranges that it wants, and each gets one datagram ([`ordain_wire::transfer`]). The
 //! first request, and all of an older build, name a position and a credit of bytes instead.
 //! **Limits**: one snapshot at a time, and a member's goes before a learner's, since the order may wait for its vote. A
 //! datagram scans a limited number of positions, so that a turn stays short. A transfer ends when its receiver requests
@@ -14,19 +14,20 @@ use alloc::collections::VecDeque;
 use alloc::vec;
 use core::ops::Range;
 
+use ordain_types::{LocalTime, SERVERS_MAX, Span, Timestamp};
+use ordain_wire::bulk::pad;
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::peer::{Snap, SnapRange, SnapRequest};
+use ordain_wire::snapshot::{LimitsRow, Moment, Row};
+use ordain_wire::transfer::STRIDE_MAX;
+use ordain_wire::{BodyWriter, Features, Full, PAYLOAD_MIN, body_max};
+
 use super::throttle::{has_too_many_frames, has_too_many_records};
-use crate::protocol::configuration::Configuration;
-use crate::protocol::ledger::{Ledger, Overtaken, Snapshot};
-use crate::protocol::log::{StreamRows, Streams};
-use crate::protocol::replica::io::Sender;
-use crate::protocol::replica::settings::Settings;
-use crate::types::{LocalTime, SERVERS_MAX, Span, Timestamp};
-use crate::wire::bulk::pad;
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::peer::{Snap, SnapRange, SnapRequest};
-use crate::wire::snapshot::{LimitsRow, Moment, Row};
-use crate::wire::transfer::STRIDE_MAX;
-use crate::wire::{BodyWriter, Features, Full, PAYLOAD_MIN, body_max};
+use crate::configuration::Configuration;
+use crate::ledger::{Ledger, Overtaken, Snapshot};
+use crate::log::{StreamRows, Streams};
+use crate::replica::io::Sender;
+use crate::replica::settings::Settings;
 
 /// Maximum number of requested ranges that wait.
 const RANGES_MAX: usize = 1024;
@@ -294,7 +295,7 @@ impl SnapshotSender {
 }
 
 /// The state that a snapshot is taken of.
-pub(crate) struct Source<'a> {
+pub struct Source<'a> {
     pub(crate) configuration: Configuration,
     pub(crate) hlc: Timestamp,
     pub(crate) streams: &'a Streams,

@@ -6,10 +6,11 @@
 //! succeeds.
 //! **Limits**: only a transfer that follows a failed one brakes, so a merely slow receiver costs clients nothing.
 //! **Not here**: what the brake does (`flow`).
-use crate::protocol::ledger::{Ledger, Snapshot};
-use crate::protocol::log::Streams;
-use crate::protocol::log::frame_ring::FRAME_BYTES_MIN;
-use crate::wire::snapshot::StreamRow;
+use ordain_wire::snapshot::StreamRow;
+
+use crate::ledger::{Ledger, Snapshot};
+use crate::log::Streams;
+use crate::log::frame_ring::FRAME_BYTES_MIN;
 
 /// Records are kept for an eighth past retention, and each that is sent makes room for another. Allows half of both.
 pub(crate) fn has_too_many_records(ledger: &Ledger, snapshot: &Snapshot, sent: u64) -> bool {

@@ -12,6 +12,15 @@
 //! | `round_trip` | the round trip to each peer, from pings |
 //! | [`anti_replay`] | in front of the replica: which datagrams reach it |
 //! | [`peer_addresses`] | beside the replica: where each peer is |
+use alloc::boxed::Box;
+use alloc::vec;
+
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, ServerSet};
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::header::HEADER_LEN_MAX;
+use ordain_wire::path::{PARTS_MAX, PathMessage, Piece, Probe, Probed};
+use ordain_wire::{BodyWriter, Features, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
+
 use self::path_mtu::{BASE_MTU, PathMtu, Round};
 use self::reassembly::{Reassembled, Reassembly};
 use self::round_trip::{PING_LEN, RoundTrips, RttChange};
@@ -19,13 +28,6 @@ use super::membership::features::PeerFeatures;
 use super::quorum::Quorum;
 use super::replica::io::{Sender, To};
 use super::replica::settings::Settings;
-use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet};
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::header::HEADER_LEN_MAX;
-use crate::wire::path::{PARTS_MAX, PathMessage, Piece, Probe, Probed};
-use crate::wire::{BodyWriter, Features, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
-use alloc::boxed::Box;
-use alloc::vec;
 
 pub mod anti_replay;
 pub mod path_mtu;

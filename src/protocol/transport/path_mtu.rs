@@ -13,9 +13,9 @@
 //! **Limits**: [`PROBES_MAX`] probes per round trip and peer. A peer that answers none is tried [`TRIES_MAX`] times,
 //! then again after a backoff that doubles up to a second. An idle path that carries the configured size is not probed.
 //! **Not here**: the messages, and fragmentation (`transport`).
-use crate::types::{LocalTime, Span};
-use crate::wire::path::Probe;
-use crate::wire::{Few, PAYLOAD_MIN, body_max};
+use ordain_types::{LocalTime, Span};
+use ordain_wire::path::Probe;
+use ordain_wire::{Few, PAYLOAD_MIN, body_max};
 
 /// The size that every path is assumed to carry: the 576 bytes that each IPv4 host must accept, minus the longest
 /// headers.

@@ -5,7 +5,7 @@
 //! That lets a restarted server rejoin from a new address.
 //! **Not here**: checking that a datagram is no replay and that its sender is reachable at the source address
 //! ([`super::anti_replay`]); looking up names (`server::order::peer_resolver`).
-use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
+use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 
 /// A server that has been silent for this long may have moved.
 pub const SILENT: Span = Span::secs(1);

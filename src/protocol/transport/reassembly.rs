@@ -2,10 +2,11 @@
 //!
 //! **Invariants**: fragments of different datagrams or incarnations are never mixed. Each datagram is returned once.
 //! **Limits**: [`SLOTS`] incomplete datagrams per peer. A further one replaces the oldest, whose fragments were lost.
-use crate::types::{Incarnation, SERVERS_MAX, ServerId};
-use crate::wire::path::{PARTS_MAX, Piece};
 use alloc::boxed::Box;
 use alloc::vec;
+
+use ordain_types::{Incarnation, SERVERS_MAX, ServerId};
+use ordain_wire::path::{PARTS_MAX, Piece};
 
 /// How many datagrams of one peer can be reassembled at a time.
 const SLOTS: usize = 8;

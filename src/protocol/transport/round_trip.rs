@@ -6,10 +6,11 @@
 //! **Limits**: one ping to a peer per [`INTERVAL`], or per [`INITIAL_INTERVAL`] while there are few samples. A peer
 //! that does not support probes is not measured, and counts as near.
 //! **Not here**: the variation of delays, which D and eta cover (`failure_detector`).
-use crate::protocol::quorum::{Quorum, reached_by_majority};
-use crate::types::{LocalTime, RoundTrip, SERVERS_MAX, ServerId, ServerSet, Span};
-use crate::wire::OVERHEAD;
-use crate::wire::path::Probe;
+use ordain_types::{LocalTime, RoundTrip, SERVERS_MAX, ServerId, ServerSet, Span};
+use ordain_wire::OVERHEAD;
+use ordain_wire::path::Probe;
+
+use crate::quorum::{Quorum, reached_by_majority};
 
 const INTERVAL: Span = Span::millis(250);
 const INITIAL_INTERVAL: Span = Span::millis(50);

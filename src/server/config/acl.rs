@@ -10,12 +10,13 @@
 //! **Limits**: [`RANGES_MAX`] ids and ranges together. **Not here**: the refusals (`order`).
 use std::ops::RangeInclusive;
 
+use ordain_keys::LOCAL;
+use ordain_protocol::ledger::Ledger;
+use ordain_types::{NodeId, Participants, Principal};
+use ordain_wire::auth::principal_id;
+use ordain_wire::records::Lookup;
+
 use super::value::{Field, Value};
-use crate::keys::LOCAL;
-use crate::protocol::ledger::Ledger;
-use crate::types::{NodeId, Participants, Principal};
-use crate::wire::auth::principal_id;
-use crate::wire::records::Lookup;
 
 /// Most ids and ranges of all principals together.
 pub const RANGES_MAX: usize = 4_096;

@@ -3,9 +3,8 @@
 //! **Why all at once.** A user who fixes a file wants to see every error in it, so [`Faults`] holds them all.
 //! **Limits.** At most [`FAULTS_MAX`] are kept.
 
-use std::fmt;
-use std::io;
 use std::path::PathBuf;
+use std::{fmt, io};
 
 use super::value::Wrong;
 

@@ -5,9 +5,10 @@
 //! **Limits**: [`NAMES_MAX`] names; weights from 1 to [`WEIGHT_MAX`]. **Not here**: how shares are enforced (`flow`).
 use std::fmt::Write as _;
 
+use ordain_types::Principal;
+use ordain_wire::auth::principal_id;
+
 use super::value::{Field, Value};
-use crate::types::Principal;
-use crate::wire::auth::principal_id;
 
 /// Maximum number of named principals.
 pub const NAMES_MAX: usize = 256;

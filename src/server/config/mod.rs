@@ -34,6 +34,12 @@ pub mod value;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use ordain_keys::keyring::Keyring;
+use ordain_keys::{KeyError, regular};
+use ordain_protocol::ledger::Limits;
+use ordain_stats::file_name;
+use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
+use ordain_wire::auth::ClusterKey;
 use toml::de::{DeTable, DeValue};
 
 use self::error::{ConfigFault, Faults, ValueSource};
@@ -41,12 +47,6 @@ use self::schema::{Auth, SETTINGS, Scope, Settings, find, nearest};
 use self::server_list::{Server, ServerRows};
 use self::value::{Kind, Value, is_loopback, literal};
 use super::startup::permissions::explain_public;
-use crate::keys::keyring::Keyring;
-use crate::keys::{KeyError, regular};
-use crate::protocol::ledger::Limits;
-use crate::stats::file_name;
-use crate::types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
-use crate::wire::auth::ClusterKey;
 
 /// Maximum size of a configuration file.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -228,7 +228,7 @@ impl Config {
         dir.strip_prefix("{state_dir}").map_or_else(|_| self.resolve(&dir), |rest| self.state_dir(id).join(rest))
     }
 
-    pub(crate) fn stats_path(&self, id: ServerId) -> PathBuf {
+    pub fn stats_path(&self, id: ServerId) -> PathBuf {
         self.state_dir(id).join(file_name(id.id()))
     }
 
@@ -536,7 +536,7 @@ fn check_fault_injection(path: &Path, values: &[(Value, Origin)], faults: &mut F
 
 impl Config {
     /// The error if two servers of one host have the same journal directory. A state directory has its own lock.
-    pub(crate) fn shared_journal(&self) -> Option<ConfigFault> {
+    pub fn shared_journal(&self) -> Option<ConfigFault> {
         let (dir, servers) = (&self.settings.journal.dir, self.servers());
         let shares = |(a, b): &(&Server, &Server)| {
             let is_neighbour = a.host == b.host || (is_loopback(&a.host) && is_loopback(&b.host));
@@ -745,7 +745,10 @@ mod tests {
     fn journal_is_off_and_in_the_state_directory_unless_set() {
         let config = parse(ONE, &[]).unwrap();
         let (id, journal) = (config.servers()[0].id, &config.settings().journal);
-        assert_eq!((journal.on, journal.size, journal.patience), (false, 256 << 20, Some(crate::Span::secs(30))));
+        assert_eq!(
+            (journal.on, journal.size, journal.patience),
+            (false, 256 << 20, Some(ordain_types::Span::secs(30)))
+        );
         let dir = |set: &[&str]| parse(ONE, set).unwrap().journal_dir(id);
         assert_eq!(dir(&[]), Path::new("d/state-1/journal"));
         assert_eq!(dir(&["state_dir=/var/s{id}"]), Path::new("/var/s1/journal"));

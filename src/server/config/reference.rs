@@ -107,7 +107,7 @@ fn page() -> String {
 
 #[test]
 fn settings_page_matches_the_table() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/settings.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/settings.md");
     if std::env::var_os("ORDAIN_UPDATE_DOCS").is_some() {
         std::fs::write(path, page()).unwrap();
     }
@@ -117,17 +117,17 @@ fn settings_page_matches_the_table() {
 
 #[test]
 fn limits_in_the_manual_are_those_of_the_code() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/limits.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/limits.md")).unwrap();
     let page = page.replace(',', "");
     for (limit, value) in [
-        ("participants of a transaction", crate::types::PARTICIPANTS_MAX),
-        ("bytes of data", crate::types::DATA_MAX),
-        ("history depth", crate::types::HISTORY_MAX),
-        ("requests in flight in a session", crate::types::WINDOW),
-        ("registered participants", crate::wire::command::REGISTERED_MAX),
-        ("subscribers of a server", crate::server::order::queries::SUBSCRIBERS_MAX),
-        ("queued queries and renewals of an ingress", crate::server::order::queries::QUERY_SLOTS),
-        ("connections to the metrics port", crate::server::supervisor::prometheus::CONNECTIONS_MAX),
+        ("participants of a transaction", ordain_types::PARTICIPANTS_MAX),
+        ("bytes of data", ordain_types::DATA_MAX),
+        ("history depth", ordain_types::HISTORY_MAX),
+        ("requests in flight in a session", ordain_types::WINDOW),
+        ("registered participants", ordain_wire::command::REGISTERED_MAX),
+        ("subscribers of a server", crate::order::queries::SUBSCRIBERS_MAX),
+        ("queued queries and renewals of an ingress", crate::order::queries::QUERY_SLOTS),
+        ("connections to the metrics port", crate::supervisor::prometheus::CONNECTIONS_MAX),
     ] {
         assert!(page.contains(&format!("| {limit} | {value} ")), "{limit}: the code has {value}");
     }

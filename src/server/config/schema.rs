@@ -11,14 +11,15 @@
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
+use ordain_protocol::ledger::DataLimits;
+use ordain_types::Span;
+use ordain_wire::{PAYLOAD_MAX, PAYLOAD_MIN};
+
 use super::acl::Allowed;
 use super::flow_weights::Weights;
 use super::thread_map::Map;
 use super::value::{Field, Kind, Value};
-use crate::protocol::ledger::DataLimits;
-use crate::server::order::queries::{QUERY_SLOTS, SUBSCRIBERS_MAX};
-use crate::types::Span;
-use crate::wire::{PAYLOAD_MAX, PAYLOAD_MIN};
+use crate::order::queries::{QUERY_SLOTS, SUBSCRIBERS_MAX};
 
 /// Whether servers must agree on a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

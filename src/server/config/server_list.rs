@@ -8,12 +8,13 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use ordain_os::resolver::{Resolver, listed, resolve};
+use ordain_types::{SERVERS_MAX, ServerId, Span};
+
 use super::error::{ConfigFault, Faults, ValueSource};
 use super::schema::nearest;
 use super::value::{Kind, Value, Wrong, literal};
-use crate::engine::resolver::{Resolver, listed, resolve};
-use crate::server::startup::listen_addresses::is_here;
-use crate::types::{SERVERS_MAX, ServerId, Span};
+use crate::startup::listen_addresses::is_here;
 
 /// Where one server listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +57,7 @@ pub fn addresses(servers: &[Server], port: impl Fn(&Server) -> u16) -> Vec<io::R
 }
 
 /// The servers' hosts, each with one of its ports.
-pub(crate) fn names(servers: &[Server], port: impl Fn(&Server) -> u16) -> Resolver {
+pub fn names(servers: &[Server], port: impl Fn(&Server) -> u16) -> Resolver {
     Resolver::new(servers.iter().map(|server| (server.host.clone(), port(server))))
 }
 
@@ -64,7 +65,7 @@ const ONE_FAMILY: &str = "servers reach each other in one family only: give ever
                           IPv6 address";
 
 /// The cause and the fix, if names that were looked up have no family of addresses in common.
-pub(crate) fn mixed_families(names: &Resolver) -> Option<String> {
+pub fn mixed_families(names: &Resolver) -> Option<String> {
     let only = |is_ipv6: bool| {
         let has_only = |known: &[SocketAddr]| !known.is_empty() && known.iter().all(|at| at.is_ipv6() == is_ipv6);
         let at = (0..SERVERS_MAX).find(|at| has_only(names.known(*at)))?;

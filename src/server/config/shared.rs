@@ -2,12 +2,13 @@
 //!
 //! **Not here**: which settings these are (`schema`), how a new value takes effect
 //! (`protocol::membership::settings_exchange`).
+use ordain_protocol::replica::Differs;
+use ordain_stats::metrics::{CHANGEABLE, Order};
+use ordain_wire::peer::SETTINGS_MAX;
+use ordain_wire::snapshot::LIMITS;
+
 use super::SharedSettings;
 use super::schema::{Scope, find};
-use crate::protocol::replica::Differs;
-use crate::stats::metrics::{CHANGEABLE, Order};
-use crate::wire::peer::SETTINGS_MAX;
-use crate::wire::snapshot::LIMITS;
 
 /// For each of [`SharedSettings::pairs`], what happens if servers have different values.
 #[must_use]
@@ -36,9 +37,10 @@ pub fn publish(shared: &SharedSettings, metrics: &Order) {
 
 #[cfg(test)]
 mod tests {
+    use ordain_stats::file::Owner;
+
     use super::*;
-    use crate::server::config::Config;
-    use crate::stats::file::Owner;
+    use crate::config::Config;
 
     /// The ledger, the table of settings and the metrics list the limits in one order.
     #[test]

@@ -142,9 +142,10 @@ fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::server::config::{Config, Origin};
     use std::path::Path;
+
+    use super::*;
+    use crate::config::{Config, Origin};
 
     fn hosts(names: &[&str]) -> Vec<String> {
         names.iter().map(ToString::to_string).collect()

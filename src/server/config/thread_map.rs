@@ -11,8 +11,9 @@
 //! **Limits**: [`INGRESS_MAX`], [`CPU_MAX`]. **Not here**: starting them (`startup`).
 use std::fmt;
 
+use ordain_types::enum_with_text;
+
 use super::value::{Field, Value};
-use crate::types::macros::enum_with_text;
 
 /// Maximum number of ingress roles, each with its own socket.
 pub const INGRESS_MAX: usize = 8;

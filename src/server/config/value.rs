@@ -12,11 +12,12 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use ordain_types::Span;
+
 use super::acl::Allowed;
 use super::flow_weights;
 use super::thread_map::Map;
 use super::units::{self, Measure};
-use crate::types::Span;
 
 /// The units used for display, in ascending order.
 const TIMES: [(&str, u64); 4] = [("ns", 1), ("us", 1_000), ("ms", 1_000_000), ("s", 1_000_000_000)];
@@ -314,7 +315,7 @@ fn host(text: &str) -> Result<&str, Wrong> {
 }
 
 /// Whether a host, as written, is the loopback.
-pub(crate) fn is_loopback(host: &str) -> bool {
+pub fn is_loopback(host: &str) -> bool {
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.to_canonical().is_loopback())
 }

@@ -10,8 +10,9 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 
-use crate::server::messages::Trust;
-use crate::types::{LocalTime, Principal, Span};
+use ordain_types::{LocalTime, Principal, Span};
+
+use crate::messages::Trust;
 
 /// Rows of each table, and of each set in it. With all subscribers there, hardly a set of proofs is full.
 const PROOFS: usize = 8_192;

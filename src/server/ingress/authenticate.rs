@@ -6,15 +6,16 @@
 //! (`address_validation`).
 use std::net::SocketAddr;
 
+use ordain_engine::backend::SocketId;
+use ordain_types::{Refusal, RequestNo};
+use ordain_wire::address_validation::{AddressProof, Challenge, proves};
+use ordain_wire::bulk::Extras;
+use ordain_wire::path::room_of;
+use ordain_wire::{ClientEnvelope, DropReason, Opened, VERSION, serial};
+
 use super::Ingress;
 use super::address_validation::{Caller, ProofAge};
-use crate::engine::backend::SocketId;
-use crate::server::messages::{Reply, Trust};
-use crate::types::{Refusal, RequestNo};
-use crate::wire::address_validation::{AddressProof, Challenge, proves};
-use crate::wire::bulk::Extras;
-use crate::wire::path::room_of;
-use crate::wire::{ClientEnvelope, DropReason, Opened, VERSION, serial};
+use crate::messages::{Reply, Trust};
 
 impl Ingress {
     pub(super) fn receive(&mut self, datagram: &[u8], address: SocketAddr, came_at: SocketId) {

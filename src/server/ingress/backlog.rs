@@ -6,11 +6,12 @@
 //! **Limits**: [`Backlog::BYTES`]. Requests beyond that are refused as `overloaded`.
 use std::collections::VecDeque;
 
+use ordain_types::LocalTime;
+use ordain_wire::ClientEnvelope;
+
 use super::heavy_hitters::LEFT;
 use super::{Ingress, requests_max};
-use crate::server::messages::Reply;
-use crate::types::LocalTime;
-use crate::wire::ClientEnvelope;
+use crate::messages::Reply;
 
 /// A datagram without its body.
 #[derive(Clone, Copy)]

@@ -2,13 +2,13 @@
 //!
 //! **Why.** A client that sent a request once and is refused concludes that the request has no place. So the server
 //! must not refuse one copy and admit the other. Retries are not duplicates: their serial numbers differ
-//! ([`crate::wire::serial`]).
+//! ([`ordain_wire::serial`]).
 //! **How.** A ring of the last MACs. Each draws the next ticket, and a bucket chains its tickets from the newest to the
 //! oldest, so nothing is ever deleted.
 //! **Limits**: the last [`DATAGRAMS`] datagrams, for [`REMEMBERED`]. A later copy counts as a retry.
 use std::hash::{BuildHasher as _, RandomState};
 
-use crate::types::{LocalTime, Span};
+use ordain_types::{LocalTime, Span};
 
 const DATAGRAMS: usize = 1 << 13;
 /// Serial numbers repeat, so a MAC must not be remembered for ever.

@@ -5,7 +5,7 @@
 //! **The rule.** A principal that sent more than a sixteenth of the last 32 to 64 KiB may not use the last eighth of
 //! the ring. Bytes count, not requests, or a flood of wide requests would make a modest neighbour look heavy.
 //! **Not here**: refusing (`ingress`).
-use crate::types::Principal;
+use ordain_types::Principal;
 
 /// Number of counters. Principals whose digests have the same top bits share a counter.
 const COUNTS: usize = 256;

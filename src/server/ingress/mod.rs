@@ -19,6 +19,28 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 
+use ordain_engine::backend::{Io, Received, SocketId};
+use ordain_engine::link::Outlet;
+use ordain_engine::ring::{Consumer, ring};
+use ordain_engine::stop::Stop;
+use ordain_engine::worker::{Now, Role, Turn};
+use ordain_keys::LOCAL;
+use ordain_keys::accepted::ClientKeys;
+use ordain_keys::keyring::KeySlot;
+use ordain_stats::cells::Run;
+use ordain_stats::digest::Digest;
+use ordain_stats::file::Owner;
+use ordain_stats::metrics;
+use ordain_types::{Instance, LocalTime, OrderNo, Refusal, RequestNo, ServerId, Span};
+use ordain_wire::address_validation::Challenge;
+use ordain_wire::auth::{is_monitor, principal_id};
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::client::{Fault, REQUEST_HEAD_LEN, Refused, RequestView, ToServer, parse_to_server};
+use ordain_wire::data::send::SendView;
+use ordain_wire::status::{Look, STATE_HEAD_LEN, StateView};
+use ordain_wire::stop::StopWord;
+use ordain_wire::{BodyWriter, ClientEnvelope, DropReason, OVERHEAD, PAYLOAD_MAX, body_max};
+
 use self::address_validation::{Addresses, Caller};
 use self::backlog::Backlog;
 use self::duplicates::Duplicates;
@@ -30,27 +52,6 @@ use self::reply_packer::{Packet, Packets};
 use self::unvalidated::Unvalidated;
 use super::key_rotation::{NewKeys, usage};
 use super::messages::{Done, MESSAGE_MAX, Outgoing, PageSlot, QuerySlot, Reading, Reply, RequestSlot, Trust, Want};
-use crate::engine::backend::{Io, Received, SocketId};
-use crate::engine::link::Outlet;
-use crate::engine::ring::{Consumer, ring};
-use crate::engine::stop::Stop;
-use crate::engine::worker::{Now, Role, Turn};
-use crate::keys::LOCAL;
-use crate::keys::accepted::ClientKeys;
-use crate::keys::keyring::KeySlot;
-use crate::stats::cells::Run;
-use crate::stats::digest::Digest;
-use crate::stats::file::Owner;
-use crate::stats::metrics;
-use crate::types::{Instance, LocalTime, OrderNo, Refusal, RequestNo, ServerId, Span};
-use crate::wire::address_validation::Challenge;
-use crate::wire::auth::{is_monitor, principal_id};
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::client::{Fault, REQUEST_HEAD_LEN, Refused, RequestView, ToServer, parse_to_server};
-use crate::wire::data::send::SendView;
-use crate::wire::status::{Look, STATE_HEAD_LEN, StateView};
-use crate::wire::stop::StopWord;
-use crate::wire::{BodyWriter, ClientEnvelope, DropReason, OVERHEAD, PAYLOAD_MAX, body_max};
 
 mod address_validation;
 mod authenticate;
@@ -83,7 +84,7 @@ const SAFE_PAYLOAD: u16 = 1_232;
 const NARROW_FOR: Span = Span::secs(6);
 /// How long a stop word (the token that stops this server) is valid.
 const STOP_WORD_TTL: Span = Span::secs(10);
-/// Maximum number of status queries ([`crate::wire::status`]) answered in one turn.
+/// Maximum number of status queries ([`ordain_wire::status`]) answered in one turn.
 pub const LOOKS_MAX: usize = 8;
 /// Maximum number of datagrams that a worker reads between two turns, including some that arrive coalesced.
 const DATAGRAMS: usize = 256 + 64;

@@ -5,7 +5,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
 
-use crate::types::{LocalTime, Span};
+use ordain_types::{LocalTime, Span};
 
 const ROWS: usize = 512;
 const TTL: Span = Span::secs(60);

@@ -7,9 +7,10 @@
 //! **Not here**: the quota of subscribers (`order::queries`).
 use std::collections::VecDeque;
 
-use crate::engine::link::Outlet;
-use crate::server::messages::{QuerySlot, Reading, Trust};
-use crate::server::tally::Tally;
+use ordain_engine::link::Outlet;
+
+use crate::messages::{QuerySlot, Reading, Trust};
+use crate::tally::Tally;
 
 /// The kinds of request that have a quota each.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,12 +64,13 @@ impl QueryRing {
 
 #[cfg(test)]
 mod tests {
+    use ordain_engine::link::local_link;
+    use ordain_types::Principal;
+    use ordain_wire::data::read::Subscribe;
+
     use super::*;
-    use crate::engine::link::local_link;
-    use crate::server::messages::Reply;
-    use crate::server::order::queries::QUERY_SLOTS;
-    use crate::types::Principal;
-    use crate::wire::data::read::Subscribe;
+    use crate::messages::Reply;
+    use crate::order::queries::QUERY_SLOTS;
 
     #[test]
     fn a_thousand_subscribers_of_one_principal_start_at_once_and_leave_it_its_queries() {

@@ -1,4 +1,4 @@
-//! Puts together the data of requests that come in pieces ([`crate::wire::data::send`]).
+//! Puts together the data of requests that come in pieces ([`ordain_wire::data::send`]).
 //!
 //! **Why no timer.** The pieces of a request follow each other at once, and every retry sends all of them again. What a
 //! loss leaves behind is the oldest in the table, so it is the first to go.
@@ -8,10 +8,11 @@
 //! evicts only its own.
 use std::net::SocketAddr;
 
-use crate::server::messages::Reply;
-use crate::types::{DATA_MAX, Principal, RequestNo, SessionId, TxId};
-use crate::wire::client::RequestView;
-use crate::wire::data::send::SendView;
+use ordain_types::{DATA_MAX, Principal, RequestNo, SessionId, TxId};
+use ordain_wire::client::RequestView;
+use ordain_wire::data::send::SendView;
+
+use crate::messages::Reply;
 
 const REQUESTS: usize = 32;
 
@@ -95,8 +96,9 @@ impl Reassembly {
 
 #[cfg(test)]
 mod tests {
+    use ordain_wire::Participants;
+
     use super::*;
-    use crate::wire::Participants;
 
     fn from(principal: u64) -> Reply {
         Reply { principal: Principal::new(principal), ..Reply::default() }

@@ -4,18 +4,19 @@
 //! (`address_validation`).
 use std::net::SocketAddr;
 
+use ordain_engine::backend::{Io, SocketId};
+use ordain_keys::accepted::ClientKeys;
+use ordain_keys::aes_mac;
+use ordain_keys::keyring::KeySlot;
+use ordain_stats::metrics;
+use ordain_types::{Instance, Principal, SessionId};
+use ordain_wire::bulk::{AesMac, Extras, Seal, pad};
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::client::put_session;
+use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice, PAYLOAD_MIN, body_max};
+
 use super::OPEN_MAX;
-use crate::engine::backend::{Io, SocketId};
-use crate::keys::accepted::ClientKeys;
-use crate::keys::aes_mac;
-use crate::keys::keyring::KeySlot;
-use crate::server::messages::{Reply, Trust};
-use crate::stats::metrics;
-use crate::types::{Instance, Principal, SessionId};
-use crate::wire::bulk::{AesMac, Extras, Seal, pad};
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::client::put_session;
-use crate::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice, PAYLOAD_MIN, body_max};
+use crate::messages::{Reply, Trust};
 
 /// A datagram under construction.
 pub(super) struct Packet {

@@ -4,9 +4,10 @@
 //! **Limits**: [`DATAGRAMS_MAX`] and [`BYTES_MAX`]. Beyond them the oldest datagram is lost, and its client retries.
 use std::collections::VecDeque;
 
+use ordain_types::LocalTime;
+use ordain_wire::PAYLOAD_MAX;
+
 use super::address_validation::{COOKIE_PERIOD, Caller};
-use crate::types::LocalTime;
-use crate::wire::PAYLOAD_MAX;
 
 const DATAGRAMS_MAX: usize = 1_024;
 const BYTES_MAX: usize = 256 << 10;
@@ -72,7 +73,7 @@ impl Unvalidated {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::ingress::address_validation::tests::{NOW, caller};
+    use crate::ingress::address_validation::tests::{NOW, caller};
 
     fn released(unvalidated: &mut Unvalidated, port: u16, now: LocalTime) -> Vec<Vec<u8>> {
         let mut all = Vec::new();

@@ -3,8 +3,8 @@
 //! **Why ask the peers.** The two keyrings alone do not say: one step is too many if a peer has missed the last, and
 //! three are right for a server that has missed them all.
 //! **Limits**: a peer that does not answer counts neither way. **Not here**: how peers are asked (`cli::status`).
-use crate::keys::digest::RingDigest;
-use crate::keys::keyring::Keyring;
+use ordain_keys::digest::RingDigest;
+use ordain_keys::keyring::Keyring;
 
 /// Gives each peer's id and, if it answers, its keys. It asks with these keyrings in turn.
 pub(crate) type AskPeers = dyn Fn([&Keyring; 2]) -> Vec<(u8, Option<RingDigest>)> + Send + Sync;
@@ -53,8 +53,9 @@ pub(super) fn check(before: &Keyring, after: &Keyring, ask: &AskPeers) -> Result
 
 #[cfg(test)]
 mod tests {
+    use ordain_wire::auth::ClusterKey;
+
     use super::*;
-    use crate::wire::auth::ClusterKey;
 
     /// The keyring before a change, after each of its steps, and that of another cluster.
     fn steps() -> [Keyring; 5] {

@@ -15,6 +15,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
+use ordain_engine::link::{Outlet, link};
+use ordain_engine::ring::Consumer;
+use ordain_engine::waker::Sleeper;
+use ordain_keys::accepted::{ClientKeys, PeerKeys};
+use ordain_keys::digest::RingDigest;
+use ordain_keys::keyring::{KeySlot, Keyring};
+use ordain_keys::regular;
+use ordain_os::clock;
+use ordain_types::{LocalTime, Span};
 use tracing::{error, info, warn};
 
 use self::check::AskPeers;
@@ -25,18 +34,9 @@ use super::startup::instance_file::{InstanceFile, Remembered};
 use super::supervisor::metrics_view::RoleMetrics;
 use super::supervisor::sighup::{self, Hangups};
 use super::supervisor::stats_file::StatsFile;
-use crate::engine::clock;
-use crate::engine::link::{Outlet, link};
-use crate::engine::ring::Consumer;
-use crate::engine::waker::Sleeper;
-use crate::keys::accepted::{ClientKeys, PeerKeys};
-use crate::keys::digest::RingDigest;
-use crate::keys::keyring::{KeySlot, Keyring};
-use crate::keys::regular;
-use crate::types::{LocalTime, Span};
 
 pub(crate) mod check;
-pub(crate) mod socket;
+pub mod socket;
 pub(crate) mod usage;
 
 /// How long reading and checking may take.
@@ -70,7 +70,7 @@ enum Stage {
 }
 
 /// The part of a reload that runs in the supervisor.
-pub(crate) struct Reload {
+pub struct Reload {
     /// `None` in a cluster without keys.
     path: Option<PathBuf>,
     ring: Keyring,
@@ -132,7 +132,7 @@ impl Reload {
     }
 
     /// Accepts `ordain key reload` from now on, and checks new keys against those of the peers.
-    pub(crate) fn listen(&mut self, ask: Arc<AskPeers>) {
+    pub fn listen(&mut self, ask: Arc<AskPeers>) {
         self.ask = ask;
         self.listener = Listener::bind()
             .inspect_err(|cause| warn!("no socket for `ordain key reload`: {cause}; only SIGHUP reloads this server"))
@@ -308,10 +308,11 @@ fn read_file(path: &Path) -> Result<Keyring, Found> {
 mod tests {
     use std::sync::RwLock;
 
+    use ordain_keys::{create_cluster, generate};
+    use ordain_types::ServerId;
+
     use super::*;
-    use crate::keys::{create_cluster, generate};
-    use crate::server::supervisor::stats_file::{Planned, views};
-    use crate::types::ServerId;
+    use crate::supervisor::stats_file::{Planned, views};
 
     #[test]
     fn readings_that_hang_are_given_up_and_never_take_effect() {

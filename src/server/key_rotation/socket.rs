@@ -14,9 +14,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use nix::sys::socket::{UnixCredentials, getsockopt, sockopt};
-
-use crate::keys::FILE_BYTES_MAX;
-use crate::keys::keyring::Keyring;
+use ordain_keys::FILE_BYTES_MAX;
+use ordain_keys::keyring::Keyring;
 
 /// How long either side waits for the other.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -76,7 +75,7 @@ pub(super) fn answer(mut stream: &UnixStream, result: Result<&str, &str>) {
 }
 
 /// Hands `ring` to the server with this process id. Returns what it says: that the keys are in force, or why not.
-pub(crate) fn hand_over(pid: u32, ring: &Keyring, force: bool) -> io::Result<Result<String, String>> {
+pub fn hand_over(pid: u32, ring: &Keyring, force: bool) -> io::Result<Result<String, String>> {
     let mut stream = UnixStream::connect_addr(&address(pid)?)?;
     if u32::try_from(peer(&stream)?.pid()) != Ok(pid) {
         return Err(io::Error::other("another process has taken its socket; send the server SIGHUP, or restart it"));

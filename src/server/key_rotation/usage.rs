@@ -7,11 +7,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use crate::keys::digest::RingDigest;
-use crate::keys::keyring::{KeySlot, Keyring};
-use crate::stats::file::View;
-use crate::stats::metrics::{Ingress, OLD_KEY_USERS, Supervisor};
-use crate::types::{LocalTime, Principal};
+use ordain_keys::digest::RingDigest;
+use ordain_keys::keyring::{KeySlot, Keyring};
+use ordain_stats::file::View;
+use ordain_stats::metrics::{Ingress, OLD_KEY_USERS, Supervisor};
+use ordain_types::{LocalTime, Principal};
 
 /// Publishes the digest of the keys.
 pub(crate) fn show_keys(ring: &Keyring, supervisor: &Supervisor) {
@@ -57,8 +57,9 @@ pub(crate) fn merge(ingresses: &[View<Ingress>], since: LocalTime, now: LocalTim
 
 #[cfg(test)]
 mod tests {
+    use ordain_stats::file::Owner;
+
     use super::*;
-    use crate::stats::file::Owner;
 
     #[test]
     fn the_principals_heard_last_are_published_once_each() {

@@ -4,21 +4,22 @@
 //! challenges to unknown addresses must not displace those to known servers.
 //! **Limits**: [`REPLIES_MAX`] replies per turn, at most half of them to unknown addresses; more are dropped and
 //! counted.
-//! **Not here**: the check itself ([`crate::protocol::transport::anti_replay`]).
+//! **Not here**: the check itself ([`ordain_protocol::transport::anti_replay`]).
 use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::net::SocketAddr;
 use std::path::Path;
 
+use ordain_engine::backend::{Io, SocketId};
+use ordain_engine::vm_generation::Generation;
+use ordain_os::clock;
+use ordain_protocol::transport::anti_replay::{Arrival, Marker, REPLY_MAX, Reply, Verdict};
+use ordain_types::{LocalTime, ServerId};
+use ordain_wire::auth::PeerKey;
+use ordain_wire::{ENVELOPE_LEN, OVERHEAD};
+
 use super::Order;
 use super::peer_resolver::NOWHERE;
-use crate::engine::backend::{Io, SocketId};
-use crate::engine::clock;
-use crate::engine::vm_generation::Generation;
-use crate::protocol::transport::anti_replay::{Arrival, Marker, REPLY_MAX, Reply, Verdict};
-use crate::server::time::ClockView;
-use crate::types::{LocalTime, ServerId};
-use crate::wire::auth::PeerKey;
-use crate::wire::{ENVELOPE_LEN, OVERHEAD};
+use crate::time::ClockView;
 
 /// Maximum number of challenges and responses queued in one turn.
 const REPLIES_MAX: usize = 64;

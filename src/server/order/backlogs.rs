@@ -1,4 +1,4 @@
-//! Serves BACKLOG ([`crate::wire::data::backlog`]): shows and changes the registrations of participants.
+//! Serves BACKLOG ([`ordain_wire::data::backlog`]): shows and changes the registrations of participants.
 //!
 //! **Why after the readers.** A BACKLOG waits in the readers' queue, which limits each principal, and which is served
 //! only while the ledger is up to date. But readers only borrow the ledger, and a change needs the replica.
@@ -7,12 +7,13 @@
 //! **Limits**: [`WAITING_MAX`] reads wait, a quarter of them of one principal. More are refused as `overloaded`.
 //! **Invariants**: a principal learns nothing of a participant that it may not read, and changes nothing of it.
 //! **Not here**: what a change does (`protocol`).
+use ordain_types::{Instance, LocalTime, Refusal, RequestNo, Span};
+use ordain_wire::client::Refused;
+use ordain_wire::command::Declined;
+use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead};
+
 use super::{Now, Order, Waiter, wide};
-use crate::server::messages::{QuerySlot, Trust};
-use crate::types::{Instance, LocalTime, Refusal, RequestNo, Span};
-use crate::wire::client::Refused;
-use crate::wire::command::Declined;
-use crate::wire::data::backlog::{Action, Backlog, BacklogsHead};
+use crate::messages::{QuerySlot, Trust};
 
 /// How long a client should avoid a server that cannot answer.
 const RETRY_AFTER_US: u32 = 50_000;
@@ -163,7 +164,7 @@ impl Order {
     #[inline(never)]
     fn answer_backlog(&mut self, now: Now, pending: &Pending) {
         let Self { replica, readers, out, .. } = self;
-        let Pending { waiter, message: Backlog { id, participant, action }, .. } = *pending;
+        let Pending { waiter, message: Backlog { id, participant, action, .. }, .. } = *pending;
         let may_read = |participant| readers.may_read(waiter.reply.principal, participant);
         let declined = match action {
             Action::List => None,
@@ -171,12 +172,13 @@ impl Order {
             Action::Show => None,
             Action::Change(_) if waiter.reply.trust != Trust::Proved => Some(Declined::Forbidden),
             Action::Change(change) => replica.change_backlog(now, participant, change).err(),
+            _ => Some(Declined::Unsupported),
         };
         let ledger = replica.ledger();
         let limits = replica.data_limits_or_offer();
         let (default_quota, free_quota) =
             (wide(limits.default_quota()), wide(limits.backlog).saturating_sub(ledger.quotas()));
-        let head = BacklogsHead { id, declined, seen: ledger.delivered(), default_quota, free_quota };
+        let head = BacklogsHead::from_parts(id, declined, ledger.delivered(), default_quota, free_quota);
         out.reply(waiter, replica.instance(), 0, |body| {
             let fits = if action == Action::List {
                 head.put(body, ledger.backlogs().filter(|state| state.id >= participant && may_read(state.id)))

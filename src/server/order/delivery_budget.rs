@@ -6,12 +6,13 @@
 //! **Limits**: a turn lasts at most the given time, which is [`SLICE`] in a server. If the ring stays full for
 //! [`TIMEOUT`], its reader is assumed to be stuck: entries are delivered anyway, and answers that do not fit are
 //! dropped and counted.
-use crate::engine::clock;
-use crate::engine::link::Outlet;
-use crate::server::messages::{MESSAGE_MAX, Outgoing};
-use crate::types::{HISTORY_MAX, LocalTime, PARTICIPANTS_MAX, Span};
-use crate::wire::answer::{ANSWER_HEAD_LEN, part_len};
-use crate::wire::bytes::HEAD_LEN;
+use ordain_engine::link::Outlet;
+use ordain_os::clock;
+use ordain_types::{HISTORY_MAX, LocalTime, PARTICIPANTS_MAX, Span};
+use ordain_wire::answer::{ANSWER_HEAD_LEN, part_len};
+use ordain_wire::bytes::HEAD_LEN;
+
+use crate::messages::{MESSAGE_MAX, Outgoing};
 
 /// How long a turn may deliver, in a server.
 pub(crate) const SLICE: Span = Span::micros(250);
@@ -118,7 +119,7 @@ mod tests {
     #[test]
     fn entries_are_delivered_exactly_while_the_longest_answer_fits() {
         for used in (0..1_024).step_by(31) {
-            let (ring, _reader) = crate::engine::link::local_link(1_024);
+            let (ring, _reader) = ordain_engine::link::local_link(1_024);
             let (mut rings, mut slice, mut delivered) = ([ring], Slice::new(Span::secs(3_600)), 0);
             (0..used).for_each(|_| rings[0].push_with(|_| ()).unwrap());
             while slice.goes_on(delivered, LocalTime::new(1), &mut rings) {

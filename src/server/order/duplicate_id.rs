@@ -5,10 +5,11 @@
 //! **Not here**: keeping it out, which the replica does (`protocol::membership::rejoin`).
 use std::net::SocketAddr;
 
+use ordain_protocol::replica::Sender;
+use ordain_stats::warnings::SecondProcess;
+use ordain_types::{Incarnation, Instance, LocalTime, Span};
+
 use super::Order;
-use crate::protocol::replica::Sender;
-use crate::stats::warnings::SecondProcess;
-use crate::types::{Incarnation, Instance, LocalTime, Span};
 
 /// For how long both must be heard, and how recently the member.
 const TOGETHER: Span = Span::millis(500);

@@ -4,11 +4,12 @@
 //! **Not here**: appending (`outbox`), reading it (`startup::recovery`), the clean stop (`supervisor::journal`).
 use std::sync::mpsc;
 
+use ordain_journal::thread::Link;
+use ordain_protocol::replica::{Now, Replica, Sender};
+use ordain_types::{LocalTime, Span};
+
 use super::{Order, OrderSetup, Out, Waiter};
-use crate::journal::thread::Link;
-use crate::protocol::replica::{Now, Replica, Sender};
-use crate::server::startup::recovery::Started;
-use crate::types::{LocalTime, Span};
+use crate::startup::recovery::Started;
 
 /// What is left of the role after its last turn.
 pub(crate) struct LastState {

@@ -17,6 +17,34 @@
 use std::net::SocketAddr;
 use std::sync::mpsc;
 
+use ordain_engine::backend::{Io, Received, SocketId};
+use ordain_engine::link::Outlet;
+use ordain_engine::ring::{Consumer, Producer, ring};
+use ordain_engine::stop::Stop;
+use ordain_engine::vm_generation::Generation;
+use ordain_engine::worker::{Now as EngineNow, Role, Turn};
+use ordain_journal::thread::Link;
+use ordain_keys::accepted::PeerKeys;
+use ordain_keys::aes_mac::{self, MacChoice};
+use ordain_protocol::epoch_change::Stays;
+use ordain_protocol::ledger::Participants;
+use ordain_protocol::log::stream::Stream;
+use ordain_protocol::replica::{Event, Now, Replica, Request, Sender, Settings, Stamps, To};
+use ordain_protocol::replication::blocked::Blocked;
+use ordain_protocol::requests::in_flight::RequestKey;
+use ordain_protocol::slow_servers::Policy;
+use ordain_protocol::transport::anti_replay::{AntiReplay, Arrival};
+use ordain_stats::cells::Run;
+use ordain_stats::file::Owner;
+use ordain_stats::metrics;
+use ordain_types::{
+    DATA_MAX, Instance, LocalTime, RequestNo, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, WINDOW,
+};
+use ordain_wire::anti_replay::Postmark;
+use ordain_wire::auth::PeerKey;
+use ordain_wire::client::OpenedSession;
+use ordain_wire::{DropReason, Features, PAYLOAD_MAX, since};
+
 use self::delivery_budget::{LONGEST_ANSWER, Slice};
 use self::journal::LastState;
 use self::peer_resolver::{At, PeerAddresses};
@@ -30,33 +58,6 @@ use super::messages::{Done, Outgoing, Reply, RequestSlot, SavedInstance, Trust, 
 use super::supervisor::DRAIN_MAX;
 use super::time::rx_timestamps::ReceiveStamps;
 use super::time::{self, ClockView, Timekeeper, UNTRUSTED};
-use crate::engine::backend::{Io, Received, SocketId};
-use crate::engine::link::Outlet;
-use crate::engine::ring::{Consumer, Producer, ring};
-use crate::engine::stop::Stop;
-use crate::engine::vm_generation::Generation;
-use crate::engine::worker::{Now as EngineNow, Role, Turn};
-use crate::journal::thread::Link;
-use crate::keys::accepted::PeerKeys;
-use crate::keys::aes_mac::{self, MacChoice};
-use crate::protocol::epoch_change::Stays;
-use crate::protocol::ledger::Participants;
-use crate::protocol::log::stream::Stream;
-use crate::protocol::replica::{Event, Now, Replica, Request, Sender, Settings, Stamps, To};
-use crate::protocol::replication::blocked::Blocked;
-use crate::protocol::requests::in_flight::RequestKey;
-use crate::protocol::slow_servers::Policy;
-use crate::protocol::transport::anti_replay::{AntiReplay, Arrival};
-use crate::stats::cells::Run;
-use crate::stats::file::Owner;
-use crate::stats::metrics;
-use crate::types::{
-    DATA_MAX, Instance, LocalTime, RequestNo, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, WINDOW,
-};
-use crate::wire::anti_replay::Postmark;
-use crate::wire::auth::PeerKey;
-use crate::wire::client::OpenedSession;
-use crate::wire::{DropReason, Features, PAYLOAD_MAX, since};
 
 mod anti_replay;
 mod backlogs;

@@ -3,23 +3,24 @@
 //! **Limits**: [`OUT_MAX`] queued datagrams. **Not here**: when they are sent (`super`).
 use std::net::SocketAddr;
 
+use ordain_engine::backend::{Io, SocketId};
+use ordain_journal::thread::Link;
+use ordain_os::clock;
+use ordain_protocol::replica::{Answer, Event, Outbox, Refused, Sender, Standing, To};
+use ordain_protocol::requests::in_flight::RequestKey;
+use ordain_types::{Cause, Instance, Refusal, ServerId, ServerSet, Span, StreamId, Timestamp};
+use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::client::{Confirmed, Refused as RefusedMessage};
+use ordain_wire::path::PathMessage;
+use ordain_wire::peer::SettingsMismatch;
+use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD};
+
 use super::delivery_budget::slots;
 use super::peer_resolver::NOWHERE;
 use super::{OUT_MAX, Out, Waiter, wide};
-use crate::engine::backend::{Io, SocketId};
-use crate::engine::clock;
-use crate::journal::thread::Link;
-use crate::protocol::replica::{Answer, Event, Outbox, Refused, Sender, Standing, To};
-use crate::protocol::requests::in_flight::RequestKey;
-use crate::server::messages::Trust;
-use crate::server::startup::memory_check;
-use crate::types::{Cause, Instance, Refusal, ServerId, ServerSet, Span, StreamId, Timestamp};
-use crate::wire::answer::{AnswerHead, AnswerKind, put_parts};
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::client::{Confirmed, Refused as RefusedMessage};
-use crate::wire::path::PathMessage;
-use crate::wire::peer::SettingsMismatch;
-use crate::wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD};
+use crate::messages::Trust;
+use crate::startup::memory_check;
 
 impl Outbox<Waiter> for Out {
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]) {

@@ -10,14 +10,14 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use ordain_engine::ring::{Consumer, Producer, ring};
+use ordain_os::resolver::{Resolver, listed};
+use ordain_protocol::transport::peer_addresses::{Addresses, SILENT};
+use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
 use tracing::{info, warn};
 
-use crate::engine::resolver::{Resolver, listed};
-use crate::engine::ring::{Consumer, Producer, ring};
-use crate::protocol::transport::peer_addresses::{Addresses, SILENT};
-use crate::server::supervisor::metrics_view::RoleMetrics;
-use crate::server::supervisor::stats_file::StatsFile;
-use crate::types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
+use crate::supervisor::metrics_view::RoleMetrics;
+use crate::supervisor::stats_file::StatsFile;
 
 /// How often the name of a silent server is looked up.
 pub const LOOK_UP_EVERY: Span = Span::secs(2);

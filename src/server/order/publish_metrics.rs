@@ -1,16 +1,17 @@
 //! Publishes the state of the `order` role and its replica as metrics.
 //!
 //! **Not here**: counters updated where the event happens, and what the metrics mean
-//! ([`metrics`](crate::stats::metrics)).
+//! ([`metrics`](ordain_stats::metrics)).
+use ordain_engine::worker::Now as EngineNow;
+use ordain_flow::shares::Asker;
+use ordain_stats::backlogs;
+use ordain_stats::metrics::{NAME_WORDS, SHARES, State};
+use ordain_stats::outage::Outage;
+use ordain_stats::warnings::RETENTION_LEAST;
+use ordain_types::{Instance, LocalTime, ServerId, ServerSet, Span, Timestamp};
+use ordain_wire::ping::Slow;
+
 use super::{Now, Order, Replica, Waiter, wide};
-use crate::engine::worker::Now as EngineNow;
-use crate::flow::shares::Asker;
-use crate::stats::backlogs;
-use crate::stats::metrics::{NAME_WORDS, SHARES, State};
-use crate::stats::outage::Outage;
-use crate::stats::warnings::RETENTION_LEAST;
-use crate::types::{Instance, LocalTime, ServerId, ServerSet, Span, Timestamp};
-use crate::wire::ping::Slow;
 
 /// How often the shares of the busiest principals are published.
 const SHARES_EVERY: Span = Span::millis(250);

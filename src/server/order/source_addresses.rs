@@ -7,11 +7,12 @@
 //! **Not here**: where the peers are (`peer_resolver`).
 use std::net::{IpAddr, SocketAddr};
 
-use crate::engine::backend::{Io, SocketId};
-use crate::protocol::transport::peer_addresses::SILENT;
-use crate::server::time::Timekeeper;
-use crate::types::{LocalTime, SERVERS_MAX, ServerId, ServerSet};
-use crate::wire::Features;
+use ordain_engine::backend::{Io, SocketId};
+use ordain_protocol::transport::peer_addresses::SILENT;
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, ServerSet};
+use ordain_wire::Features;
+
+use crate::time::Timekeeper;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PeerSocket {
@@ -134,8 +135,9 @@ fn unlike(own: IpAddr, peer: IpAddr) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::Span;
+
     use super::*;
-    use crate::types::Span;
 
     #[test]
     fn source_is_the_nearest_address_and_then_the_one_that_the_peer_keeps_using() {

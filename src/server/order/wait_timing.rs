@@ -7,10 +7,10 @@
 //! **Limits**: [`MARKS`] advances while one of this server's entries waits. Further advances get the time of the last
 //! mark, so that a long stall is attributed to its real cause.
 //! **Not here**: when an entry may be delivered (`protocol::replication::delivery`).
-use crate::protocol::replica::Replica;
-use crate::stats::cells::Run;
-use crate::stats::metrics::Order;
-use crate::types::{Span, Timestamp};
+use ordain_protocol::replica::Replica;
+use ordain_stats::cells::Run;
+use ordain_stats::metrics::Order;
+use ordain_types::{Span, Timestamp};
 
 /// Maximum number of advances that are recorded separately.
 const MARKS: usize = 256;

@@ -10,19 +10,20 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use ordain_keys::keyring::{KeyId, Keyring};
+use ordain_keys::regular;
+use ordain_stats::findings::Finding;
+use ordain_types::ServerId;
+
 use super::permissions;
-use crate::keys::keyring::{KeyId, Keyring};
-use crate::keys::regular;
-use crate::server::config::Config;
-use crate::server::config::schema::Bootstrap;
-use crate::stats::findings::Finding;
-use crate::types::ServerId;
+use crate::config::Config;
+use crate::config::schema::Bootstrap;
 
 const MARKER_BYTES_MAX: u64 = 64 << 10;
 
 /// The marker of one server.
 #[derive(Debug)]
-pub(crate) struct Marker {
+pub struct Marker {
     path: PathBuf,
     state_dir: PathBuf,
     /// Its first lines. The marker of another cluster or state directory says nothing about this one.
@@ -31,7 +32,7 @@ pub(crate) struct Marker {
 }
 
 impl Marker {
-    pub(crate) fn new(config: &Config, id: ServerId, keyring: &Keyring) -> Self {
+    pub fn new(config: &Config, id: ServerId, keyring: &Keyring) -> Self {
         let state_dir = std::path::absolute(config.state_dir(id)).unwrap_or_default();
         let (cluster, bootstrap) = (KeyId::of(keyring.current()), config.settings().cluster.bootstrap);
         let head = format!("ordain marker, version 1\ncluster {cluster}\nstate_dir {}\n", state_dir.display());
@@ -46,7 +47,7 @@ impl Marker {
 
     /// Why the server must not help to form an instance, if it belongs to none. Call this before its state
     /// directory is created.
-    pub(crate) fn objection(&self) -> Option<Finding> {
+    pub fn objection(&self) -> Option<Finding> {
         let before = self.read().unwrap_or_default();
         let mut pairs = self.state_dir.ancestors().zip(before.lines());
         if pairs.find_map(|(dir, before)| Some(identity(dir)? != before)) == Some(true) {
@@ -57,7 +58,7 @@ impl Marker {
     }
 
     /// Records the directories as they are, now that they hold an instance file.
-    pub(crate) fn leave(&self) {
+    pub fn leave(&self) {
         let dirs: String = self.state_dir.ancestors().map(|dir| identity(dir).unwrap_or_default() + "\n").collect();
         if self.read().as_ref() != Some(&dirs) {
             let _usually_absent = fs::remove_file(&self.path);
@@ -77,7 +78,7 @@ impl Marker {
         (objection, self)
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.path
     }
 }

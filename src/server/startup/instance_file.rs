@@ -16,14 +16,14 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
+use ordain_keys::keyring::{KeyId, KeySlot, Keyring};
+use ordain_keys::regular;
+use ordain_os::clock;
+use ordain_stats::file::{is_at, is_full};
+use ordain_types::{Instance, ServerId, Span};
+use ordain_wire::auth::ClusterKey;
 
 use super::permissions;
-use crate::engine::clock;
-use crate::keys::keyring::{KeyId, KeySlot, Keyring};
-use crate::keys::regular;
-use crate::stats::file::{is_at, is_full};
-use crate::types::{Instance, ServerId, Span};
-use crate::wire::auth::ClusterKey;
 
 /// Maximum size of an instance file.
 pub const FILE_BYTES_MAX: u64 = 4096;

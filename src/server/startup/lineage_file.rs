@@ -9,17 +9,18 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use ordain_journal::{Lineage, Vote};
+use ordain_keys::regular;
+use ordain_types::{Epoch, Instance, ServerId};
+
 use super::instance_file::digest;
 use super::permissions;
-use crate::journal::{Lineage, Vote};
-use crate::keys::regular;
-use crate::types::{Epoch, Instance, ServerId};
 
 const FILE_BYTES_MAX: u64 = 8 << 10;
 const TITLE: &str = "ordain lineage file, version 1\n";
 
 #[derive(Clone, Debug)]
-pub(crate) struct LineageFile {
+pub struct LineageFile {
     path: PathBuf,
     id: ServerId,
     /// What this process has read or written last.
@@ -35,7 +36,7 @@ struct Contents {
 
 impl LineageFile {
     /// A file that cannot be read counts as none: it only ever adds evidence.
-    pub(crate) fn read(state_dir: &Path, id: ServerId) -> Self {
+    pub fn read(state_dir: &Path, id: ServerId) -> Self {
         let path = state_dir.join("lineage");
         Self { seen: Contents::read(&path), path, id }
     }
@@ -44,12 +45,12 @@ impl LineageFile {
         self.seen.as_ref().filter(|seen| seen.server == u64::from(self.id.id()))
     }
 
-    pub(crate) fn lineage(&self) -> Option<Lineage> {
+    pub fn lineage(&self) -> Option<Lineage> {
         self.own().map(|own| own.lineage)
     }
 
     /// Where the journal was, unless that is `dir`.
-    pub(crate) fn elsewhere(&self, dir: &Path) -> Option<&Path> {
+    pub fn elsewhere(&self, dir: &Path) -> Option<&Path> {
         let real = |dir: &Path| dir.canonicalize().or_else(|_| std::path::absolute(dir)).ok();
         self.own().filter(|own| own.lineage.journal != 0 && real(&own.dir) != real(dir)).map(|own| own.dir.as_path())
     }
@@ -75,12 +76,12 @@ impl LineageFile {
         Ok(())
     }
 
-    pub(crate) fn remove(&self) -> io::Result<()> {
+    pub fn remove(&self) -> io::Result<()> {
         fs::remove_file(&self.path)
             .or_else(|cause| if cause.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(cause) })
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.path
     }
 }

@@ -8,13 +8,13 @@
 //! **Limits**: [`ADDRESSES_MAX`] addresses of a name. **Not here**: sockets (`engine::net`).
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use ordain_os::net::SocketError;
+use ordain_os::resolver::{OWN_NAME, listed, resolve_all};
 use tracing::warn;
 
 use super::StartError;
-use crate::engine::net::SocketError;
-use crate::engine::resolver::{OWN_NAME, listed, resolve_all};
-use crate::server::config::server_list::Server;
-use crate::server::order::peer_resolver::NOWHERE;
+use crate::config::server_list::Server;
+use crate::order::peer_resolver::NOWHERE;
 
 /// Each address costs a socket, with its buffers, for `order` and for each ingress.
 const ADDRESSES_MAX: usize = 8;
@@ -28,7 +28,7 @@ pub(crate) struct OwnAddress {
 }
 
 /// Whether this host has an address.
-pub(crate) fn is_here(address: SocketAddr) -> bool {
+pub fn is_here(address: SocketAddr) -> bool {
     UdpSocket::bind(with_port(address, 0)).is_ok()
 }
 

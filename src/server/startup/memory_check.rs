@@ -11,8 +11,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::engine::clock;
-use crate::types::Span;
+use ordain_os::clock;
+use ordain_types::Span;
 
 /// How long a starting server waits for memory that a just-killed incarnation may still hold.
 const TIMEOUT: Span = Span::secs(3);

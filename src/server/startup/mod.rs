@@ -16,6 +16,28 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use ordain_engine::affinity::Placement;
+use ordain_engine::backend::{Backend as _, SocketId};
+use ordain_engine::huge_pages::{self, Advised};
+use ordain_engine::link::{Outlet, link, local_link};
+use ordain_engine::path::{Backends, XdpError};
+use ordain_engine::ring::{Consumer, ring};
+use ordain_engine::stop::Stop;
+use ordain_engine::uring::{UringError, probe};
+use ordain_engine::waker::Sleeper;
+use ordain_engine::worker::{Role, Running, Worker, WorkerError, WorkerReport, WorkerStats};
+use ordain_keys::KeyError;
+use ordain_keys::accepted::{ClientKeys, PeerKeys};
+use ordain_keys::keyring::{KeyId, Keyring};
+use ordain_os::clock;
+use ordain_os::net::{Drops, Socket, SocketError};
+use ordain_protocol::replica::Event;
+use ordain_stats::digest::Digest;
+use ordain_stats::file::{FileError, Owner};
+use ordain_stats::metrics;
+use ordain_types::{Instance, ServerId, Span};
+use ordain_wire::peer::SETTINGS_MAX;
+
 use self::first_start::Marker;
 use self::instance_file::{InstanceFile, InstanceFileError, Remembered, make_dir};
 use self::memory_check::NotEnoughMemory;
@@ -36,37 +58,16 @@ use super::supervisor::journal::JournalWatch;
 use super::supervisor::latency_logs::LatencyLogs;
 use super::supervisor::metrics_view::RoleMetrics;
 use super::supervisor::stats_file::{self, StatsFile};
-use crate::engine::affinity::Placement;
-use crate::engine::backend::{Backend as _, SocketId};
-use crate::engine::clock;
-use crate::engine::huge_pages::{self, Advised};
-use crate::engine::link::{Outlet, link, local_link};
-use crate::engine::net::{Drops, Socket, SocketError};
-use crate::engine::path::{Backends, XdpError};
-use crate::engine::ring::{Consumer, ring};
-use crate::engine::stop::Stop;
-use crate::engine::uring::{UringError, probe};
-use crate::engine::waker::Sleeper;
-use crate::engine::worker::{Role, Running, Worker, WorkerError, WorkerReport, WorkerStats};
-use crate::keys::KeyError;
-use crate::keys::accepted::{ClientKeys, PeerKeys};
-use crate::keys::keyring::{KeyId, Keyring};
-use crate::protocol::replica::Event;
-use crate::stats::digest::Digest;
-use crate::stats::file::{FileError, Owner};
-use crate::stats::metrics;
-use crate::types::{Instance, ServerId, Span};
-use crate::wire::peer::SETTINGS_MAX;
 
-pub(crate) mod first_start;
+pub mod first_start;
 pub mod instance_file;
-pub(crate) mod lineage_file;
-pub(crate) mod listen_addresses;
+pub mod lineage_file;
+pub mod listen_addresses;
 pub mod memory_check;
-pub(crate) mod permissions;
-pub(crate) mod preflight;
+pub mod permissions;
+pub mod preflight;
 pub(crate) mod recovery;
-pub(crate) mod retry;
+pub mod retry;
 mod service;
 mod sizing;
 pub mod socket_buffers;
@@ -180,7 +181,7 @@ pub struct Assembly {
     pub shared: Vec<&'static str>,
     /// Tracks the addresses of the other servers.
     pub lookout: PeerResolver,
-    pub(crate) reload: Reload,
+    pub reload: Reload,
     pub(super) journal: JournalWatch,
     table: Table,
 }

@@ -3,7 +3,7 @@
 //! **Why.** Operators run `init`, `new-instance` and sometimes `serve` as root, often under umask 027 or 077, while the
 //! service runs as a user of its own. So what root creates gets the owner of its directory, and a fixed mode.
 //! **Invariants**: the umask of every other user is respected. No link is followed to change an owner or a mode.
-//! **Not here**: the modes of key files ([`crate::keys`]).
+//! **Not here**: the modes of key files ([`ordain_keys`]).
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
@@ -11,13 +11,13 @@ use std::path::Path;
 
 use nix::unistd::geteuid;
 
-pub(crate) fn parent(path: &Path) -> &Path {
+pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// If this process is root's, gives `path` the owner of its directory, and `mode`. Where the directory is shared by a
 /// group, the group also gets `shared`.
-pub(crate) fn hand_over(path: &Path, mode: u32, shared: u32) {
+pub fn hand_over(path: &Path, mode: u32, shared: u32) {
     let change = || {
         let file = File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
         let (found, dir) = (file.metadata()?, fs::metadata(parent(path))?);
@@ -37,7 +37,7 @@ pub(crate) fn hand_over(path: &Path, mode: u32, shared: u32) {
 
 /// Creates a directory and its missing parents. Syncs the parent of each, because a power failure could otherwise lose
 /// the directory, and with it a synced file inside.
-pub(crate) fn make_dir(dir: &Path) -> io::Result<()> {
+pub fn make_dir(dir: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = dir.ancestors().take_while(|at| !at.as_os_str().is_empty() && !at.exists()).collect();
     fs::create_dir_all(dir)?;
     // `..` names a directory that was there before.
@@ -60,7 +60,7 @@ pub(crate) fn explain_public(error: io::Error, path: &Path) -> io::Error {
 }
 
 /// The same for `path`, which is the state directory `dir` or a file in it.
-pub(crate) fn explain_state(error: io::Error, path: &Path, dir: &Path) -> io::Error {
+pub fn explain_state(error: io::Error, path: &Path, dir: &Path) -> io::Error {
     let is_hidden = fs::metadata(dir).is_err_and(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
     explain(error, path, |at, found, me| match (at.starts_with(dir), at.display()) {
         (true, at) if found.uid() == geteuid().as_raw() => format!("chmod u+rwX {at}"),

@@ -5,21 +5,22 @@
 //! **Limits**: the resource limits are this process's, not the unit's. AF_XDP is not attached, and no journal is replayed.
 use std::net::SocketAddr;
 
+use ordain_engine::uring::Uring;
+use ordain_engine::waker::Sleeper;
+use ordain_keys::keyring::Keyring;
+use ordain_os::net::{Socket, SocketError, SocketOptions};
+use ordain_types::ServerId;
+
 use super::instance_file::{InstanceFile, Remembered};
 use super::listen_addresses::{self, with_port};
 use super::service::Service;
 use super::sizing::{Plan, shares};
 use super::{StartError, memory_check, permissions, recovery};
-use crate::engine::net::{Socket, SocketError, SocketOptions};
-use crate::engine::uring::Uring;
-use crate::engine::waker::Sleeper;
-use crate::keys::keyring::Keyring;
-use crate::server::config::Config;
-use crate::server::order::peer_resolver::NOWHERE;
-use crate::types::ServerId;
+use crate::config::Config;
+use crate::order::peer_resolver::NOWHERE;
 
 /// Returns the warnings, or the error with which the start would fail.
-pub(crate) fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
+pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
     let (mut plan, service) = (Plan::new(config, id, &|| true), Service::of(config, id));
     let (keyring, peers) = (config.keyring()?, plan.peers());
     plan.own = listen_addresses::addresses(config.server(id), &peers)?;

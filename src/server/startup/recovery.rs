@@ -7,6 +7,21 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{AccessFlags, access};
+use ordain_engine::waker::Sleeper;
+use ordain_engine::{affinity, huge_pages};
+use ordain_journal::thread::{self, Job, Link};
+use ordain_journal::{
+    self as journal, Dir, Found, Journal, JournalError, Known, Mark, Progress, Space, Start, free_bytes, space,
+};
+use ordain_keys::keyring::Keyring;
+use ordain_os::clock;
+use ordain_protocol::journal::Options;
+use ordain_protocol::journal::record::Record;
+use ordain_protocol::replica::recovery::Recovered;
+use ordain_protocol::replica::{Replica, Settings};
+use ordain_stats::findings::Finding;
+use ordain_stats::metrics::Ended;
+use ordain_types::{Instance, LocalTime, Span};
 use tracing::info;
 
 use super::first_start::Marker;
@@ -14,22 +29,10 @@ use super::lineage_file::LineageFile;
 use super::retry::is_shortage;
 use super::sizing::Plan;
 use super::{StartError, memory_check, seed};
-use crate::engine::waker::Sleeper;
-use crate::engine::{affinity, clock, huge_pages};
-use crate::journal::thread::{self, Job, Link};
-use crate::journal::{self, Dir, Found, Journal, JournalError, Known, Mark, Progress, Space, Start, free_bytes, space};
-use crate::keys::keyring::Keyring;
-use crate::protocol::journal::Options;
-use crate::protocol::journal::record::Record;
-use crate::protocol::replica::recovery::Recovered;
-use crate::protocol::replica::{Replica, Settings};
-use crate::server::order::Waiter;
-use crate::server::supervisor::metrics_view::RoleMetrics;
-use crate::server::supervisor::stats_file::StatsFile;
-use crate::server::supervisor::systemd;
-use crate::stats::findings::Finding;
-use crate::stats::metrics::Ended;
-use crate::types::{Instance, LocalTime, Span};
+use crate::order::Waiter;
+use crate::supervisor::metrics_view::RoleMetrics;
+use crate::supervisor::stats_file::StatsFile;
+use crate::supervisor::systemd;
 
 /// A recovery that takes longer reports its progress, and then again at the second interval.
 const PROGRESS_AFTER: Span = Span::secs(1);

@@ -9,13 +9,14 @@ use std::error::Error;
 use std::io;
 use std::time::Duration;
 
+use ordain_engine::uring::UringError;
+use ordain_engine::worker::WorkerError;
+use ordain_os::clock;
+use ordain_os::net::SocketError;
+use ordain_types::{LocalTime, Span};
+
 use super::StartError;
 use super::instance_file::InstanceFileError;
-use crate::engine::clock;
-use crate::engine::net::SocketError;
-use crate::engine::uring::UringError;
-use crate::engine::worker::WorkerError;
-use crate::types::{LocalTime, Span};
 
 /// How long a starting server waits for a port that is in use. The kernel took up to 1.9 s to tear down an ended
 /// server's `io_uring`, on a host whose load was five times its number of processors.
@@ -38,7 +39,7 @@ fn is_managed() -> bool {
 }
 
 /// Whether the same start may succeed later, without a change to the server's configuration or permissions.
-pub(crate) fn is_transient(error: &StartError) -> bool {
+pub fn is_transient(error: &StartError) -> bool {
     match error {
         StartError::Room(error) => error.is_transient(),
         StartError::Path(error) => error.is_transient(),
@@ -58,7 +59,7 @@ pub(crate) fn is_transient(error: &StartError) -> bool {
 }
 
 /// Whether the system ran out of something, or a device failed.
-pub(crate) fn is_shortage(cause: &io::Error) -> bool {
+pub fn is_shortage(cause: &io::Error) -> bool {
     use libc::{
         EADDRINUSE, EAGAIN, EBUSY, EDQUOT, EINTR, EIO, EMFILE, ENFILE, ENOBUFS, ENOLCK, ENOMEM, ENOSPC, ESTALE,
     };
@@ -68,7 +69,7 @@ pub(crate) fn is_shortage(cause: &io::Error) -> bool {
 }
 
 /// Waits until a failed start that began at `since` has taken [`FAILED_START_MIN`], if a service manager will retry it.
-pub(crate) fn before_restart(since: LocalTime, is_stopped: &dyn Fn() -> bool) {
+pub fn before_restart(since: LocalTime, is_stopped: &dyn Fn() -> bool) {
     while is_managed() && clock::monotonic().since(since) < FAILED_START_MIN && !is_stopped() {
         std::thread::park_timeout(Duration::from_millis(50));
     }
@@ -115,8 +116,9 @@ pub(crate) fn with_retries<T>(
 
 #[cfg(test)]
 mod tests {
+    use ordain_stats::file::FileError;
+
     use super::*;
-    use crate::stats::file::FileError;
 
     #[test]
     fn shortages_pass_and_wrong_settings_and_permissions_last() {

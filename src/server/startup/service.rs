@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::{Gid, Uid, User, getegid, geteuid, getgrouplist, getgroups, setgroups, setresgid, setresuid};
+use ordain_stats::process::Life;
+use ordain_stats::read::Snapshot;
+use ordain_types::ServerId;
 
 use super::memory_check::kib;
-use crate::server::config::Config;
-use crate::stats::process::Life;
-use crate::stats::read::Snapshot;
-use crate::types::ServerId;
+use crate::config::Config;
 
 /// The user of the package's unit.
 const PACKAGED: &str = "ordain";

@@ -2,43 +2,44 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use ordain_clock::fault_injection::Hook;
+use ordain_engine::affinity::{cpus, is_set_apart};
+use ordain_engine::device::{DeviceClock, clock_of};
+use ordain_engine::path::Path;
+use ordain_engine::tx_timestamps::TxTimestampSocket;
+use ordain_engine::uring::UringConfig;
+use ordain_engine::worker::{Running, Waiting, WorkerConfig};
+use ordain_flow as flow;
+use ordain_keys::accepted::ClientKeys;
+use ordain_os::clock;
+use ordain_os::net::{Coalesce, Socket, SocketOptions};
+use ordain_os::route::Fragments;
+use ordain_protocol::failure_detector::timeout::{self, Missed};
+use ordain_protocol::ledger::DataLimits;
+use ordain_protocol::replica::mutations::Mutation;
+use ordain_protocol::replica::{Event, Insurance, Redundancy, Replica, Settings};
+use ordain_protocol::slow_servers::Policy;
+use ordain_stats::file::Owner;
+use ordain_stats::metrics;
+use ordain_types::{SERVERS_MAX, ServerId, Span};
+use ordain_wire::client::Refused;
+use ordain_wire::frame::IdShare;
+use ordain_wire::peer::Terms;
+use ordain_wire::{Features, Few, PAYLOAD_MAX, body_max};
+
 use super::instance_file::Remembered;
 use super::listen_addresses::{self, OwnAddress, with_port};
 use super::retry::with_retries;
 use super::{EVENTS, StartError};
-use crate::clock::fault_injection::Hook;
-use crate::engine::affinity::{cpus, is_set_apart};
-use crate::engine::clock;
-use crate::engine::device::{DeviceClock, clock_of};
-use crate::engine::net::{Coalesce, Socket, SocketOptions};
-use crate::engine::path::Path;
-use crate::engine::route::Fragments;
-use crate::engine::tx_timestamps::TxTimestampSocket;
-use crate::engine::uring::UringConfig;
-use crate::engine::worker::{Running, Waiting, WorkerConfig};
-use crate::flow;
-use crate::keys::accepted::ClientKeys;
-use crate::protocol::failure_detector::timeout::{self, Missed};
-use crate::protocol::ledger::DataLimits;
-use crate::protocol::replica::mutations::Mutation;
-use crate::protocol::replica::{Event, Insurance, Redundancy, Replica, Settings};
-use crate::protocol::slow_servers::Policy;
-use crate::server::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
-use crate::server::config::thread_map::{Map, Part, WorkerPlan};
-use crate::server::config::{Config, schema, shared};
-use crate::server::messages::{Outgoing, PageSlot, QuerySlot, Reply, RequestSlot};
-use crate::server::order::peer_resolver::{NOWHERE, PeerAddresses, PeerResolver, track_peers};
-use crate::server::order::{self, Waiter, queries};
-use crate::server::supervisor::stats_file::{self, Planned};
-use crate::server::time::rx_timestamps::{Device, Stamps};
-use crate::server::{ingress, time};
-use crate::stats::file::Owner;
-use crate::stats::metrics;
-use crate::types::{SERVERS_MAX, ServerId, Span};
-use crate::wire::client::Refused;
-use crate::wire::frame::IdShare;
-use crate::wire::peer::Terms;
-use crate::wire::{Features, Few, PAYLOAD_MAX, body_max};
+use crate::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
+use crate::config::thread_map::{Map, Part, WorkerPlan};
+use crate::config::{Config, schema, shared};
+use crate::messages::{Outgoing, PageSlot, QuerySlot, Reply, RequestSlot};
+use crate::order::peer_resolver::{NOWHERE, PeerAddresses, PeerResolver, track_peers};
+use crate::order::{self, Waiter, queries};
+use crate::supervisor::stats_file::{self, Planned};
+use crate::time::rx_timestamps::{Device, Stamps};
+use crate::{ingress, time};
 
 /// This value divided by `drift_ppm` is the time in which two oscillators drift apart by at most 12.5 us.
 const AGING: u64 = 12_500 * 1_000_000 / 2;
@@ -237,14 +238,14 @@ impl<'a> Plan<'a> {
             jump_ns: faults.jump,
         };
         let drift_ppm = u32::try_from(configured.drift_ppm).unwrap_or(u32::MAX);
-        let settings = crate::clock::Settings {
+        let settings = ordain_clock::Settings {
             me: self.id,
             servers,
             drift_ppm,
             interval: configured.interval.min(Span::new(AGING / u64::from(drift_ppm))),
             silence: SILENCE.max(Span::new(7 * self.config.settings().broadcast.beat.get())),
             limit: configured.trust_limit,
-            plant: crate::clock::mutations::Mutation::NONE,
+            plant: ordain_clock::mutations::Mutation::NONE,
         };
         let address = self.own[0].address;
         // With a choice of addresses, or a zone, each datagram names its source.
@@ -328,7 +329,7 @@ impl<'a> Plan<'a> {
             "id": self.id.id(),
             "servers": self.config.servers().len(),
             "version": env!("CARGO_PKG_VERSION"),
-            "wire": crate::wire::VERSION,
+            "wire": ordain_wire::VERSION,
             "config": self.config.path().display().to_string(),
             "host": self.config.server(self.id).host,
             "cores": stats_file::worker_labels(workers),

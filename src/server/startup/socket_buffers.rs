@@ -1,7 +1,7 @@
 //! Socket buffers smaller than asked for: what the kernel grants depends on limits that an operator can raise.
 use std::fmt;
 
-use crate::engine::net::{Granted, Socket};
+use ordain_os::net::{Granted, Socket};
 
 /// One warning, with its fix, for all of a server's sockets whose buffers are smaller than requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,21 +10,21 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use ordain_clock::Reason;
+use ordain_engine::worker::WorkerReport;
+use ordain_os::clock;
+use ordain_stats::backlogs::Lag;
+use ordain_stats::metrics::{NAME_WORDS, Order, State};
+use ordain_stats::outage::Outage;
+use ordain_stats::read::Share;
+use ordain_stats::warnings::{DISK_STALL, LIMITS, RETENTION_LEAST, retention_settings};
+use ordain_types::{Instance, LocalTime, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
 use tracing::{error, info, warn};
 
 use super::metrics_view::RoleMetrics;
 use super::stats_file::StatsFile;
 use super::{REPORT_EVERY, ids};
-use crate::clock::Reason;
-use crate::engine::clock;
-use crate::engine::worker::WorkerReport;
-use crate::server::startup::Assembly;
-use crate::stats::backlogs::Lag;
-use crate::stats::metrics::{NAME_WORDS, Order, State};
-use crate::stats::outage::Outage;
-use crate::stats::read::Share;
-use crate::stats::warnings::{DISK_STALL, LIMITS, RETENTION_LEAST, retention_settings};
-use crate::types::{Instance, LocalTime, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
+use crate::startup::Assembly;
 
 /// A peer is out of touch if this server has not heard it, or it has not heard this server, for this long.
 pub(super) const SILENCE: Span = Span::secs(1);
@@ -586,8 +586,9 @@ const fn fix(why: Refusal) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use ordain_stats::file::Owner;
+
     use super::*;
-    use crate::stats::file::Owner;
 
     #[test]
     fn lasting_condition_is_logged_once_at_start_and_end() {

@@ -5,21 +5,21 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use ordain_protocol::replica::{Apart, Event, SnapshotReason, Step, Waited};
+use ordain_stats::backlogs::{lacks_memory, size};
+use ordain_stats::findings::Finding;
+use ordain_stats::metrics::{CHANGEABLE, State};
+use ordain_types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
+use ordain_wire::PAYLOAD_MIN;
+use ordain_wire::peer::SettingsMismatch;
+use ordain_wire::ping::Slow;
 use tracing::{error, info, warn};
 
 use super::alarms::seconds;
 use super::stats_file::StatsFile;
 use super::{REPORT_EVERY, ids};
-use crate::protocol::replica::{Apart, Event, SnapshotReason, Step, Waited};
-use crate::server::config::as_written;
-use crate::server::startup::Assembly;
-use crate::stats::backlogs::{lacks_memory, size};
-use crate::stats::findings::Finding;
-use crate::stats::metrics::{CHANGEABLE, State};
-use crate::types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
-use crate::wire::PAYLOAD_MIN;
-use crate::wire::peer::SettingsMismatch;
-use crate::wire::ping::Slow;
+use crate::config::as_written;
+use crate::startup::Assembly;
 
 /// Maximum number of events of one kind logged in ten seconds.
 pub const ALIKE_MAX: u32 = 3;

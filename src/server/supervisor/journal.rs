@@ -5,21 +5,21 @@
 use std::path::PathBuf;
 use std::sync::mpsc::{self, Receiver};
 
+use ordain_journal as journal;
+use ordain_journal::thread::{Link, Monitor};
+use ordain_protocol::journal::Health;
+use ordain_stats::metrics::Order;
+use ordain_stats::outage::{FIX_DISK, FIX_JOURNAL, SLOW_SYNC};
+use ordain_types::{Instance, LocalTime, ServerId, ServerSet, Span};
 use tracing::info;
 
 use super::alarms::{Change, Lasting, SILENCE, seconds};
 use super::ids;
 use super::save::{Keeper, OnDisk};
 use super::stats_file::StatsFile;
-use crate::journal;
-use crate::journal::thread::{Link, Monitor};
-use crate::protocol::journal::Health;
-use crate::server::config::Config;
-use crate::server::order::journal::LastState;
-use crate::server::startup::recovery::Started;
-use crate::stats::metrics::Order;
-use crate::stats::outage::{FIX_DISK, FIX_JOURNAL, SLOW_SYNC};
-use crate::types::{Instance, LocalTime, ServerId, ServerSet, Span};
+use crate::config::Config;
+use crate::order::journal::LastState;
+use crate::startup::recovery::Started;
 
 /// After a pause of the whole process, the disk seems stalled for a moment.
 const STALL_GRACE: Span = Span::millis(200);
@@ -202,8 +202,9 @@ fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) ->
 
 #[cfg(test)]
 mod tests {
+    use ordain_stats::file::Owner;
+
     use super::*;
-    use crate::stats::file::Owner;
 
     #[test]
     fn the_room_to_save_grows_with_the_fullest_table() {

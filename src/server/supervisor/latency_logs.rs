@@ -13,7 +13,7 @@
 //! **Rotation.** A log that reaches half of `hist.disk` is renamed to `server-N.1.hlog`, replacing the previous one. A
 //! restarted server appends to the existing log and notes its start there. A log that somebody else renames, removes or
 //! truncates, as logrotate does, begins again under its name within a second.
-//! **Limits**: the resolution is 1/32 of the value, as in the stats file. **Not here**: the format ([`crate::hist`]).
+//! **Limits**: the resolution is 1/32 of the value, as in the stats file. **Not here**: the format ([`ordain_hist`]).
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -21,15 +21,15 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use hdrhistogram::Histogram;
+use ordain_hist::write::Writer;
+use ordain_os::clock;
+use ordain_stats::cells::{self, BUCKETS, VALUE_MAX, bucket_end};
+use ordain_stats::file::{is_at, is_full};
+use ordain_types::{LocalTime, Span};
 use tracing::{info, warn};
 
 use super::metrics_view::RoleMetrics;
-use crate::engine::clock;
-use crate::hist::write::Writer;
-use crate::server::startup::permissions;
-use crate::stats::cells::{self, BUCKETS, VALUE_MAX, bucket_end};
-use crate::stats::file::{is_at, is_full};
-use crate::types::{LocalTime, Span};
+use crate::startup::permissions;
 
 /// How long to wait before retrying after a failed write.
 const AGAIN: Span = Span::secs(10);
@@ -196,10 +196,11 @@ fn counted(metrics: &RoleMetrics, tag: &str) -> Vec<u64> {
 
 #[cfg(test)]
 mod tests {
+    use ordain_hist::series::Log;
+    use ordain_stats::file::Owner;
+
     use super::*;
-    use crate::hist::series::Log;
-    use crate::server::supervisor::stats_file;
-    use crate::stats::file::Owner;
+    use crate::supervisor::stats_file;
 
     const SECOND: Span = Span::secs(1);
 

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::stats::cells::{Counter, Kind};
-use crate::stats::file::View;
-use crate::stats::metrics::{Block, Ingress, Order};
+use ordain_stats::cells::{Counter, Kind};
+use ordain_stats::file::View;
+use ordain_stats::metrics::{Block, Ingress, Order};
 
 /// The metrics of all roles of a server.
 #[derive(Clone, Debug)]

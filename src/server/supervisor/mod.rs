@@ -22,7 +22,7 @@ pub mod metrics_view;
 pub mod prometheus;
 mod restore_files;
 mod save;
-pub(crate) mod sighup;
+pub mod sighup;
 pub mod stats_file;
 mod stats_writer;
 pub(super) mod systemd;
@@ -31,6 +31,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use ordain_engine::affinity::place;
+use ordain_engine::worker::{Running, WorkerReport};
+use ordain_os::clock;
+use ordain_stats::metrics::{Ended, State};
+use ordain_types::{Instance, LocalTime, ServerId, ServerSet, Span};
 use tracing::{error, info, warn};
 
 use self::alarms::{Alarms, Report};
@@ -41,11 +46,6 @@ use self::stats_file::StatsFile;
 use self::systemd::Manager;
 use super::order::ENDS_ORDER;
 use super::startup::Assembly;
-use crate::engine::affinity::place;
-use crate::engine::clock;
-use crate::engine::worker::{Running, WorkerReport};
-use crate::stats::metrics::{Ended, State};
-use crate::types::{Instance, LocalTime, ServerId, ServerSet, Span};
 
 /// How long a server may take to finish what it holds.
 pub const DRAIN_MAX: Span = Span::secs(5);

@@ -9,14 +9,13 @@
 //! **Limits**: [`CONNECTIONS_MAX`] connections at once, each for at most [`CONNECTION_MAX`] and with at most
 //! [`HEAD_MAX`] bytes of headers. **Not here**: the page's content ([`exposition`]).
 use std::convert::Infallible;
-use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -26,15 +25,14 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use nix::sys::socket::{self, Backlog};
+use ordain_os::clock;
+use ordain_stats::exposition;
+use ordain_stats::file::Owner;
+use ordain_stats::metrics::Scrapes;
+use ordain_stats::read::{InMemory, ReadError, Snapshot};
+use ordain_types::LocalTime;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
-
-use crate::engine::clock;
-use crate::stats::exposition;
-use crate::stats::file::Owner;
-use crate::stats::metrics::Scrapes;
-use crate::stats::read::{InMemory, ReadError, Snapshot};
-use crate::types::LocalTime;
 
 /// Maximum number of concurrent connections; a further one evicts an idle one.
 pub const CONNECTIONS_MAX: usize = 64;

@@ -6,10 +6,10 @@
 //! is frozen or the files cannot be written. Each repair, and each run of failures, is logged once.
 //! **Limits**: a file is missing for up to [`EVERY`]. **Not here**: the interval log, which is rotated on purpose
 //! (`latency_logs`).
+use ordain_types::{Instance, LocalTime, Span};
 use tracing::{error, warn};
 
-use crate::server::startup::Assembly;
-use crate::types::{Instance, LocalTime, Span};
+use crate::startup::Assembly;
 
 /// How often the files are checked.
 const EVERY: Span = Span::millis(500);

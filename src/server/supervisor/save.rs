@@ -9,22 +9,22 @@ use std::path::PathBuf;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
+use ordain_journal::thread::{Link, Monitor};
+use ordain_journal::{Dir, Lineage, Mark, Progress, Saved, Stopping, Vote};
+use ordain_os::clock;
+use ordain_protocol::journal::Health;
+use ordain_protocol::replica::{Answer, Event, Outbox, Refused, Replica, Sender, To};
+use ordain_protocol::requests::in_flight::RequestKey;
+use ordain_stats::metrics::Order;
+use ordain_types::{Epoch, Instance, Span};
 use tracing::{info, warn};
 
 use super::stats_file::StatsFile;
 use super::systemd;
-use crate::engine::clock;
-use crate::journal::thread::{Link, Monitor};
-use crate::journal::{Dir, Lineage, Mark, Progress, Saved, Stopping, Vote};
-use crate::protocol::journal::Health;
-use crate::protocol::replica::{Answer, Event, Outbox, Refused, Replica, Sender, To};
-use crate::protocol::requests::in_flight::RequestKey;
-use crate::server::order::Waiter;
-use crate::server::order::journal::LastState;
-use crate::server::startup::lineage_file::LineageFile;
-use crate::server::startup::recovery::Started;
-use crate::stats::metrics::Order;
-use crate::types::{Epoch, Instance, Span};
+use crate::order::Waiter;
+use crate::order::journal::LastState;
+use crate::startup::lineage_file::LineageFile;
+use crate::startup::recovery::Started;
 
 const SAVE_TIMEOUT: Span = Span::secs(30);
 const CLOSE_TIMEOUT: Span = Span::secs(5);

@@ -12,7 +12,7 @@ static COUNT: AtomicUsize = AtomicUsize::new(0);
 
 /// Catches SIGHUP from now on, also where it was ignored, as under `nohup`. Further calls do nothing.
 #[expect(unsafe_code, reason = "installing a signal handler")]
-pub(crate) fn catch() -> io::Result<()> {
+pub fn catch() -> io::Result<()> {
     static IS_CAUGHT: AtomicBool = AtomicBool::new(false);
     // Relaxed: only the main thread calls this.
     if !IS_CAUGHT.load(Ordering::Relaxed) {

@@ -10,24 +10,24 @@ use std::fs;
 use std::path::Path;
 use std::sync::Mutex;
 
+use ordain_engine::worker::{Running, WorkerReport, WorkerStats};
+use ordain_os::clock;
+use ordain_os::net::Drops;
+use ordain_protocol::replica::Step;
+use ordain_stats::commit::Commit;
+use ordain_stats::errors::{CHANGES, ErrorLog, Errors, PanicMessage};
+use ordain_stats::file::{BlockSlot, Builder, FileError, Mirror, Owner, Stats, View};
+use ordain_stats::file_name;
+use ordain_stats::metrics::{self, Ended, State};
+use ordain_stats::read::InMemory;
+use ordain_stats::recent::{Recent, put};
+use ordain_types::{Epoch, LocalTime, SERVERS_MAX, Span, Timestamp};
 use serde_json::{Value, json};
 use tracing::{error, warn};
 
 use super::latency_logs::LatencyLogs;
 use super::metrics_view::RoleMetrics;
 use super::stats_writer::{Files, StatsWriter};
-use crate::engine::clock;
-use crate::engine::net::Drops;
-use crate::engine::worker::{Running, WorkerReport, WorkerStats};
-use crate::protocol::replica::Step;
-use crate::stats::commit::Commit;
-use crate::stats::errors::{CHANGES, ErrorLog, Errors, PanicMessage};
-use crate::stats::file::{BlockSlot, Builder, FileError, Mirror, Owner, Stats, View};
-use crate::stats::file_name;
-use crate::stats::metrics::{self, Ended, State};
-use crate::stats::read::InMemory;
-use crate::stats::recent::{Recent, put};
-use crate::types::{Epoch, LocalTime, SERVERS_MAX, Span, Timestamp};
 
 const RATES_EVERY: Span = Span::secs(1);
 
@@ -375,8 +375,9 @@ pub(crate) fn worker_labels(workers: &[Running]) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use ordain_stats::read::Snapshot;
+
     use super::*;
-    use crate::stats::read::Snapshot;
 
     /// Rates cover whole seconds. A panic leaves the latest metrics and its reason in the file.
     #[test]
@@ -441,7 +442,7 @@ mod tests {
         blocks.file.detach();
         blocks.order.order_ns.record_n(50_000, 7);
         blocks.file.ended(Ended::Drained, &views(&blocks.order, &blocks.ingresses));
-        let log = crate::hist::series::Log::read(&dir.path().join("server-2.hlog")).unwrap();
+        let log = ordain_hist::series::Log::read(&dir.path().join("server-2.hlog")).unwrap();
         assert_eq!(log.series[0].points[0].count, 7);
     }
 

@@ -11,13 +11,13 @@ use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use ordain_os::clock;
+use ordain_stats::errors::ErrorLog;
+use ordain_stats::file::{Mirror, View};
+use ordain_stats::metrics::Supervisor;
 use tracing::warn;
 
 use super::latency_logs::LatencyLogs;
-use crate::engine::clock;
-use crate::stats::errors::ErrorLog;
-use crate::stats::file::{Mirror, View};
-use crate::stats::metrics::Supervisor;
 
 const JOBS_MAX: usize = 256;
 /// Periodic jobs are skipped while this many wait, because the next one makes up for them.

@@ -5,20 +5,20 @@
 //! thread touches no file.
 //! **Invariants**: the watchdog is fed, and the start timeout extended, only if the `order` role has completed a turn
 //! since the last time. A timer alone never feeds it. A server without load or majority still takes turns.
-//! **Limits**: `order` takes a turn at least every [`crate::server::order::TURN_EVERY`], so `WatchdogSec=` must be at
+//! **Limits**: `order` takes a turn at least every [`crate::order::TURN_EVERY`], so `WatchdogSec=` must be at
 //! least a second.
 //! **Not here**: what the log says (`event_log`, `alarms`).
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ordain_stats::metrics::State;
+use ordain_stats::outage::Outage;
+use ordain_types::{Instance, LocalTime, Span};
 use sd_notify::NotifyState;
 use tracing::warn;
 
 use super::metrics_view::RoleMetrics;
-use crate::stats::metrics::State;
-use crate::stats::outage::Outage;
-use crate::types::{Instance, LocalTime, Span};
 
 /// The length of each extension of the start timeout, and the interval between extensions.
 const EXTEND_BY: Duration = Duration::from_secs(30);

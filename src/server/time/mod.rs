@@ -14,25 +14,26 @@ pub mod rx_timestamps;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{Ordering, fence};
 
+use ordain_clock::fault_injection::Hook;
+use ordain_clock::line::Line;
+use ordain_clock::machine::{self, Clock, Now as ClockNow, Role};
+use ordain_engine::tx_timestamps::TxTimestampSocket;
+use ordain_engine::worker::Now as EngineNow;
+use ordain_os::clock;
+use ordain_protocol::replica::Sender;
+use ordain_protocol::transport::anti_replay::Marker;
+use ordain_stats::file::Owner;
+use ordain_stats::metrics;
+use ordain_types::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
+use ordain_wire::anti_replay::Postmark;
+use ordain_wire::auth::PeerKey;
+use ordain_wire::clock::{ClockMessage, DelayRequest, FollowUp};
+use ordain_wire::envelope::{PeerMac, seal_marked};
+use ordain_wire::peer::{PeerMessage, messages};
+use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PeerEnvelope};
+
 use self::rx_timestamps::{ReceiveStamps, Stamps};
 use super::order::peer_resolver::NOWHERE;
-use crate::clock::fault_injection::Hook;
-use crate::clock::line::Line;
-use crate::clock::machine::{self, Clock, Now as ClockNow, Role};
-use crate::engine::clock;
-use crate::engine::tx_timestamps::TxTimestampSocket;
-use crate::engine::worker::Now as EngineNow;
-use crate::protocol::replica::Sender;
-use crate::protocol::transport::anti_replay::Marker;
-use crate::stats::file::Owner;
-use crate::stats::metrics;
-use crate::types::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
-use crate::wire::anti_replay::Postmark;
-use crate::wire::auth::PeerKey;
-use crate::wire::clock::{ClockMessage, DelayRequest, FollowUp};
-use crate::wire::envelope::{PeerMac, seal_marked};
-use crate::wire::peer::{PeerMessage, messages};
-use crate::wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PeerEnvelope};
 
 /// How long the [`ClockView`] stays valid after an update. An idle server sleeps as long.
 const SHOWN_FOR: Span = Span::millis(20);

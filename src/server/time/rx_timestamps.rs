@@ -10,11 +10,10 @@
 //! widen the error bound.
 //! **Not here**: using the readings (`time`), reading the clocks (`engine`).
 
-use crate::clock::other_clocks::ForeignClock;
-use crate::engine::clock;
-use crate::engine::device::DeviceClock;
-use crate::types::macros::enum_with_text;
-use crate::types::{Look, Reading, Span, Timestamp};
+use ordain_clock::other_clocks::ForeignClock;
+use ordain_engine::device::DeviceClock;
+use ordain_os::clock;
+use ordain_types::{Look, Reading, Span, Timestamp, enum_with_text};
 
 /// The other clocks are sampled at this interval, and whenever one of their stamps must be exact.
 const SAMPLE_EVERY: Span = Span::millis(5);

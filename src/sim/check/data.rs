@@ -1,13 +1,14 @@
 //! Checks data and backlogs (I14, I15): what is ordered is what a client sent, and readers get exactly that.
 //!
 //! A server may lag, so it is compared with the reference ledger as that was at the server's position.
+use ordain_protocol::ledger::{Ledger, PAGE_RECORDS_MAX};
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Principal};
+use ordain_wire::records::{Lookup, Page};
+use ordain_wire::transaction::TransactionView;
+
 use super::{Broken, Checks, Stamped, index};
-use crate::protocol::ledger::{Ledger, PAGE_RECORDS_MAX};
-use crate::sim::client::SimulatedClients;
-use crate::sim::model::data::{Data, change_of, is_command};
-use crate::types::{NodeId, OrderNo, ParticipantSeq, Principal};
-use crate::wire::records::{Lookup, Page};
-use crate::wire::transaction::TransactionView;
+use crate::client::SimulatedClients;
+use crate::model::data::{Data, change_of, is_command};
 
 impl Stamped {
     /// I14: an entry holds a request or a change that some client has sent, unaltered.

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use super::Broken;
-use crate::sim::client::SimulatedClients;
-use crate::sim::outbox::StepOutput;
+use crate::client::SimulatedClients;
+use crate::outbox::StepOutput;
 
 /// The latest number of each transaction.
 #[derive(Debug, Default)]

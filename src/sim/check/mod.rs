@@ -9,11 +9,11 @@
 //! data and backlogs (`data`), the reference ledger (`model`).
 use std::collections::BTreeMap;
 
-use crate::protocol::configuration::Configuration;
-use crate::protocol::ledger::Limits;
-use crate::protocol::replica::{Event, Replica, SnapshotReason, To};
-use crate::types::{Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, TxId};
-use crate::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since};
+use ordain_protocol::configuration::Configuration;
+use ordain_protocol::ledger::Limits;
+use ordain_protocol::replica::{Event, Replica, SnapshotReason, To};
+use ordain_types::{Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, TxId};
+use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since};
 
 use self::provisional::Given;
 use super::client::SimulatedClients;
@@ -466,7 +466,7 @@ impl Checks {
                     let key = (entry.principal.get(), entry.session, entry.request.get());
                     self.has_stamped_data |= !data.is_empty() || is_command(&key);
                     row.entries.push(Stamped {
-                        leaves: crate::wire::frame::id_share(frame.bytes()).byte(),
+                        leaves: ordain_wire::frame::id_share(frame.bytes()).byte(),
                         since,
                         ts,
                         frame: s.get(),

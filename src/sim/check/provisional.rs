@@ -4,15 +4,16 @@
 //! delivers the entry. In that step, the server must confirm or correct it.
 //! **Invariants**: a request gets at most one provisional answer, across all servers and incarnations.
 //! **Not here**: certain answers (`replies`), what a client does meanwhile (`client`).
+use ordain_protocol::replica::Standing;
+use ordain_protocol::requests::in_flight::RequestKey;
+use ordain_types::Incarnation;
+
 use super::replies::plain;
 use super::{Broken, Checks};
-use crate::protocol::replica::Standing;
-use crate::protocol::requests::in_flight::RequestKey;
-use crate::sim::client::{Done, SimulatedClients};
-use crate::sim::model::Key;
-use crate::sim::outbox::{Answered, StepOutput};
-use crate::sim::{STANDS, Tally};
-use crate::types::Incarnation;
+use crate::client::{Done, SimulatedClients};
+use crate::model::Key;
+use crate::outbox::{Answered, StepOutput};
+use crate::{STANDS, Tally};
 
 /// A provisional answer that was given.
 #[derive(Debug)]

@@ -1,8 +1,9 @@
 //! Checks I13: a journal yields every vote that has left its server.
 
+use ordain_protocol::replica::Replica;
+use ordain_types::{Epoch, SERVERS_MAX};
+
 use super::{Broken, Checks};
-use crate::protocol::replica::Replica;
-use crate::types::{Epoch, SERVERS_MAX};
 
 /// The votes that have left the processes of one server since it last lost its state.
 #[derive(Clone, Copy, Debug, Default)]

@@ -3,13 +3,14 @@
 //! **Why.** Servers that agree with each other may still answer wrongly: an answer of another request, a history one
 //! record short, a final refusal of what is then numbered.
 //! **Not here**: real-time order, which is asserted where numbers are given (`check`).
+use ordain_protocol::replica::{Refused, Standing};
+use ordain_protocol::requests::in_flight::RequestKey;
+use ordain_types::{Cause, Refusal};
+
 use super::{Broken, Checks};
-use crate::protocol::replica::{Refused, Standing};
-use crate::protocol::requests::in_flight::RequestKey;
-use crate::sim::client::SimulatedClients;
-use crate::sim::model::Key;
-use crate::sim::outbox::{Answered, StepOutput};
-use crate::types::{Cause, Refusal};
+use crate::client::SimulatedClients;
+use crate::model::Key;
+use crate::outbox::{Answered, StepOutput};
 
 /// Converts a request key to the reference ledger's form.
 pub(crate) fn plain(key: &RequestKey) -> Key {

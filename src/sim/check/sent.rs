@@ -1,10 +1,11 @@
 //! Checks what a server sends to its peers: frames, promises, acknowledgements and votes (I2, I4, I8, I9).
+use ordain_types::{FrameNo, ROWS_MAX, SERVERS_MAX, StreamId, Timestamp};
+use ordain_wire::header::Header;
+use ordain_wire::path::PathMessage;
+use ordain_wire::peer::{PeerMessage, Report, messages};
+
 use super::{Broken, Checks, index};
-use crate::sim::outbox::StepOutput;
-use crate::types::{FrameNo, ROWS_MAX, SERVERS_MAX, StreamId, Timestamp};
-use crate::wire::header::Header;
-use crate::wire::path::PathMessage;
-use crate::wire::peer::{PeerMessage, Report, messages};
+use crate::outbox::StepOutput;
 
 impl Checks {
     /// Checks the datagrams of a step. A datagram that left in fragments is also checked whole, since its receiver acts

@@ -3,9 +3,10 @@
 //! A backlog here is only a position in its participant's sequence: the model never drops a transaction.
 use std::collections::BTreeMap;
 
+use ordain_types::{ParticipantSeq, SERVERS_MAX, TxId};
+use ordain_wire::command::Change;
+
 use super::{Body, Key, Model};
-use crate::types::{ParticipantSeq, SERVERS_MAX, TxId};
-use crate::wire::command::Change;
 
 const CELL: u64 = 64;
 const QUOTA_MIN: u64 = 16 << 10;
@@ -101,6 +102,7 @@ impl Model {
             Some((id, Change::Add { quota, seen })) => self.add(id, quota.next_multiple_of(CELL), seen),
             Some((id, Change::Remove { seen })) => self.remove(id, seen),
             Some((id, Change::Ack { seq })) => self.ack(id, key.0, seq.get()),
+            Some((_, other)) => panic!("the model lacks {other:?}"),
             None => {}
         }
     }

@@ -8,10 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use ordain_protocol::ledger::{Entry, Limits};
+use ordain_types::{Cause, Refusal, SessionId, Timestamp, TxId, WINDOW};
+
 use self::data::Data;
 use super::Tally;
-use crate::protocol::ledger::{Entry, Limits};
-use crate::types::{Cause, Refusal, SessionId, Timestamp, TxId, WINDOW};
 
 pub(super) mod data;
 

@@ -1,17 +1,17 @@
 //! Scenarios of data and of registered participants (R-DATA, R-BACKLOG).
+use ordain_protocol::ledger::{DataLimits, Ledger};
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::replica::{Event, Replica};
+use ordain_types::{Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Span};
+use ordain_wire::Features;
+use ordain_wire::command::{Change, Declined, QUOTA_MIN};
+use ordain_wire::peer::PeerMessage;
+use ordain_wire::records::Lookup;
+use ordain_wire::snapshot::{Row, rows};
+use ordain_wire::transaction::TransactionView;
+
 use super::durable::{all, among, ask, is_answered};
-use crate::protocol::ledger::{DataLimits, Ledger};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Event, Replica};
-use crate::sim::script::{A, B, C, Datagram, Sim};
-use crate::types::{Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Span};
-use crate::wire::Features;
-use crate::wire::command::QUOTA_MIN;
-use crate::wire::command::{Change, Declined};
-use crate::wire::peer::PeerMessage;
-use crate::wire::records::Lookup;
-use crate::wire::snapshot::{Row, rows};
-use crate::wire::transaction::TransactionView;
+use crate::script::{A, B, C, Datagram, Sim};
 
 /// The participant that every request of a script names.
 pub(super) const ID: NodeId = NodeId::new(1);

@@ -1,15 +1,16 @@
 //! Scenarios of hosts with different memory, and of what members know (R-LIMITS, R-PROFILE, R-MEMORY, R-BARRIER).
+use ordain_protocol::journal::Options;
+use ordain_protocol::ledger::DataLimits;
+use ordain_protocol::replica::Event;
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::replica::recovery::RecoveryError;
+use ordain_types::{Cause, DATA_MAX, Refusal, Span};
+use ordain_wire::Features;
+use ordain_wire::command::{Change, Declined};
+
 use super::data::{ID, change, send};
 use super::durable::{IMPATIENT, all, among, heal, order, try_order};
-use crate::protocol::journal::Options;
-use crate::protocol::ledger::DataLimits;
-use crate::protocol::replica::Event;
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::recovery::RecoveryError;
-use crate::sim::script::{A, B, C, Sim};
-use crate::types::{Cause, DATA_MAX, Refusal, Span};
-use crate::wire::Features;
-use crate::wire::command::{Change, Declined};
+use crate::script::{A, B, C, Sim};
 
 const SMALL: DataLimits = DataLimits::new(4 << 10, 32 << 10);
 const LARGE: DataLimits = DataLimits::new(64 << 10, 256 << 10);

@@ -1,13 +1,14 @@
 //! What the scenarios with journals share: clusters, links, and a client that retries.
 use std::collections::BTreeSet;
 
-use crate::protocol::journal::{Health, Options};
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::recovery::RecoveryError;
-use crate::sim::script::{Datagram, Sim};
-use crate::types::{LocalTime, OrderNo, Span, TxId};
-use crate::wire::peer::PeerMessage;
+use ordain_protocol::journal::{Health, Options};
+use ordain_protocol::replica::Replica;
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::replica::recovery::RecoveryError;
+use ordain_types::{LocalTime, OrderNo, Span, TxId};
+use ordain_wire::peer::PeerMessage;
+
+use crate::script::{Datagram, Sim};
 
 /// No checkpoint but the first, and a bare majority waits for ever.
 pub(super) const ON: Options = Options { is_on: true, checkpoint_bytes: 1 << 20, patience: None };

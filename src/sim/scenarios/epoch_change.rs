@@ -1,10 +1,11 @@
 //! Scenarios of a change of epoch.
-use crate::protocol::configuration::{Configuration, Row};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::sim::script::{A, B, C, Sim};
-use crate::types::{Epoch, Span};
-use crate::wire::config::CONFIG_LEN_MAX;
-use crate::wire::peer::Accept;
+use ordain_protocol::configuration::{Configuration, Row};
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_types::{Epoch, Span};
+use ordain_wire::config::CONFIG_LEN_MAX;
+use ordain_wire::peer::Accept;
+
+use crate::script::{A, B, C, Sim};
 
 /// S13. A stamps a, which all get, and b, which nobody gets before A is closed; then b comes to C after all.
 fn s13(removed: Option<RemovedRule>) -> u64 {

@@ -1,16 +1,17 @@
 //! Scenarios of heirs: in whose name they vote, whose votes suffice, and how they catch up with each other.
 use std::cell::Cell;
 
+use ordain_protocol::epoch_change::CHAIN;
+use ordain_protocol::journal::{Health, Options};
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::replica::{Event, Replica};
+use ordain_types::{Epoch, LocalTime, Span};
+use ordain_wire::Features;
+
 use super::durable::{
     IMPATIENT, LONG, ON, all, among, answers, ask, cluster, heal, health, is_accept, order, order_all, try_order,
 };
-use crate::protocol::epoch_change::CHAIN;
-use crate::protocol::journal::{Health, Options};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Event, Replica};
-use crate::sim::script::{A, B, C, D, Datagram, E, Sim};
-use crate::types::{Epoch, LocalTime, Span};
-use crate::wire::Features;
+use crate::script::{A, B, C, D, Datagram, E, Sim};
 
 /// S91. B and C decide A's request 1, and A restarts from a journal without that frame.
 fn s91(removed: Option<RemovedRule>) -> Vec<(u32, u64)> {
@@ -144,7 +145,7 @@ fn s120_an_heir_that_lacks_what_it_acknowledged_is_never_trusted() {
 #[test]
 fn s120_catching_up_does_not_make_up_for_the_loss() {
     let mut sim = s120(0, None);
-    sim.run(LONG, |datagram| !datagram.has(|message| matches!(message, crate::wire::peer::PeerMessage::SetBack(_))));
+    sim.run(LONG, |datagram| !datagram.has(|message| matches!(message, ordain_wire::peer::PeerMessage::SetBack(_))));
     assert_eq!(sim.replicas[B].streams()[A].len(), sim.replicas[A].streams()[A].len());
     sim.reboot(B);
     assert_eq!(try_order(&mut sim, A, 3, Span::secs(3), all), None);

@@ -1,10 +1,11 @@
 //! Scenarios of retries that come late, and of first attempts that come last (R-ONCE).
-use crate::protocol::ledger::Limits;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::sim::script::{A, B, C, Datagram, LIMITS, Sim};
-use crate::types::{OrderNo, Refusal, Span, TxId};
-use crate::wire::Features;
+use ordain_protocol::ledger::Limits;
+use ordain_protocol::replica::Replica;
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_types::{OrderNo, Refusal, Span, TxId};
+use ordain_wire::Features;
+
+use crate::script::{A, B, C, Datagram, LIMITS, Sim};
 
 const FEW: Limits = Limits { retain_entries: 8, ..LIMITS };
 /// Records go for their participants long before their ids do.

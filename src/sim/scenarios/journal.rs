@@ -1,19 +1,20 @@
 //! Scenarios of the journal: what waits for a sync, what a checkpoint holds, and disks that are slow, frozen or broken.
+use ordain_protocol::epoch_change::CHAIN;
+use ordain_protocol::journal::record::Kind;
+use ordain_protocol::journal::{Health, Options};
+use ordain_protocol::ledger::Limits;
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::replica::recovery::RecoveryError;
+use ordain_protocol::replica::{Insurance, Replica};
+use ordain_types::{Epoch, LocalTime, Span};
+use ordain_wire::Features;
+use ordain_wire::peer::PeerMessage;
+
 use super::durable::{
     IMPATIENT, LONG, ON, all, among, answers, ask, cluster, heal, health, is_accept, is_answered, order, order_all,
     recover_each_prefix, try_order,
 };
-use crate::protocol::epoch_change::CHAIN;
-use crate::protocol::journal::record::Kind;
-use crate::protocol::journal::{Health, Options};
-use crate::protocol::ledger::Limits;
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::recovery::RecoveryError;
-use crate::protocol::replica::{Insurance, Replica};
-use crate::sim::script::{A, B, C, Datagram, LIMITS, Sim};
-use crate::types::{Epoch, LocalTime, Span};
-use crate::wire::Features;
-use crate::wire::peer::PeerMessage;
+use crate::script::{A, B, C, Datagram, LIMITS, Sim};
 
 /// Long enough for a few syncs and retransmissions, and too short for a suspicion.
 const MOMENT: Span = Span::millis(8);

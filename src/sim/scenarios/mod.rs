@@ -19,11 +19,12 @@ mod slow_disks;
 
 use std::collections::BTreeSet;
 
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_types::{Epoch, FrameNo, Incarnation, Timestamp};
+use ordain_wire::header::{Header, OwnPart};
+use ordain_wire::peer::{PeerMessage, messages};
+
 use super::script::{A, B, C, Sim};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::{Epoch, FrameNo, Incarnation, Timestamp};
-use crate::wire::header::{Header, OwnPart};
-use crate::wire::peer::{PeerMessage, messages};
 
 /// Asserts that all three servers end up having delivered `expected`.
 fn all_delivered(sim: &mut Sim, expected: &str) {
@@ -260,7 +261,7 @@ fn s29_applied_to_the_open_stream_it_delivers_too_early() {
 /// of B.
 fn foreign_acknowledgements(removed: Option<RemovedRule>) -> Sim {
     let mut sim = s2(removed);
-    let mut acks = crate::wire::Few::new();
+    let mut acks = ordain_wire::Few::new();
     for held in [0, 0, 1] {
         acks.push(FrameNo::new(held)).unwrap();
     }

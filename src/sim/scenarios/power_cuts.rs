@@ -1,13 +1,14 @@
 //! Scenarios in which all servers stop at once: by a power cut with the journal on, or cleanly with it off.
+use ordain_protocol::journal::Options;
+use ordain_protocol::ledger::Limits;
+use ordain_protocol::replica::Replica;
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::replica::recovery::RecoveryError;
+use ordain_types::{OrderNo, Span};
+use ordain_wire::peer::PeerMessage;
+
 use super::durable::{IMPATIENT, LONG, ON, all, answers, ask, cluster, heal, order, order_all, try_order};
-use crate::protocol::journal::Options;
-use crate::protocol::ledger::Limits;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::recovery::RecoveryError;
-use crate::sim::script::{A, B, C, D, Datagram, E, LIMITS, Sim};
-use crate::types::{OrderNo, Span};
-use crate::wire::peer::PeerMessage;
+use crate::script::{A, B, C, D, Datagram, E, LIMITS, Sim};
 
 const OFF: Options = Options { is_on: false, ..ON };
 

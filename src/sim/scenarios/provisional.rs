@@ -1,7 +1,8 @@
 //! S31: answers at the deadline (R-PROVISIONAL), and what becomes of them (R-CONFIRM).
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::sim::script::{A, B, C, End, Sim};
-use crate::types::Span;
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_types::Span;
+
+use crate::script::{A, B, C, End, Sim};
 
 /// D of these scripts.
 const D: Span = Span::micros(100);

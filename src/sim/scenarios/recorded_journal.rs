@@ -8,16 +8,18 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use ordain_journal::{Dir, Journal};
+use ordain_protocol::journal::Options;
+use ordain_protocol::journal::record::{Kind, Record};
+use ordain_protocol::ledger::DataLimits;
+use ordain_types::{OrderNo, ServerId};
+
 use super::data::{ID, read};
-use crate::journal::{Dir, Journal};
-use crate::protocol::journal::Options;
-use crate::protocol::journal::record::{Kind, Record};
-use crate::protocol::ledger::DataLimits;
-use crate::sim::script::{A, Sim};
-use crate::types::{OrderNo, ServerId};
+use crate::script::{A, Sim};
 
 fn open(name: &str) -> Journal<Dir> {
-    let (dir, _) = Dir::open_read_only(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases").join(name)).unwrap();
+    let (dir, _) =
+        Dir::open_read_only(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/cases").join(name)).unwrap();
     Journal::open(dir, ServerId::default(), |_, _| {}).unwrap()
 }
 

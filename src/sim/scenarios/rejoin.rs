@@ -1,10 +1,11 @@
 //! Scenarios of restarts, snapshots and promotions.
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::replica::{Event, Replica, SnapshotReason};
+use ordain_types::{Epoch, FrameNo, Span};
+use ordain_wire::peer::PeerMessage;
+
 use super::all_delivered;
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Event, Replica, SnapshotReason};
-use crate::sim::script::{A, B, C, D, Datagram, E, Sim};
-use crate::types::{Epoch, FrameNo, Span};
-use crate::wire::peer::PeerMessage;
+use crate::script::{A, B, C, D, Datagram, E, Sim};
 
 /// A restarted server remembers nothing: without a failure detector nobody closes its old stream, so it stays a
 /// learner, misorders nothing, and nothing new is ordered.
@@ -415,7 +416,7 @@ fn s54_restored_server_is_another_incarnation_and_rejoins() {
     sim.ask(A, 'a', 1);
     sim.pass_all();
     let before = sim.replicas[A].sender().incarnation;
-    sim.replicas[A].restored(None, 99, &mut crate::sim::outbox::StepOutput::default());
+    sim.replicas[A].restored(None, 99, &mut crate::outbox::StepOutput::default());
     sim.turn(A);
     assert!(!sim.replicas[A].is_lost() && sim.replicas[A].sender().incarnation != before);
     sim.settle();

@@ -1,10 +1,11 @@
 //! Scenarios of settings that are changed on one server after the other.
-use crate::protocol::ledger::Limits;
-use crate::protocol::replica::{Apart, Event, Replica, SnapshotReason};
-use crate::sim::script::{A, B, C, LIMITS, Sim};
-use crate::types::{OrderNo, Span};
-use crate::wire::Features;
-use crate::wire::frame::IdShare;
+use ordain_protocol::ledger::Limits;
+use ordain_protocol::replica::{Apart, Event, Replica, SnapshotReason};
+use ordain_types::{OrderNo, Span};
+use ordain_wire::Features;
+use ordain_wire::frame::IdShare;
+
+use crate::script::{A, B, C, LIMITS, Sim};
 
 const WIDER: Limits = Limits { retain_entries: 200, sessions: 20, participants: 40, ..LIMITS };
 

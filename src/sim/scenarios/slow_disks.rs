@@ -1,10 +1,11 @@
 //! Disks whose syncs take up to many seconds (S130, S131).
+use ordain_protocol::journal::Health;
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_types::{LocalTime, ServerSet, Span};
+use ordain_wire::Features;
+
 use super::durable::{IMPATIENT, LONG, ON, all, ask, cluster, health, is_answered, order_all};
-use crate::protocol::journal::Health;
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::sim::script::{A, B, C, Sim};
-use crate::types::{LocalTime, ServerSet, Span};
-use crate::wire::Features;
+use crate::script::{A, B, C, Sim};
 
 /// A cluster that has ordered request 1, and whose disks then turn slow.
 fn slowed(syncs_ms: &[u64], removed: Option<RemovedRule>) -> Sim {

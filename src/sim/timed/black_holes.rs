@@ -1,8 +1,9 @@
 //! S52: links that silently drop every datagram above a length.
+use ordain_protocol::replica::Event;
+use ordain_types::{ServerId, Span};
+
 use super::{MS, Timed, US};
-use crate::protocol::replica::Event;
-use crate::sim::script::{A, B, C, Sim};
-use crate::types::{ServerId, Span};
+use crate::script::{A, B, C, Sim};
 
 /// Requests of one turn: their frame is longer than [`CARRIES`], and so is its datagram.
 const TOGETHER: usize = 14;

@@ -1,11 +1,12 @@
 //! Delayed acknowledgements (R-QUIET): what they save, and that nobody pays for it. Most tests play one schedule with
 //! the rule and without it.
+use ordain_protocol::replica::{Answer, Event, Outbox, Refused, Replica, Sender, Stamps, To};
+use ordain_protocol::requests::in_flight::RequestKey;
+use ordain_types::Span;
+use ordain_wire::Features;
+
 use super::{MS, Timed, US};
-use crate::protocol::replica::{Answer, Event, Outbox, Refused, Replica, Sender, Stamps, To};
-use crate::protocol::requests::in_flight::RequestKey;
-use crate::sim::script::{A, B, C, Sim};
-use crate::types::Span;
-use crate::wire::Features;
+use crate::script::{A, B, C, Sim};
 
 const WAY: u64 = 50 * US;
 

@@ -1,10 +1,11 @@
 //! Servers that are far apart, with the default timeouts.
+use ordain_protocol::ledger::Limits;
+use ordain_protocol::replica::{Insurance, Replica};
+use ordain_types::Span;
+use ordain_wire::Features;
+
 use super::{MS, Timed, US};
-use crate::protocol::ledger::Limits;
-use crate::protocol::replica::{Insurance, Replica};
-use crate::sim::script::{A, B, C, LIMITS, Sim};
-use crate::types::Span;
-use crate::wire::Features;
+use crate::script::{A, B, C, LIMITS, Sim};
 
 impl Timed {
     /// A cluster that has formed over links with these round trips, by sender and receiver.

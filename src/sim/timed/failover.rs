@@ -1,9 +1,10 @@
 //! Tests how long the other servers are delayed when a server dies, is unreachable or has a wrong clock.
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::replica::{Event, Insurance, Replica};
+use ordain_types::Refusal;
+
 use super::{MS, Timed, US};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Event, Insurance, Replica};
-use crate::sim::script::{A, B, C, D, E, Sim};
-use crate::types::Refusal;
+use crate::script::{A, B, C, D, E, Sim};
 
 /// The one-way delay of all links.
 pub(super) const WAY: u64 = 25 * US;
@@ -391,7 +392,7 @@ fn s44_a_server_that_hears_a_later_epoch_before_its_votes_waits_for_no_heartbeat
 /// first is back, because A alone could promote nobody, and then stops too. Both rejoin, and the order is preserved.
 #[test]
 fn of_two_that_leave_at_once_the_second_stays_until_the_first_is_back() {
-    use crate::protocol::epoch_change::Stays;
+    use ordain_protocol::epoch_change::Stays;
     let mut timed = Timed::settled(3, None);
     let stays = |timed: &Timed, server: usize| timed.sim.replicas[server].stays(timed.sim.at(server));
     [B, C].into_iter().for_each(|server| timed.sim.replicas[server].drain());
@@ -416,7 +417,7 @@ fn of_two_that_leave_at_once_the_second_stays_until_the_first_is_back() {
 /// order nor promote, so A stays until C is back.
 #[test]
 fn one_that_leaves_just_after_another_died_stays_until_that_one_is_back() {
-    use crate::protocol::epoch_change::Stays;
+    use ordain_protocol::epoch_change::Stays;
     let mut timed = Timed::settled(3, None);
     let stays = |timed: &Timed| timed.sim.replicas[A].stays(timed.sim.at(A));
     timed.lose(C);
@@ -439,7 +440,7 @@ fn one_that_leaves_just_after_another_died_stays_until_that_one_is_back() {
 
 #[test]
 fn an_exclusion_is_reported_with_its_own_wait_and_not_with_an_earlier_one() {
-    let (mut timed, long) = (Timed::settled(3, None), crate::types::Span::millis(500));
+    let (mut timed, long) = (Timed::settled(3, None), ordain_types::Span::millis(500));
     timed.cut(A, C);
     timed.load(&[B], MS, 200 * MS);
     assert!(timed.sim.replicas[A].counters().suspicions > 0 && timed.sim.epoch(A) == 0);

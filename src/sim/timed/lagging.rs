@@ -1,11 +1,12 @@
 //! A crash while other servers are alive, but far behind or in their back-off.
+use ordain_protocol::epoch_change::CHAIN;
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_types::Span;
+use ordain_wire::peer::PeerMessage;
+
 use super::failover::{ROUND_TRIP, WAY};
 use super::{MS, Timed, US};
-use crate::protocol::epoch_change::CHAIN;
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::sim::script::{A, B, C, D, Datagram, E};
-use crate::types::Span;
-use crate::wire::peer::PeerMessage;
+use crate::script::{A, B, C, D, Datagram, E};
 
 impl Timed {
     /// Restores the links between these servers.

@@ -2,9 +2,10 @@
 //! its link's delay or never, and servers are called when they asked to be.
 use std::collections::BTreeMap;
 
+use ordain_protocol::replica::{Insurance, Replica};
+use ordain_types::{Span, TxId};
+
 use super::script::{A, B, C, Datagram, End, Sim};
-use crate::protocol::replica::{Insurance, Replica};
-use crate::types::{Span, TxId};
 
 mod black_holes;
 mod delayed_acks;
@@ -92,7 +93,7 @@ impl Timed {
         for datagram in std::mem::take(&mut self.sim.queue) {
             self.sent += 1;
             let Some(delay) = self.delay[datagram.from][datagram.to] else { continue };
-            if datagram.body.len() + crate::wire::OVERHEAD > self.longest[datagram.from][datagram.to] {
+            if datagram.body.len() + ordain_wire::OVERHEAD > self.longest[datagram.from][datagram.to] {
                 continue;
             }
             let [is_lost, is_twice, is_late] = [(); 3].map(|()| self.faults.1.u32(0..100) < self.faults.0);
@@ -175,7 +176,7 @@ impl Timed {
         }
     }
 
-    fn counters(&self, of: impl Fn(&crate::protocol::replica::Counters) -> u64) -> u64 {
+    fn counters(&self, of: impl Fn(&ordain_protocol::replica::Counters) -> u64) -> u64 {
         self.sim.replicas.iter().map(|replica| of(replica.counters())).sum()
     }
 }
@@ -415,7 +416,7 @@ fn at_the_deadline_a_crash_costs_d_and_no_more() {
     let longest = timed.took[before..].iter().map(|(_, took)| *took).max().unwrap();
     // The change alone takes two round trips, 100 us.
     assert!((bound - 20 * US..=bound + 5 * US).contains(&longest), "{longest} ns of {bound}");
-    let ends = |of: fn(&crate::protocol::replica::Counters) -> u64| timed.counters(of);
+    let ends = |of: fn(&ordain_protocol::replica::Counters) -> u64| timed.counters(of);
     let (given, confirmed) = (ends(|counters| counters.provisional), ends(|counters| counters.confirmed));
     assert!(given > 1 && given == confirmed && ends(|counters| counters.misorders) == 0, "{given} {confirmed}");
 }

@@ -1,8 +1,9 @@
 //! A crash that closely follows another server's return.
+use ordain_protocol::replica::{Insurance, Replica};
+use ordain_types::Span;
+
 use super::{MS, Timed, US};
-use crate::protocol::replica::{Insurance, Replica};
-use crate::sim::script::{A, B, C};
-use crate::types::Span;
+use crate::script::{A, B, C};
 
 /// C has just rejoined, and does not trust its clock yet. Datagrams to A take `to_a`.
 fn rejoined(to_a: u64) -> Timed {

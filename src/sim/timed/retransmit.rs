@@ -1,8 +1,9 @@
 //! Retransmissions and relays under heavy load: they repair losses, and add little to a queue that is merely long.
+use ordain_protocol::replica::Replica;
+use ordain_types::Span;
+
 use super::{MS, Timed, US};
-use crate::protocol::replica::Replica;
-use crate::sim::script::{A, B, C, Sim};
-use crate::types::Span;
+use crate::script::{A, B, C, Sim};
 
 const WAY: u64 = 50 * US;
 /// Requests that fill a frame.

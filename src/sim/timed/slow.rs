@@ -1,14 +1,15 @@
 //! R-ASIDE: a server is far away or stutters, recovers, relapses, or is needed.
+use ordain_protocol::epoch_change::Stays;
+use ordain_protocol::replica::Event;
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::slow_servers::{GivenUp, Policy};
+use ordain_types::{Refusal, ServerId, Span};
+use ordain_wire::Features;
+use ordain_wire::ping::Slow;
+
 use super::failover::WAY;
 use super::{MS, Timed, US};
-use crate::protocol::epoch_change::Stays;
-use crate::protocol::replica::Event;
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::slow_servers::{GivenUp, Policy};
-use crate::sim::script::{A, B, C, D, E, Sim};
-use crate::types::{Refusal, ServerId, Span};
-use crate::wire::Features;
-use crate::wire::ping::Slow;
+use crate::script::{A, B, C, D, E, Sim};
 
 const SECOND: u64 = 1_000 * MS;
 const FAR: u64 = 20 * MS;

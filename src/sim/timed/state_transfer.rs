@@ -1,10 +1,11 @@
 //! A rejoin under load, on links that are long, or that lose, duplicate and reorder datagrams.
+use ordain_protocol::ledger::Limits;
+use ordain_protocol::replica::Replica;
+use ordain_types::Span;
+use ordain_wire::Features;
+
 use super::{MS, Timed, US};
-use crate::protocol::ledger::Limits;
-use crate::protocol::replica::Replica;
-use crate::sim::script::{A, B, C, LIMITS, Sim};
-use crate::types::Span;
-use crate::wire::Features;
+use crate::script::{A, B, C, LIMITS, Sim};
 
 const RECORDS: u64 = 60_000;
 const FRAMES: usize = 32 << 20;
@@ -53,7 +54,7 @@ impl Timed {
         assert_eq!((here.last_order(), here.hash()), (there.last_order(), there.hash()));
         let records = |server: usize| {
             let ledger = self.sim.replicas[server].ledger();
-            let orders = (ledger.retained_from().get()..=ledger.last_order().get()).map(crate::types::OrderNo::new);
+            let orders = (ledger.retained_from().get()..=ledger.last_order().get()).map(ordain_types::OrderNo::new);
             orders.map(|order| ledger.record(order).map(|record| (record.ts(), record.tx())))
         };
         assert!(records(A).eq(records(C)));

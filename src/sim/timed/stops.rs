@@ -1,8 +1,9 @@
 //! R-LEAVE: servers are asked to stop while others are dead, silent, deaf, behind or stopping too.
+use ordain_protocol::epoch_change::Stays;
+use ordain_protocol::replica::mutations::RemovedRule;
+
 use super::{MS, Timed, US};
-use crate::protocol::epoch_change::Stays;
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::sim::script::{A, B, C};
+use crate::script::{A, B, C};
 
 impl Timed {
     pub(super) fn stop(&mut self, server: usize) {

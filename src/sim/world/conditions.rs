@@ -13,16 +13,17 @@
 //! Idle participants are forgotten there.
 //! **Why separate generators.** These conditions use their own random generators, so that the schedules that once found
 //! a bug stay unchanged.
+use ordain_protocol::ledger::Limits;
+use ordain_protocol::replica::{Differs, Settings};
+use ordain_types::{ServerId, Span};
+use ordain_wire::frame::{FRAME_HEAD_LEN, IdShare, id_share};
+use ordain_wire::peer::{PeerMessage, messages};
+use ordain_wire::snapshot::LIMITS;
+use ordain_wire::{Features, Few, PAYLOAD_MIN, body_max};
+
 use super::{Datagram, Event, Input, Server, World};
-use crate::protocol::ledger::Limits;
-use crate::protocol::replica::{Differs, Settings};
-use crate::sim::check::Broken;
-use crate::sim::{Faults, Schedule};
-use crate::types::{ServerId, Span};
-use crate::wire::frame::{FRAME_HEAD_LEN, IdShare, id_share};
-use crate::wire::peer::{PeerMessage, messages};
-use crate::wire::snapshot::LIMITS;
-use crate::wire::{Features, Few, PAYLOAD_MIN, body_max};
+use crate::check::Broken;
+use crate::{Faults, Schedule};
 
 /// The extra conditions of one schedule.
 #[derive(Debug)]
@@ -188,7 +189,7 @@ impl World {
     /// A client that has all its answers ends its session, at any server.
     pub(super) fn end_session(&mut self, ask: usize) {
         let client = self.workload.asks[ask].client;
-        let is_open = |ask: &crate::sim::client::Ask| ask.client == client && ask.done.is_none();
+        let is_open = |ask: &crate::client::Ask| ask.client == client && ask.done.is_none();
         if !self.conditions.ends || self.workload.asks.iter().any(is_open) {
             return;
         }

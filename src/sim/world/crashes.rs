@@ -5,12 +5,13 @@
 //! be stuck.
 //! **Stops are not budgeted.** A member may be asked to stop at any moment, and ends when its replica says that it may.
 //! **Not here**: when that happens (`world`), and other faults.
+use ordain_protocol::epoch_change::Stays;
+use ordain_protocol::replica::{Now, Replica, Settings};
+use ordain_types::ServerId;
+use ordain_wire::Features;
+
 use super::{Event, World};
-use crate::protocol::epoch_change::Stays;
-use crate::protocol::replica::{Now, Replica, Settings};
-use crate::sim::check::{Broken, hold};
-use crate::types::ServerId;
-use crate::wire::Features;
+use crate::check::{Broken, hold};
 
 impl World {
     /// Kills a server for good, if a majority is left and all of it has installed; sometimes only sets its clock back.

@@ -8,17 +8,17 @@
 //! **Older builds.** In some schedules servers begin without data, and are upgraded one by one. Once data is in force, a
 //! server now and then comes back as an older build, and must stay out until it is upgraded again.
 //! **Not simulated**: a downgrade at the very moment at which data is first used.
+use ordain_protocol::replica::{Now, Replica, Settings};
+use ordain_types::{Incarnation, NodeId, ParticipantSeq, SERVERS_MAX};
+use ordain_wire::Features;
+use ordain_wire::command::{Change, Declined, QUOTA_MIN};
+use ordain_wire::frame::LONG_FRAME_MAX;
+
 use super::memory::Memory;
 use super::{Event, Input, World};
-use crate::protocol::replica::{Now, Replica, Settings};
-use crate::sim::check::{Broken, hold};
-use crate::sim::client::SimulatedClients;
-use crate::sim::{Faults, Schedule};
-use crate::types::{Incarnation, NodeId, ParticipantSeq, SERVERS_MAX};
-use crate::wire::Features;
-use crate::wire::command::QUOTA_MIN;
-use crate::wire::command::{Change, Declined};
-use crate::wire::frame::LONG_FRAME_MAX;
+use crate::check::{Broken, hold};
+use crate::client::SimulatedClients;
+use crate::{Faults, Schedule};
 
 /// With this value, no seed of `tests/simulate/seeds.txt` from before data has any.
 const SALT: u64 = 0x6461_7461_0012;

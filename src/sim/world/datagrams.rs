@@ -6,14 +6,15 @@
 //! shared random generator. So the schedules that once found a bug stay unchanged.
 use std::rc::Rc;
 
+use ordain_protocol::replica::{Sender, To};
+use ordain_types::{SERVERS_MAX, Timestamp};
+use ordain_wire::anti_replay::{Mark, Postmark};
+use ordain_wire::{ENVELOPE_LEN, Features, OVERHEAD, PAYLOAD_MIN, PeerEnvelope, open_peer, seal_peer_with};
+
 use super::replays::Address;
 use super::{Event, Input, World};
-use crate::protocol::replica::{Sender, To};
-use crate::sim::check::receivers;
-use crate::sim::{Faults, Schedule};
-use crate::types::{SERVERS_MAX, Timestamp};
-use crate::wire::anti_replay::{Mark, Postmark};
-use crate::wire::{ENVELOPE_LEN, Features, OVERHEAD, PAYLOAD_MIN, PeerEnvelope, open_peer, seal_peer_with};
+use crate::check::receivers;
+use crate::{Faults, Schedule};
 
 /// A datagram between servers.
 #[derive(Clone, Debug)]

@@ -4,12 +4,13 @@
 //! faults come further apart, or the faults would be over before an instance has formed.
 //! **Limits**: after the faults, a schedule has [`LIVENESS_TRIPS`] round trips more to finish.
 //! **Why a separate generator.** The other schedules then draw the same values with and without distances.
-use crate::protocol::replica::{Insurance, Settings};
-use crate::sim::client::SimulatedClients;
-use crate::sim::net::{Network, OUTSIDE};
-use crate::sim::{Faults, Mode, Schedule};
-use crate::types::Span;
-use crate::wire::Features;
+use ordain_protocol::replica::{Insurance, Settings};
+use ordain_types::Span;
+use ordain_wire::Features;
+
+use crate::client::SimulatedClients;
+use crate::net::{Network, OUTSIDE};
+use crate::{Faults, Mode, Schedule};
 
 /// The longest round trip of a schedule is one of these, in ns.
 const ROUND_TRIPS: [u64; 8] = [20_000, 300_000, 2_000_000, 8_000_000, 20_000_000, 50_000_000, 100_000_000, FARTHEST];

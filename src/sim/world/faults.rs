@@ -1,6 +1,6 @@
 //! Draws the next of the common faults: a pause, a crash, a stop, a clock step, a cut link or a partition.
 use super::{Event, World};
-use crate::sim::Faults;
+use crate::Faults;
 
 impl World {
     pub(super) fn fault(&mut self) {

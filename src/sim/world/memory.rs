@@ -2,12 +2,13 @@
 //!
 //! Each process offers its own limits. Some hosts have no memory beyond that until the faults end. In some schedules
 //! servers begin as a build without profiles, which puts its own offer in force.
+use ordain_protocol::ledger::{DataLimits, Limits};
+use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
+use ordain_wire::Features;
+
 use super::World;
-use crate::protocol::ledger::{DataLimits, Limits};
-use crate::sim::check::{Broken, hold};
-use crate::sim::{Faults, Schedule};
-use crate::types::{SERVERS_MAX, ServerId, ServerSet};
-use crate::wire::Features;
+use crate::check::{Broken, hold};
+use crate::{Faults, Schedule};
 
 const SALT: u64 = 0x6d65_6d6f_7279;
 const KIB: usize = 1 << 10;

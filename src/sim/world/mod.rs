@@ -8,6 +8,15 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
+use ordain_flow as flow;
+use ordain_protocol::failure_detector::timeout;
+use ordain_protocol::ledger::{Limits, Participants};
+use ordain_protocol::replica::{Insurance, Now, Redundancy, Replica, Request, Settings, Standing};
+use ordain_types::{Instance, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Span, Timestamp};
+use ordain_wire::auth::{ClusterKey, PeerKey};
+use ordain_wire::peer::Terms;
+use ordain_wire::{Features, OVERHEAD, PAYLOAD_MIN};
+
 use self::conditions::Conditions;
 use self::data::{ChangeRequest, DataEvent, DataUse};
 use self::datagrams::{BlackHoles, Datagram};
@@ -21,14 +30,6 @@ use super::clock::{Clock, Resolution};
 use super::net::{Network, OUTSIDE, chance};
 use super::outbox::StepOutput;
 use super::{Faults, Mode, Schedule, Tally};
-use crate::flow;
-use crate::protocol::failure_detector::timeout;
-use crate::protocol::ledger::{Limits, Participants};
-use crate::protocol::replica::{Insurance, Now, Redundancy, Replica, Request, Settings, Standing};
-use crate::types::{Instance, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Span, Timestamp};
-use crate::wire::auth::{ClusterKey, PeerKey};
-use crate::wire::peer::Terms;
-use crate::wire::{Features, OVERHEAD, PAYLOAD_MIN};
 
 mod conditions;
 mod crashes;
@@ -100,7 +101,7 @@ enum Reply {
     Opened { client: usize, session: SessionId },
     Answered { waiter: u32, standing: Standing },
     Confirmed { waiter: u32 },
-    Refused { waiter: u32, why: crate::types::Refusal, is_final: bool },
+    Refused { waiter: u32, why: ordain_types::Refusal, is_final: bool },
 }
 
 #[derive(Clone, Debug)]
@@ -675,7 +676,7 @@ impl World {
             }
             Reply::Refused { waiter, why, is_final } => {
                 // A request past retention was numbered once, and further retries would get the same refusal.
-                if is_final || why == crate::types::Refusal::WindowExceeded {
+                if is_final || why == ordain_types::Refusal::WindowExceeded {
                     self.workload.finish(self.workload.ask_of(waiter), Done::Refused(why));
                 }
             }
@@ -686,7 +687,7 @@ impl World {
 /// Draws the servers' settings. Tables are small, so that they fill up and a schedule is cheap.
 fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
     let payload = [PAYLOAD_MIN, 640, 1_472][rng.usize(0..3)];
-    let body_max = crate::wire::body_max(payload);
+    let body_max = ordain_wire::body_max(payload);
     let limits = Limits {
         retain_entries: [8, 64, 256][rng.usize(0..3)],
         retain_parts: if schedule.seed.is_multiple_of(3) { PARTICIPANTS_MAX } else { 4_096 },

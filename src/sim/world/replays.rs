@@ -10,19 +10,20 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::replica::{Now, Stamps, To};
+use ordain_protocol::transport::anti_replay::{AntiReplay, Arrival, Verdict};
+use ordain_protocol::transport::peer_addresses::Addresses;
+use ordain_types::{Incarnation, Instance, SERVERS_MAX};
+use ordain_wire::anti_replay::Mark;
+use ordain_wire::clock::{ClockMessage, DelayRequest, Sync};
+use ordain_wire::peer::{PeerMessage, messages};
+use ordain_wire::{BodyWriter, Features};
+
 use super::datagrams::Datagram;
 use super::{Event, Input, World};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::{Now, Stamps, To};
-use crate::protocol::transport::anti_replay::{AntiReplay, Arrival, Verdict};
-use crate::protocol::transport::peer_addresses::Addresses;
-use crate::sim::check::{Broken, hold};
-use crate::sim::{Faults, Schedule};
-use crate::types::{Incarnation, Instance, SERVERS_MAX};
-use crate::wire::anti_replay::Mark;
-use crate::wire::clock::{ClockMessage, DelayRequest, Sync};
-use crate::wire::peer::{PeerMessage, messages};
-use crate::wire::{BodyWriter, Features};
+use crate::check::{Broken, hold};
+use crate::{Faults, Schedule};
 
 /// Datagrams kept of each type.
 const KEPT: usize = 16;

@@ -3,11 +3,12 @@
 //! **How.** In such a schedule servers pass their verdicts within milliseconds, so that they step aside and return amid
 //! all other faults. Once the faults end, none may stay aside.
 //! **Why a separate generator.** The other schedules then draw the same values.
+use ordain_protocol::slow_servers::Policy;
+use ordain_types::Span;
+
 use super::{Event, World};
-use crate::protocol::slow_servers::Policy;
-use crate::sim::Schedule;
-use crate::sim::client::SimulatedClients;
-use crate::types::Span;
+use crate::Schedule;
+use crate::client::SimulatedClients;
 
 /// What happens next to a slow server.
 #[derive(Clone, Copy, Debug)]

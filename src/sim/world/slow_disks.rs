@@ -6,8 +6,8 @@
 //! They are few, since their heartbeats take many steps.
 //! **Why a separate generator.** The other schedules then draw the same values.
 use super::World;
-use crate::sim::client::ASKS_MAX;
-use crate::sim::{Faults, Schedule};
+use crate::client::ASKS_MAX;
+use crate::{Faults, Schedule};
 
 /// One in so many schedules with disks has slow ones.
 const ONE_IN: u32 = 48;

@@ -4,11 +4,12 @@
 //! server after another is paused for long, or has links that flap, leak or fail one way, or misses many epochs. When
 //! it returns, others are often killed or asked to stop, so that the order needs it.
 //! **Why a separate generator.** The other schedules then draw the same values with and without storms.
+use ordain_protocol::replica::Settings;
+use ordain_wire::{PAYLOAD_MIN, body_max};
+
 use super::{Event, World};
-use crate::protocol::replica::Settings;
-use crate::sim::client::SimulatedClients;
-use crate::sim::{Faults, Schedule};
-use crate::wire::{PAYLOAD_MIN, body_max};
+use crate::client::SimulatedClients;
+use crate::{Faults, Schedule};
 
 /// What happens next in a storm.
 #[derive(Clone, Copy, Debug)]

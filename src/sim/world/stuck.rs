@@ -1,6 +1,7 @@
 //! Describes what each server waits for in a stuck schedule.
+use ordain_protocol::log::stream::Stream;
+
 use super::{Broken, World};
-use crate::protocol::log::stream::Stream;
 
 impl World {
     /// Builds the violation report for a stuck schedule.

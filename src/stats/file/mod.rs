@@ -97,7 +97,7 @@ pub fn is_full(cause: &io::Error) -> bool {
 }
 
 /// Whether `path` still names the open `file`.
-pub(crate) fn is_at(file: &File, path: &Path) -> bool {
+pub fn is_at(file: &File, path: &Path) -> bool {
     let both = file.metadata().and_then(|open| Ok((open, fs::metadata(path)?)));
     both.is_ok_and(|(open, named)| (open.dev(), open.ino()) == (named.dev(), named.ino()))
 }
@@ -219,7 +219,7 @@ impl Builder {
     }
 
     /// The directory of the blocks in their owners' memory.
-    pub(crate) fn in_owners(&self) -> Directory {
+    pub fn in_owners(&self) -> Directory {
         Directory { blocks: self.blocks.clone(), ..self.directory.clone() }
     }
 
@@ -276,7 +276,7 @@ impl Builder {
 }
 
 /// The name of the stats file at `path` until it is published.
-pub(crate) fn draft_path(path: &Path) -> PathBuf {
+pub fn draft_path(path: &Path) -> PathBuf {
     path.with_added_extension("new")
 }
 
@@ -427,7 +427,7 @@ impl Stats {
     }
 
     /// Another descriptor of the file, if there is one.
-    pub(crate) fn file(&self) -> Option<File> {
+    pub fn file(&self) -> Option<File> {
         self.draft.as_deref().and_then(|(draft, ..)| draft.file.try_clone().ok())
     }
 
@@ -526,7 +526,7 @@ impl Glimpse {
 ///
 /// Two threads that write one block do not compile:
 /// ```compile_fail,E0277
-/// use ordain::stats::{file::Builder, metrics::Worker};
+/// use ordain_stats::{file::Builder, metrics::Worker};
 /// let mut builder = Builder::default();
 /// let slot = builder.block::<Worker>("");
 /// let owner = builder.in_memory().unwrap().direct(slot);
@@ -534,7 +534,7 @@ impl Glimpse {
 /// ```
 /// nor do two owners of one slot:
 /// ```compile_fail,E0382
-/// use ordain::stats::{file::Builder, metrics::Worker};
+/// use ordain_stats::{file::Builder, metrics::Worker};
 /// let mut builder = Builder::default();
 /// let slot = builder.block::<Worker>("");
 /// let stats = builder.in_memory().unwrap();

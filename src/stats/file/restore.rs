@@ -9,7 +9,7 @@ use super::{Draft, FileError, Stats, is_at};
 
 impl Stats {
     /// Makes the published file again if it is not whole under its name; returns whether it did. May wait for the disk.
-    pub(crate) fn restore(&mut self) -> Result<bool, FileError> {
+    pub fn restore(&mut self) -> Result<bool, FileError> {
         let Some((draft, ..)) = self.draft.as_deref_mut().filter(|(draft, ..)| draft.published) else {
             return Ok(false);
         };

@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 
 use super::{Checker, Verdict};
-use crate::tune::profile::{parse_list, show_list};
-use crate::tune::record::Record;
+use crate::profile::{parse_list, show_list};
+use crate::record::Record;
 
 const STAGE: &str = "interrupts";
 /// The drop-in for irqbalance, which reads it only when it starts.
-pub(crate) const IRQBALANCE: &str = "/etc/systemd/system/irqbalance.service.d/50-ordain-tune.conf";
+pub const IRQBALANCE: &str = "/etc/systemd/system/irqbalance.service.d/50-ordain-tune.conf";
 const BANNED: &str = "IRQBALANCE_BANNED_CPULIST";
 
 impl Checker<'_> {

@@ -14,8 +14,8 @@ use super::profile::{Profile, ProfileError, show_list};
 mod interrupts;
 mod service;
 
-pub(crate) use interrupts::IRQBALANCE;
-pub(crate) use service::{DROP_IN, RIGHTS_DROP_IN};
+pub use interrupts::IRQBALANCE;
+pub use service::{DROP_IN, RIGHTS_DROP_IN};
 
 /// The stages, in the order they are applied.
 pub const STAGES: [&str; 14] = [
@@ -424,7 +424,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::tune::record::{Change, Record, Undone};
+    use crate::record::{Change, Record, Undone};
 
     /// A host with four processors, as files.
     fn host(dir: &Path, more: &[(&str, &str)]) -> Host {

@@ -5,14 +5,14 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, Verdict};
-use crate::tune::device;
+use crate::device;
 
 const STAGE: &str = "service";
 /// The drop-in for the servers.
-pub(crate) const DROP_IN: &str = "/etc/systemd/system/ordain@.service.d/50-tune.conf";
+pub const DROP_IN: &str = "/etc/systemd/system/ordain@.service.d/50-tune.conf";
 
 /// Apart from the other, so that a host which was tuned without this stage does not gain rights at its next boot.
-pub(crate) const RIGHTS_DROP_IN: &str = "/etc/systemd/system/ordain@.service.d/51-af-xdp.conf";
+pub const RIGHTS_DROP_IN: &str = "/etc/systemd/system/ordain@.service.d/51-af-xdp.conf";
 
 impl Checker<'_> {
     /// What attaching needs. A server gives up the capabilities before it reads its first datagram.

@@ -4,12 +4,13 @@
 //!
 //! **Replay.** An add or a remove does nothing once a later one has been delivered, because of its `seen`. An
 //! acknowledgement stays true. Another instance refuses all three. Old BACKLOGS name another reader's session or an
-//! old id, as [RECORDS](crate::wire::records) do.
+//! old id, as [RECORDS](crate::records) do.
 
-use crate::types::{NodeId, ParticipantSeq, Timestamp};
-use crate::wire::WireError;
-use crate::wire::bytes::{BodyWriter, Field, Fields, Full, Reader};
-use crate::wire::command::{BacklogState, Change, Declined};
+use ordain_types::{NodeId, ParticipantSeq, Timestamp};
+
+use crate::WireError;
+use crate::bytes::{BodyWriter, Field, Fields, Full, Reader};
+use crate::command::{BacklogState, Change, Declined};
 
 /// What a BACKLOG asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +42,8 @@ impl Backlog {
     /// Bytes of the payload.
     pub const LEN: usize = 25;
     /// A show or a list whose id is less than this after the client's last may be taken for another attempt at that one.
-    pub(crate) const IDS_APART: u32 = 8;
+    #[doc(hidden)]
+    pub const IDS_APART: u32 = 8;
 
     /// Creates the message.
     #[must_use]
@@ -66,7 +68,7 @@ impl Backlog {
         Ok(())
     }
 
-    pub(in crate::wire) fn read(payload: &[u8]) -> Result<Self, WireError> {
+    pub(crate) fn read(payload: &[u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
         let (id, participant) = (r.field("id")?, r.field("participant")?);
         let action = match (r.field::<u8>("action")?, r.field("value")?, r.field("seen")?) {
@@ -118,6 +120,18 @@ pub struct BacklogsHead {
 }
 
 impl BacklogsHead {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn from_parts(
+        id: u32,
+        declined: Option<Declined>,
+        seen: u64,
+        default_quota: u64,
+        free_quota: u64,
+    ) -> Self {
+        Self { id, declined, seen, default_quota, free_quota }
+    }
+
     /// Bytes of a BACKLOGS before its states.
     pub const LEN: usize = 32;
 
@@ -154,7 +168,7 @@ impl<'a> BacklogsView<'a> {
     /// Message type.
     pub const KIND: u8 = 0x6b;
 
-    pub(in crate::wire) fn read(payload: &'a [u8]) -> Result<Self, WireError> {
+    pub(crate) fn read(payload: &'a [u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
         let (id, code, more): (u32, u8, bool) = (r.field("id")?, r.field("declined")?, r.field("more")?);
         let declined = Declined::from_code(code);

@@ -7,10 +7,11 @@
 //! subscriber that has gone, it holds a slot for five seconds and gets its credit's worth. Old pages name another
 //! session or id, or a cursor that has been passed.
 
-use crate::types::{NodeId, OrderNo, ParticipantSeq, Span};
-use crate::wire::WireError;
-use crate::wire::bytes::{BodyWriter, Field, Fields, Full, Reader};
-use crate::wire::records::{Lookup, Page, Query};
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Span};
+
+use crate::WireError;
+use crate::bytes::{BodyWriter, Field, Fields, Full, Reader};
+use crate::records::{Lookup, Page, Query};
 
 /// What a page costs in credit beyond its bytes.
 pub const PAGE_CHARGE: u64 = 1_024;
@@ -113,6 +114,19 @@ pub struct Subscribe {
 }
 
 impl Subscribe {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn from_parts(
+        id: u32,
+        participant: Option<NodeId>,
+        from: Cursor,
+        spent: u64,
+        credit: u32,
+        cancel: bool,
+    ) -> Self {
+        Self { id, participant, from, spent, credit, cancel }
+    }
+
     /// Message type.
     pub const KIND: u8 = 0x4a;
     /// Bytes of the payload.

@@ -4,10 +4,11 @@
 //!
 //! **Replay**: as for a REQUEST. A piece alone has no effect.
 
-use crate::types::{DATA_MAX, PARTICIPANTS_MAX};
-use crate::wire::bytes::{BodyWriter, Full, HEAD_LEN};
-use crate::wire::client::{Fault, REQUEST_HEAD_LEN, RequestFault, RequestView, SESSION_LEN};
-use crate::wire::{PAYLOAD_DEFAULT, PAYLOAD_MIN, body_max};
+use ordain_types::{DATA_MAX, PARTICIPANTS_MAX};
+
+use crate::bytes::{BodyWriter, Full, HEAD_LEN};
+use crate::client::{Fault, REQUEST_HEAD_LEN, RequestFault, RequestView, SESSION_LEN};
+use crate::{PAYLOAD_DEFAULT, PAYLOAD_MIN, body_max};
 
 /// Bytes between the participants and the data: the total and the offset.
 const PIECE_HEAD_LEN: usize = 4;
@@ -80,7 +81,7 @@ impl<'a> SendView<'a> {
     }
 
     #[inline]
-    pub(in crate::wire) fn read(payload: &'a [u8]) -> Result<Self, RequestFault> {
+    pub(crate) fn read(payload: &'a [u8]) -> Result<Self, RequestFault> {
         let participants = payload.get(COUNT_AT).map_or(0, |n| usize::from(*n));
         let (head, rest) = payload.split_at(payload.len().min(REQUEST_HEAD_LEN + 4 * participants));
         let request = RequestView::read(head)?;

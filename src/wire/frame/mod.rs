@@ -41,19 +41,20 @@
 //!
 //! **Limits**: one datagram.
 
-use super::Participants;
-use super::WireError;
-use super::bytes::{BodyWriter, Field, Full, Reader};
-use super::command::COMMAND_SESSION;
-use crate::types::{
+use ordain_types::{
     DATA_MAX, Epoch, FrameNo, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, StreamId, Timestamp, TxId,
 };
+
+use super::bytes::{BodyWriter, Field, Full, Reader};
+use super::command::COMMAND_SESSION;
+use super::{Participants, WireError};
 
 mod share;
 mod since;
 
 pub use share::IdShare;
-pub(crate) use since::Since;
+#[doc(hidden)]
+pub use since::Since;
 
 /// Message type of a frame.
 pub const FRAME: u8 = 2;
@@ -77,7 +78,8 @@ pub const TS_MAX: u64 = i64::MAX as u64;
 /// Longest entry without data.
 pub const ENTRY_LEN_MAX: usize = ENTRY_HEAD_LEN + 4 * PARTICIPANTS_MAX + Since::LEN;
 /// Longest frame of one entry.
-pub(crate) const LONG_FRAME_MAX: usize = FRAME_HEAD_LEN + ENTRY_LEN_MAX + data_len(DATA_MAX);
+#[doc(hidden)]
+pub const LONG_FRAME_MAX: usize = FRAME_HEAD_LEN + ENTRY_LEN_MAX + data_len(DATA_MAX);
 
 const _: () = {
     let head = 1 + 1 + u16::LEN + Epoch::LEN + FrameNo::LEN + Timestamp::LEN;
@@ -96,7 +98,8 @@ pub const fn entry_len(participants: usize) -> usize {
 
 /// Bytes that `len` bytes of data add to an entry.
 #[inline(always)]
-pub(crate) const fn data_len(len: usize) -> usize {
+#[doc(hidden)]
+pub const fn data_len(len: usize) -> usize {
     if len == 0 { 0 } else { u16::LEN + len }
 }
 
@@ -412,7 +415,8 @@ impl<'a> Entries<'a> {
 
     /// Those from `offset` on.
     #[inline(always)]
-    pub(crate) const fn from(frame: &'a [u8], offset: usize) -> Self {
+    #[doc(hidden)]
+    pub const fn from(frame: &'a [u8], offset: usize) -> Self {
         match (frame.first_chunk::<FRAME_HEAD_LEN>(), frame.split_at_checked(offset)) {
             (Some(&[.., a, b, c, d, e, f, g, h]), Some((_, rest))) => {
                 Self { base: u64::from_le_bytes([a, b, c, d, e, f, g, h]), rest }
@@ -422,20 +426,22 @@ impl<'a> Entries<'a> {
     }
 
     #[inline(always)]
-    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers deliver"))]
-    pub(crate) fn next_ts(&self) -> Option<Timestamp> {
+    #[doc(hidden)]
+    pub fn next_ts(&self) -> Option<Timestamp> {
         Some(Timestamp::new(self.base.wrapping_add(u32::from_le_bytes(*self.rest.first_chunk()?).into())))
     }
 
     /// The bytes of the entries that are left.
     #[inline(always)]
-    pub(crate) const fn rest(&self) -> &'a [u8] {
+    #[doc(hidden)]
+    pub const fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
     /// The next entry, and its data.
     #[inline(always)]
-    pub(crate) fn next_with_data(&mut self) -> Option<(EntryView<'a>, &'a [u8])> {
+    #[doc(hidden)]
+    pub fn next_with_data(&mut self) -> Option<(EntryView<'a>, &'a [u8])> {
         let (head, rest) = self.rest.split_first_chunk::<ENTRY_HEAD_LEN>()?;
         let (ids, rest) = rest.get(Since::len(head[53])..)?.split_at_checked(4 * usize::from(head[52]))?;
         let (data, rest) = split_data(head[53], rest)?;

@@ -1,33 +1,35 @@
 //! The retry token in an entry: an order number that was assigned before the transaction's first attempt.
-use crate::types::OrderNo;
+use ordain_types::OrderNo;
 
 /// The low 48 bits of the number. A ledger reads them as the nearest number at or before its last one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Since(u64);
+#[doc(hidden)]
+pub struct Since(u64);
 
 impl Since {
     /// Bytes between an entry's fixed part and its participants. The other two are in the fixed part.
-    pub(crate) const LEN: usize = 4;
+    #[doc(hidden)]
+    pub const LEN: usize = 4;
     /// The flag of an entry that has them. It equals their number, so that finding the next entry needs no branch.
     pub(crate) const FLAG: u8 = 4;
     const MASK: u64 = (1 << 48) - 1;
 
-    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers name numbers"))]
-    pub(crate) const fn of(order: OrderNo) -> Self {
+    #[doc(hidden)]
+    pub const fn of(order: OrderNo) -> Self {
         Self(order.get() & Self::MASK)
     }
 
     /// How many numbers were given after it, up to `last`. Very many, if it was never given.
     #[inline(always)]
-    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers have a ledger"))]
-    pub(crate) const fn behind(self, last: OrderNo) -> u64 {
+    #[doc(hidden)]
+    pub const fn behind(self, last: OrderNo) -> u64 {
         last.get().wrapping_sub(self.0) & Self::MASK
     }
 
     /// Of the entry at `offset` of a validated frame.
     #[inline(always)]
-    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers deliver"))]
-    pub(crate) fn at(frame: &[u8], offset: usize) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn at(frame: &[u8], offset: usize) -> Option<Self> {
         // One word has the count of participants, the flags and the number.
         let word = u64::from_le_bytes(*frame.get(offset..)?.first_chunk::<60>()?.last_chunk()?);
         (word >> 8 & u64::from(Self::FLAG) != 0).then_some(Self(word >> 16))

@@ -1,12 +1,13 @@
 //! The rows of a snapshot about data and backlogs. Their fields follow each other in the order given here.
 use core::fmt;
 
-use crate::types::{NodeId, Principal, SERVERS_MAX};
-use crate::wire::WireError;
-use crate::wire::bytes::{Field, Fields, Reader};
+use ordain_types::{NodeId, Principal, SERVERS_MAX};
+
+use crate::WireError;
+use crate::bytes::{Field, Fields, Reader};
 
 /// Bytes of a cell of a backlog: the low half of a sequence number, then 60 bytes of that
-/// [transaction](crate::wire::transaction), padded with zeros.
+/// [transaction](crate::transaction), padded with zeros.
 pub const CELL: usize = 64;
 /// Most bytes of data or cells in one row.
 pub const PIECE_BYTES: usize = 6 * CELL;
@@ -27,6 +28,20 @@ pub struct DataRow {
     pub backlogs: u64,
     /// The sum of their quotas, in cells.
     pub quotas: u64,
+}
+
+impl DataRow {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn from_parts(
+        offers: [[u64; 2]; SERVERS_MAX],
+        removed_at: u64,
+        retained: u64,
+        backlogs: u64,
+        quotas: u64,
+    ) -> Self {
+        Self { offers, removed_at, retained, backlogs, quotas }
+    }
 }
 
 impl Field for DataRow {
@@ -57,6 +72,12 @@ pub struct Mark {
 }
 
 impl Mark {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn from_parts(seq: u64, cell: u64) -> Self {
+        Self { seq, cell }
+    }
+
     /// Whether it lies before `other`, or at it.
     #[must_use]
     pub const fn precedes(self, other: Self) -> bool {
@@ -96,6 +117,22 @@ pub struct BacklogRow {
     pub end: Mark,
 }
 
+impl BacklogRow {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn from_parts(
+        id: NodeId,
+        added_at: u64,
+        changed_at: u64,
+        quota: u64,
+        acked: Mark,
+        gone: Mark,
+        end: Mark,
+    ) -> Self {
+        Self { id, added_at, changed_at, quota, acked, gone, end }
+    }
+}
+
 impl Field for BacklogRow {
     const LEN: usize = NodeId::LEN + 3 * 8 + 3 * Mark::LEN;
 
@@ -120,6 +157,14 @@ pub struct RecordDataRow {
     pub bytes: Piece,
 }
 
+impl RecordDataRow {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn from_parts(sender: Principal, bytes: Piece) -> Self {
+        Self { sender, bytes }
+    }
+}
+
 /// Cells of the last backlog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -128,6 +173,14 @@ pub struct CellsRow {
     pub gone: Mark,
     /// The others.
     pub bytes: Piece,
+}
+
+impl CellsRow {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn from_parts(gone: Mark, bytes: Piece) -> Self {
+        Self { gone, bytes }
+    }
 }
 
 /// Up to [`PIECE_BYTES`] bytes, after their count in two bytes.

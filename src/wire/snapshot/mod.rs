@@ -24,13 +24,14 @@
 //! **Why rows.** Tables have a different layout at every server (their seeds differ), so a table is sent as whole rows,
 //! one by one. **Invariants**: every row fits the smallest allowed datagram. **Limits**: [`ROW_MAX`] bytes.
 //! Journals store these rows, so every later release must read them.
-use super::bytes::{Few, Field as _, Fields, Reader};
-use super::config::{CONFIG_LEN_MAX, ConfigBody};
-use super::{PAYLOAD_MIN, WireError, body_max};
-use crate::types::{
+use ordain_types::{
     FrameNo, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, SessionId,
     StreamId, Timestamp, TxId, WINDOW,
 };
+
+use super::bytes::{Few, Field as _, Fields, Reader};
+use super::config::{CONFIG_LEN_MAX, ConfigBody};
+use super::{PAYLOAD_MIN, WireError, body_max};
 
 mod data;
 
@@ -89,8 +90,8 @@ pub struct Head {
 }
 
 impl Head {
-    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers take snapshots"))]
-    pub(crate) const fn delivered(&self) -> u64 {
+    #[doc(hidden)]
+    pub const fn delivered(&self) -> u64 {
         self.counters[0]
     }
 }
@@ -453,9 +454,10 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use alloc::vec;
     use alloc::vec::Vec;
+
+    use super::*;
 
     fn samples() -> Vec<Row> {
         let part = |id: u32| PartFields {

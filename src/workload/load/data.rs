@@ -1,5 +1,5 @@
 //! The data of a load's transactions. It follows from the id, so no two are alike and none has to be remembered.
-use crate::types::{DATA_MAX, TxId};
+use ordain_types::{DATA_MAX, TxId};
 
 /// The bytes between two copies of the id. Every piece of the data on any path has one.
 const STRIDE: usize = 128;

@@ -1,6 +1,6 @@
 //! A load's interval log: rows without tags. Released programs write and read it through these names.
 //!
-//! **Not here**: the format, and logs that are too long for memory ([`crate::hist`]).
+//! **Not here**: the format, and logs that are too long for memory ([`ordain_hist`]).
 
 use std::fs::File;
 use std::io;
@@ -11,9 +11,8 @@ use base64::engine::general_purpose::STANDARD;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::Deserializer;
 use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry, LogIteratorError};
-
-use crate::hist::write;
-use crate::types::{Span, Timestamp};
+use ordain_hist::write;
+use ordain_types::{Span, Timestamp};
 
 /// Writes a log, row by row.
 #[derive(Debug)]

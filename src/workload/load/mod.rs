@@ -29,9 +29,24 @@ mod outputs;
 mod recorder;
 pub mod report;
 mod schedule;
-pub(crate) mod timeline;
+pub mod timeline;
 
 use std::io;
+
+use ordain_client::cluster::{Cluster, SessionRefusals};
+use ordain_client::names::Names;
+use ordain_client::sans_io::{Ask, Choice, Config, Counters, Event, Machine, SubmitError, Verdict};
+use ordain_engine::backend::{Backend, Io as _, Received, SocketId};
+use ordain_engine::path::{Backends, Path, XdpError};
+use ordain_engine::uring::{UringConfig, UringError};
+use ordain_engine::waker::Sleeper;
+use ordain_os::clock;
+use ordain_os::net::{Coalesce, Socket, SocketError, SocketOptions};
+use ordain_os::route::Fragments;
+use ordain_types::{Instance, LocalTime, NodeId, Refusal, ServerId, Span, TxId};
+use ordain_wire::VERSION;
+use ordain_wire::auth::NameError;
+pub use report::HELD_BACK;
 
 use self::data::Data;
 pub use self::outputs::Files;
@@ -40,20 +55,6 @@ pub use self::recorder::Progress;
 use self::report::{Datagrams, Report, Silent, human, micros};
 pub use self::schedule::{Arrival, Participants, Schedule, Skew};
 use super::output_file::OutputError;
-use crate::client::cluster::{Cluster, SessionRefusals};
-use crate::client::names::Names;
-use crate::client::sans_io::{Ask, Choice, Config, Counters, Event, Machine, SubmitError, Verdict};
-use crate::engine::backend::{Backend, Io as _, Received, SocketId};
-use crate::engine::clock;
-use crate::engine::net::{Coalesce, Socket, SocketError, SocketOptions};
-use crate::engine::path::{Backends, Path, XdpError};
-use crate::engine::route::Fragments;
-use crate::engine::uring::{UringConfig, UringError};
-use crate::engine::waker::Sleeper;
-use crate::types::{Instance, LocalTime, NodeId, Refusal, ServerId, Span, TxId};
-use crate::wire::VERSION;
-use crate::wire::auth::NameError;
-pub use report::HELD_BACK;
 
 /// Most requests in flight at once.
 pub const IN_FLIGHT_MAX: usize = 1 << 16;
@@ -299,17 +300,17 @@ impl Generator {
     }
 
     /// The client that sends the requests.
-    pub(crate) const fn machine(&self) -> &Machine {
+    pub const fn machine(&self) -> &Machine {
         &self.machine
     }
 
     /// Follows the servers' names from now on.
-    pub(crate) fn follow(&mut self, names: Names) {
+    pub fn follow(&mut self, names: Names) {
         self.names = names;
     }
 
     /// Names participants that are reserved for tests from now on, instead of those from 1.
-    pub(crate) const fn use_test_ids(&mut self) {
+    pub const fn use_test_ids(&mut self) {
         self.participants.use_test_ids();
     }
 
@@ -318,7 +319,7 @@ impl Generator {
         self.spins = true;
     }
 
-    /// Sends this many bytes of data with each transaction from now on, at most [`DATA_MAX`](crate::types::DATA_MAX).
+    /// Sends this many bytes of data with each transaction from now on, at most [`DATA_MAX`](ordain_types::DATA_MAX).
     pub fn send_data(&mut self, bytes: usize) {
         self.data = Data::new(bytes);
     }

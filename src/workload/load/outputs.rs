@@ -2,22 +2,22 @@
 //!
 //! **Why the load goes on.** A full disk spoils a file, not the measurement. The run stops writing that file, leaves it
 //! ending in a whole line, and reports the failure at the end ([`Files::lost`]).
-//! **Not here**: the files' formats ([`trace`], [`crate::hist`]), which files may be replaced ([`Output`]).
+//! **Not here**: the files' formats ([`trace`], [`ordain_hist`]), which files may be replaced ([`Output`]).
 
 use std::fs::File;
 use std::io;
 
 use hdrhistogram::Histogram;
+use ordain_client::trace::{self, Line};
+use ordain_hist::series::{Log, Point, Series};
+use ordain_hist::sum;
+use ordain_hist::write::Writer;
+use ordain_os::clock;
+use ordain_types::{LocalTime, Span, Timestamp};
 
 use super::interval_log;
 use super::timeline::{Count, Timeline};
-use crate::client::trace::{self, Line};
-use crate::engine::clock;
-use crate::hist::series::{Log, Point, Series};
-use crate::hist::sum;
-use crate::hist::write::Writer;
-use crate::types::{LocalTime, Span, Timestamp};
-use crate::workload::output_file::{Output, OutputError};
+use crate::output_file::{Output, OutputError};
 
 /// Where a writer's file is. A program that brings its own writer names none.
 #[derive(Debug, Default)]
@@ -91,7 +91,7 @@ impl Files {
     }
 
     /// What happened when, if the log is kept in memory.
-    pub(crate) const fn timeline(&self) -> Option<&Timeline> {
+    pub const fn timeline(&self) -> Option<&Timeline> {
         self.timeline.as_ref()
     }
 
@@ -194,8 +194,9 @@ impl Files {
 
 #[cfg(test)]
 mod tests {
+    use ordain_hist::histogram;
+
     use super::*;
-    use crate::hist::histogram;
 
     #[test]
     fn last_partial_second_joins_the_one_before_it() {

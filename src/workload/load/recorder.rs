@@ -3,15 +3,15 @@
 //! **Not here**: the report ([`super::report`]), files ([`Files`]).
 
 use hdrhistogram::Histogram;
+use ordain_client::sans_io::{Completion, End, Event, Machine};
+use ordain_client::trace::{DataHash, Extra, Line, Outcome};
+use ordain_hist::histogram;
+use ordain_types::{Cause, LocalTime, ServerId, Span};
 
 use super::data::Data;
 use super::report::{Recorder, Report, Times};
 use super::timeline::Count;
 use super::{Files, Phase};
-use crate::client::sans_io::{Completion, End, Event, Machine};
-use crate::client::trace::{DataHash, Extra, Line, Outcome};
-use crate::hist::histogram;
-use crate::types::{Cause, LocalTime, ServerId, Span};
 
 /// Longest row of the log.
 const ROW: Span = Span::millis(1_000);

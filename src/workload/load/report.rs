@@ -8,18 +8,17 @@
 //! **Invariants.** Nothing here allocates after construction, except for reports.
 //! **Limits.** Latencies up to an hour, to three digits. Numbers given twice are noticed within the last
 //! [`Numbers::SPAN`] of them; a trace and `verify` see all.
-//! **Not here**: rows of the interval log ([`crate::hist`]), who sends what when (`cli::load`).
+//! **Not here**: rows of the interval log ([`ordain_hist`]), who sends what when (`cli::load`).
 
 use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
+pub use ordain_client::human;
+use ordain_client::sans_io::Proof;
+use ordain_client::trace::Outcome;
+use ordain_hist::histogram;
+use ordain_types::{LocalTime, OrderNo, Refusal, SERVERS_MAX, ServerId, Span};
 use serde::Serialize;
-
-pub use crate::client::human;
-use crate::client::sans_io::Proof;
-use crate::client::trace::Outcome;
-use crate::hist::histogram;
-use crate::types::{LocalTime, OrderNo, Refusal, SERVERS_MAX, ServerId, Span};
 
 /// In [`Report::refused`]: requests that were never sent, because of backpressure when they were due.
 pub const HELD_BACK: &str = "held_back";
@@ -369,12 +368,12 @@ impl Report {
     }
 
     /// Whether requests were offered, and no server ordered one or refused one for good.
-    pub(crate) fn is_unanswered(&self) -> bool {
+    pub fn is_unanswered(&self) -> bool {
         self.ordered == 0 && self.unanswered > 0 && self.refused.keys().all(|reason| *reason == HELD_BACK)
     }
 
     /// The six percentiles of the latency, the service time and the send lag; `None` for what was not measured.
-    pub(crate) fn percentiles(&self) -> [Option<[f64; 6]>; 3] {
+    pub fn percentiles(&self) -> [Option<[f64; 6]>; 3] {
         let all = |it: Latency| [it.p50, it.p90, it.p99, it.p999, it.p9999, it.max];
         [
             self.has_latency().then(|| all(self.latency_us)),
@@ -503,7 +502,7 @@ fn rounded(value: f64) -> f64 {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "for reports: 53 bits of nanoseconds are a hundred days")]
-pub(crate) fn float(value: u64) -> f64 {
+pub fn float(value: u64) -> f64 {
     value as f64
 }
 

@@ -4,7 +4,7 @@
 //! any length is the distance between the two and takes no memory.
 //! **Not here**: sending ([`super::Generator`]).
 
-use crate::types::{LocalTime, NodeId, Span};
+use ordain_types::{LocalTime, NodeId, Span};
 
 /// How intended starts are spread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

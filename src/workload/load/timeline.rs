@@ -5,8 +5,9 @@
 //! failovers.
 //! **Not here**: drawing (`cli::load`).
 
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span};
+
 use super::report::{float, seconds};
-use crate::types::{LocalTime, SERVERS_MAX, ServerId, Span};
 
 const SLOTS: usize = 256;
 /// The first width of a slot; three doublings make it a second.
@@ -17,7 +18,7 @@ const FAILOVERS_MAX: usize = 512;
 
 /// What a request counts as. An unanswered one is either `Unanswered` or `NeverSent`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Count {
+pub enum Count {
     Offered,
     Ordered,
     Refused,
@@ -29,25 +30,25 @@ const KINDS: usize = Count::NeverSent as usize + 1;
 
 /// A time in which the generator asked other servers instead of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Failover {
-    pub(crate) server: ServerId,
-    pub(crate) start: Span,
-    pub(crate) length: Span,
+pub struct Failover {
+    pub server: ServerId,
+    pub start: Span,
+    pub length: Span,
     /// It was not over when the run ended.
-    pub(crate) lasts: bool,
+    pub lasts: bool,
 }
 
 /// A part of the run, with its requests a second by [`Count`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rates {
-    pub(crate) from: Span,
-    pub(crate) to: Span,
-    pub(crate) per_s: [f64; KINDS],
+pub struct Rates {
+    pub from: Span,
+    pub to: Span,
+    pub per_s: [f64; KINDS],
 }
 
 /// The course of a run. Its times count from the end of the first warm-up.
 #[derive(Debug)]
-pub(crate) struct Timeline {
+pub struct Timeline {
     base: LocalTime,
     /// Until when requests were offered.
     end: Span,
@@ -57,13 +58,13 @@ pub(crate) struct Timeline {
     open: [Option<Failover>; SERVERS_MAX],
     failovers: Vec<Failover>,
     /// Failovers beyond [`FAILOVERS_MAX`].
-    pub(crate) dropped: usize,
+    pub dropped: usize,
     /// What the servers report.
-    pub(crate) events: Vec<(Span, String)>,
+    pub events: Vec<(Span, String)>,
 }
 
 impl Timeline {
-    pub(crate) fn new(base: LocalTime) -> Self {
+    pub fn new(base: LocalTime) -> Self {
         Self {
             base,
             end: Span::default(),
@@ -123,12 +124,12 @@ impl Timeline {
     }
 
     /// Until when requests were offered.
-    pub(crate) const fn end(&self) -> Span {
+    pub const fn end(&self) -> Span {
         self.end
     }
 
     /// The failovers that began while requests were offered, cut off at the end of that time.
-    pub(crate) fn failovers(&self) -> impl Iterator<Item = Failover> {
+    pub fn failovers(&self) -> impl Iterator<Item = Failover> {
         let all = self.failovers.iter().chain(self.open.iter().flatten());
         all.filter(|failover| failover.start < self.end).map(|failover| {
             let left = Span::new(self.end.get() - failover.start.get());
@@ -138,7 +139,7 @@ impl Timeline {
 
     /// The rates while requests were offered. A last partial slot is left out, unless it is the only one: it would also
     /// hold the answers that came after the end.
-    pub(crate) fn rates(&self) -> Vec<Rates> {
+    pub fn rates(&self) -> Vec<Rates> {
         let whole = usize::try_from(self.end.get() / self.width.get()).unwrap_or(SLOTS);
         let slots = &self.slots[..whole.max(1)];
         let (mut together, mut width) = (1, self.width.get());

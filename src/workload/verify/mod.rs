@@ -24,7 +24,7 @@
 //! such as `jq` 1.6 and JavaScript, round them when they pass a trace on. Rounding never reverses an order, so that is
 //! still checked.
 //! **Limits.** All contradictions are counted; the first [`SHOWN_MAX`] of each kind are kept.
-//! **Not here**: reading lines ([`crate::client::trace`]), printing (`cli::verify`).
+//! **Not here**: reading lines ([`ordain_client::trace`]), printing (`cli::verify`).
 
 mod parallel_read;
 mod records;
@@ -35,12 +35,12 @@ mod total_order;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use ordain_client::trace::{Outcome, ReadError};
+use ordain_types::{Instance, OrderNo, TxId};
 use serde::Serialize;
 
 pub use self::table::Trace;
 use self::table::{End, LineIndex, Lines};
-use crate::client::trace::{Outcome, ReadError};
-use crate::types::{Instance, OrderNo, TxId};
 
 /// Contradictions of one kind that are kept with their lines; more are only counted.
 pub const SHOWN_MAX: u64 = 20;
@@ -62,7 +62,7 @@ pub struct Options {
 
 /// What the caller knows of clients whose traces are not given.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Others {
+pub enum Others {
     /// There were none: every gap is a contradiction.
     #[default]
     None,
@@ -193,7 +193,7 @@ pub fn check(traces: &[Trace], options: Options) -> Result<Report, ReadError> {
 }
 
 /// Checks traces of a cluster that may have had other clients, and files of records against them.
-pub(crate) fn check_among(
+pub fn check_among(
     traces: &[Trace],
     records: &[PathBuf],
     options: Options,
@@ -222,7 +222,7 @@ pub(crate) fn check_among(
         total_order::line(&mut Checker { lines, report: &mut report, others }, at, line, &mut first);
     })?;
     // Fewer lines may look rounded by chance, and are too few to break the limit on equal timestamps.
-    let rounded = traces.iter().zip(rounded).filter(|(_, (seen, all))| *all && *seen > crate::types::SERVERS_MAX);
+    let rounded = traces.iter().zip(rounded).filter(|(_, (seen, all))| *all && *seen > ordain_types::SERVERS_MAX);
     report.rounded = rounded.map(|(trace, _)| trace.name().to_owned()).collect();
     let named = |(instance, trace): (Instance, u16)| (instance, traces[usize::from(trace)].name().to_owned());
     report.instances = instances.into_iter().map(named).collect();

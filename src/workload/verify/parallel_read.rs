@@ -5,7 +5,7 @@
 //! multi-line one. A text without such a boundary is one chunk.
 //! **Limits.** A thread is at most [`AHEAD`] batches of [`BATCH_LINES`] lines ahead of the caller, and there are at
 //! most [`THREADS_MAX`].
-//! **Not here**: what a line is ([`crate::client::trace`]), and what the lines say together.
+//! **Not here**: what a line is ([`ordain_client::trace`]), and what the lines say together.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, channel, sync_channel};
 use std::thread;
 
-use crate::client::trace::{Extra, Line, ReadError, Reader};
+use ordain_client::trace::{Extra, Line, ReadError, Reader};
 
 /// Where chunks begin: at the first object after each multiple of this.
 const CHUNK_BYTES: u64 = 512 << 10;
@@ -264,8 +264,9 @@ impl Read for Part<'_> {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::{NodeId, RequestNo};
+
     use super::*;
-    use crate::types::{NodeId, RequestNo};
 
     /// Enough requests for several chunks.
     const REQUESTS: u64 = 12_000;

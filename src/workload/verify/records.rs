@@ -10,12 +10,12 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ordain_client::trace::{DataHash, ReadError, parse_hex};
+use ordain_types::TxId;
 use serde::Deserialize;
 
 use super::table::End;
 use super::{Checker, Index, Kind, Known};
-use crate::client::trace::{DataHash, ReadError, parse_hex};
-use crate::types::TxId;
 
 const LINE_MAX: u64 = 1 << 16;
 

@@ -5,10 +5,10 @@
 //! **Not here**: the order itself ([`super::total_order`]).
 
 use hashbrown::HashMap;
+use ordain_client::trace::{Earlier, Line, Outcome, Part, ReadError};
+use ordain_types::{NodeId, TxId};
 
 use super::{Checker, End, Index, Kind, Known, LineIndex, Lines, first_not};
-use crate::client::trace::{Earlier, Line, Outcome, Part, ReadError};
-use crate::types::{NodeId, TxId};
 
 /// A participant's transaction.
 #[derive(Clone, Copy)]

@@ -8,17 +8,16 @@
 
 use std::fs::File;
 use std::hash::{BuildHasher as _, Hash};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread;
+use std::{io, thread};
 
 use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
+use ordain_client::trace::{DataHash, Extra, Line, Outcome, ReadError, Reader, Reason};
+use ordain_hist::tee::{self, Tee};
+use ordain_types::{NodeId, ParticipantSeq, SessionId, TxId};
 
 use super::parallel_read::Source;
-use crate::client::trace::{DataHash, Extra, Line, Outcome, ReadError, Reader, Reason};
-use crate::hist::tee::{self, Tee};
-use crate::types::{NodeId, ParticipantSeq, SessionId, TxId};
 
 /// A trace and its name.
 #[derive(Debug)]

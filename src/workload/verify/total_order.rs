@@ -3,9 +3,10 @@
 //! **Why one pass each.** Lines are sorted by number once; real time needs only the latest send among smaller numbers.
 //! **Not here**: what each participant sees of it ([`super::sequences`]).
 
+use ordain_client::trace::{Line, Outcome};
+use ordain_types::{Instance, PARTICIPANTS_MAX, SERVERS_MAX, Timestamp};
+
 use super::{Checker, End, Index, Kind, LineIndex, Lines, Options, Others};
-use crate::client::trace::{Line, Outcome};
-use crate::types::{Instance, PARTICIPANTS_MAX, SERVERS_MAX, Timestamp};
 
 /// Checks one line by itself: its times, its participants, and that its instance is that of `first`.
 pub(super) fn line(checker: &mut Checker<'_>, at: LineIndex, line: &Line, first: &mut Option<(LineIndex, Instance)>) {

@@ -10,7 +10,6 @@ use ordain::engine::clock;
 use ordain::types::{NodeId, OrderNo, ParticipantSeq, Refusal, Span};
 use ordain::wire::client::ToClient;
 use ordain::wire::records::{Follow, Lookup, Page, Query};
-
 use serde_json::Value;
 
 use crate::support::{Cluster, RawClient, Reply, STEADY, UNLIMITED, ordain, tx_id, wait_for};

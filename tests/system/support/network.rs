@@ -5,11 +5,10 @@ use std::fs::File;
 use std::process::Command;
 
 use super::Cluster;
-use crate::untested::not_tested;
-use crate::wan::Wan;
-
 use crate::network_namespace::Links;
 pub(crate) use crate::network_namespace::run;
+use crate::untested::not_tested;
+use crate::wan::Wan;
 
 /// The links between a cluster's servers, in a network of its own.
 pub(crate) struct Network(Links);

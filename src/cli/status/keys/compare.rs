@@ -3,12 +3,13 @@
 //! **Why a rollout is healthy.** Servers that are one step apart work together, and scripts check the cluster between
 //! two servers. Only a rollout that has stalled for [`ROLLOUT_MAX_MS`] counts as a fault.
 //! **Limits**: a server of an older version reports no digest, and is not compared.
-//! **Not here**: how two digests are compared ([`crate::keys::digest`]).
+//! **Not here**: how two digests are compared ([`ordain_keys::digest`]).
+use ordain_keys::digest::RingDigest;
+
 use super::{Keys, held_by};
-use crate::cli::Status;
-use crate::cli::status::report::Report;
-use crate::cli::status::verdict::Verdict;
-use crate::keys::digest::RingDigest;
+use crate::Status;
+use crate::status::report::Report;
+use crate::status::verdict::Verdict;
 
 /// How long a server may go without the keys or revocations that another has.
 const ROLLOUT_MAX_MS: u64 = 3_600_000;
@@ -59,9 +60,10 @@ fn compare(held: &[(u64, &Keys)]) -> Result<Option<String>, String> {
 
 #[cfg(test)]
 mod tests {
+    use ordain_keys::keyring::Keyring;
+    use ordain_wire::auth::ClusterKey;
+
     use super::*;
-    use crate::keys::keyring::Keyring;
-    use crate::wire::auth::ClusterKey;
 
     fn keys(revoked: &[&str], age_ms: Option<u64>) -> Keys {
         let ring = Keyring::new(ClusterKey::from_bytes([1; 32]));

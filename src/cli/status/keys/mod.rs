@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use ordain_client::cluster::Cluster;
+use ordain_keys::LOCAL;
+use ordain_keys::digest::{KeyDigest, RingDigest};
+use ordain_keys::keyring::{KeyId, KeySlot, Keyring};
+use ordain_server::config::Config;
+use ordain_server::config::server_list::addresses;
+use ordain_server::order::peer_resolver::NOWHERE;
+use ordain_stats::read::ReadBlock;
+use ordain_types::ServerId;
+use ordain_wire::auth::{MONITOR, principal_id};
 use serde::Serialize;
 
 use super::remote;
 use super::report::Report;
 use super::verdict::is_live;
-use crate::cli::Error;
-use crate::cli::key::principals;
-use crate::client::cluster::Cluster;
-use crate::keys::LOCAL;
-use crate::keys::digest::{KeyDigest, RingDigest};
-use crate::keys::keyring::{KeyId, KeySlot, Keyring};
-use crate::server::config::Config;
-use crate::server::config::server_list::addresses;
-use crate::server::order::peer_resolver::NOWHERE;
-use crate::stats::read::ReadBlock;
-use crate::types::ServerId;
-use crate::wire::auth::{MONITOR, principal_id};
+use crate::Error;
+use crate::key::principals;
 
 mod compare;
 

@@ -3,10 +3,19 @@
 //! **Why a struct.** The fields are a promise to scripts; here each is declared, in the order they are printed.
 //! **Invariants**: a field whose part does not exist is null, never an invented number; so is one that the file does
 //! not have (it may be of another version of this program).
-//! **Not here**: reading files ([`crate::stats::read`]).
+//! **Not here**: reading files ([`ordain_stats::read`]).
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use ordain_protocol::replica::InForce;
+use ordain_stats::cells::Distribution;
+use ordain_stats::commit::Commit;
+use ordain_stats::errors::Noted;
+use ordain_stats::metrics::{Ended, State};
+use ordain_stats::poisson_bounds::Share;
+use ordain_stats::read::{ReadBlock, Snapshot};
+use ordain_stats::warnings::SecondProcess;
+use ordain_types::{Instance, majority_of};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -18,15 +27,6 @@ use super::limits::Usage;
 use super::metrics::metrics;
 use super::retention::Retention;
 use super::slow::SlowServer;
-use crate::protocol::replica::InForce;
-use crate::stats::cells::Distribution;
-use crate::stats::commit::Commit;
-use crate::stats::errors::Noted;
-use crate::stats::metrics::{Ended, State};
-use crate::stats::poisson_bounds::Share;
-use crate::stats::read::{ReadBlock, Snapshot};
-use crate::stats::warnings::SecondProcess;
-use crate::types::{Instance, majority_of};
 
 mod view;
 

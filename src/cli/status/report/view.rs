@@ -3,15 +3,15 @@
 //! **Invariants**: a server runs, or has ended, only by evidence. **Not here**: what the fields mean ([`super`]).
 use std::collections::BTreeMap;
 
+use ordain_clock::Reason;
+use ordain_server::time::rx_timestamps::Device;
+use ordain_stats::process::{Life, booted_ns};
+use ordain_stats::read::Snapshot;
 use serde_json::Value;
 
 use super::{
     Clock, Delay, HEARD_WITHIN_MS, Latency, Moment, Peer, Queue, RecentDelay, STAGES, Setting, Stream, ms, us,
 };
-use crate::clock::Reason;
-use crate::server::time::rx_timestamps::Device;
-use crate::stats::process::{Life, booted_ns};
-use crate::stats::read::Snapshot;
 
 /// Older metrics are out of date.
 const FRESH_MS: f64 = 1_000.0;

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use super::is_live;
-use crate::cli::status::report::Report;
-use crate::cli::target::instance;
+use crate::status::report::Report;
+use crate::target::instance;
 
 /// Why a server is not [live](is_live).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

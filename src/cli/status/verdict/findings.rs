@@ -1,8 +1,9 @@
 //! What servers have found in place of their state ([`Finding`]), in words.
+use ordain_stats::findings::Finding;
+
 use super::{is_live, is_member, of_order};
-use crate::cli::status::journal::named;
-use crate::cli::status::report::Report;
-use crate::stats::findings::Finding;
+use crate::status::journal::named;
+use crate::status::report::Report;
 
 /// Each finding, and the names of the servers that have made it, among those that `counts`.
 fn all(servers: &[Report], counts: impl Fn(&Report) -> bool) -> impl Iterator<Item = (Finding, String)> {

@@ -8,14 +8,14 @@
 //! Nothing is to be stopped, restarted or given up without evidence.
 //! **Files**: why a server is not live (`absence`), what is wrong in a cluster that orders (`trouble`), and why one
 //! does not (`outage`).
-use super::backlogs;
+use ordain_stats::outage::Outage;
+use ordain_types::majority_of;
+
 use super::journal::{self, is_heir, lost_vote};
-use super::limits;
 use super::report::{Peer, Report};
 use super::slow::SlowServer;
-use crate::cli::Status;
-use crate::stats::outage::Outage;
-use crate::types::majority_of;
+use super::{backlogs, limits};
+use crate::Status;
 
 mod absence;
 mod findings;

@@ -3,11 +3,12 @@
 //! **Invariants**: `ordain new-instance` is advised only if the servers themselves, or their stats files, show that no
 //! majority holds the order. A closed port is not enough: a firewall that rejects looks the same.
 //! **Not here**: a cluster that orders (`trouble`).
+use ordain_stats::outage::Outage;
+use ordain_types::{ServerId, ServerSet, majority_of};
+
 use super::{Absence, is_copying, is_live, is_older, of_order, outage_of};
-use crate::cli::status::journal::{bad_disks, heirs};
-use crate::cli::status::report::Report;
-use crate::stats::outage::Outage;
-use crate::types::{ServerId, ServerSet, majority_of};
+use crate::status::journal::{bad_disks, heirs};
+use crate::status::report::Report;
 
 /// It mentions the key because servers ignore a client with the wrong one.
 const CHECK_REACHABILITY: &str =

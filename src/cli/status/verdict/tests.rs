@@ -1,9 +1,10 @@
 //! Verdicts on made-up reports.
+use ordain_stats::outage::{FIX_DISK, FIX_JOURNAL};
+use ordain_types::ServerSet;
+
 use super::*;
-use crate::cli::status::journal::Journal;
-use crate::cli::status::retention::Retention;
-use crate::stats::outage::{FIX_DISK, FIX_JOURNAL};
-use crate::types::ServerSet;
+use crate::status::journal::Journal;
+use crate::status::retention::Retention;
 
 fn up(id: u8, state: &'static str) -> Report {
     let untold = Report::untold(id, 3, "no_answer");
@@ -66,8 +67,8 @@ fn members_that_all_refuse_requests_do_not_order() {
 
 #[test]
 fn a_slow_server_is_named_and_fails_the_check_only_if_its_vote_is_given_up() {
-    use crate::protocol::slow_servers::GivenUp;
-    use crate::wire::ping::Slow;
+    use ordain_protocol::slow_servers::GivenUp;
+    use ordain_wire::ping::Slow;
     let with = |given_up| {
         let slow = vec![SlowServer::new(3, true, (Slow::Network, given_up), Some(40_200.0))];
         said(&[

@@ -5,12 +5,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ordain_stats::warnings::DISK_STALL;
+
 use super::absence::foreign;
 use super::{Absence, CHECK_THIS_HOST, heard_by, is_copying, is_live, is_older};
-use crate::cli::status::journal::{bad_disks, is_heir, is_on, lost_vote, named};
-use crate::cli::status::report::Report;
-use crate::cli::status::slow::SlowServer;
-use crate::stats::warnings::DISK_STALL;
+use crate::status::journal::{bad_disks, is_heir, is_on, lost_vote, named};
+use crate::status::report::Report;
+use crate::status::slow::SlowServer;
 
 /// A server that works for this many milliseconds of a second lacks processor time, if it is also behind.
 const BUSY_MS: u64 = 500;

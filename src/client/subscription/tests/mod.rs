@@ -1,11 +1,12 @@
 //! The subscription's logic under faults. The [`World`] checks every transaction that is handed out.
 mod world;
 
+use ordain_types::{Instance, ParticipantSeq, Refusal, Span};
+use ordain_wire::client::{Fault, Refused};
+use ordain_wire::data::read::PAGE_CHARGE;
+
 use self::world::{BUFFER, HERE, MS, State, US, World};
 use super::{Position, SubscriptionError};
-use crate::types::{Instance, ParticipantSeq, Refusal, Span};
-use crate::wire::client::{Fault, Refused};
-use crate::wire::data::read::PAGE_CHARGE;
 
 const OTHER: Instance = Instance::new(8);
 

@@ -1,20 +1,21 @@
 //! A subscriber, a model of three servers, and a path with delay, loss, duplication and reordering, in simulated time.
 use std::collections::BTreeMap;
 
-use crate::client::subscription::machine::{Config, Machine, Message, Outgoing};
-use crate::client::subscription::{Position, SubscriptionError};
-use crate::types::{
+use ordain_types::{
     Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, ServerSet,
     SessionId, Timestamp, TxId,
 };
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::client::{Refused, parse_to_client};
-use crate::wire::command::{BacklogState, Change, Declined};
-use crate::wire::data::backlog::{Action, BacklogsHead};
-use crate::wire::data::read::{Cursor, PAGE_CHARGE, Subscribe, TAIL_PROBES, Transactions};
-use crate::wire::records::Lookup;
-use crate::wire::transaction::{self, TRANSACTION_MAX};
-use crate::wire::{BodyWriter, Full, OVERHEAD, PAYLOAD_DEFAULT, body_max};
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::client::{Refused, parse_to_client};
+use ordain_wire::command::{BacklogState, Change, Declined};
+use ordain_wire::data::backlog::{Action, BacklogsHead};
+use ordain_wire::data::read::{Cursor, PAGE_CHARGE, Subscribe, TAIL_PROBES, Transactions};
+use ordain_wire::records::Lookup;
+use ordain_wire::transaction::{self, TRANSACTION_MAX};
+use ordain_wire::{BodyWriter, Full, OVERHEAD, PAYLOAD_DEFAULT, body_max};
+
+use crate::subscription::machine::{Config, Machine, Message, Outgoing};
+use crate::subscription::{Position, SubscriptionError};
 
 pub(super) const US: u64 = 1_000;
 pub(super) const MS: u64 = 1_000 * US;
@@ -259,18 +260,18 @@ impl World {
                 let Lookup::Participant(ME, from) = read.query.lookup else { panic!("{read:?}") };
                 let from = Cursor::new(from.get(), read.offset);
                 let (page, bytes) = self.page(at, from, read.query.limit.into(), outgoing.reply_max);
-                self.reply(at, |body| Transactions { id: read.query.id, bytes: &bytes, ..page }.put(body));
+                self.reply(at, |body| ordain_types::updated!(page, id = read.query.id, bytes = &bytes).put(body));
             }
             (_, Message::Ack(backlog)) => {
                 let Action::Change(Change::Ack { seq }) = backlog.action else { panic!("{backlog:?}") };
                 assert!(seq.get() <= self.last, "acknowledged before it was handed out");
-                let head = BacklogsHead {
-                    declined: self.acked.is_none().then_some(Declined::NotRegistered),
-                    ..Default::default()
-                };
+                let head = ordain_types::updated!(
+                    Default::default(),
+                    declined = self.acked.is_none().then_some(Declined::NotRegistered)
+                );
                 let (last, oldest) = (ParticipantSeq::new(self.end - 1), None);
                 let acked = self.acked.map(ParticipantSeq::new);
-                let state = acked.map(|acked| BacklogState { id: ME, acked, last, bytes: 0, quota: 1 << 20, oldest });
+                let state = acked.map(|acked| BacklogState::from_parts(ME, acked, last, 0, 1 << 20, oldest));
                 self.reply(at, |body| head.put(body, state));
                 self.acked = self.acked.map(|acked| acked.max(seq.get()));
             }
@@ -302,7 +303,9 @@ impl World {
             slot.probes = if bytes.is_empty() { slot.probes + usize::from(is_probe) } else { 0 };
             slot.spent += if bytes.is_empty() { 0 } else { bytes.len() as u64 + PAGE_CHARGE };
             self.slots[at] = Some(Slot { next: page.next, sent: self.now, ..slot });
-            self.reply(at, |body| Transactions { id: slot.id, spent: slot.spent, bytes: &bytes, ..page }.put(body));
+            self.reply(at, |body| {
+                ordain_types::updated!(page, id = slot.id, spent = slot.spent, bytes = &bytes).put(body)
+            });
         }
     }
 
@@ -321,6 +324,18 @@ impl World {
         self.served += bytes.len();
         let (stalled, draining) = (matches!(state, State::Stalled(_)), state == State::Draining);
         let (more, gone_below) = (next.number < end, from > asked);
-        (Transactions { more, gone_below, stalled, draining, from, next, end, ..Transactions::default() }, bytes)
+        (
+            ordain_types::updated!(
+                Transactions::default(),
+                more = more,
+                gone_below = gone_below,
+                stalled = stalled,
+                draining = draining,
+                from = from,
+                next = next,
+                end = end
+            ),
+            bytes,
+        )
     }
 }

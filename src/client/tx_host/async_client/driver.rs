@@ -9,14 +9,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 
+use ordain_os::{clock, poll};
+use ordain_types::{LocalTime, NodeId, Span, TxId};
+
 use super::oneshot::Reply;
 use super::{Shared, lock};
-use crate::client::io_thread::{IoThread, must_end};
-use crate::client::retry_token::RetryToken;
-use crate::client::tx_host::close::failure;
-use crate::client::tx_host::{Ask, Client, Handle, OrderError, Place};
-use crate::engine::{clock, poll};
-use crate::types::{LocalTime, NodeId, Span, TxId};
+use crate::io_thread::{IoThread, must_end};
+use crate::retry_token::RetryToken;
+use crate::tx_host::close::failure;
+use crate::tx_host::{Ask, Client, Handle, OrderError, Place};
 
 /// Requests submitted before answers have their turn.
 const SUBMIT_BATCH: usize = 256;

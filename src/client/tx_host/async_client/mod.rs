@@ -16,15 +16,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, SyncSender, TrySendError};
 use std::sync::{Arc, Mutex};
 
+use ordain_os::clock;
+use ordain_types::{Instance, NodeId, Span, TxId};
+
 use self::driver::{Call, Request};
 use super::{Client, Counters, Options, OrderError, Place, SendError, SubmitError};
-use crate::client::cluster::Cluster;
-use crate::client::connector::Connector;
-use crate::client::io_thread::IoThread;
-use crate::client::lock;
-use crate::client::retry_token::RetryToken;
-use crate::engine::clock;
-use crate::types::{Instance, NodeId, Span, TxId};
+use crate::cluster::Cluster;
+use crate::connector::Connector;
+use crate::io_thread::IoThread;
+use crate::lock;
+use crate::retry_token::RetryToken;
 
 /// A client for async programs, under any runtime.
 ///

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 
 use super::lock;
-use crate::client::retry_token::RetryToken;
-use crate::client::tx_host::SendError;
+use crate::retry_token::RetryToken;
+use crate::tx_host::SendError;
 
 struct Slot<T> {
     result: Option<Result<T, SendError>>,

@@ -3,18 +3,19 @@
 //! **Why a copy at delivery.** Others' load can push any record out of retention at any time, so a quota has to cover
 //! all that is unacknowledged anyway. With a copy, dropping a record costs nothing.
 //! **Layout.** Each backlog is a ring of its quota's size, and the rings lie side by side in one arena, by id. A
-//! transaction ([`crate::wire::transaction`]) takes whole cells. Each cell begins with the low half of its sequence
+//! transaction ([`ordain_wire::transaction`]) takes whole cells. Each cell begins with the low half of its sequence
 //! number, so a binary search finds any transaction. Cells are numbered as they are written, the same at all servers.
 //! **Invariants**: a backlog has every number after `gone.seq`, up to its participant's last.
 //! **Limits**: [`REGISTERED_MAX`] backlogs. Adding, resizing or removing one moves the used cells of those after it.
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::protocol::replica::mutations::{Mutation, RemovedRule};
-use crate::types::{NodeId, ParticipantSeq, Participants, Timestamp};
-use crate::wire::command::{BacklogState, REGISTERED_MAX};
-use crate::wire::snapshot::{BacklogRow, CELL, Mark};
-use crate::wire::transaction::{TRANSACTION_MAX, len_of, transaction_len};
+use ordain_types::{NodeId, ParticipantSeq, Participants, Timestamp};
+use ordain_wire::command::{BacklogState, REGISTERED_MAX};
+use ordain_wire::snapshot::{BacklogRow, CELL, Mark};
+use ordain_wire::transaction::{TRANSACTION_MAX, len_of, transaction_len};
+
+use crate::replica::mutations::{Mutation, RemovedRule};
 
 const TAG_LEN: usize = 4;
 /// The bytes of a transaction in one cell.
@@ -27,7 +28,7 @@ pub(super) fn narrow(count: u64) -> usize {
 }
 
 /// The cells of a transaction of `len` bytes.
-pub(crate) const fn cells_of(len: usize) -> u64 {
+pub const fn cells_of(len: usize) -> u64 {
     len.div_ceil(HOLDS) as u64
 }
 
@@ -137,14 +138,14 @@ impl Backlogs {
     pub(super) fn state(&self, backlog: &Backlog) -> BacklogState {
         let BacklogRow { id, quota, acked, end, gone, .. } = backlog.row;
         let oldest = (gone.cell < end.cell).then(|| self.arena[backlog.slot(gone.cell)][TAG_LEN..].as_chunks().0[1]);
-        BacklogState {
+        BacklogState::from_parts(
             id,
-            acked: ParticipantSeq::new(acked.seq),
-            last: ParticipantSeq::new(end.seq),
-            bytes: backlog.used() * CELL as u64,
-            quota: quota * CELL as u64,
-            oldest: oldest.map(|ts| Timestamp::new(u64::from_le_bytes(ts))),
-        }
+            ParticipantSeq::new(acked.seq),
+            ParticipantSeq::new(end.seq),
+            backlog.used() * CELL as u64,
+            quota * CELL as u64,
+            oldest.map(|ts| Timestamp::new(u64::from_le_bytes(ts))),
+        )
     }
 
     /// The index of the first participant whose backlog has no room for a transaction with `data_len` bytes of data.
@@ -160,7 +161,7 @@ impl Backlogs {
     pub(crate) fn append(&mut self, id: NodeId, seq: ParticipantSeq, transaction: &[u8]) {
         let Ok(at) = self.index(id) else { return };
         let end = self.all[at].row.end;
-        let next = Mark { seq: end.seq + 1, cell: end.cell + cells_of(transaction.len()) };
+        let next = Mark::from_parts(end.seq + 1, end.cell + cells_of(transaction.len()));
         self.all[at].row.end = next;
         assert!(next.seq == seq.get() && self.all[at].used() <= self.all[at].row.quota, "backlog of participant {id}");
         self.write(at, end.cell, next.seq, transaction);
@@ -171,7 +172,7 @@ impl Backlogs {
         let (backlog, cells) = (&mut self.all[at], cells_of(transaction.len()));
         let (oldest, fits) = (backlog.row.acked, backlog.used() + cells <= most);
         if fits {
-            let before = Mark { seq: oldest.seq - 1, cell: oldest.cell - cells };
+            let before = Mark::from_parts(oldest.seq - 1, oldest.cell - cells);
             (backlog.row.acked, backlog.row.gone) = (before, before);
             self.write(at, before.cell, oldest.seq, transaction);
         }
@@ -200,7 +201,7 @@ impl Backlogs {
                 high = middle
             }
         }
-        Mark { seq, cell: low }
+        Mark::from_parts(seq, low)
     }
 
     /// Copies the transaction at `mark` into `buf`, and moves the mark past it. `None` at the end.
@@ -217,7 +218,7 @@ impl Backlogs {
         for (piece, slot) in bytes.chunks_mut(HOLDS).zip(backlog.slots(mark.cell)) {
             piece.copy_from_slice(&self.arena[slot][TAG_LEN..][..piece.len()]);
         }
-        *mark = Mark { seq: mark.seq + 1, cell: mark.cell + cells_of(bytes.len()) };
+        *mark = Mark::from_parts(mark.seq + 1, mark.cell + cells_of(bytes.len()));
         Some(bytes)
     }
 

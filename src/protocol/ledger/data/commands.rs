@@ -5,25 +5,25 @@
 //! and does nothing if that is outdated. So a duplicate is harmless at any time, and nothing has to remember it.
 //! **Why an ack names a cell.** A snapshot leaves out what was acknowledged while it was sent (`rows`). Its receiver
 //! must still count the same bytes as everyone else when it delivers that ack.
+use ordain_types::{NodeId, Principal, ServerId, ServerSet, SessionId, Timestamp, TxId};
+use ordain_wire::command::{COMMAND_SESSION, Change, Declined, QUOTA_MIN, REGISTERED_MAX};
+use ordain_wire::frame::EntryView as Entry;
+use ordain_wire::snapshot::{BacklogRow, CELL, Mark};
+use ordain_wire::transaction::TRANSACTION_MAX;
+
 use super::backlog::{cells_of, narrow};
 use super::limits::DataLimits;
-use crate::protocol::ledger::records::Link;
-use crate::protocol::ledger::state::Ledger;
-use crate::types::{NodeId, Principal, ServerId, ServerSet, SessionId, Timestamp, TxId};
-use crate::wire::command::{COMMAND_SESSION, Change, Declined};
-use crate::wire::command::{QUOTA_MIN, REGISTERED_MAX};
-use crate::wire::frame::EntryView as Entry;
-use crate::wire::snapshot::{BacklogRow, CELL, Mark};
-use crate::wire::transaction::TRANSACTION_MAX;
+use crate::ledger::records::Link;
+use crate::ledger::state::Ledger;
 
 /// The number of a new backlog's end. It leaves room for the retained transactions that are put before it.
 const FIRST_CELL: u64 = 1 << 32;
 
 const _: () = assert!(cells_of(TRANSACTION_MAX) <= (QUOTA_MIN / CELL) as u64, "an empty backlog takes any transaction");
 
-/// An entry of [`crate::wire::command`].
+/// An entry of [`ordain_wire::command`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Command {
+pub enum Command {
     /// The offers of `vacant` servers lapse, or they would hold the limits down for ever.
     Offer {
         server: ServerId,
@@ -63,7 +63,7 @@ impl Command {
     pub(crate) fn of(entry: &Entry<'_>) -> Option<Self> {
         let subject = u32::try_from(entry.session.nonce & u64::from(u32::MAX)).ok()?;
         let (id, first) = (NodeId::new(subject), entry.principal.get());
-        let [low, high] = crate::protocol::ledger::hash::tx_words(entry.tx);
+        let [low, high] = crate::ledger::hash::tx_words(entry.tx);
         Some(match entry.session.nonce >> 32 {
             1 => Self::Offer {
                 server: ServerId::from_index(usize::try_from(subject).ok()?)?,
@@ -72,7 +72,7 @@ impl Command {
             },
             2 => Self::Add { id, quota: low, seen: first },
             3 => Self::Remove { id, seen: first },
-            4 => Self::Ack { id, added_at: first, through: Mark { seq: low, cell: high } },
+            4 => Self::Ack { id, added_at: first, through: Mark::from_parts(low, high) },
             _ => return None,
         })
     }
@@ -106,6 +106,7 @@ impl Ledger {
                 added_at: backlog.row.added_at,
                 through: backlogs.after(backlog, seq.get()),
             })),
+            _ => Err(Declined::Unsupported),
         }
     }
 
@@ -146,7 +147,7 @@ impl Ledger {
     /// # Panics
     /// As [`Ledger::deliver`].
     #[cold]
-    pub(crate) fn deliver_command(&mut self, ts: Timestamp, command: Option<Command>) {
+    pub fn deliver_command(&mut self, ts: Timestamp, command: Option<Command>) {
         assert!(ts >= self.time, "delivered {ts} after {}", self.time);
         if let Some(Command::Offer { server, limits, vacant }) = command {
             vacant.into_iter().for_each(|server| self.data.offers[server.index()] = None);
@@ -187,9 +188,9 @@ impl Ledger {
             }
             Err(at) => at,
         };
-        let mark = Mark { seq: end.map_or(0, |end| end.seq.get()), cell: FIRST_CELL };
+        let mark = Mark::from_parts(end.map_or(0, |end| end.seq.get()), FIRST_CELL);
         let (added_at, changed_at) = (position, position);
-        backlogs.insert(at, BacklogRow { id, added_at, changed_at, quota, acked: mark, gone: mark, end: mark });
+        backlogs.insert(at, BacklogRow::from_parts(id, added_at, changed_at, quota, mark, mark, mark));
         // The participant may not have applied what is still retained. Half of the quota stays free for what comes next.
         let (mut link, mut buf) = (end.map_or(Link::NONE, |end| end.last), [0; TRANSACTION_MAX]);
         while let (Some(record), Some(part)) = (self.records.record(link.order()), self.records.linked(link))

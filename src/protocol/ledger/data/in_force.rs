@@ -1,11 +1,12 @@
 //! Puts limits of data in force (R-DATA), allocates for them, and says what is kept.
+use ordain_types::NodeId;
+use ordain_wire::command::BacklogState;
+use ordain_wire::snapshot::CELL;
+
 use super::limits::{DataLimits, smallest};
 use super::ring::cells_of;
-use crate::protocol::ledger::state::Ledger;
-use crate::protocol::replica::mutations::Mutation;
-use crate::types::NodeId;
-use crate::wire::command::BacklogState;
-use crate::wire::snapshot::CELL;
+use crate::ledger::state::Ledger;
+use crate::replica::mutations::Mutation;
 
 impl Ledger {
     /// Allocates the memory for data and backlogs within `limits`, unless the ledger has as much. Without this, it is
@@ -24,7 +25,7 @@ impl Ledger {
     }
 
     /// What [`Ledger::reserve_data`] has allocated for.
-    pub(crate) fn data_capacity(&self) -> Option<DataLimits> {
+    pub fn data_capacity(&self) -> Option<DataLimits> {
         let retain_data = self.records.data_capacity();
         (retain_data > 0).then(|| DataLimits::new(retain_data, self.data.backlogs.capacity()))
     }
@@ -59,7 +60,7 @@ impl Ledger {
     }
 
     /// The quotas of all registered participants together, in bytes.
-    pub(crate) fn quotas(&self) -> u64 {
+    pub fn quotas(&self) -> u64 {
         self.data.backlogs.quotas() * CELL as u64
     }
 

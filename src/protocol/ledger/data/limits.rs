@@ -1,18 +1,18 @@
 //! How many bytes a ledger keeps of data and of backlogs.
 use core::ops::RangeInclusive;
 
+use ordain_types::SERVERS_MAX;
+use ordain_wire::command::QUOTA_MIN;
+use ordain_wire::snapshot::CELL;
+
 use super::backlog::{self, narrow};
 use super::ring;
-use crate::types::SERVERS_MAX;
-use crate::wire::command::QUOTA_MIN;
-use crate::wire::snapshot::CELL;
 
 pub(super) const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 
 /// How many bytes a ledger keeps of data and of backlogs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DataLimits {
     /// The data of all retained records. At this limit, records are dropped before `retain_entries` is reached.
     pub retain_data: usize,
@@ -67,11 +67,11 @@ impl DataLimits {
         (self.backlog / 16 / CELL * CELL).max(QUOTA_MIN)
     }
 
-    pub(crate) fn with(self, other: Self, choose: fn(usize, usize) -> usize) -> Self {
+    pub fn with(self, other: Self, choose: fn(usize, usize) -> usize) -> Self {
         Self { retain_data: choose(self.retain_data, other.retain_data), backlog: choose(self.backlog, other.backlog) }
     }
 
-    pub(crate) const fn words(self) -> [u64; 2] {
+    pub const fn words(self) -> [u64; 2] {
         [self.retain_data as u64, self.backlog as u64]
     }
 

@@ -14,7 +14,7 @@
 //! | `commands` | offers, and how participants are added, acknowledged and removed |
 //! | `rows` | all of this in a snapshot |
 
-pub(crate) mod backlog;
+pub mod backlog;
 pub(super) mod commands;
 mod in_force;
 pub(super) mod limits;

@@ -9,8 +9,8 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::types::{DATA_MAX, OrderNo, Principal};
-use crate::wire::snapshot::CELL;
+use ordain_types::{DATA_MAX, OrderNo, Principal};
+use ordain_wire::snapshot::CELL;
 
 const HEAD_LEN: usize = 18;
 const SLACK: usize = cells_of(DATA_MAX);

@@ -5,27 +5,27 @@
 //! **Why backlogs never overtake a snapshot.** A cell is overwritten only after it was acknowledged, and then nobody needs
 //! it. So the sender leaves it out, and says how much is `gone`. The receiver counts such cells until it delivers that
 //! ack itself, but never reads them.
+use ordain_types::{DATA_MAX, Principal};
+use ordain_wire::command::REGISTERED_MAX;
+use ordain_wire::snapshot::{BacklogRow, CELL, CellsRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, Row};
+
 use super::backlog::{Backlogs, narrow};
 use super::limits::{DataLimits, smallest};
-use crate::protocol::ledger::records::Record;
-use crate::wire::command::REGISTERED_MAX;
-
-use crate::protocol::ledger::state::Ledger;
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::{DATA_MAX, Principal};
-use crate::wire::snapshot::{BacklogRow, CELL, CellsRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, Row};
+use crate::ledger::records::Record;
+use crate::ledger::state::Ledger;
+use crate::replica::mutations::RemovedRule;
 
 /// Rows that the data of a record may need.
 pub(crate) const DATA_ROWS: u64 = DATA_MAX.div_ceil(PIECE_BYTES) as u64;
 const ROW_CELLS: u64 = (PIECE_BYTES / CELL) as u64;
 /// All cells of a backlog that has been removed since.
-const ALL_GONE: Mark = Mark { seq: u64::MAX, cell: u64::MAX };
+const ALL_GONE: Mark = Mark::from_parts(u64::MAX, u64::MAX);
 
 /// The row with this piece of a record's data, if it has that much.
 pub(crate) fn record_data(record: &Record<'_>, piece: u64) -> Option<Row> {
     let (data, sender) = (record.data(), record.sender()?);
     let bytes = Piece::of(data.chunks(PIECE_BYTES).nth(narrow(piece))?);
-    Some(Row::RecordData(RecordDataRow { sender, bytes }))
+    Some(Row::RecordData(RecordDataRow::from_parts(sender, bytes)))
 }
 
 impl Backlogs {
@@ -54,7 +54,7 @@ impl Backlogs {
             (from.max(gone.cell)..row.end.cell.min(from + ROW_CELLS))
                 .for_each(|cell| bytes.push(self.cell(live, cell)));
         }
-        Some(Row::Cells(CellsRow { gone, bytes }))
+        Some(Row::Cells(CellsRow::from_parts(gone, bytes)))
     }
 }
 
@@ -64,13 +64,13 @@ impl Ledger {
         self.data.limits?;
         self.records.expire_data();
         let backlogs = &mut self.data.backlogs;
-        let row = DataRow {
-            offers: self.data.offers.map(|offer| offer.map_or([0; 2], DataLimits::words)),
-            removed_at: self.data.removed_at,
-            retained: self.records.data_retained() as u64,
-            backlogs: backlogs.all().len() as u64,
-            quotas: backlogs.quotas(),
-        };
+        let row = DataRow::from_parts(
+            self.data.offers.map(|offer| offer.map_or([0; 2], DataLimits::words)),
+            self.data.removed_at,
+            self.records.data_retained() as u64,
+            backlogs.all().len() as u64,
+            backlogs.quotas(),
+        );
         Some((row, backlogs.keep()))
     }
 
@@ -87,7 +87,7 @@ impl Ledger {
     }
 }
 
-fn offers(row: &DataRow) -> [Option<DataLimits>; crate::types::SERVERS_MAX] {
+fn offers(row: &DataRow) -> [Option<DataLimits>; ordain_types::SERVERS_MAX] {
     row.offers.map(|words| (words != [0; 2]).then(|| DataLimits::from_words(words)))
 }
 

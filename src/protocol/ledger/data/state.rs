@@ -1,7 +1,8 @@
 //! The ledger's fields for data and backlogs.
+use ordain_types::SERVERS_MAX;
+
 use super::backlog::Backlogs;
 use super::limits::DataLimits;
-use crate::types::SERVERS_MAX;
 
 /// The replicated state, apart from the ring, which belongs to the records.
 #[derive(Debug, Default)]

@@ -3,20 +3,19 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use fastrand::Rng;
-
-use super::commands::Command;
-use super::limits::{DataLimits, KIB};
-use crate::protocol::ledger::{Entry, Ledger, Limits, Outcome, Participants, Snapshot, SnapshotLoader};
-use crate::types::{
+use ordain_types::{
     Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, ServerSet, SessionId,
     Timestamp, TxId,
 };
-use crate::wire::command::Change;
-use crate::wire::command::QUOTA_MIN;
-use crate::wire::frame::IdShare;
-use crate::wire::records::{Lookup, RecordsView, RecordsWriter};
-use crate::wire::snapshot::{ROW_MAX, Row, rows};
-use crate::wire::transaction::TransactionView;
+use ordain_wire::command::{Change, QUOTA_MIN};
+use ordain_wire::frame::IdShare;
+use ordain_wire::records::{Lookup, RecordsView, RecordsWriter};
+use ordain_wire::snapshot::{ROW_MAX, Row, rows};
+use ordain_wire::transaction::TransactionView;
+
+use super::commands::Command;
+use super::limits::{DataLimits, KIB};
+use crate::ledger::{Entry, Ledger, Limits, Outcome, Participants, Snapshot, SnapshotLoader};
 
 const IDS: u32 = 6;
 

@@ -1,12 +1,13 @@
 //! Connects bootstrap (`membership::bootstrap`) to the replica: HELLO, PLEDGE and the first CONFIG.
-use crate::protocol::configuration::Configuration;
-use crate::protocol::membership::bootstrap::{ASK_EVERY, Bootstrap, coordinator};
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::Event;
-use crate::protocol::replica::io::{Now, Outbox, Sender, To};
-use crate::types::{Epoch, Instance, LocalTime, ServerId, ServerSet};
-use crate::wire::config::ConfigBody;
-use crate::wire::peer::{Hello, Pledge};
+use ordain_types::{Epoch, Instance, LocalTime, ServerId, ServerSet};
+use ordain_wire::config::ConfigBody;
+use ordain_wire::peer::{Hello, Pledge};
+
+use crate::configuration::Configuration;
+use crate::membership::bootstrap::{ASK_EVERY, Bootstrap, coordinator};
+use crate::replica::Replica;
+use crate::replica::events::Event;
+use crate::replica::io::{Now, Outbox, Sender, To};
 
 impl<W: Copy> Replica<W> {
     fn founders(&self) -> ServerSet {
@@ -19,7 +20,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// R-BEGIN: this process may join an instance, but helps to form none.
-    pub(crate) fn forbid_bootstrap(&mut self) {
+    pub fn forbid_bootstrap(&mut self) {
         self.instance_loss.forbid_bootstrap();
     }
 

@@ -1,12 +1,13 @@
 //! Connects delayed acknowledgements (R-QUIET) to the replica.
-use crate::protocol::configuration::Configuration;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::Now;
-use crate::protocol::replica::settings::Redundancy;
-use crate::protocol::replication::blocked::Blocked;
-use crate::protocol::replication::delayed_acks::waiting_since;
-use crate::types::{LocalTime, Span};
-use crate::wire::Features;
+use ordain_types::{LocalTime, Span};
+use ordain_wire::Features;
+
+use crate::configuration::Configuration;
+use crate::replica::Replica;
+use crate::replica::io::Now;
+use crate::replica::settings::Redundancy;
+use crate::replication::blocked::Blocked;
+use crate::replication::delayed_acks::waiting_since;
 
 impl<W: Copy> Replica<W> {
     /// Withdraws consent to R-QUIET, because a client reads the order here and needs it up to date. Call it before

@@ -1,11 +1,12 @@
 //! Connects the graceful stop (`epoch_change::drain`) to the replica.
-use crate::protocol::configuration::Configuration;
-use crate::protocol::epoch_change::drain::Stays;
-use crate::protocol::epoch_change::roster::Roster;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::Now;
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::ServerSet;
+use ordain_types::ServerSet;
+
+use crate::configuration::Configuration;
+use crate::epoch_change::drain::Stays;
+use crate::epoch_change::roster::Roster;
+use crate::replica::Replica;
+use crate::replica::io::Now;
+use crate::replica::mutations::RemovedRule;
 
 impl<W: Copy> Replica<W> {
     /// Stops admitting requests. Requests in flight are still completed.

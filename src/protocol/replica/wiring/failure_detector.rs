@@ -1,9 +1,10 @@
 //! Connects the failure detector to the replica: builds its view, and counts and logs new suspicions.
-use crate::protocol::failure_detector::{Timeouts, View};
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::Event;
-use crate::protocol::replica::io::{Now, Outbox};
-use crate::types::{LocalTime, ServerId, ServerSet};
+use ordain_types::{LocalTime, ServerId, ServerSet};
+
+use crate::failure_detector::{Timeouts, View};
+use crate::replica::Replica;
+use crate::replica::events::Event;
+use crate::replica::io::{Now, Outbox};
 
 impl<W: Copy> Replica<W> {
     /// Whom this server suspects; bit k is the server with index k.
@@ -24,7 +25,7 @@ impl<W: Copy> Replica<W> {
 
     /// Like [`has_quorum`](Self::has_quorum), whatever the state of their disks.
     #[inline]
-    pub(crate) fn reaches_majority(&self, now: Now) -> bool {
+    pub fn reaches_majority(&self, now: Now) -> bool {
         self.state.failure_detector.has_quorum(now.local, self.quorum, &self.state.peers)
     }
 

@@ -1,7 +1,8 @@
 //! Connects fast turns to the replica.
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::Now;
-use crate::types::{LocalTime, Span};
+use ordain_types::{LocalTime, Span};
+
+use crate::replica::Replica;
+use crate::replica::io::Now;
 
 impl<W: Copy> Replica<W> {
     /// Ends the polls of a full turn, whose earliest timer is `due`.

@@ -1,11 +1,12 @@
 //! Connects feature negotiation to the replica.
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::Event;
-use crate::protocol::replica::io::{Now, Sender};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::Incarnation;
-use crate::wire::Features;
-use crate::wire::frame::IdShare;
+use ordain_types::Incarnation;
+use ordain_wire::Features;
+use ordain_wire::frame::IdShare;
+
+use crate::replica::Replica;
+use crate::replica::events::Event;
+use crate::replica::io::{Now, Sender};
+use crate::replica::mutations::RemovedRule;
 
 impl<W: Copy> Replica<W> {
     /// Records the features of the sender of an authentic datagram.
@@ -41,7 +42,7 @@ impl<W: Copy> Replica<W> {
     /// The share of participant ids that this server writes into its frames. Once a quota is in force, an older build
     /// that asks to join does not end it.
     #[inline]
-    pub(crate) fn id_share(&self, now: Now) -> IdShare {
+    pub fn id_share(&self, now: Now) -> IdShare {
         let share = self.settings.id_share;
         let applies = share != IdShare::ALL && (self.ledger.has_quota() || self.all_support(Features::QUOTA, now));
         if applies { share } else { IdShare::ALL }

@@ -1,35 +1,36 @@
 //! Connects heirs (`membership::heirs`) to the replica: when one leads a change, what it proposes, whose votes suffice.
 
-use crate::protocol::epoch_change::choose::Wishes;
-use crate::protocol::membership::heirs::suffice;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::Event;
-use crate::protocol::replica::io::{Now, Outbox, Sender, To};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::types::{LocalTime, ServerId, ServerSet, Span};
-use crate::wire::Features;
-use crate::wire::peer::{Reason, Recovered, SetBack};
+use ordain_types::{LocalTime, ServerId, ServerSet, Span};
+use ordain_wire::Features;
+use ordain_wire::peer::{Reason, Recovered, SetBack};
+
+use crate::epoch_change::choose::Wishes;
+use crate::membership::heirs::suffice;
+use crate::replica::Replica;
+use crate::replica::events::Event;
+use crate::replica::io::{Now, Outbox, Sender, To};
+use crate::replica::mutations::RemovedRule;
 
 impl<W: Copy> Replica<W> {
     /// Whether this process votes in the name of a predecessor whose journal it has read.
     #[inline]
-    pub(crate) fn is_heir(&self) -> bool {
+    pub fn is_heir(&self) -> bool {
         self.state.heirs.is_heir() && !self.lacks_bases
     }
 
     /// Whether this process holds all that the installed configuration requires of its server.
     #[inline]
-    pub(crate) fn is_member_or_heir(&self) -> bool {
+    pub fn is_member_or_heir(&self) -> bool {
         self.is_member() || self.is_heir()
     }
 
     /// Whether the installed configuration names this process or a predecessor, whether or not it holds the bases.
-    pub(crate) fn is_named_or_heir(&self) -> bool {
+    pub fn is_named_or_heir(&self) -> bool {
         self.is_in_configuration() || self.state.heirs.is_heir()
     }
 
     /// Whether the sender is an heir whose vote counts. That of a copy, which runs beside the member, does not.
-    pub(crate) fn is_voting_heir(&self, now: Now, from: Sender) -> bool {
+    pub fn is_voting_heir(&self, now: Now, from: Sender) -> bool {
         self.state.heirs.contains(from) && !self.is_copy(now, from) && !self.doubts(from)
     }
 
@@ -46,7 +47,9 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn recovered_for(&self, peer: ServerId) -> Option<Recovered> {
         let member = self.configuration()?.incarnation(self.quorum.me())?;
         let is_understood = self.state.features.of(peer).1.and(self.settings.speaks).has(Features::WITNESS);
-        (self.state.heirs.is_heir() && is_understood).then_some(Recovered { member, ..self.state.recovered? })
+        let mut recovered = self.state.recovered?;
+        recovered.member = member;
+        (self.state.heirs.is_heir() && is_understood).then_some(recovered)
     }
 
     /// Handles RECOVERED (R-WITNESS). The journal of a member that has been replaced is old, but not set back.

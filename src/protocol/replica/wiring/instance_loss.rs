@@ -1,9 +1,10 @@
 //! Connects the detection of a lost instance (`membership::instance_loss`) to the replica.
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::{Event, SnapshotReason};
-use crate::protocol::replica::io::{Now, Outbox, Sender};
-use crate::protocol::replication::acks::Acks;
-use crate::types::{Instance, ServerSet};
+use ordain_types::{Instance, ServerSet};
+
+use crate::replica::Replica;
+use crate::replica::events::{Event, SnapshotReason};
+use crate::replica::io::{Now, Outbox, Sender};
+use crate::replication::acks::Acks;
 
 impl<W: Copy> Replica<W> {
     /// The instance this server belongs to, and leaves only on an operator's command; none until that is certain.
@@ -13,7 +14,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Binds a process that has had no turn to the instance that its disks name, if they name one.
-    pub(crate) fn remember(&mut self, instance: Instance) {
+    pub fn remember(&mut self, instance: Instance) {
         if instance != Instance::NONE {
             self.instance_loss.remember(instance);
             self.settings.terms.vacant = 0;

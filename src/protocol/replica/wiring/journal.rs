@@ -1,36 +1,37 @@
 //! Connects the journal to the replica: appends each turn's changes, and lets votes leave once they are synced.
 
-use crate::protocol::journal::{Health, Journal, Options, Source, Status};
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::{Now, Outbox};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replication::acks::Acks;
-use crate::types::{LocalTime, ServerId, ServerSet, Span, Timestamp};
-use crate::wire::Features;
+use ordain_types::{LocalTime, ServerId, ServerSet, Span, Timestamp};
+use ordain_wire::Features;
+
+use crate::journal::{Health, Journal, Options, Source, Status};
+use crate::replica::Replica;
+use crate::replica::io::{Now, Outbox};
+use crate::replica::mutations::RemovedRule;
+use crate::replication::acks::Acks;
 
 impl<W: Copy> Replica<W> {
     /// Configures the journal. Call it before any turn, and before [`recover`](Self::recover).
-    pub(crate) fn set_journal(&mut self, options: Options) {
+    pub fn set_journal(&mut self, options: Options) {
         *self.journal = Journal::new(options, self.settings.plant);
     }
 
     /// Changes how long a bare majority with heirs waits; for simulations.
-    pub(crate) fn set_patience(&mut self, patience: Option<Span>) {
+    pub fn set_patience(&mut self, patience: Option<Span>) {
         self.journal.set_patience(patience);
     }
 
     /// The largest timestamp of any entry that this server has held.
-    pub(crate) fn max_ts(&self) -> Timestamp {
+    pub fn max_ts(&self) -> Timestamp {
         self.streams.max_ts()
     }
 
     /// The promised and the accepted ballot, or 0.
-    pub(crate) fn ballots(&self) -> (u32, u32) {
+    pub fn ballots(&self) -> (u32, u32) {
         self.state.change.votes().ballots()
     }
 
     /// The first `bytes` that this process has appended are synced.
-    pub(crate) fn on_journal_synced(&mut self, now: LocalTime, bytes: u64) {
+    pub fn on_journal_synced(&mut self, now: LocalTime, bytes: u64) {
         let was_waiting = self.fence() != 0 && !self.are_votes_synced();
         self.journal.on_synced(now, bytes);
         if was_waiting && self.are_votes_synced() {
@@ -40,12 +41,12 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The disk has taken `total` bytes beside the records, from the recovered checkpoint on.
-    pub(crate) fn on_journal_padding(&mut self, total: u64) {
+    pub fn on_journal_padding(&mut self, total: u64) {
         self.journal.on_padding(total);
     }
 
     /// R-DISK: a write or a sync has failed.
-    pub(crate) fn on_journal_failed(&mut self) {
+    pub fn on_journal_failed(&mut self) {
         if self.settings.plant.is(RemovedRule::VoteAfterDiskFailure) {
             return self.set_journal(Options { is_on: false, ..self.journal.options() });
         }
@@ -71,7 +72,7 @@ impl<W: Copy> Replica<W> {
 
     /// The servers whose disks cost them their vote now.
     #[inline]
-    pub(crate) fn no_vote(&self) -> ServerSet {
+    pub fn no_vote(&self) -> ServerSet {
         if self.journal.withholds_votes() { self.state.no_vote.with(self.quorum.me()) } else { self.state.no_vote }
     }
 
@@ -113,7 +114,7 @@ impl<W: Copy> Replica<W> {
 
     /// R-SAVE: appends the whole state of a process whose journal is off or has failed, and which has had its last
     /// turn. `out` must never lack room. Returns false if there is no state.
-    pub(crate) fn save_state(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> bool {
+    pub fn save_state(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> bool {
         if self.state.configuration.is_none() || self.is_taking() {
             return false;
         }
@@ -146,7 +147,7 @@ impl<W: Copy> Replica<W> {
         })
     }
 
-    pub(crate) fn journal_status(&self, now: LocalTime) -> Status {
+    pub fn journal_status(&self, now: LocalTime) -> Status {
         let is_durable = |server: ServerId| match server == self.quorum.me() {
             true => self.journal.health() == Health::Synced,
             false => self.state.features.of(server).1.has(Features::DURABLE),

@@ -1,15 +1,16 @@
 //! Connects changes on request (`epoch_change::reopen`) to the replica.
-use crate::protocol::configuration::Configuration;
-use crate::protocol::epoch_change::choose::Wishes;
-use crate::protocol::epoch_change::roster::Roster;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::Now;
-use crate::protocol::replication::acks::Acks;
-use crate::types::{LocalTime, ServerSet};
+use ordain_types::{LocalTime, ServerSet};
+
+use crate::configuration::Configuration;
+use crate::epoch_change::choose::Wishes;
+use crate::epoch_change::roster::Roster;
+use crate::replica::Replica;
+use crate::replica::io::Now;
+use crate::replication::acks::Acks;
 
 impl<W: Copy> Replica<W> {
     /// The servers that have an open stream.
-    pub(crate) fn writers(&self) -> ServerSet {
+    pub fn writers(&self) -> ServerSet {
         self.configuration().map_or(ServerSet::EMPTY, Configuration::writers)
     }
 

@@ -1,21 +1,22 @@
-//! Connects [loss recovery](crate::protocol::repair) to the replica: sends NACKs and retransmissions, and answers
+//! Connects [loss recovery](crate::repair) to the replica: sends NACKs and retransmissions, and answers
 //! NACKs.
-use crate::protocol::configuration::Configuration;
-use crate::protocol::repair::nack::{AskTimer, BlockedEntry, Sources};
-use crate::protocol::repair::retransmit::Scan;
-use crate::protocol::repair::selective_repeat::Burst;
-use crate::protocol::repair::timeout;
-use crate::protocol::repair::view::View;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::SnapshotReason;
-use crate::protocol::replica::io::{Now, Outbox, To};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::settings::Redundancy;
-use crate::protocol::replication::blocked::Blocked;
-use crate::types::{FrameNo, LocalTime, ServerId, Span, StreamId};
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::frame::put_frame;
-use crate::wire::peer::{Ask, Gone, Own, Pull};
+use ordain_types::{FrameNo, LocalTime, ServerId, Span, StreamId};
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::frame::put_frame;
+use ordain_wire::peer::{Ask, Gone, Own, Pull};
+
+use crate::configuration::Configuration;
+use crate::repair::nack::{AskTimer, BlockedEntry, Sources};
+use crate::repair::retransmit::Scan;
+use crate::repair::selective_repeat::Burst;
+use crate::repair::timeout;
+use crate::repair::view::View;
+use crate::replica::Replica;
+use crate::replica::events::SnapshotReason;
+use crate::replica::io::{Now, Outbox, To};
+use crate::replica::mutations::RemovedRule;
+use crate::replica::settings::Redundancy;
+use crate::replication::blocked::Blocked;
 
 impl<W: Copy> Replica<W> {
     /// The retransmission timeout for a peer: how long its acknowledgement may take before it counts as late.

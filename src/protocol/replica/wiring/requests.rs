@@ -1,15 +1,16 @@
 //! Connects idempotency (R-ONCE), participant expiry and commands to the replica.
-use crate::protocol::ledger::{Command, DataLimits};
-use crate::protocol::membership::features::HEARD;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::{Now, Sender};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::requests::barriers::Barriers;
-use crate::protocol::requests::in_flight::RequestKey;
-use crate::types::{LocalTime, NodeId, OrderNo, Principal, RequestNo, SessionId, Timestamp, TxId};
-use crate::wire::Features;
-use crate::wire::command::{Change, Declined};
-use crate::wire::frame::Since;
+use ordain_types::{LocalTime, NodeId, OrderNo, Principal, RequestNo, SessionId, Timestamp, TxId};
+use ordain_wire::Features;
+use ordain_wire::command::{Change, Declined};
+use ordain_wire::frame::Since;
+
+use crate::ledger::{Command, DataLimits};
+use crate::membership::features::HEARD;
+use crate::replica::Replica;
+use crate::replica::io::{Now, Sender};
+use crate::replica::mutations::RemovedRule;
+use crate::requests::barriers::Barriers;
+use crate::requests::in_flight::RequestKey;
 
 impl<W: Copy> Replica<W> {
     /// `since` as this server's next entry names it; `None` while R-ONCE is not in force.
@@ -62,7 +63,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The last number that any server is known to have given. This server's own is too old for a client while it lags.
-    pub(crate) fn last_given(&self) -> OrderNo {
+    pub fn last_given(&self) -> OrderNo {
         self.ledger.last_order().max(self.idempotency.reported(self.instance()))
     }
 
@@ -91,7 +92,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Whether every member can follow entries with data, and commands. Just after a start, a member may be unheard yet.
-    pub(crate) fn supports_data(&self, now: Now) -> Result<(), Declined> {
+    pub fn supports_data(&self, now: Now) -> Result<(), Declined> {
         // A member that has died must not keep data from coming into force, so its successor's features count for it.
         let all_do = |if_unheard: bool| {
             self.members_support(Features::DATA, now, |_, (of, speaks)| {
@@ -128,7 +129,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The limits in force or, before that, the smallest offer that is known.
-    pub(crate) fn data_limits_or_offer(&self) -> DataLimits {
+    pub fn data_limits_or_offer(&self) -> DataLimits {
         let smallest = || self.data_offers().map_or(self.commands.offer, |offers| offers.smallest_known());
         self.ledger.data_limits().unwrap_or_else(smallest)
     }
@@ -180,12 +181,12 @@ impl<W: Copy> Replica<W> {
 
 /// Read barriers (R-BARRIER).
 impl<W: Copy> Replica<W> {
-    pub(crate) fn barriers(&self) -> &Barriers {
+    pub fn barriers(&self) -> &Barriers {
         &self.commands.barriers
     }
 
     /// Appends the next barrier, unless one is in flight. Returns whether it did. All members must support data.
-    pub(crate) fn append_barrier(&mut self, now: Now) -> bool {
+    pub fn append_barrier(&mut self, now: Now) -> bool {
         let barriers = &self.commands.barriers;
         let (last, next) = (barriers.last_key(), barriers.next_key(self.incarnation));
         let is_appended = last.is_none_or(|key| self.in_flight.find(&key).is_none())

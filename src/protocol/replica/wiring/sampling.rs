@@ -1,13 +1,14 @@
 //! Connects delay sampling to the replica: feeds it, passes a new D on, sends sketches and counts late entries.
-use crate::protocol::failure_detector::deadline_misses::{FrameArrival, Timing};
-use crate::protocol::failure_detector::timeout::BoundTerms;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::{Now, Outbox, Sender, Stamps, To};
-use crate::protocol::replica::settings::Insurance;
-use crate::types::{FrameNo, LocalTime, ServerId, Span, Timestamp};
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::header::Header;
-use crate::wire::peer::Sketch;
+use ordain_types::{FrameNo, LocalTime, ServerId, Span, Timestamp};
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::header::Header;
+use ordain_wire::peer::Sketch;
+
+use crate::failure_detector::deadline_misses::{FrameArrival, Timing};
+use crate::failure_detector::timeout::BoundTerms;
+use crate::replica::Replica;
+use crate::replica::io::{Now, Outbox, Sender, Stamps, To};
+use crate::replica::settings::Insurance;
 
 impl<W: Copy> Replica<W> {
     /// The failure timeout D: all but one in ten thousand promises arrive within it. `None` if servers are never

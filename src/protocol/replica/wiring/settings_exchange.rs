@@ -1,16 +1,17 @@
 //! Connects the exchange of settings (R-LIMITS) to the replica: sends offers and mismatches, and appends new limits.
-use crate::protocol::ledger::{Command, DataLimits, Entry, Limits};
-use crate::protocol::membership::profiles::profile;
-use crate::protocol::membership::settings_exchange::{Agreed, DataOffers, View, mismatch_reason};
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::{Apart, Event};
-use crate::protocol::replica::io::{Now, Outbox, Sender, To};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::replica::settings::Differs;
-use crate::protocol::requests::in_flight::RequestKey;
-use crate::types::{Instance, LocalTime, ServerId, ServerSet, Timestamp};
-use crate::wire::peer::{Offer, Profile, SettingsMismatch, Terms};
-use crate::wire::{Features, PAYLOAD_MIN, body_max};
+use ordain_types::{Instance, LocalTime, ServerId, ServerSet, Timestamp};
+use ordain_wire::peer::{Offer, Profile, SettingsMismatch, Terms};
+use ordain_wire::{Features, PAYLOAD_MIN, body_max};
+
+use crate::ledger::{Command, DataLimits, Entry, Limits};
+use crate::membership::profiles::profile;
+use crate::membership::settings_exchange::{Agreed, DataOffers, View, mismatch_reason};
+use crate::replica::Replica;
+use crate::replica::events::{Apart, Event};
+use crate::replica::io::{Now, Outbox, Sender, To};
+use crate::replica::mutations::RemovedRule;
+use crate::replica::settings::Differs;
+use crate::requests::in_flight::RequestKey;
 
 impl<W: Copy> Replica<W> {
     /// Asks for missing offers, and appends limits that all members offer. Returns when to call again.
@@ -118,7 +119,7 @@ impl<W: Copy> Replica<W> {
 
 /// Profiles, and the limits of data.
 impl<W: Copy> Replica<W> {
-    pub(crate) fn data_offers(&self) -> Option<DataOffers<'_>> {
+    pub fn data_offers(&self) -> Option<DataOffers<'_>> {
         let (configuration, me) = (self.configuration()?, self.quorum.me());
         let is_alone = !self.settings.speaks.has(Features::PROFILES) || self.settings.plant.is(RemovedRule::OfferAlone);
         let members = if is_alone { ServerSet::of(me) } else { self.quorum.all() - configuration.vacant() };

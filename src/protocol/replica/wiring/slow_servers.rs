@@ -1,27 +1,28 @@
 //! Connects the detection of slow servers (R-ASIDE) to the replica: builds its view, and sends PING and PONG.
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::Event;
-use crate::protocol::replica::io::{Now, Outbox, Sender, Stamps, To};
-use crate::protocol::slow_servers::{GivenUp, Policy, View};
-use crate::types::{LocalTime, ServerId, ServerSet, Span};
-use crate::wire::Features;
-use crate::wire::ping::{Ping, Pong, Slow};
+use ordain_types::{LocalTime, ServerId, ServerSet, Span};
+use ordain_wire::Features;
+use ordain_wire::ping::{Ping, Pong, Slow};
+
+use crate::replica::Replica;
+use crate::replica::events::Event;
+use crate::replica::io::{Now, Outbox, Sender, Stamps, To};
+use crate::slow_servers::{GivenUp, Policy, View};
 
 impl<W: Copy> Replica<W> {
-    pub(crate) fn set_slow_policy(&mut self, policy: Policy) {
+    pub fn set_slow_policy(&mut self, policy: Policy) {
         self.slow_servers.set_policy(policy);
     }
 
     /// Records that delivering `count` entries in one turn kept the processor busy for `busy`.
     #[inline]
-    pub(crate) fn note_work(&mut self, busy: Span, count: u32) {
+    pub fn note_work(&mut self, busy: Span, count: u32) {
         self.flow.took(busy, count);
         self.slow_servers.on_work(busy, count, self.counters.answered);
     }
 
     /// Whether a majority finds this server slow, so that it takes no new requests.
     #[inline]
-    pub(crate) fn steps_aside(&self) -> bool {
+    pub fn steps_aside(&self) -> bool {
         self.slow_servers.steps_aside()
     }
 
@@ -48,15 +49,15 @@ impl<W: Copy> Replica<W> {
         self.slow_servers.keeps_vote() || !self.set_aside().contains(server)
     }
 
-    pub(crate) fn why_set_aside(&self, server: ServerId) -> Option<Slow> {
+    pub fn why_set_aside(&self, server: ServerId) -> Option<Slow> {
         self.slow_servers.why_set_aside(server, &self.slow_servers_view())
     }
 
-    pub(crate) fn given_up_for(&self, server: ServerId) -> Option<GivenUp> {
+    pub fn given_up_for(&self, server: ServerId) -> Option<GivenUp> {
         self.slow_servers.given_up_for(server, &self.slow_servers_view())
     }
 
-    pub(crate) fn response_of(&self, server: ServerId) -> Span {
+    pub fn response_of(&self, server: ServerId) -> Span {
         self.slow_servers.response_time(server)
     }
 

@@ -1,13 +1,14 @@
 //! Connects the snapshot receiver (`state_transfer::receiver`, `state_transfer::lagging`) to the replica.
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::{Event, SnapshotReason};
-use crate::protocol::replica::io::{Now, Outbox, Sender, To};
-use crate::protocol::replica::mutations::RemovedRule;
-use crate::protocol::state_transfer::lagging::Lag;
-use crate::protocol::state_transfer::receiver::Arrival;
-use crate::types::{LocalTime, ServerSet};
-use crate::wire::Features;
-use crate::wire::peer::Snap;
+use ordain_types::{LocalTime, ServerSet};
+use ordain_wire::Features;
+use ordain_wire::peer::Snap;
+
+use crate::replica::Replica;
+use crate::replica::events::{Event, SnapshotReason};
+use crate::replica::io::{Now, Outbox, Sender, To};
+use crate::replica::mutations::RemovedRule;
+use crate::state_transfer::lagging::Lag;
+use crate::state_transfer::receiver::Arrival;
 
 /// Maximum number of buffered datagrams applied at a time, so that a turn stays short when a gap has been filled.
 const APPLY_MAX: usize = 16;
@@ -20,12 +21,12 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Whether this server has state, and is behind: it is receiving a snapshot, or lacks the memory to deliver.
-    pub(crate) fn is_catching_up(&self) -> bool {
+    pub fn is_catching_up(&self) -> bool {
         self.snapshot_receiver.lag().is_some() || self.state.shortage.is_some()
     }
 
     /// The bytes of memory that delivery waits for.
-    pub(crate) fn memory_lacking(&self) -> usize {
+    pub fn memory_lacking(&self) -> usize {
         self.state.shortage.map_or(0, |(bytes, _)| bytes)
     }
 

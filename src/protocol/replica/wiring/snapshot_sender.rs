@@ -1,9 +1,10 @@
 //! Connects the snapshot sender (`state_transfer::sender`) to the replica.
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::io::{Now, Outbox, Sender, To};
-use crate::protocol::state_transfer::sender::{Outcome, Source};
-use crate::types::{LocalTime, ServerId};
-use crate::wire::peer::{Snap, SnapRange, SnapRequest};
+use ordain_types::{LocalTime, ServerId};
+use ordain_wire::peer::{Snap, SnapRange, SnapRequest};
+
+use crate::replica::Replica;
+use crate::replica::io::{Now, Outbox, Sender, To};
+use crate::state_transfer::sender::{Outcome, Source};
 
 /// Maximum number of snapshot datagrams per turn.
 const DATAGRAMS_MAX: usize = 8;

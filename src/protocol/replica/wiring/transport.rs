@@ -1,13 +1,14 @@
-//! Connects the [transport](crate::protocol::transport) to the replica: sends its datagrams, and acts on its
+//! Connects the [transport](crate::transport) to the replica: sends its datagrams, and acts on its
 //! measurements.
-use crate::protocol::configuration::Configuration;
-use crate::protocol::replica::Replica;
-use crate::protocol::replica::events::Event;
-use crate::protocol::replica::io::{Now, Outbox, Sender, Stamps, To};
-use crate::protocol::transport::{Measured, frame_max};
-use crate::types::{LocalTime, ServerId, ServerSet, Span};
-use crate::wire::OVERHEAD;
-use crate::wire::path::{PathMessage, Piece, Probed};
+use ordain_types::{LocalTime, ServerId, ServerSet, Span};
+use ordain_wire::OVERHEAD;
+use ordain_wire::path::{PathMessage, Piece, Probed};
+
+use crate::configuration::Configuration;
+use crate::replica::Replica;
+use crate::replica::events::Event;
+use crate::replica::io::{Now, Outbox, Sender, Stamps, To};
+use crate::transport::{Measured, frame_max};
 
 impl<W: Copy> Replica<W> {
     /// The largest datagram that the path to a peer carries, as far as is known.
@@ -23,12 +24,12 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The round trip to a peer; `None` until it is measured.
-    pub(crate) fn round_trip(&self, peer: ServerId) -> Option<Span> {
+    pub fn round_trip(&self, peer: ServerId) -> Option<Span> {
         self.transport.round_trips().to(peer)
     }
 
     /// The longest round trip to any peer.
-    pub(crate) fn max_round_trip(&self, now: LocalTime) -> Span {
+    pub fn max_round_trip(&self, now: LocalTime) -> Span {
         self.transport.round_trips().max(self.quorum.peers(), now)
     }
 

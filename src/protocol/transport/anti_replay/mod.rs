@@ -26,18 +26,19 @@
 //! **Invariants**: a refused datagram causes one reply at most, of at most twice its length; nothing is allocated after
 //! [`AntiReplay::new`].
 //! **Limits**: [`INCARNATIONS_MAX`] incarnations of each server.
-//! **Not here**: the bytes ([`crate::wire::anti_replay`]), sending (the caller).
+//! **Not here**: the bytes ([`ordain_wire::anti_replay`]), sending (the caller).
 use alloc::boxed::Box;
+
+use ordain_types::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, Span};
+use ordain_wire::anti_replay::{Check, Mark, Postmark};
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::clock::{ClockMessage, DelayRequest};
+use ordain_wire::peer::{PeerMessage, messages};
+use ordain_wire::{BodyWriter, Features, OVERHEAD};
 
 pub use self::window::{Marker, OVERTAKEN_MAX, PROOF_TTL};
 use self::window::{Seen, Window};
-use crate::protocol::replica::io::Sender;
-use crate::types::{Incarnation, Instance, LocalTime, Reading, SERVERS_MAX, ServerId, Span};
-use crate::wire::anti_replay::{Check, Mark, Postmark};
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::clock::{ClockMessage, DelayRequest};
-use crate::wire::peer::{PeerMessage, messages};
-use crate::wire::{BodyWriter, Features, OVERHEAD};
+use crate::replica::io::Sender;
 
 #[cfg(test)]
 mod tests;

@@ -1,9 +1,10 @@
 //! Two processes, and an attacker who records and replays their datagrams. A clone of a process is a snapshot of its
 //! virtual machine.
+use ordain_types::Timestamp;
+use ordain_wire::clock::Sync;
+
 use super::Verdict::{Checked, Fresh, Met, Restored, Stale};
 use super::*;
-use crate::types::Timestamp;
-use crate::wire::clock::Sync;
 
 #[derive(Clone)]
 struct Process {

@@ -6,8 +6,8 @@
 //! **Limits**: a datagram that [`OVERTAKEN_MAX`] others have overtaken counts as lost.
 use alloc::collections::VecDeque;
 
-use crate::types::{Span, Timestamp};
-use crate::wire::anti_replay::{ERA_MAX, Mark};
+use ordain_types::{Span, Timestamp};
+use ordain_wire::anti_replay::{ERA_MAX, Mark};
 
 /// A proof ends after a silence of this length, and an answer counts for as long after its challenge.
 pub const PROOF_TTL: Span = Span::secs(1);

@@ -13,21 +13,22 @@
 //! ingress; [`PAGES_A_TURN`] pages per turn for queries and as many for subscribers, or as many as the turn's entries
 //! call for; [`PAGE_SLOTS`] pages queued for ingress. What a lagging subscriber lacks stays in the ledger itself.
 //! **Not here**: finding records (`protocol::ledger`), the messages (`wire::records`, `wire::data::read`).
+use ordain_engine::link::Outlet;
+use ordain_engine::ring::Consumer;
+use ordain_protocol::ledger::Ledger;
+use ordain_types::{Instance, LocalTime, NodeId, Principal, Refusal, RequestNo, Span};
+use ordain_wire::body_max;
+use ordain_wire::client::Refused;
+use ordain_wire::data::read::Subscribe;
+use ordain_wire::records::{Follow, Lookup};
+
 use self::pages::{CUTS_MAX, Pager};
 use self::subscriber::{Key, Subscriber};
 use self::table::Table;
 use super::backlogs::Pending;
-use crate::engine::link::Outlet;
-use crate::engine::ring::Consumer;
-use crate::protocol::ledger::Ledger;
-use crate::server::config::acl::Allowed;
-use crate::server::config::schema::Read;
-use crate::server::messages::{PAGE_MAX, PageSlot, QuerySlot, Reading, Reply, Trust};
-use crate::types::{Instance, LocalTime, NodeId, Principal, Refusal, RequestNo, Span};
-use crate::wire::body_max;
-use crate::wire::client::Refused;
-use crate::wire::data::read::Subscribe;
-use crate::wire::records::{Follow, Lookup};
+use crate::config::acl::Allowed;
+use crate::config::schema::Read;
+use crate::messages::{PAGE_MAX, PageSlot, QuerySlot, Reading, Reply, Trust};
 
 mod pages;
 mod subscriber;

@@ -2,16 +2,17 @@
 //! refusals.
 //!
 //! **Invariants**: a page fits its reader's path. The caller has checked that the ring has space.
+use ordain_protocol::ledger::{Filled, Ledger};
+use ordain_types::PARTICIPANTS_MAX;
+use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::client::Refused;
+use ordain_wire::data::read::{Cursor, Read, Transactions};
+use ordain_wire::records::{Lookup, Page, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RECORDS_HEAD_LEN, RecordsWriter};
+use ordain_wire::transaction::transaction_len;
+use ordain_wire::{BodyWriter, PAYLOAD_MIN, body_max};
+
 use super::{PAGE_SLOTS, ReaderLink, Source};
-use crate::protocol::ledger::{Filled, Ledger};
-use crate::server::messages::{Reply, Trust};
-use crate::types::PARTICIPANTS_MAX;
-use crate::wire::bytes::HEAD_LEN;
-use crate::wire::client::Refused;
-use crate::wire::data::read::{Cursor, Read, Transactions};
-use crate::wire::records::{Lookup, Page, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RECORDS_HEAD_LEN, RecordsWriter};
-use crate::wire::transaction::transaction_len;
-use crate::wire::{BodyWriter, PAYLOAD_MIN, body_max};
+use crate::messages::{Reply, Trust};
 
 /// Maximum number of pages that one record is split into. The worst case is 64 parts in the shortest datagrams.
 pub(super) const CUTS_MAX: usize = 2;
@@ -125,7 +126,7 @@ impl Pager {
 
     /// Builds a page of transactions, for [`Self::send_transactions`]. Returns its head, and the number of its bytes.
     pub(super) fn fill(&mut self, ledger: &Ledger, to: &Reply, read: &Read) -> (Transactions<'static>, usize) {
-        let Read { query: Query { id, limit, lookup }, offset } = *read;
+        let Read { query: Query { id, limit, lookup }, offset, .. } = *read;
         let room = self.page_max(to) - HEAD_LEN - Transactions::HEAD_LEN;
         // The first and the last may be there only in part.
         let most = usize::from(limit).min(room / transaction_len(1, 0) + 2);
@@ -148,7 +149,18 @@ impl Pager {
         self.len = len;
         let (from, next) = (Cursor::new(page.from, skipped), Cursor::new(page.next, cut));
         let (more, gone_below, end) = (page.more, page.gone_below, end_of(ledger, lookup));
-        (Transactions { id, more, gone_below, from, next, end, ..Transactions::default() }, len)
+        (
+            ordain_types::updated!(
+                Transactions::default(),
+                id = id,
+                more = more,
+                gone_below = gone_below,
+                from = from,
+                next = next,
+                end = end
+            ),
+            len,
+        )
     }
 
     /// Sends the page that was just built, or else an empty one.
@@ -156,7 +168,8 @@ impl Pager {
         let (stalled, draining) = (source.standing.is_stalled, source.standing.is_draining);
         self.send(source, link, to, |slot, bytes| {
             let mut body = BodyWriter::new(slot);
-            let fits = Transactions { stalled, draining, bytes, ..head }.put(&mut body);
+            let fits =
+                ordain_types::updated!(head, stalled = stalled, draining = draining, bytes = bytes).put(&mut body);
             debug_assert!(fits.is_ok(), "it was built to fit");
             body.len()
         });

@@ -4,15 +4,16 @@
 //! **Why a pace.** A datagram costs about the same whatever it holds, so a busy server must not send one per entry.
 //! Full pages never wait.
 //! **Why a subscriber with an unvalidated address gets no slot.** Anybody can replay a recorded FOLLOW from many ports.
-//! Such a subscriber gets one page for each FOLLOW ([`crate::wire::address_validation`]).
+//! Such a subscriber gets one page for each FOLLOW ([`ordain_wire::address_validation`]).
 use std::net::SocketAddr;
+
+use ordain_types::{Instance, LocalTime, Principal, SessionId, Span};
+use ordain_wire::data::read::{Cursor, PAGE_CHARGE, Read, Subscribe, TAIL_PROBES, Transactions};
+use ordain_wire::records::{Follow, Lookup, Page, Query};
 
 use super::pages::{Pager, end_of};
 use super::{SILENCE_MAX, Source};
-use crate::server::messages::{Reply, Trust};
-use crate::types::{Instance, LocalTime, Principal, SessionId, Span};
-use crate::wire::data::read::{Cursor, PAGE_CHARGE, Read, Subscribe, TAIL_PROBES, Transactions};
-use crate::wire::records::{Follow, Lookup, Page, Query};
+use crate::messages::{Reply, Trust};
 
 /// A partial page of records waits this long after the previous page.
 pub(super) const GATHER: Span = Span::millis(1);
@@ -219,7 +220,14 @@ impl Subscriber {
         now: LocalTime,
     ) -> Kind {
         let (id, at, end) = (self.id, self.next, self.end);
-        let mut head = Transactions { id, more: at.number < end, from: at, next: at, end, ..Transactions::default() };
+        let mut head = ordain_types::updated!(
+            Transactions::default(),
+            id = id,
+            more = at.number < end,
+            from = at,
+            next = at,
+            end = end
+        );
         if self.waiting() > 0 {
             let query = Query { id, limit: u16::MAX, lookup: self.lookup.at(at.number) };
             let len;
@@ -235,7 +243,7 @@ impl Subscriber {
         } else if TAIL_PROBES.get(probes).is_some_and(|pause| now >= self.sent.plus(*pause)) {
             probes += 1;
         }
-        pager.send_transactions(source, self.link, self.reply, Transactions { spent, ..head });
+        pager.send_transactions(source, self.link, self.reply, ordain_types::updated!(head, spent = spent));
         Kind::Transactions { spent, probes }
     }
 }

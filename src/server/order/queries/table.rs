@@ -6,13 +6,14 @@
 //! subscribers without a slot, which evict only each other. An evicted one continues with its next FOLLOW.
 use std::hash::{BuildHasher as _, RandomState};
 
+use ordain_protocol::ledger::Ledger;
+use ordain_types::{LocalTime, NodeId, OrderNo, Principal};
+use ordain_wire::records::Lookup;
+
 use super::SUBSCRIBERS_MAX;
 use super::pages::end_of;
 use super::subscriber::{Key, Subscriber};
-use crate::protocol::ledger::Ledger;
-use crate::server::tally::Tally;
-use crate::types::{LocalTime, NodeId, OrderNo, Principal};
-use crate::wire::records::Lookup;
+use crate::tally::Tally;
 
 /// Maximum number of subscribers whose address is not validated.
 pub(super) const UNPROVED_MAX: usize = 64;

@@ -10,18 +10,21 @@
 
 mod mounts;
 
+use ordain_journal::memory::{Loss, Memory};
+use ordain_journal::{
+    self as journal, Journal, JournalError, Known, Lineage, Mark, Saved, Space, Stopping, Storage, Writer,
+};
+use ordain_protocol::journal::record::Record;
+use ordain_protocol::journal::{Health, Options};
+use ordain_protocol::replica::{Event as ReplicaEvent, SnapshotReason};
+use ordain_types::{Incarnation, Instance, ServerId, Span};
+
 use self::mounts::Unmounted;
 use super::slow_disks::SlowDisks;
 use super::{Event, World};
-use crate::journal::memory::{Loss, Memory};
-use crate::journal::{self, Journal, JournalError, Known, Lineage, Mark, Saved, Space, Stopping, Storage, Writer};
-use crate::protocol::journal::record::Record;
-use crate::protocol::journal::{Health, Options};
-use crate::protocol::replica::{Event as ReplicaEvent, SnapshotReason};
-use crate::sim::Schedule;
-use crate::sim::check::{Broken, hold};
-use crate::sim::outbox::StepOutput;
-use crate::types::{Incarnation, Instance, ServerId, Span};
+use crate::Schedule;
+use crate::check::{Broken, hold};
+use crate::outbox::StepOutput;
 
 /// Files are small, so that they are filled, released and reused.
 const SPACE: Space = Space { reserved: 8_192, file_bytes: 4_096 };

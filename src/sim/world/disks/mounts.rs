@@ -5,11 +5,12 @@
 //! and once they are back the order must go on, whether the operator stops or kills the processes.
 //! **Limits**: one accident at a time, and no other fault of a disk meanwhile.
 
+use ordain_journal::memory::{Loss, Memory};
+use ordain_journal::{Journal, Mark, Volume as _};
+use ordain_protocol::membership::instance_loss::STATELESS_TTL;
+
 use super::{DiskEvent, Disks, Event, StateDir, World};
-use crate::journal::memory::{Loss, Memory};
-use crate::journal::{Journal, Mark, Volume as _};
-use crate::protocol::membership::instance_loss::STATELESS_TTL;
-use crate::sim::check::{Broken, hold};
+use crate::check::{Broken, hold};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {

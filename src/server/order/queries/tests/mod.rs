@@ -1,13 +1,14 @@
 //! Readers, served from a ledger through real rings.
+use ordain_engine::link::local_link;
+use ordain_protocol::ledger::{Command, DataLimits, Entry, Limits, Participants};
+use ordain_types::{OrderNo, ServerId, ServerSet, SessionId, Timestamp, TxId};
+use ordain_wire::PAYLOAD_MIN;
+use ordain_wire::client::{ToClient, parse_to_client};
+use ordain_wire::records::{Page, Query};
+
 use super::subscriber::GATHER;
 use super::table::UNPROVED_MAX;
 use super::*;
-use crate::engine::link::local_link;
-use crate::protocol::ledger::{Command, DataLimits, Entry, Limits, Participants};
-use crate::types::{OrderNo, ServerId, ServerSet, SessionId, Timestamp, TxId};
-use crate::wire::PAYLOAD_MIN;
-use crate::wire::client::{ToClient, parse_to_client};
-use crate::wire::records::{Page, Query};
 
 mod transactions;
 

@@ -1,0 +1,299 @@
+//! The command line: a file or folder for each subcommand, named after it, and the table of commands below.
+//!
+//! Shared by the commands: [`target`] (the flags that select a cluster, and value parsers), [`out`] (printing),
+//! [`error`] (exit statuses) and `core_dumps` (keeps keys out of them).
+//!
+//! A command is a file with `pub struct Args` (a [`clap::Args`]) and
+//! `pub fn run(args: &Args) -> Result<ExitCode, Error>`. To add one, write two lines here: its `pub mod`, and its row
+//! in the table, whose comment is its help.
+//!
+//! **Why a table.** Help, dispatch and the list of commands follow from it, so none can be forgotten.
+//! **Invariants.** Results go to stdout, all else to stderr, both through [`out`]; a closed pipe is no error. The exit
+//! statuses are [`Status`]; every error is one line: what, where, and how to fix it.
+//! **Not here**: what the commands do.
+
+use std::process::ExitCode;
+use std::sync::LazyLock;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{CommandFactory as _, FromArgMatches as _};
+use ordain_stats::commit::Commit;
+
+pub mod config;
+mod core_dumps;
+pub mod demo;
+pub mod dev;
+pub mod error;
+pub mod hist;
+pub mod init;
+mod journal;
+pub mod key;
+pub mod keygen;
+pub mod load;
+pub mod manual;
+pub mod new_instance;
+pub mod order;
+pub mod out;
+mod participant;
+pub mod query;
+pub mod serve;
+pub mod sim;
+pub mod status;
+pub mod stop;
+pub mod target;
+pub mod top;
+pub mod tune;
+pub mod verify;
+
+#[cfg(not(test))]
+mod compat;
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use compat::*;
+pub use error::{Error, Status};
+
+/// Declares the commands in groups: `Name(module)`, the comment above being the help; makes the parser and the dispatch.
+macro_rules! commands {
+    ($($heading:literal { $($(#[doc = $help:literal])+ $name:ident($module:ident),)+ })*) => {
+        /// The headings of `--help`, and how many commands stand under each.
+        const GROUPS: &[(&str, usize)] = &[$(($heading, [$(stringify!($name)),+].len())),*];
+
+        #[derive(Debug, clap::Subcommand)]
+        enum Command {
+            $($($(#[doc = $help])+ $name($module::Args),)+)*
+        }
+
+        impl Command {
+            fn run(&self) -> Result<ExitCode, Error> {
+                match self {
+                    $($(Self::$name(args) => $module::run(args),)+)*
+                }
+            }
+        }
+    };
+}
+
+commands! {
+    "For developers" {
+        /// Run a cluster on this machine, load it, verify the order
+        Demo(demo),
+        /// Keep a cluster up on this machine, to develop and test clients against
+        Dev(dev),
+        /// Order one transaction
+        Order(order),
+        /// Read what was ordered: a transaction, a participant's sequence, the stream
+        Query(query),
+        /// Register participants, whose transactions are then kept until they are acknowledged
+        Participant(participant),
+    }
+    "For operators" {
+        /// Write the configuration and the key of a new cluster
+        Init(init),
+        /// Check a configuration, or show what is in force
+        Config(config),
+        /// Run one server
+        Serve(serve),
+        /// Show whether the cluster orders, and the state of each server, running or dead
+        Status(status),
+        /// Show the status live
+        Top(top),
+        /// Stop a whole cluster on purpose; the order is kept
+        Stop(stop),
+        /// Make a cluster key, or the key of one principal
+        Keygen(keygen),
+        /// Change the cluster key while the cluster runs, or revoke a principal
+        Key(key),
+        /// Verify a server's journal on disk
+        Journal(journal),
+        /// After an instance is lost: let this host's server help to form a new one
+        NewInstance(new_instance),
+        /// Check how this host is tuned, tune it, undo it
+        Tune(tune),
+    }
+    "For testers" {
+        /// Generate load, and report throughput and latency
+        Load(load),
+        /// Show, merge, compare and draw interval logs of latencies
+        Hist(hist),
+        /// Check that traces taken together keep the contract
+        Verify(verify),
+        /// Try to break the order: the real protocol code under simulated faults
+        Sim(sim),
+    }
+    "For packagers" {
+        /// Write man pages, and completions for bash, zsh and fish
+        Manual(manual),
+    }
+}
+
+/// Ordain: one global order for transactions, with dense numbers, no leader, and no loss while a majority is up.
+#[derive(Debug, clap::Parser)]
+#[command(name = "ordain", version = VERSION.as_str(), arg_required_else_help = true, after_help = AFTER_HELP)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+/// The definition of all commands. The parser has no headings for commands, so their list is laid out here.
+fn definition() -> clap::Command {
+    let all = Cli::command();
+    let width = all.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
+    let mut rows = all.get_subcommands().map(|command| {
+        let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+        let lines = out::wrap(about.split(' '), 80 - (width + 4));
+        format!("  {:width$}  {}\n", command.get_name(), lines.join(&format!("\n{:width$}    ", "")))
+    });
+    let group = move |(heading, count): &(&str, usize)| {
+        format!("{heading}:\n{}\n", rows.by_ref().take(*count).collect::<String>())
+    };
+    let groups: String = GROUPS.iter().map(group).collect();
+    all.help_template(format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}Options:\n{{options}}{{after-help}}"
+    ))
+}
+
+/// What `ordain --version` says after the name.
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let (wire, stats) = (ordain_wire::VERSION, ordain_stats::LAYOUT_VERSION);
+    let commit = Commit::own().hash().unwrap_or_else(|| "unknown".to_owned());
+    format!("{} (wire {wire}, stats file {stats}), commit {commit}", env!("CARGO_PKG_VERSION"))
+});
+
+const AFTER_HELP: &str = "Example:
+  ordain init d && ordain config check d/ordain.toml
+
+Exit status: 0 done; 1 the answer is no; 2 usage or configuration; 69 no quorum, no answer in time, or \
+another failure that may pass; 77 permission.";
+
+/// Like [`main`], for a program that was built from the commit with this hash. Any other text means that it is unknown.
+#[must_use]
+pub fn main_at(commit: &str) -> ExitCode {
+    Commit::set(commit);
+    main()
+}
+
+/// Runs the command line of this process; returns its exit status.
+#[must_use]
+pub fn main() -> ExitCode {
+    // Before all else, so that SIGHUP does not end a server that is starting.
+    if std::env::args_os().nth(1).is_some_and(|command| command == "serve") {
+        let _serve_reports_a_failure = ordain_server::supervisor::sighup::catch();
+    }
+    let cli = match definition().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
+        Ok(cli) => cli,
+        Err(error) => return refused(&guided(error), &command(std::env::args().skip(1))),
+    };
+    core_dumps::forbid();
+    match cli.command.run() {
+        Ok(code) => code,
+        Err(error) => {
+            if !error.is_silent() {
+                out::error(format_args!("ordain: {error}"));
+            }
+            error.status().into()
+        }
+    }
+}
+
+/// Suggests `serve` to a user who tries `start` or `run`; the parser's own suggestions go by spelling and miss it.
+fn guided(mut error: clap::Error) -> clap::Error {
+    let tried = error.get(ContextKind::InvalidSubcommand);
+    if matches!(tried, Some(ContextValue::String(word)) if word == "start" || word == "run") {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec!["serve".to_owned()]));
+    }
+    error
+}
+
+/// Prints the parser's own output: help and version to stdout; an error as one line on stderr.
+fn refused(error: &clap::Error, command: &str) -> ExitCode {
+    let text = error.render().to_string();
+    match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => match out::text(text) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(broken) => Error::from(broken).status().into(),
+        },
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            out::notes(text.trim_end());
+            Status::Usage.into()
+        }
+        _ => {
+            let list = if std::env::args().any(|word| word.ends_with(',')) { LIST } else { "" };
+            out::error(format_args!("ordain: {}{list}", one_line(&text, command)));
+            Status::Usage.into()
+        }
+    }
+}
+
+/// Hint added to an error if an argument ends with a comma: a shell splits `--hosts a, b, c` into four words.
+const LIST: &str = "; a list is one word: a,b,c without spaces, or with quotes around it";
+
+/// The longest command that the arguments begin with, such as `ordain config show`.
+fn command(words: impl Iterator<Item = String>) -> String {
+    let mut all = Cli::command();
+    all.build();
+    let (mut at, mut name) = (&all, "ordain".to_owned());
+    for word in words {
+        let Some(next) = at.find_subcommand(&word) else { break };
+        at = next;
+        name = format!("{name} {word}");
+    }
+    name
+}
+
+/// The parser's message of several paragraphs as one line: the mistake, the tip, and where to read on.
+fn one_line(text: &str, command: &str) -> String {
+    let (message, _) = text.split_once("Usage: ").unwrap_or((text, ""));
+    let message = message.split("For more information").next().unwrap_or(message);
+    let words: Vec<&str> = message.split_whitespace().collect();
+    let message = words.join(" ");
+    let message = message.strip_prefix("error: ").unwrap_or(&message).replace(" tip: ", "; tip: ");
+    format!("{message}; see `{command} --help`")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+
+    #[test]
+    fn help_lists_every_command_once_under_its_heading() {
+        let help = definition().render_help().to_string();
+        for command in Cli::command().get_subcommands() {
+            assert_eq!(help.matches(&format!("\n  {} ", command.get_name())).count(), 1, "{help}");
+        }
+        assert!(help.contains("For operators:\n  init ") && help.contains("For testers:\n  load "), "{help}");
+    }
+
+    #[test]
+    fn command_table_is_sound() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn every_command_shows_an_example() {
+        fn check(command: &clap::Command) {
+            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            assert!(help.contains("Example"), "`{}` has no example in its help", command.get_name());
+            command.get_subcommands().for_each(check);
+        }
+        check(&Cli::command());
+    }
+
+    #[test]
+    fn start_and_run_suggest_serve() {
+        for word in ["start", "run"] {
+            let line = guided(Cli::try_parse_from(["ordain", word]).unwrap_err()).render().to_string();
+            assert!(line.contains("'serve'") && !line.contains("'status'"), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_usage_error_is_one_line() {
+        for args in [&["ordain", "keygen"][..], &["ordain", "kegen"], &["ordain", "keygen", "--bogus"]] {
+            let command = command(args[1..].iter().map(|word| (*word).to_owned()));
+            let line = one_line(&Cli::try_parse_from(args).unwrap_err().render().to_string(), &command);
+            assert!(!line.contains('\n') && line.contains("--help`"), "{line}");
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Interval logs: one latency histogram a row, in the HdrHistogram log format, readable by its other readers.
+//!
+//! ```text
+//! #[Histogram log format version 1.3]
+//! #[StartTime: 1700000000.000 (seconds since epoch)]
+//! #[BaseTime: 1700000000.000 (seconds since epoch)]
+//! #[MaxValueDivisor: 1000000.000]
+//! "StartTimestamp","Interval_Length","Interval_Max","Interval_Compressed_Histogram"
+//! Tag=answer,0.000,1.000,4.567,HISTFAAA...
+//! #[Event: 0.612 epoch 2: server 3 fell silent]
+//! ```
+//!
+//! Values are nanoseconds, the third number of a row milliseconds; histograms are V2, deflated, in base64. Times count
+//! from `BaseTime`. `Tag=` is there in logs that hold several histograms for one time. `#[Event: SECONDS TEXT]` is this
+//! project's own; other readers take it for a comment.
+//!
+//! **Files.** [`mod@write`] writes a log, [`read`] reads it row by row (`decode`: a row's histogram), [`series`] keeps
+//! the data for summaries and plots, `select` chooses a part by `time` and tag (`tee`: from a pipe),
+//! [`merge`] merges logs, [`compare`] tests whether runs differ beyond noise, and [`plot`] draws them.
+//! **Limits.** Latencies up to an hour, to three digits.
+//! **Not here**: what is recorded (`workload::load`, `stats::metrics`).
+
+pub mod compare;
+mod decode;
+pub mod merge;
+pub mod plot;
+pub mod read;
+pub mod select;
+pub mod series;
+pub mod tee;
+pub mod time;
+pub mod write;
+
+use hdrhistogram::Histogram;
+
+/// The largest latency that can be recorded: an hour.
+pub const LATENCY_NS_MAX: u64 = 3_600_000_000_000;
+
+/// An empty histogram of nanoseconds: three digits, up to [`LATENCY_NS_MAX`].
+///
+/// # Panics
+/// Never: the range is valid.
+#[must_use]
+pub fn histogram() -> Histogram<u64> {
+    Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("1 to an hour in three digits is a valid range")
+}
+
+/// An empty histogram that resizes itself, so that it accepts any value that another program recorded.
+#[must_use]
+pub fn sum() -> Histogram<u64> {
+    let mut sum = histogram();
+    sum.auto(true);
+    sum
+}

@@ -1,0 +1,115 @@
+//! The socket of a client. It needs only POSIX, and uses Linux's extras where they exist.
+//!
+//! | | with the extras | without |
+//! |---|---|---|
+//! | path MTU | from the kernel; IP fragments only as a last resort | inferred from unanswered requests |
+//! | buffers | beyond the system's limit, if the process may | up to the system's limit |
+//! | waits ([`crate::poll`]) | to the nanosecond | rounded up to milliseconds |
+//!
+//! With `ORDAIN_PLAIN_SOCKETS=1` in the environment, a client does without them on Linux too. Tests use that.
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+
+use nix::errno::Errno;
+use nix::sys::socket::{SetSockOpt, getsockopt, setsockopt, sockopt};
+
+use super::{SocketError, classify};
+#[cfg(target_os = "linux")]
+use crate::route::{self, Fragments, MtuDiscovery};
+
+/// Whether clients use Linux's extras.
+#[cfg(target_os = "linux")]
+pub(crate) fn has_extras() -> bool {
+    static HAS: std::sync::LazyLock<bool> =
+        std::sync::LazyLock::new(|| std::env::var_os("ORDAIN_PLAIN_SOCKETS").is_none_or(|value| value != "1"));
+    *HAS
+}
+
+/// A nonblocking UDP socket.
+#[derive(Debug)]
+pub struct ClientSocket {
+    socket: UdpSocket,
+    receive_bytes: usize,
+    #[cfg(target_os = "linux")]
+    discovery: Option<MtuDiscovery>,
+}
+
+impl ClientSocket {
+    /// Asks for a receive buffer of `bytes`, and half as much to send.
+    pub fn bind(address: SocketAddr, bytes: usize) -> Result<Self, SocketError> {
+        let failed = |step| move |cause| classify(step, address, cause);
+        let socket = UdpSocket::bind(address).map_err(failed("bind"))?;
+        socket.set_nonblocking(true).map_err(failed("set up"))?;
+        let receive_bytes = receive_buffer(&socket, bytes).map_err(failed("size the receive buffer of"))?;
+        buffer(&socket, sockopt::SndBuf, bytes / 2).map_err(failed("size the send buffer of"))?;
+        #[cfg(target_os = "linux")]
+        let discovery = has_extras().then(|| MtuDiscovery::of(&socket, address));
+        #[cfg(target_os = "linux")]
+        if let Some(discovery) = discovery {
+            let _needs_a_capability = setsockopt(&socket, sockopt::SndBufForce, &(bytes / 2));
+            discovery.set(&socket, Fragments::LastResort).map_err(failed("forbid fragments on"))?;
+        }
+        Ok(Self {
+            socket,
+            receive_bytes,
+            #[cfg(target_os = "linux")]
+            discovery,
+        })
+    }
+
+    pub const fn plain(&self) -> &UdpSocket {
+        &self.socket
+    }
+
+    /// The size that the receive buffer has got.
+    pub const fn receive_bytes(&self) -> usize {
+        self.receive_bytes
+    }
+
+    /// Sends a datagram that the system has [refused as too long](is_too_long), in IP fragments.
+    pub fn send_in_fragments(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
+        #[cfg(target_os = "linux")]
+        if let Some(discovery) = self.discovery {
+            discovery.set(&self.socket, Fragments::Allowed)?;
+            let sent = self.socket.send_to(datagram, to).map(drop);
+            return discovery.set(&self.socket, Fragments::LastResort).and(sent);
+        }
+        self.socket.send_to(datagram, to).map(drop)
+    }
+}
+
+/// Whether a send failed because the datagram exceeds the path MTU.
+pub fn is_too_long(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(libc::EMSGSIZE)
+}
+
+/// The longest UDP payload to `to` without fragments, if the system tells.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux tells"))]
+pub fn path_payload_max(to: SocketAddr) -> Option<usize> {
+    #[cfg(target_os = "linux")]
+    if has_extras() {
+        return route::path_payload_max(to);
+    }
+    None
+}
+
+/// Asks for a receive buffer of `bytes`, and returns the size that it has got.
+pub fn receive_buffer(socket: &UdpSocket, bytes: usize) -> io::Result<usize> {
+    buffer(socket, sockopt::RcvBuf, bytes)?;
+    #[cfg(target_os = "linux")]
+    if has_extras() {
+        let _needs_a_capability = setsockopt(socket, sockopt::RcvBufForce, &bytes);
+    }
+    // Linux reports twice the size, to allow for its own overhead.
+    Ok(getsockopt(socket, sockopt::RcvBuf)? / if cfg!(target_os = "linux") { 2 } else { 1 })
+}
+
+/// Linux caps a size that is too large, but the BSDs and macOS refuse it.
+fn buffer(socket: &UdpSocket, option: impl SetSockOpt<Val = usize> + Copy, mut bytes: usize) -> io::Result<()> {
+    loop {
+        match setsockopt(socket, option, &bytes) {
+            Err(Errno::ENOBUFS | Errno::EINVAL) if bytes > 1 << 16 => bytes /= 2,
+            set => return Ok(set?),
+        }
+    }
+}

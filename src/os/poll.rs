@@ -1,0 +1,208 @@
+//! Waiting for descriptors, for callers that have no ring: `ppoll(2)`, whose timeout is in nanoseconds, on Linux.
+//!
+//! **Why not a socket timeout.** That rounds up to the tick of the kernel's timer wheel, milliseconds here, and costs a
+//! system call to change. **Not here**: workers, which wait in their ring (`worker`).
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::unix::net::UnixDatagram;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use ordain_types::{LocalTime, Span};
+
+use super::clock;
+
+/// Maximum length of one wait. For a later deadline the caller waits again.
+const WAIT_MAX: Span = Span::secs(3_600);
+
+/// How often an [`interruptible`] wait asks whether to end.
+const ASK_EVERY: Span = Span::millis(50);
+
+/// Says whether a wait is to end.
+type Interrupt = fn() -> bool;
+
+thread_local! {
+    /// Set during [`interruptible`], with the time at which to ask next.
+    static INTERRUPT: Cell<Option<(Interrupt, LocalTime)>> = const { Cell::new(None) };
+    /// Set during [`Interrupter::watch`].
+    static WATCHED: RefCell<Option<Interrupter>> = const { RefCell::new(None) };
+}
+
+/// Ends a blocking call from another thread or from a signal handler. Clones are the same interrupter; use one for each
+/// thread that waits.
+///
+/// The call fails with its error's variant `Io`, of the kind [`io::ErrorKind::Interrupted`], and its object can still be
+/// used. A subscription loses nothing. An interrupted `send` may still be ordered.
+///
+/// ```
+/// use ordain::{Batch, Interrupter, Span, Subscription, SubscriptionError};
+///
+/// /// Waits until there are transactions, or somebody calls `stop.interrupt()`.
+/// fn next(feed: &mut Subscription, stop: &Interrupter) -> Result<Batch, SubscriptionError> {
+///     stop.watch(|| feed.next_batch(1_000, Span::secs(60)))
+/// }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Interrupter(Arc<Alarm>);
+
+/// The flag decides. A datagram only ends the sleep.
+#[derive(Debug)]
+struct Alarm {
+    is_set: AtomicBool,
+    waker: UnixDatagram,
+    woken: UnixDatagram,
+}
+
+impl Interrupter {
+    /// Creates one.
+    ///
+    /// # Errors
+    /// If the system refuses its two descriptors.
+    pub fn new() -> io::Result<Self> {
+        let (waker, woken) = UnixDatagram::pair()?;
+        waker.set_nonblocking(true)?;
+        woken.set_nonblocking(true)?;
+        Ok(Self(Arc::new(Alarm { is_set: AtomicBool::new(false), waker, woken })))
+    }
+
+    /// Ends the wait that is being watched, or else the next one. It is async-signal-safe.
+    pub fn interrupt(&self) {
+        let errno = Errno::last_raw();
+        // Release: pairs with `take`, so that the waiter sees why it was interrupted.
+        self.0.is_set.store(true, Ordering::Release);
+        // The send fails only if unread datagrams wake the waiter anyway.
+        drop(self.0.waker.send(&[0]));
+        Errno::set_raw(errno);
+    }
+
+    /// Clears an interrupt that has not ended a wait, and says whether there was one. A loop that may be too busy to
+    /// wait should ask this.
+    #[must_use]
+    pub fn take(&self) -> bool {
+        // Acquire: pairs with `interrupt`.
+        self.0.is_set.swap(false, Ordering::Acquire)
+    }
+
+    /// Runs `call`, in which [`Interrupter::interrupt`] ends a wait of any client, subscription, reader or registry.
+    pub fn watch<T>(&self, call: impl FnOnce() -> T) -> T {
+        struct Restore(Option<Interrupter>);
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                let _thread_is_ending = WATCHED.try_with(|watched| watched.replace(self.0.take()));
+            }
+        }
+        let _restore = WATCHED.try_with(|watched| Restore(watched.replace(Some(self.clone()))));
+        call()
+    }
+
+    /// Like [`wait`], for at most three descriptors.
+    fn wait(&self, fds: &[BorrowedFd<'_>], timeout: Duration) -> nix::Result<libc::c_int> {
+        let fd = |at| PollFd::new(fds.get(at).copied().unwrap_or(self.0.woken.as_fd()), PollFlags::POLLIN);
+        let mut all: [_; 4] = std::array::from_fn(fd);
+        let ready = wait(&mut all[..=fds.len()], timeout)?;
+        let is_woken = all[fds.len()].any() == Some(true) && self.0.woken.recv(&mut [0]).is_ok();
+        Ok(ready - libc::c_int::from(is_woken))
+    }
+}
+
+/// Runs `call`. Any wait in it fails with [`io::ErrorKind::Interrupted`] once `is_interrupted` says so, which is asked
+/// after a signal and every 50 ms. This is for the runtimes of other languages, which handle signals between calls.
+pub fn interruptible<T>(is_interrupted: fn() -> bool, call: impl FnOnce() -> T) -> T {
+    struct Restore(Option<(Interrupt, LocalTime)>);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            INTERRUPT.set(self.0);
+        }
+    }
+    let _restore = Restore(INTERRUPT.replace(Some((is_interrupted, clock::monotonic().plus(ASK_EVERY)))));
+    call()
+}
+
+/// Waits until something can be read from `fd`, or until `until`; true if it can. A signal may end the wait early.
+///
+/// # Errors
+/// If polling the descriptor fails.
+pub fn readable(fd: BorrowedFd<'_>, until: LocalTime) -> io::Result<bool> {
+    any_readable([fd], until)
+}
+
+/// Like [`readable`], for several descriptors; true if any of them can be read.
+///
+/// # Errors
+/// If polling the descriptors fails.
+pub fn any_readable<const N: usize>(fds: [BorrowedFd<'_>; N], until: LocalTime) -> io::Result<bool> {
+    let (now, interrupt) = (clock::monotonic(), INTERRUPT.get());
+    if let Some((is_interrupted, _)) = interrupt.filter(|(_, at)| *at <= now) {
+        INTERRUPT.set(Some((is_interrupted, now.plus(ASK_EVERY))));
+        return if is_interrupted() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(false) };
+    }
+    let until = interrupt.map_or(until, |(_, at)| at.min(until));
+    let timeout = Duration::from_nanos(until.since(now).min(WAIT_MAX).get());
+    // A client may be closed by a destructor, when the thread's own variables are gone.
+    let watched = WATCHED.try_with(|watched| watched.borrow().clone()).ok().flatten();
+    let ready = match watched.filter(|_| N <= 3 && !timeout.is_zero()) {
+        Some(watched) if watched.take() => return Err(io::ErrorKind::Interrupted.into()),
+        Some(watched) => watched.wait(&fds, timeout),
+        None => wait(&mut fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)), timeout),
+    };
+    match ready {
+        Err(Errno::EINTR) => {
+            INTERRUPT.set(interrupt.map(|(is_interrupted, _)| (is_interrupted, now)));
+            Ok(false)
+        }
+        ready => Ok(ready? > 0),
+    }
+}
+
+/// Sleeps for at most `span`, as a wait that can be interrupted.
+#[doc(hidden)]
+pub fn pause(span: Span) -> io::Result<()> {
+    any_readable([], clock::monotonic().plus(span)).map(drop)
+}
+
+fn wait(fds: &mut [PollFd<'_>], timeout: Duration) -> nix::Result<libc::c_int> {
+    #[cfg(target_os = "linux")]
+    if super::net::portable::has_extras() {
+        return nix::poll::ppoll(fds, Some(timeout.into()), None);
+    }
+    // Rounded up, or the caller would spin through the last millisecond.
+    poll(fds, PollTimeout::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(PollTimeout::MAX))
+}
+
+/// Whether nothing will ever be read from `fd` again: a terminal that was closed, say.
+#[must_use]
+pub fn has_gone(fd: BorrowedFd<'_>) -> bool {
+    // With no events requested, only POLLHUP, POLLERR and POLLNVAL are reported.
+    poll(&mut [PollFd::new(fd, PollFlags::empty())], PollTimeout::ZERO).is_ok_and(|ready| ready > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::UdpSocket;
+
+    use super::*;
+
+    #[test]
+    fn endless_wait_can_be_interrupted_and_later_ones_are_as_before() {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let mut waits = std::iter::repeat_with(|| readable(socket.as_fd(), LocalTime::NEVER));
+        let error = interruptible(|| true, || waits.find_map(Result::err)).unwrap();
+        assert_eq!((error.kind(), INTERRUPT.get().is_none()), (io::ErrorKind::Interrupted, true));
+    }
+
+    #[test]
+    fn datagram_ends_the_wait_and_so_does_time() {
+        let (from, to) = (UdpSocket::bind("127.0.0.1:0").unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap());
+        let until = clock::monotonic().plus(Span::micros(300));
+        assert!(!readable(to.as_fd(), until).unwrap());
+        assert!(clock::monotonic() >= until, "it waited");
+        assert!(!readable(to.as_fd(), LocalTime::default()).unwrap(), "what is due does not wait");
+        from.send_to(&[1], to.local_addr().unwrap()).unwrap();
+        assert!(readable(to.as_fd(), LocalTime::NEVER).unwrap());
+    }
+}

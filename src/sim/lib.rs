@@ -1,0 +1,518 @@
+//! The simulator: real replicas and ledgers under a simulated network, simulated clocks and clients, from one seed.
+//!
+//! **Why.** A bug caused by loss, duplication, reordering or wrong clocks shows once in thousands of schedules. Here a
+//! schedule takes a millisecond, and a failed one can be replayed bit for bit.
+//! **How.** [`run`] plays one schedule in a [`world`], which is driven by a heap of events. Datagrams travel as bytes.
+//! Servers handle several inputs per turn, pause, crash and restart, and clients retry. After every step of a server,
+//! the simulator checks the invariants below, and then the replies to clients. At the end the faults stop; every
+//! request must then be answered, and all servers must agree. Only deaths count against the fault budget, and no
+//! schedule is excused.
+//! **Map.** `net`, `clock` and `client` simulate the environment, and `outbox` collects a replica's output. `check`
+//! checks the invariants and the replies to clients; `model` is its reference ledger. `runs` plays many schedules. The
+//! tests are in `mutations` (removed rules), `scenarios` (scripts for the harness in `script`) and `timed` (scripts
+//! that depend on timing).
+//! **Invariants**: all randomness comes from one seed; nothing on the host (time, hash order, floating point) affects a
+//! run.
+//! **Limits**: the cluster sizes in [`SERVERS`], and the faults in [`Faults`].
+//! **Not here**: the instance file, I/O and threads (`tests/system` runs real processes).
+//!
+//! # Invariants
+//! | | checked after every step of a server |
+//! |---|---|
+//! | I1 | each epoch has one configuration, and only a snapshot skips epochs; two instances never both have live members |
+//! | I2 | one writer: all copies of a frame are identical; timestamps rise within a stream, and from each of a server's streams to its next |
+//! | I3 | a server that has installed a configuration holds, or has delivered, all its bases |
+//! | I4 | a report covers every frame that its sender acknowledges in that epoch, before or after the report; a fence never falls within an epoch |
+//! | I5 | a decided frame is at or below every later base of its stream, and never past a cut |
+//! | I6 | all servers deliver prefixes of one sequence, which rises by (timestamp, server) |
+//! | I7 | at the same order number, ledgers equal each other and a reference ledger; a request has at most one number |
+//! | I8 | no frame after `last` has a timestamp at or below the promise |
+//! | I9 | a server counts only messages whose incarnation and epoch match its own configuration |
+//! | I10 | no replica gets a datagram twice, or one for another server, or one older than its process; no replay changes a server's address, or makes a server believe that it was restored |
+//! | I11 | a member never discards its state, and no process goes on as one that has ended; nobody calls an instance lost that has a majority |
+//! | I12 | no transaction whose requests say when it was first attempted gets two numbers |
+//! | I13 | a restarted server recovers every acknowledgement, report and accepted value that has left it, and no power cut leaves a journal that is taken for damaged |
+//! | I14 | every server has the same data for a number, and it is what the client sent; every change of a participant is one that a client asked for |
+//! | I15 | limits, backlogs and `backlogged` are those of the reference ledger; every server can read all that a registered participant has not acknowledged; a subscriber gets nothing twice, and no gap but what is neither retained nor kept for it |
+//! | I16 | from the first entry with data or a command, no older build is a member or gets a snapshot |
+//! | I17 | no ledger grows on a host without the memory; no limit of data is in force that a member has not offered |
+//! | I18 | behind a barrier, a reader sees every entry that was delivered anywhere when it came |
+//!
+//! # Scenarios
+//! The rules (R-..) are those of `docs/internals/protocol.md`. Each scenario passes with all rules, and fails with its
+//! rule removed (`protocol::replica::mutations`). A script shows this, or random schedules do within a stated number of
+//! seeds.
+//!
+//! | | what happens | rule | where |
+//! |---|---|---|---|
+//! | S1, S1t | an entry arrives before one with a smaller or equal timestamp, whose stream has not promised past it | R-DELIVER | `scenarios` |
+//! | S2 | an entry that only one server holds | R-DELIVER | `scenarios` |
+//! | S3 | acknowledgements of another epoch | R-TAKE | `mutations`, `scenarios` |
+//! | S4 | acknowledgements after a ballot was promised | R-ACK | `mutations` |
+//! | S5 | a new stream that begins below what was accepted | R-CHOOSE, R-ACCEPT | `epoch_change`, `mutations` |
+//! | S6 | a stream is cut at the proposer's length, although another server holds more of it | R-CHOOSE | `mutations` |
+//! | S7 | a stream that stays open has no base, and the only other holder dies | R-CHOOSE | `mutations` |
+//! | S8 | a configuration is installed without its bases | R-ENTER | `mutations` |
+//! | S9 | a value is accepted whose bases only its proposer holds | R-PROPOSE, R-AGREE | `mutations` |
+//! | S10 | Paxos: (a) an accepted value is forgotten, (b) a lower ballot is accepted, (c) too few reports, (d) ballots are added up, (e) two propose under one ballot | R-CHOOSE, R-AGREE, R-LEARN | `mutations`, `scenarios` |
+//! | S11, S12 | a restarted server resumes as its predecessor, or its votes still count | R-ENTER, R-SNAP | `mutations` |
+//! | S13 | a frame past its stream's cut is held, or comes late | R-ENTER, R-ACCEPT | `mutations`, `scenarios` |
+//! | S14 | a clock set back below a promise | R-STAMP | `scenarios` |
+//! | S15 | a frame arrives before its predecessor | R-ACCEPT | `scenarios` |
+//! | S16 | a promise arrives before the frames that it covers | R-TAKE | `scenarios` |
+//! | S17 | a learner votes | R-SNAP | `mutations` |
+//! | S18 | a promoted learner continues its predecessor's stream | R-CHOOSE | `mutations` |
+//! | S19 | a frame of a stream that is over everywhere else | R-FINISHED | by construction |
+//! | S20 | a lagging server needs frames that all others have truncated | R-SNAP | `mutations` |
+//! | S21 | a member that has promised a ballot installs a snapshot of its own epoch | R-SNAP | `timed` |
+//! | S22 | a stream closed by an epoch before the last still lacks frames | R-ACCEPT | `scenarios` |
+//! | S23 | the only source in a later epoch has delivered no more than the member that lags | R-JUMP | `timed` |
+//! | S24 | a snapshot has timestamps above the receiver's clock | R-SNAP | `scenarios` |
+//! | S25 | a member holds acknowledged frames beyond the position of a snapshot | R-SNAP | `mutations` |
+//! | S26 | a snapshot without its sessions, or without how far its streams are delivered | R-SNAP | `mutations` |
+//! | S27 | one request is stamped by two servers | the ledger | `scenarios` |
+//! | S28 | a report built from cached values | R-FENCE | by construction |
+//! | S29 | a promise made for an earlier stream of the same server | R-TAKE | `scenarios`, `mutations` |
+//! | S30 | a member skips epochs, and lacks the bases of the one that it reaches | R-JUMP | `mutations`, `timed` |
+//! | S31 | a wrong provisional answer: (a) a smaller entry arrives late, (b) the answering server dies, (d) that server is cut off | R-PROVISIONAL, R-CONFIRM | `scenarios`, `mutations` |
+//! | S32 | all servers are killed and promoted again, one after the other | R-SNAP | `scenarios` |
+//! | S33 | only one server learns that a configuration is decided, passes it to another, and dies | R-CHOOSE | `scenarios` |
+//! | S34 | everybody suspects everybody for a second | R-FENCE | `timed` |
+//! | S35 | a server that flaps for a minute | back-off in `epoch_change`; what `failure_detector` leaves out | `timed` |
+//! | S36 | a clock a second ahead, a second behind | R-STAMP | `timed` |
+//! | S37 | the first server dies while an instance forms; a majority forgets one | `membership::bootstrap` | `scenarios` |
+//! | S38 | all servers lose their state at once | `membership::instance_loss` | `tests/system` |
+//! | S39 | a learner lacks frames of a closed stream while the open ones go on | R-DELIVER | `scenarios` |
+//! | S40 | a learner is promoted, and dies before it installs that configuration | R-SUSPECT | `timed` |
+//! | S41 | the leader of an epoch change dies in the middle of it | R-FENCE | `timed` |
+//! | S42 | a server dies just after another's clock stepped | R-SUSPECT | `timed` |
+//! | S43 | two servers do not hear each other, the third hears both | relays | `timed` |
+//! | S44 | a later epoch is heard of before the votes for it | R-LEARN | `timed` |
+//! | S45 | a clock steps | `failure_detector` | `timed` |
+//! | S46 | one peer far away, or all | `repair`, `failure_detector` | `timed`, [`Faults::Far`] |
+//! | S47 | a snapshot while nothing of an open stream is undelivered | R-SNAP | `scenarios` |
+//! | S48 | an epoch change while a member has no capacity for the frames it needs first | R-ACK, R-DISCARD | [`Faults::Long`] |
+//! | S49 | a server has no capacity for the bases of the next configuration | R-DELIVER | [`Faults::Long`] |
+//! | S50 | a duplicate of a request arrives after its client has ended the session | the ledger | `mutations` |
+//! | S51 | servers are reconfigured one by one, or reverted half-way | R-LIMITS | [`Faults::All`] |
+//! | S52 | links silently drop every datagram above a length | `transport::path_mtu` | `timed`, [`Faults::All`] |
+//! | S53 | recorded datagrams of any type, age and addressee are sent again | R-FRESH | `mutations`, `scenarios`, [`Faults::All`], `tests/system` |
+//! | S54 | a virtual machine is restored from a snapshot | R-RESTORED | `transport::anti_replay`, `tests/system` |
+//! | S55 | a server comes back at another address | `transport::peer_addresses` | [`Faults::All`] |
+//! | S60 | a member is away until its frames are gone, and then another dies | R-SNAP | `mutations`, `timed`, `tests/system` |
+//! | S61 | two members receive a snapshot from a source that dies | R-SNAP | `timed`, `tests/system` |
+//! | S62 | a server is asked to stop while one peer is dead and the other silent | R-LEAVE | `mutations`, `timed`, `tests/system` |
+//! | S63 | a server is asked to stop while a peer is deaf, behind, in a state transfer, or has just died | R-LEAVE | `timed`, `tests/system` |
+//! | S64 | a crash while the others are in their back-off | `epoch_change` | `timed`, `tests/system` |
+//! | S65 | a learner asks one member to promote it and dies; its successor is promoted, and pauses | `membership::promotion` | `timed` |
+//! | S70 | a retry comes after others have pushed its record out, or its id | R-ONCE | `scenarios`, `mutations` |
+//! | S71 | a first attempt comes last, from a server that was paused | R-ONCE | `scenarios` |
+//! | S80 | one server is far away or stutters; it recovers; it relapses | R-ASIDE | `timed`, [`Faults::All`], `tests/system` |
+//! | S81 | a quick server dies or stops while a slow one is set aside | R-ASIDE | `timed`, [`Faults::All`], `tests/system` |
+//! | S89 | a value needs the room of streams whose delivery a restart has undone, and a promise for it is lost | R-AGREE, R-SYNC | `scenarios` |
+//! | S90 | a server votes, and restarts before the sync: an acknowledgement, a REPORT, an ACCEPT, an ACCEPTED | R-SYNC | `scenarios` |
+//! | S91 | a server restarts from a journal that lacks a frame which it has sent | R-HEIR | `scenarios` |
+//! | S92 | an heir restarts before it is promoted, or before it has synced that | R-HEIR | `scenarios` |
+//! | S93 | a journal is set back: it lacks an acknowledged frame, or a ballot that its server has led | R-ONE-MORE, R-HEIR | `scenarios` |
+//! | S94 | a checkpoint is written after a vote, or while frames are undelivered | R-CHECKPOINT | `scenarios` |
+//! | S95 | a power cut tears the checkpoint that follows a gap or a jump | R-READ | `scenarios` |
+//! | S96 | a block is lost, a later one is not, and the hole is written anew | R-READ | `journal` |
+//! | S97 | a disk fails, or freezes | R-DISK | `scenarios` |
+//! | S98 | power cuts of all servers under load; one stays away, or has no journal; clocks return to zero | R-SYNC, R-HEIR | `scenarios` |
+//! | S99 | all servers stop cleanly with the journal off, go on, and then crash | R-SAVE | `scenarios` |
+//! | S100 | an entry with data is cut off its stream, and stamped again | R-DATA | `scenarios`, `mutations` |
+//! | S101 | data is sent while a member is an older build | R-DATA | `scenarios`, `mutations` |
+//! | S102 | a server comes back as an older build after data is in force | R-DATA | `scenarios`, `mutations` |
+//! | S103 | a duplicate of a remove arrives after the participant was added again | R-BACKLOG | `scenarios`, `mutations` |
+//! | S104 | a registered participant stays away until its quota is used up | R-BACKLOG | `scenarios`, `mutations` |
+//! | S105 | a backlog is acknowledged and overwritten while a snapshot of it is sent | R-BACKLOG | `scenarios` |
+//! | S120 | a journal is set back, and a live server has seen more | R-WITNESS | `scenarios` |
+//! | S121 | disks are missing, unreadable or swapped, and come back under running servers | R-START, R-SAVE | random schedules |
+//! | S130 | syncs take seconds, on any or all servers, while one crashes or all lose their power | R-WAIT | `scenarios`, [`Faults::All`] |
+//! | S131 | a majority of the disks is steadily slow, or hangs | R-DISK | `scenarios` |
+//! | S140 | data is first used while one host offers more memory than the others have | R-LIMITS | `scenarios`, `mutations` |
+//! | S141 | data is first used after a restart of all, and one host stays dead | R-PROFILE | `scenarios` |
+//! | S142 | a host offers less than is in use | R-LIMITS | `scenarios` |
+//! | S143 | an entry needs memory that a host lacks, at delivery or in recovery | R-MEMORY | `scenarios`, `mutations` |
+//! | S144 | a server that lags is asked whether a participant is registered | R-BARRIER | `scenarios`, `mutations` |
+
+use std::fmt;
+
+mod check;
+mod client;
+mod clock;
+mod model;
+#[cfg(test)]
+mod mutations;
+mod net;
+mod outbox;
+mod runs;
+#[cfg(test)]
+mod script;
+pub mod world;
+
+#[cfg(test)]
+mod scenarios;
+#[cfg(test)]
+mod timed;
+
+pub use check::Broken;
+use ordain_protocol::replica::mutations::Mutation;
+pub use runs::{Campaign, Report, playing, recovery_times, run_all, schedule_seed, servers_of};
+
+/// How many servers a cluster may have.
+pub const SERVERS: [usize; 4] = [1, 3, 5, 7];
+
+/// What goes wrong. With any of these, some schedules have data, registered participants and subscribers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Faults {
+    /// Every datagram arrives, once and in order; clocks are off, but go forward.
+    None,
+    /// Datagrams are lost, duplicated, delayed and reordered; links fail one way or partition the cluster; servers
+    /// pause; clocks step back.
+    Loss,
+    /// Datagrams are lost, duplicated, delayed and reordered; clocks step back; up to f servers are killed and stay
+    /// down.
+    Crash,
+    /// All of the above, and killed servers restart without state; some flap, clocks step ahead, and D is often shorter
+    /// than the delays. Some schedules add links that drop long datagrams, overload, ended sessions, or a rolling
+    /// upgrade or change of settings.
+    /// In some, recorded datagrams are sent again, and servers come back at other addresses. Servers are asked to stop
+    /// at any moment. In some, frame memory is small, and servers fall far behind: by long pauses, by links that flap
+    /// or leak, or by many epochs. In some, servers and clients are far apart.
+    /// In some, servers have slow links or stutter, and are set aside. In some, they have journals, and lose their power;
+    /// disks are slow, freeze, fail, and are set back.
+    All,
+    /// All of the above for longer, under a load that keeps filling the frame memory, so that a returning server needs
+    /// truncated frames; as many servers as can be spared are killed at once.
+    Long,
+    /// [`Faults::All`], always with distances: round trips of 0.02 to 200 ms, equal or unequal.
+    Far,
+}
+
+impl Faults {
+    /// The word on the command line.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Loss => "loss",
+            Self::Crash => "crash",
+            Self::All => "all",
+            Self::Long => "long",
+            Self::Far => "far",
+        }
+    }
+
+    /// Whether servers that were killed come back.
+    const fn come_back(self) -> bool {
+        matches!(self, Self::All | Self::Long | Self::Far)
+    }
+}
+
+/// Which answers clients get while a server is silent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// None, until the order is certain.
+    Quorum,
+    /// Provisional answers at the deadline.
+    Deadline,
+}
+
+impl Mode {
+    /// The word on the command line.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Quorum => "quorum",
+            Self::Deadline => "deadline",
+        }
+    }
+}
+
+/// The rule that is broken when a client is left with a provisional answer that was wrong.
+pub const STANDS: &str = "a wrong answer stands";
+
+/// One schedule: everything that happens in it follows from this.
+#[derive(Clone, Copy, Debug)]
+pub struct Schedule {
+    /// The seed of all random choices.
+    pub seed: u64,
+    /// How many servers.
+    pub servers: usize,
+    /// What goes wrong.
+    pub faults: Faults,
+    /// Which answers clients get while a server is silent.
+    pub mode: Mode,
+    /// How many servers restart without state, at random times. Too many at once may lose the order. Requests may then
+    /// go unanswered, but no answer may be wrong.
+    pub restarts: u32,
+    /// A rule removed from every server, in tests.
+    pub plant: Mutation,
+}
+
+impl Schedule {
+    /// A schedule without restarts and provisional answers, with all rules.
+    #[must_use]
+    pub const fn new(seed: u64, servers: usize, faults: Faults) -> Self {
+        Self { seed, servers, faults, mode: Mode::Quorum, restarts: 0, plant: Mutation::NONE }
+    }
+}
+
+/// What happened in schedules.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// Schedules played.
+    pub schedules: u64,
+    /// Entries that got a number.
+    pub entries: u64,
+    /// Attempts at requests beyond the first.
+    pub retries: u64,
+    /// Datagrams lost.
+    pub losses: u64,
+    /// Datagrams dropped because they were too long for their link.
+    pub too_long: u64,
+    /// Datagrams that came twice.
+    pub duplicated: u64,
+    /// Datagrams that came after one sent later on the same link.
+    pub reordered: u64,
+    /// Recorded datagrams that were sent again.
+    pub replays: u64,
+    /// Servers that came back at another address.
+    pub moves: u64,
+    /// Links cut for a while.
+    pub cuts: u64,
+    /// Network partitions.
+    pub partitions: u64,
+    /// Always 0: a schedule that loses its majority is a violation.
+    pub majorities_lost: u64,
+    /// Servers stopped for a while.
+    pub pauses: u64,
+    /// Clocks set back.
+    pub clock_jumps: u64,
+    /// Processes restarted.
+    pub restarts: u64,
+    /// Processes killed.
+    pub crashes: u64,
+    /// Processes that shut down gracefully, so that an epoch change closed their streams.
+    pub drains: u64,
+    /// Schedules in which the servers have disks.
+    pub with_disks: u64,
+    /// Those in which syncs take up to seconds, also after the other faults.
+    pub with_slow_disks: u64,
+    /// The slow syncs in them.
+    pub slow_syncs: u64,
+    /// Power cuts, of one server or several at once.
+    pub power_cuts: u64,
+    /// Those that hit all servers.
+    pub power_cuts_of_all: u64,
+    /// Times that all servers were stopped at once.
+    pub stops_of_all: u64,
+    /// Processes that recovered a state from their disk.
+    pub recoveries: u64,
+    /// Checkpoints written.
+    pub checkpoints: u64,
+    /// Disks that were made to fail.
+    pub disk_failures: u64,
+    /// Journals that were deleted, damaged or set back.
+    pub journals_spoilt: u64,
+    /// Times that servers started without their journal or state directory.
+    pub disks_missing: u64,
+    /// Times that their journals could not be read.
+    pub disks_unreadable: u64,
+    /// Times that a server got another's journal, or an old copy of its own.
+    pub disks_swapped: u64,
+    /// Disks that were mounted or repaired later.
+    pub disks_back: u64,
+    /// Journals that a lineage or a witness exposed.
+    pub journals_outdated: u64,
+    /// Times that a server stopped waiting for one more.
+    pub journals_trusted: u64,
+    /// Configurations that came after the first.
+    pub epochs: u64,
+    /// Snapshots received in full.
+    pub snapshots: u64,
+    /// Restarted processes that found no state on a disk, and received a snapshot.
+    pub restored: u64,
+    /// Restarted processes that were killed or stopped while they still waited for their first snapshot.
+    pub ended_unrestored: u64,
+    /// Times that a server that was far behind caught up by a snapshot.
+    pub catch_ups: u64,
+    /// Times that a server saw a slow one set aside.
+    pub set_asides: u64,
+    /// Times that a learner discarded its state and began again.
+    pub given_up: u64,
+    /// Simulated time from the end of the faults until all was answered, and every server a member again.
+    pub recovery_ns: u64,
+    /// Instances formed.
+    pub instances: u64,
+    /// Schedules in which clients asked for more than the servers could order.
+    pub overloads: u64,
+    /// Schedules with distances.
+    pub distances: u64,
+    /// Times that new limits of the ledger came into force.
+    pub settings: u64,
+    /// Schedules with data and subscribers.
+    pub with_data: u64,
+    /// Entries with data that got a number.
+    pub entries_with_data: u64,
+    /// Times that new limits of data came into force.
+    pub data_limits: u64,
+    /// Participants added or removed, and quotas changed.
+    pub registrations: u64,
+    /// Acknowledgements that freed part of a backlog.
+    pub acks: u64,
+    /// Entries refused because a backlog was full.
+    pub backlogged: u64,
+    /// Transactions that subscribers read.
+    pub read: u64,
+    /// Those that only a backlog still had.
+    pub read_past_retention: u64,
+    /// Servers that came back as an older build after data was in force.
+    pub kept_out: u64,
+    /// Schedules whose hosts have different memory for data.
+    pub different_memory: u64,
+    /// Times that a host refused its server more memory.
+    pub memory_refused: u64,
+    /// Refusals given to clients.
+    pub refusals: u64,
+    /// Provisional answers given.
+    pub provisional: u64,
+    /// Wrong provisional answers that reached their clients and were corrected.
+    pub corrected: u64,
+    /// Steps of servers. The invariants were checked after each.
+    pub steps: u64,
+}
+
+impl Tally {
+    /// Adds what happened in other schedules.
+    pub fn add(&mut self, other: &Self) {
+        self.schedules += other.schedules;
+        self.entries += other.entries;
+        self.retries += other.retries;
+        self.losses += other.losses;
+        self.too_long += other.too_long;
+        self.duplicated += other.duplicated;
+        self.reordered += other.reordered;
+        self.replays += other.replays;
+        self.moves += other.moves;
+        self.cuts += other.cuts;
+        self.partitions += other.partitions;
+        self.pauses += other.pauses;
+        self.clock_jumps += other.clock_jumps;
+        self.restarts += other.restarts;
+        self.crashes += other.crashes;
+        self.drains += other.drains;
+        self.with_disks += other.with_disks;
+        self.with_slow_disks += other.with_slow_disks;
+        self.slow_syncs += other.slow_syncs;
+        self.power_cuts += other.power_cuts;
+        self.power_cuts_of_all += other.power_cuts_of_all;
+        self.stops_of_all += other.stops_of_all;
+        self.recoveries += other.recoveries;
+        self.checkpoints += other.checkpoints;
+        self.disk_failures += other.disk_failures;
+        self.journals_spoilt += other.journals_spoilt;
+        self.disks_missing += other.disks_missing;
+        self.disks_unreadable += other.disks_unreadable;
+        self.disks_swapped += other.disks_swapped;
+        self.disks_back += other.disks_back;
+        self.journals_outdated += other.journals_outdated;
+        self.journals_trusted += other.journals_trusted;
+        self.epochs += other.epochs;
+        self.snapshots += other.snapshots;
+        self.restored += other.restored;
+        self.ended_unrestored += other.ended_unrestored;
+        self.given_up += other.given_up;
+        self.catch_ups += other.catch_ups;
+        self.set_asides += other.set_asides;
+        self.recovery_ns += other.recovery_ns;
+        self.instances += other.instances;
+        self.overloads += other.overloads;
+        self.distances += other.distances;
+        self.settings += other.settings;
+        self.with_data += other.with_data;
+        self.entries_with_data += other.entries_with_data;
+        self.data_limits += other.data_limits;
+        self.registrations += other.registrations;
+        self.acks += other.acks;
+        self.backlogged += other.backlogged;
+        self.read += other.read;
+        self.read_past_retention += other.read_past_retention;
+        self.kept_out += other.kept_out;
+        self.different_memory += other.different_memory;
+        self.memory_refused += other.memory_refused;
+        self.refusals += other.refusals;
+        self.provisional += other.provisional;
+        self.corrected += other.corrected;
+        self.steps += other.steps;
+    }
+}
+
+/// An invariant did not hold.
+#[derive(Clone, Debug)]
+pub struct Violation {
+    /// The schedule that shows it.
+    pub schedule: Schedule,
+    /// Which invariant, with the values.
+    pub broken: Broken,
+    /// Simulated time of it.
+    pub at_ns: u64,
+}
+
+impl Violation {
+    /// The command that plays the schedule again.
+    #[must_use]
+    pub fn replay(&self) -> String {
+        replay(&self.schedule)
+    }
+}
+
+/// The command that plays a schedule again.
+#[must_use]
+pub fn replay(schedule: &Schedule) -> String {
+    let Schedule { seed, servers, faults, mode, restarts, .. } = schedule;
+    let early = if *mode == Mode::Deadline { "/deadline" } else { "" };
+    if *restarts > 0 {
+        let line = format!("{}{early} {servers} {restarts} {seed}", faults.name());
+        return format!("the line `{line}` in tests/simulate/seeds.txt, and cargo test --test simulate seeds");
+    }
+    let mode = if *mode == Mode::Deadline { " --mode deadline" } else { "" };
+    format!("ordain sim --seed {seed} --schedules 1 --servers {servers} --faults {}{mode}", faults.name())
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { schedule, broken, at_ns } = self;
+        write!(
+            f,
+            "{} violated after {at_ns} ns (seed {}, {} servers): {}\nreplay: {}",
+            broken.rule,
+            schedule.seed,
+            schedule.servers,
+            broken.what,
+            self.replay()
+        )
+    }
+}
+
+impl std::error::Error for Violation {}
+
+/// Plays one schedule to its end.
+///
+/// # Errors
+/// The first invariant that does not hold.
+///
+/// # Panics
+/// If a replica's own assertion fails: that is a violation too, and the replica says which.
+pub fn run(schedule: &Schedule) -> Result<Tally, Box<Violation>> {
+    runs::now_playing(schedule);
+    play(schedule, world::World::new(schedule))
+}
+
+fn play(schedule: &Schedule, mut world: world::World) -> Result<Tally, Box<Violation>> {
+    match world.play() {
+        Ok(tally) => Ok(tally),
+        Err(broken) => Err(Box::new(Violation { schedule: *schedule, broken, at_ns: world.now() })),
+    }
+}
