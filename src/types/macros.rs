@@ -72,9 +72,10 @@ macro_rules! error_from {
 #[doc(hidden)]
 #[macro_export]
 macro_rules! updated {
-    ($base:expr, $($field:ident = $value:expr),+ $(,)?) => {{
+    (@value $value:expr $(, $field:ident)?) => { $value };
+    ($base:expr, $($field:ident $(= $value:expr)?),+ $(,)?) => {{
         let mut updated = $base;
-        $(updated.$field = $value;)+
+        $(updated.$field = $crate::updated!(@value $($value,)? $field);)+
         updated
     }};
 }

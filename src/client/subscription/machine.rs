@@ -9,7 +9,7 @@
 //! caller comes, so its absence is not mistaken for the server's.
 //! **Not here**: the messages and the server's side ([`ordain_wire::data::read`]).
 
-use ordain_types::{Instance, LocalTime, NodeId, ParticipantSeq, Refusal, ServerId, ServerSet, Span};
+use ordain_types::{Instance, LocalTime, NodeId, ParticipantSeq, Refusal, ServerId, ServerSet, Span, updated};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{Refused, ToClient};
 use ordain_wire::command::Change;
@@ -378,9 +378,7 @@ impl Machine {
     }
 
     fn read(&self, from: Cursor, limit: u16) -> Read {
-        let mut subscribe = self.subscription();
-        subscribe.from = from;
-        let lookup = subscribe.lookup();
+        let lookup = updated!(self.subscription(), from).lookup();
         Read::new(Query { id: READ_ID, limit, lookup }, from.offset)
     }
 
@@ -408,9 +406,7 @@ impl Machine {
     }
 
     fn cancellation(&self) -> Outgoing {
-        let mut subscribe = self.subscription();
-        subscribe.cancel = true;
-        Message::Subscribe(subscribe).to(self.at.server)
+        Message::Subscribe(updated!(self.subscription(), cancel = true)).to(self.at.server)
     }
 
     fn acknowledgement(&self, seq: ParticipantSeq) -> Option<Outgoing> {

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 
 use ordain_types::{
     Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, ServerSet,
-    SessionId, Timestamp, TxId,
+    SessionId, Timestamp, TxId, updated,
 };
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{Refused, parse_to_client};
@@ -260,13 +260,13 @@ impl World {
                 let Lookup::Participant(ME, from) = read.query.lookup else { panic!("{read:?}") };
                 let from = Cursor::new(from.get(), read.offset);
                 let (page, bytes) = self.page(at, from, read.query.limit.into(), outgoing.reply_max);
-                self.reply(at, |body| ordain_types::updated!(page, id = read.query.id, bytes = &bytes).put(body));
+                self.reply(at, |body| updated!(page, id = read.query.id, bytes = &bytes).put(body));
             }
             (_, Message::Ack(backlog)) => {
                 let Action::Change(Change::Ack { seq }) = backlog.action else { panic!("{backlog:?}") };
                 assert!(seq.get() <= self.last, "acknowledged before it was handed out");
-                let head = ordain_types::updated!(
-                    Default::default(),
+                let head = updated!(
+                    BacklogsHead::default(),
                     declined = self.acked.is_none().then_some(Declined::NotRegistered)
                 );
                 let (last, oldest) = (ParticipantSeq::new(self.end - 1), None);
@@ -303,9 +303,7 @@ impl World {
             slot.probes = if bytes.is_empty() { slot.probes + usize::from(is_probe) } else { 0 };
             slot.spent += if bytes.is_empty() { 0 } else { bytes.len() as u64 + PAGE_CHARGE };
             self.slots[at] = Some(Slot { next: page.next, sent: self.now, ..slot });
-            self.reply(at, |body| {
-                ordain_types::updated!(page, id = slot.id, spent = slot.spent, bytes = &bytes).put(body)
-            });
+            self.reply(at, |body| updated!(page, id = slot.id, spent = slot.spent, bytes = &bytes).put(body));
         }
     }
 
@@ -324,18 +322,6 @@ impl World {
         self.served += bytes.len();
         let (stalled, draining) = (matches!(state, State::Stalled(_)), state == State::Draining);
         let (more, gone_below) = (next.number < end, from > asked);
-        (
-            ordain_types::updated!(
-                Transactions::default(),
-                more = more,
-                gone_below = gone_below,
-                stalled = stalled,
-                draining = draining,
-                from = from,
-                next = next,
-                end = end
-            ),
-            bytes,
-        )
+        (updated!(Transactions::default(), more, gone_below, stalled, draining, from, next, end), bytes)
     }
 }

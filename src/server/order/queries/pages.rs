@@ -3,7 +3,7 @@
 //!
 //! **Invariants**: a page fits its reader's path. The caller has checked that the ring has space.
 use ordain_protocol::ledger::{Filled, Ledger};
-use ordain_types::PARTICIPANTS_MAX;
+use ordain_types::{PARTICIPANTS_MAX, updated};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::Refused;
 use ordain_wire::data::read::{Cursor, Read, Transactions};
@@ -149,18 +149,7 @@ impl Pager {
         self.len = len;
         let (from, next) = (Cursor::new(page.from, skipped), Cursor::new(page.next, cut));
         let (more, gone_below, end) = (page.more, page.gone_below, end_of(ledger, lookup));
-        (
-            ordain_types::updated!(
-                Transactions::default(),
-                id = id,
-                more = more,
-                gone_below = gone_below,
-                from = from,
-                next = next,
-                end = end
-            ),
-            len,
-        )
+        (updated!(Transactions::default(), id, more, gone_below, from, next, end), len)
     }
 
     /// Sends the page that was just built, or else an empty one.
@@ -168,8 +157,7 @@ impl Pager {
         let (stalled, draining) = (source.standing.is_stalled, source.standing.is_draining);
         self.send(source, link, to, |slot, bytes| {
             let mut body = BodyWriter::new(slot);
-            let fits =
-                ordain_types::updated!(head, stalled = stalled, draining = draining, bytes = bytes).put(&mut body);
+            let fits = updated!(head, stalled, draining, bytes).put(&mut body);
             debug_assert!(fits.is_ok(), "it was built to fit");
             body.len()
         });

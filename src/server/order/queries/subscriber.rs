@@ -7,7 +7,7 @@
 //! Such a subscriber gets one page for each FOLLOW ([`ordain_wire::address_validation`]).
 use std::net::SocketAddr;
 
-use ordain_types::{Instance, LocalTime, Principal, SessionId, Span};
+use ordain_types::{Instance, LocalTime, Principal, SessionId, Span, updated};
 use ordain_wire::data::read::{Cursor, PAGE_CHARGE, Read, Subscribe, TAIL_PROBES, Transactions};
 use ordain_wire::records::{Follow, Lookup, Page, Query};
 
@@ -220,14 +220,7 @@ impl Subscriber {
         now: LocalTime,
     ) -> Kind {
         let (id, at, end) = (self.id, self.next, self.end);
-        let mut head = ordain_types::updated!(
-            Transactions::default(),
-            id = id,
-            more = at.number < end,
-            from = at,
-            next = at,
-            end = end
-        );
+        let mut head = updated!(Transactions::default(), id, more = at.number < end, from = at, next = at, end);
         if self.waiting() > 0 {
             let query = Query { id, limit: u16::MAX, lookup: self.lookup.at(at.number) };
             let len;
@@ -243,7 +236,7 @@ impl Subscriber {
         } else if TAIL_PROBES.get(probes).is_some_and(|pause| now >= self.sent.plus(*pause)) {
             probes += 1;
         }
-        pager.send_transactions(source, self.link, self.reply, ordain_types::updated!(head, spent = spent));
+        pager.send_transactions(source, self.link, self.reply, updated!(head, spent));
         Kind::Transactions { spent, probes }
     }
 }

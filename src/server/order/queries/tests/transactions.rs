@@ -1,5 +1,5 @@
 //! READ and SUBSCRIBE.
-use ordain_types::{DATA_MAX, NodeId, ParticipantSeq};
+use ordain_types::{DATA_MAX, NodeId, ParticipantSeq, updated};
 use ordain_wire::data::read::{Cursor, PAGE_CHARGE, Read, TAIL_PROBES, Transactions};
 use ordain_wire::frame::IdShare;
 use ordain_wire::transaction::TransactionView;
@@ -18,7 +18,7 @@ struct Sent {
 
 fn subscription(participant: u32, from: u64) -> Subscribe {
     let (participant, from) = (Some(NodeId::new(participant)), Cursor::new(from, 0));
-    ordain_types::updated!(Subscribe::default(), id = 5, participant = participant, from = from, credit = 1 << 30)
+    updated!(Subscribe::default(), id = 5, participant, from, credit = 1 << 30)
 }
 
 /// The order numbers in these pages, which must follow each other and hold whole transactions together.
@@ -58,7 +58,18 @@ impl Fixture {
             all.push(match parse_to_client(slot.message(), SessionId::default()).unwrap().next().unwrap().1 {
                 ToClient::Transactions(page) => Sent {
                     port,
-                    head: ordain_types::updated!(page, bytes = &[]),
+                    head: updated!(
+                        Transactions::default(),
+                        id = page.id,
+                        more = page.more,
+                        gone_below = page.gone_below,
+                        stalled = page.stalled,
+                        draining = page.draining,
+                        from = page.from,
+                        next = page.next,
+                        end = page.end,
+                        spent = page.spent
+                    ),
                     bytes: page.bytes.to_vec(),
                     refusal: None,
                 },
@@ -113,14 +124,11 @@ fn offset_is_ignored_beyond_its_transaction_and_past_retention() {
     let mut fixture = Fixture::new(100);
     (0..150).for_each(|_| fixture.order(&[1], 10));
     for (from, offset, first, gone_below) in [(60, 5_000, 60, false), (3, 20, 51, true)] {
-        fixture.subscribe(
-            1,
-            ordain_types::updated!(subscription(1, 0), id = offset.into(), from = Cursor::new(from, offset)),
-        );
+        fixture.subscribe(1, updated!(subscription(1, 0), id = offset.into(), from = Cursor::new(from, offset)));
         let pages = fixture.settle();
         assert_eq!((pages[0].head.from, pages[0].head.gone_below), (Cursor::new(first, 0), gone_below));
         assert_eq!(orders(&pages), (first..=150).collect::<Vec<_>>());
-        fixture.subscribe(1, ordain_types::updated!(subscription(1, 0), id = offset.into(), cancel = true));
+        fixture.subscribe(1, updated!(subscription(1, 0), id = offset.into(), cancel = true));
     }
 }
 
@@ -128,7 +136,7 @@ fn offset_is_ignored_beyond_its_transaction_and_past_retention() {
 fn credit_bounds_what_is_sent_and_only_a_higher_id_sends_again() {
     let mut fixture = Fixture::new(1_000);
     (0..200).for_each(|n| fixture.order(&[1 + n % 2, 7], 300));
-    let mut message = ordain_types::updated!(subscription(2, 1), credit = 10_000);
+    let mut message = updated!(subscription(2, 1), credit = 10_000);
     let mut pages = Vec::<Sent>::new();
     while pages.last().is_none_or(|page| page.head.more) {
         // The duplicate gives no further credit.
@@ -144,13 +152,13 @@ fn credit_bounds_what_is_sent_and_only_a_higher_id_sends_again() {
     assert_eq!(orders(&pages), (2..=200).step_by(2).collect::<Vec<_>>());
     fixture.subscribe(1, subscription(2, 99));
     assert!(orders(&fixture.settle()).is_empty());
-    fixture.subscribe(1, ordain_types::updated!(subscription(2, 99), id = 6));
+    fixture.subscribe(1, updated!(subscription(2, 99), id = 6));
     assert_eq!((orders(&fixture.settle()), fixture.readers.counters().restarts), (vec![198, 200], 1));
     // Late copies, or replays.
     fixture.subscribe(1, subscription(2, 1));
-    fixture.subscribe(1, ordain_types::updated!(subscription(2, 1), cancel = true));
+    fixture.subscribe(1, updated!(subscription(2, 1), cancel = true));
     assert_eq!((fixture.settle().len(), fixture.readers.subscribers()), (0, 1));
-    fixture.subscribe(1, ordain_types::updated!(subscription(2, 1), id = 6, cancel = true));
+    fixture.subscribe(1, updated!(subscription(2, 1), id = 6, cancel = true));
     assert_eq!((fixture.settle().len(), fixture.readers.subscribers()), (0, 0));
 }
 
@@ -193,9 +201,7 @@ fn an_entry_reaches_the_subscribers_of_its_participants_in_its_turn_and_no_other
     assert_eq!((fixture.settle().len(), fixture.readers.subscribers()), (SUBSCRIBERS_MAX, SUBSCRIBERS_MAX));
     fixture.subscribe(most, subscription(1, 1));
     assert_eq!(fixture.settle()[0].refusal, Some(Refusal::Overloaded));
-    (0..most)
-        .step_by(3)
-        .for_each(|port| fixture.subscribe(port, ordain_types::updated!(subscription(0, 1), cancel = true)));
+    (0..most).step_by(3).for_each(|port| fixture.subscribe(port, updated!(subscription(0, 1), cancel = true)));
     fixture.settle();
     for first in (0..most).step_by(PAGE_SLOTS) {
         let ports = first..first + u16::try_from(PAGE_SLOTS).unwrap();
@@ -237,7 +243,7 @@ fn a_principal_follows_only_what_it_may_read_and_only_within_its_quota() {
     fixture.readers.rules = ReadRules { allowed: Allowed::parse("a=1, b=all").unwrap(), followers_per_key: 1 };
     let mut refusal = |name, port, participant: Option<u32>| {
         let reply = Reply { principal: ordain_wire::auth::principal_id(name).unwrap(), ..reply(port) };
-        let message = ordain_types::updated!(subscription(0, 1), participant = participant.map(NodeId::new));
+        let message = updated!(subscription(0, 1), participant = participant.map(NodeId::new));
         fixture.ask.push(QuerySlot { reply, instance: HERE, reading: Some(Reading::Subscribe(message)) }).unwrap();
         fixture.step().0[0].refusal
     };
