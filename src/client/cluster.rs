@@ -48,6 +48,7 @@ enum Reply {
 impl SessionRefusals {
     /// Whether servers would serve, but too few of them report the same instance.
     #[doc(hidden)]
+    #[must_use]
     pub fn lacks_majority(&self) -> bool {
         self.0.iter().any(|(_, said)| matches!(said, Reply::Instance(_)))
     }
@@ -99,6 +100,7 @@ impl Cluster {
 
     /// Like [`Cluster::said`], with the servers that did not refuse but named an instance other than `own`.
     #[doc(hidden)]
+    #[must_use]
     pub fn heard(&self, refusals: &[Option<RefusedSession>], votes: &InstanceVotes, own: Instance) -> SessionRefusals {
         let mut all = self.said(refusals);
         for (server, named) in votes.other_instances(own) {

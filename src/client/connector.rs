@@ -198,6 +198,7 @@ impl Connector {
 
     /// The names for a new object to follow.
     #[doc(hidden)]
+    #[must_use]
     pub fn names(&self) -> Names {
         self.missing.iter().for_each(|missing| self.warnings.say(format_args!("{missing}; the others are asked")));
         Names::new(self.hosts.iter().cloned(), self.has_threads)

@@ -18,6 +18,7 @@ pub struct InstanceVotes {
 
 impl InstanceVotes {
     #[doc(hidden)]
+    #[must_use]
     pub const fn new(servers: usize) -> Self {
         Self { named: [None; SERVERS_MAX], servers }
     }
@@ -46,6 +47,7 @@ impl InstanceVotes {
 
     /// The instance that a majority of the servers names.
     #[doc(hidden)]
+    #[must_use]
     pub fn majority(&self) -> Option<Instance> {
         let count = |instance: Instance| self.heard().filter(|(_, named)| *named == instance).count();
         self.other_instances(Instance::NONE)
@@ -60,12 +62,14 @@ impl InstanceVotes {
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn has_heard(&self, server: ServerId) -> bool {
         self.named[server.index()].is_some()
     }
 
     /// Whether every server was heard.
     #[doc(hidden)]
+    #[must_use]
     pub fn is_complete(&self) -> bool {
         self.heard().count() == self.servers
     }

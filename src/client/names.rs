@@ -102,6 +102,7 @@ pub(super) fn look_up(hosts: &[Host], has_threads: bool) -> io::Result<Vec<Found
 
 /// Any local address. As a server's address, it stands for a name that has none, and reaches nobody.
 #[doc(hidden)]
+#[must_use]
 pub const fn unspecified(is_ipv4: bool) -> SocketAddr {
     SocketAddr::new(if is_ipv4 { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) }, 0)
 }

@@ -141,6 +141,7 @@ impl Clock {
     }
 
     /// What an untrusted clock stamps with: the [floor](Self::floor), or else the guess.
+    #[must_use]
     pub fn rough(&self) -> Option<(Timestamp, Reading)> {
         self.floor.or(self.guess)
     }

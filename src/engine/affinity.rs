@@ -134,6 +134,7 @@ pub fn cpus() -> usize {
 
 /// Whether `cpu` is reserved for pinned threads: the kernel isolates it, or it lies outside this thread's affinity mask
 /// and pinning to it is allowed. [`cpus`] does not count such a processor as spare.
+#[must_use]
 pub fn is_set_apart(cpu: usize) -> bool {
     let is_in_mask = allowed_cpus().is_none_or(|mask| mask.contains(&cpu));
     let isolated = std::fs::read_to_string("/sys/devices/system/cpu/isolated").unwrap_or_default();

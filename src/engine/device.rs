@@ -90,6 +90,7 @@ impl DeviceClock {
     }
 
     /// Uses a system clock instead of a device's, for tests.
+    #[must_use]
     pub fn played_by(id: libc::clockid_t) -> Self {
         Self { _file: None, id }
     }

@@ -21,6 +21,7 @@
 //! **Limits** are arguments of constructors; memory is taken at construction ([`uring::UringConfig::bytes`]).
 //!
 //! **Not here**: what the datagrams mean (`wire`), what roles do (`server`, `client`).
+#![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
 pub mod affinity;
 pub mod backend;

@@ -44,6 +44,7 @@ impl Stop {
     }
 
     /// Whether the whole cluster stops.
+    #[must_use]
     pub fn is_with_all(&self) -> bool {
         // Relaxed: as in `is_requested`.
         self.0.state.load(Ordering::Relaxed) == WITH_ALL

@@ -29,6 +29,7 @@ impl Cost {
     /// Of a request with this many participants and histories of this depth.
     #[inline(always)]
     #[expect(clippy::cast_possible_truncation, reason = "a request has at most 64 participants")]
+    #[must_use]
     pub const fn of(participants: usize, depth: u8) -> Self {
         Self { extra: (participants as u8 as usize * (PARTICIPANT + depth as usize * STEP_LEN) / UNIT) as u16 }
     }
@@ -36,6 +37,7 @@ impl Cost {
     /// The same for a request that also has this many bytes of data.
     #[inline(always)]
     #[expect(clippy::cast_possible_truncation, reason = "a request has at most 1,024 bytes of data")]
+    #[must_use]
     pub const fn with_data(self, len: usize) -> Self {
         Self { extra: self.extra.wrapping_add((len / DATA_UNIT) as u16) }
     }

@@ -19,6 +19,7 @@
 //! [`merge`] merges logs, [`compare`] tests whether runs differ beyond noise, and [`plot`] draws them.
 //! **Limits.** Latencies up to an hour, to three digits.
 //! **Not here**: what is recorded (`workload::load`, `stats::metrics`).
+#![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
 pub mod compare;
 mod decode;

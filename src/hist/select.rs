@@ -74,12 +74,14 @@ impl Source {
     }
 
     /// Whether any row was chosen.
+    #[must_use]
     pub fn has_chosen(&self) -> bool {
         let chosen = self.log.series.iter().filter(|series| self.filter.has_tag(series.tag.as_deref()));
         chosen.flat_map(|series| &series.points).any(|point| self.filter.has_row(point.at, point.length))
     }
 
     /// The time that its first rows count from; the first row's own, if rows have the wall clock.
+    #[must_use]
     pub fn beginning(&self) -> Timestamp {
         let base = |point: &Point| match Timestamp::new(point.start.get()) {
             start if is_dated(start) => point.at,
@@ -98,6 +100,7 @@ impl Source {
     }
 
     /// What it holds, for somebody who asked for something else.
+    #[must_use]
     pub fn contents(&self, zero: Timestamp) -> String {
         let path = self.path.display();
         let Some(Range { start, end }) = self.extent() else { return format!("{path} has no row") };

@@ -75,11 +75,13 @@ const fn days(year: u64, month: u64) -> u64 {
 }
 
 /// Whether a time is by the wall clock. Without a header, rows count from 0, which would be in 1970.
+#[must_use]
 pub const fn is_dated(at: Timestamp) -> bool {
     at.get() > 365 * DAY
 }
 
 /// Writes a time as [`Time::of_clock`] reads it.
+#[must_use]
 pub fn utc(at: Timestamp) -> String {
     let (mut year, mut month, mut day) = (YEARS.start, 1, at.get() / DAY);
     while day >= days(year, month) {

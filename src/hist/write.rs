@@ -112,6 +112,7 @@ impl Writer {
     }
 
     /// The file that is written.
+    #[must_use]
     pub const fn file(&self) -> &File {
         &self.file
     }
@@ -145,6 +146,7 @@ impl Writer {
 }
 
 /// Makes every write to a regular file go to its end, so that a truncation leaves no hole. Returns whether it is so.
+#[must_use]
 pub fn append_only(file: &File) -> bool {
     let append = |flags| fcntl(file, FcntlArg::F_SETFL(OFlag::from_bits_retain(flags) | OFlag::O_APPEND));
     file.metadata().is_ok_and(|found| found.is_file()) && fcntl(file, FcntlArg::F_GETFL).and_then(append).is_ok()

@@ -52,6 +52,7 @@ impl Progress {
     }
 
     /// Whether a read or a sync has ended since the last call.
+    #[must_use]
     pub fn take(&self) -> bool {
         // Relaxed: the flag guards no other data; its partner is the store in `note`.
         self.0.swap(false, Ordering::Relaxed)
@@ -122,11 +123,13 @@ impl Dir {
         Self { path, top: None, segments: None, name, progress, access, current: None, reused: BTreeSet::new() }
     }
 
+    #[must_use]
     pub fn reporting(self, progress: Progress) -> Self {
         Self { progress, ..self }
     }
 
     /// The length of all files. A running server may rename one meanwhile.
+    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.segments
             .iter()

@@ -81,6 +81,7 @@ pub enum JournalError {
 }
 
 impl JournalError {
+    #[must_use]
     pub fn of_recovery(dir: PathBuf, error: RecoveryError) -> Self {
         match error {
             RecoveryError::Servers { found, configured } => Self::Servers { dir, found, configured },
@@ -89,6 +90,7 @@ impl JournalError {
         }
     }
 
+    #[must_use]
     pub fn io(dir: &Path, action: &'static str, cause: io::Error) -> Self {
         Self::Io { dir: dir.to_owned(), action, cause }
     }

@@ -13,6 +13,7 @@
 //! A failed write or sync is never tried again (R-DISK).
 //!
 //! **Not here**: what the records mean, and when they are written (`protocol::journal`).
+#![expect(clippy::missing_errors_doc, clippy::missing_panics_doc, missing_docs, reason = "an internal crate")]
 
 mod aside;
 mod contents;

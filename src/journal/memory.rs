@@ -57,6 +57,7 @@ enum Undo {
 
 impl Memory {
     /// An independent disk in the same state: a backup, to which a server can be set back.
+    #[must_use]
     pub fn copy(&self) -> Self {
         Self(Rc::new(RefCell::new(Disk { asides: Vec::new(), ..self.0.borrow().clone() })))
     }

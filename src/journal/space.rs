@@ -16,6 +16,7 @@ const COPY_ON_WRITE: [(i128, &str); 4] =
     [(0x9123_683e, "btrfs"), (0x2fc1_2fc1, "ZFS"), (0xca45_1a4e, "bcachefs"), (0x3434, "NILFS")];
 
 /// `path`, or the directory in which it would be created.
+#[must_use]
 pub fn nearest(path: &Path) -> &Path {
     path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."))
 }
@@ -31,11 +32,13 @@ fn kind(path: &Path) -> i128 {
     statfs(nearest(path)).map_or(0, |found| found.filesystem_type().0.into())
 }
 
+#[must_use]
 pub fn is_in_memory(path: &Path) -> bool {
     IN_MEMORY.contains(&kind(path))
 }
 
 /// The name of the file system, if it copies on write.
+#[must_use]
 pub fn copy_on_write(path: &Path) -> Option<&'static str> {
     let kind = kind(path);
     COPY_ON_WRITE.into_iter().find_map(|(of, name)| (of == kind).then_some(name))
@@ -51,6 +54,7 @@ pub(super) fn asides(dir: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// The space that those take.
+#[must_use]
 pub fn aside_bytes(dir: &Path) -> u64 {
     asides(dir).flat_map(|aside| entries(&aside)).flat_map(|file| file.metadata()).map(|it| it.blocks() * 512).sum()
 }

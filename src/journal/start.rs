@@ -117,6 +117,7 @@ impl Known {
     }
 
     /// Whether the server clears a journal with this problem out of its way.
+    #[must_use]
     pub fn moves_aside(&self, problem: &JournalError) -> bool {
         match problem {
             JournalError::Damaged { .. } | JournalError::Outdated { .. } => self.has_peers || !self.is_on,

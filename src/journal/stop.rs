@@ -50,6 +50,7 @@ pub enum Saved {
 }
 
 impl Stopping {
+    #[must_use]
     pub fn new<W: Copy>(replica: &Replica<W>, read: Mark, synced: Mark, named: Instance) -> Self {
         let installed = replica.configuration().filter(|_| replica.is_named_or_heir());
         let vote = installed.map(|installed| Vote { instance: installed.instance, epoch: installed.epoch });

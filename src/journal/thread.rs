@@ -70,6 +70,7 @@ impl Monitor {
     }
 
     /// Why the thread has ended. Its text has the fix.
+    #[must_use]
     pub fn error(&self) -> Option<&JournalError> {
         self.0.error.get()
     }

@@ -34,6 +34,7 @@ impl Space {
     pub(crate) const ON_DEMAND: Self = Self { reserved: 0, file_bytes: FILE_BYTES_MIN };
 
     /// Room for `size` bytes between two checkpoints of about `checkpoint` bytes each.
+    #[must_use]
     pub fn new(size: u64, checkpoint: u64) -> Self {
         let needed = size.saturating_add(checkpoint.saturating_mul(2));
         let file_bytes = file_bytes(needed / 16);
@@ -42,6 +43,7 @@ impl Space {
     }
 
     /// What a journal whose files have `allocated` bytes must add to them.
+    #[must_use]
     pub fn missing(self, allocated: u64) -> u64 {
         self.reserved.saturating_sub(allocated).next_multiple_of(self.file_bytes.into())
     }

@@ -115,6 +115,7 @@ impl ClientKeys {
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn generation(&self) -> u8 {
         self.generation
     }
@@ -123,6 +124,7 @@ impl ClientKeys {
     /// holder must get nothing more, since answers are not encrypted.
     #[inline]
     #[doc(hidden)]
+    #[must_use]
     pub fn slot_now(&self, principal: Principal, slot: KeySlot, generation: u8) -> Option<KeySlot> {
         if generation == self.generation { Some(slot) } else { self.moved(principal, slot, generation) }
     }

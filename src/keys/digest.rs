@@ -84,12 +84,14 @@ pub struct RingDigest {
 
 impl RingDigest {
     #[doc(hidden)]
+    #[must_use]
     pub fn of(ring: &Keyring) -> Self {
         let second = ring.second.as_ref().map(|(slot, entry)| (*slot, KeyDigest::of(entry)));
         Self { current: KeyDigest::of(&ring.current), second }
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub fn second_id(&self, slot: KeySlot) -> Option<KeyId> {
         self.second.filter(|(held, _)| *held == slot).map(|(_, key)| key.id)
     }
@@ -100,18 +102,21 @@ impl RingDigest {
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub fn accepts(&self, id: KeyId) -> bool {
         self.keys().any(|key| key.id == id)
     }
 
     /// Whether servers with these two keyrings accept each other's datagrams.
     #[doc(hidden)]
+    #[must_use]
     pub fn is_in_touch(&self, other: &Self) -> bool {
         self.accepts(other.current.id) && other.accepts(self.current.id)
     }
 
     /// Whether `later` has these keys, or those of the next step of a change.
     #[doc(hidden)]
+    #[must_use]
     pub fn keys_lead_to(&self, later: &Self) -> bool {
         let (next, old) = (self.second_id(KeySlot::Next), self.second_id(KeySlot::Old));
         let (later_next, later_old) = (later.second_id(KeySlot::Next), later.second_id(KeySlot::Old));
@@ -124,6 +129,7 @@ impl RingDigest {
 
     /// The same, and `later` has lost no revocation.
     #[doc(hidden)]
+    #[must_use]
     pub fn leads_to(&self, later: &Self) -> bool {
         let is_kept = |key: KeyDigest| later.keys().all(|same| same.id != key.id || key.is_within(&same));
         self.keys_lead_to(later) && self.keys().all(is_kept)

@@ -291,6 +291,7 @@ impl Keyring {
     /// A principal with a revoked key that `later` would accept again.
     #[cfg(feature = "server")]
     #[doc(hidden)]
+    #[must_use]
     pub fn taken_back_by(&self, later: &Self) -> Option<&str> {
         self.entries().find_map(|entry| {
             let same = later.entries().find(|same| same.key == entry.key)?;

@@ -26,6 +26,7 @@ pub fn realtime() -> Timestamp {
 }
 
 /// How far `CLOCK_TAI` is ahead of the wall clock, in nanoseconds. It is a whole number of seconds.
+#[must_use]
 pub fn tai_offset() -> u64 {
     const SECOND: u64 = 1_000_000_000;
     // A stall between the two readings can only make this too small, and a timestamp too late.
@@ -80,6 +81,7 @@ fn read(clock: ClockId) -> u64 {
 
 /// Converts a `timespec` to nanoseconds. Times before 1970 become 0.
 #[inline]
+#[must_use]
 pub fn nanoseconds(seconds: i64, nanoseconds: i64) -> u64 {
     let whole = u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000_000_000);
     whole.saturating_add(u64::try_from(nanoseconds).unwrap_or(0))

@@ -1,4 +1,5 @@
 //! What clients and servers both need of the operating system: clocks, UDP sockets, waiting, and name resolution.
+#![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
 pub mod clock;
 pub mod net;

@@ -184,6 +184,7 @@ pub fn resolve_all(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Addresses without their ports, for a message.
+#[must_use]
 pub fn listed(addresses: &[SocketAddr]) -> String {
     addresses.iter().map(|address| address.ip().to_string()).collect::<Vec<_>>().join(" and ")
 }

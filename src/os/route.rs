@@ -70,6 +70,7 @@ impl MtuDiscovery {
 }
 
 /// The longest payload that reaches `to` whole, as far as the kernel knows from its device and from ICMP. Sends nothing.
+#[must_use]
 pub fn path_payload_max(to: SocketAddr) -> Option<usize> {
     let any = if to.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { IpAddr::from(Ipv6Addr::UNSPECIFIED) };
     let socket = UdpSocket::bind((any, 0)).ok()?;
@@ -89,6 +90,7 @@ pub enum Address {
 impl Address {
     /// Its pointer and length, for a system call.
     #[inline]
+    #[must_use]
     pub fn raw(&self) -> (*const libc::sockaddr, libc::socklen_t) {
         match self {
             Self::V4(address) => (address.as_ptr(), address.len()),

@@ -111,6 +111,7 @@ impl Configuration {
     }
 
     /// The servers that have an open stream.
+    #[must_use]
     pub fn writers(&self) -> ServerSet {
         self.writers
     }

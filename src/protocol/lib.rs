@@ -22,6 +22,7 @@
 //!
 //! **Why pure.** The module uses no std and has no sockets, threads, clocks or randomness of its own. So every run can
 //! be replayed from a seed, and the same code runs under the engine and under the simulator.
+#![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 #![cfg_attr(not(test), no_std)]
 
 extern crate alloc;

@@ -14,6 +14,7 @@
 //!
 //! **Budget**: 6,200 instructions an entry at three servers and the client, without MACs and copying
 //! (`bench/budget.rs`).
+#![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
 pub mod config;
 pub mod ingress;

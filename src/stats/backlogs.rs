@@ -86,6 +86,7 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
 }
 
 impl Lag {
+    #[must_use]
     pub fn of(state: &BacklogState, now: Timestamp) -> Self {
         Self::from_words(words(state, now))
     }
@@ -112,6 +113,7 @@ impl Lag {
     }
 
     /// The warning, if any of these backlogs is near its quota. It names the fullest, and the fix.
+    #[must_use]
     pub fn warning(fullest: &[Self]) -> Option<String> {
         let mut near = fullest.iter().filter(|lag| is_near(lag.bytes, lag.quota_bytes));
         let Self { participant: id, transactions, quota_bytes, share, full, .. } = *near.next()?;
@@ -131,6 +133,7 @@ impl Lag {
 }
 
 /// What to say of a server whose next entry needs more memory than its host has.
+#[must_use]
 pub fn lacks_memory(server: &str, bytes: u64) -> String {
     format!(
         "{server} serves no client, because the limits in force are above its settings and need {} more memory: free \
@@ -140,6 +143,7 @@ pub fn lacks_memory(server: &str, bytes: u64) -> String {
 }
 
 /// A number of bytes, short.
+#[must_use]
 pub fn size(bytes: u64) -> String {
     match [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)].into_iter().find(|(_, unit)| bytes >= *unit) {
         Some((name, unit)) if bytes.is_multiple_of(unit) => format!("{} {name}", bytes / unit),

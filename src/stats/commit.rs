@@ -32,10 +32,12 @@ impl Commit {
     }
 
     /// That of the server with these metrics.
+    #[must_use]
     pub fn of(read: &Snapshot) -> Self {
         Self(read.block("house").and_then(|supervisor| supervisor.value("commit")).unwrap_or(0))
     }
 
+    #[must_use]
     pub fn hash(self) -> Option<String> {
         (self.0 & KNOWN != 0).then(|| format!("{:0DIGITS$x}", self.0 % KNOWN))
     }

@@ -27,6 +27,7 @@ impl Finding {
     ];
 
     /// What follows "server 1 found".
+    #[must_use]
     pub const fn what(self) -> &'static str {
         match self {
             Self::NotPermitted => "an empty state directory, and no permission to begin an order (bootstrap = manual)",
@@ -40,6 +41,7 @@ impl Finding {
     }
 
     /// What to do while the server is no member.
+    #[must_use]
     pub const fn fix(self) -> &'static str {
         match self {
             Self::NotPermitted | Self::StateMissing => {
@@ -60,6 +62,7 @@ impl Finding {
     }
 
     /// What is left to do once the server has rejoined, if anything.
+    #[must_use]
     pub const fn afterwards(self) -> Option<&'static str> {
         match self {
             Self::StateMissing | Self::JournalMissing | Self::JournalForeign => {

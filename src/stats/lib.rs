@@ -58,6 +58,7 @@
 //! **Limits**: [`FILE_MAX`]; [`LABELS_MAX`]; those of each part.
 //!
 //! **Not here**: what is counted when (the roles), printing (`ordain status`).
+#![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
 pub mod backlogs;
 pub mod cells;

@@ -47,11 +47,13 @@ impl Outage {
     }
 
     /// Whether a majority is in touch, and yet decides nothing.
+    #[must_use]
     pub fn lacks_votes(self) -> bool {
         matches!(self, Self::NoVotes(_) | Self::Changing(_))
     }
 
     /// The value of the gauge `outage`. It is one word, so that no reader sees the servers of another cause.
+    #[must_use]
     pub fn number(self) -> u64 {
         let (cause, servers) = match self {
             Self::Unready => (1, ServerSet::EMPTY),
@@ -64,6 +66,7 @@ impl Outage {
     }
 
     /// A cause that only a later release knows is still an outage.
+    #[must_use]
     pub fn from_number(number: u64) -> Option<Self> {
         let [cause, servers, ..] = number.to_le_bytes();
         Some(match cause {
@@ -77,6 +80,7 @@ impl Outage {
     }
 
     /// The cause, and the fix.
+    #[must_use]
     pub fn words(self) -> String {
         let disks = |servers: ServerSet| {
             let ids: Vec<String> = servers.into_iter().map(|server| server.to_string()).collect();

@@ -64,11 +64,13 @@ impl Process {
     }
 
     /// Whether its boot id is not this one's. Another host has another too, and so have some containers.
+    #[must_use]
     pub fn is_of_another_boot(&self) -> bool {
         boot().is_ok_and(|boot| boot != self.boot)
     }
 
     /// Whether it is seen to be stopped by a signal or a debugger.
+    #[must_use]
     pub fn is_paused(&self) -> bool {
         self.life() == Life::Running && matches!(self.stat(), Some(('T' | 't', _)))
     }
@@ -87,6 +89,7 @@ fn is_taken(pid: u64) -> bool {
 }
 
 /// When this host was booted, in nanoseconds since 1970.
+#[must_use]
 pub fn booted_ns() -> Option<u64> {
     let stat = fs::read_to_string("/proc/stat").ok()?;
     stat.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<u64>().ok()?.checked_mul(1_000_000_000))

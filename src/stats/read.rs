@@ -304,6 +304,7 @@ pub struct InMemory {
 }
 
 impl InMemory {
+    #[must_use]
     pub fn new(mirror: &Mirror, directory: Directory, started_ns: u64) -> Self {
         let constant = Snapshot { started_ns, ..Snapshot::default() };
         Self { region: mirror.live(), directory: Arc::new(directory), constant }
@@ -314,6 +315,7 @@ impl InMemory {
     }
 
     /// The metrics now, without the tables of errors.
+    #[must_use]
     pub fn read(&self) -> Snapshot {
         Snapshot { blocks: blocks(&self.directory, &self.region), ..self.constant.clone() }
     }

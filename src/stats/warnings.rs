@@ -61,6 +61,7 @@ impl Limit {
         used.zip(limit.filter(|limit| *limit > 0))
     }
 
+    #[must_use]
     pub fn warning(&self, (used, limit): (u64, u64)) -> Option<String> {
         is_near(used, limit).then(|| format!("{used} of {limit} {} are in use: raise {}", self.what, self.setting))
     }
@@ -89,6 +90,7 @@ impl SecondProcess {
     }
 
     /// The one that a server hears at `now_ns` of its monotonic clock.
+    #[must_use]
     pub fn read(order: &ReadBlock, now_ns: u64) -> Option<Self> {
         let is_heard = now_ns.saturating_sub(order.value("second_heard_ns")?) < SECOND_GONE.get();
         let id = order.value("second_id").filter(|id| *id > 0 && is_heard)?;

@@ -75,6 +75,7 @@ pub fn principal_id(name: &str) -> Result<Principal, NameError> {
 /// Whether this principal may only read the servers' status.
 #[inline]
 #[doc(hidden)]
+#[must_use]
 pub const fn is_monitor(principal: Principal) -> bool {
     principal.get() >= MONITOR_BITS
 }

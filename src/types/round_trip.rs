@@ -29,12 +29,14 @@ impl RoundTrip {
 
     /// `None` before the first sample.
     #[doc(hidden)]
+    #[must_use]
     pub const fn get(&self) -> Option<Span> {
         self.least
     }
 
     /// Whether it rests on a full window of samples.
     #[doc(hidden)]
+    #[must_use]
     pub const fn is_settled(&self) -> bool {
         self.samples[SAMPLES - 1].is_some()
     }

@@ -7,6 +7,7 @@ use super::{SERVERS_MAX, ServerId};
 
 /// The size of a majority of `servers`. It counts all configured servers, also those that are down.
 #[doc(hidden)]
+#[must_use]
 pub const fn majority_of(servers: usize) -> usize {
     servers / 2 + 1
 }
@@ -22,52 +23,62 @@ impl ServerSet {
 
     /// All servers of a cluster of this size.
     #[doc(hidden)]
+    #[must_use]
     pub const fn all(servers: usize) -> Self {
         Self(if servers > SERVERS_MAX { u8::MAX } else { !(u8::MAX << servers) })
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn of(server: ServerId) -> Self {
         Self(1 << server.index())
     }
 
     /// From the form on the wire and in metrics: bit k is the server with index k.
     #[doc(hidden)]
+    #[must_use]
     pub const fn from_bits(bits: u8) -> Self {
         Self(bits)
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn bits(self) -> u8 {
         self.0
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn contains(self, server: ServerId) -> bool {
         self.0 & Self::of(server).0 != 0
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn contains_all(self, other: Self) -> bool {
         other.0 & !self.0 == 0
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn len(self) -> usize {
         self.0.count_ones() as usize
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn with(self, server: ServerId) -> Self {
         Self(self.0 | Self::of(server).0)
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn without(self, server: ServerId) -> Self {
         Self(self.0 & !Self::of(server).0)
     }

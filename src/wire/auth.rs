@@ -46,7 +46,6 @@
 //! 2^32 has a monitor's id by chance, and cannot order.
 
 use alloc::collections::BTreeMap;
-use core::error::Error;
 use core::fmt;
 use core::hint::black_box;
 

@@ -47,6 +47,7 @@ pub struct RttEstimator {
 impl RttEstimator {
     /// `guess` is the timeout until the first sample.
     #[doc(hidden)]
+    #[must_use]
     pub const fn new(guess: Span) -> Self {
         Self { smoothed: guess.get(), deviation: 0, least: None }
     }
@@ -64,12 +65,14 @@ impl RttEstimator {
 
     /// How long to wait for an answer after `tries` timeouts in a row.
     #[doc(hidden)]
+    #[must_use]
     pub fn timeout(&self, tries: u32) -> Span {
         let first = self.smoothed + (4 * self.deviation).max(self.smoothed / 8).max(JITTER.get());
         Span::new((first << tries.min(8)).min(first.max(BACKOFF_MAX.get())))
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn is_measured(&self) -> bool {
         self.least.is_some()
     }
@@ -168,6 +171,7 @@ impl Transfer {
 
     /// A receiver with this many slots, which keeps `usual` chunks in flight however short the round trip is.
     #[doc(hidden)]
+    #[must_use]
     pub fn new(slots: usize, usual: u64, round_trip: RttEstimator) -> Self {
         Self {
             next: 0,
@@ -221,6 +225,7 @@ impl Transfer {
 
     /// How many positions a sender may push unasked: the window and `more` chunks, as far as slots are free.
     #[doc(hidden)]
+    #[must_use]
     pub fn credit(&self, more: u64) -> u64 {
         (self.limit() + more).min((self.slots - self.segments.len()) as u64)
             * self.density.fitting(self.density.longest)
@@ -228,11 +233,13 @@ impl Transfer {
 
     /// The first position that was not delivered.
     #[doc(hidden)]
+    #[must_use]
     pub const fn next(&self) -> u64 {
         self.next
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn end(&self) -> u64 {
         self.end
     }
@@ -264,6 +271,7 @@ impl Transfer {
 
     /// When [`Self::request`] has something, if no chunk arrives.
     #[doc(hidden)]
+    #[must_use]
     pub fn due(&self) -> LocalTime {
         let fresh = if self.next_gap().is_some() { self.paced_until(BURST / 2) } else { LocalTime::NEVER };
         fresh.min(self.retransmit_at())
@@ -382,6 +390,7 @@ impl Transfer {
 
     /// Whether the next chunk has arrived.
     #[doc(hidden)]
+    #[must_use]
     pub fn is_ready(&self) -> bool {
         self.segments.front().is_some_and(|first| first.range.start == self.next && first.slot.is_some())
     }

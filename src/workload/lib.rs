@@ -6,6 +6,7 @@
 //! | [`verify`] | checks traces against the guarantees |
 //! | [`longest_gap`] | finds in a trace how long a crash paused the answers |
 //! | [`output_file`] | keeps commands from overwriting other files |
+#![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
 #[cfg(not(test))]
 #[doc(hidden)]

@@ -81,6 +81,7 @@ impl WithData {
 impl Reader {
     /// Whether the server that answered last runs a release without data and subscriptions.
     #[doc(hidden)]
+    #[must_use]
     pub const fn is_older(&self) -> bool {
         self.is_older
     }

@@ -20,6 +20,7 @@ pub(super) const RETIRED_MAX: usize = 8;
 impl Machine {
     /// The instance that each server named last.
     #[doc(hidden)]
+    #[must_use]
     pub const fn votes(&self) -> &InstanceVotes {
         &self.votes
     }
@@ -32,6 +33,7 @@ impl Machine {
 
     /// Why the responding servers have opened no session.
     #[doc(hidden)]
+    #[must_use]
     pub fn no_session(&self) -> Option<Verdict> {
         let no_quorum = Verdict { refusal: Refusal::NoQuorum, retry_after: Span::default(), detail: 0 };
         let is_unsure = self.votes.other_instances(self.instance).next().is_some();

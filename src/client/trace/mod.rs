@@ -77,6 +77,7 @@ pub struct DataHash([u8; 8]);
 impl DataHash {
     #[cfg(feature = "server")]
     #[doc(hidden)]
+    #[must_use]
     pub fn of(data: &[u8]) -> Self {
         if data.is_empty() { Self::default() } else { Self(blake3::hash(data).as_bytes().as_chunks().0[0]) }
     }

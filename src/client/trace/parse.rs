@@ -77,6 +77,7 @@ pub enum ReadError {
 impl ReadError {
     /// Adds `lines` to the error's line number.
     #[doc(hidden)]
+    #[must_use]
     pub fn further_on(mut self, lines: u64) -> Self {
         if let Self::Line { line, .. } = &mut self {
             *line += lines;
@@ -169,6 +170,7 @@ impl<'a> Reader<'a> {
 
     /// The rest of that line.
     #[doc(hidden)]
+    #[must_use]
     pub const fn extra(&self) -> Extra {
         self.extra
     }

@@ -38,6 +38,7 @@ pub enum SendError {
 impl SendError {
     /// The reason as traces name it, without the participant.
     #[doc(hidden)]
+    #[must_use]
     pub const fn cause(&self) -> Option<Cause> {
         match self {
             Self::Backlogged(_) => Some(Cause::Backlogged(0)),

@@ -53,11 +53,13 @@ impl XdpError {
     }
 
     /// Whether a permission is missing.
+    #[must_use]
     pub fn is_denied(&self) -> bool {
         matches!(self.errno, Some(libc::EPERM | libc::EACCES | libc::EAFNOSUPPORT))
     }
 
     /// Whether the same attempt may succeed later.
+    #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self.errno, Some(libc::ENETDOWN | libc::EBUSY | libc::ENOMEM | libc::EMFILE | libc::ENFILE))
     }

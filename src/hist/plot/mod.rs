@@ -396,6 +396,7 @@ fn latency(at: f64) -> String {
 }
 
 /// Replaces control characters, so that text from a file fits on one line of a plot or page.
+#[must_use]
 pub fn plain(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

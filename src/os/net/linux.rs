@@ -156,6 +156,7 @@ impl Socket {
         Ok(Self { socket, local, receive, send, rx_timestamps, gso, gro, discovery, fragments })
     }
 
+    #[must_use]
     pub const fn fragments(&self) -> Fragments {
         self.fragments
     }
@@ -167,6 +168,7 @@ impl Socket {
     }
 
     /// Whether its IPv4 datagrams have the flag "don't fragment", however [`Self::set_fragments`] is used.
+    #[must_use]
     pub const fn sets_dont_fragment(&self) -> bool {
         self.discovery.is_on_by_default()
     }

@@ -57,11 +57,13 @@ impl ClientSocket {
         })
     }
 
+    #[must_use]
     pub const fn plain(&self) -> &UdpSocket {
         &self.socket
     }
 
     /// The size that the receive buffer has got.
+    #[must_use]
     pub const fn receive_bytes(&self) -> usize {
         self.receive_bytes
     }
@@ -79,12 +81,14 @@ impl ClientSocket {
 }
 
 /// Whether a send failed because the datagram exceeds the path MTU.
+#[must_use]
 pub fn is_too_long(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::EMSGSIZE)
 }
 
 /// The longest UDP payload to `to` without fragments, if the system tells.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux tells"))]
+#[must_use]
 pub fn path_payload_max(to: SocketAddr) -> Option<usize> {
     #[cfg(target_os = "linux")]
     if has_extras() {

@@ -209,6 +209,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// If a change has held up the order for long: the servers whose disks it waits for now, which may be none.
+    #[must_use]
     pub fn overdue_change(&self, now: LocalTime) -> Option<ServerSet> {
         let is_overdue =
             || self.state.change.age(now).get() >= OVERDUE_AFTER.get() + 4 * self.majority_round_trip().get();

@@ -55,6 +55,7 @@ impl Kind {
 
     /// The head of a record of this kind.
     #[inline]
+    #[must_use]
     pub fn head(self, body: &[u8]) -> [u8; HEAD_LEN] {
         let [low, high] = u16::try_from(body.len()).expect("frames and slices of rows are shorter").to_le_bytes();
         [self as u8, low, high]
@@ -71,6 +72,7 @@ pub struct Record<'a> {
 impl<'a> Record<'a> {
     /// The first record in `bytes`, and what follows it; `None` if they do not begin with a whole record.
     #[inline]
+    #[must_use]
     pub fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let ([kind, low, high], rest) = bytes.split_first_chunk()?;
         let kind = *Kind::ALL.get(usize::from(*kind).checked_sub(1)?)?;

@@ -39,6 +39,7 @@ impl Ledger {
     }
 
     /// Whether R-ONCE is in force.
+    #[must_use]
     pub const fn checks_retries(&self) -> bool {
         self.records.keeps_ids()
     }
@@ -49,6 +50,7 @@ impl Ledger {
     }
 
     /// The oldest number whose transaction id is remembered; one past [`Ledger::last_order`] if none is.
+    #[must_use]
     pub const fn ids_from(&self) -> OrderNo {
         self.records.first_id()
     }

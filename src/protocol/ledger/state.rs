@@ -395,11 +395,13 @@ impl Ledger {
     }
 
     /// How many sessions could not be evicted at `now`: in all, and of the principal that has the most.
+    #[must_use]
     pub fn sessions_in_use(&self, now: Timestamp) -> (usize, usize) {
         self.sessions.in_use(now.max(self.time()))
     }
 
     /// The most participant ids that one principal has introduced, and how many it may have with this share.
+    #[must_use]
     pub fn largest_quota(&self, share: IdShare) -> (usize, usize) {
         let (held, free) = (self.quota.largest(), self.limits().participants.saturating_sub(self.participants.len()));
         (held, held + share.room(held, free))

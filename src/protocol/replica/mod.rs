@@ -325,6 +325,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Whether the current configuration names this process.
+    #[must_use]
     pub fn is_in_configuration(&self) -> bool {
         self.configuration().is_some_and(|installed| installed.incarnation(self.settings.me) == Some(self.incarnation))
     }

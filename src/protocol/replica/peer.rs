@@ -71,7 +71,7 @@ impl Peer {
 
 /// The latest status that a member reported in the current configuration.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Status {
+pub(crate) struct Status {
     pub(crate) suspects: ServerSet,
     pub(crate) wants_open: bool,
     /// It has finished its requests and wants its stream closed.

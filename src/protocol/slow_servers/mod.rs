@@ -48,10 +48,12 @@ pub enum GivenUp {
 }
 
 impl GivenUp {
+    #[must_use]
     pub fn of_code(code: u64) -> Option<Self> {
         [Self::Speed, Self::SpareVote].into_iter().find(|what| *what as u64 == code)
     }
 
+    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Speed => "speed",

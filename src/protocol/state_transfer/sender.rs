@@ -295,7 +295,7 @@ impl SnapshotSender {
 }
 
 /// The state that a snapshot is taken of.
-pub struct Source<'a> {
+pub(crate) struct Source<'a> {
     pub(crate) configuration: Configuration,
     pub(crate) hlc: Timestamp,
     pub(crate) streams: &'a Streams,

@@ -228,6 +228,7 @@ impl Config {
         dir.strip_prefix("{state_dir}").map_or_else(|_| self.resolve(&dir), |rest| self.state_dir(id).join(rest))
     }
 
+    #[must_use]
     pub fn stats_path(&self, id: ServerId) -> PathBuf {
         self.state_dir(id).join(file_name(id.id()))
     }
@@ -536,6 +537,7 @@ fn check_fault_injection(path: &Path, values: &[(Value, Origin)], faults: &mut F
 
 impl Config {
     /// The error if two servers of one host have the same journal directory. A state directory has its own lock.
+    #[must_use]
     pub fn shared_journal(&self) -> Option<ConfigFault> {
         let (dir, servers) = (&self.settings.journal.dir, self.servers());
         let shares = |(a, b): &(&Server, &Server)| {

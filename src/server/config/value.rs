@@ -315,6 +315,7 @@ fn host(text: &str) -> Result<&str, Wrong> {
 }
 
 /// Whether a host, as written, is the loopback.
+#[must_use]
 pub fn is_loopback(host: &str) -> bool {
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.to_canonical().is_loopback())

@@ -32,6 +32,7 @@ pub struct Marker {
 }
 
 impl Marker {
+    #[must_use]
     pub fn new(config: &Config, id: ServerId, keyring: &Keyring) -> Self {
         let state_dir = std::path::absolute(config.state_dir(id)).unwrap_or_default();
         let (cluster, bootstrap) = (KeyId::of(keyring.current()), config.settings().cluster.bootstrap);
@@ -47,6 +48,7 @@ impl Marker {
 
     /// Why the server must not help to form an instance, if it belongs to none. Call this before its state
     /// directory is created.
+    #[must_use]
     pub fn objection(&self) -> Option<Finding> {
         let before = self.read().unwrap_or_default();
         let mut pairs = self.state_dir.ancestors().zip(before.lines());
@@ -78,6 +80,7 @@ impl Marker {
         (objection, self)
     }
 
+    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -36,6 +36,7 @@ struct Contents {
 
 impl LineageFile {
     /// A file that cannot be read counts as none: it only ever adds evidence.
+    #[must_use]
     pub fn read(state_dir: &Path, id: ServerId) -> Self {
         let path = state_dir.join("lineage");
         Self { seen: Contents::read(&path), path, id }
@@ -45,11 +46,13 @@ impl LineageFile {
         self.seen.as_ref().filter(|seen| seen.server == u64::from(self.id.id()))
     }
 
+    #[must_use]
     pub fn lineage(&self) -> Option<Lineage> {
         self.own().map(|own| own.lineage)
     }
 
     /// Where the journal was, unless that is `dir`.
+    #[must_use]
     pub fn elsewhere(&self, dir: &Path) -> Option<&Path> {
         let real = |dir: &Path| dir.canonicalize().or_else(|_| std::path::absolute(dir)).ok();
         self.own().filter(|own| own.lineage.journal != 0 && real(&own.dir) != real(dir)).map(|own| own.dir.as_path())
@@ -81,6 +84,7 @@ impl LineageFile {
             .or_else(|cause| if cause.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(cause) })
     }
 
+    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -28,6 +28,7 @@ pub(crate) struct OwnAddress {
 }
 
 /// Whether this host has an address.
+#[must_use]
 pub fn is_here(address: SocketAddr) -> bool {
     UdpSocket::bind(with_port(address, 0)).is_ok()
 }

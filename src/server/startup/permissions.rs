@@ -11,6 +11,7 @@ use std::path::Path;
 
 use nix::unistd::geteuid;
 
+#[must_use]
 pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
@@ -60,6 +61,7 @@ pub(crate) fn explain_public(error: io::Error, path: &Path) -> io::Error {
 }
 
 /// The same for `path`, which is the state directory `dir` or a file in it.
+#[must_use]
 pub fn explain_state(error: io::Error, path: &Path, dir: &Path) -> io::Error {
     let is_hidden = fs::metadata(dir).is_err_and(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
     explain(error, path, |at, found, me| match (at.starts_with(dir), at.display()) {

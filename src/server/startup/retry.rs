@@ -59,6 +59,7 @@ pub fn is_transient(error: &StartError) -> bool {
 }
 
 /// Whether the system ran out of something, or a device failed.
+#[must_use]
 pub fn is_shortage(cause: &io::Error) -> bool {
     use libc::{
         EADDRINUSE, EAGAIN, EBUSY, EDQUOT, EINTR, EIO, EMFILE, ENFILE, ENOBUFS, ENOLCK, ENOMEM, ENOSPC, ESTALE,

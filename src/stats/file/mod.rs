@@ -97,6 +97,7 @@ pub fn is_full(cause: &io::Error) -> bool {
 }
 
 /// Whether `path` still names the open `file`.
+#[must_use]
 pub fn is_at(file: &File, path: &Path) -> bool {
     let both = file.metadata().and_then(|open| Ok((open, fs::metadata(path)?)));
     both.is_ok_and(|(open, named)| (open.dev(), open.ino()) == (named.dev(), named.ino()))
@@ -219,6 +220,7 @@ impl Builder {
     }
 
     /// The directory of the blocks in their owners' memory.
+    #[must_use]
     pub fn in_owners(&self) -> Directory {
         Directory { blocks: self.blocks.clone(), ..self.directory.clone() }
     }
@@ -276,6 +278,7 @@ impl Builder {
 }
 
 /// The name of the stats file at `path` until it is published.
+#[must_use]
 pub fn draft_path(path: &Path) -> PathBuf {
     path.with_added_extension("new")
 }
@@ -427,6 +430,7 @@ impl Stats {
     }
 
     /// Another descriptor of the file, if there is one.
+    #[must_use]
     pub fn file(&self) -> Option<File> {
         self.draft.as_deref().and_then(|(draft, ..)| draft.file.try_clone().ok())
     }

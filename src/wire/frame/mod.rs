@@ -99,6 +99,7 @@ pub const fn entry_len(participants: usize) -> usize {
 /// Bytes that `len` bytes of data add to an entry.
 #[inline(always)]
 #[doc(hidden)]
+#[must_use]
 pub const fn data_len(len: usize) -> usize {
     if len == 0 { 0 } else { u16::LEN + len }
 }
@@ -416,6 +417,7 @@ impl<'a> Entries<'a> {
     /// Those from `offset` on.
     #[inline(always)]
     #[doc(hidden)]
+    #[must_use]
     pub const fn from(frame: &'a [u8], offset: usize) -> Self {
         match (frame.first_chunk::<FRAME_HEAD_LEN>(), frame.split_at_checked(offset)) {
             (Some(&[.., a, b, c, d, e, f, g, h]), Some((_, rest))) => {
@@ -427,6 +429,7 @@ impl<'a> Entries<'a> {
 
     #[inline(always)]
     #[doc(hidden)]
+    #[must_use]
     pub fn next_ts(&self) -> Option<Timestamp> {
         Some(Timestamp::new(self.base.wrapping_add(u32::from_le_bytes(*self.rest.first_chunk()?).into())))
     }
@@ -434,6 +437,7 @@ impl<'a> Entries<'a> {
     /// The bytes of the entries that are left.
     #[inline(always)]
     #[doc(hidden)]
+    #[must_use]
     pub const fn rest(&self) -> &'a [u8] {
         self.rest
     }

@@ -15,6 +15,7 @@ impl Since {
     const MASK: u64 = (1 << 48) - 1;
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn of(order: OrderNo) -> Self {
         Self(order.get() & Self::MASK)
     }
@@ -22,6 +23,7 @@ impl Since {
     /// How many numbers were given after it, up to `last`. Very many, if it was never given.
     #[inline(always)]
     #[doc(hidden)]
+    #[must_use]
     pub const fn behind(self, last: OrderNo) -> u64 {
         last.get().wrapping_sub(self.0) & Self::MASK
     }
@@ -29,6 +31,7 @@ impl Since {
     /// Of the entry at `offset` of a validated frame.
     #[inline(always)]
     #[doc(hidden)]
+    #[must_use]
     pub fn at(frame: &[u8], offset: usize) -> Option<Self> {
         // One word has the count of participants, the flags and the number.
         let word = u64::from_le_bytes(*frame.get(offset..)?.first_chunk::<60>()?.last_chunk()?);

@@ -91,6 +91,7 @@ pub struct Head {
 
 impl Head {
     #[doc(hidden)]
+    #[must_use]
     pub const fn delivered(&self) -> u64 {
         self.counters[0]
     }

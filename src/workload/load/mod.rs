@@ -300,6 +300,7 @@ impl Generator {
     }
 
     /// The client that sends the requests.
+    #[must_use]
     pub const fn machine(&self) -> &Machine {
         &self.machine
     }

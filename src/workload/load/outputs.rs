@@ -91,6 +91,7 @@ impl Files {
     }
 
     /// What happened when, if the log is kept in memory.
+    #[must_use]
     pub const fn timeline(&self) -> Option<&Timeline> {
         self.timeline.as_ref()
     }

@@ -368,11 +368,13 @@ impl Report {
     }
 
     /// Whether requests were offered, and no server ordered one or refused one for good.
+    #[must_use]
     pub fn is_unanswered(&self) -> bool {
         self.ordered == 0 && self.unanswered > 0 && self.refused.keys().all(|reason| *reason == HELD_BACK)
     }
 
     /// The six percentiles of the latency, the service time and the send lag; `None` for what was not measured.
+    #[must_use]
     pub fn percentiles(&self) -> [Option<[f64; 6]>; 3] {
         let all = |it: Latency| [it.p50, it.p90, it.p99, it.p999, it.p9999, it.max];
         [
@@ -502,6 +504,7 @@ fn rounded(value: f64) -> f64 {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "for reports: 53 bits of nanoseconds are a hundred days")]
+#[must_use]
 pub fn float(value: u64) -> f64 {
     value as f64
 }

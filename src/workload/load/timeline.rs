@@ -64,6 +64,7 @@ pub struct Timeline {
 }
 
 impl Timeline {
+    #[must_use]
     pub fn new(base: LocalTime) -> Self {
         Self {
             base,
@@ -124,6 +125,7 @@ impl Timeline {
     }
 
     /// Until when requests were offered.
+    #[must_use]
     pub const fn end(&self) -> Span {
         self.end
     }
@@ -139,6 +141,7 @@ impl Timeline {
 
     /// The rates while requests were offered. A last partial slot is left out, unless it is the only one: it would also
     /// hold the answers that came after the end.
+    #[must_use]
     pub fn rates(&self) -> Vec<Rates> {
         let whole = usize::try_from(self.end.get() / self.width.get()).unwrap_or(SLOTS);
         let slots = &self.slots[..whole.max(1)];

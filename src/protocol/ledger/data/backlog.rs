@@ -28,6 +28,7 @@ pub(super) fn narrow(count: u64) -> usize {
 }
 
 /// The cells of a transaction of `len` bytes.
+#[must_use]
 pub const fn cells_of(len: usize) -> u64 {
     len.div_ceil(HOLDS) as u64
 }

@@ -25,6 +25,7 @@ impl Ledger {
     }
 
     /// What [`Ledger::reserve_data`] has allocated for.
+    #[must_use]
     pub fn data_capacity(&self) -> Option<DataLimits> {
         let retain_data = self.records.data_capacity();
         (retain_data > 0).then(|| DataLimits::new(retain_data, self.data.backlogs.capacity()))
@@ -60,6 +61,7 @@ impl Ledger {
     }
 
     /// The quotas of all registered participants together, in bytes.
+    #[must_use]
     pub fn quotas(&self) -> u64 {
         self.data.backlogs.quotas() * CELL as u64
     }

@@ -71,6 +71,7 @@ impl DataLimits {
         Self { retain_data: choose(self.retain_data, other.retain_data), backlog: choose(self.backlog, other.backlog) }
     }
 
+    #[must_use]
     pub const fn words(self) -> [u64; 2] {
         [self.retain_data as u64, self.backlog as u64]
     }

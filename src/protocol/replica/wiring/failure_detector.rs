@@ -25,6 +25,7 @@ impl<W: Copy> Replica<W> {
 
     /// Like [`has_quorum`](Self::has_quorum), whatever the state of their disks.
     #[inline]
+    #[must_use]
     pub fn reaches_majority(&self, now: Now) -> bool {
         self.state.failure_detector.has_quorum(now.local, self.quorum, &self.state.peers)
     }

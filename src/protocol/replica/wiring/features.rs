@@ -42,6 +42,7 @@ impl<W: Copy> Replica<W> {
     /// The share of participant ids that this server writes into its frames. Once a quota is in force, an older build
     /// that asks to join does not end it.
     #[inline]
+    #[must_use]
     pub fn id_share(&self, now: Now) -> IdShare {
         let share = self.settings.id_share;
         let applies = share != IdShare::ALL && (self.ledger.has_quota() || self.all_support(Features::QUOTA, now));

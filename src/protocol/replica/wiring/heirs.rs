@@ -14,22 +14,26 @@ use crate::replica::mutations::RemovedRule;
 impl<W: Copy> Replica<W> {
     /// Whether this process votes in the name of a predecessor whose journal it has read.
     #[inline]
+    #[must_use]
     pub fn is_heir(&self) -> bool {
         self.state.heirs.is_heir() && !self.lacks_bases
     }
 
     /// Whether this process holds all that the installed configuration requires of its server.
     #[inline]
+    #[must_use]
     pub fn is_member_or_heir(&self) -> bool {
         self.is_member() || self.is_heir()
     }
 
     /// Whether the installed configuration names this process or a predecessor, whether or not it holds the bases.
+    #[must_use]
     pub fn is_named_or_heir(&self) -> bool {
         self.is_in_configuration() || self.state.heirs.is_heir()
     }
 
     /// Whether the sender is an heir whose vote counts. That of a copy, which runs beside the member, does not.
+    #[must_use]
     pub fn is_voting_heir(&self, now: Now, from: Sender) -> bool {
         self.state.heirs.contains(from) && !self.is_copy(now, from) && !self.doubts(from)
     }

@@ -21,11 +21,13 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The largest timestamp of any entry that this server has held.
+    #[must_use]
     pub fn max_ts(&self) -> Timestamp {
         self.streams.max_ts()
     }
 
     /// The promised and the accepted ballot, or 0.
+    #[must_use]
     pub fn ballots(&self) -> (u32, u32) {
         self.state.change.votes().ballots()
     }
@@ -72,6 +74,7 @@ impl<W: Copy> Replica<W> {
 
     /// The servers whose disks cost them their vote now.
     #[inline]
+    #[must_use]
     pub fn no_vote(&self) -> ServerSet {
         if self.journal.withholds_votes() { self.state.no_vote.with(self.quorum.me()) } else { self.state.no_vote }
     }

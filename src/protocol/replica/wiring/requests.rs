@@ -63,6 +63,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The last number that any server is known to have given. This server's own is too old for a client while it lags.
+    #[must_use]
     pub fn last_given(&self) -> OrderNo {
         self.ledger.last_order().max(self.idempotency.reported(self.instance()))
     }
@@ -129,6 +130,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The limits in force or, before that, the smallest offer that is known.
+    #[must_use]
     pub fn data_limits_or_offer(&self) -> DataLimits {
         let smallest = || self.data_offers().map_or(self.commands.offer, |offers| offers.smallest_known());
         self.ledger.data_limits().unwrap_or_else(smallest)
@@ -181,6 +183,7 @@ impl<W: Copy> Replica<W> {
 
 /// Read barriers (R-BARRIER).
 impl<W: Copy> Replica<W> {
+    #[must_use]
     pub fn barriers(&self) -> &Barriers {
         &self.commands.barriers
     }

@@ -119,6 +119,7 @@ impl<W: Copy> Replica<W> {
 
 /// Profiles, and the limits of data.
 impl<W: Copy> Replica<W> {
+    #[must_use]
     pub fn data_offers(&self) -> Option<DataOffers<'_>> {
         let (configuration, me) = (self.configuration()?, self.quorum.me());
         let is_alone = !self.settings.speaks.has(Features::PROFILES) || self.settings.plant.is(RemovedRule::OfferAlone);

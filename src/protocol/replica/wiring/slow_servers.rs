@@ -22,6 +22,7 @@ impl<W: Copy> Replica<W> {
 
     /// Whether a majority finds this server slow, so that it takes no new requests.
     #[inline]
+    #[must_use]
     pub fn steps_aside(&self) -> bool {
         self.slow_servers.steps_aside()
     }
@@ -49,14 +50,17 @@ impl<W: Copy> Replica<W> {
         self.slow_servers.keeps_vote() || !self.set_aside().contains(server)
     }
 
+    #[must_use]
     pub fn why_set_aside(&self, server: ServerId) -> Option<Slow> {
         self.slow_servers.why_set_aside(server, &self.slow_servers_view())
     }
 
+    #[must_use]
     pub fn given_up_for(&self, server: ServerId) -> Option<GivenUp> {
         self.slow_servers.given_up_for(server, &self.slow_servers_view())
     }
 
+    #[must_use]
     pub fn response_of(&self, server: ServerId) -> Span {
         self.slow_servers.response_time(server)
     }

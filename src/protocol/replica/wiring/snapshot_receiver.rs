@@ -21,11 +21,13 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Whether this server has state, and is behind: it is receiving a snapshot, or lacks the memory to deliver.
+    #[must_use]
     pub fn is_catching_up(&self) -> bool {
         self.snapshot_receiver.lag().is_some() || self.state.shortage.is_some()
     }
 
     /// The bytes of memory that delivery waits for.
+    #[must_use]
     pub fn memory_lacking(&self) -> usize {
         self.state.shortage.map_or(0, |(bytes, _)| bytes)
     }

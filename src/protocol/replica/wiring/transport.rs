@@ -24,11 +24,13 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The round trip to a peer; `None` until it is measured.
+    #[must_use]
     pub fn round_trip(&self, peer: ServerId) -> Option<Span> {
         self.transport.round_trips().to(peer)
     }
 
     /// The longest round trip to any peer.
+    #[must_use]
     pub fn max_round_trip(&self, now: LocalTime) -> Span {
         self.transport.round_trips().max(self.quorum.peers(), now)
     }
