@@ -8,7 +8,7 @@ use crate::support::data::{connect, registry_at, send};
 use crate::support::outage::{JOURNAL, SMALL, prepare_durable, wait_all_durable};
 use crate::support::probes::status;
 use crate::support::releases::{THIRD, each_since};
-use crate::support::status::{objects, text, wait_status};
+use crate::support::status::{text, wait_status};
 use crate::support::{Cluster, ordain, replace, wait_for};
 
 const MIB: u64 = 1 << 20;
@@ -27,7 +27,7 @@ fn a_limit_rises_with_the_last_host_and_falls_no_lower_than_the_quotas() {
         wait_for(shown, || text(&status(&cluster, &[], is_remote).stdout).contains(shown).then_some(()));
     }
     let offer = json!({"server": 1, "retain_data_bytes": MIB, "backlog_bytes": 16 * MIB});
-    assert_eq!(objects(&status(&cluster, &["--json"], false))[0]["data"]["offers"][0], offer);
+    wait_status(&cluster, 1, |server| server["data"]["offers"][0] == offer);
 
     replace(&mut cluster, 3, ordain(), &RAISED);
     registry_at(&cluster, Some(3)).add(ID, Some(4 * MIB)).unwrap();
