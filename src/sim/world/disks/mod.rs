@@ -87,6 +87,8 @@ impl StateDir {
 /// The disk side of one process.
 #[derive(Default)]
 struct Process {
+    /// A disk was mounted or repaired under it.
+    has_other_files: bool,
     incarnation: Incarnation,
     is_on: bool,
     writer: Option<Writer<Memory>>,
@@ -270,7 +272,10 @@ impl World {
                 has_state
             }) {
                 Ok(Saved::InPlace { mark, .. }) => disk.state.follow(mark),
-                Ok(Saved::Nothing | Saved::Beside(_)) => {}
+                Ok(other) => assert!(
+                    !has_state || disk.process.has_other_files || disk.unmounted.is_some(),
+                    "its own disk takes the state: {other:?}"
+                ),
                 Err(error) => assert!(disk.process.is_doomed, "a sound disk takes the state: {error}"),
             }
         }

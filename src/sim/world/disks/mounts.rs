@@ -106,7 +106,7 @@ impl World {
         let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.of[server]) else { return false };
         let Some(Unmounted { kind, files, state }) = disk.unmounted.take() else { return false };
         files.set_unreadable(false);
-        disk.files = files;
+        (disk.files, disk.process.has_other_files) = (files, true);
         disk.process.has_failed |= kind != Kind::Unreadable;
         if kind == Kind::StateMissing {
             disk.state = state;
