@@ -32,6 +32,7 @@ pub enum Kind {
 impl Kind {
     /// Words of one element.
     #[must_use]
+    #[inline]
     pub const fn words(self) -> usize {
         match self {
             Self::Counter | Self::Gauge => 1,
@@ -94,12 +95,15 @@ impl Cell for Counter {
 }
 
 impl Scalar for Counter {
+    #[inline]
     fn get(&self) -> u64 {
         self.get()
     }
+    #[inline]
     fn put(&self, value: u64) {
         self.set(value);
     }
+    #[inline]
     fn merge(mine: u64, other: u64) -> u64 {
         mine.saturating_add(other)
     }
@@ -140,12 +144,15 @@ impl Cell for Gauge {
 }
 
 impl Scalar for Gauge {
+    #[inline]
     fn get(&self) -> u64 {
         self.get()
     }
+    #[inline]
     fn put(&self, value: u64) {
         self.set(value);
     }
+    #[inline]
     fn merge(mine: u64, other: u64) -> u64 {
         mine.max(other)
     }
@@ -191,12 +198,14 @@ pub const fn bucket(value: u64) -> usize {
 
 /// Converts a value below 64 to an index.
 #[expect(clippy::cast_possible_truncation, reason = "below 64")]
+#[inline]
 const fn small(value: u64) -> usize {
     value as usize
 }
 
 /// The greatest value of a bucket.
 #[must_use]
+#[inline]
 pub const fn bucket_end(bucket: usize) -> u64 {
     let bucket = bucket as u64;
     if bucket < 2 << SUB_BITS {
@@ -234,6 +243,7 @@ impl Histogram {
     }
 
     /// The counts of the buckets up to that of the greatest value, for other threads to look at.
+    #[inline]
     pub fn counts(&self) -> impl ExactSizeIterator<Item = u64> + '_ {
         self.buckets[..=bucket(self.max.get())].iter().map(Counter::get)
     }
@@ -243,6 +253,7 @@ impl Histogram {
     /// # Panics
     /// If there is no such bucket.
     #[must_use]
+    #[inline]
     pub fn count(&self, bucket: usize) -> u64 {
         self.buckets[bucket].get()
     }
@@ -263,6 +274,7 @@ pub struct Distribution {
 impl Distribution {
     /// From the words of a file, in their order. `None` if there are not [`Kind::words`] of them.
     #[must_use]
+    #[inline]
     pub fn from_words(words: &[u64]) -> Option<Self> {
         let [sum, max, buckets @ ..] = words else { return None };
         (buckets.len() == BUCKETS).then(|| Self { sum: *sum, max: *max, buckets: buckets.to_vec() })
@@ -270,11 +282,13 @@ impl Distribution {
 
     /// The number of recorded values.
     #[must_use]
+    #[inline]
     pub fn count(&self) -> u64 {
         self.buckets.iter().fold(0, |sum, count| sum.saturating_add(*count))
     }
 
     /// For each of the ascending `values`, the number of recorded values in its bucket or a lower one.
+    #[inline]
     pub fn up_to(&self, values: impl Iterator<Item = u64>) -> impl Iterator<Item = u64> {
         let (mut seen, mut sum) = (0, 0_u64);
         values.map(move |value| {
@@ -287,12 +301,14 @@ impl Distribution {
 
     /// The sum of the values. It wraps at 2^64, which is 584 years in nanoseconds.
     #[must_use]
+    #[inline]
     pub const fn sum(&self) -> u64 {
         self.sum
     }
 
     /// The greatest value; exact.
     #[must_use]
+    #[inline]
     pub const fn max(&self) -> u64 {
         self.max
     }
@@ -305,6 +321,7 @@ impl Distribution {
         clippy::cast_sign_loss,
         reason = "a rank: a share of a count, which is between 0 and the count; 2^53 values come in years"
     )]
+    #[inline]
     pub fn quantile(&self, at: f64) -> Option<u64> {
         let count = self.count();
         let rank = ((count as f64 * at.clamp(0.0, 1.0)).ceil() as u64).clamp(1, count.max(1));
@@ -321,6 +338,7 @@ impl Distribution {
 
     /// Merges two distributions.
     #[must_use]
+    #[inline]
     pub fn plus(mut self, other: &Self) -> Self {
         self.sum = self.sum.wrapping_add(other.sum);
         self.max = self.max.max(other.max);
@@ -329,6 +347,7 @@ impl Distribution {
     }
 }
 
+#[inline]
 fn bucket_start(bucket: usize) -> u64 {
     bucket.checked_sub(1).map_or(0, |before| bucket_end(before) + 1)
 }

@@ -13,21 +13,25 @@ pub struct ServerId(u8);
 impl ServerId {
     /// The server with this index; `None` for 7 or more.
     #[must_use]
+    #[inline]
     pub fn from_index(index: usize) -> Option<Self> {
         if index < SERVERS_MAX { u8::try_from(index).ok().map(Self) } else { None }
     }
     /// The server's index, 0..n-1.
     #[must_use]
+    #[inline]
     pub const fn index(self) -> usize {
         self.0 as usize
     }
     /// The index as encoded on the wire.
     #[must_use]
+    #[inline]
     pub const fn byte(self) -> u8 {
         self.0
     }
     /// The id, 1 to n.
     #[must_use]
+    #[inline]
     pub const fn id(self) -> u8 {
         self.0 + 1
     }
@@ -111,11 +115,13 @@ pub struct TxId([u8; 16]);
 impl TxId {
     /// Wraps the bytes.
     #[must_use]
+    #[inline]
     pub const fn new(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
     /// The bytes.
     #[must_use]
+    #[inline]
     pub const fn bytes(self) -> [u8; 16] {
         self.0
     }

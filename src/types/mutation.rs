@@ -21,6 +21,7 @@ impl<F: Copy + PartialEq> Mutated<F> {
     /// Injects this fault.
     #[cfg(feature = "mutations")]
     #[must_use]
+    #[inline]
     pub fn new(fault: F) -> Self {
         Self { fault: Some(fault), kind: PhantomData }
     }
@@ -28,6 +29,7 @@ impl<F: Copy + PartialEq> Mutated<F> {
     /// Whether `fault` is injected here; always false outside test builds.
     #[cfg(feature = "mutations")]
     #[must_use]
+    #[inline]
     pub fn is(self, fault: F) -> bool {
         self.fault == Some(fault)
     }
@@ -42,6 +44,7 @@ impl<F: Copy + PartialEq> Mutated<F> {
 }
 
 impl<F: Copy + PartialEq> Default for Mutated<F> {
+    #[inline]
     fn default() -> Self {
         Self::NONE
     }

@@ -11,11 +11,13 @@ macro_rules! numbers {
         impl $name {
             /// Wraps a plain number.
             #[must_use]
+            #[inline]
             pub const fn new(value: $inner) -> Self {
                 Self(value)
             }
             /// The plain number.
             #[must_use]
+            #[inline]
             pub const fn get(self) -> $inner {
                 self.0
             }
@@ -64,6 +66,7 @@ impl NodeId {
 
     /// Whether the id is reserved for tests. A reader of the whole order can skip test transactions with this.
     #[must_use]
+    #[inline]
     pub const fn is_test(self) -> bool {
         self.0 >= Self::FIRST_TEST.0
     }
@@ -74,11 +77,13 @@ macro_rules! instants {
         $(impl $name {
             /// Later by `span`, saturating at the end of time.
             #[must_use]
+            #[inline]
             pub const fn plus(self, span: Span) -> Self {
                 Self(self.0.saturating_add(span.0))
             }
             /// How long after `earlier`; zero if it is not after.
             #[must_use]
+            #[inline]
             pub const fn since(self, earlier: Self) -> Span {
                 Span(self.0.saturating_sub(earlier.0))
             }
@@ -96,6 +101,7 @@ impl LocalTime {
 impl Reading {
     /// The signed difference `self - other`.
     #[must_use]
+    #[inline]
     pub const fn less(self, other: Self) -> i64 {
         self.0.wrapping_sub(other.0).cast_signed()
     }
@@ -115,6 +121,7 @@ pub struct Look {
 impl Look {
     /// The reading in the middle.
     #[must_use]
+    #[inline]
     pub const fn middle(&self) -> Reading {
         self.before.plus(Span(self.after.since(self.before).0 / 2))
     }
@@ -123,16 +130,19 @@ impl Look {
 impl Span {
     /// From microseconds.
     #[must_use]
+    #[inline]
     pub const fn micros(us: u64) -> Self {
         Self(us * 1_000)
     }
     /// From milliseconds.
     #[must_use]
+    #[inline]
     pub const fn millis(ms: u64) -> Self {
         Self(ms * 1_000_000)
     }
     /// From seconds.
     #[must_use]
+    #[inline]
     pub const fn secs(s: u64) -> Self {
         Self(s * 1_000_000_000)
     }
@@ -143,6 +153,7 @@ macro_rules! successors {
         $(impl $name {
             /// The value after this one.
             #[must_use]
+            #[inline]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
             }

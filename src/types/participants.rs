@@ -50,6 +50,7 @@ impl<'a> Participants<'a> {
     ///
     /// # Errors
     /// [`ParticipantsError`] if the list is invalid.
+    #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, ParticipantsError> {
         let (ids, rest) = bytes.as_chunks::<4>();
         if !rest.is_empty() {
@@ -63,18 +64,21 @@ impl<'a> Participants<'a> {
     /// Wraps ids without checking them: either they were checked before (in a stored frame), or the ledger will check
     /// them. A bad list is still refused as `malformed` on delivery.
     #[must_use]
+    #[inline]
     pub const fn held(ids: &'a [[u8; 4]]) -> Self {
         Self(ids)
     }
 
     /// Wraps `n` times 4 bytes, unchecked; up to 3 bytes beyond the last whole id are left out.
     #[must_use]
+    #[inline]
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self(bytes.as_chunks::<4>().0)
     }
 
     /// Encodes `ids` into `buf` and returns a view of them; `None` if `buf` is too small.
     #[must_use]
+    #[inline]
     pub fn encode(ids: &[NodeId], buf: &'a mut [u8]) -> Option<Self> {
         let used = buf.get_mut(..4 * ids.len())?;
         for (slot, id) in used.as_chunks_mut::<4>().0.iter_mut().zip(ids) {
@@ -130,30 +134,35 @@ impl<'a> Participants<'a> {
 
     /// The number of participants.
     #[must_use]
+    #[inline]
     pub const fn len(self) -> usize {
         self.0.len()
     }
 
     /// Whether the list is empty. A checked list never is.
     #[must_use]
+    #[inline]
     pub const fn is_empty(self) -> bool {
         self.0.is_empty()
     }
 
     /// The id at an index; `None` beyond the end.
     #[must_use]
+    #[inline]
     pub fn get(self, index: usize) -> Option<NodeId> {
         self.0.get(index).map(|id| NodeId::new(u32::from_le_bytes(*id)))
     }
 
     /// The ids in the order of the request.
     #[must_use]
+    #[inline]
     pub fn iter(self) -> ParticipantsIter<'a> {
         ParticipantsIter(self.0.iter())
     }
 
     /// The list in wire format.
     #[must_use]
+    #[inline]
     pub const fn bytes(self) -> &'a [u8] {
         self.0.as_flattened()
     }
@@ -163,6 +172,7 @@ impl<'a> IntoIterator for Participants<'a> {
     type Item = NodeId;
     type IntoIter = ParticipantsIter<'a>;
 
+    #[inline]
     fn into_iter(self) -> ParticipantsIter<'a> {
         self.iter()
     }
@@ -186,6 +196,7 @@ impl Iterator for ParticipantsIter<'_> {
         self.0.next().map(|id| NodeId::new(u32::from_le_bytes(*id)))
     }
 
+    #[inline]
     fn size_hint(&self) -> (usize, Option<usize>) {
         self.0.size_hint()
     }

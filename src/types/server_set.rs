@@ -8,6 +8,7 @@ use super::{SERVERS_MAX, ServerId};
 /// The size of a majority of `servers`. It counts all configured servers, also those that are down.
 #[doc(hidden)]
 #[must_use]
+#[inline]
 pub const fn majority_of(servers: usize) -> usize {
     servers / 2 + 1
 }
@@ -24,12 +25,14 @@ impl ServerSet {
     /// All servers of a cluster of this size.
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub const fn all(servers: usize) -> Self {
         Self(if servers > SERVERS_MAX { u8::MAX } else { !(u8::MAX << servers) })
     }
 
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub const fn of(server: ServerId) -> Self {
         Self(1 << server.index())
     }
@@ -37,64 +40,75 @@ impl ServerSet {
     /// From the form on the wire and in metrics: bit k is the server with index k.
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub const fn from_bits(bits: u8) -> Self {
         Self(bits)
     }
 
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub const fn bits(self) -> u8 {
         self.0
     }
 
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub const fn contains(self, server: ServerId) -> bool {
         self.0 & Self::of(server).0 != 0
     }
 
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub const fn contains_all(self, other: Self) -> bool {
         other.0 & !self.0 == 0
     }
 
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub const fn len(self) -> usize {
         self.0.count_ones() as usize
     }
 
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub const fn with(self, server: ServerId) -> Self {
         Self(self.0 | Self::of(server).0)
     }
 
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub const fn without(self, server: ServerId) -> Self {
         Self(self.0 & !Self::of(server).0)
     }
 
     #[doc(hidden)]
+    #[inline]
     pub const fn insert(&mut self, server: ServerId) {
         *self = self.with(server);
     }
 
     #[doc(hidden)]
+    #[inline]
     pub const fn remove(&mut self, server: ServerId) {
         *self = self.without(server);
     }
 
     /// The members for which `keep` holds.
     #[doc(hidden)]
+    #[inline]
     pub fn filter(self, mut keep: impl FnMut(ServerId) -> bool) -> Self {
         self.into_iter().filter(|&server| keep(server)).collect()
     }
@@ -108,6 +122,7 @@ pub struct Members(u8);
 impl Iterator for Members {
     type Item = ServerId;
 
+    #[inline]
     fn next(&mut self) -> Option<ServerId> {
         let server = ServerId::from_index(self.0.trailing_zeros() as usize)?;
         self.0 &= self.0.wrapping_sub(1);
@@ -119,12 +134,14 @@ impl IntoIterator for ServerSet {
     type Item = ServerId;
     type IntoIter = Members;
 
+    #[inline]
     fn into_iter(self) -> Members {
         Members(self.0)
     }
 }
 
 impl FromIterator<ServerId> for ServerSet {
+    #[inline]
     fn from_iter<I: IntoIterator<Item = ServerId>>(servers: I) -> Self {
         servers.into_iter().fold(Self::EMPTY, Self::with)
     }
@@ -134,12 +151,14 @@ macro_rules! operators {
     ($($op:ident $method:ident $assign:ident $assign_method:ident |$a:ident, $b:ident| $bits:expr;)+) => {$(
         impl $op for ServerSet {
             type Output = Self;
+            #[inline]
             fn $method(self, Self($b): Self) -> Self {
                 let $a = self.0;
                 Self($bits)
             }
         }
         impl $assign for ServerSet {
+            #[inline]
             fn $assign_method(&mut self, other: Self) {
                 *self = self.$method(other);
             }
