@@ -17,8 +17,8 @@ while [ $# -gt 0 ]; do
   shift 2
 done
 if [ -z "$binary" ]; then
-  cargo build --release --locked >&2
-  binary=${CARGO_TARGET_DIR:-target}/release/ordain
+  cargo build --profile dist --locked >&2
+  binary=${CARGO_TARGET_DIR:-target}/dist/ordain
 fi
 : "${version:=$("$binary" --version | cut -d ' ' -f 2)}"
 maintainer="${DEBFULLNAME:-The Ordain developers} <${DEBEMAIL:-ordain@example.org}>"

@@ -17,32 +17,6 @@ const LINES_WITHOUT_TESTS_MAX: usize = 800;
 /// Most files that a folder may have of its own. `src/wire` has one for each family of messages, and is exempt.
 const FILES_MAX: usize = 20;
 
-/// Which folders of `src/` a folder may use, lowest first.
-const LAYERS: &[(&str, &[&str])] = &[
-    ("types", &[]),
-    ("wire", &["types"]),
-    ("flow", &["types", "wire"]),
-    ("protocol", &["flow", "types", "wire"]),
-    ("clock", &["types", "wire"]),
-    ("keys", &["types", "wire"]),
-    ("stats", &["protocol", "types", "wire"]),
-    ("hist", &["types"]),
-    ("engine", &["stats", "types"]),
-    ("journal", &["engine", "hist", "protocol", "stats", "types", "wire"]),
-    ("sim", &["flow", "journal", "protocol", "types", "wire"]),
-    ("client", &["engine", "keys", "types", "wire"]),
-    ("workload", &["client", "engine", "hist", "types", "wire"]),
-    ("server", &["clock", "engine", "flow", "hist", "journal", "keys", "protocol", "stats", "types", "wire"]),
-    ("tune", &[]),
-    (
-        "cli",
-        &[
-            "client", "clock", "engine", "flow", "hist", "journal", "keys", "protocol", "server", "sim", "stats",
-            "tune", "types", "wire", "workload",
-        ],
-    ),
-];
-
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -105,7 +79,7 @@ fn no_folder_is_a_heap() {
         let (inner, own): (Vec<_>, Vec<_>) =
             fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).partition(|path| path.is_dir());
         folders.extend(inner);
-        counts.insert(folder, own.len());
+        counts.insert(folder, own.iter().filter(|file| !file.ends_with("Cargo.toml")).count());
     }
     assert!(counts.remove(&root().join("src/wire")).is_some());
     counts.retain(|_, count| *count > FILES_MAX);
@@ -120,7 +94,7 @@ fn protocol_modules() -> BTreeMap<String, String> {
         let product = text.split("#[cfg(test)]\nmod tests {").next()?;
         let code: Vec<&str> = product.lines().filter_map(|line| line.split("//").next()).collect();
         let is_product = name.starts_with("protocol::") && !name.ends_with("::tests") && !name.ends_with("::compat");
-        is_product.then(|| (name.trim_end_matches("::mod").to_owned(), code.join("\n")))
+        is_product.then(|| (name.trim_end_matches("::mod").trim_end_matches("::lib").to_owned(), code.join("\n")))
     };
     sources().into_iter().filter_map(module).collect()
 }
@@ -151,7 +125,7 @@ fn imports<'a>(module: &str, modules: &'a BTreeMap<String, String>) -> BTreeSet<
         let mut full: Vec<&str> = module.split("::").collect();
         for step in path.split("::") {
             match step {
-                "crate" => full.clear(),
+                "crate" => full.truncate(1),
                 "super" => drop(full.pop()),
                 "self" => {}
                 _ => full.push(step),
@@ -210,7 +184,7 @@ fn only_steps_of_the_protocol_are_methods_of_the_replica() {
 
 #[test]
 fn a_circle_is_found_in_every_form_of_import() {
-    for back in ["use super::Top;", "use crate::{a::{self}, x::Y};", "fn f() { crate::a::g() }"] {
+    for back in ["use super::Top;", "use crate::{x::{self}, Y};", "fn f() { crate::g() }"] {
         let mut modules = BTreeMap::from([("a".into(), "pub use b::{C, D};".into()), ("a::b".into(), String::new())]);
         assert_eq!(circles(&modules), [""; 0]);
         modules.insert("a::b".into(), back.into());
@@ -218,60 +192,30 @@ fn a_circle_is_found_in_every_form_of_import() {
     }
 }
 
-/// Whether a line of code has a path from the crate's root into this folder.
-fn names_folder(code: &str, folder: &str) -> bool {
-    let is_first = |path: &str| path.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next() == Some(folder);
-    code.split("crate::").skip(1).any(|path| match path.strip_prefix('{') {
-        Some(list) => list.split(',').any(is_first),
-        None => is_first(path),
-    })
-}
-
-#[test]
-fn folders_use_only_lower_folders_so_no_circle_forms() {
-    for (level, (folder, used)) in LAYERS.iter().enumerate() {
-        for used in *used {
-            assert!(LAYERS[..level].iter().any(|(lower, _)| lower == used), "{folder} uses {used}, which is not lower");
-        }
-    }
-}
-
-#[test]
-fn folders_use_only_what_their_layer_allows() {
-    let mut wrong = Vec::new();
-    for (path, text) in sources() {
-        // A released path may lead to any folder.
-        let Some(folder) = top_folder(&path).filter(|_| !path.ends_with("compat.rs")) else { continue };
-        // Crates of their own, which see only the public library.
-        if folder == "bindings" {
-            continue;
-        }
-        let allowed = LAYERS.iter().find(|(name, _)| *name == folder).map(|(_, to)| *to);
-
-        let Some(allowed) = allowed else { panic!("{folder} has no row in LAYERS") };
-        for (number, line) in text.lines().enumerate() {
-            let code = line.split("//").next().unwrap_or_default();
-            for (other, _) in LAYERS {
-                if names_folder(code, other) && *other != folder && !allowed.contains(other) {
-                    wrong.push(format!("{}:{}: {folder} names {other}", path.display(), number + 1));
-                }
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-/// The module map in `src/lib.rs` matches [`LAYERS`], which the tests enforce.
+/// The compiler holds each crate to its manifest, and this test holds the manifests to the map.
 #[test]
 fn the_map_in_lib_rs_shows_the_layers() {
     let map = fs::read_to_string(root().join("src/lib.rs")).unwrap();
-    for (folder, allowed) in LAYERS {
-        let row = map.lines().find(|line| line.starts_with(&format!("// | `{folder}` |"))).expect(folder);
-        let uses = row.trim_end_matches('|').rsplit('|').next().unwrap().trim();
-        let mut shown: Vec<&str> = uses.split('`').skip(1).step_by(2).collect();
-        shown.sort_unstable();
-        let all = uses == "all" && allowed.len() == LAYERS.len() - 1;
-        assert!(all || shown == *allowed, "{folder}: the map shows {uses}, and {allowed:?} is allowed");
+    let crates: BTreeSet<_> = sources().iter().filter_map(|(path, _)| top_folder(path)).collect();
+    for name in crates.iter().filter(|name| !["cli", "bindings"].contains(&name.as_str())) {
+        let row = map.lines().find(|line| line.starts_with(&format!("// | `{name}` |"))).expect(name);
+        let uses = row.trim_end_matches('|').rsplit('|').next().unwrap();
+        let shown: BTreeSet<_> = uses.split('`').skip(1).step_by(2).collect();
+        let manifest = fs::read_to_string(root().join("src").join(name).join("Cargo.toml")).unwrap();
+        let lines = manifest.lines().take_while(|line| *line != "[dev-dependencies]");
+        let used = lines.filter_map(|line| line.strip_prefix("ordain-")?.split(['.', ' ']).next()).collect();
+        assert_eq!(shown, used, "{name}");
+    }
+}
+
+#[test]
+fn the_pure_crates_do_without_the_standard_library() {
+    for (path, text) in sources().iter().filter(|(path, _)| !path.ends_with("types/random.rs")) {
+        if top_folder(path).is_some_and(|name| ["types", "wire", "flow", "protocol", "clock"].contains(&&*name)) {
+            let is_no_std = !path.ends_with("lib.rs") || text.contains("#![cfg_attr(not(test), no_std)]");
+            let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+            assert!(is_no_std && !product.contains("extern crate std"), "{}", path.display());
+        }
     }
 }
 
@@ -315,7 +259,7 @@ fn every_rule_names_its_file_and_its_test() {
 fn names_of_rules_scenarios_and_invariants_are_explained() {
     let root = root();
     let head = |file: &str| fs::read_to_string(root.join(file)).unwrap();
-    let (table, page) = (head("src/sim/mod.rs"), head("docs/internals/protocol.md"));
+    let (table, page) = (head("src/sim/lib.rs"), head("docs/internals/protocol.md"));
     let rows = table.lines().filter_map(|line| line.strip_prefix("//! | ")?.split('|').next());
     let explained: Vec<&str> =
         rows.flat_map(|cell| cell.trim().split(", ")).chain(rules(&page).map(|rule| rule.0)).collect();

@@ -40,7 +40,7 @@
 //! | [`mutations`] | parts of the bound left out, in test builds only |
 //! | `tests` | a simulation that checks the bound |
 //!
-//! **Why pure.** As in [`ordain_protocol`]: a million readings of a simulated network are tested in seconds.
+//! **Why pure.** As in `protocol`: a million readings of a simulated network are tested in seconds.
 //! **Limits**: [`SERVERS_MAX`](ordain_types::SERVERS_MAX) servers, a fixed memory of a few KB each.
 //! **Not here**: sockets, kernel timestamps and taking readings (`server`); the hybrid logical clock that stamps
 //! entries (`protocol`), which never goes back, whatever cluster time does.

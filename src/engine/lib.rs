@@ -6,10 +6,8 @@
 //! - [`waker`] wakes a sleeping thread; [`sleep_state`] decides when a thread may sleep; [`sync`] lets loom replace the
 //!   atomics.
 //! - [`backend`] is a worker's I/O interface; [`uring`] and `xdp` implement it, and [`path`] chooses between them.
-//! - [`poll`] waits for descriptors without io_uring.
-//! - [`net`] creates UDP sockets; [`tx_timestamps`] is a socket with tx timestamps; [`resolver`] resolves host names.
-//! - `route` sets a datagram's source address, and whether it may be fragmented.
-//! - [`clock`] is the only reader of the system's clocks; [`device`] asks a network device for its clock and queues.
+//! - [`tx_timestamps`] is a socket with tx timestamps.
+//! - [`device`] asks a network device for its clock and queues.
 //! - [`huge_pages`] backs tables and the heap with huge pages; [`vm_generation`] detects a restored virtual machine.
 //!
 //! **Why.** A datagram costs microseconds whatever its size and waking an idle processor ten times that, so the engine
@@ -20,7 +18,7 @@
 //!
 //! **Limits** are arguments of constructors; memory is taken at construction ([`uring::UringConfig::bytes`]).
 //!
-//! **Not here**: what the datagrams mean (`wire`), what roles do (`server`, `client`).
+//! **Not here**: clocks and sockets (`os`), what the datagrams mean (`wire`), what roles do (`server`, `client`).
 #![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
 pub mod affinity;

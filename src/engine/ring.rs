@@ -48,17 +48,17 @@ unsafe impl<T: Send> Sync for Shared<T> {}
 ///
 /// Two writers do not compile:
 /// ```compile_fail,E0599
-/// let (tx, _rx) = ordain::engine::ring::ring::<u64>(2);
+/// let (tx, _rx) = ordain_engine::ring::ring::<u64>(2);
 /// let second = tx.clone();
 /// ```
 /// nor does a writer that two threads share:
 /// ```compile_fail,E0277
-/// let (tx, _rx) = ordain::engine::ring::ring::<u64>(2);
+/// let (tx, _rx) = ordain_engine::ring::ring::<u64>(2);
 /// let shared: &(dyn Sync) = &tx;
 /// ```
 /// nor a push without mutable access:
 /// ```compile_fail,E0596
-/// let (tx, _rx) = ordain::engine::ring::ring::<u64>(2);
+/// let (tx, _rx) = ordain_engine::ring::ring::<u64>(2);
 /// tx.push(1);
 /// ```
 pub struct Producer<T> {
@@ -74,23 +74,23 @@ pub struct Producer<T> {
 ///
 /// Two readers do not compile:
 /// ```compile_fail,E0599
-/// let (_tx, rx) = ordain::engine::ring::ring::<u64>(2);
+/// let (_tx, rx) = ordain_engine::ring::ring::<u64>(2);
 /// let second = rx.clone();
 /// ```
 /// nor does a reader that two threads share:
 /// ```compile_fail,E0277
-/// let (_tx, rx) = ordain::engine::ring::ring::<u64>(2);
+/// let (_tx, rx) = ordain_engine::ring::ring::<u64>(2);
 /// let shared: &(dyn Sync) = &rx;
 /// ```
 /// nor a message kept beyond the call that reads it, when its slot is the writer's again:
 /// ```compile_fail
-/// let (_tx, mut rx) = ordain::engine::ring::ring::<u64>(2);
+/// let (_tx, mut rx) = ordain_engine::ring::ring::<u64>(2);
 /// let mut kept: Option<&mut u64> = None;
 /// rx.pop_batch(1, |slot| kept = Some(slot));
 /// ```
 /// nor messages that must not change threads:
 /// ```compile_fail,E0277
-/// let (_tx, rx) = ordain::engine::ring::ring::<std::rc::Rc<u64>>(2);
+/// let (_tx, rx) = ordain_engine::ring::ring::<std::rc::Rc<u64>>(2);
 /// ```
 pub struct Consumer<T> {
     shared: Arc<Shared<T>>,

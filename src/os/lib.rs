@@ -1,4 +1,8 @@
 //! What clients and servers both need of the operating system: clocks, UDP sockets, waiting, and name resolution.
+//!
+//! - [`clock`] is the only reader of the system's clocks.
+//! - [`net`] creates UDP sockets; `route` sets a datagram's source address, and whether it may be fragmented.
+//! - [`poll`] waits for descriptors without io_uring; [`resolver`] resolves host names.
 #![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
 pub mod clock;

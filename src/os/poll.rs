@@ -38,15 +38,7 @@ thread_local! {
 ///
 /// The call fails with its error's variant `Io`, of the kind [`io::ErrorKind::Interrupted`], and its object can still be
 /// used. A subscription loses nothing. An interrupted `send` may still be ordered.
-///
-/// ```
-/// use ordain::{Batch, Interrupter, Span, Subscription, SubscriptionError};
-///
-/// /// Waits until there are transactions, or somebody calls `stop.interrupt()`.
-/// fn next(feed: &mut Subscription, stop: &Interrupter) -> Result<Batch, SubscriptionError> {
-///     stop.watch(|| feed.next_batch(1_000, Span::secs(60)))
-/// }
-/// ```
+/// `Subscription::next_batch` has an example.
 #[derive(Clone, Debug)]
 pub struct Interrupter(Arc<Alarm>);
 

@@ -1,7 +1,7 @@
 //! A whole cluster inside this process, on 127.0.0.1: for tests and examples of programs that use one.
 //!
 //! ```
-//! use ordain::server::local::LocalCluster;
+//! use ordain_server::local::LocalCluster;
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let cluster = LocalCluster::start(3)?;

@@ -324,8 +324,8 @@ impl<'b> ForwardWriter<'b> {
     }
 }
 
-/// An authenticated message from a Tx host to a participant, as [`Place::forward`](crate::Place::forward) writes it.
-/// [`Participant`](crate::Participant) shows how to pass its responses to the gate.
+/// An authenticated message from a Tx host to a participant, as `Place::forward` writes it.
+/// `Participant` shows how to pass its responses to the gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forward<'a> {
     head: ForwardHead,
@@ -399,7 +399,7 @@ impl<'a> Forward<'a> {
         self.head
     }
 
-    /// The places in it, in the order written. Convert each with [`Response::forwarded`](crate::Response::forwarded).
+    /// The places in it, in the order written. Convert each with `Response::forwarded`.
     #[must_use]
     pub const fn responses(&self) -> Responses<'a> {
         Responses { left: self.responses }

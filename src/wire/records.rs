@@ -33,7 +33,7 @@ const _: () = {
     assert!(one <= super::body_max(super::PAYLOAD_MIN));
 };
 
-/// Which records to read with [`Reader::page`](crate::Reader::page).
+/// Which records to read with `Reader::page`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup {
     /// The record of a transaction.

@@ -29,7 +29,7 @@ pub fn forwarded<'a>(
 }
 
 impl<H> Response<H> {
-    /// Converts one of a [`Forward`](crate::Forward)'s responses for the gate.
+    /// Converts one of a [`Forward`](ordain_wire::forward::Forward)'s responses for the gate.
     #[must_use]
     pub fn forwarded(head: &ForwardHead, forwarded: Forwarded<H>) -> Self {
         let Forwarded { seq, order, tx, provisional, history, .. } = forwarded;

@@ -119,7 +119,7 @@ struct Slot {
 /// # }
 /// ```
 ///
-/// The participant reads the key with [`Forwarding::read`](crate::Forwarding::read), from the file that
+/// The participant reads the key with [`Forwarding::read`](ordain_keys::Forwarding::read), from the file that
 /// `ordain keygen --client NAME --participant ID` wrote.
 ///
 /// # Restart

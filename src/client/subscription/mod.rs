@@ -145,6 +145,15 @@ impl Subscription {
     /// Returns the next transactions as soon as there are any: at most `most`, but at least one. The batch is empty if
     /// none came within `wait`. With a `wait` of zero it does not block.
     ///
+    /// ```
+    /// use ordain::{Batch, Interrupter, Span, Subscription, SubscriptionError};
+    ///
+    /// /// Waits until there are transactions, or somebody calls `stop.interrupt()`.
+    /// fn next(feed: &mut Subscription, stop: &Interrupter) -> Result<Batch, SubscriptionError> {
+    ///     stop.watch(|| feed.next_batch(1_000, Span::secs(60)))
+    /// }
+    /// ```
+    ///
     /// # Errors
     /// If the subscription cannot go on from its position. An outage is only
     /// [a warning](Connector::on_warning), unless you [set a limit](Subscription::set_silence_limit).

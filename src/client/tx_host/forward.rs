@@ -15,7 +15,7 @@ use crate::gate::forwarded;
 impl Place {
     /// Forwards this place to its participants: calls `send` with each participant and a message for it, authenticated
     /// as `identity`. A message has at most 592 bytes, and any transport will do. The participant reads it with
-    /// [`Forward::open`](crate::Forward::open). Forwarding a place twice does no harm.
+    /// [`Forward::open`](ordain_wire::forward::Forward::open). Forwarding a place twice does no harm.
     ///
     /// # Errors
     /// The first error of `send`, with the participant's id in its text. The other participants still get their
