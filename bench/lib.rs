@@ -1,48 +1,67 @@
-//! The code of the benchmarks, compiled once. `measure.rs` runs most of them. `budget.rs` and `gate.rs` are programs of
-//! their own, because they replace the clocks and the allocator.
+//! The benchmarks. `main.rs` runs them by name. `budget.rs` is a program of its own, because it replaces the clocks.
+//!
+//! **Why the program also acts as `ordain`.** Link-time optimisation takes minutes, so it is done only once.
 
 mod runs;
 mod support;
 
+use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use runs::stages::{DRIVER, driver};
-pub use support::ALLOCATIONS;
+use runs::stages;
+use support::{Args, Failure, Measure, floor};
 
-/// Runs the benchmark of this name on the program at the path `ordain`.
+const BENCHMARKS: [(&str, Measure, &str); 14] = [
+    ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
+    ("clock", runs::clock::run, "cluster time against the true time, with drifting oscillators"),
+    ("crash", runs::crash::run, "how long the loss of a server delays clients"),
+    ("data", runs::data::run, "what data and subscribers cost"),
+    ("growth", runs::growth::run, "an entry's cost by rate, servers, participants and records"),
+    ("journal", runs::journal::run, "what the journal costs, beside etcd, and how fast it is read"),
+    ("light", runs::light::run, "latency and processor time at 1,000 a second, beside bare sockets"),
+    ("networks", runs::networks::run, "distance, loss and a slow server on an emulated network (as root)"),
+    ("overload", runs::overload::run, "load beyond capacity, with and without flow control"),
+    ("paths", runs::paths::run, "AF_XDP against io_uring (as root)"),
+    ("peers", runs::peers::run, "Ordain beside Redis and corosync"),
+    ("saturation", runs::saturation::run, "peak throughput by window, packing and number of servers"),
+    ("stages", stages::run, "an entry's instructions and time, stage by stage, without sockets"),
+    ("watching", runs::watching::run, "what monitoring costs"),
+];
+
+/// Runs the benchmark that the first argument names, or one of the processes that benchmarks start.
 #[must_use]
-pub fn by_name(name: &str, ordain: &str) -> ExitCode {
-    let measure: support::Measure = match name {
-        "case2" => runs::case2::run,
-        "clock" => runs::clock::run,
-        "crash" => runs::crash::run,
-        "crossing" => runs::crossing::run,
-        "floor" => runs::floor::run,
-        "growth" => runs::growth::run,
-        "bindings" => runs::bindings::run,
-        "data" => runs::data::run,
-        "journal" => runs::journal::run,
-        "light" => runs::light::run,
-        "networks" => runs::networks::run,
-        "overload" => runs::overload::run,
-        "paths" => runs::paths::run,
-        "peers" => runs::peers::run,
-        "saturation" => runs::saturation::run,
-        "stages" => runs::stages::run,
-        "watching" => runs::watching::run,
-        _ => |_| Err("no such benchmark: Cargo.toml lists them".into()),
-    };
-    support::main(name, ordain, measure, Some((DRIVER, driver)))
+pub fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let name = arguments.first().map_or("", String::as_str);
+    exit(match (name, BENCHMARKS.iter().find(|row| row.0 == name)) {
+        (_, Some((_, measure, _))) => support::run(name, *measure, &Args::read(&arguments[1..])),
+        ("serve" | "status" | "top" | "query", _) => return ordain::cli::main(),
+        (floor::NODE, _) => floor::node(&arguments[1..]),
+        (stages::DRIVER, _) => stages::driver(&arguments[1..]),
+        // Cargo adds `--bench`.
+        ("" | "--bench" | "--help" | "-h", _) => writeln!(io::stdout(), "{}", usage()).map_err(Failure::from),
+        _ => Err(format!("there is no benchmark `{name}`\n{}", usage()).into()),
+    })
 }
 
 /// Checks the budgets of instructions.
 #[must_use]
-pub fn budget(ordain: &str) -> ExitCode {
-    support::main("budget", ordain, runs::budget::run, Some((DRIVER, driver)))
+pub fn budget() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    exit(match arguments.split_first() {
+        Some((first, rest)) if first == stages::DRIVER => stages::driver(rest),
+        _ => support::run("budget", runs::budget::run, &Args::read(&arguments)),
+    })
 }
 
-/// Measures a participant's gate.
-#[must_use]
-pub fn gate(ordain: &str) -> ExitCode {
-    support::main("gate", ordain, runs::gate::run, None)
+fn usage() -> String {
+    let rows = BENCHMARKS.map(|(name, _, about)| format!("\n  {name:12}{about}"));
+    format!("Usage: cargo bench -p ordain-bench -- NAME [--help | OPTIONS]\n{}", rows.concat())
+}
+
+fn exit(done: Result<(), Failure>) -> ExitCode {
+    let Err(failure) = done else { return ExitCode::SUCCESS };
+    // If stderr is closed, the error cannot be reported.
+    drop(writeln!(io::stderr(), "bench: {failure}"));
+    ExitCode::FAILURE
 }

@@ -24,7 +24,7 @@ const IDLE_SUBSCRIBERS: (usize, f64) = (1_000, 1.05);
 const MARK: &str = "//! **Budget**: ";
 /// The sum of all parts but [`BY_PROCESSOR`] and the driver.
 const ALL: &str = "all";
-const ALL_STATED_IN: &str = "src/server/mod.rs";
+const ALL_STATED_IN: &str = "src/server/lib.rs";
 const BY_PROCESSOR: [&str; 2] = [parts::TAGS, callgrind::COPYING];
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -56,7 +56,7 @@ fn is_judged() -> Result<bool, Failure> {
 
 pub(crate) fn run(_: &Args) -> Result<Found, Failure> {
     if cfg!(debug_assertions) {
-        return Err("the budgets are those of a release build: add --release".into());
+        return Err("the budgets are those of the packaged build: add --profile dist".into());
     }
     let unassigned = parts::faults(&Path::new(ROOT).join("src"))?;
     if !unassigned.is_empty() {

@@ -17,7 +17,6 @@ use ordain::stats::read::Live;
 use ordain::types::{LocalTime, Span};
 use serde_json::{Map, Value, json};
 
-use super::timekeepers::Timekeepers;
 use crate::support::cluster::Cluster;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, count, round};
@@ -243,12 +242,9 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     for waiting in ["park", "hybrid"] {
         metrics.insert(waiting.to_owned(), steady(waiting, args, &mut engine)?);
     }
-    // The daemons converge meanwhile, at sixteen datagrams a second.
-    let beside = Timekeepers::start();
     for (name, signal) in [("reference_killed", "-KILL"), ("reference_stopped", "-STOP")] {
         metrics.insert(name.to_owned(), lose(signal)?);
     }
-    metrics.insert("beside".to_owned(), beside.told(if args.quick { 3 } else { 20 }));
     let all = Value::Object(metrics.clone());
     let parts = [
         "/park/idle",

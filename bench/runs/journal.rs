@@ -22,7 +22,7 @@ use crate::support::gauges::Gauges;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, Spread, against_before, count, spread, spreads};
 use crate::support::targets::{Target, Targets};
-use crate::support::{Args, Failure, Found, ordain, output_of, process};
+use crate::support::{Args, Failure, Found, output_of, process};
 
 const SERVERS: u8 = 3;
 /// Requests a second of the light load.
@@ -55,7 +55,8 @@ impl Runs {
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let duration = Span::millis(if args.quick { 500 } else { 2_000 });
     // The temporary directory is often in memory.
-    let disk = args.disk.as_deref().or(ordain().parent()).ok_or("name a directory with --disk")?;
+    let program = std::env::current_exe()?;
+    let disk = args.disk.as_deref().or(program.parent()).ok_or("name a directory with --disk")?;
     let etcd = etcd::version();
     let mut floor = Floor::commit(SERVERS.into())?;
     let (mut runs, mut floors, mut before, mut engine) = (Runs::default(), Vec::new(), Vec::new(), String::new());

@@ -1,18 +1,14 @@
-//! What each benchmark measures: one file a program.
+//! What each benchmark measures.
 //!
 //! **Not here**: processes, the floor, metrics (`support`).
 
 pub(super) mod bindings;
 pub(super) mod budget;
 pub(super) mod callgrind;
-pub(super) mod case2;
 pub(super) mod clock;
 pub(super) mod corosync;
 pub(super) mod crash;
-pub(super) mod crossing;
 pub(super) mod data;
-pub(super) mod floor;
-pub(super) mod gate;
 pub(super) mod growth;
 pub(super) mod journal;
 pub(super) mod light;
@@ -22,8 +18,6 @@ pub(super) mod parts;
 pub(super) mod paths;
 pub(super) mod peers;
 pub(super) mod redis;
-pub(super) mod replay;
 pub(super) mod saturation;
 pub(super) mod stages;
-pub(super) mod timekeepers;
 pub(super) mod watching;

@@ -18,7 +18,7 @@ pub(crate) struct Part {
 pub(crate) const TAGS: &str = "seal_and_open";
 
 pub(crate) const PARTS: &[Part] = &[
-    Part { name: TAGS, budget_in: None, paths: "keys/ wire/auth.rs wire/bulk.rs wire/envelope.rs" },
+    Part { name: TAGS, budget_in: None, paths: "keys/ types/principal.rs wire/auth.rs wire/bulk.rs wire/envelope.rs" },
     Part { name: "client", budget_in: Some("src/client/sans_io/mod.rs"), paths: "client/ workload/" },
     Part {
         name: "parse_request",
@@ -57,7 +57,7 @@ pub(crate) const PARTS: &[Part] = &[
         paths: "protocol/log/mod.rs protocol/membership/features.rs protocol/repair/ protocol/replica/
                 protocol/replication/ protocol/requests/participant_expiry.rs protocol/slow_servers/
                 protocol/transport/ server/order/ server/startup/listen_addresses.rs wire/anti_replay.rs
-                wire/features.rs wire/frame/share.rs wire/mod.rs wire/path.rs wire/ping.rs",
+                wire/features.rs wire/frame/share.rs wire/lib.rs wire/path.rs wire/ping.rs",
     },
     Part {
         name: "merge_and_ledger",
@@ -72,9 +72,9 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: "rings_and_bytes",
         budget_in: Some("src/wire/bytes.rs"),
-        paths: "engine/ protocol/mod.rs server/supervisor/metrics_view.rs wire/bytes.rs",
+        paths: "engine/ os/ protocol/lib.rs server/supervisor/metrics_view.rs wire/bytes.rs",
     },
-    Part { name: "types", budget_in: Some("src/types/mod.rs"), paths: "types/" },
+    Part { name: "types", budget_in: Some("src/types/lib.rs"), paths: "types/" },
     Part {
         name: "measure",
         budget_in: Some("src/protocol/failure_detector/sampling.rs"),
@@ -94,7 +94,7 @@ pub(crate) const PARTS: &[Part] = &[
                 protocol/replica/wiring/snapshot_sender.rs
                 protocol/replica/wiring/failure_detector.rs protocol/replica/wiring/settings_exchange.rs
                 protocol/state_transfer/ server/compat.rs server/config/ server/key_rotation/ server/local.rs
-                server/mod.rs server/order/delivery_budget.rs server/order/queries/ server/tally.rs
+                server/lib.rs server/order/delivery_budget.rs server/order/queries/ server/tally.rs
                 server/startup/ server/supervisor/ sim/ tune/ wire/bootstrap.rs wire/compat.rs wire/config.rs
                 wire/epoch_change.rs wire/error.rs wire/forward.rs wire/records.rs wire/snapshot/ wire/status.rs
                 wire/data/mod.rs wire/data/read.rs wire/command.rs wire/transaction.rs wire/stop.rs

@@ -11,7 +11,6 @@ use ordain::engine::net::Coalesce;
 use ordain::types::Span;
 use serde_json::{Map, Value, json};
 
-use super::floor::WINDOWS;
 use crate::support::cluster::Cluster;
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
@@ -177,7 +176,7 @@ fn echo_json(echoes: &[Echo; 2]) -> Value {
 
 fn best_echo(echo: &mut Floor, duration: Span) -> Result<Metrics, Failure> {
     let mut best = Metrics::new();
-    for window in WINDOWS {
+    for window in [128, 512] {
         let run = echo.closed(window, duration)?;
         if best.get("per_s").is_none_or(|held| run["per_s"] > *held) {
             best = run;

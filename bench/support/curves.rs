@@ -1,6 +1,4 @@
 //! A plot of several panels, one above the other: curves over one horizontal axis, which is logarithmic.
-//!
-//! **Why drawn here**: see [`super::plot`], which is for rates of rare events.
 
 use std::fmt::Write as _;
 

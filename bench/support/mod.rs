@@ -21,7 +21,6 @@ pub(crate) mod load;
 pub(crate) mod metrics;
 #[path = "../../tests/support/network_namespace.rs"]
 pub(crate) mod network_namespace;
-pub(crate) mod plot;
 pub(crate) mod process;
 pub(crate) mod settling;
 #[path = "../../tests/support/stalls.rs"]
@@ -33,36 +32,30 @@ pub(crate) mod wan;
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicU64;
 
 use clap::Parser;
 use serde_json::{Map, Value, json};
 
 use crate::runs;
 
-/// Allocations so far, in a program whose allocator counts them; zero in others.
-pub static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
-
 static ORDAIN: OnceLock<PathBuf> = OnceLock::new();
 
-/// The program that is measured. Cargo names it only to the benchmarks, not to this library.
+/// The program that is measured.
 pub(crate) fn ordain() -> &'static Path {
-    ORDAIN.get().expect("main sets it first")
+    ORDAIN.get().expect("`run` sets it first")
 }
 
 /// What one benchmark measures.
 pub(crate) type Measure = fn(&Args) -> Result<Found, Failure>;
-/// A job that a benchmark starts its own program for: the first argument that selects it, and its function.
-type Job = (&'static str, fn(&[String]) -> Result<(), Failure>);
 
 /// Anything that ends a benchmark.
 pub(crate) type Failure = Box<dyn std::error::Error>;
 
 /// The arguments of every benchmark. The only output is a JSON object, on one line or indented.
 #[derive(Clone, Debug, Parser)]
-#[command(about = "Prints one JSON object", bin_name = "cargo bench --bench NAME --")]
+#[command(about = "Prints one JSON object", bin_name = "cargo bench -p ordain-bench -- NAME", no_binary_name = true)]
 pub(crate) struct Args {
     /// One line, for programs; otherwise indented, for people
     #[arg(long)]
@@ -70,18 +63,15 @@ pub(crate) struct Args {
     /// Fewer and shorter rounds: ends within 40 s (networks: two minutes)
     #[arg(long)]
     pub(crate) quick: bool,
+    /// The `ordain` that is measured [default: the one linked into this program]
+    #[arg(long, value_name = "FILE")]
+    ordain: Option<PathBuf>,
     /// Rounds of everything that is interleaved
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) rounds: Option<u32>,
-    /// Write the plot here (case2, crossing, growth, overload)
+    /// Write the plot here (growth, overload)
     #[arg(long, value_name = "FILE.svg")]
     pub(crate) plot: Option<PathBuf>,
-    /// Entries of the simulation (case2) [default: 100,000,000; 2,000,000 of a quick run]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1_000..))]
-    pub(crate) simulated: Option<u64>,
-    /// Microseconds for which each entry keeps each server busy (case2)
-    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(..=1_000))]
-    pub(crate) slow_us: u32,
     /// Requests a second (crash)
     #[arg(long, value_name = "R", value_parser = clap::value_parser!(u32).range(10..=1_000_000))]
     pub(crate) rate: Option<u32>,
@@ -103,7 +93,7 @@ pub(crate) struct Args {
     /// The program of the benchmark `stages` of an older commit, whose instructions are compared (overload, stages)
     #[arg(long, value_name = "FILE")]
     pub(crate) before_stages: Option<PathBuf>,
-    /// A directory on the disk that is measured (journal) [default: that of the program, under target/]
+    /// A directory on the disk that is measured (journal) [default: that of this program, under target/]
     #[arg(long, value_name = "DIR")]
     pub(crate) disk: Option<PathBuf>,
     /// Records that a restarted server reads (journal)
@@ -115,6 +105,11 @@ pub(crate) struct Args {
 }
 
 impl Args {
+    /// Ends the process if the arguments are wrong, or ask for help.
+    pub(crate) fn read(arguments: &[String]) -> Self {
+        Self::parse_from(arguments)
+    }
+
     /// The number of rounds: as requested, or else the default for a quick or a full run.
     pub(crate) fn rounds(&self, quick: u32, full: u32) -> u32 {
         self.rounds.unwrap_or(if self.quick { quick } else { full })
@@ -138,27 +133,15 @@ pub(crate) struct Found {
     pub(crate) metrics: Map<String, Value>,
 }
 
-/// A benchmark from its command line to its object on stdout. The same program also serves as a process of the floor
-/// or does its `job`, when its first argument says so.
-pub(crate) fn main(bench: &str, ordain: &str, measure: Measure, job: Option<Job>) -> ExitCode {
-    ORDAIN.get_or_init(|| ordain.into());
-    let arguments: Vec<String> = std::env::args().collect();
-    let done = match (arguments.get(1).map(String::as_str), job) {
-        (Some(floor::NODE), _) => floor::node(&arguments[2..]),
-        (Some(first), Some((name, job))) if first == name => job(&arguments[2..]),
-        _ => run(bench, measure, &Args::parse()),
-    };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            // If stderr is closed, the error cannot be reported.
-            drop(writeln!(io::stderr(), "{bench}: {failure}"));
-            ExitCode::FAILURE
-        }
+/// Runs a benchmark, and prints its object.
+pub(crate) fn run(bench: &str, measure: Measure, args: &Args) -> Result<(), Failure> {
+    // `cargo bench` starts in `bench/`, where a user's relative paths would not lead where they seem to.
+    if args.bench {
+        std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))?;
     }
-}
-
-fn run(bench: &str, measure: Measure, args: &Args) -> Result<(), Failure> {
+    let program = args.ordain.clone().map_or_else(std::env::current_exe, Ok)?;
+    let program = program.canonicalize().map_err(|error| format!("--ordain {}: {error}", program.display()))?;
+    ORDAIN.get_or_init(|| program);
     let machine = process::Machine::now();
     let found = measure(args)?;
     let mut object = json!({
@@ -166,6 +149,7 @@ fn run(bench: &str, measure: Measure, args: &Args) -> Result<(), Failure> {
         "bench": bench,
         "quick": args.quick,
         "commit": output_of("git", &["describe", "--always", "--dirty", "--abbrev=40"]),
+        "ordain": args.ordain,
         "kernel": output_of("uname", &["-r"]),
         "processor": processor(),
         "cores": std::thread::available_parallelism().map_or(0, std::num::NonZero::get),

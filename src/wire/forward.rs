@@ -37,7 +37,7 @@
 //! responses, or compare them with what was released.
 //!
 //! **Why not the servers' MAC.** An answer would need one for each participant. For two participants that costs the
-//! answering server half a microsecond (`cargo bench --bench mac`) and 32 bytes a transaction, wanted or not. A
+//! answering server half a microsecond and 32 bytes a transaction, wanted or not. A
 //! participant trusts its Tx hosts with the contents of their transactions anyway.
 //!
 //! **Limits**: a forward is at most [`PAYLOAD_MAX`] bytes, and a response at most [`RESPONSE_LEN_MAX`], so one always
