@@ -8,15 +8,15 @@ mod support;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
+use clap::Parser as _;
 use runs::stages;
 use support::{Args, Failure, Measure, floor};
 
-const BENCHMARKS: [(&str, Measure, &str); 14] = [
+const BENCHMARKS: [(&str, Measure, &str); 13] = [
     ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
     ("clock", runs::clock::run, "cluster time against the true time, with drifting oscillators"),
     ("crash", runs::crash::run, "how long the loss of a server delays clients"),
     ("data", runs::data::run, "what data and subscribers cost"),
-    ("growth", runs::growth::run, "an entry's cost by rate, servers, participants and records"),
     ("journal", runs::journal::run, "what the journal costs, beside etcd, and how fast it is read"),
     ("light", runs::light::run, "latency and processor time at 1,000 a second, beside bare sockets"),
     ("networks", runs::networks::run, "distance, loss and a slow server on an emulated network (as root)"),
@@ -25,7 +25,7 @@ const BENCHMARKS: [(&str, Measure, &str); 14] = [
     ("peers", runs::peers::run, "Ordain beside Redis and corosync"),
     ("saturation", runs::saturation::run, "peak throughput by window, packing and number of servers"),
     ("stages", stages::run, "an entry's instructions and time, stage by stage, without sockets"),
-    ("watching", runs::watching::run, "what monitoring costs"),
+    ("summary", runs::summary::run, "rate and latency: bare, with data, and with the journal"),
 ];
 
 /// Runs the benchmark that the first argument names, or one of the processes that benchmarks start.
@@ -34,8 +34,8 @@ pub fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let name = arguments.first().map_or("", String::as_str);
     exit(match (name, BENCHMARKS.iter().find(|row| row.0 == name)) {
-        (_, Some((_, measure, _))) => support::run(name, *measure, &Args::read(&arguments[1..])),
-        ("serve" | "status" | "top" | "query", _) => return ordain::cli::main(),
+        (_, Some((_, measure, _))) => support::run(name, *measure, &Args::parse_from(&arguments[1..])),
+        ("serve" | "load" | "query" | "keygen", _) => return ordain::cli::main(),
         (floor::NODE, _) => floor::node(&arguments[1..]),
         (stages::DRIVER, _) => stages::driver(&arguments[1..]),
         // Cargo adds `--bench`.
@@ -50,7 +50,7 @@ pub fn budget() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     exit(match arguments.split_first() {
         Some((first, rest)) if first == stages::DRIVER => stages::driver(rest),
-        _ => support::run("budget", runs::budget::run, &Args::read(&arguments)),
+        _ => support::run("budget", runs::budget::run, &Args::parse_from(&arguments)),
     })
 }
 

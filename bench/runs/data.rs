@@ -15,7 +15,7 @@ use serde_json::{Map, json};
 use crate::support::cluster::{Cluster, WAIT_MAX};
 use crate::support::floor::Floor;
 use crate::support::gauges::Gauges;
-use crate::support::load::{self, PLAIN};
+use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, Spread, count, percentile_us, spreads};
 use crate::support::process::{self, Meter};
 use crate::support::targets::{Target, Targets};
@@ -35,8 +35,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     for round in 0..usize::try_from(args.rounds(1, 5))? {
         floors.push(floor.open(RATE, Span::millis(500))?);
         let mut metrics = Metrics::new();
-        for (name, bytes) in RATES.into_iter().cycle().skip(round).take(RATES.len()) {
-            metrics.insert(name, highest_rate(bytes, duration)?);
+        for (name, data_bytes) in RATES.into_iter().cycle().skip(round).take(RATES.len()) {
+            metrics.insert(name, load::closed(&start()?, Shape { data_bytes, ..PLAIN }, duration)?["ordered_per_s"]);
         }
         let cluster = start()?;
         engine = cluster.engine();
@@ -69,14 +69,6 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
 
 fn start() -> Result<Cluster, Failure> {
     Cluster::start(SERVERS, &[("engine.waiting", "park")])
-}
-
-fn highest_rate(bytes: usize, duration: Span) -> Result<f64, Failure> {
-    let cluster = start()?;
-    let mut generator = load::generator(&cluster, PLAIN)?;
-    generator.send_data(bytes);
-    load::saturated(&cluster, &mut generator, Span::new(duration.get() / 4))?;
-    Ok(load::saturated(&cluster, &mut generator, duration)?["ordered_per_s"])
 }
 
 fn transactions(duration: Span) -> usize {

@@ -54,9 +54,7 @@ impl Runs {
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let duration = Span::millis(if args.quick { 500 } else { 2_000 });
-    // The temporary directory is often in memory.
-    let program = std::env::current_exe()?;
-    let disk = args.disk.as_deref().or(program.parent()).ok_or("name a directory with --disk")?;
+    let disk = &args.disk()?;
     let etcd = etcd::version();
     let mut floor = Floor::commit(SERVERS.into())?;
     let (mut runs, mut floors, mut before, mut engine) = (Runs::default(), Vec::new(), Vec::new(), String::new());
@@ -98,19 +96,19 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&floors)}), metrics })
 }
 
-fn scratch(parent: &Path) -> Result<tempfile::TempDir, Failure> {
+pub(super) fn scratch(parent: &Path) -> Result<tempfile::TempDir, Failure> {
     let dir = tempfile::Builder::new().prefix("journal-bench-").tempdir_in(parent);
     Ok(dir.map_err(|cause| format!("{}: {cause}", parent.display()))?)
 }
 
-fn file_system(dir: &Path) -> Value {
+pub(super) fn file_system(dir: &Path) -> Value {
     let dir = dir.display().to_string();
     let column = |name| output_of("findmnt", &["--noheadings", "--first-only", "--output", name, "--target", &dir]);
     json!({"dir": dir, "file_system": column("FSTYPE"), "device": column("SOURCE"), "options": column("OPTIONS")})
 }
 
 /// Starts servers with their journals in `dir`, and waits until those that are on are synced.
-fn start(dir: &Path, is_on: bool) -> Result<Cluster, Failure> {
+pub(super) fn start(dir: &Path, is_on: bool) -> Result<Cluster, Failure> {
     let (dir, on) = (format!("{}/{{id}}", std::path::absolute(dir)?.display()), is_on.to_string());
     let cluster = Cluster::start(SERVERS, &[("engine.waiting", "park"), ("journal.on", &on), ("journal.dir", &dir)])?;
     let gauges = Gauges::open(&cluster)?;
@@ -120,6 +118,14 @@ fn start(dir: &Path, is_on: bool) -> Result<Cluster, Failure> {
         return Err(format!("the journals were not synced in time; server 1 said: {}", cluster.said(1)).into());
     }
     Ok(cluster)
+}
+
+/// Fails if a journal has failed, since the servers then go on without it, and faster.
+pub(super) fn still_writes(cluster: &Cluster) -> Result<(), Failure> {
+    if Gauges::open(cluster)?.most("journal_state") >= FAILED {
+        return Err(format!("a journal failed; server 1 said: {}", cluster.said(1)).into());
+    }
+    Ok(())
 }
 
 /// The latency at [`RATE`], then the highest rate and what the journals wrote at it.
@@ -134,9 +140,7 @@ fn serve(cluster: &Cluster, duration: Span, engine: &mut String) -> Result<Metri
     let (since, written_before) = (clock::monotonic(), written());
     let mut metrics = load::saturated(cluster, &mut generator, duration)?;
     let (bytes, took) = (written() - written_before, clock::monotonic().since(since));
-    if gauges.most("journal_state") >= FAILED {
-        return Err(format!("a journal failed; server 1 said: {}", cluster.said(1)).into());
-    }
+    still_writes(cluster)?;
     let servers = f64::from(SERVERS);
     metrics.retain(|name, _| ["ordered_per_s", "cpu_us", "server_cpu_us", "refused", "unanswered"].contains(name));
     metrics.extend([

@@ -18,25 +18,13 @@ use serde_json::{Map, Value, json};
 
 use self::cases::{Case, Fault};
 use self::rig::{DidNotEnd, Rig};
+use crate::support::args::NetworksPart as Part;
 use crate::support::floor::Floor;
 use crate::support::metrics::{Metrics, count, spread, spreads};
 use crate::support::network_namespace::Links;
 use crate::support::targets::Targets;
 use crate::support::wan::Wan;
 use crate::support::{self, Args, Failure, Found};
-
-/// The parts that can be measured separately.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Part {
-    /// Round trips of 1 to 200 ms between the servers
-    Distance,
-    /// One server is far away, or often stopped
-    SlowServer,
-    /// A rejoin and a reader under loss
-    Loss,
-    /// A modest principal beside one with large answers
-    Cost,
-}
 
 const CASES: [(Part, &str, Case); 10] = [
     (Part::Distance, "round_trip_1ms", Case::Distance(Span::millis(1))),

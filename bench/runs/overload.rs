@@ -14,14 +14,12 @@ mod slow_server;
 mod step;
 mod sweep;
 
-use std::fs;
-
 use ordain::types::Span;
 use serde_json::{Map, Value, json};
 
 use self::samples::Samples;
 use self::sweep::Kind;
-use crate::support::curves::{self, Panel};
+use crate::support::args::OverloadPart as Part;
 use crate::support::floor::Floor;
 use crate::support::metrics::spreads;
 use crate::support::targets::Targets;
@@ -33,23 +31,6 @@ const SLOW: &str = "20us";
 /// Sessions of the closed loop. More would share more datagrams at high latency, and give a misleading capacity.
 const WINDOW: usize = 6;
 const CAPACITY: &str = "capacity";
-
-/// The parts that can be measured separately.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Part {
-    /// From half the servers' capacity to ten times their capacity
-    Sweep,
-    /// The sweep without flow control
-    Off,
-    /// A load that jumps up, and down again
-    Step,
-    /// A hundred principals
-    Principals,
-    /// One server slows down
-    SlowServer,
-    /// Against `--before`, below saturation
-    Cost,
-}
 
 /// The settings of slow servers, plus `more`.
 fn slowed<'a>(more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
@@ -68,9 +49,6 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         cost::count_instructions(args.before_stages.as_deref(), &mut samples)?;
     }
     let kinds: Vec<Kind> = [true, false].into_iter().flat_map(Kind::all).collect();
-    if let Some(path) = &args.plot {
-        fs::write(path, drawn(&kinds, &samples))?;
-    }
     let mut targets = Targets::default();
     kinds.iter().for_each(|kind| kind.judge(&samples, &mut targets));
     step::judge(&samples, &mut targets);
@@ -127,14 +105,4 @@ fn table(kinds: &[Kind], samples: &Samples) -> Value {
     ];
     let rows = kinds.iter().flat_map(|kind| kind.rows(samples));
     head.into_iter().map(str::to_owned).chain(rows).collect()
-}
-
-fn drawn(kinds: &[Kind], samples: &Samples) -> String {
-    let capacity = samples.spread(CAPACITY, "per_s").median;
-    let (goodput, latency) = kinds.iter().map(|kind| kind.curves(samples, capacity)).unzip();
-    let panels = [
-        Panel { title: "goodput, relative to capacity", is_logarithmic: false, curves: goodput },
-        Panel { title: "p99 latency of ordered requests, ms", is_logarithmic: true, curves: latency },
-    ];
-    curves::svg("offered load, relative to capacity", &panels)
 }

@@ -280,11 +280,6 @@ impl Floor {
         })
     }
 
-    /// How its datagrams are moved.
-    pub(crate) fn engine(&self) -> String {
-        self.ring.describe()
-    }
-
     fn meter(&self) -> Meter {
         Meter::start(self.nodes.iter().map(Process::pid).collect())
     }

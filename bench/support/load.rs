@@ -33,6 +33,8 @@ const OFFER: f64 = 3.0;
 pub(crate) struct Shape {
     /// Participants of a transaction.
     pub(crate) participants: usize,
+    /// Bytes of data in a transaction.
+    pub(crate) data_bytes: usize,
     /// History depth.
     pub(crate) history: u8,
     /// Requests in one datagram at most; `usize::MAX`: what fits.
@@ -50,6 +52,7 @@ pub(crate) struct Shape {
 /// The usual shape: two participants, a history of one, packed.
 pub(crate) const PLAIN: Shape = Shape {
     participants: 2,
+    data_bytes: 0,
     history: 1,
     per_datagram: usize::MAX,
     sessions: 256,
@@ -81,7 +84,9 @@ fn connect(cluster: &Addresses, shape: Shape, files: Files) -> Result<Generator,
         seed: run,
         run,
     };
-    Ok(Generator::connect_to(Instance::NONE, shape.path, plan, files, WAIT_MAX, &|| false)?)
+    let mut generator = Generator::connect_to(Instance::NONE, shape.path, plan, files, WAIT_MAX, &|| false)?;
+    generator.send_data(shape.data_bytes);
+    Ok(generator)
 }
 
 /// `rate` a second for `duration`, each request when it is due.

@@ -6,12 +6,12 @@
 //! **Invariants**: every process started ends with its owner, and with this program even if that is killed.
 //! **Limits**: one machine. **Not here**: what each benchmark measures (`runs`).
 
+pub(crate) mod args;
 pub(crate) mod calm;
 pub(crate) mod cluster;
 #[path = "../../tests/support/counted.rs"]
 mod counted;
 pub(crate) mod crowd;
-pub(crate) mod curves;
 mod duties;
 pub(crate) mod floor;
 pub(crate) mod gauges;
@@ -35,10 +35,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use clap::Parser;
 use serde_json::{Map, Value, json};
 
-use crate::runs;
+pub(crate) use self::args::Args;
 
 static ORDAIN: OnceLock<PathBuf> = OnceLock::new();
 
@@ -52,74 +51,6 @@ pub(crate) type Measure = fn(&Args) -> Result<Found, Failure>;
 
 /// Anything that ends a benchmark.
 pub(crate) type Failure = Box<dyn std::error::Error>;
-
-/// The arguments of every benchmark. The only output is a JSON object, on one line or indented.
-#[derive(Clone, Debug, Parser)]
-#[command(about = "Prints one JSON object", bin_name = "cargo bench -p ordain-bench -- NAME", no_binary_name = true)]
-pub(crate) struct Args {
-    /// One line, for programs; otherwise indented, for people
-    #[arg(long)]
-    pub(crate) json: bool,
-    /// Fewer and shorter rounds: ends within 40 s (networks: two minutes)
-    #[arg(long)]
-    pub(crate) quick: bool,
-    /// The `ordain` that is measured [default: the one linked into this program]
-    #[arg(long, value_name = "FILE")]
-    ordain: Option<PathBuf>,
-    /// Rounds of everything that is interleaved
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    pub(crate) rounds: Option<u32>,
-    /// Write the plot here (growth, overload)
-    #[arg(long, value_name = "FILE.svg")]
-    pub(crate) plot: Option<PathBuf>,
-    /// Requests a second (crash)
-    #[arg(long, value_name = "R", value_parser = clap::value_parser!(u32).range(10..=1_000_000))]
-    pub(crate) rate: Option<u32>,
-    /// Cut a server off for this long instead, and time its return as a member; needs root and nftables (crash)
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=600))]
-    pub(crate) cut: Option<u32>,
-    /// Measure these parts alone (overload) [default: all]
-    #[arg(long, value_name = "PART,..", value_enum, value_delimiter = ',')]
-    pub(crate) parts: Vec<runs::overload::Part>,
-    /// Measure these parts alone (networks) [default: all]
-    #[arg(long, value_name = "PART,..", value_enum, value_delimiter = ',')]
-    pub(crate) only: Vec<runs::networks::Part>,
-    /// Append each round's metrics to this file, to split a long run into pieces (overload)
-    #[arg(long, value_name = "FILE")]
-    pub(crate) samples: Option<PathBuf>,
-    /// An older `ordain`, which is measured in the same rounds (journal, light, networks, overload, peers, saturation)
-    #[arg(long, value_name = "FILE")]
-    pub(crate) before: Option<PathBuf>,
-    /// The program of the benchmark `stages` of an older commit, whose instructions are compared (overload, stages)
-    #[arg(long, value_name = "FILE")]
-    pub(crate) before_stages: Option<PathBuf>,
-    /// A directory on the disk that is measured (journal) [default: that of this program, under target/]
-    #[arg(long, value_name = "DIR")]
-    pub(crate) disk: Option<PathBuf>,
-    /// Records that a restarted server reads (journal)
-    #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) records: u64,
-    /// Added by cargo
-    #[arg(long, hide = true)]
-    bench: bool,
-}
-
-impl Args {
-    /// Ends the process if the arguments are wrong, or ask for help.
-    pub(crate) fn read(arguments: &[String]) -> Self {
-        Self::parse_from(arguments)
-    }
-
-    /// The number of rounds: as requested, or else the default for a quick or a full run.
-    pub(crate) fn rounds(&self, quick: u32, full: u32) -> u32 {
-        self.rounds.unwrap_or(if self.quick { quick } else { full })
-    }
-
-    /// Whether the run must end within the time that `--quick` promises.
-    pub(crate) fn is_in_haste(&self) -> bool {
-        self.quick && self.rounds.is_none()
-    }
-}
 
 /// What a benchmark found.
 pub(crate) struct Found {

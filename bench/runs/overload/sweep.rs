@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 use super::samples::Samples;
 use super::{SERVERS, slowed};
 use crate::support::cluster::Cluster;
-use crate::support::curves::Curve;
 use crate::support::gauges::{Gauges, Troubles};
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Spread, count};
@@ -169,25 +168,6 @@ impl Kind {
             )
         };
         self.loads(samples).map(row).collect()
-    }
-
-    /// This kind's curves in the plot: throughput, and the latency of ordered requests.
-    pub(super) fn curves(self, samples: &Samples, capacity: f64) -> (Curve, Curve) {
-        let curve = |name: &str, unit: f64| Curve {
-            name: self.name(),
-            colour: match self.sessions {
-                96 => 0,
-                512 => 1,
-                _ => 2,
-            },
-            ranges: Vec::new(),
-            is_dashed: !self.is_controlled,
-            points: self
-                .loads(samples)
-                .map(|load| (load, samples.spread(&self.point(load), name).median / unit))
-                .collect(),
-        };
-        (curve("ordered_per_s", capacity), curve("latency_p99_ms", 1.0))
     }
 }
 
