@@ -22,6 +22,7 @@ use ordain_wire::Features;
 use ordain_wire::auth::{ClusterKey, PrincipalKey, TAG_LEN};
 use ordain_wire::bulk::{AES_BODY_MIN as BODY_MIN, AesMac};
 use ordain_wire::envelope::{KIND_PEER_AES, PeerMac};
+use polyval::Polyval;
 use polyval::universal_hash::UniversalHash as _;
 
 const CONTEXT: &str = "ordain 2026 peer datagrams, AES-GCM-SIV";
@@ -29,41 +30,11 @@ const CLIENT_CONTEXT: &str = "ordain 2026 client datagrams, AES-GCM-SIV";
 /// How long a server gets SipHash after it did not offer this MAC. Two processes may claim to be the same server.
 const HOLD: Span = Span::secs(1);
 
-/// POLYVAL, by the fastest code for this processor.
-#[derive(Clone)]
-#[cfg_attr(target_arch = "x86_64", expect(clippy::large_enum_variant, reason = "the large one is the usual one"))]
-enum Hash {
-    #[cfg(target_arch = "x86_64")]
-    Own(super::polyval::Polyval),
-    Portable([u8; 16]),
-}
-
-impl Hash {
-    fn new(key: [u8; 16]) -> Self {
-        #[cfg(target_arch = "x86_64")]
-        if let Some(own) = super::polyval::Polyval::new(key) {
-            return Self::Own(own);
-        }
-        Self::Portable(key)
-    }
-
-    fn of(&self, blocks: &[[u8; 16]], end: &[[u8; 16]]) -> [u8; 16] {
-        match self {
-            #[cfg(target_arch = "x86_64")]
-            Self::Own(own) => own.hash(blocks, end),
-            Self::Portable(key) => {
-                let mut hash = polyval::Polyval::new(key.into());
-                [blocks, end].iter().for_each(|part| hash.update_padded(part.as_flattened()));
-                hash.finalize().into()
-            }
-        }
-    }
-}
-
 /// The key of these MACs.
 #[derive(Clone)]
 pub struct AesKey {
-    hash: Hash,
+    /// Has the powers of its key, and has hashed nothing: each MAC starts from a copy.
+    hash: Polyval,
     cipher: Aes128Enc,
 }
 
@@ -90,16 +61,21 @@ impl AesKey {
         let mut blocks = [0_u128, 1, 2, 3].map(|counter| counter.to_le_bytes().into());
         Aes128Enc::new(&key.into()).encrypt_blocks(&mut blocks);
         let halves = |first: usize| -> [u8; 16] { std::array::from_fn(|at| blocks[first + at / 8][at % 8]) };
-        Self { hash: Hash::new(halves(0)), cipher: Aes128Enc::new(&halves(2).into()) }
+        Self { hash: Polyval::new(&halves(0).into()), cipher: Aes128Enc::new(&halves(2).into()) }
     }
 }
 
 impl AesMac for AesKey {
     fn aes_tag(&self, bytes: &[u8]) -> [u8; TAG_LEN] {
-        let ((blocks, rest), mut end) = (bytes.as_chunks(), [[0; 16], (bytes.len() as u128 * 8).to_le_bytes()]);
-        end[0][..rest.len()].copy_from_slice(rest);
-        let hash = self.hash.of(blocks, &end[usize::from(rest.is_empty())..]);
-        let mut block = (u128::from_le_bytes(hash) & (u128::MAX >> 1)).to_le_bytes().into();
+        // The crate is quickest with four blocks at a time, so the odd blocks, the padding and the length go together.
+        let (groups, rest) = bytes.split_at(bytes.len() / 64 * 64);
+        let (mut end, padded) = ([0; 80], rest.len().next_multiple_of(16));
+        end[..rest.len()].copy_from_slice(rest);
+        end[padded..padded + 16].copy_from_slice(&(bytes.len() as u128 * 8).to_le_bytes());
+        let mut hash = self.hash.clone();
+        hash.update_padded(groups);
+        hash.update_padded(&end[..padded + 16]);
+        let mut block = (u128::from_le_bytes(hash.finalize().into()) & (u128::MAX >> 1)).to_le_bytes().into();
         self.cipher.encrypt_block(&mut block);
         block.into()
     }
@@ -233,5 +209,19 @@ mod tests {
         choice.note(now.plus(HOLD), b, Features::AES_TAG);
         assert_eq!(chosen(&choice), [true; 3]);
         assert_eq!(MacChoice::new(None, me, 3).offer(), Features::NOTHING);
+    }
+
+    #[test]
+    fn every_length_is_padded_as_in_the_rfc() {
+        let (key, bytes) = (AesKey::expand([7; 16]), (1..=200).collect::<Vec<u8>>());
+        for len in 0..bytes.len() {
+            let mut hash = key.hash.clone();
+            hash.update_padded(&bytes[..len]);
+            hash.update_padded(&(len as u128 * 8).to_le_bytes());
+            let mut block = hash.finalize();
+            block[15] &= 0x7f;
+            key.cipher.encrypt_block(&mut block);
+            assert_eq!(key.aes_tag(&bytes[..len]), block[..], "{len} bytes");
+        }
     }
 }

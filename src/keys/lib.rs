@@ -28,8 +28,6 @@ pub mod aes_mac;
 #[doc(hidden)]
 pub mod digest;
 pub mod keyring;
-#[cfg(all(feature = "aes-tag", target_arch = "x86_64"))]
-mod polyval;
 pub mod regular;
 
 #[cfg(all(feature = "aes-tag", not(test)))]
