@@ -18,7 +18,8 @@ use ordain_stats::read::Snapshot;
 use ordain_types::{Instance, LocalTime, majority_of};
 
 use super::config::locate;
-use super::status::journal::{is_heir, named, no_room};
+use super::status::condition::is_heir;
+use super::status::journal::{named, no_room};
 use super::status::report::Report;
 use super::status::{Absence, CHECK_THIS_HOST, ask_all, heard_by};
 use super::target::Target;
@@ -269,14 +270,14 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::journal::Journal;
+    use crate::status::fields::journal::Journal;
 
     const OWN: Instance = Instance::new(7);
 
     /// Three servers, each `older`, `down`, `lost`, `learner`, `full`, or a member with a journal in that state.
-    fn told(kinds: [&'static str; 3]) -> (Fate, String) {
+    fn fate_of(kinds: [&'static str; 3]) -> (Fate, String) {
         let server = |(id, kind): (u8, &'static str)| match kind {
-            "down" => Report::untold(id, 3, "port_closed"),
+            "down" => Report::unavailable(id, 3, "port_closed"),
             _ => Report {
                 running: Some(true),
                 frozen: Some(false),
@@ -287,7 +288,7 @@ mod tests {
                     save_lacks_bytes: (kind == "full").into(),
                     ..Journal::default()
                 }),
-                ..Report::untold(id, 3, "no_answer")
+                ..Report::unavailable(id, 3, "no_answer")
             },
         };
         let seen: Vec<Report> = (1..).zip(kinds).map(server).collect();
@@ -309,7 +310,7 @@ mod tests {
             (["off", "full", "full"], Fate::NoRoom, "too little room"),
             (["lost", "lost", "down"], Fate::NoOrder, ""),
         ] {
-            let (found, text) = told(kinds);
+            let (found, text) = fate_of(kinds);
             assert!(found == fate && text.starts_with(start), "{kinds:?}: {found:?}: {text}");
             assert_eq!(text.contains("the order ends"), fate == Fate::Ends, "{text}");
         }

@@ -9,7 +9,7 @@ use ordain_os::clock;
 use ordain_types::Span;
 
 use crate::status::Source;
-use crate::status::keys::{Keys, held_by, old_users};
+use crate::status::keys::{Keys, held_by, old_users, watched_ms};
 use crate::status::report::Report;
 use crate::target::instance;
 use crate::{Error, Status};
@@ -32,7 +32,7 @@ pub(super) fn to_end(source: &Source, new: KeyId, quiet: Span) -> Result<(), Err
             quiet_ms.div_ceil(1_000)
         )));
     }
-    let watched = (1..).zip(&servers).map(|(id, server)| (Keys::watched_ms(server), id));
+    let watched = (1..).zip(&servers).map(|(id, server)| (watched_ms(server), id));
     match watched.min() {
         Some((None, id)) => Err(Error::unreachable(format!(
             "server {id} does not say for how long it has watched for old keys; run this on its host, or go on with --force"

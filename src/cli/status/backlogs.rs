@@ -1,82 +1,12 @@
-//! Data and the registered participants' backlogs, as the fields `data` and `backlogs` of `ordain status --json`.
+//! Data and the registered participants' backlogs, in words.
 //!
 //! **Not here**: what is near a quota ([`ordain_stats::backlogs`]).
 use ordain_stats::backlogs::{Lag, lacks_memory, size};
-use ordain_stats::read::ReadBlock;
-use ordain_types::SERVERS_MAX;
-use serde::Serialize;
 
+use super::condition::is_member;
+use super::fields::backlogs::Offer;
 use super::report::Report;
-use super::table::{long, or_dash};
-use super::verdict::is_member;
-
-/// The transactions' data that a server retains.
-#[derive(Debug, Serialize)]
-#[non_exhaustive]
-pub struct Data {
-    /// Whether the order has had data or a registered participant. From then on, older releases cannot join.
-    pub in_force: bool,
-    /// The data of the retained records.
-    pub retained_bytes: u64,
-    /// The most that is retained (`ledger.retain_data`); null until data is in force.
-    pub limit_bytes: Option<u64>,
-    /// The members' settings, as far as this server knows them.
-    pub offers: Vec<Offer>,
-    /// The memory that this server waits for before it can deliver again.
-    pub memory_lacking_bytes: u64,
-}
-
-/// The limits for which a member has set memory aside.
-#[derive(Debug, Serialize)]
-#[non_exhaustive]
-pub struct Offer {
-    /// The server's id.
-    pub server: usize,
-    /// Its `ledger.retain_data`.
-    pub retain_data_bytes: u64,
-    /// Its `ledger.backlog`.
-    pub backlog_bytes: u64,
-}
-
-/// The registered participants.
-#[derive(Debug, Serialize)]
-#[non_exhaustive]
-pub struct Backlogs {
-    /// How many there are.
-    pub registered: u64,
-    /// Their quotas together.
-    pub quotas_bytes: u64,
-    /// The most that those may be (`ledger.backlog`); null until data is in force.
-    pub limit_bytes: Option<u64>,
-    /// The backlogs that have used the largest share of their quota, the fullest first.
-    pub fullest: Vec<Lag>,
-}
-
-impl Data {
-    pub(super) fn of(order: &ReadBlock) -> Option<Self> {
-        let limit_bytes = Some(order.value("data_limit_bytes")?).filter(|bytes| *bytes > 0);
-        let (in_force, retained_bytes) = (order.value("data_in_force")? == 1, order.value("data_retained_bytes")?);
-        let offer = |at| {
-            let bytes = |name| order.metric(name)?.value(at).filter(|bytes| *bytes > 0);
-            let (retain_data_bytes, backlog_bytes) = (bytes("data_offer_bytes")?, bytes("backlog_offer_bytes")?);
-            Some(Offer { server: at + 1, retain_data_bytes, backlog_bytes })
-        };
-        let offers = (0..SERVERS_MAX).filter_map(offer).collect();
-        let memory_lacking_bytes = order.value("memory_lacking_bytes").unwrap_or(0);
-        Some(Self { in_force, retained_bytes, limit_bytes, offers, memory_lacking_bytes })
-    }
-}
-
-impl Backlogs {
-    pub(super) fn of(order: &ReadBlock) -> Option<Self> {
-        Some(Self {
-            registered: order.value("registered_participants")?,
-            quotas_bytes: order.value("backlog_quotas_bytes")?,
-            limit_bytes: Some(order.value("backlog_limit_bytes")?).filter(|bytes| *bytes > 0),
-            fullest: Lag::read(|name, at| order.metric(name)?.value(at)),
-        })
-    }
-}
+use super::units::{long, or_dash};
 
 /// The member that has delivered the most.
 fn latest(servers: &[Report]) -> Option<&Report> {

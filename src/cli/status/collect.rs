@@ -9,16 +9,18 @@ use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::io::{self};
 use std::path::{Path, PathBuf};
 
+use ordain_client::cluster::Cluster;
 use ordain_client::connector::Connector;
 use ordain_os::clock;
 use ordain_server::config::Config;
 use ordain_stats::file::draft_path;
 use ordain_stats::read::{ReadError, Snapshot};
-use ordain_types::Span;
+use ordain_types::{Instance, Span};
 
 use super::background::Background;
+use super::condition::is_live;
 use super::report::{Moment, Report};
-use super::verdict::{Verdict, hearer, is_live};
+use super::verdict::{Verdict, hearer};
 use super::{keys, other_instances, remote};
 use crate::config::{load, locate};
 use crate::target::{Target, instance};
@@ -134,11 +136,9 @@ impl Source {
                 seen
             }
             Self::Cluster(config, cluster) => collect_cluster(config, cluster),
-            Self::Addresses(cluster) => ServerReports {
-                servers: super::ask_all(cluster.cluster(), None).0,
-                is_cluster: true,
-                unread: Vec::new(),
-            },
+            Self::Addresses(cluster) => {
+                ServerReports { servers: ask_all(cluster.cluster(), None).0, is_cluster: true, unread: Vec::new() }
+            }
         }
     }
 
@@ -215,7 +215,7 @@ fn collect_cluster(config: &Config, cluster: &Result<Connector, Error>) -> Serve
     let unknown: Vec<usize> = (0..local.len()).filter(|at| !local[*at].as_ref().is_ok_and(is_live)).collect();
     let denied_key = cluster.as_ref().err().filter(|error| error.status() == Status::Permission);
     let denied = denied_key.map(|_| config.key_path().display().to_string());
-    let no_key = |at: &usize| Report { denied: denied.clone(), ..Report::untold(id(*at), files.len(), "no_key") };
+    let no_key = |at: &usize| Report { denied: denied.clone(), ..Report::unavailable(id(*at), files.len(), "no_key") };
     let asked = cluster
         .as_ref()
         .map_or_else(|_| unknown.iter().map(no_key).collect(), |to| remote::all(to.cluster(), &unknown));
@@ -230,7 +230,7 @@ fn collect_cluster(config: &Config, cluster: &Result<Connector, Error>) -> Serve
         let file = &servers[at];
         let has_ended = file.running == Some(false) && file.written_ago_ms.is_some_and(|ms| ms > MOVED_MS);
         if let Some(why) = file.not_told.filter(|_| has_ended && hearer(id(at).into(), &servers).is_some()) {
-            servers[at] = if why == "no_key" { no_key(&at) } else { Report::untold(id(at), files.len(), why) };
+            servers[at] = if why == "no_key" { no_key(&at) } else { Report::unavailable(id(at), files.len(), why) };
         }
     }
     keys::name_users(&mut servers, config);
@@ -282,6 +282,13 @@ fn file_error(file: &Path, error: ReadError) -> Error {
     }
 }
 
+/// Asks every server for its status. Also returns the cluster's instance: the majority's, or else the `known` one.
+pub(crate) fn ask_all(cluster: &Cluster, known: Option<Instance>) -> (Vec<Report>, Option<Instance>) {
+    let mut servers = remote::all(cluster, &(0..cluster.servers.len()).collect::<Vec<_>>());
+    let own = other_instances::mark(&mut servers, known);
+    (servers, own)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -292,8 +299,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("stats");
         let absence = |why| {
-            let killed = Report { running: Some(false), ..Report::untold(1, 3, why) };
-            Absence::of(&combine(Report::untold(1, 3, why), Ok(killed), &file, &mut Vec::new()))
+            let killed = Report { running: Some(false), ..Report::unavailable(1, 3, why) };
+            Absence::of(&combine(Report::unavailable(1, 3, why), Ok(killed), &file, &mut Vec::new()))
         };
         assert_eq!(absence("no_answer"), Absence::Killed);
         std::fs::write(draft_path(&file), "").unwrap();

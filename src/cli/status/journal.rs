@@ -1,89 +1,16 @@
-//! The servers' journals: the field `journal` of `ordain status --json`, and what is said of it in words.
+//! The servers' journals, in words.
 //!
 //! **Invariants**: only a member judges whether a power cut would be survived. A journal in memory does not count.
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use ordain_stats::metrics::State;
 use ordain_stats::outage::{FIX_DISK, FIX_JOURNAL, SLOW_SYNC};
-use ordain_stats::read::Snapshot;
-use ordain_types::{ServerSet, majority_of};
-use serde::Serialize;
+use ordain_types::majority_of;
 
-use super::report::{Report, ms, us};
-use super::table::{long, or_dash};
-use super::verdict::{is_live, is_member, of_order};
+use super::condition::{is_heir, is_live, is_member, of_order};
+use super::fields::journal::Journal;
+use super::report::Report;
+use super::units::{long, ms, or_dash};
 
-/// The values of the gauge `journal_state`.
-const STATES: [&str; 5] = ["off", "synced", "rewriting", "stalled", "failed"];
 const OFF: &str = "off: the order survives a clean stop, but no power cut";
-
-/// A server's journal, and what it knows of the others'.
-#[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
-pub struct Journal {
-    /// `off`, `synced`, `rewriting`, `stalled` or `failed`.
-    pub state: &'static str,
-    /// Whether the order would survive a power cut of all servers; null unless this one is a running member.
-    pub survives_power_cut: Option<bool>,
-    /// The members whose journals are whole and current.
-    pub durable: Vec<u64>,
-    /// The members that cannot vote now because of their disks.
-    pub no_vote: Vec<u64>,
-    /// How much waits for the disk.
-    pub unsynced_bytes: u64,
-    /// How long the oldest of it has waited.
-    pub unsynced_ms: f64,
-    /// What a sync took, in the last second that had one; empty before the first.
-    pub sync_us: BTreeMap<String, f64>,
-    /// Whether it has read its state from disk at its start, and is not a member again yet.
-    pub heir: bool,
-    /// The last order number that it read from disk at its start.
-    pub recovered: Option<u64>,
-    /// How long a bare majority has waited for one more server; null if it does not wait.
-    pub one_more_wait_ms: Option<f64>,
-    /// `journal.patience`; null: never.
-    pub patience_ms: Option<f64>,
-    /// Whether it is on a file system in memory, which a power cut empties.
-    pub in_memory: bool,
-    /// With the journal off: about how much more free space it takes to save the state at a stop.
-    pub save_lacks_bytes: u64,
-}
-
-impl Journal {
-    /// `None` for a server of a version without a journal.
-    pub(super) fn of(read: &Snapshot, runs: bool) -> Option<Self> {
-        let order = read.block("order")?;
-        let ids = |name| {
-            let set = ServerSet::from_bits(order.value(name)?.try_into().ok()?);
-            Some(set.into_iter().map(|id| id.id().into()).collect())
-        };
-        let positive = |name| order.value(name).filter(|value| *value > 0);
-        let syncs = read.block("house").and_then(|house| house.metric("recent_journal_sync_ns"));
-        let syncs = syncs.into_iter().flat_map(|syncs| syncs.values()).filter(|(_, ns)| *ns > 0);
-        let heir = order.value("heir")? == 1;
-        let can_judge = runs && !heir && order.value("state").is_some_and(State::takes_part);
-        Some(Self {
-            state: STATES.get(usize::try_from(order.value("journal_state")?).ok()?).unwrap_or(&"unknown"),
-            survives_power_cut: can_judge.then_some(order.value("survives_power_cut")? == 1),
-            durable: ids("journal_durable")?,
-            no_vote: ids("journal_no_vote")?,
-            unsynced_bytes: order.value("journal_unsynced_bytes")?,
-            unsynced_ms: Duration::from_nanos(order.value("journal_unsynced_ns")?).as_secs_f64() * 1e3,
-            sync_us: syncs.map(|(point, ns)| (point.to_owned(), us(ns))).collect(),
-            heir,
-            recovered: positive("journal_recovered"),
-            one_more_wait_ms: positive("one_more_wait_ns").map(ms),
-            patience_ms: order.value("journal_patience_ns").filter(|ns| *ns != u64::MAX).map(ms),
-            in_memory: positive("journal_in_memory").is_some(),
-            save_lacks_bytes: read.block("house").and_then(|house| house.value("save_lacks_bytes")).unwrap_or(0),
-        })
-    }
-
-    fn sync(&self, point: &str) -> String {
-        or_dash(self.sync_us.get(point).map(|us| format!("{us:.0}")))
-    }
-}
 
 /// The journal of a server that runs.
 fn of_live(server: &Report) -> Option<&Journal> {
@@ -92,10 +19,6 @@ fn of_live(server: &Report) -> Option<&Journal> {
 
 pub(super) fn is_on(server: &Report) -> bool {
     of_live(server).is_some_and(|journal| journal.state != "off")
-}
-
-pub(crate) fn is_heir(server: &Report) -> bool {
-    of_live(server).is_some_and(|journal| journal.heir) && server.state != Some("lost")
 }
 
 /// Whether a server runs, and knows of the instance only what its instance file says.
@@ -294,7 +217,7 @@ mod tests {
     use ordain_stats::digest::{Digest, ROWS, unpack};
     use ordain_stats::file::Owner;
     use ordain_stats::metrics::{Order, Supervisor};
-    use ordain_stats::read::ReadBlock;
+    use ordain_stats::read::{ReadBlock, Snapshot};
 
     use super::*;
     use crate::status::report::Moment;

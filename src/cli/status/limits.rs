@@ -1,31 +1,10 @@
-//! How near a server is to the limits beyond which requests are refused, as the field `limits` of
-//! `ordain status --json`.
+//! How near a server is to the limits beyond which requests are refused, in words.
 //!
 //! **Not here**: which limits these are, and what is near ([`ordain_stats::warnings`]).
-use std::collections::BTreeMap;
-
 use ordain_stats::warnings::{LIMITS, Limit};
-use serde::Serialize;
 
+use super::condition::is_live;
 use super::report::Report;
-use super::verdict::is_live;
-
-/// How much of something is in use.
-#[derive(Clone, Copy, Debug, Serialize)]
-#[non_exhaustive]
-pub struct Usage {
-    /// What is in use now.
-    pub used: u64,
-    /// The most that may be.
-    pub limit: u64,
-}
-
-impl Usage {
-    pub(super) fn all(gauge: impl Fn(&str) -> Option<u64>) -> BTreeMap<&'static str, Self> {
-        let one = |of: &Limit| of.read(&gauge).map(|(used, limit)| (of.name, Self { used, limit }));
-        LIMITS.iter().filter_map(one).collect()
-    }
-}
 
 /// A server's lines in its page.
 pub(super) fn lines(server: &Report) -> impl Iterator<Item = String> {

@@ -7,38 +7,37 @@
 //! | step | files |
 //! |---|---|
 //! | collect | `collect`, from stats files (`background`) or over the network (`remote`); `other_instances` |
-//! | compute the fields | [`report`], [`flow`], [`journal`], [`keys`], [`limits`], [`retention`], [`slow`], `metrics` |
-//! | | [`backlogs`] |
+//! | compute the fields | [`report`], [`fields`], `units` |
+//! | say what they mean | `condition`, `backlogs`, `journal`, [`keys`], `limits` |
 //! | judge the cluster's health | [`verdict`] |
 //! | print | `summary` for the cluster, `table` for one server |
 use std::process::ExitCode;
 
-use ordain_client::cluster::Cluster;
 use ordain_os::clock;
-use ordain_types::{Instance, Span};
+use ordain_types::Span;
 use serde_json::json;
 
 use super::{Error, Status, out};
 
 mod background;
-pub mod backlogs;
+pub(super) mod backlogs;
 mod collect;
-pub mod flow;
-pub mod journal;
+pub(super) mod condition;
+pub mod fields;
+pub(super) mod journal;
 pub mod keys;
-pub mod limits;
-mod metrics;
+mod limits;
 mod other_instances;
 mod remote;
 pub mod report;
-pub mod retention;
-pub mod slow;
 pub(super) mod summary;
 mod table;
+mod units;
 pub mod verdict;
 
-pub(super) use collect::{Files, ServerReports, Source};
-pub(super) use table::{long, micros, or_dash};
+pub(super) use collect::{Files, ServerReports, Source, ask_all};
+pub use fields::flow;
+pub(super) use units::{long, micros, or_dash};
 pub(super) use verdict::{Absence, CHECK_THIS_HOST, heard_by};
 
 use self::report::Report;
@@ -214,13 +213,6 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     unread.iter().for_each(|error| out::note(format_args!("ordain: {error}")));
     let is_denied = seen.is_cluster && Verdict::of(&seen.servers).status == Status::Permission;
     last.map_or(Ok(if is_denied { Status::Permission.into() } else { ExitCode::SUCCESS }), Err)
-}
-
-/// Asks every server for its status. Also returns the cluster's instance: the majority's, or else the `known` one.
-pub(super) fn ask_all(cluster: &Cluster, known: Option<Instance>) -> (Vec<Report>, Option<Instance>) {
-    let mut servers = remote::all(cluster, &(0..cluster.servers.len()).collect::<Vec<_>>());
-    let own = other_instances::mark(&mut servers, known);
-    (servers, own)
 }
 
 /// Formats the status as text: a cluster overview, and a page for each server with `details` or if files were named.

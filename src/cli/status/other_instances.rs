@@ -6,8 +6,8 @@
 use ordain_client::instance_quorum::InstanceVotes;
 use ordain_types::{Instance, ServerId};
 
+use super::condition::{is_live, is_member};
 use super::report::Report;
-use super::verdict::{is_live, is_member};
 use crate::target::instance;
 
 /// The instance that a live server belongs to, which may be [`Instance::NONE`].
@@ -31,7 +31,7 @@ pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<In
         let is_disputed = votes.other_instances(named).next().is_some() || (is_outvoted && is_member(server));
         let state = server.state.filter(|state| *state == "lost");
         if own.is_some() || (is_disputed && state.is_none()) {
-            let empty = Report::untold(id.id(), servers.len(), "stranger");
+            let empty = Report::unavailable(id.id(), servers.len(), "stranger");
             servers[id.index()] = Report { stranger: Some(named.to_string()), state, ..empty };
         }
     }
@@ -46,7 +46,7 @@ mod tests {
     /// Which servers are foreign, of live ones in these states and instances; 0 is none, and `None` a silent server.
     fn foreign(all: [Option<(&'static str, u64)>; 3], known: Option<u64>) -> (Vec<u64>, String) {
         let report = |(id, server): (u8, Option<(&'static str, u64)>)| {
-            let silent = Report::untold(id, 3, "no_answer");
+            let silent = Report::unavailable(id, 3, "no_answer");
             let Some((state, instance)) = server else { return silent };
             let instance = (instance != 0).then(|| Instance::new(instance).to_string());
             Report { running: Some(true), frozen: Some(false), not_told: None, state: Some(state), instance, ..silent }

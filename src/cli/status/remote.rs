@@ -45,7 +45,7 @@ pub(super) fn all(cluster: &Cluster, indexes: &[usize]) -> Vec<Report> {
         let asked: Vec<_> = indexes.iter().map(ask).collect();
         let replies = asked.into_iter().map(|asked| asked.join().unwrap_or(Err("no_answer")));
         let unavailable =
-            |index: usize, why| Report::untold(u8::try_from(index + 1).unwrap_or(0), cluster.servers.len(), why);
+            |index: usize, why| Report::unavailable(u8::try_from(index + 1).unwrap_or(0), cluster.servers.len(), why);
         replies.zip(indexes).map(|(reply, index)| reply.unwrap_or_else(|why| unavailable(*index, why))).collect()
     })
 }

@@ -3,10 +3,10 @@
 //! **Limits**: 80 columns. **Not here**: everything about one server (`table`).
 use std::fmt::Display;
 
-use super::journal::is_heir;
+use super::condition::{is_heir, is_live};
 use super::report::Report;
-use super::table::or_dash;
-use super::verdict::{Absence, Verdict, is_live};
+use super::units::or_dash;
+use super::verdict::{Absence, Verdict};
 
 /// The headings of the columns of [`row`].
 pub(crate) const HEADINGS: [&str; 9] =

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use ordain_server::config::as_written;
 
 use super::report::{Latency, Report, STAGES};
+use super::units::{long, micros, or_dash};
 use super::verdict::Absence;
 use super::{backlogs, journal, limits};
 
@@ -31,27 +32,6 @@ impl Page {
     fn line(&mut self, text: impl std::fmt::Display) {
         let written = writeln!(self.0, "{text}");
         debug_assert!(written.is_ok(), "writing to a String cannot fail");
-    }
-}
-
-pub(crate) fn or_dash<T: std::fmt::Display>(value: Option<T>) -> String {
-    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
-}
-
-pub(crate) fn micros(ns: u64) -> String {
-    format!("{}.{}", ns / 1_000, ns % 1_000 / 100)
-}
-
-/// A length of time, short.
-pub(crate) fn long(ms: f64) -> String {
-    if ms < 1e4 {
-        format!("{ms:.0} ms")
-    } else if ms < 6e5 {
-        format!("{:.1} s", ms / 1e3)
-    } else if ms < 864e5 {
-        format!("{:.1} h", ms / 36e5)
-    } else {
-        format!("{:.1} days", ms / 864e5)
     }
 }
 

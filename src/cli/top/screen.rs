@@ -14,8 +14,9 @@ use super::narrow::{narrowed, wrapped};
 use super::panes::PANES;
 use crate::Status;
 use crate::status::ServerReports;
+use crate::status::condition::is_live;
 use crate::status::summary::{HEADINGS, WIDTHS, row};
-use crate::status::verdict::{Verdict, is_live};
+use crate::status::verdict::Verdict;
 
 const HEADING: Style = Style::new().add_modifier(Modifier::BOLD);
 const CHOSEN: Style = Style::new().add_modifier(Modifier::REVERSED);

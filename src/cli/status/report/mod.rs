@@ -19,14 +19,15 @@ use ordain_types::{Instance, majority_of};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::backlogs::{Backlogs, Data};
-use super::flow::Flow;
-use super::journal::Journal;
-use super::keys::Keys;
-use super::limits::Usage;
-use super::metrics::metrics;
-use super::retention::Retention;
-use super::slow::SlowServer;
+use super::fields::backlogs::{Backlogs, Data};
+use super::fields::flow::Flow;
+use super::fields::journal::Journal;
+use super::fields::keys::Keys;
+use super::fields::limits::Usage;
+use super::fields::metrics::metrics;
+use super::fields::retention::Retention;
+use super::fields::slow::SlowServer;
+use super::units::{ms, us};
 
 mod view;
 
@@ -426,16 +427,6 @@ pub struct ErrorReport {
     pub text: String,
 }
 
-/// Nanoseconds as microseconds.
-#[expect(clippy::cast_precision_loss, reason = "times of a process are far below 2^53 ns")]
-pub(super) fn us(ns: u64) -> f64 {
-    ns as f64 / 1e3
-}
-
-pub(super) fn ms(ns: u64) -> f64 {
-    us(ns / 1_000)
-}
-
 impl Latency {
     fn of(times: &Distribution) -> Option<Self> {
         let at = |share: f64| times.quantile(share).map(us);
@@ -478,7 +469,7 @@ impl Report {
 
     /// An empty report for server `id` of `servers`, whose status is unavailable.
     #[must_use]
-    pub fn untold(id: u8, servers: usize, why: &'static str) -> Self {
+    pub fn unavailable(id: u8, servers: usize, why: &'static str) -> Self {
         let labels = [("id".to_owned(), json!(id)), ("servers".to_owned(), json!(servers))];
         let read = Snapshot { labels: Map::from_iter(labels), ..Snapshot::default() };
         let report = Self::of(&View { read: &read, now: Moment { wall_ns: 0, local_ns: 0 }, is_reply: true });

@@ -9,9 +9,8 @@ use ordain_stats::process::{Life, booted_ns};
 use ordain_stats::read::Snapshot;
 use serde_json::Value;
 
-use super::{
-    Clock, Delay, HEARD_WITHIN_MS, Latency, Moment, Peer, Queue, RecentDelay, STAGES, Setting, Stream, ms, us,
-};
+use super::{Clock, Delay, HEARD_WITHIN_MS, Latency, Moment, Peer, Queue, RecentDelay, STAGES, Setting, Stream};
+use crate::status::units::{ms, us};
 
 /// Older metrics are out of date.
 const FRESH_MS: f64 = 1_000.0;

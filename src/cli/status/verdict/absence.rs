@@ -3,7 +3,7 @@
 //! **Not here**: what follows for the cluster ([`super`]).
 use std::collections::BTreeSet;
 
-use super::is_live;
+use crate::status::condition::is_live;
 use crate::status::report::Report;
 use crate::target::instance;
 

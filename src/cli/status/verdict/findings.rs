@@ -1,7 +1,7 @@
 //! What servers have found in place of their state ([`Finding`]), in words.
 use ordain_stats::findings::Finding;
 
-use super::{is_live, is_member, of_order};
+use crate::status::condition::{is_live, is_member, of_order};
 use crate::status::journal::named;
 use crate::status::report::Report;
 

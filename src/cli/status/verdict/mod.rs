@@ -11,14 +11,15 @@
 use ordain_stats::outage::Outage;
 use ordain_types::majority_of;
 
-use super::journal::{self, is_heir, lost_vote};
+use super::condition::{is_copying, is_heir, is_live, is_member, is_older, of_order, outage_of, slowness};
+use super::journal::{self, lost_vote};
 use super::report::{Peer, Report};
-use super::slow::SlowServer;
 use super::{backlogs, limits};
 use crate::Status;
 
 mod absence;
 mod findings;
+mod keys;
 mod outage;
 #[cfg(test)]
 mod tests;
@@ -43,7 +44,12 @@ impl Verdict {
     /// Judges the reports of all servers of a cluster, given in the order of their ids.
     #[must_use]
     pub fn of(servers: &[Report]) -> Self {
-        super::keys::amend(Self::apart_from_keys(servers), servers)
+        let Self { status, line } = Self::apart_from_keys(servers);
+        match (keys::judge(servers), status) {
+            (Ok(None), _) => Self { status, line },
+            (Err(fault), Status::Done) => Self { status: Status::No, line: format!("orders, but {fault}") },
+            (Ok(Some(words)) | Err(words), _) => Self { status, line: format!("{line}; {words}") },
+        }
     }
 
     fn apart_from_keys(servers: &[Report]) -> Self {
@@ -104,7 +110,7 @@ impl Verdict {
                 line: format!("orders; server {id} is the only one: keep it running"),
             };
         }
-        let slow = |server: &Report| SlowServer::among(server.id?, servers);
+        let slow = |server: &Report| slowness(server.id?, servers);
         if let Some(careful) = trouble::careful(servers) {
             let line = format!(
                 "orders, but no server may be stopped now: server {careful} does not find all others up to date; wait a moment, \
@@ -119,32 +125,6 @@ impl Verdict {
     }
 }
 
-/// Whether a server is running and not frozen.
-pub(crate) fn is_live(server: &Report) -> bool {
-    server.running == Some(true) && server.frozen == Some(false)
-}
-
-pub(super) fn is_member(server: &Report) -> bool {
-    is_live(server) && matches!(server.state, Some("member" | "fenced")) && !is_heir(server)
-}
-
-/// Why a member says that it orders nothing. Older releases say only whether they are ready.
-fn outage_of(server: &Report) -> Option<Outage> {
-    let unready = (of_order(server, "unready") == Some(1)).then_some(Outage::Unready);
-    of_order(server, "outage").and_then(Outage::from_number).or(unready).filter(|_| is_member(server))
-}
-
-/// Whether a server copies the order from another, after a start or because it is far behind.
-fn is_copying(server: &Report) -> bool {
-    let is_behind = of_order(server, "catching_up") == Some(1) || outage_of(server) == Some(Outage::CatchingUp);
-    is_live(server) && (server.state == Some("learner") || is_behind)
-}
-
-/// Whether the server replies, but is too old a version to report its status.
-fn is_older(server: &Report) -> bool {
-    server.not_told == Some("older_version")
-}
-
 /// Describes a path that drops large datagrams, if there is one. It costs processor time, but holds nothing up.
 fn narrow_path(servers: &[Report]) -> Option<String> {
     let narrow = |peer: &&Peer| peer.path_narrow == Some(true);
@@ -153,9 +133,4 @@ fn narrow_path(servers: &[Report]) -> Option<String> {
     Some(format!(
         "; the path from server {from} to server {id} carries {bytes} bytes, less than wire.payload: see its log"
     ))
-}
-
-/// A metric of the role `order`.
-pub(super) fn of_order(server: &Report, name: &str) -> Option<u64> {
-    server.metrics.get("order")?.get(name)?.as_u64()
 }

@@ -6,7 +6,8 @@
 use ordain_stats::outage::Outage;
 use ordain_types::{ServerId, ServerSet, majority_of};
 
-use super::{Absence, is_copying, is_live, is_older, of_order, outage_of};
+use super::absence::Absence;
+use crate::status::condition::{is_copying, is_live, is_older, of_order, outage_of};
 use crate::status::journal::{bad_disks, heirs};
 use crate::status::report::Report;
 

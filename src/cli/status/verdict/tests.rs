@@ -3,11 +3,12 @@ use ordain_stats::outage::{FIX_DISK, FIX_JOURNAL};
 use ordain_types::ServerSet;
 
 use super::*;
-use crate::status::journal::Journal;
-use crate::status::retention::Retention;
+use crate::status::fields::journal::Journal;
+use crate::status::fields::retention::Retention;
+use crate::status::fields::slow::SlowServer;
 
 fn up(id: u8, state: &'static str) -> Report {
-    let untold = Report::untold(id, 3, "no_answer");
+    let unavailable = Report::unavailable(id, 3, "no_answer");
     let (heard, one_way_fault) = (Some(3.0), Some(false));
     let peer = |id| Peer {
         id,
@@ -28,7 +29,7 @@ fn up(id: u8, state: &'static str) -> Report {
         safe_to_stop: Some(true),
         not_told: None,
         peers,
-        ..untold
+        ..unavailable
     }
 }
 
@@ -115,7 +116,7 @@ fn a_first_start_names_the_servers_that_do_not_run_yet() {
         let order = serde_json::json!({ "awaited": awaited, "remembered": remembered });
         Report { metrics: [("order".to_owned(), order)].into_iter().collect(), ..up(id, "no_quorum") }
     };
-    let down = |id| Report::untold(id, 3, "port_closed");
+    let down = |id| Report::unavailable(id, 3, "port_closed");
     let (status, line) = said(&[starting(1, 0b110, 0), down(2), down(3)]);
     assert!(status == Status::Unreachable && line.contains("start server 2 and server 3, too"), "{line}");
     let (_, line) = said(&[starting(1, 0b100, 0), starting(2, 0b100, 0), down(3)]);
@@ -127,15 +128,15 @@ fn a_first_start_names_the_servers_that_do_not_run_yet() {
 /// A user with the wrong key sees this, because servers do not reply.
 #[test]
 fn nobody_is_called_dead_where_all_are_silent() {
-    let (status, line) = said(&[1, 2, 3].map(|id| Report::untold(id, 3, "no_answer")));
+    let (status, line) = said(&[1, 2, 3].map(|id| Report::unavailable(id, 3, "no_answer")));
     assert!(status == Status::Unreachable && line.contains("not known") && line.contains("cluster key"), "{line}");
-    let (_, line) = said(&[1, 2, 3].map(|id| Report::untold(id, 3, "port_closed")));
+    let (_, line) = said(&[1, 2, 3].map(|id| Report::unavailable(id, 3, "port_closed")));
     assert!(line.contains("does not order") && !line.contains("cluster key"), "{line}");
 }
 
 #[test]
 fn a_server_that_others_hear_is_not_called_dead() {
-    let silent = Report::untold(3, 3, "no_answer");
+    let silent = Report::unavailable(3, 3, "no_answer");
     let (status, line) = said(&[up(1, "member"), up(2, "member"), silent]);
     assert!(status == Status::No && line.contains("does not answer here, though server 1 hears it"), "{line}");
     let (moved, firewall) = (line.find("is an old one"), line.find("firewall"));
@@ -149,13 +150,13 @@ fn an_older_cluster_that_is_down_as_a_whole_needs_a_new_instance_first() {
     let (begun, started) = (line.find("`ordain new-instance`"), line.find("then start them"));
     assert!(begun.is_some() && begun < started, "{line}");
     let (_, line) =
-        said(&[up(1, "no_quorum"), Report::untold(2, 3, "port_closed"), Report::untold(3, 3, "port_closed")]);
+        said(&[up(1, "no_quorum"), Report::unavailable(2, 3, "port_closed"), Report::unavailable(3, 3, "port_closed")]);
     assert!(line.contains("start those that do not run") && line.contains("too few remember"), "{line}");
 }
 
 #[test]
 fn older_servers_are_distinguished_from_dead_ones() {
-    let older = |id| Report::untold(id, 3, "older_version");
+    let older = |id| Report::unavailable(id, 3, "older_version");
     let (status, line) = said(&[up(1, "member"), older(2), older(3)]);
     assert!(status == Status::Done && line.contains("may be stopped; upgrade"), "{line}");
     let (status, line) = said(&[Report { safe_to_stop: Some(false), ..up(1, "member") }, older(2), older(3)]);
@@ -181,9 +182,9 @@ fn nothing_is_to_be_stopped_or_given_up_without_evidence() {
         |id| stale(id, "no_answer"),
         |id| stale(id, "no_key"),
         |id| ended(id, "no_answer"),
-        |id| Report::untold(id, 3, "no_key"),
-        |id| Report::untold(id, 3, "no_answer"),
-        |id| Report::untold(id, 3, "port_closed"),
+        |id| Report::unavailable(id, 3, "no_key"),
+        |id| Report::unavailable(id, 3, "no_answer"),
+        |id| Report::unavailable(id, 3, "port_closed"),
     ];
     let sure: [fn(u8) -> Report; 2] = [|id| up(id, "lost"), |id| ended(id, "port_closed")];
     for (first, second) in kinds.iter().chain(&sure).flat_map(|first| kinds.map(|second| (first, second))) {
@@ -200,7 +201,7 @@ fn nothing_is_to_be_stopped_or_given_up_without_evidence() {
 #[test]
 fn a_majority_that_is_not_seen_may_well_order() {
     for why in ["no_answer", "no_key"] {
-        for others in [stale as fn(u8, _) -> Report, |id, why| Report::untold(id, 3, why)] {
+        for others in [stale as fn(u8, _) -> Report, |id, why| Report::unavailable(id, 3, why)] {
             let verdict = Verdict::of(&[up(1, "no_quorum"), others(2, why), others(3, why)]);
             assert_eq!((verdict.status, verdict.orders()), (Status::Unreachable, None), "{}", verdict.line);
         }
@@ -211,7 +212,7 @@ fn a_majority_that_is_not_seen_may_well_order() {
 
 #[test]
 fn a_missing_permission_is_named_and_has_its_own_status() {
-    let barred = |id| Report { denied: Some("k.key".to_owned()), ..Report::untold(id, 3, "no_key") };
+    let barred = |id| Report { denied: Some("k.key".to_owned()), ..Report::unavailable(id, 3, "no_key") };
     for (first, orders) in [(barred(1), None), (up(1, "member"), Some(true))] {
         let verdict = Verdict::of(&[first, barred(2), barred(3)]);
         assert_eq!((verdict.status, verdict.orders()), (Status::Permission, orders));
@@ -345,7 +346,7 @@ fn a_journal_that_is_not_begun_yet_is_no_fault_of_the_disk() {
 
 #[test]
 fn heirs_say_whom_they_wait_for_and_how_long() {
-    let down = |id| Report::untold(id, 3, "port_closed");
+    let down = |id| Report::unavailable(id, 3, "port_closed");
     let limit = Some(30_000.0);
     for (servers, words) in [
         (
@@ -362,7 +363,7 @@ fn heirs_say_whom_they_wait_for_and_how_long() {
         ),
         ((1..=3).map(|id| heir(id, None, limit)).collect(), "by servers 1, 2, 3, and waits for the others"),
         (
-            vec![heir(1, None, limit), Report::untold(2, 3, "no_answer"), Report::untold(3, 3, "no_answer")],
+            vec![heir(1, None, limit), Report::unavailable(2, 3, "no_answer"), Report::unavailable(3, 3, "no_answer")],
             "servers 2, 3;",
         ),
     ] {

@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use ordain_stats::warnings::DISK_STALL;
 
-use super::absence::foreign;
-use super::{Absence, CHECK_THIS_HOST, heard_by, is_copying, is_live, is_older};
-use crate::status::journal::{bad_disks, is_heir, is_on, lost_vote, named};
+use super::absence::{Absence, CHECK_THIS_HOST, foreign, heard_by};
+use crate::status::condition::{is_copying, is_heir, is_live, is_older, slowness};
+use crate::status::journal::{bad_disks, is_on, lost_vote, named};
 use crate::status::report::Report;
-use crate::status::slow::SlowServer;
 
 /// A server that works for this many milliseconds of a second lacks processor time, if it is also behind.
 const BUSY_MS: u64 = 500;
@@ -24,7 +23,7 @@ pub(super) fn all(servers: &[Report]) -> Vec<String> {
 
 /// A server that does not find it safe to stop any one. What a slow server knows of the others is out of date.
 pub(super) fn careful(servers: &[Report]) -> Option<u64> {
-    let is_aside = |id| SlowServer::among(id, servers).is_some_and(|slow| slow.set_aside);
+    let is_aside = |id| slowness(id, servers).is_some_and(|slow| slow.set_aside);
     let careful = servers.iter().filter(|server| !is_older(server) && server.safe_to_stop != Some(true));
     careful.filter_map(|server| server.id).find(|id| !is_aside(*id))
 }
@@ -78,8 +77,7 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
         ));
     }
     let weak = of_weak(id, server, all);
-    if let Some(slow) = SlowServer::among(id, all).filter(|slow| slow.is_behind() && (slow.is_host() || weak.is_none()))
-    {
+    if let Some(slow) = slowness(id, all).filter(|slow| slow.is_behind() && (slow.is_host() || weak.is_none())) {
         return Some(slow.words());
     }
     match server.state {

@@ -22,7 +22,7 @@ pub struct Flow {
 }
 
 impl Flow {
-    pub(super) fn of(order: &ReadBlock) -> Option<Self> {
+    pub(crate) fn of(order: &ReadBlock) -> Option<Self> {
         Some(Self {
             // All ones means that flow control is off.
             window: order.value("flow_window").filter(|window| *window != u64::MAX)?,

@@ -18,11 +18,11 @@ pub struct Retention {
     pub retries_checked: bool,
     /// The settings that limit it.
     #[serde(skip)]
-    pub(super) settings: &'static str,
+    pub(crate) settings: &'static str,
 }
 
 impl Retention {
-    pub(super) fn of(order: &ReadBlock) -> Option<Self> {
+    pub(crate) fn of(order: &ReadBlock) -> Option<Self> {
         let seconds = |name| order.value(name).filter(|ns| *ns > 0).map(|ns| Duration::from_nanos(ns).as_secs_f64());
         let retries_checked = order.value("retries_checked")? == 1;
         let settings = retention_settings(|name| order.value(name));
@@ -30,13 +30,13 @@ impl Retention {
     }
 
     /// The warning, if a retry has little time.
-    pub(super) fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         let seconds = self.records_s.filter(|s| *s < Duration::from_nanos(RETENTION_NEAR.get()).as_secs_f64())?;
         Some(format!("retention covers only {seconds:.1} s: raise {}", self.settings))
     }
 
     /// Its line in a server's page.
-    pub(super) fn words(&self) -> String {
+    pub(crate) fn words(&self) -> String {
         let covers =
             |seconds: Option<f64>| seconds.map_or_else(|| "the whole order".to_owned(), |s| format!("{s:.1} s"));
         let checked = if self.retries_checked { "are refused" } else { "are not checked" };

@@ -6,23 +6,15 @@
 //! **Not here**: how two digests are compared ([`ordain_keys::digest`]).
 use ordain_keys::digest::RingDigest;
 
-use super::{Keys, held_by};
-use crate::Status;
+use crate::status::keys::{Keys, held_by};
 use crate::status::report::Report;
-use crate::status::verdict::Verdict;
 
 /// How long a server may go without the keys or revocations that another has.
 const ROLLOUT_MAX_MS: u64 = 3_600_000;
 
-/// Adds what is to say about keys to a verdict.
-pub(crate) fn amend(verdict: Verdict, servers: &[Report]) -> Verdict {
-    let held: Vec<(u64, &Keys)> = servers.iter().filter_map(|server| server.id.zip(held_by(server))).collect();
-    let Verdict { status, line } = verdict;
-    match (compare(&held), status) {
-        (Ok(None), _) => Verdict { status, line },
-        (Err(fault), Status::Done) => Verdict { status: Status::No, line: format!("orders, but {fault}") },
-        (Ok(Some(words)) | Err(words), _) => Verdict { status, line: format!("{line}; {words}") },
-    }
+/// What is to say about the keys of the servers that run. An error is a fault.
+pub(super) fn judge(servers: &[Report]) -> Result<Option<String>, String> {
+    compare(&servers.iter().filter_map(|server| server.id.zip(held_by(server))).collect::<Vec<_>>())
 }
 
 /// Describes the rollout that is in progress, or the fault.

@@ -5,8 +5,7 @@ use ordain_types::SERVERS_MAX;
 use ordain_wire::ping::Slow;
 use serde::Serialize;
 
-use super::report::{Report, us};
-use super::verdict::is_live;
+use crate::status::units::us;
 
 /// A server that is set aside, or cannot keep up.
 #[derive(Debug, Serialize)]
@@ -27,7 +26,7 @@ pub struct SlowServer {
 }
 
 impl SlowServer {
-    pub(super) fn all(order: &ReadBlock) -> Vec<Self> {
+    pub(crate) fn all(order: &ReadBlock) -> Vec<Self> {
         let one = |(at, id)| {
             let value = |name| order.metric(name)?.value(at).filter(|value| *value > 0);
             let (aside, given_up) =
@@ -38,28 +37,27 @@ impl SlowServer {
         (0..SERVERS_MAX).zip(1..).filter_map(one).collect()
     }
 
-    pub(super) fn new(id: u64, set_aside: bool, facts: (Slow, Option<GivenUp>), response_us: Option<f64>) -> Self {
+    pub(crate) fn new(id: u64, set_aside: bool, facts: (Slow, Option<GivenUp>), response_us: Option<f64>) -> Self {
         Self { id, set_aside, cause: facts.0.name(), response_us, given_up: facts.1.map(GivenUp::name), facts }
     }
 
-    /// The worst that a live peer says of this server.
-    pub(super) fn among(id: u64, servers: &[Report]) -> Option<&Self> {
-        let peers = servers.iter().filter(|peer| is_live(peer) && peer.id != Some(id));
-        peers.flat_map(|peer| &peer.slow).filter(|slow| slow.id == id).max_by_key(|slow| (slow.facts.1, slow.is_host()))
+    /// Orders what peers say of one server: the worst is the greatest.
+    pub(crate) fn severity(&self) -> impl Ord + use<> {
+        (self.facts.1, self.is_host())
     }
 
     /// Whether its host is the cause. That takes evidence, whereas the network is blamed where there is none.
-    pub(super) fn is_host(&self) -> bool {
+    pub(crate) fn is_host(&self) -> bool {
         self.facts.0 == Slow::Host
     }
 
     /// Whether a crash of another server would make the order wait for this one.
-    pub(super) fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.facts.1 == Some(GivenUp::SpareVote)
     }
 
     /// Names the server, the cause, and what follows.
-    pub(super) fn words(&self) -> String {
+    pub(crate) fn words(&self) -> String {
         let (id, (cause, given_up)) = (self.id, self.facts);
         let state = if self.set_aside { "is set aside" } else { "is slow" };
         let response = self.response_us.map_or_else(String::new, |us| format!(" (it responds in {:.1} ms)", us / 1e3));

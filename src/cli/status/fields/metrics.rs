@@ -1,7 +1,7 @@
 //! Every metric that a server publishes, as `ordain status --json` prints them.
 //!
 //! **Invariants**: what is not known is null, never an invented number. **Not here**: the fields with a meaning of
-//! their own ([`super::report`]).
+//! their own ([`crate::status::report`]).
 use ordain_stats::cells::Kind;
 use ordain_stats::read::{ReadBlock, Snapshot};
 use serde_json::{Map, Value, json};
@@ -19,7 +19,7 @@ fn number(name: &str, value: Option<u64>) -> Value {
 }
 
 /// Everything in a file: `{"order": {..}, "core.order": {..}}`.
-pub(super) fn metrics(read: &Snapshot) -> Map<String, Value> {
+pub(crate) fn metrics(read: &Snapshot) -> Map<String, Value> {
     let of_block = |block: &ReadBlock| {
         let metrics = block.metrics.iter().map(|metric| {
             let names = &metric.entry.elements;

@@ -1,119 +1,36 @@
-//! The keys that servers hold, and who still uses an old one: the field `keys` of `ordain status --json`, and its text.
-//! `compare` checks that all servers have the same.
+//! The keys that servers hold, and who still uses an old one.
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use ordain_client::cluster::Cluster;
 use ordain_keys::LOCAL;
-use ordain_keys::digest::{KeyDigest, RingDigest};
-use ordain_keys::keyring::{KeyId, KeySlot, Keyring};
+use ordain_keys::digest::RingDigest;
+use ordain_keys::keyring::Keyring;
 use ordain_server::config::Config;
 use ordain_server::config::server_list::addresses;
 use ordain_server::order::peer_resolver::NOWHERE;
-use ordain_stats::read::ReadBlock;
 use ordain_types::ServerId;
 use ordain_wire::auth::{MONITOR, principal_id};
-use serde::Serialize;
 
+use super::condition::is_live;
+use super::fields::keys::digits;
+pub use super::fields::keys::{Keys, OldUser};
 use super::remote;
 use super::report::Report;
-use super::verdict::is_live;
 use crate::Error;
 use crate::key::principals;
-
-mod compare;
-
-pub(super) use compare::amend;
 
 /// Metrics that are older than this do not show who uses an old key now.
 const FRESH_MS: f64 = 1_000.0;
 
-/// One server's cluster keys, by their public ids.
-#[derive(Debug, Serialize)]
-pub struct Keys {
-    /// The key that it seals with.
-    pub current: String,
-    /// The new key that it also accepts, after `ordain key add`.
-    pub next: Option<String>,
-    /// The old key that it still accepts, after `ordain key switch`.
-    pub old: Option<String>,
-    /// The number of revocations under the current key.
-    pub revocations: u64,
-    /// The principals that it has heard last with an old key.
-    pub old_users: Vec<OldUser>,
-    /// The same for servers with the same keys and revocations. An older version reports neither this nor the next two.
-    pub digest: Option<String>,
-    /// How long it has had these keys: since its start, or the last reload that changed them.
-    pub age_ms: Option<u64>,
-    /// Whether a reload has refused its key file, which has not been fixed since.
-    pub file_refused: Option<bool>,
-    #[serde(skip)]
-    pub(crate) ring: RingDigest,
-    /// What the key file of this host holds, if it can be read.
-    #[serde(skip)]
-    file: Option<RingDigest>,
-}
-
-/// A principal that used a key derived from the old cluster key.
-#[derive(Debug, Serialize)]
-pub struct OldUser {
-    /// The digest of its name.
-    pub id: String,
-    /// Its name, if this host knows it.
-    pub name: Option<String>,
-    /// The time since it last used that key.
-    pub idle_ms: u64,
-}
-
-impl Keys {
-    fn new(ring: RingDigest, age_ms: Option<u64>) -> Self {
-        let second = |slot| ring.second_id(slot).map(|id| id.to_string());
-        Self {
-            current: ring.current.id.to_string(),
-            next: second(KeySlot::Next),
-            old: second(KeySlot::Old),
-            revocations: ring.current.revocations,
-            old_users: Vec::new(),
-            digest: age_ms.map(|_| ring.hex()),
-            age_ms,
-            file_refused: None,
-            ring,
-            file: None,
-        }
-    }
-
-    pub(super) fn of(supervisor: &ReadBlock) -> Option<Self> {
-        let key = |id, revocations, digest| {
-            let term = |at| supervisor.metric(digest)?.value(at)?.try_into().ok();
-            let (id, revocations) =
-                (supervisor.value(id).filter(|id| *id != 0)?, supervisor.value(revocations).unwrap_or(0));
-            Some(KeyDigest { id: KeyId(id), revocations, terms: std::array::from_fn(|at| term(at).unwrap_or(0)) })
-        };
-        let second = |(slot, id)| Some((slot, key(id, "key_second_revocations", "key_second_digest")?));
-        let second = [(KeySlot::Next, "key_next"), (KeySlot::Old, "key_old")].into_iter().find_map(second);
-        let ring = RingDigest { current: key("key_current", "key_revocations", "key_digest")?, second };
-        let users = supervisor.metric("old_key_user")?.values().zip(supervisor.metric("old_key_idle_ms")?.values());
-        let user = |((_, id), (_, idle_ms))| (id != 0).then(|| OldUser { id: digits(id), name: None, idle_ms });
-        // A short datagram cuts an answer off, and this is the last row about keys.
-        let age_ms = supervisor.metric("key_second_digest").and(supervisor.value("key_age_ms"));
-        let file_refused = supervisor.value("key_file_refused").map(|refused| refused == 1);
-        Some(Self { old_users: users.filter_map(user).collect(), file_refused, ..Self::new(ring, age_ms) })
-    }
-
-    /// The keys in a few words.
-    pub(super) fn words(&self) -> String {
-        self.ring.to_string()
-    }
-
-    /// For how long, up to now, a server would have noticed an old key.
-    pub(crate) fn watched_ms(server: &Report) -> Option<u64> {
-        let keys = held_by(server).filter(|_| server.written_ago_ms.is_some_and(|ms| ms < FRESH_MS))?;
-        // The release that has no reloads reports no retention either. A newer server's answer may have been cut off.
-        let since_start = server.uptime_ms.filter(|_| server.retention.is_none());
-        keys.age_ms
-            .or(since_start.and_then(|ms| u64::try_from(Duration::try_from_secs_f64(ms / 1e3).ok()?.as_millis()).ok()))
-    }
+/// For how long, up to now, a server would have noticed an old key.
+pub(crate) fn watched_ms(server: &Report) -> Option<u64> {
+    let keys = held_by(server).filter(|_| server.written_ago_ms.is_some_and(|ms| ms < FRESH_MS))?;
+    // The release that has no reloads reports no retention either. A newer server's answer may have been cut off.
+    let since_start = server.uptime_ms.filter(|_| server.retention.is_none());
+    keys.age_ms
+        .or(since_start.and_then(|ms| u64::try_from(Duration::try_from_secs_f64(ms / 1e3).ok()?.as_millis()).ok()))
 }
 
 /// Servers leave any other principal's request unanswered, which would look like an outage.
@@ -141,10 +58,6 @@ pub(crate) fn of_peers(config: &Config, me: ServerId, rings: [&Keyring; 2]) -> V
         }
     }
     (1..).zip(digests).filter(|(id, _)| *id != me.id()).collect()
-}
-
-fn digits(principal: u64) -> String {
-    format!("{principal:016x}")
 }
 
 /// Adds what this host knows: its key file, and the names of the users of old keys, from the list that `ordain keygen`
@@ -193,7 +106,7 @@ pub(super) fn lines(servers: &[Report]) -> String {
     }
     let mut text: String = held.iter().map(|(id, keys)| format!("server {id} has key {}\n", keys.words())).collect();
     if held.iter().any(|(_, keys)| keys.old.is_some()) {
-        let watched = servers.iter().filter_map(Keys::watched_ms).min().unwrap_or(0) / 1_000;
+        let watched = servers.iter().filter_map(watched_ms).min().unwrap_or(0) / 1_000;
         let users = old_users(servers, u64::MAX).unwrap_or_else(|| format!("nobody in the last {watched} s"));
         text += &format!("old keys were used by {users}\n");
     }

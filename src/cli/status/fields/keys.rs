@@ -1,0 +1,87 @@
+//! The field `keys` of `ordain status --json`.
+use ordain_keys::digest::{KeyDigest, RingDigest};
+use ordain_keys::keyring::{KeyId, KeySlot};
+use ordain_stats::read::ReadBlock;
+use serde::Serialize;
+
+/// One server's cluster keys, by their public ids.
+#[derive(Debug, Serialize)]
+pub struct Keys {
+    /// The key that it seals with.
+    pub current: String,
+    /// The new key that it also accepts, after `ordain key add`.
+    pub next: Option<String>,
+    /// The old key that it still accepts, after `ordain key switch`.
+    pub old: Option<String>,
+    /// The number of revocations under the current key.
+    pub revocations: u64,
+    /// The principals that it has heard last with an old key.
+    pub old_users: Vec<OldUser>,
+    /// The same for servers with the same keys and revocations. An older version reports neither this nor the next two.
+    pub digest: Option<String>,
+    /// How long it has had these keys: since its start, or the last reload that changed them.
+    pub age_ms: Option<u64>,
+    /// Whether a reload has refused its key file, which has not been fixed since.
+    pub file_refused: Option<bool>,
+    #[serde(skip)]
+    pub(crate) ring: RingDigest,
+    /// What the key file of this host holds, if it can be read.
+    #[serde(skip)]
+    pub(crate) file: Option<RingDigest>,
+}
+
+/// A principal that used a key derived from the old cluster key.
+#[derive(Debug, Serialize)]
+pub struct OldUser {
+    /// The digest of its name.
+    pub id: String,
+    /// Its name, if this host knows it.
+    pub name: Option<String>,
+    /// The time since it last used that key.
+    pub idle_ms: u64,
+}
+
+impl Keys {
+    pub(crate) fn new(ring: RingDigest, age_ms: Option<u64>) -> Self {
+        let second = |slot| ring.second_id(slot).map(|id| id.to_string());
+        Self {
+            current: ring.current.id.to_string(),
+            next: second(KeySlot::Next),
+            old: second(KeySlot::Old),
+            revocations: ring.current.revocations,
+            old_users: Vec::new(),
+            digest: age_ms.map(|_| ring.hex()),
+            age_ms,
+            file_refused: None,
+            ring,
+            file: None,
+        }
+    }
+
+    pub(crate) fn of(supervisor: &ReadBlock) -> Option<Self> {
+        let key = |id, revocations, digest| {
+            let term = |at| supervisor.metric(digest)?.value(at)?.try_into().ok();
+            let (id, revocations) =
+                (supervisor.value(id).filter(|id| *id != 0)?, supervisor.value(revocations).unwrap_or(0));
+            Some(KeyDigest { id: KeyId(id), revocations, terms: std::array::from_fn(|at| term(at).unwrap_or(0)) })
+        };
+        let second = |(slot, id)| Some((slot, key(id, "key_second_revocations", "key_second_digest")?));
+        let second = [(KeySlot::Next, "key_next"), (KeySlot::Old, "key_old")].into_iter().find_map(second);
+        let ring = RingDigest { current: key("key_current", "key_revocations", "key_digest")?, second };
+        let users = supervisor.metric("old_key_user")?.values().zip(supervisor.metric("old_key_idle_ms")?.values());
+        let user = |((_, id), (_, idle_ms))| (id != 0).then(|| OldUser { id: digits(id), name: None, idle_ms });
+        // A short datagram cuts an answer off, and this is the last row about keys.
+        let age_ms = supervisor.metric("key_second_digest").and(supervisor.value("key_age_ms"));
+        let file_refused = supervisor.value("key_file_refused").map(|refused| refused == 1);
+        Some(Self { old_users: users.filter_map(user).collect(), file_refused, ..Self::new(ring, age_ms) })
+    }
+
+    /// The keys in a few words.
+    pub(crate) fn words(&self) -> String {
+        self.ring.to_string()
+    }
+}
+
+pub(crate) fn digits(principal: u64) -> String {
+    format!("{principal:016x}")
+}

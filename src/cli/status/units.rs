@@ -1,0 +1,32 @@
+//! Numbers in the units that status shows.
+
+pub(crate) fn ms(ns: u64) -> f64 {
+    us(ns / 1_000)
+}
+
+/// Nanoseconds as microseconds.
+#[expect(clippy::cast_precision_loss, reason = "times of a process are far below 2^53 ns")]
+pub(crate) fn us(ns: u64) -> f64 {
+    ns as f64 / 1e3
+}
+
+pub(crate) fn or_dash<T: std::fmt::Display>(value: Option<T>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+pub(crate) fn micros(ns: u64) -> String {
+    format!("{}.{}", ns / 1_000, ns % 1_000 / 100)
+}
+
+/// A length of time, short.
+pub(crate) fn long(ms: f64) -> String {
+    if ms < 1e4 {
+        format!("{ms:.0} ms")
+    } else if ms < 6e5 {
+        format!("{:.1} s", ms / 1e3)
+    } else if ms < 864e5 {
+        format!("{:.1} h", ms / 36e5)
+    } else {
+        format!("{:.1} days", ms / 864e5)
+    }
+}
