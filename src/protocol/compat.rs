@@ -60,3 +60,11 @@ pub mod epoch {
     pub use crate::epoch_change::*;
     pub use crate::replica::Waited;
 }
+
+#[doc(hidden)]
+impl stream::Stream {
+    #[must_use]
+    pub fn told(&self) -> ordain_wire::snapshot::StreamRow {
+        self.snapshot_row()
+    }
+}

@@ -17,7 +17,7 @@ use ordain_types::{Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId,
 use ordain_wire::frame::{FrameView, IdShare};
 use ordain_wire::header::{Header, Held};
 use ordain_wire::peer::{PeerMessage, SETTINGS_MAX, Terms, messages};
-use ordain_wire::{Features, Few};
+use ordain_wire::{Features, Few, StateFlags};
 
 pub(super) const A: usize = 0;
 pub(super) const B: usize = 1;
@@ -219,7 +219,7 @@ pub(super) struct Sim {
     /// The servers that do not run. Only `step` and what builds on it heed this.
     pub(super) down: Vec<usize>,
     /// What no datagram says, as if all senders were of an older release.
-    pub(super) unsaid: Features,
+    pub(super) unsaid: StateFlags,
     /// A setting of new processes that must be the same at all servers.
     pub(super) shared_setting: Option<u64>,
     /// The instance that new processes find in their state directory.
@@ -275,7 +275,7 @@ impl Sim {
             journal: Options::default(),
             disks: vec![Disk::default(); servers],
             down: Vec::new(),
-            unsaid: Features::NOTHING,
+            unsaid: StateFlags::NONE,
             shared_setting: None,
             remembered: Instance::NONE,
             lives: 0,
@@ -377,7 +377,7 @@ impl Sim {
         act(&mut self.replicas[server], now, &mut output);
         self.disks[server] = output.disk;
         for (to, sender, body) in output.datagrams {
-            let sender = Sender { speaks: sender.speaks.without(self.unsaid), ..sender };
+            let sender = Sender { speaks: sender.flags().with(self.unsaid, false).beside(sender.features()), ..sender };
             for to in super::check::receivers(to, server, self.replicas.len()) {
                 self.queue.push(Datagram { from: server, to, sender, sent: now.clock, body: body.clone() });
             }

@@ -10,3 +10,9 @@ ordain_types::released_modules! {
     participants = ordain_types { Participants }
     speaks = crate::features { Features as Speaks, * }
 }
+
+#[doc(hidden)]
+impl crate::Features {
+    pub const ONCE_IN_FORCE: Self = crate::StateFlags::ONCE_IN_FORCE.beside(Self::NOTHING);
+    pub const ASIDE: Self = crate::StateFlags::ASIDE.beside(Self::NOTHING);
+}

@@ -1,7 +1,7 @@
 //! Feature negotiation and credit, in the envelope bytes that version 1 reserves.
 //!
-//! Between servers, the features are a `u32` in bytes 36..39. `docs/reference/wire.md` specifies the flags and the
-//! credit between clients and servers ([`Notice`]).
+//! Between servers, a `u32` in bytes 36..39 holds what the sender supports ([`Features`]) and the state that it is in
+//! (`StateFlags`). `docs/reference/wire.md` specifies the flags and the credit between clients and servers ([`Notice`]).
 //!
 //! | bit | between servers, the sender |
 //! |---|---|
@@ -25,6 +25,7 @@
 //! | 131072 | supports data and commands in entries, and their rows in snapshots |
 //! | 1048576 | supports RECOVERED and SET_BACK |
 //! | 4194304 | supports PROFILE, and leaves it to all members together to set the limits of data |
+//! | 16777216 | has a vote in an epoch change that waits for its disk |
 //!
 //! **Compatibility.** Version 1 sends these bytes as zero and ignores them, so old and new processes understand each
 //! other. An unknown message or flag is an error in version 1, so nobody sends one before the receiver has announced
@@ -64,41 +65,24 @@ impl Features {
     pub const SETTINGS: Self = Self(8);
     /// Frames carry a quota of participant ids, and snapshots carry its counts.
     pub const QUOTA: Self = Self(32);
-    /// The sender accepts delayed acknowledgements (R-QUIET). Unlike the other bits, this one comes and goes while a
-    /// process runs.
+    /// Delayed acknowledgements (R-QUIET). A server sends this bit only while it accepts them.
     pub const QUIET: Self = Self(128);
     /// Path MTU probes, and fragmentation of large datagrams.
     pub const PATHS: Self = Self(256);
     /// Idempotent retries: entries carry a retry token, and snapshots carry ids without a record.
     pub const ONCE: Self = Self(512);
-    /// The sender has [`Self::ONCE`] in force. That comes and goes, so it is not part of [`Self::ALL`].
-    pub const ONCE_IN_FORCE: Self = Self(16);
     /// SNAP_RANGE is answered.
     pub const RANGES: Self = Self(1024);
     /// A datagram may end in PAD.
     pub const PAD: Self = Self(4);
     /// PING and PONG, and a slow server that steps aside.
     pub const SLOW: Self = Self(2048);
-    /// The sender has stepped aside (R-ASIDE). That comes and goes, so it is not part of [`Self::ALL`].
-    pub const ASIDE: Self = Self(8192);
     /// HELD, and the votes of heirs.
     #[doc(hidden)]
     pub const JOURNAL: Self = Self(4096);
     /// RECOVERED and SET_BACK (R-WITNESS).
     #[doc(hidden)]
     pub const WITNESS: Self = Self(1 << 20);
-    /// The sender is an heir (R-HEIR). This and the next three come and go, so they are not part of [`Self::ALL`].
-    #[doc(hidden)]
-    pub const HEIR: Self = Self(1 << 14);
-    /// The sender's journal is whole and current.
-    #[doc(hidden)]
-    pub const DURABLE: Self = Self(1 << 15);
-    /// The sender's disk keeps it from voting (R-DISK).
-    #[doc(hidden)]
-    pub const NO_VOTE: Self = Self(1 << 16);
-    /// The sender's vote in an epoch change waits for its disk (R-WAIT). Older releases ignore it.
-    #[doc(hidden)]
-    pub const SYNCING: Self = Self(1 << 24);
     /// Entries with data, commands, and their rows in snapshots.
     #[doc(hidden)]
     pub const DATA: Self = Self(1 << 17);
@@ -147,6 +131,14 @@ impl Features {
         Self(self.0 & !other.0)
     }
 
+    /// The bits of an envelope's word that stay the same while a process runs.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn without_state(self) -> Self {
+        Self(self.0 & !StateFlags::MASK)
+    }
+
     /// The features announced in an opened datagram between servers.
     #[must_use]
     pub fn of(datagram: &[u8]) -> Self {
@@ -159,6 +151,68 @@ impl Features {
         self.0
     }
 }
+
+/// The state that a server is in, one bit each. Unlike its features, these come and go while a process runs.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StateFlags(u32);
+
+impl StateFlags {
+    /// No flag.
+    pub const NONE: Self = Self(0);
+    /// It has [`Features::ONCE`] in force.
+    pub const ONCE_IN_FORCE: Self = Self(16);
+    /// It accepts delayed acknowledgements (R-QUIET).
+    pub const QUIET: Self = Self(Features::QUIET.0);
+    /// It has stepped aside (R-ASIDE).
+    pub const ASIDE: Self = Self(1 << 13);
+    /// It is an heir (R-HEIR).
+    pub const HEIR: Self = Self(1 << 14);
+    /// Its journal is whole and current.
+    pub const DURABLE: Self = Self(1 << 15);
+    /// Its disk keeps it from voting (R-DISK).
+    pub const NO_VOTE: Self = Self(1 << 16);
+    /// Its vote in an epoch change waits for its disk (R-WAIT). Older releases ignore it.
+    pub const SYNCING: Self = Self(1 << 24);
+    const MASK: u32 = Self::ONCE_IN_FORCE.0
+        | Self::QUIET.0
+        | Self::ASIDE.0
+        | Self::HEIR.0
+        | Self::DURABLE.0
+        | Self::NO_VOTE.0
+        | Self::SYNCING.0;
+
+    /// The flags in an envelope's word.
+    #[inline]
+    #[must_use]
+    pub const fn of(word: Features) -> Self {
+        Self(word.0 & Self::MASK)
+    }
+
+    /// The word for the envelope of a server with these flags and `features`.
+    #[inline]
+    #[must_use]
+    pub const fn beside(self, features: Features) -> Features {
+        Features(features.without_state().0 | self.0)
+    }
+
+    /// Whether all flags of `other` are set.
+    #[inline]
+    #[must_use]
+    pub const fn has(self, other: Self) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    /// These flags, with `flag` set or cleared.
+    #[inline]
+    #[must_use]
+    pub const fn with(self, flag: Self, is_set: bool) -> Self {
+        Self(if is_set { self.0 | flag.0 } else { self.0 & !flag.0 })
+    }
+}
+
+const _: () =
+    assert!(Features::ALL.with(Features::AES_TAG).0 & StateFlags::MASK == Features::QUIET.0, "a bit is taken");
 
 impl Field for Features {
     const LEN: usize = u32::LEN;

@@ -79,7 +79,7 @@ pub use envelope::{
     seal_client_with, seal_peer, seal_peer_with, seal_server, seal_server_with,
 };
 pub use error::{DropReason, WireError};
-pub use features::{Features, Notice};
+pub use features::{Features, Notice, StateFlags};
 pub use ordain_types::Participants;
 
 /// First two bytes of every datagram: `4f 44`, "OD".

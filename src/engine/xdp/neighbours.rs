@@ -111,10 +111,10 @@ pub(super) fn start(
         .map(|_| (ring::<(usize, Entry)>(QUESTIONS), ring(QUESTIONS)))
         .map(|((ask, asked), (answer, answered))| ((ask, answered), (asked, answer)))
         .unzip();
-    let (tell, told) = std::sync::mpsc::channel::<std::sync::Weak<Thread>>();
+    let (sender, receiver) = std::sync::mpsc::channel::<std::sync::Weak<Thread>>();
     let answer_all = move || {
         super::give_up_capabilities();
-        let caches = told.recv().unwrap_or_default();
+        let caches = receiver.recv().unwrap_or_default();
         while caches.strong_count() > 0 {
             thread::park_timeout(Duration::from_secs(1));
             #[expect(clippy::disallowed_methods, reason = "a further question must not end this wait")]
@@ -142,7 +142,7 @@ pub(super) fn start(
         }
     };
     let thread = Arc::new(thread::Builder::new().name("neighbours".to_owned()).spawn(answer_all)?.thread().clone());
-    let _it_waits_for_this = tell.send(Arc::downgrade(&thread));
+    let _it_waits_for_this = sender.send(Arc::downgrade(&thread));
     let cache = |(questions, answers)| {
         let entries = vec![Entry::default(); ENTRIES].into();
         Neighbours { entries, questions, answers, thread: Arc::clone(&thread) }

@@ -128,7 +128,7 @@ impl<W: Copy> Replica<W> {
 
     /// R-SYNC: whether this server's vote for a value may leave, and counts here.
     pub(super) fn may_send_accepted(&self) -> bool {
-        self.are_votes_synced() || self.settings.plant.is(RemovedRule::AcceptUnsynced)
+        self.are_votes_synced() || self.settings.omits(RemovedRule::AcceptUnsynced)
     }
 
     /// Sends this server's vote to all peers, so that each learns the outcome by itself.

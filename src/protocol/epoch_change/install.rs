@@ -22,7 +22,7 @@ impl<W: Copy> Replica<W> {
     /// Installs the next configuration if it is decided and all its bases are held. Returns whether it did.
     pub(super) fn try_install(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
         let Some(&next) = self.state.change.decided() else { return false };
-        let holds_bases = self.streams.holds(&next) || self.settings.plant.is(RemovedRule::EnterWithoutBase);
+        let holds_bases = self.streams.holds(&next) || self.settings.omits(RemovedRule::EnterWithoutBase);
         holds_bases && self.install(now, next, out)
     }
 
@@ -45,7 +45,7 @@ impl<W: Copy> Replica<W> {
         self.streams.install(&new, is_named);
         let votes_at_once = [RemovedRule::JumpWithoutBase, RemovedRule::EnterWithoutBase];
         self.lacks_bases =
-            !self.streams.holds(&new) && !votes_at_once.into_iter().any(|rule| self.settings.plant.is(rule));
+            !self.streams.holds(&new) && !votes_at_once.into_iter().any(|rule| self.settings.omits(rule));
         if self.streams.own_id() != own_stream {
             self.state.heartbeat.begin_stream();
         }
@@ -95,7 +95,7 @@ impl<W: Copy> Replica<W> {
     fn notify_mechanisms(&mut self, now: Now, old: Option<&Configuration>, new: &Configuration) {
         let is_replaced = |server| old.and_then(|old| old.incarnation(server)) != new.incarnation(server);
         // Whoever else asked to run as a replaced server has probably died, and must not displace the live one (S65).
-        let forgets = !self.settings.plant.is(RemovedRule::KeepOldJoiners);
+        let forgets = !self.settings.omits(RemovedRule::KeepOldJoiners);
         let replaced = self.quorum.all().filter(|server| forgets && is_replaced(server));
         self.state.promotion.on_install(now.local, replaced);
         replaced.into_iter().for_each(|server| self.state.nonces.revoke(server));

@@ -117,7 +117,7 @@ impl<W: Copy> Replica<W> {
         if is_heir {
             self.state.change.note_heir(from.server, from.incarnation);
         }
-        !(is_heir || self.is_named(from) || self.settings.plant.is(RemovedRule::LearnerVotes))
+        !(is_heir || self.is_named(from) || self.settings.omits(RemovedRule::LearnerVotes))
     }
 
     /// Sends or retransmits the message of the current phase. A vote waits for the journal (R-SYNC).
@@ -133,7 +133,7 @@ impl<W: Copy> Replica<W> {
         if !change.is_leading() {
             match change.accepted().filter(|accepted| accepted.ballot == change.promised()) {
                 Some(accepted) if self.may_send_accepted() => self.send_accepted(&accepted, out),
-                None if self.are_votes_synced() || self.settings.plant.is(RemovedRule::ReportUnsynced) => {
+                None if self.are_votes_synced() || self.settings.omits(RemovedRule::ReportUnsynced) => {
                     self.send_report(now, out)
                 }
                 _ => {}
@@ -189,7 +189,7 @@ impl<W: Copy> Replica<W> {
     /// Whether this process has a vote in a change. A learner has none (S17).
     pub(crate) fn votes(&self) -> bool {
         let is_learner = self.state.configuration.is_some() && !self.is_taking();
-        self.is_member_or_heir() || (is_learner && self.settings.plant.is(RemovedRule::LearnerVotes))
+        self.is_member_or_heir() || (is_learner && self.settings.omits(RemovedRule::LearnerVotes))
     }
 
     /// The highest ballot promised in this epoch; 0 if there is none.
@@ -200,7 +200,7 @@ impl<W: Copy> Replica<W> {
 
     /// Whether this server has promised a ballot, and so acknowledges nothing more in this epoch.
     pub(super) fn is_fenced(&self) -> bool {
-        self.fence() != 0 && !self.settings.plant.is(RemovedRule::AcknowledgeFenced)
+        self.fence() != 0 && !self.settings.omits(RemovedRule::AcknowledgeFenced)
     }
 
     /// Whether this server takes part in a change, or has yet to complete one.

@@ -7,7 +7,7 @@
 use ordain_types::{FrameNo, LocalTime, ROWS_MAX, ServerId, ServerSet, Span};
 use ordain_wire::config::CONFIG_LEN_MAX;
 use ordain_wire::peer::{Prepare, Reason, Refuse, Report};
-use ordain_wire::{Features, Few};
+use ordain_wire::{Few, StateFlags};
 
 use super::paxos::{Reported, ballot_above, owner_of};
 use crate::membership::heirs::suffice;
@@ -47,7 +47,7 @@ impl<W: Copy> Replica<W> {
     }
 
     fn may_lead_old_ballots(&self) -> bool {
-        !self.is_heir() || self.settings.plant.is(RemovedRule::HeirLeadsOldBallots)
+        !self.is_heir() || self.settings.omits(RemovedRule::HeirLeadsOldBallots)
     }
 
     /// If a majority suspects the writer of an open stream, promises the smallest ballot whose owner none of that
@@ -84,7 +84,7 @@ impl<W: Copy> Replica<W> {
         if self.state.change.takeover.is_overlong(now.local, || self.reply_timeout()) {
             self.set_takeover(now.local);
         }
-        let heeds_disks = !self.settings.plant.is(RemovedRule::OutrunDisks);
+        let heeds_disks = !self.settings.omits(RemovedRule::OutrunDisks);
         if heeds_disks && self.has_disks() {
             self.watch_disks(now);
         }
@@ -114,9 +114,9 @@ impl<W: Copy> Replica<W> {
         let (me, owner) = (self.quorum.me(), owner_of(self.fence(), self.quorum));
         let heirs = if self.is_heir() { self.heirs_heard(now).with(me) } else { self.heirs_heard(now) };
         let heard = ((self.members_heard(now) - self.state.failure_detector.silent()) | heirs).with(me);
-        let speaks = |server| if server == me { self.sender().speaks } else { self.state.features.of(server).1 };
+        let flags = |server| if server == me { self.sender().flags() } else { self.state.features.of(server).flags };
         let [syncing, stalled] =
-            [Features::SYNCING, Features::NO_VOTE].map(|flag| heard.filter(|server| speaks(server).has(flag)));
+            [StateFlags::SYNCING, StateFlags::NO_VOTE].map(|flag| heard.filter(|server| flags(server).has(flag)));
         let (ready, working, change) = (heard - syncing - stalled, syncing - stalled, &mut self.state.change);
         let mut awaited = if !self.quorum.is_majority(ready) {
             syncing
@@ -163,7 +163,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn on_prepare(&mut self, now: Now, from: ServerId, prepare: &Prepare, out: &mut impl Outbox<W>) {
         if owner_of(prepare.ballot, self.quorum) != from {
             self.report_defect(from, out);
-        } else if prepare.ballot < self.fence() && !self.settings.plant.is(RemovedRule::TakeLowerBallots) {
+        } else if prepare.ballot < self.fence() && !self.settings.omits(RemovedRule::TakeLowerBallots) {
             self.send_refuse(from, out);
         } else if prepare.ballot > self.fence() {
             self.promise_ballot(now, prepare.ballot, prepare.reason);

@@ -140,7 +140,7 @@ impl Ledger {
 
     /// Copies the ledger into larger tables. This aborts any snapshot that is being sent.
     pub(super) fn move_into(&mut self, capacity: Limits, data: Option<DataLimits>) {
-        let mut larger = Self::with_hasher(capacity, self.hasher).with_mutation(self.data.backlogs.plant);
+        let mut larger = Self::with_hasher(capacity, self.hasher).with_mutation(self.data.backlogs.mutation);
         larger.configured = self.configured;
         data.into_iter().chain(self.data_capacity()).for_each(|data| larger.reserve_data(data));
         let (row, snapshot, mut loader) = (self.limits_row(), self.begin_snapshot(), SnapshotLoader::new());

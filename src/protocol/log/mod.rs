@@ -488,7 +488,7 @@ impl Streams {
     pub(super) fn positions(&self) -> StreamRows {
         let mut rows = Few::new();
         for (_, stream) in self.live().iter().enumerate().filter(|(row, it)| *row < self.rows || !it.is_delivered()) {
-            let fits = rows.push(stream.told());
+            let fits = rows.push(stream.snapshot_row());
             assert!(fits.is_ok(), "more streams than there is memory for");
         }
         rows
@@ -509,7 +509,7 @@ impl Streams {
                 && (is_known || Some(theirs.epoch) <= mine)
         };
         let moves_forward = |position: &StreamRow| {
-            let Some(held) = self.row_of(position.stream).map(|row| self.all[row].told()) else { return true };
+            let Some(held) = self.row_of(position.stream).map(|row| self.all[row].snapshot_row()) else { return true };
             !is_further || (held.next, held.offset) <= (position.next, position.offset)
         };
         (theirs.rows().len()..=self.all.len()).contains(&positions.len())

@@ -172,7 +172,7 @@ impl Stream {
 
     /// The stream's position, for a snapshot.
     #[must_use]
-    pub fn told(&self) -> StreamRow {
+    pub fn snapshot_row(&self) -> StreamRow {
         let offset = if self.offset <= FRAME_HEAD_LEN { 0 } else { self.offset as u64 };
         StreamRow { stream: self.id, ts0: self.ts0, fin: self.fin, next: self.next, offset, done_ts: self.done_ts }
     }

@@ -6,7 +6,7 @@
 //! snapshot covers everything earlier. So a cluster can be upgraded and downgraded one server at a time.
 //! **Not here**: how features are advertised ([`ordain_wire::features`]).
 use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
-use ordain_wire::Features;
+use ordain_wire::{Features, StateFlags};
 
 use crate::configuration::Configuration;
 use crate::replica::io::Sender;
@@ -14,12 +14,25 @@ use crate::replica::io::Sender;
 /// The maximum interval between the messages of a joining process.
 pub(crate) const HEARD: Span = Span::secs(1);
 
+/// What a process has said of itself.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Announcement {
+    /// 0 if no process was heard.
+    pub(crate) incarnation: Incarnation,
+    pub(crate) features: Features,
+    pub(crate) flags: StateFlags,
+}
+
+impl Announcement {
+    pub(crate) const fn is_missing(self) -> bool {
+        self.incarnation.get() == 0
+    }
+}
+
 /// What the processes of one server have advertised.
 #[derive(Clone, Copy, Debug, Default)]
 struct Advertised {
-    /// The process that was heard last (0 if none was), and its features.
-    incarnation: Incarnation,
-    features: Features,
+    last: Announcement,
     /// The features of this server that processes there have lacked, and when one last did.
     lacked: Features,
     lacked_at: LocalTime,
@@ -44,26 +57,25 @@ impl PeerFeatures {
     /// some of this server's `own`.
     #[inline]
     pub(crate) fn on_datagram(&mut self, now: LocalTime, from: Sender, own: Features) -> bool {
-        // A missing R-QUIET bit does not indicate an older build: the process may only be withholding its consent.
-        let own = own.without(Features::QUIET);
+        let own = own.without_state();
         let Some(peer) = self.0.get_mut(from.server.index()) else { return false };
-        (peer.incarnation, peer.features) = (from.incarnation, from.speaks);
-        let is_older = !from.speaks.has(own);
+        peer.last = Announcement { incarnation: from.incarnation, features: from.features(), flags: from.flags() };
+        let is_older = !from.supports(own);
         if is_older {
-            (peer.lacked, peer.lacked_at) = (peer.lacked_recently(now).with(own.without(from.speaks)), now);
+            (peer.lacked, peer.lacked_at) = (peer.lacked_recently(now).with(own.without(from.features())), now);
         }
         is_older
     }
 
-    /// The process of a server that was heard last (0 if none was), and its features.
+    /// Of the process of a server that was heard last.
     #[inline]
-    pub(crate) fn of(&self, server: ServerId) -> (Incarnation, Features) {
-        self.0.get(server.index()).map(|peer| (peer.incarnation, peer.features)).unwrap_or_default()
+    pub(crate) fn of(&self, server: ServerId) -> Announcement {
+        self.0.get(server.index()).map(|peer| peer.last).unwrap_or_default()
     }
 
-    /// Whether any peer advertises `feature`.
-    pub(crate) fn any_supports(&self, feature: Features) -> bool {
-        self.0.iter().any(|peer| peer.features.has(feature))
+    /// Whether any peer has `flag` set.
+    pub(crate) fn any_has(&self, flag: StateFlags) -> bool {
+        self.0.iter().any(|peer| peer.last.flags.has(flag))
     }
 
     /// Whether all members among `peers` support `feature`, and no process without it was heard recently. `supports`
@@ -74,7 +86,7 @@ impl PeerFeatures {
         now: LocalTime,
         peers: ServerSet,
         configuration: &Configuration,
-        supports: impl Fn(Incarnation, (Incarnation, Features)) -> bool,
+        supports: impl Fn(Incarnation, Announcement) -> bool,
     ) -> bool {
         peers.into_iter().all(|server| {
             let is_fine = |member: Incarnation| member.get() == 0 || supports(member, self.of(server));
@@ -92,10 +104,10 @@ impl PeerFeatures {
         installed_at: LocalTime,
     ) -> Option<bool> {
         peers.into_iter().map(|server| &self.0[server.index()]).try_fold(true, |all, peer| {
-            if peer.incarnation.get() == 0 {
+            if peer.last.is_missing() {
                 (now.since(installed_at) >= HEARD).then_some(all)
             } else {
-                Some(all && peer.features.has(feature) && !peer.has_lacked(feature, now))
+                Some(all && peer.last.features.has(feature) && !peer.has_lacked(feature, now))
             }
         })
     }

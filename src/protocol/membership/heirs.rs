@@ -8,7 +8,7 @@
 //! **Limits**: [`PREDECESSORS_MAX`] restarts without becoming a member. To forget one of those only costs its vote.
 
 use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerSet, Span};
-use ordain_wire::{Features, Few};
+use ordain_wire::{Few, StateFlags};
 
 use crate::configuration::Configuration;
 use crate::quorum::Quorum;
@@ -71,7 +71,7 @@ impl Heirs {
     /// Handles a JOIN whose settings are acceptable. Returns true if it is of a new heir.
     pub(crate) fn on_join(&mut self, now: LocalTime, from: Sender) -> bool {
         let was_known = self.contains(from);
-        self.peers[from.server.index()] = from.speaks.has(Features::HEIR).then_some((from.incarnation, now));
+        self.peers[from.server.index()] = from.flags().has(StateFlags::HEIR).then_some((from.incarnation, now));
         !was_known && self.contains(from)
     }
 
@@ -84,7 +84,7 @@ impl Heirs {
 
     /// Whether the sender is a known heir.
     pub(crate) fn contains(&self, from: Sender) -> bool {
-        from.speaks.has(Features::HEIR)
+        from.flags().has(StateFlags::HEIR)
             && self.peers[from.server.index()].is_some_and(|(heir, _)| heir == from.incarnation)
     }
 

@@ -9,7 +9,7 @@
 //! **Limits**: a process counts as stateless for [`STATELESS_TTL`] after it said so.
 //! **Not here**: the file (`server::startup::instance_file`).
 use ordain_types::{Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
-use ordain_wire::Features;
+use ordain_wire::StateFlags;
 
 use crate::configuration::Configuration;
 use crate::quorum::Quorum;
@@ -104,7 +104,7 @@ impl InstanceLoss {
     /// instance.
     pub(crate) fn on_applicant(&mut self, now: LocalTime, from: Sender, is_stateless: bool) -> Option<Event> {
         let applicant = &mut self.applicants[from.server.index()];
-        (applicant.last_heard, applicant.is_heir) = (Some(now), from.speaks.has(Features::HEIR));
+        (applicant.last_heard, applicant.is_heir) = (Some(now), from.flags().has(StateFlags::HEIR));
         if applicant.incarnation != from.incarnation {
             (applicant.incarnation, applicant.first_heard) = (from.incarnation, now);
         }

@@ -15,7 +15,7 @@ use crate::ledger::DataLimits;
 /// The profile of a process, without the features that come and go.
 pub(crate) fn profile(inc: Incarnation, features: Features, offer: Option<DataLimits>) -> Profile {
     let [retain_data, backlog] = offer.map_or([0; 2], DataLimits::words);
-    Profile { inc, features: features.and(Features::ALL).without(Features::QUIET), retain_data, backlog, wanted: 0 }
+    Profile { inc, features: features.and(Features::ALL).without_state(), retain_data, backlog, wanted: 0 }
 }
 
 /// The profile that was learned last of each server's member.

@@ -11,7 +11,7 @@
 //! all memory is equivalent to a permanent crash.
 //! **Invariants**: a learner acknowledges, reports and accepts nothing; it delivers nothing before its ledger is whole.
 use ordain_types::{Epoch, Instance, LocalTime, ServerId, ServerSet};
-use ordain_wire::Features;
+use ordain_wire::StateFlags;
 use ordain_wire::peer::{Challenge, Exists, Join};
 
 use super::bootstrap::Bootstrap;
@@ -59,7 +59,7 @@ impl<W: Copy> Replica<W> {
         // A learner cannot vouch for the configuration.
         let Some(installed) = self.state.configuration.filter(|_| self.is_member_or_heir()) else { return };
         let standing = installed.incarnation(to.server).unwrap_or_default();
-        if standing != to.incarnation && !to.speaks.has(Features::HEIR) {
+        if standing != to.incarnation && !to.flags().has(StateFlags::HEIR) {
             let is_second = self.instance_loss.is_duplicate(to, &self.state.peers);
             out.event(Event::PeerNotNamed { server: to.server, incarnation: to.incarnation, is_second });
         }
@@ -121,7 +121,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn on_join(&mut self, now: Now, from: Sender, join: &Join, out: &mut impl Outbox<W>) {
         self.note_stateless(now, from, out);
         // A process that cannot vote yet may need an heir's snapshot to get there.
-        let is_valid = (self.is_member_or_heir() || from.speaks.has(Features::HEIR)) && join.inc == from.incarnation;
+        let is_valid = (self.is_member_or_heir() || from.flags().has(StateFlags::HEIR)) && join.inc == from.incarnation;
         if !is_valid || self.refuses_settings(now, from, &join.terms, out) {
             return;
         }

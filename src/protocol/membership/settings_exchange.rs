@@ -19,7 +19,7 @@ use ordain_types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerI
 use ordain_wire::Features;
 use ordain_wire::peer::{SettingsMismatch, Terms};
 
-use super::features::PeerFeatures;
+use super::features::{Announcement, PeerFeatures};
 use super::profiles::Profiles;
 use crate::configuration::Configuration;
 use crate::ledger::{DataLimits, Ledger, Limits};
@@ -69,13 +69,13 @@ pub struct DataOffers<'a> {
 }
 
 impl DataOffers<'_> {
-    fn told(&self, server: ServerId) -> Option<DataLimits> {
+    fn announced(&self, server: ServerId) -> Option<DataLimits> {
         if server == self.me { Some(self.own) } else { self.profiles.offer(self.configuration, server) }
     }
 
     /// What a server is known to have memory for.
     pub fn of(&self, server: ServerId) -> Option<DataLimits> {
-        self.told(server).or(self.ledger.offer_of(server))
+        self.announced(server).or(self.ledger.offer_of(server))
     }
 
     /// The members whose profiles are to be asked for.
@@ -112,7 +112,7 @@ impl DataOffers<'_> {
     /// The servers whose values in the ledger have to be set to `limits`.
     pub(crate) fn outdated(&self, limits: DataLimits) -> ServerSet {
         let is_outdated =
-            |server| self.ledger.offer_of(server).is_none_or(|it| it != limits && self.told(server).is_some());
+            |server| self.ledger.offer_of(server).is_none_or(|it| it != limits && self.announced(server).is_some());
         self.members.filter(is_outdated)
     }
 }
@@ -148,7 +148,7 @@ impl SettingsExchange {
     /// The members that support offers and have not sent one.
     pub(crate) fn missing_offers(&self, view: &View<'_>, features: &PeerFeatures) -> ServerSet {
         view.peers.filter(|server| {
-            let (heard, features) = features.of(server);
+            let Announcement { incarnation: heard, features, .. } = features.of(server);
             let is_member = view.member_of.and_then(|configuration| configuration.incarnation(server)) == Some(heard);
             is_member && features.has(Features::SETTINGS) && self.offer_of(server, view).is_none()
         })
@@ -233,7 +233,7 @@ impl SettingsExchange {
     ) -> Option<(SettingsMismatch, Apart)> {
         let (settings, is_member) = (view.settings, view.member_of.is_some());
         let is_bootstrap = !view.has_instance && from.instance == Instance::NONE;
-        let both_exchange = from.speaks.and(settings.speaks).has(Features::SETTINGS);
+        let both_exchange = from.features().and(settings.speaks).has(Features::SETTINGS);
         let may_differ = both_exchange && (!is_member || others_exchange);
         let mut own = settings.terms;
         if !is_bootstrap {

@@ -57,7 +57,7 @@ impl Witness {
                 let mut lens = stated.lens.as_slice().iter().zip(seen.lens.as_slice());
                 stated.epoch < seen.epoch || (stated.epoch == seen.epoch && lens.any(|(held, acked)| held < acked))
             }
-            _ => heir.speaks.has(Features::WITNESS),
+            _ => heir.supports(Features::WITNESS),
         }
     }
 }

@@ -3,7 +3,7 @@ use ordain_types::{
     Incarnation, Instance, LocalTime, OrderNo, Participants, Principal, Refusal, RequestNo, ServerId, SessionId, Span,
     StreamId, Timestamp, TxId,
 };
-use ordain_wire::Features;
+use ordain_wire::{Features, StateFlags};
 
 use super::events::Event;
 use crate::ledger::Ledger;
@@ -30,8 +30,31 @@ pub struct Sender {
     pub incarnation: Incarnation,
     /// The instance it belongs to; none before bootstrap.
     pub instance: Instance,
-    /// The features it supports beyond wire version 1.
+    /// Its [features](Self::features) and [flags](Self::flags), in one word as on the wire.
     pub speaks: Features,
+}
+
+impl Sender {
+    /// What it supports beyond wire version 1.
+    #[inline]
+    #[must_use]
+    pub const fn features(&self) -> Features {
+        self.speaks.without_state()
+    }
+
+    /// Whether it supports `feature`.
+    #[inline]
+    #[must_use]
+    pub const fn supports(&self, feature: Features) -> bool {
+        self.features().has(feature)
+    }
+
+    /// The state that it is in.
+    #[inline]
+    #[must_use]
+    pub const fn flags(&self) -> StateFlags {
+        StateFlags::of(self.speaks)
+    }
 }
 
 /// Who a datagram goes to.

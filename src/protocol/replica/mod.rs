@@ -24,7 +24,7 @@ use alloc::vec;
 
 use ordain_flow as flow;
 use ordain_types::{Incarnation, Instance, LocalTime, Timestamp};
-use ordain_wire::{BodyWriter, Features, Full, PAYLOAD_MAX, body_max};
+use ordain_wire::{BodyWriter, Features, Full, PAYLOAD_MAX, StateFlags, body_max};
 
 use self::fast_turn::FastTurn;
 use self::state::State;
@@ -288,20 +288,16 @@ impl<W: Copy> Replica<W> {
     /// The sender fields that this server puts in every envelope.
     #[must_use]
     pub fn sender(&self) -> Sender {
-        let flag = |feature, is_set| if is_set { feature } else { Features::NOTHING };
-        let speaks = self
-            .settings
-            .speaks
-            .without(flag(Features::QUIET, !self.delayed_acks.consents()))
-            .with(flag(Features::ONCE_IN_FORCE, self.ledger.checks_retries()))
-            .with(flag(Features::ASIDE, self.is_aside()))
-            .with(flag(Features::HEIR, self.state.heirs.is_heir()))
-            .with(flag(Features::SYNCING, self.is_syncing_vote()))
-            .with(match self.journal.health() {
-                Health::Off => Features::NOTHING,
-                Health::Synced => Features::DURABLE,
-                Health::Rewriting | Health::Stalled | Health::Failed => Features::NO_VOTE,
-            });
+        let health = self.journal.health();
+        let flags = StateFlags::NONE
+            .with(StateFlags::QUIET, self.settings.supports(Features::QUIET) && self.delayed_acks.consents())
+            .with(StateFlags::ONCE_IN_FORCE, self.ledger.checks_retries())
+            .with(StateFlags::ASIDE, self.is_aside())
+            .with(StateFlags::HEIR, self.state.heirs.is_heir())
+            .with(StateFlags::SYNCING, self.is_syncing_vote())
+            .with(StateFlags::DURABLE, matches!(health, Health::Synced))
+            .with(StateFlags::NO_VOTE, matches!(health, Health::Rewriting | Health::Stalled | Health::Failed));
+        let speaks = flags.beside(self.settings.speaks);
         Sender { server: self.settings.me, incarnation: self.incarnation, instance: self.instance(), speaks }
     }
 
@@ -406,8 +402,8 @@ fn new_ledger(settings: &Settings) -> Ledger {
     #[cfg(feature = "mutations")]
     let ledger = {
         let mut ledger = ledger;
-        ledger.mutate_forget_duplicates(settings.plant.is(mutations::RemovedRule::LedgerKeepsDuplicates));
-        ledger.mutate_forget_ends(settings.plant.is(mutations::RemovedRule::LedgerForgetsEnds));
+        ledger.mutate_forget_duplicates(settings.omits(mutations::RemovedRule::LedgerKeepsDuplicates));
+        ledger.mutate_forget_ends(settings.omits(mutations::RemovedRule::LedgerForgetsEnds));
         ledger
     };
     ledger

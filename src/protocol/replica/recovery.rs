@@ -93,7 +93,7 @@ impl<W: Copy> Replica<W> {
         let (mut records, mut bytes, mut is_past_gap, mut result) = (0, 0, false, Ok(()));
         read(&mut |record| {
             // What follows a gap builds on a checkpoint that was never finished. The next process began before it.
-            let is_gap = record.kind == Kind::CheckpointAfterGap && !self.settings.plant.is(RemovedRule::ReplayPastGap);
+            let is_gap = record.kind == Kind::CheckpointAfterGap && !self.settings.omits(RemovedRule::ReplayPastGap);
             is_past_gap = (is_past_gap || (is_gap && records > 0)) && record.kind != Kind::Start;
             records += 1;
             bytes += if record.kind == Kind::Rows { 0 } else { (HEAD_LEN + record.body.len()) as u64 };
@@ -112,7 +112,7 @@ impl<W: Copy> Replica<W> {
         self.journal.resume(self.incarnation, &mut self.streams, self.state.change.votes(), bytes);
         self.counters = Counters::default();
         self.flow.clear();
-        if self.settings.plant.is(RemovedRule::ResumeIncarnation) && self.is_heir() {
+        if self.settings.omits(RemovedRule::ResumeIncarnation) && self.is_heir() {
             self.incarnation = installed.incarnation(self.quorum.me()).unwrap_or_default();
             self.streams.note_named(&installed);
             self.streams.install(&installed, true);
@@ -186,7 +186,7 @@ impl<W: Copy> Replica<W> {
     }
 
     fn inherit(&mut self, incarnation: [u8; 8]) {
-        if self.settings.plant.is(RemovedRule::ForgetPredecessors) {
+        if self.settings.omits(RemovedRule::ForgetPredecessors) {
             self.state.heirs = Default::default();
         }
         let (me, accepted) = (self.quorum.me(), self.state.change.votes().accepted.map(|(_, value)| value));
@@ -249,7 +249,7 @@ impl<W: Copy> Replica<W> {
         let row_len = accepted.map_or(0, |(_, value)| Row::Configuration(value.body()).bytes());
         for message in messages(value.get(row_len..)?) {
             if let (Ok(PeerMessage::Profile(profile)), false) =
-                (message, self.settings.plant.is(RemovedRule::ForgetProfiles))
+                (message, self.settings.omits(RemovedRule::ForgetProfiles))
             {
                 self.learn_profile(profile);
             }

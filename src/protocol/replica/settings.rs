@@ -5,7 +5,7 @@ use ordain_wire::Features;
 use ordain_wire::frame::IdShare;
 use ordain_wire::peer::{SETTINGS_MAX, Terms};
 
-use super::mutations::Mutation;
+use super::mutations::{Mutation, RemovedRule};
 use crate::failure_detector::timeout;
 use crate::ledger::Limits;
 
@@ -130,5 +130,19 @@ impl InForce {
             Self::DeadlineWithoutClock => "deadline_without_clock",
             Self::DeadlineWithoutBound => "deadline_without_bound",
         }
+    }
+}
+
+impl Settings {
+    /// Whether this server supports `feature`.
+    #[inline]
+    pub(crate) const fn supports(&self, feature: Features) -> bool {
+        self.speaks.has(feature)
+    }
+
+    /// Whether a test has removed `rule`.
+    #[inline]
+    pub(crate) fn omits(&self, rule: RemovedRule) -> bool {
+        self.plant.is(rule)
     }
 }

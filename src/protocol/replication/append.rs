@@ -14,7 +14,7 @@ impl<W: Copy> Replica<W> {
     /// The cluster time to stamp with: this server's clock, capped by the peers' clocks (S36).
     #[inline(always)]
     pub(crate) fn capped_clock(&self, now: Now) -> Timestamp {
-        if self.settings.plant.is(RemovedRule::StampFarAhead) {
+        if self.settings.omits(RemovedRule::StampFarAhead) {
             return now.clock;
         }
         let max_ahead = self.settings.max_ahead.get() + self.settings.eps.get();
@@ -64,11 +64,11 @@ impl<W: Copy> Replica<W> {
             return None;
         };
         let stream = &self.streams[row];
-        if row >= self.streams.listed().len() && self.settings.plant.is(RemovedRule::RefuseCarried) {
+        if row >= self.streams.listed().len() && self.settings.omits(RemovedRule::RefuseCarried) {
             return None;
         }
         let is_past_cut = stream.fin().is_some_and(|fin| frame.number() > fin);
-        if is_past_cut && !self.settings.plant.is(RemovedRule::TakeFramesPastCut) {
+        if is_past_cut && !self.settings.omits(RemovedRule::TakeFramesPastCut) {
             // R-ACCEPT: a stream accepts no frames past its cut (S13).
             self.counters.frames_past_cut += 1;
             return None;
@@ -81,7 +81,7 @@ impl<W: Copy> Replica<W> {
         let stream = &mut self.streams[row];
         match accepted {
             Acceptance::Accepted => {
-                if !self.settings.plant.is(RemovedRule::StampAnywhere) {
+                if !self.settings.omits(RemovedRule::StampAnywhere) {
                     self.hlc.raise(stream.last_ts());
                 }
                 self.delayed_acks.on_frame(id.server, concerns_all);

@@ -3,7 +3,7 @@
 //! **Why.** Only the author has a waiting client. The other servers get the acknowledgement with their next header from
 //! this server, at most a heartbeat later. Their own entries are not delayed: the header that acknowledges one also
 //! covers all earlier entries. At 100,000 requests a second this saves 13 % of the median latency and 15 % of CPU time.
-//! **Consent.** Every datagram says whether its sender can wait for acknowledgements ([`Features::QUIET`]). The delay is
+//! **Consent.** Every datagram says whether its sender can wait for acknowledgements ([`StateFlags::QUIET`]). The delay is
 //! on while all servers can. A server that withdraws its consent broadcasts that, and its peers then broadcast the
 //! headers that they have withheld.
 //! **Timers.** While it is on, only an entry's author expects prompt promises. So a missing promise causes no ASK, relay
@@ -13,7 +13,7 @@
 //! **Limits**: up to [`LIGHT`] entries in [`PERIOD`] are a light load; a server holds back the acknowledgements of at
 //! most [`FRAMES_MAX`] frames.
 use ordain_types::{LocalTime, ServerId, ServerSet, Span};
-use ordain_wire::Features;
+use ordain_wire::StateFlags;
 
 use crate::log::Streams;
 use crate::log::stream::Stream;
@@ -116,7 +116,7 @@ impl DelayedAcks {
     /// Reads a peer's consent from the datagram with its newest header.
     pub(crate) fn on_header(&mut self, from: Sender) {
         let others = self.consenting.without(from.server);
-        self.consenting = if from.speaks.has(Features::QUIET) { others.with(from.server) } else { others };
+        self.consenting = if from.flags().has(StateFlags::QUIET) { others.with(from.server) } else { others };
     }
 
     /// A frame of `author` was accepted. `concerns_all`: another server may wait for its acknowledgement, too.

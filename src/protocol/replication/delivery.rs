@@ -25,7 +25,7 @@ use crate::state_transfer::receiver::MEMORY_EVERY;
 impl<W: Copy> Replica<W> {
     /// A closed or carried stream whose next frame is not held.
     fn lacking_row(&self) -> Option<usize> {
-        let skips = self.settings.plant.is(RemovedRule::DeliverPastLacking);
+        let skips = self.settings.omits(RemovedRule::DeliverPastLacking);
         let closed = self.streams.closed_rows();
         closed.filter(|_| !skips).find(|row| self.streams[*row].is_lacking())
     }
@@ -47,14 +47,14 @@ impl<W: Copy> Replica<W> {
 
     /// R-DELIVER's two conditions for the entry `ts` at the head of `row`.
     fn blocked_at(&self, row: usize, ts: Timestamp) -> Blocked {
-        let plant = self.settings.plant;
-        let needed = if plant.is(RemovedRule::DeliverWithEarlierPromise) {
+        let mutation = self.settings.plant;
+        let needed = if mutation.is(RemovedRule::DeliverWithEarlierPromise) {
             Timestamp::new(ts.get().saturating_sub(1))
         } else {
             ts
         };
         let mut unpromised = 0_u16;
-        if !plant.is(RemovedRule::DeliverWithoutPromise) {
+        if !mutation.is(RemovedRule::DeliverWithoutPromise) {
             for (at, promise) in self.promises().enumerate() {
                 if promise < needed {
                     unpromised |= 1 << at;
@@ -62,7 +62,7 @@ impl<W: Copy> Replica<W> {
             }
         }
         let undecided =
-            !self.is_decided(row, self.streams[row].head_frame()) && !plant.is(RemovedRule::DeliverUndecided);
+            !self.is_decided(row, self.streams[row].head_frame()) && !mutation.is(RemovedRule::DeliverUndecided);
         Blocked::Head { row, ts, unpromised, undecided }
     }
 
@@ -212,7 +212,7 @@ impl<W: Copy> Replica<W> {
         if bytes == 0 {
             return true;
         }
-        if self.settings.plant.is(RemovedRule::AllocateUnasked) || out.has_memory(bytes) {
+        if self.settings.omits(RemovedRule::AllocateUnasked) || out.has_memory(bytes) {
             // The overlay refers to the tables that are replaced.
             self.discard_speculation();
             return true;
@@ -276,7 +276,7 @@ impl<W: Copy> Replica<W> {
         }
         if was_provisional {
             self.counters.corrected += 1;
-            if self.settings.plant.is(RemovedRule::WithholdCorrections) {
+            if self.settings.omits(RemovedRule::WithholdCorrections) {
                 return;
             }
         }

@@ -4,7 +4,7 @@
 //! **Why two steps.** [`Replica::on_header`] runs when the header is parsed. The rest waits for the frames of the same
 //! datagram, because the promise refers to them.
 use ordain_types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
-use ordain_wire::Features;
+use ordain_wire::StateFlags;
 use ordain_wire::header::Header;
 
 use super::heartbeat::IDLE_BEATS;
@@ -35,7 +35,7 @@ impl<W: Copy> Replica<W> {
         self.delayed_acks.on_header(from);
         self.slow_servers.on_header(from);
         let others = self.state.no_vote.without(from.server);
-        self.state.no_vote = if from.speaks.has(Features::NO_VOTE) { others.with(from.server) } else { others };
+        self.state.no_vote = if from.flags().has(StateFlags::NO_VOTE) { others.with(from.server) } else { others };
         let before = peer.heard.replace(now.local).unwrap_or_default();
         if self.state.failure_detector.suspects().contains(from.server) {
             peer.returned_at = now.local;
@@ -103,7 +103,7 @@ impl<W: Copy> Replica<W> {
         self.counters.headers_taken += 1;
         let is_current =
             header.epoch == configuration.epoch && configuration.incarnation(header.from) == Some(header.inc);
-        if is_current || self.settings.plant.is(RemovedRule::CountForeignAcks) {
+        if is_current || self.settings.omits(RemovedRule::CountForeignAcks) {
             if is_direct {
                 self.sample_acks(now, header.from, header.acks.as_slice());
             }
@@ -138,7 +138,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn on_own(&mut self, now: Now, stream: StreamId, last: FrameNo, promise: Timestamp) {
         let omega = self.settings.delays.omega;
         let own = self.streams.own_id();
-        let any_stream = self.settings.plant.is(RemovedRule::PromiseOfOtherStream);
+        let any_stream = self.settings.omits(RemovedRule::PromiseOfOtherStream);
         let open = |held: &&mut Stream| held.id == stream || (any_stream && held.id.server == stream.server);
         if let Some(held) = self.streams.open_mut().iter_mut().find(open)
             && Some(held.id) != own

@@ -62,13 +62,13 @@ impl<W: Copy> Replica<W> {
         } else if !self.answer_known(now, key, request, data, waiter, out)
             && (data.is_empty() || self.admits_data(now, key, data, waiter, out))
         {
-            let since = since.filter(|_| !self.settings.plant.is(RemovedRule::IgnoreFirstAttempt));
+            let since = since.filter(|_| !self.settings.omits(RemovedRule::IgnoreFirstAttempt));
             // While an older build takes part, delivery cannot refuse a late retry. This server still can.
             let is_late =
                 |since: OrderNo| since.next() < self.ledger.ids_from() && self.ledger.by_tx(request.tx).is_none();
             if !self.ledger.checks_retries() {
                 core::hint::cold_path();
-                if self.settings.speaks.has(Features::ONCE) && since.is_some_and(is_late) {
+                if self.settings.supports(Features::ONCE) && since.is_some_and(is_late) {
                     return self.refuse(key, waiter, Refusal::WindowExceeded, Some(Span::default()), out);
                 }
             }
@@ -240,14 +240,9 @@ impl<W: Copy> Replica<W> {
 
     /// Stamps a request in flight again. It names the same number as before, because it is as old as before.
     pub(crate) fn restamp(&mut self, now: Now, request: &Request<'_>, data: &[u8]) -> bool {
-        let as_new = self.settings.plant.is(RemovedRule::RestampAsNew);
+        let as_new = self.settings.omits(RemovedRule::RestampAsNew);
         let since = if as_new { self.last_given() } else { self.in_flight.since(&request.key()).unwrap_or_default() };
-        self.stamp(
-            now,
-            request,
-            since,
-            if self.settings.plant.is(RemovedRule::RestampWithoutData) { &[] } else { data },
-        )
+        self.stamp(now, request, since, if self.settings.omits(RemovedRule::RestampWithoutData) { &[] } else { data })
     }
 
     /// Ends a client's session by putting an entry into the order, if all members support that. If they do not, or

@@ -4,7 +4,7 @@
 //! **Why.** An entry needs the promise of every open stream, but the acknowledgements of only a majority. So the order
 //! is as slow as its slowest writer, and a member without a stream delays nobody.
 //! **How.** Every PING and PONG carries the sender's verdict on the receiver. A server that a majority finds slow
-//! refuses new requests, finishes those in flight, and says so ([`Features::ASIDE`]). An epoch change then closes its
+//! refuses new requests, finishes those in flight, and says so ([`StateFlags::ASIDE`]). An epoch change then closes its
 //! stream, as for a server that stops. It asks for a new one when the majority is gone.
 //! **Why the slow server decides.** It must send its clients away and finish their requests in any case. And a verdict
 //! that is lost or stale can then only cost time: closing and opening streams is safe at any moment.
@@ -23,7 +23,7 @@ mod score;
 pub use detector::Policy;
 use ordain_flow::window::UNIT;
 use ordain_types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
-use ordain_wire::Features;
+use ordain_wire::StateFlags;
 use ordain_wire::ping::{Ping, Pong, Slow};
 
 use self::detector::{Detector, Load, Observed};
@@ -172,7 +172,7 @@ impl SlowServers {
     pub(crate) fn verdict_on(&self, server: ServerId, leaving: ServerSet, view: &View<'_>) -> Option<Slow> {
         let slow = self.quorum.peers().filter(|peer| self.detector.verdict(peer).is_some());
         let quick = view.writers - slow - view.failure_detector.silent() - leaving;
-        let can_spare = self.quorum.is_majority(quick) || view.settings.plant.is(RemovedRule::AsideThoughNeeded);
+        let can_spare = self.quorum.is_majority(quick) || view.settings.omits(RemovedRule::AsideThoughNeeded);
         self.detector.verdict(server).filter(|_| can_spare)
     }
 
@@ -208,7 +208,7 @@ impl SlowServers {
     #[inline]
     pub(crate) fn on_header(&mut self, from: Sender) {
         let others = self.peers_aside.without(from.server);
-        self.peers_aside = if from.speaks.has(Features::ASIDE) { others.with(from.server) } else { others };
+        self.peers_aside = if from.flags().has(StateFlags::ASIDE) { others.with(from.server) } else { others };
     }
 
     /// Returns the reply to a PING that has waited `unread` on this host, with the `verdict` on its sender.

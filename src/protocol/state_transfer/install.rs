@@ -57,7 +57,7 @@ impl<W: Copy> Replica<W> {
             self.enlarge_stores(out);
         }
         self.finish_transfer(out);
-        if self.settings.plant.is(RemovedRule::ResumePlace) {
+        if self.settings.omits(RemovedRule::ResumePlace) {
             let predecessor = self.configuration().and_then(|installed| installed.incarnation(self.quorum.me()));
             self.incarnation = predecessor.unwrap_or(self.incarnation);
         }
@@ -87,13 +87,13 @@ impl<W: Copy> Replica<W> {
         self.release_clients();
         self.journal.on_gap();
         self.streams.merge_snapshot(now.local, mine, theirs.epoch, &moment, streams.as_slice(), is_further);
-        if !self.settings.plant.is(RemovedRule::SnapshotWithoutClock) {
+        if !self.settings.omits(RemovedRule::SnapshotWithoutClock) {
             self.hlc.raise(moment.hlc);
         }
         if Some(theirs.epoch) > mine {
             let is_installed = self.install(now, theirs, out);
             assert!(is_installed, "the streams of a snapshot's configuration are held");
-        } else if self.settings.plant.is(RemovedRule::SnapshotWithoutFence) {
+        } else if self.settings.omits(RemovedRule::SnapshotWithoutFence) {
             self.state.change = Default::default();
         }
         // The entries that follow the snapshot are old, which says nothing about load.

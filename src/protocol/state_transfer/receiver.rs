@@ -292,8 +292,8 @@ impl SnapshotReceiver {
         let (transfer, spare) = (self.transfer.as_mut()?, self.spare.as_mut()?);
         let (in_preamble, preamble) = (transfer.delivered.is_none(), &mut transfer.preamble);
         match row {
-            Row::Session(_) | Row::Slots(_) | Row::Ended(_)
-                if settings.plant.is(RemovedRule::SnapshotWithoutSessions) => {}
+            Row::Session(_) | Row::Slots(_) | Row::Ended(_) if settings.omits(RemovedRule::SnapshotWithoutSessions) => {
+            }
             Row::Configuration(body) if in_preamble => {
                 let fits = body.instance == transfer.instance && body.incs.len() == settings.servers;
                 preamble.configuration = Some(Configuration::from_body(body).filter(|_| fits)?);

@@ -228,7 +228,7 @@ impl SnapshotSender {
             configuration,
             moment: Moment { hlc, max_ts: streams.max_ts(), merged: streams.last_delivered() },
             streams: streams.positions(),
-            limits: to.speaks.has(Features::SETTINGS).then(|| ledger.limits_row()),
+            limits: to.supports(Features::SETTINGS).then(|| ledger.limits_row()),
             snapshot: ledger.begin_snapshot(),
             next: 0,
             credit: usize::try_from(credit).unwrap_or(0),
@@ -287,7 +287,7 @@ impl SnapshotSender {
     pub(crate) fn put(&self, Chunk { from, to, len, body_max }: Chunk, body: &mut BodyWriter<'_>) -> Result<(), Full> {
         let Some(transfer) = &self.transfer else { return Ok(()) };
         Snap { id: transfer.snapshot.number(), from, to, end: transfer.end(), rows: &self.buffer[..len] }.put(body)?;
-        if transfer.to.speaks.has(Features::PAD) {
+        if transfer.to.supports(Features::PAD) {
             pad(body, body_max);
         }
         Ok(())

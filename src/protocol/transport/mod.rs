@@ -83,7 +83,7 @@ impl Transport {
         let quorum = Quorum::new(settings.me, settings.servers);
         Self {
             quorum,
-            is_enabled: settings.speaks.has(Features::PATHS),
+            is_enabled: settings.supports(Features::PATHS),
             body_max: settings.body_max,
             paths: core::array::from_fn(|_| PathMtu::new(settings.body_max + OVERHEAD, rng.u64(..))),
             sent_large: ServerSet::EMPTY,
@@ -183,8 +183,8 @@ impl Transport {
     /// path is probed. Returns a ping for the sender, if one is due.
     #[inline]
     pub(crate) fn on_datagram(&mut self, now: LocalTime, from: &Sender, features: &PeerFeatures) -> Option<Probe> {
-        let is_supported = || self.is_enabled && from.speaks.has(Features::PATHS);
-        let is_new = features.of(from.server).0 != from.incarnation && is_supported();
+        let is_supported = || self.is_enabled && from.supports(Features::PATHS);
+        let is_new = features.of(from.server).incarnation != from.incarnation && is_supported();
         let is_due = self.round_trips.is_ping_due(from.server, now);
         let ping = if is_due { self.round_trips.ping(from.server, now, is_supported()) } else { None };
         if is_new {
@@ -238,7 +238,7 @@ impl Transport {
     }
 
     fn is_supported_by(&self, peer: ServerId, features: &PeerFeatures) -> bool {
-        self.is_enabled && features.of(peer).1.has(Features::PATHS)
+        self.is_enabled && features.of(peer).features.has(Features::PATHS)
     }
 
     fn update_cache(&mut self) {

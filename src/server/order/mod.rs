@@ -647,9 +647,9 @@ impl Role for Order {
             return;
         }
         self.received = arrival.came;
-        self.out.macs.note(now.local, from.server, speaks);
+        self.out.macs.note(now.local, from.server, from.features());
         let at = envelope.from.index();
-        self.out.sources.on_datagram(envelope.from, got.socket, got.from, speaks, now.local);
+        self.out.sources.on_datagram(envelope.from, got.socket, got.from, from.features(), now.local);
         let clock_view = self.clock.dial();
         let received = clock_view.ago(now.oscillator, age);
         let stamps = Stamps { sent: envelope.sent, received };

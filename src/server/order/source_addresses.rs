@@ -91,10 +91,10 @@ impl Sources {
         peer: ServerId,
         socket: SocketId,
         from: SocketAddr,
-        speaks: Features,
+        features: Features,
         now: LocalTime,
     ) {
-        let (at, is_older) = (peer.index(), !speaks.has(Features::PATHS));
+        let (at, is_older) = (peer.index(), !features.has(Features::PATHS));
         if is_older != self.older.contains(peer) {
             self.older = if is_older { self.older.with(peer) } else { self.older.without(peer) };
             self.is_changed = true;

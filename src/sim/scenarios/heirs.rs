@@ -6,7 +6,7 @@ use ordain_protocol::journal::{Health, Options};
 use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_protocol::replica::{Event, Replica};
 use ordain_types::{Epoch, LocalTime, Span};
-use ordain_wire::Features;
+use ordain_wire::StateFlags;
 
 use super::durable::{
     IMPATIENT, LONG, ON, all, among, answers, ask, cluster, heal, health, is_accept, order, order_all, try_order,
@@ -90,7 +90,7 @@ fn set_back(journal: Options, removed: Option<RemovedRule>) -> Sim {
 fn s93_a_bare_majority_with_an_heir_waits_for_one_more() {
     let mut sim = set_back(ON, None);
     let is_mute = |datagram: &Datagram| {
-        let header = datagram.header().filter(|_| datagram.sender.speaks.has(Features::HEIR));
+        let header = datagram.header().filter(|_| datagram.sender.flags().has(StateFlags::HEIR));
         assert!(header.is_none_or(|header| header.acks.is_empty() && header.own.is_none()), "{header:?}");
         true
     };

@@ -84,15 +84,15 @@ fn while_an_older_build_takes_part_all_must_be_configured_alike() {
     assert!(restart(&mut sim, A, LIMITS), "it goes by what is in force");
     sim.features = Features::ALL;
     assert!(!restart(&mut sim, C, WIDER));
-    let is_told = |server| {
+    let has_learned = |server| {
         let is_reason = |(at, event): &(usize, Event)| {
             *at == server && matches!(event, Event::SettingsDiffer { index: 0, why: Apart::Older, .. })
         };
         sim.events.iter().any(is_reason)
     };
-    assert!(is_told(B) && is_told(C));
+    assert!(has_learned(B) && has_learned(C));
     assert!(restart(&mut sim, C, LIMITS) && restart(&mut sim, A, LIMITS));
-    assert!(restart(&mut sim, C, WIDER), "all speak of settings again");
+    assert!(restart(&mut sim, C, WIDER), "all exchange settings again");
 }
 
 /// All servers must have the same limits to form an instance.

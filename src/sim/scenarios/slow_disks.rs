@@ -2,7 +2,7 @@
 use ordain_protocol::journal::Health;
 use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_types::{LocalTime, ServerSet, Span};
-use ordain_wire::Features;
+use ordain_wire::StateFlags;
 
 use super::durable::{IMPATIENT, LONG, ON, all, ask, cluster, health, is_answered, order_all};
 use crate::script::{A, B, C, Sim};
@@ -48,7 +48,7 @@ fn s130_ballots_that_outrun_a_disk_never_end_and_are_overdue() {
 #[test]
 fn s130_the_back_off_outgrows_a_disk_whose_server_does_not_say_that_it_syncs() {
     let mut sim = slowed(&[0, 3_000, 0], None);
-    (sim.unsaid, sim.down) = (Features::SYNCING, vec![C]);
+    (sim.unsaid, sim.down) = (StateFlags::SYNCING, vec![C]);
     assert!(answers_within(&mut sim, 2, 12));
 }
 

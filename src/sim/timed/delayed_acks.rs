@@ -3,7 +3,7 @@
 use ordain_protocol::replica::{Answer, Event, Outbox, Refused, Replica, Sender, Stamps, To};
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::Span;
-use ordain_wire::Features;
+use ordain_wire::{Features, StateFlags};
 
 use super::{MS, Timed, US};
 use crate::script::{A, B, C, Sim};
@@ -135,7 +135,7 @@ fn a_server_that_cannot_keep_up_stops_delaying_acknowledgements() {
     );
     let consents = [(); 2].map(|()| {
         replica.turn(now, false, &mut Busy);
-        replica.sender().speaks.has(Features::QUIET)
+        replica.sender().flags().has(StateFlags::QUIET)
     });
     assert_eq!(consents, [true, false]);
 }

@@ -203,7 +203,7 @@ impl World {
     /// understand.
     pub(super) fn understands(&self, server: usize, input: &Input) -> Result<(), Broken> {
         let Input::Datagram(Datagram { body, .. }) = input else { return Ok(()) };
-        if self.servers[server].replica.sender().speaks.has(Features::SESSION_END) {
+        if self.servers[server].replica.sender().supports(Features::SESSION_END) {
             return Ok(());
         }
         for message in messages(body) {

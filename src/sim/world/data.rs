@@ -83,7 +83,7 @@ pub(super) fn is_drawn(schedule: &Schedule) -> bool {
 }
 
 fn is_older(replica: &Replica<u32>) -> bool {
-    !replica.sender().speaks.has(Features::DATA)
+    !replica.sender().supports(Features::DATA)
 }
 
 impl DataUse {

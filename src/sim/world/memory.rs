@@ -79,7 +79,7 @@ impl World {
         let (Some(data), Some(configuration)) = (&mut self.data, replica.configuration()) else { return Ok(()) };
         let memory = &mut data.memory;
         // An older build tells no offer.
-        let tells = |id| self.servers[ServerId::index(id)].replica.sender().speaks.has(Features::PROFILES);
+        let tells = |id| self.servers[ServerId::index(id)].replica.sender().supports(Features::PROFILES);
         memory.always_up = (memory.always_up & configuration.writers()).filter(tells);
         let Some(limits) = replica.ledger().data_limits().filter(|_| memory.without_profiles.is_empty()) else {
             return Ok(());

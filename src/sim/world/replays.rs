@@ -113,7 +113,7 @@ impl Replays {
 
     /// Gives an outgoing datagram its packet number, and records it.
     pub(super) fn mark(&mut self, server: usize, datagram: &mut Datagram) {
-        if !datagram.sender.speaks.has(Features::FRESH) {
+        if !datagram.sender.supports(Features::FRESH) {
             return;
         }
         datagram.source = self.addresses[server];
@@ -135,8 +135,7 @@ impl World {
         for _ in 0..4 {
             let server = random.usize(0..self.servers.len());
             let datagram = random.choice(kept.values()).and_then(|datagrams| random.choice(datagrams));
-            if let Some(datagram) =
-                datagram.filter(|_| self.servers[server].replica.sender().speaks.has(Features::FRESH))
+            if let Some(datagram) = datagram.filter(|_| self.servers[server].replica.sender().supports(Features::FRESH))
             {
                 self.tally.replays += 1;
                 self.enqueue(self.now, Event::Arrive { server, input: Input::Datagram(datagram.clone()) });
@@ -152,7 +151,7 @@ impl World {
         let replica = &mut self.servers[server].replica;
         let (me, &Datagram { sender: from, postmark, source, .. }) = (replica.sender(), datagram);
         let stamps = Stamps { sent: postmark.mark.sent, received: came.clock };
-        let checks = me.speaks.has(Features::FRESH);
+        let checks = me.supports(Features::FRESH);
         let Some(Replays { guards, addresses, random, .. }) = self.replays.as_mut().filter(|_| checks) else {
             if datagram.body.first() == Some(&DelayRequest::KIND) {
                 self.older_clock_answers(server, now, datagram);
@@ -177,7 +176,7 @@ impl World {
         {
             let is_for_it = datagram.written >= Some(guard.started) && postmark.to.is_none_or(|to| to == me.server);
             let is_new = is_for_it && guard.taken.insert((from.incarnation, postmark.mark));
-            hold!(is_new || !from.speaks.has(Features::FRESH), "I10", "server {} accepts {datagram:?}", me.server);
+            hold!(is_new || !from.supports(Features::FRESH), "I10", "server {} accepts {datagram:?}", me.server);
             let lives = replica.datagram(now, from, stamps, &datagram.body, &mut self.output)
                 && replica.configuration().is_some();
             let mut is_there = guard.peers.of(index) == Some(source);

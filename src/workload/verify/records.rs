@@ -102,10 +102,10 @@ fn compare(
     let Some(known) = Known::of(lines, tx) else { return };
     *checker.report.records.get_or_insert(0) += 1;
     if let Some(line) = known.placed {
-        let told = lines.ids(line).iter().zip(lines.seqs(line)).map(|(id, seq)| (id.get(), seq.get()));
+        let answered = lines.ids(line).iter().zip(lines.seqs(line)).map(|(id, seq)| (id.get(), seq.get()));
         if lines.entry(line).order != order {
             checker.violation(Kind::TxTwice, &[line], || format!("{}: {tx} has the number {order}", at()));
-        } else if !told.eq(record.parts.iter().map(|part| (part.id, part.seq))) {
+        } else if !answered.eq(record.parts.iter().map(|part| (part.id, part.seq))) {
             checker.violation(Kind::AnswerDiffers, &[line], || format!("{}: other participants or sequences", at()));
         } else if lines.data(line) != data {
             checker.violation(Kind::DataDiffers, &[line], || format!("{}: not the data that was sent", at()));

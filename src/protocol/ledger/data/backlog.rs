@@ -83,7 +83,7 @@ pub(crate) struct Backlogs {
     arena: Vec<Cell>,
     /// The backlogs as they were when the current snapshot began, each with its end position there.
     pub(super) kept: Vec<(BacklogRow, u64)>,
-    pub(crate) plant: Mutation,
+    pub(crate) mutation: Mutation,
 }
 
 impl Backlogs {
@@ -115,7 +115,7 @@ impl Backlogs {
 
     /// Whether an add or a change of quota has overtaken a remove.
     pub(super) fn is_overtaken(&self, backlog: &Backlog, seen: u64) -> bool {
-        seen < backlog.row.changed_at && !self.plant.is(RemovedRule::RemoveUnseen)
+        seen < backlog.row.changed_at && !self.mutation.is(RemovedRule::RemoveUnseen)
     }
 
     /// The sum of all quotas, in cells.
@@ -155,7 +155,7 @@ impl Backlogs {
         let cells = cells_of(transaction_len(participants.len(), data_len));
         let is_full = |id| self.get(id).is_some_and(|backlog| backlog.used() + cells > backlog.row.quota);
         let first = participants.iter().zip(0..u8::MAX).find_map(|(id, index)| is_full(id).then_some(index));
-        first.filter(|_| !self.plant.is(RemovedRule::IgnoreQuota))
+        first.filter(|_| !self.mutation.is(RemovedRule::IgnoreQuota))
     }
 
     /// Appends a participant's next transaction, for which there is room, if the participant is registered.

@@ -19,8 +19,8 @@ impl Ledger {
     }
 
     /// Removes a rule of the backlogs, in tests.
-    pub(crate) const fn with_mutation(mut self, plant: Mutation) -> Self {
-        self.data.backlogs.plant = plant;
+    pub(crate) const fn with_mutation(mut self, mutation: Mutation) -> Self {
+        self.data.backlogs.mutation = mutation;
         self
     }
 

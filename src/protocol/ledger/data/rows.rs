@@ -49,7 +49,7 @@ impl Backlogs {
         let from = row.acked.cell + index * ROW_CELLS;
         let live = self.get(row.id).filter(|live| live.row.added_at == row.added_at);
         let (gone, mut bytes) = (live.map_or(ALL_GONE, |live| live.row.gone), Piece::default());
-        let gone = if live.is_some() && self.plant.is(RemovedRule::SnapshotOfFreedCells) { row.gone } else { gone };
+        let gone = if live.is_some() && self.mutation.is(RemovedRule::SnapshotOfFreedCells) { row.gone } else { gone };
         if let Some(live) = live {
             (from.max(gone.cell)..row.end.cell.min(from + ROW_CELLS))
                 .for_each(|cell| bytes.push(self.cell(live, cell)));

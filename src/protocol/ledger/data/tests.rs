@@ -278,14 +278,14 @@ struct Transfer {
 impl Transfer {
     /// Returns false if it was overtaken.
     fn send(&mut self, from: &Ledger, positions: u64) -> bool {
-        let told = from.tell(&self.snapshot, self.at, positions, |row| {
+        let written = from.tell(&self.snapshot, self.at, positions, |row| {
             let mut bytes = [0; ROW_MAX];
             let len = row.write(&mut bytes).unwrap();
             let row = rows(&bytes[..len]).next().unwrap().unwrap();
             self.left_out |= matches!(row, Row::Cells(cells) if cells.bytes.as_slice().is_empty());
             self.loader.row(&mut self.ledger, &row).map(|()| true).unwrap()
         });
-        told.map(|at| self.at = at).is_ok()
+        written.map(|at| self.at = at).is_ok()
     }
 }
 

@@ -35,7 +35,7 @@ impl<W: Copy> Replica<W> {
         let is_allowed = settings.provisional_max == 0 && settings.redundancy == Redundancy::Missing;
         let all_write = || self.state.configuration.as_ref().map(Configuration::writers) == Some(self.quorum.all());
         let is_stable = || self.is_member() && !self.is_draining() && !self.is_fenced() && self.suspects() == 0;
-        settings.speaks.has(Features::QUIET) && self.quorum.servers() > 1 && is_allowed && is_stable() && all_write()
+        settings.supports(Features::QUIET) && self.quorum.servers() > 1 && is_allowed && is_stable() && all_write()
     }
 
     /// After how long an entry is late, given the retransmission timeout. At least half of D is left for the peers'

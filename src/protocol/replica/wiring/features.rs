@@ -3,6 +3,7 @@ use ordain_types::Incarnation;
 use ordain_wire::Features;
 use ordain_wire::frame::IdShare;
 
+use crate::membership::features::Announcement;
 use crate::replica::Replica;
 use crate::replica::events::Event;
 use crate::replica::io::{Now, Sender};
@@ -19,7 +20,7 @@ impl<W: Copy> Replica<W> {
 
     /// Whether every member is known to support `feature`, and no process without it was heard recently.
     pub(crate) fn all_support(&self, feature: Features, now: Now) -> bool {
-        self.members_support(feature, now, |member, (heard, features)| heard == member && features.has(feature))
+        self.members_support(feature, now, |member, heard| heard.incarnation == member && heard.features.has(feature))
     }
 
     /// Like `all_support`, but `supports` judges a member by the process that was heard last, and its features. If
@@ -28,14 +29,17 @@ impl<W: Copy> Replica<W> {
         &self,
         feature: Features,
         now: Now,
-        supports: impl Fn(Incarnation, (Incarnation, Features)) -> bool,
+        supports: impl Fn(Incarnation, Announcement) -> bool,
     ) -> bool {
         let Some(configuration) = &self.state.configuration else { return false };
-        let supports = |member, heard: (Incarnation, Features)| {
-            let remembered = (heard.0.get() == 0).then(|| self.state.profiles.features(member)).flatten();
-            supports(member, remembered.map_or(heard, |features| (member, features)))
+        let supports = |member, heard: Announcement| {
+            let remembered = heard.is_missing().then(|| self.state.profiles.features(member)).flatten();
+            supports(
+                member,
+                remembered.map_or(heard, |features| Announcement { incarnation: member, features, ..heard }),
+            )
         };
-        self.settings.speaks.has(feature)
+        self.settings.supports(feature)
             && self.state.features.members_support(feature, now.local, self.quorum.peers(), configuration, supports)
     }
 
@@ -51,11 +55,11 @@ impl<W: Copy> Replica<W> {
 
     /// Why a process must stay out, if it does not know a feature that is in force.
     pub(crate) fn lacks_feature(&self, from: Sender) -> Option<Event> {
-        let has_data = self.ledger.data_limits().is_some() && !self.settings.plant.is(RemovedRule::AdmitWithoutData);
-        if has_data && !from.speaks.has(Features::DATA) {
+        let has_data = self.ledger.data_limits().is_some() && !self.settings.omits(RemovedRule::AdmitWithoutData);
+        if has_data && !from.supports(Features::DATA) {
             return Some(Event::PeerLacksData { server: from.server });
         }
-        (self.ledger.has_quota() && !from.speaks.has(Features::QUOTA))
+        (self.ledger.has_quota() && !from.supports(Features::QUOTA))
             .then_some(Event::PeerTooOld { server: from.server })
     }
 }

@@ -43,14 +43,14 @@ impl<W: Copy> Replica<W> {
     }
 
     fn doubts(&self, heir: Sender) -> bool {
-        let judges = self.settings.speaks.has(Features::WITNESS) && !self.settings.plant.is(RemovedRule::NoWitness);
+        let judges = self.settings.supports(Features::WITNESS) && !self.settings.omits(RemovedRule::NoWitness);
         judges && self.configuration().zip(self.acks()).is_some_and(|it| self.state.witness.doubts(heir, it))
     }
 
     /// What this process states to `peer` with each JOIN, if it is an heir and that one understands it.
     pub(crate) fn recovered_for(&self, peer: ServerId) -> Option<Recovered> {
         let member = self.configuration()?.incarnation(self.quorum.me())?;
-        let is_understood = self.state.features.of(peer).1.and(self.settings.speaks).has(Features::WITNESS);
+        let is_understood = self.state.features.of(peer).features.and(self.settings.speaks).has(Features::WITNESS);
         let mut recovered = self.state.recovered?;
         recovered.member = member;
         (self.state.heirs.is_heir() && is_understood).then_some(recovered)
@@ -127,7 +127,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn suffice(&mut self, now: Now, voters: ServerSet, out: &mut impl Outbox<W>) -> bool {
         let heirs = self.state.change.heirs() & voters;
         let is_enough = heirs.is_empty() || suffice(self.quorum, voters, heirs);
-        if is_enough || self.state.change.trusts_journals() || self.settings.plant.is(RemovedRule::NoOneMore) {
+        if is_enough || self.state.change.trusts_journals() || self.settings.omits(RemovedRule::NoOneMore) {
             return true;
         }
         let waited = now.local.since(self.state.change.wait_for_one_more(now.local));

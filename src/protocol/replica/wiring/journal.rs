@@ -1,7 +1,7 @@
 //! Connects the journal to the replica: appends each turn's changes, and lets votes leave once they are synced.
 
 use ordain_types::{LocalTime, ServerId, ServerSet, Span, Timestamp};
-use ordain_wire::Features;
+use ordain_wire::{Features, StateFlags};
 
 use crate::journal::{Health, Journal, Options, Source, Status};
 use crate::replica::Replica;
@@ -49,7 +49,7 @@ impl<W: Copy> Replica<W> {
 
     /// R-DISK: a write or a sync has failed.
     pub fn on_journal_failed(&mut self) {
-        if self.settings.plant.is(RemovedRule::VoteAfterDiskFailure) {
+        if self.settings.omits(RemovedRule::VoteAfterDiskFailure) {
             return self.set_journal(Options { is_on: false, ..self.journal.options() });
         }
         self.journal.on_failed();
@@ -81,8 +81,8 @@ impl<W: Copy> Replica<W> {
 
     /// Whether any server's votes wait for a disk.
     pub(crate) fn has_disks(&self) -> bool {
-        let signs = [Features::DURABLE, Features::NO_VOTE, Features::HEIR];
-        self.journal.is_on() || signs.into_iter().any(|sign| self.state.features.any_supports(sign))
+        let signs = [StateFlags::DURABLE, StateFlags::NO_VOTE, StateFlags::HEIR];
+        self.journal.is_on() || signs.into_iter().any(|sign| self.state.features.any_has(sign))
     }
 
     /// Appends what has changed. The frame of the turn must be closed. Returns when to call again.
@@ -110,7 +110,7 @@ impl<W: Copy> Replica<W> {
     /// state would lack, and when it is of no more use.
     pub(crate) fn poll_leftover(&mut self, out: &mut impl Outbox<W>) {
         let is_spent = self.fence() != 0 || !self.state.heirs.is_heir();
-        if is_spent && !self.settings.plant.is(RemovedRule::KeepStopFile) {
+        if is_spent && !self.settings.omits(RemovedRule::KeepStopFile) {
             self.journal.discard(out);
         }
     }
@@ -134,7 +134,7 @@ impl<W: Copy> Replica<W> {
         let (me, epoch, held) = (self.quorum.me(), self.epoch(), self.streams.lens());
         let Some(acks) = self.state.acks.as_mut() else { return };
         acks.take_held(me, held.as_slice());
-        let unsynced = self.settings.plant.is(RemovedRule::AcknowledgeUnsynced).then_some(held.as_slice());
+        let unsynced = self.settings.omits(RemovedRule::AcknowledgeUnsynced).then_some(held.as_slice());
         let Some(synced) = unsynced.or(self.journal.synced_lengths(epoch)) else { return };
         let is_first = !acks.voters().contains(me) && !synced.is_empty();
         if acks.take(me, synced) || is_first {
@@ -145,15 +145,15 @@ impl<W: Copy> Replica<W> {
 
     /// Whether every peer that was heard understands HELD.
     pub(crate) fn may_send_held(&self, now: Now) -> bool {
-        self.members_support(Features::JOURNAL, now, |_, (heard, speaks)| {
-            heard.get() == 0 || speaks.has(Features::JOURNAL)
+        self.members_support(Features::JOURNAL, now, |_, heard| {
+            heard.is_missing() || heard.features.has(Features::JOURNAL)
         })
     }
 
     pub fn journal_status(&self, now: LocalTime) -> Status {
         let is_durable = |server: ServerId| match server == self.quorum.me() {
             true => self.journal.health() == Health::Synced,
-            false => self.state.features.of(server).1.has(Features::DURABLE),
+            false => self.state.features.of(server).flags.has(StateFlags::DURABLE),
         };
         let voters = self.acks().map_or(ServerSet::EMPTY, Acks::voters);
         let durable = (voters - self.state.failure_detector.silent() - self.state.left).filter(is_durable);

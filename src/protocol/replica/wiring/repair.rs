@@ -182,7 +182,7 @@ impl<W: Copy> Replica<W> {
     /// Handles GONE: the peer has truncated a frame that is missing here.
     pub(crate) fn on_gone(&mut self, now: Now, from: ServerId, gone: &Gone) {
         if let Some(row) = self.streams.row_of(gone.stream)
-            && !self.settings.plant.is(RemovedRule::IgnoreGone)
+            && !self.settings.omits(RemovedRule::IgnoreGone)
         {
             self.streams[row].gone_at(gone.s, from, now.local);
         }

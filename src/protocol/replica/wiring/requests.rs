@@ -1,8 +1,8 @@
 //! Connects idempotency (R-ONCE), participant expiry and commands to the replica.
 use ordain_types::{LocalTime, NodeId, OrderNo, Principal, RequestNo, SessionId, Timestamp, TxId};
-use ordain_wire::Features;
 use ordain_wire::command::{Change, Declined};
 use ordain_wire::frame::Since;
+use ordain_wire::{Features, StateFlags};
 
 use crate::ledger::{Command, DataLimits};
 use crate::membership::features::HEARD;
@@ -23,9 +23,9 @@ impl<W: Copy> Replica<W> {
     /// A member that has just died must not keep the rule from beginning. So its successor's features count for it, and
     /// if it was never heard here, a peer that has the rule in force vouches for it.
     fn all_support_idempotency(&self, now: Now) -> bool {
-        let is_vouched = || self.state.features.any_supports(Features::ONCE_IN_FORCE);
-        self.members_support(Features::ONCE, now, |_, (of, speaks)| {
-            speaks.has(Features::ONCE) || (of.get() == 0 && is_vouched())
+        let is_vouched = || self.state.features.any_has(StateFlags::ONCE_IN_FORCE);
+        self.members_support(Features::ONCE, now, |_, heard| {
+            heard.features.has(Features::ONCE) || (heard.is_missing() && is_vouched())
         })
     }
 
@@ -39,19 +39,19 @@ impl<W: Copy> Replica<W> {
     /// Suspends the rule if a member does not know it. This server may have been paused while that one joined.
     #[cold]
     pub(crate) fn note_older_build(&mut self, now: Now, from: Sender) {
-        if !from.speaks.has(Features::ONCE) && self.is_named(from) {
+        if !from.supports(Features::ONCE) && self.is_named(from) {
             self.idempotency.suspend(now.local);
         }
     }
 
     /// Whether a process must wait for its snapshot, because it does not know the rule.
     pub(crate) fn lacks_idempotency(&self, now: Now, from: Sender) -> bool {
-        !from.speaks.has(Features::ONCE) && self.idempotency.bars_older_builds(now.local, &self.ledger)
+        !from.supports(Features::ONCE) && self.idempotency.bars_older_builds(now.local, &self.ledger)
     }
 
     /// Ends the rule if a process that could otherwise join does not know it. Returns whether that process must wait.
     pub(crate) fn suspend_idempotency_for(&mut self, now: Now, from: Sender) -> bool {
-        if from.speaks.has(Features::ONCE) || !self.is_member() {
+        if from.supports(Features::ONCE) || !self.is_member() {
             return false;
         }
         if self.idempotency.on_older_build(now.local, &self.ledger) {
@@ -96,13 +96,11 @@ impl<W: Copy> Replica<W> {
     pub fn supports_data(&self, now: Now) -> Result<(), Declined> {
         // A member that has died must not keep data from coming into force, so its successor's features count for it.
         let all_do = |if_unheard: bool| {
-            self.members_support(Features::DATA, now, |_, (of, speaks)| {
-                speaks.has(Features::DATA) || (if_unheard && of.get() == 0)
+            self.members_support(Features::DATA, now, |_, heard| {
+                heard.features.has(Features::DATA) || (if_unheard && heard.is_missing())
             })
         };
-        if self.ledger.data_limits().is_some()
-            || all_do(false)
-            || self.settings.plant.is(RemovedRule::DataWithoutSupport)
+        if self.ledger.data_limits().is_some() || all_do(false) || self.settings.omits(RemovedRule::DataWithoutSupport)
         {
             return Ok(());
         }
@@ -111,7 +109,7 @@ impl<W: Copy> Replica<W> {
         }
         // Older builds keep no profiles. If no member that is up knows of one that is down, waiting would never end.
         let is_early = now.local.since(self.state.promotion.installed_at()) < HEARD;
-        let is_unheard = |peer| self.state.features.of(peer).0.get() == 0;
+        let is_unheard = |peer| self.state.features.of(peer).is_missing();
         let awaited =
             self.quorum.peers().filter(is_unheard) | self.data_offers().map(|it| it.missing()).unwrap_or_default();
         if is_early || !(awaited & self.writers()).is_empty() { Err(Declined::NotNow) } else { Ok(()) }
@@ -196,7 +194,7 @@ impl<W: Copy> Replica<W> {
             && self.append_control_entry(now, next, TxId::default());
         if is_appended {
             self.commands.barriers.on_append(next);
-            if self.settings.plant.is(RemovedRule::ReadWithoutBarrier) {
+            if self.settings.omits(RemovedRule::ReadWithoutBarrier) {
                 self.commands.barriers.on_session_end(next.session);
             }
         }

@@ -4,6 +4,7 @@ use ordain_wire::peer::{Offer, Profile, SettingsMismatch, Terms};
 use ordain_wire::{Features, PAYLOAD_MIN, body_max};
 
 use crate::ledger::{Command, DataLimits, Entry, Limits};
+use crate::membership::features::Announcement;
 use crate::membership::profiles::profile;
 use crate::membership::settings_exchange::{Agreed, DataOffers, View, mismatch_reason};
 use crate::replica::Replica;
@@ -35,7 +36,7 @@ impl<W: Copy> Replica<W> {
             missing = exchange.missing_offers(&view, &self.state.features);
             agreed.tables = exchange.agreed_limits(&view).filter(|_| self.all_support(Features::SETTINGS, now));
         }
-        let may_know = |peer| lacks_profiles && self.state.features.of(peer).1.has(Features::PROFILES);
+        let may_know = |peer| lacks_profiles && self.state.features.of(peer).features.has(Features::PROFILES);
         let (informed, epoch) = (self.quorum.peers().filter(may_know), self.epoch());
         if !(missing | informed).is_empty() && self.state.settings_exchange.ask(now.local, epoch) {
             missing.into_iter().for_each(|server| self.send_offer(server, true, out));
@@ -71,7 +72,7 @@ impl<W: Copy> Replica<W> {
     /// A peer says that this server is configured differently.
     pub(crate) fn on_settings_mismatch(&self, from: Sender, mismatch: &SettingsMismatch, out: &mut impl Outbox<W>) {
         let SettingsMismatch { index, mine: theirs, yours: mine } = *mismatch;
-        let is_bootstrap = from.instance == Instance::NONE && from.speaks.has(Features::SETTINGS);
+        let is_bootstrap = from.instance == Instance::NONE && from.supports(Features::SETTINGS);
         let why = mismatch_reason(&self.settings, index, is_bootstrap);
         out.event(Event::SettingsDiffer { server: from.server, index, mine, theirs, why });
     }
@@ -93,7 +94,7 @@ impl<W: Copy> Replica<W> {
         let Some((mismatch, why)) = found else {
             // An older build cannot learn of changed limits, so it must wait until the ledger holds no trace of a
             // change.
-            let has_changed = self.is_member() && !from.speaks.has(Features::SETTINGS) && !self.ledger.is_plain();
+            let has_changed = self.is_member() && !from.supports(Features::SETTINGS) && !self.ledger.is_plain();
             return has_changed || self.suspend_idempotency_for(now, from);
         };
         if why == Apart::Older && support.is_none() {
@@ -122,7 +123,7 @@ impl<W: Copy> Replica<W> {
     #[must_use]
     pub fn data_offers(&self) -> Option<DataOffers<'_>> {
         let (configuration, me) = (self.configuration()?, self.quorum.me());
-        let is_alone = !self.settings.speaks.has(Features::PROFILES) || self.settings.plant.is(RemovedRule::OfferAlone);
+        let is_alone = !self.settings.supports(Features::PROFILES) || self.settings.omits(RemovedRule::OfferAlone);
         let members = if is_alone { ServerSet::of(me) } else { self.quorum.all() - configuration.vacant() };
         let (own, profiles, ledger) = (self.commands.offer, &self.state.profiles, &self.ledger);
         Some(DataOffers { me, own, configuration, profiles, ledger, members })
@@ -149,12 +150,12 @@ impl<W: Copy> Replica<W> {
 
     /// Records what the members' own datagrams have shown. Returns whether there is more to learn.
     fn note_profiles(&mut self) -> bool {
-        let has_profiles = self.settings.speaks.has(Features::PROFILES);
+        let has_profiles = self.settings.supports(Features::PROFILES);
         let Some(configuration) = self.state.configuration.as_ref().filter(|_| has_profiles) else { return false };
         let lacks = |server| self.state.profiles.lacks(configuration, server);
         let lacking = (self.quorum.all() - configuration.vacant()).filter(lacks);
         for server in lacking {
-            let (heard, features) = self.state.features.of(server);
+            let Announcement { incarnation: heard, features, .. } = self.state.features.of(server);
             let known = if server == self.quorum.me() { self.own_profile() } else { profile(heard, features, None) };
             self.state.profiles.learn(configuration, known);
         }

@@ -44,7 +44,7 @@ impl<W: Copy> Replica<W> {
         if self.is_taking() {
             return self.fail_transfer(now, why, out);
         }
-        if self.settings.plant.is(RemovedRule::ForgetWhenBehind) {
+        if self.settings.omits(RemovedRule::ForgetWhenBehind) {
             return self.reset(why, out);
         }
         self.snapshot_receiver.poll_memory(now.local, |bytes| out.has_memory(bytes));
@@ -120,7 +120,7 @@ impl<W: Copy> Replica<W> {
     }
 
     pub(crate) fn on_snap(&mut self, now: Now, from: Sender, snap: &Snap<'_>, out: &mut impl Outbox<W>) {
-        let uses_ranges = self.settings.speaks.and(from.speaks).has(Features::RANGES);
+        let uses_ranges = self.settings.speaks.and(from.features()).has(Features::RANGES);
         match self.snapshot_receiver.on_snap(now.local, from, snap, uses_ranges) {
             Arrival::Ignored => {}
             Arrival::Aborted => self.fail_transfer(now, SnapshotReason::Overtaken, out),

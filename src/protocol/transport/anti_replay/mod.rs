@@ -160,7 +160,7 @@ impl Peer {
 
     /// Adds an incarnation, and evicts the one that was silent longest.
     fn add(&mut self, now: LocalTime, from: Sender) {
-        self.is_upgraded = from.speaks.has(Features::FRESH);
+        self.is_upgraded = from.supports(Features::FRESH);
         let oldest = (0..INCARNATIONS_MAX)
             .min_by_key(|at| self.incarnations[*at].inc.map(|_| self.incarnations[*at].heard))
             .unwrap_or(0);
@@ -265,7 +265,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
     /// Checks a datagram. Send the reply to its source address, because the sender may have moved.
     #[inline]
     pub fn judge(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
-        if !got.from.speaks.has(Features::FRESH) {
+        if !got.from.supports(Features::FRESH) {
             return self.judge_older_build(now, me, got);
         }
         if got.from.server == me.server || got.postmark.to.is_some_and(|to| to != me.server) {
@@ -351,7 +351,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
     /// The challenge for the sender of a refused datagram.
     #[cold]
     fn challenge_sender(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> Option<Reply> {
-        let Sender { server, incarnation, instance, speaks } = got.from;
+        let Sender { server, incarnation, instance, .. } = got.from;
         let asked = &mut self.asked[server.index()];
         let is_asked = asked.is_some_and(|(inc, at, when)| {
             (inc, at) == (incarnation, got.source) && now.since(when) < CHALLENGE_INTERVAL
@@ -361,7 +361,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
             return None;
         }
         *asked = Some((incarnation, got.source, now));
-        if speaks.has(Features::FRESH) {
+        if got.from.supports(Features::FRESH) {
             let check = self.peers[server.index()].check(incarnation, challenge(now), 0);
             return Some(Reply::new(server, me, |body| check.put(body)));
         }
@@ -373,7 +373,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
     /// Whether the sender of an accepted datagram has shown that it receives at its source; if not, the challenge to
     /// send there. An older build cannot show it, and is trusted.
     pub fn receives_at(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> (bool, Option<Reply>) {
-        if !got.from.speaks.has(Features::FRESH) {
+        if !got.from.supports(Features::FRESH) {
             return (true, None);
         }
         let (index, to) = (got.from.server.index(), (got.from.incarnation, got.source));
