@@ -1,7 +1,7 @@
 //! The clock as a pure state machine: it computes cluster time and a bound on its error.
 //!
-//! **Cluster time** is the time of one server, the *reference*: that server's oscillator, at a rate that stays fixed
-//! while it is the reference. Each other server follows it by steering a [`line::Line`] over its own oscillator. The
+//! **Cluster time** is the time of one server, the *reference*: it runs at the rate of that server's
+//! oscillator. Each other server follows it by steering a [`line::Line`] over its own oscillator. The
 //! reference is the lowest live member with a trusted clock. It starts from its host's wall clock only if no reachable
 //! server has cluster time, and never below the timestamps of a recovered order. Otherwise it continues from its
 //! current value, so a takeover causes no step. System clocks are never changed. Once cluster time is known nothing

@@ -4,7 +4,7 @@
 //! The caller sends requests when [`Clock::turn`] says so, replies to peers with [`Clock::answer`], and passes in their
 //! replies with the most exact readings it has. It may read cluster time at any moment. A send reading that is too
 //! early, or a receive reading that is too late, only widens the bound.
-//! **Invariants**: cluster time never steps while trusted; the rate does not change while this server is the reference.
+//! **Invariants**: cluster time never steps while trusted; on the reference, it has the rate of the oscillator.
 //! A trusted server follows only lower ids and no server follows an untrusted one, so there are no cycles.
 //! **Limits**: a peer is answered once in [`ANSWER_EVERY`]. **Not here**: the arithmetic of readings (`peer_offset`).
 
@@ -476,7 +476,13 @@ impl Clock {
 
     /// For a trusted clock with no peer to follow: becomes the reference if enough peers are heard.
     fn lead(&mut self, here: Reading, eligible: bool) {
-        self.counters.handovers += u64::from(self.role != Role::Reference && eligible);
+        if eligible && self.role != Role::Reference {
+            self.counters.handovers += 1;
+            // The rate was an estimate. If references kept theirs, the errors would add up with each takeover. Peers still
+            // take this line for a follower's, so their bounds allow for the bend.
+            self.carried = self.eps(here).map_or(self.carried, |eps| (eps, here));
+            self.line = self.cluster(here).map(|at| Line::through(here, at, 0));
+        }
         self.role = if eligible { Role::Reference } else { Role::Free };
         if eligible && self.is_followed_by_all(here) {
             // Any next reference is one of these peers, so bound how far they can get from this clock before a switch
@@ -536,9 +542,8 @@ impl Clock {
             return;
         }
         let at = self.safe(here).or(self.cluster(here)).or(self.guessed(here)).unwrap_or(wall);
-        let rate = self.line.map_or(0, |line| line.rate_ppb());
         self.counters.steps += u64::from(self.line.is_some());
-        self.line = Some(Line::through(here, at, rate));
+        self.line = Some(Line::through(here, at, 0));
         (self.role, self.distrust, self.eligible_since) = (Role::Reference, None, None);
         (self.carried, self.sure) = ((Span::default(), here), None);
     }

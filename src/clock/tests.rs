@@ -599,6 +599,16 @@ fn truth_is_within_eps_when_the_reference_dies_and_comes_back() {
 }
 
 #[test]
+fn cluster_time_keeps_an_oscillators_rate_through_takeovers() {
+    let mut world = World::new(1, 3, Fault::KillReference, Mutation::NONE);
+    world.run(20_000 * MS);
+    assert!(world.servers[1].clock.counters().handovers >= 10);
+    let clock = &world.servers[world.reference().unwrap()].clock;
+    let (start, second) = (world.here(0, world.now), Span::secs(1));
+    assert_eq!(clock.cluster(start.plus(second)), Some(clock.cluster(start).unwrap().plus(second)));
+}
+
+#[test]
 fn truth_is_within_eps_though_virtual_machines_are_suspended() {
     let found = holds(Fault::Suspends, 0..12);
     assert!(found.samples > 400_000 && found.losses > 30, "{} {}", found.samples, found.losses);
