@@ -3,12 +3,13 @@
 //! Checks that servers do not allocate after start. Three servers in this process, which may answer provisionally,
 //! serve an outside load, readers, data and a registered participant, while the allocator counts calls from the `order`
 //! and `ingress` threads.
-use std::net::UdpSocket;
-use std::path::{Path, PathBuf};
+use std::net::Ipv4Addr;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ordain::server::config::Config;
+use ordain::server::launch::Files;
 use ordain::server::startup::{Assembly, start};
 use ordain::types::ServerId;
 
@@ -37,16 +38,6 @@ fn ordain() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ordain"));
     command.stdin(Stdio::null()).stderr(Stdio::null());
     command
-}
-
-/// A configuration of three servers on ports that are free now.
-fn configuration(dir: &Path) -> PathBuf {
-    let first = 10_000 + u16::try_from(std::process::id() % 1_000).unwrap() * 8;
-    let free = |base: &u16| (*base..base + 6).all(|port| UdpSocket::bind(("127.0.0.1", port)).is_ok());
-    let base = (first..19_000).step_by(6).find(free).expect("six free ports in a row");
-    let made = ordain().arg("init").arg(dir).args(["--base-port", &base.to_string()]).stdout(Stdio::null()).status();
-    assert!(made.unwrap().success());
-    dir.join("ordain.toml")
 }
 
 fn load(config: &Path, duration: &str) {
@@ -118,8 +109,8 @@ fn canary_is_counted() -> bool {
 
 #[test]
 fn workers_allocate_nothing_over_a_hundred_thousand_requests() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = configuration(&dir.path().join("c"));
+    let files = Files::create("test", &[Ipv4Addr::LOCALHOST; 3], None, &[]).unwrap();
+    let path = files.config();
     let set = [
         "ledger.profile=laptop",
         "ledger.retain_data=512KiB",

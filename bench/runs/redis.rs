@@ -11,10 +11,11 @@ use std::process::{Command, Stdio};
 
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use ordain::engine::clock;
+use ordain::server::launch::Ports;
 use ordain::types::{LocalTime, Span};
 
 use crate::support::Failure;
-use crate::support::cluster::{WAIT_MAX, free_ports};
+use crate::support::cluster::WAIT_MAX;
 use crate::support::metrics::{Metrics, count, percentile_us};
 use crate::support::process::{self, Meter, Process};
 
@@ -46,7 +47,8 @@ impl Redis {
             }
         }
         let dir = tempfile::tempdir()?;
-        let port = free_ports(1)?;
+        let ports = Ports::reserve()?;
+        let port = ports.first();
         let mut command = process::command("redis-server");
         command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]);
         command.args(["--daemonize", "no", "--dir"]).arg(dir.path());

@@ -24,12 +24,13 @@ use ordain::engine::clock;
 use ordain::engine::net::{Coalesce, Socket, SocketOptions};
 use ordain::engine::uring::{Uring, UringConfig};
 use ordain::engine::waker::Sleeper;
+use ordain::server::launch::Ports;
 use ordain::types::{LocalTime, ServerId, Span};
 use ordain::workload::load::report::{Recorder, Report, Times};
 use ordain::workload::load::{Arrival, Schedule};
 
 use super::Failure;
-use super::cluster::{WAIT_MAX, free_ports};
+use super::cluster::WAIT_MAX;
 use super::duties::{self, Duties, Periodic};
 use super::load::latencies;
 use super::metrics::{Metrics, count};
@@ -253,7 +254,8 @@ impl Floor {
     }
 
     fn start(n: u16, mode: &'static str) -> Result<Self, Failure> {
-        let base = free_ports(n)?;
+        let ports = Ports::reserve()?;
+        let base = ports.first();
         let addresses: Vec<SocketAddr> =
             (base..base + n).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
         let dir = tempfile::tempdir()?;

@@ -5,22 +5,17 @@
 //! **Limits.** Threads that have ended are not counted; nothing measured here ends threads while it is measured.
 
 use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io;
+use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::Duration;
+use std::process::Command;
 
 use ordain::engine::clock;
-use ordain::types::Span;
+pub(crate) use ordain::server::launch::{Process, wait_for};
 
 use super::metrics::count;
 
 /// Ticks a second in `/proc`: part of the kernel's interface.
 const TICKS_PER_S: f64 = 100.0;
-
-/// A process that ends with its owner.
-pub(crate) struct Process(Child);
 
 /// A command whose process the kernel kills when this program ends, if util-linux is installed.
 pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
@@ -30,72 +25,6 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("/usr/bin/setpriv");
     command.args(["--pdeathsig", "KILL", "--"]).arg(program);
     command
-}
-
-impl Process {
-    /// Starts the process, with its output redirected to `log`.
-    pub(crate) fn start(command: &mut Command, log: &Path) -> io::Result<Self> {
-        let file = File::create(log)?;
-        let errors = file.try_clone()?;
-        Ok(Self(command.stdin(Stdio::null()).stdout(file).stderr(errors).spawn()?))
-    }
-
-    /// Its process id.
-    pub(crate) fn pid(&self) -> u32 {
-        self.0.id()
-    }
-
-    /// Whether it ended by itself.
-    pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
-        self.0.try_wait().ok().flatten()
-    }
-
-    /// Waits for the process to end, and kills it after `timeout`.
-    pub(crate) fn wait(mut self, timeout: Span) -> Option<ExitStatus> {
-        let until = clock::monotonic().plus(timeout);
-        while clock::monotonic() < until {
-            if let Some(status) = self.ended() {
-                return Some(status);
-            }
-            std::thread::park_timeout(Duration::from_millis(2));
-        }
-        None
-    }
-
-    /// Sends SIGKILL.
-    pub(crate) fn kill(&mut self) {
-        drop(self.0.kill());
-    }
-
-    /// Waits until the process has ended.
-    pub(crate) fn reap(&mut self) {
-        drop(self.0.wait());
-    }
-
-    /// Sends SIGTERM. Call this only once: a second signal ends a server at once.
-    pub(crate) fn ask(&self) {
-        // A process that has ended already needs no asking.
-        drop(Command::new("kill").arg("-TERM").arg(self.pid().to_string()).stderr(Stdio::null()).status());
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.kill();
-        self.reap();
-    }
-}
-
-/// Waits until `done` returns true, for at most `timeout`.
-pub(crate) fn wait_for(timeout: Span, mut done: impl FnMut() -> bool) -> bool {
-    let until = clock::monotonic().plus(timeout);
-    while !done() {
-        if clock::monotonic() >= until {
-            return false;
-        }
-        std::thread::park_timeout(Duration::from_millis(3));
-    }
-    true
 }
 
 /// Nanoseconds of processor a process has used, all its living threads together.

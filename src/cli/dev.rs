@@ -79,11 +79,14 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     } else {
         out::text(text(&ready))?;
     }
-    let mut running = servers.running();
+    let mut running = servers.processes.running();
     while !stop.is_set() && !has_waited_in_vain(args.exit_with_stdin) {
-        let now = servers.running();
+        let now = servers.processes.running();
         for id in running.iter().filter(|id| !now.contains(id)) {
-            out::note(format_args!("ordain: server {id} has ended; its log is {}", servers.log(*id).display()));
+            out::note(format_args!(
+                "ordain: server {id} has ended; its log is {}",
+                servers.processes.log_path(*id).display()
+            ));
         }
 
         running = now;
@@ -103,13 +106,13 @@ fn has_waited_in_vain(with_stdin: bool) -> bool {
 
 /// Makes a client's key, and waits until that gets a session.
 fn ready(servers: &Servers) -> Result<Ready, Error> {
-    let identity = Identity::derive(&keys::read_cluster(&servers.dir.0.join("cluster.key"))?, "dev")?;
-    let key = servers.dir.0.join("dev.key");
+    let identity = Identity::derive(&keys::read_cluster(&servers.files.dir().join("cluster.key"))?, "dev")?;
+    let key = servers.files.dir().join("dev.key");
     identity.create(&key)?;
     let addresses = servers.target().cluster_and_config()?.0.servers;
     let client = Client::connect(Cluster::new(addresses.clone(), &identity), Options::default())?;
     let (addresses, instance) = (addresses.iter().map(ToString::to_string).collect(), client.instance().to_string());
-    Ok(Ready { servers: addresses, key, config: servers.config(), instance, pids: servers.pids() })
+    Ok(Ready { servers: addresses, key, config: servers.files.config(), instance, pids: servers.processes.pids() })
 }
 
 fn text(ready: &Ready) -> String {

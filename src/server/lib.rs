@@ -19,6 +19,8 @@
 pub mod config;
 pub mod ingress;
 pub mod key_rotation;
+#[doc(hidden)]
+pub mod launch;
 pub mod local;
 pub mod messages;
 pub mod order;

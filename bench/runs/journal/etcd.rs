@@ -7,17 +7,18 @@
 
 use std::collections::HashMap;
 use std::io::{self, Read as _, Write as _};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpStream};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, ppoll};
 use ordain::engine::clock;
+use ordain::server::launch::Ports;
 use ordain::types::{LocalTime, Span};
 
 use super::SERVERS;
-use crate::support::cluster::{WAIT_MAX, free_ports};
+use crate::support::cluster::WAIT_MAX;
 use crate::support::metrics::{Metrics, count, percentile_us};
 use crate::support::process::{self, Meter, Process};
 use crate::support::{Failure, output_of};
@@ -72,10 +73,8 @@ pub(super) fn measure(dir: &Path, rate: u32, duration: Span) -> Result<Metrics, 
 /// The members, and the leader's client port.
 fn start(dir: &Path) -> Result<(Vec<Process>, u16), Failure> {
     let n = u16::from(SERVERS);
-    let base = free_ports(2 * n)?;
-    for port in base..base + 2 * n {
-        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|cause| format!("port {port} for etcd: {cause}"))?;
-    }
+    let ports = Ports::reserve()?;
+    let base = ports.first();
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let all: Vec<String> = (0..n).map(|at| format!("m{at}={}", url(base + n + at))).collect();
     let mut members = Vec::new();

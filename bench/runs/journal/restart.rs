@@ -144,7 +144,7 @@ fn power_cut(cluster: &mut Cluster, dir: &Path) -> Result<Metrics, Failure> {
     let lines = trace::read(&path)?;
     let first = lines.iter().filter(|line| line.sent_ns > cut_at.get()).filter_map(|line| line.answered_ns()).min();
     let first = first.ok_or_else(|| format!("no new answer after a power cut; server 1 said: {}", cluster.said(1)))?;
-    let reads = (1..=SERVERS).filter_map(|id| recovered(&cluster.said(id.into())));
+    let reads = (1..=SERVERS).filter_map(|id| recovered(&cluster.said(id)));
     let slowest = reads.max_by(|a, b| a["read_ms"].total_cmp(&b["read_ms"]));
     let mut metrics = slowest.ok_or("no server recovered its journal after a power cut")?;
     metrics.extend([

@@ -6,12 +6,13 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
+use ordain::server::launch::NotReady;
 use ordain::stats::read::Live;
 use ordain::types::Span;
 use serde_json::Value;
 
 use crate::support::Failure;
-use crate::support::cluster::{Cluster, NotReady, WAIT_MAX};
+use crate::support::cluster::{Cluster, WAIT_MAX};
 use crate::support::process::{self, Process};
 use crate::support::wan::Wan;
 
@@ -47,7 +48,8 @@ impl<'a> Rig<'a> {
     pub(super) fn start(program: &'a Path, wan: &'a Wan, round_trip: Span) -> Result<Self, Failure> {
         set_round_trip(wan, round_trip, 0.0)?;
         let cluster = Cluster::start_on(wan, program, 3, &[("engine.waiting", "park")]).map_err(|failure| {
-            if failure.is::<NotReady>() { DidNotEnd("the start of the cluster".to_owned()).into() } else { failure }
+            let is_late = failure.downcast_ref::<NotReady>().is_some_and(|server| !server.has_ended);
+            if is_late { DidNotEnd("the start of the cluster".to_owned()).into() } else { failure }
         })?;
         within(WAIT_MAX, "all servers to be members", || cluster.is_whole())?;
         Ok(Self { wan, witness: Live::open(&cluster.stats(2), "order")?, cluster, program })
@@ -91,8 +93,9 @@ pub(super) struct Job {
 
 impl Job {
     /// What it has printed when it ends, or after `limit`; and whether it has failed.
-    pub(super) fn output(self, limit: Span) -> Result<(String, bool), Failure> {
-        let has_failed = self.process.wait(limit).is_some_and(|status| !status.success());
+    pub(super) fn output(mut self, limit: Span) -> Result<(String, bool), Failure> {
+        process::wait_for(limit, || self.process.ended().is_some());
+        let has_failed = self.process.ended().is_some_and(|status| !status.success());
         Ok((fs::read_to_string(&self.output)?, has_failed))
     }
 

@@ -69,7 +69,7 @@ impl Crash {
         // Until they have enough measurements, the servers use the largest allowed D.
         let failure_timeout_ns = failure_timeout_ns.unwrap_or(config.settings().bound.ceil.get());
         let killed = clock::monotonic();
-        servers.kill(VICTIM)?;
+        servers.processes.kill(VICTIM);
         out::note(format_args!("server {VICTIM} killed with SIGKILL: it loses all its memory"));
         let mut crash = Self { killed, failure_timeout_ns, back: None };
         let down = Span::secs(1).min(Span::new(phase.duration.get() / 8));
@@ -77,7 +77,7 @@ impl Crash {
             return Ok(Some(crash));
         }
         let restarted = clock::monotonic();
-        let pid = servers.restart(VICTIM)?;
+        let pid = servers.spawn(VICTIM)?;
         out::note(format_args!("server {VICTIM} started again: it copies the state of the others"));
         let deadline = restarted.plus(START_STOP_TIMEOUT);
         while crash.back.is_none() && clock::monotonic() < deadline {

@@ -108,7 +108,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         seconds(WARMUP),
         seconds(args.duration)
     ));
-    let trace_path = args.trace.clone().unwrap_or_else(|| servers.dir.0.join("trace"));
+    let trace_path = args.trace.clone().unwrap_or_else(|| servers.files.dir().join("trace"));
     let output = output.map_or_else(|| Output::plan("--trace", &trace_path, Kind::Trace), Ok)?;
     let (report, crash) = load(args, &mut servers, output, &stop)?;
     let interrupted = stop.is_set();

@@ -1,12 +1,12 @@
 #![expect(unsafe_code, reason = "system calls that take another process's socket and change it")]
 //! Sockets that the kernel restricts: small buffers, no receive timestamps.
-use std::fs::{self, File};
+use std::fs;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use nix::sys::socket::{TimestampingFlag, setsockopt, sockopt};
 
-use crate::support::{Cluster, RawClient, Reply, wait_for};
+use crate::support::{Cluster, RawClient, Reply};
 
 /// A duplicate of another process's descriptor.
 fn steal(pid: u32, descriptor: i32) -> Option<OwnedFd> {
@@ -55,33 +55,18 @@ fn without_rx_timestamps_order_goes_on_and_one_line_says_so() {
     assert_eq!(cluster.log(1).matches(LINE).count(), 1, "{}", cluster.log(1));
 }
 
-struct Ended(Child);
-
-impl Drop for Ended {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
-
 /// If the kernel caps socket buffers, one warning names the requested size, the granted size and the sysctl.
 #[test]
 fn small_socket_buffers_are_warned_about_once() {
     let limit: u64 = fs::read_to_string("/proc/sys/net/core/rmem_max").unwrap().trim().parse().unwrap();
     let wanted = 4 * limit;
-    let cluster = Cluster::prepare(1, &[]);
-    let log_path = cluster.config().with_file_name("small-buffers.log");
+    let mut cluster = Cluster::prepare(1, &[]);
     // The capability that forces larger buffers is taken away, as an ordinary user would lack it.
     let mut server = Command::new("setpriv");
-    server.args(["--bounding-set=-net_admin", "--inh-caps=-net_admin", env!("CARGO_BIN_EXE_ordain"), "serve"]);
-    server.args(["--id", "1", "--set", "ledger.profile=laptop", "--set", &format!("engine.socket_buffer={wanted}")]);
-    server.arg("--config").arg(cluster.config());
-    let log = File::create(&log_path).unwrap();
-    let started = server.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
-    let _server = Ended(started.expect("setpriv (util-linux) starts the server without CAP_NET_ADMIN"));
-    let log = || fs::read_to_string(&log_path).unwrap_or_default();
-    wait_for("the server to be ready", || log().contains("ready: instance").then_some(()));
-    let log = log();
+    server.args(["--bounding-set=-net_admin", "--inh-caps=-net_admin", env!("CARGO_BIN_EXE_ordain")]);
+    cluster.spawn_by(server, 1, &["ledger.profile=laptop", &format!("engine.socket_buffer={wanted}")]);
+    cluster.wait_log(1, "ready: instance");
+    let log = cluster.log(1);
     let warnings: Vec<_> = log.lines().filter(|line| line.contains("WARN") && line.contains("buffer")).collect();
     assert_eq!(warnings.len(), 1, "{log}");
     let words = [format!("wanted {wanted} bytes"), format!("got {limit} to receive"), "net.core.rmem_max".to_owned()];

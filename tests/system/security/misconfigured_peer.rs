@@ -1,9 +1,9 @@
 //! Processes that are not the ones they say: on another host with the same id, or with a copied configuration.
-use std::fs::{self, File};
+use std::fs;
 use std::net::UdpSocket;
 use std::path::Path;
-use std::process::{Child, Stdio};
 
+use ordain::server::launch::{Process, serve};
 use ordain::types::{Incarnation, Instance, ServerId, Timestamp};
 use ordain::wire::auth::ClusterKey;
 use ordain::wire::{PeerEnvelope, seal_peer};
@@ -11,23 +11,9 @@ use ordain::wire::{PeerEnvelope, seal_peer};
 use crate::support::status::of;
 use crate::support::{Cluster, RawClient, Reply, STEADY, free_ports, ordain, wait_for};
 
-/// A process that ends with the test.
-struct Impostor(Child);
-
-impl Impostor {
-    /// A server by a configuration of its own.
-    fn start(config: &Path, id: u8, log: &Path) -> Self {
-        let mut command = ordain();
-        command.args(["serve", "--id", &id.to_string(), "--set", "ledger.profile=laptop", "--config"]).arg(config);
-        Self(command.stdout(Stdio::null()).stderr(File::create(log).unwrap()).spawn().unwrap())
-    }
-}
-
-impl Drop for Impostor {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
+/// A server by a configuration of its own.
+fn impostor(config: &Path, id: u8, log: &Path) -> Process {
+    Process::start(&mut serve(ordain(), config, id, &["ledger.profile=laptop"]), log).unwrap()
 }
 
 /// One server has another cluster key. Both sides name, by its address, the server whose datagrams do not verify, and
@@ -79,7 +65,7 @@ fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_sa
     let (config, log) = (copy.path().join("ordain.toml"), copy.path().join("log"));
     fs::write(&config, text).unwrap();
     fs::copy(cluster.config().with_file_name("cluster.key"), copy.path().join("cluster.key")).unwrap();
-    let _ends = Impostor::start(&config, 3, &log);
+    let _ends = impostor(&config, 3, &log);
     let said = || fs::read_to_string(&log).unwrap();
     for id in [1, 2] {
         cluster.wait_log(id, "says that it is server 3, which is alive: it is kept out");
@@ -107,7 +93,7 @@ fn a_server_that_the_others_do_not_have_is_named_by_both_sides() {
     let (config, log) = (copy.path().join("ordain.toml"), copy.path().join("log"));
     fs::write(&config, text).unwrap();
     fs::copy(cluster.config().with_file_name("cluster.key"), copy.path().join("cluster.key")).unwrap();
-    let _ends = Impostor::start(&config, 4, &log);
+    let _ends = impostor(&config, 4, &log);
     for id in 1..=3 {
         cluster.wait_log(id, "server 4 is configured differently: the number of servers is 3 here and 5 there");
     }

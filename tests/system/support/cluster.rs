@@ -1,10 +1,11 @@
 //! A cluster of real server processes.
-use std::fs::{self, File};
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::process::{Command, ExitStatus, Stdio};
 
+use ordain::server::launch::{Ports, Servers, serve};
+use ordain::types::Span;
 use ordain::wire::auth::ClusterKey;
 
 use super::status::{is_safe, wait_status};
@@ -22,29 +23,19 @@ pub(crate) const UNLIMITED: &str = "flow.enabled=false";
 /// A cluster of real processes; they end with it. They use the loopback, unless `ORDAIN_TEST_PATH` is `af_xdp`.
 pub(crate) struct Cluster {
     dir: tempfile::TempDir,
-    base_port: u16,
+    ports: Ports,
     /// The address of a server, by its id.
     host: fn(u8) -> Ipv4Addr,
     /// The servers' own hosts, if they use AF_XDP.
     hosts: Vec<Host>,
-    servers: Vec<Option<Child>>,
+    servers: Servers,
     settings: Vec<String>,
 }
 
-/// Finds ports that no other test of this process and no other process uses. All are below the ephemeral range (32768
-/// on), so a killed server finds its ports free when it restarts.
+/// The first of `count` ports that no other test gets while this process runs.
 pub(crate) fn free_ports(count: u16) -> u16 {
-    const RANGE: std::ops::Range<u16> = 20_000..32_000;
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = u16::try_from(std::process::id() % 20).unwrap() * 600;
-    for _ in 0..100 {
-        // Relaxed: a counter alone, shared by the tests of this process.
-        let base = RANGE.start + (start + NEXT.fetch_add(count, Ordering::Relaxed)) % (RANGE.end - RANGE.start - count);
-        if (base..base + count).all(|port| UdpSocket::bind(("127.0.0.1", port)).is_ok()) {
-            return base;
-        }
-    }
-    panic!("no {count} free ports in a row");
+    assert!(count <= Ports::COUNT);
+    Box::leak(Box::new(Ports::reserve().unwrap())).first()
 }
 
 impl Cluster {
@@ -107,8 +98,8 @@ impl Cluster {
 
     pub(crate) fn started(mut self) -> Self {
         self.spawn_all();
-        self.ids().for_each(|id| self.wait_log(id, "ready: instance"));
-        let tolerates_faults = self.servers.len() > 1 && !self.settings.iter().any(|set| set == "insurance.mode=off");
+        self.servers.wait_ready(Span::secs(TIMEOUT.as_secs()), || false).unwrap();
+        let tolerates_faults = self.ids().len() > 1 && !self.settings.iter().any(|set| set == "insurance.mode=off");
         for id in self.ids() {
             wait_status(&self, id, |server| server["state"] == "member" && server["safe_to_stop"] == tolerates_faults);
         }
@@ -123,25 +114,13 @@ impl Cluster {
     /// The same, written by another build.
     pub(crate) fn prepare_by(mut program: Command, n: u8, settings: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let base_port = free_ports(2 * u16::from(n));
-        let config = dir.path().join("c");
-        let status = program
-            .args([
-                "init",
-                config.to_str().unwrap(),
-                "--servers",
-                &n.to_string(),
-                "--base-port",
-                &base_port.to_string(),
-            ])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .status()
-            .unwrap();
-        assert!(status.success());
+        let ports = Ports::reserve().unwrap();
+        program.arg("init").arg(dir.path().join("c"));
+        program.args(["--servers", &n.to_string(), "--base-port", &ports.first().to_string()]);
+        assert!(program.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success());
         let settings = settings.iter().map(|text| (*text).to_owned()).collect();
-        let (hosts, servers) = (Vec::new(), (0..n).map(|_| None).collect());
-        let cluster = Self { dir, base_port, host: |_| Ipv4Addr::LOCALHOST, hosts, servers, settings };
+        let (hosts, servers) = (Vec::new(), Servers::new(n, dir.path()));
+        let cluster = Self { dir, ports, host: |_| Ipv4Addr::LOCALHOST, hosts, servers, settings };
         if std::env::var("ORDAIN_TEST_PATH").is_ok_and(|path| path == "af_xdp") { cluster.on_af_xdp() } else { cluster }
     }
 
@@ -155,20 +134,19 @@ impl Cluster {
     }
 
     /// As [`Cluster::spawn`], by a command that ends in the program's name.
-    pub(crate) fn spawn_by(&mut self, mut command: Command, id: u8, more: &[&str]) {
-        let log = File::create(self.log_path(id)).unwrap();
-        command.args(["serve", "--id", &id.to_string(), "--config"]).arg(self.config());
-        for setting in self.settings.iter().map(String::as_str).chain(more.iter().copied()) {
-            command.args(["--set", setting]);
-        }
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        let child = self.within(id, || command.spawn().unwrap());
-        self.servers[usize::from(id) - 1] = Some(child);
+    pub(crate) fn spawn_by(&mut self, command: Command, id: u8, more: &[&str]) {
+        let settings: Vec<&str> = self.settings.iter().map(String::as_str).chain(more.iter().copied()).collect();
+        let mut command = serve(command, &self.config(), id, &settings);
+        let mut spawn = || self.servers.spawn(id, &mut command).unwrap();
+        match self.hosts.get(usize::from(id) - 1) {
+            Some(host) => host.within(spawn),
+            None => spawn(),
+        };
     }
 
     /// The ids of all servers, running or not.
     pub(crate) fn ids(&self) -> std::ops::RangeInclusive<u8> {
-        1..=u8::try_from(self.servers.len()).unwrap()
+        self.servers.ids()
     }
 
     pub(crate) fn config(&self) -> PathBuf {
@@ -195,19 +173,15 @@ impl Cluster {
     }
 
     pub(crate) fn peer_address(&self, id: u8) -> SocketAddr {
-        SocketAddr::from(((self.host)(id), self.base_port + 2 * (u16::from(id) - 1)))
+        SocketAddr::from(((self.host)(id), self.ports.first() + 2 * (u16::from(id) - 1)))
     }
 
     pub(crate) fn client_address(&self, id: u8) -> SocketAddr {
-        SocketAddr::from(((self.host)(id), self.base_port + 2 * (u16::from(id) - 1) + 1))
-    }
-
-    fn log_path(&self, id: u8) -> PathBuf {
-        self.dir.path().join(format!("log-{id}"))
+        SocketAddr::from(((self.host)(id), self.ports.first() + 2 * (u16::from(id) - 1) + 1))
     }
 
     pub(crate) fn log(&self, id: u8) -> String {
-        fs::read_to_string(self.log_path(id)).unwrap_or_default()
+        self.servers.log(id)
     }
 
     #[track_caller]
@@ -230,7 +204,7 @@ impl Cluster {
     }
 
     pub(crate) fn pid(&self, id: u8) -> u32 {
-        self.servers[usize::from(id) - 1].as_ref().unwrap().id()
+        self.servers.pid(id).unwrap()
     }
 
     pub(crate) fn signal(&self, id: u8, signal: &str) {
@@ -256,15 +230,12 @@ impl Cluster {
 
     /// Sends SIGKILL and waits for the exit.
     pub(crate) fn kill(&mut self, id: u8) {
-        let mut child = self.servers[usize::from(id) - 1].take().unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
+        self.servers.kill(id);
     }
 
     /// Sends SIGKILL to all servers at once, and waits for their exits.
     pub(crate) fn kill_all(&mut self) {
-        self.servers.iter_mut().for_each(|child| child.as_mut().unwrap().kill().unwrap());
-        self.ids().for_each(|id| self.kill(id));
+        self.servers.kill_all();
     }
 
     /// Sends SIGTERM and returns the exit status.
@@ -275,13 +246,15 @@ impl Cluster {
 
     /// Whether it has ended by now.
     pub(crate) fn has_ended(&mut self, id: u8) -> bool {
-        self.servers[usize::from(id) - 1].as_mut().unwrap().try_wait().unwrap().is_some()
+        !self.servers.running().contains(&id)
     }
 
     /// The exit status, once it has ended.
     pub(crate) fn ended(&mut self, id: u8) -> ExitStatus {
-        wait_for(&format!("server {id} to end"), || self.has_ended(id).then_some(()));
-        self.servers[usize::from(id) - 1].take().unwrap().wait().unwrap()
+        let status = wait_for(&format!("server {id} to end"), || self.servers.ended(id));
+        // Forgets its pid, which may become that of another process.
+        self.kill(id);
+        status
     }
 
     /// Resident memory, in KiB.
@@ -304,12 +277,9 @@ impl Cluster {
 /// Also prints the end of the servers' logs when a test fails.
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for child in self.servers.iter_mut().flatten() {
-            drop(child.kill());
-            drop(child.wait());
-        }
+        self.kill_all();
         if std::thread::panicking() {
-            for (id, _) in (1..).zip(&self.servers) {
+            for id in self.ids() {
                 let log = self.log(id);
                 let lines: Vec<&str> = log.lines().rev().take(30).collect();
                 println!("server {id}, latest first:\n{}\n", lines.join("\n"));

@@ -23,9 +23,10 @@ pub(crate) mod survival;
 mod wait;
 
 use std::ffi::OsStr;
-use std::process::{Child, Command};
+use std::process::Command;
 
 pub(crate) use cluster::{Cluster, STEADY, UNLIMITED, free_ports, replace};
+pub(crate) use ordain::server::launch::Process as Running;
 pub(crate) use raw_client::{RawClient, Reply, tx_id};
 pub(crate) use wait::{TIMEOUT, keep_checking, poll_until, wait_for};
 
@@ -38,14 +39,4 @@ pub(crate) fn ordain() -> Command {
 pub(crate) fn assert_verified(traces: &[impl AsRef<OsStr>]) {
     let verify = ordain().arg("verify").args(traces).output().unwrap();
     assert_eq!(verify.status.code(), Some(0), "{}", String::from_utf8_lossy(&[verify.stdout, verify.stderr].concat()));
-}
-
-/// A process that is killed when this is dropped.
-pub(crate) struct Running(pub(crate) Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File, Permissions};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use std::process::{Child, Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use nix::unistd::{Pid, Uid, User};
+use ordain::server::launch::{Ports, serve};
 use ordain::{Client, Cluster, Identity, NodeId, Options, Registry};
 use tokio_postgres::Config;
 
@@ -83,6 +84,7 @@ pub(super) struct Site {
     pub(super) answers: Answers,
     binaries: PathBuf,
     running: BTreeMap<Process, Child>,
+    ports: Ports,
     _directory: tempfile::TempDir,
 }
 
@@ -129,7 +131,7 @@ impl Site {
             fs::remove_dir_all(&doomed).ok();
         }));
         let (layout, answers, running) = (Layout(path), Answers::default(), BTreeMap::new());
-        Ok(Self { layout, answers, binaries, running, _directory: directory })
+        Ok(Self { layout, answers, binaries, running, ports: Ports::reserve()?, _directory: directory })
     }
 
     /// Sets up and starts everything but the Tx hosts.
@@ -138,9 +140,7 @@ impl Site {
         for shard in 1..=SHARDS {
             self.create_shard(shard).await?;
         }
-        let is_free = |base: &u16| (*base..base + 6).all(|port| UdpSocket::bind(("127.0.0.1", port)).is_ok());
-        let mut random = fastrand::Rng::with_seed(getrandom::u64()?);
-        let base = (0..100).map(|_| random.u16(20_000..30_000)).find(is_free).ok_or("no free ports")?.to_string();
+        let base = self.ports.first().to_string();
         fs::write(self.layout.0.join("base-port"), &base)?;
         finish(self.command("ordain", "setup")?.args(["init", "private", "--base-port", &base]))?;
         for name in TELLERS.into_iter().chain(["shard-1", "shard-2", "shard-3", "operator", "visitor"]) {
@@ -218,11 +218,10 @@ impl Site {
         let child = match process {
             Process::TxHost(_) => return Ok(()),
             Process::Participant(shard) => self.command("participant", &log)?.arg(shard.to_string()).spawn(),
-            Process::Ordain(id) => self
-                .command("ordain", &log)?
-                .args(["serve", "--config", "private/ordain.toml", "--id", &id.to_string()])
-                .args(ORDAIN_SETTINGS.map(|setting| format!("--set={setting}")))
-                .spawn(),
+            Process::Ordain(id) => {
+                let config = Path::new("private/ordain.toml");
+                serve(self.command("ordain", &log)?, config, id.try_into()?, &ORDAIN_SETTINGS).spawn()
+            }
             Process::Postgres(shard) => self
                 .command("as-postgres", &log)?
                 .arg(self.binaries.join("postgres"))
