@@ -6,12 +6,12 @@ use ordain::wire::client::ToClient;
 use ordain::wire::command::{self, Change, Declined};
 use ordain::wire::data::backlog::{Action, Backlog};
 use ordain::{
-    Ask, Client, Identity, Instance, Lookup, NodeId, Options, OrderNo, ParticipantSeq, Position, Reader, Registry,
-    RegistryError, SendError, ServerId, Span, SubmitError, Subscription,
+    Ask, Client, Instance, Lookup, NodeId, Options, OrderNo, ParticipantSeq, Position, Reader, Registry, RegistryError,
+    SendError, ServerId, Span, SubmitError, Subscription,
 };
 use serde_json::{Value, json};
 
-use crate::support::data::registry_at;
+use crate::support::data::{registry_at, servers};
 use crate::support::keys::{client, command};
 use crate::support::network::on_wan;
 use crate::support::outage::{JOURNAL, wait_all_durable};
@@ -25,11 +25,6 @@ const RETAINED: u64 = 1_000;
 const SMALL: [&str; 4] = ["ledger.retain_entries=1000", "ledger.retain_data=1MiB", "ledger.backlog=1MiB", UNLIMITED];
 const AWAY: NodeId = NodeId::new(7);
 const OTHER: NodeId = NodeId::new(8);
-
-fn servers(cluster: &Cluster, name: &str) -> ordain::Cluster {
-    let addresses = cluster.ids().map(|id| cluster.client_address(id)).collect();
-    ordain::Cluster::new(addresses, &Identity::derive(&cluster.key(), name).unwrap())
-}
 
 fn connect(cluster: &Cluster) -> Client {
     Client::connect(servers(cluster, "local"), Options { timeout: TIMEOUT, ..Options::default() }).unwrap()

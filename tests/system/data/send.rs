@@ -185,8 +185,7 @@ fn reply_to(client: &mut RawClient, cluster: &Cluster, datagram: &[u8]) -> Reply
 #[test]
 fn a_request_is_ordered_when_its_last_piece_has_come() {
     let cluster = Cluster::start_with(1, &[UNLIMITED]);
-    let mut client = RawClient::new(&cluster, "billing");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "billing", cluster.client_address(1));
     for range in [900..1_000, 0..400] {
         client.send(cluster.client_address(1), &piece(&client, 1_000, range));
     }

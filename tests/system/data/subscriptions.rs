@@ -8,11 +8,12 @@ use std::time::Duration;
 use ordain::engine::{clock, poll};
 use ordain::wire::auth::principal_id;
 use ordain::{
-    AsyncSubscription, Batch, Client, Identity, Instance, Lookup, NodeId, Options, OrderNo, ParticipantSeq, Position,
-    Reader, Registry, Span, Subscription, SubscriptionError,
+    AsyncSubscription, Batch, Client, Instance, Lookup, NodeId, Options, OrderNo, ParticipantSeq, Position, Reader,
+    Registry, Span, Subscription, SubscriptionError,
 };
 use serde_json::{Value, json};
 
+use crate::support::data::servers;
 use crate::support::keys::command;
 use crate::support::outage::JOURNAL;
 use crate::support::releases::{FIRST, THIRD, each_between};
@@ -23,11 +24,6 @@ use crate::untested::not_tested;
 const LONG: Span = Span::secs(TIMEOUT.as_secs());
 const ME: NodeId = NodeId::new(7);
 const OTHER: NodeId = NodeId::new(8);
-
-fn servers(cluster: &Cluster, name: &str) -> ordain::Cluster {
-    let addresses = cluster.ids().map(|id| cluster.client_address(id)).collect();
-    ordain::Cluster::new(addresses, &Identity::derive(&cluster.key(), name).unwrap())
-}
 
 fn connect(cluster: &Cluster) -> Client {
     Client::connect(servers(cluster, "billing"), Options { timeout: LONG, ..Options::default() }).unwrap()

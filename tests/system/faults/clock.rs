@@ -162,8 +162,7 @@ fn a_wall_clock_a_day_off_at_boot_and_then_set_changes_nothing() {
     until_undisturbed(|| {
         let (cluster, told) = day_off(set_at.next().unwrap_or("50s"));
         let Some(told) = told else { return (false, "the clock was set before it was trusted".to_owned()) };
-        let mut client = RawClient::new(&cluster, "local");
-        client.open(cluster.client_address(3));
+        let mut client = RawClient::connect(&cluster, "local", cluster.client_address(3));
         let mut order = |number: u64| {
             drop(client.order(cluster.client_address(3), number, number, &[1, 2], 1));
             stamp(&cluster, number)

@@ -26,8 +26,7 @@ fn spawn_on_full_disk(cluster: &mut Cluster) {
 fn restarted_on_a_full_disk_a_server_serves() {
     in_own_network(|_| {
         let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-        let mut client = RawClient::new(&cluster, "local");
-        client.open(cluster.client_address(1));
+        let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
         assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
         cluster.kill(3);
         spawn_on_full_disk(&mut cluster);
@@ -48,8 +47,7 @@ fn a_server_that_cannot_store_its_instance_takes_no_request_until_there_is_room(
         spawn_on_full_disk(&mut cluster);
         cluster.wait_log(3, "metrics are kept in memory only");
         cluster.wait_log(3, "free some disk space; until then this server takes no requests");
-        let mut client = RawClient::new(&cluster, "local");
-        client.open(cluster.client_address(1));
+        let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
         assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
         let said = client.order(cluster.client_address(3), 2, 2, &[9], 0);
         assert_eq!(said, Reply::Refused { why: Refusal::NotMember, is_final: false, detail: 0 });

@@ -32,8 +32,7 @@ fn sigterm_under_load_makes_a_server_leave_by_an_epoch_change_and_it_can_rejoin(
 #[test]
 fn of_two_told_to_stop_at_once_the_second_stays_until_the_first_is_back() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
     [2, 3].into_iter().for_each(|id| cluster.signal(id, "-TERM"));
     // Which of them goes first is a matter of milliseconds.
@@ -66,8 +65,7 @@ fn all_servers_exit_cleanly_on_a_simultaneous_sigterm() {
 #[test]
 fn stopped_for_longer_than_d_a_server_is_closed_and_opened_again() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert!(matches!(client.order(cluster.client_address(3), 1, 1, &[9], 0), Reply::Ordered { .. }));
     for (round, stopped) in [(2, 3), (4, 1), (6, 2)] {
         cluster.stop(stopped);

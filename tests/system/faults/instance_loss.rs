@@ -33,8 +33,7 @@ fn state(cluster: &Cluster, id: u8, wanted: &str) {
 /// Three servers that have ordered something, and a client of theirs; then all of them are killed, and started.
 fn lost() -> (Cluster, RawClient, Instance) {
     let mut cluster = Cluster::start(3);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     for number in 1..=3 {
         assert!(matches!(client.order(cluster.client_address(2), number, number, &[9], 0), Reply::Ordered { .. }));
     }
@@ -95,8 +94,7 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
     cluster.spawn(3, &[]);
     (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
 
-    let mut fresh = RawClient::new(&cluster, "local");
-    fresh.open(cluster.client_address(3));
+    let mut fresh = RawClient::connect(&cluster, "local", cluster.client_address(3));
     assert_first(&fresh.order(cluster.client_address(3), 1, 1, &[9], 0));
     assert_ne!(fresh.instance, before);
     // The client still uses the old instance.
@@ -109,8 +107,7 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
 #[test]
 fn the_survivor_of_a_lost_instance_can_be_exported() {
     let mut cluster = Cluster::start(3);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(3));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(3));
     for number in 1..=3 {
         assert!(matches!(client.order(cluster.client_address(3), number, number, &[9], 0), Reply::Ordered { .. }));
     }
@@ -157,8 +154,7 @@ fn vacant_server_slots_are_left_out_and_filled_later() {
     forget(&cluster, 2, &["--vacant", "3"]);
     cluster.spawn(2, &[]);
     (1..=2).for_each(|id| cluster.wait_log(id, "ready: instance"));
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert_first(&client.order(cluster.client_address(2), 1, 1, &[9], 0));
     assert_eq!(of(&cluster, 1)["safe_to_stop"], false);
     let living = client.instance;
@@ -191,8 +187,7 @@ fn a_hostile_instance_file_is_refused_by_name() {
     let foreign = wait_for("its file", || fs::read(instance_file(&other, 2)).ok());
     drop(other);
     let mut cluster = Cluster::start(1);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     let id_of = client.instance.to_string();
     cluster.kill(1);
     let path = instance_file(&cluster, 1);
@@ -224,7 +219,6 @@ fn a_hostile_instance_file_is_refused_by_name() {
     forget(&cluster, 1, &["--yes", &id_of]);
     cluster.spawn(1, &[]);
     cluster.wait_log(1, "ready: instance");
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert_first(&client.order(cluster.client_address(1), 1, 1, &[9], 0));
 }

@@ -32,8 +32,7 @@ fn servers_behind_a_firewall_at_boot_join_when_it_opens() {
 fn servers_that_hear_each_other_in_a_ring_refuse_for_want_of_a_quorum() {
     in_own_network(|links| {
         let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-        let mut client = RawClient::new(&cluster, "local");
-        client.open(cluster.client_address(1));
+        let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
         assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
         [(1, 2), (2, 3), (3, 1)].into_iter().for_each(|(from, to)| links.cut(&cluster, from, to));
         for id in 1..=3 {

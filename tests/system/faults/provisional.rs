@@ -51,8 +51,7 @@ fn wait_until_whole(cluster: &Cluster) {
 #[test]
 fn a_stopped_server_is_not_waited_for_and_the_answer_is_confirmed() {
     let cluster = Cluster::start_with(3, &["insurance.mode=deadline", "insurance.fixed_d=20ms"]);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     let mut request = 0;
     wait_for("a provisional answer", || {
         request += 1;

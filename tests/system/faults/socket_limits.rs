@@ -45,8 +45,7 @@ fn without_rx_timestamps_order_goes_on_and_one_line_says_so() {
     assert!(!cluster.log(1).contains(LINE), "{}", cluster.log(1));
     assert!(unstamp(cluster.pid(1)) >= 2, "the sockets of server 1");
     let to = cluster.client_address(1);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(to);
+    let mut client = RawClient::connect(&cluster, "local", to);
     for number in 1..=20 {
         let said = client.order(to, number, number, &[7], 0);
         assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == number), "{said:?}");

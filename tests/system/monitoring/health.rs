@@ -95,8 +95,7 @@ fn a_frozen_disk_is_named_and_holds_up_no_metric_and_no_watchdog() {
         assert_harmless(&check(&cluster, is_remote).1);
     }
     cluster.wait_log(2, "takes no writes");
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(2));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(2));
     assert!(matches!(client.order(cluster.client_address(2), 1, 1, &[9], 0), Reply::Ordered { .. }));
     let port = metrics_port(&cluster, 2);
     wait_for("the scrape to show the entry", || gauge(port, "ordain_ordered_total").filter(|count| *count > 0.0));
@@ -244,8 +243,7 @@ fn limits_are_warned_of_before_anything_is_refused() {
     let (to, port) = (cluster.client_address(1), metrics_port(&cluster, 1));
     assert_eq!(check(&cluster, false).1, "orders; server 1 is the only one: keep it running\n");
     for (session, principal) in (0_u32..).zip(["a", "a", "a", "a", "b"]) {
-        let mut client = RawClient::new(&cluster, principal);
-        client.open(to);
+        let mut client = RawClient::connect(&cluster, principal, to);
         let ids: Vec<u32> = (10 * session..10 * session + 10).collect();
         assert!(matches!(client.order(to, 1, session.into(), &ids, 0), Reply::Ordered { .. }));
     }

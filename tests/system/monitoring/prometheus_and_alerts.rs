@@ -25,8 +25,7 @@ use crate::untested::not_tested;
 #[test]
 fn remote_status_shows_every_server_and_a_lost_majority_is_reported_once() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
     wait_for("a healthy cluster", || {
         let looks = [false, true].map(|is_remote| check(&cluster, is_remote));
@@ -89,8 +88,7 @@ fn assert_no_quorum(client: &mut RawClient, cluster: &Cluster, request: u64) {
 #[test]
 fn a_lost_instance_is_reported_once_and_nothing_is_promised_after_it() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
     [2, 3].into_iter().for_each(|id| cluster.kill(id));
     cluster.wait_log(1, "orders nothing");

@@ -41,8 +41,7 @@ fn all(cluster: &Cluster) -> Vec<Value> {
 }
 
 fn order_ten(cluster: &Cluster) -> RawClient {
-    let mut client = RawClient::new(cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(cluster, "local", cluster.client_address(1));
     (1..=10).for_each(|number| drop(client.order(cluster.client_address(1), number, number, &[5, 6], 1)));
     client
 }

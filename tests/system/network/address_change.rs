@@ -35,8 +35,7 @@ fn name_without_an_address_costs_only_its_own_server() {
         cluster.wait_log(id, &format!("server {id} ready"));
         cluster.wait_log(id, "server 3: its name no-such-host.invalid has no address here");
     }
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(2));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(2));
     assert!(matches!(client.order(cluster.client_address(2), 1, 1, &[9], 0), Reply::Ordered { .. }));
     let order = ["order", "--participants", "1-3", "--set", "server.3.host=no-such-host.invalid", "--config"];
     let output = ordain().args(order).arg(cluster.config()).output().unwrap();

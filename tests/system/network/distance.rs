@@ -57,8 +57,7 @@ fn without_the_clocks_datagrams_a_cluster_orders_all_the_same() {
         let ports = [1, 2, 3].map(|id| cluster.peer_address(id).port().to_string()).join(", ");
         lose(&format!("udp dport {{ {ports} }} udp sport != {{ {ports} }}"));
         cluster.ids().for_each(|id| cluster.spawn(id, &[]));
-        let mut client = RawClient::new(&cluster, "local");
-        client.open(cluster.client_address(3));
+        let mut client = RawClient::connect(&cluster, "local", cluster.client_address(3));
         for id in cluster.ids() {
             cluster.wait_log(id, "ready: instance");
             let said = wait_for("a place", || {

@@ -13,8 +13,7 @@ use crate::support::{Cluster, RawClient, Reply, ordain, wait_for};
 #[test]
 fn one_command_stops_all_servers_and_says_that_the_order_is_kept() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
     let output = ordain().args(["stop", "--all", "--config"]).arg(cluster.config()).output().unwrap();
     let (out, told) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());

@@ -23,8 +23,7 @@ fn order_of(said: &Reply) -> u64 {
 #[test]
 fn any_server_takes_requests_and_all_give_one_order() {
     let cluster = Cluster::start(3);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     for (number, id) in (1..).zip([1, 2, 3, 3, 2, 1]) {
         let said = client.order(cluster.client_address(id), number, number, &[5, 6], 2);
         assert_eq!(order_of(&said), number, "asked at server {id}");
@@ -40,8 +39,7 @@ fn any_server_takes_requests_and_all_give_one_order() {
 fn clusters_of_one_five_and_seven_order() {
     for n in [1, 5, 7] {
         let cluster = Cluster::start_with(n, &["ledger.retain_entries=1000", "ledger.retain_parts=3000"]);
-        let mut client = RawClient::new(&cluster, "local");
-        client.open(cluster.client_address(n));
+        let mut client = RawClient::connect(&cluster, "local", cluster.client_address(n));
         for number in 1..=3_u8 {
             let id = 1 + number % n;
             let number = u64::from(number);
@@ -55,8 +53,7 @@ fn clusters_of_one_five_and_seven_order() {
 fn ingress_and_order_run_on_threads_of_their_own() {
     let cluster = Cluster::start_with(3, &["engine.map=order | ingress"]);
     assert!(cluster.log(1).contains("core ingress-1"), "{}", cluster.log(1));
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     for number in 1..=20 {
         let said = client.order(cluster.client_address(1), number, number, &[1, 2], 4);
         assert_eq!(order_of(&said), number);
@@ -81,8 +78,7 @@ fn a_server_that_holds_nothing_ends_at_once() {
 #[test]
 fn without_failure_handling_one_stopped_server_stops_the_order_until_it_goes_on() {
     let cluster = Cluster::start_with(3, &["insurance.mode=off"]);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert_eq!(order_of(&client.order(cluster.client_address(1), 1, 1, &[9], 0)), 1);
     for (stopped, request) in [(1_u8, 2_u64), (2, 3), (3, 4)] {
         cluster.stop(stopped);
@@ -141,8 +137,7 @@ impl Impostor {
 #[test]
 fn what_a_killed_server_answered_is_in_a_survivors_streams() {
     let mut cluster = Cluster::start(3);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     let tx = |n: u64| tx_id(100 + n);
     for number in 1..=10 {
         client.order(cluster.client_address(1), number, 100 + number, &[3], 0);
@@ -181,8 +176,7 @@ fn what_a_killed_server_answered_is_in_a_survivors_streams() {
 #[test]
 fn s32_restarted_servers_are_members_again_one_after_the_other() {
     let mut cluster = Cluster::start(3);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     let safe = |cluster: &Cluster| {
         wait_for("all three to be members", || (1..=3).all(|id| of(cluster, id)["safe_to_stop"] == true).then_some(()));
     };
@@ -267,8 +261,7 @@ fn a_server_that_holds_nothing_and_is_hurried_ends_at_once_and_says_what_is_at_s
 #[test]
 fn sigterm_finishes_what_is_held() {
     let mut cluster = Cluster::start_with(3, &["insurance.mode=off"]);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert_eq!(order_of(&client.order(cluster.client_address(1), 1, 1, &[9], 0)), 1);
     // A request that waits for a stopped server is finished by a server that was told to end meanwhile.
     cluster.stop(3);

@@ -60,8 +60,7 @@ fn participant(id: u32, from: u64) -> Lookup {
 
 /// Twenty transactions of participant 5, every second one also of 6.
 fn order_twenty(cluster: &Cluster) -> (RawClient, Vec<Record>) {
-    let mut client = RawClient::new(cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(cluster, "local", cluster.client_address(1));
     let mut records = Vec::new();
     for number in 1..=20 {
         let ids: &[u32] = if number % 2 == 0 { &[5, 6] } else { &[5] };
@@ -355,8 +354,7 @@ fn what_can_not_be_answered_is_reported_in_a_line() {
     };
     // Nothing was ordered yet: the stream is empty, and that is no fault.
     assert!(lines(&query(&cluster, &["stream", "--json"])).is_empty());
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     (1..=4).for_each(|number| drop(client.order(cluster.client_address(1), number, number, &[5], 0)));
     assert_eq!(lines(&query(&cluster, &["participant", "5", "--from", "5", "--json"])), Vec::<Value>::new());
     let unknown = "00".repeat(16);

@@ -7,8 +7,7 @@ fn orders_and_ends(map: &str) -> String {
     let mut cluster = Cluster::start_with(3, &[&format!("engine.map={map}"), "ledger.profile=laptop"]);
     // Several clients, so that with several sockets at the port each has some.
     for (session, name) in ["local", "tx-host-1", "tx-host-2", "tx-host-3"].into_iter().enumerate() {
-        let mut client = RawClient::new(&cluster, name);
-        client.open(cluster.client_address(1));
+        let mut client = RawClient::connect(&cluster, name, cluster.client_address(1));
         for step in 1..=5 {
             let number = u64::try_from(session).unwrap() * 5 + step;
             let to = cluster.client_address(1 + u8::try_from(number % 3).unwrap());

@@ -115,8 +115,7 @@ fn refused_request_gets_no_place_from_a_duplicate_that_the_network_made() {
         report = serde_json::from_slice(&output.stdout).unwrap();
     });
     assert!(report["refused"]["overloaded"].as_u64() > Some(0) && report["unanswered"] == 0, "{report}");
-    let mut last = RawClient::new(&cluster, "last");
-    last.open(to);
+    let mut last = RawClient::connect(&cluster, "last", to);
     let Reply::Ordered { order, .. } = last.order(to, 1, 1, &[1], 0) else { panic!("refused") };
     assert_eq!(report["ordered"], order.get() - 1, "places that nobody was told of: {report}");
 }

@@ -105,8 +105,7 @@ fn flood_while_ordering() -> serde_json::Value {
 fn receive_buffers_that_run_dry_do_not_silence_a_server() {
     let mut cluster = Cluster::start_with(3, &["engine.receive_buffers=64", "ledger.profile=laptop", STEADY]);
     let to = cluster.client_address(1);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(to);
+    let mut client = RawClient::connect(&cluster, "local", to);
     let mut flooder = Flooder::of(&cluster, 1);
     let mut round = 0;
     // A fast server refills buffers while the kernel uses them, so repeat until they have run out.
@@ -139,8 +138,7 @@ fn drops_by_the_kernel_are_counted() {
     let mut flooder = Flooder::of(&cluster, 1);
     flooder.flood(RING);
     cluster.signal(1, "-CONT");
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(1));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[7], 0), Reply::Ordered { .. }));
     assert_eq!(cluster.terminate(1).code(), Some(0));
     let (dropped, kernel) = (dropped(&cluster, 1), cluster.counted(1, "kernel_drops"));

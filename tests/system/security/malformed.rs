@@ -18,8 +18,7 @@ fn malformed(fault: Fault) -> Reply {
 fn invalid_content_under_a_valid_key_is_refused_by_name() {
     let cluster = Cluster::start(1);
     let to = cluster.client_address(1);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(to);
+    let mut client = RawClient::connect(&cluster, "local", to);
     let many: Vec<u32> = (0..65).collect();
     let cases: [(u64, &[u32], u8, Fault); 5] = [
         (1, &[], 0, Fault::NoParticipants),
@@ -45,8 +44,7 @@ fn invalid_content_under_a_valid_key_is_refused_by_name() {
 fn another_version_is_refused_as_such() {
     let cluster = Cluster::start(1);
     let to = cluster.client_address(1);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(to);
+    let mut client = RawClient::connect(&cluster, "local", to);
     // The MAC covers the version, so it has to be computed again.
     let mut datagram = client.request(1, 1, &[7], 0);
     datagram[2] = 2;
@@ -131,8 +129,7 @@ fn sealed(session: SessionId, principal: Principal, key: &ClusterKey, keyed_as: 
 fn hostile_datagrams_are_dropped_and_counted_and_nothing_else() {
     let mut cluster = Cluster::start(3);
     let to = cluster.client_address(1);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(to);
+    let mut client = RawClient::connect(&cluster, "local", to);
     assert!(matches!(client.order(to, 1, 1, &[7], 0), Reply::Ordered { .. }));
     let before = cluster.resident_kib(1);
     let (key, other_key) = (cluster.key(), ClusterKey::from_bytes([9; 32]));
@@ -190,8 +187,7 @@ fn hostile_datagrams_are_dropped_and_counted_and_nothing_else() {
 fn a_flood_at_both_ports_does_not_silence_a_server() {
     let cluster = Cluster::start_with(3, &["engine.receive_buffers=64"]);
     let to = cluster.client_address(1);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(to);
+    let mut client = RawClient::connect(&cluster, "local", to);
     cluster.stop(1);
     let (mut clients, mut peers) = (Volley::new(to), Volley::new(cluster.peer_address(1)));
     for round in 0..700_u32 {

@@ -53,8 +53,7 @@ fn a_wrong_cluster_key_is_reported_on_both_sides_with_the_server_that_has_it() {
 #[test]
 fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_say_so() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(3));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(3));
     assert!(matches!(client.order(cluster.client_address(3), 1, 1, &[9], 0), Reply::Ordered { .. }));
     let copy = tempfile::tempdir().unwrap();
     let mut text = fs::read_to_string(cluster.config()).unwrap();
@@ -100,7 +99,6 @@ fn a_server_that_the_others_do_not_have_is_named_by_both_sides() {
     let said = || fs::read_to_string(&log).unwrap();
     let words = |id| format!("server {id} is configured differently: the number of servers is 5 here and 3 there");
     wait_for("it to name all three", || (1..=3).all(|id| said().contains(&words(id))).then_some(()));
-    let mut client = RawClient::new(&cluster, "local");
-    client.open(cluster.client_address(3));
+    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(3));
     assert!(matches!(client.order(cluster.client_address(3), 1, 1, &[9], 0), Reply::Ordered { .. }));
 }

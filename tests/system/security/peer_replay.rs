@@ -95,8 +95,7 @@ fn kind_of(datagram: &[u8]) -> u8 {
 
 /// Orders a transaction in a session of its own, and returns its number.
 fn order(cluster: &Cluster, at: SocketAddr, tx: u64) -> u64 {
-    let mut client = RawClient::new(cluster, "local");
-    client.open(at);
+    let mut client = RawClient::connect(cluster, "local", at);
     wait_for("a number", || match client.order(at, 1, tx, &[9], 4) {
         Reply::Ordered { order, .. } => Some(order.get()),
         Reply::Refused { .. } => None,

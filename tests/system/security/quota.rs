@@ -10,8 +10,7 @@ struct Session(RawClient, u64);
 
 impl Session {
     fn open(cluster: &Cluster, principal: &str) -> Self {
-        let mut client = RawClient::new(cluster, principal);
-        client.open(cluster.client_address(1));
+        let client = RawClient::connect(cluster, principal, cluster.client_address(1));
         Self(client, 0)
     }
 

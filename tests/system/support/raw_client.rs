@@ -38,6 +38,13 @@ pub(crate) struct RawClient {
 }
 
 impl RawClient {
+    /// A client with a session that the server at `to` has opened.
+    pub(crate) fn connect(cluster: &Cluster, name: &str, to: SocketAddr) -> Self {
+        let mut client = Self::new(cluster, name);
+        client.open(to);
+        client
+    }
+
     /// For the principal `name` of the cluster.
     pub(crate) fn new(cluster: &Cluster, name: &str) -> Self {
         let socket = UdpSocket::bind((cluster.client_host(), 0)).unwrap();
