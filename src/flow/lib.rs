@@ -134,6 +134,9 @@ impl Control {
     }
 
     /// Like [`Control::admit`], for a request of any cost. Any free capacity is enough, or large requests could starve.
+    ///
+    /// # Errors
+    /// How long the client should wait, if there is no capacity.
     #[inline(always)]
     pub fn admit_costing(&mut self, now: LocalTime, principal: Principal, cost: Cost) -> Result<Share, Span> {
         let share = self.shares.of(principal, now).costing(cost);

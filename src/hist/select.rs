@@ -118,7 +118,9 @@ impl Source {
 /// What was asked for.
 #[derive(Clone, Debug, Default)]
 pub struct Selection {
+    /// The start of the time range; `None` leaves it open.
     pub from: Option<Time>,
+    /// Its end, likewise.
     pub to: Option<Time>,
     /// None means all.
     pub tags: Vec<String>,

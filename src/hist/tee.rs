@@ -8,7 +8,9 @@ use std::io::{self, Read, Write as _};
 
 /// Reads `input`, and appends every byte to `copy`.
 pub struct Tee {
+    /// A pipe, or another file that can be read only once.
     pub input: File,
+    /// Where it can be read again.
     pub copy: File,
 }
 

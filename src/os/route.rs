@@ -15,9 +15,18 @@ use std::os::fd::AsRawFd as _;
 use nix::sys::socket::{SockaddrIn, SockaddrIn6, SockaddrLike as _, getsockopt, setsockopt, sockopt};
 use nix::{getsockopt_impl, setsockopt_impl, sockopt_impl};
 
-sockopt_impl!(Ipv4MtuDiscover, Both, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::c_int);
-sockopt_impl!(Ipv6MtuDiscover, Both, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, libc::c_int);
-sockopt_impl!(Ipv6Mtu, GetOnly, libc::IPPROTO_IPV6, libc::IPV6_MTU, libc::c_int);
+sockopt_impl!(
+    /// Whether IPv4 datagrams may be fragmented.
+    Ipv4MtuDiscover, Both, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::c_int
+);
+sockopt_impl!(
+    /// The same for IPv6.
+    Ipv6MtuDiscover, Both, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, libc::c_int
+);
+sockopt_impl!(
+    /// The path MTU of a connected IPv6 socket.
+    Ipv6Mtu, GetOnly, libc::IPPROTO_IPV6, libc::IPV6_MTU, libc::c_int
+);
 
 /// Whether a socket's datagrams may be fragmented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +92,9 @@ pub fn path_payload_max(to: SocketAddr) -> Option<usize> {
 /// A socket address as the kernel reads it, in a quarter of the size of a `sockaddr_storage`.
 #[derive(Clone, Copy)]
 pub enum Address {
+    /// A `sockaddr_in`.
     V4(SockaddrIn),
+    /// A `sockaddr_in6`.
     V6(SockaddrIn6),
 }
 
@@ -117,8 +128,10 @@ pub struct Controls {
 }
 
 impl Controls {
+    /// No control message.
     pub const NONE: Self = Self { bytes: [0; 64], len: 0 };
 
+    /// Appends a control message, which must fit.
     pub fn push(&mut self, level: libc::c_int, kind: libc::c_int, body: &[u8]) {
         const HEAD: usize = size_of::<libc::cmsghdr>();
         let message = &mut self.bytes[self.len..][..HEAD + body.len()];

@@ -86,6 +86,7 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
 }
 
 impl Lag {
+    /// How far a participant is behind at `now`.
     #[must_use]
     pub fn of(state: &BacklogState, now: Timestamp) -> Self {
         Self::from_words(words(state, now))

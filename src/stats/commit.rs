@@ -27,6 +27,7 @@ impl Commit {
         OWN.get_or_init(|| Self::parse(hash));
     }
 
+    /// That of this program.
     pub fn own() -> Self {
         OWN.get().copied().unwrap_or_default()
     }
@@ -37,6 +38,7 @@ impl Commit {
         Self(read.block("house").and_then(|supervisor| supervisor.value("commit")).unwrap_or(0))
     }
 
+    /// Its hexadecimal digits, if it is known.
     #[must_use]
     pub fn hash(self) -> Option<String> {
         (self.0 & KNOWN != 0).then(|| format!("{:0DIGITS$x}", self.0 % KNOWN))

@@ -7,15 +7,20 @@ pub enum Finding {
     NotPermitted = 1,
     /// The state directory is empty, and is not the one that the server had.
     StateMissing = 2,
+    /// The server had a journal, and there is none.
     JournalMissing = 3,
+    /// The journal lacks what the server has synced since.
     JournalOutdated = 4,
+    /// The journal is of another server or instance.
     JournalForeign = 5,
+    /// The journal cannot be read to its end.
     JournalDamaged = 6,
     /// Any other problem with it has kept the server from starting.
     JournalUnusable = 7,
 }
 
 impl Finding {
+    /// Every finding, in the order of their numbers.
     pub const ALL: [Self; 7] = [
         Self::NotPermitted,
         Self::StateMissing,

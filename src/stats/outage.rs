@@ -20,7 +20,9 @@ pub const FIX_JOURNAL: &str = "then restart a server whose journal has failed, w
 pub enum Outage {
     /// It has yet to save its instance, or to learn cluster time.
     Unready,
+    /// It is far behind, and copies the order from another server.
     CatchingUp,
+    /// It is in touch with too few servers.
     NoMajority,
     /// A majority is in touch, but these servers' disks keep them from voting.
     NoVotes(ServerSet),

@@ -304,12 +304,14 @@ pub struct InMemory {
 }
 
 impl InMemory {
+    /// Reads the live metrics of this process, which started at `started_ns`.
     #[must_use]
     pub fn new(mirror: &Mirror, directory: Directory, started_ns: u64) -> Self {
         let constant = Snapshot { started_ns, ..Snapshot::default() };
         Self { region: mirror.live(), directory: Arc::new(directory), constant }
     }
 
+    /// Sets the labels that every snapshot carries.
     pub fn label(&mut self, labels: &serde_json::Value) {
         self.constant.labels = labels.as_object().cloned().unwrap_or_default();
     }

@@ -39,10 +39,12 @@ pub fn retention_settings(gauge: impl Fn(&str) -> Option<u64>) -> &'static str {
 pub struct Limit {
     /// Its gauges are this name with `_used` and `_limit`.
     pub name: &'static str,
+    /// What it counts, in words.
     pub what: &'static str,
     setting: &'static str,
 }
 
+/// The limits that operators are warned of.
 pub const LIMITS: [Limit; 4] = [
     Limit { name: "participant_ids", what: "participant ids", setting: "ledger.participants" },
     Limit {
@@ -61,6 +63,7 @@ impl Limit {
         used.zip(limit.filter(|limit| *limit > 0))
     }
 
+    /// Names the setting to raise, if the limit is near.
     #[must_use]
     pub fn warning(&self, (used, limit): (u64, u64)) -> Option<String> {
         is_near(used, limit).then(|| format!("{used} of {limit} {} are in use: raise {}", self.what, self.setting))
@@ -77,6 +80,7 @@ pub struct SecondProcess {
 }
 
 impl SecondProcess {
+    /// Records in the metrics that a second process at `address` uses `id`.
     pub fn publish(id: ServerId, address: SocketAddr, now: LocalTime, to: &Order) {
         let ip = match address {
             SocketAddr::V4(address) => address.ip().to_ipv6_mapped(),

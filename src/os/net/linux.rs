@@ -156,11 +156,13 @@ impl Socket {
         Ok(Self { socket, local, receive, send, rx_timestamps, gso, gro, discovery, fragments })
     }
 
+    /// Whether the kernel may fragment what this socket sends.
     #[must_use]
     pub const fn fragments(&self) -> Fragments {
         self.fragments
     }
 
+    /// Changes that. If the kernel refuses, it stays as it was.
     pub fn set_fragments(&mut self, fragments: Fragments) {
         if self.fragments != fragments && self.discovery.set(&self.socket, fragments).is_ok() {
             self.fragments = fragments;
@@ -173,6 +175,7 @@ impl Socket {
         self.discovery.is_on_by_default()
     }
 
+    /// Adds this socket to those whose drops are counted.
     pub fn watch_drops(&self, drops: &mut Drops) -> io::Result<()> {
         drops.watch(self.socket.as_fd(), dropped)
     }
@@ -269,6 +272,7 @@ impl Drops {
         sockets.try_for_each(|socket| socket.watch_drops(&mut drops)).map(|()| drops)
     }
 
+    /// Counts a socket's drops from now on, through a duplicate of its descriptor.
     pub fn watch(&mut self, socket: BorrowedFd<'_>, counter: DropCounter) -> io::Result<()> {
         socket.try_clone_to_owned().map(|socket| self.sockets.push((socket, counter, 0)))
     }

@@ -57,6 +57,7 @@ impl ClientSocket {
         })
     }
 
+    /// The socket itself, for calls that this type does not offer.
     #[must_use]
     pub const fn plain(&self) -> &UdpSocket {
         &self.socket

@@ -54,6 +54,9 @@ impl Kind {
     ];
 
     /// The head of a record of this kind.
+    ///
+    /// # Panics
+    /// If the body has 64 KiB or more.
     #[inline]
     #[must_use]
     pub fn head(self, body: &[u8]) -> [u8; HEAD_LEN] {
@@ -65,7 +68,9 @@ impl Kind {
 /// One record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
+    /// How to read the body.
     pub kind: Kind,
+    /// The bytes after the head.
     pub body: &'a [u8],
 }
 

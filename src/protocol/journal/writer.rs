@@ -31,6 +31,7 @@ const SLICES_HURRIED: usize = 8;
 /// The settings of the journal.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
+    /// Whether votes wait for the disk. If not, the state is saved only at a stop.
     pub is_on: bool,
     /// A checkpoint is due after so many bytes of other records.
     pub checkpoint_bytes: u64,
@@ -47,6 +48,7 @@ impl Default for Options {
 /// The state of a server's journal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
+    /// Nothing is written while the server runs.
     #[default]
     Off,
     /// It follows the server's state, one sync behind.
@@ -62,15 +64,21 @@ pub enum Health {
 /// What an operator is shown of the journal.
 #[derive(Clone, Copy, Debug)]
 pub struct Status {
+    /// The state of this server's journal.
     pub health: Health,
+    /// How much waits for a sync.
     pub unsynced_bytes: u64,
+    /// How long the oldest of it has waited.
     pub unsynced_for: Span,
+    /// How many this process has completed.
     pub checkpoints: u64,
+    /// The server has read its state from disk, and is not a member again yet.
     pub is_heir: bool,
     /// R-ONE-MORE: for how long a bare majority has been waiting.
     pub waits_for_one_more: Option<Span>,
     /// The members whose journals are whole and current.
     pub durable: ServerSet,
+    /// Whether the order would survive a power cut of all servers.
     pub survives_power_cut: bool,
     /// The members whose disks cost them their vote now.
     pub no_vote: ServerSet,
@@ -90,6 +98,7 @@ pub struct Source<'a> {
     pub(crate) is_snapshot_in_use: bool,
 }
 
+/// What a replica has appended to its journal, and how much of it is synced.
 #[derive(Debug, Default)]
 pub struct Journal {
     options: Options,

@@ -31,22 +31,38 @@ use crate::state_transfer::receiver::Preamble;
 /// What a journal has yielded.
 #[derive(Clone, Copy, Debug)]
 pub struct Recovered {
+    /// The order that the journal belongs to.
     pub instance: Instance,
+    /// That of the last configuration in it.
     pub epoch: Epoch,
     /// The last number that the journal shows as delivered. Later entries are delivered once the servers have met.
     pub last_order: OrderNo,
+    /// How many records were replayed.
     pub records: u64,
+    /// The largest timestamp in it.
     pub max_ts: Timestamp,
+    /// Whether the process now votes in a member's name (R-HEIR).
     pub is_heir: bool,
 }
 
 /// Why a journal whose checksums are right cannot be used.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum RecoveryError {
+    /// The cluster's size has changed.
     #[error("it is of a cluster of {found} servers, and {configured} are configured")]
-    Servers { found: usize, configured: usize },
+    Servers {
+        /// Servers by the journal.
+        found: usize,
+        /// Servers by the settings.
+        configured: usize,
+    },
+    /// The host cannot hold the state.
     #[error("its state needs {bytes} bytes of memory more than are free")]
-    NoMemory { bytes: usize },
+    NoMemory {
+        /// How much is lacking.
+        bytes: usize,
+    },
+    /// The record of this name contradicts earlier ones.
     #[error("{0} does not fit the records before it")]
     Invalid(&'static str),
 }

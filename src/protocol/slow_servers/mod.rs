@@ -48,11 +48,13 @@ pub enum GivenUp {
 }
 
 impl GivenUp {
+    /// Reads it from the value of a gauge.
     #[must_use]
     pub fn of_code(code: u64) -> Option<Self> {
         [Self::Speed, Self::SpareVote].into_iter().find(|what| *what as u64 == code)
     }
 
+    /// Its word in status.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

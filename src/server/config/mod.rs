@@ -228,6 +228,7 @@ impl Config {
         dir.strip_prefix("{state_dir}").map_or_else(|_| self.resolve(&dir), |rest| self.state_dir(id).join(rest))
     }
 
+    /// Where a server keeps its stats file.
     #[must_use]
     pub fn stats_path(&self, id: ServerId) -> PathBuf {
         self.state_dir(id).join(file_name(id.id()))

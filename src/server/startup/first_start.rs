@@ -32,6 +32,7 @@ pub struct Marker {
 }
 
 impl Marker {
+    /// For server `id` of the cluster that has these keys.
     #[must_use]
     pub fn new(config: &Config, id: ServerId, keyring: &Keyring) -> Self {
         let state_dir = std::path::absolute(config.state_dir(id)).unwrap_or_default();
@@ -80,6 +81,7 @@ impl Marker {
         (objection, self)
     }
 
+    /// The file, for messages.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path

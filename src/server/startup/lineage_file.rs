@@ -19,6 +19,7 @@ use super::permissions;
 const FILE_BYTES_MAX: u64 = 8 << 10;
 const TITLE: &str = "ordain lineage file, version 1\n";
 
+/// The file by which a server tells its own, current journal from any other.
 #[derive(Clone, Debug)]
 pub struct LineageFile {
     path: PathBuf,
@@ -46,6 +47,7 @@ impl LineageFile {
         self.seen.as_ref().filter(|seen| seen.server == u64::from(self.id.id()))
     }
 
+    /// The lineage of the server's own journal, if the file names one.
     #[must_use]
     pub fn lineage(&self) -> Option<Lineage> {
         self.own().map(|own| own.lineage)
@@ -79,11 +81,13 @@ impl LineageFile {
         Ok(())
     }
 
+    /// Deletes the file, if it exists.
     pub fn remove(&self) -> io::Result<()> {
         fs::remove_file(&self.path)
             .or_else(|cause| if cause.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(cause) })
     }
 
+    /// The file, for messages.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path

@@ -181,6 +181,7 @@ pub struct Assembly {
     pub shared: Vec<&'static str>,
     /// Tracks the addresses of the other servers.
     pub lookout: PeerResolver,
+    /// Rereads the keys while the server runs.
     pub reload: Reload,
     pub(super) journal: JournalWatch,
     table: Table,

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use nix::unistd::geteuid;
 
+/// The directory that holds `path`; `.` for a bare name.
 #[must_use]
 pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))

@@ -503,6 +503,7 @@ fn rounded(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }
 
+/// A count as a float, rounded above 2^53.
 #[expect(clippy::cast_precision_loss, reason = "for reports: 53 bits of nanoseconds are a hundred days")]
 #[must_use]
 pub fn float(value: u64) -> f64 {

@@ -19,10 +19,15 @@ const FAILOVERS_MAX: usize = 512;
 /// What a request counts as. An unanswered one is either `Unanswered` or `NeverSent`.
 #[derive(Clone, Copy, Debug)]
 pub enum Count {
+    /// It was due by the schedule.
     Offered,
+    /// It got a place.
     Ordered,
+    /// It got a refusal.
     Refused,
+    /// It was sent, and no final reply came.
     Unanswered,
+    /// It ended before it could be sent.
     NeverSent,
 }
 
@@ -31,8 +36,11 @@ const KINDS: usize = Count::NeverSent as usize + 1;
 /// A time in which the generator asked other servers instead of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Failover {
+    /// The server that was avoided.
     pub server: ServerId,
+    /// Since the start of the run.
     pub start: Span,
+    /// For how long.
     pub length: Span,
     /// It was not over when the run ended.
     pub lasts: bool,
@@ -41,8 +49,11 @@ pub struct Failover {
 /// A part of the run, with its requests a second by [`Count`].
 #[derive(Clone, Copy, Debug)]
 pub struct Rates {
+    /// Its beginning, since the start of the run.
     pub from: Span,
+    /// Its end.
     pub to: Span,
+    /// Indexed by [`Count`].
     pub per_s: [f64; KINDS],
 }
 
@@ -64,6 +75,7 @@ pub struct Timeline {
 }
 
 impl Timeline {
+    /// An empty timeline, whose times count from `base`.
     #[must_use]
     pub fn new(base: LocalTime) -> Self {
         Self {

@@ -26,22 +26,36 @@ const _: () = assert!(cells_of(TRANSACTION_MAX) <= (QUOTA_MIN / CELL) as u64, "a
 pub enum Command {
     /// The offers of `vacant` servers lapse, or they would hold the limits down for ever.
     Offer {
+        /// Who offers.
         server: ServerId,
+        /// What it has memory for.
         limits: DataLimits,
+        /// The servers without a member.
         vacant: ServerSet,
     },
+    /// Registers a participant, or changes its quota.
     Add {
+        /// The participant.
         id: NodeId,
+        /// The most bytes that its backlog may take.
         quota: u64,
+        /// The state that this was decided on.
         seen: u64,
     },
+    /// Ends a registration, and frees its backlog.
     Remove {
+        /// The participant.
         id: NodeId,
+        /// The state that this was decided on.
         seen: u64,
     },
+    /// Frees the beginning of a backlog.
     Ack {
+        /// The participant.
         id: NodeId,
+        /// The registration that is meant.
         added_at: u64,
+        /// How far it has acknowledged.
         through: Mark,
     },
 }

@@ -67,10 +67,12 @@ impl DataLimits {
         (self.backlog / 16 / CELL * CELL).max(QUOTA_MIN)
     }
 
+    /// Combines two sets of limits, field by field.
     pub fn with(self, other: Self, choose: fn(usize, usize) -> usize) -> Self {
         Self { retain_data: choose(self.retain_data, other.retain_data), backlog: choose(self.backlog, other.backlog) }
     }
 
+    /// `retain_data` and `backlog`, as an entry carries them.
     #[must_use]
     pub const fn words(self) -> [u64; 2] {
         [self.retain_data as u64, self.backlog as u64]

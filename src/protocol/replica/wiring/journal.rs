@@ -150,6 +150,7 @@ impl<W: Copy> Replica<W> {
         })
     }
 
+    /// The state of this server's journal, and what it knows of the others'.
     pub fn journal_status(&self, now: LocalTime) -> Status {
         let is_durable = |server: ServerId| match server == self.quorum.me() {
             true => self.journal.health() == Health::Synced,

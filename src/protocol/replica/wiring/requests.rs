@@ -181,6 +181,7 @@ impl<W: Copy> Replica<W> {
 
 /// Read barriers (R-BARRIER).
 impl<W: Copy> Replica<W> {
+    /// The barriers that reads wait for, so that they see no old view.
     #[must_use]
     pub fn barriers(&self) -> &Barriers {
         &self.commands.barriers

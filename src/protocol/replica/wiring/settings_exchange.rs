@@ -120,6 +120,7 @@ impl<W: Copy> Replica<W> {
 
 /// Profiles, and the limits of data.
 impl<W: Copy> Replica<W> {
+    /// The limits of data that the members offer; `None` without a configuration.
     #[must_use]
     pub fn data_offers(&self) -> Option<DataOffers<'_>> {
         let (configuration, me) = (self.configuration()?, self.quorum.me());

@@ -9,6 +9,7 @@ use crate::replica::io::{Now, Outbox, Sender, Stamps, To};
 use crate::slow_servers::{GivenUp, Policy, View};
 
 impl<W: Copy> Replica<W> {
+    /// Sets what is done about slow servers.
     pub fn set_slow_policy(&mut self, policy: Policy) {
         self.slow_servers.set_policy(policy);
     }
@@ -50,16 +51,19 @@ impl<W: Copy> Replica<W> {
         self.slow_servers.keeps_vote() || !self.set_aside().contains(server)
     }
 
+    /// Why a server is set aside, if it is.
     #[must_use]
     pub fn why_set_aside(&self, server: ServerId) -> Option<Slow> {
         self.slow_servers.why_set_aside(server, &self.slow_servers_view())
     }
 
+    /// What the cluster gives up for a server that cannot keep up.
     #[must_use]
     pub fn given_up_for(&self, server: ServerId) -> Option<GivenUp> {
         self.slow_servers.given_up_for(server, &self.slow_servers_view())
     }
 
+    /// How long a server takes to respond.
     #[must_use]
     pub fn response_of(&self, server: ServerId) -> Span {
         self.slow_servers.response_time(server)
