@@ -1,10 +1,7 @@
 //! Parses traces, as `ordain load` writes them and as other programs rewrite them.
 //!
-//! **Why two parsers.** A trace has millions of lines, nearly all exactly as [`Line::write_to`] writes them: these are
-//! read digit by digit into memory that is used again. Any other line goes through a JSON parser: fields in another
-//! order, spaces, objects over several lines, as `jq` prints them, numbers with an exponent.
-//! **Limits.** A line of more than [`LINE_MAX`] bytes is rejected. **Invariants.** Both parsers agree on every line
-//! that both accept.
+//! Fields may come in any order, objects over several lines, as `jq` prints them, and numbers with an exponent.
+//! **Limits**: [`LINE_MAX`] bytes in a line, and [`BLANK_MAX`] between two requests, so that endless input ends.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -20,6 +17,8 @@ const ONE_LINE: &str = "several requests on one line: write each on a line of it
 
 /// Longest line that is accepted: 64 participants with histories of 16 take 50 KB.
 const LINE_MAX: u64 = 4 << 20;
+/// The most bytes of blank lines in a row.
+const BLANK_MAX: u64 = 1 << 20;
 
 /// Why a line could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -137,7 +136,7 @@ impl<'a> Reader<'a> {
         self
     }
 
-    /// Skips histories where that is faster than parsing them; such lines then have none.
+    /// Skips histories, which is faster; the lines then have none.
     #[must_use]
     pub const fn without_histories(mut self) -> Self {
         self.with_histories = false;
@@ -181,18 +180,12 @@ impl<'a> Reader<'a> {
         std::mem::swap(&mut self.line, line);
     }
 
-    /// Reads the next line; false at the end. Blank lines are passed over.
+    /// Reads the next line; false at the end. Up to 1 MiB of blank lines is passed over.
     ///
     /// # Errors
     /// [`ReadError`].
     pub fn advance(&mut self) -> Result<bool, ReadError> {
-        // Nearly every line is complete in the buffer, and is parsed in place.
-        if let Some(bytes) = self.line.read_whole_line(&mut self.extra, self.input.buffer(), self.with_histories) {
-            self.input.consume(bytes);
-            self.span = (self.span.1, self.span.1 + bytes as u64);
-            self.number += 1;
-            return Ok(true);
-        }
+        let begin = self.span.1;
         loop {
             self.text.clear();
             self.span.0 = self.span.1;
@@ -201,26 +194,23 @@ impl<'a> Reader<'a> {
             }
             match trimmed(&self.text) {
                 // The lines of an array around the requests.
-                b"" | b"[" | b"]" => continue,
+                b"" | b"[" | b"]" if self.span.1 - begin <= BLANK_MAX => continue,
+                b"" | b"[" | b"]" => return Err(self.error(Reason::Text("over 1 MiB of blank lines in a row"))),
                 b"{" => self.rest_of_object()?,
                 _ => {}
             }
-            let Self { text, line, extra, with_histories, .. } = self;
-            let text = element(trimmed(text));
-            if line.read_plain(extra, text, *with_histories).is_some_and(<[u8]>::is_empty) {
-                return Ok(true);
-            }
+            let text = element(trimmed(&self.text));
             let reason = match std::str::from_utf8(text) {
-                Ok(text) if text.contains("}\r{") => {
-                    Reason::Text("lines end with a carriage return alone: save it with line feeds")
-                }
-                Ok(text) if ["},{\"session\"", "}, {\"session\""].iter().any(|next| text.contains(next)) => {
-                    Reason::Text(ONE_LINE)
-                }
-                Ok(text) => match Line::parse_with(text) {
-                    Ok(read) => {
-                        (self.line, self.extra) = read;
+                Ok(text) => match self.line.read(text, self.with_histories) {
+                    Ok(extra) => {
+                        self.extra = extra;
                         return Ok(true);
+                    }
+                    Err(_) if text.contains("}\r{") => {
+                        Reason::Text("lines end with a carriage return alone: save it with line feeds")
+                    }
+                    Err(_) if text.contains("},{\"session\"") || text.contains("}, {\"session\"") => {
+                        Reason::Text(ONE_LINE)
                     }
                     Err(reason) => reason,
                 },
@@ -235,8 +225,12 @@ impl<'a> Reader<'a> {
                 self.is_cut = true;
                 return Ok(false);
             }
-            return Err(ReadError::Line { path: self.path.clone(), line: self.number, reason });
+            return Err(self.error(reason));
         }
+    }
+
+    fn error(&self, reason: Reason) -> ReadError {
+        ReadError::Line { path: self.path.clone(), line: self.number, reason }
     }
 
     /// Appends the remaining lines of a multi-line object, as `jq` prints it without -c, up to its closing brace.
@@ -265,7 +259,7 @@ impl<'a> Reader<'a> {
             } else {
                 "no line end in 4 MiB, which is longer than any line of a trace"
             });
-            return Err(ReadError::Line { path: self.path.clone(), line: self.number, reason });
+            return Err(self.error(reason));
         }
         Ok(read > 0)
     }
@@ -303,14 +297,18 @@ impl Line {
     /// # Errors
     /// If it is no trace line; the error says what is wrong and at which column.
     pub fn parse(text: &str) -> Result<Self, Reason> {
-        Self::parse_with(text).map(|(line, _)| line)
+        let mut line = Self::default();
+        line.read(text, true).map(|_| line)
     }
 
-    fn parse_with(text: &str) -> Result<(Self, Extra), Reason> {
+    /// Overwrites this line, and reuses its memory.
+    fn read(&mut self, text: &str, with_histories: bool) -> Result<Extra, Reason> {
         let raw: Raw<'_> = serde_json::from_str(text).map_err(Reason::Json)?;
         let (outcome, cause) =
             Outcome::from_name(&raw.status).ok_or_else(|| Reason::Status(raw.status.chars().take(80).collect()))?;
-        let mut line = Self {
+        self.parts.clear();
+        self.history.clear();
+        *self = Self {
             session: SessionId::from_bytes(unhex("session", &raw.session)?),
             req: RequestNo::new(raw.req.0),
             tx: TxId::new(unhex("tx", &raw.tx)?),
@@ -329,167 +327,21 @@ impl Line {
             asked: raw.asked.into_iter().flatten().map(|Whole(id)| NodeId::new(id)).collect(),
             h: raw.h.unwrap_or_default().0,
             warmup: raw.warmup.unwrap_or_default(),
-            ..Self::default()
+            ..std::mem::take(self)
         };
         for part in raw.parts.iter().flatten() {
-            let depth = u8::try_from(part.hist.len()).map_err(|_| Reason::History(part.hist.len()))?;
-            line.parts.push(Part { id: NodeId::new(part.id.0), seq: ParticipantSeq::new(part.seq.0), depth });
-            for (Whole(order), tx) in &part.hist {
-                line.history.push(Earlier { order: OrderNo::new(*order), tx: TxId::new(unhex("hist", tx)?) });
+            let history = if with_histories { &part.hist[..] } else { &[] };
+            let depth = u8::try_from(history.len()).map_err(|_| Reason::History(history.len()))?;
+            self.parts.push(Part { id: NodeId::new(part.id.0), seq: ParticipantSeq::new(part.seq.0), depth });
+            for (Whole(order), Text(tx)) in history {
+                self.history.push(Earlier { order: OrderNo::new(*order), tx: TxId::new(unhex("hist", tx)?) });
             }
         }
         if outcome == Outcome::Ordered && (raw.order.is_none() || raw.ts.is_none() || raw.parts.is_none()) {
             return Err(Reason::Incomplete);
         }
         let data = raw.data_hash.map(|text| unhex("data_hash", &text)).transpose()?.map(DataHash).unwrap_or_default();
-        Ok((line, Extra { data, cause }))
-    }
-
-    /// Parses the first line of `text`, if it is complete and in the exact format. Returns its length, line ending
-    /// included.
-    fn read_whole_line(&mut self, extra: &mut Extra, text: &[u8], with_histories: bool) -> Option<usize> {
-        let rest = self.read_plain(extra, text, with_histories)?;
-        let after = rest.strip_prefix(b"\n").or_else(|| rest.strip_prefix(b"\r\n"))?;
-        Some(text.len() - after.len())
-    }
-
-    /// Parses a line in the exact format of [`Line::write_to`], and returns the text after it. Returns `None` for any
-    /// other line, and leaves `self` unspecified. Skipped histories are checked only for their form.
-    fn read_plain<'t>(&mut self, extra: &mut Extra, text: &'t [u8], with_histories: bool) -> Option<&'t [u8]> {
-        let mut at = Cursor(text);
-        self.parts.clear();
-        self.history.clear();
-        self.asked.clear();
-        self.session = SessionId::from_bytes(at.after(b"{\"session\":\"")?.hex()?);
-        self.req = RequestNo::new(at.after(b"\",\"req\":")?.number()?);
-        self.tx = TxId::new(at.after(b",\"tx\":\"")?.hex()?);
-        self.server = u8::try_from(at.after(b"\",\"server\":")?.number()?).ok()?;
-        self.instance = match at.after(b",\"instance\":\"") {
-            Some(at) => {
-                let instance = Instance::new(u64::from_be_bytes(at.hex()?));
-                at.after(b"\"")?;
-                instance
-            }
-            None => Instance::NONE,
-        };
-        self.sent_ns = at.after(b",\"sent_ns\":")?.number()?;
-        self.done_ns = at.after(b",\"done_ns\":")?.number()?;
-        self.told_ns = match at.after(b",\"told_ns\":") {
-            Some(at) => Some(at.number()?),
-            None => None,
-        };
-        let status = at.after(b",\"status\":\"")?.until(b'"')?;
-        (self.outcome, extra.cause) = Outcome::from_name(std::str::from_utf8(status).ok()?)?;
-        self.provisional = at.after(b",\"provisional\":")?.flag()?;
-        (self.order, self.ts) = Default::default();
-        if self.outcome == Outcome::Ordered {
-            self.order = OrderNo::new(at.after(b",\"order\":")?.number()?);
-            self.ts = Timestamp::new(at.after(b",\"ts\":")?.number()?);
-            at.after(b",\"parts\":[")?;
-            while at.after(if self.parts.is_empty() { b"{\"id\":" } else { b",{\"id\":" }).is_some() {
-                self.read_part(&mut at, with_histories)?;
-            }
-            at.after(b"]")?;
-        } else {
-            at.after(b",\"asked\":[")?;
-            while at.after(b"]").is_none() {
-                if !self.asked.is_empty() {
-                    at.after(b",")?;
-                }
-                self.asked.push(NodeId::new(u32::try_from(at.number()?).ok()?));
-            }
-        }
-        self.h = u8::try_from(at.after(b",\"h\":")?.number()?).ok()?;
-        self.warmup = at.after(b",\"warmup\":true").is_some();
-        extra.data = DataHash::default();
-        if at.after(b",\"data_hash\":\"").is_some() {
-            extra.data = DataHash(at.hex()?);
-            at.after(b"\"")?;
-        }
-        at.after(b"}")?;
-        Some(at.0)
-    }
-
-    fn read_part(&mut self, at: &mut Cursor<'_>, with_history: bool) -> Option<()> {
-        let id = NodeId::new(u32::try_from(at.number()?).ok()?);
-        let seq = ParticipantSeq::new(at.after(b",\"seq\":")?.number()?);
-        at.after(b",\"hist\":[")?;
-        let (before, mut is_first) = (self.history.len(), true);
-        while at.after(if is_first { b"[" } else { b",[" }).is_some() {
-            let order = OrderNo::new(at.number()?);
-            at.after(b",\"")?;
-            if with_history {
-                self.history.push(Earlier { order, tx: TxId::new(at.hex()?) });
-            } else {
-                at.0 = at.0.get(2 * size_of::<TxId>()..)?;
-            }
-            at.after(b"\"]")?;
-            is_first = false;
-        }
-        at.after(b"]}")?;
-        let depth = u8::try_from(self.history.len() - before).ok()?;
-        self.parts.push(Part { id, seq, depth });
-        Some(())
-    }
-}
-
-/// What is left of a line.
-struct Cursor<'a>(&'a [u8]);
-
-impl<'a> Cursor<'a> {
-    /// Skips these bytes; returns `None` and skips nothing if the text does not begin with them.
-    #[inline]
-    fn after(&mut self, bytes: &[u8]) -> Option<&mut Self> {
-        self.0 = self.0.strip_prefix(bytes)?;
-        Some(self)
-    }
-
-    #[inline]
-    fn number(&mut self) -> Option<u64> {
-        /// A number with up to this many digits cannot overflow.
-        const FIT: usize = 19;
-        let digit = |at: usize| self.0.get(at).map(|byte| byte.wrapping_sub(b'0')).filter(|digit| *digit < 10);
-        let (mut value, mut len) = (u64::from(digit(0)?), 1);
-        while let Some(next) = digit(len) {
-            let next = u64::from(next);
-            value = if len < FIT {
-                value.wrapping_mul(10).wrapping_add(next)
-            } else {
-                value.checked_mul(10)?.checked_add(next)?
-            };
-            len += 1;
-        }
-        // JSON has no leading zeros.
-        if self.0[0] == b'0' && len > 1 {
-            return None;
-        }
-        self.0 = &self.0[len..];
-        Some(value)
-    }
-
-    #[inline]
-    fn hex<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (digits, rest) = self.0.split_at_checked(2 * N)?;
-        self.0 = rest;
-        let (mut bytes, mut wrong) = ([0; N], 0);
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-            let (high, low) = (VALUES[usize::from(pair[0])], VALUES[usize::from(pair[1])]);
-            wrong |= high | low;
-            *byte = (high << 4) | (low & 15);
-        }
-        (wrong < 16).then_some(bytes)
-    }
-
-    fn until(&mut self, end: u8) -> Option<&'a [u8]> {
-        let len = self.0.iter().position(|byte| *byte == end)?;
-        let (word, rest) = self.0.split_at(len);
-        self.0 = &rest[1..];
-        Some(word)
-    }
-
-    fn flag(&mut self) -> Option<bool> {
-        let is_true = self.after(b"true").is_some();
-        (is_true || self.after(b"false").is_some()).then_some(is_true)
+        Ok(Extra { data, cause })
     }
 }
 
@@ -536,8 +388,12 @@ struct RawPart<'a> {
     id: Whole<u32>,
     seq: Whole<u64>,
     #[serde(borrow)]
-    hist: Vec<(Whole<u64>, Cow<'a, str>)>,
+    hist: Vec<(Whole<u64>, Text<'a>)>,
 }
+
+/// Serde copies a `Cow` unless it is a field of its own.
+#[derive(Deserialize)]
+struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// A whole number, however it is written. Programs that know only floating-point numbers write `1.7e18` or `2.0`;
 /// others write in quotes what is greater than 2^53.
@@ -562,8 +418,7 @@ impl<'de, T: TryFrom<u64>> Deserialize<'de> for Whole<T> {
                 if fits { Ok(value as u64) } else { Err(E::invalid_value(other, &self)) }
             }
             fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<u64, E> {
-                let mut digits = Cursor(text.as_bytes());
-                let value = digits.number().filter(|_| digits.0.is_empty());
+                let value = text.parse().ok().filter(|_| text == "0" || !text.starts_with(['0', '+']));
                 value.ok_or_else(|| E::invalid_value(serde::de::Unexpected::Str(text), &self))
             }
         }
@@ -580,8 +435,13 @@ fn unhex<const N: usize>(field: &'static str, text: &str) -> Result<[u8; N], Rea
 /// Exactly `N` bytes from `2 * N` hexadecimal digits.
 #[must_use]
 pub fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let mut digits = Cursor(text.as_bytes());
-    digits.hex().filter(|_| digits.0.is_empty())
+    let (mut bytes, mut wrong) = ([0; N], 0);
+    for (byte, [high, low]) in bytes.iter_mut().zip(text.as_bytes().as_chunks().0) {
+        let (high, low) = (VALUES[usize::from(*high)], VALUES[usize::from(*low)]);
+        wrong |= high | low;
+        *byte = (high << 4) | (low & 15);
+    }
+    (text.len() == 2 * N && wrong < 16).then_some(bytes)
 }
 
 #[cfg(test)]
@@ -600,40 +460,39 @@ mod tests {
     }
 
     #[test]
-    fn plain_lines_are_read_digit_by_digit_and_alike_by_both_parsers() {
+    fn a_line_keeps_nothing_of_the_one_before() {
         let unanswered = Line { asked: vec![NodeId::new(1), NodeId::new(2)], warmup: true, ..Line::default() };
         let provisional = Line { provisional: true, told_ns: Some(7), ..ordered() };
         let nobody = Line { parts: Vec::new(), history: Vec::new(), ..ordered() };
         let mut read = ordered();
         for line in [ordered(), provisional, unanswered, Line::default(), nobody] {
             let text = text(&line);
-            assert_eq!(read.read_plain(&mut Extra::default(), text.as_bytes(), true), Some(&b"\n"[..]), "{text}");
+            read.read(&text, true).unwrap();
             assert_eq!(read, line);
-            assert_eq!(read.read_plain(&mut Extra::default(), text.as_bytes(), false), Some(&b"\n"[..]), "{text}");
+            read.read(&text, false).unwrap();
             let parts = |line: &Line| line.parts.iter().map(|part| (part.id, part.seq)).collect::<Vec<_>>();
             assert_eq!((parts(&read), read.history.len(), read.h), (parts(&line), 0, line.h));
-            assert_eq!(Line::parse(&text).unwrap(), line);
-            for len in 0..text.len() - 1 {
-                assert_eq!(
-                    read.read_plain(&mut Extra::default(), &text.as_bytes()[..len], true),
-                    None,
-                    "{}",
-                    &text[..len]
-                );
-            }
+            assert!((0..text.len() - 1).all(|len| read.read(&text[..len], true).is_err()), "{text}");
         }
     }
 
     #[test]
-    fn data_and_cause_are_read_back_by_both_parsers() {
+    fn endless_blank_lines_are_refused() {
+        let error = Reader::new(Path::new("trace"), io::repeat(b'\n')).advance().unwrap_err().to_string();
+        assert!(error.starts_with("trace:1048577: over 1 MiB of blank lines"), "{error}");
+        let spaced = text(&ordered()) + &" ".repeat(600_000) + "\n";
+        assert_eq!(lines(&spaced.repeat(3)).unwrap().0.len(), 3, "the limit is for each gap");
+    }
+
+    #[test]
+    fn data_and_cause_are_read_back() {
         let cause = ordain_types::Cause::Backlogged(0);
         let line = Line { outcome: Outcome::Refused(cause.refusal()), warmup: true, ..Line::default() };
         let (extra, mut text) = (Extra { data: DataHash::of(b"abc"), cause: Some(cause) }, Vec::new());
         line.write_with(extra, &mut text);
-        let (text, mut read) = (String::from_utf8(text).unwrap(), (Line::default(), Extra::default()));
+        let (text, mut read) = (String::from_utf8(text).unwrap(), Line::default());
         assert!(text.contains("\"status\":\"backlogged\"") && text.ends_with(",\"data_hash\":\"6437b3ac38465133\"}\n"));
-        assert!(read.0.read_plain(&mut read.1, text.as_bytes(), true).is_some());
-        assert_eq!([read, Line::parse_with(&text).unwrap()], [(line.clone(), extra), (line, extra)]);
+        assert_eq!((read.read(&text, true).unwrap(), read), (extra, line));
     }
 
     #[test]
