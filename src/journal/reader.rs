@@ -199,7 +199,8 @@ impl<S: Storage> Journal<S> {
                 return Err(Stop::Io(io::ErrorKind::Interrupted.into()));
             }
         }
-        (tail.at, (tail.previous, tail.sequence)) = (cursor.at, cursor.chain.unwrap_or_default());
+        let Link { previous, sequence } = cursor.chain.unwrap_or_default();
+        (tail.at, tail.previous, tail.sequence) = (cursor.at, previous, sequence);
         found.torn_tail_bytes = cursor.search_beyond()?;
         if has_beginning { Ok(()) } else { Err(Damage::MissingFile { file: first - 1 }.into()) }
     }
@@ -208,7 +209,7 @@ impl<S: Storage> Journal<S> {
         self.found.damage.map_or(Ok(()), Err)?;
         let Some((start, mut skip)) = self.tail.checkpoint.position() else { return Ok(()) };
         let mut cursor = Cursor::new(&mut self.files, start);
-        while cursor.chain != Some((self.tail.previous, self.tail.sequence)) {
+        while cursor.chain != Some(Link { previous: self.tail.previous, sequence: self.tail.sequence }) {
             let Position { file, offset } = cursor.at;
             let (_, records) = cursor.next()?.ok_or(Damage::LostBlock { file, offset })?;
             let mut rest = records.get(std::mem::take(&mut skip)..).unwrap_or_default();
@@ -253,13 +254,20 @@ enum Stop {
     Version(u32),
 }
 
+/// What the header of the next block must say.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Link {
+    previous: u64,
+    sequence: u64,
+}
+
 /// Follows the chain of blocks.
 struct Cursor<'a, S> {
     files: &'a mut Files<S>,
     /// Where the last block ended.
     at: Position,
-    /// The `previous` and `sequence` of the next block. The first block that is read may have any.
-    chain: Option<(u64, u64)>,
+    /// The first block that is read may have any.
+    chain: Option<Link>,
     window: Vec<u8>,
     window_at: Position,
 }
@@ -274,9 +282,9 @@ impl<'a, S: Storage> Cursor<'a, S> {
         let next_file = self.chain.map(|_| Position { file: self.at.file + 1, offset: S::SECTOR });
         for at in [self.at].into_iter().chain(next_file) {
             if let Some((header, Some(checksum))) = self.block(at)?
-                && self.chain.is_none_or(|chain| chain == (header.previous, header.sequence))
+                && self.chain.is_none_or(|chain| chain == Link { previous: header.previous, sequence: header.sequence })
             {
-                self.chain = Some((checksum, header.sequence.wrapping_add(1)));
+                self.chain = Some(Link { previous: checksum, sequence: header.sequence.wrapping_add(1) });
                 self.at = Position { offset: at.offset + block_len(header.len as usize, S::SECTOR), ..at };
                 let block = self.bytes(at, BLOCK_HEADER_LEN + header.len as usize)?;
                 return Ok(block.map(|block| (header, &block[BLOCK_HEADER_LEN..])));
@@ -287,7 +295,7 @@ impl<'a, S: Storage> Cursor<'a, S> {
 
     /// Looks for blocks after the end of the chain. Returns the length of the torn tail, unless they prove damage.
     fn search_beyond(&mut self) -> Result<u64, Stop> {
-        let (end, readable, mut torn) = (self.at, self.chain.map_or(0, |(_, sequence)| sequence), 0);
+        let (end, readable, mut torn) = (self.at, self.chain.map_or(0, |link| link.sequence), 0);
         for file in end.file..self.files.end() {
             let from = if file == end.file { end.offset } else { S::SECTOR };
             for offset in (from..self.files.len_of(file)).step_by(S::SECTOR as usize) {

@@ -50,7 +50,7 @@ mod takeover;
 
 pub use drain::Stays;
 pub use history::CHAIN;
-pub use paxos::Reported;
+pub use paxos::{Ballots, Reported};
 
 /// A change that takes this much longer than its round trips counts as an outage.
 const OVERDUE_AFTER: Span = Span::secs(1);

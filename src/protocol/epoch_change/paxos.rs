@@ -60,11 +60,27 @@ pub(crate) struct Votes<'a> {
     pub(crate) accepted: Option<(u32, &'a Configuration)>,
 }
 
+/// An acceptor's ballots. A ballot has one value, so these tell all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Ballots {
+    /// The highest that it has promised, or 0.
+    pub fence: u32,
+    /// The last that it has accepted, or 0.
+    pub accepted: u32,
+}
+
+/// The highest ballot that a server has accepted (0 if none), and the digest of its value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Vote {
+    ballot: u32,
+    digest: u64,
+}
+
 impl Votes<'_> {
-    /// The promised and the accepted ballot, or 0. A ballot has one value, so these tell all.
     #[inline]
-    pub(crate) fn ballots(self) -> (u32, u32) {
-        (self.fence, self.accepted.map_or(0, |(ballot, _)| ballot))
+    pub(crate) fn ballots(self) -> Ballots {
+        Ballots { fence: self.fence, accepted: self.accepted.map_or(0, |(ballot, _)| ballot) }
     }
 }
 
@@ -87,8 +103,8 @@ pub(crate) struct Change {
     chosen: Option<Configuration>,
     is_proposed: bool,
 
-    /// By server: the highest ballot it accepted, and the value's digest.
-    votes: [(u32, u64); SERVERS_MAX],
+    /// By server.
+    votes: [Vote; SERVERS_MAX],
     /// A value that was requested by its digest.
     fetched: Option<(u64, Configuration)>,
     decided: Option<Configuration>,
@@ -273,13 +289,13 @@ impl Change {
     /// Records an ACCEPTED. Only the highest ballot of each server counts.
     pub(crate) fn on_vote(&mut self, from: ServerId, ballot: u32, digest: u64) {
         let vote = &mut self.votes[from.index()];
-        if ballot >= vote.0 {
-            *vote = (ballot, digest);
+        if ballot >= vote.ballot {
+            *vote = Vote { ballot, digest };
         }
     }
 
     pub(super) fn voters(&self, ballot: u32) -> ServerSet {
-        servers_where(|index| self.votes[index].0 == ballot)
+        servers_where(|index| self.votes[index].ballot == ballot)
     }
 
     /// If a majority of all servers, from `among` these, accepted one value under one ballot: the voters, and its digest.
@@ -289,11 +305,11 @@ impl Change {
         among: ServerSet,
         mutation: Mutation,
     ) -> Option<(ServerSet, u64)> {
-        let voted = among.filter(|server| self.votes[server.index()].0 != 0);
+        let voted = among.filter(|server| self.votes[server.index()].ballot != 0);
         voted.into_iter().map(|server| self.votes[server.index()]).find_map(|vote| {
             let voters =
                 voted.filter(|other| self.votes[other.index()] == vote || mutation.is(RemovedRule::AddUpBallots));
-            quorum.is_majority(voters).then_some((voters, vote.1))
+            quorum.is_majority(voters).then_some((voters, vote.digest))
         })
     }
 
@@ -330,7 +346,7 @@ impl Change {
 
     /// The servers that proposed, accepted or sent a value, and so hold its bases.
     pub(super) fn holders(&self) -> ServerSet {
-        self.holder.map_or(ServerSet::EMPTY, ServerSet::of) | servers_where(|index| self.votes[index].0 != 0)
+        self.holder.map_or(ServerSet::EMPTY, ServerSet::of) | servers_where(|index| self.votes[index].ballot != 0)
     }
 
     /// The servers whose reports include this frame.

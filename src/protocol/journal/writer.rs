@@ -15,7 +15,7 @@ use super::checkpoint::{Checkpoint, SLICE_MAX, SLICE_MIN, put_head};
 use super::record::{HEAD_LEN, Kind};
 use super::sync_marks::SyncMarks;
 use crate::configuration::Configuration;
-use crate::epoch_change::paxos::Votes;
+use crate::epoch_change::paxos::{Ballots, Votes};
 use crate::ledger::Ledger;
 use crate::log::Streams;
 use crate::log::stream::Stream;
@@ -115,8 +115,9 @@ pub struct Journal {
     whole_at: Option<u64>,
     /// This process has recovered, and its START is not appended yet.
     start: Option<Incarnation>,
-    /// The fence and the accepted ballot that were appended last in this epoch, and where that record ends.
-    votes: ((u32, u32), u64),
+    /// The ballots that were appended last in this epoch, and where that record ends.
+    ballots: Ballots,
+    ballots_end: u64,
     /// How many changes of the profiles are appended since the last checkpoint began.
     profiles: u64,
     delivered: (Timestamp, ServerId),
@@ -212,7 +213,7 @@ impl Journal {
     /// the state that it has read, which its vote would turn into a lie.
     pub(crate) fn has_synced(&self, votes: Votes<'_>, is_heir: bool) -> bool {
         if self.is_on() {
-            self.is_whole() && self.votes.0 == votes.ballots() && self.votes.1 <= self.synced
+            self.is_whole() && self.ballots == votes.ballots() && self.ballots_end <= self.synced
         } else {
             !is_heir || (!self.has_state && self.synced == self.appended) || self.mutation.is(RemovedRule::KeepStopFile)
         }
@@ -225,7 +226,8 @@ impl Journal {
     pub(crate) fn resume(&mut self, incarnation: Incarnation, streams: &mut Streams, votes: Votes<'_>, bytes: u64) {
         streams.live_mut().iter_mut().for_each(|stream| stream.journaled = stream.len());
         (self.has_state, self.is_following, self.start) = (true, self.is_on(), Some(incarnation));
-        (self.votes, self.delivered, self.since_checkpoint) = ((votes.ballots(), 0), streams.last_delivered(), bytes);
+        (self.ballots, self.ballots_end) = (votes.ballots(), 0);
+        (self.delivered, self.since_checkpoint) = (streams.last_delivered(), bytes);
     }
 
     /// Whether the journal is off, and the state that an earlier process saved is still on the disk.
@@ -257,7 +259,7 @@ impl Journal {
             let len = Row::Configuration(next.body()).write(&mut self.buffer).unwrap_or_default();
             self.append_buffer(Kind::Install, len, out)
         };
-        self.votes = Default::default();
+        (self.ballots, self.ballots_end) = Default::default();
         if !is_written {
             self.on_gap();
         }
@@ -298,7 +300,7 @@ impl Journal {
     fn append_changes<W>(&mut self, source: &mut Source<'_>, out: &mut impl Outbox<W>) -> bool {
         // A value may need the memory of streams that are delivered. If recovery had to deliver those again, it might
         // wait for a dead server's promise, and could never install the value.
-        let has_voted = self.votes.0 != source.votes.ballots();
+        let has_voted = self.ballots != source.votes.ballots();
         let must_be_exact = has_voted && !self.mutation.is(RemovedRule::VoteWithoutDelivered);
         self.is_following
             && self.append_log(source.streams, must_be_exact, out)
@@ -344,9 +346,9 @@ impl Journal {
     #[cold]
     fn append_votes<W>(&mut self, source: &Source<'_>, out: &mut impl Outbox<W>) -> bool {
         let Source { votes, profiles, .. } = *source;
-        let (fence, accepted) = votes.ballots();
-        self.buffer[..4].copy_from_slice(&fence.to_le_bytes());
-        self.buffer[4..8].copy_from_slice(&accepted.to_le_bytes());
+        let ballots = votes.ballots();
+        self.buffer[..4].copy_from_slice(&ballots.fence.to_le_bytes());
+        self.buffer[4..8].copy_from_slice(&ballots.accepted.to_le_bytes());
         let value = votes.accepted.and_then(|(_, value)| Row::Configuration(value.body()).write(&mut self.buffer[8..]));
         let mut len = 8 + value.unwrap_or(0);
         let mut rest = BodyWriter::new(&mut self.buffer[len..]);
@@ -356,8 +358,8 @@ impl Journal {
         let is_appended = self.append_buffer(Kind::Vote, len, out);
         if is_appended {
             self.profiles = profiles.changes();
-            if self.votes.0 != (fence, accepted) {
-                self.votes = ((fence, accepted), self.appended);
+            if self.ballots != ballots {
+                (self.ballots, self.ballots_end) = (ballots, self.appended);
             }
         }
         is_appended
@@ -433,7 +435,7 @@ impl Journal {
             stream.journaled = if skips_frames { stream.len() } else { FrameNo::new(stream.head_frame().get() - 1) };
         }
         let skips_votes = self.mutation.is(RemovedRule::CheckpointWithoutVotes);
-        self.votes.0 = if skips_votes { votes.ballots() } else { Default::default() };
+        self.ballots = if skips_votes { votes.ballots() } else { Ballots::default() };
         self.profiles = 0;
         // The delivery position is repeated too: if this checkpoint is never finished, recovery does not learn it here.
         (self.checkpoint, self.is_following, self.delivered) = (Some(checkpoint), true, Default::default());

@@ -51,6 +51,13 @@ pub(super) fn is_possible(position: &StreamRow) -> bool {
     position.next.get().checked_sub(1).is_some_and(|delivered| position.fin.is_none_or(|fin| delivered <= fin.get()))
 }
 
+/// A promise that takes effect once the stream is held up to frame `last`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct DeferredPromise {
+    last: FrameNo,
+    promise: Timestamp,
+}
+
 /// One stream of the log.
 #[derive(Debug)]
 pub struct Stream {
@@ -72,8 +79,7 @@ pub struct Stream {
     /// Timestamp of the last frame that is delivered whole.
     done_ts: Timestamp,
     promise: Timestamp,
-    /// A promise that takes effect once the stream is held up to this frame.
-    deferred_promise: Option<(FrameNo, Timestamp)>,
+    deferred_promise: Option<DeferredPromise>,
     last_ts: Timestamp,
     /// The first undelivered entry: its frame, its offset there, and its timestamp if it is held.
     next: FrameNo,
@@ -485,7 +491,7 @@ impl Stream {
 
     /// Runs after the stream has grown: applies a promise that waited for its prefix, and updates the PULL timer.
     fn on_progress(&mut self, now: LocalTime, omega: Span) {
-        if let Some((last, promise)) = self.deferred_promise
+        if let Some(DeferredPromise { last, promise }) = self.deferred_promise
             && self.len() >= last
         {
             self.promise = self.promise.max(promise);
@@ -502,8 +508,8 @@ impl Stream {
             return;
         }
         let possible = last.get() <= self.furthest();
-        if possible && self.deferred_promise.is_none_or(|held| (last, promise) > held) {
-            self.deferred_promise = Some((last, promise));
+        if possible && self.deferred_promise.is_none_or(|held| DeferredPromise { last, promise } > held) {
+            self.deferred_promise = Some(DeferredPromise { last, promise });
         }
         self.note_known(last, now, omega);
     }

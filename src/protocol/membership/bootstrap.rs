@@ -25,13 +25,20 @@ pub(crate) fn coordinator(founders: ServerSet) -> ServerId {
     founders.into_iter().next().unwrap_or_default()
 }
 
+/// A vote, as either side remembers it: the process at the other side, and when that was last heard.
+#[derive(Clone, Copy, Debug, Default)]
+struct Pledge {
+    incarnation: Incarnation,
+    renewed: LocalTime,
+}
+
 /// The state of a process that has no configuration yet.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bootstrap {
     /// The coordinator's incarnation that this process voted for, and when that last asked.
-    voted_for: Option<(Incarnation, LocalTime)>,
+    voted_for: Option<Pledge>,
     /// At the coordinator, by server: the incarnation that voted, and when it last did.
-    votes: [Option<(Incarnation, LocalTime)>; SERVERS_MAX],
+    votes: [Option<Pledge>; SERVERS_MAX],
     hello_at: LocalTime,
 }
 
@@ -55,27 +62,27 @@ impl Bootstrap {
 
     /// Handles the coordinator's HELLO. Returns whether this process votes for it.
     pub(crate) fn on_hello(&mut self, now: LocalTime, coordinator: Incarnation, mutation: Mutation) -> bool {
-        let is_free = self.voted_for.is_none_or(|(voted, _)| voted == coordinator);
+        let is_free = self.voted_for.is_none_or(|vote| vote.incarnation == coordinator);
         let votes = is_free || mutation.is(RemovedRule::PledgeToAnyone);
         if votes {
-            self.voted_for = Some((coordinator, now));
+            self.voted_for = Some(Pledge { incarnation: coordinator, renewed: now });
         }
         votes
     }
 
     /// Abandons this process's vote if it was not renewed. Returns true if so: the process needs a new incarnation.
     pub(crate) fn expire_own_vote(&mut self, now: LocalTime) -> bool {
-        self.voted_for.take_if(|(_, renewed)| now.since(*renewed) >= PLEDGE_TTL).is_some()
+        self.voted_for.take_if(|vote| now.since(vote.renewed) >= PLEDGE_TTL).is_some()
     }
 
     pub(crate) fn on_vote(&mut self, now: LocalTime, from: ServerId, incarnation: Incarnation) {
-        self.votes[from.index()] = Some((incarnation, now));
+        self.votes[from.index()] = Some(Pledge { incarnation, renewed: now });
     }
 
     /// Forgets votes that were not repeated recently, and so may have been abandoned.
     pub(crate) fn expire_votes(&mut self, now: LocalTime) {
         for vote in &mut self.votes {
-            vote.take_if(|(_, at)| now.since(*at).get() * 2 > PLEDGE_TTL.get());
+            vote.take_if(|vote| now.since(vote.renewed).get() * 2 > PLEDGE_TTL.get());
         }
     }
 
@@ -89,7 +96,7 @@ impl Bootstrap {
     ) -> Option<[Incarnation; SERVERS_MAX]> {
         let mut members = [Incarnation::default(); SERVERS_MAX];
         for server in founders {
-            let voter = self.votes[server.index()].unwrap_or_default().0;
+            let voter = self.votes[server.index()].unwrap_or_default().incarnation;
             members[server.index()] = if server == quorum.me() { own } else { voter };
         }
         let has_majority = self.votes.iter().flatten().count() + 1 >= quorum.majority();

@@ -7,10 +7,17 @@ use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span};
 /// A nonce is replaced after this time, and stays valid for twice as long.
 pub(super) const NONCE_TTL: Span = Span::millis(500);
 
+/// The nonce that a peer must echo; 0 if there is none.
+#[derive(Clone, Copy, Debug, Default)]
+struct Issued {
+    nonce: u64,
+    issued_at: LocalTime,
+}
+
 /// By server. Zero is no nonce.
 #[derive(Debug, Default)]
 pub(crate) struct Nonces {
-    issued: [(u64, LocalTime); SERVERS_MAX],
+    issued: [Issued; SERVERS_MAX],
     received: [u64; SERVERS_MAX],
 }
 
@@ -18,23 +25,23 @@ impl Nonces {
     /// The nonce to send to a peer: a new one, unless there is a recent one.
     pub(super) fn issue(&mut self, now: LocalTime, to: ServerId, rng: &mut fastrand::Rng) -> u64 {
         if self.needs_renewal(now, to) {
-            self.issued[to.index()] = (rng.u64(1..), now);
+            self.issued[to.index()] = Issued { nonce: rng.u64(1..), issued_at: now };
         }
-        self.issued[to.index()].0
+        self.issued[to.index()].nonce
     }
 
     pub(super) fn needs_renewal(&self, now: LocalTime, peer: ServerId) -> bool {
-        let (nonce, issued_at) = self.issued[peer.index()];
+        let Issued { nonce, issued_at } = self.issued[peer.index()];
         nonce == 0 || now.since(issued_at) >= NONCE_TTL
     }
 
     pub(crate) fn is_valid(&self, now: LocalTime, peer: ServerId, echoed: u64) -> bool {
-        let (nonce, issued_at) = self.issued[peer.index()];
+        let Issued { nonce, issued_at } = self.issued[peer.index()];
         nonce != 0 && nonce == echoed && now.since(issued_at).get() < 2 * NONCE_TTL.get()
     }
 
     pub(crate) fn revoke(&mut self, peer: ServerId) {
-        self.issued[peer.index()].0 = 0;
+        self.issued[peer.index()].nonce = 0;
     }
 
     pub(super) fn on_challenge(&mut self, from: ServerId, nonce: u64) {

@@ -1,5 +1,6 @@
 //! Checks I13: a journal yields every vote that has left its server.
 
+use ordain_protocol::epoch_change::Ballots;
 use ordain_protocol::replica::Replica;
 use ordain_types::{Epoch, SERVERS_MAX};
 
@@ -35,7 +36,7 @@ impl Checks {
             [voted.reported, voted.accepted] =
                 [voted.reported, voted.accepted].map(|it| if it.0 == epoch { it } else { (epoch, 0) });
         }
-        let (fence, accepted) = replica.ballots();
+        let Ballots { fence, accepted, .. } = replica.ballots();
         let has_ballots = (epoch, fence) >= voted.reported.max(voted.accepted) && (epoch, accepted) >= voted.accepted;
         hold!(has_ballots, "I13", "server {id} recovers ballots {fence}, {accepted} of epoch {epoch}, after {voted:?}");
         let lens: Vec<u64> = replica.streams().iter().map(|stream| stream.len().get()).collect();

@@ -3,6 +3,7 @@
 use ordain_types::{LocalTime, ServerId, ServerSet, Span, Timestamp};
 use ordain_wire::{Features, StateFlags};
 
+use crate::epoch_change::Ballots;
 use crate::journal::{Health, Journal, Options, Source, Status};
 use crate::replica::Replica;
 use crate::replica::io::{Now, Outbox};
@@ -28,7 +29,7 @@ impl<W: Copy> Replica<W> {
 
     /// The promised and the accepted ballot, or 0.
     #[must_use]
-    pub fn ballots(&self) -> (u32, u32) {
+    pub fn ballots(&self) -> Ballots {
         self.state.change.votes().ballots()
     }
 
