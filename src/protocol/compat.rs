@@ -62,7 +62,24 @@ pub mod epoch {
 }
 
 #[doc(hidden)]
+impl config::Configuration {
+    #[must_use]
+    pub fn vacant_places(&self) -> u8 {
+        self.vacant().bits()
+    }
+}
+
+#[doc(hidden)]
 impl stream::Stream {
+    #[must_use]
+    pub fn pull_tries(&self) -> u32 {
+        self.repair.tries()
+    }
+
+    pub fn pulled(&mut self, to: FrameNo, now: LocalTime, eta: Span) {
+        self.repair.on_pull_sent(to, now, eta);
+    }
+
     #[must_use]
     pub fn told(&self) -> ordain_wire::snapshot::StreamRow {
         self.snapshot_row()

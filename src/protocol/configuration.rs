@@ -127,12 +127,6 @@ impl Configuration {
         self.writers.bits()
     }
 
-    #[doc(hidden)]
-    #[must_use]
-    pub fn vacant_places(&self) -> u8 {
-        self.vacant().bits()
-    }
-
     /// Whether this is a well-formed successor of `before`, regardless of the reports. It must be the next epoch of the
     /// same instance and servers, and list exactly the previously open streams and those it opens, open rows first.
     #[must_use]

@@ -43,6 +43,14 @@ pub mod counts {
 }
 
 #[doc(hidden)]
+impl crate::time::Timekeeper {
+    #[must_use]
+    pub fn pairwise(&self, now: ordain_engine::worker::Now) -> ordain_types::Span {
+        self.pairwise_among(now, ordain_types::ServerSet::all(ordain_types::SERVERS_MAX))
+    }
+}
+
+#[doc(hidden)]
 impl crate::time::ClockView {
     #[must_use]
     pub fn stamp(&self) -> (ordain_types::Timestamp, u32) {

@@ -73,7 +73,7 @@ pub struct Stream {
     pending: (FrameNo, usize),
     /// Whether this holds a stream, as opposed to being a free slot.
     used: bool,
-    repair: SelectiveRepeat,
+    pub(crate) repair: SelectiveRepeat,
     /// All its timestamps are above this one.
     ts0: Timestamp,
     /// Timestamp of the last frame that is delivered whole.
@@ -600,17 +600,6 @@ impl Stream {
         self.repair.due()
     }
 
-    /// How often the missing frames have been pulled without a reply.
-    #[must_use]
-    pub fn pull_tries(&self) -> u32 {
-        self.repair.tries()
-    }
-
-    /// Records that the frames up to `to` were pulled. The timeout is twice `eta` until a reply has been timed.
-    pub fn pulled(&mut self, to: FrameNo, now: LocalTime, eta: Span) {
-        self.repair.on_pull_sent(to, now, eta);
-    }
-
     /// Resets the backoff and pulls at once, because a peer that may have the frames is heard again.
     pub fn pull_anew(&mut self, now: LocalTime) {
         self.repair.reset_backoff(now);
@@ -674,7 +663,7 @@ mod tests {
         assert_eq!(stream.pull_due(), Some(at(195)), "frame 2 has been known for 5 us");
         // Frames 2 to 4 are missing, and a pull brings the first of them: the others need not wait again.
         known(&mut stream, 4, 100);
-        stream.pulled(FrameNo::new(2), at(200), OMEGA);
+        stream.repair.on_pull_sent(FrameNo::new(2), at(200), OMEGA);
         assert_eq!(stream.pull_due(), Some(at(400)), "no reply has been timed yet");
         accept(&mut stream, 2, at(300));
         assert_eq!(stream.pull_due(), Some(at(300)));
@@ -689,7 +678,7 @@ mod tests {
         let mut stream = Stream::new(StreamId::default(), Timestamp::default(), 4_096, 400, Mutation::NONE);
         let at = |us| LocalTime::new(0).plus(Span::micros(us));
         stream.note_known(FrameNo::new(9), at(0), OMEGA);
-        stream.pulled(FrameNo::new(9), at(100), OMEGA);
+        stream.repair.on_pull_sent(FrameNo::new(9), at(100), OMEGA);
         // The reply's first frame takes 50 ms, as on a loaded machine, so the next timeout is longer than that.
         accept(&mut stream, 1, at(50_100));
         assert!(stream.pull_due() >= Some(at(150_100)), "{:?}", stream.pull_due());
@@ -698,9 +687,9 @@ mod tests {
         }
         let due = stream.pull_due().unwrap();
         assert!(due >= at(158_000), "{due}");
-        stream.pulled(FrameNo::new(9), due, OMEGA);
+        stream.repair.on_pull_sent(FrameNo::new(9), due, OMEGA);
         let again = stream.pull_due().unwrap();
-        stream.pulled(FrameNo::new(9), again, OMEGA);
+        stream.repair.on_pull_sent(FrameNo::new(9), again, OMEGA);
         let wait = |from: LocalTime, to: LocalTime| to.since(from).get();
         assert_eq!(wait(again, stream.pull_due().unwrap()), 2 * wait(due, again));
         accept(&mut stream, 9, again);
@@ -715,12 +704,12 @@ mod tests {
         let at = |us| LocalTime::new(0).plus(Span::micros(us));
         let (one, server) = (FrameNo::new(1), |index| ServerId::from_index(index).unwrap());
         stream.note_known(one, at(0), OMEGA);
-        stream.pulled(one, at(100), OMEGA);
+        stream.repair.on_pull_sent(one, at(100), OMEGA);
         let silent = stream.pull_due().unwrap();
         for (index, us, gone) in [(1, 110, 0b0010), (2, 120, 0b0110), (3, 130, 0b1110)] {
             assert_eq!(stream.gone_at(one, server(index), at(us)), gone);
-            assert_eq!((stream.pull_due(), stream.pull_tries()), (Some(at(us)), 0));
-            stream.pulled(one, at(us), OMEGA);
+            assert_eq!((stream.pull_due(), stream.repair.tries()), (Some(at(us)), 0));
+            stream.repair.on_pull_sent(one, at(us), OMEGA);
         }
         let due = stream.pull_due();
         assert_eq!(due, Some(silent.plus(Span::micros(30))));

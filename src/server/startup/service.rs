@@ -36,7 +36,7 @@ impl Credentials {
 
     /// The package's user, if it owns the state directory, or the one in which that would be created.
     fn of_package(state_dir: &Path) -> Option<Self> {
-        let owner = state_dir.ancestors().find_map(|dir| fs::metadata(dir).ok())?.uid();
+        let owner = fs::metadata(ordain_journal::space::nearest(state_dir)).ok()?.uid();
         let user = User::from_name(PACKAGED).ok()?.filter(|user| user.uid.as_raw() == owner)?;
         let groups = getgrouplist(&CString::new(PACKAGED).ok()?, user.gid).ok()?;
         Some(Self { user: user.uid, group: user.gid, groups })

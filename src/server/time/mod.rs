@@ -402,14 +402,8 @@ impl Timekeeper {
             .then(|| Span::new((u64::from(mine) + u64::from(eps)).saturating_add(aged(age, self.clock.aging_ppb()))))
     }
 
-    /// Maximum difference between cluster time here and at any peer heard: the sum of both bounds. Zero while this
+    /// Maximum difference between cluster time here and at these servers: the sum of both bounds. Zero while this
     /// clock is not trusted, because nothing relies on cluster time then.
-    #[must_use]
-    pub fn pairwise(&self, now: EngineNow) -> Span {
-        self.pairwise_among(now, ServerSet::all(SERVERS_MAX))
-    }
-
-    /// The same for these servers only.
     pub(crate) fn pairwise_among(&self, now: EngineNow, servers: ServerSet) -> Span {
         let mine = Some(self.view.eps_at(now.oscillator)).filter(|eps| *eps != UNTRUSTED);
         let pairs = servers.into_iter().filter_map(|server| self.pair(now, server.index()));

@@ -9,7 +9,7 @@
 //! | `data` | the data of each transaction |
 //! | `recorder` | records each request of a phase |
 //! | [`report`], `timeline` | counts and latencies of a run; its rates and failovers over time |
-//! | [`interval_log`] | writes and reads the load's own interval log |
+//! | [`interval_log`] | writes the load's own interval log |
 //! | `outputs` | the trace and the interval log |
 //!
 //! **Why open.** A closed loop waits for the servers and so hides their stalls. Here latency counts from the intended
