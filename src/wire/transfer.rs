@@ -223,14 +223,6 @@ impl Transfer {
         }
     }
 
-    /// How many positions a sender may push unasked: the window and `more` chunks, as far as slots are free.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn credit(&self, more: u64) -> u64 {
-        (self.limit() + more).min((self.slots - self.segments.len()) as u64)
-            * self.density.fitting(self.density.longest)
-    }
-
     /// The first position that was not delivered.
     #[doc(hidden)]
     #[must_use]

@@ -2,9 +2,9 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod` | [`Reader`] and [`Subscriber`]: timeouts and failover |
+//! | `mod` | [`Reader`]: timeouts and failover |
 //! | `range_read` | many queries in flight, with selective repeat |
-//! | `subscription` | a subscriber's credit and keep-alives |
+//! | `subscriber` | [`Subscriber`]: the records of a [`crate::Subscription`] |
 //! | `registry` | [`Registry`]: adds, lists and removes registered participants |
 //! | [`pages`] | joins pages into records |
 //! | `with_data` | [`Reader::read`]: the same, with the transactions' data |
@@ -13,7 +13,7 @@
 //!
 //! **Why no session.** Reading changes nothing, so a query can be repeated as often as needed.
 //! **Invariants**: a page comes from one server; a subscriber returns every record once and in order, or fails.
-//! **Limits**: as many pages are in flight as the socket's buffer holds, and at most [`pages::CREDIT_MAX`] records.
+//! **Limits**: as many pages are in flight as the socket's buffer holds.
 
 use std::error::Error;
 use std::os::fd::AsFd as _;
@@ -24,7 +24,7 @@ use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal
 use ordain_wire::auth::NameError;
 use ordain_wire::bulk::Extras;
 use ordain_wire::client::{Fault, Refused, ToClient};
-use ordain_wire::records::{Follow, Lookup, Page, Query, RecordsView};
+use ordain_wire::records::{Lookup, Page, Query, RecordsView};
 use ordain_wire::{BodyWriter, Full, PAYLOAD_MAX, PAYLOAD_MIN, VERSION};
 
 use super::cluster::Cluster;
@@ -35,7 +35,7 @@ pub(super) mod link;
 pub mod pages;
 mod range_read;
 mod registry;
-mod subscription;
+mod subscriber;
 #[cfg(test)]
 mod tests;
 mod with_data;
@@ -45,11 +45,11 @@ mod with_data;
 pub use Subscriber as Follower;
 pub use pages::Record;
 pub use registry::{Registry, RegistryError};
+pub use subscriber::Subscriber;
 
 use self::link::{Heard, Link};
 use self::pages::Joiner;
 use self::range_read::{RangeRead, Retry};
-use self::subscription::Subscription;
 use self::with_data::{Step, WithData};
 
 /// One server is given this long to answer before another is asked, or [`TIMEOUTS`] RTOs if that is longer.
@@ -59,11 +59,6 @@ const TIMEOUTS: u64 = 4;
 const SLOTS: (usize, usize) = (16, 4_096);
 /// Maximum number of datagrams that are read in a row, and of queries that share a datagram.
 const BATCH: usize = 8;
-/// How long a subscriber's server may stay silent, although it gets four keep-alives a second.
-const SILENCE: Span = Span::secs(1);
-/// The longest that a subscriber's poll waits, and the most that the time between two polls counts as silence.
-const POLL_WAIT: Span = Span::millis(50);
-const POLL_GAP_MAX: Span = Span::millis(100);
 
 /// Size limits for pages, tried in turn while no reply comes, because some paths drop long datagrams. 0 leaves the size
 /// to the server.
@@ -193,6 +188,7 @@ ordain_types::debug_as_text!(QueryError);
 /// ```
 #[derive(Debug)]
 pub struct Reader {
+    connector: Connector,
     link: Link,
     /// The server being asked, and whether the reader must stay with it.
     server: usize,
@@ -239,6 +235,7 @@ impl Reader {
         let slots = (link.buffer_bytes / link.cluster.payload_max.max(1)).clamp(SLOTS.0, SLOTS.1);
         let id = super::seed().to_le_bytes();
         Ok(Self {
+            connector: connector.clone(),
             link,
             server: index,
             is_fixed: server.is_some(),
@@ -308,19 +305,6 @@ impl Reader {
             self.page_size = (self.page_size + 1) % PAGE_SIZES.len();
         }
         Err(last)
-    }
-
-    /// Subscribes to the order, starting at `from` or with `None` at the oldest retained record. Call `poll` on the
-    /// result to receive the records.
-    ///
-    /// # Errors
-    /// If the socket fails.
-    pub fn follow(&mut self, from: Option<OrderNo>) -> Result<Subscriber<'_>, QueryError> {
-        let (now, id) = (clock::monotonic(), self.next_id());
-        let subscription = Subscription::new(&mut self.range_read, id, from.map(OrderNo::get));
-        let (silent, waited) = (Span::default(), Span::default());
-        let last = QueryError::Unreachable;
-        Ok(Subscriber { reader: self, subscription, polled: now, silent, waited, last, gone: None })
     }
 
     const fn next_id(&mut self) -> u32 {
@@ -547,103 +531,6 @@ const fn sum(one: Span, other: Span) -> Span {
 /// Whether a server could not read a datagram, as one of an older release cannot read newer messages.
 pub(super) fn is_unreadable(refused: &Refused) -> bool {
     (refused.reason, refused.detail) == (Refusal::Malformed, Fault::Unreadable.code())
-}
-
-/// A subscription to the order, from [`Reader::follow`]. It returns every record once and in order, or fails. Dropping
-/// it ends the subscription. For data, or for one participant's transactions, see [`crate::Subscription`].
-#[derive(Debug)]
-pub struct Subscriber<'a> {
-    reader: &'a mut Reader,
-    subscription: Subscription,
-    polled: LocalTime,
-    /// How long the current server, and how long all servers, have sent no page. Time during which this process was
-    /// stopped or busy does not count.
-    silent: Span,
-    waited: Span,
-    /// Why the last server sent none.
-    last: QueryError,
-    /// The next record is past retention, and records are available from this number.
-    gone: Option<u64>,
-}
-
-impl Subscriber<'_> {
-    /// The number of the next record.
-    #[must_use]
-    pub const fn next(&self) -> OrderNo {
-        OrderNo::new(self.reader.range_read.transfer.next())
-    }
-
-    /// Waits up to 50 ms for the next records and appends them; appends none if nothing new was ordered.
-    ///
-    /// # Errors
-    /// [`QueryError::Gone`] if the next record is past retention; the subscription cannot continue then. Otherwise as
-    /// [`Reader::tx`].
-    pub fn poll(&mut self, records: &mut Vec<Record>) -> Result<(), QueryError> {
-        let Self { reader, subscription, .. } = self;
-        reader.find_instance()?;
-        let now = clock::monotonic();
-        if let Some(follow) = subscription.ask(&reader.range_read, now) {
-            reader.send(|body| follow.put(body))?;
-        }
-        reader.send_queries(now)?;
-        let due = subscription.due(&reader.range_read).min(reader.range_read.transfer.due()).min(now.plus(POLL_WAIT));
-        let had = records.len();
-        let heard = reader.receive(due, &mut |range_read, view| {
-            if self.gone.is_none() {
-                self.gone = subscription.on_page(range_read, clock::monotonic(), view, records).err();
-            }
-        })?;
-        // The records before the gap are returned first.
-        if let Some(from) = self.gone.filter(|_| records.len() == had) {
-            return Err(QueryError::Gone { from });
-        }
-        let now = clock::monotonic();
-        let passed = now.since(self.polled).min(POLL_GAP_MAX);
-        self.polled = now;
-        (self.silent, self.waited) = (sum(self.silent, passed), sum(self.waited, passed));
-        match heard {
-            // Short pages may arrive while the long ones that fill a gap do not.
-            Received::Pages if records.len() > had || reader.range_read.is_done() => {
-                (self.silent, self.waited) = (Span::default(), Span::default());
-            }
-            Received::Refused(refused) => match reader.refusal(&refused) {
-                error @ (QueryError::NotMember(_) | QueryError::Overloaded(_)) => {
-                    self.last = error;
-                    poll::pause(POLL_WAIT)?;
-                    self.fail_over();
-                }
-                error => return Err(error),
-            },
-            _ if self.silent >= SILENCE => {
-                self.last = QueryError::Unreachable;
-                self.reader.page_size = (self.reader.page_size + 1) % PAGE_SIZES.len();
-                self.fail_over();
-            }
-            _ => {}
-        }
-        if self.waited >= self.reader.timeout {
-            return Err(std::mem::replace(&mut self.last, QueryError::Unreachable));
-        }
-        Ok(())
-    }
-
-    /// Continues from the current position at another server, unless the server is fixed.
-    fn fail_over(&mut self) {
-        self.silent = Span::default();
-        if !self.reader.is_fixed {
-            self.reader.fail_over();
-            let id = self.reader.next_id();
-            self.subscription.restart(&mut self.reader.range_read, id);
-        }
-    }
-}
-
-impl Drop for Subscriber<'_> {
-    fn drop(&mut self) {
-        let end = Follow { id: self.subscription.id, credit: 0, from: Self::next(self) };
-        // If it does not arrive, the server finds out by itself.
-        drop(self.reader.send(|body| end.put(body)));
-    }
 }
 
 impl Record {

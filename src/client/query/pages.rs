@@ -1,13 +1,13 @@
 //! Joins pages into records.
 //!
-//! **Limits**: one record under construction. **Not here**: lost, late and duplicate pages (`range_read`,
-//! `subscription`).
+//! **Limits**: one record under construction. **Not here**: lost, late and duplicate pages (`range_read`).
 
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 use ordain_wire::records::RecordsView;
 
-/// Maximum number of records in flight to a subscriber. It asks for fewer if its socket buffer or its path hold fewer.
-pub const CREDIT_MAX: u32 = 65_536;
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use crate::compat::old_pages::*;
 
 /// What the servers retain of an ordered transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -26,7 +26,7 @@ pub(super) struct RangeRead {
     joiner: Joiner,
     /// The records of the page that is being checked.
     joined: Vec<Record>,
-    pub(super) id: u32,
+    id: u32,
     lookup: Lookup,
     /// The server had no record from this number on.
     last: Option<u64>,
@@ -90,7 +90,7 @@ impl RangeRead {
     }
 
     /// Keeps a page, and appends the records whose turn has come. A page that does not add up counts as lost.
-    pub(super) fn keep(&mut self, now: LocalTime, view: &RecordsView<'_>, whole: &mut Vec<Record>) {
+    fn keep(&mut self, now: LocalTime, view: &RecordsView<'_>, whole: &mut Vec<Record>) {
         let range = view.page().from..view.page().next;
         // A first failure drops the half of a record whose other half was lost.
         let is_joined = (0..2).any(|_| {

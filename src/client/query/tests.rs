@@ -2,11 +2,10 @@
 use std::collections::BTreeMap;
 
 use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span, Timestamp, TxId};
-use ordain_wire::records::{Follow, Lookup, Page, Query, RecordSource, RecordsView, RecordsWriter};
+use ordain_wire::records::{Lookup, Page, Query, RecordSource, RecordsView, RecordsWriter};
 
 use super::pages::Record;
 use super::range_read::RangeRead;
-use super::subscription::Subscription;
 
 const US: u64 = 1_000;
 const MS: u64 = 1_000 * US;
@@ -48,7 +47,6 @@ fn page(id: u32, from: u64, to: u64, end: u64, gone_below: bool) -> (Vec<u8>, u6
 #[derive(Clone)]
 enum Datagram {
     Query(Query),
-    Follow(Follow),
     Page(Vec<u8>),
 }
 
@@ -63,15 +61,14 @@ struct World {
     count: u64,
     busy_until: u64,
     pages: u64,
-    /// The end of the order, and the next record of the subscription.
+    /// The end of the order.
     end: u64,
-    pushed: u64,
 }
 
 impl World {
     fn new(seed: u64, round_trip: u64, loss: u32, records: u64) -> Self {
         let (random, flying, end) = (fastrand::Rng::with_seed(seed), BTreeMap::new(), records + 1);
-        Self { random, now: NOW.get(), round_trip, loss, flying, count: 0, busy_until: 0, pages: 0, end, pushed: 0 }
+        Self { random, now: NOW.get(), round_trip, loss, flying, count: 0, busy_until: 0, pages: 0, end }
     }
 
     fn happens(&mut self) -> bool {
@@ -88,19 +85,18 @@ impl World {
         }
     }
 
-    fn send_page(&mut self, id: u32, from: u64, to: u64) -> u64 {
-        let (bytes, next) = page(id, from, to, self.end, false);
+    fn send_page(&mut self, id: u32, from: u64, to: u64) {
+        let (bytes, _) = page(id, from, to, self.end, false);
         (self.busy_until, self.pages) = (self.busy_until.max(self.now) + PAGE_TIME, self.pages + 1);
         self.send(self.busy_until, &Datagram::Page(bytes));
-        next
     }
 
     /// Sends the reader's queries, and lets time pass until a page arrives or something is due.
-    fn step(&mut self, range_read: &mut RangeRead, due: LocalTime) -> Option<Vec<u8>> {
+    fn step(&mut self, range_read: &mut RangeRead) -> Option<Vec<u8>> {
         while let Some(query) = range_read.query(LocalTime::new(self.now)) {
             self.send(self.now, &Datagram::Query(query));
         }
-        let due = due.min(range_read.transfer.due()).get();
+        let due = range_read.transfer.due().get();
         assert!(self.now < NOW.get() + 100_000 * MS && due > self.now, "stuck at {}", range_read.transfer.next());
         let Some(first) = self.flying.first_entry().filter(|first| first.key().0 <= due) else {
             self.now = due;
@@ -117,13 +113,6 @@ impl World {
                 };
                 self.send_page(id, from, from + u64::from(limit));
             }
-            Datagram::Follow(Follow { id, credit, from }) => {
-                let until = from.get() + u64::from(credit);
-                self.pushed = self.send_page(id, self.pushed.max(from.get()), until);
-                while self.pushed < until.min(self.end) {
-                    self.pushed = self.send_page(id, self.pushed, until);
-                }
-            }
         }
         None
     }
@@ -138,27 +127,11 @@ impl World {
         let (mut range_read, mut records) = (RangeRead::new(slots), Vec::new());
         range_read.begin(7, lookup, 1..u64::MAX);
         while !range_read.is_done() {
-            if let Some(bytes) = self.step(&mut range_read, LocalTime::NEVER) {
+            if let Some(bytes) = self.step(&mut range_read) {
                 range_read.on_page(LocalTime::new(self.now), &RecordsView::parse(&bytes).unwrap(), &mut records);
             }
         }
         assert!(!range_read.has_more());
-        self.check(&records)
-    }
-
-    fn follow(mut self, slots: usize) -> (u64, u64) {
-        let (mut range_read, mut records) = (RangeRead::new(slots), Vec::new());
-        let mut subscription = Subscription::new(&mut range_read, 7, Some(1));
-        while range_read.transfer.next() < self.end {
-            if let Some(follow) = subscription.ask(&range_read, LocalTime::new(self.now)) {
-                self.send(self.now, &Datagram::Follow(follow));
-            }
-            let due = subscription.due(&range_read);
-            if let Some(bytes) = self.step(&mut range_read, due) {
-                let view = RecordsView::parse(&bytes).unwrap();
-                subscription.on_page(&mut range_read, LocalTime::new(self.now), &view, &mut records).unwrap();
-            }
-        }
         self.check(&records)
     }
 }
@@ -170,10 +143,9 @@ fn numbers(records: &[Record]) -> Vec<u64> {
 const ORDER: Lookup = Lookup::Order(OrderNo::new(1));
 /// Reads all records with this many slots. Returns the time taken and the pages sent.
 type Way = fn(World, usize) -> (u64, u64);
-const WAYS: [Way; 3] = [
+const WAYS: [Way; 2] = [
     |world, slots| world.read(ORDER, slots),
     |world, slots| world.read(Lookup::Participant(NodeId::new(0), ParticipantSeq::new(1)), slots),
-    World::follow,
 ];
 
 #[test]
@@ -207,35 +179,28 @@ fn a_stalled_server_gets_no_flood() {
     assert!((20..40).contains(&sent), "{sent}");
 }
 
-fn subscriber(from: Option<u64>) -> impl FnMut(&[u8]) -> Result<Vec<u64>, u64> {
+fn reader(from: u64) -> impl FnMut(&[u8]) -> Vec<u64> {
     let mut range_read = RangeRead::new(16);
-    let mut subscription = Subscription::new(&mut range_read, 7, from);
+    range_read.begin(7, ORDER, from..99);
     move |page| {
         let mut whole = Vec::new();
-        subscription
-            .on_page(&mut range_read, NOW, &RecordsView::parse(page).unwrap(), &mut whole)
-            .map(|()| numbers(&whole))
+        range_read.on_page(NOW, &RecordsView::parse(page).unwrap(), &mut whole);
+        numbers(&whole)
     }
 }
 
 #[test]
 fn pages_wait_for_their_turn_and_what_is_old_is_dropped() {
-    let mut take = subscriber(Some(5));
-    assert_eq!(take(&page(7, 5, 8, 99, false).0), Ok(vec![5, 6, 7]));
-    assert_eq!(take(&page(7, 5, 8, 99, false).0), Ok(vec![]));
-    assert_eq!(take(&page(6, 8, 10, 99, false).0), Ok(vec![]));
-    assert_eq!(take(&page(7, 10, 12, 99, false).0), Ok(vec![]));
-    assert_eq!(take(&page(7, 8, 10, 99, false).0), Ok(vec![8, 9, 10, 11]));
+    let mut take = reader(5);
+    assert_eq!(take(&page(7, 5, 8, 99, false).0), [5, 6, 7]);
+    assert_eq!(take(&page(7, 5, 8, 99, false).0), [0_u64; 0]);
+    assert_eq!(take(&page(6, 8, 10, 99, false).0), [0_u64; 0]);
+    assert_eq!(take(&page(7, 10, 12, 99, false).0), [0_u64; 0]);
+    assert_eq!(take(&page(7, 8, 10, 99, false).0), [8, 9, 10, 11]);
 }
 
 #[test]
-fn falling_behind_retention_is_reported() {
-    assert_eq!(subscriber(Some(1))(&page(7, 90, 93, 200, true).0), Err(90));
-    // Only a subscriber that starts at the oldest record may skip what is past retention.
-    let mut take = subscriber(None);
-    assert_eq!(take(&page(7, 90, 93, 200, true).0), Ok(vec![90, 91, 92]));
-    assert_eq!(take(&page(7, 99, 102, 200, true).0), Err(99));
-
+fn falling_behind_retention_ends_the_range() {
     let mut range_read = RangeRead::new(16);
     range_read.begin(7, ORDER, 1..100);
     let mut whole = Vec::new();
@@ -254,6 +219,6 @@ fn a_split_record_is_joined_or_dropped() {
         buffer.truncate(len);
         buffer
     };
-    let mut take = subscriber(Some(1));
-    assert_eq!([36, 0, 0, 36].map(|first| take(&half(first)).unwrap().len()), [0, 0, 0, 1]);
+    let mut take = reader(1);
+    assert_eq!([36, 0, 0, 36].map(|first| take(&half(first)).len()), [0, 0, 0, 1]);
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use ordain::engine::{clock, poll};
 use ordain::wire::auth::principal_id;
 use ordain::{
-    AsyncSubscription, Batch, Client, Instance, Lookup, NodeId, Options, OrderNo, ParticipantSeq, Position, Reader,
-    Registry, Span, Subscription, SubscriptionError,
+    AsyncSubscription, Batch, Client, Instance, Lookup, NodeId, Options, OrderNo, ParticipantSeq, Position, QueryError,
+    Reader, Registry, Span, Subscription, SubscriptionError,
 };
 use serde_json::{Value, json};
 
@@ -372,5 +372,46 @@ fn released_servers_answer_every_query_but_have_no_subscriptions() {
         assert_eq!(run(&format!("tx {} --json", tx_id(2))), own[1..2]);
         let error = subscribe(&cluster, Position::START).next_batch(1, LONG).unwrap_err();
         assert!(matches!(error, SubscriptionError::Unsupported), "{error}");
+        follow_records(&cluster, None, 4..=6, order);
     });
+}
+
+/// Follows from `from` while the `new` numbers are ordered one by one. Returns the first number that came.
+fn follow_records(cluster: &Cluster, from: Option<u64>, new: RangeInclusive<u64>, mut order: impl FnMut(u64)) -> u64 {
+    let mut reader = Reader::new(servers(cluster, "reader"), None, LONG).unwrap();
+    let (mut subscriber, mut records) = (reader.follow(from.map(OrderNo::new)).unwrap(), Vec::new());
+    for number in new.clone() {
+        order(number);
+        wait_for("the record", || {
+            subscriber.poll(&mut records).unwrap();
+            (subscriber.next().get() > number).then_some(())
+        });
+    }
+    let first = records[0].order.get();
+    let got = records.iter().map(|record| (record.order.get(), record.tx, record.seq(ME).unwrap().get()));
+    assert!(got.eq((first..=*new.end()).map(|number| (number, tx_id(number), number))), "{records:?}");
+    first
+}
+
+#[test]
+fn a_reader_follows_from_any_number_and_says_why_it_cannot() {
+    let mut cluster = Cluster::start_with(1, &["ledger.retain_entries=1024"]);
+    let mut client = connect(&cluster);
+    let mut order = |number| drop(client.order(tx_id(number), &[ME], 0).unwrap());
+    assert_eq!(follow_records(&cluster, None, 1..=3, &mut order), 1);
+    assert_eq!(follow_records(&cluster, Some(6), 4..=7, &mut order), 6);
+    (8..1_200).for_each(&mut order);
+    assert!(follow_records(&cluster, None, 1_200..=1_202, order) > 1);
+    drop(client);
+
+    let (mut reader, mut records) = (Reader::new(servers(&cluster, "reader"), None, LONG).unwrap(), Vec::new());
+    let gone = reader.follow(Some(OrderNo::new(1))).unwrap().poll(&mut records);
+    assert!(matches!(gone, Err(QueryError::Gone { from: 2.. })) && records.is_empty(), "{gone:?}");
+
+    let mut reader = Reader::new(servers(&cluster, "reader"), None, Span::millis(200)).unwrap();
+    let mut subscriber = reader.follow(Some(OrderNo::new(1_203))).unwrap();
+    wait_for("an answer", || subscriber.poll(&mut records).ok());
+    cluster.kill(1);
+    let error = wait_for("the timeout", || subscriber.poll(&mut records).err());
+    assert!(matches!(error, QueryError::Unreachable), "{error}");
 }

@@ -97,6 +97,8 @@ fn library_validates_each_new_address_and_its_recorded_datagrams_bring_only_chal
         while records.len() < 10 {
             follower.poll(&mut records).unwrap();
         }
+        // It has caught up, and now subscribes.
+        follower.poll(&mut records).unwrap();
     });
     let back = replay(&socket(200), to, &recorded);
     assert!(back.iter().all(|datagram| datagram[ENVELOPE_LEN] == Challenge::KIND), "{back:?}");
