@@ -50,7 +50,7 @@
 // | `os` | clocks, UDP sockets, waiting and name resolution | `types` |
 // | `stats` | the metrics, and the mapped file that they live in | `protocol`, `types`, `wire` |
 // | `hist` | interval logs of latencies: write, read, merge, compare, plot | `types` |
-// | `engine` | pinned workers, rings, io_uring and AF_XDP | `os`, `stats`, `types` |
+// | `engine` | pinned workers, rings, io_uring, plain sockets and AF_XDP | `os`, `stats`, `types` |
 // | `journal` | the journal on disk: blocks, files, and the thread that syncs them | `hist`, `os`, `protocol`, `types`, `wire` |
 // | `sim` | deterministic simulation of the replica, with checkers | `flow`, `journal`, `protocol`, `types`, `wire` |
 // | `client` | the client library: sessions, retries, failover, queries, the participant's gate | `keys`, `os`, `types`, `wire` |

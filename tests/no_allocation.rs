@@ -118,9 +118,12 @@ fn workers_allocate_nothing_over_a_hundred_thousand_requests() {
         "insurance.mode=deadline",
     ]
     .map(str::to_owned);
-    let config = Config::load(&path, &set).unwrap();
+    let config = |index: usize| {
+        let engine = format!("engine.path={}", ["auto", "plain"][index % 2]);
+        Config::load(&path, &[&set[..], &[engine]].concat()).unwrap()
+    };
     let servers: Vec<Assembly> =
-        (0..3).map(|index| start(&config, ServerId::from_index(index).unwrap()).unwrap()).collect();
+        (0..3).map(|index| start(&config(index), ServerId::from_index(index).unwrap()).unwrap()).collect();
     // Do the supervisor's job: a server admits nothing before it has stored which instance it belongs to.
     while !servers.iter().map(Assembly::keep).all(Result::unwrap) {
         std::thread::yield_now();

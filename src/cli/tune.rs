@@ -60,6 +60,13 @@ struct Stages {
 }
 
 impl Stages {
+    /// The profile of this name. Servers get the rights for AF_XDP only if the stages or the operator's own file name it.
+    fn profile(&self, name: &str) -> Result<Profile, ProfileError> {
+        let mut profile = Profile::find(name)?;
+        profile.af_xdp |= self.stages.iter().any(|stage| stage == "af_xdp");
+        Ok(profile)
+    }
+
     fn has(&self, stage: &str) -> bool {
         self.stages.is_empty() || self.stages.iter().any(|wanted| wanted == stage)
     }
@@ -134,7 +141,7 @@ fn needs_root(what: &str) -> Result<(), Error> {
 fn check(host: &Host, args: &Check) -> Result<ExitCode, Error> {
     let applied = Record::load(host).unwrap_or_default();
     let name = args.profile.clone().or(applied.as_ref().map(|record| record.profile.clone()));
-    let profile = Profile::find(name.as_deref().unwrap_or("dedicated"))?;
+    let profile = args.stages.profile(name.as_deref().unwrap_or("dedicated"))?;
     let mut found = look(host, &profile)?;
     found.retain(|finding| args.stages.has(finding.stage));
     let is_short = |finding: &Finding| matches!(finding.verdict, Verdict::Short(..) | Verdict::ByHand);
@@ -202,7 +209,7 @@ fn apply(host: &Host, args: &Apply) -> Result<ExitCode, Error> {
     } else {
         name
     };
-    let profile = Profile::find(&name)?;
+    let profile = args.stages.profile(&name)?;
     let mut record = match before {
         Some(mut other) if other.profile != name => {
             // Undo the old profile first, so that none of its settings remain.

@@ -1,6 +1,6 @@
 //! A worker's interface to the kernel: receive, send, sleep. It is one small trait, so that engines can be swapped.
 //!
-//! **Why.** io_uring is one way to move datagrams, AF_XDP another. Roles see only [`Io`] (sending), and a worker sees
+//! **Why.** io_uring, plain sockets and AF_XDP all move datagrams. Roles see only [`Io`] (sending), and a worker sees
 //! only [`Backend`]; neither names an engine. Both can be trait objects: a virtual call costs a thousandth of a
 //! datagram.
 //!
@@ -165,6 +165,8 @@ pub trait Io {
 /// A turn is: [`Backend::fetch`], [`Backend::receive`], the roles' turns, then [`Backend::flush`] when there is more to
 /// do or [`Backend::wait`] when there is not. The turns after the next `receive` see all messages that were pushed to a
 /// role before its worker was woken.
+///
+/// The numbers of system calls are those of io_uring. Plain sockets must ask the kernel whether something has come.
 pub trait Backend: Io + Send {
     /// Initialises the backend on the thread that will use it. Called once, before any other method.
     ///
@@ -182,7 +184,7 @@ pub trait Backend: Io + Send {
     /// Whether more has come in than the last `receive` took. No system call.
     fn more(&mut self) -> bool;
 
-    /// Sends what is queued and fetches what has come in; at most one system call, none if there is nothing of either.
+    /// Sends what is queued, and may fetch what has come in; at most one system call, none if there is neither.
     fn flush(&mut self);
 
     /// Sends what is queued and sleeps, in one system call, until something arrives, a waker wakes it, or the

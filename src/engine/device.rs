@@ -18,7 +18,10 @@ use nix::time::ClockId;
 use ordain_os::clock;
 use ordain_types::{Look, Timestamp};
 
+const ETHTOOL_GDRVINFO: u32 = 0x03;
 const ETHTOOL_GRINGPARAM: u32 = 0x10;
+const ETHTOOL_GFLAGS: u32 = 0x25;
+const ETH_FLAG_RXVLAN: u32 = 1 << 8;
 const ETHTOOL_GCHANNELS: u32 = 0x3c;
 const ETHTOOL_GET_TS_INFO: u32 = 0x41;
 /// The capabilities that a device needs to timestamp received datagrams with its own clock.
@@ -66,7 +69,23 @@ pub(super) fn receive_queues(device: &str) -> u32 {
     ethtool::<9>(device, ETHTOOL_GCHANNELS).map_or(0, |[.., receive, _, _, combined]| receive + combined).max(1)
 }
 
-/// How many frames each of these queues holds, or a guess.
+/// The name of a device's driver.
+pub(super) fn driver(device: &str) -> String {
+    let words = ethtool::<49>(device, ETHTOOL_GDRVINFO).unwrap_or([0; 49]);
+    words[1..9].iter().flat_map(|word| word.to_ne_bytes()).take_while(|byte| *byte != 0).map(char::from).collect()
+}
+
+/// The most receive queues that a device can have.
+pub(super) fn receive_queues_max(device: &str) -> u32 {
+    ethtool::<9>(device, ETHTOOL_GCHANNELS).map_or(0, |[_, receive, _, _, combined, ..]| receive.max(combined))
+}
+
+/// Whether a device removes VLAN tags from the frames that it receives.
+pub(super) fn strips_vlan_tags(device: &str) -> bool {
+    ethtool::<2>(device, ETHTOOL_GFLAGS).is_some_and(|[_, flags]| flags & ETH_FLAG_RXVLAN != 0)
+}
+
+/// How many frames each receive queue holds, or a guess.
 pub(super) fn receive_ring(device: &str) -> usize {
     ethtool::<9>(device, ETHTOOL_GRINGPARAM).map_or(0, |[.., receive, _, _, _]| receive as usize).max(256)
 }

@@ -5,7 +5,8 @@
 //! - [`ring`] is a bounded single-producer single-consumer queue; [`link`] combines a ring with a waker.
 //! - [`waker`] wakes a sleeping thread; [`sleep_state`] decides when a thread may sleep; [`sync`] lets loom replace the
 //!   atomics.
-//! - [`backend`] is a worker's I/O interface; [`uring`] and `xdp` implement it, and [`path`] chooses between them.
+//! - [`backend`] is a worker's I/O interface; [`uring`], `plain` and `xdp` implement it, and [`path`] chooses between
+//!   them. `sockets` is what they share.
 //! - [`tx_timestamps`] is a socket with tx timestamps.
 //! - [`device`] asks a network device for its clock and queues.
 //! - [`huge_pages`] backs tables and the heap with huge pages; [`vm_generation`] detects a restored virtual machine.
@@ -27,8 +28,10 @@ pub mod device;
 pub mod huge_pages;
 pub mod link;
 pub mod path;
+mod plain;
 pub mod ring;
 pub mod sleep_state;
+mod sockets;
 pub mod stop;
 pub mod sync;
 pub mod tx_timestamps;

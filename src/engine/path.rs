@@ -1,9 +1,9 @@
-//! Chooses the back end of a process's workers: io_uring alone, or AF_XDP in front of it.
+//! Chooses the back end of a process's workers: io_uring, plain sockets, or AF_XDP in front of io_uring.
 //!
-//! **The rule of `auto`.** Copying every frame loses to the kernel's offloads under bulk load, and on a veth pair an
-//! XDP program even turns them off. So `auto` takes AF_XDP if the driver has zero copy, or if no socket uses offloads.
-//! **Invariants**: a fallback is never silent; [`Backend::describe`] gives its reason.
-//! **Not here**: the back ends (`uring`, `xdp`).
+//! **The rule of `auto`**: io_uring if the kernel grants it, or else plain sockets. Never AF_XDP, which passes the host's
+//! firewall.
+//! **Invariants**: a fallback is never silent; see [`Backends::fallback`].
+//! **Not here**: the back ends (`uring`, `plain`, `xdp`).
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
@@ -11,7 +11,9 @@ use ordain_os::net::Socket;
 use ordain_types::enum_with_text;
 
 use super::backend::Backend;
-use super::uring::{Uring, UringConfig, UringError};
+use super::plain::Plain;
+use super::sockets::Sockets;
+use super::uring::{Granted, Uring, UringConfig, UringError};
 use super::waker::Sleeper;
 pub use super::xdp::XdpError;
 use super::xdp::{self, Bypass, Xdp};
@@ -21,12 +23,14 @@ enum_with_text! {
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     #[non_exhaustive]
     pub enum Path {
-        /// AF_XDP where it is possible and better.
+        /// io_uring where it is possible, or else plain sockets.
         Auto => "auto",
         /// Through the kernel's network stack.
         IoUring => "io_uring",
         /// Past it. Where that is not possible, the start fails.
         AfXdp => "af_xdp",
+        /// Through the stack, with ordinary system calls.
+        Plain => "plain",
     }
     /// Its name in settings and flags.
     pub const fn name;
@@ -45,8 +49,9 @@ impl Path {
 pub struct Backends {
     /// One for each worker that has no back end yet, if AF_XDP is used.
     bypasses: VecDeque<Bypass>,
-    /// Why `auto` has not taken it.
-    declined: Option<XdpError>,
+    path: Path,
+    /// Why `auto` has not taken io_uring.
+    refused: Option<UringError>,
 }
 
 impl Backends {
@@ -58,14 +63,26 @@ impl Backends {
     /// # Errors
     /// Why [`Path::AfXdp`] is not possible, with the fix.
     pub fn open(path: Path, workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Result<Self, XdpError> {
-        let needs_zero_copy = path == Path::Auto && workers.iter().flatten().any(|socket| socket.gathers());
-        let attached = if path == Path::IoUring { Ok(Vec::new()) } else { xdp::attach(workers, peer, needs_zero_copy) };
+        let attached = if path == Path::AfXdp { xdp::attach(workers, peer) } else { Ok(Vec::new()) };
         xdp::give_up_capabilities();
-        match attached {
-            Ok(bypasses) => Ok(Self { bypasses: bypasses.into(), declined: None }),
-            Err(why) if path == Path::Auto => Ok(Self { bypasses: VecDeque::new(), declined: Some(why) }),
-            Err(why) => Err(why),
-        }
+        Ok(Self { bypasses: attached?.into(), path, refused: None })
+    }
+
+    /// For trying the part of `path` that uses the kernel's stack. No device is touched.
+    #[must_use]
+    pub fn without_bypass(path: Path) -> Self {
+        Self { bypasses: VecDeque::new(), path, refused: None }
+    }
+
+    /// The warning if `auto` has fallen back to plain sockets: what that costs, why, and the fix.
+    #[must_use]
+    pub fn fallback(&self) -> Option<String> {
+        self.refused.as_ref().map(|why| {
+            format!(
+                "falling back to plain sockets, which cost more system calls, and so some latency and peak rate; choose the \
+                 path plain to accept that. {why}"
+            )
+        })
     }
 
     /// The memory that AF_XDP takes, in bytes. Ask before the first [`Self::make`].
@@ -84,8 +101,18 @@ impl Backends {
         sockets: Vec<Socket>,
         sleeper: Sleeper,
     ) -> Result<Box<dyn Backend>, UringError> {
-        let remark = self.declined.as_ref().map(|why| format!("; not af_xdp: {}", why.reason()));
-        let uring = Uring::new(config, sockets, sleeper)?.with_remark(remark.unwrap_or_default());
+        config.check(sockets.len())?;
+        let asked = (self.path != Path::Plain).then(|| Granted::ask(&config, &sockets, &sleeper));
+        let sockets = Sockets::new(&config, sockets)?;
+        let uring = match asked {
+            Some(Ok(granted)) => Uring::with(granted, sockets, sleeper),
+            // Without descriptors, no path gets far.
+            Some(Err(why)) if self.path != Path::Auto || matches!(why, UringError::TooManyFiles) => return Err(why),
+            refused => {
+                self.refused = refused.and_then(Result::err);
+                return Ok(Box::new(Plain::new(&config, sockets, sleeper, self.refused.is_some())?));
+            }
+        };
         Ok(match self.bypasses.pop_front() {
             Some(bypass) => Box::new(Xdp::new(uring, bypass)),
             None => Box::new(uring),

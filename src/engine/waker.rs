@@ -55,11 +55,16 @@ impl Sleeper {
         self.0.state.fall_asleep()
     }
 
-    /// The event descriptor, readable once a waker found the thread asleep. It is never drained: watch it
-    /// edge-triggered.
+    /// The event descriptor, readable once a waker found the thread asleep. Watch it edge-triggered, or
+    /// drain it.
     #[must_use]
     pub fn event(&self) -> RawFd {
         self.0.event.as_raw_fd()
+    }
+
+    /// Makes the event descriptor unreadable again. It must be readable, or this blocks.
+    pub(crate) fn drain(&self) {
+        let _signals = self.0.event.read();
     }
 }
 

@@ -263,9 +263,9 @@ blocks! {
         kernel_drops: Counter, "";
         /// Datagrams received without a kernel timestamp.
         stamps_missing: Counter, "";
-        /// System calls into the ring.
+        /// System calls to receive, send or sleep.
         enters: Counter, "";
-        /// System calls into the ring that could sleep.
+        /// System calls that could sleep.
         waits: Counter, "";
         /// Times the worker's waker ended or prevented a sleep.
         rung: Counter, "";

@@ -171,7 +171,7 @@ mod tests {
     fn profiles_that_come_along_are_read_and_differ() {
         let read: Vec<Profile> = KNOWN.iter().map(|(name, _)| Profile::find(name).unwrap()).collect();
         assert!(read[0].isolate && read[0].fifo && !read[1].isolate && read[2].governor.is_none());
-        assert!(read.iter().all(|profile| profile.socket_buffer.is_some()));
+        assert!(read.iter().all(|profile| profile.socket_buffer.is_some() && !profile.af_xdp));
     }
 
     #[test]

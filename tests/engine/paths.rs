@@ -1,4 +1,4 @@
-//! Both back ends on an Ethernet device: all that a UDP socket gives, and that AF_XDP shares the device.
+//! All back ends on an Ethernet device: all that a UDP socket gives, and that AF_XDP shares the device.
 //!
 //! The back end runs on host 1. The other end is an ordinary socket, so the kernel checks every frame that is sent.
 //! **Limits**: needs root; without it the tests say that they were left out.
@@ -51,8 +51,8 @@ fn on_host(queues: u8, test: impl FnOnce(&Links, &Host) + Send) {
     std::thread::scope(|scope| named.spawn_scoped(scope, run).unwrap().join()).unwrap();
 }
 
-fn on_both_paths(test: impl Fn(&Links, &Host, Path) + Sync) {
-    for path in [Path::IoUring, Path::AfXdp] {
+fn on_all_paths(test: impl Fn(&Links, &Host, Path) + Sync) {
+    for path in [Path::IoUring, Path::Plain, Path::AfXdp] {
         println!("{}", path.name());
         on_host(1, |links, host| test(links, host, path));
     }
@@ -169,7 +169,7 @@ fn has_program(host: &Host) -> bool {
 
 #[test]
 fn every_length_comes_back_whole_over_ipv4_and_ipv6() {
-    on_both_paths(|_, host, path| {
+    on_all_paths(|_, host, path| {
         let mut worker = open(host, path, &[V4, V6]);
         assert!(worker.backend.describe().starts_with(path.name()), "{}", worker.backend.describe());
         for (own, whole) in [(V4, 1_472), (V6, 1_452)] {
@@ -182,7 +182,7 @@ fn every_length_comes_back_whole_over_ipv4_and_ipv6() {
                 assert!(came == may_bypass && (may_bypass || !left), "{len} bytes to {own}: {came}, {left}");
                 bypassed += usize::from(left);
             }
-            assert!(path == Path::IoUring || bypassed > whole / 2, "only {bypassed} bypassed the stack");
+            assert!(path != Path::AfXdp || bypassed > whole / 2, "only {bypassed} bypassed the stack");
         }
         assert_eq!(worker.backend.counters().send_failed, 0);
     });
@@ -190,7 +190,7 @@ fn every_length_comes_back_whole_over_ipv4_and_ipv6() {
 
 #[test]
 fn a_datagram_is_dated_when_it_arrives_and_not_when_it_is_read() {
-    on_both_paths(|_, host, path| {
+    on_all_paths(|_, host, path| {
         let (mut worker, peer) = (open(host, path, &[V4]), peer(V4));
         worker.settle(&peer);
         // The kernel begins to stamp a moment after it was asked to, and may hand a frame to another thread.
@@ -207,7 +207,7 @@ fn a_datagram_is_dated_when_it_arrives_and_not_when_it_is_read() {
 
 #[test]
 fn a_flood_at_one_socket_is_counted_and_costs_another_nothing() {
-    on_both_paths(|_, host, path| {
+    on_all_paths(|_, host, path| {
         let (mut worker, mut drops) = (open(host, path, &[V4, "10.8.1.2:701"]), Drops::default());
         let (flood, quiet) = (peer(V4), peer("10.8.1.2:701"));
         worker.backend.watch_drops(&mut drops).unwrap();
@@ -230,7 +230,7 @@ fn a_flood_at_one_socket_is_counted_and_costs_another_nothing() {
 
 #[test]
 fn datagrams_leave_in_order_whether_alone_in_bulk_or_too_long() {
-    on_both_paths(|_, host, path| {
+    on_all_paths(|_, host, path| {
         let (mut worker, peer) = (open(host, path, &[V4]), peer(V4));
         worker.settle(&peer);
         // Otherwise the kernel refuses a long one at first, to report the path's size, and it is sent again later.
@@ -258,7 +258,7 @@ fn datagrams_leave_in_order_whether_alone_in_bulk_or_too_long() {
 
 #[test]
 fn sleep_ends_at_a_wake_up_and_at_its_deadline_and_not_before() {
-    on_both_paths(|_, host, path| {
+    on_all_paths(|_, host, path| {
         let mut worker = open(host, path, &[V4]);
         worker.settle(&peer(V4));
         let (begun, waker) = (clock::monotonic(), worker.waker.clone());
@@ -277,7 +277,7 @@ fn sleep_ends_at_a_wake_up_and_at_its_deadline_and_not_before() {
 
 #[test]
 fn a_socket_at_all_addresses_answers_from_the_one_that_was_asked() {
-    on_both_paths(|_, host, path| {
+    on_all_paths(|_, host, path| {
         host.sh("ip addr add 10.8.1.3/24 dev eth0; ip addr add fd08:1::3/64 dev eth0; ip addr add fe80::2/64 dev eth0")
             .unwrap();
         let mut worker = open(host, path, &["0.0.0.0:700", "[::]:700"]);
@@ -291,7 +291,7 @@ fn a_socket_at_all_addresses_answers_from_the_one_that_was_asked() {
 
 #[test]
 fn a_path_behind_a_router_is_found_and_so_is_its_size() {
-    on_both_paths(|links, host, path| {
+    on_all_paths(|links, host, path| {
         let far = Host::make(links, 2, 1).unwrap();
         run("ip", &["link", "set", "v2", "mtu", "1280"]).unwrap();
         let mut worker = open(host, path, &[V4, V6]);
@@ -316,7 +316,7 @@ fn a_path_behind_a_router_is_found_and_so_is_its_size() {
 
 #[test]
 fn a_neighbour_with_a_new_mac_address_is_followed() {
-    on_both_paths(|_, host, path| {
+    on_all_paths(|_, host, path| {
         let (mut worker, peer) = (open(host, path, &[V4]), peer(V4));
         worker.settle(&peer);
         run("ip", &["link", "set", "v1", "address", "02:00:00:00:00:77"]).unwrap();
@@ -326,7 +326,7 @@ fn a_neighbour_with_a_new_mac_address_is_followed() {
 
 #[test]
 fn a_device_that_goes_down_or_away_is_survived() {
-    on_both_paths(|_, host, path| {
+    on_all_paths(|_, host, path| {
         let mut worker = open(host, path, &[V4]);
         let lose = |worker: &mut Worker, script: &str| {
             let to = peer(V4);
@@ -436,8 +436,6 @@ fn another_program_is_named_and_left_alone() {
         let mut first = open(host, Path::AfXdp, &[V4]);
         let refused = try_open(host, Path::AfXdp, Coalesce::Off, &[&["10.8.1.2:701"]]).err().unwrap().to_string();
         assert!(refused.contains("eth0 has the XDP program `ordain` with id"), "{refused}");
-        let second = try_open(host, Path::Auto, Coalesce::Off, &[&["10.8.1.2:701"]]).unwrap().remove(0);
-        assert!(second.backend.describe().contains("not af_xdp: eth0 has the XDP program"));
         first.settle(&peer(V4));
         assert!(has_program(host));
         drop(first);
@@ -447,25 +445,98 @@ fn another_program_is_named_and_left_alone() {
 }
 
 #[test]
-fn auto_takes_the_better_path_and_says_why_not() {
+fn af_xdp_is_taken_only_by_name_and_says_why_not() {
     on_host(1, |_, host| {
-        let describe = |own, coalesce| try_open(host, Path::Auto, coalesce, &[&[own]]).unwrap()[0].backend.describe();
-        let declines = |own, coalesce, why: &str| {
-            let said = describe(own, coalesce);
-            assert!(said.starts_with("io_uring") && said.contains(why) && !has_program(host), "{said}");
+        let auto = try_open(host, Path::Auto, Coalesce::Off, &[&[V4]]).unwrap();
+        assert!(auto[0].backend.describe().starts_with("io_uring") && !has_program(host));
+        let declines = |own, why: &str| {
+            let said = try_open(host, Path::AfXdp, Coalesce::Off, &[&[own]]).err().unwrap().to_string();
+            assert!(said.contains(why) && !has_program(host), "{said}");
         };
-        assert!(describe(V4, Coalesce::Off).starts_with("af_xdp copy on eth0"));
-        declines(V4, Coalesce::Both, "the driver of eth0 has no zero copy");
-        declines("127.0.0.1:700", Coalesce::Off, "127.0.0.1 is not the address of a network device");
+        declines("127.0.0.1:700", "127.0.0.1 is not the address of a network device");
         host.sh("ip link add switch up type bridge; ip addr add 10.8.9.2/24 dev switch").unwrap();
-        declines("10.8.9.2:700", Coalesce::Off, "the driver of switch has no native XDP");
+        declines("10.8.9.2:700", "the driver of switch has no native XDP");
 
         host.sh("ip link set eth0 mtu 9000").and_then(|()| run("ip", &["link", "set", "v1", "mtu", "9000"])).unwrap();
-        declines(V4, Coalesce::Off, "the driver of eth0 has no native XDP at its MTU of 9000");
+        declines(V4, "the driver of eth0 has no native XDP at its MTU of 9000");
+    });
+}
 
-        // A kernel without IPsec has no policy to bypass.
-        if host.sh("ip xfrm policy add dst 10.8.9.9 dir out tmpl proto esp mode transport").is_ok() {
-            declines(V4, Coalesce::Off, "IPsec");
+#[test]
+fn plain_sockets_batch_both_ways_and_survive_a_failed_send() {
+    on_host(1, |_, host| {
+        let (mut worker, own) = (open(host, Path::Plain, &[V4]), address(V4));
+        // Lengths that rise share no batch. The kernel refuses the broadcast address, and the receiver the last length.
+        let lens = || (1..=20).chain([500; 20]);
+        for len in lens() {
+            let to = if len == 10 { address("10.8.1.255:700") } else { own };
+            worker.backend.send_bytes(FIRST, to, &vec![7; len]).unwrap();
         }
+        worker.backend.flush();
+        let sent = *worker.backend.counters();
+        assert_eq!((sent.enters, sent.batched, sent.send_failed_forbidden), (3, 20, 1));
+        host.within(|| peer(V4)).send(&[7; 4_001]).unwrap();
+        eventually("the kernel to have more", || worker.backend.more());
+        let mut got = Vec::new();
+        eventually("all to arrive", || {
+            got.extend(worker.turn(Span::millis(10)).iter().map(|got| got.data.len()));
+            got.len() == 39 && worker.backend.counters().truncated == 1
+        });
+        assert!(got.into_iter().eq(lens().filter(|len| *len != 10)));
+        assert_eq!(worker.backend.counters().merged, 20);
+    });
+}
+
+/// Each of these makes the kernel refuse to send, so a refusal shows that the kernel has had the datagram.
+#[test]
+fn the_kernel_sends_what_a_later_policy_or_rule_covers() {
+    let check = |own: &str, table: &str, what: &str, action: &str| {
+        on_host(1, |_, host| {
+            // None of these covers it.
+            host.sh("ip xfrm policy add dst 10.8.9.0/24 dir out tmpl proto esp; ip rule add dport 53 prohibit
+                     ip xfrm policy add dst ::/0 proto tcp dir out action block; ip -6 rule add ipproto tcp prohibit")
+                .unwrap();
+            let (mut worker, peer) = (open(host, Path::AfXdp, &[own]), peer(own));
+            worker.settle(&peer);
+            host.sh(&format!("ip {table} add {what} {action}")).unwrap();
+            let mut is_refused = || {
+                let before = *worker.backend.counters();
+                worker.backend.send_bytes(FIRST, peer.local_addr().unwrap(), b"lost").unwrap();
+                worker.turn(Span::millis(5));
+                worker.turn(Span::millis(5));
+                let after = worker.backend.counters();
+                after.bypass_sent == before.bypass_sent && after.send_failed_forbidden > before.send_failed_forbidden
+            };
+            // One datagram a second takes the stack anyway. For longer than that, so that the hop is read again.
+            eventually(what, || (0..300).all(|_| is_refused()));
+            host.sh(&format!("ip {table} del {what}")).unwrap();
+            worker.settle(&peer);
+        });
+    };
+    std::thread::scope(|scope| {
+        for (own, table, what, action) in [
+            (V4, "xfrm policy", "src 10.8.1.2 dst 10.8.0.0/16 dir out", "action block"),
+            (V6, "xfrm policy", "dst fd08:1::1 proto udp sport 700 dir out", "action block"),
+            (V4, "rule", "ipproto udp sport 700", "prohibit"),
+            (V6, "-6 rule", "to fd08:1::/64 dport 1024-65534", "prohibit"),
+            (V6, "-6 rule", "from fd08:1::2", "prohibit"),
+        ] {
+            let thread = std::thread::Builder::new().name(what.to_owned());
+            thread.spawn_scoped(scope, move || check(own, table, what, action)).unwrap();
+        }
+    });
+}
+
+#[test]
+fn nothing_arrives_in_clear_past_a_policy() {
+    on_host(2, |_, host| {
+        host.sh("ip xfrm policy add dst 10.8.1.2 proto udp dport 700 dir in tmpl proto esp").unwrap();
+        let (mut worker, covered) = (open(host, Path::AfXdp, &[V4, "10.8.1.2:701"]), peer(V4));
+        covered.send(b"in clear").unwrap();
+        eventually("the kernel to drop it", || host.sh("grep -q 'InTmplMismatch.*1' /proc/net/xfrm_stat").is_ok());
+        assert!(worker.turn(Span::millis(1)).is_empty());
+        worker.settle(&peer("10.8.1.2:701"));
+        host.sh("ip xfrm policy flush").unwrap();
+        worker.settle(&covered);
     });
 }

@@ -351,6 +351,8 @@ say "lost: $(wc -l <"$work/export") records exported from the survivor, and a ne
 unit=/etc/systemd/system/ordain@.service.d/50-tune.conf
 on 2 ordain tune apply dedicated >"$work/apply" 2>&1 || true
 on 2 test -e $unit || fail "tune apply wrote no drop-in: $(cat "$work/apply")"
+on 2 test ! -e "${unit%/*}/51-af-xdp.conf" || fail "tune apply gave the rights for AF_XDP unasked"
+on 2 ordain tune apply dedicated --stage af_xdp >"$work/apply" 2>&1 || fail "$(cat "$work/apply")"
 # The operator's own drop-in adds to it. A file stands in for the device that only some hypervisors offer.
 on 2 sh -c 'printf "[Service]\nEnvironment=\"ORDAIN_OPTIONS=--set engine.path=af_xdp --set engine.fifo_priority=7\"\n" \
     >/etc/systemd/system/ordain@.service.d/override.conf
@@ -363,7 +365,6 @@ on 2 ps -ww -o args= -p "$(pid 2)" | grep -q 'engine.fifo=true.*engine.fifo_prio
 on 2 systemctl show -P DeviceAllow ordain@2 | grep '/dev/vmclock0 r' >/dev/null || fail "/dev/vmclock0 is not allowed"
 [ "$(on 2 systemctl show -P MemorySwapMax ordain@2)" = 0 ] || fail "the server may be swapped"
 log_has 2 2 'memory is locked' || fail "the server has not locked its memory"
-log_has 2 2 'not af_xdp: ' || fail "the untuned unit has not said why it does without AF_XDP"
 log_has 2 2 'af_xdp copy on e0' || fail "the tuned unit does not use AF_XDP"
 on 2 grep -q '^CapPrm:.0*804000$' "/proc/$(pid 2)/status" || fail "the server has more than CAP_IPC_LOCK and CAP_SYS_NICE"
 has_bypassed() { on 2 ordain status --json | grep '"bypass_received":[1-9]' | grep '"bypass_sent":[1-9]'; }

@@ -59,6 +59,10 @@ impl Servers {
             servers.spawn(id)?;
         }
         servers.processes.wait_ready(START_STOP_TIMEOUT, || stop.is_set()).map_err(Error::unreachable)?;
+        let log = servers.processes.log(1);
+        if let Some(fallback) = log.lines().find_map(|line| line.get(line.find("engine.path = auto: ")?..)) {
+            out::note(format_args!("ordain: {fallback}"));
+        }
         Ok(servers)
     }
 

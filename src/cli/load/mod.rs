@@ -104,7 +104,7 @@ pub struct Args {
     #[arg(long, value_name = "both|send|off", default_value = "both", value_parser = offload)]
     offload: Coalesce,
     /// The generator's own network path, as engine.path is a server's; af_xdp needs root, or capabilities
-    #[arg(long, value_name = "io_uring|af_xdp|auto", default_value = "io_uring", value_parser = path)]
+    #[arg(long, value_name = "auto|io_uring|plain|af_xdp", default_value = "auto", value_parser = path)]
     path: Path,
     /// Poll instead of sleeping, which takes a whole processor
     #[arg(long)]
@@ -205,7 +205,10 @@ fn offload(text: &str) -> Result<Coalesce, String> {
 }
 
 fn path(text: &str) -> Result<Path, String> {
-    Path::ALL.into_iter().find(|path| path.name() == text).ok_or_else(|| "allowed: io_uring, af_xdp, auto".to_owned())
+    Path::ALL
+        .into_iter()
+        .find(|path| path.name() == text)
+        .ok_or_else(|| "allowed: auto, io_uring, plain, af_xdp".to_owned())
 }
 
 fn arrival(text: &str) -> Result<Arrival, String> {
@@ -290,7 +293,7 @@ fn connect(args: &Args, plan: Plan, files: Files, stop: &Interrupt) -> Result<Ge
     let (given, timeout) = (args.expected.instance, args.timeout.max(Span::secs(1)));
     let generator =
         Generator::connect_to(given.unwrap_or_default(), args.path, plan, files, timeout, &|| stop.is_set())?;
-    if args.path != Path::IoUring {
+    if !generator.engine().starts_with(Path::IoUring.name()) {
         out::note(format_args!("ordain: engine: {}", generator.engine()));
     }
     match (given, generator.machine().instance()) {

@@ -8,11 +8,6 @@ use super::{KIND_SHIFT, Uring, WATCH};
 use crate::backend::{Counters, SocketId};
 
 impl Uring {
-    /// Ends its description with `remark`.
-    pub(crate) fn with_remark(self, remark: String) -> Self {
-        Self { remark, ..self }
-    }
-
     /// Makes a sleep also end when `fd` is readable.
     pub(crate) fn watching(self, fd: RawFd) -> Self {
         Self { watched: Some((fd, false)), ..self }
@@ -27,12 +22,12 @@ impl Uring {
     }
 
     pub(crate) fn counters_mut(&mut self) -> &mut Counters {
-        &mut self.counters
+        &mut self.sockets.counters
     }
 
     /// The id for a datagram that has arrived at the address `local` of the socket with this index.
     pub(crate) fn socket_at(&mut self, index: u16, local: IpAddr) -> SocketId {
-        let (port, mut id) = (&mut self.ports[usize::from(index)], SocketId::new(index));
+        let (port, mut id) = (&mut self.sockets.ports[usize::from(index)], SocketId::new(index));
         if port.socket.local().ip().is_unspecified() {
             id.local = port.locals.number(local);
         }
@@ -40,11 +35,11 @@ impl Uring {
     }
 
     pub(crate) fn has_queued(&self) -> bool {
-        self.sends.has_pending()
+        self.sockets.sends.has_pending()
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.sends.is_full()
+        self.sockets.sends.is_full()
     }
 
     /// Offers `take` the queued datagrams that are in batches shorter than `bulk`, each with its socket, its source unless
@@ -54,7 +49,9 @@ impl Uring {
         bulk: u16,
         mut take: impl FnMut(SocketId, Option<IpAddr>, SocketAddr, &[u8]) -> bool,
     ) {
-        let ports = &self.ports;
-        self.sends.divert(bulk, |socket, to, data| take(socket, ports[socket.index()].source(socket), to, data));
+        let ports = &self.sockets.ports;
+        self.sockets
+            .sends
+            .divert(bulk, |socket, to, data| take(socket, ports[socket.index()].source(socket), to, data));
     }
 }

@@ -1,41 +1,17 @@
 #![expect(unsafe_code, reason = "memory shared with the kernel")]
-//! Memory shared with the kernel: pages, and the ring of receive buffers in them.
+//! The ring of receive buffers that is shared with the kernel.
 //!
-//! **Why.** Both sides address it directly, so it is mapped, page-aligned, faulted in at start, and never moves.
 //! **Invariants.** [`BufferRing`]: a buffer id given by a completion is ours until [`BufferRing::put_back`]; the kernel sees
 //! it again after [`BufferRing::publish`].
 //! **Limits**: fixed at construction. **Not here**: what is sent (`outbox`).
 
-use std::io;
 use std::sync::atomic::AtomicU16;
 
 use io_uring::{IoUring, types};
-use memmap2::{Advice, MmapOptions, MmapRaw};
 
 use super::setup::UringError;
+use crate::sockets::{PAGE, Pages};
 use crate::sync::Ordering;
-
-pub(super) const PAGE: usize = 4_096;
-
-/// An anonymous mapping: zeroed, faulted in, unmapped on drop.
-#[derive(Debug)]
-pub(crate) struct Pages(MmapRaw);
-
-impl Pages {
-    pub(crate) fn new(len: usize) -> io::Result<Self> {
-        let map = MmapOptions::new().len(len.next_multiple_of(PAGE).max(PAGE)).map_anon()?;
-        for advice in [Advice::HugePage, Advice::PopulateWrite] {
-            let _only_speed_suffers = map.advise(advice);
-        }
-        Ok(Self(map.into()))
-    }
-
-    #[inline]
-    pub(crate) fn at(&self, offset: usize) -> *mut u8 {
-        assert!(offset < self.0.len(), "offset {offset} lies outside of {} bytes", self.0.len());
-        self.0.as_mut_ptr().wrapping_add(offset)
-    }
-}
 
 /// Receive buffers of one socket, provided to the kernel as a ring (a buffer group).
 #[derive(Debug)]
@@ -93,7 +69,7 @@ impl BufferRing {
 
     /// Makes the returned buffers available to the kernel.
     pub(super) fn publish(&self) {
-        let first = self.entries.0.as_mut_ptr().cast::<types::BufRingEntry>();
+        let first = self.entries.at(0).cast::<types::BufRingEntry>();
         // SAFETY: the first entry exists.
         let tail = unsafe { types::BufRingEntry::tail(first) }.cast::<AtomicU16>();
         // SAFETY: the tail is aligned, lives as long as the mapping, and is shared with the kernel: atomic access.

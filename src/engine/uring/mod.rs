@@ -8,9 +8,7 @@
 //! therefore be reused without waiting for a completion. Each socket has its own buffers, so a flood at one causes no
 //! loss at another.
 //!
-//! A turn's datagrams to one destination leave as one batch (`outbox`, GSO). Such a batch is received as one and split
-//! here (`message`, GRO). The ring's descriptor is not registered, because the library forgets the registration between
-//! calls.
+//! The ring's descriptor is not registered, because the library forgets the registration between calls.
 //!
 //! **Not used**, as measured at 100,000 requests a second: a minimum wait to batch wake-ups (up to half the CPU time
 //! saved, but 1.4 to 2.7 times the median latency); registered wait arguments and NAPI busy polling (no gain on the
@@ -26,39 +24,33 @@
 //! **Limits.** [`UringConfig`]; payloads up to [`PAYLOAD_MAX`]. Needs Linux 6.0, or 6.1 for deferred task work
 //! (`describe` reports a fallback).
 //!
-//! **Not here**: sockets (`net`), wake-ups (`waker`).
+//! **Not here**: the send queue and the offloads (`sockets`), wake-ups (`waker`).
 //! Source: io_uring(7), io_uring_setup(2), io_uring_enter(2).
 
 mod beside;
 mod forbidden;
-mod local_addresses;
+mod layout;
 mod memory;
-mod message;
-mod outbox;
 pub mod probe;
-mod send_errors;
 mod setup;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::mem::ManuallyDrop;
 use std::os::fd::RawFd;
 use std::time::Duration;
 
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
 use ordain_os::clock;
 use ordain_os::net::{Drops, Socket};
-use ordain_os::route::Fragments;
-use ordain_types::{LocalTime, Span};
+use ordain_types::LocalTime;
 
-use self::local_addresses::LocalAddresses;
+use self::layout::Layout;
 use self::memory::BufferRing;
-pub(super) use self::memory::Pages;
-use self::message::Layout;
-use self::outbox::Outbox;
 pub use self::setup::{
     BUFFERS_MAX, Features, MERGING_BUFFERS_MAX, PAYLOAD_MAX, SOCKETS_MAX, TaskWork, UringConfig, UringError,
 };
-use super::backend::{Backend, Counters, Io, Received, SendRefused, SocketId};
+use super::backend::{Backend, Counters, Received};
+use super::sockets::{Backoff, Prepared, SEND_FLAGS, Sent, Sockets, io_by_sockets};
 use super::waker::Sleeper;
 
 /// An entry's user data has its kind in the highest byte.
@@ -67,17 +59,6 @@ const RECEIVE: u64 = 1;
 const SEND: u64 = 2;
 const WAKE: u64 = 3;
 const WATCH: u64 = 4;
-
-/// What a send's user data holds.
-#[derive(Clone, Copy, Debug)]
-struct Sent {
-    socket: u8,
-    /// The number of datagrams, and their length (the last may be shorter).
-    count: u8,
-    segment: u16,
-    /// Their index in the outbox.
-    batch: u16,
-}
 
 impl Sent {
     fn user_data(self) -> u64 {
@@ -92,91 +73,34 @@ impl Sent {
     }
 }
 
-/// Backoff for re-arming a receive that failed. Re-arming at once would cost a system call every turn.
-#[derive(Clone, Copy, Debug, Default)]
-struct Backoff {
-    failures: u32,
-    at: LocalTime,
-}
-
-impl Backoff {
-    /// The first pause; each failure without a datagram in between doubles it, to about a second.
-    const PAUSE: Span = Span::millis(1);
-    const DOUBLINGS_MAX: u32 = 10;
-
-    fn failed(&mut self, now: LocalTime) {
-        let pause = Self::PAUSE.get() << self.failures.min(Self::DOUBLINGS_MAX);
-        *self = Self { failures: self.failures.saturating_add(1), at: now.plus(Span::new(pause)) };
-    }
-
-    /// When it may be armed; `None`: now.
-    fn due(&self) -> Option<LocalTime> {
-        (self.failures > 0).then_some(self.at)
-    }
-}
-
-/// Which datagrams of one turn to one destination leave as one batch.
-///
-/// **Why a length and a time.** The kernel refuses to split a batch into datagrams longer than the path's packets.
-/// Shorter datagrams still work, and the path may change later.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct GsoLimit {
-    /// Only datagrams shorter than this are batched.
-    below: usize,
-    /// When the limit `below` expires.
-    until: LocalTime,
-    refusals: u32,
-}
-
-impl GsoLimit {
-    /// How long to wait before retrying refused batches. Each further refusal doubles it, up to about a minute.
-    const PAUSE: Span = Span::secs(1);
-    const DOUBLINGS_MAX: u32 = 6;
-
-    const fn new(is_supported: bool) -> Self {
-        let below = if is_supported { usize::MAX } else { 0 };
-        Self { below, until: LocalTime::NEVER, refusals: 0 }
-    }
-
-    const fn is_on(&self) -> bool {
-        self.below == usize::MAX
-    }
-
-    /// Records that a batch of datagrams of length `segment` was refused.
-    fn refused(&mut self, segment: usize, now: LocalTime) {
-        let pause = Self::PAUSE.get() << self.refusals.min(Self::DOUBLINGS_MAX);
-        let (below, refusals) = (self.below.min(segment), self.refusals.saturating_add(1));
-        *self = Self { below, until: now.plus(Span::new(pause)), refusals };
-    }
-
-    /// The length below which datagrams are currently batched.
-    #[inline]
-    fn below(&mut self, now: impl FnOnce() -> LocalTime) -> usize {
-        if !self.is_on() && self.refusals > 0 && now() >= self.until {
-            self.below = usize::MAX;
-        }
-        self.below
-    }
-}
-
-/// One of the worker's sockets, with its receive state.
+/// The receive state of one of the worker's sockets.
 #[derive(Debug)]
 struct Port {
-    socket: Socket,
     buffers: BufferRing,
     armed: bool,
     backoff: Backoff,
     /// Buffers were put back and not published yet.
     unpublished: bool,
-    gso: GsoLimit,
-    locals: LocalAddresses,
-    /// The kernel's drop counter as last seen; it wraps.
-    drops_seen: u32,
 }
 
-impl Port {
-    fn source(&self, id: SocketId) -> Option<IpAddr> {
-        Some(self.socket.local().ip()).filter(|own| !own.is_unspecified()).or(self.locals.address(id.local))
+/// What the kernel may refuse. It does not own the sockets yet, so that another back end can then take them.
+pub(crate) struct Granted {
+    ring: IoUring,
+    ports: Vec<Port>,
+    features: Features,
+}
+
+impl Granted {
+    pub(crate) fn ask(config: &UringConfig, sockets: &[Socket], sleeper: &Sleeper) -> Result<Self, UringError> {
+        config.check(sockets.len())?;
+        let (ring, features) = setup::open(config, sockets, sleeper)?;
+        let port = |(group, socket): (u16, &Socket)| {
+            let (count, payload) = config.receive(socket.merges());
+            let buffers = BufferRing::new(&ring, group, count, Layout::buffer_len(payload))?;
+            Ok(Port { buffers, armed: false, backoff: Backoff::default(), unpublished: false })
+        };
+        let ports = (0..).zip(sockets).map(port).collect::<Result<_, UringError>>()?;
+        Ok(Self { ring, ports, features })
     }
 }
 
@@ -185,24 +109,17 @@ pub struct Uring {
     // First, so that it is closed before the memory it uses is given back.
     ring: IoUring,
     ports: Vec<Port>,
-    sends: Outbox,
-    /// Socket and destination of datagrams that were too long, each with the longest payload that its path MTU allows.
-    low_mtus: Vec<(u8, SocketAddr, usize)>,
-    /// The sockets that allow fragments for a while, as a bit mask of indexes, and until when.
-    fragmenting: (u64, LocalTime),
+    sockets: Sockets,
     layout: Layout,
     sleeper: Sleeper,
     wake_armed: bool,
     /// A further descriptor that ends a sleep, and whether its poll is armed.
     watched: Option<(RawFd, bool)>,
-    /// The end of [`Backend::describe`].
-    remark: String,
     /// Whether the kernel flagged deferred work but had none. The kernel sets its flag after queueing the work, so if
     /// this thread takes the work in between, the flag stays set until the next datagram. Trusting it would make the
     /// thread spin until then. A sleep always checks for work first, whatever the flag says.
     empty_flag: bool,
     features: Features,
-    counters: Counters,
 }
 
 impl Uring {
@@ -212,46 +129,18 @@ impl Uring {
     /// # Errors
     /// [`UringError`]: what the kernel refused, why, and the fix.
     pub fn new(config: UringConfig, sockets: Vec<Socket>, sleeper: Sleeper) -> Result<Self, UringError> {
-        config.check(sockets.len())?;
-        let (ring, features) = setup::open(&config, &sockets, &sleeper)?;
+        let granted = Granted::ask(&config, &sockets, &sleeper)?;
+        Ok(Self::with(granted, Sockets::new(&config, sockets)?, sleeper))
+    }
+
+    pub(crate) fn with(Granted { ring, ports, features }: Granted, sockets: Sockets, sleeper: Sleeper) -> Self {
         let layout = Layout::new();
-        let mut ports = Vec::with_capacity(sockets.len());
-        for (group, socket) in (0_u16..).zip(sockets) {
-            let (count, payload) = config.receive(socket.merges());
-            let buffers = BufferRing::new(&ring, group, count, layout.buffer_len(payload))?;
-            let gso = GsoLimit::new(socket.gathers());
-            ports.push(Port {
-                locals: LocalAddresses::new(socket.local().ip().is_unspecified()),
-                socket,
-                buffers,
-                armed: false,
-                backoff: Backoff::default(),
-                unpublished: false,
-                gso,
-                drops_seen: 0,
-            });
-        }
-        let sends = Outbox::new(config.send_buffers, config.payload_max)?;
-        Ok(Self {
-            ring,
-            ports,
-            sends,
-            low_mtus: Vec::with_capacity(send_errors::REPORTS_MAX),
-            fragmenting: Default::default(),
-            layout,
-            sleeper,
-            wake_armed: false,
-            watched: None,
-            remark: String::new(),
-            empty_flag: false,
-            features,
-            counters: Counters::default(),
-        })
+        Self { ring, ports, sockets, layout, sleeper, wake_armed: false, watched: None, empty_flag: false, features }
     }
 
     /// The sockets, in index order.
     pub fn sockets(&self) -> impl Iterator<Item = &Socket> {
-        self.ports.iter().map(|port| &port.socket)
+        self.sockets.iter()
     }
 
     /// What the kernel offers and this ring uses.
@@ -290,21 +179,42 @@ impl Uring {
 
     /// Puts what was queued into the submission ring, which has room for all of it.
     fn queue_sends(&mut self) {
-        while let Some((entry, sent)) = self.sends.entry(|id| self.ports[id.index()].locals.address(id.local)) {
-            let count = sent.count;
+        while let Some((prepared, sent)) = self.sockets.next_send() {
+            let file = types::Fixed(sent.socket.into());
+            let entry = match prepared {
+                Prepared::Single { data, to: (to, to_len) } => {
+                    let send = opcode::Send::new(file, data, sent.segment.into());
+                    send.flags(SEND_FLAGS).dest_addr(to).dest_addr_len(to_len).build()
+                }
+                Prepared::Message(header) => {
+                    opcode::SendMsg::new(file, header).flags(SEND_FLAGS.unsigned_abs()).build()
+                }
+            };
             if !self.push(&entry.flags(squeue::Flags::SKIP_SUCCESS).user_data(sent.user_data())) {
                 break;
             }
-            self.sends.entry_queued();
-            self.counters.batches += u64::from(count > 1);
-            self.counters.batched += if count > 1 { u64::from(count) } else { 0 };
+            self.sockets.submitted(sent);
+        }
+    }
+
+    fn send_queued(&mut self) {
+        self.enter(None);
+    }
+
+    /// Inspects the completions after the first `old` ones, and leaves them in the ring.
+    #[inline]
+    fn handle_failed_sends(&mut self, old: usize) {
+        // Dropping the queue would tell the kernel that its entries are consumed.
+        let mut completions = ManuallyDrop::new(self.ring.completion());
+        for done in completions.by_ref().skip(old).filter(|done| done.result() < 0) {
+            Sent::of(done.user_data()).into_iter().for_each(|sent| self.sockets.recover(sent, -done.result()));
         }
     }
 
     /// One system call: submits everything queued, runs deferred work, and sleeps if `sleep` says so.
     fn enter(&mut self, sleep: Option<Option<Duration>>) {
         self.queue_sends();
-        self.counters.enters += 1;
+        self.sockets.counters.enters += 1;
         let submits = !self.ring.submission().is_empty();
         let old = submits.then(|| self.ring.completion().len());
         let flags = if self.features.no_iowait { EnterFlags::NO_IOWAIT } else { EnterFlags::empty() };
@@ -328,9 +238,9 @@ impl Uring {
         if let Some(old) = old {
             self.handle_failed_sends(old);
         }
-        if self.ring.submission().is_empty() && !self.sends.has_pending() {
+        if self.ring.submission().is_empty() && !self.sockets.sends.has_pending() {
             // The kernel took every queued send, and with `MSG_DONTWAIT` none is still pending.
-            self.sends.release_all();
+            self.sockets.sends.release_all();
         }
     }
 
@@ -352,51 +262,24 @@ impl Uring {
         let Some(port) = self.ports.get_mut(index) else { return 0 };
         if !cqueue::more(done.flags()) {
             port.armed = false;
-            self.counters.rearmed += 1;
+            self.sockets.counters.rearmed += 1;
         }
         let length = match usize::try_from(done.result()) {
             Ok(length) => length,
             Err(_) if done.result() == -libc::ENOBUFS => {
-                self.counters.no_buffers += 1;
+                self.sockets.counters.no_buffers += 1;
                 return 0;
             }
             Err(_) => {
-                self.counters.receive_failed += 1;
+                self.sockets.counters.receive_failed += 1;
                 port.backoff.failed(clock::monotonic());
                 return 0;
             }
         };
         port.backoff = Backoff::default();
         let Some(buffer) = cqueue::buffer_select(done.flags()) else { return 0 };
-        let mut socket = SocketId::new(u16::try_from(index).expect("`check` bounds the number of sockets"));
-        let count = match self.layout.parse(port.buffers.filled(buffer, length), self.sends.payload_max()) {
-            None => {
-                self.counters.malformed += 1;
-                0
-            }
-            Some(message) => {
-                if let Some(drops) = message.drops {
-                    self.counters.kernel_drops += u64::from(drops.wrapping_sub(port.drops_seen));
-                    port.drops_seen = drops;
-                }
-                if let Some(local) = message.local {
-                    socket.local = port.locals.number(local);
-                }
-                self.counters.truncated += u64::from(message.truncated);
-                let (mut count, from, stamp) = (0, message.from, message.stamp);
-                // The hardware timestamp applies only to the first of several coalesced datagrams.
-                let device_stamp = message.device_stamp.filter(|_| message.datagrams().nth(1).is_none());
-                for data in message.datagrams().take_while(|_| !message.truncated) {
-                    self.counters.received += 1;
-                    self.counters.received_bytes += u64::try_from(data.len()).unwrap_or(0);
-                    self.counters.stamps_missing += u64::from(stamp.is_none());
-                    take(Received { socket, from, stamp, device_stamp, data });
-                    count += 1;
-                }
-                self.counters.merged += if count > 1 { u64::try_from(count).unwrap_or(0) } else { 0 };
-                count
-            }
-        };
+        let message = self.layout.parse(port.buffers.filled(buffer, length));
+        let count = self.sockets.deliver(index, message, take);
         port.buffers.put_back(buffer);
         port.unpublished = true;
         count
@@ -410,81 +293,7 @@ impl Uring {
     }
 }
 
-impl Io for Uring {
-    #[inline]
-    fn send(
-        &mut self,
-        socket: SocketId,
-        to: SocketAddr,
-        fill: &mut dyn FnMut(&mut [u8]) -> usize,
-    ) -> Result<(), SendRefused> {
-        self.queue(socket, to, true, fill)
-    }
-
-    fn send_alone(
-        &mut self,
-        socket: SocketId,
-        to: SocketAddr,
-        fill: &mut dyn FnMut(&mut [u8]) -> usize,
-    ) -> Result<(), SendRefused> {
-        self.queue(socket, to, false, fill)
-    }
-
-    fn hurry(&mut self) {
-        if self.sends.has_pending() {
-            self.enter(None);
-        }
-    }
-
-    fn source(&self, socket: SocketId) -> Option<IpAddr> {
-        self.ports.get(socket.index())?.source(socket)
-    }
-
-    fn allow_fragments(&mut self, socket: SocketId, is_allowed: bool) {
-        if let Some(port) = self.ports.get_mut(socket.index()) {
-            port.socket.set_fragments(if is_allowed { Fragments::Allowed } else { Fragments::Never });
-        }
-    }
-
-    fn narrow_path(&mut self, sockets: u64) -> Option<(SocketAddr, usize)> {
-        self.next_low_mtu(sockets)
-    }
-
-    fn payload_max(&self) -> usize {
-        self.sends.payload_max()
-    }
-}
-
-impl Uring {
-    /// Queues one datagram; if `may_batch`, with others to the same destination.
-    #[inline(always)]
-    fn queue(
-        &mut self,
-        socket: SocketId,
-        to: SocketAddr,
-        may_batch: bool,
-        fill: &mut dyn FnMut(&mut [u8]) -> usize,
-    ) -> Result<(), SendRefused> {
-        let Some(port) = self.ports.get_mut(socket.index()) else {
-            self.counters.send_refused += 1;
-            return Err(SendRefused::NoSocket(socket));
-        };
-        let batch_below = if may_batch { port.gso.below(clock::monotonic) } else { 0 };
-        if self.sends.is_full() {
-            self.enter(None);
-        }
-        let Some(length) = self.sends.add(socket, to, batch_below, fill) else {
-            self.counters.send_refused += 1;
-            return Err(SendRefused::Full);
-        };
-        if length == 0 {
-            return Ok(());
-        }
-        self.counters.sent += 1;
-        self.counters.sent_bytes += u64::try_from(length).unwrap_or(0);
-        Ok(())
-    }
-}
+io_by_sockets!(Uring);
 
 impl Backend for Uring {
     fn start(&mut self) -> io::Result<()> {
@@ -512,10 +321,12 @@ impl Backend for Uring {
             let index = usize::from(u16::try_from(done.user_data() & u64::from(u16::MAX)).unwrap_or(u16::MAX));
             match done.user_data() >> KIND_SHIFT {
                 RECEIVE => count += self.received(index, &done, take),
-                SEND => Sent::of(done.user_data()).into_iter().for_each(|sent| self.send_failed(sent, -done.result())),
+                SEND => Sent::of(done.user_data())
+                    .into_iter()
+                    .for_each(|sent| self.sockets.count_failure(sent, -done.result())),
                 WATCH => self.watched = self.watched.map(|(fd, _)| (fd, false)),
                 _ => {
-                    self.counters.rung += 1;
+                    self.sockets.counters.rung += 1;
                     self.wake_armed &= cqueue::more(done.flags());
                 }
             }
@@ -532,7 +343,7 @@ impl Backend for Uring {
     #[inline]
     fn flush(&mut self) {
         self.arm();
-        if self.sends.has_pending() || !self.ring.submission().is_empty() || self.deferred() {
+        if self.sockets.sends.has_pending() || !self.ring.submission().is_empty() || self.deferred() {
             self.enter(None);
         }
     }
@@ -547,32 +358,21 @@ impl Backend for Uring {
             return self.flush();
         }
         if !self.sleeper.fall_asleep() {
-            self.counters.rung += 1;
+            self.sockets.counters.rung += 1;
             return self.flush();
         }
-        self.counters.waits += 1;
+        self.sockets.counters.waits += 1;
         self.arm_watch();
         self.enter(Some(timeout.map(Duration::from_nanos)));
         self.sleeper.clear();
     }
 
     fn counters(&self) -> &Counters {
-        &self.counters
+        &self.sockets.counters
     }
 
     fn describe(&self) -> String {
-        let mut text = self.features.to_string();
-        let (all, with_gso) = (self.ports.len(), self.ports.iter().filter(|port| port.gso.is_on()).count());
-        text += match with_gso {
-            _ if all == 0 => "",
-            0 => ", no gso (off or refused by kernel or device: datagrams leave singly)",
-            _ if with_gso == all => " gso",
-            _ => " gso (on some sockets off or refused: there datagrams leave singly)",
-        };
-        if self.ports.iter().any(|port| port.socket.merges()) {
-            text += " gro";
-        }
-        text + &self.remark
+        format!("{}{}", self.features, self.sockets.offloads())
     }
 
     fn watch_drops(&self, drops: &mut Drops) -> io::Result<()> {
@@ -597,7 +397,7 @@ mod tests {
     use ordain_os::net::{Socket, SocketOptions};
     use ordain_types::{LocalTime, Span};
 
-    use super::{Backoff, GsoLimit, Uring, UringConfig};
+    use super::{Uring, UringConfig};
     use crate::backend::{Backend, Io, SocketId};
     use crate::waker::Sleeper;
 
@@ -645,24 +445,12 @@ mod tests {
         (0..5).for_each(|_| assert_eq!(peer.recv(&mut buffer).expect("a datagram"), 8));
         assert_eq!((uring.counters().batches, uring.counters().send_failed), (1, 5));
         // After the pause, batching is tried again, refused again, and paused for longer.
-        let until = uring.ports[0].gso.until;
-        uring.ports[0].gso.until = LocalTime::default();
+        let until = uring.sockets.ports[0].gso.until;
+        uring.sockets.ports[0].gso.until = LocalTime::default();
         send(&mut uring);
         turns(&mut uring, |uring| uring.counters().send_failed > 5);
         assert_eq!((uring.counters().batches_refused, uring.counters().send_failed), (2, 10));
-        assert!(uring.ports[0].gso.until > until);
-    }
-
-    #[test]
-    fn gso_pauses_only_for_the_refused_length_and_only_for_a_while() {
-        let (now, mut gso) = (LocalTime::new(5), GsoLimit::new(true));
-        assert_eq!(gso.below(|| now), usize::MAX);
-        gso.refused(1_400, now);
-        assert_eq!(gso.below(|| now), 1_400);
-        gso.refused(900, now);
-        assert_eq!(gso.below(|| now.plus(Span::millis(1_999))), 900);
-        assert_eq!(gso.below(|| now.plus(Span::secs(2))), usize::MAX);
-        assert_eq!(GsoLimit::new(false).below(|| LocalTime::NEVER), 0, "it was never on");
+        assert!(uring.sockets.ports[0].gso.until > until);
     }
 
     #[test]
@@ -686,15 +474,5 @@ mod tests {
         let failed = uring.counters().receive_failed;
         (0..100).for_each(|_| uring.flush());
         assert!(uring.counters().receive_failed <= failed + 1, "turns do not bring failures: {:?}", uring.counters());
-    }
-
-    #[test]
-    fn pauses_double_up_to_about_a_second() {
-        let (mut backoff, now) = (Backoff::default(), LocalTime::new(5));
-        assert_eq!(backoff.due(), None);
-        for failures in 0..40_u32 {
-            backoff.failed(now);
-            assert_eq!(backoff.due(), Some(now.plus(Span::millis(1 << failures.min(10)))));
-        }
     }
 }

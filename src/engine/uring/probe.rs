@@ -1,4 +1,4 @@
-//! Start-up probe: do datagrams carry the kernel's rx timestamp, through a ring like those that will be used?
+//! Start-up probe: do datagrams carry the kernel's rx timestamp, through a back end like those that will be used?
 //!
 //! **Why a probe.** A kernel may accept SO_TIMESTAMPING and deliver no timestamps with a multishot receive. A server that
 //! learns that from its peers' first datagrams has measured delays wrongly by then.
@@ -7,8 +7,9 @@ use ordain_os::clock;
 use ordain_os::net::{Socket, SocketOptions};
 use ordain_types::Span;
 
-use super::{Uring, UringConfig};
+use super::UringConfig;
 use crate::backend::{Backend as _, Io as _, SocketId};
+use crate::path::{Backends, Path};
 use crate::waker::Sleeper;
 
 /// The kernel enables timestamping for the host shortly after the first request, so the first datagrams may lack it.
@@ -20,13 +21,19 @@ const PAUSE: Span = Span::millis(5);
 /// Whether datagrams carry rx timestamps. `None` if the probe could not run; code that needs the same resource reports why.
 #[must_use]
 pub fn stamps_come() -> Option<bool> {
+    stamps_come_on(Path::Auto)
+}
+
+/// The same on this path.
+#[must_use]
+pub fn stamps_come_on(path: Path) -> Option<bool> {
     let socket = Socket::bind(([127, 0, 0, 1], 0).into(), SocketOptions::default()).ok()?;
     let (is_enabled, local) = (socket.stamps(), socket.local());
     if !is_enabled {
         return Some(false);
     }
     let config = UringConfig { receive_buffers: 4, send_buffers: 4, ..UringConfig::default() };
-    let mut ring = Uring::new(config, vec![socket], Sleeper::new().ok()?).ok()?;
+    let mut ring = Backends::without_bypass(path).make(config, vec![socket], Sleeper::new().ok()?).ok()?;
     ring.start().ok()?;
     let (mut arrived, mut stamped) = (false, false);
     for _ in 0..TRIES {

@@ -11,10 +11,10 @@ use std::{fmt, io};
 use io_uring::{IoUring, Probe, opcode};
 use ordain_os::net::Socket;
 
+use super::layout::Layout;
 use super::memory::BufferRing;
-use super::message::Layout;
-use super::outbox::Outbox;
 use crate::huge_pages;
+use crate::sockets::Outbox;
 use crate::waker::Sleeper;
 
 /// Longest payload: that of a jumbo frame of 9000 bytes.
@@ -55,7 +55,7 @@ impl Default for UringConfig {
 
 impl UringConfig {
     /// The number and payload size of a socket's receive buffers. They are fewer and larger if datagrams are coalesced.
-    pub(super) fn receive(&self, gro: bool) -> (u16, usize) {
+    pub(crate) fn receive(&self, gro: bool) -> (u16, usize) {
         if gro {
             let most = (self.receive_buffers / 4).clamp(MERGING_BUFFERS_MAX / 2, MERGING_BUFFERS_MAX);
             (self.receive_buffers.min(most), MERGED_MAX)
@@ -71,13 +71,13 @@ impl UringConfig {
     pub fn bytes(&self, sockets: usize) -> usize {
         let receive = |gro| {
             let (count, payload) = self.receive(gro);
-            BufferRing::bytes(count, Layout::new().buffer_len(payload))
+            BufferRing::bytes(count, Layout::buffer_len(payload))
         };
         let rings = 64 * self.submissions() as usize + 16 * self.completions(sockets) as usize;
         sockets * receive(true).max(receive(false)) + Outbox::bytes(self.send_buffers, self.payload_max) + rings
     }
 
-    pub(super) fn check(&self, sockets: usize) -> Result<(), UringError> {
+    pub(crate) fn check(&self, sockets: usize) -> Result<(), UringError> {
         let power = |count: u16| count.is_power_of_two() && count <= BUFFERS_MAX;
         if !power(self.receive_buffers) || !power(self.send_buffers) {
             return Err(UringError::Buffers { receive: self.receive_buffers, send: self.send_buffers });
@@ -192,7 +192,7 @@ pub enum UringError {
         limit: u64,
     },
     /// Forbidden.
-    #[error("io_uring is forbidden here, and Ordain needs it: {}", super::forbidden::why())]
+    #[error("io_uring is forbidden here: {}", super::forbidden::why())]
     Forbidden,
     /// The kernel is too old.
     #[error("this kernel's io_uring lacks multishot receive: Linux 6.0 or later is needed, this is {0}")]
@@ -211,7 +211,7 @@ pub enum UringError {
 }
 
 impl UringError {
-    pub(super) fn from_system(what: &'static str, bytes: usize, cause: io::Error) -> Self {
+    pub(crate) fn from_system(what: &'static str, bytes: usize, cause: io::Error) -> Self {
         match cause.raw_os_error() {
             Some(libc::ENOMEM) => Self::Memory { what, bytes, limit: huge_pages::lock_limit() },
             Some(libc::EPERM | libc::EACCES) => Self::Forbidden,
@@ -247,6 +247,13 @@ pub(super) fn open(
     }
     let files: Vec<RawFd> = sockets.iter().map(AsRawFd::as_raw_fd).chain([sleeper.event()]).collect();
     submitter.register_files(&files).map_err(|cause| UringError::from_system("registering sockets", 0, cause))?;
+    // A filter may forbid this call alone. The kernel itself answers that the ring is disabled.
+    if submitter
+        .submit()
+        .is_err_and(|cause| matches!(cause.raw_os_error(), Some(libc::EPERM | libc::EACCES | libc::ENOSYS)))
+    {
+        return Err(UringError::Forbidden);
+    }
     let no_iowait = ring.params().is_feature_no_iowait();
     Ok((ring, Features { task_work, no_iowait }))
 }

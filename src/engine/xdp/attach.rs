@@ -14,7 +14,8 @@ use ordain_os::net::Socket;
 use ordain_types::Span;
 
 use super::error::USE_IO_URING;
-use super::netlink::{self, Netlink};
+use super::netlink::Netlink;
+use super::policies::{Policies, Redirects};
 use super::program::{self, Rule, SocketMap};
 use super::socket::{self, FRAME, Receiver, Sender, Sizes};
 use super::{Bypass, XdpError, neighbours};
@@ -56,6 +57,10 @@ impl Device {
             let reason = format!("{} is not the address of a network device other than the loopback", own.ip());
             return Err(XdpError::new(reason, format!("use such an address, or {USE_IO_URING}")));
         };
+        let link = Netlink::open().and_then(|mut netlink| netlink.link(index(name)));
+        if let Some(error) = link.ok().and_then(|link| XdpError::stacked(name, &link.kind)) {
+            return Err(error);
+        }
         let addresses = all.iter().filter(|(other, _)| other == name).map(|(_, ip)| *ip).collect();
         Ok(Self { name: name.clone(), index: index(name), addresses })
     }
@@ -86,16 +91,21 @@ impl Device {
             let reason = format!("{name} has the XDP program{named} with id {} already", link.program);
             return Err(XdpError::new(reason, format!("stop its owner (`ip link show {name}`), or {USE_IO_URING}")));
         }
-        if netlink::has_ipsec_policies() {
-            return Err(XdpError::new("this host has IPsec policies, which it would bypass", USE_IO_URING));
+        if device::strips_vlan_tags(name) {
+            tracing::info!(
+                "af_xdp: {name} strips VLAN tags, so datagrams to this address are taken from all of its VLANs; if it has \
+                 any, run `ethtool -K {name} rxvlan off`"
+            );
         }
         Ok(link.mtu)
     }
 
-    /// The driver has refused.
-    fn unsupported(&self, what: &str, fix: &str, cause: &io::Error) -> Option<XdpError> {
-        let is_refusal = matches!(cause.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EINVAL | libc::ERANGE));
-        is_refusal.then(|| XdpError::new(format!("the driver of {} has no {what}", self.name), fix))
+    fn not_attached(&self, mtu: u32, cause: io::Error) -> XdpError {
+        if !matches!(cause.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EINVAL | libc::ERANGE)) {
+            return self.failed("attach the XDP program to")(cause);
+        }
+        let queues = (device::receive_queues(&self.name), device::receive_queues_max(&self.name));
+        XdpError::refused(&self.name, &device::driver(&self.name), mtu, queues)
     }
 }
 
@@ -132,11 +142,7 @@ fn rules(device: &Device, served: &[Served<'_>]) -> Vec<Rule> {
 }
 
 /// Returns each worker's share of the device.
-pub(crate) fn attach(
-    workers: &[Vec<&Socket>],
-    peer: Option<SocketAddr>,
-    needs_zero_copy: bool,
-) -> Result<Vec<Bypass>, XdpError> {
+pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Result<Vec<Bypass>, XdpError> {
     let first = workers.iter().flatten().next().filter(|_| cfg!(target_endian = "little"));
     let first = first.ok_or_else(|| XdpError::new("it needs a socket and a little-endian processor", USE_IO_URING))?;
     let device = Device::of(first.local(), peer)?;
@@ -161,17 +167,13 @@ pub(crate) fn attach(
     let mut receivers: Vec<Vec<(u16, Receiver)>> = workers.iter().map(|_| Vec::new()).collect();
     let mut senders: Vec<Vec<Option<(u16, Sender)>>> =
         workers.iter().map(|sockets| sockets.iter().map(|_| None).collect()).collect();
-    let mut is_zero_copy = false;
+    let (mut is_zero_copy, mut redirects) = (false, Redirects::new(map));
     for queue in 0..queues {
         let is_busy = |opened: &io::Result<_>| opened.as_ref().is_err_and(|it| it.raw_os_error() == Some(libc::EBUSY));
-        let opened = until_released(|| socket::open(device.index, queue, sizes, needs_zero_copy), is_busy);
-        let opened = opened.map_err(|cause| {
-            let what = "zero copy, and copying loses to the kernel's offloads under bulk load";
-            let refused = device.unsupported(what, "choose the path af_xdp", &cause).filter(|_| needs_zero_copy);
-            refused.unwrap_or_else(|| device.failed("open a socket on")(cause))
-        })?;
+        let opened = until_released(|| socket::open(device.index, queue, sizes), is_busy);
+        let opened = opened.map_err(device.failed("open a socket on"))?;
         for (slot, (it, (receiver, sender))) in served.iter().zip(opened).enumerate() {
-            map.insert(queue, slot, receiver.fd()).map_err(device.failed("fill the socket map of"))?;
+            redirects.add(queue, slot, receiver.fd()).map_err(device.failed("fill the socket map of"))?;
             is_zero_copy = receiver.is_zero_copy();
             receivers[it.worker].push((it.index, receiver));
             if let Some(sender) = sender.filter(|_| it.socket.sets_dont_fragment()) {
@@ -179,22 +181,18 @@ pub(crate) fn attach(
             }
         }
     }
-    let program = program::load(&map, device.index, &rules(&device, &served));
+    let program = program::load(&redirects.map, device.index, &rules(&device, &served));
     let program = program.map_err(device.failed("load the XDP program, which needs Linux 6.1, for"))?;
-    let link = program::attach(&program, device.index).map_err(|cause| {
-        let refused = if mtu > 1_500 {
-            let fix = format!("many drivers need a lower one, such as 1500; or {USE_IO_URING}");
-            device.unsupported(&format!("native XDP at its MTU of {mtu}"), &fix, &cause)
-        } else {
-            device.unsupported("native XDP", USE_IO_URING, &cause)
-        };
-        refused.unwrap_or_else(|| device.failed("attach the XDP program to")(cause))
-    })?;
+    let policies = Policies::read(served.iter().map(|it| it.socket.local()).collect(), &redirects);
+    let policies = policies.map_err(device.failed("read the IPsec policies and routing rules for"))?;
+    let link = program::attach(&program, device.index).map_err(|cause| device.not_attached(mtu, cause))?;
 
     let mode = if is_zero_copy { "zero-copy" } else { "copy" };
     let description = format!("af_xdp {mode} on {}, {queues} of {all_queues} queues", device.name);
     let link = Arc::new(link);
-    let neighbours = neighbours::start(netlink, device.index, device.name.clone(), all_queues, workers.len());
+    let watch =
+        neighbours::Watch { netlink, policies, device: device.index, name: device.name.clone(), queues: all_queues };
+    let neighbours = watch.start(redirects, workers.len());
     let neighbours = neighbours.map_err(device.failed("start the thread for the neighbours of"))?;
     let bypass = |((receivers, senders), neighbours): ((Vec<(u16, Receiver)>, _), _)| {
         let readable = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;

@@ -46,6 +46,38 @@ impl XdpError {
         Self { errno, ..error }
     }
 
+    /// The error for a device of this kind, if it only stands in front of those that receive the frames.
+    pub(super) fn stacked(device: &str, kind: &str) -> Option<Self> {
+        let what = match kind {
+            "bond" | "team" => "a bond, whose frames arrive at its members",
+            "vlan" => "a VLAN, whose frames arrive at its parent device",
+            _ => return None,
+        };
+        let fix = format!("give the server an address on a device of its own, or {USE_IO_URING}");
+        Some(Self::new(format!("{device} is {what}"), fix))
+    }
+
+    /// The driver has refused the program, while the device uses `queues` of `most`.
+    pub(super) fn refused(device: &str, driver: &str, mtu: u32, (queues, most): (u32, u32)) -> Self {
+        let half = most / 2;
+        let lower_mtu = "many drivers need a lower MTU, such as 1500";
+        if matches!(driver, "ena" | "gve") && queues > half {
+            let fix = match (driver, half) {
+                (_, 0) => "give the virtual machine at least two queues".to_owned(),
+                ("ena", _) => format!("run `ethtool -L {device} combined {half}`"),
+                _ => format!("run `ethtool -L {device} rx {half} tx {half}`"),
+            };
+            let also = if mtu > 1_500 { format!(" (and {lower_mtu})") } else { String::new() };
+            let reason = format!("{driver} needs half of its queues for XDP, and {device} uses {queues} of {most}");
+            Self::new(reason, format!("{fix}{also}, or {USE_IO_URING}"))
+        } else if mtu > 1_500 {
+            let reason = format!("the driver of {device} has no native XDP at its MTU of {mtu}");
+            Self::new(reason, format!("{lower_mtu}; or {USE_IO_URING}"))
+        } else {
+            Self::new(format!("the driver of {device} has no native XDP"), format!("see `dmesg`, or {USE_IO_URING}"))
+        }
+    }
+
     /// What stands in the way, without the fix.
     #[must_use]
     pub fn reason(&self) -> &str {
@@ -62,5 +94,27 @@ impl XdpError {
     #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self.errno, Some(libc::ENETDOWN | libc::EBUSY | libc::ENOMEM | libc::EMFILE | libc::ENFILE))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::XdpError;
+
+    #[test]
+    fn each_kind_of_device_has_its_own_fix() {
+        for (driver, mtu, queues, fix) in [
+            ("ena", 9_001, (8, 8), "`ethtool -L e0 combined 4` (and many drivers need a lower MTU"),
+            ("ena", 9_001, (4, 8), "at its MTU of 9001"),
+            ("gve", 1_460, (4, 5), "`ethtool -L e0 rx 2 tx 2`, or"),
+            ("gve", 1_460, (1, 1), "at least two queues"),
+            ("e1000", 1_500, (1, 1), "has no native XDP;"),
+        ] {
+            let said = XdpError::refused("e0", driver, mtu, queues).to_string();
+            assert!(said.contains(fix), "{said}");
+        }
+        let reasons =
+            ["bond", "vlan", "veth"].map(|kind| XdpError::stacked("e0", kind).map(|it| it.reason[..12].to_owned()));
+        assert_eq!(reasons, [Some("e0 is a bond".to_owned()), Some("e0 is a VLAN".to_owned()), None]);
     }
 }

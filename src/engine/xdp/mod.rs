@@ -5,6 +5,7 @@
 //! - `program` is the XDP program, which picks our datagrams from the device's traffic and timestamps them.
 //! - `socket` has the rings and the frames that are shared with the kernel; `packet` reads and writes headers.
 //! - `neighbours` knows the next hop to each destination; it asks the kernel through `netlink`.
+//! - `policies` leaves to the kernel what IPsec policies and routing rules cover; `selectors` reads those.
 //!
 //! **Why in front of io_uring.** Every AF_XDP socket has an ordinary socket on the same port. That one gets fragments,
 //! jumbo frames, and what arrives at other devices. It sends what has no known next hop or is too long for its path, so
@@ -22,7 +23,9 @@ mod error;
 mod neighbours;
 mod netlink;
 mod packet;
+mod policies;
 mod program;
+mod selectors;
 mod socket;
 
 use std::io;

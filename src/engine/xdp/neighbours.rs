@@ -3,20 +3,24 @@
 //! **How it stays fresh.** Once every [`REFRESH`], a datagram to the destination takes the ordinary socket. So the kernel
 //! keeps resolving the neighbour, with no right of ours. The thread then reads route, neighbour and MTU again.
 //! **Why not the sender's MAC address.** It would ignore the host's routes, and anybody could forge it.
-//! **Why a thread.** Netlink may block. **Invariants**: no hop is used for longer than twice [`REFRESH`] after it was read.
+//! **Why a thread.** Netlink may block. **Invariants**: no hop is used for longer than twice [`REFRESH`] after it was read,
+//! nor once the thread has heard of a change of IPsec policies or routing rules.
 //! **Limits**: [`ENTRIES`], [`QUESTIONS`]. A datagram without a hop takes the ordinary socket, and is not counted in
 //! `bypass_sent`.
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
-use std::thread::{self, Thread};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use ordain_os::clock;
 use ordain_types::{LocalTime, Span};
 
 use super::netlink::Netlink;
+use super::policies::{Policies, Redirects};
+use super::selectors::Ports;
+use crate::plain::{poll, watching};
 use crate::ring::{Consumer, Producer, ring};
+use crate::waker::{Sleeper, Waker};
 
 const REFRESH: Span = Span::secs(1);
 /// The thread waits so long before it looks, so that ARP has finished and questions come together.
@@ -43,6 +47,25 @@ struct Entry {
     hop: Option<Hop>,
     ask_at: LocalTime,
     expires: LocalTime,
+    /// The destination's ports that a policy or rule covers, after so many changes of those.
+    covered: Option<Ports>,
+    changes: u64,
+}
+
+/// What the caches share with the thread, which ends when none has this any more.
+#[derive(Debug)]
+struct Shared {
+    waker: Waker,
+    /// How often policies or rules have changed.
+    changes: AtomicU64,
+    redirects: Redirects,
+}
+
+impl Shared {
+    fn changes(&self) -> u64 {
+        // Relaxed: it guards no other data; its partner is the thread's add.
+        self.changes.load(Ordering::Relaxed)
+    }
 }
 
 /// A worker's cache.
@@ -52,8 +75,7 @@ pub(super) struct Neighbours {
     /// Entries with their indexes, to the thread and back.
     questions: Producer<(usize, Entry)>,
     answers: Consumer<(usize, Entry)>,
-    /// The thread ends when no cache has this any more.
-    thread: Arc<Thread>,
+    shared: Arc<Shared>,
 }
 
 impl Neighbours {
@@ -63,13 +85,14 @@ impl Neighbours {
         self.answers.pop_batch(QUESTIONS, |(at, answer)| {
             let entry = &mut self.entries[*at];
             if entry.key == answer.key {
-                (entry.hop, entry.expires) = (answer.hop, answer.expires);
+                *entry = Entry { ask_at: entry.ask_at, ..*answer };
             }
         });
     }
 
     /// `None` if this datagram must take the ordinary socket.
     pub(super) fn next_hop(&mut self, now: LocalTime, source: Option<IpAddr>, mut to: SocketAddr) -> Option<&Hop> {
+        let port = to.port();
         to.set_port(0);
         let key = Some((source, to));
         let bits = match to.ip() {
@@ -86,10 +109,11 @@ impl Neighbours {
         }
         if now >= entry.ask_at && self.questions.push((at, *entry)).is_ok() {
             entry.ask_at = now.plus(REFRESH);
-            self.thread.unpark();
+            self.shared.waker.wake();
             return None;
         }
-        entry.hop.as_ref().filter(|_| now < entry.expires)
+        let is_fresh = now < entry.expires && entry.changes == self.shared.changes();
+        entry.hop.as_ref().filter(|_| is_fresh && !entry.covered.is_some_and(|ports| ports.has(port)))
     }
 
     /// For a device that is down or gone.
@@ -98,54 +122,89 @@ impl Neighbours {
     }
 }
 
-/// Starts the thread for the device with this index, and returns a cache for each worker. The thread also warns if the
-/// device is gone, or has gained queues.
-pub(super) fn start(
-    mut netlink: Netlink,
-    device: u32,
-    name: String,
-    mut queues: u32,
-    workers: usize,
-) -> io::Result<Vec<Neighbours>> {
-    let (ours, mut theirs): (Vec<_>, Vec<_>) = (0..workers)
-        .map(|_| (ring::<(usize, Entry)>(QUESTIONS), ring(QUESTIONS)))
-        .map(|((ask, asked), (answer, answered))| ((ask, answered), (asked, answer)))
-        .unzip();
-    let (sender, receiver) = std::sync::mpsc::channel::<std::sync::Weak<Thread>>();
-    let answer_all = move || {
+/// The thread's ends of a cache's rings.
+type Rings = (Consumer<(usize, Entry)>, Producer<(usize, Entry)>);
+
+/// The thread's state. It also warns if the device is gone, or has gained queues.
+pub(super) struct Watch {
+    pub(super) netlink: Netlink,
+    pub(super) policies: Policies,
+    pub(super) device: u32,
+    pub(super) name: String,
+    pub(super) queues: u32,
+}
+
+impl Watch {
+    /// Starts the thread, and returns a cache for each worker.
+    pub(super) fn start(self, redirects: Redirects, workers: usize) -> io::Result<Vec<Neighbours>> {
+        let (ours, mut theirs): (Vec<_>, Vec<Rings>) = (0..workers)
+            .map(|_| (ring(QUESTIONS), ring(QUESTIONS)))
+            .map(|((ask, asked), (answer, answered))| ((ask, answered), (asked, answer)))
+            .unzip();
+        let sleeper = Sleeper::new()?;
+        let shared = Arc::new(Shared { waker: sleeper.waker(), changes: AtomicU64::new(0), redirects });
+        let weak = Arc::downgrade(&shared);
+        std::thread::Builder::new()
+            .name("neighbours".to_owned())
+            .spawn(move || self.run(&sleeper, &weak, &mut theirs))?;
+        let cache = |(questions, answers)| {
+            let entries = vec![Entry::default(); ENTRIES].into();
+            Neighbours { entries, questions, answers, shared: Arc::clone(&shared) }
+        };
+        Ok(ours.into_iter().map(cache).collect())
+    }
+
+    fn run(mut self, sleeper: &Sleeper, shared: &Weak<Shared>, caches: &mut [Rings]) {
         super::give_up_capabilities();
-        let caches = receiver.recv().unwrap_or_default();
-        while caches.strong_count() > 0 {
-            thread::park_timeout(Duration::from_secs(1));
-            #[expect(clippy::disallowed_methods, reason = "a further question must not end this wait")]
-            thread::sleep(Duration::from_nanos(SETTLE.get()));
-            let link = netlink.link(device);
-            if link.as_ref().is_err_and(|cause| cause.raw_os_error() == Some(libc::ENODEV)) {
+        loop {
+            let [ipsec, rules] = self.policies.news();
+            let mut watched = [sleeper.event(), ipsec, rules].map(watching);
+            if sleeper.fall_asleep() && poll(&mut watched, Some(REFRESH)) && watched[0].revents != 0 {
+                sleeper.drain();
+            }
+            // News ends this wait, and a further question does not.
+            poll(&mut watched[1..], Some(SETTLE));
+            sleeper.clear();
+            let Some(shared) = shared.upgrade() else { return };
+            if self.policies.follow() {
+                // Relaxed: see `Shared::changes`.
+                shared.changes.fetch_add(1, Ordering::Relaxed);
+                if let Err(cause) = self.policies.apply(&shared.redirects) {
+                    tracing::error!(
+                        "af_xdp: cannot follow the IPsec policies for what arrives: {cause}; restart this server"
+                    );
+                }
+            }
+            if !self.answer(shared.changes(), caches) {
+                let name = self.name;
                 return tracing::warn!("af_xdp: {name} is gone; datagrams take the network stack until the next start");
             }
-            let now = crate::device::receive_queues(&name);
-            if now > queues {
-                queues = now;
-                tracing::warn!(
-                    "af_xdp: {name} has {now} queues now; the new ones take the network stack until the next start"
-                );
-            }
-            let link = link.ok().filter(|link| link.is_up);
-            for (asked, answer) in &mut theirs {
-                asked.pop_batch(QUESTIONS, |(at, entry)| {
-                    let expires = clock::monotonic().plus(REFRESH).plus(REFRESH);
-                    let hop =
-                        entry.key.zip(link.as_ref()).and_then(|((source, to), link)| netlink.hop(link, source, to));
-                    let _it_is_asked_again = answer.push((*at, Entry { hop, expires, ..*entry }));
-                });
-            }
         }
-    };
-    let thread = Arc::new(thread::Builder::new().name("neighbours".to_owned()).spawn(answer_all)?.thread().clone());
-    let _it_waits_for_this = sender.send(Arc::downgrade(&thread));
-    let cache = |(questions, answers)| {
-        let entries = vec![Entry::default(); ENTRIES].into();
-        Neighbours { entries, questions, answers, thread: Arc::clone(&thread) }
-    };
-    Ok(ours.into_iter().map(cache).collect())
+    }
+
+    /// Returns false if the device is gone.
+    fn answer(&mut self, changes: u64, caches: &mut [Rings]) -> bool {
+        let Self { netlink, policies, name, .. } = self;
+        let link = netlink.link(self.device);
+        if link.as_ref().is_err_and(|cause| cause.raw_os_error() == Some(libc::ENODEV)) {
+            return false;
+        }
+        let now = crate::device::receive_queues(name);
+        if now > self.queues {
+            self.queues = now;
+            tracing::warn!(
+                "af_xdp: {name} has {now} queues now; the new ones take the network stack until the next start"
+            );
+        }
+        let link = link.ok().filter(|link| link.is_up);
+        for (asked, answer) in caches {
+            asked.pop_batch(QUESTIONS, |(at, entry)| {
+                let expires = clock::monotonic().plus(REFRESH).plus(REFRESH);
+                let hop = entry.key.zip(link.as_ref()).and_then(|((source, to), link)| netlink.hop(link, source, to));
+                let covered = entry.key.and_then(|(_, to)| policies.covered(to.ip()));
+                let _it_is_asked_again = answer.push((*at, Entry { hop, expires, covered, changes, ..*entry }));
+            });
+        }
+        true
+    }
 }

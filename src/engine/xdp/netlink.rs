@@ -1,10 +1,13 @@
-//! Asks the kernel about a device, a route or a neighbour. It changes nothing.
+//! Asks the kernel about a device, a route or a neighbour, reads its tables, and hears of changes. It changes nothing.
 //!
-//! **Why no library.** These are four fixed questions; the crates for them bring an async runtime or a dozen others.
-//! **Limits**: an answer has at most [`ANSWER_MAX`] bytes. Source: netlink(7), rtnetlink(7), linux/xfrm.h.
+//! **Why no library.** These are a few fixed questions; the crates for them bring an async runtime or a dozen others.
+//! **Limits**: an answer has at most [`ANSWER_MAX`] bytes. Source: netlink(7), rtnetlink(7).
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsRawFd as _, RawFd};
+
+use nix::sys::socket::{NetlinkAddr, bind, setsockopt, sockopt};
 
 use super::neighbours::Hop;
 use super::socket::raw_socket;
@@ -12,13 +15,15 @@ use super::socket::raw_socket;
 const ANSWER_MAX: usize = 32 << 10;
 const HEADER: usize = 16;
 const REQUEST: u16 = 1;
+const DUMP: u16 = 0x300;
 const ERROR: u16 = 2;
+const DONE: u16 = 3;
+/// Room for some thousand notifications.
+const NEWS_BYTES: usize = 4 << 20;
 const IFLA_XDP_PROG_ID: u16 = 4;
 const RTAX_MTU: u16 = 2;
 const RTA_VIA: u16 = 18;
 const RTA_ENCAP: u16 = 22;
-const XFRM_MSG_GETSPDINFO: u16 = 0x25;
-const XFRMA_SPD_INFO: u16 = 1;
 /// The states of a neighbour in which the kernel would send to it.
 const USABLE: u16 = libc::NUD_PERMANENT | libc::NUD_REACHABLE | libc::NUD_STALE | libc::NUD_DELAY | libc::NUD_PROBE;
 
@@ -28,6 +33,8 @@ pub(super) struct Link {
     mac: [u8; 6],
     pub(super) mtu: u32,
     pub(super) is_ethernet: bool,
+    /// Such as `bond`; empty for a physical device.
+    pub(super) kind: String,
     pub(super) is_up: bool,
     /// The id of its XDP program; 0 if it has none.
     pub(super) program: u32,
@@ -36,15 +43,15 @@ pub(super) struct Link {
 /// A connection to the kernel.
 pub(super) struct Netlink(File, Vec<u8>);
 
-fn short(bytes: &[u8], at: usize) -> Option<u16> {
+pub(super) fn short(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_ne_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-fn number(bytes: &[u8]) -> Option<u32> {
+pub(super) fn number(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_ne_bytes(*bytes.first_chunk()?))
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
+pub(super) fn address(bytes: &[u8]) -> Option<IpAddr> {
     <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
@@ -56,7 +63,7 @@ fn octets(ip: IpAddr) -> Vec<u8> {
 }
 
 /// The value of the attribute of this kind in a list.
-fn attribute(mut list: &[u8], kind: u16) -> Option<&[u8]> {
+pub(super) fn attribute(mut list: &[u8], kind: u16) -> Option<&[u8]> {
     loop {
         let len = usize::from(short(list, 0)?);
         let value = list.get(4..len)?;
@@ -73,22 +80,63 @@ impl Netlink {
         Self::of(libc::NETLINK_ROUTE)
     }
 
-    fn of(protocol: i32) -> io::Result<Self> {
+    pub(super) fn of(protocol: i32) -> io::Result<Self> {
         // It need not block: the answer is there when the question's system call returns.
-
         Ok(Self(raw_socket(libc::AF_NETLINK, protocol)?.into(), vec![0; ANSWER_MAX]))
     }
 
-    /// Returns the answer's fixed part, which is as long as the question's, and its attributes. Values have whole words.
-    fn ask(&mut self, kind: u16, fixed: &[u8], attributes: &[(u16, Vec<u8>)]) -> io::Result<(&[u8], &[u8])> {
-        let mut question = [&[0; 4][..], &kind.to_ne_bytes(), &REQUEST.to_ne_bytes(), &[0; 8], fixed].concat();
+    /// A connection that hears the notifications of these groups, also once the process has no capability left.
+    pub(super) fn listening(protocol: i32, groups: &[u32]) -> io::Result<Self> {
+        let netlink = Self::of(protocol)?;
+        let _an_overflow_is_noticed = setsockopt(&netlink.0, sockopt::RcvBufForce, &NEWS_BYTES);
+        bind(netlink.fd(), &NetlinkAddr::new(0, groups.iter().map(|group| 1 << (group - 1)).sum()))?;
+        Ok(netlink)
+    }
+
+    pub(super) fn fd(&self) -> RawFd {
+        self.0.as_raw_fd()
+    }
+
+    /// Passes the kind and body of each waiting message to `take`. Fails if some were lost.
+    pub(super) fn read_all(&mut self, mut take: impl FnMut(u16, &[u8])) -> io::Result<()> {
+        loop {
+            let mut rest = match self.0.read(&mut self.1) {
+                Err(cause) if cause.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                len => &self.1[..len?],
+            };
+            while let Some((len, kind)) = number(rest).zip(short(rest, 4)) {
+                let body = rest.get(HEADER..len as usize).ok_or(io::ErrorKind::UnexpectedEof)?;
+                match (kind, number(body).unwrap_or(0)) {
+                    (ERROR | DONE, 0) => {}
+                    (ERROR | DONE, code) => {
+                        return Err(io::Error::from_raw_os_error(code.cast_signed().wrapping_neg()));
+                    }
+                    _ => take(kind, body),
+                }
+                rest = rest.get((len as usize).next_multiple_of(4)..).unwrap_or_default();
+            }
+        }
+    }
+
+    /// Passes each row of a table to `take`. Each read makes the kernel write the next part.
+    pub(super) fn dump(&mut self, kind: u16, fixed: &[u8], take: impl FnMut(u16, &[u8])) -> io::Result<()> {
+        self.write(kind, REQUEST | DUMP, fixed, &[]).and_then(|()| self.read_all(take))
+    }
+
+    fn write(&mut self, kind: u16, flags: u16, fixed: &[u8], attributes: &[(u16, Vec<u8>)]) -> io::Result<()> {
+        let mut question = [&[0; 4][..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], fixed].concat();
         for (kind, value) in attributes {
             let len = u16::try_from(4 + value.len()).map_err(io::Error::other)?;
             question.extend([&len.to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat());
         }
         let len = u32::try_from(question.len()).map_err(io::Error::other)?;
         question[..4].copy_from_slice(&len.to_ne_bytes());
-        self.0.write_all(&question)?;
+        self.0.write_all(&question)
+    }
+
+    /// Returns the answer's fixed part, which is as long as the question's, and its attributes. Values have whole words.
+    pub(super) fn ask(&mut self, kind: u16, fixed: &[u8], attributes: &[(u16, Vec<u8>)]) -> io::Result<(&[u8], &[u8])> {
+        self.write(kind, REQUEST, fixed, attributes)?;
         let len = self.0.read(&mut self.1)?;
         let body = self.1[..len].get(HEADER..).unwrap_or_default();
         if short(&self.1, 4) == Some(ERROR) {
@@ -101,7 +149,9 @@ impl Netlink {
         let (fixed, list) = self.ask(libc::RTM_GETLINK, [0, index, 0, 0].map(u32::to_ne_bytes).as_flattened(), &[])?;
         let mac = attribute(list, libc::IFLA_ADDRESS).and_then(|mac| mac.try_into().ok());
         let program = attribute(list, libc::IFLA_XDP).and_then(|xdp| attribute(xdp, IFLA_XDP_PROG_ID));
+        let kind = attribute(list, libc::IFLA_LINKINFO).and_then(|info| attribute(info, libc::IFLA_INFO_KIND));
         Ok(Link {
+            kind: String::from_utf8_lossy(kind.unwrap_or_default()).trim_end_matches('\0').to_owned(),
             index,
             mac: mac.unwrap_or_default(),
             mtu: attribute(list, libc::IFLA_MTU).and_then(number).unwrap_or(0),
@@ -137,13 +187,4 @@ impl Netlink {
         let mac = attribute(neighbour, libc::NDA_LLADDR)?.try_into().ok()?;
         Some(Hop { source, macs: [mac, link.mac], mtu: mtu.unwrap_or(u32::MAX).min(link.mtu) as usize })
     }
-}
-
-/// Whether the kernel encrypts any traffic by policy.
-pub(super) fn has_ipsec_policies() -> bool {
-    let outgoing = |mut netlink: Netlink| {
-        let (_, list) = netlink.ask(XFRM_MSG_GETSPDINFO, &[0; 4], &[]).ok()?;
-        number(attribute(list, XFRMA_SPD_INFO)?.get(4..)?)
-    };
-    Netlink::of(libc::NETLINK_XFRM).ok().and_then(outgoing).is_some_and(|count| count > 0)
 }

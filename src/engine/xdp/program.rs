@@ -16,6 +16,7 @@ use super::socket::RECEIVED_MAX;
 // Commands, types and helpers of linux/bpf.h.
 const MAP_CREATE: u32 = 0;
 const MAP_UPDATE: u32 = 2;
+const MAP_DELETE: u32 = 3;
 const PROGRAM_LOAD: u32 = 5;
 const PROGRAM_BY_ID: u32 = 13;
 const OBJECT_INFO: u32 = 15;
@@ -189,6 +190,7 @@ fn number(fd: &OwnedFd) -> u32 {
 }
 
 /// The program's sockets, by queue and slot.
+#[derive(Debug)]
 pub(super) struct SocketMap {
     fd: OwnedFd,
     sockets: usize,
@@ -206,6 +208,13 @@ impl SocketMap {
         let words = [[number(&self.fd), 0], pointer(&raw const key), pointer(&raw const value)];
         // SAFETY: key and value have the four bytes that the map was made for.
         unsafe { bpf(MAP_UPDATE, words.as_flattened()) }.map(drop)
+    }
+
+    /// The program then passes that socket's frames to the kernel. Like `insert`, it needs no capability.
+    pub(super) fn remove(&self, queue: u32, slot: usize) -> io::Result<()> {
+        let key = queue * word(self.sockets) + word(slot);
+        // SAFETY: the key has the four bytes that the map was made for.
+        unsafe { bpf(MAP_DELETE, [[number(&self.fd), 0], pointer(&raw const key)].as_flattened()) }.map(drop)
     }
 }
 

@@ -18,7 +18,7 @@ use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, getsockopt, recv, send, setsockopt, sockopt};
 use nix::{getsockopt_impl, setsockopt_impl, sockopt_impl};
 
-use crate::uring::Pages;
+use crate::sockets::Pages;
 
 /// The bytes of a frame.
 pub(super) const FRAME: usize = 2_048;
@@ -320,12 +320,7 @@ impl Pool {
 }
 
 /// Opens the sockets of a queue. Those of queue 0 also send. The driver uses zero copy if it can.
-pub(super) fn open(
-    device: u32,
-    queue: u32,
-    sizes: Sizes,
-    needs_zero_copy: bool,
-) -> io::Result<Vec<(Receiver, Option<Sender>)>> {
+pub(super) fn open(device: u32, queue: u32, sizes: Sizes) -> io::Result<Vec<(Receiver, Option<Sender>)>> {
     let owner = Arc::new(raw_socket(libc::AF_XDP, 0)?);
     let pool = Arc::new(Pool::new(&owner, sizes, if queue == 0 { sizes.sockets * SEND_FRAMES } else { 0 })?);
     let open = |slot| {
@@ -341,10 +336,9 @@ pub(super) fn open(
             let (fd, pool) = (Arc::clone(&fd), Arc::clone(&pool));
             sender = Some(Sender { fd, ring, pool, first_frame: slot * SEND_FRAMES, unsent: 0 });
         }
-        let mode = libc::XDP_USE_NEED_WAKEUP | if needs_zero_copy { libc::XDP_ZEROCOPY } else { 0 };
         let address = libc::sockaddr_xdp {
             sxdp_family: libc::AF_XDP.try_into().map_err(io::Error::other)?,
-            sxdp_flags: if slot == 0 { mode } else { libc::XDP_SHARED_UMEM },
+            sxdp_flags: if slot == 0 { libc::XDP_USE_NEED_WAKEUP } else { libc::XDP_SHARED_UMEM },
             sxdp_ifindex: device,
             sxdp_queue_id: queue,
             sxdp_shared_umem_fd: owner.as_raw_fd().cast_unsigned(),

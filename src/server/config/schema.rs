@@ -173,12 +173,14 @@ choice! {
 choice! {
     /// How datagrams travel between the network device and a worker.
     NetworkPath {
-        /// AF_XDP where it is possible and better.
+        /// io_uring where it is possible, or else plain sockets.
         Auto = "auto",
         /// Through the kernel's network stack.
         IoUring = "io_uring",
         /// Past it.
         AfXdp = "af_xdp",
+        /// Through the stack, with ordinary system calls.
+        Plain = "plain",
     }
 }
 
@@ -472,9 +474,9 @@ settings! {
         /// pinned too: `order@2 | ingress@3 | house@0`. `auto`: chosen from the number of processors and of servers
         /// that share them; nothing is pinned.
         map: Option<Map> = "auto", Local, Kind::Map;
-        /// `io_uring` uses the kernel's network stack. `af_xdp` bypasses it, and with it the host's firewall; a server that
-        /// cannot do so does not start. `auto`: `af_xdp` if the server has the rights, and the driver has zero copy or
-        /// `offload` is `off`.
+        /// `io_uring` and the slower `plain` use the kernel's network stack. `af_xdp` bypasses it, and with it the host's
+        /// firewall. A server that cannot take the path that is named does not start. `auto`: `io_uring`, or with a warning
+        /// `plain` where the host refuses that.
         path: NetworkPath = "auto", Local, Kind::Choice(NetworkPath::WORDS);
         /// UDP segmentation offload: `both` (GSO and GRO), `send` (GSO only), or `off`.
         offload: Offload = "both", Local, Kind::Choice(Offload::WORDS);

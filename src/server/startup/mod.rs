@@ -23,7 +23,7 @@ use ordain_engine::link::{Outlet, link, local_link};
 use ordain_engine::path::{Backends, XdpError};
 use ordain_engine::ring::{Consumer, ring};
 use ordain_engine::stop::Stop;
-use ordain_engine::uring::{UringError, probe};
+use ordain_engine::uring::UringError;
 use ordain_engine::waker::Sleeper;
 use ordain_engine::worker::{Role, Running, Worker, WorkerError, WorkerReport, WorkerStats};
 use ordain_keys::KeyError;
@@ -398,6 +398,9 @@ fn run(
         }
         workers.push(thread);
     }
+    if let Some(warning) = backends.fallback() {
+        tracing::warn!("engine.path = auto: {warning}");
+    }
     let pages = huge_pages::advise();
     Ok((workers.into_iter().map(|thread| thread.spawn(stop)).collect::<Result<_, _>>()?, pages, drops))
 }
@@ -546,7 +549,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let mut protocol = plan.settings(seed()?, seed()?, &before)?;
     let backends = backends(&plan, &for_peers, &clients, &peers)?;
     memory_check::check(plan.bytes(&protocol), &shares(&plan, &protocol))?;
-    let (stamped, metrics) = (probe::stamps_come() != Some(false), stats_file::views(&blocks.order, &blocks.ingresses));
+    let (stamped, metrics) = (plan.has_stamps(), stats_file::views(&blocks.order, &blocks.ingresses));
     let (rows, bytes) = (rows(&plan, &for_peers, &clients, stamped), plan.bytes(&protocol) + backends.bytes());
 
     let (about, sleepers) = (about(&plan, &metrics, &blocks.file), sleepers(&plan, &stop)?);

@@ -5,7 +5,7 @@
 //! **Limits**: the resource limits are this process's, not the unit's. AF_XDP is not attached, and no journal is replayed.
 use std::net::SocketAddr;
 
-use ordain_engine::uring::Uring;
+use ordain_engine::path::Backends;
 use ordain_engine::waker::Sleeper;
 use ordain_keys::keyring::Keyring;
 use ordain_os::net::{Socket, SocketError, SocketOptions};
@@ -32,7 +32,9 @@ pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
     let sleeper = Sleeper::new().map_err(|cause| StartError::System { what: "an event descriptor", cause })?;
     let most = plan.map.cores().map(|worker| worker.roles.len() * plan.own.len()).max().unwrap_or(1);
     let sockets = (0..most).map(|_| Socket::bind(with_port(own, 0), SocketOptions::default()));
-    Uring::new(plan.uring(), sockets.collect::<Result<_, _>>()?, sleeper)?;
+    let mut backends = Backends::without_bypass(plan.path());
+    backends.make(plan.uring(), sockets.collect::<Result<_, _>>()?, sleeper)?;
+    warnings.extend(backends.fallback().map(|warning| format!("engine.path = auto: {warning}")));
     for dir in [config.state_dir(id), config.journal_dir(id)].iter().filter(|dir| service.is_read_only(dir)) {
         warnings.push(format!(
             "{} is read-only for the running server: add it to the unit's ReadWritePaths=",

@@ -7,7 +7,7 @@ use ordain_engine::affinity::{cpus, is_set_apart};
 use ordain_engine::device::{DeviceClock, clock_of};
 use ordain_engine::path::Path;
 use ordain_engine::tx_timestamps::TxTimestampSocket;
-use ordain_engine::uring::UringConfig;
+use ordain_engine::uring::{UringConfig, probe};
 use ordain_engine::worker::{Running, Waiting, WorkerConfig};
 use ordain_flow as flow;
 use ordain_keys::accepted::ClientKeys;
@@ -113,7 +113,13 @@ impl<'a> Plan<'a> {
             schema::NetworkPath::Auto => Path::Auto,
             schema::NetworkPath::IoUring => Path::IoUring,
             schema::NetworkPath::AfXdp => Path::AfXdp,
+            schema::NetworkPath::Plain => Path::Plain,
         }
+    }
+
+    /// Whether datagrams carry the kernel's receive timestamps.
+    pub(super) fn has_stamps(&self) -> bool {
+        probe::stamps_come_on(self.path()) != Some(false)
     }
 
     /// How the worker on `cpu` waits.

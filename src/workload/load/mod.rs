@@ -236,7 +236,7 @@ impl Generator {
     /// # Errors
     /// [`LoadError`], which says what failed and how to fix it.
     pub fn connect(plan: Plan, files: Files, timeout: Span, stop: &dyn Fn() -> bool) -> Result<Self, LoadError> {
-        Self::connect_to(Instance::NONE, Path::IoUring, plan, files, timeout, stop)
+        Self::connect_to(Instance::NONE, Path::Auto, plan, files, timeout, stop)
     }
 
     /// The same over a network path, for a caller that may know the instance.

@@ -3,14 +3,14 @@ use std::os::unix::fs::chown;
 use std::process::Command;
 
 use crate::support::load::{Load, assert_each_ordered_or_shed, assert_served};
-use crate::support::network::in_own_network;
+use crate::support::network::{in_own_network, run};
 use crate::support::status::{fresh, of, wait_all_safe};
 use crate::support::{Cluster, assert_verified, ordain, wait_for};
 
 const SETTINGS: [&str; 2] = ["ledger.profile=laptop", "engine.map=order | ingress | ingress"];
 
 fn has_program(cluster: &Cluster, id: u8) -> bool {
-    cluster.within(id, || crate::support::network::run("sh", &["-c", "ip link show eth0 | grep -q prog/xdp"]).is_ok())
+    cluster.within(id, || run("sh", &["-c", "ip link show eth0 | grep -q prog/xdp"]).is_ok())
 }
 
 /// What the worker of `order` has received and sent past the stack.
@@ -74,10 +74,6 @@ fn rights_are_needed_at_start_only() {
         assert_eq!(cluster.ended(1).code(), Some(77));
         assert!(cluster.log(1).contains("ordain tune apply dedicated --stage af_xdp"), "{}", cluster.log(1));
 
-        cluster.spawn_by(as_user(&cluster, "+ipc_lock"), 1, &["engine.path=auto"]);
-        cluster.wait_log(1, "not af_xdp: this process lacks CAP_NET_RAW, CAP_NET_ADMIN or CAP_BPF");
-        cluster.kill(1);
-
         let mut cluster = Cluster::prepare(1, &SETTINGS).on_af_xdp();
         cluster.spawn_by(as_user(&cluster, "+ipc_lock,+bpf,+net_admin,+net_raw"), 1, &[]);
         cluster.wait_log(1, "ready: instance");
@@ -91,5 +87,10 @@ fn rights_are_needed_at_start_only() {
             let blocks = of(&cluster, 1)["metrics"].clone();
             blocks.as_object().unwrap().values().any(|worker| worker["bypass_sent"].as_u64() > Some(100)).then_some(())
         });
+        let policy = |words| cluster.within(1, || run("sh", &["-c", &format!("ip xfrm policy {words}")])).unwrap();
+        policy("add dst 10.8.1.2 dir in tmpl proto esp mode transport");
+        cluster.wait_log(1, "the network stack receives for the ports that IPsec policies cover");
+        policy("flush");
+        cluster.wait_log(1, "no IPsec policy or routing rule covers");
     });
 }

@@ -33,13 +33,27 @@ fn refusing(call: libc::c_long, errno: i32) -> Command {
 fn without_io_uring_the_cause_and_the_fix_are_reported() {
     for errno in [libc::EPERM, libc::ENOSYS] {
         let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop"]);
-        cluster.spawn_by(refusing(libc::SYS_io_uring_setup, errno), 1, &[]);
+        cluster.spawn_by(refusing(libc::SYS_io_uring_setup, errno), 1, &["engine.path=io_uring"]);
         assert!(!cluster.ended(1).success());
         assert!(cluster.log(1).contains("a seccomp filter is in force; allow io_uring_setup"), "{}", cluster.log(1));
     }
-    let demo = refusing(libc::SYS_io_uring_setup, libc::EPERM).arg("demo").output().unwrap();
-    let told = String::from_utf8(demo.stderr).unwrap();
-    assert!(!demo.status.success() && told.contains("allow io_uring_setup"), "{told}");
+}
+
+#[test]
+fn without_io_uring_auto_falls_back_and_says_so() {
+    let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
+    cluster.spawn_by(refusing(libc::SYS_io_uring_setup, libc::ENOSYS), 1, &[]);
+    cluster.spawn_by(refusing(libc::SYS_io_uring_enter, libc::EPERM), 2, &[]);
+    cluster.spawn_by(refusing(libc::SYS_io_uring_register, libc::EPERM), 3, &[]);
+    for id in cluster.ids() {
+        for words in ["ready: instance", "falling back to plain sockets, which cost", "allow io_uring_setup"] {
+            cluster.wait_log(id, words);
+        }
+    }
+    let mut demo = refusing(libc::SYS_io_uring_setup, libc::EPERM);
+    let demo = demo.args(["demo", "--rate", "200", "--duration", "1s"]).output().unwrap();
+    let told = String::from_utf8([demo.stdout, demo.stderr].concat()).unwrap();
+    assert!(demo.status.success() && told.contains("order verified") && told.contains("plain sockets"), "{told}");
 }
 
 #[test]

@@ -21,6 +21,7 @@ pub(crate) const STEADY: &str = "insurance.fixed_d=2s";
 pub(crate) const UNLIMITED: &str = "flow.enabled=false";
 
 /// A cluster of real processes; they end with it. They use the loopback, unless `ORDAIN_TEST_PATH` is `af_xdp`.
+/// Any other value of that is their `engine.path`.
 pub(crate) struct Cluster {
     dir: tempfile::TempDir,
     ports: Ports,
@@ -120,8 +121,13 @@ impl Cluster {
         assert!(program.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success());
         let settings = settings.iter().map(|text| (*text).to_owned()).collect();
         let (hosts, servers) = (Vec::new(), Servers::new(n, dir.path()));
-        let cluster = Self { dir, ports, host: |_| Ipv4Addr::LOCALHOST, hosts, servers, settings };
-        if std::env::var("ORDAIN_TEST_PATH").is_ok_and(|path| path == "af_xdp") { cluster.on_af_xdp() } else { cluster }
+        let mut cluster = Self { dir, ports, host: |_| Ipv4Addr::LOCALHOST, hosts, servers, settings };
+        match std::env::var("ORDAIN_TEST_PATH").as_deref() {
+            Ok("af_xdp") => return cluster.on_af_xdp(),
+            Ok(path) => cluster.settings.push(format!("engine.path={path}")),
+            Err(_) => {}
+        }
+        cluster
     }
 
     /// Starts one server; its log is a new file of its own.

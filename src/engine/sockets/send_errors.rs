@@ -2,16 +2,15 @@
 //!
 //! **Why two steps.** A datagram that is too long for its path is evidence, not an error: its sender must learn the
 //! size, and may still have to get it through. That needs the payload, so it happens right after the system call,
-//! before the send buffers are reused. Failures are counted later, with the other completions.
+//! before the send buffers are reused. With io_uring, failures are counted later, with the other completions.
 //! **Limits**: [`REPORTS_MAX`] reports wait for their role. A path that is left out is reported with its next refusal.
-use std::mem::ManuallyDrop;
 use std::net::SocketAddr;
 
 use ordain_os::clock;
 use ordain_os::route::{self, Fragments};
 use ordain_types::Span;
 
-use super::{Sent, Uring};
+use super::{Sent, Sockets};
 
 pub(super) const REPORTS_MAX: usize = 64;
 /// Senders to and from clients cannot make their datagrams shorter than this. Sending each one twice would be slow, and
@@ -23,38 +22,32 @@ const GSO_REFUSED: [i32; 4] = [libc::EINVAL, libc::EIO, libc::EOPNOTSUPP, libc::
 /// The errors for a source address that the host does not have.
 const NO_SOURCE: [i32; 3] = [libc::EINVAL, libc::ENETUNREACH, libc::EADDRNOTAVAIL];
 
-impl Uring {
-    /// Inspects the completions after the first `old` ones, and leaves them in the ring.
-    #[inline]
-    pub(super) fn handle_failed_sends(&mut self, old: usize) {
-        let Self { ring, ports, sends, low_mtus, fragmenting, .. } = self;
-        // Dropping the queue would tell the kernel that its entries are consumed.
-        let mut completions = ManuallyDrop::new(ring.completion());
-        for done in completions.by_ref().skip(old).filter(|done| done.result() < 0) {
-            let Some(sent) = Sent::of(done.user_data()) else { continue };
-            let (errno, port) = (-done.result(), &mut ports[usize::from(sent.socket)]);
-            let Some((source, to, datagrams)) = sends.batch(sent.batch) else { continue };
-            // Older kernels return EINVAL for a batch whose datagrams are too long.
-            let may_be_too_long = errno == libc::EMSGSIZE || (errno == libc::EINVAL && sent.count > 1);
-            let is_fragmenting = fragmenting.0 & (1 << sent.socket) != 0;
-            if may_be_too_long && (is_fragmenting || port.socket.fragments() == Fragments::LastResort) {
-                let fits = route::path_payload_max(to).filter(|fits| *fits < sent.segment.into());
-                low_mtus.extend(fits.filter(|_| low_mtus.len() < REPORTS_MAX).map(|fits| (sent.socket, to, fits)));
-                if fits.is_some_and(|fits| fits < PAYLOAD_MIN) {
-                    port.socket.set_fragments(Fragments::Allowed);
-                    *fragmenting = (fragmenting.0 | (1 << sent.socket), clock::monotonic().plus(FRAGMENT_FOR));
-                }
-                // A datagram that fails again is lost, and its receiver asks for it again.
-                let _lost = port.socket.send_in_fragments(source, to, datagrams);
-            } else if let Some(source) = source.filter(|_| NO_SOURCE.contains(&errno)) {
-                port.locals.forget(source);
+impl Sockets {
+    /// Learns from a failed send, and gets its datagrams through if that is possible.
+    pub(crate) fn recover(&mut self, sent: Sent, errno: i32) {
+        let Self { ports, sends, low_mtus, fragmenting, .. } = self;
+        let port = &mut ports[usize::from(sent.socket)];
+        let Some((source, to, datagrams)) = sends.batch(sent.batch) else { return };
+        // Older kernels return EINVAL for a batch whose datagrams are too long.
+        let may_be_too_long = errno == libc::EMSGSIZE || (errno == libc::EINVAL && sent.count > 1);
+        let is_fragmenting = fragmenting.0 & (1 << sent.socket) != 0;
+        if may_be_too_long && (is_fragmenting || port.socket.fragments() == Fragments::LastResort) {
+            let fits = route::path_payload_max(to).filter(|fits| *fits < sent.segment.into());
+            low_mtus.extend(fits.filter(|_| low_mtus.len() < REPORTS_MAX).map(|fits| (sent.socket, to, fits)));
+            if fits.is_some_and(|fits| fits < PAYLOAD_MIN) {
+                port.socket.set_fragments(Fragments::Allowed);
+                *fragmenting = (fragmenting.0 | (1 << sent.socket), clock::monotonic().plus(FRAGMENT_FOR));
             }
+            // A datagram that fails again is lost, and its receiver asks for it again.
+            let _lost = port.socket.send_in_fragments(source, to, datagrams);
+        } else if let Some(source) = source.filter(|_| NO_SOURCE.contains(&errno)) {
+            port.locals.forget(source);
         }
     }
 
     /// The next report for one of `sockets`, a bit mask of indexes.
     #[inline]
-    pub(super) fn next_low_mtu(&mut self, sockets: u64) -> Option<(SocketAddr, usize)> {
+    pub(crate) fn next_low_mtu(&mut self, sockets: u64) -> Option<(SocketAddr, usize)> {
         if self.fragmenting.0 != 0 && clock::monotonic() >= self.fragmenting.1 {
             let indexes = std::mem::take(&mut self.fragmenting.0);
             let ports = self.ports.iter_mut().enumerate().filter(|(index, _)| indexes & (1 << index) != 0);
@@ -67,7 +60,7 @@ impl Uring {
 
     /// Counts a failed send. If the kernel or the device could not segment the batch, such datagrams are not batched for
     /// a while.
-    pub(super) fn send_failed(&mut self, sent: Sent, errno: i32) {
+    pub(crate) fn count_failure(&mut self, sent: Sent, errno: i32) {
         let (counters, count) = (&mut self.counters, u64::from(sent.count));
         let port = &mut self.ports[usize::from(sent.socket)];
         if errno == libc::EMSGSIZE && port.socket.fragments() != Fragments::Allowed {

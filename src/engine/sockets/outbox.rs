@@ -9,31 +9,50 @@
 //! be shorter: a longer one begins a new batch, a shorter one ends it. One datagram alone is a plain send. Memory is not
 //! handed out again before `release_all`; every pointer in an entry points into this, at an address that never changes.
 //! **Limits**: [`SEGMENTS_MAX`], [`BYTES_MAX`]; fixed at construction. **Not here**: when the kernel is done with a send,
-//! and what it refuses (`super`). Source: udp(7), Linux Documentation/networking/segmentation-offloads.
+//! and what it refuses (`send_errors`). Source: udp(7), Linux Documentation/networking/segmentation-offloads.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ptr;
 
-use io_uring::{opcode, squeue, types};
 use ordain_os::route::{Address, Controls};
 
-use super::Sent;
-use super::memory::{PAGE, Pages};
 use super::message::NO_HEADER;
-use super::setup::UringError;
+use super::pages::{PAGE, Pages};
 use crate::backend::SocketId;
+use crate::uring::UringError;
 
 /// Maximum number of datagrams in one batch. Every kernel with GSO accepts this many.
-pub(super) const SEGMENTS_MAX: u16 = 64;
+pub(crate) const SEGMENTS_MAX: u16 = 64;
 /// Maximum payload bytes in one batch: the longest UDP payload of IPv4.
-pub(super) const BYTES_MAX: usize = 65_507;
+pub(crate) const BYTES_MAX: usize = 65_507;
 /// Log2 of the number of cached destinations. A datagram to an evicted destination begins a new batch.
 const RECENT_BITS: u32 = 6;
 /// Slots of `recent` that a destination may use: enough for all peers of a server, even if their hashes are equal.
 const PROBES: usize = 8;
 /// Marks a free slot of `recent`.
 const NO_BATCH: u16 = u16::MAX;
-const FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
+pub(crate) const SEND_FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
+
+/// What one send holds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sent {
+    pub(crate) socket: u8,
+    /// The number of datagrams, and their length (the last may be shorter).
+    pub(crate) count: u8,
+    pub(crate) segment: u16,
+    /// Their index in the outbox.
+    pub(crate) batch: u16,
+}
+
+/// A send as the kernel reads it. All stays in place until [`Outbox::release_all`].
+pub(crate) enum Prepared<'a> {
+    /// One datagram without control messages.
+    Single {
+        data: *mut u8,
+        to: (*const libc::sockaddr, libc::socklen_t),
+    },
+    Message(&'a libc::msghdr),
+}
 
 /// A datagram: its payload's offset, and the slot that follows it in its batch.
 #[derive(Clone, Copy)]
@@ -102,7 +121,7 @@ impl Batch {
 }
 
 /// Payloads and batches of what was queued and not yet taken by the kernel.
-pub(super) struct Outbox {
+pub(crate) struct Outbox {
     data: Pages,
     payload_max: usize,
     /// Bytes of `data` in use.
@@ -110,7 +129,7 @@ pub(super) struct Outbox {
     slots: Box<[Slot]>,
     used: u16,
     batches: Box<[Batch]>,
-    /// Batches begun, and how many of them are in the submission ring.
+    /// Batches begun, and how many of them are submitted.
     begun: usize,
     submitted: usize,
     /// Caches the latest batch by destination. An entry may be stale, so the batch itself must be checked.
@@ -123,7 +142,7 @@ pub(super) struct Outbox {
 unsafe impl Send for Outbox {}
 
 impl Outbox {
-    pub(super) fn new(count: u16, payload_max: usize) -> Result<Self, UringError> {
+    pub(crate) fn new(count: u16, payload_max: usize) -> Result<Self, UringError> {
         let bytes = usize::from(count) * payload_max;
         let data = Pages::new(bytes).map_err(|cause| UringError::from_system("send buffers", bytes, cause))?;
         let nothing = libc::iovec { iov_base: ptr::null_mut(), iov_len: 0 };
@@ -143,23 +162,23 @@ impl Outbox {
     }
 
     /// The memory needed for `count` send buffers, in bytes.
-    pub(super) fn bytes(count: u16, payload_max: usize) -> usize {
+    pub(crate) fn bytes(count: u16, payload_max: usize) -> usize {
         let each = size_of::<Slot>() + size_of::<Batch>() + size_of::<libc::iovec>();
         (usize::from(count) * payload_max).next_multiple_of(PAGE) + usize::from(count) * each
     }
 
-    pub(super) fn payload_max(&self) -> usize {
+    pub(crate) fn payload_max(&self) -> usize {
         self.payload_max
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         usize::from(self.used) == self.slots.len()
     }
 
     /// Lets `fill` write the next datagram and queues it. It may join a batch if it is shorter than `batch_below`. Returns
     /// its length, which is 0 if `fill` wrote nothing, or `None` if every buffer is in use.
     #[inline]
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         socket: SocketId,
         to: SocketAddr,
@@ -210,26 +229,24 @@ impl Outbox {
         (first..first + PROBES).map(|slot| slot % self.recent.len()).find(fits).unwrap_or(first)
     }
 
-    /// Whether something waits to be put into the submission ring.
-    pub(super) fn has_pending(&self) -> bool {
+    /// Whether something waits to be submitted.
+    pub(crate) fn has_pending(&self) -> bool {
         self.submitted < self.begun
     }
 
-    /// The next batch's submission entry (without flags and user data), and what it sends. `source` gives the address
+    /// The next batch's entry, and what it sends. `source` gives the address
     /// that a socket's id stands for. Returns the same batch until `entry_queued` is called.
     #[inline]
-    pub(super) fn entry(&mut self, source: impl Fn(SocketId) -> Option<IpAddr>) -> Option<(squeue::Entry, Sent)> {
+    pub(crate) fn entry(&mut self, source: impl Fn(SocketId) -> Option<IpAddr>) -> Option<(Prepared<'_>, Sent)> {
         if !self.has_pending() {
             return None;
         }
         let batch = &mut self.batches[self.submitted];
-        let file = types::Fixed(u32::from(batch.socket.get()));
         let segment = u16::try_from(batch.segment).expect("payloads are at most PAYLOAD_MAX");
         batch.source = if batch.socket.local == 0 { None } else { source(batch.socket) };
         let entry = if batch.is_plain() {
             let data = self.data.at(self.slots[usize::from(batch.first)].start);
-            let (to, to_len) = batch.address.raw();
-            opcode::Send::new(file, data, segment.into()).flags(FLAGS).dest_addr(to).dest_addr_len(to_len).build()
+            Prepared::Single { data, to: batch.address.raw() }
         } else {
             let vectors = &mut self.vectors[self.vectors_used..];
             let used = fill_vectors(batch, &self.slots, &self.data, vectors);
@@ -241,7 +258,7 @@ impl Outbox {
                 batch.controls.push_source(source);
             }
             batch.header = batch.controls.header(&batch.address, &mut vectors[..used]);
-            opcode::SendMsg::new(file, &raw const batch.header).flags(FLAGS.unsigned_abs()).build()
+            Prepared::Message(&batch.header)
         };
         let sent = Sent {
             socket: u8::try_from(batch.socket.get()).expect("`check` bounds the number of sockets"),
@@ -252,15 +269,15 @@ impl Outbox {
         Some((entry, sent))
     }
 
-    /// Records that the entry last returned is in the submission ring.
-    pub(super) fn entry_queued(&mut self) {
+    /// Records that the entry last returned is submitted.
+    pub(crate) fn entry_queued(&mut self) {
         let batch = &self.batches[self.submitted];
         self.vectors_used += if batch.is_plain() { 0 } else { batch.header.msg_iovlen };
         self.submitted += 1;
     }
 
     /// The source, destination and datagrams of a batch that was submitted and not yet released.
-    pub(super) fn batch(&self, number: u16) -> Option<(Option<IpAddr>, SocketAddr, impl Iterator<Item = &[u8]>)> {
+    pub(crate) fn batch(&self, number: u16) -> Option<(Option<IpAddr>, SocketAddr, impl Iterator<Item = &[u8]>)> {
         let batch = self.batches[..self.submitted].get(usize::from(number))?;
         let slot = |index: u16| self.slots[usize::from(index)];
         let slots = std::iter::successors(Some(slot(batch.first)), move |before| Some(slot(before.next)));
@@ -274,7 +291,7 @@ impl Outbox {
 
     /// Removes the pending datagrams that `take` accepts. It is not offered batches of `bulk` or more, nor what follows a
     /// datagram that stays on the way to the same destination.
-    pub(super) fn divert(&mut self, bulk: u16, mut take: impl FnMut(SocketId, SocketAddr, &[u8]) -> bool) {
+    pub(crate) fn divert(&mut self, bulk: u16, mut take: impl FnMut(SocketId, SocketAddr, &[u8]) -> bool) {
         let (mut kept, mut staying) = (self.submitted, 0_u64);
         for at in self.submitted..self.begun {
             let Batch { socket, to, mut first, mut count, .. } = self.batches[at];
@@ -299,7 +316,7 @@ impl Outbox {
     }
 
     /// Frees all buffers, once the kernel is done with them.
-    pub(super) fn release_all(&mut self) {
+    pub(crate) fn release_all(&mut self) {
         (self.filled, self.used, self.begun, self.submitted, self.vectors_used) = (0, 0, 0, 0, 0);
         self.recent.fill(NO_BATCH);
     }

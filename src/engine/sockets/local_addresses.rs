@@ -10,17 +10,17 @@ const LOCALS_MAX: u8 = u8::MAX;
 
 /// The addresses of one socket. Number 0 means none: the kernel picks the source.
 #[derive(Debug)]
-pub(super) struct LocalAddresses {
+pub(crate) struct LocalAddresses {
     known: Vec<Option<IpAddr>>,
     oldest: u8,
 }
 
 impl LocalAddresses {
-    pub(super) fn new(is_wildcard: bool) -> Self {
+    pub(crate) fn new(is_wildcard: bool) -> Self {
         Self { known: Vec::with_capacity(if is_wildcard { LOCALS_MAX.into() } else { 0 }), oldest: 0 }
     }
 
-    pub(super) fn number(&mut self, address: IpAddr) -> u8 {
+    pub(crate) fn number(&mut self, address: IpAddr) -> u8 {
         let at = self.known.iter().position(|known| *known == Some(address)).unwrap_or_else(|| {
             if self.known.len() < LOCALS_MAX.into() {
                 self.known.push(Some(address));
@@ -34,12 +34,12 @@ impl LocalAddresses {
     }
 
     #[inline]
-    pub(super) fn address(&self, number: u8) -> Option<IpAddr> {
+    pub(crate) fn address(&self, number: u8) -> Option<IpAddr> {
         *self.known.get(usize::from(number.checked_sub(1)?))?
     }
 
     /// Stops sending from an address that the host may have lost. It gets a new number when a datagram arrives there again.
-    pub(super) fn forget(&mut self, address: IpAddr) {
+    pub(crate) fn forget(&mut self, address: IpAddr) {
         self.known.iter_mut().filter(|known| **known == Some(address)).for_each(|known| *known = None);
     }
 }

@@ -1,42 +1,32 @@
-#![expect(unsafe_code, reason = "a message header with null pointers may change threads")]
-//! Parses what the kernel writes into a receive buffer.
+//! Parses what the kernel says about a received message.
 //!
-//! ```text
-//! 0   16              44                 196
-//! +---+---------------+------------------+---------
-//! |out| sender's addr | control messages | payload
-//! +---+---------------+------------------+---------
-//! ```
-//! `out` is `io_uring_recvmsg_out`; the address is a `sockaddr_in` or `sockaddr_in6`, padded to the longer; the control
+//! The sender's address is a `sockaddr_in` or `sockaddr_in6`. The control
 //! messages are the rx timestamps (`SCM_TIMESTAMPING`, three `timespec`: the kernel's, none, the device's), the socket's
 //! drop counter (`SO_RXQ_OVFL`, a `u32`, only once something was dropped) and, where several datagrams came as one, the
 //! length of each but the last (`UDP_GRO`, an `int`). A socket bound to all addresses also gets the destination
 //! address (`IP_PKTINFO`, `IPV6_PKTINFO`).
 //!
 //! **Why** it parses bytes by hand: that needs neither alignment nor trust, and a truncated control message is ignored.
-//! **Limits**: the lengths above. **Not here**: buffers (`memory`). Source: recvmsg(2), cmsg(3), socket(7).
+//! **Limits**: [`ADDRESS`], [`CONTROL`]. Source: recvmsg(2), cmsg(3), socket(7).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::ptr;
 
-use io_uring::types::RecvMsgOut;
 use ordain_os::clock;
 use ordain_types::Timestamp;
 
-const HEADER: usize = 16;
-const ADDRESS: usize = size_of::<libc::sockaddr_in6>();
+pub(crate) const ADDRESS: usize = size_of::<libc::sockaddr_in6>();
 const CONTROL_HEADER: usize = 16;
 const STAMP: usize = 48;
 const DROPS_PADDED: usize = 8;
 const SEGMENT_PADDED: usize = 8;
 const LOCAL_PADDED: usize = 24;
-const CONTROL: usize = 4 * CONTROL_HEADER + STAMP + DROPS_PADDED + SEGMENT_PADDED + LOCAL_PADDED;
+pub(crate) const CONTROL: usize = 4 * CONTROL_HEADER + STAMP + DROPS_PADDED + SEGMENT_PADDED + LOCAL_PADDED;
 
 const _: () = assert!(CONTROL_HEADER == size_of::<libc::cmsghdr>() && STAMP == 3 * size_of::<libc::timespec>());
-const _: () = assert!(HEADER + ADDRESS + CONTROL == 196);
 
 /// A message header that points to nothing.
-pub(super) const NO_HEADER: libc::msghdr = libc::msghdr {
+pub(crate) const NO_HEADER: libc::msghdr = libc::msghdr {
     msg_name: ptr::null_mut(),
     msg_namelen: 0,
     msg_iov: ptr::null_mut(),
@@ -46,16 +36,9 @@ pub(super) const NO_HEADER: libc::msghdr = libc::msghdr {
     msg_flags: 0,
 };
 
-/// The lengths of address and control data asked of the kernel. Boxed: the kernel reads it whenever a receive is armed.
-#[derive(Debug)]
-pub(super) struct Layout(Box<libc::msghdr>);
-
-// SAFETY: its pointers are null.
-unsafe impl Send for Layout {}
-
 /// A parsed receive buffer.
 #[derive(Debug)]
-pub(super) struct Message<'a> {
+pub(crate) struct Message<'a> {
     pub(super) from: SocketAddr,
     /// The address to answer from, if the socket is bound to all.
     pub(super) local: Option<IpAddr>,
@@ -68,34 +51,6 @@ pub(super) struct Message<'a> {
     /// One datagram, or several of `segment` bytes, the last perhaps shorter.
     pub(super) data: &'a [u8],
     pub(super) segment: usize,
-}
-
-impl Layout {
-    pub(super) fn new() -> Self {
-        let msg_namelen = libc::socklen_t::try_from(ADDRESS).unwrap_or(0);
-        Self(Box::new(libc::msghdr { msg_namelen, msg_controllen: CONTROL, ..NO_HEADER }))
-    }
-
-    pub(super) fn as_ptr(&self) -> *const libc::msghdr {
-        &raw const *self.0
-    }
-
-    pub(super) fn buffer_len(&self, payload_max: usize) -> usize {
-        (HEADER + ADDRESS + self.0.msg_controllen + payload_max).next_multiple_of(64)
-    }
-
-    /// Parses a buffer; `None` if the sender's address is invalid.
-    pub(super) fn parse<'a>(&self, buffer: &'a [u8], payload_max: usize) -> Option<Message<'a>> {
-        let out = RecvMsgOut::parse(buffer, &self.0).ok()?;
-        let from = address(out.name_data())?;
-        let Control { stamp, device_stamp, drops, segment, local } = control(out.control_data());
-        let start = HEADER + ADDRESS + self.0.msg_controllen;
-        let data = buffer.get(start..)?;
-        // Buffer sizes are rounded up, so a slightly oversized payload may fit. It is still rejected.
-        let segment = segment.unwrap_or(data.len()).min(data.len());
-        let truncated = out.is_payload_truncated() || segment > payload_max;
-        Some(Message { from, local, stamp, device_stamp, drops, truncated, data, segment })
-    }
 }
 
 fn array<const N: usize>(bytes: &[u8], start: usize) -> Option<[u8; N]> {
@@ -116,7 +71,15 @@ fn address(name: &[u8]) -> Option<SocketAddr> {
     }
 }
 
-impl Message<'_> {
+impl<'a> Message<'a> {
+    /// `None` if the sender's address is invalid.
+    #[inline]
+    pub(crate) fn parse(name: &[u8], controls: &[u8], data: &'a [u8], truncated: bool) -> Option<Self> {
+        let Control { stamp, device_stamp, drops, segment, local } = control(controls);
+        let segment = segment.unwrap_or(data.len()).min(data.len());
+        Some(Self { from: address(name)?, local, stamp, device_stamp, drops, truncated, data, segment })
+    }
+
     /// The datagrams in it, at least one.
     pub(super) fn datagrams(&self) -> impl Iterator<Item = &[u8]> {
         let empty = self.data.is_empty().then_some(self.data);

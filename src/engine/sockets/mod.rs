@@ -1,0 +1,219 @@
+//! A worker's UDP sockets: all that does not depend on the system calls that move their datagrams.
+//!
+//! - `outbox` queues a turn's datagrams, those to one destination as one batch (GSO); `send_errors` handles refusals.
+//! - `message` parses what was received, and splits a batch (GRO); `local_addresses` remembers where it arrived.
+//! - `backoff` says when to try again; `pages` is the memory of buffers.
+//!
+//! **Not here**: the system calls (`uring`, `plain`).
+
+mod backoff;
+mod local_addresses;
+pub(crate) mod message;
+mod outbox;
+mod pages;
+mod send_errors;
+
+use std::net::{IpAddr, SocketAddr};
+
+use ordain_os::clock;
+use ordain_os::net::Socket;
+use ordain_os::route::Fragments;
+use ordain_types::LocalTime;
+
+pub(crate) use self::backoff::Backoff;
+use self::backoff::GsoLimit;
+use self::local_addresses::LocalAddresses;
+use self::message::Message;
+pub(crate) use self::outbox::{Outbox, Prepared, SEND_FLAGS, Sent};
+pub(crate) use self::pages::{PAGE, Pages};
+use crate::backend::{Counters, Received, SendRefused, SocketId};
+use crate::uring::{UringConfig, UringError};
+
+/// One of the worker's sockets.
+pub(crate) struct Port {
+    pub(crate) socket: Socket,
+    pub(crate) gso: GsoLimit,
+    pub(crate) locals: LocalAddresses,
+    /// The kernel's drop counter as last seen; it wraps.
+    drops_seen: u32,
+}
+
+impl Port {
+    pub(crate) fn source(&self, id: SocketId) -> Option<IpAddr> {
+        Some(self.socket.local().ip()).filter(|own| !own.is_unspecified()).or(self.locals.address(id.local))
+    }
+}
+
+/// The sockets, what is queued for them, and their counters.
+pub(crate) struct Sockets {
+    pub(crate) ports: Vec<Port>,
+    pub(crate) sends: Outbox,
+    /// Socket and destination of datagrams that were too long, each with the longest payload that its path MTU allows.
+    low_mtus: Vec<(u8, SocketAddr, usize)>,
+    /// The sockets that allow fragments for a while, as a bit mask of indexes, and until when.
+    fragmenting: (u64, LocalTime),
+    pub(crate) counters: Counters,
+}
+
+impl Sockets {
+    pub(crate) fn new(config: &UringConfig, sockets: Vec<Socket>) -> Result<Self, UringError> {
+        let port = |socket: Socket| Port {
+            gso: GsoLimit::new(socket.gathers()),
+            locals: LocalAddresses::new(socket.local().ip().is_unspecified()),
+            drops_seen: 0,
+            socket,
+        };
+        Ok(Self {
+            ports: sockets.into_iter().map(port).collect(),
+            sends: Outbox::new(config.send_buffers, config.payload_max)?,
+            low_mtus: Vec::with_capacity(send_errors::REPORTS_MAX),
+            fragmenting: Default::default(),
+            counters: Counters::default(),
+        })
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Socket> {
+        self.ports.iter().map(|port| &port.socket)
+    }
+
+    /// Queues one datagram; if `may_batch`, with others to the same destination.
+    #[inline(always)]
+    pub(crate) fn queue(
+        &mut self,
+        socket: SocketId,
+        to: SocketAddr,
+        may_batch: bool,
+        fill: &mut dyn FnMut(&mut [u8]) -> usize,
+    ) -> Result<(), SendRefused> {
+        let Some(port) = self.ports.get_mut(socket.index()) else {
+            self.counters.send_refused += 1;
+            return Err(SendRefused::NoSocket(socket));
+        };
+        let batch_below = if may_batch { port.gso.below(clock::monotonic) } else { 0 };
+        let Some(length) = self.sends.add(socket, to, batch_below, fill) else {
+            self.counters.send_refused += 1;
+            return Err(SendRefused::Full);
+        };
+        self.counters.sent += u64::from(length > 0);
+        self.counters.sent_bytes += length as u64;
+        Ok(())
+    }
+
+    /// The next send. It stays the next until [`Self::submitted`].
+    #[inline]
+    pub(crate) fn next_send(&mut self) -> Option<(Prepared<'_>, Sent)> {
+        self.sends.entry(|id| self.ports[id.index()].locals.address(id.local))
+    }
+
+    #[inline]
+    pub(crate) fn submitted(&mut self, Sent { count, .. }: Sent) {
+        self.sends.entry_queued();
+        self.counters.batches += u64::from(count > 1);
+        self.counters.batched += if count > 1 { u64::from(count) } else { 0 };
+    }
+
+    /// Passes on the datagrams of a message that the socket with this index has received, and returns their number.
+    #[inline]
+    pub(crate) fn deliver(
+        &mut self,
+        index: usize,
+        message: Option<Message<'_>>,
+        take: &mut dyn FnMut(Received<'_>),
+    ) -> usize {
+        let (port, counters) = (&mut self.ports[index], &mut self.counters);
+        let Some(message) = message else {
+            counters.malformed += 1;
+            return 0;
+        };
+        if let Some(drops) = message.drops {
+            counters.kernel_drops += u64::from(drops.wrapping_sub(port.drops_seen));
+            port.drops_seen = drops;
+        }
+        // A buffer may be longer than the longest payload.
+        if message.truncated || message.segment > self.sends.payload_max() {
+            counters.truncated += 1;
+            return 0;
+        }
+        let mut socket = SocketId::new(u16::try_from(index).expect("`check` bounds the number of sockets"));
+        if let Some(local) = message.local {
+            socket.local = port.locals.number(local);
+        }
+        let (mut count, from, stamp) = (0, message.from, message.stamp);
+        // The hardware timestamp applies only to the first of several coalesced datagrams.
+        let device_stamp = message.device_stamp.filter(|_| message.datagrams().nth(1).is_none());
+        for data in message.datagrams() {
+            counters.received += 1;
+            counters.received_bytes += data.len() as u64;
+            counters.stamps_missing += u64::from(stamp.is_none());
+            take(Received { socket, from, stamp, device_stamp, data });
+            count += 1;
+        }
+        counters.merged += if count > 1 { count as u64 } else { 0 };
+        count
+    }
+
+    pub(crate) fn allow_fragments(&mut self, socket: SocketId, is_allowed: bool) {
+        if let Some(port) = self.ports.get_mut(socket.index()) {
+            port.socket.set_fragments(if is_allowed { Fragments::Allowed } else { Fragments::Never });
+        }
+    }
+
+    /// The offloads in use, to follow the name of a back end.
+    pub(crate) fn offloads(&self) -> String {
+        let (all, with_gso) = (self.ports.len(), self.ports.iter().filter(|port| port.gso.is_on()).count());
+        let gso = match with_gso {
+            _ if all == 0 => "",
+            0 => ", no gso (off or refused by kernel or device: datagrams leave singly)",
+            _ if with_gso == all => " gso",
+            _ => " gso (on some sockets off or refused: there datagrams leave singly)",
+        };
+        [gso, if self.iter().any(Socket::merges) { " gro" } else { "" }].concat()
+    }
+}
+
+/// Implements `Io` for a back end with a field `sockets` and a method `send_queued`.
+macro_rules! io_by_sockets {
+    (fn $name:ident, $may_batch:literal) => {
+        #[inline]
+        fn $name(
+            &mut self,
+            socket: $crate::backend::SocketId,
+            to: std::net::SocketAddr,
+            fill: &mut dyn FnMut(&mut [u8]) -> usize,
+        ) -> Result<(), $crate::backend::SendRefused> {
+            if self.sockets.sends.is_full() {
+                self.send_queued();
+            }
+            self.sockets.queue(socket, to, $may_batch, fill)
+        }
+    };
+    ($backend:ident) => {
+        impl $crate::backend::Io for $backend {
+            io_by_sockets!(fn send, true);
+            io_by_sockets!(fn send_alone, false);
+
+            fn hurry(&mut self) {
+                if self.sockets.sends.has_pending() {
+                    self.send_queued();
+                }
+            }
+
+            fn source(&self, socket: $crate::backend::SocketId) -> Option<std::net::IpAddr> {
+                self.sockets.ports.get(socket.index())?.source(socket)
+            }
+
+            fn allow_fragments(&mut self, socket: $crate::backend::SocketId, is_allowed: bool) {
+                self.sockets.allow_fragments(socket, is_allowed);
+            }
+
+            fn narrow_path(&mut self, sockets: u64) -> Option<(std::net::SocketAddr, usize)> {
+                self.sockets.next_low_mtu(sockets)
+            }
+
+            fn payload_max(&self) -> usize {
+                self.sockets.sends.payload_max()
+            }
+        }
+    };
+}
+pub(crate) use io_by_sockets;

@@ -1,0 +1,99 @@
+//! Leaves to the kernel the datagrams that an IPsec policy or a routing rule covers, whenever that was added.
+//!
+//! **Sending** is decided for each destination. **Receiving** is decided for each socket: while a policy covers any sender
+//! to it, the socket is out of the program's map, and the kernel checks all that arrives there.
+//! **Limits**: a change takes effect when the thread of `neighbours` has run. The kernel's tables bound ours.
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd, RawFd};
+
+use super::netlink::Netlink;
+use super::program::SocketMap;
+use super::selectors::{self, End, IN, Ipsec, OUT, Ports, Selector};
+
+/// The program's map, and the sockets that belong into it, each with its queue and slot.
+#[derive(Debug)]
+pub(super) struct Redirects {
+    pub(super) map: SocketMap,
+    sockets: Vec<(u32, usize, OwnedFd)>,
+}
+
+impl Redirects {
+    pub(super) fn new(map: SocketMap) -> Self {
+        Self { map, sockets: Vec::new() }
+    }
+
+    pub(super) fn add(&mut self, queue: u32, slot: usize, socket: BorrowedFd<'_>) -> io::Result<()> {
+        self.sockets.push((queue, slot, socket.try_clone_to_owned()?));
+        self.map.insert(queue, slot, socket)
+    }
+}
+
+/// The policies and rules of the host, and what they cover of ours.
+pub(super) struct Policies {
+    /// The address of the socket in each slot.
+    own: Vec<SocketAddr>,
+    ipsec: Ipsec,
+    rule_news: Netlink,
+    destinations: Vec<End>,
+    /// By slot: whether the kernel receives for it.
+    is_passed: Vec<bool>,
+    /// What the log last said to be covered.
+    logged: Vec<&'static str>,
+}
+
+impl Policies {
+    /// Reads and applies them, which needs CAP_NET_ADMIN.
+    pub(super) fn read(own: Vec<SocketAddr>, redirects: &Redirects) -> io::Result<Self> {
+        let rule_news = Netlink::listening(libc::NETLINK_ROUTE, &[libc::RTNLGRP_IPV4_RULE, libc::RTNLGRP_IPV6_RULE])?;
+        let (ipsec, is_passed) = (Ipsec::read()?, vec![false; own.len()]);
+        let mut policies = Self { own, ipsec, rule_news, destinations: Vec::new(), is_passed, logged: Vec::new() };
+        policies.apply(redirects).map(|()| policies)
+    }
+
+    /// One of these is readable when there is something to follow.
+    pub(super) fn news(&self) -> [RawFd; 2] {
+        [self.ipsec.news(), self.rule_news.fd()]
+    }
+
+    /// Reads the news, and returns whether there is a change to apply.
+    pub(super) fn follow(&mut self) -> bool {
+        let mut is_changed = self.ipsec.follow();
+        self.rule_news.read_all(|_, _| is_changed = true).is_err() || is_changed
+    }
+
+    pub(super) fn apply(&mut self, redirects: &Redirects) -> io::Result<()> {
+        let from_us = |it: Selector| self.own.iter().any(|own| it.from.has(*own)).then_some(it.to);
+        self.destinations = self.ipsec.selectors(OUT).filter_map(from_us).collect();
+        let by_ipsec = self.destinations.len();
+        let rules = selectors::rules().unwrap_or_else(|_| vec![Selector::ALL]);
+        self.destinations.extend(rules.into_iter().filter_map(from_us));
+
+        let is_passed: Vec<_> = self.own.iter().map(|own| self.ipsec.selectors(IN).any(|it| it.to.has(*own))).collect();
+        for (queue, slot, socket) in &redirects.sockets {
+            match (self.is_passed[*slot], is_passed[*slot]) {
+                (false, true) => redirects.map.remove(*queue, *slot)?,
+                (true, false) => redirects.map.insert(*queue, *slot, socket.as_fd())?,
+                _ => {}
+            }
+        }
+        let covered = [
+            (by_ipsec > 0, "sends what IPsec policies cover"),
+            (self.destinations.len() > by_ipsec, "sends what routing rules for marks, protocols or ports cover"),
+            (is_passed.contains(&true), "receives for the ports that IPsec policies cover"),
+        ];
+        let covered: Vec<_> = covered.into_iter().filter_map(|(is, what)| is.then_some(what)).collect();
+        match &covered[..] {
+            same if same == self.logged => {}
+            [] => tracing::info!("af_xdp: no IPsec policy or routing rule covers its datagrams any more"),
+            some => tracing::info!("af_xdp: the network stack {}", some.join(", and ")),
+        }
+        (self.is_passed, self.logged) = (is_passed, covered);
+        Ok(())
+    }
+
+    /// The ports of a host to which the kernel must send.
+    pub(super) fn covered(&self, host: IpAddr) -> Option<Ports> {
+        self.destinations.iter().filter(|to| to.has_host(host)).map(|to| to.ports).reduce(Ports::with)
+    }
+}

@@ -1,0 +1,230 @@
+//! Reads which UDP datagrams the kernel's IPsec policies and routing rules select.
+//!
+//! **Invariants**: a selector may cover more than the kernel's, never less. A condition that cannot be judged here, such as
+//! a firewall's mark, counts as met. Source: linux/xfrm.h, linux/fib_rules.h.
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::RawFd;
+
+use super::netlink::{Netlink, address, attribute, number, short};
+
+const UDP: u8 = 17;
+
+/// The first and the last of a range of ports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Ports(u16, u16);
+
+impl Ports {
+    const ALL: Self = Self(0, u16::MAX);
+
+    pub(super) fn has(self, port: u16) -> bool {
+        (self.0..=self.1).contains(&port)
+    }
+
+    /// The shortest range that has both.
+    pub(super) fn with(self, other: Self) -> Self {
+        Self(self.0.min(other.0), self.1.max(other.1))
+    }
+}
+
+/// The sources or the destinations that are selected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct End {
+    /// An address and how many of its bits count; `None`: any.
+    prefix: Option<(IpAddr, u8)>,
+    pub(super) ports: Ports,
+}
+
+impl End {
+    const ANY: Self = Self { prefix: None, ports: Ports::ALL };
+
+    pub(super) fn has_host(&self, host: IpAddr) -> bool {
+        self.prefix.is_none_or(|(prefix, bits)| match (prefix, host) {
+            (IpAddr::V4(a), IpAddr::V4(b)) => {
+                b.is_unspecified() || (a.to_bits() ^ b.to_bits()).leading_zeros() >= bits.into()
+            }
+            (IpAddr::V6(a), IpAddr::V6(b)) => {
+                b.is_unspecified() || (a.to_bits() ^ b.to_bits()).leading_zeros() >= bits.into()
+            }
+            _ => false,
+        })
+    }
+
+    /// Whether it has a socket that is bound to `own`, which may stand for all addresses.
+    pub(super) fn has(&self, own: SocketAddr) -> bool {
+        self.has_host(own.ip()) && self.ports.has(own.port())
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Selector {
+    pub(super) from: End,
+    pub(super) to: End,
+}
+
+impl Selector {
+    pub(super) const ALL: Self = Self { from: End::ANY, to: End::ANY };
+}
+
+/// The routing rules that select by protocol, port or mark. The kernel applies all others when it is asked for a route.
+pub(super) fn rules() -> io::Result<Vec<Selector>> {
+    let mut found = Vec::new();
+    match Netlink::open()?.dump(libc::RTM_GETRULE, &[0; 12], |_, body| found.extend(rule(body))) {
+        Err(cause) if cause.raw_os_error() != Some(libc::EOPNOTSUPP) => Err(cause),
+        _ => Ok(found),
+    }
+}
+
+fn rule(body: &[u8]) -> Option<Selector> {
+    const INVERT: u8 = 2;
+    const MARK_MASK: u16 = 16;
+    const PROTOCOL: u16 = 22;
+    // The attributes with the address, the ports and their mask.
+    const FROM: [u16; 3] = [2, 23, 28];
+    const TO: [u16; 3] = [1, 24, 29];
+    let (&[family, to_bits, from_bits, .., flags, _, _, _], list) = body.split_first_chunk::<12>()?;
+    let any = address(&[0; 16][..address_len(family.into())?])?;
+    [MARK_MASK, PROTOCOL, FROM[1], TO[1]].into_iter().find_map(|kind| attribute(list, kind))?;
+    if flags & INVERT != 0 {
+        return Some(Selector::ALL);
+    }
+    let end = |[host, ports, mask]: [u16; 3], bits| {
+        let is_range = attribute(list, mask).is_none_or(|mask| mask == [0xff; 2]);
+        let ports =
+            attribute(list, ports).filter(|_| is_range).and_then(|it| Some(Ports(short(it, 0)?, short(it, 2)?)));
+        End {
+            prefix: Some((attribute(list, host).and_then(address).unwrap_or(any), bits)),
+            ports: ports.unwrap_or(Ports::ALL),
+        }
+    };
+    let is_udp = attribute(list, PROTOCOL).is_none_or(|protocol| protocol == [UDP]);
+    is_udp.then(|| Selector { from: end(FROM, from_bits), to: end(TO, to_bits) })
+}
+
+fn address_len(family: u16) -> Option<usize> {
+    match family.into() {
+        libc::AF_INET => Some(4),
+        libc::AF_INET6 => Some(16),
+        _ => None,
+    }
+}
+
+// The directions of policies.
+pub(super) const IN: u8 = 0;
+pub(super) const OUT: u8 = 1;
+
+// The messages, attributes and groups of XFRM.
+const NEW_POLICY: u16 = 0x13;
+const DELETE_POLICY: u16 = 0x14;
+const GET_POLICY: u16 = 0x15;
+const UPDATE_POLICY: u16 = 0x19;
+const POLICY_EXPIRED: u16 = 0x1b;
+const FLUSH_POLICIES: u16 = 0x1d;
+const GET_DEFAULT: u16 = 0x28;
+const POLICY: u16 = 7;
+const POLICY_TYPE: u16 = 16;
+const EXPIRE_GROUP: u32 = 2;
+const POLICY_GROUP: u32 = 4;
+const BLOCK: u8 = 1;
+
+// The offsets in `xfrm_userpolicy_info`, which begins with its selector, and the sizes of it and of `xfrm_userpolicy_id`.
+const TO_AT: [usize; 3] = [0, 32, 42];
+const FROM_AT: [usize; 3] = [16, 36, 43];
+const FAMILY_AT: usize = 40;
+const PROTOCOL_AT: usize = 44;
+const INDEX_AT: usize = 156;
+const DIRECTION_AT: usize = 160;
+const INFO: usize = 168;
+const ID: usize = 64;
+
+/// A copy of the kernel's IPsec policies. Reading them needs CAP_NET_ADMIN, so it is kept up by notifications.
+#[derive(Default)]
+pub(super) struct Ipsec {
+    news: Option<Netlink>,
+    table: Table,
+}
+
+#[derive(Default)]
+struct Table {
+    /// By the kernel's index.
+    policies: BTreeMap<u32, Policy>,
+    /// By direction: whether everything counts as covered, as when the default policy blocks.
+    covers_all: [bool; 2],
+}
+
+struct Policy {
+    selector: Selector,
+    direction: u8,
+    /// Main or sub; each is flushed apart.
+    kind: u8,
+}
+
+impl Ipsec {
+    pub(super) fn read() -> io::Result<Self> {
+        let news = match Netlink::listening(libc::NETLINK_XFRM, &[EXPIRE_GROUP, POLICY_GROUP]) {
+            Err(cause) if cause.raw_os_error() == Some(libc::EPROTONOSUPPORT) => return Ok(Self::default()),
+            news => Some(news?),
+        };
+        let (mut netlink, mut table) = (Netlink::of(libc::NETLINK_XFRM)?, Table::default());
+        netlink.dump(GET_POLICY, &[], |kind, body| _ = table.change(kind, body))?;
+        table.change(GET_DEFAULT, netlink.ask(GET_DEFAULT, &[0; 3], &[])?.0);
+        Ok(Self { news, table })
+    }
+
+    /// Readable when there is something to follow; negative if there never is.
+    pub(super) fn news(&self) -> RawFd {
+        self.news.as_ref().map_or(-1, Netlink::fd)
+    }
+
+    /// Returns whether anything has changed.
+    pub(super) fn follow(&mut self) -> bool {
+        let (Some(news), mut is_changed) = (&mut self.news, false) else { return false };
+        if news.read_all(|kind, body| is_changed |= self.table.change(kind, body).is_some()).is_ok() {
+            return is_changed;
+        }
+        *self = Self::read().unwrap_or_else(|_| {
+            tracing::warn!("af_xdp: IPsec policies changed too fast to follow; datagrams take the network stack until the next start");
+            Self { news: None, table: Table { covers_all: [true; 2], ..Table::default() } }
+        });
+        true
+    }
+
+    pub(super) fn selectors(&self, direction: u8) -> impl Iterator<Item = Selector> {
+        let own = self.table.policies.values().filter(move |policy| policy.direction == direction);
+        own.map(|policy| policy.selector).chain(self.table.covers_all[usize::from(direction)].then_some(Selector::ALL))
+    }
+}
+
+impl Table {
+    /// `None` if the message does not concern UDP's policies.
+    fn change(&mut self, message: u16, body: &[u8]) -> Option<()> {
+        let index = |info: &[u8]| number(info.get(INDEX_AT..)?);
+        let kind = |list| attribute(list, POLICY_TYPE).and_then(<[u8]>::first).copied().unwrap_or(0);
+        match message {
+            NEW_POLICY | UPDATE_POLICY => {
+                let (info, list) =
+                    body.split_at_checked(INFO).filter(|(info, _)| [0, UDP].contains(&info[PROTOCOL_AT]))?;
+                let end = |[host, port, bits]: [usize; 3]| {
+                    let host =
+                        short(info, FAMILY_AT).and_then(address_len).and_then(|len| address(&info[host..][..len]));
+                    let [port, mask] = [port, port + 2].map(|at| u16::from_be_bytes([info[at], info[at + 1]]));
+                    End { prefix: host.map(|host| (host, info[bits])), ports: Ports(port & mask, port | !mask) }
+                };
+                let selector = Selector { from: end(FROM_AT), to: end(TO_AT) };
+                self.policies
+                    .insert(index(info)?, Policy { selector, direction: info[DIRECTION_AT], kind: kind(list) });
+            }
+            DELETE_POLICY => _ = self.policies.remove(&index(attribute(body.get(ID..)?, POLICY)?)?)?,
+            // A soft expiry only asks for new keys.
+            POLICY_EXPIRED if *body.get(INFO)? != 0 => _ = self.policies.remove(&index(body)?)?,
+            FLUSH_POLICIES => self.policies.retain(|_, policy| policy.kind != kind(body)),
+            GET_DEFAULT => {
+                let &[incoming, _forwarded, outgoing] = body.first_chunk()?;
+                self.covers_all = [incoming == BLOCK, outgoing == BLOCK];
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+}
