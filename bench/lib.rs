@@ -21,7 +21,7 @@ const BENCHMARKS: [(&str, Measure, &str); 13] = [
     ("light", runs::light::run, "latency and processor time at 1,000 a second, beside bare sockets"),
     ("networks", runs::networks::run, "distance, loss and a slow server on an emulated network (as root)"),
     ("overload", runs::overload::run, "load beyond capacity, with and without flow control"),
-    ("paths", runs::paths::run, "AF_XDP against io_uring (as root)"),
+    ("paths", runs::paths::run, "plain sockets and AF_XDP against io_uring (as root)"),
     ("peers", runs::peers::run, "Ordain beside Redis and corosync"),
     ("saturation", runs::saturation::run, "peak throughput by window, packing and number of servers"),
     ("stages", stages::run, "an entry's instructions and time, stage by stage, without sockets"),

@@ -1,4 +1,4 @@
-//! `paths`: the same loads over io_uring and over AF_XDP, on veth devices.
+//! `paths`: the same loads over io_uring, plain sockets and AF_XDP, on veth devices.
 //!
 //! **How.** Every round has every case on every path, each on a fresh cluster, and begins with the next path. Ratios are
 //! taken within a round. A single server is one cable away from the generator. Three servers and their generator have a
@@ -28,7 +28,7 @@ const PATHS: [(&str, Path, Path); 4] = [
     ("io_uring", Path::IoUring, Path::IoUring),
     ("af_xdp", Path::AfXdp, Path::AfXdp),
     ("af_xdp_ordinary_client", Path::AfXdp, Path::IoUring),
-    ("auto", Path::Auto, Path::Auto),
+    ("plain", Path::Plain, Path::Plain),
 ];
 /// With few enough in flight for every ring and buffer on the way.
 const SINGLE: Shape = Shape { per_datagram: 1, offload: Coalesce::Off, sessions: 3, ..PLAIN };
@@ -78,7 +78,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let mut targets = Targets::default();
     targets.judge("spinning: median with af_xdp", ratio("spinning", "af_xdp", "latency_p50_us"), Target::Most(0.6));
     targets.judge("single: rate with af_xdp", ratio("single", "af_xdp", "ordered_per_s"), Target::Least(1.5));
-    targets.judge("packed: rate with auto", ratio("packed", "auto", "ordered_per_s"), Target::Least(1.0));
+    targets.judge("packed: rate with plain", ratio("packed", "plain", "ordered_per_s"), Target::Least(0.7));
     let ratios = CASES.map(|(case, _, load)| {
         let metric = match load {
             Load::Light { .. } => "latency_p50_us",

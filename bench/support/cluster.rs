@@ -226,7 +226,7 @@ impl Cluster {
     pub(crate) fn engine(&self) -> String {
         let said = self.said(1);
         let line = said.lines().find_map(|line| {
-            Some(line[line.find("af_xdp ").filter(|_| line.contains("beside")).or(line.find("uring"))?..].to_owned())
+            Some(line[["af_xdp ", "plain sockets", "uring"].iter().find_map(|name| line.find(name))?..].to_owned())
         });
         line.unwrap_or_else(|| "unknown".to_owned())
     }
