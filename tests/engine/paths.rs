@@ -439,7 +439,8 @@ fn another_program_is_named_and_left_alone() {
         first.settle(&peer(V4));
         assert!(has_program(host));
         drop(first);
-        assert!(!has_program(host));
+        // A child that another test has just forked holds the link until it executes its program.
+        eventually("the program to go", || !has_program(host));
         open(host, Path::AfXdp, &[V4]).settle(&peer(V4));
     });
 }
