@@ -50,6 +50,7 @@ fn without_io_uring_auto_falls_back_and_says_so() {
             cluster.wait_log(id, words);
         }
     }
+    drop(cluster);
     let mut demo = refusing(libc::SYS_io_uring_setup, libc::EPERM);
     let demo = demo.args(["demo", "--rate", "200", "--duration", "1s"]).output().unwrap();
     let told = String::from_utf8([demo.stdout, demo.stderr].concat()).unwrap();
