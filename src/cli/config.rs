@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use ordain_os::resolver::listed;
-use ordain_server::config::Config;
 use ordain_server::config::error::Faults;
 use ordain_server::config::schema::{Auth, find};
 use ordain_server::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
 use ordain_server::config::value::{Kind, literal, quoted};
+use ordain_server::config::{Config, environment};
 use ordain_server::startup::listen_addresses::is_here;
 use ordain_server::startup::preflight;
 use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
@@ -113,7 +113,7 @@ pub(super) fn locate(given: Option<&Path>) -> Result<PathBuf, Error> {
 /// # Errors
 /// What is wrong with it.
 pub(super) fn load(path: &Path, set: &[String]) -> Result<Config, Error> {
-    Config::load(path, set).map_err(|faults| no_text(path).unwrap_or_else(|| faults.into()))
+    Config::load(path, &environment::overrides(set)).map_err(|faults| no_text(path).unwrap_or_else(|| faults.into()))
 }
 
 /// The error for a path that is a directory or a binary file, if it is one.
@@ -145,7 +145,7 @@ impl From<Faults> for Error {
 
 fn check(file: &File) -> Result<ExitCode, Error> {
     let path = file.path()?;
-    let config = match Config::load(&path, &file.set) {
+    let config = match Config::load(&path, &environment::overrides(&file.set)) {
         Ok(config) => config,
         Err(faults) => {
             if let Some(error) = no_text(&path) {

@@ -173,7 +173,6 @@ fn unread(error: Error) -> Error {
 fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool) -> Result<ExitCode, Error> {
     let config = args.server.load().map_err(unread)?;
     warn_if_open(&config);
-    let id = args.server.id(&config)?;
     if let Some(parent) = args.end_with {
         end_with(parent)?;
     }
@@ -182,7 +181,12 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
         huge_pages::gather();
     }
     let log = log().map_err(|cause| StartError::System { what: "the log's thread", cause })?;
-    let mut server = match start_unless(&config, id, is_stopped) {
+    let named = if args.server.id.is_some() { Ok(()) } else { retry::wait_for_names(&config, is_stopped) };
+    let started = match named {
+        Ok(()) => start_unless(&config, args.server.id(&config).inspect_err(|_| log.finish())?, is_stopped),
+        Err(error) => Err(error),
+    };
+    let mut server = match started {
         Err(StartError::Stopped) => {
             tracing::info!("asked to stop before it had started");
             log.finish();
@@ -190,6 +194,7 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
         }
         started => started.inspect_err(|_| log.finish())?,
     };
+    let id = server.id;
     server.reload.listen(Arc::new(move |rings| of_peers(&config, id, rings)));
     huge_pages::lock();
     let end = supervise(server, signals);

@@ -53,7 +53,7 @@ pub struct OneServer {
     config: Option<PathBuf>,
     /// Which server, 1..n; without it, the one whose address is this host's
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=7_u8))]
-    id: Option<u8>,
+    pub(crate) id: Option<u8>,
     /// Override a setting; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,

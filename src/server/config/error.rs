@@ -20,6 +20,8 @@ pub enum ValueSource {
     Line(PathBuf, usize),
     /// The command line.
     Set,
+    /// This environment variable.
+    Variable(String),
 }
 
 impl fmt::Display for ValueSource {
@@ -28,6 +30,7 @@ impl fmt::Display for ValueSource {
             Self::File(path) => write!(f, "{}", path.display()),
             Self::Line(path, line) => write!(f, "{}:{line}", path.display()),
             Self::Set => f.write_str("--set"),
+            Self::Variable(name) => f.write_str(name),
         }
     }
 }

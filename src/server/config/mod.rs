@@ -4,7 +4,7 @@
 //!   `docs/reference/settings.md` from it.
 //! - [`value`] and [`units`] parse values; [`error`] has the errors, each with its fix.
 //! - [`server_list`], [`thread_map`], [`acl`] and [`flow_weights`] parse the structured settings.
-//! - [`shared`] has the settings that servers compare.
+//! - [`shared`] has the settings that servers compare; [`environment`] reads overrides from variables.
 //!
 //! Every host has the same file. It lists the servers as `[[server]]` entries with `id`, `host`, `peer_port` and
 //! `client_port`, so it names every port. Everything else has defaults.
@@ -19,6 +19,7 @@
 //! **Not here**: key files (`keys`), names resolved to addresses (`server_list`).
 
 pub mod acl;
+pub mod environment;
 pub mod error;
 pub mod flow_weights;
 #[cfg(test)]
@@ -62,6 +63,8 @@ pub enum Origin {
     File(usize),
     /// `--set` on the command line.
     Set,
+    /// This environment variable.
+    Variable(String),
 }
 
 impl std::fmt::Display for Origin {
@@ -71,6 +74,7 @@ impl std::fmt::Display for Origin {
             Self::Profile => f.write_str("profile"),
             Self::File(line) => write!(f, "file, line {line}"),
             Self::Set => f.write_str("--set"),
+            Self::Variable(name) => f.write_str(name),
         }
     }
 }
@@ -429,7 +433,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Parses one `--set section.key=value`.
+    /// Parses one `--set section.key=value`, or an environment variable with its value.
     fn set(&mut self, text: &str) {
         let Some((key, value)) = text.split_once('=') else {
             self.faults.push(ConfigFault::Override(text.to_owned()));
@@ -438,9 +442,14 @@ impl Reader<'_> {
         let (key, value) = (key.trim(), value.trim());
         let quoted = value.strip_prefix('"').and_then(|value| value.strip_suffix('"'));
         let value = quoted.unwrap_or(value).to_owned();
+        let (key, place) = match key.starts_with(environment::PREFIX).then(|| environment::key(key)) {
+            None => (key.to_owned(), ValueSource::Set),
+            Some(Ok(named)) => (named, ValueSource::Variable(key.to_owned())),
+            Some(Err(fault)) => return self.faults.push(*fault),
+        };
         match key.strip_prefix("server.") {
-            Some(rest) => self.servers.set(rest, &value, &mut self.faults),
-            None => self.written.push(Written { key: key.to_owned(), text: value, place: ValueSource::Set }),
+            Some(rest) => self.servers.set(rest, &value, place, &mut self.faults),
+            None => self.written.push(Written { key, text: value, place }),
         }
     }
 
@@ -467,7 +476,11 @@ impl Reader<'_> {
                     continue;
                 }
             };
-            let origin = if let ValueSource::Line(_, line) = place { Origin::File(line) } else { Origin::Set };
+            let origin = match place {
+                ValueSource::Line(_, line) => Origin::File(line),
+                ValueSource::Variable(name) => Origin::Variable(name),
+                _ => Origin::Set,
+            };
             found[index] = Some((value, origin));
         }
         let in_force = SETTINGS.iter().zip(found).map(|(setting, found)| {
@@ -564,6 +577,7 @@ fn source_of(path: &Path, origin: &Origin) -> ValueSource {
     match origin {
         Origin::File(line) => ValueSource::Line(path.to_owned(), *line),
         Origin::Set => ValueSource::Set,
+        Origin::Variable(name) => ValueSource::Variable(name.clone()),
         Origin::Default | Origin::Profile => ValueSource::File(path.to_owned()),
     }
 }

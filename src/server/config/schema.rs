@@ -498,7 +498,7 @@ settings! {
         /// Extra processor time spent on each ordered entry.
         slow: Span = "0ns", Local, Kind::Duration { min: 0, max: 10_000_000 };
     }
-    /// Metrics for Prometheus, at `http://ADDRESS:PORT/metrics`.
+    /// Metrics for Prometheus, at `http://ADDRESS:PORT/metrics`, and the probes `/live` and `/ready`.
     metrics("metrics."): Metrics {
         /// The TCP port; `0` disables it. Several servers on one host use consecutive ports.
         port: usize = "0", Local, Kind::Count { min: 0, max: 65_000, unit: "(port)" };

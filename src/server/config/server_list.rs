@@ -156,7 +156,7 @@ impl ServerRows {
     }
 
     /// Applies `--set server.N.key=value`, where `rest` is `N.key`.
-    pub(crate) fn set(&mut self, rest: &str, text: &str, faults: &mut Faults) {
+    pub(crate) fn set(&mut self, rest: &str, text: &str, place: ValueSource, faults: &mut Faults) {
         let full = format!("server.{rest}");
         let (id, name) = rest.split_once('.').unwrap_or((rest, ""));
         let key = KEYS.iter().enumerate().skip(1).find(|(_, (key, _))| *key == name);
@@ -164,12 +164,12 @@ impl ServerRows {
         let entry = self.0.iter_mut().find(|entry| number.is_some() && entry.values[0] == number);
         let (Some((index, (_, kind))), Some(entry)) = (key, entry) else {
             let nearest = nearest(name, KEYS.iter().skip(1).map(|(key, _)| *key)).map(|key| format!("server.N.{key}"));
-            faults.push(ConfigFault::UnknownKey { place: ValueSource::Set, key: full, nearest });
+            faults.push(ConfigFault::UnknownKey { place, key: full, nearest });
             return;
         };
         match kind.read(text) {
             Ok(value) => entry.values[index] = Some(value),
-            Err(why) => faults.push(wrong_value(ValueSource::Set, full, text, kind, why)),
+            Err(why) => faults.push(wrong_value(place, full, text, kind, why)),
         }
     }
 

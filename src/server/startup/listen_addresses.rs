@@ -10,9 +10,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use ordain_os::net::SocketError;
 use ordain_os::resolver::{OWN_NAME, listed, resolve_all};
+use ordain_types::ServerId;
 use tracing::warn;
 
 use super::StartError;
+use crate::config::Config;
 use crate::config::server_list::Server;
 use crate::order::peer_resolver::NOWHERE;
 
@@ -40,7 +42,34 @@ pub(crate) const fn with_port(mut address: SocketAddr, port: u16) -> SocketAddr 
 }
 
 /// The addresses at which a server listens. The host has the first.
-pub(crate) fn addresses(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>, StartError> {
+pub(crate) fn addresses(
+    config: &Config,
+    id: ServerId,
+    peers: &[Option<SocketAddr>],
+) -> Result<Vec<OwnAddress>, StartError> {
+    let host = &config.server(id).host;
+    find(config.server(id), peers).map_err(|error| {
+        let is_name = !host.contains('%') && host.parse::<IpAddr>().is_err();
+        let what = match &error {
+            StartError::Socket(SocketError::NotHere { address }) if is_name => {
+                format!("server {id}: its name {host} leads to {}, which this host does not have", address.ip())
+            }
+            other => other.to_string(),
+        };
+        match config.whoami(None).ok().filter(|other| *other != id) {
+            Some(other) => {
+                let text = format!(
+                    "this is the host of server {other}, not of server {id}: use `--id {other}` or ordain@{other} here ({what})"
+                );
+                StartError::Elsewhere { text, is_name, is_anothers: true }
+            }
+            None if is_name => StartError::Elsewhere { text: what, is_name, is_anothers: false },
+            None => error,
+        }
+    })
+}
+
+fn find(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>, StartError> {
     let Server { id, host, peer_port, .. } = server;
     let found = resolve_all(host, *peer_port);
     let mut found = found.map_err(|cause| StartError::Address { id: *id, host: host.clone(), cause })?;

@@ -92,6 +92,17 @@ pub enum StartError {
         #[source]
         cause: std::io::Error,
     },
+    /// The server's name does not lead to this host, or this host is another server's.
+    #[error("{text}")]
+    #[non_exhaustive]
+    Elsewhere {
+        /// What is wrong, and the fix.
+        text: String,
+        /// Whether the server's host is a name, which may soon lead here.
+        is_name: bool,
+        /// Whether this host has the address of another server.
+        is_anothers: bool,
+    },
     /// A socket cannot be opened.
     #[error(transparent)]
     Socket(#[from] SocketError),
@@ -316,7 +327,7 @@ struct Sockets {
 /// Binds the sockets of `order`, and those of each ingress, at every address of the server. It needs only the first.
 fn sockets(plan: &mut Plan<'_>, peers: &[Option<SocketAddr>]) -> Result<Sockets, StartError> {
     let mut roles: Vec<Vec<Socket>> = (0..=plan.map.ingresses()).map(|_| Vec::new()).collect();
-    for own in with_retries(plan.is_stopped, || listen_addresses::addresses(plan.config.server(plan.id), peers))? {
+    for own in with_retries(plan.is_stopped, || listen_addresses::addresses(plan.config, plan.id, peers))? {
         let parts = (0..roles.len()).map(|at| if at == 0 { Part::Order } else { Part::Ingress });
         match parts.map(|part| plan.socket(own, part)).collect::<Result<Vec<_>, _>>() {
             Ok(sockets) => {

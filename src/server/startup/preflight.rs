@@ -23,7 +23,7 @@ use crate::order::peer_resolver::NOWHERE;
 pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
     let (mut plan, service) = (Plan::new(config, id, &|| true), Service::of(config, id));
     let (keyring, peers) = (config.keyring()?, plan.peers());
-    plan.own = listen_addresses::addresses(config.server(id), &peers)?;
+    plan.own = listen_addresses::addresses(config, id, &peers)?;
     let own = plan.own[0].address;
     let mut warnings = ports(&plan, own, &service)?;
     plan.path().check(own, peers.into_iter().flatten().find(|peer| *peer != NOWHERE))?;

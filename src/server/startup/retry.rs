@@ -3,8 +3,9 @@
 //!
 //! **Why.** The kernel tears down an `io_uring` some time after its process was killed. And a booting host may start
 //! its services before it has its addresses or can resolve other hosts.
-//! **Limits**: [`PORT_TIMEOUT`] for a port. The server waits for the network only under a service manager, which has
-//! its own start timeout; at a terminal it fails at once. **Not here**: what is started (`startup`).
+//! A container's name may come after its start, or lead to its predecessor for a while.
+//! **Limits**: [`PORT_TIMEOUT`], [`NETWORK_TIMEOUT`]. The server always waits for a name, but for an address only under a
+//! service manager; at a terminal it fails at once. **Not here**: what is started (`startup`).
 use std::error::Error;
 use std::io;
 use std::time::Duration;
@@ -17,12 +18,20 @@ use ordain_types::{LocalTime, Span};
 
 use super::StartError;
 use super::instance_file::InstanceFileError;
+use crate::config::Config;
+use crate::config::error::ConfigFault;
 
 /// How long a starting server waits for a port that is in use. The kernel took up to 1.9 s to tear down an ended
 /// server's `io_uring`, on a host whose load was five times its number of processors.
 const PORT_TIMEOUT: Span = Span::secs(10);
+const NETWORK_TIMEOUT: Span = Span::secs(86_400);
+/// On the host of another server, a mistake is likely. But a host may get the addresses of two servers one by one, and a
+/// cache of names may not know yet that an address has changed hands.
+const ANOTHERS_ADDRESS_TIMEOUT: Span = Span::secs(5);
+const ANOTHERS_NAME_TIMEOUT: Span = Span::secs(60);
 /// After this time the server logs what it is waiting for.
 const LOG_AFTER: Span = Span::secs(1);
+const LOG_EVERY: Span = Span::secs(30);
 /// Under a service manager, a start that fails for a transient reason takes at least this long. The unit gives a server
 /// up after 15 starts in a minute, and a shortage must not use these up.
 const FAILED_START_MIN: Span = Span::secs(5);
@@ -77,7 +86,7 @@ pub fn before_restart(since: LocalTime, is_stopped: &dyn Fn() -> bool) {
 }
 
 fn retry_of(error: &StartError) -> Option<Retry> {
-    let network = |what| Retry { timeout: Span::secs(86_400), interval: Duration::from_millis(200), what };
+    let network = |timeout, what| Retry { timeout, interval: Duration::from_millis(200), what };
     match error {
         StartError::Socket(SocketError::InUse { address }) => Some(Retry {
             timeout: PORT_TIMEOUT,
@@ -85,10 +94,29 @@ fn retry_of(error: &StartError) -> Option<Retry> {
             what: format!("udp {address} is in use, perhaps by a server that has just ended"),
         }),
         StartError::Socket(SocketError::NotHere { .. }) | StartError::Address { .. } if is_managed() => {
-            Some(network(format!("{error}; or the network is not up yet")))
+            Some(network(NETWORK_TIMEOUT, format!("{error}; or the network is not up yet")))
+        }
+        StartError::Elsewhere { is_name: true, is_anothers, .. } => {
+            let timeout = if *is_anothers { ANOTHERS_NAME_TIMEOUT } else { NETWORK_TIMEOUT };
+            Some(network(timeout, format!("{error}; or the name is not up to date yet")))
+        }
+        StartError::Elsewhere { .. } if is_managed() => {
+            Some(network(ANOTHERS_ADDRESS_TIMEOUT, format!("{error}; or the network is not up yet")))
         }
         _ => None,
     }
+}
+
+/// Waits while no server is on this host, but a name that has no address yet may lead here.
+pub fn wait_for_names(config: &Config, is_stopped: &dyn Fn() -> bool) -> Result<(), StartError> {
+    with_retries(is_stopped, || match config.whoami(None) {
+        Err(faults)
+            if faults.iter().any(|it| matches!(it, ConfigFault::Resolve { host, .. } if !host.contains('%'))) =>
+        {
+            Err(StartError::Elsewhere { text: faults.to_string(), is_name: true, is_anothers: false })
+        }
+        _ => Ok(()),
+    })
 }
 
 /// Retries `attempt` until it succeeds, fails permanently, or `is_stopped` returns true.
@@ -96,7 +124,7 @@ pub(crate) fn with_retries<T>(
     is_stopped: &dyn Fn() -> bool,
     attempt: impl Fn() -> Result<T, StartError>,
 ) -> Result<T, StartError> {
-    let (since, mut is_logged) = (clock::monotonic(), false);
+    let (since, mut log_after) = (clock::monotonic(), LOG_AFTER);
     loop {
         let error = match attempt() {
             Err(error) => error,
@@ -107,8 +135,8 @@ pub(crate) fn with_retries<T>(
         if is_stopped() {
             return Err(StartError::Stopped);
         }
-        if waited >= LOG_AFTER && !is_logged {
-            is_logged = true;
+        if waited >= log_after {
+            log_after = Span::new(waited.get() + LOG_EVERY.get());
             tracing::info!("{}: waiting for it", retry_of.what);
         }
         std::thread::park_timeout(retry_of.interval);

@@ -2,7 +2,7 @@
 //!
 //! - `event_log` logs the replica's events; `alarms` logs lasting problems, each with its fix.
 //! - `journal` watches the journal's disk; `save` leaves the state there at a clean stop.
-//! - [`metrics_view`] reads the roles' metrics; [`prometheus`] serves them.
+//! - [`metrics_view`] reads the roles' metrics; [`prometheus`] serves them, and the answers of `probes`.
 //! - [`stats_file`] maintains the stats file and [`latency_logs`] the interval logs; `stats_writer` is the thread that
 //!   waits for the disk on their behalf.
 //! - `restore_files` rewrites deleted state files; `sighup` catches the reload signal; `systemd` notifies systemd.
@@ -19,6 +19,7 @@ pub mod event_log;
 pub(super) mod journal;
 pub mod latency_logs;
 pub mod metrics_view;
+mod probes;
 pub mod prometheus;
 mod restore_files;
 mod save;
@@ -40,6 +41,7 @@ use tracing::{error, info, warn};
 
 use self::alarms::{Alarms, Report};
 use self::event_log::EventLog;
+use self::probes::Probes;
 use self::restore_files::FileRestorer;
 use self::save::OnDisk;
 use self::stats_file::StatsFile;
@@ -87,7 +89,8 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         Some(path) => info!("stats file at {}", path.display()),
         None => warn!("{NO_STATS_FILE}"),
     }
-    serve_metrics(&mut server);
+    let probes = Arc::new(Probes::new(&server.counts, server.id, server.servers));
+    serve_metrics(&mut server, Arc::clone(&probes));
     server.figures.detach();
     record_panics(&mut server.figures);
     let refusals: Vec<String> = server.refusals().collect();
@@ -112,6 +115,7 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         server.lookout.look(&server.counts, &mut server.figures, now);
         progress.poll(&mut server, &manager, now);
         report.poll(&mut server, &engine, progress.is_ready, now);
+        let _nobody_has_asked = probes.poll();
         restorer.poll(&mut server, now);
         manager.poll(&server.counts, alarms.outage(&server.counts), now);
         alarms.poll(&server.counts, &mut server.figures, now);
@@ -180,7 +184,7 @@ fn end(server: Assembly, asked_at: Option<LocalTime>) -> End {
 }
 
 /// Serves metrics for Prometheus, if enabled. The server keeps ordering if the port is not available.
-fn serve_metrics(server: &mut Assembly) {
+fn serve_metrics(server: &mut Assembly, probes: Arc<Probes>) {
     let mut listeners = Vec::new();
     for address in &server.all_metrics {
         match prometheus::listen(*address) {
@@ -198,7 +202,7 @@ fn serve_metrics(server: &mut Assembly) {
     }
     if !listeners.is_empty()
         && let Some((stats, metrics)) = server.figures.take_scrapes()
-        && let Err(cause) = prometheus::start_own(listeners, stats, metrics)
+        && let Err(cause) = prometheus::start_own(listeners, stats, probes, metrics)
     {
         warn!("metrics are not served: {cause}; restart this server");
     }

@@ -1,4 +1,5 @@
-//! `/metrics` for Prometheus: a thread that reads the server's metrics in memory for each scrape.
+//! `/metrics` for Prometheus: a thread that reads the server's metrics in memory for each scrape. It also answers
+//! `/live` and `/ready`.
 //!
 //! **Why a thread.** It shares only the processor and the address space with the roles, so a slow or hostile client
 //! delays only itself. The thread's priority is not lowered (`nice`): while it maps memory, other threads block on page
@@ -29,10 +30,12 @@ use ordain_os::clock;
 use ordain_stats::exposition;
 use ordain_stats::file::Owner;
 use ordain_stats::metrics::Scrapes;
-use ordain_stats::read::{InMemory, ReadError, Snapshot};
+use ordain_stats::read::{InMemory, Snapshot};
 use ordain_types::LocalTime;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
+
+use super::probes::Probes;
 
 /// Maximum number of concurrent connections; a further one evicts an idle one.
 pub const CONNECTIONS_MAX: usize = 64;
@@ -42,8 +45,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a request's headers.
 pub const HEAD_MAX: usize = 16 << 10;
 
-/// Makes the page for one scrape.
-type Page = Arc<dyn Fn() -> Result<String, ReadError> + Send + Sync>;
+/// Makes the page at a path, or says why that fails; `None` if there is no such page.
+type Page = Arc<dyn Fn(&str) -> Option<Result<String, String>> + Send + Sync>;
 
 /// Serves the metrics in `file` at `address`, from a thread of its own, until the process ends.
 ///
@@ -51,7 +54,8 @@ type Page = Arc<dyn Fn() -> Result<String, ReadError> + Send + Sync>;
 /// If the port cannot be bound or the thread cannot be started.
 pub fn start(address: SocketAddr, file: PathBuf) -> io::Result<SocketAddr> {
     let listener = listen(address)?;
-    let (local, page) = (listener.local_addr()?, move || Snapshot::read(&file).map(|read| exposition::page(&read)));
+    let read = move || Snapshot::read(&file).map(|read| exposition::page(&read)).map_err(|error| error.to_string());
+    let (local, page) = (listener.local_addr()?, move |path: &str| (path == "/metrics").then(&read));
     spawn(vec![listener], Arc::new(page), Owner::in_memory()).map(|()| local)
 }
 
@@ -65,11 +69,19 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Like [`start`], for the metrics of this process, at each of the server's addresses.
-pub(crate) fn start_own(listeners: Vec<TcpListener>, stats: InMemory, metrics: Owner<Scrapes>) -> io::Result<()> {
-    let page = move || {
+pub(crate) fn start_own(
+    listeners: Vec<TcpListener>,
+    stats: InMemory,
+    probes: Arc<Probes>,
+    metrics: Owner<Scrapes>,
+) -> io::Result<()> {
+    let page = move |path: &str| {
+        if path != "/metrics" {
+            return probes.answer(path).map(|answer| answer.map(|()| "ok\n".to_owned()));
+        }
         // Before the metrics, so that a pause of this thread does not make the peers look silent.
         let now = clock::monotonic();
-        Ok(exposition::page_at(&stats.read(), now.get()))
+        Some(Ok(exposition::page_at(&stats.read(), now.get())))
     };
     spawn(listeners, Arc::new(page), metrics)
 }
@@ -165,11 +177,9 @@ fn answer(request: &Request<Incoming>, page: &Page) -> Response<Full<Bytes>> {
         response.headers_mut().insert(ALLOW, hyper::header::HeaderValue::from_static("GET, HEAD"));
         return response;
     }
-    if request.uri().path() != "/metrics" {
-        return text(StatusCode::NOT_FOUND, "The metrics of this server are at /metrics\n".to_owned());
-    }
-    match page() {
-        Ok(page) => text(StatusCode::OK, page),
-        Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
+    match page(request.uri().path()) {
+        None => text(StatusCode::NOT_FOUND, "A server answers at /metrics, /live and /ready\n".to_owned()),
+        Some(Ok(page)) => text(StatusCode::OK, page),
+        Some(Err(why)) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
     }
 }

@@ -2,6 +2,7 @@
 
 mod cluster_stop;
 mod config_check;
+mod containers;
 mod lifecycle;
 mod older_files;
 mod purge;

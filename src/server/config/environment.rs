@@ -1,0 +1,41 @@
+//! Settings from the environment: `ORDAIN_SET_JOURNAL_ON=true` is `--set journal.on=true`.
+//!
+//! **Why `SET`.** Clients have `ORDAIN_KEY`, and Kubernetes makes up variables such as `ORDAIN_METRICS_PORT` for its
+//! services. With a prefix of their own, a misspelt setting can be an error.
+use super::error::{ConfigFault, ValueSource};
+use super::schema::{SETTINGS, nearest};
+
+pub(super) const PREFIX: &str = "ORDAIN_SET_";
+
+/// The overrides of this process's environment, and then `flags`, which so win.
+#[must_use]
+pub fn overrides(flags: &[String]) -> Vec<String> {
+    let all = std::env::vars_os().map(|(name, value)| format!("{}={}", name.display(), value.display()));
+    all.filter(|text| text.starts_with(PREFIX)).chain(flags.iter().cloned()).collect()
+}
+
+/// The key that a variable stands for.
+pub(super) fn key(variable: &str) -> Result<String, Box<ConfigFault>> {
+    let name = variable.trim_start_matches(PREFIX).to_lowercase();
+    if name.starts_with("server_") {
+        return Ok(name.replacen('_', ".", 2));
+    }
+    let names: Vec<String> = SETTINGS.iter().map(|setting| setting.key.replace('.', "_")).collect();
+    names.iter().position(|known| *known == name).map(|at| SETTINGS[at].key.to_owned()).ok_or_else(|| {
+        let nearest =
+            nearest(&name, names.iter().map(String::as_str)).map(|name| format!("{PREFIX}{}", name.to_uppercase()));
+        ConfigFault::UnknownKey { place: ValueSource::Variable(variable.to_owned()), key: name, nearest }.into()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_setting_has_a_variable_of_its_own() {
+        for known in SETTINGS.iter().map(|setting| setting.key).chain(["server.2.peer_port"]) {
+            assert_eq!(key(&format!("{PREFIX}{}", known.replace('.', "_").to_uppercase())).unwrap(), known);
+        }
+    }
+}

@@ -1,0 +1,129 @@
+# Three servers, for Kubernetes 1.28 or later. docs/operate/containers.md has the steps.
+apiVersion: v1
+kind: Service
+metadata:
+  name: ordain
+spec:
+  # Each server has a name of its own, and needs it before it is ready.
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: ordain
+  ports:
+    - {name: peers, port: 7100, protocol: UDP}
+    - {name: clients, port: 7101, protocol: UDP}
+    - {name: metrics, port: 7190}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: ordain
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: ordain
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: ordain
+spec:
+  serviceName: ordain
+  # As many as ordain.toml has: a cluster cannot be scaled.
+  replicas: 3
+  ordinals:
+    start: 1
+  # A cluster forms only when all servers run. Updates still go one by one.
+  podManagementPolicy: Parallel
+  # Clients learn a pod's new address once their DNS cache has expired.
+  minReadySeconds: 30
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: ordain
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: ordain
+    spec:
+      # A server stays for up to 30 s while the majority depends on it, and then writes its state.
+      terminationGracePeriodSeconds: 120
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 7100
+        runAsGroup: 7100
+        fsGroup: 7100
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: ordain
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: ordain
+      containers:
+        - name: ordain
+          # Where you have pushed it.
+          image: registry.example/ordain:0.1.1
+          args: [serve, --id, $(SERVER_ID)]
+          env:
+            - name: SERVER_ID
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            - {name: ORDAIN_SET_STATE_DIR, value: "/var/lib/ordain/state-{id}"}
+            - {name: ORDAIN_SET_METRICS_PORT, value: "7190"}
+            - {name: ORDAIN_SET_METRICS_LISTEN, value: host}
+          # It exists only for the first start, so that empty volumes never begin another order.
+          envFrom:
+            - configMapRef: {name: ordain-first-start, optional: true}
+          ports:
+            - {name: peers, containerPort: 7100, protocol: UDP}
+            - {name: clients, containerPort: 7101, protocol: UDP}
+            - {name: metrics, containerPort: 7190}
+          # The port opens once the server has its name, and has read its journal.
+          startupProbe:
+            httpGet: {path: /live, port: metrics}
+            periodSeconds: 2
+            failureThreshold: 900
+          livenessProbe:
+            httpGet: {path: /live, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: {path: /ready, port: metrics}
+            periodSeconds: 1
+          # No limit for the processor: a throttled server stalls the others.
+          resources:
+            requests: {cpu: "2", memory: 2Gi}
+            limits: {memory: 2Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - {name: config, mountPath: /etc/ordain, readOnly: true}
+            - {name: state, mountPath: /var/lib/ordain}
+      volumes:
+        - name: config
+          # 0440: root's, and readable by the pod's group.
+          secret: {secretName: ordain, defaultMode: 288}
+  volumeClaimTemplates:
+    - metadata:
+        name: state
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 4Gi}

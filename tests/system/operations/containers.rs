@@ -1,0 +1,73 @@
+//! What an orchestrator needs: probes, names that come late, settings from the environment. See also `tests/container`.
+use std::fs;
+use std::process::Stdio;
+
+use crate::support::probes::{get, metrics_port};
+use crate::support::routed::on_routed;
+use crate::support::status::text;
+use crate::support::{Cluster, Running, ordain, wait_for};
+
+#[test]
+fn each_server_answers_the_probes_for_itself() {
+    let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
+    let port = format!("metrics.port={}", cluster.peer_address(1).port());
+    let answers = |cluster: &Cluster, id, code, words: &str| {
+        let port = metrics_port(cluster, id);
+        wait_for(words, || get(port, "/ready").filter(|(got, why)| *got == code && why.contains(words)));
+        assert_eq!(get(port, "/live").unwrap().0, 200);
+    };
+    cluster.spawn(1, &[&port]);
+    answers(&cluster, 1, 503, "not a member yet");
+    (2..=3).for_each(|id| cluster.spawn(id, &[&port]));
+    cluster.ids().for_each(|id| answers(&cluster, id, 200, "ok"));
+    cluster.kill(3);
+    crate::support::status::wait_status(&cluster, 1, |server| server["safe_to_stop"] == false);
+    answers(&cluster, 1, 200, "ok");
+    cluster.kill(2);
+    answers(&cluster, 1, 503, "orders nothing");
+    cluster.signal(1, "-TERM");
+    answers(&cluster, 1, 503, "it stops");
+}
+
+#[test]
+fn a_late_name_is_waited_for_and_the_host_of_another_server_is_named() {
+    on_routed(|net| {
+        let cluster = Cluster::prepare(3, &[]);
+        let serve = |host: fn(u8) -> String, more: &[&str]| {
+            let mut command = ordain();
+            command.args(["serve", "--config"]).arg(cluster.config()).args(more);
+            net.on(2, command.args(cluster.ids().map(|id| format!("--set=server.{id}.host={}", host(id)))))
+        };
+        let wrong = serve(|id| format!("10.7.{id}.2"), &["--id=1"]).output().unwrap();
+        let told = text(&wrong.stderr);
+        assert!(wrong.status.code() == Some(2) && told.contains("this is the host of server 2"), "{told}");
+
+        let log = cluster.config().with_file_name("log");
+        let says = |words: &str| wait_for(words, || fs::read_to_string(&log).unwrap().contains(words).then_some(()));
+        let mut late = serve(|id| format!("ord-{id}"), &[]);
+        let _server = Running(late.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
+        says("waiting for it");
+        net.name(2, |id| format!("10.7.{id}.2"));
+        says("udp 10.7.2.2:");
+    });
+}
+
+#[test]
+fn the_environment_overrides_the_file_and_flags_override_both() {
+    let cluster = Cluster::prepare(1, &[]);
+    for (name, value, code, words) in [
+        ("ORDAIN_SET_LEDGER_PROFILE", "standard", 0, "ledger.profile = \"standard\""),
+        ("ORDAIN_SET_LEDGER_RETAIN_DATA", "8MiB", 0, "; ORDAIN_SET_LEDGER_RETAIN_DATA"),
+        ("ORDAIN_SET_WIRE_PAYLOAD", "1300", 0, "wire.payload = 1400"),
+        ("ORDAIN_SET_SERVER_1_PEER_PORT", "99", 0, "peer_port = 99"),
+        ("ORDAIN_METRICS_PORT", "tcp://127.0.0.1:80", 0, "metrics.port = 0"),
+        ("ORDAIN_SET_JOURNAL_ON", "perhaps", 2, "ORDAIN_SET_JOURNAL_ON: "),
+        ("ORDAIN_SET_JORNAL_ON", "true", 2, "`ORDAIN_SET_JOURNAL_ON`"),
+    ] {
+        let mut show = ordain();
+        show.args(["config", "show", "--set", "wire.payload=1400"]).arg(cluster.config()).env(name, value);
+        let output = show.output().unwrap();
+        let told = text(&output.stdout) + &text(&output.stderr);
+        assert!(output.status.code() == Some(code) && told.contains(words), "{name}: {told}");
+    }
+}
