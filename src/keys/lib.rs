@@ -6,14 +6,15 @@
 //! line is refused. A cluster's file may also have a second key and revoked principals: see [`keyring`].
 //!
 //! **Why text.** An operator can see, copy and compare it, and a truncated copy is noticed.
-//! **Invariants.** A key file is created with mode 0600 and never overwritten; one that group or others can read is
-//! refused, since a key that leaked is no key. Neither kind of key is ever printed, `Debug` included.
+//! **Invariants.** A key file is created with mode 0600 and never overwritten; one that others can read is refused,
+//! since a key that leaked is no key. Only root may let a group read one.
+//! Neither kind of key is ever printed, `Debug` included.
 //! **Limits.** A file of more than [`FILE_BYTES_MAX`] bytes is no key file.
 //! **Not here**: how keys are derived, and what for (`wire::auth`).
 
 use std::error::Error;
 use std::io::{self, Read as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
@@ -42,13 +43,17 @@ pub const FILE_BYTES_MAX: u64 = 32_768;
 /// A new cluster key would cut a host off from a cluster that runs.
 const ONLY_NEW: &str = "Only a new cluster or a principal may get a new key from `ordain keygen`";
 
+/// A mounted secret cannot be changed by the process that reads it.
+const SHARING: &str = "A key of root's may have mode 440 with the group of the process (in Kubernetes: `defaultMode: 0440` \
+                       and `fsGroup`)";
+
 /// What can be wrong with a key file or a principal's name.
 pub enum KeyError {
     /// No such file.
     Missing(PathBuf),
     /// No such file, for a principal.
     MissingPrincipal(PathBuf),
-    /// Group or others have access.
+    /// Others have access, or a group has more than root may give it: reading.
     Exposed {
         /// The file.
         path: PathBuf,
@@ -135,7 +140,7 @@ impl fmt::Display for KeyError {
             ),
             Self::Exposed { path, mode } => write!(
                 f,
-                "{}: mode {mode:04o} lets others at the key; run `chmod 600 {}`",
+                "{}: mode {mode:04o} lets others at the key; run `chmod 600 {}`. {SHARING}",
                 path.display(),
                 path.display()
             ),
@@ -438,25 +443,27 @@ fn parse_hex(path: &Path, text: &str) -> Result<[u8; KEY_LEN], KeyError> {
     Ok(std::array::from_fn(byte))
 }
 
-/// Reads a file that only its owner may read; `missing` makes the error if it is not there.
+/// Reads a file that only its owner may read, or root and a group; `missing` makes the error if it is not there.
 fn read_private(path: &Path, missing: impl Fn(PathBuf) -> KeyError) -> Result<String, KeyError> {
     let fail = |error: io::Error| match error.kind() {
         io::ErrorKind::NotFound => missing(path.to_owned()),
         _ => io_error(path, error),
     };
-    let (file, metadata) = match regular::open(path) {
+    let (file, metadata, forbidden) = match regular::open(path) {
         // systemd's copy is always private, so check the permissions of the configured file, if they can be read.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            (systemd_credential(path).ok_or_else(|| fail(error))?, fs::metadata(path).ok())
+            (systemd_credential(path).ok_or_else(|| fail(error))?, fs::metadata(path).ok(), 0o077)
         }
         opened => {
             let file = opened.map_err(fail)?;
             let metadata = file.metadata().map_err(fail)?;
-            (file, Some(metadata))
+            // Whoever has opened root's file is root, or in its group.
+            let forbidden = if metadata.uid() == 0 { 0o037 } else { 0o077 };
+            (file, Some(metadata), forbidden)
         }
     };
-    let mode = metadata.map_or(0, |metadata| metadata.permissions().mode() & 0o7777);
-    if mode & 0o077 != 0 {
+    let mode = metadata.map_or(0, |metadata| metadata.mode() & 0o7777);
+    if mode & forbidden != 0 {
         return Err(KeyError::Exposed { path: path.to_owned(), mode });
     }
     let mut bytes = Vec::new();
@@ -500,6 +507,8 @@ fn create_private(path: &Path, text: &str) -> Result<(), KeyError> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     #[test]

@@ -39,7 +39,7 @@ pub(super) fn replace(path: &Path, before: &Keyring, after: &Keyring) -> io::Res
 }
 
 fn fill(mut file: &File, bytes: &[u8], like: &Metadata) -> io::Result<()> {
-    // The group has no access to a key, so it may differ where this user cannot choose it.
+    // The group matters only for a key of root's, so it may differ where this user cannot choose it.
     fchown(file, Some(like.uid()), Some(like.gid())).or_else(|_| fchown(file, Some(like.uid()), None))?;
     file.set_permissions(like.permissions())?;
     file.write_all(bytes)?;

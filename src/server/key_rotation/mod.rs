@@ -1,6 +1,7 @@
 //! Puts new keys and revocations in force while a server runs: on SIGHUP, or when `ordain key reload` hands them over.
 //!
 //! - [`check`] decides whether the new keys are safe to use; [`socket`] receives them from `ordain key reload`.
+//! - `links` notices a mounted secret that was replaced.
 //! - [`usage`] publishes which keys are in force, and who still uses an old one.
 //!
 //! **How.** A thread of its own reads and checks the keys, because a disk or a peer may keep it waiting. The supervisor
@@ -36,6 +37,7 @@ use super::supervisor::sighup::{self, Hangups};
 use super::supervisor::stats_file::StatsFile;
 
 pub(crate) mod check;
+mod links;
 pub mod socket;
 pub(crate) mod usage;
 
@@ -134,6 +136,7 @@ impl Reload {
     /// Accepts `ordain key reload` from now on, and checks new keys against those of the peers.
     pub fn listen(&mut self, ask: Arc<AskPeers>) {
         self.ask = ask;
+        links::watch(self.path.iter().cloned());
         self.listener = Listener::bind()
             .inspect_err(|cause| warn!("no socket for `ordain key reload`: {cause}; only SIGHUP reloads this server"))
             .ok();

@@ -289,3 +289,33 @@ fn a_name_is_revoked_only_if_somebody_is_known_to_have_it() {
     let _at_work = load(&cluster, "shop");
     expect(&cluster, "key revoke shop", 0, "revoked");
 }
+
+#[test]
+fn a_secret_that_is_replaced_behind_its_links_comes_into_force_by_itself() {
+    let mut cluster = Cluster::prepare(1, &[SMALL]);
+    expect(&cluster, "keygen --client billing stolen", 0, "");
+    expect(&cluster, "key revoke billing", 0, "");
+    let dir = file(&cluster, "");
+    for (version, from) in [("..1", "cluster.key.previous"), ("..2", "cluster.key")] {
+        let key = dir.join(version).join("key");
+        fs::create_dir(dir.join(version)).unwrap();
+        fs::rename(dir.join(from), &key).unwrap();
+        let mode = if fs::metadata(&key).unwrap().uid() == 0 { 0o440 } else { 0o400 };
+        fs::set_permissions(&key, fs::Permissions::from_mode(mode)).unwrap();
+    }
+    for (target, link) in [("..1", "..data"), ("..2", "..next"), ("..data/key", "cluster.key")] {
+        std::os::unix::fs::symlink(target, dir.join(link)).unwrap();
+    }
+    cluster.spawn(1, &[]);
+    assert_served(&cluster, "stolen");
+    fs::rename(dir.join("..next"), dir.join("..data")).unwrap();
+    cluster.wait_log(1, "revocations 1");
+    assert_refused(&cluster, "stolen");
+
+    let key = dir.join("..2/key");
+    for (owner, mode) in [(0, 0o460), (0, 0o444), (1234, 0o440)] {
+        let _only_root_may = std::os::unix::fs::chown(&key, Some(owner), None);
+        fs::set_permissions(&key, fs::Permissions::from_mode(mode)).unwrap();
+        expect(&cluster, "key reload", 2, "defaultMode: 0440");
+    }
+}
