@@ -41,6 +41,10 @@ put systemd/ordain.udev usr/lib/udev/rules.d/60-ordain.rules
 put systemd/ordain.tmpfiles usr/lib/tmpfiles.d/ordain.conf
 put systemd/needrestart.conf etc/needrestart/conf.d/ordain.conf
 for profile in tuning/*.toml; do put "$profile" "usr/share/ordain/$profile"; done
+# Minimal systems install nothing under /usr/share/doc.
+for file in alerts.yml dashboard.json prometheus.yml; do
+  put "docs/monitoring/$file" "usr/share/ordain/monitoring/$file"
+done
 for page in docs/*.{md,txt} docs/*/*; do put "$page" "usr/share/doc/ordain/${page#docs/}"; done
 cat >"$root/usr/share/doc/ordain/copyright" <<END
 Copyright 2026 the Ordain developers

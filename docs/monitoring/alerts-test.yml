@@ -317,3 +317,38 @@ tests:
             exp_annotations:
               summary: Server 1 votes late, since its disk is slow.
               description: Keep all servers running, and fix the disk.
+
+  - name: one host has other keys and rights
+    interval: 1m
+    input_series:
+      - {series: 'ordain_keyring_digest{job="ordain",server="1"}', values: "5x30"}
+      - {series: 'ordain_keyring_digest{job="ordain",server="2"}', values: "5x12 6x17"}
+      - {series: 'ordain_key_file_refused{job="ordain",server="2"}', values: "0x12 1x17"}
+      - {series: 'ordain_rights_digest{job="ordain",server="1",right="read"}', values: "9x30"}
+      - {series: 'ordain_rights_digest{job="ordain",server="1",right="act"}', values: "7x30"}
+      - {series: 'ordain_rights_digest{job="ordain",server="2",right="act"}', values: "7x12 8x17"}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: OrdainKeysDiffer}
+      - eval_time: 25m
+        alertname: OrdainKeysDiffer
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain}
+            exp_annotations:
+              summary: The servers differ in keys or revocations.
+              description: Copy the newest key file to every host, and reload. `ordain status` names the servers.
+      - {eval_time: 20m, alertname: OrdainRightsDiffer}
+      - eval_time: 25m
+        alertname: OrdainRightsDiffer
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, right: act}
+            exp_annotations:
+              summary: The servers differ in act.allowed.
+              description: Copy the newest configuration to every host, and reload. `ordain status` names the servers.
+      - {eval_time: 20m, alertname: OrdainKeyFileRefused}
+      - eval_time: 25m
+        alertname: OrdainKeyFileRefused
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, server: "2"}
+            exp_annotations:
+              summary: The key file of server 2 is invalid or out of date.
+              description: Its log says why. Copy the newest key file there, and reload.

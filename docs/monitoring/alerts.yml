@@ -236,3 +236,27 @@ groups:
         annotations:
           summary: Server {{ $labels.server }} has read the order from its disk, and waits for the others.
           description: Do not run `ordain new-instance`. Start the servers that `ordain status` names.
+      - alert: OrdainKeysDiffer
+        expr: count by (job) (count_values by (job) ("digest", ordain_keyring_digest{job="ordain"})) > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The servers differ in keys or revocations.
+          description: Copy the newest key file to every host, and reload. `ordain status` names the servers.
+      - alert: OrdainRightsDiffer
+        expr: count by (job, right) (count_values by (job, right) ("digest", ordain_rights_digest{job="ordain"})) > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The servers differ in {{ $labels.right }}.allowed.
+          description: Copy the newest configuration to every host, and reload. `ordain status` names the servers.
+      - alert: OrdainKeyFileRefused
+        expr: ordain_key_file_refused{job="ordain"} == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The key file of server {{ $labels.server }} is invalid or out of date.
+          description: Its log says why. Copy the newest key file there, and reload.

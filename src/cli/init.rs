@@ -13,6 +13,7 @@ use ordain_os::resolver::Resolver;
 use ordain_server::config::server_list::{LOOKUP_TIMEOUT, mixed_families};
 use ordain_server::config::value::{Kind, Wrong, is_loopback};
 use ordain_server::config::{Config, template};
+use ordain_server::rights::Right;
 use ordain_server::startup::permissions;
 use ordain_types::{NodeId, SERVERS_MAX};
 
@@ -49,7 +50,8 @@ pub struct Args {
     /// Leave the journal off, also on real hosts
     #[arg(long, conflicts_with = "journal")]
     no_journal: bool,
-    /// For a system of record: the journal is on, and only `ordain new-instance` lets servers begin with number 1
+    /// For a system of record: the journal is on, clients have only the rights that you give them, and only
+    /// `ordain new-instance` lets servers begin with number 1
     #[arg(long)]
     production: bool,
 }
@@ -89,6 +91,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         !args.no_journal && (args.journal || args.production || !hosts.iter().all(|host| is_loopback(host)));
     if args.production {
         set.push(("bootstrap", "manual"));
+        set.extend(Right::ALL.map(|right| (right.setting(), "none")));
     }
     if has_journal {
         set.push(("journal.on", "true"));
@@ -120,12 +123,21 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     permissions::hand_over(&key, 0o600, 0);
     out::line(config.display())?;
     out::line(key.display())?;
+    say_what_follows(args, &config, has_journal);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn say_what_follows(args: &Args, config: &Path, has_journal: bool) {
     out::note(if has_journal {
         "The journal is on: the order survives a power cut of all servers, and each answer waits for a sync of their disks."
     } else {
         "The journal is off: the order survives a clean stop of all servers, but not a power cut of most. See [journal] in the file."
     });
     if args.production {
+        out::note(format_args!(
+            "No client has a right yet. Give each its key and its rights: ordain keygen --config {} --client NAME --write IDS --read IDS --act IDS FILE",
+            config.display()
+        ));
         out::note(format_args!(
             "Before the first start of server N, and never in a start script, run on its host: ordain new-instance --config {} --id N",
             config.display()
@@ -147,7 +159,6 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             "Then try it with an id reserved for tests: ordain order --config {config} --participants {id}"
         ));
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Whether the servers will use IPv6, as far as this host can resolve their names.

@@ -12,18 +12,22 @@ use ordain_types::NodeId;
 use ordain_wire::auth::{MONITOR, NAME_MAX, check_name};
 
 use super::config::{load, locate};
+use super::key::grant::Grants;
 use super::key::principals;
 use super::{Error, out};
 
 const EXAMPLES: &str = "Examples:
   ordain keygen cluster.key
-  ordain keygen --client tx-host-1 --config d/ordain.toml tx-host-1.key
+  ordain keygen --client tx-host-1 --write 7,12 --config d/ordain.toml tx-host-1.key
   ordain keygen --client tx-host-1 --participant 12 --config d/ordain.toml 12.key
   ordain keygen --monitor nagios --config d/ordain.toml nagios.key
 
 The first makes a new cluster key, from which the others are derived. The second key is for a Tx host, and authenticates \
 that host only. The third is for participant 12, which uses it to verify what that Tx host forwards. The fourth is \
-for `ordain status --key` and `ordain top --key`, and can do nothing else.";
+for `ordain status --key` and `ordain top --key`, and can do nothing else.
+
+--write, --read, --act and --admin each replace the principal's entry in that list of the configuration, and reload the \
+servers of this host. A participant needs --read and --act.";
 
 /// What `ordain keygen` takes.
 #[derive(Debug, clap::Args)]
@@ -44,6 +48,8 @@ pub struct Args {
     /// The configuration with the cluster key [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE", requires = "derived")]
     config: Option<PathBuf>,
+    #[command(flatten)]
+    grants: Grants,
 }
 
 /// Why a principal's key is not made.
@@ -68,6 +74,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         return Err(Error::usage(NoAuth(config.path().to_owned())));
     }
     let identity = config.keyring()?.identity(name)?;
+    let edit = args.participant.is_none().then(|| args.grants.plan(&config, name)).transpose()?;
     let (created_now, what) = match args.participant {
         Some(participant) => (
             identity.forwarding(NodeId::new(participant)).create(&args.file),
@@ -80,6 +87,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         None => (identity.create(&args.file), format!("the key of principal {name}; for its host only")),
     };
     created_now.map_err(|error| created("FILE", &args.file, error))?;
+    if let Some(edit) = edit {
+        // A leftover key would make the next attempt fail.
+        edit.apply(&config).inspect_err(|_| drop(std::fs::remove_file(&args.file)))?;
+    }
     if let Err(cause) = principals::record(&config, name) {
         let list = principals::path(&config);
         out::note(format_args!("ordain: warning: {}: {cause}; add {name} there, for `ordain status`", list.display()));

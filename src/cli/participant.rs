@@ -24,7 +24,7 @@ const EXAMPLES: &str = "Examples:
 
 The servers keep every transaction that names a registered participant in its backlog, until it is acknowledged. Once \
 the backlog has reached its quota, transactions that name that participant are refused as `backlogged`, and no others. \
-The key must be allowed to read the participant (`read.allowed`).
+The key needs `act.allowed` to acknowledge, and `admin.allowed` to add or remove; both follow `read.allowed` by default.
 
 Exit status: 0 done, also if it was so already; 1 the servers decline, or the participant is not registered; 2 usage; \
 69 no answer in time: a change may have taken effect, and is safe to repeat; 77 permission.";
@@ -185,7 +185,9 @@ impl From<RegistryError> for Error {
     fn from(error: RegistryError) -> Self {
         match error {
             RegistryError::Query(error) => error.into(),
-            RegistryError::Forbidden(_) => Self::permission(error),
+            RegistryError::Forbidden(_) | RegistryError::MayNotAct(_) | RegistryError::MayNotAdminister(_) => {
+                Self::permission(error)
+            }
             RegistryError::Undecided => Self::unreachable(error),
             _ => Self::no(error),
         }

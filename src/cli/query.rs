@@ -335,7 +335,7 @@ impl From<SubscriptionError> for Error {
     fn from(error: SubscriptionError) -> Self {
         let status = match &error {
             SubscriptionError::OtherInstance { running, .. } => return QueryError::InstanceChanged(*running).into(),
-            SubscriptionError::Forbidden => Status::Permission,
+            SubscriptionError::Forbidden | SubscriptionError::MayNotAct => Status::Permission,
             SubscriptionError::Version(_) | SubscriptionError::Servers(_) | SubscriptionError::Name(_) => Status::Usage,
             SubscriptionError::Io(source) => return Self::io("socket", source),
             _ => Status::No,

@@ -299,6 +299,35 @@ impl Keyring {
         })
     }
 
+    /// Each revocation: under which key, of whom, and how often.
+    #[cfg(feature = "server")]
+    #[doc(hidden)]
+    pub fn revoked_by_key(&self) -> impl Iterator<Item = (KeyId, &str, u32)> {
+        self.entries().flat_map(|entry| entry.revoked().map(|(name, times)| (KeyId::of(&entry.key), name, times)))
+    }
+
+    /// Makes `name` revoked at least `times` times under `key`. Returns whether that changed anything.
+    #[cfg(feature = "server")]
+    #[doc(hidden)]
+    pub fn revoke_at_least(&mut self, key: KeyId, name: &str, times: u32) -> Result<bool, StepError> {
+        let mut entries = [&mut self.current].into_iter().chain(self.second.as_mut().map(|(_, entry)| entry));
+        let lacking = entries.find(|entry| KeyId::of(&entry.key) == key && entry.times_revoked(name) < times);
+        lacking.map_or(Ok(false), |entry| entry.revoke(name, times - entry.times_revoked(name)).map(|()| true))
+    }
+
+    /// Removes `key` if it is one of two. Returns whether it was.
+    #[cfg(feature = "server")]
+    #[doc(hidden)]
+    pub fn remove_key(&mut self, key: KeyId) -> bool {
+        let is_current = KeyId::of(self.current()) == key;
+        let second = self.second.take_if(|(_, second)| is_current || KeyId::of(&second.key) == key);
+        let Some((_, second)) = second else { return false };
+        if is_current {
+            self.current = second;
+        }
+        true
+    }
+
     fn expect_second(&self, expected: Option<KeySlot>) -> Result<(), StepError> {
         let held = self.second.as_ref().map(|(slot, _)| *slot);
         if held == expected { Ok(()) } else { Err(StepError::OutOfTurn(held)) }

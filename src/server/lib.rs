@@ -9,6 +9,7 @@
 //! | [`messages`] | the messages between these two roles |
 //! | [`time`] | cluster time, from the kernel's and the device's timestamps |
 //! | `key_rotation` | reloading keys while the server runs |
+//! | [`rights`] | what each principal may do, and the log of those that are refused |
 //! | [`supervisor`] | the main thread: signals, the log, the stats file, Prometheus, systemd |
 //! | [`local`] | a whole cluster in one process, for tests and examples |
 //!
@@ -24,6 +25,7 @@ pub mod launch;
 pub mod local;
 pub mod messages;
 pub mod order;
+pub mod rights;
 pub mod startup;
 pub mod supervisor;
 mod tally;

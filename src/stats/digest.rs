@@ -163,6 +163,8 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "memory_lacking_bytes"),
     ("order", "data_offer_bytes"),
     ("order", "backlog_offer_bytes"),
+    ("house", "rights_digest"),
+    ("house", "rights_age_ns"),
 ];
 
 /// Packs the metrics of a running server.

@@ -199,6 +199,7 @@ fn element_label(entry: &MetricEntry) -> &'static str {
     match entry.name.as_str() {
         name if is_number && name.starts_with("asked_") => "ingress",
         _ if is_number => "peer",
+        "rights_digest" => "right",
         "case2" => "cause",
         _ => "reason",
     }

@@ -74,6 +74,8 @@ const NAMES: [&str; SHARES * NAME_WORDS] = [
 pub const OLD_KEY_USERS: usize = 8;
 /// The terms of a digest of revocations.
 const TERMS: [&str; 8] = EIGHT;
+/// The rights of principals, by the sections of their settings.
+pub const RIGHTS: [&str; 4] = ["write", "read", "act", "admin"];
 const USERS: [&str; OLD_KEY_USERS] = EIGHT;
 /// How many backlogs of registered participants are reported.
 pub const FULLEST: usize = 8;
@@ -703,6 +705,14 @@ blocks! {
         key_age_ms: Gauge, "ms";
         /// 1 if a reload has refused the key file, and it has not been fixed since.
         key_file_refused: Gauge, "";
+        /// The same number on servers with the same keys and revocations.
+        keyring_digest: Gauge, "";
+        /// The same number on servers that give this right to the same principals.
+        rights_digest: Gauge of RIGHTS, "";
+        /// How long these rights have been in force here: since the start, or the last reload that changed them.
+        rights_age_ns: Gauge, "ns";
+        /// Refused or dropped clients that the log did not name, because it had named too many in that minute.
+        denials_unlogged: Counter, "";
         /// The ids of the principals that any ingress heard last with an old key; 0: none.
         old_key_user: Gauge of USERS, "";
         /// The time since each of them was heard with it.

@@ -66,8 +66,8 @@ enum_with_text! {
         NoMemory = 7 => "the quotas together would exceed ledger.backlog",
         /// The quota is below the minimum, or below what the backlog holds.
         QuotaTooSmall = 8 => "the quota is below the minimum, or below what the participant has not acknowledged",
-        /// The principal may not read this participant.
-        Forbidden = 9 => "read.allowed does not allow this principal to read the participant",
+        /// The principal lacks the right to do this for this participant.
+        Forbidden = 9 => "this principal lacks the right: see read.allowed, act.allowed and admin.allowed",
     }
     /// A description for error messages.
     pub const fn text;

@@ -309,6 +309,13 @@ pub fn open_client<'a>(datagram: &'a [u8], keys: &mut KeyCache) -> Result<Opened
     Ok(opened(&sealed, envelope))
 }
 
+/// The principal that a client's datagram claims to be of. Anybody can claim that, so it is good only for a log.
+#[doc(hidden)]
+#[must_use]
+pub fn claimed_principal(datagram: &[u8]) -> Option<Principal> {
+    Some(read_client(&split(datagram, *datagram.get(3)?).ok()?.envelope)?.principal)
+}
+
 /// Opens a server's datagram, at a client that is `principal`.
 ///
 /// # Errors

@@ -1,32 +1,38 @@
-//! Replaces a cluster's key file, and keeps the previous one beside it.
+//! Replaces a cluster's key file or configuration, and keeps the previous one beside it.
 //!
-//! **Invariants**: each file is replaced whole or not at all. Both get the owner, group and mode that the key file had,
+//! **Invariants**: each file is replaced whole or not at all. Both get the owner, group and mode that the file had,
 //! whatever the umask. The temporary file keeps a second command out, so that no revocation is lost.
 use std::fs::{self, File, Metadata};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use ordain_keys::keyring::Keyring;
 use ordain_server::startup::permissions;
 
 /// Returns where the previous file is.
-pub(super) fn replace(path: &Path, before: &Keyring, after: &Keyring) -> io::Result<PathBuf> {
+pub(super) fn replace(
+    path: &Path,
+    is_unchanged: impl Fn(&Path) -> io::Result<bool>,
+    text: &str,
+) -> io::Result<PathBuf> {
     let path = if path.is_symlink() { fs::canonicalize(path)? } else { path.to_owned() };
     let (like, new, previous) =
         (fs::metadata(&path)?, path.with_added_extension("new"), path.with_added_extension("previous"));
     let file = match File::options().write(true).create_new(true).mode(0o600).open(&new) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            return Err(io::Error::other(format!("{} exists; remove it unless `ordain key` runs", new.display())));
+            return Err(io::Error::other(format!(
+                "{} exists; remove it unless `ordain key` or `keygen` runs",
+                new.display()
+            )));
         }
         opened => opened?,
     };
     let dir = permissions::parent(&path);
     let write = || {
-        if Keyring::read(&path).map_err(io::Error::other)? != *before {
+        if !is_unchanged(&path)? {
             return Err(io::Error::other("another command has changed it meanwhile; run this one again"));
         }
-        fill(&file, after.expose().as_bytes(), &like)?;
+        fill(&file, text.as_bytes(), &like)?;
         let copy = tempfile::Builder::new().prefix(".ordain-").tempfile_in(dir)?;
         fill(copy.as_file(), &fs::read(&path)?, &like)?;
         let unkept = |cause: io::Error| io::Error::new(cause.kind(), format!("{}: {cause}", previous.display()));

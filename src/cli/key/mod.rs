@@ -5,9 +5,9 @@
 //! **Invariants**: without `--force`, a step is refused if it would split the servers, lock out a client that may still
 //! be at work, or revoke a name that nobody is known to have.
 //! **Files**: `ready` checks that a step is safe, `file` replaces the key file, `reload` hands it to the servers, and
-//! `principals` lists who was given a key.
+//! `principals` lists who was given a key; `grant` gives it rights.
 //! **Not here**: the file's format, and what a step does to it ([`ordain_keys::keyring`]).
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use ordain_keys::generate;
@@ -23,6 +23,7 @@ use super::target::span;
 use super::{Error, out};
 
 mod file;
+pub(super) mod grant;
 pub(super) mod principals;
 mod ready;
 mod reload;
@@ -84,7 +85,7 @@ enum Step {
         #[arg(long)]
         force: bool,
     },
-    /// Make this host's servers load its key file, without a restart
+    /// Make this host's servers load its key file and its lists of rights, without a restart
     #[command(after_help = HELP)]
     Reload {
         #[command(flatten)]
@@ -160,7 +161,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             return reload::all(&servers, &before, *force).map(|()| ExitCode::SUCCESS);
         }
     };
-    let previous = file::replace(&path, &before, &after).map_err(|cause| Error::io(path.display(), &cause))?;
+    let is_unchanged = |path: &Path| Ok(Keyring::read(path).map_err(std::io::Error::other)? == before);
+    let previous =
+        file::replace(&path, is_unchanged, &after.expose()).map_err(|cause| Error::io(path.display(), &cause))?;
     let (path, previous) = (path.display(), previous.display());
     out::note(format_args!("{path}: {done}; the file as it was is {previous}. {ROLL_OUT}. Then {then}"));
     Ok(ExitCode::SUCCESS)

@@ -3,7 +3,7 @@
 //!
 //! **Why.** Datagrams carry a digest of the name. With this file `ordain status` turns digests back into names, and the
 //! operator knows who needs a new key; `ordain key revoke` checks the spelling with it.
-//! The file grants nothing, and no server reads it.
+//! The file grants nothing, and a server reads it only for its log.
 //! **Limits**: only the first [`BYTES_MAX`] bytes are read.
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -19,7 +19,7 @@ const BYTES_MAX: u64 = 1 << 20;
 
 /// Where the file is.
 pub(crate) fn path(config: &Config) -> PathBuf {
-    config.key_path().with_extension("principals")
+    config.principals_path()
 }
 
 /// The text of the file, which is empty if the file cannot be read.

@@ -28,7 +28,7 @@ const LAG_MAX: Span = Span::millis(500);
 /// Why a call of [`Registry`] failed; each variant says what to do.
 #[non_exhaustive]
 pub enum RegistryError {
-    /// This principal may not read that participant. An operator can allow it in `read.allowed`.
+    /// This principal has no right for that participant, and may not even see it. An operator can grant one.
     Forbidden(NodeId),
     /// A server runs a release without registered participants. Upgrade all servers.
     Unsupported,
@@ -55,6 +55,10 @@ pub enum RegistryError {
     Undecided,
     /// No server could answer. A change may have taken effect all the same: repeat the call.
     Query(QueryError),
+    /// This principal may not acknowledge for that participant. An operator can allow it in `act.allowed`.
+    MayNotAct(NodeId),
+    /// This principal may not add or remove that participant. An operator can allow it in `admin.allowed`.
+    MayNotAdminister(NodeId),
 }
 
 impl fmt::Display for RegistryError {
@@ -62,8 +66,18 @@ impl fmt::Display for RegistryError {
         match self {
             Self::Forbidden(id) => write!(
                 f,
-                "this principal may not read participant {id}, so it cannot add, acknowledge or remove it; an operator \
-                 can allow that in `read.allowed`"
+                "this principal may not read participant {id} (`read.allowed`), acknowledge for it (`act.allowed`), or \
+                 add or remove it (`admin.allowed`); an operator can grant what it needs"
+            ),
+            Self::MayNotAct(id) => write!(
+                f,
+                "this principal may not act for participant {id}, so it cannot acknowledge; an operator can allow that \
+                 in `act.allowed`"
+            ),
+            Self::MayNotAdminister(id) => write!(
+                f,
+                "this principal may not administer participant {id}, so it cannot add or remove it, or change its \
+                 quota; an operator can allow that in `admin.allowed`"
             ),
             Self::Unsupported => write!(
                 f,
@@ -125,8 +139,9 @@ impl Reply {
 ///
 /// A registered participant can stay away for any time and miss nothing. Once its backlog has reached its quota,
 /// transactions that name it are refused as `backlogged`. Registrations are part of the order, so they last as long as
-/// the instance. Every call blocks until it is in force, and is safe to repeat after an error. The principal must be
-/// allowed to read the participant. `docs/operate/operating.md` is the guide.
+/// the instance. Every call blocks until it is in force, and is safe to repeat after an error. The principal needs
+/// `act.allowed` to acknowledge, and `admin.allowed` to add or remove; both follow `read.allowed` by default.
+/// `docs/operate/operating.md` is the guide.
 ///
 /// ```no_run
 /// use ordain::{Cluster, Identity, NodeId, Registry};
@@ -210,7 +225,7 @@ impl Registry {
         self.change(id, shown, |seen| Change::Remove { seen }, |state| state.is_none().then_some(()))
     }
 
-    /// The registered participants that this principal may read, by ascending id.
+    /// The registered participants that this principal may read, act for or administer, by ascending id.
     ///
     /// # Errors
     /// If no server answers.
@@ -254,7 +269,6 @@ impl Registry {
                 Some(Declined::QuotaTooSmall) => {
                     return Err(RegistryError::QuotaTooSmall { least: bytes.max(QUOTA_MIN as u64) });
                 }
-                Some(Declined::Forbidden) => return Err(RegistryError::Forbidden(id)),
                 // `NotNow`.
                 Some(_) => self.reader.fail_over(),
                 None => {}
@@ -291,7 +305,11 @@ impl Registry {
         self.seen = reply.head.seen;
         // It shows no state, which must not pass for a participant that is not registered.
         if reply.head.declined == Some(Declined::Forbidden) {
-            return Err(RegistryError::Forbidden(participant));
+            return Err(match action {
+                Action::Change(Change::Ack { .. }) => RegistryError::MayNotAct(participant),
+                Action::Change(_) => RegistryError::MayNotAdminister(participant),
+                _ => RegistryError::Forbidden(participant),
+            });
         }
         Ok(reply)
     }

@@ -62,7 +62,7 @@ impl Machine {
         if refused.is_final || flight.early.is_none() {
             flight.refused.insert(server);
         }
-        // A server's rules are fixed while it runs, so it refuses the other attempts too.
+        // A server grants no right until a second after its last such refusal, so it admits no other attempt.
         let cause = Cause::of(refused.reason, refused.detail);
         if cause == Some(Cause::Forbidden) {
             flight.again.remove(server);

@@ -30,8 +30,11 @@ pub(super) struct Acks {
     repeats: u32,
     /// What the last reply showed.
     is_unregistered: bool,
+    is_forbidden: bool,
     is_urgent: bool,
     has_backlog: bool,
+    /// The highest number whose refusal the caller was told.
+    reported: ParticipantSeq,
     /// The caller waits until this number is in force.
     awaited: ParticipantSeq,
     /// When to ask what is in force; `None` once there is no need.
@@ -49,7 +52,20 @@ impl Acks {
     }
 
     pub(super) const fn hurry(&mut self) {
-        self.awaited = self.wanted;
+        // The right may have been granted since the last reply.
+        (self.awaited, self.is_forbidden) = (self.wanted, false);
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        self.is_forbidden && self.pending().is_some()
+    }
+
+    pub(super) fn has_new_refusal(&self) -> bool {
+        self.is_refused() && self.reported < self.sent
+    }
+
+    pub(super) fn take_refusal(&mut self) -> bool {
+        self.is_refused() && std::mem::replace(&mut self.reported, self.sent) < self.sent
     }
 
     pub(super) fn raise(&mut self, seq: ParticipantSeq) {
@@ -67,7 +83,7 @@ impl Acks {
 
     pub(super) fn due(&self) -> LocalTime {
         let is_urgent = self.is_urgent || self.awaited > self.in_force;
-        let pause = match (self.wanted > self.sent, self.is_unregistered) {
+        let pause = match (self.wanted > self.sent, self.is_unregistered || self.is_forbidden) {
             _ if self.pending().is_none() => return self.show_at.unwrap_or(LocalTime::NEVER),
             (true, true) => UNREGISTERED,
             (false, true) => REPEAT_UNREGISTERED,
@@ -96,6 +112,7 @@ impl Acks {
 
     pub(super) fn on_reply(&mut self, reply: &BacklogsView<'_>) {
         self.is_unregistered = self.sent.get() > 0 && reply.head.declined == Some(Declined::NotRegistered);
+        self.is_forbidden = self.sent.get() > 0 && reply.head.declined == Some(Declined::Forbidden);
         (self.show_at, self.has_backlog) = (None, reply.states().next().is_some());
         if let Some(state) = reply.states().next() {
             self.in_force = self.in_force.max(state.acked);

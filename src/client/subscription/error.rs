@@ -48,6 +48,8 @@ pub enum SubscriptionError {
     Name(NameError),
     /// The socket failed, or the system refused a thread or a descriptor.
     Io(io::Error),
+    /// A server refused an acknowledgement: see its `act.allowed`. Reading goes on, and the acknowledgement is repeated.
+    MayNotAct,
     /// An acknowledgement went beyond what the subscription has returned. It had no effect.
     #[non_exhaustive]
     NotDelivered {
@@ -116,6 +118,11 @@ impl fmt::Display for SubscriptionError {
                 f,
                 "the servers do not let this principal read that; an operator can allow it in `read.allowed`, unless \
                  the key is a monitor's, which can only read status"
+            ),
+            Self::MayNotAct => write!(
+                f,
+                "the acknowledgement was refused: this principal may not act for the participant; an operator can \
+                 allow that in `act.allowed`"
             ),
             Self::Unsupported => write!(f, "the servers run a release without subscriptions; upgrade all of them"),
             Self::Version(version) => write!(

@@ -174,7 +174,7 @@ pub(super) struct Machine {
     /// The cancellation for the server that was left.
     farewell: Option<Outgoing>,
     search: Search,
-    acks: Acks,
+    pub(super) acks: Acks,
     /// The number of the position that it was opened at.
     opened: ParticipantSeq,
     /// Bytes that may be in flight or wait for the caller, and the most that the socket allows.

@@ -172,6 +172,9 @@ impl Subscription {
 
     fn take(&mut self, most: usize) -> Result<Batch, SubscriptionError> {
         self.bad_ack.take().map_or(Ok(()), Err)?;
+        if self.machine.acks.take_refusal() {
+            return Err(SubscriptionError::MayNotAct);
+        }
         if self.is_too_silent() && !self.machine.is_ready() {
             self.silence_returned = self.machine.unserved();
             return Err(self.machine.why_unserved());
@@ -181,7 +184,7 @@ impl Subscription {
 
     /// Whether [`Self::take`] has transactions or an error.
     fn is_ready(&self) -> bool {
-        self.machine.is_ready() || self.bad_ack.is_some() || self.is_too_silent()
+        self.machine.is_ready() || self.bad_ack.is_some() || self.machine.acks.has_new_refusal() || self.is_too_silent()
     }
 
     fn is_too_silent(&self) -> bool {
@@ -224,7 +227,7 @@ impl Subscription {
     /// whether it is. Call it before a long time away. With a `wait` of zero it does not block.
     ///
     /// # Errors
-    /// If the socket failed, or the wait was interrupted.
+    /// If the socket failed, the wait was interrupted, or a server refused the acknowledgement during the wait.
     pub fn wait_acked(&mut self, wait: Span) -> Result<bool, SubscriptionError> {
         let until = clock::monotonic().plus(wait);
         if wait > Span::default() {
@@ -233,6 +236,10 @@ impl Subscription {
         loop {
             let now = self.receive()?;
             self.send(now);
+            if wait > Span::default() && self.machine.acks.is_refused() {
+                self.machine.acks.take_refusal();
+                return Err(SubscriptionError::MayNotAct);
+            }
             if now >= until || self.machine.is_acked() {
                 break;
             }
@@ -262,6 +269,9 @@ impl Subscription {
         }
         let waited = self.wait_acked(wait).map(drop);
         self.machine.close().for_each(|outgoing| self.transmit(&outgoing));
+        if self.machine.acks.is_refused() {
+            return Err(SubscriptionError::MayNotAct);
+        }
         self.machine.unconfirmed().map_or(waited, |seq| Err(SubscriptionError::Unconfirmed { seq }))
     }
 

@@ -1,14 +1,14 @@
-//! The settings `read.allowed` and `write.allowed`: whose records a principal may read, and whom it may name in a
-//! transaction.
+//! The lists of rights, such as `read.allowed`: for which participants each principal has that right.
 //!
 //! `all`: every principal reads everything. `audit=all, shard-12=12, billing=7+100..199`: `audit` reads everything, the
 //! other two read the records of the participants named, and no other principal reads anything. `local` always reads
-//! everything, because its key follows from the cluster key. The same words say who may name whom.
+//! everything, because its key follows from the cluster key. `none` lists nobody else.
 //!
 //! **Why the operator names the participants.** Having used a participant shows no right to it: by default, any
 //! principal can order a transaction for any participant.
-//! **Limits**: [`RANGES_MAX`] ids and ranges together. **Not here**: the refusals (`order`).
+//! **Limits**: [`RANGES_MAX`] ids and ranges together. **Not here**: what each right permits (`rights`).
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use ordain_keys::LOCAL;
 use ordain_protocol::ledger::Ledger;
@@ -20,40 +20,69 @@ use super::value::{Field, Value};
 
 /// Most ids and ranges of all principals together.
 pub const RANGES_MAX: usize = 4_096;
+/// The value of a right that follows another.
+pub const INHERIT: &str = "inherit";
 const EVERYTHING: RangeInclusive<u32> = 0..=u32::MAX;
 
 /// The participants that each principal may use: disjoint ranges, sorted. The default allows everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Allowed(Option<Vec<(Principal, RangeInclusive<u32>)>>);
+pub struct Allowed(Option<Arc<Ranges>>);
 
 impl Allowed {
     /// Reads the text of the setting.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
+        Self::read(text).ok()
+    }
+
+    /// The same, but says which entry is wrong, and how to write it.
+    pub fn read(text: &str) -> Result<Self, String> {
         if text == "all" {
-            return Some(Self::default());
+            return Ok(Self::default());
         }
-        let mut ranges = Vec::new();
-        for one in text.split(',') {
-            let (name, ids) = one.split_once('=')?;
-            let principal = principal_id(name.trim()).ok()?;
+        let (mut ranges, mut before) = (Vec::new(), "");
+        for (number, entry) in (1..).zip(entries(text)) {
+            let wrong = |why: String| format!("entry {number}, `{entry}`: {why}");
+            let (name, ids) = entry.split_once('=').ok_or_else(|| wrong(why_no_entry(entry, before)))?;
+            let principal = principal_id(name.trim()).map_err(|why| wrong(why.to_string()))?;
             for ids in ids.split('+') {
-                ranges.push((principal, range(ids.trim())?));
+                ranges.push((principal, range(ids.trim()).map_err(wrong)?));
             }
+            before = entry;
         }
         if ranges.len() > RANGES_MAX {
-            return None;
+            return Err(format!("it has {} ids and ranges", ranges.len()));
         }
-        ranges.push((principal_id(LOCAL).ok()?, EVERYTHING));
+        ranges.extend(principal_id(LOCAL).map(|local| (local, EVERYTHING)));
         ranges.sort_by_key(|(principal, ids)| (principal.get(), *ids.start()));
         ranges.dedup_by(|(principal, ids), (same, before)| {
-            let overlaps = principal == same && before.contains(ids.start());
-            if overlaps {
+            let touches = principal == same && *ids.start() <= before.end().saturating_add(1);
+            if touches {
                 *before = *before.start()..=*ids.end().max(before.end());
             }
-            overlaps
+            touches
         });
-        Some(Self(Some(ranges)))
+        Ok(Self(Some(ranges.into())))
+    }
+
+    /// The same for lists that mean the same. It is never 0, and exact as a floating-point number.
+    pub(crate) fn digest(&self) -> u64 {
+        let mut hasher = blake3::Hasher::new();
+        for (principal, ids) in self.0.as_deref().unwrap_or_default() {
+            hasher.update(&principal.get().to_le_bytes());
+            hasher.update(&ids.start().to_le_bytes()).update(&ids.end().to_le_bytes());
+        }
+        (super::first_word(&hasher.finalize()) >> 32) + 1
+    }
+
+    /// Whether this list allows all that `other` does.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        let Some(all) = &self.0 else { return true };
+        let has = |(principal, ids): &(Principal, RangeInclusive<u32>)| {
+            ranges_of(all, *principal).iter().any(|(_, own)| own.contains(ids.start()) && own.contains(ids.end()))
+        };
+        other.0.as_ref().is_some_and(|other| other.iter().all(has))
     }
 
     /// Whether a principal may name all of these in a transaction.
@@ -101,19 +130,60 @@ fn has_all(all: &Ranges, principal: Principal, participants: Participants<'_>) -
     participants.iter().all(|id| contains(own, id))
 }
 
+/// The entries of a list, each `NAME=IDS`.
+pub fn entries(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(move |_| text != "none")
+}
+
+/// The principal of an entry.
+#[must_use]
+pub fn name_in(entry: &str) -> Option<&str> {
+    entry.split_once('=').map(|(name, _)| name.trim())
+}
+
+fn why_no_entry(text: &str, before: &str) -> String {
+    let ids = text.replace('-', "..");
+    if text.is_empty() {
+        "it is empty; remove a comma, or write `none` to list nobody".to_owned()
+    } else if !before.is_empty() && ids.split('+').all(|ids| range(ids.trim()).is_ok()) {
+        format!("a comma begins the next principal, so join ids with +, as in `{before}+{ids}`")
+    } else {
+        "write NAME=IDS or NAME=all".to_owned()
+    }
+}
+
 /// Reads `all`, `7` or `100..199`.
-fn range(text: &str) -> Option<RangeInclusive<u32>> {
+pub fn range(text: &str) -> Result<RangeInclusive<u32>, String> {
     if text == "all" {
-        return Some(EVERYTHING);
+        return Ok(EVERYTHING);
     }
     let (first, last) = text.split_once("..").unwrap_or((text, text));
-    Some(first.parse().ok()?..=last.parse().ok()?).filter(|ids| !ids.is_empty())
+    if let (Ok(first), Ok(last)) = (first.parse(), last.parse())
+        && first <= last
+    {
+        return Ok(first..=last);
+    }
+    let ends = text.split(['-', '\u{2013}', '.', '=']).filter(|end| !end.is_empty());
+    Err(match ends.map(|end| end.trim().parse::<u32>()).collect::<Vec<_>>()[..] {
+        [Ok(a), Ok(b)] => format!("write the range `{text}` as `{}..{}`", a.min(b), a.max(b)),
+        _ if text.contains('=') => "put a comma between principals".to_owned(),
+        _ => format!("`{text}` is not `all`, an id up to {}, or a range like 7..9; join ids with +", u32::MAX),
+    })
 }
 
 impl Field for Allowed {
     fn from_value(value: &Value) -> Option<Self> {
         let Value::Word(text) = value else { return None };
         Self::parse(text)
+    }
+}
+
+impl Field for Option<Allowed> {
+    fn from_value(value: &Value) -> Option<Self> {
+        match value {
+            Value::Word(word) if word == INHERIT => Some(None),
+            _ => Allowed::from_value(value).map(Some),
+        }
     }
 }
 
@@ -131,6 +201,31 @@ mod tests {
         assert!((0..40).filter(|id| may_name("a", &[*id])).eq((3..=12).chain([20])));
         assert!(may_name("a", &[20, 3]) && !may_name("a", &[20, 2, 3]));
         assert!(may_name(LOCAL, &[0, u32::MAX]) && !may_name("c", &[5]));
+    }
+
+    #[test]
+    fn an_error_names_the_entry_and_the_form() {
+        for (text, expected) in [
+            ("a=1, b=7,8", "entry 3, `8`: a comma begins the next principal, so join ids with +, as in `b=7+8`"),
+            ("a=1, b=3+7-9", "entry 2, `b=3+7-9`: write the range `7-9` as `7..9`"),
+            ("a=9..7", "write the range `9..7` as `7..9`"),
+            ("a=7 8", "join ids with +"),
+            ("a=1; b=2", "put a comma between principals"),
+            ("a", "entry 1, `a`: write NAME=IDS"),
+            ("a=1,", "entry 2, ``: it is empty"),
+            ("a/b=1", "position 1 of a principal's name"),
+        ] {
+            let error = Allowed::read(text).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_digest_depends_only_on_the_meaning() {
+        let digest = |text| Allowed::read(text).unwrap().digest();
+        assert_eq!(digest("a=7+8+9, b=all"), digest("b=all,a=7..9, local=3"));
+        let all = ["all", "none", "a=7", "a=7..8", "b=7", "a=all"].map(digest);
+        assert_eq!(std::collections::BTreeSet::from(all).len(), all.len());
     }
 
     #[test]

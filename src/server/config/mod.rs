@@ -99,6 +99,7 @@ pub struct Config {
     settings: Settings,
     servers: Vec<Server>,
     values: Vec<(Value, Origin)>,
+    pub(crate) overrides: Vec<String>,
 }
 
 /// One value as the user wrote it, not yet parsed.
@@ -184,6 +185,12 @@ impl Config {
     #[must_use]
     pub fn key_path(&self) -> PathBuf {
         self.resolve(&self.settings.cluster.key)
+    }
+
+    /// The file with the names of the principals that were given keys.
+    #[must_use]
+    pub fn principals_path(&self) -> PathBuf {
+        self.key_path().with_extension("principals")
     }
 
     /// The cluster key, or the publicly known key if `auth = "none"`.
@@ -349,7 +356,7 @@ impl Reader<'_> {
         let Self { path, mut faults, servers, .. } = self;
         let servers = servers.check(path, &mut faults);
         let settings = Settings::from_values(values.iter().map(|(value, _)| value));
-        let config = Config { path: path.to_owned(), settings, servers, values };
+        let config = Config { path: path.to_owned(), settings, servers, values, overrides: overrides.to_vec() };
         if faults.is_empty() {
             check_constraints(path, &config.values, &mut faults);
             check_fault_injection(path, &config.values, &mut faults);

@@ -34,6 +34,7 @@ A duration needs a unit: `ns`, `us`, `ms`, `s`, `min` or `h`. A size is in bytes
 starts at the directory of the file.
 
 A server reads its settings at start, so [change them by a rolling restart](../operate/operating.md#change-a-setting).
+Only [the lists of rights](../operate/security.md#access-control) are also read at a reload.
 Servers may have different values, except for the settings that are marked:
 
 - **Same on all servers**: servers with different values refuse each other.
@@ -69,7 +70,7 @@ fn values(kind: Kind) -> String {
         Kind::Flag => return "Boolean".to_owned(),
         Kind::Path => return "Path".to_owned(),
         Kind::Choice(words) => return format!("One of `{}`", words.join("`, `")),
-        Kind::Map | Kind::Weights | Kind::Allowed | Kind::Host => "String",
+        Kind::Map | Kind::Weights | Kind::Allowed | Kind::AllowedOrInherit | Kind::Host => "String",
     };
     let allowed = kind.allowed();
     let range = allowed.split(" with its unit").next().and_then(|range| range.split(" (").next());

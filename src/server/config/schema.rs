@@ -521,6 +521,7 @@ settings! {
     read("read."): Read {
         /// `all`: every principal reads everything. Or the participants whose records each may read, like
         /// `audit=all, shard-12=12, billing=7+100..199`; a principal that is not named then reads nothing.
+        /// Readers can also acknowledge and remove backlogs, unless `act.allowed` is set.
         allowed: Allowed = "all", Local, Kind::Allowed;
         /// Maximum number of subscribers of one principal, out of the 2,048 that a server accepts.
         followers_per_key: usize = "1024", Local, Kind::Count { min: 1, max: SUBSCRIBERS_MAX as u64, unit: "subscribers" };
@@ -532,6 +533,18 @@ settings! {
         /// `all`: every principal may name every participant. Or the participants that each may name, like
         /// `gateway=all, billing=7+100..199`; a principal that is not named then orders nothing.
         allowed: Allowed = "all", Local, Kind::Allowed;
+    }
+    /// Who may act for which participants.
+    act("act."): Act {
+        /// The participants whose transactions each principal may acknowledge, like `shard-12=12`. `inherit`: as
+        /// `read.allowed`.
+        allowed: Option<Allowed> = "inherit", Local, Kind::AllowedOrInherit;
+    }
+    /// Who may administer which participants.
+    admin("admin."): Admin {
+        /// The participants that each principal may register, give a quota, and remove with their backlogs, like
+        /// `deploy=all`. `inherit`: as `act.allowed`.
+        allowed: Option<Allowed> = "inherit", Local, Kind::AllowedOrInherit;
     }
     /// `ordain load` with this file. Servers ignore it.
     load("load."): Load {

@@ -99,6 +99,14 @@ pub fn render(entries: &[Entry], set: &[(&str, &str)]) -> String {
     out
 }
 
+/// The text of a file with another value for `section.name`, and nothing else changed. `None` if it does not set that.
+#[must_use]
+pub fn with_value(text: &str, key: &str, value: &str) -> Option<String> {
+    let ((section, name), table) = (key.split_once('.')?, toml::de::DeTable::parse(text).ok()?);
+    let span = table.get_ref().get(section)?.get_ref().as_table()?.get(name)?.span();
+    Some(format!("{}{}{}", text.get(..span.start)?, literal(value), text.get(span.end..)?))
+}
+
 fn comment(out: &mut String, help: &[&str]) {
     help.iter().for_each(|text| line(out, format_args!("#{text}")));
 }

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 
 use ordain_types::Span;
 
-use super::acl::Allowed;
+use super::acl::{Allowed, INHERIT};
 use super::flow_weights;
 use super::thread_map::Map;
 use super::units::{self, Measure};
@@ -114,6 +114,8 @@ pub enum Kind {
     Weights,
     /// `all`, or what each principal may read or name (`acl`).
     Allowed,
+    /// The same, or `inherit`.
+    AllowedOrInherit,
     /// A host: an address or a name that resolves to one.
     Host,
 }
@@ -162,7 +164,8 @@ impl Kind {
             Self::Path => Ok(word(written)),
             Self::Map => Map::parse(text).map(|map| Value::Word(map.to_string())).ok_or(Wrong::NotAllowed),
             Self::Weights => flow_weights::written(text).map(Value::Word).ok_or(Wrong::NotAllowed),
-            Self::Allowed => Allowed::parse(text).map(|_| word(text)).ok_or(Wrong::NotAllowed),
+            Self::AllowedOrInherit if is(INHERIT) => Ok(word(INHERIT)),
+            Self::Allowed | Self::AllowedOrInherit => Allowed::read(text).map(|_| word(text)).map_err(Wrong::Form),
             Self::Host => host(text).map(word),
         }
     }
@@ -215,8 +218,10 @@ impl Kind {
                 "none, or principals with weights from 1 to 1000, like `billing=4, reports=2`: each name once"
                     .to_owned()
             }
+            Self::AllowedOrInherit => format!("{INHERIT}, {}", Self::Allowed.allowed()),
             Self::Allowed => {
-                "all, or principals with up to 4096 ids and ranges, like `audit=all, billing=7+100..199`".to_owned()
+                "all, none, or principals with up to 4096 ids and ranges, like `audit=all, billing=7+100..199`"
+                    .to_owned()
             }
             Self::Host => "an address that the others can reach, or a name of it".to_owned(),
         }
@@ -239,7 +244,7 @@ impl Kind {
             Self::Path => "path",
             Self::Map => "roles by thread",
             Self::Weights => "weights",
-            Self::Allowed => "participants by principal",
+            Self::Allowed | Self::AllowedOrInherit => "participants by principal",
             Self::Host => "host",
         }
     }

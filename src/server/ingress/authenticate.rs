@@ -10,18 +10,20 @@ use ordain_engine::backend::SocketId;
 use ordain_types::{Refusal, RequestNo};
 use ordain_wire::address_validation::{AddressProof, Challenge, proves};
 use ordain_wire::bulk::Extras;
+use ordain_wire::envelope::claimed_principal;
 use ordain_wire::path::room_of;
 use ordain_wire::{ClientEnvelope, DropReason, Opened, VERSION, serial};
 
 use super::Ingress;
 use super::address_validation::{Caller, ProofAge};
 use crate::messages::{Reply, Trust};
+use crate::rights::denials::Why;
 
 impl Ingress {
     pub(super) fn receive(&mut self, datagram: &[u8], address: SocketAddr, came_at: SocketId) {
         let (opened, key) = match self.keys.open(datagram) {
             Ok(opened) => opened,
-            Err(reason) => return self.metrics.client_dropped[reason.index()].add(1),
+            Err(reason) => return self.on_dropped(datagram, address, reason),
         };
         let (Opened::Body(envelope, _) | Opened::OtherVersion(envelope, _)) = opened;
         let ClientEnvelope { principal, session, .. } = envelope;
@@ -52,6 +54,14 @@ impl Ingress {
             self.metrics.client_duplicates.add(1);
         } else {
             self.body_in_turn(&envelope, body, Reply { trust: Trust::Proved, extras: Extras::of(datagram), ..reply });
+        }
+    }
+
+    #[cold]
+    fn on_dropped(&mut self, datagram: &[u8], address: SocketAddr, reason: DropReason) {
+        self.metrics.client_dropped[reason.index()].add(1);
+        if let Some(principal) = claimed_principal(datagram).filter(|_| reason == DropReason::Tag) {
+            self.denials.note(self.now, principal, address, Why::Key);
         }
     }
 

@@ -52,6 +52,7 @@ use self::reply_packer::{Packet, Packets};
 use self::unvalidated::Unvalidated;
 use super::key_rotation::{NewKeys, usage};
 use super::messages::{Done, MESSAGE_MAX, Outgoing, PageSlot, QuerySlot, Reading, Reply, RequestSlot, Trust, Want};
+use super::rights::denials::{Denials, Why};
 
 mod address_validation;
 mod authenticate;
@@ -194,6 +195,7 @@ pub struct Ingress {
     sockets: u64,
     keys: ClientKeys,
     new_keys: NewKeys<Box<ClientKeys>>,
+    denials: Denials,
     requests: Outlet<RequestSlot>,
     heavy_hitters: HeavyHitters,
     replies: Consumer<Outgoing>,
@@ -235,6 +237,7 @@ impl Ingress {
             sockets: 0,
             keys: setup.keys,
             new_keys: ring(1).1,
+            denials: Denials::default(),
             requests: setup.asked,
             replies: setup.told,
             queries: QueryRing::new(setup.inquiries, setup.queries_per_key),
@@ -263,9 +266,13 @@ impl Ingress {
         }
     }
 
-    /// Makes the role take reloaded keys from this ring.
-    pub(super) fn reloading(self, new_keys: NewKeys<Box<ClientKeys>>) -> Self {
-        Self { new_keys, ..self }
+    /// Makes the role take reloaded keys from this ring, and tell the log whom it refuses.
+    pub(super) fn reloading(self, new_keys: NewKeys<Box<ClientKeys>>, denials: Denials) -> Self {
+        Self { new_keys, denials, ..self }
+    }
+
+    fn deny(&mut self, reply: Reply, rule: &'static str) {
+        self.denials.note(self.now, reply.principal, reply.address, Why::Rule(rule));
     }
 
     fn refuse(&mut self, reply: Reply, request: RequestNo, reason: Refusal, detail: u8) {
@@ -407,6 +414,7 @@ impl Ingress {
             ToServer::Request(request) | ToServer::Send(SendView { request, .. }) => request.request,
             _ => RequestNo::default(),
         };
+        self.deny(reply, "a monitor's key can only read status");
         self.refuse(reply, request, Refusal::Malformed, Fault::Monitor.code());
     }
 
@@ -425,6 +433,7 @@ impl Ingress {
     /// LOOK: only a holder of the cluster key or a monitor may query the server's state.
     fn on_look(&mut self, reply: Reply, look: Look) {
         if principal_id(LOCAL) != Ok(reply.principal) && !is_monitor(reply.principal) {
+            self.deny(reply, "status needs a monitor's key, or the cluster key");
             self.metrics.client_dropped[DropReason::Principal.index()].add(1);
         } else if self.looks.len() == LOOKS_MAX || look.room < STATE_HEAD_LEN {
             self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
@@ -439,6 +448,7 @@ impl Ingress {
             self.metrics.client_dropped[DropReason::Principal.index()].add(1);
             return;
         }
+        self.denials.learn_name(self.now, reply.principal, reply.address, name);
         let pushed = self.requests.push_with(|slot| {
             slot.reply = reply;
             slot.want = Want::Open;
@@ -454,6 +464,7 @@ impl Ingress {
     /// STOP: needs the cluster key and a stop word that this process issued recently. One is answered per turn.
     fn on_stop(&mut self, reply: Reply, word: u64) {
         if principal_id(LOCAL) != Ok(reply.principal) {
+            self.deny(reply, "stopping a server needs the cluster key");
             self.metrics.client_dropped[DropReason::Principal.index()].add(1);
             return;
         }

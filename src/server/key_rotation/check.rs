@@ -18,6 +18,11 @@ pub(super) enum Unfit {
     )]
     TakesBack(String),
     #[error(
+        "it has the old cluster key that `ordain key end` has removed; copy the newest key file here. To accept that key \
+         again, run `ordain key reload --force`"
+    )]
+    Ended,
+    #[error(
         "it would cut this server off from server {0}, which is more than one step of a key change away, or has another \
          cluster's key; reload every server with the step before (`ordain key` keeps it in a file that ends in \
          .previous), then with this one"
@@ -28,6 +33,18 @@ pub(super) enum Unfit {
          reload after each step"
     )]
     Foreign,
+}
+
+/// Warns if a peer has revocations that `ring` lacks.
+pub(super) fn warn_if_behind(ring: &Keyring, ask: &AskPeers) {
+    let own = RingDigest::of(ring);
+    let has_more =
+        |peer: RingDigest| peer.keys().any(|key| key.id == own.current.id && key.revocations > own.current.revocations);
+    if let Some((id, _)) = ask([ring, ring]).into_iter().find(|(_, peer)| peer.is_some_and(has_more)) {
+        tracing::error!(
+            "server {id} has revocations that this one lacks, so revoked keys work here: copy its key file here, and reload"
+        );
+    }
 }
 
 pub(super) fn check(before: &Keyring, after: &Keyring, ask: &AskPeers) -> Result<(), Unfit> {

@@ -1,36 +1,43 @@
-//! Puts new keys and revocations in force while a server runs: on SIGHUP, or when `ordain key reload` hands them over.
+//! Puts new keys, revocations and rights in force while a server runs: on SIGHUP, or on `ordain key reload`.
 //!
 //! - [`check`] decides whether the new keys are safe to use; [`socket`] receives them from `ordain key reload`.
-//! - `links` notices a mounted secret that was replaced.
+//! - `links` notices a mounted secret that was replaced; `revocations` keeps revocations across restarts.
 //! - [`usage`] publishes which keys are in force, and who still uses an old one.
 //!
 //! **How.** A thread of its own reads and checks the keys, because a disk or a peer may keep it waiting. The supervisor
 //! then derives what each role needs, and passes that through a ring. A role swaps it in, and neither allocates nor
 //! frees.
-//! **Invariants**: a reload that fails changes nothing, and is logged once. The instance file names a key before the
+//! **Invariants**: a file that is refused changes nothing, and is logged once. The instance file names a key before the
 //! server uses it, so a restart works after every step.
 //! **Limits**: one read at a time, for at most [`TIMEOUT`]; [`STUCK_MAX`] threads that never came back.
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 
+use nix::unistd::{getegid, geteuid, getgroups};
 use ordain_engine::link::{Outlet, link};
 use ordain_engine::ring::Consumer;
 use ordain_engine::waker::Sleeper;
 use ordain_keys::accepted::{ClientKeys, PeerKeys};
 use ordain_keys::digest::RingDigest;
 use ordain_keys::keyring::{KeySlot, Keyring};
-use ordain_keys::regular;
+use ordain_keys::{KeyError, regular};
 use ordain_os::clock;
-use ordain_types::{LocalTime, Span};
+use ordain_types::{Instance, LocalTime, ServerId, Span};
 use tracing::{error, info, warn};
 
 use self::check::AskPeers;
+use self::revocations::Revocations;
 use self::socket::Listener;
 use super::config::Config;
 use super::config::schema::Auth;
+use super::rights;
+use super::rights::denials::DenialLog;
+use super::rights::guard::Guard;
+use super::rights::reload::RightsReload;
 use super::startup::instance_file::{InstanceFile, Remembered};
 use super::supervisor::metrics_view::RoleMetrics;
 use super::supervisor::sighup::{self, Hangups};
@@ -38,11 +45,16 @@ use super::supervisor::stats_file::StatsFile;
 
 pub(crate) mod check;
 mod links;
+pub(crate) mod revocations;
 pub mod socket;
 pub(crate) mod usage;
 
 /// How long reading and checking may take.
 const TIMEOUT: Span = Span::secs(8);
+/// How long a command waits for the revocations to be on disk.
+const SAVE_TIMEOUT: Span = Span::secs(5);
+/// The most characters of an answer, which must fit the buffer of the socket.
+const ANSWER_MAX: usize = 8_000;
 /// The most threads that may hang in a read. Further reloads are refused until one returns.
 const STUCK_MAX: usize = 4;
 /// How often a refused file is read again, to notice that it was fixed.
@@ -51,8 +63,11 @@ const READ_AGAIN: Span = Span::millis(500);
 /// A role's end of the ring that brings it new keys. It leaves in the slot what it no longer needs.
 pub(super) type NewKeys<K> = Consumer<Option<K>>;
 
-/// What a reading thread found.
+/// What a reading thread found: the keys, and the configuration if a reload was asked for.
+type Files = (Found, Option<Result<Config, String>>);
+
 enum Found {
+    NoKeys,
     /// Keys that may be put in force.
     Good(Box<Keyring>),
     /// Why not, and the keys if they could be read.
@@ -66,7 +81,7 @@ enum Found {
 enum Stage {
     Idle,
     /// Until when a thread may read.
-    Reading(Receiver<Found>, LocalTime),
+    Reading(Receiver<Files>, LocalTime),
     /// The roles have yet to take the keys.
     Passing,
 }
@@ -76,6 +91,14 @@ pub struct Reload {
     /// `None` in a cluster without keys.
     path: Option<PathBuf>,
     ring: Keyring,
+    revocations: Revocations,
+    rights: RightsReload,
+    pub(super) denials: DenialLog,
+    /// The two parts of the answer. The first waits for the disk until this time.
+    of_keys: Option<(Result<String, String>, LocalTime)>,
+    of_rights: Result<String, String>,
+    /// Whether the server began with an empty disk, and has yet to compare its keys.
+    is_new: Option<bool>,
     /// Since when these keys are in force, and since when the old one among them is old.
     since: LocalTime,
     old_since: LocalTime,
@@ -87,7 +110,7 @@ pub struct Reload {
     stage: Stage,
     /// The command that waits for the result.
     asker: Option<UnixStream>,
-    stuck: Vec<Receiver<Found>>,
+    stuck: Vec<Receiver<Files>>,
     /// Why the file was refused, and what it held, until it is fixed.
     refused: Option<(String, Option<Box<Keyring>>)>,
     read_again: LocalTime,
@@ -95,14 +118,30 @@ pub struct Reload {
 }
 
 impl Reload {
-    pub(super) fn new(config: &Config, ring: &Keyring) -> Self {
-        Self::of_file((config.settings().cluster.auth == Auth::Keyed).then(|| config.key_path()), ring)
+    /// Reads the keys for a start: those of the key file, with the revocations that the server remembers.
+    pub(super) fn open(config: &Config, id: ServerId) -> Result<(Self, Keyring), KeyError> {
+        let file = config.keyring()?;
+        let mut this = Self::new(config, &file);
+        if let Some(path) = &this.path {
+            check_group(path)?;
+            let warning;
+            (this.revocations, warning) = Revocations::recall(config, id, &mut this.ring)?;
+            this.refused = warning.inspect(|text| warn!("{text}")).map(|text| (text, Some(Box::new(file))));
+        }
+        let ring = this.ring.clone();
+        Ok((this, ring))
     }
 
-    fn of_file(path: Option<PathBuf>, ring: &Keyring) -> Self {
+    fn new(config: &Config, ring: &Keyring) -> Self {
         Self {
-            path,
+            path: (config.settings().cluster.auth == Auth::Keyed).then(|| config.key_path()),
             ring: ring.clone(),
+            revocations: Revocations::default(),
+            rights: RightsReload::new(config),
+            denials: DenialLog::default(),
+            of_keys: None,
+            of_rights: Ok(String::new()),
+            is_new: None,
             since: LocalTime::NEVER,
             old_since: LocalTime::default(),
             to_order: Vec::new(),
@@ -126,6 +165,11 @@ impl Reload {
         end
     }
 
+    /// The rights for `order`.
+    pub(super) fn guard(&mut self, sleeper: &Sleeper) -> Guard {
+        self.rights.link(sleeper, self.denials.link())
+    }
+
     /// The ring to one more ingress.
     pub(super) fn link_ingress(&mut self, sleeper: &Sleeper) -> NewKeys<Box<ClientKeys>> {
         let (outlet, end) = link(1, sleeper.waker());
@@ -136,7 +180,7 @@ impl Reload {
     /// Accepts `ordain key reload` from now on, and checks new keys against those of the peers.
     pub fn listen(&mut self, ask: Arc<AskPeers>) {
         self.ask = ask;
-        links::watch(self.path.iter().cloned());
+        links::watch(self.path.iter().cloned().chain([self.rights.config.path().to_owned()]));
         self.listener = Listener::bind()
             .inspect_err(|cause| warn!("no socket for `ordain key reload`: {cause}; only SIGHUP reloads this server"))
             .ok();
@@ -151,7 +195,9 @@ impl Reload {
         now: LocalTime,
     ) {
         self.since = self.since.min(now);
+        self.compare_if_new(metrics, instance_file.1);
         match &self.stage {
+            Stage::Idle if self.of_keys.is_some() || !self.rights.poll(stats.block()) => {}
             Stage::Idle => self.begin(now),
             Stage::Reading(thread, until) => match thread.try_recv() {
                 Err(TryRecvError::Empty) if now < *until => {}
@@ -160,15 +206,27 @@ impl Reload {
                         self.stuck.extend(found.is_err().then_some(thread));
                     }
                     let late = || Found::Bad("reading it does not end; check its disk".to_owned(), None);
-                    self.take(found.unwrap_or_else(|_| late()), instance_file, stats);
+                    let (keys, config) = found.unwrap_or_else(|_| (late(), None));
+                    self.take(keys, instance_file, stats);
+                    if let Some(config) = config {
+                        self.take_rights(config, stats);
+                        self.denials.on_reload();
+                    }
                 }
             },
             Stage::Passing => self.end(stats, now),
         }
+        if let Some(text) = self.revocations.poll(now) {
+            stats.error("revocations", &text);
+        }
         let supervisor = stats.block();
+        self.denials.poll(&self.rights.config, &self.ring, supervisor, now).iter().for_each(|line| warn!("{line}"));
         usage::merge(&metrics.ingresses, self.old_since, now, supervisor);
         supervisor.key_age_ms.set(now.since(self.since).get() / 1_000_000);
         supervisor.key_file_refused.set(self.refused.is_some().into());
+        if self.rights.poll(supervisor) {
+            self.send_answer(now);
+        }
     }
 
     fn begin(&mut self, now: LocalTime) {
@@ -182,26 +240,33 @@ impl Reload {
         if !is_asked && !is_due {
             return;
         }
-        let Some(path) = self.path.clone() else { return self.answer(Ok("this cluster has no keys")) };
         self.read_again = now.plus(READ_AGAIN);
+        let (path, config, ended) = (self.path.clone(), Arc::clone(&self.rights.config), self.revocations.ended());
         let (ring, ask, asker) =
             (self.ring.clone(), Arc::clone(&self.ask), self.asker.as_ref().map(UnixStream::try_clone));
         let ((found, thread), supervisor) = (channel(), std::thread::current());
         let read = move || {
-            let keys = match asker {
-                Some(asker) => asker.and_then(|asker| socket::handed(&asker, &path)).map_err(|cause| bad(&cause)),
-                None => read_file(&path).map(|keys| (keys, false)),
+            let keys = match (path, asker) {
+                (None, _) => Err(Found::NoKeys),
+                (Some(path), Some(asker)) => {
+                    asker.and_then(|asker| socket::handed(&asker, &path)).map_err(|cause| bad(&cause))
+                }
+                (Some(path), None) => read_file(&path).map(|keys| (keys, false)),
             };
-            let _too_late = found.send(match keys {
+            let keys = match keys {
                 Err(Found::Hidden) => Found::Hidden,
                 keys if !is_asked => Found::Now(keys.ok().map(|(keys, _)| Box::new(keys))),
                 Ok((keys, true)) => Found::Good(Box::new(keys)),
+                Ok((keys, false)) if ended.is_some_and(|key| RingDigest::of(&keys).accepts(key)) => {
+                    Found::Bad(check::Unfit::Ended.to_string(), Some(Box::new(keys)))
+                }
                 Ok((keys, false)) => match check::check(&ring, &keys, &*ask) {
                     Ok(()) => Found::Good(Box::new(keys)),
                     Err(why) => Found::Bad(why.to_string(), Some(Box::new(keys))),
                 },
                 Err(found) => found,
-            });
+            };
+            let _too_late = found.send((keys, is_asked.then(|| rights::reload::read(&config))));
             supervisor.unpark();
         };
         // Without a thread the channel closes, and that counts as a read that hangs.
@@ -223,6 +288,7 @@ impl Reload {
                     self.refuse(&format!("the instance file must name the new key first: {cause}"), Some(ring), stats)
                 }
             },
+            Found::NoKeys => self.answer(Ok("this cluster has no keys")),
             Found::Bad(why, ring) => self.refuse(&why, ring, stats),
             Found::Hidden => {
                 if !std::mem::replace(&mut self.is_hidden, true) && self.refused.is_none() {
@@ -252,6 +318,7 @@ impl Reload {
         if ring.id(KeySlot::Old) != self.ring.id(KeySlot::Old) {
             self.old_since = clock::monotonic();
         }
+        self.revocations.follow(&ring);
         (self.ring, self.refused, self.stage) = (ring, None, Stage::Passing);
     }
 
@@ -280,13 +347,56 @@ impl Reload {
         self.refused = Some((text, ring));
     }
 
+    fn take_rights(&mut self, read: Result<Config, String>, stats: &mut StatsFile) {
+        let result = read.map(|config| self.rights.take(config));
+        let result = result.map_err(|why| format!("rights were not reloaded, and those in force stay: {why}"));
+        match &result {
+            Ok(said) => said.strip_prefix("; ").into_iter().for_each(|said| info!("{said}")),
+            Err(text) if result != self.of_rights => stats.error("rights_reload", text),
+            Err(_) => {}
+        }
+        self.of_rights = result;
+    }
+
     fn answer(&mut self, result: Result<&str, &str>) {
         if let Ok(text) = result {
             info!("{text}");
         }
+        self.of_keys = Some((result.map(str::to_owned).map_err(str::to_owned), clock::monotonic().plus(SAVE_TIMEOUT)));
+    }
+
+    /// Tells the command the result, once the revocations are on disk.
+    fn send_answer(&mut self, now: LocalTime) {
+        let is_saved = self.revocations.is_saved();
+        let Some((keys, _)) = self.of_keys.take_if(|(_, until)| is_saved || now >= *until) else { return };
+        let (Ok(first) | Err(first)) = &keys;
+        let rights = self.of_rights.clone().unwrap_or_else(|why| format!("; {why}"));
+        let unsaved = if is_saved { "" } else { "; its revocations are not on disk yet: check that of state_dir" };
+        let text: String = format!("{first}{rights}{unsaved}").chars().take(ANSWER_MAX).collect();
         if let Some(asker) = self.asker.take() {
-            socket::answer(&asker, result);
+            socket::answer(&asker, if keys.is_ok() && self.of_rights.is_ok() { Ok(&text) } else { Err(&text) });
         }
+    }
+
+    /// A server that joins with an empty disk remembers no revocation, so it compares its key file with the peers' keys.
+    fn compare_if_new(&mut self, metrics: &RoleMetrics, saved: Remembered) {
+        let is_new = self.is_new.get_or_insert(saved.instance == Instance::NONE);
+        if metrics.order.snapshots_taken.get() > 0 && std::mem::take(is_new) {
+            let (ring, ask) = (self.ring.clone(), Arc::clone(&self.ask));
+            let thread = std::thread::Builder::new().name("reload".to_owned());
+            drop(thread.spawn(move || check::warn_if_behind(&ring, &*ask)));
+        }
+    }
+}
+
+/// Root's commands read a key of any group. A server must be in that group, or the key is shared with somebody else.
+fn check_group(path: &Path) -> Result<(), KeyError> {
+    let is_own = |group| getegid() == group || getgroups().is_ok_and(|all| all.contains(&group));
+    match path.metadata() {
+        Ok(file) if geteuid().is_root() && file.mode() & 0o040 != 0 && !is_own(file.gid().into()) => {
+            Err(KeyError::Exposed { path: path.to_owned(), mode: file.mode() & 0o7777 })
+        }
+        _ => Ok(()),
     }
 }
 
@@ -312,7 +422,6 @@ mod tests {
     use std::sync::RwLock;
 
     use ordain_keys::{create_cluster, generate};
-    use ordain_types::ServerId;
 
     use super::*;
     use crate::supervisor::stats_file::{Planned, views};
@@ -326,7 +435,8 @@ mod tests {
         let mut blocks = Planned::new(&["order".to_owned()], 1).make(dir.path(), 1).unwrap();
         let metrics = views(&blocks.order, &blocks.ingresses);
         let mut instance_file = InstanceFile::open(dir.path(), ServerId::default(), &ring).unwrap();
-        let mut reload = Reload::of_file(Some(path), &ring);
+        let one = "[[server]]\nid = 1\nhost = \"127.0.0.1\"\npeer_port = 7100\nclient_port = 7101\n";
+        let mut reload = Reload::new(&Config::parse(&dir.path().join("ordain.toml"), one, &[]).unwrap(), &ring);
         let lock = Arc::new(RwLock::new(()));
         let (waits, shut) = (Arc::clone(&lock), lock.write().unwrap());
         reload.ask = Arc::new(move |_| waits.read().map(|_| Vec::new()).unwrap());

@@ -19,7 +19,9 @@ pub(crate) fn show_keys(ring: &Keyring, supervisor: &Supervisor) {
     supervisor.key_current.set(id(KeySlot::Current));
     supervisor.key_next.set(id(KeySlot::Next));
     supervisor.key_old.set(id(KeySlot::Old));
-    let RingDigest { current, second } = RingDigest::of(ring);
+    let digest @ RingDigest { current, second } = RingDigest::of(ring);
+    // Few enough bits to be exact in Prometheus.
+    supervisor.keyring_digest.set(u64::from_str_radix(&digest.hex(), 16).unwrap_or(0) >> 16);
     let (revocations, terms) = second.map(|(_, key)| (key.revocations, key.terms)).unwrap_or_default();
     supervisor.key_revocations.set(current.revocations);
     supervisor.key_second_revocations.set(revocations);

@@ -5,15 +5,19 @@
 //! **Why reads wait.** A client takes a state that it likes for the outcome of its change. So a show or a list is
 //! answered only behind a barrier (R-BARRIER), and the client ignores replies that are older than that one.
 //! **Limits**: [`WAITING_MAX`] reads wait, a quarter of them of one principal. More are refused as `overloaded`.
-//! **Invariants**: a principal learns nothing of a participant that it may not read, and changes nothing of it.
+//! **Invariants**: a principal learns nothing of a participant unless it may read it, act for it or administer it.
 //! **Not here**: what a change does (`protocol`).
+use std::sync::Arc;
+
 use ordain_types::{Instance, LocalTime, Refusal, RequestNo, Span};
 use ordain_wire::client::Refused;
-use ordain_wire::command::Declined;
+use ordain_wire::command::{Change, Declined};
 use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead};
 
 use super::{Now, Order, Waiter, wide};
 use crate::messages::{QuerySlot, Trust};
+use crate::rights::Right;
+use crate::rights::denials::Why;
 
 /// How long a client should avoid a server that cannot answer.
 const RETRY_AFTER_US: u32 = 50_000;
@@ -163,13 +167,29 @@ impl Order {
 
     #[inline(never)]
     fn answer_backlog(&mut self, now: Now, pending: &Pending) {
-        let Self { replica, readers, out, .. } = self;
+        let Self { replica, out, .. } = self;
         let Pending { waiter, message: Backlog { id, participant, action, .. }, .. } = *pending;
-        let may_read = |participant| readers.may_read(waiter.reply.principal, participant);
-        let declined = match action {
+        let (principal, rights) = (waiter.reply.principal, Arc::clone(&out.guard.rights));
+        let may_see = |participant| rights.may_see(principal, participant);
+        let lacks = |right| (!rights.to(right).names(principal, participant)).then_some(right);
+        let missing = match action {
             Action::List => None,
-            _ if !may_read(participant) => Some(Declined::Forbidden),
-            Action::Show => None,
+            // Acknowledging 0 changes nothing: that is how a subscription asks what is in force.
+            Action::Change(Change::Ack { seq }) if seq.get() > 0 => lacks(Right::Act),
+            Action::Show | Action::Change(Change::Ack { .. }) => (!may_see(participant)).then_some(Right::Read),
+            _ => lacks(Right::Admin),
+        };
+        let declined = match action {
+            _ if let Some(right) = missing => {
+                out.guard.denials.note(
+                    now.local,
+                    principal,
+                    waiter.reply.address,
+                    Why::Lacks(right, Some(participant)),
+                );
+                Some(Declined::Forbidden)
+            }
+            Action::List | Action::Show => None,
             Action::Change(_) if waiter.reply.trust != Trust::Proved => Some(Declined::Forbidden),
             Action::Change(change) => replica.change_backlog(now, participant, change).err(),
             _ => Some(Declined::Unsupported),
@@ -181,7 +201,7 @@ impl Order {
         let head = BacklogsHead::from_parts(id, declined, ledger.delivered(), default_quota, free_quota);
         out.reply(waiter, replica.instance(), 0, |body| {
             let fits = if action == Action::List {
-                head.put(body, ledger.backlogs().filter(|state| state.id >= participant && may_read(state.id)))
+                head.put(body, ledger.backlogs().filter(|state| state.id >= participant && may_see(state.id)))
             } else {
                 head.put(body, ledger.backlog(participant).filter(|_| declined != Some(Declined::Forbidden)))
             };

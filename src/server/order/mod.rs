@@ -22,6 +22,7 @@ use ordain_engine::link::Outlet;
 use ordain_engine::ring::{Consumer, Producer, ring};
 use ordain_engine::stop::Stop;
 use ordain_engine::vm_generation::Generation;
+use ordain_engine::waker::Sleeper;
 use ordain_engine::worker::{Now as EngineNow, Role, Turn};
 use ordain_journal::thread::Link;
 use ordain_keys::accepted::PeerKeys;
@@ -52,13 +53,15 @@ use self::queries::{ReadRules, ReaderLink, Readers, Source, Standing};
 pub(super) use self::source_addresses::PeerSocket;
 use self::source_addresses::Sources;
 use self::wait_timing::Waits;
-use super::config::acl::Allowed;
-use super::key_rotation::NewKeys;
+use super::key_rotation::{NewKeys, Reload};
 use super::messages::{Done, Outgoing, Reply, RequestSlot, SavedInstance, Trust, Want};
+use super::rights::Right;
+use super::rights::guard::Guard;
 use super::supervisor::DRAIN_MAX;
 use super::time::rx_timestamps::ReceiveStamps;
 use super::time::{self, ClockView, Timekeeper, UNTRUSTED};
 
+mod access;
 mod anti_replay;
 mod backlogs;
 pub(super) mod delivery_budget;
@@ -159,11 +162,10 @@ struct Requests {
 
 /// What decides whether a request of this turn reaches the replica.
 #[derive(Clone, Copy)]
-struct Rules<'a> {
+struct Rules {
     /// The instance is saved on disk, so numbers may be assigned.
     may_number: bool,
     payload_max: usize,
-    write: &'a Allowed,
 }
 
 /// The role.
@@ -171,7 +173,6 @@ pub struct Order {
     replica: Replica<Waiter>,
     out: Out,
     requests: Vec<Requests>,
-    write_allowed: Allowed,
     readers: Readers,
     waiting_reads: backlogs::WaitingReads,
     saved_instance: SavedInstance,
@@ -234,6 +235,7 @@ struct Out {
     waits: Waits,
     anti_replay: AntiReplay<SocketAddr>,
     journal: Option<Link>,
+    guard: Guard,
 }
 
 impl Order {
@@ -243,14 +245,10 @@ impl Order {
         self
     }
 
-    /// Sets which participants each principal may name.
-    pub(super) fn with_write_allowed(self, write_allowed: Allowed) -> Self {
-        Self { write_allowed, ..self }
-    }
-
-    /// Makes the role take reloaded keys from this ring.
-    pub(super) fn reloading(self, new_keys: NewKeys<PeerKeys>) -> Self {
-        Self { new_keys, ..self }
+    /// Makes the role, whose worker has this sleeper, take its rights and new keys from `reload`.
+    pub(super) fn reloading(mut self, reload: &mut Reload, sleeper: &Sleeper) -> Self {
+        (self.out.guard, self.readers.denials) = (reload.guard(sleeper), reload.denials.link());
+        Self { new_keys: reload.link_order(sleeper), ..self }
     }
 
     /// Names all the role's sockets. It then answers each peer from the address at which that peer asks.
@@ -301,13 +299,13 @@ impl Order {
             waits: Waits::default(),
             anti_replay: AntiReplay::new(),
             journal: None,
+            guard: Guard::default(),
         };
         let readers = Readers::new(reader_links, payload_max, read);
         Self {
             replica,
             out,
             requests,
-            write_allowed: Allowed::default(),
             readers,
             waiting_reads: backlogs::WaitingReads::new(),
             saved_instance: setup.kept,
@@ -352,7 +350,7 @@ impl Order {
     }
 
     fn take_requests(&mut self, now: Now) -> usize {
-        let rules = Rules { may_number: self.may_number(), payload_max: self.payload_max, write: &self.write_allowed };
+        let rules = Rules { may_number: self.may_number(), payload_max: self.payload_max };
         let Self { replica, out, requests, .. } = self;
         out.instance = replica.instance();
         out.lost = if replica.is_lost() { replica.instance() } else { Instance::NONE };
@@ -523,7 +521,7 @@ fn take(
     slot: &RequestSlot,
     ahead: &mut [u8; DATA_MAX],
     waiter: Waiter,
-    Rules { may_number, payload_max, write }: Rules<'_>,
+    Rules { may_number, payload_max }: Rules,
     out: &mut Out,
 ) {
     let data = match slot.want {
@@ -535,19 +533,11 @@ fn take(
         Want::End | Want::Data => {}
         _ if !may_number => refuse(replica, slot, waiter, out),
         Want::Open => open(replica, now, slot, waiter, payload_max, out),
-        Want::Place | Want::Send => submit(replica, now, slot, data, waiter, write, out),
+        Want::Place | Want::Send => submit(replica, now, slot, data, waiter, out),
     }
 }
 
-fn submit(
-    replica: &mut Replica<Waiter>,
-    now: Now,
-    slot: &RequestSlot,
-    data: &[u8],
-    waiter: Waiter,
-    write: &Allowed,
-    out: &mut Out,
-) {
+fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, data: &[u8], waiter: Waiter, out: &mut Out) {
     let Reply { address, principal, session, trust, .. } = slot.reply;
     let key = RequestKey { principal, session, request: slot.request() };
     if trust != Trust::Proved && replica.waiter(&key).is_some_and(|first| first.reply.address != address) {
@@ -564,7 +554,8 @@ fn submit(
         instance: slot.instance,
         is_retry: slot.is_retry,
     };
-    if write.permits_naming(principal, request.participants) || !replica.forbid(&request, slot.since, data, waiter, out)
+    if out.guard.rights.to(Right::Write).permits_naming(principal, request.participants)
+        || !access::forbid(replica, now.local, &request, (slot.since, data), waiter, out)
     {
         replica.request_since(now, &request, slot.since, data, waiter, out);
     }
@@ -699,6 +690,7 @@ impl Role for Order {
     fn turn(&mut self, now: EngineNow, more_input: bool, io: &mut dyn Io) -> Turn {
         let began = now;
         self.take_keys();
+        self.take_rights(now.local);
         self.clock.look(began);
         let moved = self.addresses.looked_up(now.local);
         self.set_address(moved, now.local);

@@ -550,12 +550,12 @@ pub fn start(config: &Config, id: ServerId) -> Result<Assembly, StartError> {
 /// As [`start`], and [`StartError::Stopped`].
 pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool) -> Result<Assembly, StartError> {
     let (mut plan, settings) = (Plan::new(config, id, is_stopped), config.settings());
-    let (keyring, peers) = (config.keyring()?, plan.peers());
+    let ((mut reload, keyring), peers) = (Reload::open(config, id)?, plan.peers());
     let Sockets { for_peers, clients, shortage } = sockets(&mut plan, &peers)?;
     let (whereabouts, resolver) = plan.peer_tracking(peers);
     let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
     let (objection, marker) = Marker::new(config, id, &keyring).at_start();
-    let (mut blocks, mut reload) = (blocks(&plan, &keyring)?, Reload::new(config, &keyring));
+    let mut blocks = blocks(&plan, &keyring)?;
     let (instance_file, before, kept) = open_instance_file(config, id, &keyring, &marker)?;
     let mut protocol = plan.settings(seed()?, seed()?, &before)?;
     let backends = backends(&plan, &for_peers, &clients, &peers)?;
@@ -569,7 +569,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
 
     let ingress = |ends: IngressEnds, socket, metrics, sleeper: &Sleeper| {
         let setup = ends.setup(&plan, socket, &keyring, metrics, (&about, &done, &stop));
-        Ingress::new(setup).reloading(reload.link_ingress(sleeper))
+        Ingress::new(setup).reloading(reload.link_ingress(sleeper), reload.denials.link())
     };
     let (links, ingresses) = ingresses(&plan, &sleepers, clients.into_iter().zip(blocks.ingresses), ingress);
     let setup = order::OrderSetup {
@@ -590,9 +590,9 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         slow: settings.engine_test.slow,
         slice: SLICE,
     };
-    let order = Order::resume(setup, started, ended).reloading(reload.link_order(&sleepers[plan.order_worker()]));
-    let order = order.with_slow_policy(plan.slow_policy()).with_sockets(peer_sockets(&plan));
-    let order = order.with_write_allowed(settings.write.allowed.clone()).watching(&settings.cluster.vm_clock);
+    let order = Order::resume(setup, started, ended).reloading(&mut reload, &sleepers[plan.order_worker()]);
+    let order = order.with_slow_policy(plan.slow_policy());
+    let order = order.with_sockets(peer_sockets(&plan)).watching(&settings.cluster.vm_clock);
     let roles = by_worker(&plan, RoleWithSockets { role: Box::new(order), sockets: for_peers }, ingresses);
     let (cores, pages, drops) = run(&plan, (sleepers, backends), roles, blocks.cores, &stop)?;
     publish(&plan, &mut blocks.file, &cores, drops)?;

@@ -17,6 +17,7 @@ use super::service::Service;
 use super::sizing::{Plan, shares};
 use super::{StartError, memory_check, permissions, recovery};
 use crate::config::Config;
+use crate::key_rotation::revocations::Revocations;
 use crate::order::peer_resolver::NOWHERE;
 
 /// Returns the warnings, or the error with which the start would fail.
@@ -71,6 +72,8 @@ fn files(plan: &Plan<'_>, keyring: &Keyring) -> Result<Vec<String>, StartError> 
     let unread =
         |cause| StartError::System { what: "the configuration", cause: permissions::explain_public(cause, path) };
     std::fs::File::open(path).map_err(unread)?;
+    let keyring = &mut keyring.clone();
+    let (_, outdated) = Revocations::recall(plan.config, plan.id, keyring)?;
     let before = InstanceFile::peek(&plan.config.state_dir(plan.id), plan.id, keyring)?;
-    recovery::preflight(plan, &plan.settings(0, 0, &before)?, keyring)
+    Ok(recovery::preflight(plan, &plan.settings(0, 0, &before)?, keyring)?.into_iter().chain(outdated).collect())
 }

@@ -11,3 +11,4 @@ mod misconfigured_peer;
 mod other_cluster;
 mod peer_replay;
 mod quota;
+mod rights;

@@ -216,7 +216,7 @@ impl From<SubscriptionError> for Error {
             SubscriptionError::OtherInstance { .. } | SubscriptionError::ForeignAck { .. } => Code::InstanceChanged,
             SubscriptionError::Gone { .. } => Code::Gone,
             SubscriptionError::PastTheEnd { .. } | SubscriptionError::NotDelivered { .. } => Code::PastTheEnd,
-            SubscriptionError::Forbidden => Code::Forbidden,
+            SubscriptionError::Forbidden | SubscriptionError::MayNotAct => Code::Forbidden,
             SubscriptionError::Unsupported | SubscriptionError::Version(_) => Code::Unsupported,
             SubscriptionError::Servers(_) | SubscriptionError::Name(_) | SubscriptionError::OtherSequence { .. } => {
                 Code::InvalidArgument
@@ -248,7 +248,7 @@ impl From<RegistryError> for Error {
     fn from(error: RegistryError) -> Self {
         let code = match error {
             RegistryError::Query(cause) => return cause.into(),
-            RegistryError::Forbidden(_) => Code::Forbidden,
+            RegistryError::Forbidden(_) | RegistryError::MayNotAct(_) | RegistryError::MayNotAdminister(_) => Code::Forbidden,
             RegistryError::Unsupported => Code::Unsupported,
             RegistryError::PastTheEnd { .. } => Code::PastTheEnd,
             RegistryError::Undecided => Code::Timeout,

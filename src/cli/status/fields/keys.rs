@@ -1,6 +1,9 @@
 //! The field `keys` of `ordain status --json`.
+use std::collections::BTreeMap;
+
 use ordain_keys::digest::{KeyDigest, RingDigest};
 use ordain_keys::keyring::{KeyId, KeySlot};
+use ordain_stats::metrics::RIGHTS;
 use ordain_stats::read::ReadBlock;
 use serde::Serialize;
 
@@ -23,6 +26,7 @@ pub struct Keys {
     pub age_ms: Option<u64>,
     /// Whether a reload has refused its key file, which has not been fixed since.
     pub file_refused: Option<bool>,
+    pub(crate) rights: Option<Rights>,
     #[serde(skip)]
     pub(crate) ring: RingDigest,
     /// What the key file of this host holds, if it can be read.
@@ -41,6 +45,22 @@ pub struct OldUser {
     pub idle_ms: u64,
 }
 
+/// One server's rights.
+#[derive(Debug, Serialize)]
+pub(crate) struct Rights {
+    /// By right: the same for lists that mean the same.
+    pub(crate) digests: BTreeMap<&'static str, u64>,
+    pub(crate) age_ms: u64,
+}
+
+impl Rights {
+    fn of(supervisor: &ReadBlock) -> Option<Self> {
+        let digest = |(at, right)| Some((right, supervisor.metric("rights_digest")?.value(at).filter(|of| *of != 0)?));
+        let digests = RIGHTS.into_iter().enumerate().map(digest).collect::<Option<_>>()?;
+        Some(Self { digests, age_ms: supervisor.value("rights_age_ns")? / 1_000_000 })
+    }
+}
+
 impl Keys {
     pub(crate) fn new(ring: RingDigest, age_ms: Option<u64>) -> Self {
         let second = |slot| ring.second_id(slot).map(|id| id.to_string());
@@ -53,6 +73,7 @@ impl Keys {
             digest: age_ms.map(|_| ring.hex()),
             age_ms,
             file_refused: None,
+            rights: None,
             ring,
             file: None,
         }
@@ -73,7 +94,12 @@ impl Keys {
         // A short datagram cuts an answer off, and this is the last row about keys.
         let age_ms = supervisor.metric("key_second_digest").and(supervisor.value("key_age_ms"));
         let file_refused = supervisor.value("key_file_refused").map(|refused| refused == 1);
-        Some(Self { old_users: users.filter_map(user).collect(), file_refused, ..Self::new(ring, age_ms) })
+        Some(Self {
+            old_users: users.filter_map(user).collect(),
+            file_refused,
+            rights: Rights::of(supervisor),
+            ..Self::new(ring, age_ms)
+        })
     }
 
     /// The keys in a few words.

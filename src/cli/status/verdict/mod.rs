@@ -21,6 +21,7 @@ mod absence;
 mod findings;
 mod keys;
 mod outage;
+mod rights;
 #[cfg(test)]
 mod tests;
 mod trouble;
@@ -44,11 +45,14 @@ impl Verdict {
     /// Judges the reports of all servers of a cluster, given in the order of their ids.
     #[must_use]
     pub fn of(servers: &[Report]) -> Self {
-        let Self { status, line } = Self::apart_from_keys(servers);
-        match (keys::judge(servers), status) {
-            (Ok(None), _) => Self { status, line },
+        [keys::judge(servers), rights::judge(servers)].into_iter().fold(Self::apart_from_keys(servers), Self::with)
+    }
+
+    fn with(self, found: Result<Option<String>, String>) -> Self {
+        match (found, self.status) {
+            (Ok(None), _) => self,
             (Err(fault), Status::Done) => Self { status: Status::No, line: format!("orders, but {fault}") },
-            (Ok(Some(words)) | Err(words), _) => Self { status, line: format!("{line}; {words}") },
+            (Ok(Some(words)) | Err(words), status) => Self { status, line: format!("{}; {words}", self.line) },
         }
     }
 

@@ -16,7 +16,7 @@
 use ordain_engine::link::Outlet;
 use ordain_engine::ring::Consumer;
 use ordain_protocol::ledger::Ledger;
-use ordain_types::{Instance, LocalTime, NodeId, Principal, Refusal, RequestNo, Span};
+use ordain_types::{Instance, LocalTime, Refusal, RequestNo, Span};
 use ordain_wire::body_max;
 use ordain_wire::client::Refused;
 use ordain_wire::data::read::Subscribe;
@@ -29,6 +29,8 @@ use super::backlogs::Pending;
 use crate::config::acl::Allowed;
 use crate::config::schema::Read;
 use crate::messages::{PAGE_MAX, PageSlot, QuerySlot, Reading, Reply, Trust};
+use crate::rights::Right;
+use crate::rights::denials::{Denials, Why};
 
 mod pages;
 mod subscriber;
@@ -138,6 +140,7 @@ impl Default for ReadRules {
 pub(crate) struct Readers {
     pager: Pager,
     rules: ReadRules,
+    pub(super) denials: Denials,
     table: Table,
     /// The BACKLOGs taken in this turn, which `backlogs` answers.
     backlogs: Vec<Pending>,
@@ -159,6 +162,7 @@ impl Readers {
         Self {
             pager: Pager::new(links, body_max(payload_max)),
             rules,
+            denials: Denials::default(),
             table: Table::new(),
             backlogs: Vec::with_capacity(PAGES_A_TURN),
             link: 0,
@@ -174,8 +178,11 @@ impl Readers {
         self.backlogs.pop()
     }
 
-    pub(super) fn may_read(&self, principal: Principal, id: NodeId) -> bool {
-        self.rules.allowed.names(principal, id)
+    /// Changes who may read. A subscriber that has lost the right gets nothing more, and is refused when it asks again.
+    #[cold]
+    pub(super) fn allow(&mut self, allowed: &Allowed, ledger: &Ledger) {
+        self.rules.allowed = allowed.clone();
+        self.table.retain(|subscriber| allowed.permits(subscriber.reply.principal, subscriber.lookup, ledger));
     }
 
     pub(crate) fn subscribers(&self) -> usize {
@@ -264,15 +271,22 @@ impl Readers {
         if let Some(refused) = source.standing.refusal(slot.instance) {
             return Some(refused);
         }
-        let forbids = |lookup| !self.rules.allowed.permits(reply.principal, lookup, source.ledger);
+        let lookup = match reading {
+            Reading::Query(query) => Some(query.lookup),
+            Reading::Read(read) => Some(read.query.lookup),
+            Reading::Follow(follow) => Some(Lookup::Order(follow.from)),
+            Reading::Subscribe(subscribe) => Some(subscribe.lookup()),
+            Reading::Backlog(_) => None,
+        };
+        if let Some(lookup) = lookup.filter(|of| !self.rules.allowed.permits(reply.principal, *of, source.ledger)) {
+            let id = if let Lookup::Participant(id, _) = lookup { Some(id) } else { None };
+            self.denials.note(now, reply.principal, reply.address, Why::Lacks(Right::Read, id));
+            return Some(FORBIDDEN);
+        }
         match reading {
-            Reading::Query(query) if forbids(query.lookup) => return Some(FORBIDDEN),
             Reading::Query(query) => self.pager.answer_query(source, link, reply, &query),
-            Reading::Read(read) if forbids(read.query.lookup) => return Some(FORBIDDEN),
             Reading::Read(read) => self.pager.answer_read(source, link, reply, &read),
-            Reading::Follow(follow) if forbids(Lookup::Order(follow.from)) => return Some(FORBIDDEN),
             Reading::Follow(follow) => return self.follow(source, link, reply, &follow, now),
-            Reading::Subscribe(subscribe) if forbids(subscribe.lookup()) => return Some(FORBIDDEN),
             Reading::Subscribe(subscribe) => return self.subscribe(source, link, reply, &subscribe, now),
             // Its reply leaves out or declines each participant that the principal may not read.
             Reading::Backlog(backlog) => {

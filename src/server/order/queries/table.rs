@@ -155,6 +155,14 @@ impl Table {
         (0..self.rows.len()).for_each(|at| self.update(at, &change));
     }
 
+    pub(super) fn retain(&mut self, stays: impl Fn(&Subscriber) -> bool) {
+        for at in (0..self.rows.len()).rev() {
+            if !stays(&self.rows[at]) {
+                self.remove(at);
+            }
+        }
+    }
+
     /// Removes the subscriber `at`, and adds `new`, which has the same key. Rows may move.
     pub(super) fn replace(&mut self, at: Option<usize>, new: Option<Subscriber>) {
         if let (Some(at), Some(new)) = (at, new)

@@ -1,7 +1,7 @@
 //! Readers, served from a ledger through real rings.
 use ordain_engine::link::local_link;
 use ordain_protocol::ledger::{Command, DataLimits, Entry, Limits, Participants};
-use ordain_types::{OrderNo, ServerId, ServerSet, SessionId, Timestamp, TxId};
+use ordain_types::{OrderNo, Principal, ServerId, ServerSet, SessionId, Timestamp, TxId};
 use ordain_wire::PAYLOAD_MIN;
 use ordain_wire::client::{ToClient, parse_to_client};
 use ordain_wire::records::{Page, Query};

@@ -1,0 +1,114 @@
+//! The rights that `ordain keygen` gives with a key: it writes them into the configuration's lists.
+//!
+//! **Invariants**: no other principal gains or loses a right, so a list that is `all` or `inherit` stays as it is. The
+//! rest of the file is kept byte for byte.
+use std::fs;
+use std::path::Path;
+
+use ordain_keys::LOCAL;
+use ordain_server::config::acl::{self, Allowed, INHERIT};
+use ordain_server::config::{Config, Origin, template};
+use ordain_server::rights::{Right, Rights};
+use ordain_wire::auth::MONITOR;
+
+use super::{ROLL_OUT, file, reload};
+use crate::status::Source;
+use crate::{Error, out};
+
+#[derive(Debug, clap::Args)]
+#[group(requires = "client", conflicts_with_all = ["participant", "monitor"])]
+pub(crate) struct Grants {
+    /// Let it name these participants in transactions: like 7,8,100-199, or all, or none
+    #[arg(long, value_name = "IDS", value_parser = ids)]
+    write: Option<String>,
+    /// Let it read their transactions
+    #[arg(long, value_name = "IDS", value_parser = ids)]
+    read: Option<String>,
+    /// Let it act for them: acknowledge their transactions
+    #[arg(long, value_name = "IDS", value_parser = ids)]
+    act: Option<String>,
+    /// Let it register and remove them, and set their quotas
+    #[arg(long, value_name = "IDS", value_parser = ids)]
+    admin: Option<String>,
+}
+
+/// Converts ids as people type them to the form of the lists.
+fn ids(text: &str) -> Result<String, String> {
+    let one = |typed: &str| {
+        let ids = typed.trim().replace('-', "..");
+        let wrong =
+            || format!("`{typed}`: write ids up to {} and rising ranges, like 7,8,100-199, or all, or none", u32::MAX);
+        (text == "none" || acl::range(&ids).is_ok()).then_some(ids).ok_or_else(wrong)
+    };
+    Ok(text.split([',', '+']).map(one).collect::<Result<Vec<_>, _>>()?.join("+"))
+}
+
+/// The configuration's text without and with the rights, and what the operator should know.
+pub(crate) struct Edit {
+    before: String,
+    after: String,
+    warnings: Vec<String>,
+}
+
+impl Grants {
+    /// Works out the change, and writes nothing.
+    pub(crate) fn plan(&self, config: &Config, name: &str) -> Result<Edit, Error> {
+        let (path, given) = (config.path(), [&self.write, &self.read, &self.act, &self.admin].map(Option::as_deref));
+        let (is_given, is_fixed) = (given.iter().any(Option::is_some), name == LOCAL || name.starts_with(MONITOR));
+        if is_given && is_fixed {
+            return Err(Error::usage(format!("the rights of {name} are fixed; choose another name")));
+        }
+        let before = fs::read_to_string(path).map_err(|cause| Error::io(path.display(), &cause))?;
+        let (mut after, mut warnings) = (before.clone(), Vec::new());
+        let in_file = Config::parse(path, &before, &[])?;
+        for (((right, row), (_, in_force)), ids) in Right::rows(&in_file).zip(Right::rows(config)).zip(given) {
+            let (key, list) = (row.key, row.value.as_str());
+            let unfit = |why: &str| Error::usage(format!("{}: no key was made: {key} {why}", path.display()));
+            let own = ids.filter(|ids| *ids != "none").map(|ids| format!("{name}={ids}"));
+            if ids.is_some() && in_force.origin == Origin::Set {
+                return Err(unfit("is set outside the file; give the right there"));
+            }
+            if list == "all" || list == INHERIT {
+                let rights = Rights::new(Config::parse(path, &after, &[])?.settings());
+                let wanted = own.and_then(|own| Allowed::parse(&own));
+                if ids.is_some() && !wanted.is_some_and(|wanted| rights.to(right).covers(&wanted)) {
+                    return Err(unfit(&format!("is `{list}`; first set it to `none`, or to those who need it")));
+                }
+                warnings
+                    .extend(is_given.then(|| format!("{key} is `{list}`, so {name} may have more than you gave it")));
+            } else if ids.is_some() {
+                let others = acl::entries(list).filter(|entry| acl::name_in(entry) != Some(name));
+                let list = others.chain(own.as_deref()).collect::<Vec<_>>().join(", ");
+                after = template::with_value(&after, key, if list.is_empty() { "none" } else { &list })
+                    .ok_or_else(|| unfit("is not written under its section; move it there"))?;
+            }
+        }
+        let has = |list: &str| list == "all" || acl::entries(list).any(|entry| acl::name_in(entry) == Some(name));
+        if !is_fixed && !Right::rows(&Config::parse(path, &after, &[])?).any(|(_, row)| has(&row.value)) {
+            warnings.push(format!("{name} has no rights: make its key with --write, --read, --act or --admin"));
+        }
+        Ok(Edit { before, after, warnings })
+    }
+}
+
+impl Edit {
+    /// Writes the configuration, and reloads the servers of this host.
+    pub(crate) fn apply(&self, config: &Config) -> Result<(), Error> {
+        let path = config.path();
+        self.warnings.iter().for_each(|text| out::note(format_args!("ordain: warning: {}: {text}", path.display())));
+        if self.before == self.after {
+            return Ok(());
+        }
+        file::replace(path, |path: &Path| Ok(fs::read_to_string(path)? == self.before), &self.after)
+            .map_err(|cause| Error::io(format!("no key was made: {}", path.display()), &cause))?;
+        let reload = || {
+            let running = reload::of_this_host(config, &Source::cluster(path, &[])?.collect().servers);
+            reload::all(&running.unwrap_or_default(), &config.keyring()?, false)
+        };
+        if let Err(error) = reload() {
+            out::note(format_args!("ordain: warning: {error}"));
+        }
+        out::note(format_args!("{}: has the rights. If there are other hosts: {ROLL_OUT}", path.display()));
+        Ok(())
+    }
+}

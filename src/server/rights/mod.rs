@@ -1,0 +1,72 @@
+//! What each principal may do, for which participants.
+//!
+//! - `guard` holds the rights in `order`, and changes them safely; `reload` brings it new ones from the configuration.
+//! - `denials` names in the log whom the server refuses or drops.
+//!
+//! **Invariants**: `local` has every right. No right implies another, unless its setting says `inherit`.
+//! **Not here**: the form of a list ([`crate::config::acl`]).
+use ordain_types::{NodeId, Principal};
+
+use crate::config::acl::Allowed;
+use crate::config::schema::Settings;
+use crate::config::{Config, Row};
+
+pub(crate) mod denials;
+pub(crate) mod guard;
+pub(crate) mod reload;
+
+/// Something that a principal may do for a participant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Right {
+    /// Name it in a transaction.
+    Write,
+    /// Read its transactions.
+    Read,
+    /// Acknowledge them.
+    Act,
+    /// Register it, set its quota, and remove it.
+    Admin,
+}
+
+impl Right {
+    /// All rights, in the order of their metrics.
+    pub const ALL: [Self; 4] = [Self::Write, Self::Read, Self::Act, Self::Admin];
+
+    /// The setting that grants it.
+    #[must_use]
+    pub const fn setting(self) -> &'static str {
+        ["write.allowed", "read.allowed", "act.allowed", "admin.allowed"][self as usize]
+    }
+
+    /// Each right, and its setting as it is written.
+    pub fn rows(config: &Config) -> impl Iterator<Item = (Self, Row)> {
+        Self::ALL.into_iter().filter_map(|right| Some((right, config.rows().find(|row| row.key == right.setting())?)))
+    }
+}
+
+/// Who has each right. The default allows everything.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Rights([Allowed; Right::ALL.len()]);
+
+impl Rights {
+    /// Resolves what is inherited.
+    #[must_use]
+    pub fn new(settings: &Settings) -> Self {
+        let act = settings.act.allowed.as_ref().unwrap_or(&settings.read.allowed);
+        let admin = settings.admin.allowed.as_ref().unwrap_or(act);
+        Self([&settings.write.allowed, &settings.read.allowed, act, admin].map(Clone::clone))
+    }
+
+    /// Who has this right.
+    #[inline]
+    #[must_use]
+    pub const fn to(&self, right: Right) -> &Allowed {
+        &self.0[right as usize]
+    }
+
+    /// Whether a principal may see a participant's registration and the size of its backlog.
+    pub(crate) fn may_see(&self, principal: Principal, id: NodeId) -> bool {
+        [Right::Read, Right::Act, Right::Admin].into_iter().any(|right| self.to(right).names(principal, id))
+    }
+}
