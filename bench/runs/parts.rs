@@ -18,7 +18,11 @@ pub(crate) struct Part {
 pub(crate) const TAGS: &str = "seal_and_open";
 
 pub(crate) const PARTS: &[Part] = &[
-    Part { name: TAGS, budget_in: None, paths: "keys/ types/principal.rs wire/auth.rs wire/bulk.rs wire/envelope.rs" },
+    Part {
+        name: TAGS,
+        budget_in: None,
+        paths: "keys/ types/principal.rs wire/auth.rs wire/bulk.rs wire/encryption.rs wire/envelope.rs",
+    },
     Part { name: "client", budget_in: Some("src/client/sans_io/mod.rs"), paths: "client/ workload/" },
     Part {
         name: "parse_request",

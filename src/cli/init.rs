@@ -92,6 +92,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if args.production {
         set.push(("bootstrap", "manual"));
         set.extend(Right::ALL.map(|right| (right.setting(), "none")));
+        set.push(("encryption", "required"));
     }
     if has_journal {
         set.push(("journal.on", "true"));

@@ -48,7 +48,7 @@ pub struct Args {
     /// 4200000001 on
     #[arg(long, value_name = "ID,...", num_args = 1.., required = true, value_parser = participants_of)]
     participants: Vec<Ids>,
-    /// The transaction's data, up to 1,024 bytes. Its participants get it by subscription. It is not encrypted
+    /// The transaction's data, up to 1,024 bytes. Its participants get it by subscription
     #[arg(long, value_name = "TEXT")]
     data: Option<String>,
     /// Read the data from a file, or with `-` from standard input

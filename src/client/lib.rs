@@ -16,6 +16,8 @@
 // | `trace` | one JSON line for each request, as `ordain verify` reads it |
 // | `stop` | stops all servers of a cluster over the network |
 
+#[doc(hidden)]
+pub mod channel;
 pub mod cluster;
 #[doc(hidden)]
 pub mod connector;

@@ -12,11 +12,11 @@ use ordain_os::clock;
 use ordain_types::{Instance, LocalTime, SERVERS_MAX, ServerId, SessionId, Span};
 use ordain_wire::auth::{NameError, principal_id};
 use ordain_wire::client::{ToClient, parse_to_client};
+use ordain_wire::encryption::ClientHead;
 use ordain_wire::stop::Stop;
-use ordain_wire::{
-    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Opened, PAYLOAD_MAX, PAYLOAD_MIN, body_max, open_server, seal_client,
-};
+use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Opened, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
 
+use super::channel::Channel;
 use super::cluster::Cluster;
 use super::instance_quorum::InstanceVotes;
 use super::query::Reader;
@@ -83,6 +83,7 @@ pub fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Re
         server.is_spared = !ServerId::from_index(index).is_some_and(&is_own);
     }
     let (begun, mut ask_at, mut buffer) = (clock::monotonic(), LocalTime::default(), vec![0; PAYLOAD_MAX]);
+    let (channel, mut plain) = (Channel::new(principal, cluster.key), vec![0; PAYLOAD_MAX]);
     // Servers echo the session, so a recorded STOP_WORD of another run is not accepted.
     let session = SessionId { nonce: super::seed(), ..SessionId::default() };
     loop {
@@ -109,14 +110,14 @@ pub fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Re
                 debug_assert!(fits.is_ok(), "a STOP fits every datagram");
                 let len = body.len();
                 let envelope = ClientEnvelope { instance: Instance::NONE, principal, session };
-                let len = seal_client(&mut datagram, &envelope, len, &cluster.key);
+                let len = ClientHead::default().seal_in_clear(&mut datagram, &envelope, len, &cluster.key);
                 // A failed send makes the server appear silent.
                 let _lost = socket.send_to(&datagram[..len], address);
             }
         }
         let Ok((len, from)) = socket.recv_from(&mut buffer) else { continue };
         let Some(server) = cluster.server_at(from).and_then(|server| replies.get_mut(server.index())) else { continue };
-        let Ok(Opened::Body(envelope, body)) = open_server(&buffer[..len], principal, &cluster.key) else { continue };
+        let Ok(Opened::Body(envelope, body)) = channel.open(&buffer[..len], &mut plain) else { continue };
         for (of, message) in parse_to_client(body, envelope.session).into_iter().flatten() {
             if let ToClient::StopWord(got) = message
                 && of == session

@@ -5,10 +5,13 @@
 //! **Invariants**: a server seals with its current key for other servers, and with the client's own key for a client.
 //! **Not here**: the steps of a change ([`super::keyring`]).
 
+use std::borrow::Cow;
+
 use ordain_types::Principal;
 use ordain_wire::auth::{ClusterKey, KeyCache, PeerKey, PrincipalKey};
 use ordain_wire::bulk::{AesMac as _, open_client_aes};
-use ordain_wire::envelope::{PeerMac, open_peer_with};
+use ordain_wire::encryption::Cipher;
+use ordain_wire::envelope::{PeerMac, claimed_principal, open_peer_with};
 use ordain_wire::{DropReason, Opened, PeerEnvelope, open_client};
 
 use super::aes_mac::AesKey;
@@ -19,20 +22,23 @@ use super::keyring::{KeySlot, Keyring};
 pub struct PeerKeys {
     sip: Pair<PeerKey>,
     aes: Pair<AesKey>,
+    ciphers: Pair<Cipher>,
 }
 
-/// The keys of one kind of MAC.
+/// The keys of one kind of MAC, or of encryption.
 #[derive(Clone, Debug)]
 struct Pair<M> {
     current: M,
     second: Option<M>,
 }
 
-impl<M: PeerMac> Pair<M> {
+impl<M> Pair<M> {
     fn new(ring: &Keyring, derive: fn(&ClusterKey) -> M) -> Self {
         Self { current: derive(&ring.current.key), second: ring.second.as_ref().map(|(_, entry)| derive(&entry.key)) }
     }
+}
 
+impl<M: PeerMac> Pair<M> {
     fn open<'a>(&self, datagram: &'a [u8]) -> Result<(PeerEnvelope, &'a [u8]), DropReason> {
         match (open_peer_with(datagram, &self.current), &self.second) {
             (Err(DropReason::Tag), Some(second)) => open_peer_with(datagram, second),
@@ -45,7 +51,11 @@ impl PeerKeys {
     /// Derives them from `ring`.
     #[must_use]
     pub fn new(ring: &Keyring) -> Self {
-        Self { sip: Pair::new(ring, ClusterKey::peer), aes: Pair::new(ring, AesKey::new) }
+        Self {
+            sip: Pair::new(ring, ClusterKey::peer),
+            aes: Pair::new(ring, AesKey::new),
+            ciphers: Pair::new(ring, Cipher::of_peers),
+        }
     }
 
     /// The key that this server seals with.
@@ -58,6 +68,23 @@ impl PeerKeys {
     #[must_use]
     pub fn current_aes(&self) -> AesKey {
         self.aes.current.clone()
+    }
+
+    /// The same for encryption.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn cipher(&self) -> &Cipher {
+        &self.ciphers.current
+    }
+
+    /// Like [`Self::open`] for an encrypted datagram, whose messages are written to `plain`.
+    #[doc(hidden)]
+    pub fn decrypt<'a>(&self, datagram: &[u8], plain: &'a mut [u8]) -> Result<(PeerEnvelope, &'a [u8]), DropReason> {
+        let (envelope, len) = match (self.ciphers.current.open_peer(datagram, plain), &self.ciphers.second) {
+            (Err(DropReason::Tag), Some(second)) => second.open_peer(datagram, plain),
+            (opened, _) => opened,
+        }?;
+        Ok((envelope, &plain[..len]))
     }
 
     /// Opens another server's datagram.
@@ -80,12 +107,15 @@ pub struct ClientKeys {
     second: Option<(KeySlot, KeyCache)>,
     /// The AES keys of the principals that use long datagrams. Only a valid AES MAC evicts another principal.
     aes: Box<[Option<CachedAes>]>,
+    /// The same for the principals that encrypt.
+    ciphers: Box<[Option<CachedCipher>]>,
     /// Counts reloads. Answers to what came before the last one find their keys through `previous`.
     generation: u8,
     previous: Option<Box<Self>>,
 }
 
 type CachedAes = ((Principal, KeySlot), AesKey);
+type CachedCipher = ((Principal, KeySlot), Cipher);
 const AES_SLOTS: usize = 128;
 
 fn aes_slot(principal: Principal, slot: KeySlot) -> usize {
@@ -94,14 +124,15 @@ fn aes_slot(principal: Principal, slot: KeySlot) -> usize {
 
 impl ClientKeys {
     /// The memory that they take.
-    pub const BYTES: usize = size_of::<Self>() + AES_SLOTS * size_of::<Option<CachedAes>>();
+    pub const BYTES: usize =
+        size_of::<Self>() + AES_SLOTS * (size_of::<Option<CachedAes>>() + size_of::<Option<CachedCipher>>());
 
     /// Derives them from `ring`.
     #[must_use]
     pub fn new(ring: &Keyring) -> Self {
         let second = ring.second.as_ref().map(|(slot, entry)| (*slot, entry.principal_keys()));
-        let aes = vec![None; AES_SLOTS].into();
-        Self { current: ring.current.principal_keys(), second, aes, generation: 0, previous: None }
+        let (aes, ciphers) = (vec![None; AES_SLOTS].into(), vec![None; AES_SLOTS].into());
+        Self { current: ring.current.principal_keys(), second, aes, ciphers, generation: 0, previous: None }
     }
 
     /// Puts the keys from `new` in force, and leaves there what is no longer needed. Neither allocates nor frees.
@@ -121,7 +152,7 @@ impl ClientKeys {
     }
 
     /// The slot that now holds the key which `slot` held in `generation`. `None` if that key is no longer valid: its
-    /// holder must get nothing more, since answers are not encrypted.
+    /// holder must get nothing more.
     #[inline]
     #[doc(hidden)]
     #[must_use]
@@ -148,6 +179,29 @@ impl ClientKeys {
                 (opened, _) => opened,
             },
             (opened, _) => Ok((opened?, KeySlot::Current)),
+        }
+    }
+
+    /// Like [`Self::open`] for an encrypted datagram, whose messages are written to `plain`.
+    #[doc(hidden)]
+    pub fn decrypt<'a>(&mut self, datagram: &[u8], plain: &'a mut [u8]) -> Result<(Opened<'a>, KeySlot), DropReason> {
+        let principal = claimed_principal(datagram).unwrap_or_default();
+        let slots = [KeySlot::Current].into_iter().chain(self.second.as_ref().map(|(slot, _)| *slot));
+        let ciphers = slots.map(|slot| (slot, self.cipher(principal, slot)));
+        let (opened, (slot, cipher)) = Cipher::open_client(datagram, plain, ciphers)?;
+        if let Cow::Owned(cipher) = cipher {
+            self.ciphers[aes_slot(principal, slot)] = Some(((principal, slot), cipher));
+        }
+        Ok((opened, slot))
+    }
+
+    /// A principal's cipher: from the cache, or else derived.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cipher(&self, principal: Principal, slot: KeySlot) -> Cow<'_, Cipher> {
+        match &self.ciphers[aes_slot(principal, slot)] {
+            Some((of, cipher)) if *of == (principal, slot) => Cow::Borrowed(cipher),
+            _ => Cow::Owned(Cipher::of_principal(&self.key(principal, slot))),
         }
     }
 
@@ -192,6 +246,7 @@ mod tests {
     use ordain_types::{Incarnation, Instance, ServerId, SessionId, Timestamp};
     use ordain_wire::anti_replay::Postmark;
     use ordain_wire::bulk::{Extras, Seal};
+    use ordain_wire::encryption::{ClientHead, NONCE_LEN};
     use ordain_wire::envelope::seal_marked;
     use ordain_wire::{ClientEnvelope, Features, OVERHEAD, seal_client, seal_peer};
 
@@ -220,6 +275,9 @@ mod tests {
             changed[bit / 8] ^= 1 << (bit % 8);
             assert!(keys.open(&changed).is_err(), "bit {bit} is not covered by the MAC");
         }
+        let len =
+            PeerKeys::new(sender).cipher().seal_peer(&mut datagram, &envelope, Features::ALL, Postmark::default(), 0);
+        assert_eq!(keys.decrypt(&datagram[..len], &mut []).is_ok(), accepts, "and so does encryption");
         accepts
     }
 
@@ -239,6 +297,12 @@ mod tests {
             assert_eq!(keys.open(&datagram).ok().map(|(_, slot)| slot), slot, "both MACs follow the keyring");
         }
         assert_eq!(keys.aes.iter().flatten().count(), usize::from(slot.is_some()), "only a valid MAC fills a slot");
+        let (mut encrypted, cipher) = ([0; OVERHEAD + NONCE_LEN], Cipher::of_principal(client.key()));
+        let _len = cipher.seal_client(&mut encrypted, &envelope, ClientHead::default(), 0, &mut crate::nonces());
+        for _derived_then_cached in 0..2 {
+            assert_eq!(keys.decrypt(&encrypted, &mut []).ok().map(|(_, slot)| slot), slot);
+            assert_eq!(keys.ciphers.iter().flatten().count(), usize::from(slot.is_some()));
+        }
         let slot = slot?;
         assert_eq!(keys.aes_key(principal, slot).unwrap().aes_tag(b"a"), aes.aes_tag(b"a"));
         assert!(keys.aes_key(Principal::new(principal.get() ^ 256), slot).is_none(), "it shares the slot, not the key");

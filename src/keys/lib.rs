@@ -13,6 +13,7 @@
 //! **Not here**: how keys are derived, and what for (`wire::auth`).
 
 use std::error::Error;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -20,6 +21,7 @@ use std::{fmt, fs};
 
 use ordain_types::{NodeId, Principal};
 use ordain_wire::auth::{self, ClusterKey, ForwardKey, KEY_LEN, NameError, PrincipalKey};
+use ordain_wire::encryption::Nonces;
 
 #[cfg(feature = "server")]
 pub mod accepted;
@@ -226,6 +228,15 @@ pub fn generate() -> Result<ClusterKey, KeyError> {
     let mut bytes = [0; KEY_LEN];
     getrandom::fill(&mut bytes).map_err(|source| io_error(Path::new("getrandom"), source.into()))?;
     Ok(ClusterKey::from_bytes(bytes))
+}
+
+/// Nonces with a random start.
+#[doc(hidden)]
+#[must_use]
+pub fn nonces() -> Nonces {
+    // A sandbox may forbid the system call after the program has started.
+    let half = || u128::from(getrandom::u64().unwrap_or_else(|_| RandomState::new().hash_one(std::process::id())));
+    Nonces::starting_at(half() << 64 | half())
 }
 
 /// Reads a cluster key, after checking the file's permissions.

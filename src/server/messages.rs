@@ -57,7 +57,7 @@ pub struct Reply {
     pub room: u16,
     /// How much may be sent there.
     pub trust: Trust,
-    /// What the client can read.
+    /// What the client can read, and whether the answer is encrypted.
     pub extras: Extras,
     /// The socket that received the request, and so the source address of the answer.
     pub socket: ShortSocketId,

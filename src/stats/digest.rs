@@ -165,6 +165,7 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "backlog_offer_bytes"),
     ("house", "rights_digest"),
     ("house", "rights_age_ns"),
+    ("order", "encryption"),
 ];
 
 /// Packs the metrics of a running server.

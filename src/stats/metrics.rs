@@ -325,6 +325,10 @@ with_counters! {
         hears_ns: Gauge of SERVERS, "ns";
         /// Datagrams that came from a peer's address and did not verify, by server.
         peer_unverified: Counter of SERVERS, "";
+        /// The setting `encryption`. 0: off; 1: on; 2: required.
+        encryption: Gauge, "";
+        /// Datagrams that came in clear although encryption is on, by server. They are dropped if it is required.
+        peer_unencrypted: Counter of SERVERS, "";
         /// Requests that waited in the ring from an ingress when it was last emptied.
         asked_depth: Gauge of INGRESSES, "";
         /// The highest number of requests queued in the ring from an ingress.
@@ -633,6 +637,10 @@ blocks! {
         unproved_datagrams: Counter, "";
         /// Datagrams to clients that got the AES MAC.
         client_aes_tags: Counter, "";
+        /// Datagrams to clients that were encrypted.
+        client_encrypted: Counter, "";
+        /// Datagrams of clients that do not encrypt although encryption is on. They are refused if it is required.
+        client_unencrypted: Counter, "";
         /// Datagrams not sent because an unvalidated address had reached its anti-amplification limit.
         unproved_withheld: Counter, "";
         /// Stage: from an entry's delivery until its answer is packed into a datagram, which leaves at the end of the

@@ -41,7 +41,7 @@
 //! byte is covered by the MAC, so that nothing sent to a client verifies as sent by one. Debug output of a key has no
 //! secret.
 //!
-//! **Limits.** The MAC does not prevent replays; sequence numbers and windows make them harmless. Nothing is encrypted.
+//! **Limits.** The MAC does not prevent replays; sequence numbers and windows make them harmless.
 //! Two names with the same 64-bit id would be one principal: finding one for a given name takes 2^64 work. One name in
 //! 2^32 has a monitor's id by chance, and cannot order.
 

@@ -13,6 +13,7 @@ use ordain_types::Principal;
 use super::address_validation::{FLAGS_AT, PROVES};
 use super::auth::{self, PrincipalKey, TAG_LEN};
 use super::bytes::{BodyWriter, Raw};
+use super::encryption::{ENCRYPTS, Encryption, NONCE_LEN};
 use super::envelope::{ClientEnvelope, Kind, Opened, open_either, seal_by};
 use super::{DropReason, Notice};
 
@@ -27,7 +28,7 @@ pub const AES_BODY_MIN: usize = 384;
 
 /// The extensions that the sender of a datagram supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Extras(u8);
+pub struct Extras(pub(super) u8);
 
 impl Extras {
     const AES: u8 = 2;
@@ -51,6 +52,30 @@ impl Extras {
     #[must_use]
     pub const fn wants_aes(self, body_len: usize) -> bool {
         self.0 & Self::AES != 0 && body_len >= AES_BODY_MIN
+    }
+
+    /// These extensions, and the flags of `encryption`.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn with(self, encryption: Encryption) -> Self {
+        Self(self.0 | encryption.flags())
+    }
+
+    /// Whether [`Self::with`] has added encryption.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn encrypts(self) -> bool {
+        self.0 & ENCRYPTS != 0
+    }
+
+    /// The bytes that a nonce then takes from the messages.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn nonce_len(self) -> usize {
+        if self.encrypts() { NONCE_LEN } else { 0 }
     }
 
     /// Whether PAD may be sent.

@@ -49,7 +49,7 @@ const RETRY: u8 = 1;
 const _: () = {
     assert!(RequestNo::LEN + TxId::LEN + 4 == REQUEST_HEAD_LEN);
     let longest = 2 * SESSION_LEN + HEAD_LEN + REQUEST_HEAD_LEN + 4 * PARTICIPANTS_MAX;
-    assert!(longest <= body_max(super::PAYLOAD_MIN));
+    assert!(longest + super::encryption::NONCE_LEN <= body_max(super::PAYLOAD_MIN));
 };
 
 impl Field for Refusal {

@@ -1,7 +1,7 @@
 //! The envelope and the MAC: the first 40 and the last 16 bytes of a datagram. *Sealing* adds them, and *opening*
 //! checks them.
 //!
-//! Between servers ([`PeerEnvelope`], kind 1; kind 5 with the AES MAC):
+//! Between servers ([`PeerEnvelope`], kind 1; kind 5 with the AES MAC, 8 if encrypted):
 //!
 //! ```text
 //! byte  0   1   2   3     4     5   6   7     8 .. 15      16 .. 23      24 .. 31     32 .. 35   36 .. 39    40 ..
@@ -136,10 +136,15 @@ pub fn seal_marked<M: PeerMac>(
     body_len: usize,
     key: &M,
 ) -> usize {
-    let mut fields = head(buf, M::KIND);
+    put_peer(buf, M::KIND, envelope, features, postmark);
+    put_mac(buf, body_len, |covered| key.tag(covered))
+}
+
+#[inline(always)]
+pub(super) fn put_peer(buf: &mut [u8], kind: u8, envelope: &PeerEnvelope, features: Features, postmark: Postmark) {
+    let mut fields = head(buf, kind);
     fields.field(envelope.from).bytes(&postmark.bytes(features)).field(envelope.instance).field(envelope.inc);
     fields.field(envelope.sent).field(envelope.eps_ns).field(features.word()).done();
-    put_mac(buf, body_len, |covered| key.tag(covered))
 }
 
 /// Puts a client's envelope and MAC around the `body_len` bytes at [`ENVELOPE_LEN`]; returns the datagram's length.
@@ -206,7 +211,7 @@ pub fn seal_server_with(
     seal_either(buf, Kind::ServerToClient, envelope, notice.word(), body_len, key)
 }
 
-fn seal_either(
+pub(super) fn seal_either(
     buf: &mut [u8],
     kind: Kind,
     envelope: &ClientEnvelope,
@@ -225,9 +230,14 @@ pub(super) fn seal_by(
     body_len: usize,
     mac: impl FnOnce(&[u8]) -> [u8; TAG_LEN],
 ) -> usize {
+    put_client(buf, kind, envelope, word);
+    put_mac(buf, body_len, mac)
+}
+
+#[inline(always)]
+pub(super) fn put_client(buf: &mut [u8], kind: u8, envelope: &ClientEnvelope, word: u32) {
     let mut fields = head(buf, kind);
     fields.field(word).field(envelope.instance).field(envelope.principal).field(envelope.session).done();
-    put_mac(buf, body_len, mac)
 }
 
 fn head(buf: &mut [u8], kind: u8) -> Fields<'_> {
@@ -244,16 +254,16 @@ fn put_mac(buf: &mut [u8], body_len: usize, mac: impl FnOnce(&[u8]) -> [u8; TAG_
 }
 
 /// A datagram whose length, magic and kind are right; nothing is authentic yet.
-struct Sealed<'a> {
-    version: u8,
+pub(super) struct Sealed<'a> {
+    pub(super) version: u8,
     /// Envelope after its first 4 bytes.
-    envelope: [u8; ENVELOPE_LEN - 4],
-    covered: &'a [u8],
-    body: &'a [u8],
-    mac: &'a [u8; TAG_LEN],
+    pub(super) envelope: [u8; ENVELOPE_LEN - 4],
+    pub(super) covered: &'a [u8],
+    pub(super) body: &'a [u8],
+    pub(super) mac: &'a [u8; TAG_LEN],
 }
 
-fn split(datagram: &[u8], kind: u8) -> Result<Sealed<'_>, DropReason> {
+pub(super) fn split(datagram: &[u8], kind: u8) -> Result<Sealed<'_>, DropReason> {
     if datagram.len() > PAYLOAD_MAX {
         return Err(DropReason::TooLong);
     }
@@ -306,10 +316,10 @@ pub fn open_client<'a>(datagram: &'a [u8], keys: &mut KeyCache) -> Result<Opened
     if !keys.verify(envelope.principal, sealed.covered, sealed.mac) {
         return Err(DropReason::Tag);
     }
-    Ok(opened(&sealed, envelope))
+    Ok(opened(sealed.version, envelope, sealed.body))
 }
 
-/// The principal that a client's datagram claims to be of. Anybody can claim that, so it is good only for a log.
+/// The principal that a client's datagram claims to be of. Anybody can claim that, so it only names a key to try.
 #[doc(hidden)]
 #[must_use]
 pub fn claimed_principal(datagram: &[u8]) -> Option<Principal> {
@@ -337,18 +347,14 @@ pub(super) fn open_either(
     if !auth::is_same(mac(envelope.principal, sealed.covered)?, sealed.mac) {
         return Err(DropReason::Tag);
     }
-    Ok(opened(&sealed, envelope))
+    Ok(opened(sealed.version, envelope, sealed.body))
 }
 
-const fn opened<'a>(sealed: &Sealed<'a>, envelope: ClientEnvelope) -> Opened<'a> {
-    if sealed.version == VERSION {
-        Opened::Body(envelope, sealed.body)
-    } else {
-        Opened::OtherVersion(envelope, sealed.version)
-    }
+pub(super) const fn opened(version: u8, envelope: ClientEnvelope, body: &[u8]) -> Opened<'_> {
+    if version == VERSION { Opened::Body(envelope, body) } else { Opened::OtherVersion(envelope, version) }
 }
 
-fn read_peer(bytes: &[u8]) -> Option<PeerEnvelope> {
+pub(super) fn read_peer(bytes: &[u8]) -> Option<PeerEnvelope> {
     let mut r = Reader::new(0, bytes);
     let from = r.field("from").ok()?;
     r.array::<3>().ok()?;
@@ -361,7 +367,7 @@ fn read_peer(bytes: &[u8]) -> Option<PeerEnvelope> {
     })
 }
 
-fn read_client(bytes: &[u8]) -> Option<ClientEnvelope> {
+pub(super) fn read_client(bytes: &[u8]) -> Option<ClientEnvelope> {
     let mut r = Reader::new(0, bytes);
     r.array::<4>().ok()?;
     Some(ClientEnvelope {

@@ -26,6 +26,7 @@
 //! | 1048576 | supports RECOVERED and SET_BACK |
 //! | 4194304 | supports PROFILE, and leaves it to all members together to set the limits of data |
 //! | 16777216 | has a vote in an epoch change that waits for its disk |
+//! | 33554432 | wants encrypted datagrams |
 //!
 //! **Compatibility.** Version 1 sends these bytes as zero and ignores them, so old and new processes understand each
 //! other. An unknown message or flag is an error in version 1, so nobody sends one before the receiver has announced
@@ -89,6 +90,9 @@ impl Features {
     /// PROFILE, and limits of data that the members agree on.
     #[doc(hidden)]
     pub const PROFILES: Self = Self(1 << 22);
+    /// The sender wants encrypted datagrams. That depends on its settings, so it is not part of [`Self::ALL`].
+    #[doc(hidden)]
+    pub const ENCRYPTS: Self = Self(1 << 25);
     /// All features that this release supports.
     pub const ALL: Self = Self(
         Self::SESSION_END.0

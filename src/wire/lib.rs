@@ -10,6 +10,7 @@
 //! |---|---|---|
 //! | all | [`envelope`], [`bytes`] | the envelope; the header of a message |
 //! | | [`auth`] | keys, principals and MACs |
+//! | | `encryption` | encrypted datagrams |
 //! | | [`features`], [`bulk`] | feature negotiation and credit; a faster MAC, and padding |
 //! | | [`mod@error`] | what can be wrong with a datagram |
 //! | clients | [`client`], [`answer`] | sessions, requests and answers |
@@ -48,6 +49,8 @@ pub mod clock;
 pub mod command;
 pub mod config;
 pub mod data;
+#[doc(hidden)]
+pub mod encryption;
 pub mod envelope;
 pub mod epoch_change;
 pub mod error;

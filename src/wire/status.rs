@@ -21,7 +21,7 @@
 //! **Why the request is as long as the reply.** A source address can be forged. The server never sends more to an
 //! address than it received from there, so it cannot be used for amplification.
 //!
-//! **Replay.** An old LOOK changes nothing, but its sender reads today's metrics, which are not encrypted. An old STATE
+//! **Replay.** An old LOOK changes nothing, but its sender reads today's metrics, unless encrypted. An old STATE
 //! has another nonce, and the operator's command ignores it.
 //!
 //! **Compatibility**: a server without LOOK refuses it as [`Fault::Unreadable`](super::client::Fault::Unreadable).

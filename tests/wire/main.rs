@@ -2,6 +2,7 @@
 #![cfg(test)]
 
 mod auth;
+mod encryption;
 mod examples;
 mod forward;
 mod golden;

@@ -23,6 +23,7 @@ mod background;
 pub(super) mod backlogs;
 mod collect;
 pub(super) mod condition;
+mod encryption;
 pub mod fields;
 pub(super) mod journal;
 pub mod keys;
@@ -218,7 +219,11 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 /// Formats the status as text: a cluster overview, and a page for each server with `details` or if files were named.
 pub(super) fn plain(seen: &ServerReports, details: bool) -> String {
     let overview = |servers| {
-        summary::cluster(servers) + &journal::lines(servers) + &backlogs::lines(servers) + &keys::lines(servers)
+        summary::cluster(servers)
+            + &journal::lines(servers)
+            + &backlogs::lines(servers)
+            + &keys::lines(servers)
+            + encryption::line(servers)
     };
     let mut pages = if seen.is_cluster { vec![overview(&seen.servers)] } else { Vec::new() };
     if details || !seen.is_cluster {

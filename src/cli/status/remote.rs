@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use ordain_client::channel::Channel;
 use ordain_client::cluster::Cluster;
 use ordain_os::{clock, route};
 use ordain_stats::digest::unpack;
@@ -17,10 +18,10 @@ use ordain_types::{Instance, Refusal, SessionId, Span};
 use ordain_wire::auth::principal_id;
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{ToClient, parse_to_client};
+use ordain_wire::encryption::ClientHead;
 use ordain_wire::status::{Look, StateView};
 use ordain_wire::{
-    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Opened, PAYLOAD_DEFAULT, PAYLOAD_MAX, PAYLOAD_MIN, body_max, open_server,
-    seal_client,
+    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Opened, PAYLOAD_DEFAULT, PAYLOAD_MAX, PAYLOAD_MIN, body_max,
 };
 use serde_json::{Map, json};
 
@@ -113,14 +114,15 @@ fn request(cluster: &Cluster, nonce: u32, size: usize) -> Option<Vec<u8>> {
     let len = body.len();
     let principal = principal_id(&cluster.name).ok()?;
     let envelope = ClientEnvelope { instance: Instance::NONE, principal, session: SessionId::default() };
-    let len = seal_client(&mut datagram, &envelope, len, &cluster.key);
+    let len = ClientHead::default().seal_in_clear(&mut datagram, &envelope, len, &cluster.key);
     datagram.truncate(len);
     Some(datagram)
 }
 
 /// Parses a reply; none if the datagram does not answer this request.
 fn answer(cluster: &Cluster, nonce: u32, datagram: &[u8]) -> Option<Result<Report, &'static str>> {
-    let (envelope, body) = match open_server(datagram, principal_id(&cluster.name).ok()?, &cluster.key).ok()? {
+    let (channel, mut plain) = (Channel::new(principal_id(&cluster.name).ok()?, cluster.key), vec![0; datagram.len()]);
+    let (envelope, body) = match channel.open(datagram, &mut plain).ok()? {
         Opened::Body(envelope, body) => (envelope, body),
         Opened::OtherVersion(..) => return Some(Err("older_version")),
     };

@@ -74,6 +74,7 @@ fn head(report: &Report, page: &mut Page) {
     journal::details(report).iter().for_each(|line| page.line(format_args!("  journal    {line}")));
     limits::lines(report).for_each(|line| page.line(format_args!("  in use     {line}")));
     settings(report, page);
+    report.encryption.iter().for_each(|setting| page.line(format_args!("  encryption {setting}")));
     if let Some(keys) = &report.keys {
         page.line(format_args!("  key        {}", keys.words()));
     }

@@ -59,7 +59,7 @@ impl Reader {
     }
 
     fn on_vote(&mut self, votes: &mut InstanceVotes, server: ServerId, datagram: &[u8]) -> Result<(), QueryError> {
-        match self.link.read(server, datagram) {
+        match self.link.read(server, datagram, &mut self.plain) {
             Heard::Messages(instance, _) => votes.record(server, instance),
             Heard::OtherVersion(version) => return Err(QueryError::Version { server, version }),
             _ => {}
@@ -81,6 +81,7 @@ impl Reader {
             let outsider = votes.heard().find(|(_, named)| *named == Instance::NONE);
             let error = outsider.map_or(QueryError::Unreachable, |(server, _)| QueryError::NotMember(server));
             self.instance = votes.majority().ok_or(error)?;
+            self.answered = Some(clock::monotonic());
         }
         Ok(())
     }

@@ -10,10 +10,10 @@ use ordain_types::{Instance, Principal, ServerId, SessionId};
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{NameError, principal_id};
 use ordain_wire::client::{ToClientMessages, parse_to_client};
-use ordain_wire::{
-    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Opened, PAYLOAD_MIN, body_max, open_server, seal_client_proving,
-};
+use ordain_wire::encryption::{ClientHead, Encryption, NONCE_LEN};
+use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Opened, PAYLOAD_MIN, body_max};
 
+use crate::channel::Channel;
 use crate::cluster::Cluster;
 use crate::connector::Connector;
 use crate::names::Names;
@@ -30,6 +30,7 @@ pub(crate) struct Link {
     /// Random, and echoed by the servers, so that a recorded answer to another reader is not accepted.
     pub(super) session: SessionId,
     principal: Principal,
+    pub(super) channel: Channel,
     socket: UdpSocket,
     names: Names,
     /// The instance of the last datagram sent. A server of another one is as good as silent.
@@ -58,7 +59,8 @@ impl Link {
         socket.set_nonblocking(true)?;
         let (buffer_bytes, principal) = (portable::receive_buffer(&socket, BUFFER)?, principal_id(&cluster.name)?);
         let session = SessionId { nonce: seed(), ..SessionId::default() };
-        Ok(Self { cluster, buffer_bytes, session, principal, socket, names, instance: Instance::NONE })
+        let channel = Channel::new(principal, cluster.key);
+        Ok(Self { cluster, channel, buffer_bytes, session, principal, socket, names, instance: Instance::NONE })
     }
 
     /// Sends one datagram. `reply_max` limits the size of the replies; 0 leaves it to the server.
@@ -71,23 +73,24 @@ impl Link {
     ) -> io::Result<()> {
         self.instance = instance;
         let to = self.names.route(&mut self.cluster, server, clock::monotonic());
-        self.send_to(to, instance, reply_max, write)
+        self.send_to((server, to), instance, reply_max, write)
     }
 
     fn send_to(
-        &self,
-        to: SocketAddr,
+        &mut self,
+        (server, to): (ServerId, SocketAddr),
         instance: Instance,
         reply_max: u16,
         write: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>,
     ) -> io::Result<()> {
         let mut datagram = [0; PAYLOAD_MIN];
-        let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + body_max(PAYLOAD_MIN)]);
+        let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + body_max(PAYLOAD_MIN - NONCE_LEN)]);
         let fits = write(&mut body);
         debug_assert!(fits.is_ok(), "a batch of queries fits every datagram");
         let len = body.len();
         let envelope = ClientEnvelope { instance, principal: self.principal, session: self.session };
-        let len = seal_client_proving(&mut datagram, &envelope, reply_max, len, &self.cluster.key);
+        let head = ClientHead { reply_max, proves: true, ..ClientHead::default() };
+        let len = self.channel.seal(server, &mut datagram, &envelope, head, len);
         match self.socket.send_to(&datagram[..len], to) {
             Ok(_) => Ok(()),
             // A name may have no address, or a better one than this.
@@ -107,10 +110,11 @@ impl Link {
         }
     }
 
-    /// Opens a datagram from the address of a server.
-    pub(crate) fn read<'a>(&mut self, server: ServerId, datagram: &'a [u8]) -> Heard<'a> {
-        match open_server(datagram, self.principal, &self.cluster.key) {
+    /// Opens a datagram from the address of a server. An encrypted one is decrypted into `plain`.
+    pub(crate) fn read<'a>(&mut self, server: ServerId, datagram: &'a [u8], plain: &'a mut [u8]) -> Heard<'a> {
+        match self.channel.open(datagram, plain) {
             Ok(Opened::Body(envelope, body)) if envelope.session == self.session => {
+                self.channel.note(server, Encryption::of(datagram));
                 let Some(challenge) = Challenge::of(body) else {
                     if [Instance::NONE, envelope.instance].contains(&self.instance) {
                         self.names.on_reply(server);
@@ -120,7 +124,7 @@ impl Link {
                 };
                 let from = self.names.for_socket(self.cluster.servers[server.index()]);
                 // If the PROOF does not leave, the next retry brings another CHALLENGE.
-                drop(self.send_to(from, Instance::NONE, 0, |body| challenge.proof().put(body)));
+                drop(self.send_to((server, from), Instance::NONE, 0, |body| challenge.proof().put(body)));
                 Heard::Challenge
             }
             Ok(Opened::OtherVersion(_, version)) => Heard::OtherVersion(version),

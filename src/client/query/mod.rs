@@ -51,6 +51,7 @@ use self::link::{Heard, Link};
 use self::pages::Joiner;
 use self::range_read::{RangeRead, Retry};
 use self::with_data::{Step, WithData};
+use super::channel::CLEAR_TTL;
 
 /// One server is given this long to answer before another is asked, or [`TIMEOUTS`] RTOs if that is longer.
 const SERVER_TIMEOUT: Span = Span::millis(250);
@@ -199,11 +200,15 @@ pub struct Reader {
     /// Index in [`PAGE_SIZES`] of the size limit sent to the servers.
     page_size: usize,
     buffer: Vec<u8>,
+    /// The messages of a decrypted datagram.
+    plain: Vec<u8>,
     range_read: RangeRead,
     /// Set during [`Reader::read`].
     with_data: Option<WithData>,
     /// The server that was heard last runs a release without data.
     is_older: bool,
+    /// When a query was last answered.
+    answered: Option<LocalTime>,
 }
 
 /// What the current server sent.
@@ -244,9 +249,11 @@ impl Reader {
             id: u32::from_le_bytes([id[0], id[1], id[2], id[3]]),
             page_size: 0,
             buffer: vec![0; PAYLOAD_MAX],
+            plain: vec![0; PAYLOAD_MAX],
             range_read: RangeRead::new(slots),
             with_data: None,
             is_older: false,
+            answered: None,
         })
     }
 
@@ -324,7 +331,11 @@ impl Reader {
         records: &mut Vec<Record>,
         left: Span,
     ) -> Result<Option<Page>, QueryError> {
+        if matches!(lookup, Lookup::Tx(_)) && !self.learn_encryption(left)? {
+            return Ok(None);
+        }
         let Some(first) = self.first_datagram(lookup, limit, records, left)? else { return Ok(None) };
+        self.answered = Some(clock::monotonic());
         let end = first.from.saturating_add(limit.into());
         if !first.more || first.next >= end {
             return Ok(Some(first));
@@ -333,6 +344,22 @@ impl Reader {
         self.range_read.begin(id, lookup, first.next..end);
         self.read_range(records)?;
         Ok(Some(Page { more: self.range_read.has_more(), next: self.range_read.transfer.next(), ..first }))
+    }
+
+    /// Finds out whether the server wants an id encrypted, with one that tells nothing. False if it does not answer.
+    fn learn_encryption(&mut self, left: Span) -> Result<bool, QueryError> {
+        let is_recent = self.answered.is_some_and(|at| clock::monotonic().since(at) < CLEAR_TTL);
+        if is_recent || self.link.channel.encrypts(self.server()) {
+            return Ok(true);
+        }
+        let with_data = self.with_data.take();
+        let answer = self.first_datagram(Lookup::Tx(TxId::new([0; 16])), 1, &mut Vec::new(), left);
+        self.with_data = with_data;
+        match answer {
+            // Somebody may have used that id, for a participant that this principal may not read.
+            Err(QueryError::Refused(..)) => Ok(true),
+            answer => Ok(answer?.is_some()),
+        }
     }
 
     /// Repeats one query until it is answered. Only that tells where the records begin, and whether there are more.
@@ -475,7 +502,7 @@ impl Reader {
         if from != Some(server) {
             return Ok(Received::Nothing);
         }
-        let (instance, messages) = match self.link.read(server, &self.buffer[..len]) {
+        let (instance, messages) = match self.link.read(server, &self.buffer[..len], &mut self.plain) {
             Heard::Nothing => return Ok(Received::Nothing),
             Heard::Challenge => return Ok(Received::Challenge),
             Heard::OtherVersion(version) => return Err(QueryError::Version { server, version }),

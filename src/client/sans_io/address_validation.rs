@@ -5,7 +5,8 @@
 
 use ordain_types::{LocalTime, ServerId, SessionId};
 use ordain_wire::address_validation::Challenge;
-use ordain_wire::{BodyWriter, ENVELOPE_LEN, PAYLOAD_MIN, seal_client_proving};
+use ordain_wire::encryption::ClientHead;
+use ordain_wire::{BodyWriter, ENVELOPE_LEN, PAYLOAD_MIN};
 
 use super::Machine;
 
@@ -21,6 +22,6 @@ impl Machine {
         self.challenges[server.index()].take()?.proof().put(&mut body).ok()?;
         let (len, envelope) = (body.len(), self.envelope(SessionId::default()));
         self.counters.sent += 1;
-        Some(seal_client_proving(buf, &envelope, 0, len, &self.config.key))
+        Some(self.auth.channel.seal(server, buf, &envelope, ClientHead { proves: true, ..ClientHead::default() }, len))
     }
 }

@@ -5,7 +5,10 @@
 use ordain_types::{LocalTime, Principal, SERVERS_MAX, ServerId, Span};
 use ordain_wire::auth::PrincipalKey;
 use ordain_wire::bulk::{AesMac, Extras, Seal, open_server_aes};
-use ordain_wire::{DropReason, Opened, open_server};
+use ordain_wire::encryption::{ClientHead, Encryption};
+use ordain_wire::{DropReason, Opened};
+
+use crate::channel::Channel;
 
 /// How long a server's extensions are assumed after its last datagram.
 const EXTRAS_TTL: Span = Span::millis(50);
@@ -13,20 +16,26 @@ const EXTRAS_TTL: Span = Span::millis(50);
 /// The principal's keys, and each server's extensions with their expiry.
 #[derive(Debug)]
 pub(super) struct Authenticator {
+    pub(super) channel: Channel,
     key: PrincipalKey,
     aes: Option<Box<dyn AesMac>>,
     offers: [(Extras, LocalTime); SERVERS_MAX],
 }
 
 impl Authenticator {
-    pub(super) fn new(key: PrincipalKey) -> Self {
-        Self { key, aes: aes_key(&key), offers: Default::default() }
+    pub(super) fn new(principal: Principal, key: PrincipalKey) -> Self {
+        Self { channel: Channel::new(principal, key), key, aes: aes_key(&key), offers: Default::default() }
     }
 
-    /// Authenticates a server's datagram, with either kind of MAC.
+    /// Authenticates a server's datagram, with either kind of MAC, or decrypts it into `plain`.
     #[inline]
-    pub(super) fn open<'a>(&self, datagram: &'a [u8], me: Principal) -> Result<Opened<'a>, DropReason> {
-        match (open_server(datagram, me, &self.key), &self.aes) {
+    pub(super) fn open<'a>(
+        &self,
+        datagram: &'a [u8],
+        me: Principal,
+        plain: &'a mut [u8],
+    ) -> Result<Opened<'a>, DropReason> {
+        match (self.channel.open(datagram, plain), &self.aes) {
             (Err(DropReason::Kind), Some(aes)) => open_server_aes(datagram, me, aes.as_ref()),
             (opened, _) => opened,
         }
@@ -51,7 +60,16 @@ impl Authenticator {
     /// How to authenticate a body of this length for a server that supports `offered`.
     pub(super) fn seal(&self, offered: Extras, body_len: usize) -> Seal<'_> {
         let aes = self.aes.as_deref().filter(|_| offered.wants_aes(body_len));
-        Seal { key: &self.key, aes, offer: Extras::offer(self.aes.is_some()) }
+        Seal { key: &self.key, aes, offer: self.offer() }
+    }
+
+    const fn offer(&self) -> Extras {
+        Extras::offer(self.aes.is_some()).with(Encryption::On)
+    }
+
+    /// What an encrypted datagram says in place of that.
+    pub(super) const fn head(&self, reply_max: u16, serial: u8) -> ClientHead {
+        ClientHead { reply_max, proves: true, offer: self.offer(), serial }
     }
 }
 

@@ -12,7 +12,8 @@ use std::cmp::Reverse;
 
 use ordain_types::{Instance, LocalTime, OrderNo, ServerId, SessionId, Span, WINDOW};
 use ordain_wire::client::{Open, OpenedSession, put_end, put_session};
-use ordain_wire::{BodyWriter, ENVELOPE_LEN, PAYLOAD_MIN, body_max, seal_client};
+use ordain_wire::encryption::{ClientHead, NONCE_LEN};
+use ordain_wire::{BodyWriter, ENVELOPE_LEN, PAYLOAD_MIN, body_max};
 
 use super::idempotency::LatestOrder;
 use super::sessions::State;
@@ -143,9 +144,9 @@ impl Machine {
         if buf.len() < PAYLOAD_MIN {
             return 0;
         }
-        let mut in_force = SessionId::default();
+        let (server, mut in_force) = (self.ends_at().unwrap_or_default(), SessionId::default());
         let envelope = self.envelope(in_force);
-        let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(PAYLOAD_MIN)]);
+        let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(PAYLOAD_MIN - NONCE_LEN)]);
         for session in self.sessions.all() {
             if !self.sessions.may_end(session) {
                 continue;
@@ -160,6 +161,6 @@ impl Machine {
         }
         let len = body.len();
         self.counters.sent += 1;
-        seal_client(buf, &envelope, len, &self.config.key)
+        self.auth.channel.seal(server, buf, &envelope, ClientHead::default(), len)
     }
 }

@@ -13,6 +13,7 @@ use ordain_wire::BodyWriter;
 use ordain_wire::client::Open;
 
 use super::{Ask, Handle, LEVELS, Machine, SubmitError, backoff};
+use crate::channel::CLEAR_TTL;
 use crate::retry_token::RetryToken;
 
 /// How long a number is used before a newer one is needed.
@@ -134,8 +135,16 @@ impl Machine {
         if token.instance() != self.instance && self.sessions.open() > 0 {
             return Err(SubmitError::InstanceChanged(self.instance));
         }
+        if self.latest.is_enabled && self.may_have_missed_encryption(now) {
+            self.start_probe(now);
+        }
         self.latest.is_enabled = true;
         self.submit_since(now, ask, Some(token.order()))
+    }
+
+    /// Whether the cluster may have come to require encryption while this client was idle. A probe finds that out.
+    fn may_have_missed_encryption(&self, now: LocalTime) -> bool {
+        now.since(self.latest.fresh_until) >= CLEAR_TTL && self.sessions.open() > 0 && !self.auth.channel.is_required()
     }
 
     /// Returns whether the last number learnt is recent, and asks for another if not.

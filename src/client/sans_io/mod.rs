@@ -65,12 +65,11 @@ use ordain_types::{
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::answer::AnswerView;
 use ordain_wire::auth::{NameError, principal_id};
-use ordain_wire::bulk::{Extras, pad};
+use ordain_wire::bulk::Extras;
 use ordain_wire::client::{ToClient, parse_to_client};
+use ordain_wire::encryption::Encryption;
 use ordain_wire::since::of_session;
-use ordain_wire::{
-    BodyWriter, ClientEnvelope, DropReason, ENVELOPE_LEN, Notice, Opened, PAYLOAD_MIN, Participants, body_max, serial,
-};
+use ordain_wire::{ClientEnvelope, DropReason, Notice, Opened, PAYLOAD_MAX, PAYLOAD_MIN, Participants};
 
 use self::auth::Authenticator;
 use self::credits::{CREDIT_TTL, Credits, answer_bytes};
@@ -109,6 +108,8 @@ pub struct Machine {
     config: Config,
     principal: Principal,
     auth: Authenticator,
+    /// The messages of a decrypted datagram.
+    plain: Box<[u8]>,
     random: fastrand::Rng,
     instance: Instance,
     votes: InstanceVotes,
@@ -177,7 +178,8 @@ impl Machine {
         let requests = config.in_flight_max.min(config.sessions * WINDOW);
         let mut machine = Self {
             principal,
-            auth: Authenticator::new(config.key),
+            auth: Authenticator::new(principal, config.key),
+            plain: vec![0; PAYLOAD_MAX].into(),
             random,
             instance: config.instance,
             votes: InstanceVotes::new(config.servers),
@@ -280,11 +282,23 @@ impl Machine {
     /// Handles a datagram from `server`'s address.
     pub fn receive(&mut self, now: LocalTime, server: ServerId, datagram: &[u8], sink: &mut impl FnMut(Event<'_>)) {
         self.counters.received += 1;
-        let (envelope, body) = match self.auth.open(datagram, self.principal) {
-            Ok(Opened::Body(envelope, body)) => (envelope, body),
-            Ok(Opened::OtherVersion(_, version)) => return sink(Event::OtherVersion(server, version)),
-            Err(reason) => return self.drop(reason),
-        };
+        let mut plain = std::mem::take(&mut self.plain);
+        match self.auth.open(datagram, self.principal, &mut plain) {
+            Ok(Opened::Body(envelope, body)) => self.on_body((now, server), datagram, (envelope, body), sink),
+            Ok(Opened::OtherVersion(_, version)) => sink(Event::OtherVersion(server, version)),
+            Err(reason) => self.drop(reason),
+        }
+        self.plain = plain;
+    }
+
+    fn on_body(
+        &mut self,
+        (now, server): (LocalTime, ServerId),
+        datagram: &[u8],
+        (envelope, body): (ClientEnvelope, &[u8]),
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
+        self.auth.channel.note(server, Encryption::of(datagram));
         if let Some(challenge) = Challenge::of(body) {
             return self.on_challenge(now, server, challenge);
         }
@@ -384,58 +398,6 @@ impl Machine {
             (self.out[*index].first().is_some() && !is_blocked) || opens || self.challenges[*index].is_some()
         };
         (0..self.config.servers).find(waiting).map(server)
-    }
-
-    /// Writes one datagram for `server` into `buf`, with as much as fits; returns its length, 0 if there is nothing.
-    ///
-    /// `now` must have been read before the datagram is sent.
-    pub fn fill(&mut self, now: LocalTime, server: ServerId, buf: &mut [u8]) -> usize {
-        if let Some(len) = self.fill_proof(server, buf) {
-            return len;
-        }
-        if let Some(last) = self.sessions.rotate()
-            && self.config.choice == Choice::Spread
-            && self.sessions.open() < self.sessions.len().min(self.config.servers)
-        {
-            // With fewer sessions than servers, rotate the session's home so that all servers get requests.
-            let it = self.sessions.get_mut(last);
-            it.home = next(it.home, self.config.servers);
-        }
-        let full = self.config.payload_max.min(buf.len());
-        if full < PAYLOAD_MIN {
-            return 0;
-        }
-        let is_blocked = self.latest.blocks_requests(self.config.servers);
-        let opens = !self.opens[server.index()].is_empty() || self.latest.is_unsent(server) || is_blocked;
-        let steps = self.out[server.index()].first().map_or(0, |slot| self.pool.get(slot).size_steps());
-        let is_retry = steps > 0;
-        let mtu = &mut self.mtu[server.index()];
-        mtu.outbound.expire(now);
-        mtu.inbound.expire(now);
-        // OPENs that stay unanswered may have shared too long a datagram, and so may their answers.
-        let steps = if opens { self.open_attempts.div_ceil(2).max(steps) } else { steps };
-        let (payload, reply_max) = (mtu.outbound.below(full, steps), mtu.inbound.below(full, steps));
-        let reply_max = if reply_max < full { u16::try_from(reply_max).unwrap_or(0) } else { 0 };
-        let mut session = SessionId::default();
-        let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(payload)]);
-        // A retry uses no extension, so that a server of any release can read it.
-        let offered = if is_retry { Extras::default() } else { self.auth.offered(now, server) };
-        if opens {
-            self.put_probe(server, &mut body);
-            self.put_opens(now, server.index(), &mut body);
-        } else {
-            session = self.put_requests(now, server, &mut body);
-            if offered.reads_pad() && self.out[server.index()].first().is_some() && !self.sends_alone(server) {
-                pad(&mut body, body_max(payload));
-            }
-        }
-        let len = body.len();
-        if len == 0 {
-            return 0;
-        }
-        self.counters.sent += 1;
-        let envelope = self.envelope(session);
-        self.auth.seal(offered, len).with_serial(buf, &envelope, reply_max, serial::of_count(self.counters.sent), len)
     }
 
     /// When [`Machine::tick`] next has work; [`LocalTime::NEVER`] if only a datagram or a request can cause any.

@@ -3,16 +3,77 @@
 //! **Not here**: which server a request goes to, and when (`retries`); the rules for requests with data (`data`).
 
 use ordain_types::{LocalTime, ServerId, SessionId, Span};
+use ordain_wire::bulk::{Extras, pad};
 use ordain_wire::client::{RequestView, put_session};
+use ordain_wire::encryption::NONCE_LEN;
 use ordain_wire::since::put_since;
-use ordain_wire::{BodyWriter, OVERHEAD, Participants};
+use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MIN, Participants, body_max, serial};
 
 use super::in_flight::Queue;
-use super::{LEVELS, Machine, backoff};
+use super::{Choice, LEVELS, Machine, backoff, next};
 
 impl Machine {
+    /// Writes one datagram for `server` into `buf`, with as much as fits; returns its length, 0 if there is nothing.
+    ///
+    /// `now` must have been read before the datagram is sent.
+    pub fn fill(&mut self, now: LocalTime, server: ServerId, buf: &mut [u8]) -> usize {
+        if let Some(len) = self.fill_proof(server, buf) {
+            return len;
+        }
+        if let Some(last) = self.sessions.rotate()
+            && self.config.choice == Choice::Spread
+            && self.sessions.open() < self.sessions.len().min(self.config.servers)
+        {
+            // With fewer sessions than servers, rotate the session's home so that all servers get requests.
+            let it = self.sessions.get_mut(last);
+            it.home = next(it.home, self.config.servers);
+        }
+        let full = self.config.payload_max.min(buf.len());
+        if full < PAYLOAD_MIN {
+            return 0;
+        }
+        let is_blocked = self.latest.blocks_requests(self.config.servers);
+        let opens = !self.opens[server.index()].is_empty() || self.latest.is_unsent(server) || is_blocked;
+        let steps = self.out[server.index()].first().map_or(0, |slot| self.pool.get(slot).size_steps());
+        let is_retry = steps > 0;
+        let mtu = &mut self.mtu[server.index()];
+        mtu.outbound.expire(now);
+        mtu.inbound.expire(now);
+        // OPENs that stay unanswered may have shared too long a datagram, and so may their answers.
+        let steps = if opens { self.open_attempts.div_ceil(2).max(steps) } else { steps };
+        let (payload, reply_max) = (mtu.outbound.below(full, steps), mtu.inbound.below(full, steps));
+        let reply_max = if reply_max < full { u16::try_from(reply_max).unwrap_or(0) } else { 0 };
+        // An OPEN holds no transaction. In clear, it also finds a server that has gone back to an older release.
+        let encrypts = if opens { self.auth.channel.is_required() } else { self.auth.channel.encrypts(server) };
+        let payload = if encrypts { payload - NONCE_LEN } else { payload };
+        let mut session = SessionId::default();
+        let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(payload)]);
+        // A retry uses no extension, so that a server of any release can read it.
+        let offered = if is_retry { Extras::default() } else { self.auth.offered(now, server) };
+        if opens {
+            self.put_probe(server, &mut body);
+            self.put_opens(now, server.index(), &mut body);
+        } else {
+            session = self.put_requests(now, server, &mut body);
+            if offered.reads_pad() && self.out[server.index()].first().is_some() && !self.sends_alone(server) {
+                pad(&mut body, body_max(payload));
+            }
+        }
+        let len = body.len();
+        if len == 0 {
+            return 0;
+        }
+        self.counters.sent += 1;
+        let (envelope, serial) = (self.envelope(session), serial::of_count(self.counters.sent));
+        if encrypts {
+            let head = self.auth.head(reply_max, serial);
+            return self.auth.channel.seal(server, buf, &envelope, head, len);
+        }
+        self.auth.seal(offered, len).with_serial(buf, &envelope, reply_max, serial, len)
+    }
+
     /// Writes as many requests as fit, and returns the session for the envelope.
-    pub(super) fn put_requests(&mut self, now: LocalTime, server: ServerId, body: &mut BodyWriter<'_>) -> SessionId {
+    fn put_requests(&mut self, now: LocalTime, server: ServerId, body: &mut BodyWriter<'_>) -> SessionId {
         let Some(first) = self.out[server.index()].first() else { return SessionId::default() };
         let reads_data = self.auth.offered(now, server).reads_data();
         let (envelope, most) = match self.pool.get(first) {
@@ -20,6 +81,7 @@ impl Machine {
             flight => (self.sessions.get(flight.session).id, self.config.requests_per_datagram),
         };
         let (mut in_force, mut named, timeout) = (envelope, None, self.attempt_timeout(server, 0));
+        let overhead = OVERHEAD + if self.auth.channel.encrypts(server) { NONCE_LEN } else { 0 };
         for _ in 0..most {
             let Some(slot) = self.out[server.index()].first() else { break };
             let since = *self.pool.get_mut(slot).since.get_or_insert(self.latest.last);
@@ -38,7 +100,7 @@ impl Machine {
                 _ => self.put_send(slot, whole == 0, body).ok(),
             });
             // A retry starts a new datagram if this one would exceed its size limit.
-            let is_long = flight.attempts > 0 && whole > 0 && body.len() + OVERHEAD > self.size_limit(server, flight);
+            let is_long = flight.attempts > 0 && whole > 0 && body.len() + overhead > self.size_limit(server, flight);
             let Some(bytes) = written.filter(|_| !is_long) else {
                 body.truncate(whole);
                 break;
@@ -46,7 +108,7 @@ impl Machine {
             if !self.pool.get_mut(slot).note_written(server, bytes) {
                 break;
             }
-            self.note_sent(slot, (now, timeout), server, body);
+            self.note_sent(slot, (now, timeout), server, body.len() + overhead);
         }
         envelope
     }
@@ -63,10 +125,10 @@ impl Machine {
         }
     }
 
-    /// Moves a request that was written to the end of `body` from the server's queue to those that wait for its answer.
+    /// Moves a request that was just written from the server's queue to those that wait for its answer.
     /// `timeout` is that of a first attempt.
     #[inline(always)]
-    fn note_sent(&mut self, slot: u32, (now, timeout): (LocalTime, Span), server: ServerId, body: &BodyWriter<'_>) {
+    fn note_sent(&mut self, slot: u32, (now, timeout): (LocalTime, Span), server: ServerId, datagram_len: usize) {
         let (flight, at) = (self.pool.get_mut(slot), server.index());
         let mut level = 0;
         if flight.attempts == 0 {
@@ -79,7 +141,7 @@ impl Machine {
         }
         flight.attempts += 1;
         flight.here = flight.here.saturating_add(1);
-        flight.datagram_len = u16::try_from(body.len() + OVERHEAD).unwrap_or(u16::MAX);
+        flight.datagram_len = u16::try_from(datagram_len).unwrap_or(u16::MAX);
         flight.resent = now;
         flight.expires = now.plus(if level == 0 { timeout } else { backoff(timeout, level) });
         // It stays at the same server, so the credits do not change.

@@ -76,6 +76,8 @@ pub struct Subscription {
     link: Link,
     machine: Machine,
     buffer: Vec<u8>,
+    /// The messages of a decrypted datagram.
+    plain: Vec<u8>,
     warnings: Warnings,
     silence_limit: Option<Span>,
     /// How much of the present silence has been returned as an error.
@@ -126,6 +128,7 @@ impl Subscription {
             link,
             machine: Machine::new(&config, clock::monotonic()),
             buffer: vec![0; PAYLOAD_MAX],
+            plain: vec![0; PAYLOAD_MAX],
             warnings: connector.warnings.clone(),
             silence_limit: None,
             silence_returned: Span::default(),
@@ -327,7 +330,7 @@ impl Subscription {
         for _ in 0..RECEIVE_MAX {
             let Some((from, datagram)) = self.link.receive(&mut self.buffer)? else { break };
             let Some(server) = from else { continue };
-            match self.link.read(server, datagram) {
+            match self.link.read(server, datagram, &mut self.plain) {
                 Heard::Messages(instance, messages) => {
                     messages.for_each(|(_, message)| self.machine.on_message(now, server, instance, &message));
                 }

@@ -148,7 +148,7 @@ impl Client {
     /// Orders a transaction together with its data, and returns its certain place within
     /// [`Options::timeout`](crate::Options::timeout). Its participants get the data from the servers, by subscription.
     ///
-    /// The data has at most 1,024 bytes. It is authenticated, but not encrypted. Empty data works with servers of every
+    /// The data has at most 1,024 bytes. It is encrypted if the servers ask. Empty data works with servers of every
     /// release. The place lists no preceding transactions; [`Client::try_send`] can ask for them.
     ///
     /// # Errors

@@ -156,6 +156,9 @@ pub enum ConfigFault {
         /// The port.
         port: u16,
     },
+    /// Encryption together with `auth = "none"`.
+    #[error("{0}: encryption needs a secret key; remove auth = \"none\", or set encryption = \"off\"")]
+    EncryptionWithoutKey(ValueSource),
     /// A fault-injection setting that is not explicitly enabled.
     #[error("{place}: {key} = {value} injects a fault for tests; remove it, or set {aloud} = true")]
     NotAloud {

@@ -41,6 +41,7 @@ use ordain_protocol::ledger::Limits;
 use ordain_stats::file_name;
 use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
 use ordain_wire::auth::ClusterKey;
+use ordain_wire::encryption::Encryption;
 use toml::de::{DeTable, DeValue};
 
 use self::error::{ConfigFault, Faults, ValueSource};
@@ -361,6 +362,7 @@ impl Reader<'_> {
             check_constraints(path, &config.values, &mut faults);
             check_fault_injection(path, &config.values, &mut faults);
             check_journal_dir(&config, &mut faults);
+            check_encryption(&config, &mut faults);
         }
         if faults.is_empty() { Ok(config) } else { Err(faults) }
     }
@@ -580,6 +582,17 @@ fn check_journal_dir(config: &Config, faults: &mut Faults) {
     }
 }
 
+/// Rejects encryption with the key that everybody knows.
+fn check_encryption(config: &Config, faults: &mut Faults) {
+    let cluster = &config.settings.cluster;
+    if cluster.auth == Auth::None
+        && cluster.encryption != Encryption::Off
+        && let Some((at, _)) = find("encryption")
+    {
+        faults.push(ConfigFault::EncryptionWithoutKey(source_of(&config.path, &config.values[at].1)));
+    }
+}
+
 fn source_of(path: &Path, origin: &Origin) -> ValueSource {
     match origin {
         Origin::File(line) => ValueSource::Line(path.to_owned(), *line),
@@ -618,6 +631,11 @@ mod tests {
 
     fn faults(text: &str, set: &[&str]) -> Vec<String> {
         parse(text, set).unwrap_err().iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn encryption_needs_a_key() {
+        assert!(faults(ONE, &["auth=none", "encryption=on"])[0].contains("encryption needs a secret key"));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 
 use ordain_protocol::ledger::DataLimits;
 use ordain_types::Span;
+use ordain_wire::encryption::Encryption;
 use ordain_wire::{PAYLOAD_MAX, PAYLOAD_MIN};
 
 use super::acl::Allowed;
@@ -87,6 +88,13 @@ choice! {
         Keyed = "keyed",
         /// Not at all: anybody who reaches a port can order, and can forge the order.
         None = "none",
+    }
+}
+
+impl Field for Encryption {
+    fn from_value(value: &Value) -> Option<Self> {
+        let is_named = |of: &Self| matches!(value, Value::Word(word) if word == Self::WORDS[*of as usize]);
+        [Self::Off, Self::On, Self::Required].into_iter().find(is_named)
     }
 }
 
@@ -302,6 +310,9 @@ settings! {
         /// `keyed`: every datagram is authenticated. `none`: anybody who reaches a port can order and forge; only for
         /// isolated networks.
         auth: Auth = "keyed", Shared, Kind::Choice(Auth::WORDS);
+        /// `on`: encrypts datagrams for all servers and clients that can. `required`: also refuses the others. In a
+        /// running cluster, restart every server with `on` before any with `required`.
+        encryption: Encryption = "off", Local, Kind::Choice(Encryption::WORDS);
         /// The file of the cluster key: 32 bytes, mode 600, the same on every host (`ordain keygen`).
         key: PathBuf = "cluster.key", Local, Kind::Path;
         /// Directory for a server's state that survives a restart; `{id}` stands for its id.

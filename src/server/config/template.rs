@@ -17,6 +17,7 @@ pub const PORTS: u16 = 2;
 
 /// What an operator decides for a new cluster. All other settings are advanced, and written only if they are set.
 pub(super) const BASIC: &[&str] = &[
+    "encryption",
     "key",
     "state_dir",
     "bootstrap",

@@ -1,5 +1,5 @@
-//! What happens to a client's datagram before its messages are read: its MAC is checked, then its address, and
-//! then whether it is a duplicate.
+//! What happens to a client's datagram before its messages are read: it is authenticated or decrypted, and checked
+//! against the setting `encryption`. Then its address is checked, and whether it is a duplicate.
 //!
 //! **Invariant**: a datagram of a client that answers CHALLENGE does nothing until its address is validated.
 //! **Limits**: one CHALLENGE for each datagram at most. **Not here**: what is known of addresses
@@ -10,9 +10,11 @@ use ordain_engine::backend::SocketId;
 use ordain_types::{Refusal, RequestNo};
 use ordain_wire::address_validation::{AddressProof, Challenge, proves};
 use ordain_wire::bulk::Extras;
+use ordain_wire::client::{ToServer, parse_to_server};
+use ordain_wire::encryption::{Encryption, can_encrypt, is_encrypted};
 use ordain_wire::envelope::claimed_principal;
 use ordain_wire::path::room_of;
-use ordain_wire::{ClientEnvelope, DropReason, Opened, VERSION, serial};
+use ordain_wire::{ClientEnvelope, DropReason, OVERHEAD, Opened, VERSION, serial};
 
 use super::Ingress;
 use super::address_validation::{Caller, ProofAge};
@@ -20,8 +22,21 @@ use crate::messages::{Reply, Trust};
 use crate::rights::denials::Why;
 
 impl Ingress {
+    pub(crate) fn with_encryption(mut self, encryption: Encryption) -> Self {
+        self.packets.announce(encryption);
+        Self { encryption, ..self }
+    }
+
     pub(super) fn receive(&mut self, datagram: &[u8], address: SocketAddr, came_at: SocketId) {
-        let (opened, key) = match self.keys.open(datagram) {
+        let mut plain = std::mem::take(&mut self.plain);
+        self.open(datagram, address, came_at, &mut plain);
+        self.plain = plain;
+    }
+
+    fn open(&mut self, datagram: &[u8], address: SocketAddr, came_at: SocketId, plain: &mut [u8]) {
+        let is_encrypted = is_encrypted(datagram);
+        let opened = if is_encrypted { self.keys.decrypt(datagram, plain) } else { self.keys.open(datagram) };
+        let (opened, key) = match opened {
             Ok(opened) => opened,
             Err(reason) => return self.on_dropped(datagram, address, reason),
         };
@@ -29,15 +44,20 @@ impl Ingress {
         let ClientEnvelope { principal, session, .. } = envelope;
         let (caller, generation) = (Caller { address, principal }, self.keys.generation());
         let room = self.path_mtus.limit(address.ip(), room_of(datagram), self.now).unwrap_or(0);
-        let socket = came_at.into();
-        let reply = Reply { address, principal, key, generation, session, room, socket, ..Reply::default() };
+        let encrypts = is_encrypted || (self.encryption != Encryption::Off && can_encrypt(datagram));
+        let replies = if encrypts { Encryption::On } else { Encryption::Off };
+        let (socket, extras) = (came_at.into(), Extras::default().with(replies));
+        let reply = Reply { address, principal, key, generation, session, room, socket, extras, ..Reply::default() };
         let Opened::Body(_, body) = opened else {
             self.metrics.client_dropped[DropReason::Version.index()].add(1);
             self.addresses.came(caller, datagram.len(), self.now);
             return self.refuse(reply, RequestNo::default(), Refusal::Version, VERSION);
         };
+        if self.encryption != Encryption::Off && !is_encrypted && !self.admits_in_clear(caller, reply, body) {
+            return;
+        }
         if let Some(proof) = AddressProof::of(body) {
-            return self.on_proof(caller, proof, came_at);
+            return self.on_proof(caller, proof, came_at, plain);
         }
         if !proves(datagram) {
             self.metrics.unproved_datagrams.add(1);
@@ -53,7 +73,8 @@ impl Ingress {
         } else if serial::identity(datagram).is_some_and(|mac| !self.duplicates.is_new(mac, self.now)) {
             self.metrics.client_duplicates.add(1);
         } else {
-            self.body_in_turn(&envelope, body, Reply { trust: Trust::Proved, extras: Extras::of(datagram), ..reply });
+            let extras = Extras::of(datagram).with(replies);
+            self.body_in_turn(&envelope, body, Reply { trust: Trust::Proved, extras, ..reply });
         }
     }
 
@@ -63,6 +84,35 @@ impl Ingress {
         if let Some(principal) = claimed_principal(datagram).filter(|_| reason == DropReason::Tag) {
             self.denials.note(self.now, principal, address, Why::Key);
         }
+    }
+
+    /// Whether a server that encrypts reads these messages, which came in clear. Every client begins in clear, and
+    /// learns better from the reply.
+    #[inline(never)]
+    fn admits_in_clear(&mut self, caller: Caller, reply: Reply, body: &[u8]) -> bool {
+        let is_required = self.encryption == Encryption::Required;
+        let mut messages = parse_to_server(body, reply.session).into_iter().flatten().map(|(_, message)| message);
+        if !reply.extras.encrypts() {
+            self.metrics.client_unencrypted.add(1);
+            if let Some(ToServer::Open(open)) = messages.next() {
+                self.denials.learn_name(self.now, reply.principal, reply.address, open.name);
+            }
+            if is_required {
+                self.deny(reply, "encryption is required, and its client cannot encrypt; upgrade it");
+                self.addresses.came(caller, OVERHEAD + body.len(), self.now);
+                self.refuse(reply, RequestNo::default(), Refusal::Version, VERSION);
+            } else {
+                self.denials.note(self.now, reply.principal, reply.address, Why::InClear);
+            }
+            return !is_required;
+        }
+        if is_required && messages.any(|message| matches!(message, ToServer::Request(_) | ToServer::Send(_))) {
+            // The client learns from the CHALLENGE, and encrypts its retry.
+            self.metrics.client_unencrypted.add(1);
+            self.challenge(caller, reply);
+            return false;
+        }
+        true
     }
 
     fn challenge(&mut self, caller: Caller, reply: Reply) {
@@ -78,13 +128,13 @@ impl Ingress {
     }
 
     /// A bad cookie gets no new CHALLENGE: behind a NAT that changes the port each time, the exchange would never end.
-    fn on_proof(&mut self, caller: Caller, proof: AddressProof, socket: SocketId) {
+    fn on_proof(&mut self, caller: Caller, proof: AddressProof, socket: SocketId, plain: &mut [u8]) {
         if !self.addresses.prove(caller, proof.cookie, self.now) {
             return self.metrics.proofs_refused.add(1);
         }
         // The caller is validated now, so none of its datagrams is held again meanwhile.
         let mut unvalidated = std::mem::take(&mut self.unvalidated);
-        unvalidated.release(caller, self.now, |datagram| self.receive(datagram, caller.address, socket));
+        unvalidated.release(caller, self.now, |datagram| self.open(datagram, caller.address, socket, plain));
         self.unvalidated = unvalidated;
     }
 }

@@ -37,6 +37,7 @@ use ordain_wire::auth::{is_monitor, principal_id};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{Fault, REQUEST_HEAD_LEN, Refused, RequestView, ToServer, parse_to_server};
 use ordain_wire::data::send::SendView;
+use ordain_wire::encryption::Encryption;
 use ordain_wire::status::{Look, STATE_HEAD_LEN, StateView};
 use ordain_wire::stop::StopWord;
 use ordain_wire::{BodyWriter, ClientEnvelope, DropReason, OVERHEAD, PAYLOAD_MAX, body_max};
@@ -196,6 +197,9 @@ pub struct Ingress {
     keys: ClientKeys,
     new_keys: NewKeys<Box<ClientKeys>>,
     denials: Denials,
+    encryption: Encryption,
+    /// The messages of a decrypted datagram.
+    plain: Box<[u8]>,
     requests: Outlet<RequestSlot>,
     heavy_hitters: HeavyHitters,
     replies: Consumer<Outgoing>,
@@ -238,6 +242,8 @@ impl Ingress {
             keys: setup.keys,
             new_keys: ring(1).1,
             denials: Denials::default(),
+            encryption: Encryption::Off,
+            plain: vec![0; PAYLOAD_MAX].into(),
             requests: setup.asked,
             replies: setup.told,
             queries: QueryRing::new(setup.inquiries, setup.queries_per_key),
@@ -435,10 +441,11 @@ impl Ingress {
         if principal_id(LOCAL) != Ok(reply.principal) && !is_monitor(reply.principal) {
             self.deny(reply, "status needs a monitor's key, or the cluster key");
             self.metrics.client_dropped[DropReason::Principal.index()].add(1);
-        } else if self.looks.len() == LOOKS_MAX || look.room < STATE_HEAD_LEN {
+        } else if self.looks.len() == LOOKS_MAX || look.room < STATE_HEAD_LEN + reply.extras.nonce_len() {
             self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
         } else {
-            self.looks.push((reply, Look { room: look.room.min(self.packets.body_max - HEAD_LEN), ..look }));
+            let room = look.room.min(self.packets.body_max - HEAD_LEN) - reply.extras.nonce_len();
+            self.looks.push((reply, Look { room, ..look }));
         }
     }
 
@@ -521,7 +528,9 @@ impl Ingress {
         metrics.addresses_evicted.set(addresses.evicted());
         let mut send = |packet: &mut Packet| {
             let caller = Caller { address: packet.address, principal: packet.envelope.principal };
-            if packet.len > 0 && !addresses.may_send(caller, packet.trust, OVERHEAD + packet.len, *now) {
+            if packet.len > 0
+                && !addresses.may_send(caller, packet.trust, OVERHEAD + packet.extras.nonce_len() + packet.len, *now)
+            {
                 metrics.unproved_withheld.add(1);
                 packet.len = 0;
             }

@@ -13,6 +13,7 @@ use ordain_types::{Instance, Principal, SessionId};
 use ordain_wire::bulk::{AesMac, Extras, Seal, pad};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::put_session;
+use ordain_wire::encryption::{Encryption, Nonces};
 use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice, PAYLOAD_MIN, body_max};
 
 use super::OPEN_MAX;
@@ -29,8 +30,9 @@ pub(super) struct Packet {
     /// The highest trust level among the messages in this datagram.
     pub(super) trust: Trust,
     /// What the client can read, and what this server can.
-    extras: Extras,
+    pub(super) extras: Extras,
     offer: Extras,
+    nonces: Nonces,
     session: SessionId,
     /// The latest credit among the messages in this datagram.
     grant: u16,
@@ -50,7 +52,7 @@ pub(super) struct Packets {
 
 impl Packet {
     fn begin(&mut self, reply: &Reply, instance: Instance, longest: usize) {
-        (self.body_max, self.is_narrow) = (longest, false);
+        (self.body_max, self.is_narrow) = (longest - reply.extras.nonce_len(), false);
         (self.address, self.key, self.trust) = (reply.address, reply.key, reply.trust);
         self.envelope = ClientEnvelope { instance, principal: reply.principal, session: reply.session };
         (self.session, self.extras, self.socket) = (reply.session, reply.extras, reply.socket.into());
@@ -59,8 +61,11 @@ impl Packet {
 
     /// Lowers the size limit to what the client's path carries. Every message fits the smallest possible limit.
     fn narrow(&mut self, limit: u16) {
-        let body = body_max(usize::from(limit).max(PAYLOAD_MIN));
-        if limit > 0 && body < self.body_max {
+        if limit == 0 {
+            return;
+        }
+        let body = body_max(usize::from(limit).max(PAYLOAD_MIN)) - self.extras.nonce_len();
+        if body < self.body_max {
             (self.body_max, self.is_narrow) = (body, true);
         }
     }
@@ -98,13 +103,19 @@ impl Packet {
             self.len = 0;
             return metrics.invalid_key_withheld.add(1);
         };
-        let key = keys.key(self.envelope.principal, slot);
         let notice = Notice { grant: self.grant, ends_sessions: true };
-        let wants_aes = self.extras.wants_aes(self.len) && self.offer.wants_aes(self.len);
-        let aes = if wants_aes { keys.aes_key(self.envelope.principal, slot) } else { None };
-        metrics.client_aes_tags.add(u64::from(aes.is_some()));
-        let seal = Seal { key: &key, aes: aes.map(|aes| aes as &dyn AesMac), offer: self.offer };
-        let len = seal.for_client(&mut self.bytes, &self.envelope, notice, self.len);
+        let len = if self.extras.encrypts() {
+            metrics.client_encrypted.add(1);
+            let cipher = keys.cipher(self.envelope.principal, slot);
+            cipher.seal_server(&mut self.bytes, &self.envelope, (notice, self.offer), self.len, &mut self.nonces)
+        } else {
+            let key = keys.key(self.envelope.principal, slot);
+            let wants_aes = self.extras.wants_aes(self.len) && self.offer.wants_aes(self.len);
+            let aes = if wants_aes { keys.aes_key(self.envelope.principal, slot) } else { None };
+            metrics.client_aes_tags.add(u64::from(aes.is_some()));
+            let seal = Seal { key: &key, aes: aes.map(|aes| aes as &dyn AesMac), offer: self.offer };
+            seal.for_client(&mut self.bytes, &self.envelope, notice, self.len)
+        };
         let mut fill = |buffer: &mut [u8]| {
             buffer[..len].copy_from_slice(&self.bytes[..len]);
             len
@@ -138,6 +149,7 @@ impl Packets {
             grant: 0,
             extras: Extras::default(),
             offer: Extras::offer(aes_mac::is_accelerated()),
+            nonces: ordain_keys::nonces(),
             body_max: 0,
             is_narrow: false,
             len: 0,
@@ -145,6 +157,11 @@ impl Packets {
         };
         let open = (0..OPEN_MAX).map(|_| packet()).collect();
         Self { open, used: 0, body_max: body_max(payload_max) }
+    }
+
+    /// Tells clients about this setting from now on.
+    pub(super) fn announce(&mut self, encryption: Encryption) {
+        self.open.iter_mut().for_each(|packet| packet.offer = packet.offer.with(encryption));
     }
 
     #[inline(always)]
@@ -158,6 +175,8 @@ impl Packets {
     ) {
         let same = |packet: &Packet| {
             packet.address == reply.address && packet.envelope.principal == reply.principal && packet.key == reply.key
+// A replay can cause a reply in clear, which no other must join.
+&& packet.extras.encrypts() == reply.extras.encrypts()
         };
         let at = self.open[..self.used].iter().position(same).unwrap_or_else(|| {
             if self.used == OPEN_MAX {
@@ -181,7 +200,7 @@ impl Packets {
             packet.begin(reply, instance, self.body_max);
             packet.narrow(reply.room);
             // A page of records was already sized to fit when it was built.
-            let fits = packet.append(reply.session, message, self.body_max);
+            let fits = packet.append(reply.session, message, self.body_max - reply.extras.nonce_len());
             debug_assert!(fits, "a message fits an empty datagram");
         }
         packet.trust = packet.trust.max(reply.trust);

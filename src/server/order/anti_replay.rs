@@ -14,12 +14,12 @@ use ordain_engine::vm_generation::Generation;
 use ordain_os::clock;
 use ordain_protocol::transport::anti_replay::{Arrival, Marker, REPLY_MAX, Reply, Verdict};
 use ordain_types::{LocalTime, ServerId};
-use ordain_wire::auth::PeerKey;
 use ordain_wire::{ENVELOPE_LEN, OVERHEAD};
 
 use super::Order;
 use super::peer_resolver::NOWHERE;
 use crate::time::ClockView;
+use crate::time::sealer::Sealer;
 
 /// Maximum number of challenges and responses queued in one turn.
 const REPLIES_MAX: usize = 64;
@@ -39,14 +39,14 @@ impl Replies {
         most: usize,
         to: (SocketId, SocketAddr),
         reply: &Reply,
-        (clock_view, marker, key): (&ClockView, &mut Marker, &PeerKey),
+        (clock_view, marker, sealer): (&ClockView, &mut Marker, &Sealer),
     ) -> bool {
         if self.0.len() >= most {
             return false;
         }
         let (mut datagram, body) = ([0; OVERHEAD + REPLY_MAX], reply.body());
         datagram[ENVELOPE_LEN..][..body.len()].copy_from_slice(body);
-        let len = clock_view.seal(marker, &mut datagram, reply.sender, Some(reply.to), body.len(), key);
+        let len = sealer.seal((clock_view, marker), &mut datagram, reply.sender, Some(reply.to), body.len());
         self.0.push((to, datagram, len));
         true
     }
@@ -96,7 +96,7 @@ impl Order {
         let out = &mut self.out;
         let most = if out.peers[reply.to.index()] == Some(to) { REPLIES_MAX } else { REPLIES_MAX / 2 };
         let has_room =
-            self.replies.push(most, (socket, to), reply, (&out.clock_view, out.anti_replay.marker(), &out.key));
+            self.replies.push(most, (socket, to), reply, (&out.clock_view, out.anti_replay.marker(), &out.sealer));
         out.metrics.checks_dropped.add(u64::from(!has_room));
     }
 
@@ -109,7 +109,7 @@ impl Order {
         out.anti_replay.renew(now, replica.sender(), |marker, reply| {
             if let Some(to) = out.peers[reply.to.index()].filter(|to| *to != NOWHERE) {
                 let to = (out.sources.of(reply.to.index()), to);
-                let has_room = replies.push(REPLIES_MAX, to, reply, (&out.clock_view, marker, &out.key));
+                let has_room = replies.push(REPLIES_MAX, to, reply, (&out.clock_view, marker, &out.sealer));
                 out.metrics.checks_dropped.add(u64::from(!has_room));
             }
         });

@@ -1,7 +1,7 @@
 //! The role `order`: runs the replica on the peer socket, to completion.
 //!
 //! - `outbox` takes the replica's output; `delivery_budget` limits how long one turn delivers.
-//! - `anti_replay` checks peers' datagrams; `duplicate_id` notices a second process with a member's id.
+//! - `authenticate` and `anti_replay` check peers' datagrams; `duplicate_id` notices a second process with a member's id.
 //! - [`peer_resolver`] tracks the peers' addresses; `source_addresses` chooses our own.
 //! - [`queries`] serves readers of the order: queries and subscribers.
 //! - `backlogs` shows and changes the registrations of participants.
@@ -42,9 +42,9 @@ use ordain_types::{
     DATA_MAX, Instance, LocalTime, RequestNo, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, WINDOW,
 };
 use ordain_wire::anti_replay::Postmark;
-use ordain_wire::auth::PeerKey;
 use ordain_wire::client::OpenedSession;
-use ordain_wire::{DropReason, Features, PAYLOAD_MAX, since};
+use ordain_wire::encryption::Encryption;
+use ordain_wire::{Features, PAYLOAD_MAX, PeerEnvelope, since};
 
 use self::delivery_budget::{LONGEST_ANSWER, Slice};
 use self::journal::LastState;
@@ -59,10 +59,12 @@ use super::rights::Right;
 use super::rights::guard::Guard;
 use super::supervisor::DRAIN_MAX;
 use super::time::rx_timestamps::ReceiveStamps;
+use super::time::sealer::Sealer;
 use super::time::{self, ClockView, Timekeeper, UNTRUSTED};
 
 mod access;
 mod anti_replay;
+mod authenticate;
 mod backlogs;
 pub(super) mod delivery_budget;
 mod duplicate_id;
@@ -180,6 +182,9 @@ pub struct Order {
     stop: Stop,
     keys: PeerKeys,
     new_keys: NewKeys<PeerKeys>,
+    encryption: Encryption,
+    /// The messages of a decrypted datagram.
+    plain: Box<[u8]>,
     payload_max: usize,
     /// When the most recently read datagram arrived at this host.
     received: LocalTime,
@@ -198,10 +203,10 @@ pub struct Order {
 
 /// Where the replica's output goes: datagrams wait here until the turn sends them.
 struct Out {
-    /// Each queued datagram's destination, and its start and end in `bytes`, where they are stored back to back.
-    waiting: Vec<(To, usize, usize)>,
+    /// Each queued datagram's destination, whether it probes the path MTU, and its start and end in `bytes`.
+    waiting: Vec<(To, bool, usize, usize)>,
     bytes: Box<[u8]>,
-    key: PeerKey,
+    sealer: Sealer,
     macs: MacChoice,
     peers: [Option<SocketAddr>; SERVERS_MAX],
     sources: Sources,
@@ -276,7 +281,7 @@ impl Order {
         let out = Out {
             waiting: Vec::with_capacity(OUT_MAX),
             bytes: vec![0; out_bytes(payload_max)].into_boxed_slice(),
-            key: keys.current(),
+            sealer: Sealer::new(keys.current()),
             macs: MacChoice::new(aes_mac::is_accelerated().then(|| keys.current_aes()), me, servers),
             peers,
             sources: Sources::new(socket),
@@ -313,6 +318,8 @@ impl Order {
             stop,
             keys,
             new_keys: ring(1).1,
+            encryption: Encryption::Off,
+            plain: vec![0; PAYLOAD_MAX].into(),
             payload_max,
             received: LocalTime::default(),
             clock,
@@ -325,16 +332,6 @@ impl Order {
             journal_seen: (0, false),
             ended: None,
         }
-    }
-
-    fn take_keys(&mut self) {
-        self.new_keys.pop_batch(1, |new| {
-            let Some(keys) = new.take() else { return };
-            self.out.key = keys.current();
-            self.out.macs.replace_key(keys.current_aes());
-            self.clock.replace_key(keys.current());
-            self.keys = keys;
-        });
     }
 
     /// Switches to a peer's new address, if one has moved.
@@ -602,27 +599,10 @@ fn open(
     });
 }
 
-impl Role for Order {
-    fn name(&self) -> &'static str {
-        "order"
-    }
-
-    fn datagram(&mut self, now: EngineNow, got: Received<'_>) {
-        let (envelope, body) = match self.keys.open(got.data) {
-            Ok(opened) => opened,
-            Err(reason) => {
-                self.out.metrics.peer_dropped[reason.index()].add(1);
-                let peer = self.out.peers.iter().position(|peer| *peer == Some(got.from));
-                if let Some(at) = peer.filter(|_| reason == DropReason::Tag) {
-                    self.out.metrics.peer_unverified[at].add(1);
-                }
-                return;
-            }
-        };
-        if envelope.from == self.out.me {
-            self.out.metrics.peer_dropped[DropReason::Own.index()].add(1);
-            return;
-        }
+impl Order {
+    /// Handles a peer's authentic datagram.
+    #[inline(always)]
+    fn on_opened(&mut self, now: EngineNow, got: &Received<'_>, envelope: PeerEnvelope, body: &[u8]) {
         let speaks = Features::of(got.data);
         let from = Sender { server: envelope.from, incarnation: envelope.inc, instance: envelope.instance, speaks };
         let came = ReceiveStamps { kernel: got.stamp, device: got.device_stamp };
@@ -675,6 +655,20 @@ impl Role for Order {
         if std::mem::take(&mut self.out.second) {
             self.out.send_exclusion(self.replica.sender(), envelope.from, got.socket, got.from);
         }
+    }
+}
+
+impl Role for Order {
+    fn name(&self) -> &'static str {
+        "order"
+    }
+
+    fn datagram(&mut self, now: EngineNow, got: Received<'_>) {
+        let mut plain = std::mem::take(&mut self.plain);
+        if let Some((envelope, body)) = self.open(&got, &mut plain) {
+            self.on_opened(now, &got, envelope, body);
+        }
+        self.plain = plain;
     }
 
     fn may_have_work(&self) -> bool {

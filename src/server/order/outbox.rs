@@ -31,14 +31,16 @@ impl Outbox<Waiter> for Out {
             return;
         };
         slot[ENVELOPE_LEN..ENVELOPE_LEN + body.len()].copy_from_slice(body);
-        let sender = Sender { speaks: sender.speaks.with(self.macs.offer()), ..sender };
-        let len = if let Some(key) = self.macs.key(to.one(), body.len()) {
+        let sender = Sender { speaks: sender.speaks.with(self.macs.offer()).with(self.sealer.offer), ..sender };
+        let len = if let Some(key) = self.macs.key(to.one(), body.len())
+            && self.sealer.cipher(to.one()).is_none()
+        {
             self.metrics.peer_aes_tags.add(1);
             self.clock_view.seal(self.anti_replay.marker(), slot, sender, to.one(), body.len(), key)
         } else {
-            self.clock_view.seal(self.anti_replay.marker(), slot, sender, to.one(), body.len(), &self.key)
+            self.sealer.seal((&self.clock_view, self.anti_replay.marker()), slot, sender, to.one(), body.len())
         };
-        self.waiting.push((to, start, start + len));
+        self.waiting.push((to, PathMessage::is_probe(body), start, start + len));
     }
 
     #[inline(always)]
@@ -211,7 +213,7 @@ impl Out {
     pub(super) fn send(&mut self, io: &mut dyn Io) -> usize {
         let count = self.waiting.len();
         self.metrics.out_high.raise(wide(count));
-        for (at, (to, start, end)) in self.waiting.iter().enumerate() {
+        for (at, (to, is_probe, start, end)) in self.waiting.iter().enumerate() {
             let datagram = &self.bytes[*start..*end];
             let to_unknown = self.to_unknown.filter(|(which, ..)| *which == at).map(|(_, socket, to)| (socket, to));
             let wanted = to.one().map_or(self.others, ServerSet::of);
@@ -227,7 +229,7 @@ impl Out {
                     buffer[..datagram.len()].copy_from_slice(datagram);
                     datagram.len()
                 };
-                let is_alone = self.narrow.contains(server) || PathMessage::is_probe(&datagram[ENVELOPE_LEN..]);
+                let is_alone = self.narrow.contains(server) || *is_probe;
                 let sent = if is_alone {
                     io.send_alone(socket, address, &mut fill)
                 } else {

@@ -39,6 +39,8 @@ pub(crate) enum Why {
     Key,
     /// It has a valid key, and breaks the rule that these words state.
     Rule(&'static str),
+    /// It cannot encrypt, and is served only because that is not required.
+    InClear,
 }
 
 impl Why {
@@ -183,6 +185,7 @@ fn line(name: &str, address: SocketAddr, why: Why, keys: &Keyring) -> String {
             format!("refused {who}: {} does not give it {what}; if it should, add that and reload", right.setting())
         }
         Why::Rule(words) => format!("refused {who}: {words}"),
+        Why::InClear => format!("{who} cannot encrypt, and will be refused once that is required: upgrade its client"),
         Why::Key => {
             let is_revoked = keys.revoked().any(|revoked| revoked == name);
             let cause = if is_revoked { "a key of that name was revoked" } else { "it may be of another cluster key" };

@@ -552,7 +552,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let (mut plan, settings) = (Plan::new(config, id, is_stopped), config.settings());
     let ((mut reload, keyring), peers) = (Reload::open(config, id)?, plan.peers());
     let Sockets { for_peers, clients, shortage } = sockets(&mut plan, &peers)?;
-    let (whereabouts, resolver) = plan.peer_tracking(peers);
+    let ((whereabouts, resolver), encryption) = (plan.peer_tracking(peers), settings.cluster.encryption);
     let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
     let (objection, marker) = Marker::new(config, id, &keyring).at_start();
     let mut blocks = blocks(&plan, &keyring)?;
@@ -569,7 +569,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
 
     let ingress = |ends: IngressEnds, socket, metrics, sleeper: &Sleeper| {
         let setup = ends.setup(&plan, socket, &keyring, metrics, (&about, &done, &stop));
-        Ingress::new(setup).reloading(reload.link_ingress(sleeper), reload.denials.link())
+        Ingress::new(setup).with_encryption(encryption).reloading(reload.link_ingress(sleeper), reload.denials.link())
     };
     let (links, ingresses) = ingresses(&plan, &sleepers, clients.into_iter().zip(blocks.ingresses), ingress);
     let setup = order::OrderSetup {
@@ -591,7 +591,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         slice: SLICE,
     };
     let order = Order::resume(setup, started, ended).reloading(&mut reload, &sleepers[plan.order_worker()]);
-    let order = order.with_slow_policy(plan.slow_policy());
+    let order = order.with_slow_policy(plan.slow_policy()).with_encryption(encryption);
     let order = order.with_sockets(peer_sockets(&plan)).watching(&settings.cluster.vm_clock);
     let roles = by_worker(&plan, RoleWithSockets { role: Box::new(order), sockets: for_peers }, ingresses);
     let (cores, pages, drops) = run(&plan, (sleepers, backends), roles, blocks.cores, &stop)?;

@@ -19,6 +19,7 @@ use ordain_stats::outage::Outage;
 use ordain_stats::read::Share;
 use ordain_stats::warnings::{DISK_STALL, LIMITS, RETENTION_LEAST, retention_settings};
 use ordain_types::{Instance, LocalTime, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
+use ordain_wire::encryption::Encryption;
 use tracing::{error, info, warn};
 
 use super::metrics_view::RoleMetrics;
@@ -316,6 +317,8 @@ pub(super) struct Report {
     unverified: [u64; SERVERS_MAX],
     /// The peers whose verification failures were logged, and that have not been heard since.
     logged_unverified: ServerSet,
+    /// The peers that were logged for sending in clear.
+    logged_unencrypted: ServerSet,
 }
 
 impl Report {
@@ -350,6 +353,7 @@ impl Report {
             );
             self.warn_once(stats, "client_path", &text);
         }
+        self.log_unencrypted(&metrics.order, stats);
         if now.since(self.at) < REPORT_EVERY {
             return;
         }
@@ -372,6 +376,19 @@ impl Report {
             let all: u64 = dropped.values().sum();
             stats.note("datagrams_dropped", &format!("dropped {all} datagrams so far, {more} in 10 s"));
             self.dropped = dropped;
+        }
+    }
+
+    fn log_unencrypted(&mut self, order: &Order, stats: &mut StatsFile) {
+        let is_required = order.encryption.get() == Encryption::Required as u64;
+        let refused =
+            ServerSet::all(SERVERS_MAX).filter(|peer| is_required && order.peer_unencrypted[peer.index()].get() > 0);
+        for peer in refused - std::mem::replace(&mut self.logged_unencrypted, refused) {
+            let text = format!(
+                "server {peer} sends in clear, which is dropped since encryption is required here: restart every \
+                 server that has encryption = \"off\" with \"on\" or \"required\""
+            );
+            stats.warn(&format!("peer_unencrypted.{peer}"), &text);
         }
     }
 

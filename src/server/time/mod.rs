@@ -10,6 +10,7 @@
 //! **Not here**: which server to follow and which readings to trust (`clock`).
 
 pub mod rx_timestamps;
+pub(crate) mod sealer;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{Ordering, fence};
@@ -33,6 +34,7 @@ use ordain_wire::peer::{PeerMessage, messages};
 use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PeerEnvelope};
 
 use self::rx_timestamps::{ReceiveStamps, Stamps};
+use self::sealer::Sealer;
 use super::order::peer_resolver::NOWHERE;
 
 /// How long the [`ClockView`] stays valid after an update. An idle server sleeps as long.
@@ -80,11 +82,17 @@ impl ClockView {
         body_len: usize,
         key: &impl PeerMac,
     ) -> usize {
+        let (envelope, postmark) = self.envelope(marker, sender, to);
+        seal_marked(buf, &envelope, sender.speaks, postmark, body_len, key)
+    }
+
+    #[inline(always)]
+    fn envelope(&self, marker: &mut Marker, sender: Sender, to: Option<ServerId>) -> (PeerEnvelope, Postmark) {
         let now = clock::oscillator();
         let (mark, eps_ns) = (marker.mark(self.at(now), self.is_trusted()), self.eps_at(now));
-        let Sender { server, incarnation, instance, speaks } = sender;
+        let Sender { server, incarnation, instance, .. } = sender;
         let envelope = PeerEnvelope { from: server, instance, inc: incarnation, sent: mark.sent, eps_ns };
-        seal_marked(buf, &envelope, speaks, Postmark { to, mark }, body_len, key)
+        (envelope, Postmark { to, mark })
     }
 
     /// The error bound at `host`. It grows with the time since the last update.
@@ -144,7 +152,7 @@ pub struct Timekeeper {
     peers: [Option<SocketAddr>; SERVERS_MAX],
     /// The address of this host from which each peer is sent to.
     sources: [Option<IpAddr>; SERVERS_MAX],
-    key: PeerKey,
+    pub(super) sealer: Sealer,
     me: ServerId,
     /// The error bound that each peer last stated, and when that peer was heard.
     stated: [(u32, LocalTime); SERVERS_MAX],
@@ -162,10 +170,6 @@ pub struct Timekeeper {
 }
 
 impl Timekeeper {
-    pub(super) const fn replace_key(&mut self, key: PeerKey) {
-        self.key = key;
-    }
-
     /// A clock that knows nothing yet.
     #[must_use]
     pub fn new(setup: TimekeeperSetup, peers: [Option<SocketAddr>; SERVERS_MAX], key: PeerKey) -> Self {
@@ -178,7 +182,7 @@ impl Timekeeper {
             shown,
             peers,
             sources: [None; SERVERS_MAX],
-            key,
+            sealer: Sealer::new(key),
             me: settings.me,
             stated: [(UNTRUSTED, LocalTime::default()); SERVERS_MAX],
             live_for: Span::new(4 * settings.silence.get()),
@@ -298,7 +302,7 @@ impl Timekeeper {
         let fits = message.put(&mut body);
         debug_assert!(fits.is_ok(), "a message of the clock is short");
         let len = body.len();
-        let len = self.view.seal(marker, &mut datagram, mine, Some(to), len, &self.key);
+        let len = self.sealer.seal((&self.view, marker), &mut datagram, mine, Some(to), len);
         let socket = self.socket.as_mut()?;
         let source = self.sources[to.index()];
         // The host may have lost the source address.

@@ -2,6 +2,7 @@
 
 mod aes_mac;
 mod client_replay;
+mod encryption;
 mod flood;
 mod isolation;
 mod key_reload;

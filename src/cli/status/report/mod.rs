@@ -16,6 +16,7 @@ use ordain_stats::poisson_bounds::Share;
 use ordain_stats::read::{ReadBlock, Snapshot};
 use ordain_stats::warnings::SecondProcess;
 use ordain_types::{Instance, majority_of};
+use ordain_wire::encryption::Encryption;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -134,6 +135,8 @@ pub struct Report {
     pub limits: BTreeMap<&'static str, Usage>,
     /// Its cluster keys, and who uses an old one.
     pub keys: Option<Keys>,
+    /// Its setting: `off`, `on` or `required`; null for a server of an older version.
+    pub encryption: Option<&'static str>,
     /// Each queue's depth, high-water mark and capacity.
     pub queues: Vec<Queue>,
     /// Datagrams the kernel dropped.
@@ -524,6 +527,7 @@ impl Report {
             journal: Journal::of(read, runs),
             limits: Usage::all(order),
             keys: read.block("house").and_then(Keys::of),
+            encryption: order("encryption").and_then(|at| Encryption::WORDS.get(usize::try_from(at).ok()?).copied()),
             queues: view.queues(),
             // The larger of the sockets' own count, and the count carried by datagrams since the supervisor read that.
             kernel_drops: read.sum("io", "kernel_drops").max(read.sum("house", "kernel_drops")),

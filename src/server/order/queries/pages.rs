@@ -7,6 +7,7 @@ use ordain_types::{PARTICIPANTS_MAX, updated};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::Refused;
 use ordain_wire::data::read::{Cursor, Read, Transactions};
+use ordain_wire::encryption::NONCE_LEN;
 use ordain_wire::records::{Lookup, Page, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RECORDS_HEAD_LEN, RecordsWriter};
 use ordain_wire::transaction::transaction_len;
 use ordain_wire::{BodyWriter, PAYLOAD_MIN, body_max};
@@ -18,7 +19,7 @@ use crate::messages::{Reply, Trust};
 pub(super) const CUTS_MAX: usize = 2;
 
 const _: () = {
-    let heads = HEAD_LEN + RECORDS_HEAD_LEN + RECORD_HEAD_LEN;
+    let heads = NONCE_LEN + HEAD_LEN + RECORDS_HEAD_LEN + RECORD_HEAD_LEN;
     let parts = (body_max(PAYLOAD_MIN) - heads) / RECORD_PART_LEN;
     assert!(PARTICIPANTS_MAX <= CUTS_MAX * parts && CUTS_MAX <= PAGE_SLOTS);
 };
@@ -52,10 +53,11 @@ impl Pager {
 
     /// The longest message that reaches a reader.
     fn page_max(&self, to: &Reply) -> usize {
-        match usize::from(to.room) {
+        let longest = match usize::from(to.room) {
             0 => self.bytes.len(),
             room => self.bytes.len().min(body_max(room.max(PAYLOAD_MIN))),
-        }
+        };
+        longest - to.extras.nonce_len()
     }
 
     /// Approximate number of records that fill a page.

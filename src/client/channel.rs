@@ -1,0 +1,107 @@
+//! Seals and opens a client's datagrams, and encrypts them for the servers that ask ([`ordain_wire::encryption`]).
+//!
+//! **Invariants.** Once one server asks, all get encrypted datagrams, except those whose latest datagram did not ask.
+//! Once one requires it, all do for ever, so no replay or misconfigured server can turn it off.
+//! **Not here**: asking before a transaction is sent. Callers do that after [`CLEAR_TTL`].
+
+use ordain_types::{Principal, ServerId, ServerSet, Span};
+use ordain_wire::auth::PrincipalKey;
+use ordain_wire::encryption::{Cipher, ClientHead, Encryption, Nonces, is_encrypted};
+use ordain_wire::{ClientEnvelope, DropReason, Opened, open_server};
+
+/// How long after its last answer a cluster is believed not to require encryption.
+pub(crate) const CLEAR_TTL: Span = Span::secs(1);
+
+/// A principal's keys, and what the servers have said about encryption.
+#[derive(Debug)]
+pub struct Channel {
+    principal: Principal,
+    key: PrincipalKey,
+    cipher: Box<Cipher>,
+    nonces: Nonces,
+    /// The most that any server has asked for.
+    asked: Encryption,
+    /// The servers whose latest datagram did not ask.
+    declined: ServerSet,
+}
+
+impl Channel {
+    /// A channel that has heard no server.
+    #[must_use]
+    pub fn new(principal: Principal, key: PrincipalKey) -> Self {
+        let (cipher, nonces) = (Box::new(Cipher::of_principal(&key)), ordain_keys::nonces());
+        Self { principal, key, cipher, nonces, asked: Encryption::Off, declined: ServerSet::EMPTY }
+    }
+
+    #[inline]
+    pub(crate) fn is_required(&self) -> bool {
+        self.asked == Encryption::Required
+    }
+
+    #[inline]
+    pub(crate) fn encrypts(&self, to: ServerId) -> bool {
+        self.asked != Encryption::Off && (self.is_required() || !self.declined.contains(to))
+    }
+
+    /// Seals the `len` bytes of messages in `buf`, which has room for a nonce. Returns the datagram's length.
+    pub(crate) fn seal(
+        &mut self,
+        to: ServerId,
+        buf: &mut [u8],
+        envelope: &ClientEnvelope,
+        head: ClientHead,
+        len: usize,
+    ) -> usize {
+        if self.encrypts(to) {
+            self.cipher.seal_client(buf, envelope, head, len, &mut self.nonces)
+        } else {
+            head.seal_in_clear(buf, envelope, len, &self.key)
+        }
+    }
+
+    /// Opens a server's datagram. If it is encrypted, its messages are written to `plain`.
+    ///
+    /// # Errors
+    /// Why it is dropped.
+    #[inline]
+    pub fn open<'a>(&self, datagram: &'a [u8], plain: &'a mut [u8]) -> Result<Opened<'a>, DropReason> {
+        if is_encrypted(datagram) {
+            self.cipher.open_server(datagram, self.principal, plain)
+        } else {
+            open_server(datagram, self.principal, &self.key)
+        }
+    }
+
+    /// Records what a server has said in an opened datagram.
+    #[inline]
+    pub(crate) fn note(&mut self, from: ServerId, said: Encryption) {
+        if said == Encryption::Off {
+            self.declined.insert(from);
+        } else {
+            self.declined.remove(from);
+            self.asked = self.asked.max(said);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_follows_each_server_until_one_requires_encryption() {
+        let servers = [0, 1, 2].map(|index| ServerId::from_index(index).unwrap());
+        let mut channel = Channel::new(Principal::new(1), PrincipalKey::from_bytes([1; 32]));
+        for (from, said, encrypted) in [
+            (0, Encryption::Off, [false; 3]),
+            (1, Encryption::On, [false, true, true]),
+            (1, Encryption::Off, [false, false, true]),
+            (2, Encryption::Required, [true; 3]),
+            (2, Encryption::On, [true; 3]),
+            (2, Encryption::Off, [true; 3]),
+        ] {
+            channel.note(servers[from], said);
+            assert_eq!(servers.map(|to| channel.encrypts(to)), encrypted, "{from} said {said:?}");
+        }
+    }
+}

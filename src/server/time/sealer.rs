@@ -1,0 +1,58 @@
+//! Timestamps and seals datagrams to peers, and decides which of them are encrypted.
+//!
+//! With `encryption = "on"`, a peer gets datagrams in clear only while it sends some without [`Features::ENCRYPTS`].
+//! That is noted before the check for replays, since an older release could not read the challenge otherwise.
+//! **Invariant**: with `required`, nothing that a peer says or an attacker replays has any effect here.
+use ordain_protocol::replica::Sender;
+use ordain_protocol::transport::anti_replay::Marker;
+use ordain_types::{ServerId, ServerSet};
+use ordain_wire::Features;
+use ordain_wire::auth::PeerKey;
+use ordain_wire::encryption::{Cipher, Encryption};
+
+use super::ClockView;
+
+/// The current keys, and the peers that want no encryption.
+#[derive(Clone, Debug)]
+pub(crate) struct Sealer {
+    key: PeerKey,
+    /// `None` if encryption is off.
+    cipher: Option<Cipher>,
+    /// What this server adds to the features that it offers.
+    pub(crate) offer: Features,
+    pub(crate) in_clear: ServerSet,
+}
+
+impl Sealer {
+    pub(crate) const fn new(key: PeerKey) -> Self {
+        Self { key, cipher: None, offer: Features::NOTHING, in_clear: ServerSet::EMPTY }
+    }
+
+    pub(crate) fn set_keys(&mut self, key: PeerKey, cipher: &Cipher, encryption: Encryption) {
+        let is_on = encryption != Encryption::Off;
+        (self.key, self.cipher) = (key, is_on.then(|| cipher.clone()));
+        self.offer = if is_on { Features::ENCRYPTS } else { Features::NOTHING };
+    }
+
+    /// The cipher for a datagram to one peer or to all, unless it goes in clear.
+    #[inline]
+    pub(crate) fn cipher(&self, to: Option<ServerId>) -> Option<&Cipher> {
+        self.cipher.as_ref().filter(|_| to.map_or(self.in_clear.is_empty(), |to| !self.in_clear.contains(to)))
+    }
+
+    /// Like [`ClockView::seal`].
+    #[inline]
+    pub(crate) fn seal(
+        &self,
+        (clock, marker): (&ClockView, &mut Marker),
+        buf: &mut [u8],
+        sender: Sender,
+        to: Option<ServerId>,
+        body_len: usize,
+    ) -> usize {
+        let sender = Sender { speaks: sender.speaks.with(self.offer), ..sender };
+        let Some(cipher) = self.cipher(to) else { return clock.seal(marker, buf, sender, to, body_len, &self.key) };
+        let (envelope, postmark) = clock.envelope(marker, sender, to);
+        cipher.seal_peer(buf, &envelope, sender.speaks, postmark, body_len)
+    }
+}

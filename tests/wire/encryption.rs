@@ -1,0 +1,75 @@
+//! Encrypted datagrams are those of the manual's test vectors, which OpenSSL has computed, and no changed one opens.
+use ordain::types::{Incarnation, Instance, ServerId, SessionId, Timestamp};
+use ordain::wire::anti_replay::Postmark;
+use ordain::wire::auth::{ClusterKey, principal_id};
+use ordain::wire::bulk::Extras;
+use ordain::wire::encryption::{Cipher, ClientHead, Encryption, Nonces};
+use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, Features, Notice, Opened, PeerEnvelope};
+
+const PAGE: &str = include_str!("../../docs/reference/wire.md");
+const WITH_NONCE: &[&str] = &["envelope", "encrypted", "nonce", "tag"];
+
+fn field(vector: &str, name: &str) -> Vec<u8> {
+    let hex = PAGE.split_once(vector).unwrap().1.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim();
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+}
+
+fn check(
+    vector: &str,
+    fields: &[&str],
+    seal: impl FnOnce(&mut [u8], usize) -> usize,
+    open: impl Fn(&[u8], &mut [u8]) -> Option<usize>,
+) {
+    let (messages, mut buf, mut plain) = (field(vector, "messages"), [0xee; 100], [0; 100]);
+    buf[ENVELOPE_LEN..][..messages.len()].copy_from_slice(&messages);
+    let len = seal(&mut buf, messages.len());
+    assert_eq!(buf[..len], fields.iter().flat_map(|name| field(vector, name)).collect::<Vec<_>>(), "{vector}");
+    let opened = open(&buf[..len], &mut plain).unwrap();
+    assert_eq!(plain[..opened], messages);
+    assert!((0..=buf.len()).all(|other| other == len || open(&buf[..other], &mut plain).is_none()));
+    for bit in 0..len * 8 {
+        let mut changed = buf;
+        changed[bit / 8] ^= 1 << (bit % 8);
+        assert_eq!(open(&changed[..len], &mut plain), None, "{vector}: bit {bit}");
+    }
+}
+
+fn cluster_key() -> ClusterKey {
+    ClusterKey::from_bytes(std::array::from_fn(|at| u8::try_from(at).unwrap()))
+}
+
+#[test]
+fn datagrams_of_clients_match_the_vectors() {
+    let principal = principal_id("alpha").unwrap();
+    let cipher = Cipher::of_principal(&cluster_key().principal(principal));
+    let envelope = ClientEnvelope { instance: Instance::NONE, principal, session: SessionId::default() };
+    let mut nonces = Nonces::starting_at(0x0b0a_0908_0706_0504_0302_0100);
+    let len_of = |opened: Opened<'_>| if let Opened::Body(_, body) = opened { body.len() } else { 0 };
+    let head = ClientHead { proves: true, ..ClientHead::default() };
+    check(
+        "# OPEN from alpha",
+        WITH_NONCE,
+        |buf, len| cipher.seal_client(buf, &envelope, head, len, &mut nonces),
+        |datagram, plain| Some(len_of(Cipher::open_client(datagram, plain, [((), &cipher)].into_iter()).ok()?.0)),
+    );
+    let says = (Notice::default(), Extras::default().with(Encryption::Required));
+    check(
+        "# CHALLENGE to alpha",
+        WITH_NONCE,
+        |buf, len| cipher.seal_server(buf, &envelope, says, len, &mut nonces),
+        |datagram, plain| cipher.open_server(datagram, principal, plain).ok().map(len_of),
+    );
+}
+
+#[test]
+fn a_datagram_between_servers_matches_the_vector() {
+    let (cipher, inc) = (Cipher::of_peers(&cluster_key()), Incarnation::new(0x1122_3344_5566_7788));
+    let (from, instance, sent) = (ServerId::default(), Instance::new(5), Timestamp::new(1_000));
+    let envelope = PeerEnvelope { from, instance, inc, sent, eps_ns: 8 };
+    check(
+        "# PAD from server 1",
+        &["envelope", "encrypted", "tag"],
+        |buf, len| cipher.seal_peer(buf, &envelope, Features::ENCRYPTS, Postmark::default(), len),
+        |datagram, plain| Some(cipher.open_peer(datagram, plain).ok()?.1),
+    );
+}
