@@ -33,6 +33,7 @@ pub struct RetryToken {
 impl RetryToken {
     /// Creates a token from an instance and a certain order number of it that was known before the first attempt.
     #[must_use]
+    #[inline]
     pub const fn new(instance: Instance, order: OrderNo) -> Self {
         Self { instance, order }
     }

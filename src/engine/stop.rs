@@ -57,6 +57,7 @@ impl Stop {
 
     /// Whether roles are to finish.
     #[must_use]
+    #[inline]
     pub fn is_requested(&self) -> bool {
         // Relaxed: orders nothing else; its partner is the store in `raise`, and the wake-up makes it seen soon.
         self.0.state.load(Ordering::Relaxed) != RUNNING

@@ -307,6 +307,7 @@ impl Control {
 
     /// This server's own lag, as headers state it.
     #[must_use]
+    #[inline]
     pub fn stated(&self) -> u16 {
         let lag = u16::try_from(self.window.lag().get() / window::UNIT).unwrap_or(u16::MAX);
         if self.brakes() { BRAKE } else { lag.min(BRAKE - 1) }
@@ -326,11 +327,13 @@ impl Control {
 
     /// Like `grant`, for a principal that may not have a share yet.
     #[must_use]
+    #[inline]
     pub fn grant_of(&self, principal: Principal) -> u16 {
         self.grant(self.shares.find(principal))
     }
 
     /// Resets all in-flight counts to zero.
+    #[inline]
     pub fn clear(&mut self) {
         self.in_flight = 0;
         self.shares.clear();

@@ -74,6 +74,7 @@ pub struct Lineage {
 impl Lineage {
     /// The lineage once `mark` is synced. A journal without a vote takes no other's place, which may yet come back.
     #[must_use]
+    #[inline]
     pub fn follow(before: Option<Self>, mark: Mark) -> Option<Self> {
         let Mark { journal, blocks, vote: Some(vote), .. } = mark else { return before };
         let before = before.filter(|before| before.vote.instance == vote.instance && journal != 0);

@@ -94,12 +94,14 @@ impl Configuration {
 
     /// The incarnation of `server`, if the cluster has such a server.
     #[must_use]
+    #[inline]
     pub fn incarnation(&self, server: ServerId) -> Option<Incarnation> {
         self.incarnations().get(server.index()).copied()
     }
 
     /// The streams, in the order that acknowledgements use.
     #[must_use]
+    #[inline]
     pub fn rows(&self) -> &[Row] {
         &self.rows[..usize::from(self.row_count)]
     }
@@ -117,12 +119,14 @@ impl Configuration {
     }
 
     /// The servers for which no incarnation is named.
+    #[inline]
     pub(crate) fn vacant(&self) -> ServerSet {
         ServerSet::all(self.servers()).filter(|server| self.incarnations[server.index()].get() == 0)
     }
 
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub fn open_places(&self) -> u8 {
         self.writers.bits()
     }

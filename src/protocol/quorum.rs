@@ -16,11 +16,13 @@ impl Quorum {
         Self { me, servers }
     }
 
+    #[inline]
     pub(crate) const fn me(self) -> ServerId {
         self.me
     }
 
     /// n.
+    #[inline]
     pub(crate) const fn servers(self) -> usize {
         self.servers
     }
@@ -29,15 +31,18 @@ impl Quorum {
         majority_of(self.servers)
     }
 
+    #[inline]
     pub(crate) const fn is_majority(self, set: ServerSet) -> bool {
         set.len() >= self.majority()
     }
 
+    #[inline]
     pub(crate) const fn all(self) -> ServerSet {
         ServerSet::all(self.servers)
     }
 
     /// All servers but this one.
+    #[inline]
     pub(crate) const fn peers(self) -> ServerSet {
         self.all().without(self.me)
     }

@@ -30,6 +30,7 @@ impl RoundTrip {
     /// `None` before the first sample.
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub const fn get(&self) -> Option<Span> {
         self.least
     }

@@ -46,6 +46,7 @@ const _: () = {
 
 /// Bytes of a part whose history is `depth` deep.
 #[must_use]
+#[inline]
 pub const fn part_len(depth: usize) -> usize {
     PART_HEAD_LEN + depth * STEP_LEN
 }
@@ -229,6 +230,7 @@ impl<'a> AnswerView<'a> {
 
     /// What all parts share.
     #[must_use]
+    #[inline]
     pub const fn head(&self) -> AnswerHead {
         self.head
     }
@@ -400,6 +402,7 @@ impl Assembly {
 
     /// What the parts share.
     #[must_use]
+    #[inline]
     pub const fn head(&self) -> AnswerHead {
         self.head
     }

@@ -193,6 +193,7 @@ pub fn verify(key: &impl Mac, bytes: &[u8], claimed: &[u8; TAG_LEN]) -> bool {
 }
 
 /// Compares two MACs in constant time.
+#[inline]
 pub(super) fn is_same(real: [u8; TAG_LEN], claimed: &[u8; TAG_LEN]) -> bool {
     black_box(u128::from_le_bytes(real) ^ u128::from_le_bytes(*claimed)) == 0
 }

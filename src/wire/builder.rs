@@ -67,6 +67,7 @@ impl FrameBuilder {
 
     /// Whether no entry has been pushed since the start.
     #[must_use]
+    #[inline]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }

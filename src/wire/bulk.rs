@@ -184,6 +184,7 @@ pub fn pad(body: &mut BodyWriter<'_>, full: usize) {
     let _stays_short_otherwise = body.message(PAD, 0, len);
 }
 
+#[inline]
 pub(super) const fn is_pad(raw: &Raw<'_>) -> bool {
     raw.kind == PAD && raw.aux == 0
 }

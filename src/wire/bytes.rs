@@ -53,6 +53,7 @@ pub struct Few<T, const N: usize> {
 impl<T: Copy + Default, const N: usize> Few<T, N> {
     /// An empty list.
     #[must_use]
+    #[inline]
     pub fn new() -> Self {
         const { assert!(N <= u8::MAX as usize) };
         Self { items: [T::default(); N], len: 0 }
@@ -87,6 +88,7 @@ impl<T: Copy + Default, const N: usize> Few<T, N> {
     }
     /// How many.
     #[must_use]
+    #[inline]
     pub const fn len(&self) -> usize {
         self.len as usize
     }
@@ -122,6 +124,7 @@ pub(super) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// At the start of `payload`, of a message of type `kind` (for errors).
+    #[inline]
     pub(super) const fn new(kind: u8, payload: &'a [u8]) -> Self {
         Self { kind, len: payload.len(), left: payload }
     }
@@ -237,6 +240,7 @@ pub(super) struct Fields<'b> {
 }
 
 impl<'b> Fields<'b> {
+    #[inline]
     pub(super) const fn new(bytes: &'b mut [u8]) -> Self {
         Self { left: bytes }
     }
@@ -277,6 +281,7 @@ pub struct BodyWriter<'b> {
 
 impl<'b> BodyWriter<'b> {
     /// Over `buf`, whose length is the limit of the body ([`super::body_max`] of the payload configured).
+    #[inline]
     pub const fn new(buf: &'b mut [u8]) -> Self {
         Self { buf, len: 0 }
     }
@@ -286,6 +291,7 @@ impl<'b> BodyWriter<'b> {
     }
     /// Bytes written.
     #[must_use]
+    #[inline]
     pub const fn len(&self) -> usize {
         self.len
     }
@@ -368,6 +374,7 @@ pub(super) struct RawMessages<'a> {
 }
 
 impl<'a> RawMessages<'a> {
+    #[inline]
     pub(super) const fn new(body: &'a [u8]) -> Self {
         Self { left: body }
     }

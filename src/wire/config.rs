@@ -152,6 +152,7 @@ impl<'a> ConfigView<'a> {
     pub const KIND: u8 = 8;
 
     /// Validates all that is left of a payload.
+    #[inline]
     pub(super) fn read(r: &mut Reader<'a>) -> Result<Self, WireError> {
         let bytes = r.rest();
         ConfigBody::read(r)?;

@@ -130,6 +130,7 @@ impl Held {
         self.0.put_as(Self::KIND, body)
     }
 
+    #[inline]
     pub(super) fn read(payload: &[u8]) -> Result<Self, WireError> {
         Header::read(payload).map(Self)
     }

@@ -379,6 +379,7 @@ fn read_pull(payload: &[u8]) -> Result<Pull, WireError> {
 }
 
 /// The messages of a peer's datagram, each validated when it is reached; stop at the first error.
+#[inline]
 pub fn messages(body: &[u8]) -> impl Iterator<Item = Result<PeerMessage<'_>, WireError>> {
     RawMessages::new(body).filter(|raw| !raw.as_ref().is_ok_and(is_pad)).map(|raw| PeerMessage::read(raw?))
 }

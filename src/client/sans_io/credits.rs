@@ -89,17 +89,20 @@ impl Credits {
     }
 
     /// One more request is at the server, or on its way there.
+    #[inline]
     pub(super) const fn enter(&mut self, answer_bytes: u16) {
         self.in_flight += 1;
         self.answers += answer_bytes as usize;
     }
 
     /// One request has left the server's count.
+    #[inline]
     pub(super) const fn leave(&mut self, answer_bytes: u16) {
         self.in_flight -= 1;
         self.answers -= answer_bytes as usize;
     }
 
+    #[inline]
     pub(super) const fn answered(&mut self) {
         self.limit = self.limit.saturating_add(1);
         self.bdp.answered();

@@ -74,6 +74,7 @@ pub(super) const fn slot(index: usize) -> u32 {
     index as u32
 }
 
+#[inline]
 pub(super) const fn index(slot: u32) -> usize {
     slot as usize
 }

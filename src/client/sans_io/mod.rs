@@ -219,6 +219,7 @@ impl Machine {
     ///
     /// # Errors
     /// [`SubmitError`]: the request was not queued.
+    #[inline]
     pub fn submit(&mut self, now: LocalTime, ask: &Ask<'_>) -> Result<Handle, SubmitError> {
         self.submit_since(now, ask, None)
     }
@@ -422,12 +423,14 @@ impl Machine {
 
     /// The server that a newly submitted request goes to first.
     #[must_use]
+    #[inline]
     pub fn first_server(&self, handle: Handle) -> ServerId {
         self.pool.get(handle.slot).first
     }
 
     /// Requests in flight.
     #[must_use]
+    #[inline]
     pub fn in_flight(&self) -> usize {
         self.pool.in_use()
     }

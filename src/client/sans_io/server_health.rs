@@ -100,6 +100,7 @@ impl ServerHealth {
         due
     }
 
+    #[inline]
     pub(super) fn measure(&mut self, now: LocalTime, took: Span) {
         let took = took.max(Span::new(1));
         let mean = if self.mean == Span::default() { took.get() } else { self.mean.get() };

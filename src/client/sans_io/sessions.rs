@@ -110,6 +110,7 @@ impl Sessions {
     pub(super) fn get_mut(&mut self, session: u32) -> &mut Session {
         &mut self.all[index(session)]
     }
+    #[inline]
     pub(super) fn find(&self, id: SessionId) -> Option<u32> {
         self.by_id.get(&id).copied()
     }

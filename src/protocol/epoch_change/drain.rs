@@ -45,6 +45,7 @@ pub(crate) struct Drain {
 }
 
 impl Drain {
+    #[inline]
     pub(crate) fn is_requested(&self) -> bool {
         self.is_requested
     }

@@ -32,6 +32,7 @@ impl History {
     }
 
     /// The server to ask for the next configuration, if this server is behind.
+    #[inline]
     pub(super) fn peer_ahead(&self) -> Option<ServerId> {
         self.peer_ahead
     }
@@ -40,6 +41,7 @@ impl History {
         self.peer_ahead.get_or_insert(peer);
     }
 
+    #[inline]
     pub(super) fn request_due(&self) -> LocalTime {
         if self.peer_ahead.is_some() { self.request_at } else { LocalTime::NEVER }
     }

@@ -16,6 +16,7 @@ use crate::quorum::Quorum;
 use crate::replica::mutations::{Mutation, RemovedRule};
 
 /// The server that may lead a change under `ballot`: the one with index `ballot mod n`.
+#[inline]
 pub(super) fn owner_of(ballot: u32, quorum: Quorum) -> ServerId {
     ServerId::from_index(ballot as usize % quorum.servers()).unwrap_or_default()
 }
@@ -127,11 +128,13 @@ pub(crate) struct Change {
 
 /// The acceptor.
 impl Change {
+    #[inline]
     pub(super) fn promised(&self) -> u32 {
         self.promised
     }
 
     /// Whether a ballot is promised, or a value waits for its bases.
+    #[inline]
     pub(super) fn is_in_progress(&self) -> bool {
         self.promised != 0 || self.pending.is_some() || self.decided.is_some()
     }
@@ -229,6 +232,7 @@ impl Change {
         &self.reports
     }
 
+    #[inline]
     pub(crate) fn reporters(&self) -> ServerSet {
         servers_where(|index| self.reports[index].is_some())
     }
@@ -256,6 +260,7 @@ impl Change {
         }
     }
 
+    #[inline]
     pub(super) fn needs_value(&self) -> bool {
         self.is_leading() && self.chosen.is_none() && self.decided.is_none()
     }
@@ -282,6 +287,7 @@ impl Change {
 /// The learner: the outcome, and where its frames are.
 impl Change {
     /// The next configuration.
+    #[inline]
     pub(crate) fn decided(&self) -> Option<&Configuration> {
         self.decided.as_ref()
     }
@@ -340,6 +346,7 @@ impl Change {
     }
 
     /// The largest base of a stream in the [wanted](Self::wanted) values.
+    #[inline]
     pub(super) fn wanted_base(&self, stream: StreamId) -> FrameNo {
         self.wanted().map(|value| base_in(value, stream)).max().unwrap_or_default()
     }

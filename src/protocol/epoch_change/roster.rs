@@ -27,6 +27,7 @@ pub(crate) struct Roster {
 
 impl Roster {
     /// The servers that have installed this configuration, are not suspected, keep up, and can vote.
+    #[inline]
     pub(crate) fn healthy(&self) -> ServerSet {
         self.installed - self.suspects - self.lagging - self.no_vote
     }

@@ -138,6 +138,7 @@ impl DeadlineMisses {
     }
 
     /// [Sets](Self::set) the deadline if D has changed. A new clock error alone changes nothing.
+    #[inline]
     pub(crate) fn update(&mut self, now: LocalTime, d: Option<Span>, eps: Span) {
         if d != self.d {
             self.d = d;

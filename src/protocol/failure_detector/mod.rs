@@ -122,21 +122,25 @@ pub(crate) struct FailureDetector {
 }
 
 impl FailureDetector {
+    #[inline]
     pub(crate) fn suspects(&self) -> ServerSet {
         self.suspects
     }
 
     /// The suspects that are not heard either.
+    #[inline]
     pub(crate) fn silent(&self) -> ServerSet {
         self.silent
     }
 
     /// The peers that did not keep up at the last check, suspected or not.
+    #[inline]
     pub(crate) fn lagging(&self) -> ServerSet {
         self.lagging
     }
 
     /// When the configuration was installed, or this process last resumed after a stall. No timeout starts earlier.
+    #[inline]
     pub(crate) fn since(&self) -> LocalTime {
         self.since
     }
@@ -152,6 +156,7 @@ impl FailureDetector {
     }
 
     /// How many members are known to suspect `server`, and the union of their suspects.
+    #[inline]
     pub(crate) fn suspected_by(&self, server: ServerId, quorum: Quorum, peers: &[Peer]) -> (usize, ServerSet) {
         let reported = quorum.peers().into_iter().map(|peer| peers[peer.index()].status.suspects);
         let accusers = reported.chain([self.suspects]).filter(|suspects| suspects.contains(server));

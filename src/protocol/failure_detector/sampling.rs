@@ -89,6 +89,7 @@ impl DelaySampler {
     }
 
     /// The latest D and its terms.
+    #[inline]
     pub(crate) fn terms(&self) -> &BoundTerms {
         &self.terms
     }
@@ -99,6 +100,7 @@ impl DelaySampler {
     }
 
     /// The delay of this server's worst link, in ns, as its headers state it; 0: unknown.
+    #[inline]
     pub(crate) fn own_delay(&self) -> u32 {
         self.bound.own_d()
     }
@@ -109,6 +111,7 @@ impl DelaySampler {
     }
 
     /// The p99 of a peer's acknowledgement delay, if there are enough samples.
+    #[inline]
     pub(crate) fn ack_delay_p99(&self, server: ServerId) -> Option<Span> {
         self.links[server.index()].ack_delay_p99
     }
@@ -123,6 +126,7 @@ impl DelaySampler {
         self.bound.sketches().map(sketch)
     }
 
+    #[inline]
     pub(crate) fn deadline_misses(&mut self) -> &mut DeadlineMisses {
         &mut self.deadline_misses
     }
@@ -139,6 +143,7 @@ impl DelaySampler {
     }
 
     /// Whether the cluster clock is synchronized, and has not stepped recently.
+    #[inline]
     pub(crate) fn trusts_clock(&self, now: Now) -> bool {
         self.clock_is_synchronized && self.clock_steps.has_settled(now.local)
     }
@@ -168,6 +173,7 @@ impl DelaySampler {
     }
 
     /// A peer's datagram is read. The first one of a turn shows how long input has been waiting.
+    #[inline]
     pub(crate) fn on_datagram(&mut self, now: Now, stamps: Stamps) {
         let since = || u32::try_from(now.clock.since(stamps.received).get()).unwrap_or(u32::MAX);
         self.unread_ns.get_or_insert_with(since);
@@ -262,11 +268,13 @@ impl DelaySampler {
 
     /// Whether a peer has stated a new delay while this server knows none of its own. D should be recomputed at once:
     /// until it is known it is the ceiling, and with three servers a crash would pause the order for that long.
+    #[inline]
     pub(crate) fn take_hint(&mut self) -> bool {
         core::mem::take(&mut self.has_hint)
     }
 
     /// When to [`refresh`](Self::refresh).
+    #[inline]
     pub(crate) fn refresh_at(&self) -> LocalTime {
         self.bound.due()
     }

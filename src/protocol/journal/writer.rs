@@ -186,6 +186,7 @@ impl Journal {
 
 /// What may leave (R-SYNC).
 impl Journal {
+    #[inline]
     pub(crate) fn on_synced(&mut self, now: LocalTime, bytes: u64) {
         self.synced = bytes.clamp(self.synced, self.appended);
         self.marks.on_synced(now, self.synced);

@@ -34,6 +34,7 @@ impl List {
     }
 
     /// The row used last, or [`NONE`].
+    #[inline]
     pub(super) const fn newest(&self) -> u32 {
         self.newest
     }
@@ -71,6 +72,7 @@ impl List {
     }
 
     /// Makes a row of the list the one used last.
+    #[inline]
     pub(super) fn touch(&mut self, links: &mut [Link], row: u32) {
         if self.newest != row {
             self.unlink(links, row);

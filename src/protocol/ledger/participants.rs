@@ -129,6 +129,7 @@ pub(super) struct ParticipantTable {
 impl ParticipantTable {
     /// A table that starts small. The caller must call [`ParticipantTable::spread`] after each entry that adds
     /// participants.
+    #[inline]
     pub(super) fn growing(capacity: usize, hasher: TableHasher) -> Self {
         if capacity <= FEW {
             return Self::new(capacity, hasher);
@@ -235,6 +236,7 @@ impl ParticipantTable {
     }
 
     /// The participant's latest sequence number, latest record and anchors.
+    #[inline]
     pub(super) fn sequence_end(&self, id: NodeId) -> Option<SequenceEnd> {
         let row = self.find(id);
         let line = self.lines.get(row as usize >> 2).filter(|_| row != NEW)?;

@@ -38,6 +38,7 @@ impl Quota {
         Self { rows: Vec::with_capacity(ROWS), kept: Vec::with_capacity(ROWS) }
     }
 
+    #[inline]
     pub(super) const fn is_in_force(&self) -> bool {
         !self.rows.is_empty()
     }

@@ -69,6 +69,7 @@ impl Link {
     pub(super) const fn from_word(word: u64) -> Self {
         Self(word)
     }
+    #[inline]
     pub(super) const fn order(self) -> OrderNo {
         OrderNo::new(self.0 & ((1 << Self::ORDER_BITS) - 1))
     }
@@ -158,6 +159,7 @@ impl Records {
         }
     }
 
+    #[inline]
     pub(super) const fn last(&self) -> OrderNo {
         self.last
     }
@@ -171,6 +173,7 @@ impl Records {
         OrderNo::new(self.last.get() - self.len as u64 + 1)
     }
 
+    #[inline]
     pub(super) const fn ids_len(&self) -> usize {
         self.ids_len
     }
@@ -185,6 +188,7 @@ impl Records {
     }
 
     /// Sets whether ids outlive their records. If not, forgets those that have.
+    #[inline]
     pub(super) const fn keep_ids(&mut self, keeps_ids: bool) {
         self.keeps_ids = keeps_ids;
         if !keeps_ids {
@@ -499,12 +503,14 @@ pub struct Record<'a> {
 impl<'a> Record<'a> {
     /// Its order number.
     #[must_use]
+    #[inline]
     pub const fn order(&self) -> OrderNo {
         self.order
     }
 
     /// Its timestamp.
     #[must_use]
+    #[inline]
     pub const fn ts(&self) -> Timestamp {
         self.row.ts
     }
@@ -524,6 +530,7 @@ impl<'a> Record<'a> {
 
     /// How many participants it has.
     #[must_use]
+    #[inline]
     pub const fn total(&self) -> u8 {
         self.row.parts
     }
@@ -639,6 +646,7 @@ pub struct History<'a> {
 }
 
 impl<'a> History<'a> {
+    #[inline]
     pub(super) const fn new(records: &'a Records, part: Part, depth: usize) -> Self {
         Self { records, below: None, next: part.before, left: depth }
     }

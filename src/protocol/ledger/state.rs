@@ -344,30 +344,35 @@ impl Ledger {
 
     /// How many entries were delivered, duplicates and refused ones included (`pos`).
     #[must_use]
+    #[inline]
     pub const fn delivered(&self) -> u64 {
         self.counters.delivered
     }
 
     /// The last number given (`N`); zero before the first.
     #[must_use]
+    #[inline]
     pub const fn last_order(&self) -> OrderNo {
         self.records.last()
     }
 
     /// The oldest number whose record is retained; one past [`Ledger::last_order`] if none is.
     #[must_use]
+    #[inline]
     pub const fn retained_from(&self) -> OrderNo {
         self.records.first()
     }
 
     /// Hash of all records so far: equal at equal `N`, or one of the servers is wrong.
     #[must_use]
+    #[inline]
     pub const fn hash(&self) -> u64 {
         self.hash
     }
 
     /// The hash when `order` was the last number, for the last [`HASHES_KEPT`] of them that were given here.
     #[must_use]
+    #[inline]
     pub fn hash_at(&self, order: OrderNo) -> Option<u64> {
         let back = self.last_order().get().checked_sub(order.get())?;
         (back <= HASHES_MASK && order >= self.hashes_from).then(|| self.hashes[hash_slot(order)])
@@ -375,6 +380,7 @@ impl Ledger {
 
     /// Ledger time: the stamp of the last entry delivered.
     #[must_use]
+    #[inline]
     pub const fn time(&self) -> Timestamp {
         self.time
     }
@@ -390,6 +396,7 @@ impl Ledger {
 
     /// How many sessions there are.
     #[must_use]
+    #[inline]
     pub const fn sessions_len(&self) -> usize {
         self.sessions.len()
     }

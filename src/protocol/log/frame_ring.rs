@@ -95,6 +95,7 @@ impl FrameRing {
     }
 
     /// The bytes that the frames from `s` on take; `None` if `s` is not held.
+    #[inline]
     pub(super) fn used_from(&self, s: FrameNo) -> Option<usize> {
         let (oldest, newest) = (self.held(s)?.start, self.held(self.last)?.range().end);
         Some(if newest > oldest { newest - oldest } else { self.bytes.len() - oldest + newest })
@@ -108,6 +109,7 @@ impl FrameRing {
 
     /// The first frame still held; one past [`FrameRing::len`] when none is.
     #[must_use]
+    #[inline]
     pub fn first(&self) -> FrameNo {
         self.first
     }
@@ -119,12 +121,14 @@ impl FrameRing {
 
     /// The metadata of frame `s`, if it is held.
     #[must_use]
+    #[inline]
     pub fn held(&self, s: FrameNo) -> Option<&FrameMeta> {
         if s < self.first || s > self.last { None } else { self.frames.get(self.slot(s)) }
     }
 
     /// The bytes of frame `s`, if it is held.
     #[must_use]
+    #[inline]
     pub fn bytes(&self, s: FrameNo) -> Option<&[u8]> {
         self.bytes_at(self.held(s)?.range())
     }
@@ -172,6 +176,7 @@ impl FrameRing {
 
     /// Whether a frame of `len` bytes would find room now.
     #[must_use]
+    #[inline]
     pub fn has_room(&self, len: usize) -> bool {
         self.next_offset(len).is_some()
     }
@@ -230,6 +235,7 @@ impl FrameRing {
 
     /// More than three quarters of the bytes or of the index are in use.
     #[must_use]
+    #[inline]
     pub fn is_nearly_full(&self) -> bool {
         let (Some(first), Some(last)) = (self.held(self.first), self.held(self.last)) else { return false };
         let end = last.start + usize::from(last.len);
@@ -254,6 +260,7 @@ impl FrameRing {
     }
 
     /// Drops all frames up to and including `s`.
+    #[inline]
     pub fn drop_through(&mut self, s: FrameNo) {
         self.first = self.first.max(s.min(self.last).next());
     }

@@ -179,6 +179,7 @@ impl Streams {
         row < self.open_rows
     }
 
+    #[inline]
     pub(super) fn get(&self, row: usize) -> Option<&Stream> {
         self.all.get(row)
     }
@@ -279,6 +280,7 @@ impl Streams {
         self.all.get_mut(self.own?)
     }
 
+    #[inline]
     pub(super) fn own_id(&self) -> Option<StreamId> {
         self.own().map(|own| own.id)
     }
@@ -323,6 +325,7 @@ impl Streams {
     /// Whether this server may stamp more data. Its undelivered frames stay within half of a stream's share of `memory`:
     /// an epoch change needs its peers to hold them all, at other positions and behind older frames, while nothing can
     /// be delivered.
+    #[inline]
     pub(super) fn has_room_for_data(&self, memory: usize) -> bool {
         let (more, most) = (self.building.capacity() + LONG_FRAME_MAX, memory / self.all.len() / 2);
         self.own().is_none_or(|own| own.store.used_from(own.head_frame()).is_none_or(|used| used + more <= most))
@@ -413,6 +416,7 @@ impl Streams {
     }
 
     /// Whether there is memory for the streams that `configuration` opens.
+    #[inline]
     pub(super) fn has_room_for(&self, configuration: &Configuration) -> bool {
         let new = configuration.rows().iter().filter(|row| self.slot_of(row.stream).is_none()).count();
         self.all.iter().filter(|stream| is_free(stream, configuration)).count() >= new

@@ -226,6 +226,7 @@ impl Stream {
 
     /// Where it ends, once closed.
     #[must_use]
+    #[inline]
     pub fn fin(&self) -> Option<FrameNo> {
         self.fin
     }
@@ -244,6 +245,7 @@ impl Stream {
 
     /// Whether the stream is closed and its next frame, which may hold the smallest entry of all, is missing.
     #[must_use]
+    #[inline]
     pub fn is_lacking(&self) -> bool {
         self.head.is_none() && self.fin.is_some_and(|fin| self.next <= fin)
     }
@@ -284,6 +286,7 @@ impl Stream {
 
     /// How many frames are held without a gap, up to the end of a closed stream.
     #[must_use]
+    #[inline]
     pub fn len(&self) -> FrameNo {
         let len = self.store.len();
         self.fin.map_or(len, |fin| len.min(fin))
@@ -297,6 +300,7 @@ impl Stream {
 
     /// The stream's promise: no entry at or below this timestamp will follow.
     #[must_use]
+    #[inline]
     pub fn promise(&self) -> Timestamp {
         self.promise
     }
@@ -309,18 +313,21 @@ impl Stream {
 
     /// Timestamp of the first entry not delivered.
     #[must_use]
+    #[inline]
     pub fn head(&self) -> Option<Timestamp> {
         self.head
     }
 
     /// The frame that the first entry not delivered is in (the next to come, if all are delivered).
     #[must_use]
+    #[inline]
     pub fn head_frame(&self) -> FrameNo {
         self.next
     }
 
     /// When the frame of the first undelivered entry was accepted.
     #[must_use]
+    #[inline]
     pub fn head_accepted(&self) -> Option<LocalTime> {
         self.head_came().map(|arrival| arrival.at)
     }
@@ -516,6 +523,7 @@ impl Stream {
 
     /// Some server holds the frames up to `last`. Those missing here may be in flight, so they are pulled after
     /// `omega`.
+    #[inline]
     pub fn note_known(&mut self, last: FrameNo, now: LocalTime, omega: Span) {
         let furthest = self.fin.unwrap_or(FrameNo::new(self.furthest()));
         self.repair.on_known(last.min(furthest), self.len(), now, omega);
@@ -596,6 +604,7 @@ impl Stream {
 
     /// When to pull, if anything is missing.
     #[must_use]
+    #[inline]
     pub fn pull_due(&self) -> Option<LocalTime> {
         self.repair.due()
     }

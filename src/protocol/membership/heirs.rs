@@ -17,6 +17,7 @@ use crate::replica::io::Sender;
 const PREDECESSORS_MAX: usize = 250;
 
 /// Whether `voters`, of which `heirs` speak from a journal, may choose or decide a value without waiting for another.
+#[inline]
 pub(crate) fn suffice(quorum: Quorum, voters: ServerSet, heirs: ServerSet) -> bool {
     quorum.is_majority(voters - heirs) || voters.len() > quorum.majority() || voters == quorum.all()
 }

@@ -56,10 +56,12 @@ impl InstanceLoss {
         Self { remembered, ..Self::default() }
     }
 
+    #[inline]
     pub(crate) fn remembered(&self) -> Instance {
         self.remembered
     }
 
+    #[inline]
     pub(crate) fn remember(&mut self, instance: Instance) {
         self.remembered = instance;
     }

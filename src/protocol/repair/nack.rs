@@ -100,6 +100,7 @@ impl AskTimer {
         self.entry == entry
     }
 
+    #[inline]
     pub(crate) fn due(&self) -> LocalTime {
         self.due
     }

@@ -124,6 +124,7 @@ impl Retransmitter {
     }
 
     /// How far the stream of `writer` has gone to all recipients a second time.
+    #[inline]
     pub(crate) fn sent_through(&self, writer: ServerId) -> FrameNo {
         let sent = self.scan.recipients.into_iter().map(|peer| self.sent[writer.index()][peer.index()]);
         sent.min().unwrap_or(FrameNo::new(u64::MAX))

@@ -34,6 +34,7 @@ pub(crate) struct FastTurn {
 
 impl FastTurn {
     /// Records that this turn is a full one, and its earliest timer.
+    #[inline]
     pub(crate) fn note_full_turn(&mut self, due: LocalTime) {
         *self = Self { due, is_full: true, ..Self::default() };
     }
@@ -49,6 +50,7 @@ impl FastTurn {
         self.until = Default::default();
     }
 
+    #[inline]
     pub(crate) fn is_allowed(&self, now: LocalTime, delivered: u64) -> bool {
         now < self.until.0.min(self.wake) && delivered < self.until.1
     }
@@ -62,6 +64,7 @@ impl FastTurn {
         core::mem::take(&mut self.is_full)
     }
 
+    #[inline]
     pub(crate) fn expect_poll(&mut self, wake: LocalTime) {
         self.wake = wake;
     }

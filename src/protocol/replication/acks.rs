@@ -82,12 +82,14 @@ impl Acks {
 
     /// How many frames of `row` are decided: held by a majority, or at or below its base.
     #[must_use]
+    #[inline]
     pub fn decided(&self, row: usize) -> FrameNo {
         self.decided.get(row).copied().unwrap_or_default()
     }
 
     /// How many frames of `row` every server has acknowledged.
     #[must_use]
+    #[inline]
     pub fn everywhere(&self, row: usize) -> FrameNo {
         if row < self.rows { self.everywhere[row] } else { self.held_by_all(row, ServerSet::all(self.servers)) }
     }
@@ -114,6 +116,7 @@ impl Acks {
     }
 
     /// The servers that have acknowledged in this configuration. With a journal, they have synced it.
+    #[inline]
     pub(crate) fn voters(&self) -> ServerSet {
         self.voters
     }
@@ -149,6 +152,7 @@ impl Acks {
 
     /// What `server` acknowledged, by row.
     #[must_use]
+    #[inline]
     pub fn of(&self, server: ServerId) -> &[FrameNo] {
         self.acked.get(server.index()).map_or(&[], |vector| &vector[..self.rows])
     }

@@ -75,10 +75,12 @@ pub(crate) struct DelayedAcks {
 }
 
 impl DelayedAcks {
+    #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.is_on
     }
 
+    #[inline]
     pub(crate) fn consents(&self) -> bool {
         self.consents
     }
@@ -114,12 +116,14 @@ impl DelayedAcks {
     }
 
     /// Reads a peer's consent from the datagram with its newest header.
+    #[inline]
     pub(crate) fn on_header(&mut self, from: Sender) {
         let others = self.consenting.without(from.server);
         self.consenting = if from.flags().has(StateFlags::QUIET) { others.with(from.server) } else { others };
     }
 
     /// A frame of `author` was accepted. `concerns_all`: another server may wait for its acknowledgement, too.
+    #[inline]
     pub(crate) fn on_frame(&mut self, author: ServerId, concerns_all: bool) {
         self.frames = self.frames.saturating_add(1);
         let waits = if concerns_all || self.frames > FRAMES_MAX { Audience::All } else { Audience::Author(author) };
@@ -142,6 +146,7 @@ impl DelayedAcks {
         self.audience = Audience::Nobody;
     }
 
+    #[inline]
     pub(crate) fn note_broadcast(&mut self) {
         (self.audience, self.frames) = (Audience::Nobody, 0);
     }
@@ -174,6 +179,7 @@ impl DelayedAcks {
     }
 
     /// Whether no recent load, reader or late entry makes this server withhold its consent.
+    #[inline]
     pub(crate) fn is_willing(&self, now: LocalTime) -> bool {
         now >= self.refuses_until
     }

@@ -68,6 +68,7 @@ impl Heartbeat {
     }
 
     /// Whether a header is due: the acknowledgements or the advertised state have changed, or an entry waits for a higher promise.
+    #[inline]
     pub(crate) fn is_outdated(&self, advertised: Advertised, streams: &Streams) -> bool {
         let acks_changed =
             self.has_acks_for_all || streams.open().iter().zip(&self.lens).any(|(stream, len)| stream.len() != *len);
@@ -120,6 +121,7 @@ impl Heartbeat {
     }
 
     /// The `sent` of the next header. It rises even if the clock is set back, because peers recognise new headers by it.
+    #[inline]
     pub(crate) fn next_sent(&mut self, clock: Timestamp) -> Timestamp {
         self.sent = self.sent.plus(Span::new(1)).max(clock);
         self.sent
@@ -131,6 +133,7 @@ impl Heartbeat {
     }
 
     /// The last frame of the open stream that was broadcast.
+    #[inline]
     pub(crate) fn sent_through(&self) -> FrameNo {
         self.sent_through
     }
@@ -145,6 +148,7 @@ impl Heartbeat {
     }
 
     /// The current heartbeat interval: one beat, or [several](IDLE_BEATS) while the cluster is [idle](IDLE_AFTER).
+    #[inline]
     pub(crate) fn interval(&mut self, now: LocalTime, beat: Span, is_busy: bool, delivered: Timestamp) -> Span {
         if is_busy || self.idle_since.1 != delivered {
             self.idle_since = (now, delivered);
@@ -154,6 +158,7 @@ impl Heartbeat {
 
     /// Returns when the next heartbeat is due, and whether to send it now. If a peer woke this server, half the
     /// interval is enough, unless entries came in that time: then a frame will probably take the heartbeat's place.
+    #[inline]
     pub(crate) fn poll(&mut self, now: LocalTime, beat: Span) -> (LocalTime, bool) {
         let ends = self.at.plus(beat);
         let is_aligned =

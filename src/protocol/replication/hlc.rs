@@ -24,6 +24,7 @@ impl Hlc {
 
     /// The largest timestamp given, accepted or promised so far.
     #[must_use]
+    #[inline]
     pub fn last(&self) -> Timestamp {
         self.last
     }
@@ -93,6 +94,7 @@ impl PeerClocks {
 
     /// Caps `clock` at `max` ahead of the peers' clocks.
     #[must_use]
+    #[inline]
     pub fn hold(&self, clock: Timestamp, local: LocalTime, max: Span) -> Timestamp {
         let Some(limit) = self.limit else { return clock };
         let most = local.get().wrapping_add_signed(limit).saturating_add(max.get());

@@ -229,6 +229,7 @@ impl SlowServers {
 
     /// Steps aside if a majority finds this server slow, and steps back if not. `is_possible`: this server is a member
     /// of a cluster that closes streams, and in which all support R-ASIDE.
+    #[inline]
     pub(crate) fn tally(&mut self, is_possible: bool) {
         self.is_enabled = is_possible && self.detector.policy.margin.is_some();
         let verdict = self.verdicts.iter().flatten().nth(self.quorum.majority() - 1).copied();

@@ -114,6 +114,7 @@ impl SnapshotReceiver {
         Ranges::memory(settings)
     }
 
+    #[inline]
     pub(crate) fn source(&self) -> Option<ServerId> {
         self.transfer.as_ref().map(|transfer| transfer.source)
     }

@@ -153,6 +153,7 @@ impl SnapshotSender {
     }
 
     /// The receiver and the id of the snapshot that is being sent.
+    #[inline]
     pub(crate) fn current(&self) -> Option<(Sender, u64)> {
         self.transfer.as_ref().map(|transfer| (transfer.to, transfer.snapshot.number()))
     }

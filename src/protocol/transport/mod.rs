@@ -103,6 +103,7 @@ impl Transport {
         Reassembly::memory(settings.servers, body_max(PAYLOAD_MAX)) + settings.body_max
     }
 
+    #[inline]
     pub(crate) fn round_trips(&self) -> &RoundTrips {
         &self.round_trips
     }
@@ -209,6 +210,7 @@ impl Transport {
     }
 
     /// When the next probe is due.
+    #[inline]
     pub(crate) fn due(&self) -> LocalTime {
         self.due
     }

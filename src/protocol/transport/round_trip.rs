@@ -62,6 +62,7 @@ impl RoundTrips {
     }
 
     /// The longest round trip to the peers among `servers`.
+    #[inline]
     pub(crate) fn max(&self, servers: ServerSet, now: LocalTime) -> Span {
         let peers = (servers & self.quorum.peers()).into_iter();
         peers.map(|peer| self.links[peer.index()].measured_or_initial(now)).max().unwrap_or_default()

@@ -42,6 +42,7 @@ impl<'a> SendView<'a> {
 
     /// A request with all of its data.
     #[must_use]
+    #[inline]
     pub const fn new(request: RequestView<'a>, data: &'a [u8]) -> Self {
         Self { request, total: data.len(), offset: 0, bytes: data }
     }

@@ -92,6 +92,7 @@ const _: () = {
 
 /// Bytes of an entry with `participants`, without `since`.
 #[must_use]
+#[inline]
 pub const fn entry_len(participants: usize) -> usize {
     ENTRY_HEAD_LEN + 4 * participants
 }
@@ -210,6 +211,7 @@ impl<'a> EntryView<'a> {
 
     /// Bytes it takes in a frame, without `since` and data.
     #[must_use]
+    #[inline]
     pub const fn len(&self) -> usize {
         entry_len(self.participants.len())
     }
@@ -378,11 +380,13 @@ impl<'a> FrameView<'a> {
     }
     /// Timestamp of the first entry: its delta is 0, so it is the base.
     #[must_use]
+    #[inline]
     pub fn first_ts(&self) -> Timestamp {
         EntryView::ts_at(self.bytes, FRAME_HEAD_LEN).unwrap_or(self.last)
     }
     /// Timestamp of the last entry: the frame's.
     #[must_use]
+    #[inline]
     pub const fn last_ts(&self) -> Timestamp {
         self.last
     }
@@ -410,6 +414,7 @@ pub struct Entries<'a> {
 impl<'a> Entries<'a> {
     /// The entries of a payload that [`FrameView::parse`] has validated.
     #[must_use]
+    #[inline]
     pub const fn of(frame: &'a [u8]) -> Self {
         Self::from(frame, FRAME_HEAD_LEN)
     }

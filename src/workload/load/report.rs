@@ -130,6 +130,7 @@ impl Recorder {
     }
 
     /// A request was answered with its place.
+    #[inline]
     pub fn ordered(&mut self, server: ServerId, times: Times) {
         self.ordered += 1;
         self.answered(server, times);
@@ -175,6 +176,7 @@ impl Recorder {
     }
 
     /// Records an order number, also in the warm-up, and counts a contradiction if another request had it.
+    #[inline]
     pub fn number(&mut self, order: OrderNo) {
         self.contradictions += u64::from(self.numbers.seen_before(order));
     }
