@@ -421,27 +421,27 @@ fn guessing() -> StandIn {
 
 /// Orders 300 transactions; returns all their results, by the caller's mark.
 fn three_hundred(client: &mut Client) -> Vec<Vec<Done>> {
-    let mut told: Vec<Vec<Done>> = (0..300).map(|_| Vec::new()).collect();
+    let mut reported: Vec<Vec<Done>> = (0..300).map(|_| Vec::new()).collect();
     let (mut submitted, deadline) = (0, clock::monotonic().plus(Span::secs(20)));
-    while told.iter().any(|told| told.last().is_none_or(|done| !done.is_last())) {
+    while reported.iter().any(|reported| reported.last().is_none_or(|done| !done.is_last())) {
         assert!(clock::monotonic() < deadline);
         while submitted < 300 && client.try_submit(&ask(submitted, &[NodeId::new(1)])).is_ok() {
             submitted += 1;
         }
         client.poll(Span::millis(100)).unwrap();
-        std::iter::from_fn(|| client.next()).for_each(|done| told[usize::try_from(done.user).unwrap()].push(done));
+        std::iter::from_fn(|| client.next()).for_each(|done| reported[usize::try_from(done.user).unwrap()].push(done));
     }
-    told
+    reported
 }
 
 #[test]
 fn provisional_places_are_withheld() {
     guessing().during(|stand_in| {
         let mut client = Client::connect(stand_in.cluster(), Options::default()).unwrap();
-        let told = three_hundred(&mut client);
+        let reported = three_hundred(&mut client);
         let mut orders = Vec::new();
-        for told in &told {
-            let [done] = &told[..] else { panic!("told {} times", told.len()) };
+        for reported in &reported {
+            let [done] = &reported[..] else { panic!("told {} times", reported.len()) };
             let place = done.result.as_ref().unwrap();
             assert!(!place.provisional && place.parts().all(|part| part.seq.get() == place.order.get()));
             orders.push(place.order.get());
@@ -457,8 +457,8 @@ fn provisional_places_are_passed_on_if_asked_for_and_settled_once() {
     guessing().during(|stand_in| {
         let options = Options { provisional: Provisional::PassOn, in_flight_max: 300, ..Options::default() };
         let mut client = Client::connect(stand_in.cluster(), options).unwrap();
-        for told in three_hundred(&mut client) {
-            let [early, last] = &told[..] else { panic!("told {} times", told.len()) };
+        for reported in three_hundred(&mut client) {
+            let [early, last] = &reported[..] else { panic!("told {} times", reported.len()) };
             let (guess, truth) = (early.result.as_ref().unwrap(), last.result.as_ref().unwrap());
             assert!(guess.provisional && !truth.provisional && early.handle == last.handle);
             let proofs = [early, last].map(|done| done.early.unwrap().proof);
@@ -487,8 +487,8 @@ fn order_prints_a_place_early_only_if_asked_to() {
         assert!(text.contains("number      2, provisional\n") && text.contains("number      2, confirmed\n"), "{text}");
         let lines: Vec<trace::Line> =
             order(&["--provisional", "--json"]).lines().map(|line| trace::Line::parse(line).unwrap()).collect();
-        let told: Vec<(u64, bool)> = lines.iter().map(|line| (line.order.get(), line.provisional)).collect();
-        assert_eq!(told, [(4, true), (3, false)]);
+        let reported: Vec<(u64, bool)> = lines.iter().map(|line| (line.order.get(), line.provisional)).collect();
+        assert_eq!(reported, [(4, true), (3, false)]);
     });
 }
 
@@ -508,7 +508,9 @@ fn load_counts_provisional_answers_and_its_trace_has_the_certain_ones() {
         Command::new(env!("CARGO_BIN_EXE_ordain")).args(["verify", "--from", "1"]).arg(&path).output().unwrap();
     assert!(verify.status.success(), "{}", String::from_utf8_lossy(&verify.stdout));
     let lines = trace::read(&path).unwrap();
-    assert!(lines.iter().all(|line| !line.provisional && line.told_ns.is_some_and(|told| told <= line.done_ns)));
+    assert!(
+        lines.iter().all(|line| !line.provisional && line.told_ns.is_some_and(|reported| reported <= line.done_ns))
+    );
     // A load that stalled reads both answers at once.
     assert!(lines.iter().any(|line| line.told_ns < Some(line.done_ns)));
     let longest = lines.iter().map(|line| line.told_ns.unwrap() - line.sent_ns).max().unwrap();

@@ -158,7 +158,7 @@ fn place_reaches_the_gates_with_its_deepest_history_although_one_participant_is_
         }
         let forward = Forward::open(bytes, id, |_| Some(*identity.forwarding(id).key())).unwrap();
         let mut gate = Participant::new(id, 64);
-        forward.responses().for_each(|told| gate.offer(&Response::forwarded(&forward.head(), told)).unwrap());
+        forward.responses().for_each(|reported| gate.offer(&Response::forwarded(&forward.head(), reported)).unwrap());
         assert!(std::iter::from_fn(|| gate.next()).map(|next| next.place.tx).eq((1..=17).map(tx)));
         served.push(id);
         Ok(())

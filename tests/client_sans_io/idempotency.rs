@@ -8,7 +8,7 @@ use ordain::wire::client::Refused;
 use super::fake_cluster::{Ended, INSTANCE, Rig, server_id, tx};
 
 /// A client whose servers have given 500 numbers, and say so.
-fn told() -> Rig {
+fn reported() -> Rig {
     let mut rig = Rig::new(|_| {});
     rig.last = Some(500);
     assert!(rig.seen().is_empty());
@@ -25,7 +25,7 @@ fn submit_with(machine: &mut Machine, now: ordain::types::LocalTime, token: Retr
 
 #[test]
 fn a_request_keeps_the_number_of_its_first_attempt_and_later_ones_name_newer_ones() {
-    let mut rig = told();
+    let mut rig = reported();
     let _both = [rig.submit(), rig.submit()];
     let seen = rig.seen();
     assert_eq!([seen[0].since, seen[1].since], [Some(500); 2]);
@@ -40,7 +40,7 @@ fn a_request_keeps_the_number_of_its_first_attempt_and_later_ones_name_newer_one
 
 #[test]
 fn an_idle_client_first_asks_all_servers_for_a_number_and_retries_if_that_is_lost() {
-    let mut rig = told();
+    let mut rig = reported();
     rig.pass(Span::secs(3_600));
     rig.last = Some(9_000_000);
     let _both = [rig.submit(), rig.submit()];
@@ -53,7 +53,7 @@ fn an_idle_client_first_asks_all_servers_for_a_number_and_retries_if_that_is_los
 
 #[test]
 fn an_answer_that_waited_in_the_socket_is_no_recent_number() {
-    let mut rig = told();
+    let mut rig = reported();
     rig.submit();
     let seen = rig.seen().remove(0);
     rig.now = rig.now.plus(Span::secs(1));
@@ -66,7 +66,7 @@ fn an_answer_that_waited_in_the_socket_is_no_recent_number() {
 
 #[test]
 fn requests_go_if_all_servers_refuse_a_number_and_the_asking_ends_with_the_last_request() {
-    let mut rig = told();
+    let mut rig = reported();
     rig.pass(Span::secs(1));
     let user = rig.submit();
     let refused = Refused {

@@ -97,14 +97,14 @@ impl Both {
         let from = wanted.peek().map_or(asked.max(end), |(number, _)| *number);
         let gone_below = !is_tx && asked < from;
         let mut part = if gone_below { 0 } else { part };
-        let (mut told, mut left, mut next) = (Vec::new(), room - RECORDS_HEAD_LEN, from.min(end));
-        while let Some((number, record)) = wanted.next_if(|_| told.len() < limit) {
+        let (mut reported, mut left, mut next) = (Vec::new(), room - RECORDS_HEAD_LEN, from.min(end));
+        while let Some((number, record)) = wanted.next_if(|_| reported.len() < limit) {
             let total = record.parts.len();
             let fit = (left.saturating_sub(RECORD_HEAD_LEN) / RECORD_PART_LEN).min(total - part);
-            if fit < total - part && !told.is_empty() {
+            if fit < total - part && !reported.is_empty() {
                 break;
             }
-            told.push((record.order, record.tx, total, part, record.parts[part..part + fit].to_vec()));
+            reported.push((record.order, record.tx, total, part, record.parts[part..part + fit].to_vec()));
             left -= RECORD_HEAD_LEN + fit * RECORD_PART_LEN;
             part += fit;
             next = *number;
@@ -115,7 +115,7 @@ impl Both {
             next = if is_tx { 0 } else { number + 1 };
         }
         let more = part > 0 || (!is_tx && next < end);
-        (told, Page { more, gone_below, from, next }, part)
+        (reported, Page { more, gone_below, from, next }, part)
     }
 
     /// The ledger's page, read as a client reads it, and compared with the model's.
@@ -123,7 +123,7 @@ impl Both {
         let mut buffer = vec![0xEE; room];
         let filled = self.ledger.page(lookup, part, limit, RecordsWriter::new(&mut buffer, 77));
         let view = RecordsView::parse(&buffer[..filled.len]).unwrap();
-        let told: Vec<Told> = view
+        let reported: Vec<Told> = view
             .records()
             .map(|record| {
                 assert_eq!(record.ts.get(), record.order.get() + 9);
@@ -134,19 +134,19 @@ impl Both {
             .collect();
         assert_eq!((view.id(), view.page(), view.count()), (77, filled.page, filled.count));
         let model = self.model(lookup, usize::from(part), usize::from(limit), room);
-        let said = (told.clone(), filled.page, usize::from(filled.part));
+        let said = (reported.clone(), filled.page, usize::from(filled.part));
         assert_eq!(said, model, "{lookup:?} from part {part}, at most {limit}, in {room} bytes");
-        (told, filled)
+        (reported, filled)
     }
 
     /// Reads and joins all pages; returns the first number and the records.
     fn read(&self, mut lookup: Lookup, limit: u16, room: usize) -> (u64, Vec<Record>) {
         let (mut part, mut whole, mut from) = (0, Vec::<Record>::new(), None);
         loop {
-            let (told, filled) = self.page(lookup, part, limit, room);
-            assert!(!filled.page.more || !told.is_empty(), "more, and no step forward");
+            let (reported, filled) = self.page(lookup, part, limit, room);
+            assert!(!filled.page.more || !reported.is_empty(), "more, and no step forward");
             from = from.or(Some(filled.page.from));
-            for (order, tx, total, first, parts) in told {
+            for (order, tx, total, first, parts) in reported {
                 if first == 0 {
                     whole.push(Record { order, tx, parts });
                 } else {
@@ -266,9 +266,9 @@ fn a_number_of_a_long_sequence_is_found_in_few_steps() {
             let view = RecordsView::parse(&buffer[..filled.len]).unwrap();
             assert!(view.count() > 0);
             let first = usize::try_from(from).unwrap() - 1;
-            let told: Vec<u64> = view.records().map(|record| record.order.get()).collect();
-            assert_eq!(told[..], line[first..first + told.len()], "{id} from {seq}");
-            assert_eq!(filled.page.next, from + told.len() as u64);
+            let reported: Vec<u64> = view.records().map(|record| record.order.get()).collect();
+            assert_eq!(reported[..], line[first..first + reported.len()], "{id} from {seq}");
+            assert_eq!(filled.page.next, from + reported.len() as u64);
             most = most.max(filled.looked);
         }
     }
@@ -286,13 +286,13 @@ fn a_record_wider_than_a_page_is_cut_and_goes_on() {
     both.deliver(&[7]);
     let room = RECORDS_HEAD_LEN + RECORD_HEAD_LEN + 30 * RECORD_PART_LEN;
     let lookup = Lookup::Order(OrderNo::new(2));
-    let (told, first) = both.page(lookup, 0, 10, room);
-    assert_eq!((told[0].3, told[0].4.len(), first.part), (0, 30, 30));
+    let (reported, first) = both.page(lookup, 0, 10, room);
+    assert_eq!((reported[0].3, reported[0].4.len(), first.part), (0, 30, 30));
     assert_eq!(first.page, Page { more: true, gone_below: false, from: 2, next: 2 });
     let (_, second) = both.page(lookup, 30, 10, room);
     assert_eq!((second.part, second.page.next), (60, 2));
-    let (told, third) = both.page(lookup, 60, 10, room);
-    assert_eq!((told.len(), told[0].4.len(), told[1].0, third.part), (2, 4, 3, 0));
+    let (reported, third) = both.page(lookup, 60, 10, room);
+    assert_eq!((reported.len(), reported[0].4.len(), reported[1].0, third.part), (2, 4, 3, 0));
     assert_eq!(third.page, Page { more: false, gone_below: false, from: 2, next: 4 });
 }
 

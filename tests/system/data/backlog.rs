@@ -248,16 +248,16 @@ fn a_principal_can_neither_see_nor_change_a_participant_that_it_may_not_read() {
     {
         raw.instance = instance;
         raw.send(cluster.client_address(1), &raw.seal(|body| ack.put(body).unwrap()));
-        let mut told = None;
+        let mut reported = None;
         wait_for("a reply", || {
             raw.receive(|_, message| match message {
-                ToClient::Backlogs(view) => told = Some(Ok(view.head.declined)),
-                ToClient::Refused(refused) => told = Some(Err(refused.reason)),
+                ToClient::Backlogs(view) => reported = Some(Ok(view.head.declined)),
+                ToClient::Refused(refused) => reported = Some(Err(refused.reason)),
                 _ => {}
             })
             .then_some(())
         });
-        assert_eq!(told, Some(expected));
+        assert_eq!(reported, Some(expected));
     }
     // A change would have been ordered before this transaction.
     send(&mut connect(&cluster), 2, &[NodeId::new(9)]).unwrap();

@@ -60,9 +60,9 @@ fn stopped_server_is_noticed_and_costs_no_answer() {
     // After a restart it retries, and gets the same places from any server.
     let spread = Options { timeout: Span::secs(20), ..Options::default() };
     let mut again = Client::connect(target(&cluster), spread).unwrap();
-    for told in done.iter().step_by(19) {
-        let place = again.order(told.tx, &ids, 2).unwrap();
-        assert_eq!(&place, told.result.as_ref().unwrap());
+    for reported in done.iter().step_by(19) {
+        let place = again.order(reported.tx, &ids, 2).unwrap();
+        assert_eq!(&place, reported.result.as_ref().unwrap());
     }
     assert_eq!(client.counters().machine.duplicates + again.counters().machine.duplicates, 0);
 }

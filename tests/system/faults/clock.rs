@@ -139,18 +139,18 @@ fn day_off(set_at: &str) -> (Cluster, Option<Value>) {
     let wrong = ["clock.test.enabled=true", "clock.test.wall_offset=86400s", &set_at];
     (1..=3).for_each(|id| cluster.spawn(id, if id == 3 { &wrong } else { &[] }));
     (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
-    let told = wait_for("status to tell the day, or that it is over", || {
-        let told = of(&cluster, 3)["clock"].clone();
-        let day = (told["offset_ns"].as_i64()? - DAY_NS).abs() < 1_000_000_000;
-        (told["state"] == "trusted" && told["reference"] == 1).then_some(day.then_some(told))
+    let reported = wait_for("status to tell the day, or that it is over", || {
+        let reported = of(&cluster, 3)["clock"].clone();
+        let day = (reported["offset_ns"].as_i64()? - DAY_NS).abs() < 1_000_000_000;
+        (reported["state"] == "trusted" && reported["reference"] == 1).then_some(day.then_some(reported))
     });
-    (cluster, told)
+    (cluster, reported)
 }
 
 /// How many more wall-clock steps a server saw than server 1. This excludes real steps of the machine's clock, which
 /// may happen at any time.
-fn injected_steps(cluster: &Cluster, told: &Value) -> i64 {
-    told["wall_set"].as_i64().unwrap() - of(cluster, 1)["clock"]["wall_set"].as_i64().unwrap()
+fn injected_steps(cluster: &Cluster, reported: &Value) -> i64 {
+    reported["wall_set"].as_i64().unwrap() - of(cluster, 1)["clock"]["wall_set"].as_i64().unwrap()
 }
 
 /// One host's wall clock is a day off at boot, and is then set right: cluster time, trust and the order are as they
@@ -160,8 +160,8 @@ fn a_wall_clock_a_day_off_at_boot_and_then_set_changes_nothing() {
     // On a busy machine it takes longer until the clock is trusted; it is to be set after that.
     let mut set_at = ["4s", "16s"].into_iter();
     until_undisturbed(|| {
-        let (cluster, told) = day_off(set_at.next().unwrap_or("50s"));
-        let Some(told) = told else { return (false, "the clock was set before it was trusted".to_owned()) };
+        let (cluster, reported) = day_off(set_at.next().unwrap_or("50s"));
+        let Some(reported) = reported else { return (false, "the clock was set before it was trusted".to_owned()) };
         let mut client = RawClient::connect(&cluster, "local", cluster.client_address(3));
         let mut order = |number: u64| {
             drop(client.order(cluster.client_address(3), number, number, &[1, 2], 1));
@@ -169,17 +169,18 @@ fn a_wall_clock_a_day_off_at_boot_and_then_set_changes_nothing() {
         };
         let off = |ts: u64| ts.abs_diff(clock::realtime().get());
         assert!(off(order(1)) < 10_000_000_000, "stamped a day off");
-        let injected = injected_steps(&cluster, &told);
+        let injected = injected_steps(&cluster, &reported);
         // Until it was trusted first it may have stepped.
         let before = of(&cluster, 3)["metrics"]["order"].clone();
         wait_status(&cluster, 3, |server| {
-            let told = &server["clock"];
-            injected_steps(&cluster, told) == 1 && told["offset_ns"].as_i64().is_some_and(|ns| ns.abs() < 1_000_000_000)
+            let reported = &server["clock"];
+            injected_steps(&cluster, reported) == 1
+                && reported["offset_ns"].as_i64().is_some_and(|ns| ns.abs() < 1_000_000_000)
         });
         assert!(off(order(2)) < 10_000_000_000);
         let metrics = &fresh(&cluster, 3)["metrics"]["order"];
         let counts = ["clock_losses", "clock_steps_made", "clock_odd", "clock_steps"];
         let is_same = counts.iter().all(|count| metrics[count] == before[count]);
-        (injected == 0 && is_same, format!("{told}: {before}, then {metrics}"))
+        (injected == 0 && is_same, format!("{reported}: {before}, then {metrics}"))
     });
 }

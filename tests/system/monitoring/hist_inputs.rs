@@ -40,8 +40,8 @@ impl Folder {
 
     #[track_caller]
     fn done(&self, command: &str) -> String {
-        let (status, out, told) = self.piped(command, b"");
-        assert_eq!(status, 0, "{command}: {told}");
+        let (status, out, reported) = self.piped(command, b"");
+        assert_eq!(status, 0, "{command}: {reported}");
         out
     }
 
@@ -54,8 +54,8 @@ impl Folder {
 
     #[track_caller]
     fn refused(&self, command: &str, words: &[&str]) {
-        let (status, _, told) = self.piped(command, b"");
-        assert!(status == 2 && words.iter().all(|word| told.contains(word)), "{command}: {status}, {told}");
+        let (status, _, reported) = self.piped(command, b"");
+        assert!(status == 2 && words.iter().all(|word| reported.contains(word)), "{command}: {status}, {reported}");
     }
 }
 
@@ -94,8 +94,8 @@ fn time_and_tags_choose_the_rows_of_every_command() {
     ] {
         assert_eq!(folder.shown(args, "/count"), counts, "{args}");
     }
-    let (_, piped, told) = folder.piped("hist show --from 8 /dev/stdin", &log(BASE_S, &[None], &[]));
-    assert!(piped.contains(" 768 "), "{piped}{told}");
+    let (_, piped, reported) = folder.piped("hist show --from 8 /dev/stdin", &log(BASE_S, &[None], &[]));
+    assert!(piped.contains(" 768 "), "{piped}{reported}");
     folder.done("hist merge --from 3 --to 5 --tag=order,- load server -o both");
     assert_eq!(folder.shown("both", "/count"), [6, 24]);
     let late = Folder::with(&[("a", &log(BASE_S, &[None], &[])), ("b", &log(BASE_S + 60, &[None], &[]))]);
@@ -221,8 +221,8 @@ fn logs_that_logrotate_touched_are_read() {
     ]);
     assert_eq!(folder.shown("--from 9 bare zeros log.gz", "/count"), [512; 3]);
     assert_eq!(folder.shown("restarted joined no-base", "/rows/10/offset_s"), [10.0, 100.0, 100.0]);
-    let told = folder.piped("hist plot restarted", b"").2;
-    assert!(told.contains("999 zero bytes are skipped") && told.contains("have no header"), "{told}");
+    let reported = folder.piped("hist plot restarted", b"").2;
+    assert!(reported.contains("999 zero bytes are skipped") && reported.contains("have no header"), "{reported}");
     folder.refused("hist show --from 14:03 bare", &["--from needs a header with the time of day"]);
     folder.refused("hist show cut.gz", &["gzip data is damaged or cut short"]);
     folder.refused("hist show log.xz", &["compressed with xz"]);

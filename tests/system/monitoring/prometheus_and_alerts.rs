@@ -114,8 +114,11 @@ fn a_wrong_key_is_suggested_when_no_server_answers() {
     fs::set_permissions(&other, fs::Permissions::from_mode(0o600)).unwrap();
     let key = format!("key={}", other.display());
     let output = status(&cluster, &["--set", &key], true);
-    let told = text(&output.stderr);
-    assert!(output.status.code() == Some(1) && told.contains("whether the cluster key here is theirs"), "{told}");
+    let reported = text(&output.stderr);
+    assert!(
+        output.status.code() == Some(1) && reported.contains("whether the cluster key here is theirs"),
+        "{reported}"
+    );
     let output = status(&cluster, &["--check", "--set", &key], true);
     let line = text(&output.stdout);
     assert!(output.status.code() == Some(69) && line.contains("whether the cluster key here is theirs"), "{line}");
@@ -182,23 +185,23 @@ fn only_an_operator_is_told_and_no_more_than_was_asked() {
     let ask = |client: &mut RawClient, room: usize| {
         let question = client.seal(|body| Look { nonce: 7, room }.put(body).unwrap());
         client.send(cluster.client_address(1), &question);
-        let mut told = None;
+        let mut reported = None;
         // Each question is sent once, so that no late reply passes for that of the next.
         let mut receive = || {
             client.receive(|_, message| {
                 if let ToClient::State(state) = message {
                     assert_eq!((state.nonce, state.server, state.servers), (7, 1, 1));
-                    told = Some(STATE_HEAD_LEN + state.figures.len());
+                    reported = Some(STATE_HEAD_LEN + state.figures.len());
                 }
             })
         };
         wait_for("a reply", || receive().then_some(()));
-        told
+        reported
     };
     let mut operator = RawClient::new(&cluster, "local");
     for room in [STATE_HEAD_LEN, 100, 400, 1_300] {
-        let told = ask(&mut operator, room).unwrap();
-        assert!(told <= room, "{told} bytes for a question of {room}");
+        let reported = ask(&mut operator, room).unwrap();
+        assert!(reported <= room, "{reported} bytes for a question of {room}");
     }
     assert!(ask(&mut operator, 1_300).unwrap() > 300);
     assert_eq!(ask(&mut operator, STATE_HEAD_LEN - 1), None);

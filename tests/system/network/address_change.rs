@@ -39,7 +39,7 @@ fn name_without_an_address_costs_only_its_own_server() {
     assert!(matches!(client.order(cluster.client_address(2), 1, 1, &[9], 0), Reply::Ordered { .. }));
     let order = ["order", "--participants", "1-3", "--set", "server.3.host=no-such-host.invalid", "--config"];
     let output = ordain().args(order).arg(cluster.config()).output().unwrap();
-    let told = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(0), "{told}");
-    assert!(told.contains("server 3: its name no-such-host.invalid has no address here"), "{told}");
+    let reported = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(0), "{reported}");
+    assert!(reported.contains("server 3: its name no-such-host.invalid has no address here"), "{reported}");
 }

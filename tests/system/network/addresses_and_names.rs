@@ -180,8 +180,8 @@ fn hosts_that_cannot_work_are_refused_with_cause_and_fix() {
             ("order --participants 1 --servers [fe80::1]:7101 --key DIR/k", "as a zone"),
         ] {
             run("keygen --client k --config DIR/d/ordain.toml DIR/k");
-            let (code, told) = run(args);
-            assert!(code == Some(2) && told.contains(cause), "{args}: {code:?}: {told}");
+            let (code, reported) = run(args);
+            assert!(code == Some(2) && reported.contains(cause), "{args}: {code:?}: {reported}");
         }
     });
 }

@@ -16,23 +16,25 @@ fn one_command_stops_all_servers_and_says_that_the_order_is_kept() {
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
     let output = ordain().args(["stop", "--all", "--config"]).arg(cluster.config()).output().unwrap();
-    let (out, told) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
-    assert_eq!((output.status.code(), out.lines().count()), (Some(0), 3), "{out}{told}");
-    assert!(told.contains("the order is kept") && !told.contains("older version"), "{told}");
+    let (out, reported) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+    assert_eq!((output.status.code(), out.lines().count()), (Some(0), 3), "{out}{reported}");
+    assert!(reported.contains("the order is kept") && !reported.contains("older version"), "{reported}");
     for id in 1..=3 {
         assert_eq!(cluster.ended(id).code(), Some(0), "{}", cluster.log(id));
     }
     assert!((1..=3).any(|id| cluster.log(id).contains("the order pauses")), "{}", cluster.log(1));
     // The command that it printed at last makes a new start possible.
-    let command = told.split_once("on its host: ordain ").expect("a command").1.trim().replace("--id N", "--id 1");
+    let command = reported.split_once("on its host: ordain ").expect("a command").1.trim().replace("--id N", "--id 1");
     let output = ordain().args(command.split(' ')).output().unwrap();
     assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
     let again = ordain().args(["stop", "--all", "--config"]).arg(cluster.config()).output().unwrap();
-    let told = String::from_utf8(again.stderr).unwrap();
-    assert_eq!(again.status.code(), Some(69), "{told}");
+    let reported = String::from_utf8(again.stderr).unwrap();
+    assert_eq!(again.status.code(), Some(69), "{reported}");
     assert!(
-        told.contains("nothing was stopped") && told.contains("server 3") && !told.contains("the order is kept"),
-        "{told}"
+        reported.contains("nothing was stopped")
+            && reported.contains("server 3")
+            && !reported.contains("the order is kept"),
+        "{reported}"
     );
 }
 
@@ -44,8 +46,11 @@ fn the_stop_fails_if_a_majority_could_not_save_its_state() {
         fs::write(cluster.config().with_file_name(format!("state-{id}/journal")), "in the way").unwrap();
     }
     let output = ordain().args(["stop", "--all", "--config"]).arg(cluster.config()).output().unwrap();
-    let told = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(1) && told.contains("the state of servers 1, 2 was not saved"), "{told}");
+    let reported = String::from_utf8(output.stderr).unwrap();
+    assert!(
+        output.status.code() == Some(1) && reported.contains("the state of servers 1, 2 was not saved"),
+        "{reported}"
+    );
 }
 
 #[test]
@@ -54,8 +59,8 @@ fn nothing_is_stopped_while_a_running_server_cannot_be_reached() {
     wait_for("all to be members", || is_safe(&cluster).then_some(()));
     let stale = ["stop", "--all", "--set", "server.3.host=127.0.0.19", "--config"];
     let output = ordain().args(stale).arg(cluster.config()).output().unwrap();
-    let told = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(69) && told.contains("nothing was stopped: server 3"), "{told}");
+    let reported = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(69) && reported.contains("nothing was stopped: server 3"), "{reported}");
     assert!((1..=3).all(|id| !cluster.has_ended(id)));
 }
 
@@ -67,15 +72,15 @@ fn server_is_stopped_by_no_other_principal_and_by_no_old_datagram() {
     let ask = |client: &mut RawClient, word: u64| {
         let datagram = client.seal(|body| Stop { word }.put(body).unwrap());
         client.send(address, &datagram);
-        let mut told = None;
+        let mut reported = None;
         // Each question is sent once, so that no late reply passes for that of the next.
         wait_for("a word", || {
             client.receive(|_, message| {
                 if let ToClient::StopWord(got) = message {
-                    told = Some(got.word);
+                    reported = Some(got.word);
                 }
             });
-            told
+            reported
         })
     };
     let (mut outsider, mut operator) = (RawClient::new(&cluster, "tx-host"), RawClient::new(&cluster, "local"));

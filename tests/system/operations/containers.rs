@@ -39,8 +39,8 @@ fn a_late_name_is_waited_for_and_the_host_of_another_server_is_named() {
             net.on(2, command.args(cluster.ids().map(|id| format!("--set=server.{id}.host={}", host(id)))))
         };
         let wrong = serve(|id| format!("10.7.{id}.2"), &["--id=1"]).output().unwrap();
-        let told = text(&wrong.stderr);
-        assert!(wrong.status.code() == Some(2) && told.contains("this is the host of server 2"), "{told}");
+        let reported = text(&wrong.stderr);
+        assert!(wrong.status.code() == Some(2) && reported.contains("this is the host of server 2"), "{reported}");
 
         let log = cluster.config().with_file_name("log");
         let says = |words: &str| wait_for(words, || fs::read_to_string(&log).unwrap().contains(words).then_some(()));
@@ -67,7 +67,7 @@ fn the_environment_overrides_the_file_and_flags_override_both() {
         let mut show = ordain();
         show.args(["config", "show", "--set", "wire.payload=1400"]).arg(cluster.config()).env(name, value);
         let output = show.output().unwrap();
-        let told = text(&output.stdout) + &text(&output.stderr);
-        assert!(output.status.code() == Some(code) && told.contains(words), "{name}: {told}");
+        let reported = text(&output.stdout) + &text(&output.stderr);
+        assert!(output.status.code() == Some(code) && reported.contains(words), "{name}: {reported}");
     }
 }

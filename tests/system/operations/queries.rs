@@ -26,7 +26,7 @@ struct Told {
 
 /// The next page with this id, if a datagram brings one.
 fn page(client: &mut RawClient, id: u32) -> Option<Told> {
-    let mut told = None;
+    let mut reported = None;
     client.receive(|_, message| {
         if let ToClient::Records(view) = message
             && view.id() == id
@@ -35,10 +35,10 @@ fn page(client: &mut RawClient, id: u32) -> Option<Told> {
                 record.parts().map(|(id, seq)| (id.get(), seq.get())).collect()
             };
             let records = view.records().map(|record| (record.order.get(), parts(record))).collect();
-            told = Some(Told { page: view.page(), records });
+            reported = Some(Told { page: view.page(), records });
         }
     });
-    told
+    reported
 }
 
 fn ask(cluster: &Cluster, client: &mut RawClient, server: u8, lookup: Lookup) -> Told {
@@ -141,14 +141,14 @@ fn subscriber_gets_what_was_ordered_and_what_comes_later() {
         // Renew from the current position: the loopback loses nothing, and nothing comes twice.
         let datagram = reader.seal(follow(next, 1_000));
         reader.send(cluster.client_address(3), &datagram);
-        let told = wait_for("a page", || page(&mut reader, 4));
-        assert!(!told.page.gone_below && told.page.from == next, "{told:?} after {next}");
-        got.extend(told.records);
-        next = told.page.next.max(next);
+        let reported = wait_for("a page", || page(&mut reader, 4));
+        assert!(!reported.page.gone_below && reported.page.from == next, "{reported:?} after {next}");
+        got.extend(reported.records);
+        next = reported.page.next.max(next);
     }
     wait_for("the rest", || {
-        if let Some(told) = page(&mut reader, 4) {
-            got.extend(told.records);
+        if let Some(reported) = page(&mut reader, 4) {
+            got.extend(reported.records);
         }
         (got.len() >= records.len() - 4).then_some(())
     });
@@ -287,7 +287,7 @@ fn load(cluster: &Cluster, trace: &Path, duration: &str) -> Vec<Line> {
 }
 
 /// A trace line in the form that a query prints.
-fn told(line: &Line) -> Value {
+fn reported(line: &Line) -> Value {
     let parts = line.parts.iter().map(|part| (part.id, part.seq)).collect();
     let mut text = Vec::new();
     Read { order: line.order, ts: line.ts, tx: line.tx, parts }.write_to(&mut text);
@@ -309,7 +309,7 @@ fn commands_agree_with_a_loads_trace_at_every_server() {
     let followed = dir.path().join("followed");
     let mut subscriber = following(&cluster, &followed, &["--server", "2"]);
     let trace = load(&cluster, &dir.path().join("trace"), "2s");
-    let all: Vec<Value> = trace.iter().map(told).collect();
+    let all: Vec<Value> = trace.iter().map(reported).collect();
     let last = all.len() as u64;
     assert!(last > 3_000 && trace[0].order.get() == 1 && trace.last().unwrap().order.get() == last);
     wait_for("the subscriber to have all", || {
@@ -337,7 +337,7 @@ fn commands_agree_with_a_loads_trace_at_every_server() {
         }
         for line in trace.iter().step_by(1_500) {
             let args = ["tx", &line.tx.to_string(), "--json", "--server", server];
-            assert_eq!(lines(&query(&cluster, &args)), [told(line)]);
+            assert_eq!(lines(&query(&cluster, &args)), [reported(line)]);
         }
     }
     // Text output, from any server.
@@ -408,7 +408,7 @@ fn retention_and_silence_end_a_subscription_with_a_reason() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("followed");
     let mut behind = following(&cluster, &out, &[]);
-    let all: Vec<Value> = load(&cluster, &dir.path().join("a"), "200ms").iter().map(told).collect();
+    let all: Vec<Value> = load(&cluster, &dir.path().join("a"), "200ms").iter().map(reported).collect();
     let has = |count: usize| std::fs::read(&out).unwrap().split(|byte| *byte == b'\n').count() > count;
     wait_for("the subscriber to be up to date", || has(all.len()).then_some(()));
     signal(&behind, "-STOP");
@@ -429,7 +429,7 @@ fn retention_and_silence_end_a_subscription_with_a_reason() {
     assert!(said.contains(&format!("past retention; go on with --from {oldest}")), "{said}");
     // What it printed before is a beginning of the order, without a gap.
     let printed = objects(&std::fs::read(&out).unwrap());
-    let whole: Vec<Value> = all.into_iter().chain(more.iter().map(told)).collect();
+    let whole: Vec<Value> = all.into_iter().chain(more.iter().map(reported)).collect();
     assert_eq!(printed, whole[..printed.len()]);
     let said = refused(&cluster, &["stream", "--from", "7"], 1);
     assert!(said.contains(&format!("can be had from order number {oldest} on")), "{said}");

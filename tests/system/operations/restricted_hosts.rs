@@ -53,8 +53,11 @@ fn without_io_uring_auto_falls_back_and_says_so() {
     drop(cluster);
     let mut demo = refusing(libc::SYS_io_uring_setup, libc::EPERM);
     let demo = demo.args(["demo", "--rate", "200", "--duration", "1s"]).output().unwrap();
-    let told = String::from_utf8([demo.stdout, demo.stderr].concat()).unwrap();
-    assert!(demo.status.success() && told.contains("order verified") && told.contains("plain sockets"), "{told}");
+    let reported = String::from_utf8([demo.stdout, demo.stderr].concat()).unwrap();
+    assert!(
+        demo.status.success() && reported.contains("order verified") && reported.contains("plain sockets"),
+        "{reported}"
+    );
 }
 
 #[test]

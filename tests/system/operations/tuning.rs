@@ -104,8 +104,8 @@ fn interrupts_that_the_kernel_manages_fail_neither_apply_nor_check() {
 
     for apply in ["apply dedicated --stage interrupts", "apply"] {
         assert!(mock.tune(apply, 0).contains("26/smp_affinity_list stays 0-3"));
-        let told = mock.tune("check --stage interrupts", 0);
-        assert!(told.contains("interrupt of nvme0q1") && told.contains("interrupt of nvme0q2"), "{told}");
+        let reported = mock.tune("check --stage interrupts", 0);
+        assert!(reported.contains("interrupt of nvme0q1") && reported.contains("interrupt of nvme0q2"), "{reported}");
     }
     assert_eq!(
         [&movable, &read_only, "proc/irq/default_smp_affinity"].map(|name| mock.read(name)),
@@ -201,8 +201,8 @@ fn a_device_counts_while_its_link_comes_up_and_having_none_is_reported() {
     let Some(mock) = Mock::with_four_cores() else { return };
     mock.write("sys/class/net/mock0/device/vendor", "");
     mock.write("sys/class/net/mock0/operstate", "down\n");
-    for (flags, told) in [("0x1002\n", "none is up"), ("0x1003\n", "mock0")] {
+    for (flags, reported) in [("0x1002\n", "none is up"), ("0x1003\n", "mock0")] {
         mock.write("sys/class/net/mock0/flags", flags);
-        assert!(mock.tune("check --stage rings", 0).contains(told), "{flags}");
+        assert!(mock.tune("check --stage rings", 0).contains(reported), "{flags}");
     }
 }

@@ -27,13 +27,13 @@ fn connect(cluster: &Cluster, name: &str) -> Client {
 /// Where the next page ends, or why there is none.
 fn next_page(client: &mut RawClient) -> Result<u64, Refusal> {
     wait_for("a page or a refusal", || {
-        let mut told = None;
+        let mut reported = None;
         client.receive(|_, message| match message {
-            ToClient::Records(view) => told = Some(Ok(view.page().next)),
-            ToClient::Refused(refused) => told = Some(Err(refused.reason)),
+            ToClient::Records(view) => reported = Some(Ok(view.page().next)),
+            ToClient::Refused(refused) => reported = Some(Err(refused.reason)),
             _ => {}
         });
-        told
+        reported
     })
 }
 

@@ -194,9 +194,9 @@ fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
         for name in ["given_up", "snapshots_given", "messages_refused", "clock_refused"] {
             assert_eq!(metric(&cluster, id, name), 0, "{name}: {log}");
         }
-        let told = log + &status["errors"].to_string();
+        let reported = log + &status["errors"].to_string();
         for words in [&earlier, "peer_second", "peer_started_anew", " is at 127.", "is lost: "] {
-            assert!(!told.contains(words), "{words}: {told}");
+            assert!(!reported.contains(words), "{words}: {reported}");
         }
     }
     let Replayer { sent, got, .. } = replayer;
