@@ -2,7 +2,7 @@
 //!
 //! **Invariants.** Once one server asks, all get encrypted datagrams, except those whose latest datagram did not ask.
 //! Once one requires it, all do for ever, so no replay or misconfigured server can turn it off.
-//! **Not here**: asking before a transaction is sent. Callers do that after [`CLEAR_TTL`].
+//! **Not here**: asking before a transaction is sent. Callers do that after `CLEAR_TTL`.
 
 use ordain_types::{Principal, ServerId, ServerSet, Span};
 use ordain_wire::auth::PrincipalKey;

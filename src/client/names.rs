@@ -2,7 +2,7 @@
 //!
 //! **Why no timer.** Whoever waits for a silent server retransmits, so everything happens when a datagram leaves.
 //! **Why all names are looked up.** A silent server may have taken the address of one that seems to answer.
-//! **Limits**: one lookup of each name at a time, on a short-lived thread, at most every [`LOOK_UP_EVERY`].
+//! **Limits**: one lookup of each name at a time, on a short-lived thread, at most every `LOOK_UP_EVERY`.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};

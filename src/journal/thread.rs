@@ -140,7 +140,7 @@ impl Link {
         load(&self.shared.synced)
     }
 
-    /// [`Writer::padding`], as of the last sync.
+    /// `Writer::padding`, as of the last sync.
     #[inline]
     pub fn padding(&self) -> u64 {
         load(&self.shared.padding)

@@ -5,7 +5,7 @@
 //! revocation is a factor `1 + xt`, where `x` is a keyed hash of the name, and the digest holds the first terms of the
 //! product. A list that contains another, and has k more entries, leaves a quotient of degree k.
 //! **Invariants**: without the cluster key, a digest reveals the number of revocations and no name.
-//! **Limits**: a list that is [`TERMS`] or more entries longer than another is taken to contain it.
+//! **Limits**: a list that is `TERMS` or more entries longer than another is taken to contain it.
 //! **Not here**: what is done about a difference (`ordain status`, a server's reload).
 use std::fmt;
 

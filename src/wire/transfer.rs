@@ -5,7 +5,7 @@
 //! early. So the sender keeps no state, and the window counts datagrams exactly. Chunks are reordered here.
 //! **Loss.** A range is requested again once a later request has been answered and a round trip has passed (RACK, RFC
 //! 8985). After an RTO without any answer only the last request is repeated, so a stalled sender is not flooded.
-//! **The window** doubles every round trip, up to a rate of one chunk per [`CHUNK_TIME`]. It shrinks while round trips
+//! **The window** doubles every round trip, up to a rate of one chunk per `CHUNK_TIME`. It shrinks while round trips
 //! show a queue, or while more than a third of the chunks are lost. Less loss than that says little about congestion.
 //! Requests are paced over half a round trip.
 //! **Invariants**: chunks are delivered in order, once, and without a gap. The caller keeps their bytes in numbered

@@ -123,7 +123,7 @@ pub struct Uring {
 }
 
 impl Uring {
-    /// Creates a ring over `sockets` (indexed by [`SocketId`]) that `sleeper`'s wakers can wake, and allocates all memory.
+    /// Creates a ring over `sockets` (indexed by `SocketId`) that `sleeper`'s wakers can wake, and allocates all memory.
     /// The ring works after [`Backend::start`], on the thread that calls it.
     ///
     /// # Errors

@@ -13,7 +13,7 @@
 //!
 //! **Invariants.** The datagrams of a turn to one destination leave in order: those that bypass the stack go first, and
 //! once one does not, the rest follow it. A flood at one socket takes no frames from another.
-//! **Limits**: one device, and [`attach::QUEUES_MAX`] of its queues; the other queues use the ordinary sockets.
+//! **Limits**: one device, and `attach::QUEUES_MAX` of its queues; the other queues use the ordinary sockets.
 //! **Not used**: generic XDP, which takes a local sender's GSO batch for one datagram; busy polling, which gained nothing.
 //! Source: Documentation/networking/af_xdp.rst.
 

@@ -14,8 +14,8 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | [`detector`] | times rounds of PINGs, and finds the peers that are late or overwhelmed |
-//! | [`score`] | hysteresis, so that verdicts do not flap |
+//! | `detector` | times rounds of PINGs, and finds the peers that are late or overwhelmed |
+//! | `score` | hysteresis, so that verdicts do not flap |
 
 mod detector;
 mod score;

@@ -1,15 +1,15 @@
 //! Puts new keys, revocations and rights in force while a server runs: on SIGHUP, or on `ordain key reload`.
 //!
-//! - [`check`] decides whether the new keys are safe to use; [`socket`] receives them from `ordain key reload`.
+//! - `check` decides whether the new keys are safe to use; [`socket`] receives them from `ordain key reload`.
 //! - `links` notices a mounted secret that was replaced; `revocations` keeps revocations across restarts.
-//! - [`usage`] publishes which keys are in force, and who still uses an old one.
+//! - `usage` publishes which keys are in force, and who still uses an old one.
 //!
 //! **How.** A thread of its own reads and checks the keys, because a disk or a peer may keep it waiting. The supervisor
 //! then derives what each role needs, and passes that through a ring. A role swaps it in, and neither allocates nor
 //! frees.
 //! **Invariants**: a file that is refused changes nothing, and is logged once. The instance file names a key before the
 //! server uses it, so a restart works after every step.
-//! **Limits**: one read at a time, for at most [`TIMEOUT`]; [`STUCK_MAX`] threads that never came back.
+//! **Limits**: one read at a time, for at most `TIMEOUT`; `STUCK_MAX` threads that never came back.
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;

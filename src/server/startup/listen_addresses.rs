@@ -5,7 +5,7 @@
 //! listens at all addresses of the host.
 //! **Why not always all.** That would open the ports on networks that the operator has not named, and servers on one
 //! host could not have the same port at different addresses.
-//! **Limits**: [`ADDRESSES_MAX`] addresses of a name. **Not here**: sockets (`engine::net`).
+//! **Limits**: `ADDRESSES_MAX` addresses of a name. **Not here**: sockets (`engine::net`).
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use ordain_os::net::SocketError;

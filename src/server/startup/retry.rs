@@ -4,7 +4,7 @@
 //! **Why.** The kernel tears down an `io_uring` some time after its process was killed. And a booting host may start
 //! its services before it has its addresses or can resolve other hosts.
 //! A container's name may come after its start, or lead to its predecessor for a while.
-//! **Limits**: [`PORT_TIMEOUT`], [`NETWORK_TIMEOUT`]. The server always waits for a name, but for an address only under a
+//! **Limits**: `PORT_TIMEOUT`, `NETWORK_TIMEOUT`. The server always waits for a name, but for an address only under a
 //! service manager; at a terminal it fails at once. **Not here**: what is started (`startup`).
 use std::error::Error;
 use std::io;
@@ -78,7 +78,7 @@ pub fn is_shortage(cause: &io::Error) -> bool {
     cause.raw_os_error().is_some_and(|code| transient.contains(&code))
 }
 
-/// Waits until a failed start that began at `since` has taken [`FAILED_START_MIN`], if a service manager will retry it.
+/// Waits until a failed start that began at `since` has taken `FAILED_START_MIN`, if a service manager will retry it.
 pub fn before_restart(since: LocalTime, is_stopped: &dyn Fn() -> bool) {
     while is_managed() && clock::monotonic().since(since) < FAILED_START_MIN && !is_stopped() {
         std::thread::park_timeout(Duration::from_millis(50));

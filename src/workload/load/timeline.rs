@@ -1,7 +1,7 @@
 //! What became of a run's requests over time, and when the generator failed over from a server.
 //!
 //! **Why seen from the generator.** It usually runs on a host of its own, where no server's stats file is.
-//! **Limits.** [`SLOTS`] slots, whose width doubles when the run outgrows them; the [`FAILOVERS_MAX`] longest
+//! **Limits.** `SLOTS` slots, whose width doubles when the run outgrows them; the `FAILOVERS_MAX` longest
 //! failovers.
 //! **Not here**: drawing (`cli::load`).
 
@@ -68,7 +68,7 @@ pub struct Timeline {
     /// The failovers that are not over, by server.
     open: [Option<Failover>; SERVERS_MAX],
     failovers: Vec<Failover>,
-    /// Failovers beyond [`FAILOVERS_MAX`].
+    /// Failovers beyond `FAILOVERS_MAX`.
     pub dropped: usize,
     /// What the servers report.
     pub events: Vec<(Span, String)>,

@@ -482,9 +482,8 @@ impl Report {
     fn of(view: &View<'_>) -> Self {
         let (read, of_order, running) = (view.read, view.read.block("order"), view.is_running());
         let order = |name: &str| of_order.and_then(|order| order.value(name));
-        let instance = order("instance").filter(|instance| *instance != 0);
         let [id, servers] = ["id", "servers"].map(|name| read.labels.get(name).and_then(Value::as_u64));
-        let (peers, runs) = (view.peers(id, servers), running == Some(true));
+        let (peers, runs, instance) = (view.peers(id, servers), running == Some(true), view.instance());
         Self {
             schema: 1,
             file: None,

@@ -26,6 +26,10 @@ pub(super) struct View<'a> {
 }
 
 impl View<'_> {
+    pub(super) fn instance(&self) -> Option<u64> {
+        self.read.block("order")?.value("instance").filter(|instance| *instance != 0)
+    }
+
     pub(super) fn supervisor(&self, name: &str) -> Option<u64> {
         self.read.block("house").and_then(|supervisor| supervisor.value(name))
     }
