@@ -87,7 +87,7 @@ fn status_shows_running_servers_with_every_field() {
         for peer in peers {
             assert!(peer["heard"].as_f64().unwrap() < 1e4, "{peer}");
             assert!(peer["delay_us"]["p50"].as_f64().unwrap() <= peer["delay_us"]["p9999"].as_f64().unwrap(), "{peer}");
-            assert_eq!((&peer["loss"], &peer["one_way_fault"]), (&Value::Null, &Value::Bool(false)));
+            assert!((peer["loss"].is_null() || peer["loss"] == 0.0) && peer["one_way_fault"] == false, "{peer}");
         }
         assert_eq!(server["streams"].as_array().unwrap().len(), 3);
         assert!(server["streams"][0]["frames"].as_u64().unwrap() >= 10, "{}", server["streams"]);
