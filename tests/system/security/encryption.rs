@@ -9,7 +9,7 @@ use crate::support::data::{connect, servers};
 use crate::support::load::{self, Load};
 use crate::support::network::{in_own_network, lose};
 use crate::support::releases::{FIRST, THIRD, each_since};
-use crate::support::status::{is_safe, text};
+use crate::support::status::{self, is_safe, text};
 use crate::support::{Cluster, assert_verified, keep_checking, keys, ordain, probes, replace, wait_for};
 
 const ON: &[&str] = &["encryption=on"];
@@ -147,7 +147,12 @@ fn encryption_is_turned_on_and_required_under_load() {
     cluster.wait_log(1, "server 3 sends in clear");
     assert!(!cluster.log(3).contains("ready: instance"));
     cluster.kill(3);
-    keys::command(&cluster, "stop --all --config ordain.toml").output().unwrap();
+    // `stop --all` stops nothing while a server that does not answer was heard within the last second.
+    for id in 1..=2 {
+        status::wait_status(&cluster, id, |server| server["peers"][1]["heard"].as_f64().is_none_or(|ms| ms >= 1_000.0));
+    }
+    let stop = keys::command(&cluster, "stop --all --config ordain.toml").output().unwrap();
+    assert_eq!(text(&stop.stdout).matches("has stopped").count(), 2, "{stop:?}");
     assert!(cluster.ended(1).success() && cluster.ended(2).success());
     assert!(cluster.counted(1, "client_encrypted") > 0);
 }
