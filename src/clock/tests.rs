@@ -584,6 +584,7 @@ fn truth_is_within_eps_at_every_instant_of_a_million() {
     assert!(found.trusted_after > 0 && found.trusted_after < 1_500 * MS, "{} ns", found.trusted_after);
 }
 
+#[ignore = "long"]
 #[test]
 fn truth_is_within_eps_when_the_reference_is_stopped() {
     let found = holds(Fault::StopReference, 0..12);

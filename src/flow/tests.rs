@@ -242,6 +242,7 @@ fn total(counts: &[Counts]) -> Counts {
 
 const COSTS: [u64; 3] = [2_500, 43_000, 150_000];
 
+#[ignore = "long"]
 #[test]
 fn overload_costs_the_excess_whether_clients_keep_to_credits_or_not() {
     for (seed, cost) in (0..6).flat_map(|seed| COSTS.map(|cost| (seed, cost))) {

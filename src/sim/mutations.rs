@@ -71,8 +71,9 @@ fn is_caught(removed: RemovedRule, faults: Faults, most: u64, check: &str, words
 
 /// A test for each row: the rule that is removed, the faults, the most schedules, the check and words of its message.
 macro_rules! caught {
-    ($($test:ident: $removed:ident, $faults:ident, $most:literal, $check:literal, $words:literal;)*) => {
-        $(#[test]
+    ($($(#[$tier:meta])? $test:ident: $removed:ident, $faults:ident, $most:literal, $check:literal, $words:literal;)*) => {
+        $($(#[$tier])?
+        #[test]
         fn $test() {
             is_caught(RemovedRule::$removed, Faults::$faults, $most, $check, $words);
         })*
@@ -95,9 +96,12 @@ caught! {
     s7_open_streams_without_a_base: NoBaseForOpen, All, 50, "I5", "has base";
     s8_installing_without_the_bases: EnterWithoutBase, All, 500, "I3", "base";
     s9_accepting_without_the_bases: AcceptWithoutBase, All, 500, "I5", "held by";
+    #[ignore = "long"]
     s10_accepted_values_forgotten: ForgetAccepted, All, 1_000, "I1", "installed";
+    #[ignore = "long"]
     s10_lower_ballots_accepted: TakeLowerBallots, All, 8_000, "I1", "installed";
     s10_too_few_reports: TooFewReports, All, 500, "I5", "has base";
+    #[ignore = "long"]
     s10_ballots_added_up: AddUpBallots, All, 4_000, "I1", "installed";
     s11_s12_a_predecessor_resumed_after_a_snapshot: ResumePlace, All, 10, "I11", "has ended";
     s13_streams_kept_past_their_cut: KeepPastCut, All, 500, "I1", "ends";
@@ -119,9 +123,11 @@ caught! {
     s90_accepting_before_the_sync: AcceptUnsynced, All, 100, "I13", "ballots";
     s91_a_predecessor_resumed_from_its_journal: ResumeIncarnation, All, 50, "I11", "has ended";
     s92_predecessors_forgotten: ForgetPredecessors, All, 50, "I11", "lost";
+    #[ignore = "long"]
     s93_a_bare_majority_that_trusts_a_journal_set_back: NoOneMore, All, 12_000, "I1", "installed";
     s94_checkpoints_without_the_votes: CheckpointWithoutVotes, All, 500, "I13", "ballots";
     s94_checkpoints_without_the_frames: CheckpointWithoutFrames, All, 100, "I13", "recover";
+    #[ignore = "long"]
     s95_records_replayed_past_a_gap: ReplayPastGap, All, 8_000, "I13", "recover";
     s97_votes_after_a_failed_sync: VoteAfterDiskFailure, All, 4_000, "I13", "recover";
     s99_a_saved_state_that_outlives_a_vote: KeepStopFile, All, 4_000, "I13", "recover";

@@ -96,12 +96,14 @@ fn servers_end_with_a_demo_that_is_killed_or_loses_its_terminal() {
 }
 
 /// `--crash`: a server is killed under load and comes back as a member; every request is answered, and the order holds.
+#[ignore = "long"]
 #[test]
 fn crash_is_shown_with_its_stall_and_the_order_is_verified() {
     assert_eq!(crash("quorum")["provisional"], 0);
 }
 
 /// Every provisional place becomes certain.
+#[ignore = "long"]
 #[test]
 fn crash_with_answers_in_time_is_verified_too() {
     let report = crash("deadline");

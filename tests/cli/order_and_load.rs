@@ -590,6 +590,7 @@ fn json_is_printed_without_servers_too() {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn servers_that_are_no_members_are_named_with_what_they_said() {
     StandIn::new(Manners { no_members: true, ..Manners::default() }).during(|stand_in| {
@@ -693,6 +694,7 @@ fn stall_of_the_servers_shows_in_the_latency_and_as_a_gap() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn search_reports_its_best_step() {
     until_undisturbed(|| {

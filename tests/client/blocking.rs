@@ -376,6 +376,7 @@ fn hostile_datagrams_change_nothing_but_counters() {
 }
 
 /// A retry over a good path gets the same place only if the servers have put the pieces together correctly.
+#[ignore = "long"]
 #[test]
 fn data_gets_through_a_black_hole_that_also_loses_pieces() {
     let local = LocalCluster::start(3).unwrap();

@@ -223,6 +223,7 @@ proptest! {
 
     /// For any order, repetition and history depth of offers, the gate releases exactly what the reference does, once
     /// and in order. All other places below the highest are missing.
+    #[ignore = "long"]
     #[test]
     fn gate_releases_what_the_plain_reference_does(steps in prop::collection::vec(step(), 1..120)) {
         let mut gate = Participant::new(ME, WINDOW);

@@ -19,7 +19,7 @@ impl Drop for Reproduce {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let Self { test, seed } = self;
-            eprintln!("reproduce: ORDAIN_SEED={seed} cargo test --test simulate -- --exact {test}");
+            eprintln!("reproduce: ORDAIN_SEED={seed} cargo test --test simulate -- --include-ignored --exact {test}");
         }
     }
 }
@@ -86,6 +86,7 @@ fn assert_enough_data(tally: &Tally) {
     assert!(tally.backlogged >= some / 8 && tally.read >= 20 * some && tally.read_past_retention >= some, "{tally:?}");
 }
 
+#[ignore = "long"]
 #[test]
 fn ten_thousand_schedules_with_losses_violate_nothing() {
     let seed = seed("ten_thousand_schedules_with_losses_violate_nothing");
@@ -100,6 +101,7 @@ fn ten_thousand_schedules_with_losses_violate_nothing() {
 
 /// Up to f servers of each schedule are killed under load and stay away: the others go on, and nothing is ordered
 /// twice.
+#[ignore = "long"]
 #[test]
 fn crashes_cost_the_survivors_nothing_but_time() {
     let seed = seed("crashes_cost_the_survivors_nothing_but_time");
@@ -111,6 +113,7 @@ fn crashes_cost_the_survivors_nothing_but_time() {
 /// All faults at once: servers pause and go on with what they had, are killed and come back with nothing, are cut off
 /// and cannot hear; after the faults everything is answered and every server is a member again (I1 to I9 after every
 /// step).
+#[ignore = "long"]
 #[test]
 fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
     let seed = seed("twenty_thousand_schedules_with_all_faults_violate_nothing");
@@ -141,7 +144,14 @@ fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
     [tally, disks].iter().for_each(assert_enough_data);
 }
 
+#[test]
+fn a_sample_of_schedules_with_all_faults_violates_nothing() {
+    let tally = play(&seed("a_sample_of_schedules_with_all_faults_violates_nothing"), 1_000, Faults::All);
+    assert!(tally.entries >= 20 * tally.schedules && tally.crashes >= tally.schedules / 2, "{tally:?}");
+}
+
 /// The same with round trips of up to 200 ms, equal and unequal.
+#[ignore = "long"]
 #[test]
 fn distances_cost_only_time() {
     let seed = seed("distances_cost_only_time");
@@ -152,6 +162,7 @@ fn distances_cost_only_time() {
 }
 
 /// Frame memory fills up repeatedly, also during configuration changes, yet no server gets stuck and nothing is lost.
+#[ignore = "long"]
 #[test]
 fn full_memory_stops_nobody() {
     let seed = seed("full_memory_stops_nobody");
@@ -162,6 +173,7 @@ fn full_memory_stops_nobody() {
 
 /// Answers at the deadline, with a D that is often too short: every wrong one is corrected at its client, or found by
 /// asking another server; and all else holds as without them.
+#[ignore = "long"]
 #[test]
 fn wrong_answers_at_the_deadline_are_corrected() {
     let seed = seed("wrong_answers_at_the_deadline_are_corrected");
@@ -192,6 +204,7 @@ fn schedule_gives_the_same_again() {
 
 /// Without failure handling nobody closes the stream of a restarted server, so it stays a learner; what was answered
 /// stays right, and no two instances live at once.
+#[ignore = "long"]
 #[test]
 fn restarts_while_the_cluster_forms_and_later_misorder_nothing() {
     let seed = seed("restarts_while_the_cluster_forms_and_later_misorder_nothing");

@@ -150,6 +150,7 @@ mod tests {
 
     /// Retries of all ages and widths, while limits change and the ledger is replaced by its snapshot, which is read
     /// after the order has gone on.
+    #[ignore = "long"]
     #[test]
     fn no_id_is_numbered_twice_and_a_snapshot_and_speculation_decide_as_the_ledger_does() {
         let (mut refused, mut repeated, mut with_ids, mut predicted) = (0, 0, 0, 0);

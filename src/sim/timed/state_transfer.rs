@@ -79,6 +79,7 @@ fn loss_costs_a_rejoin_little() {
 }
 
 /// The stream grows by up to 2,000 frames a round trip, many more than one PULL brings.
+#[ignore = "long"]
 #[test]
 fn a_rejoin_ends_at_any_distance() {
     for (way, percent, every) in [(10, 0, 50), (10, 10, 50), (100, 0, 100), (100, 2, 500)] {

@@ -146,6 +146,7 @@ fn beyond_its_quota_only_its_own_transactions_are_refused_until_somebody_acts() 
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn a_backlogged_participant_is_named_in_status_metrics_and_the_log() {
     let port = format!("metrics.port={}", free_ports(3));
@@ -199,6 +200,7 @@ fn what_the_servers_decline_is_explained() {
     expect(&cluster, "list", 0, "acknowledged");
 }
 
+#[ignore = "long"]
 #[test]
 fn registrations_and_backlogs_survive_a_stop_and_a_crash_of_all_servers() {
     for has_journal in [false, true] {

@@ -15,6 +15,7 @@ const MIB: u64 = 1 << 20;
 const ID: NodeId = NodeId::new(1);
 const RAISED: [&str; 1] = ["ledger.backlog=16MiB"];
 
+#[ignore = "long"]
 #[test]
 fn a_limit_rises_with_the_last_host_and_falls_no_lower_than_the_quotas() {
     let mut cluster = prepare_durable(3, &[]);
@@ -49,6 +50,7 @@ fn first_data_without_server_3(before: &dyn Fn() -> Command, is_ready: impl Fn(&
     wait_status(&cluster, 1, |server| server["data"]["in_force"] == true)["backlogs"]["limit_bytes"].as_u64().unwrap()
 }
 
+#[ignore = "long"]
 #[test]
 fn the_first_data_is_ordered_while_a_host_stays_dead_after_a_power_cut() {
     assert_eq!(first_data_without_server_3(&ordain, |server| server["data"]["offers"][2].is_object()), MIB);

@@ -59,6 +59,7 @@ fn a_retry_gets_the_same_place_only_with_the_same_data() {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn a_killed_server_gets_the_data_by_state_transfer() {
     let mut cluster = Cluster::start(3);
@@ -75,6 +76,7 @@ fn a_killed_server_gets_the_data_by_state_transfer() {
     assert_all_hold(&cluster, &lens);
 }
 
+#[ignore = "long"]
 #[test]
 fn data_survives_power_cuts_in_records_and_in_checkpoints() {
     with_disks(|disks| {
@@ -156,6 +158,7 @@ fn the_longest_transaction_crosses_a_narrow_path() {
     assert_crosses(if is_plain { 0 } else { 80 }, || run("ip", &["link", "set", "lo", "mtu", "700"]).unwrap());
 }
 
+#[ignore = "long"]
 #[test]
 fn the_longest_transaction_crosses_a_black_hole() {
     assert_crosses(80, || lose("meta length > 700"));

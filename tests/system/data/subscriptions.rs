@@ -80,6 +80,7 @@ fn server_of(feed: &mut Subscription) -> u8 {
     u8::try_from(server.index() + 1).unwrap()
 }
 
+#[ignore = "long"]
 #[test]
 fn a_subscriber_under_load_leaves_a_server_that_is_killed_paused_or_stopped() {
     let mut cluster = Cluster::start_with(3, &[UNLIMITED]);
@@ -113,6 +114,7 @@ fn a_subscriber_under_load_leaves_a_server_that_is_killed_paused_or_stopped() {
     assert!(feed.next_batch(1, Span::millis(100)).unwrap().is_empty());
 }
 
+#[ignore = "long"]
 #[test]
 fn a_subscriber_waits_while_all_servers_are_down() {
     let mut cluster = Cluster::start_with(3, &[JOURNAL, UNLIMITED]);
@@ -131,6 +133,7 @@ fn a_subscriber_waits_while_all_servers_are_down() {
     assert!(feed.silence() < Span::secs(1));
 }
 
+#[ignore = "long"]
 #[test]
 fn a_subscriber_goes_on_from_its_saved_position_and_after_a_long_absence() {
     let cluster = Cluster::start_with(3, &[STEADY, UNLIMITED]);
@@ -158,6 +161,7 @@ fn a_subscriber_goes_on_from_its_saved_position_and_after_a_long_absence() {
     read_until(&mut feed, 700);
 }
 
+#[ignore = "long"]
 #[test]
 fn an_event_loop_waits_on_the_descriptor() {
     let cluster = Cluster::start_with(3, &[STEADY, UNLIMITED]);
@@ -285,6 +289,7 @@ fn the_widest_transactions_arrive_whole_in_datagrams_of_any_size() {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn what_ends_a_subscription_is_named_with_its_fix() {
     let cluster = Cluster::start_with(3, &["ledger.retain_entries=1000", "read.allowed=shard=7", STEADY, UNLIMITED]);

@@ -12,6 +12,7 @@ use crate::support::{Cluster, ordain, replace, tx_id, wait_for};
 /// The quota of participant ids would keep the first release out as well.
 const NO_QUOTA: [&str; 1] = ["ledger.participants_share=100"];
 
+#[ignore = "long"]
 #[test]
 fn data_waits_for_the_last_upgrade_and_then_keeps_older_releases_out() {
     each_between(FIRST, THIRD, upgrade);

@@ -22,6 +22,7 @@ fn take(client: &mut Client, done: &mut Vec<Done>) {
 
 /// SIGSTOP of the server that a Tx host asks first, with requests of it in flight: it is found silent, all of them are
 /// asked of another server with the number they had, none is lost and none has two places, before and after SIGCONT.
+#[ignore = "long"]
 #[test]
 fn stopped_server_is_noticed_and_costs_no_answer() {
     let cluster = Cluster::start_with(3, &[UNLIMITED]);

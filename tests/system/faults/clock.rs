@@ -80,6 +80,7 @@ fn hold(lives: &[Live], places: &[usize], mut over: impl FnMut() -> bool) -> u64
 /// Server 1 is the reference. When it is stopped, server 2 takes over within 100 ms (the test allows more on a busy
 /// machine). When it resumes, it follows or leads again; when it is killed, server 2 takes over again. Throughout, any
 /// two trusted clocks stay within their stated bounds, no clock steps, and a continuous load is ordered exactly once.
+#[ignore = "long"]
 #[test]
 fn wrong_oscillators_stay_within_their_bounds_though_the_reference_is_stopped_and_killed() {
     let (mut cluster, mut lives) = start();
@@ -155,6 +156,7 @@ fn injected_steps(cluster: &Cluster, reported: &Value) -> i64 {
 
 /// One host's wall clock is a day off at boot, and is then set right: cluster time, trust and the order are as they
 /// were, and status tells both.
+#[ignore = "long"]
 #[test]
 fn a_wall_clock_a_day_off_at_boot_and_then_set_changes_nothing() {
     // On a busy machine it takes longer until the clock is trusted; it is to be set after that.

@@ -26,6 +26,7 @@ fn time_of(work: impl FnOnce()) -> Span {
     clock::monotonic().since(begun)
 }
 
+#[ignore = "long"]
 #[test]
 fn a_crash_after_many_hiccups_of_the_other_two_costs_no_back_off() {
     until_no_stall_explains(|| {

@@ -8,6 +8,7 @@ use crate::support::{Cluster, RawClient, Reply, STEADY, assert_verified, wait_fo
 /// SIGTERM to each server in turn, under load at all three: it finishes what it holds, has its stream closed by an
 /// epoch change that is for that alone, and ends with 0; started again, it is a member again. Nothing is lost, as
 /// `ordain verify` sees.
+#[ignore = "long"]
 #[test]
 fn sigterm_under_load_makes_a_server_leave_by_an_epoch_change_and_it_can_rejoin() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
@@ -29,6 +30,7 @@ fn sigterm_under_load_makes_a_server_leave_by_an_epoch_change_and_it_can_rejoin(
 
 /// SIGTERM to two of three at once, as in an upgrade that does not wait. One exits; the other logs that it is needed,
 /// and stays until the first has restarted and is a member again. So the order is not lost.
+#[ignore = "long"]
 #[test]
 fn of_two_told_to_stop_at_once_the_second_stays_until_the_first_is_back() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);

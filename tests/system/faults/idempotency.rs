@@ -96,6 +96,7 @@ fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
+#[ignore = "long"]
 #[test]
 fn the_command_that_order_prints_gets_the_first_place_and_later_a_refusal() {
     let cluster = start(&SMALL);
@@ -119,6 +120,7 @@ fn the_command_that_order_prints_gets_the_first_place_and_later_a_refusal() {
     assert_eq!(places(&cluster), 1);
 }
 
+#[ignore = "long"]
 #[test]
 fn clients_name_the_first_attempt_by_themselves_and_a_restarted_program_by_its_saved_token() {
     let cluster = start(&SMALL);
@@ -153,6 +155,7 @@ fn clients_name_the_first_attempt_by_themselves_and_a_restarted_program_by_its_s
     assert_eq!(blocking.order(tx_id(6), &MINE, 0).unwrap().order.get(), 1_007);
 }
 
+#[ignore = "long"]
 #[test]
 fn wide_transactions_leave_the_ids_at_a_rejoined_server_too_and_the_log_says_what_retention_covers() {
     let mut cluster = start(&SMALL);
@@ -192,6 +195,7 @@ fn a_first_attempt_that_waits_at_a_paused_server_is_refused_once_its_retry_is_fo
     assert_eq!((places(&cluster), metric(&cluster, 3, "retries_checked")), (1, 1));
 }
 
+#[ignore = "long"]
 #[test]
 fn a_retry_after_a_lowered_limit_is_refused() {
     let mut cluster = start(&[]);

@@ -51,6 +51,7 @@ fn assert_first(said: &Reply) {
 /// S38: all servers are power-cycled. None forms an instance, nothing is ordered, and every server logs why and what to
 /// do; clients learn which instance is lost. After `new-instance` on each, numbers start again from 1; until then the
 /// logs name the servers that still need it. A client of the old order is refused as such.
+#[ignore = "long"]
 #[test]
 fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
     let (mut cluster, mut client, before) = lost();
@@ -104,6 +105,7 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
 }
 
 /// The runbook's export: a survivor can be read while the others are down, and after they are back without state.
+#[ignore = "long"]
 #[test]
 fn the_survivor_of_a_lost_instance_can_be_exported() {
     let mut cluster = Cluster::start(3);
@@ -129,6 +131,7 @@ fn the_survivor_of_a_lost_instance_can_be_exported() {
 
 /// A host that is gone for good is left out, by the same list everywhere. A server of an old instance logs that, does
 /// not join, and does no harm. After `new-instance` it takes its place.
+#[ignore = "long"]
 #[test]
 fn vacant_server_slots_are_left_out_and_filled_later() {
     let (mut cluster, _, before) = lost();
@@ -181,6 +184,7 @@ fn vacant_server_slots_are_left_out_and_filled_later() {
 
 /// A state file that is damaged, unreadable, or of another cluster or server stops the start with an error and advice.
 /// The file is never treated as absent, and stays unchanged.
+#[ignore = "long"]
 #[test]
 fn a_hostile_instance_file_is_refused_by_name() {
     let other = Cluster::start(3);

@@ -107,6 +107,7 @@ fn each_server_killed_in_turn_at_2000_a_second_loses_nothing() {
     killed_in_turn(2_000);
 }
 
+#[ignore = "long"]
 #[test]
 fn each_server_killed_in_turn_at_20000_a_second_loses_nothing() {
     killed_in_turn(20_000);
@@ -122,11 +123,13 @@ fn stopped_for_ever_longer(rate: u64) {
     trial.end();
 }
 
+#[ignore = "long"]
 #[test]
 fn servers_stopped_for_20_ms_to_20_s_at_2000_a_second_come_back_by_themselves() {
     stopped_for_ever_longer(2_000);
 }
 
+#[ignore = "long"]
 #[test]
 fn servers_stopped_for_20_ms_to_20_s_at_20000_a_second_come_back_by_themselves() {
     stopped_for_ever_longer(20_000);
@@ -165,11 +168,13 @@ fn cut_off(rate: u64, links: &Network) {
     trial.end();
 }
 
+#[ignore = "long"]
 #[test]
 fn servers_cut_off_one_way_and_both_at_2000_a_second_lose_nothing() {
     in_own_network(|links| cut_off(2_000, links));
 }
 
+#[ignore = "long"]
 #[test]
 fn servers_cut_off_one_way_and_both_at_20000_a_second_lose_nothing() {
     in_own_network(|links| cut_off(20_000, links));

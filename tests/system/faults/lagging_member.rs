@@ -21,6 +21,7 @@ fn wait_snapshot(survival: &Survival, id: u8) {
     survival.wait_for("a snapshot to be installed", |cluster| metric(cluster, id, "snapshots_taken") > 0);
 }
 
+#[ignore = "long"]
 #[test]
 fn a_member_that_lacks_discarded_frames_keeps_its_incarnation() {
     let mut survival = Survival::begin(3, &[SMALL_SOCKET, FEW_FRAMES]);
@@ -30,6 +31,7 @@ fn a_member_that_lacks_discarded_frames_keeps_its_incarnation() {
     survival.end();
 }
 
+#[ignore = "long"]
 #[test]
 fn a_member_that_lacks_discarded_frames_makes_the_majority_when_another_is_killed() {
     let mut survival = Survival::begin(3, &[SMALL_SOCKET, FEW_FRAMES]);
@@ -43,6 +45,7 @@ fn a_member_that_lacks_discarded_frames_makes_the_majority_when_another_is_kille
 }
 
 /// It takes five servers: while one is paused, three more can close and reopen the stream of another.
+#[ignore = "long"]
 #[test]
 fn a_member_that_skipped_more_epochs_than_are_kept_keeps_its_incarnation() {
     let mut survival = Survival::begin(5, &[SMALL_SOCKET]);
@@ -66,6 +69,7 @@ fn a_member_that_skipped_more_epochs_than_are_kept_keeps_its_incarnation() {
 
 /// Without the source only two servers are up to date, so the order goes on only if a lagging member still has its
 /// vote.
+#[ignore = "long"]
 #[test]
 fn two_lagging_members_of_five_outlive_the_server_that_sends_their_snapshot() {
     in_own_network(|links| {

@@ -43,6 +43,7 @@ fn few_are_unanswered(report: &Value) {
     assert!(unanswered * 10 < offered, "{report}");
 }
 
+#[ignore = "long"]
 #[test]
 fn order_goes_on_when_no_path_between_servers_carries_long_datagrams() {
     in_own_network(|links| {
@@ -62,6 +63,7 @@ fn order_goes_on_when_no_path_between_servers_carries_long_datagrams() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn clients_are_served_whose_path_carries_no_long_datagrams() {
     in_own_network(|_| {

@@ -27,6 +27,7 @@ fn keeps_its_epoch(cluster: &Cluster, work: impl Fn()) {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn a_healthy_cluster_keeps_its_epoch_at_rest_and_under_load() {
     let cluster = Cluster::start(3);

@@ -10,6 +10,7 @@ use crate::support::{Cluster, RawClient, Reply, wait_for};
 
 /// A firewall separates a server from its peers at boot, and all log which servers they miss. Once it opens, they form
 /// an instance without a restart.
+#[ignore = "long"]
 #[test]
 fn servers_behind_a_firewall_at_boot_join_when_it_opens() {
     in_own_network(|links| {
@@ -28,6 +29,7 @@ fn servers_behind_a_firewall_at_boot_join_when_it_opens() {
 
 /// The links form a one-way ring, so nothing can be decided and clients are refused at once. When the links are back,
 /// ordering continues.
+#[ignore = "long"]
 #[test]
 fn servers_that_hear_each_other_in_a_ring_refuse_for_want_of_a_quorum() {
     in_own_network(|links| {

@@ -78,6 +78,7 @@ fn a_stopped_server_is_not_waited_for_and_the_answer_is_confirmed() {
 
 /// Under load one server is stopped for 200 ms and another is killed. Clients get provisional places, all become
 /// certain, and the trace verifies. The clients' counts match the servers'.
+#[ignore = "long"]
 #[test]
 #[expect(clippy::disallowed_methods, reason = "how long a server is to be stopped")]
 fn places_told_early_under_load_all_become_certain() {

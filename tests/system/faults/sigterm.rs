@@ -42,6 +42,7 @@ fn end_one_after_the_other(mut survival: Survival) {
     survival.end();
 }
 
+#[ignore = "long"]
 #[test]
 fn a_needed_server_stays_while_its_only_peer_is_silent() {
     let mut survival = Survival::begin(3, &[]);
@@ -58,6 +59,7 @@ fn a_needed_server_stays_while_its_only_peer_is_silent() {
     survival.end();
 }
 
+#[ignore = "long"]
 #[test]
 fn a_server_stays_while_a_peer_is_heard_but_deaf() {
     in_own_network(|links| {
@@ -74,6 +76,7 @@ fn a_server_stays_while_a_peer_is_heard_but_deaf() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn two_servers_stay_while_the_third_is_still_in_state_transfer() {
     in_own_network(|links| {
@@ -95,6 +98,7 @@ fn two_servers_stay_while_the_third_is_still_in_state_transfer() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn of_two_servers_that_stop_together_one_waits_for_the_successor_of_the_other() {
     let survival = Survival::begin(3, &[]);
@@ -102,6 +106,7 @@ fn of_two_servers_that_stop_together_one_waits_for_the_successor_of_the_other() 
     end_one_after_the_other(survival);
 }
 
+#[ignore = "long"]
 #[test]
 fn two_servers_that_stop_together_do_not_take_a_silent_third_for_one_that_stops() {
     let mut survival = Survival::begin(3, &[]);

@@ -27,6 +27,7 @@ fn assert_set_aside(cluster: &Cluster, cause: &str) {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn a_far_server_is_set_aside_and_returns_when_it_is_near_or_needed() {
     on_wan(|wan| {
@@ -53,6 +54,7 @@ fn a_far_server_is_set_aside_and_returns_when_it_is_near_or_needed() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn a_server_that_is_stopped_most_of_the_time_is_set_aside() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);

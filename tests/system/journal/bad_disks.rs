@@ -59,6 +59,7 @@ fn crash_all(cluster: &mut Cluster, clients: &mut Clients) {
 }
 
 /// The journal's space was allocated at the first start.
+#[ignore = "long"]
 #[test]
 fn a_journal_goes_on_when_others_fill_its_disk() {
     with_disks(|disks| {
@@ -70,6 +71,7 @@ fn a_journal_goes_on_when_others_fill_its_disk() {
 }
 
 /// A file system that copies on write, or a thin volume, can run out of space that it has promised.
+#[ignore = "long"]
 #[test]
 fn a_server_that_cannot_write_to_a_full_disk_serves_without_a_vote() {
     with_disks(|disks| {
@@ -94,6 +96,7 @@ fn a_server_that_cannot_write_to_a_full_disk_serves_without_a_vote() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn a_server_whose_journal_is_removed_serves_without_a_vote_until_it_is_restarted() {
     let mut cluster = start_durable(3, &[]);
@@ -107,6 +110,7 @@ fn a_server_whose_journal_is_removed_serves_without_a_vote_until_it_is_restarted
     clients.assert_one_order();
 }
 
+#[ignore = "long"]
 #[test]
 fn status_metrics_log_and_systemd_agree_that_two_failed_journals_stop_the_order() {
     const FIX: &str = "keep all servers running, and fix the disk; then restart a server whose journal has failed";
@@ -134,6 +138,7 @@ fn status_metrics_log_and_systemd_agree_that_two_failed_journals_stop_the_order(
 }
 
 /// Nothing is ordered meanwhile, but the order is still in the memory of all three.
+#[ignore = "long"]
 #[test]
 fn servers_whose_journals_have_failed_save_their_state_at_a_clean_stop() {
     let mut cluster = start_durable(3, &[]);
@@ -153,6 +158,7 @@ fn servers_whose_journals_have_failed_save_their_state_at_a_clean_stop() {
     clients.assert_one_order();
 }
 
+#[ignore = "long"]
 #[test]
 fn a_server_on_a_frozen_disk_serves_without_a_vote_until_the_thaw() {
     with_disks(|disks| {
@@ -165,6 +171,7 @@ fn a_server_on_a_frozen_disk_serves_without_a_vote_until_the_thaw() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn all_servers_are_killed_while_one_disk_is_frozen() {
     with_disks(|disks| {

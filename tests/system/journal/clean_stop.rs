@@ -53,21 +53,25 @@ fn assert_a_crash_loses_the_order(mut cluster: Cluster) {
     cluster.ids().for_each(|id| cluster.wait_log(id, &format!("instance {instance} is lost")));
 }
 
+#[ignore = "long"]
 #[test]
 fn three_servers_without_journals_keep_the_order_across_a_stop_but_not_across_a_crash() {
     assert_a_crash_loses_the_order(survives_clean_stops(3, "journal.on=false"));
 }
 
+#[ignore = "long"]
 #[test]
 fn one_server_without_a_journal_keeps_the_order_across_a_stop_but_not_across_a_crash() {
     assert_a_crash_loses_the_order(survives_clean_stops(1, "journal.on=false"));
 }
 
+#[ignore = "long"]
 #[test]
 fn three_servers_with_journals_keep_the_order_across_a_stop() {
     survives_clean_stops(3, JOURNAL);
 }
 
+#[ignore = "long"]
 #[test]
 fn new_instance_begins_anew_and_keeps_the_journals() {
     let mut cluster = start_durable(3, &[]);

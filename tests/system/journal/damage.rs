@@ -33,6 +33,7 @@ fn forget_lineage(cluster: &Cluster, id: u8) {
     fs::remove_file(journal_dir(cluster, id).with_file_name("lineage")).unwrap();
 }
 
+#[ignore = "long"]
 #[test]
 fn one_journal_is_deleted() {
     survives(|cluster, id, _| {
@@ -41,6 +42,7 @@ fn one_journal_is_deleted() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn one_journal_is_cut_at_a_random_byte() {
     survives(|cluster, id, rng| {
@@ -53,6 +55,7 @@ fn one_journal_is_cut_at_a_random_byte() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn one_journal_has_a_flipped_bit() {
     survives(|cluster, id, rng| {
@@ -72,6 +75,7 @@ fn one_journal_has_a_flipped_bit() {
 }
 
 /// Nothing in such a journal shows that it is out of date, and its server may be a member still (R-ONE-MORE).
+#[ignore = "long"]
 #[test]
 fn one_journal_is_restored_from_a_backup() {
     let mut cluster = start_durable(3, &[]);

@@ -44,6 +44,7 @@ fn stop_all(cluster: &mut Cluster) {
     cluster.ids().for_each(|id| assert!(cluster.ended(id).success(), "{}", cluster.log(id)));
 }
 
+#[ignore = "long"]
 #[test]
 fn journals_that_are_mounted_late_survive_the_restart() {
     for (journal, signal) in [(JOURNAL, "-TERM"), (JOURNAL, "-KILL"), ("journal.on=false", "-TERM")] {
@@ -64,6 +65,7 @@ fn journals_that_are_mounted_late_survive_the_restart() {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn a_stop_saves_over_an_older_journal_that_was_mounted_meanwhile_and_keeps_it() {
     let mut cluster = start_durable(3, &[]);
@@ -136,6 +138,7 @@ fn a_cluster_of_one_refuses_an_old_copy_of_its_journal() {
 }
 
 /// Nothing exposes a copy of the whole directory at the start, and each start on it adds an epoch.
+#[ignore = "long"]
 #[test]
 fn a_server_that_runs_on_an_old_copy_leaves_the_original_in_place() {
     for journal in [JOURNAL, "journal.on=false"] {

@@ -39,11 +39,13 @@ fn three_servers_are_killed_at_once_ten_times() {
     survives_crashes(3);
 }
 
+#[ignore = "long"]
 #[test]
 fn a_cluster_of_one_is_killed_ten_times() {
     survives_crashes(1);
 }
 
+#[ignore = "long"]
 #[test]
 fn a_bare_majority_waits_for_one_more_until_its_patience_ends() {
     let mut cluster = start_durable(3, &[]);
@@ -88,12 +90,14 @@ fn cut_power(disks: &Disks, server: impl Fn() -> Command, then: impl FnOnce(Resu
 }
 
 /// SIGKILL leaves the page cache intact, so only this test can notice a vote that was sent before its sync.
+#[ignore = "long"]
 #[test]
 fn nothing_answered_is_lost_when_the_disks_lose_what_was_not_synced() {
     with_disks(|disks| cut_power(disks, ordain, |clients| clients.unwrap().assert_one_order()));
 }
 
 /// The control for the test above: it fails if the servers' syncs do nothing.
+#[ignore = "long"]
 #[test]
 fn without_the_sync_the_same_power_cut_loses_answers() {
     with_disks(|disks| {

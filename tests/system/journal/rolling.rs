@@ -24,6 +24,7 @@ fn assert_durable(cluster: &Cluster, ids: &[u8]) {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn the_journal_is_turned_on_and_off_by_a_rolling_restart() {
     // Nobody may wait for a server that is known to have no journal.
@@ -48,6 +49,7 @@ fn the_journal_is_turned_on_and_off_by_a_rolling_restart() {
     cluster.ids().for_each(|id| cluster.wait_log(id, " is lost"));
 }
 
+#[ignore = "long"]
 #[test]
 fn a_cluster_of_each_release_is_upgraded_to_servers_with_journals() {
     each_since(FIRST, |old| {

@@ -127,6 +127,7 @@ fn requests_that_were_never_sent_are_called_so() {
     assert!(page.contains(&format!("<td>{never_sent} never sent")) && page.contains("timed out, never sent"), "{page}");
 }
 
+#[ignore = "long"]
 #[test]
 fn page_shows_a_failover_without_the_servers_files_and_has_no_blank_cell() {
     let mut cluster = Cluster::start(3);

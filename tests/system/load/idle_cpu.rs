@@ -34,6 +34,7 @@ fn share_of_a_window(cluster: &Cluster) -> [f64; 3] {
 
 /// An idle server costs at most 2 % of a processor, and no role spins: none reports work it has not done, or asks for a
 /// turn at a time that is past.
+#[ignore = "long"]
 #[test]
 fn an_idle_cluster_of_three_costs_at_most_two_percent_a_server() {
     let mut cluster = Cluster::start(3);

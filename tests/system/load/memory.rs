@@ -32,6 +32,7 @@ fn order(cluster: &Cluster, wanted: u64) {
     panic!("only {ordered} of {wanted} ordered");
 }
 
+#[ignore = "long"]
 #[test]
 fn memory_stays_within_the_stated_sum() {
     let cluster = Cluster::start(3);
@@ -71,6 +72,7 @@ fn all_that_asks_for_huge_pages_is_prepared_before_the_server_begins() {
 
 /// A `laptop` server uses at most 64 MB of its own besides the spare ledger, even when its ledger is full and wraps around.
 /// The memory for data is not part of that, and comes on top to the byte.
+#[ignore = "long"]
 #[test]
 fn laptop_profile_takes_at_most_64_mb_and_a_spare_ledger() {
     let (spare, least) = (Limits::laptop().bytes() as u64, DataLimits::new(0, 0));

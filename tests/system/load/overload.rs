@@ -22,6 +22,7 @@ fn refused(report: &serde_json::Value) -> u64 {
     report["refused"].as_object().unwrap().values().map(|count| count.as_u64().unwrap()).sum()
 }
 
+#[ignore = "long"]
 #[test]
 fn ten_times_the_capacity_costs_the_excess_and_the_next_run_is_served_whole() {
     let mut cluster = Cluster::start_with(3, &SLOW);
@@ -42,6 +43,7 @@ fn ten_times_the_capacity_costs_the_excess_and_the_next_run_is_served_whole() {
 }
 
 /// A session that ended makes room at once: far more runs than a principal may have sessions, one after the other.
+#[ignore = "long"]
 #[test]
 fn runs_of_order_one_after_the_other_never_use_up_the_sessions() {
     let cluster = Cluster::start_with(3, &["ledger.sessions=16", "ledger.sessions_per_key=4"]);

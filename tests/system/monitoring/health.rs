@@ -70,6 +70,7 @@ impl Drop for Disk {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn a_frozen_disk_is_named_and_holds_up_no_metric_and_no_watchdog() {
     let mut cluster = Cluster::prepare(3, &[LAPTOP, STEADY, &metrics_setting(3)]);
@@ -156,6 +157,7 @@ fn as_nobody(cluster: &Cluster, unshare: &[&str], first: &str, words: &str) -> (
     run(command.current_dir(cluster.config().parent().unwrap()))
 }
 
+#[ignore = "long"]
 #[test]
 fn a_server_that_proc_hides_is_not_called_dead() {
     let Some(cluster) = public_cluster() else { return };
@@ -186,6 +188,7 @@ fn a_server_that_proc_hides_is_not_called_dead() {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn a_missing_permission_ends_with_77_unless_something_else_tells() {
     let Some(cluster) = public_cluster() else { return };
@@ -210,6 +213,7 @@ fn a_missing_permission_ends_with_77_unless_something_else_tells() {
     denied("--check --config ordain.toml", "ordain.toml");
 }
 
+#[ignore = "long"]
 #[test]
 fn two_processes_with_one_id_fail_the_check_while_both_run() {
     let cluster = Cluster::start_with(3, &[LAPTOP, STEADY, &metrics_setting(3)]);
@@ -234,6 +238,7 @@ fn two_processes_with_one_id_fail_the_check_while_both_run() {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn limits_are_warned_of_before_anything_is_refused() {
     let limits =
@@ -259,6 +264,7 @@ fn limits_are_warned_of_before_anything_is_refused() {
     cluster.wait_log(1, "sessions are well below their limit again");
 }
 
+#[ignore = "long"]
 #[test]
 fn a_very_weak_server_is_named_and_not_the_network() {
     let mut cluster = Cluster::prepare(3, &[LAPTOP]);

@@ -39,6 +39,7 @@ fn lines_have_their_priority_in_the_journal_and_nowhere_else() {
     assert!(!cluster.log(1).lines().any(|line| line.starts_with('<')), "{}", cluster.log(1));
 }
 
+#[ignore = "long"]
 #[test]
 fn memory_that_others_use_ends_with_69_and_memory_that_the_host_lacks_with_2() {
     if !Command::new("unshare").args(["--mount", "true"]).status().is_ok_and(|status| status.success()) {

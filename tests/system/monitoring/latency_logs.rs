@@ -65,6 +65,7 @@ fn shown(path: &Path) -> BTreeMap<String, (u64, u64, f64)> {
 
 /// A load and the servers write logs that the format's reader in Python reads alike; they are merged, compared, drawn,
 /// reported.
+#[ignore = "long"]
 #[test]
 fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
     let cluster = Cluster::start_with(1, &[]);
@@ -122,6 +123,7 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
 }
 
 /// A load that is killed leaves the seconds it had finished: whole rows, and a trace of whole lines.
+#[ignore = "long"]
 #[test]
 fn what_a_killed_load_had_measured_is_there() {
     let cluster = Cluster::start_with(1, &[UNLIMITED]);

@@ -22,6 +22,7 @@ use crate::untested::not_tested;
 
 /// The configuration is enough to see all servers, also on other hosts. As they are killed one by one, the check says
 /// what is missing, and the last server logs it once, with advice.
+#[ignore = "long"]
 #[test]
 fn remote_status_shows_every_server_and_a_lost_majority_is_reported_once() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
@@ -85,6 +86,7 @@ fn assert_no_quorum(client: &mut RawClient, cluster: &Cluster, request: u64) {
 }
 
 /// Once most servers have lost their state, no log may promise that they will catch up or take requests again.
+#[ignore = "long"]
 #[test]
 fn a_lost_instance_is_reported_once_and_nothing_is_promised_after_it() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
@@ -106,6 +108,7 @@ fn a_lost_instance_is_reported_once_and_nothing_is_promised_after_it() {
 }
 
 /// A user with the wrong key gets no reply, and the error names the key as a possible cause.
+#[ignore = "long"]
 #[test]
 fn a_wrong_key_is_suggested_when_no_server_answers() {
     let cluster = Cluster::start_with(1, &["ledger.profile=laptop"]);
@@ -162,6 +165,7 @@ fn processes_of(line: &str) -> Vec<PathBuf> {
 
 /// Losing and regaining a majority are each logged once. (The second server is paused; the third is not there at
 /// first.)
+#[ignore = "long"]
 #[test]
 fn a_majority_that_comes_back_is_reported_too() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
@@ -242,6 +246,7 @@ fn promtool(words: &[&str], stdin: &str) {
 
 /// What a scrape gives is clean by Prometheus' own tool, the alerts fire when they should and not otherwise, and every
 /// query of the dashboard has an answer once a real Prometheus has watched a load.
+#[ignore = "long"]
 #[test]
 fn prometheus_takes_the_metrics_and_every_query_of_the_dashboard_has_an_answer() {
     let base = 9_464;

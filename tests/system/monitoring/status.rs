@@ -142,6 +142,7 @@ fn status_shows_no_flow_control_where_it_is_off() {
 }
 
 /// A server's end shows: killed, or stopped cleanly; and its metrics stay.
+#[ignore = "long"]
 #[test]
 fn status_shows_killed_and_stopped_servers_with_their_last_metrics() {
     let mut cluster = Cluster::start_with(3, &[STEADY]);

@@ -65,6 +65,7 @@ impl Drop for Terminal {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn top_shows_the_verdict_first_at_every_size() {
     let mut cluster = Cluster::start(3);

@@ -5,6 +5,7 @@ use crate::support::{Cluster, RawClient, Reply, assert_verified, ordain};
 
 /// A host dies under load and is replaced at an address that the others' configuration does not have. They accept it
 /// because its datagrams verify. Nothing is lost, and it is a member again.
+#[ignore = "long"]
 #[test]
 fn host_is_replaced_by_one_with_another_address_under_load() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);

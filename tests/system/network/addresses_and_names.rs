@@ -50,11 +50,13 @@ fn answers_from_the_address_that_was_asked(second: fn(u8) -> String) {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn server_on_all_addresses_answers_from_the_one_that_was_asked() {
     answers_from_the_address_that_was_asked(|n| format!("10.7.{n}.3"));
 }
 
+#[ignore = "long"]
 #[test]
 fn server_on_all_addresses_answers_from_the_one_that_was_asked_in_ipv6() {
     answers_from_the_address_that_was_asked(|n| format!("fd07:{n}::3"));
@@ -76,6 +78,7 @@ fn single_server_whose_own_name_leads_to_the_loopback_is_reached_from_outside() 
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn names_may_have_several_addresses_in_any_order_and_not_the_same_everywhere() {
     on_routed(|net| {
@@ -97,6 +100,7 @@ fn names_may_have_several_addresses_in_any_order_and_not_the_same_everywhere() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn servers_try_the_next_address_of_a_name_that_stays_silent() {
     on_routed(|net| {
@@ -143,6 +147,7 @@ fn all_use_ipv6_if_one_name_has_nothing_else() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn link_local_addresses_work_with_their_zone() {
     on_routed(|net| {

@@ -19,6 +19,7 @@ fn bypassed(cluster: &Cluster, id: u8) -> [u64; 2] {
     ["bypass_received", "bypass_sent"].map(|name| server["metrics"]["io.order"][name].as_u64().unwrap())
 }
 
+#[ignore = "long"]
 #[test]
 fn load_kill_cut_and_rejoin_keep_the_order() {
     in_own_network(|links| {

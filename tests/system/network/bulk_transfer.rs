@@ -19,6 +19,7 @@ fn filled(wan: &Wan) -> Cluster {
     cluster
 }
 
+#[ignore = "long"]
 #[test]
 fn a_server_rejoins_under_load_over_a_long_link_that_loses_a_tenth() {
     on_wan(|wan| {
@@ -38,6 +39,7 @@ fn a_server_rejoins_under_load_over_a_long_link_that_loses_a_tenth() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn readers_get_the_same_records_over_a_long_link_that_loses_a_tenth() {
     on_wan(|wan| {

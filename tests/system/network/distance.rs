@@ -39,11 +39,13 @@ fn survives_at(round_trip_ms: u64) {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn at_20_ms_a_cluster_forms_orders_and_survives_a_crash() {
     survives_at(20);
 }
 
+#[ignore = "long"]
 #[test]
 fn at_200_ms_a_cluster_forms_orders_and_survives_a_crash() {
     survives_at(200);

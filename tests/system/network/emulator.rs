@@ -12,6 +12,7 @@ use crate::support::{Cluster, STEADY, TIMEOUT};
 use crate::wan::{CLIENTS, Wan};
 
 /// An answer needs one round trip between the servers, and the client's own.
+#[ignore = "long"]
 #[test]
 fn round_trips_show_in_the_latency() {
     on_wan(|wan| {

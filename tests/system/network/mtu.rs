@@ -53,6 +53,7 @@ fn assert_found_and_served(net: &Routed, cluster: &Cluster, payload: usize) {
     net.wait_well(CLIENT);
 }
 
+#[ignore = "long"]
 #[test]
 fn small_mtu_of_the_hosts_is_found_and_nothing_is_fragmented() {
     for (mtu, host, payload) in [(1_460, ipv4 as fn(u8) -> String, 1_432), (1_280, ipv4, 1_252), (1_280, ipv6, 1_232)] {
@@ -67,6 +68,7 @@ fn small_mtu_of_the_hosts_is_found_and_nothing_is_fragmented() {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn router_with_a_low_mtu_is_found_with_and_without_icmp_where_fragments_are_dropped() {
     for (host, payload) in [(ipv4 as fn(u8) -> String, 1_272), (ipv6, 1_252)] {
@@ -83,6 +85,7 @@ fn router_with_a_low_mtu_is_found_with_and_without_icmp_where_fragments_are_drop
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn library_learns_that_its_path_mtu_has_fallen_and_loses_nothing() {
     on_routed(|net| {
@@ -116,11 +119,13 @@ fn library_learns_that_its_path_mtu_has_fallen_and_loses_nothing() {
 
 const IDS: [NodeId; 2] = [NodeId::new(1), NodeId::new(2)];
 
+#[ignore = "long"]
 #[test]
 fn payload_beyond_the_mtu_works() {
     on_routed(|net| assert_found_and_served(net, &net.start(ipv4, &["wire.payload=8972"]), 1_472));
 }
 
+#[ignore = "long"]
 #[test]
 fn clients_whose_path_carries_less_than_the_least_payload_get_fragments() {
     on_routed(|net| {
@@ -132,6 +137,7 @@ fn clients_whose_path_carries_less_than_the_least_payload_get_fragments() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn older_clients_with_a_low_path_mtu_are_served_and_soon_without_fragments() {
     each_since(FIRST, |old| {
@@ -154,6 +160,7 @@ fn older_clients_with_a_low_path_mtu_are_served_and_soon_without_fragments() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn older_servers_with_a_low_path_mtu_get_what_they_need_until_they_are_upgraded() {
     each_since(FIRST, |old| {

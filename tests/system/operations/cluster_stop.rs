@@ -99,6 +99,7 @@ fn server_is_stopped_by_no_other_principal_and_by_no_old_datagram() {
 
 /// With the journal on or off, the state is on disk once the command returns. `new-instance` warns of that, takes the
 /// instance from the journal if its file is gone, and keeps every file.
+#[ignore = "long"]
 #[test]
 fn new_instance_moves_the_state_of_a_stop_aside() {
     for (setting, state) in [("journal.on=false", "off"), ("journal.on=true", "synced")] {

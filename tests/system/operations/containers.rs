@@ -7,6 +7,7 @@ use crate::support::routed::on_routed;
 use crate::support::status::text;
 use crate::support::{Cluster, Running, ordain, wait_for};
 
+#[ignore = "long"]
 #[test]
 fn each_server_answers_the_probes_for_itself() {
     let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);

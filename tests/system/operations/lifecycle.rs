@@ -75,6 +75,7 @@ fn a_server_that_holds_nothing_ends_at_once() {
 
 /// Without failure handling, while any one server is stopped nothing new is answered anywhere, and everything is once
 /// it goes on: an entry needs the promise of every open stream (R-DELIVER), and nobody is suspected.
+#[ignore = "long"]
 #[test]
 fn without_failure_handling_one_stopped_server_stops_the_order_until_it_goes_on() {
     let cluster = Cluster::start_with(3, &["insurance.mode=off"]);
@@ -173,6 +174,7 @@ fn what_a_killed_server_answered_is_in_a_survivors_streams() {
 /// Servers that are killed one after the other restart without state, rejoin, know the earlier answers, and order.
 /// If two restart at once, the one remaining member can never form a majority: all report that the instance is lost,
 /// and nothing new is ordered.
+#[ignore = "long"]
 #[test]
 fn s32_restarted_servers_are_members_again_one_after_the_other() {
     let mut cluster = Cluster::start(3);
@@ -258,6 +260,7 @@ fn a_server_that_holds_nothing_and_is_hurried_ends_at_once_and_says_what_is_at_s
 
 /// SIGTERM stops admitting, finishes what is held, exits 0; a server that cannot finish says how much it left, exits
 /// 69.
+#[ignore = "long"]
 #[test]
 fn sigterm_finishes_what_is_held() {
     let mut cluster = Cluster::start_with(3, &["insurance.mode=off"]);
@@ -301,6 +304,7 @@ fn a_setting_that_differs_is_named_by_both_sides() {
 }
 
 /// Servers may come in any order and late; whoever is missing is named.
+#[ignore = "long"]
 #[test]
 fn servers_wait_for_each_other_and_name_who_is_missing() {
     let mut cluster = Cluster::prepare(3, &[]);
@@ -314,6 +318,7 @@ fn servers_wait_for_each_other_and_name_who_is_missing() {
     (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
 }
 
+#[ignore = "long"]
 #[test]
 fn a_port_in_use_is_named_with_its_fix() {
     let cluster = Cluster::start(1);

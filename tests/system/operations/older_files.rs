@@ -48,6 +48,7 @@ fn same(old: &dyn Fn() -> Command, cluster: &Cluster, arguments: &str, field: &s
     is
 }
 
+#[ignore = "long"]
 #[test]
 fn files_of_an_older_build_open_and_say_the_same() {
     each_since(FIRST, files_say_the_same);
@@ -87,6 +88,7 @@ fn files_say_the_same(old: &dyn Fn() -> Command) {
 }
 
 /// All servers end at once, and the other build goes on from their files: this one, and then the release again.
+#[ignore = "long"]
 #[test]
 fn journals_and_saved_states_open_with_their_data_and_backlogs_in_both_directions() {
     for journal in [JOURNAL, "journal.on=false"] {
@@ -141,6 +143,7 @@ fn serves(cluster: &mut Cluster, keys: &[(&str, bool)]) {
     fs::remove_dir_all(cluster.config().with_file_name("state-1")).unwrap();
 }
 
+#[ignore = "long"]
 #[test]
 fn key_files_with_a_revocation_and_two_keys_admit_the_same_clients() {
     each_since(SECOND, |old| {

@@ -21,6 +21,7 @@ test ! -e $link -a ! -e /etc/ordain/cluster.key
 find /etc /var/lib -name '*.journal' -printf 'left: %p\n'
 "#;
 
+#[ignore = "long"]
 #[test]
 fn a_purge_succeeds_and_says_where_the_journal_is_kept() {
     if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success()) {

@@ -302,6 +302,7 @@ fn reported(line: &Line) -> Value {
 
 /// At every server, the stream, the participants' sequences and the transactions match the load's answers; so does the
 /// stream that was followed meanwhile.
+#[ignore = "long"]
 #[test]
 fn commands_agree_with_a_loads_trace_at_every_server() {
     let cluster = Cluster::start_with(3, &[STEADY, UNLIMITED]);
@@ -402,6 +403,7 @@ fn a_reader_that_was_stopped_for_longer_than_its_timeout_retries() {
 
 /// A query past retention gets the first available number, and so does a subscriber that was paused too long. A silent
 /// subscriber is dropped.
+#[ignore = "long"]
 #[test]
 fn retention_and_silence_end_a_subscription_with_a_reason() {
     let cluster = Cluster::start_with(1, &["ledger.retain_entries=1000", UNLIMITED]);

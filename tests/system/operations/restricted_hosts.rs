@@ -39,6 +39,7 @@ fn without_io_uring_the_cause_and_the_fix_are_reported() {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn without_io_uring_auto_falls_back_and_says_so() {
     let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
@@ -99,6 +100,7 @@ fn a_worker_on_an_isolated_processor_spins_before_it_sleeps() {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn man_pages_read_well_at_80_columns() {
     let dir = tempfile::tempdir().unwrap();

@@ -33,6 +33,7 @@ fn restart_with(cluster: &mut Cluster, id: u8, settings: &[&str]) {
     wait_for(&format!("all to be members with {settings:?} at {id}"), || all_say(cluster, is_safe).then_some(()));
 }
 
+#[ignore = "long"]
 #[test]
 fn settings_are_changed_server_by_server_under_load() {
     const KEY: &str = "ledger.sessions";

@@ -10,6 +10,7 @@ use crate::support::releases::{FIRST, THIRD, each_since};
 use crate::support::status::{is_safe, wait_status};
 use crate::support::{Cluster, assert_verified, ordain, replace, wait_for};
 
+#[ignore = "long"]
 #[test]
 fn a_cluster_is_upgraded_server_by_server_under_load_and_can_go_back() {
     each_since(FIRST, upgrade_and_go_back);
@@ -40,6 +41,7 @@ fn upgrade_and_go_back(old: &dyn Fn() -> Command) {
 }
 
 /// Each host has other limits of data, and all servers must still refuse and keep the same.
+#[ignore = "long"]
 #[test]
 fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load() {
     const AWAY: NodeId = NodeId::new(5_000);

@@ -30,6 +30,7 @@ fn truncate(path: &Path) {
     File::create(path).unwrap();
 }
 
+#[ignore = "long"]
 #[test]
 fn removed_or_emptied_files_are_written_again_with_one_warning_each_time() {
     let mut cluster = Cluster::start(1);
@@ -69,6 +70,7 @@ fn removed_or_emptied_files_are_written_again_with_one_warning_each_time() {
     cluster.wait_log(1, "is lost");
 }
 
+#[ignore = "long"]
 #[test]
 fn a_server_that_cannot_write_its_files_again_goes_on_and_retries() {
     let cluster = Cluster::start(1);
@@ -85,6 +87,7 @@ fn a_server_that_cannot_write_its_files_again_goes_on_and_retries() {
 }
 
 /// What logrotate does with `copytruncate`, with `create`, and with `nocreate`.
+#[ignore = "long"]
 #[test]
 fn both_logs_go_on_under_their_names_after_every_kind_of_rotation() {
     let cluster = Cluster::start(1);

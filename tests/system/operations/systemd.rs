@@ -28,6 +28,7 @@ fn go_on(thread: i32) {
     assert_eq!(status, 0, "{}", std::io::Error::last_os_error());
 }
 
+#[ignore = "long"]
 #[test]
 fn service_manager_is_told_the_truth_and_the_watchdog_is_fed_by_turns_alone() {
     let mut cluster = Cluster::prepare(3, &[]);
@@ -56,6 +57,7 @@ fn service_manager_is_told_the_truth_and_the_watchdog_is_fed_by_turns_alone() {
 }
 
 /// The main thread writes all files, so a frozen disk halts it as this test does.
+#[ignore = "long"]
 #[test]
 fn order_and_watchdog_go_on_while_removed_files_cannot_be_written() {
     let mut cluster = Cluster::prepare(1, &[]);

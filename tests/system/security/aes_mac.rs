@@ -34,6 +34,7 @@ fn long_datagrams_get_the_aes_mac() {
     with_aes_macs(ordain());
 }
 
+#[ignore = "long"]
 #[test]
 fn a_server_that_goes_back_reads_long_datagrams() {
     each_since(FIRST, |old| {

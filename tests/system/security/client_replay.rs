@@ -214,6 +214,7 @@ fn reader_ignores_a_recorded_page_of_an_earlier_instance() {
     assert_eq!(reader.instance(), Instance::new(2));
 }
 
+#[ignore = "long"]
 #[test]
 fn older_program_orders_queries_and_follows() {
     each_since(FIRST, orders_queries_and_follows);

@@ -79,6 +79,7 @@ fn reader(cluster: &Cluster) -> Reader {
     Reader::new(servers(cluster, "audit"), None, Span::secs(60)).unwrap()
 }
 
+#[ignore = "long"]
 #[test]
 fn a_capture_shows_ids_and_data_only_without_encryption() {
     in_own_network(|_| {
@@ -107,6 +108,7 @@ fn encrypted_datagrams_fit_the_narrowest_path() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn clients_that_were_idle_meanwhile_send_nothing_in_clear() {
     in_own_network(|_| {
@@ -129,6 +131,7 @@ fn wait_status(cluster: &Cluster, words: &str) {
     wait_for(words, || text(&probes::status(cluster, &[], true).stdout).contains(words).then_some(()));
 }
 
+#[ignore = "long"]
 #[test]
 fn encryption_is_turned_on_and_required_under_load() {
     let mut cluster = Cluster::start(3);
@@ -157,6 +160,7 @@ fn encryption_is_turned_on_and_required_under_load() {
     assert!(cluster.counted(1, "client_encrypted") > 0);
 }
 
+#[ignore = "long"]
 #[test]
 fn a_server_with_encryption_on_joins_released_ones() {
     each_since(THIRD, |old| {
@@ -172,6 +176,7 @@ fn a_server_with_encryption_on_joins_released_ones() {
     });
 }
 
+#[ignore = "long"]
 #[test]
 fn released_clients_work_until_it_is_required_and_the_log_names_them() {
     each_since(FIRST, |old| {

@@ -67,6 +67,7 @@ fn number(report: &serde_json::Value, field: &str) -> u64 {
 
 /// Garbage and mis-keyed datagrams, ten times the receive ring and more at both ports of a server, while 5,000 requests
 /// a second are ordered there: none is lost, memory does not grow, each drop is counted by its reason.
+#[ignore = "long"]
 #[test]
 fn a_flood_while_ordering_costs_no_request_and_no_memory() {
     until_undisturbed(|| {
@@ -178,6 +179,7 @@ fn drops_by_the_kernel_show_though_nothing_comes_after_them() {
 /// Failure 6 in main.rs: a principal that sends 20 times as much as another, within what the servers carry, costs it
 /// nothing: all that the calm one asks meanwhile is ordered. A stall of the host can turn its requests into a burst,
 /// too.
+#[ignore = "long"]
 #[test]
 fn a_noisy_principal_within_capacity_leaves_a_calm_one_its_answers() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
@@ -212,6 +214,7 @@ fn a_noisy_principal_within_capacity_leaves_a_calm_one_its_answers() {
 
 /// Numbers stay dense across pauses of each server, the retries they cause, and a flood, so no reader waits at a gap.
 /// `ordain verify` checks every answer.
+#[ignore = "long"]
 #[test]
 fn numbers_have_no_gap_across_pauses_retries_and_a_flood() {
     let cluster = Cluster::start_with(3, &["engine.receive_buffers=64", "ledger.profile=laptop"]);

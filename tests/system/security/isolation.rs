@@ -87,6 +87,7 @@ fn greedy_principal_is_refused_and_another_notices_nothing() {
 }
 
 /// The modest principal sends more requests than are ordered of the flood, but they cost a small part of them.
+#[ignore = "long"]
 #[test]
 fn a_flood_of_the_largest_requests_leaves_a_modest_principal_its_rate() {
     let cluster = Cluster::start(3);

@@ -24,6 +24,7 @@ fn reload(cluster: &Cluster, id: u8, more: &str, status: i32, text: &str) {
     expect(cluster, &format!("key reload --pid {}{more}", cluster.pid(id)), status, text);
 }
 
+#[ignore = "long"]
 #[test]
 fn the_cluster_key_is_changed_under_load_without_a_restart() {
     let mut cluster = Cluster::start_with(3, &[SMALL, STEADY]);
@@ -91,6 +92,7 @@ fn a_revoked_subscriber_gets_nothing_more_and_no_reload_brings_its_key_back() {
     assert_served(&cluster, "stolen");
 }
 
+#[ignore = "long"]
 #[test]
 fn a_bad_key_file_changes_nothing_and_is_named_once() {
     let cluster = Cluster::start_with(1, &[SMALL]);
@@ -144,6 +146,7 @@ fn a_server_that_is_starting_survives_sighup() {
     cluster.wait_log(1, "keys are unchanged");
 }
 
+#[ignore = "long"]
 #[test]
 fn a_skipped_step_is_refused_and_a_server_that_missed_all_catches_up() {
     let cluster = Cluster::start_with(3, &[SMALL]);
@@ -167,6 +170,7 @@ fn a_skipped_step_is_refused_and_a_server_that_missed_all_catches_up() {
     expect(&cluster, "status --check", 0, "any one server may be stopped");
 }
 
+#[ignore = "long"]
 #[test]
 fn status_tells_a_rollout_from_key_files_that_have_diverged() {
     let cluster = Cluster::start_with(3, &[SMALL]);
@@ -191,6 +195,7 @@ fn status_tells_a_rollout_from_key_files_that_have_diverged() {
     check(1, "the keys of server 3 and of the key file here have diverged");
 }
 
+#[ignore = "long"]
 #[test]
 fn a_monitor_reads_status_and_servers_refuse_it_everything_else() {
     let cluster = Cluster::start_with(3, &[SMALL]);

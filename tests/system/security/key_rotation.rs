@@ -15,6 +15,7 @@ fn restart(cluster: &mut Cluster, ids: &[u8]) {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn the_cluster_key_is_changed_under_load_and_the_old_one_is_refused_afterwards() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
@@ -54,6 +55,7 @@ fn the_cluster_key_is_changed_under_load_and_the_old_one_is_refused_afterwards()
     wait_for("the servers to refuse one with the old key", || has_dropped(&cluster, "peer_tag").then_some(()));
 }
 
+#[ignore = "long"]
 #[test]
 fn a_revoked_principal_is_refused_and_gets_a_new_key_under_its_name() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
@@ -72,6 +74,7 @@ fn a_revoked_principal_is_refused_and_gets_a_new_key_under_its_name() {
     assert_served(&cluster, "other");
 }
 
+#[ignore = "long"]
 #[test]
 fn a_step_needs_force_while_a_server_is_down_and_none_once_all_are_ready() {
     let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop"]);

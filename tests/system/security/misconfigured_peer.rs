@@ -18,6 +18,7 @@ fn impostor(config: &Path, id: u8, log: &Path) -> Process {
 
 /// One server has another cluster key. Both sides name, by its address, the server whose datagrams do not verify, and
 /// say where the key is probably wrong. Datagrams from other addresses blame no server, whatever sender they claim.
+#[ignore = "long"]
 #[test]
 fn a_wrong_cluster_key_is_reported_on_both_sides_with_the_server_that_has_it() {
     let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);

@@ -67,6 +67,7 @@ fn assert_said(output: &Output, status: i32, part: &str) {
     assert!(output.status.code() == Some(status) && text.contains(part), "not {status} and `{part}`: {output:?}");
 }
 
+#[ignore = "long"]
 #[test]
 fn programs_order_and_read_only_their_own_instance() {
     let mut two = Two::start();
@@ -100,6 +101,7 @@ fn programs_order_and_read_only_their_own_instance() {
     two.assert_other_is_untouched();
 }
 
+#[ignore = "long"]
 #[test]
 fn commands_name_the_foreign_server_and_leave_it_alone() {
     let mut two = Two::start();
@@ -135,6 +137,7 @@ fn commands_name_the_foreign_server_and_leave_it_alone() {
     two.assert_other_is_untouched();
 }
 
+#[ignore = "long"]
 #[test]
 fn host_that_remembers_its_instance_notices_a_majority_of_foreign_servers() {
     let mut two = Two::start();
@@ -151,6 +154,7 @@ fn host_that_remembers_its_instance_notices_a_majority_of_foreign_servers() {
     assert_said(&two.run("order --participants 1"), 0, &disagreement);
 }
 
+#[ignore = "long"]
 #[test]
 fn library_stops_its_own_servers_only() {
     use ordain::client::stop::{Outcome, stop_all};

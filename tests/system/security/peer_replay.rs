@@ -156,6 +156,7 @@ impl Replayer {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
     let mut cluster = Cluster::prepare(3, &SMALL);

@@ -123,6 +123,7 @@ fn a_host_that_was_forgotten_is_named() {
     cluster.wait_log(3, "has revocations that this one lacks");
 }
 
+#[ignore = "long"]
 #[test]
 fn a_revocation_outlives_restarts_with_an_older_key_file() {
     let mut cluster = Cluster::start_with(1, &[SMALL]);
@@ -150,6 +151,7 @@ fn a_revocation_outlives_restarts_with_an_older_key_file() {
     assert_served(&cluster, "stolen");
 }
 
+#[ignore = "long"]
 #[test]
 fn an_ended_cluster_key_does_not_come_back_with_an_older_key_file() {
     let mut cluster = Cluster::start_with(1, &[SMALL]);

@@ -289,6 +289,7 @@ impl Transfer {
     }
 }
 
+#[ignore = "long"]
 #[test]
 fn ledger_keeps_what_the_model_keeps_also_through_snapshots() {
     let (mut seen, mut installed, mut left_out) = (BTreeMap::<&str, u32>::new(), 0, 0);
