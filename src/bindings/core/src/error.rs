@@ -248,7 +248,9 @@ impl From<RegistryError> for Error {
     fn from(error: RegistryError) -> Self {
         let code = match error {
             RegistryError::Query(cause) => return cause.into(),
-            RegistryError::Forbidden(_) | RegistryError::MayNotAct(_) | RegistryError::MayNotAdminister(_) => Code::Forbidden,
+            RegistryError::Forbidden(_) | RegistryError::MayNotAct(_) | RegistryError::MayNotAdminister(_) => {
+                Code::Forbidden
+            }
             RegistryError::Unsupported => Code::Unsupported,
             RegistryError::PastTheEnd { .. } => Code::PastTheEnd,
             RegistryError::Undecided => Code::Timeout,
