@@ -131,11 +131,12 @@ fn clients_name_the_first_attempt_by_themselves_and_a_restarted_program_by_its_s
     let tasks = AsyncClient::open(target(&cluster, vec![lossy[1].address]), options).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     assert!(matches!(runtime.block_on(tasks.order(tx_id(2), &MINE, 0)), Err(OrderError::Deadline(_))));
-    lossy.iter().for_each(Lossy::heal);
-    // One future is dropped at once, and one when its transaction is ordered.
-    drop(pin!(tasks.order(tx_id(3), &MINE, 0)).poll(&mut Context::from_waker(Waker::noop())));
+    // One future is dropped at once, and one when its transaction is ordered. Answers are still lost, since a thread that
+    // is preempted could else get one in its first poll.
+    assert!(pin!(tasks.order(tx_id(3), &MINE, 0)).poll(&mut Context::from_waker(Waker::noop())).is_pending());
     let mut unread = Box::pin(tasks.order(tx_id(4), &MINE, 0));
     assert!(unread.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    lossy.iter().for_each(Lossy::heal);
     let saved = runtime.block_on(tasks.retry_token()).unwrap().to_string();
     client(&cluster, 3).order_with(saved.parse().unwrap(), tx_id(5), &MINE, 0).unwrap();
     ordered(&cluster, 1, 5);
