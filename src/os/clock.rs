@@ -27,6 +27,7 @@ pub fn realtime() -> Timestamp {
 
 /// How far `CLOCK_TAI` is ahead of the wall clock, in nanoseconds. It is a whole number of seconds.
 #[must_use]
+#[cfg(target_os = "linux")]
 pub fn tai_offset() -> u64 {
     const SECOND: u64 = 1_000_000_000;
     // A stall between the two readings can only make this too small, and a timestamp too late.
