@@ -70,7 +70,9 @@ class Container:
         sh(f"""touch {net}; unshare --net={net} ip link set lo up
             ip link add v{n} up master switch type veth peer name eth0 netns {net}
             nsenter --net={net} sh -ec 'ip addr add {self.address}/24 dev eth0; ip link set eth0 up'""")
-        mounts = [{"destination": at, "type": kind, "source": kind} for at, kind in [("/proc", "proc"), ("/dev", "tmpfs")]]
+        mounts = [
+            {"destination": at, "type": kind, "source": kind} for at, kind in [("/proc", "proc"), ("/dev", "tmpfs")]
+        ]
         for volume in [*volumes, "resolv.conf:/etc/resolv.conf:ro"]:
             name, path, *options = volume.split(":")
             if not (WORK / name).exists():
@@ -85,7 +87,9 @@ class Container:
             "noNewPrivileges": True,
             "rlimits": [{"type": "RLIMIT_MEMLOCK", "soft": 65536, "hard": 65536}],
         }
-        namespaces = [{"type": kind} for kind in ["pid", "ipc", "uts", "mount"]] + [{"type": "network", "path": str(net)}]
+        namespaces = [{"type": kind} for kind in ["pid", "ipc", "uts", "mount"]] + [
+            {"type": "network", "path": str(net)}
+        ]
         linux = {"namespaces": namespaces, "seccomp": default_filter()}
         root = {"path": str(WORK / "root"), "readonly": True}
         spec = {"ociVersion": "1.0.2", "root": root, "process": process, "mounts": mounts, "linux": linux}
@@ -155,7 +159,9 @@ def compose():
 
 
 def kubernetes():
-    spec = {it["kind"]: it["spec"] for it in yaml.safe_load_all((MANIFESTS / "kubernetes.yaml").read_text())}["StatefulSet"]
+    spec = {it["kind"]: it["spec"] for it in yaml.safe_load_all((MANIFESTS / "kubernetes.yaml").read_text())}[
+        "StatefulSet"
+    ]
     pod = spec["template"]["spec"]
     [template], [secret], user = pod["containers"], pod["volumes"], pod["securityContext"]
     assert (user["runAsUser"], user["runAsGroup"]) == (USER, GROUP)
