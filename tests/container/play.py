@@ -111,7 +111,8 @@ class Container:
         return (self.dir / "out").read_text()
 
     def passes(self, command):
-        return subprocess.run([*RUNC, "exec", self.name, *command], input="", capture_output=True).returncode == 0
+        done = subprocess.run([*RUNC, "exec", self.name, *command], input="", capture_output=True, check=False)
+        return done.returncode == 0
 
     def get(self, port, path):
         try:
@@ -129,7 +130,7 @@ def order(run):
 def remove_all():
     for container in containers:
         if container.process.poll() is None:
-            subprocess.run([*RUNC, "delete", "--force", container.name])
+            subprocess.run([*RUNC, "delete", "--force", container.name], check=False)
             container.process.wait()
 
 
@@ -153,7 +154,10 @@ def compose():
     names.update({name: server.address for name, server in servers.items()})
     for name, server in servers.items():
         server.wait_log("ready: instance")
-        wait_for(f"{name} to be healthy", lambda: server.passes(services[name]["healthcheck"]["test"][1:]))
+        wait_for(
+            f"{name} to be healthy",
+            lambda server=server, name=name: server.passes(services[name]["healthcheck"]["test"][1:]),
+        )
     assert order(run) == 1
     run("keygen", "--client", "app", "/etc/ordain/app.key")
 
@@ -195,7 +199,7 @@ def kubernetes():
         pods[n].wait_log("waiting for it")
         assert n == ids[0] or (probe(ids[0], "liveness"), probe(ids[0], "readiness")) == (200, 503)
         names[hosts[n]] = pods[n].address
-        wait_for(f"pod {n} to start", lambda: probe(n, "startup") == 200)
+        wait_for(f"pod {n} to start", lambda n=n: probe(n, "startup") == 200)
     wait_ready(ids)
 
     # A rolling update. Each name lags behind its pod, and one pod loses its volume.
