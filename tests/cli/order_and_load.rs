@@ -35,6 +35,8 @@ struct Manners {
     lost_percent: u8,
     /// Refuse every n-th request.
     refuse_every: u64,
+    /// The time that each request counts for. As a real server does, it refuses what would wait for long.
+    cost: Span,
     /// When to fall silent, counted from the first request, and for how long.
     stall: Option<(Span, Span)>,
     /// Open no session: no server is a member.
@@ -75,6 +77,7 @@ struct Ledger {
     by_tx: BTreeMap<TxId, Record>,
     sequences: HashMap<NodeId, Vec<(OrderNo, TxId)>>,
     requests: u64,
+    busy_until: LocalTime,
 }
 
 impl Ledger {
@@ -287,9 +290,12 @@ impl<'a> Serving<'a> {
         self.ledger.requests += 1;
         let every = self.stand_in.manners.refuse_every;
         let known = self.ledger.by_tx.contains_key(&view.tx);
-        if every > 0 && self.ledger.requests.is_multiple_of(every) && !known {
+        let now = clock::monotonic();
+        let is_full = self.ledger.busy_until > now.plus(Span::millis(20));
+        if (is_full || every > 0 && self.ledger.requests.is_multiple_of(every)) && !known {
             return out.refuse(session, view.request, Refusal::Overloaded, 0);
         }
+        self.ledger.busy_until = self.ledger.busy_until.max(now).plus(self.stand_in.manners.cost);
         self.ledger.place(view.tx, view.participants.iter());
         let asked = Asked { session, request: view.request, tx: view.tx, depth: view.depth };
         if let Some(later) = self.stand_in.manners.guess.filter(|_| !known) {
@@ -698,7 +704,7 @@ fn stall_of_the_servers_shows_in_the_latency_and_as_a_gap() {
 #[test]
 fn search_reports_its_best_step() {
     until_undisturbed(|| {
-        let report = StandIn::new(Manners::default()).during(|stand_in| {
+        let report = StandIn::new(Manners { cost: Span::new(50_000), ..Manners::default() }).during(|stand_in| {
             let output =
                 stand_in.ordain(&["load", "--rate", "max", "--duration", "3s", "--target-p99", "500ms", "--json"]);
             assert_eq!(output.status.success(), json(&output)["best_rate"].is_number(), "{output:?}");
