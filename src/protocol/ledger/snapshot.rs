@@ -10,7 +10,7 @@
 //!
 //! **How.** [`Ledger::begin_snapshot`] fixes the position in the order. [`Ledger::tell`] produces the rows from any
 //! snapshot position on, as often as asked. The head comes first, then the records (oldest first, because those expire
-//! first), the participants, the sessions, the tombstones, the quota's counts, and the backlogs. The receiver,
+//! first), the participants, the sessions, the tombstones, the quota's counts, the backlogs and the ancestry. The receiver,
 //! [`SnapshotLoader`], fills an empty ledger in that order and checks the totals. The ledger then delivers the entries that follow the
 //! snapshot. Ids without a record (`idempotency`) are spread evenly between the records, because the oldest of both
 //! expire first.
@@ -141,7 +141,7 @@ impl Ledger {
             sessions_end,
             tombstones_end,
             quota_end,
-            end: quota_end + backlogs.unwrap_or(0),
+            end: quota_end + backlogs.unwrap_or(0) + u64::from(self.ancestry.parent().is_some()),
             data,
             tombstones,
             ids,
@@ -210,6 +210,9 @@ impl Ledger {
                     owner => Row::OwnedNode(row, owner),
                 }
             }));
+        }
+        if at + 1 == snapshot.end && self.ancestry.parent().is_some() {
+            return Ok(Some(Row::Ancestry(self.ancestry)));
         }
         if at >= snapshot.quota_end {
             return Ok(self.data.backlogs.kept_row(at - snapshot.quota_end));
@@ -284,6 +287,7 @@ impl Ledger {
         self.sessions.clear();
         self.participants.clear();
         self.data.clear();
+        self.ancestry = Default::default();
         self.quota.follow(IdShare::ALL);
         self.records.clear(OrderNo::new(0));
         self.hash = INITIAL_HASH;
@@ -380,6 +384,11 @@ impl SnapshotLoader {
             Row::RecordData(row) => self.data.record_data(row).ok_or(SnapshotError::DoesNotFit("piece of data")),
             Row::Backlog(row) => self.data.backlog(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
             Row::Cells(row) => self.data.cells(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
+            Row::Ancestry(ancestry) => {
+                ledger.ancestry = *ancestry;
+                let fits = ancestry.cuts().iter().all(|cut| cut.order <= head.last);
+                fits.then_some(()).ok_or(SnapshotError::DoesNotFit("cut"))
+            }
             Row::Ids(count) => {
                 self.ids.0 = *count;
                 ledger.records.expect_ids(*count).then_some(()).ok_or(SnapshotError::DoesNotFit("count of ids"))
@@ -481,6 +490,7 @@ const fn stage_of(row: &Row) -> u8 {
         Row::Ended(_) => 5,
         Row::Quota(_) => 6,
         Row::Backlog(_) | Row::Cells(_) => 7,
+        Row::Ancestry(_) => 8,
     }
 }
 
