@@ -160,6 +160,9 @@ fn check(file: &File) -> Result<ExitCode, Error> {
     check_journal_dirs(&config)?;
     here.into_iter().try_for_each(|id| check_start(&config, id))?;
     warn_if_open(&config);
+    for doubt in super::key::grant::doubts(&config) {
+        out::warning(format_args!("ordain: warning: {}: {doubt}", path.display()));
+    }
     let auth = config.rows().find(|row| row.key == "auth").map(|row| row.value).unwrap_or_default();
     let servers = config.servers().len();
     let plural = if servers == 1 { "" } else { "s" };

@@ -7,11 +7,11 @@ use std::path::Path;
 
 use ordain_keys::LOCAL;
 use ordain_server::config::acl::{self, Allowed, INHERIT};
-use ordain_server::config::{Config, Origin, template};
+use ordain_server::config::{Config, Origin, Row, template};
 use ordain_server::rights::{Right, Rights};
 use ordain_wire::auth::MONITOR;
 
-use super::{ROLL_OUT, file, reload};
+use super::{ROLL_OUT, file, principals, reload};
 use crate::status::Source;
 use crate::{Error, out};
 
@@ -41,6 +41,23 @@ fn ids(text: &str) -> Result<String, String> {
         (text == "none" || acl::range(&ids).is_ok()).then_some(ids).ok_or_else(wrong)
     };
     Ok(text.split([',', '+']).map(one).collect::<Result<Vec<_>, _>>()?.join("+"))
+}
+
+/// What in the lists of rights is probably not meant: a misspelt name, or a list that was left out beside the others.
+pub(crate) fn doubts(config: &Config) -> Vec<String> {
+    let (known, rows) = (principals::read(config), Right::rows(config).map(|(_, row)| row).collect::<Vec<_>>());
+    let is_unknown = |name: &&str| !known.is_empty() && !known.split_whitespace().chain([LOCAL]).any(|it| it == *name);
+    // Files from before these two lists leave out whichever they like.
+    let is_closed = rows[Right::Act as usize..].iter().any(|row| row.origin != Origin::Default);
+    let mut doubts = Vec::new();
+    for Row { key, value, origin, .. } in &rows {
+        if is_closed && *origin == Origin::Default {
+            doubts.push(format!("{key} is not set, so it is `{value}`; set it to that, or to those who need it"));
+        }
+        let unknown = acl::entries(value).filter_map(acl::name_in).filter(is_unknown);
+        doubts.extend(unknown.map(|name| format!("{key}: no key was made for {name}; check the spelling")));
+    }
+    doubts
 }
 
 /// The configuration's text without and with the rights, and what the operator should know.
@@ -77,6 +94,8 @@ impl Grants {
                 warnings
                     .extend(is_given.then(|| format!("{key} is `{list}`, so {name} may have more than you gave it")));
             } else if ids.is_some() {
+                let replaced = |entry: &&str| acl::name_in(entry) == Some(name) && Some(*entry) != own.as_deref();
+                warnings.extend(acl::entries(list).filter(replaced).map(|entry| format!("{key} loses `{entry}`")));
                 let others = acl::entries(list).filter(|entry| acl::name_in(entry) != Some(name));
                 let list = others.chain(own.as_deref()).collect::<Vec<_>>().join(", ");
                 after = template::with_value(&after, key, if list.is_empty() { "none" } else { &list })
