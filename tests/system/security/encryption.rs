@@ -136,7 +136,7 @@ fn wait_status(cluster: &Cluster, words: &str) {
 fn encryption_is_turned_on_and_required_under_load() {
     let mut cluster = Cluster::start(3);
     let trace = cluster.config().with_file_name("trace");
-    let load = Load::endless(&cluster, 100, &trace, &["--data-bytes", "64"]);
+    let load = Load::endless(&cluster, 300, &trace, &["--data-bytes", "500"]);
     replace(&mut cluster, 1, ordain(), ON);
     wait_status(&cluster, "encryption differs: server 1 on, server 2 off, server 3 off");
     (2..=3).for_each(|id| replace(&mut cluster, id, ordain(), ON));
