@@ -12,7 +12,8 @@ use std::fmt;
 use super::keyring::{Entry, KeyId, KeySlot, Keyring};
 
 /// How many terms of the product a digest holds, after the constant one.
-pub(crate) const TERMS: usize = 8;
+#[doc(hidden)]
+pub const TERMS: usize = 8;
 const CONTEXT: &str = "ordain 2026 the digest of revocations";
 
 /// A polynomial that begins with 1: its coefficients of `t`, `t²` and so on, modulo 2³².

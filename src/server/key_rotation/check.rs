@@ -3,8 +3,8 @@
 //! **Why ask the peers.** The two keyrings alone do not say: one step is too many if a peer has missed the last, and
 //! three are right for a server that has missed them all.
 //! **Limits**: a peer that does not answer counts neither way. **Not here**: how peers are asked (`cli::status`).
-use ordain_keys::digest::RingDigest;
-use ordain_keys::keyring::Keyring;
+use ordain_keys::digest::{RingDigest, TERMS};
+use ordain_keys::keyring::{KeySlot, Keyring};
 
 /// Gives each peer's id and, if it answers, its keys. It asks with these keyrings in turn.
 pub(crate) type AskPeers = dyn Fn([&Keyring; 2]) -> Vec<(u8, Option<RingDigest>)> + Send + Sync;
@@ -35,16 +35,32 @@ pub(super) enum Unfit {
     Foreign,
 }
 
-/// Warns if a peer has revocations that `ring` lacks.
-pub(super) fn warn_if_behind(ring: &Keyring, ask: &AskPeers) {
+/// If a peer keeps out keys that `ring` lets in: what to log, and `ring` with what could be learnt from that peer.
+pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(String, Keyring)> {
     let own = RingDigest::of(ring);
-    let has_more =
-        |peer: RingDigest| peer.keys().any(|key| key.id == own.current.id && key.revocations > own.current.revocations);
-    if let Some((id, _)) = ask([ring, ring]).into_iter().find(|(_, peer)| peer.is_some_and(has_more)) {
-        tracing::error!(
-            "server {id} has revocations that this one lacks, so revoked keys work here: copy its key file here, and reload"
-        );
+    let count = |keys: &RingDigest| keys.keys().find(|key| key.id == own.current.id).map(|key| key.revocations);
+    let ended = |peer: &RingDigest| own.second_id(KeySlot::Old).filter(|old| !peer.accepts(*old));
+    let peers = ask([ring, ring]).into_iter().filter_map(|(id, keys)| Some((id, keys?)));
+    let ahead = peers.filter(|(_, peer)| count(peer) > count(&own) || ended(peer).is_some());
+    let (id, peer) = ahead.max_by_key(|(_, peer)| count(peer))?;
+    let mut known = ring.clone();
+    if let Some(old) = ended(&peer) {
+        known.remove_key(old);
     }
+    // A digest holds no names, but near enough to the peer it confirms each guess.
+    let is_near = count(&peer) <= Some(own.current.revocations + TERMS as u64);
+    let guessed = names.split_whitespace().filter(|_| is_near).fold(known.clone(), |mut ring, name| {
+        while let Some(next) = ring.clone().revoke(name).ok().filter(|next| RingDigest::of(next).leads_to(&peer)) {
+            ring = next;
+        }
+        ring
+    });
+    let (effect, ring) = if peer.keys().any(|key| key == RingDigest::of(&guessed).current) {
+        ("this server has learnt them", guessed)
+    } else {
+        ("revoked keys work here", known)
+    };
+    Some((format!("server {id} has revocations that this one lacks in its key file; {effect}"), ring))
 }
 
 pub(super) fn check(before: &Keyring, after: &Keyring, ask: &AskPeers) -> Result<(), Unfit> {
@@ -104,6 +120,23 @@ mod tests {
         assert_eq!(reload(1, 2, &[None, None]), Ok(()));
         assert_eq!(reload(0, 2, &[]), Ok(()));
         assert_eq!(reload(0, 4, &[]), Err(Unfit::Foreign));
+    }
+
+    #[test]
+    fn revocations_are_learnt_from_a_peer_only_if_its_digest_confirms_them() {
+        let [first, _, switched, ended, _] = steps();
+        let with = |ring: &Keyring, names: &str| names.split(' ').try_fold(ring.clone(), Keyring::revoke).unwrap();
+        let learnt = |ring, peer: &Keyring| {
+            let peer = RingDigest::of(peer);
+            catch_up(ring, "a b c", &move |_| vec![(2, None), (3, Some(peer))]).map(|(_, ring)| ring)
+        };
+        assert_eq!(learnt(&first, &first), None);
+        assert_eq!(learnt(&ended, &switched), None);
+        assert_eq!(learnt(&first, &with(&first, "b b c")), Some(with(&first, "b b c")));
+        assert_eq!(learnt(&switched, &with(&ended, "c")), Some(with(&ended, "c")));
+        for unknown in ["x", "m n o p q r s t u v w"] {
+            assert_eq!(learnt(&first, &with(&first, unknown)), Some(first.clone()));
+        }
     }
 
     #[test]

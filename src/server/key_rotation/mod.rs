@@ -72,6 +72,8 @@ enum Found {
     Good(Box<Keyring>),
     /// Why not, and the keys if they could be read.
     Bad(String, Option<Box<Keyring>>),
+    /// What a peer showed to be missing from the key file, and the keys with what could be learnt of it.
+    Behind(Option<(String, Box<Keyring>)>),
     /// The service manager handed the keys over at the start, and the server may not read the file itself.
     Hidden,
     /// What the refused file holds now. Nobody has asked to put it in force.
@@ -195,7 +197,7 @@ impl Reload {
         now: LocalTime,
     ) {
         self.since = self.since.min(now);
-        self.compare_if_new(metrics, instance_file.1);
+        self.compare_if_new(metrics, instance_file.1, now);
         match &self.stage {
             Stage::Idle if self.of_keys.is_some() || !self.rights.poll(stats.block()) => {}
             Stage::Idle => self.begin(now),
@@ -244,8 +246,7 @@ impl Reload {
         let (path, config, ended) = (self.path.clone(), Arc::clone(&self.rights.config), self.revocations.ended());
         let (ring, ask, asker) =
             (self.ring.clone(), Arc::clone(&self.ask), self.asker.as_ref().map(UnixStream::try_clone));
-        let ((found, thread), supervisor) = (channel(), std::thread::current());
-        let read = move || {
+        self.read(now, move || {
             let keys = match (path, asker) {
                 (None, _) => Err(Found::NoKeys),
                 (Some(path), Some(asker)) => {
@@ -266,7 +267,14 @@ impl Reload {
                 },
                 Err(found) => found,
             };
-            let _too_late = found.send((keys, is_asked.then(|| rights::reload::read(&config))));
+            (keys, is_asked.then(|| rights::reload::read(&config)))
+        });
+    }
+
+    fn read(&mut self, now: LocalTime, files: impl FnOnce() -> Files + Send + 'static) {
+        let ((found, thread), supervisor) = (channel(), std::thread::current());
+        let read = move || {
+            let _too_late = found.send(files());
             supervisor.unpark();
         };
         // Without a thread the channel closes, and that counts as a read that hangs.
@@ -288,6 +296,14 @@ impl Reload {
                     self.refuse(&format!("the instance file must name the new key first: {cause}"), Some(ring), stats)
                 }
             },
+            Found::Behind(None) => {}
+            Found::Behind(Some((why, ring))) => {
+                let (file, text) =
+                    (Box::new(self.ring.clone()), format!("{why}. Copy that server's key file here, and reload"));
+                self.take(Found::Good(ring), (instance_file, saved), stats);
+                stats.error("key_reload", &text);
+                self.refused = Some((text, Some(file)));
+            }
             Found::NoKeys => self.answer(Ok("this cluster has no keys")),
             Found::Bad(why, ring) => self.refuse(&why, ring, stats),
             Found::Hidden => {
@@ -379,12 +395,15 @@ impl Reload {
     }
 
     /// A server that joins with an empty disk remembers no revocation, so it compares its key file with the peers' keys.
-    fn compare_if_new(&mut self, metrics: &RoleMetrics, saved: Remembered) {
+    fn compare_if_new(&mut self, metrics: &RoleMetrics, saved: Remembered, now: LocalTime) {
         let is_new = self.is_new.get_or_insert(saved.instance == Instance::NONE);
-        if metrics.order.snapshots_taken.get() > 0 && std::mem::take(is_new) {
-            let (ring, ask) = (self.ring.clone(), Arc::clone(&self.ask));
-            let thread = std::thread::Builder::new().name("reload".to_owned());
-            drop(thread.spawn(move || check::warn_if_behind(&ring, &*ask)));
+        let is_idle = matches!(self.stage, Stage::Idle) && self.of_keys.is_none();
+        if is_idle && metrics.order.snapshots_taken.get() > 0 && std::mem::take(is_new) {
+            let (ring, ask, config) = (self.ring.clone(), Arc::clone(&self.ask), Arc::clone(&self.rights.config));
+            self.read(now, move || {
+                let behind = check::catch_up(&ring, &rights::known_names(&config), &*ask);
+                (Found::Behind(behind.map(|(why, ring)| (why, Box::new(ring)))), None)
+            });
         }
     }
 }

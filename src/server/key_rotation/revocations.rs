@@ -9,7 +9,7 @@
 //!
 //! **Why the server starts all the same.** It knows what is missing, and a refusal would stop every server that got the
 //! file. **Invariants**: the file holds no secret. A damaged one is never taken for an empty one. A full or frozen disk
-//! delays no revocation. **Limits**: a server with an empty disk knows only its key file.
+//! delays no revocation. **Not here**: what a server with an empty disk learns from its peers (`check`).
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::path::{Path, PathBuf};

@@ -5,19 +5,18 @@
 //! **Limits**: one line a minute for each principal, host and cause, and [`LINES_MAX`] in all; the rest counts as
 //! `denials_unlogged`. What overflows a ring of [`SLOTS`] shows only in the counters of drops and refusals.
 use std::collections::{BTreeMap, HashSet};
-use std::io::Read as _;
 use std::net::{IpAddr, SocketAddr};
 use std::time::SystemTime;
 
 use ordain_engine::ring::{Consumer, Producer, ring};
+use ordain_keys::LOCAL;
 use ordain_keys::keyring::Keyring;
-use ordain_keys::{LOCAL, decode, regular};
 use ordain_stats::metrics::Supervisor;
 use ordain_types::{LocalTime, NodeId, Principal, Span};
 use ordain_wire::auth::NAME_MAX;
 
-use super::Right;
-use crate::config::{Config, FILE_BYTES_MAX, acl};
+use super::{Right, known_names};
+use crate::config::Config;
 
 const SLOTS: usize = 128;
 /// How many principals a role remembers, and for how long, so that a busy one does not fill the ring.
@@ -162,14 +161,9 @@ impl DenialLog {
         if self.learnt.replace(version) == Some(version) {
             return;
         }
-        let mut bytes = Vec::new();
-        let _often_absent = regular::open(&path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-        let listed = decode(&bytes).unwrap_or_default();
+        let listed = known_names(config);
         let names = listed.split_whitespace().take(NAMES_MAX / 2).chain(keys.revoked()).chain([LOCAL]);
         self.names.extend(names.filter_map(with_id));
-        for (_, row) in Right::rows(config) {
-            self.names.extend(acl::entries(&row.value).filter_map(acl::name_in).filter_map(with_id));
-        }
     }
 }
 

@@ -5,11 +5,14 @@
 //!
 //! **Invariants**: `local` has every right. No right implies another, unless its setting says `inherit`.
 //! **Not here**: the form of a list ([`crate::config::acl`]).
+use std::io::Read as _;
+
+use ordain_keys::{decode, regular};
 use ordain_types::{NodeId, Principal};
 
-use crate::config::acl::Allowed;
+use crate::config::acl::{self, Allowed};
 use crate::config::schema::Settings;
-use crate::config::{Config, Row};
+use crate::config::{Config, FILE_BYTES_MAX, Row};
 
 pub(crate) mod denials;
 pub(crate) mod guard;
@@ -43,6 +46,17 @@ impl Right {
     pub fn rows(config: &Config) -> impl Iterator<Item = (Self, Row)> {
         Self::ALL.into_iter().filter_map(|right| Some((right, config.rows().find(|row| row.key == right.setting())?)))
     }
+}
+
+/// The principals in the lists of rights, and those that `ordain keygen` has recorded, with spaces between.
+pub(crate) fn known_names(config: &Config) -> String {
+    let (mut names, mut bytes) = (String::new(), Vec::new());
+    for (_, row) in Right::rows(config) {
+        names.extend(acl::entries(&row.value).filter_map(acl::name_in).flat_map(|name| [name, " "]));
+    }
+    let _often_absent =
+        regular::open(&config.principals_path()).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+    names + &decode(&bytes).unwrap_or_default()
 }
 
 /// Who has each right. The default allows everything.

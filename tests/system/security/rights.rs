@@ -79,9 +79,36 @@ fn production_starts_closed_and_keygen_changes_only_its_own_entries() {
     expect(&cluster, "keygen --client a --read 9-7 x", 2, "rising ranges");
     expect(&cluster, "keygen --client a --read 1 --act 1 a2", 0, "has the rights");
     expect(&cluster, "keygen --client b --read all b", 0, "has the rights");
-    expect(&cluster, "keygen --client a --read 7,8,10-12 --act none a3", 0, "has the rights");
+    expect(&cluster, "keygen --client a --read 7,8,10-12 --act none a3", 0, "act.allowed loses `a=1`");
     let expected = closed.replacen("\nallowed = \"none\"", "\nallowed = \"b=all, a=7+8+10..12\"", 1);
     assert_eq!(fs::read_to_string(cluster.config()).unwrap(), expected);
+}
+
+#[test]
+fn config_check_warns_of_a_misspelt_name_and_of_a_list_that_was_left_out() {
+    let cluster = Cluster::prepare(1, &[SMALL]);
+    expect(&cluster, "keygen --client deploy key", 0, "");
+    for words in ["no key was made for depoly", "act.allowed is not set"] {
+        expect(&cluster, "config check --set admin.allowed=depoly=1", 0, words);
+    }
+}
+
+#[test]
+fn a_server_with_an_empty_disk_and_an_older_key_file_learns_the_revocation() {
+    let mut cluster = Cluster::start_with(3, &[SMALL, STEADY]);
+    expect(&cluster, "keygen --client thief stolen", 0, "");
+    expect(&cluster, "key revoke thief", 0, "");
+    expect(&cluster, "key reload", 0, "");
+    copy(&cluster, "cluster.key.previous", "cluster.old");
+    cluster.kill(3);
+    cluster.spawn(3, &["key=cluster.old", "state_dir=empty-{id}"]);
+    cluster.wait_log(3, "this server has learnt them");
+    cluster.wait_log(3, "keys reloaded");
+    assert_refused(&cluster, "stolen");
+    wait_for("the check to fail for the key file", || {
+        let check = command(&cluster, &format!("status --check --config ordain.toml {REMOTE}")).output().unwrap();
+        (!check.status.success() && format!("{check:?}").contains("server 3 has refused its key file")).then_some(())
+    });
 }
 
 #[test]
