@@ -69,7 +69,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
                 "disk_alone" => disk::measure(dir.path(), RATE, Span::new(duration.get() / 2))?,
                 "etcd" if etcd.is_err() => continue,
                 "etcd" => etcd::measure(dir.path(), RATE, duration)?,
-                _ => serve(&start(dir.path(), case != "off")?, duration, &mut engine)?,
+                _ => serve(&start(dir.path(), case != "off", &[])?, duration, &mut engine)?,
             };
             runs.add(case, metrics);
         }
@@ -108,9 +108,10 @@ pub(super) fn file_system(dir: &Path) -> Value {
 }
 
 /// Starts servers with their journals in `dir`, and waits until those that are on are synced.
-pub(super) fn start(dir: &Path, is_on: bool) -> Result<Cluster, Failure> {
+pub(super) fn start(dir: &Path, is_on: bool, more: &[(&str, &str)]) -> Result<Cluster, Failure> {
     let (dir, on) = (format!("{}/{{id}}", std::path::absolute(dir)?.display()), is_on.to_string());
-    let cluster = Cluster::start(SERVERS, &[("engine.waiting", "park"), ("journal.on", &on), ("journal.dir", &dir)])?;
+    let settings = [("engine.waiting", "park"), ("journal.on", &on), ("journal.dir", &dir)];
+    let cluster = Cluster::start(SERVERS, &[&settings[..], more].concat())?;
     let gauges = Gauges::open(&cluster)?;
     // Each server reports a bit mask of all.
     let all = f64::from(SERVERS) * f64::from((1_u32 << SERVERS) - 1);

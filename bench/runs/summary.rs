@@ -13,9 +13,15 @@ use crate::support::metrics::spreads;
 use crate::support::{Args, Failure, Found};
 
 const RATE: f64 = 1_000.0;
-/// Name, bytes of data, and whether the journal is on.
-const CASES: [(&str, usize, bool); 4] =
-    [("bare", 0, false), ("data", 256, false), ("journal", 0, true), ("data_and_journal", 256, true)];
+/// Name, bytes of data, whether the journal is on, and whether datagrams are encrypted.
+const CASES: [(&str, usize, bool, bool); 6] = [
+    ("bare", 0, false, false),
+    ("encrypted", 0, false, true),
+    ("data", 256, false, false),
+    ("data_encrypted", 256, false, true),
+    ("journal", 0, true, false),
+    ("data_and_journal", 256, true, false),
+];
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let (duration, disk) = (Span::millis(if args.quick { 800 } else { 2_000 }), args.disk()?);
@@ -24,8 +30,10 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     for round in 0..usize::try_from(args.rounds(1, 7))? {
         floors.push(floor.open(RATE, Span::millis(500))?);
         for at in (0..CASES.len()).cycle().skip(round).take(CASES.len()) {
-            let ((_, data_bytes, has_journal), dir) = (CASES[at], scratch(&disk)?);
-            let (cluster, shape) = (start(dir.path(), has_journal)?, Shape { data_bytes, ..PLAIN });
+            let ((_, data_bytes, has_journal, is_encrypted), dir) = (CASES[at], scratch(&disk)?);
+            let encryption = is_encrypted.then_some(("encryption", "required"));
+            let (cluster, shape) =
+                (start(dir.path(), has_journal, encryption.as_slice())?, Shape { data_bytes, ..PLAIN });
             let mut metrics = load::open(&cluster, Shape { sessions: 12, ..shape }, RATE, duration)?;
             metrics.retain(|name, _| ["latency_p50_us", "latency_p99_us"].contains(name));
             metrics.insert("peak_per_s", load::closed(&cluster, shape, duration)?["ordered_per_s"]);
