@@ -14,6 +14,7 @@
 //! size on the path of their first attempt drops to that of their last.
 //! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
 //! **Not here**: how the server learns the size ([`ordain_wire::path`]).
+use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, ServerId, Span};
 use ordain_wire::PAYLOAD_MIN;
 
@@ -59,7 +60,7 @@ impl SizeLimit {
     /// The size that is so many steps below the current limit.
     pub(crate) fn below(&self, full: usize, steps: u8) -> usize {
         let full = self.ceiling.map_or(full, |(ceiling, _)| full.min(ceiling));
-        let down = self.level + usize::from(steps);
+        let down = if Fix::ShortenDatagrams.is_undone() { 0 } else { self.level + usize::from(steps) };
         down.checked_sub(1).map_or(full, |at| full.min(STEPS[at.min(STEPS.len() - 1)]))
     }
 

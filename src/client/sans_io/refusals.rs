@@ -4,6 +4,7 @@
 //! order it. It gets a new number only if no attempt with the old one can be admitted.
 //! **Not here**: what each refusal means to a user of the library ([`crate::tx_host`]).
 
+use ordain_os::simulated::Fix;
 use ordain_types::{Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, ServerSet, SessionId, Span};
 use ordain_wire::client::Refused;
 
@@ -64,7 +65,7 @@ impl Machine {
         }
         // A server grants no right until a second after its last such refusal, so it admits no other attempt.
         let cause = Cause::of(refused.reason, refused.detail);
-        if cause == Some(Cause::Forbidden) {
+        if cause == Some(Cause::Forbidden) || Fix::DoubtRefusalOfRetry.is_undone() {
             flight.again.remove(server);
         }
         // An upgrade may end while another attempt is on its way, so the outcome is open. Waiting will not settle it,

@@ -6,6 +6,7 @@
 //! transaction would then come to make it acknowledge, so a subscription that resumes asks what is in force. It
 //! does so by acknowledging 0, which changes nothing.
 
+use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, ParticipantSeq, Span};
 use ordain_wire::command::Declined;
 use ordain_wire::data::backlog::BacklogsView;
@@ -115,7 +116,7 @@ impl Acks {
         self.is_forbidden = self.sent.get() > 0 && reply.head.declined == Some(Declined::Forbidden);
         (self.show_at, self.has_backlog) = (None, reply.states().next().is_some());
         if let Some(state) = reply.states().next() {
-            self.in_force = self.in_force.max(state.acked);
+            self.in_force = self.in_force.max(if Fix::ConfirmAck.is_undone() { self.sent } else { state.acked });
             self.is_urgent = state.bytes >= state.quota / 8;
         }
     }

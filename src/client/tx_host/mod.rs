@@ -742,7 +742,7 @@ impl AsFd for Client {
 
 impl AsRawFd for Client {
     fn as_raw_fd(&self) -> RawFd {
-        self.socket.plain().as_raw_fd()
+        self.as_fd().as_raw_fd()
     }
 }
 

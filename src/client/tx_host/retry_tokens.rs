@@ -8,6 +8,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use ordain_os::clock;
+use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, TxId};
 
 use super::{Client, IN_FLIGHT_MAX, OrderError};
@@ -103,7 +104,7 @@ impl Client {
 
     /// The earlier of the token that the program passes and the one that is kept.
     pub(super) fn earliest(&self, tx: TxId, given: Option<RetryToken>) -> Option<RetryToken> {
-        match (given, self.retry_token_of(tx)) {
+        match (given, self.retry_token_of(tx).filter(|_| !Fix::KeepToken.is_undone())) {
             (Some(given), Some(kept)) if kept.instance() == given.instance() && kept.order() < given.order() => {
                 Some(kept)
             }

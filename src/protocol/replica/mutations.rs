@@ -158,6 +158,8 @@ pub enum RemovedRule {
     AllocateUnasked,
     /// R-BARRIER: a reader does not wait for its barrier (S144).
     ReadWithoutBarrier,
+    /// A server forbids a request that its predecessor may have admitted.
+    ForbidAdmitted,
 }
 
 /// Which rule, if any, is removed in a server.

@@ -96,7 +96,9 @@ impl<W: Copy> Replica<W> {
         let is_late = since.is_some_and(|since| since.next() < self.ledger.ids_from());
         let why = if is_late || self.ledger.has_id(tx) {
             (Refusal::WindowExceeded, 0)
-        } else if self.streams.closed_rows().any(|row| !self.streams[row].is_delivered()) {
+        } else if self.streams.closed_rows().any(|row| !self.streams[row].is_delivered())
+            && !self.settings.omits(RemovedRule::ForbidAdmitted)
+        {
             // This server's predecessor may have admitted it, under other rules.
             (Refusal::NotMember, 0)
         } else {

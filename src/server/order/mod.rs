@@ -7,6 +7,7 @@
 //! - `backlogs` shows and changes the registrations of participants.
 //! - `journal` connects the replica to the journal's thread.
 //! - `publish_metrics` and `wait_timing` produce the role's metrics.
+//! - `simulated` runs it in the simulator.
 //!
 //! **Why.** One thread reads a peer's datagram and sends the resulting frames and headers, without a hand-over, because
 //! the one round trip that ordering costs is spent here.
@@ -73,6 +74,8 @@ mod outbox;
 pub mod peer_resolver;
 mod publish_metrics;
 pub mod queries;
+#[doc(hidden)]
+pub mod simulated;
 mod source_addresses;
 mod wait_timing;
 
@@ -241,6 +244,7 @@ struct Out {
     anti_replay: AntiReplay<SocketAddr>,
     journal: Option<Link>,
     guard: Guard,
+    tap: Option<Box<dyn simulated::Tap>>,
 }
 
 impl Order {
@@ -305,6 +309,7 @@ impl Order {
             anti_replay: AntiReplay::new(),
             journal: None,
             guard: Guard::default(),
+            tap: None,
         };
         let readers = Readers::new(reader_links, payload_max, read);
         Self {

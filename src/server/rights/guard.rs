@@ -34,7 +34,7 @@ impl Default for Guard {
 }
 
 impl Guard {
-    pub(super) fn new(rights: Arc<Rights>, incoming: Consumer<Option<Arc<Rights>>>, denials: Denials) -> Self {
+    pub(crate) fn new(rights: Arc<Rights>, incoming: Consumer<Option<Arc<Rights>>>, denials: Denials) -> Self {
         Self { rights, denials, incoming, next: None, copies_until: LocalTime::default(), admitted_before: None }
     }
 
