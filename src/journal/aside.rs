@@ -14,12 +14,7 @@ use super::storage::Volume;
 impl<S: Volume> Journal<S> {
     /// Moves the files to a directory beside them, and returns that if there were any. This journal is then empty.
     pub fn move_aside(&mut self) -> Result<Option<PathBuf>, JournalError> {
-        let dir = self.path();
-        let storage = self.forget();
-        for (file, len) in storage.list().unwrap_or_default() {
-            let _else_it_keeps_its_space = trim(storage, file, len);
-        }
-        storage.move_aside().map_err(|cause| JournalError::io(&dir, "move", cause))
+        move_aside(self.forget())
     }
 
     /// Leaves the files alone, and becomes an empty journal in a directory beside them. Returns that directory.
@@ -45,6 +40,14 @@ impl<S: Volume> Journal<S> {
         }
         Ok(self)
     }
+}
+
+/// Moves the files to a directory beside them, whatever they hold, and returns that if there were any.
+pub fn move_aside(storage: &mut impl Volume) -> Result<Option<PathBuf>, JournalError> {
+    for (file, len) in storage.list().unwrap_or_default() {
+        let _else_it_keeps_its_space = trim(storage, file, len);
+    }
+    storage.move_aside().map_err(|cause| JournalError::io(storage.path(), "move", cause))
 }
 
 fn header(storage: &mut impl Volume, file: u64) -> Option<FileHeader> {

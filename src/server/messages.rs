@@ -13,6 +13,7 @@ use ordain_engine::sync::{Arc, AtomicU8, AtomicU64, Ordering};
 use ordain_keys::keyring::KeySlot;
 use ordain_types::{DATA_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
 use ordain_wire::answer::{ANSWER_HEAD_LEN, PART_LEN_MAX};
+use ordain_wire::backup::Backup;
 use ordain_wire::bulk::Extras;
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::data::backlog::Backlog;
@@ -240,6 +241,8 @@ pub enum Reading {
     Read(Read),
     /// A subscription: whole transactions of a participant, or of the order.
     Subscribe(Subscribe),
+    /// Rows of a backup.
+    Backup(Backup),
 }
 
 /// A request to read the order, passed from ingress to `order`.

@@ -20,6 +20,7 @@ use ordain_types::{
 
 use super::answer::{ANSWER, AnswerKind, AnswerView, CORRECTED};
 use super::auth::{NAME_MAX, NameError, check_name};
+use super::backup::{Backup, BackupRows};
 use super::bulk::is_pad;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Raw, RawMessages, Reader, fixed_message};
 use super::data::backlog::{Backlog, BacklogsView};
@@ -375,6 +376,9 @@ pub enum ToServer<'a> {
     Send(SendView<'a>),
     /// BACKLOG.
     Backlog(Backlog),
+    /// BACKUP.
+    #[doc(hidden)]
+    Backup(Backup),
 }
 
 /// A message of a server.
@@ -404,6 +408,9 @@ pub enum ToClient<'a> {
     State(StateView<'a>),
     /// BACKLOGS.
     Backlogs(BacklogsView<'a>),
+    /// BACKUP_ROWS.
+    #[doc(hidden)]
+    BackupRows(BackupRows<'a>),
 }
 
 /// A message, or the switch to another session.
@@ -446,6 +453,7 @@ impl<'a> ToServer<'a> {
             CLOSE => Reader::new(kind, payload).end().map(|()| Self::Close)?,
             Look::KIND => Self::Look(Look::read(payload)?),
             END => Reader::new(kind, payload).end().map(|()| Self::End)?,
+            Backup::KIND => Self::Backup(Backup::read(payload)?),
             Stop::KIND => Self::Stop(Stop::read(payload)?),
             Backlog::KIND => Self::Backlog(Backlog::read(payload)?),
             _ => return Err(WireError::Unknown { kind }),
@@ -480,6 +488,7 @@ impl<'a> ToClient<'a> {
             RECORDS => Self::Records(RecordsView::parse(payload)?),
             Transactions::KIND => Self::Transactions(Transactions::parse(payload)?),
             DRAINING => Reader::new(kind, payload).end().map(|()| Self::Draining)?,
+            BackupRows::KIND => Self::BackupRows(BackupRows::read(payload)?),
             StopWord::KIND => Self::StopWord(StopWord::read(payload)?),
             StateView::KIND => Self::State(StateView::read(payload)?),
             BacklogsView::KIND => Self::Backlogs(BacklogsView::read(payload)?),

@@ -41,6 +41,8 @@ pub mod address_validation;
 pub mod answer;
 pub mod anti_replay;
 pub mod auth;
+#[doc(hidden)]
+pub mod backup;
 pub mod bootstrap;
 pub mod builder;
 pub mod bulk;

@@ -93,6 +93,7 @@ fn read_to_client(body: &[u8]) -> Result<usize, WireError> {
         .map(|(_, message)| match message {
             ToClient::Answer(view) | ToClient::Corrected(view) => read_answer(&view),
             ToClient::Backlogs(view) => view.states().count(),
+            ToClient::BackupRows(view) => view.rows.len(),
             ToClient::Records(view) => {
                 assert_eq!(view.records().count(), usize::from(view.count()));
                 view.records().map(|record| record.parts().count()).sum()

@@ -8,6 +8,7 @@
 //! | `registry` | [`Registry`]: adds, lists and removes registered participants |
 //! | [`pages`] | joins pages into records |
 //! | `with_data` | [`Reader::read`]: the same, with the transactions' data |
+//! | `backup` | a snapshot of a server's whole ledger |
 //! | `link` | the socket, authentication and address validation |
 //! | `instances` | which instance to trust |
 //!
@@ -30,6 +31,9 @@ use ordain_wire::{BodyWriter, Full, PAYLOAD_MAX, PAYLOAD_MIN, VERSION};
 use super::cluster::Cluster;
 use super::connector::Connector;
 
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod backup;
 mod instances;
 pub(super) mod link;
 pub mod pages;

@@ -341,6 +341,7 @@ impl Machine {
                 ToClient::Draining => self.health[server.index()].avoid(now),
                 ToClient::Credit(_)
                 | ToClient::Backlogs(_)
+                | ToClient::BackupRows(_)
                 | ToClient::Records(_)
                 | ToClient::Transactions(_)
                 | ToClient::State(_)

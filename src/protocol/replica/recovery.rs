@@ -70,7 +70,7 @@ pub enum RecoveryError {
 use RecoveryError::Invalid;
 
 /// The outbox of a replica that replays: all was said and answered before.
-struct Silent<F>(F);
+pub(crate) struct Silent<F>(pub(crate) F);
 
 impl<W, F: FnMut(usize) -> bool> Outbox<W> for Silent<F> {
     fn datagram(&mut self, _: To, _: Sender, _: &[u8]) {}

@@ -237,7 +237,7 @@ impl<W: Copy> Replica<W> {
 
     /// Delivers an entry that asks for no number.
     #[cold]
-    fn deliver_control(&mut self, entry: &EntryView<'_>, out: &mut impl Outbox<W>) -> Outcome {
+    pub(crate) fn deliver_control(&mut self, entry: &EntryView<'_>, out: &mut impl Outbox<W>) -> Outcome {
         match entry.purpose() {
             Purpose::Order => unreachable!("it asks for a number"),
             Purpose::End => {

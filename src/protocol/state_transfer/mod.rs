@@ -14,6 +14,7 @@
 //! | `install` | puts the snapshot in force |
 //! | `lagging` | when a server that has state needs a snapshot, and from whom |
 
+pub(crate) mod backup;
 mod install;
 pub(crate) mod lagging;
 mod ranges;

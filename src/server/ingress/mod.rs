@@ -320,6 +320,7 @@ impl Ingress {
                 // Nothing to free: a session takes no memory until one of its requests is ordered.
                 ToServer::Close => {}
                 ToServer::Stop(stop) => self.on_stop(reply, stop.word),
+                ToServer::Backup(backup) => self.on_query(reply, envelope.instance, Reading::Backup(backup)),
                 ToServer::Look(look) => self.on_look(reply, look),
                 ToServer::End => self.on_end(reply),
                 ToServer::Query(query) => self.on_query(reply, envelope.instance, Reading::Query(query)),

@@ -11,6 +11,9 @@ use ordain_types::{LocalTime, Span};
 use super::{Order, OrderSetup, Out, Waiter};
 use crate::startup::recovery::Started;
 
+/// After so long without a delivery, the position of the last one is worth a sync of its own.
+const IDLE: Span = Span::millis(100);
+
 /// What is left of the role after its last turn.
 pub(crate) struct LastState {
     pub(crate) replica: Replica<Waiter>,
@@ -50,6 +53,17 @@ impl Order {
         while let Some(took) = link.next_sync_time() {
             metrics.journal_syncs.add(1);
             metrics.journal_sync_ns.record(took.get());
+        }
+    }
+
+    /// Makes the journal of an idle or stopping server show all that it has delivered.
+    pub(super) fn journal_delivered_when_idle(&mut self, now: LocalTime) {
+        let delivered = self.replica.ledger().delivered();
+        if delivered != self.delivered.0 {
+            self.delivered = (delivered, now);
+        }
+        if now.since(self.delivered.1) >= IDLE || self.replica.ends_order() && self.replica.is_draining() {
+            self.replica.journal_delivered();
         }
     }
 

@@ -201,6 +201,8 @@ pub struct Order {
     generation: Option<Generation>,
     /// What the replica knows of the journal's thread: the synced bytes, and whether it has failed.
     journal_seen: (u64, bool),
+    /// How many entries are delivered, and since when.
+    delivered: (u64, LocalTime),
     ended: Option<mpsc::Sender<LastState>>,
 }
 
@@ -335,6 +337,7 @@ impl Order {
             replies: anti_replay::Replies::new(),
             generation: None,
             journal_seen: (0, false),
+            delivered: Default::default(),
             ended: None,
         }
     }
@@ -413,7 +416,11 @@ impl Order {
             is_draining: replica.is_draining(),
         };
         let stale_until = if is_prompt { replica.catches_up_until(now.local) } else { Some(now.local) };
-        self.readers.turn(Source { ledger: replica.ledger(), standing, stale_until }, now.local)
+        let served = self.readers.turn(Source { ledger: replica.ledger(), standing, stale_until }, now.local);
+        if self.readers.has_backups() {
+            self.readers.serve_backups(&mut self.replica, now.local);
+        }
+        served
     }
 
     /// Handles a peer's clock datagram. Ignores one from another instance, or sent by another cluster by mistake.

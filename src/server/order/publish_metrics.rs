@@ -45,6 +45,7 @@ impl Order {
             return self.published.metrics.plus(STALE_MAX);
         }
         self.published.metrics = now.local;
+        self.journal_delivered_when_idle(now.local);
         self.out.metrics.insurance.set(self.replica.in_force(now) as u64);
         self.out.metrics.outage.set(Outage::of(&self.replica, now, self.may_number()).map_or(0, Outage::number));
         self.publish_retention(now.clock);

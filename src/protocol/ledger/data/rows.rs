@@ -74,6 +74,17 @@ impl Ledger {
         Some((row, backlogs.keep()))
     }
 
+    /// Prepares the ledger for a successor with so many servers. It will never deliver the acks that freed cells during
+    /// a snapshot, nor a new offer of a server that it lacks.
+    pub(crate) fn settle_data(&mut self, servers: usize) {
+        self.data.offers = core::array::from_fn(|server| self.data.limits.filter(|_| server < servers));
+        for at in 0..self.data.backlogs.all().len() {
+            let row = self.data.backlogs.row_mut(at);
+            row.acked = row.gone.min(row.end);
+            row.gone = row.acked;
+        }
+    }
+
     /// The bytes that an empty ledger has to allocate when it loads this row.
     pub(crate) fn growth_for(&self, row: &Row) -> usize {
         match row {
