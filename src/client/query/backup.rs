@@ -31,7 +31,7 @@ pub enum Incomplete {
     Store(io::Error),
 }
 
-ordain_types::error_from!(Incomplete: Query(QueryError));
+ordain_types::error_from!(Incomplete: Query(QueryError), Store(io::Error));
 
 struct Fetch {
     /// The snapshot, once the server has named it.

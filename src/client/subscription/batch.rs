@@ -44,7 +44,8 @@ pub struct Transaction<'a> {
     pub sender: Option<Principal>,
     /// Its data; empty if it has none.
     pub data: &'a [u8],
-    view: TransactionView<'a>,
+    #[doc(hidden)]
+    pub view: TransactionView<'a>,
     bookmark: Bookmark,
 }
 

@@ -30,7 +30,8 @@ impl Successor {
     #[must_use]
     pub fn new(parent: Remains, instance: Instance, servers: usize, is_lossless: bool) -> Option<Self> {
         let parent = if is_lossless { parent.has_majority().then(|| parent.deliver_all())? } else { parent };
-        let mut ledger = parent.into_ledger();
+        let (id, mut ledger) = (parent.instance(), parent.into_ledger());
+        ledger.succeed(id, is_lossless);
         ledger.settle_data(servers);
         Self::again(Remains::of_ledger(instance, servers, ledger))
     }
