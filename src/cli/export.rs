@@ -65,7 +65,10 @@ fn read_all(
             (false, _) => return Ok(()),
             (true, true) => lookup = lookup.at(page.next),
             (true, false) => {
-                return Err(Error::no(format!("transaction {} of a backlog is invalid; use another source", page.next)));
+                return Err(Error::no(format!(
+                    "transaction {} of a backlog is invalid; use another source",
+                    page.next
+                )));
             }
         }
     }

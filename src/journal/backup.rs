@@ -145,3 +145,48 @@ pub fn read(
     let remains = Remains::of_ledger(header.instance, header.servers.len(), loader.finish()?);
     Ok((header, remains))
 }
+
+#[cfg(test)]
+mod tests {
+    use ordain_types::{NodeId, OrderNo};
+
+    use super::*;
+
+    /// Every release must read it. Never record it again: add another beside it.
+    const RECORDED: &[u8] = include_bytes!("../../tests/cases/backup-v1");
+
+    #[test]
+    fn the_recorded_backup_is_read() {
+        let (header, remains) = read(RECORDED, 1, |_| true).unwrap();
+        assert_eq!(
+            (header.instance.get(), header.parent, header.servers.len()),
+            (0x333d_0d3e_fee7_4f84, Instance::NONE, 5)
+        );
+        let ledger = remains.ledger();
+        let (cut, backlog) = (ledger.ancestry().parent().unwrap(), ledger.backlog(NodeId::new(7)).unwrap());
+        assert_eq!((cut.parent.get(), cut.order.get(), cut.is_lossless), (0x5a89_8195_0d3b_60a8, 7, true));
+        assert_eq!((ledger.retained_from().get(), backlog.acked.get(), backlog.last.get()), (5, 1, 7));
+        assert_eq!(ledger.record(OrderNo::new(9)).unwrap().data(), b"after");
+        assert!(matches!(read(RECORDED, 1, |_| false), Err(BackupError::Ledger(RecoveryError::NoMemory { .. }))));
+    }
+
+    #[test]
+    fn a_changed_shortened_or_lengthened_file_is_refused() {
+        let is_refused =
+            |bytes: &[u8]| matches!(read(bytes, 1, |_| true), Err(BackupError::Damaged(_) | BackupError::NoBackup));
+        let len = RECORDED.len();
+        for at in (0..200).chain((200..len - 16).step_by(97)).chain([len - 16, len - 1]) {
+            let mut changed = RECORDED.to_vec();
+            changed[at] ^= 1;
+            assert!(is_refused(&changed) && is_refused(&RECORDED[..at]), "byte {at}");
+        }
+        assert!(is_refused(&[RECORDED, &[0]].concat()));
+    }
+
+    #[test]
+    fn a_later_version_is_named() {
+        let mut bytes = MAGIC.to_vec();
+        Writer { to: &mut bytes, block: 2_u64.to_le_bytes().into(), checksum: 0 }.finish().unwrap();
+        assert!(matches!(read(&bytes[..], 1, |_| true), Err(BackupError::Version(2))));
+    }
+}

@@ -234,7 +234,7 @@ impl Restore<'_> {
             return Err(unchanged(
                 Status::No,
                 format!(
-                    "the file was written at {}, and instance {instance} may have ordered since. If other servers have \
+                    "the file was written at {}Z, and instance {instance} may have ordered since. If other servers have \
                  that instance, start them first. {anew}",
                     utc(header.written)
                 ),

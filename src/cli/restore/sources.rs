@@ -53,7 +53,7 @@ pub(crate) fn read_file(path: &Path) -> Result<(Header, Remains), Error> {
 /// How far it has got, in words.
 pub(crate) fn extent(remains: &Remains) -> String {
     let (ledger, instance) = (remains.ledger(), remains.instance());
-    let time = ledger.record(ledger.last_order()).map(|last| format!(" ({})", utc(last.ts()))).unwrap_or_default();
+    let time = ledger.record(ledger.last_order()).map(|last| format!(" ({}Z)", utc(last.ts()))).unwrap_or_default();
     let parent =
         ledger.ancestry().parent().map(|cut| format!(", which continues {} after number {}", cut.parent, cut.order));
     format!("instance {instance} up to number {}{time}{}", ledger.last_order(), parent.unwrap_or_default())

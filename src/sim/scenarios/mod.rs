@@ -16,6 +16,7 @@ mod recorded_journal;
 mod rejoin;
 mod settings;
 mod slow_disks;
+mod successors;
 
 use std::collections::BTreeSet;
 
