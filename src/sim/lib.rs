@@ -91,8 +91,8 @@
 //! | S45 | a clock steps | `failure_detector` | `timed` |
 //! | S46 | one peer far away, or all | `repair`, `failure_detector` | `timed`, [`Faults::Far`] |
 //! | S47 | a snapshot while nothing of an open stream is undelivered | R-SNAP | `scenarios` |
-//! | S48 | an epoch change while a member has no capacity for the frames it needs first | R-ACK, R-DISCARD | [`Faults::Long`] |
-//! | S49 | a server has no capacity for the bases of the next configuration | R-DELIVER | [`Faults::Long`] |
+//! | S48 | an epoch change needs a frame, and the ring is full of delivered ones | R-ROOM | `scenarios`, [`Faults::Long`] |
+//! | S49 | it is full of undelivered ones: the server lags, or a peer has a larger ring | R-ROOM | `scenarios`, [`Faults::Long`] |
 //! | S50 | a duplicate of a request arrives after its client has ended the session | the ledger | `mutations` |
 //! | S51 | servers are reconfigured one by one, or reverted half-way | R-LIMITS | [`Faults::All`] |
 //! | S52 | links silently drop every datagram above a length | `transport::path_mtu` | `timed`, [`Faults::All`] |
@@ -135,6 +135,13 @@
 //! | S142 | a host offers less than is in use | R-LIMITS | `scenarios` |
 //! | S143 | an entry needs memory that a host lacks, at delivery or in recovery | R-MEMORY | `scenarios`, `mutations` |
 //! | S144 | a server that lags is asked whether a participant is registered | R-BARRIER | `scenarios`, `mutations` |
+//! | S160 | a ring is full, and every promise in a header lies beyond it | R-TAKE | `scenarios` |
+//! | S161 | a new member has heard only the predecessors of a majority | `membership::instance_loss` | `scenarios` |
+//! | S162 | a snapshot's source restarts before its first reply | R-SNAP | `scenarios` |
+//! | S163 | a learner that ran without its disk has ended when heirs take over | R-HEIR | `scenarios` |
+//! | S164 | D falls while a takeover timer runs | R-WAIT | `scenarios` |
+//! | S165 | a single server is promoted without a stream | R-HEIR | `scenarios` |
+//! | S166 | a session is ended before the ledger's time has reached its creation | R-DEDUP | `scenarios` |
 
 use std::fmt;
 
@@ -472,10 +479,8 @@ impl Violation {
 #[must_use]
 pub fn replay(schedule: &Schedule) -> String {
     let Schedule { seed, servers, faults, mode, restarts, .. } = schedule;
-    let early = if *mode == Mode::Deadline { "/deadline" } else { "" };
     if *restarts > 0 {
-        let line = format!("{}{early} {servers} {restarts} {seed}", faults.name());
-        return format!("the line `{line}` in tests/simulate/seeds.txt, and cargo test --test simulate seeds");
+        return format!("ordain::sim::run, with {schedule:?}");
     }
     let mode = if *mode == Mode::Deadline { " --mode deadline" } else { "" };
     format!("ordain sim --seed {seed} --schedules 1 --servers {servers} --faults {}{mode}", faults.name())

@@ -1,10 +1,8 @@
 #![cfg(test)]
-//! Thousands of schedules of the real replica and ledger under faults, and the seeds that once found a bug.
+//! Thousands of schedules of the real replica and ledger under faults.
 //!
 //! The seed is `ORDAIN_SEED`, else made from the test's name, so that the same source gives the same result everywhere.
 //! New schedules are tried with `ordain sim`.
-
-use std::path::Path;
 
 use ordain::protocol::replica::mutations::Mutation;
 use ordain::sim::{Campaign, Faults, Mode, Schedule, Tally, run, run_all, schedule_seed, servers_of};
@@ -226,38 +224,4 @@ fn restarts_while_the_cluster_forms_and_later_misorder_nothing() {
         assert!(report.tally.restarts > report.tally.schedules / 4, "{:?}", report.tally);
         assert!(report.tally.instances > report.tally.schedules / 2, "{:?}", report.tally);
     }
-}
-
-#[test]
-fn seeds_that_found_a_fault_find_none_now() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/simulate/seeds.txt");
-    let text = std::fs::read_to_string(&path).unwrap();
-    let mut played = 0;
-    for line in text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {
-        let mut words = line.split_whitespace();
-        let what = words.next().expect(line);
-        let (faults, mode) =
-            what.strip_suffix("/deadline").map_or((what, Mode::Quorum), |faults| (faults, Mode::Deadline));
-        let faults = match Some(faults) {
-            Some("none") => Faults::None,
-            Some("loss") => Faults::Loss,
-            Some("crash") => Faults::Crash,
-            Some("all") => Faults::All,
-            Some("long") => Faults::Long,
-            Some("far") => Faults::Far,
-            other => panic!("{}: faults {other:?} in {line:?}", path.display()),
-        };
-        let mut number = || words.next().and_then(|word| word.parse::<u64>().ok()).expect(line);
-        let (servers, restarts, seed) = (number(), number(), number());
-        let schedule = Schedule {
-            mode,
-            restarts: u32::try_from(restarts).unwrap(),
-            ..Schedule::new(seed, usize::try_from(servers).unwrap(), faults)
-        };
-        if let Err(violation) = run(&schedule) {
-            panic!("{violation}\n{line}");
-        }
-        played += 1;
-    }
-    assert!(played > 0, "no seed in {}", path.display());
 }

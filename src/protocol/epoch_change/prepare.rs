@@ -81,7 +81,9 @@ impl<W: Copy> Replica<W> {
         if self.fence() == 0 || self.state.change.decided().is_some() {
             return;
         }
-        if self.state.change.takeover.is_overlong(now.local, || self.reply_timeout()) {
+        if self.state.change.takeover.is_overlong(now.local, || self.reply_timeout())
+            && !self.settings.omits(RemovedRule::KeepLongTakeover)
+        {
             self.set_takeover(now.local);
         }
         let heeds_disks = !self.settings.omits(RemovedRule::OutrunDisks);

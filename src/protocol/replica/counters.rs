@@ -99,7 +99,7 @@ macro_rules! with_counters {
         snapshots_taken: Counter, "";
         /// Times this process was too far behind and caught up by a snapshot, without giving up its vote.
         catch_ups: Counter, "";
-        /// Times that the memory for a stream's frames was doubled, since an epoch change needed more.
+        /// Times that the memory for a stream's frames was doubled, since a peer has a larger `ledger.frames`.
         stores_enlarged: Counter, "";
         /// Times this process discarded its state and rejoined: it was replaced or restored, or its first snapshot failed.
         given_up: Counter, "";

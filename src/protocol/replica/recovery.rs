@@ -245,14 +245,8 @@ impl<W: Copy> Replica<W> {
                 Acceptance::NoRoom if frame.number() == self.streams[row].len().next() => {}
                 _ => return Err(Invalid("a frame")),
             }
-            // Delivered frames stay for as long as there is room, because a peer's journal may end earlier.
-            let stream = &mut self.streams[row];
-            if stream.store.first() < stream.head_frame() {
-                stream.store.drop_through(stream.store.first());
-            } else {
-                reserve(FrameRing::memory(2 * stream.store.size()), out)?;
-                stream.store.enlarge();
-            }
+            reserve(FrameRing::memory(2 * self.streams[row].store.size()), out)?;
+            self.streams[row].store.enlarge();
         }
     }
 

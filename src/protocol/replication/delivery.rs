@@ -298,7 +298,7 @@ impl<W: Copy> Replica<W> {
                 let session = waiting.key.session;
                 let early = why == Refusal::SessionUnknown
                     && session.created > self.ledger.time()
-                    && !self.ledger.has_ended(session);
+                    && (!self.ledger.has_ended(session) || self.settings.omits(RemovedRule::RetryEndedSessions));
                 let is_final = !matches!(why, Refusal::SessionsFull | Refusal::WindowExceeded) && !early;
                 let retry_after = if why == Refusal::SessionsFull || early { Span::secs(1) } else { Span::default() };
                 let (grant, detail) = (self.flow.grant(waiting.share), cause.map_or(0, Cause::detail));

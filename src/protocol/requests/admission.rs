@@ -114,21 +114,17 @@ impl<W: Copy> Replica<W> {
     #[inline(never)]
     fn admits_data(&mut self, now: Now, key: RequestKey, data: &[u8], waiter: W, out: &mut impl Outbox<W>) -> bool {
         let by_name = |cause: Cause| ((cause.refusal(), cause.detail()), Span::default());
-        let has_room = self.streams.has_room_for_data(self.settings.frames);
         let (why, retry_after) = if data.len() > DATA_MAX {
             by_name(Cause::DataTooLong)
-        } else if self.in_flight.find(&key).is_some() || (has_room && self.ledger.data_limits().is_some()) {
+        } else if self.ledger.data_limits().is_some() || self.in_flight.find(&key).is_some() {
             return true;
         } else if !self.has_quorum(now) {
             ((Refusal::NoQuorum, 0), UNAVAILABLE)
         } else if self.supports_data(now) == Err(Declined::Unsupported) {
             by_name(Cause::DataUnsupported)
-        } else if has_room && self.supports_data(now).is_ok() && self.begin_data(now) {
+        } else if self.supports_data(now).is_ok() && self.begin_data(now) {
             return true;
         } else {
-            if !has_room {
-                self.flow.shrink_to_in_flight();
-            }
             ((Refusal::Overloaded, 0), NO_ROOM)
         };
         self.refuse_with(key, waiter, why, Some(retry_after), out);
@@ -212,6 +208,7 @@ impl<W: Copy> Replica<W> {
         let told = if request.is_retry { AnswerState::Certainty } else { AnswerState::Nothing };
         let waiting = Waiting { key, tx: request.tx, body, depth: request.depth, told, waiter: Some(waiter), share };
         if !self.put_in_flight(now, request, since, data, waiting) {
+            self.flow.shrink_to_in_flight();
             self.refuse(key, waiter, Refusal::Overloaded, Some(NO_ROOM), out);
         }
     }

@@ -2,7 +2,7 @@
 //! removed. This file has those without a change of epoch; `epoch_change` has those with one, `provisional` provisional
 //! answers, and `rejoin` restarts, snapshots and promotions. `journal` has what is written and when, `heirs` who votes
 //! after a restart, and `power_cuts` whole clusters that stop; `durable` is what those three share. `data` has
-//! data and registered participants.
+//! data and registered participants, `room` full rings of frames, and `regressions` what random schedules have found.
 mod data;
 mod data_limits;
 mod durable;
@@ -13,7 +13,9 @@ mod journal;
 mod power_cuts;
 mod provisional;
 mod recorded_journal;
+mod regressions;
 mod rejoin;
+mod room;
 mod settings;
 mod slow_disks;
 mod successors;

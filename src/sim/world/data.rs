@@ -20,7 +20,6 @@ use crate::check::{Broken, hold};
 use crate::client::SimulatedClients;
 use crate::{Faults, Schedule};
 
-/// With this value, no seed of `tests/simulate/seeds.txt` from before data has any.
 const SALT: u64 = 0x6461_7461_0012;
 /// The participants with lower ids have subscribers, and get registered.
 const WATCHED: u32 = 3;
@@ -90,7 +89,6 @@ impl DataUse {
     /// Gives the requests data, and the frame memory room for as many frames as before.
     pub(super) fn draw(schedule: &Schedule, settings: &mut Settings, workload: &mut SimulatedClients) -> Self {
         let mut random = fastrand::Rng::with_seed(!schedule.seed ^ SALT);
-        // Data may take only half of it.
         settings.frames = settings.frames / settings.body_max * 2 * settings.body_max.max(LONG_FRAME_MAX);
         // Every build with data can send fragments.
         settings.speaks = Features::ALL;

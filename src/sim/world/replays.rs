@@ -68,9 +68,7 @@ pub(super) struct Replays {
 impl Replays {
     pub(super) fn draw(schedule: &Schedule) -> Option<Self> {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x7265_706c);
-        // These include a seed of `tests/simulate/seeds.txt`, whose schedule must not change.
-        let is_spared = schedule.seed.is_multiple_of(32);
-        if schedule.faults != Faults::All || is_spared || schedule.servers == 1 || random.u32(0..4) != 0 {
+        if schedule.faults != Faults::All || schedule.servers == 1 || random.u32(0..4) != 0 {
             return None;
         }
         let mut earlier = World::with(&Schedule::new(random.u64(..), schedule.servers, Faults::Crash), false);

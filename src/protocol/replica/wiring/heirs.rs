@@ -115,7 +115,9 @@ impl<W: Copy> Replica<W> {
         let (change, mut wishes) = (&self.state.change, self.wishes(now));
         let absent = self.quorum.all() - change.reporters() - self.members_heard(now);
         // A learner that had no disk may have been restarted with it since, and would take the place of its own heir.
-        wishes.admit = Default::default();
+        if !self.settings.omits(RemovedRule::PromoteLearnersWithHeirs) {
+            wishes.admit = Default::default();
+        }
         for heir in change.reporters() & change.heirs() {
             wishes.admit[heir.index()] = change.heir_of(heir);
         }

@@ -157,7 +157,6 @@ impl Disks {
     }
 }
 
-/// With this value, no seed of `tests/simulate/seeds.txt` from before the journal has disks.
 const SALT: u64 = 0x6469_736b_0032;
 
 impl World {
