@@ -118,7 +118,7 @@ pub use ordain_tune as tune;
 #[doc(inline)]
 pub use ordain_types as types;
 #[doc(inline)]
-pub use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Principal, ServerId, Span, Timestamp, TxId};
+pub use ordain_types::{Cut, Instance, NodeId, OrderNo, ParticipantSeq, Principal, ServerId, Span, Timestamp, TxId};
 #[doc(inline)]
 pub use ordain_wire as wire;
 #[doc(inline)]

@@ -28,7 +28,7 @@ pub(crate) struct Link {
     /// Bytes of the receive buffer that the system has granted.
     pub(crate) buffer_bytes: usize,
     /// Random, and echoed by the servers, so that a recorded answer to another reader is not accepted.
-    pub(super) session: SessionId,
+    pub(crate) session: SessionId,
     principal: Principal,
     pub(super) channel: Channel,
     socket: Udp,

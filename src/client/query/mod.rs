@@ -200,6 +200,8 @@ pub struct Reader {
     is_fixed: bool,
     timeout: Span,
     instance: Instance,
+    /// The other instance that opened a session last, and whether it continues the reader's without a loss.
+    other: (Instance, bool),
     id: u32,
     /// Index in [`PAGE_SIZES`] of the size limit sent to the servers.
     page_size: usize,
@@ -250,6 +252,7 @@ impl Reader {
             is_fixed: server.is_some(),
             timeout,
             instance: connector.instance,
+            other: Default::default(),
             id: u32::from_le_bytes([id[0], id[1], id[2], id[3]]),
             page_size: 0,
             buffer: vec![0; PAYLOAD_MAX],

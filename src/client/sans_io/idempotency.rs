@@ -11,6 +11,7 @@
 use ordain_types::{LocalTime, OrderNo, ServerId, ServerSet, Span};
 use ordain_wire::BodyWriter;
 use ordain_wire::client::Open;
+use ordain_wire::history::Landmark;
 
 use super::{Ask, Handle, LEVELS, Machine, SubmitError, backoff};
 use crate::channel::CLEAR_TTL;
@@ -40,6 +41,12 @@ struct Probe {
 #[derive(Debug, Default)]
 pub(super) struct LatestOrder {
     pub(super) last: OrderNo,
+    /// The newest transaction known.
+    pub(super) landmark: Landmark,
+    /// There was a silence, and no server has confirmed the landmark since.
+    is_doubted: bool,
+    /// A server has opened a session.
+    pub(super) has_opened: bool,
     fresh_until: LocalTime,
     /// [`PROMPT`], for the server that was heard last.
     prompt: Span,
@@ -65,6 +72,27 @@ impl LatestOrder {
         }
     }
 
+    /// Records a certain answer. One to a request with a token of its own says nothing about the client's landmark.
+    #[inline(always)]
+    pub(super) fn on_answer(&mut self, answered: Landmark, has_token: bool) {
+        if answered.order > self.landmark.order && !(has_token && self.is_doubted) {
+            (self.landmark, self.is_doubted) = (answered, false);
+        }
+    }
+
+    /// A server that has come as far as `newest` has the landmark.
+    pub(super) fn confirm(&mut self, newest: Landmark) {
+        self.is_doubted = false;
+        self.on_answer(newest, false);
+    }
+
+    /// Whether requests that are sent now must name the landmark.
+    #[inline]
+    pub(super) fn check_silence(&mut self, now: LocalTime) -> bool {
+        self.is_doubted |= now >= self.fresh_until;
+        self.is_doubted
+    }
+
     /// The server whose datagram is being read usually answers within this time.
     pub(super) fn expect_within(&mut self, usual: Span) {
         self.prompt = PROMPT.max(usual);
@@ -76,7 +104,7 @@ impl LatestOrder {
 
     /// Forgets the numbers of an instance that is over.
     pub(super) fn forget(&mut self) {
-        (self.last, self.fresh_until) = Default::default();
+        (self.last, self.landmark, self.fresh_until) = Default::default();
     }
 
     /// Whether an OPEN with this nonce asks only for a number.
@@ -124,22 +152,27 @@ impl Machine {
     /// call again after the next datagram.
     pub fn retry_token(&mut self, now: LocalTime) -> Option<RetryToken> {
         let is_known = self.ensure_recent(now) && self.sessions.open() > 0;
-        is_known.then(|| RetryToken::new(self.instance, self.latest.last))
+        is_known.then(|| self.before_loss.unwrap_or(self.token_since(self.latest.last)))
     }
 
     /// Like [`Machine::submit`], with a token from before the transaction's first attempt, which may be this one.
     ///
     /// # Errors
-    /// As [`Machine::submit`]. [`SubmitError::InstanceChanged`] if the token is of another instance.
+    /// As [`Machine::submit`]. [`SubmitError::InstanceChanged`] if the token is neither of this instance nor
+    /// of one that it continues.
     pub fn submit_with(&mut self, now: LocalTime, ask: &Ask<'_>, token: RetryToken) -> Result<Handle, SubmitError> {
-        if token.instance() != self.instance && self.sessions.open() > 0 {
+        if !self.continues(token.instance()) && self.sessions.open() > 0 {
             return Err(SubmitError::InstanceChanged(self.instance));
         }
         if self.latest.is_enabled && self.may_have_missed_encryption(now) {
             self.start_probe(now);
         }
         self.latest.is_enabled = true;
-        self.submit_since(now, ask, Some(token.order()))
+        let handle = self.submit_since(now, ask, Some(token.order()))?;
+        if (token.instance(), token.landmark) != (self.instance, self.latest.landmark) {
+            self.pool.set_token(handle.slot, token);
+        }
+        Ok(handle)
     }
 
     /// Whether the cluster may have come to require encryption while this client was idle. A probe finds that out.
@@ -159,6 +192,7 @@ impl Machine {
 
     /// Asks all servers for their last number and their instance, until one replies or requests time out.
     pub(super) fn start_probe(&mut self, now: LocalTime) {
+        self.latest.check_silence(now);
         self.latest.wanted_until = now.plus(self.config.timeout);
         self.poll_probe(now);
     }

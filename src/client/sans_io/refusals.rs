@@ -57,6 +57,9 @@ impl Machine {
         // window. So the servers can no longer tell whether the transaction has a place, or which.
         // Every server would give the same reply.
         if refused.reason == Refusal::WindowExceeded {
+            if refused.detail == Refused::ROLLED_BACK && !flight.has_token {
+                self.on_rollback();
+            }
             return self.finish(slot, End::Unanswered, OrderNo::default(), sink);
         }
         // A provisional answer proves that an attempt was admitted, so after one only a final refusal counts.

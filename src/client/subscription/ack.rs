@@ -47,6 +47,11 @@ impl Acks {
         Self { show_at: resumes.then(LocalTime::default), ..Self::default() }
     }
 
+    /// Forgets what the servers have said: a successor may lack the latest acknowledgements.
+    pub(super) fn begin_again(&mut self, resumes: bool) {
+        *self = Self { wanted: self.wanted, awaited: self.awaited, ..Self::new(resumes) };
+    }
+
     /// Whether the servers keep transactions up to `seq` that the caller has not acknowledged.
     pub(super) fn is_owed(&self, seq: ParticipantSeq) -> bool {
         self.has_backlog && self.in_force.max(self.wanted) < seq

@@ -68,6 +68,7 @@ mod tx_index;
 
 pub use data::commands::Command;
 pub use data::limits::DataLimits;
+pub use history::Seen;
 pub use limits::{CREATED_AHEAD_MAX, Limits, LimitsError, ROWS_MAX};
 pub use ordain_types::{Participants, ParticipantsError, ParticipantsIter};
 /// A delivered request, in the form in which a stream stores it.

@@ -66,6 +66,8 @@ macro_rules! with_counters {
         retries_joined: Counter, "";
         /// Retries whose large answer was not sent again, because their principal was above its share.
         repeats_withheld: Counter, "";
+        /// The highest order number that a client has seen and this order lacks. Not 0: the cluster was rolled back.
+        rolled_back_from: Gauge, "";
         /// Configurations installed.
         epochs: Counter, "";
         /// Suspicions raised here: a server kept the order waiting for longer than D.

@@ -118,6 +118,8 @@ pub enum RemovedRule {
     LedgerForgetsEnds,
     /// R-ONCE: a server ignores the number that the client names (S70).
     IgnoreFirstAttempt,
+    /// R-LANDMARK: whatever a client has seen fits the order.
+    IgnoreLandmarks,
     /// R-ONCE: an entry that is stamped again names the present number (S71).
     RestampAsNew,
     /// Bootstrap: a server votes for every coordinator that asks (S37).

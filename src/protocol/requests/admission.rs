@@ -11,7 +11,9 @@
 use ordain_flow::Cost;
 use ordain_types::{Cause, DATA_MAX, Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
 use ordain_wire::Features;
+use ordain_wire::client::Refused as RefusedMessage;
 use ordain_wire::command::Declined;
+use ordain_wire::history::{Fit, Landmark};
 
 use super::answer::{Answer, Standing};
 use super::in_flight::{AnswerState, RequestKey, Waiting};
@@ -74,6 +76,36 @@ impl<W: Copy> Replica<W> {
             }
             self.admit(now, request, since.unwrap_or(self.ledger.last_order()), data, waiter, out);
         }
+    }
+
+    /// R-LANDMARK: whether a request may go on to [`Self::request_since`]. If not, it was refused, or its retry will tell.
+    #[inline(never)]
+    pub fn check_landmark(
+        &mut self,
+        now: Now,
+        request: &Request<'_>,
+        landmark: Landmark,
+        waiter: W,
+        out: &mut impl Outbox<W>,
+    ) -> bool {
+        if !self.is_member() || self.is_draining() || self.is_catching_up() || request.instance != self.instance() {
+            return true;
+        }
+        let detail = if landmark == Landmark::only_through(landmark.order) {
+            if self.ledger.has_place_through(request.tx, landmark.order) {
+                return true;
+            }
+            RefusedMessage::BEYOND_CUT
+        } else {
+            let fit = self.ledger.fit(landmark);
+            let is_unsure = self.note_fit(now, landmark, fit);
+            if fit != Fit::Lost {
+                return !is_unsure;
+            }
+            RefusedMessage::ROLLED_BACK
+        };
+        self.refuse_with(request.key(), waiter, (Refusal::WindowExceeded, detail), Some(Span::default()), out);
+        false
     }
 
     /// Refuses a request that names a participant which its principal may not name. Returns false if it is in flight

@@ -563,6 +563,9 @@ fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, data: &[u
         instance: slot.instance,
         is_retry: slot.is_retry,
     };
+    if slot.landmark().is_some_and(|landmark| !replica.check_landmark(now, &{ request }, *landmark, waiter, out)) {
+        return;
+    }
     if out.guard.rights.to(Right::Write).permits_naming(principal, request.participants)
         || !access::forbid(replica, now.local, &request, (slot.since, data), waiter, out)
     {
@@ -605,8 +608,9 @@ fn open(
     if slot.reply.extras.reads_since() {
         waiter.reply.session = since::as_session(replica.last_given());
     }
+    let history = slot.landmark().map(|asked| replica.history_for(now, slot.instance, *asked));
     out.reply(waiter, sender.instance, grant, |body| {
-        let fits = message.put(body);
+        let fits = history.map_or(Ok(()), |it| it.put(body, replica.ledger().ancestry())).and(message.put(body));
         debug_assert!(fits.is_ok(), "an OPENED fits every slot");
     });
 }

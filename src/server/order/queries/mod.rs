@@ -3,6 +3,7 @@
 //! - `pages` builds the messages. `subscriber` is one subscription: its position, credit and timing.
 //! - `table` holds all of them, and finds those that an entry concerns and those that are due.
 //! - `backup` serves an operator who reads the whole ledger.
+//! - `history` answers the readers of an ancestor, and those that have seen what this order lacks.
 //!
 //! **Why here.** The ledger has one owner and so needs no lock. Readers are served after the protocol's work in a turn,
 //! and only some pages at a time, so the delay to ordering does not grow with their number.
@@ -21,6 +22,7 @@ use ordain_types::{Instance, LocalTime, Refusal, RequestNo, Span};
 use ordain_wire::body_max;
 use ordain_wire::client::Refused;
 use ordain_wire::data::read::Subscribe;
+use ordain_wire::history::{Fit, Landmark};
 use ordain_wire::records::{Follow, Lookup};
 
 use self::backup::Backups;
@@ -35,6 +37,7 @@ use crate::rights::Right;
 use crate::rights::denials::{Denials, Why};
 
 mod backup;
+mod history;
 mod pages;
 mod subscriber;
 mod table;
@@ -148,6 +151,7 @@ pub(crate) struct Readers {
     /// The BACKLOGs taken in this turn, which `backlogs` answers.
     backlogs: Vec<Pending>,
     backups: Backups,
+    misfits: Vec<(Landmark, Fit)>,
     /// The link whose request is taken next.
     link: usize,
     /// A request that was taken from this link, and waits for an up-to-date ledger or for space for its reply.
@@ -170,6 +174,7 @@ impl Readers {
             table: Table::new(),
             backlogs: Vec::with_capacity(PAGES_A_TURN),
             backups: Backups::new(),
+            misfits: Vec::with_capacity(PAGES_A_TURN),
             link: 0,
             held: None,
             standing: Standing::default(),
@@ -273,7 +278,8 @@ impl Readers {
     /// Handles one request, or returns why not.
     fn serve(&mut self, source: Source<'_>, link: usize, slot: &QuerySlot, now: LocalTime) -> Option<Refused> {
         let (reply, reading) = (slot.reply, slot.reading?);
-        if let Some(refused) = source.standing.refusal(slot.instance)
+        let expected = history::cut_for(source, slot).map_or(slot.instance, |_| source.standing.instance);
+        if let Some(refused) = source.standing.refusal(expected)
             && !matches!(reading, Reading::Backup(_))
         {
             return Some(refused);
@@ -289,6 +295,9 @@ impl Readers {
             let id = if let Lookup::Participant(id, _) = lookup { Some(id) } else { None };
             self.denials.note(now, reply.principal, reply.address, Why::Lacks(Right::Read, id));
             return Some(FORBIDDEN);
+        }
+        if self.answer_misfit(source, link, slot, lookup) {
+            return None;
         }
         match reading {
             Reading::Query(query) => self.pager.answer_query(source, link, reply, &query),
