@@ -8,7 +8,7 @@
 //! probe.
 //! **Invariants.** A request's number never changes. Servers that do not support it are neither sent it nor waited for.
 
-use ordain_types::{LocalTime, OrderNo, ServerId, ServerSet, Span};
+use ordain_types::{LocalTime, OrderNo, ServerId, ServerSet, Span, Timestamp};
 use ordain_wire::BodyWriter;
 use ordain_wire::client::Open;
 use ordain_wire::history::Landmark;
@@ -78,6 +78,11 @@ impl LatestOrder {
         if answered.order > self.landmark.order && !(has_token && self.is_doubted) {
             (self.landmark, self.is_doubted) = (answered, false);
         }
+    }
+
+    /// Whether a number up to the landmark's was given after it, across a silence.
+    pub(super) fn is_contradicted_by(&self, order: OrderNo, ts: Timestamp) -> bool {
+        self.is_doubted && order <= self.landmark.order && self.landmark.is_before(ts)
     }
 
     /// A server that has come as far as `newest` has the landmark.

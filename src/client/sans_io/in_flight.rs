@@ -265,7 +265,7 @@ impl Pool {
     pub(super) fn set_token(&mut self, slot: u32, token: RetryToken) {
         self.tokens[index(slot)] = token;
         let flight = self.get_mut(slot);
-        (flight.has_token, flight.since) = (true, Some(token.order()));
+        (flight.has_token, flight.since) = (true, flight.since.or(Some(token.order())));
     }
 
     #[inline(always)]

@@ -601,6 +601,9 @@ impl Machine {
             return self.drop(DropReason::Malformed);
         }
         if !head.provisional {
+            if has_token && !self.takes_answer(head.order, head.ts) {
+                return;
+            }
             self.latest.on_order(now, sent, head.order);
             self.latest.on_answer(Landmark::of(head.order, head.ts, tx), has_token);
         }

@@ -3,10 +3,10 @@
 //! **Which requests name a landmark.** A rollback stops all servers, so a client that is answered steadily needs none.
 //! Retries name one, as do requests with a token that is not the client's latest, and all requests after a silence,
 //! until a server has confirmed it.
-//! **After a loss** the client sends new requests with its last token from before. So the servers refuse them, and the
+//! **After a loss** the client sends all requests with its last token from before. So the servers refuse them, and the
 //! program is told by each, until it accepts the loss.
 
-use ordain_types::{Cut, Instance, OrderNo, Refusal};
+use ordain_types::{Cut, Instance, OrderNo, Refusal, Timestamp};
 use ordain_wire::client::Refused;
 use ordain_wire::history::{Ancestry, Fit, HistoryView, Landmark};
 
@@ -92,19 +92,35 @@ impl Machine {
     /// The landmark for a request's next attempt.
     #[inline(never)]
     pub(in crate::sans_io) fn landmark_for(&mut self, slot: u32) -> Landmark {
-        if let Some(token) = self.before_loss.filter(|_| self.pool.get(slot).since.is_none()) {
+        if let Some(token) = self.before_loss
+            && self.pool.token(slot).and_then(|own| self.cut_for(own)).is_none()
+        {
             self.pool.set_token(slot, token);
         }
         let Some(token) = self.pool.token(slot) else { return self.latest.landmark };
-        let loss = self.ancestry.first_loss(token.instance(), token.order());
-        loss.map_or(token.landmark, |cut| Landmark::only_through(cut.order))
+        self.cut_for(token).map_or(token.landmark, |cut| Landmark::only_through(cut.order))
+    }
+
+    /// The cut at which a transaction with this token may have been lost.
+    fn cut_for(&self, token: RetryToken) -> Option<Cut> {
+        self.ancestry.first_loss(token.instance(), token.order())
+    }
+
+    /// Whether to take the answer to a request that has named its token's landmark in place of the client's. If not, its
+    /// number may be one that the program knows for another transaction, and its retry is refused.
+    #[inline(never)]
+    pub(in crate::sans_io) fn takes_answer(&mut self, order: OrderNo, ts: Timestamp) -> bool {
+        if self.latest.is_contradicted_by(order, ts) {
+            self.on_rollback();
+        }
+        self.before_loss.is_none_or(|token| self.cut_for(token).is_some_and(|cut| order <= cut.order))
     }
 
     /// The loss for which a request with this token was refused, if any.
     #[inline(never)]
     pub(in crate::sans_io) fn loss_of(&self, slot: u32, token: RetryToken) -> Option<Loss> {
         match self.pool.get(slot).last_refusal.filter(|verdict| verdict.refusal == Refusal::WindowExceeded)?.detail {
-            Refused::BEYOND_CUT => self.ancestry.first_loss(token.instance(), token.order()).map(Loss::BeyondCut),
+            Refused::BEYOND_CUT => self.cut_for(token).map(Loss::BeyondCut),
             Refused::ROLLED_BACK => Some(Loss::RolledBack(token.landmark.order)),
             _ => None,
         }
