@@ -142,6 +142,9 @@
 //! | S164 | D falls while a takeover timer runs | R-WAIT | `scenarios` |
 //! | S165 | a single server is promoted without a stream | R-HEIR | `scenarios` |
 //! | S166 | a session is ended before the ledger's time has reached its creation | R-DEDUP | `scenarios` |
+//! | S167 | two servers turn deaf, suspect all others, and die | R-FENCE | `scenarios` |
+//! | S168 | an heir hears two members that do not hear each other | R-HEIR | `scenarios` |
+//! | S169 | a server turns deaf during a change | R-FENCE | `scenarios` |
 
 use std::fmt;
 

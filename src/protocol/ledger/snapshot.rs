@@ -289,13 +289,17 @@ impl Ledger {
         self.data.clear();
         self.ancestry = Default::default();
         self.quota.follow(IdShare::ALL);
-        self.records.clear(OrderNo::new(0));
-        self.hash = INITIAL_HASH;
-        self.hashes_from = OrderNo::new(0);
-        self.hashes[hash_slot(OrderNo::new(0))] = self.hash;
+        self.number_after(OrderNo::new(0));
         self.time = Default::default();
         self.counters = Counters::default();
         self.apply(self.configured);
+    }
+
+    /// Forgets all records, and goes on after `last`.
+    pub(crate) fn number_after(&mut self, last: OrderNo) {
+        self.records.clear(last);
+        (self.hash, self.hashes_from) = (INITIAL_HASH, last);
+        self.hashes[hash_slot(last)] = self.hash;
     }
 }
 

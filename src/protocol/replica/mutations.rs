@@ -64,6 +64,12 @@ pub enum RemovedRule {
     ReopenOnlyWithTimeout,
     /// R-DEDUP: an ended session is refused like one that is not valid yet (S166).
     RetryEndedSessions,
+    /// R-FENCE: no change begins while every server is suspected by some accuser (S167).
+    AccusersVeto,
+    /// R-HEIR: a member leads no change that needs the votes of heirs (S168).
+    LeaveItToHeirs,
+    /// R-FENCE: a server that hears no majority takes over a change (S169).
+    LeadWhileDeaf,
     /// R-CHOOSE: a previously accepted value is not adopted (S10a).
     ForgetAccepted,
     /// R-AGREE: lower ballots are taken too (S10b).

@@ -4,7 +4,7 @@ use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_types::{Principal, Refusal, SessionId, Span, Timestamp};
 use ordain_wire::peer::PeerMessage;
 
-use super::durable::{LONG, ON, all, ask, cluster, is_accept, order_all, try_order};
+use super::durable::{IMPATIENT, LONG, ON, all, ask, cluster, is_accept, order_all, try_order};
 use crate::script::{A, B, C, D, Datagram, E, Sim};
 
 #[track_caller]
@@ -105,5 +105,45 @@ fn s166_an_ended_session_is_refused_for_good_though_it_is_of_the_future() {
         let [(2, refused)] = sim.refusals[..] else { panic!("{:?}", sim.refusals) };
         assert_eq!(refused.why, Refusal::SessionUnknown);
         refused.is_final
+    });
+}
+
+/// D and E turn deaf, and then die. Their last word is that they suspect all others.
+#[test]
+fn s167_deaf_accusers_do_not_prevent_a_change() {
+    holds_only_with(RemovedRule::AccusersVeto, |removed| {
+        let mut sim = cluster(5, ON, removed);
+        sim.run(Span::millis(300), |datagram| datagram.to < D);
+        sim.down = vec![D, E];
+        try_order(&mut sim, A, 1, LONG, all).is_some()
+    });
+}
+
+/// C begins a change, turns deaf, and is not heard by A. B restarts. Its heir hears both, so it sees no need to lead.
+#[test]
+fn s168_a_member_leads_the_change_that_needs_an_heir() {
+    holds_only_with(RemovedRule::LeaveItToHeirs, |removed| {
+        let mut sim = cluster(3, IMPATIENT, removed);
+        sim.down.push(B);
+        sim.run(LONG, |_| false);
+        sim.begin_change(C);
+        sim.step(|datagram| datagram.from == C);
+        sim.run(LONG, |_| false);
+        sim.reboot(B);
+        try_order(&mut sim, A, 1, Span::secs(3), |it| it.to == B || (it.from, it.to) == (B, A)).is_some()
+    });
+}
+
+/// C turns deaf during a change. Each ballot of its own would stop the others until their next timeout.
+#[test]
+fn s169_a_deaf_server_takes_over_no_change() {
+    holds_only_with(RemovedRule::LeadWhileDeaf, |removed| {
+        let mut sim = Sim::formed(3, removed);
+        sim.set_failure_timeout(Span::millis(100));
+        sim.begin_change(A);
+        sim.step(|datagram| datagram.from == A);
+        sim.run(LONG, |datagram| datagram.to != C);
+        assert!(sim.replicas[C].fence() > 0);
+        sim.replicas[C].counters().ballots == 0
     });
 }

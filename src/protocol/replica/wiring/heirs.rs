@@ -35,7 +35,10 @@ impl<W: Copy> Replica<W> {
     /// Whether the sender is an heir whose vote counts. That of a copy, which runs beside the member, does not.
     #[must_use]
     pub fn is_voting_heir(&self, now: Now, from: Sender) -> bool {
-        self.state.heirs.contains(from) && !self.is_copy(now, from) && !self.doubts(from)
+        self.state.heirs.contains(from)
+            && self.settings.supports(Features::JOURNAL)
+            && !self.is_copy(now, from)
+            && !self.doubts(from)
     }
 
     fn is_copy(&self, now: Now, from: Sender) -> bool {
