@@ -68,7 +68,8 @@ class Server(contextlib.ExitStack):
         self._start()
 
     def _run(self, words: str) -> None:
-        done = subprocess.run([os.environ["ORDAIN"], *words.split()], cwd=self._folder, capture_output=True)
+        command = [os.environ["ORDAIN"], *words.split()]
+        done = subprocess.run(command, cwd=self._folder, capture_output=True, check=False)
         assert done.returncode == 0, f"{words}: {done.stderr.decode()}"
 
     def _start(self) -> None:
