@@ -366,7 +366,8 @@ impl SnapshotLoader {
             }
             Row::Node(row) => {
                 let (seq, last, anchors) = (row.seq, Link::from_word(row.last), row.anchors);
-                let fits = last.order() <= head.last
+                let fits = seq.get() <= head.last.get()
+                    && ledger.records.may_link(last)
                     && ledger.participants.restore(row.id, SequenceEnd { seq, last, anchors });
                 fits.then_some(()).ok_or(SnapshotError::DoesNotFit("participant"))
             }
@@ -395,7 +396,9 @@ impl SnapshotLoader {
             }
             Row::Ids(count) => {
                 self.ids.0 = *count;
-                ledger.records.expect_ids(*count).then_some(()).ok_or(SnapshotError::DoesNotFit("count of ids"))
+                // Ids outlive their records only while there are newer records.
+                let fits = (*count == 0 || head.first <= head.last) && ledger.records.expect_ids(*count);
+                fits.then_some(()).ok_or(SnapshotError::DoesNotFit("count of ids"))
             }
             Row::Id(ts, tx) => {
                 let fits = ledger.records.restore_id(self.ids.1, *ts, *tx);
@@ -440,7 +443,11 @@ impl SnapshotLoader {
         }
         let parts = self.held.get(..self.parts).unwrap_or_default();
         let order = ledger.records.last().next();
-        if parts.iter().any(|part| Link::from_word(part.before).order() >= order) {
+        // No sequence is longer than the order.
+        let fits = |part: &PartFields| {
+            (1..=order.get()).contains(&part.seq.get()) && ledger.records.may_link(Link::from_word(part.before))
+        };
+        if !parts.iter().all(fits) {
             return Err(NO_FIT);
         }
         let rows = parts.iter().map(|part| {

@@ -407,6 +407,12 @@ impl Streams {
             && self.live().iter().all(|held| held.fin().is_none_or(|fin| held.len() == fin))
     }
 
+    /// Whether `value` cuts off nothing that is delivered here.
+    pub(super) fn fits_cuts(&self, value: &Configuration) -> bool {
+        let mut closed = value.rows().iter().filter(|row| !row.open);
+        closed.all(|row| self.row_of(row.stream).is_none_or(|at| self.all[at].may_end_at(row.base)))
+    }
+
     /// Whether there is memory for the streams that `configuration` opens.
     #[inline]
     pub(super) fn has_room_for(&self, configuration: &Configuration) -> bool {

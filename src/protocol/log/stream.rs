@@ -48,7 +48,10 @@ pub enum Next {
 
 /// Whether the position that a snapshot gives for a stream is possible.
 pub(super) fn is_possible(position: &StreamRow) -> bool {
-    position.next.get().checked_sub(1).is_some_and(|delivered| position.fin.is_none_or(|fin| delivered <= fin.get()))
+    /// No stream gets so long, and counting on from here cannot overflow.
+    const LEN_MAX: u64 = 1 << 63;
+    let end = position.fin.map_or(LEN_MAX, FrameNo::get);
+    end <= LEN_MAX && (1..=end + 1).contains(&position.next.get())
 }
 
 /// A promise that takes effect once the stream is held up to frame `last`.
@@ -203,10 +206,15 @@ impl Stream {
         self.end_at(cut, is_own);
     }
 
+    /// Whether no entry past `cut` is delivered.
+    pub(crate) fn may_end_at(&self, cut: FrameNo) -> bool {
+        let delivered = FrameNo::new(self.next.get() - 1);
+        delivered < cut || (delivered == cut && self.offset <= FRAME_HEAD_LEN)
+    }
+
     /// Like [`Stream::close`], for a cut taken from a snapshot. Frames below it may still be missing.
     pub(crate) fn end_at(&mut self, cut: FrameNo, is_own: bool) {
-        let delivered = FrameNo::new(self.next.get() - 1);
-        assert!(delivered <= cut && (delivered < cut || self.offset <= FRAME_HEAD_LEN), "delivered past the cut {cut}");
+        assert!(self.may_end_at(cut), "delivered past the cut {cut}");
         assert!(self.speculated <= (cut.next(), FRAME_HEAD_LEN), "answered past the cut {cut}");
         self.fin = Some(cut);
         if is_own {

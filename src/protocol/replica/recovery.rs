@@ -227,7 +227,9 @@ impl<W: Copy> Replica<W> {
                 }
             }
             Kind::Install => {
-                let next = self.next_configuration(record.body).filter(|next| self.streams.holds(next));
+                let next = self
+                    .next_configuration(record.body)
+                    .filter(|next| self.streams.holds(next) && self.streams.fits_cuts(next));
                 next.filter(|next| self.install(now, *next, out)).ok_or(Invalid("a configuration"))?;
             }
             Kind::Vote => self.replay_votes(record.body).ok_or(Invalid("a vote"))?,
