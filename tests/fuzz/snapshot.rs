@@ -72,7 +72,7 @@ fn rows_of(ledger: &mut Ledger) -> Vec<Row> {
     rows
 }
 
-fn encode(rows: &[Row]) -> Vec<u8> {
+pub(crate) fn encode(rows: &[Row]) -> Vec<u8> {
     let mut bytes = vec![0; rows.iter().map(Row::bytes).sum()];
     rows.iter().fold(0, |at, row| at + row.write(&mut bytes[at..]).unwrap());
     bytes
