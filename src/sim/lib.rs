@@ -149,7 +149,6 @@
 use std::fmt;
 
 mod check;
-mod client;
 mod clock;
 mod model;
 #[cfg(test)]
@@ -159,6 +158,7 @@ mod outbox;
 mod runs;
 #[cfg(test)]
 mod script;
+mod workload;
 pub mod world;
 
 #[cfg(test)]
@@ -386,6 +386,28 @@ pub struct Tally {
     pub memory_refused: u64,
     /// Refusals given to clients.
     pub refusals: u64,
+    /// Requests that users submitted to their clients, repeated ones included.
+    pub calls: u64,
+    /// Those that ended with a place.
+    pub places: u64,
+    /// Those that ended with an error which says that they have none.
+    pub without_place: u64,
+    /// Those that ended with an error which leaves that open.
+    pub undecided: u64,
+    /// Times that a client found a server silent, or a subscriber moved to another.
+    pub failovers: u64,
+    /// Clients and subscribers that were stopped or killed, and went on from what they had saved.
+    pub client_restarts: u64,
+    /// Acknowledgements that registered subscribers were told are in force.
+    pub acks_confirmed: u64,
+    /// Times that a subscriber was told that transactions are past retention.
+    pub gaps_reported: u64,
+    /// Calls of registries and readers.
+    pub operator_calls: u64,
+    /// Times that a client lost the right to write.
+    pub revocations: u64,
+    /// Times that a server became the reference of cluster time.
+    pub clock_references: u64,
     /// Provisional answers given.
     pub provisional: u64,
     /// Wrong provisional answers that reached their clients and were corrected.
@@ -453,6 +475,17 @@ impl Tally {
         self.different_memory += other.different_memory;
         self.memory_refused += other.memory_refused;
         self.refusals += other.refusals;
+        self.calls += other.calls;
+        self.places += other.places;
+        self.without_place += other.without_place;
+        self.undecided += other.undecided;
+        self.failovers += other.failovers;
+        self.client_restarts += other.client_restarts;
+        self.acks_confirmed += other.acks_confirmed;
+        self.gaps_reported += other.gaps_reported;
+        self.operator_calls += other.operator_calls;
+        self.revocations += other.revocations;
+        self.clock_references += other.clock_references;
         self.provisional += other.provisional;
         self.corrected += other.corrected;
         self.steps += other.steps;

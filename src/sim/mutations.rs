@@ -27,7 +27,10 @@
 //! members vote, that check guards against nothing that can happen.
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use ordain_clock::mutations::OmittedTerm;
+use ordain_os::simulated::Fix;
 use ordain_protocol::replica::mutations::{Mutation, RemovedRule};
+use ordain_types::Mutated;
 
 use super::world::World;
 use super::{Faults, Mode, Schedule, play, schedule_seed, servers_of};
@@ -139,4 +142,9 @@ caught! {
     s140_an_offer_in_force_alone: OfferAlone, All, 100, "I17", "are in force";
     s143_allocation_without_asking: AllocateUnasked, All, 1000, "I17", "grows";
     s144_a_read_without_a_barrier: ReadWithoutBarrier, All, 100, "I18", "a reader";
+}
+
+/// The mutation of the clock, if its fix is undone.
+pub(crate) fn of_clock() -> Option<ordain_clock::mutations::Mutation> {
+    Fix::ResetRate.is_undone().then(|| Mutated::new(OmittedTerm::KeptRate))
 }

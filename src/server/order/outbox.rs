@@ -52,7 +52,7 @@ impl Outbox<Waiter> for Out {
 
     #[inline(always)]
     fn answer(&mut self, mut waiter: Waiter, answer: &Answer<'_>) {
-        self.show(|tap| tap.answer(waiter.port(), &{ *answer }));
+        self.show(|tap| tap.answer(waiter.into(), &{ *answer }));
         if self.delivering.is_some() {
             waiter.reply.trust = waiter.reply.trust.max(Trust::Ordered);
         }
@@ -100,7 +100,7 @@ impl Outbox<Waiter> for Out {
     }
 
     fn confirm(&mut self, waiter: Waiter, key: &RequestKey) {
-        self.show(|tap| tap.confirm(waiter.port(), key));
+        self.show(|tap| tap.confirm(waiter.into(), key));
         let message = Confirmed { request: key.request };
         self.reply(waiter, self.instance, 0, |body| {
             let fits = message.put(body);
@@ -109,7 +109,7 @@ impl Outbox<Waiter> for Out {
     }
 
     fn refuse(&mut self, waiter: Waiter, refused: &Refused) {
-        self.show(|tap| tap.refuse(waiter.port(), refused));
+        self.show(|tap| tap.refuse(waiter.into(), refused));
         let lost = if refused.why == Refusal::NotMember { self.lost } else { Instance::NONE };
         match Cause::of(refused.why, refused.detail) {
             Some(Cause::Forbidden) => self.metrics.write_forbidden.add(1),
@@ -170,10 +170,11 @@ impl Outbox<Waiter> for Out {
     }
 }
 
-impl Waiter {
+/// The client's port, by which a [`Tap`] knows it.
+impl From<Waiter> for u32 {
     #[inline(always)]
-    fn port(&self) -> u32 {
-        self.reply.address.port().into()
+    fn from(waiter: Waiter) -> Self {
+        waiter.reply.address.port().into()
     }
 }
 

@@ -6,20 +6,21 @@
 //! **Invariants**: the reference data comes from the authors' replicas, never from what a receiver says about other
 //! servers.
 //! **Limits**: one instance at a time. **Not here**: checking datagrams (`sent`) and answers to clients (`replies`),
-//! data and backlogs (`data`), the reference ledger (`model`).
+//! data and backlogs (`data`), what users are told (`told`), the reference ledger (`model`).
 use std::collections::BTreeMap;
 
 use ordain_protocol::configuration::Configuration;
 use ordain_protocol::ledger::Limits;
-use ordain_protocol::replica::{Event, Replica, SnapshotReason, To};
+use ordain_protocol::replica::{Event, Replica, SnapshotReason};
+use ordain_server::order::Waiter;
 use ordain_types::{Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, TxId};
 use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since};
 
 use self::provisional::Given;
-use super::client::SimulatedClients;
 use super::model::data::{Data, is_command};
 use super::model::{Body, Key, Model, Outcome};
 use super::outbox::StepOutput;
+use super::workload::Workload;
 
 /// A rule that does not hold, and the values that show it.
 #[derive(Clone, Debug)]
@@ -46,6 +47,8 @@ pub(crate) mod provisional;
 mod recovery;
 pub(crate) mod replies;
 mod sent;
+pub(crate) mod time;
+mod told;
 
 /// A frame as its author made it.
 #[derive(Debug)]
@@ -140,7 +143,6 @@ pub(super) struct Checks {
     /// All configurations that any server installed.
     entered: BTreeMap<Epoch, Configuration>,
     rows: Vec<Row>,
-    index: BTreeMap<StreamId, usize>,
     order: Vec<Placed>,
     pub(super) model: Model,
     /// The reference ledger's limits and backlogs after each entry.
@@ -160,6 +162,8 @@ pub(super) struct Checks {
     /// Provisional answers.
     pub(super) given: Vec<Given>,
     pub(super) numbers: idempotency::Numbers,
+    /// The requests whose users were told that they have no place, and in which words.
+    without_place: BTreeMap<Key, String>,
 }
 
 impl Checks {
@@ -170,7 +174,6 @@ impl Checks {
             configuration: None,
             entered: BTreeMap::new(),
             rows: Vec::new(),
-            index: BTreeMap::new(),
             order: Vec::new(),
             model: Model::new(limits),
             data_states: Vec::new(),
@@ -183,6 +186,7 @@ impl Checks {
             answered: 0,
             given: Vec::new(),
             numbers: Default::default(),
+            without_place: BTreeMap::new(),
         }
     }
 
@@ -266,12 +270,11 @@ impl Checks {
 
     /// The index of a stream in `rows`. Adds the stream if it is new.
     fn row(&mut self, id: StreamId) -> usize {
-        if let Some(at) = self.index.get(&id) {
-            return *at;
+        if let Some(at) = self.rows.iter().rposition(|row| row.id == id) {
+            return at;
         }
         self.rows.push(Row { id, frames: Vec::new(), entries: Vec::new(), promised: 0, placed: 0, cut: None });
         let at = self.rows.len() - 1;
-        self.index.insert(id, at);
         for (view, ever) in self.views.iter_mut().zip(&mut self.ever) {
             view.lens.resize(at + 1, 0);
             ever.resize(at + 1, 0);
@@ -283,9 +286,9 @@ impl Checks {
     pub(super) fn after(
         &mut self,
         server: usize,
-        replica: &Replica<u32>,
+        replica: &Replica<Waiter>,
         output: &StepOutput,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
         self.step(server, replica, output, workload)?;
         let is_lost = output.events.iter().any(|event| matches!(event, Event::Lost { .. }));
@@ -301,9 +304,9 @@ impl Checks {
     fn step(
         &mut self,
         server: usize,
-        replica: &Replica<u32>,
+        replica: &Replica<Waiter>,
         output: &StepOutput,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
         if self.views[server].inc != replica.sender().incarnation {
             let is_new = !self.ended.contains(&replica.sender().incarnation);
@@ -361,9 +364,9 @@ impl Checks {
     fn learner(
         &mut self,
         server: usize,
-        replica: &Replica<u32>,
+        replica: &Replica<Waiter>,
         output: &StepOutput,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
         hold!(output.answers.is_empty(), "membership", "server {} answers as a learner", server + 1);
         let Some(configuration) = replica.configuration() else { return Ok(()) };
@@ -392,9 +395,9 @@ impl Checks {
     fn follow(
         &mut self,
         server: usize,
-        replica: &Replica<u32>,
+        replica: &Replica<Waiter>,
         output: &StepOutput,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
         let Some(configuration) = replica.configuration() else { return Ok(()) };
         let has_changed = !self.views[server].whole || !output.merged.is_empty();
@@ -419,12 +422,12 @@ impl Checks {
         if has_changed {
             self.backlogs(server, replica.ledger())?;
         }
-        self.numbers.check(server, output, workload)
+        Ok(())
     }
 
     /// I2 and I8 at the author: a new frame's timestamps are above all earlier ones in its stream, above every promise
     /// and, while the stream is open, above everything delivered anywhere.
-    fn own_frames(&mut self, server: usize, replica: &Replica<u32>) -> Result<(), Broken> {
+    fn own_frames(&mut self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
         let clock = replica.hlc().get();
         hold!(clock >= self.views[server].clock, "hlc", "of server {} fell to {clock}", server + 1);
         self.views[server].clock = clock;
@@ -485,7 +488,7 @@ impl Checks {
     }
 
     /// I2 at receivers: they hold exactly the author's frames, without a gap, and have truncated only delivered frames.
-    fn frames_held(&mut self, server: usize, replica: &Replica<u32>) -> Result<(), Broken> {
+    fn frames_held(&mut self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
         for stream in replica.streams() {
             let at = self.row(stream.id);
             let row = &self.rows[at];
@@ -545,9 +548,9 @@ impl Checks {
     }
 
     /// R-TAKE: the promise that a server holds for a stream is below the first frame it lacks.
-    fn promises_held(&self, server: usize, replica: &Replica<u32>) -> Result<(), Broken> {
+    fn promises_held(&self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
         for stream in replica.streams().iter().filter(|stream| stream.fin().is_none()) {
-            let row = self.index.get(&stream.id).and_then(|at| self.rows.get(*at));
+            let row = self.rows.iter().rfind(|row| row.id == stream.id);
             let next = usize::try_from(stream.len().get()).ok();
             let next = row.zip(next).and_then(|(row, next)| row.frames.get(next));
             hold!(
@@ -568,7 +571,7 @@ impl Checks {
     fn acknowledgements(
         &mut self,
         server: usize,
-        replica: &Replica<u32>,
+        replica: &Replica<Waiter>,
         configuration: &Configuration,
     ) -> Result<(), Broken> {
         let Some(acks) = replica.acks() else { return Ok(()) };
@@ -595,7 +598,7 @@ impl Checks {
         stream: StreamId,
         ts: u64,
         configuration: &Configuration,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
         let row = self.row(stream);
         let at = self.views[server].delivered;
@@ -627,7 +630,7 @@ impl Checks {
         row: usize,
         ts: u64,
         configuration: &Configuration,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
         let next = |row: &Row| row.next().map(|entry| (entry.ts, row.id.server.index()));
         let smallest = self.rows.iter().filter_map(next).min();
@@ -668,7 +671,9 @@ impl Checks {
         self.model.expect(entry.since.map(|since| last.saturating_sub(since.behind(OrderNo::new(last)))));
         let outcome = self.model.deliver(ts, entry.key, &entry.body, entry.leaves);
         if let Outcome::Numbered(order) = outcome {
-            let floor = workload.floor(&entry.key, entry.body.tx);
+            self.stays_without_place(&entry.key)?;
+            self.numbers.check(order, entry.body.tx, entry.since.is_some(), workload)?;
+            let floor = workload.sent(&entry.key, &entry.body).map(|attempt| attempt.floor);
             hold!(
                 floor.is_some_and(|floor| order > floor),
                 "real time",
@@ -690,7 +695,7 @@ impl Checks {
     }
 
     /// I7: at equal N the ledgers are equal, record by record and by their hash.
-    fn ledger(&mut self, server: usize, replica: &Replica<u32>) -> Result<(), Broken> {
+    fn ledger(&mut self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
         let (delivered, before) = (self.views[server].delivered, self.views[server].last);
         let ledger = replica.ledger();
         let last = ledger.last_order().get();
@@ -716,7 +721,7 @@ impl Checks {
     }
 
     /// Checks the record of a number with its data, if the server retains it.
-    fn retained(&self, replica: &Replica<u32>, order: OrderNo) -> Result<(), Broken> {
+    fn retained(&self, replica: &Replica<Waiter>, order: OrderNo) -> Result<(), Broken> {
         let Some(record) = replica.ledger().record(order) else { return Ok(()) };
         let parts: Vec<(u32, u64)> = record.parts().map(|part| (part.id.get(), part.seq.get())).collect();
         self.record(order.get(), record.ts().get(), record.tx(), &parts)?;
@@ -748,9 +753,7 @@ fn index(number: u64) -> usize {
 }
 
 /// The indices of the servers that a datagram goes to.
-pub(super) fn receivers(to: To, from: usize, servers: usize) -> impl Iterator<Item = usize> {
-    (0..servers).filter(move |index| match to {
-        To::Others => *index != from,
-        To::One(one) => one.index() == *index,
-    })
+#[cfg(test)]
+pub(super) fn receivers(to: ordain_protocol::replica::To, from: usize, servers: usize) -> impl Iterator<Item = usize> {
+    (0..servers).filter(move |index| to.one().map_or(*index != from, |one| one.index() == *index))
 }

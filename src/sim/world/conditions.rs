@@ -21,7 +21,7 @@ use ordain_wire::peer::{PeerMessage, messages};
 use ordain_wire::snapshot::LIMITS;
 use ordain_wire::{Features, Few, PAYLOAD_MIN, body_max};
 
-use super::{Datagram, Event, Input, Server, World};
+use super::{Datagram, Event, Server, World};
 use crate::check::Broken;
 use crate::{Faults, Schedule};
 
@@ -61,7 +61,7 @@ impl File {
         self.limits = Limits {
             retain_entries: [8, 64, 256][random.usize(0..3)],
             participants: [10, 64][random.usize(0..2)],
-            sessions: [16, 40][random.usize(0..2)],
+            sessions: [256, 300][random.usize(0..2)],
             session_ttl: Span::secs([3_600, 7_200][random.usize(0..2)]),
             ..self.limits
         };
@@ -135,6 +135,11 @@ impl Conditions {
         self.slice
     }
 
+    /// How long a delivered entry keeps a server busy.
+    pub(super) fn cost(&self, server: usize) -> Span {
+        Span::new(self.cost_ns[server])
+    }
+
     pub(super) fn is_loaded(&self) -> bool {
         self.cost_ns.iter().any(|cost| *cost > 0)
     }
@@ -174,39 +179,13 @@ impl World {
         self.conditions.file.as_ref().is_none_or(goes_by)
     }
 
-    /// Until when a server is busy with the `delivered` entries of a step.
-    pub(super) fn busy_until(&mut self, server: usize, delivered: usize) -> u64 {
-        let cost = self.conditions.cost_ns[server];
-        if cost == 0 || delivered == 0 {
-            return self.now;
-        }
-        let count = u32::try_from(delivered).unwrap_or(u32::MAX);
-        let busy = cost * u64::from(count);
-        self.servers[server].replica.note_work(Span::new(busy), count);
-        self.now + busy
-    }
-
-    /// A client that has all its answers ends its session, at any server.
-    pub(super) fn end_session(&mut self, ask: usize) {
-        let client = self.workload.asks[ask].client;
-        let is_open = |ask: &crate::client::Ask| ask.client == client && ask.done.is_none();
-        if !self.conditions.ends || self.workload.asks.iter().any(is_open) {
-            return;
-        }
-        if let Some(session) = self.workload.clients[client].session {
-            let server = self.rng.usize(0..self.servers.len());
-            self.ask_server(server, &Input::End { client, session });
-        }
-    }
-
     /// A process is never sent a quota, a number in an entry, the end of a session or a PING that it would not
     /// understand.
-    pub(super) fn understands(&self, server: usize, input: &Input) -> Result<(), Broken> {
-        let Input::Datagram(Datagram { body, .. }) = input else { return Ok(()) };
-        if self.servers[server].replica.sender().supports(Features::SESSION_END) {
+    pub(super) fn understands(&self, server: usize, datagram: &Datagram) -> Result<(), Broken> {
+        if !datagram.is_of_peer || self.servers[server].replica.sender().supports(Features::SESSION_END) {
             return Ok(());
         }
-        for message in messages(body) {
+        for message in messages(datagram.body()) {
             let is_new = match message {
                 Ok(PeerMessage::Frame(frame)) => {
                     let plain = FRAME_HEAD_LEN + frame.entries().map(|entry| entry.len()).sum::<usize>();

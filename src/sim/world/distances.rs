@@ -8,8 +8,8 @@ use ordain_protocol::replica::{Insurance, Settings};
 use ordain_types::Span;
 use ordain_wire::Features;
 
-use crate::client::SimulatedClients;
 use crate::net::{Network, OUTSIDE};
+use crate::workload::Workload;
 use crate::{Faults, Mode, Schedule};
 
 /// The longest round trip of a schedule is one of these, in ns.
@@ -40,7 +40,7 @@ impl Distances {
         is_upgrade: bool,
         network: &mut Network,
         settings: &mut Settings,
-        workload: &mut SimulatedClients,
+        workload: &mut Workload,
     ) -> Self {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x6661_7261_7761);
         let is_drawn = random.u32(0..ONE_IN) == 0 && schedule.faults == Faults::All && schedule.restarts == 0;
