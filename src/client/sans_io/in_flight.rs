@@ -177,12 +177,12 @@ impl InFlight {
         self.data_sent == 0
     }
 
-    /// By how many steps the datagrams of its next attempt are smaller than usual (`path_mtu`). Only data can make a
-    /// single request too long for a path.
+    /// By how many steps the datagrams of its next attempt are smaller than usual (`path_mtu`). Only data or a large
+    /// answer can make a single request too long for a path.
     pub(super) const fn size_steps(&self) -> u8 {
         match self.attempts {
             0 => 0,
-            2.. if self.data_len > 0 => 2,
+            2.. if self.data_len > 0 || self.answer_bytes > 0 => 2,
             _ => 1,
         }
     }
