@@ -384,6 +384,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
         recovery_ms: Recovery { p50, p99, max, .. }, catch_ups, set_asides, slow_syncs, with_slow_disks, ..
     } = outcome;
     let Outcome { entries_with_data, registrations, acks, backlogged, read, read_past_retention, .. } = outcome;
+    let Outcome { calls, places, without_place, undecided, failovers, client_restarts, operator_calls, .. } = outcome;
     let early = match campaign.mode {
         sim::Mode::Quorum => String::new(),
         sim::Mode::Deadline => {
@@ -402,6 +403,8 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
         "seed          {seed:>12}\n\
          schedules     {schedules:>12}   {servers} servers, faults {}, {seconds:.1} s\n\
          entries       {entries:>12}   numbered; {retries} retries\n\
+         calls         {calls:>12}   of clients: {places} got a place, {without_place} none, {undecided} undecided\n\
+         failovers     {failovers:>12}   of clients; {client_restarts} restarts, {operator_calls} calls of registries and readers\n\
          with data     {entries_with_data:>12}   {registrations} changes of participants, {acks} acks, {backlogged} backlogged\n\
          read          {read:>12}   by subscribers; {read_past_retention} past retention\n\
          datagrams     {losses:>12}   lost; {duplicated} duplicated, {reordered} reordered\n\

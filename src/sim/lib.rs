@@ -1,20 +1,19 @@
-//! The simulator: real replicas and ledgers under a simulated network, simulated clocks and clients, from one seed.
+//! The simulator: real servers and real clients on simulated networks, disks and clocks, from one seed.
 //!
 //! **Why.** A bug caused by loss, duplication, reordering or wrong clocks shows once in thousands of schedules. Here a
-//! schedule takes a millisecond, and a failed one can be replayed bit for bit.
-//! **How.** [`run`] plays one schedule in a [`world`], which is driven by a heap of events. Datagrams travel as bytes.
-//! Servers handle several inputs per turn, pause, crash and restart, and clients retry. After every step of a server,
-//! the simulator checks the invariants below, and then the replies to clients. At the end the faults stop; every
-//! request must then be answered, and all servers must agree. Only deaths count against the fault budget, and no
-//! schedule is excused.
-//! **Map.** `net`, `clock` and `client` simulate the environment, and `outbox` collects a replica's output. `check`
-//! checks the invariants and the replies to clients; `model` is its reference ledger. `runs` plays many schedules. The
-//! tests are in `mutations` (removed rules), `scenarios` (scripts for the harness in `script`) and `timed` (scripts
-//! that depend on timing).
+//! schedule takes milliseconds, and a failed one can be replayed step for step.
+//! **How.** [`run`] plays one schedule in a [`world`], which is driven by a heap of events. Servers run the roles `order`
+//! and `ingress`, and users call the public library. All pause, crash and restart, and exchange sealed datagrams. The
+//! simulator checks the invariants below after every step of a server, and on all that a user is told. At the end the
+//! faults stop; every request must then be answered, and all servers must agree. Only deaths count against the fault
+//! budget, and no schedule is excused.
+//! **Map.** `net`, `clock` and `workload` simulate the environment, and `outbox` collects a replica's output. `check`
+//! checks the invariants; `model` is its reference ledger. `runs` plays many schedules. The tests are in `mutations`
+//! (removed rules), `scenarios` (scripts for the harness in `script`) and `timed` (scripts that depend on timing).
 //! **Invariants**: all randomness comes from one seed; nothing on the host (time, hash order, floating point) affects a
 //! run.
 //! **Limits**: the cluster sizes in [`SERVERS`], and the faults in [`Faults`].
-//! **Not here**: the instance file, I/O and threads (`tests/system` runs real processes).
+//! **Not here**: the instance file, the supervisor, the kernel and threads (`tests/system` runs real processes).
 //!
 //! # Invariants
 //! | | checked after every step of a server |
@@ -30,13 +29,18 @@
 //! | I9 | a server counts only messages whose incarnation and epoch match its own configuration |
 //! | I10 | no replica gets a datagram twice, or one for another server, or one older than its process; no replay changes a server's address, or makes a server believe that it was restored |
 //! | I11 | a member never discards its state, and no process goes on as one that has ended; nobody calls an instance lost that has a majority |
-//! | I12 | no transaction whose requests say when it was first attempted gets two numbers |
+//! | I12 | no transaction gets two numbers if it is retried with its token, or through the same client |
 //! | I13 | a restarted server recovers every acknowledgement, report and accepted value that has left it, and no power cut leaves a journal that is taken for damaged |
 //! | I14 | every server has the same data for a number, and it is what the client sent; every change of a participant is one that a client asked for |
 //! | I15 | limits, backlogs and `backlogged` are those of the reference ledger; every server can read all that a registered participant has not acknowledged; a subscriber gets nothing twice, and no gap but what is neither retained nor kept for it |
 //! | I16 | from the first entry with data or a command, no older build is a member or gets a snapshot |
 //! | I17 | no ledger grows on a host without the memory; no limit of data is in force that a member has not offered |
-//! | I18 | behind a barrier, a reader sees every entry that was delivered anywhere when it came |
+//! | I18 | the registrations that a call returns held at some moment during that call |
+//! | I19 | every call that a client accepts ends once, and nothing is sent for it afterwards |
+//! | I20 | a user is told its transaction's true place, which is after all that was answered before the call; a call that is said to have no place never gets one |
+//! | I21 | a subscriber or reader is handed exactly its sequence, and is told of a gap only if there is one |
+//! | I22 | nothing is acknowledged that the program has not; an acknowledgement or a registration that is confirmed has come into force |
+//! | I23 | trusted cluster time never steps, and at the reference has the rate of its oscillator |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/internals/protocol.md`. Each scenario passes with all rules, and fails with its
@@ -135,6 +139,12 @@
 //! | S142 | a host offers less than is in use | R-LIMITS | `scenarios` |
 //! | S143 | an entry needs memory that a host lacks, at delivery or in recovery | R-MEMORY | `scenarios`, `mutations` |
 //! | S144 | a server that lags is asked whether a participant is registered | R-BARRIER | `scenarios`, `mutations` |
+//! | S150 | a request is admitted, and retried after its right is revoked | R-RIGHTS | `mutations` |
+//! | S151 | a server refuses one attempt or copy of a request, and admits another | R-VERDICT | `mutations` |
+//! | S152 | a program repeats an undecided call without a token | R-ONCE | `mutations` |
+//! | S153 | a client's path drops long datagrams for good | `client::sans_io::path_mtu` | `mutations` |
+//! | S154 | a server has replied to an acknowledgement that is not ordered yet | R-RELEASE | `mutations` |
+//! | S155 | a follower becomes the reference of cluster time | `clock` | `mutations` |
 //! | S160 | a ring is full, and every promise in a header lies beyond it | R-TAKE | `scenarios` |
 //! | S161 | a new member has heard only the predecessors of a majority | `membership::instance_loss` | `scenarios` |
 //! | S162 | a snapshot's source restarts before its first reply | R-SNAP | `scenarios` |

@@ -1,6 +1,9 @@
 //! Mutation tests: within a stated number of random schedules, each removed rule must be caught by the check that is
 //! meant for it. The same schedules with all rules are the control, and must pass.
 //!
+//! **Budgets** are some twenty times what a catch takes on average, so that other random draws do not fail a test. A
+//! test ends with its first catch. Schedules that lack what a mutation needs are neither played nor counted.
+//!
 //! **Scripted instead**, in `scenarios`, because random schedules rarely or never trigger them:
 //! - well-timed acknowledgements of another epoch (I9);
 //! - frames past a cut (S13);
@@ -48,42 +51,90 @@ fn violation(schedule: &Schedule, has_data: bool) -> Option<String> {
     }
 }
 
-/// Plays schedules until one violates `check` with a message that contains `words`. They have data if and only if the
-/// rule is about data, which I14 to I18 check.
-fn is_caught(removed: RemovedRule, faults: Faults, most: u64, check: &str, words: &str) {
-    let has_data = matches!(check, "I14" | "I15" | "I16" | "I17" | "I18") || removed == RemovedRule::IgnoreQuota;
-    let needs_disks = check == "I13" || removed == RemovedRule::NoOneMore;
-    let mut others = Vec::new();
-    for at in 0..most {
-        let seed = schedule_seed(SEED, at);
-        let servers = if faults == Faults::Loss { servers_of(seed) } else { [3, 5][usize::from(at % 4 == 3)] };
-        let mode = if removed == RemovedRule::WithholdCorrections { Mode::Deadline } else { Mode::Quorum };
-        let control = Schedule { mode, ..Schedule::new(seed, servers, faults) };
-        if needs_disks && !World::with(&control, has_data).has_disks() {
-            continue;
+/// A rule of the protocol that is removed, or a fix around it that is undone.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Mutant {
+    RemovedRule(RemovedRule),
+    Fix(Fix),
+}
+
+impl Mutant {
+    fn may_show_in(self, world: &World, check: &str) -> bool {
+        match self {
+            _ if world.is_slow() => false,
+            Self::RemovedRule(RemovedRule::ForbidAdmitted) => world.has_disks() && world.revokes_under_load(),
+            Self::RemovedRule(RemovedRule::ReplayPastGap) => world.has_gaps(),
+            Self::Fix(Fix::ShortenDatagrams) => world.has_narrow_path(),
+            Self::Fix(Fix::ResetRate) => world.synchronizes_clocks(),
+            _ => world.has_disks() || !matches!(check, "I13" | "R-ONE-MORE"),
         }
-        let Some(seen) = violation(&Schedule { plant: Mutation::new(removed), ..control }, has_data) else { continue };
+    }
+
+    fn violation(self, control: &Schedule, has_data: bool) -> Option<String> {
+        let (plant, fix) = match self {
+            Self::RemovedRule(rule) => (Mutation::new(rule), Mutated::NONE),
+            Self::Fix(fix) => (Mutation::NONE, Mutated::new(fix)),
+        };
+        Fix::undo(fix);
+        let seen = violation(&Schedule { plant, ..*control }, has_data);
+        Fix::undo(Mutated::NONE);
+        seen
+    }
+}
+
+/// Plays schedules until one violates `check` with a message that contains `words`. They have data if and only if the
+/// mutation is about data.
+fn is_caught(mutant: Mutant, faults: Faults, most: usize, check: &str, words: &str) {
+    let removes = |rule| mutant == Mutant::RemovedRule(rule);
+    let has_data = matches!(check, "I14" | "I15" | "I16" | "I17" | "I18" | "I22") || removes(RemovedRule::IgnoreQuota);
+    let mode = if removes(RemovedRule::WithholdCorrections) { Mode::Deadline } else { Mode::Quorum };
+    let schedules = (0..1_000_000).map(|at| {
+        let seed = schedule_seed(SEED, at);
+        let servers = match faults {
+            // A client then has nobody else to ask.
+            _ if removes(RemovedRule::ForbidAdmitted) => 1,
+            Faults::Loss => servers_of(seed),
+            _ => [3, 5][usize::from(at % 4 == 3)],
+        };
+        Schedule { mode, ..Schedule::new(seed, servers, faults) }
+    });
+    let mut others = Vec::new();
+    for (at, control) in
+        schedules.filter(|it| mutant.may_show_in(&World::with(it, has_data), check)).take(most).enumerate()
+    {
+        let Some(seen) = mutant.violation(&control, has_data) else { continue };
         assert_eq!(violation(&control, has_data), None, "the control run of {control:?}");
         if seen.split_once(": ").is_some_and(|(rule, what)| rule == check && what.contains(words)) {
-            return println!("{removed:?}: after {} schedules, {seen:.200}", at + 1);
+            return println!("{mutant:?}: after {} schedules, {seen:.200}", at + 1);
         }
         others.push(format!("{at}: {seen:.130}"));
     }
-    panic!("{removed:?} is not caught by {check} ({words}) within {most} schedules, only as {others:#?}");
+    panic!("{mutant:?} is not caught by {check} ({words}) within {most} schedules, only as {others:#?}");
 }
 
-/// A test for each row: the rule that is removed, the faults, the most schedules, the check and words of its message.
+/// A test for each row: the mutation, the faults, the most schedules, the check and words of its message.
 macro_rules! caught {
-    ($($(#[$tier:meta])? $test:ident: $removed:ident, $faults:ident, $most:literal, $check:literal, $words:literal;)*) => {
+    ($kind:ident; $($(#[$tier:meta])? $test:ident: $which:ident, $faults:ident, $most:literal, $check:literal, $words:literal;)*) => {
         $($(#[$tier])?
         #[test]
         fn $test() {
-            is_caught(RemovedRule::$removed, Faults::$faults, $most, $check, $words);
+            is_caught(Mutant::$kind($kind::$which), Faults::$faults, $most, $check, $words);
         })*
     };
 }
 
 caught! {
+    Fix;
+    s151_duplicates_taken_for_retries: DropDuplicates, All, 1_000, "I20", "has none";
+    s151_a_refusal_of_one_of_two_attempts: DoubtRefusalOfRetry, All, 1_000, "I20", "has none";
+    s152_a_client_that_forgets_its_tokens: KeepToken, All, 1_000, "I12", "which has";
+    s153_a_client_that_keeps_to_long_datagrams: ShortenDatagrams, All, 200, "stuck", "";
+    s154_acknowledgements_taken_for_granted: ConfirmAck, All, 200, "I22", "is confirmed";
+    s155_a_reference_that_keeps_its_estimated_rate: ResetRate, All, 1_000, "I23", "Reference";
+}
+
+caught! {
+    RemovedRule;
     s1_delivery_without_promises: DeliverWithoutPromise, Loss, 10, "R-DELIVER", "has promised";
     s1t_delivery_on_a_promise_of_one_less: DeliverWithEarlierPromise, Loss, 10, "R-DELIVER", "has promised";
     s2_delivery_of_the_undecided: DeliverUndecided, Loss, 10, "I5", "held by";
@@ -101,11 +152,9 @@ caught! {
     s9_accepting_without_the_bases: AcceptWithoutBase, All, 500, "I5", "held by";
     #[ignore = "long"]
     s10_accepted_values_forgotten: ForgetAccepted, All, 1_000, "I1", "installed";
-    #[ignore = "long"]
-    s10_lower_ballots_accepted: TakeLowerBallots, All, 8_000, "I1", "installed";
+    s10_lower_ballots_accepted: TakeLowerBallots, All, 8_000, "R-AGREE", "behind the fence";
     s10_too_few_reports: TooFewReports, All, 500, "I5", "has base";
-    #[ignore = "long"]
-    s10_ballots_added_up: AddUpBallots, All, 4_000, "I1", "installed";
+    s10_ballots_added_up: AddUpBallots, All, 4_000, "R-LEARN", "no ballot";
     s11_s12_a_predecessor_resumed_after_a_snapshot: ResumePlace, All, 10, "I11", "has ended";
     s13_streams_kept_past_their_cut: KeepPastCut, All, 500, "I1", "ends";
     s17_votes_of_learners: LearnerVotes, All, 10, "I9", "votes";
@@ -126,8 +175,7 @@ caught! {
     s90_accepting_before_the_sync: AcceptUnsynced, All, 100, "I13", "ballots";
     s91_a_predecessor_resumed_from_its_journal: ResumeIncarnation, All, 50, "I11", "has ended";
     s92_predecessors_forgotten: ForgetPredecessors, All, 50, "I11", "lost";
-    #[ignore = "long"]
-    s93_a_bare_majority_that_trusts_a_journal_set_back: NoOneMore, All, 12_000, "I1", "installed";
+    s93_a_bare_majority_that_trusts_a_journal_set_back: NoOneMore, All, 200, "R-ONE-MORE", "bare majority";
     s94_checkpoints_without_the_votes: CheckpointWithoutVotes, All, 500, "I13", "ballots";
     s94_checkpoints_without_the_frames: CheckpointWithoutFrames, All, 100, "I13", "recover";
     #[ignore = "long"]
@@ -142,6 +190,8 @@ caught! {
     s140_an_offer_in_force_alone: OfferAlone, All, 100, "I17", "are in force";
     s143_allocation_without_asking: AllocateUnasked, All, 1000, "I17", "grows";
     s144_a_read_without_a_barrier: ReadWithoutBarrier, All, 100, "I18", "a reader";
+    #[ignore = "long"]
+    s150_forbidding_what_a_predecessor_admitted: ForbidAdmitted, All, 500, "I20", "forbidden";
 }
 
 /// The mutation of the clock, if its fix is undone.

@@ -1,6 +1,6 @@
 //! Handles refusals: the request ends, fails over, backs off, or moves to another session.
 //!
-//! **Invariants.** A request ends as refused only if none of its attempts can still be admitted, or if no server could
+//! **R-VERDICT.** A request ends as refused only if none of its attempts can still be admitted, or if no server could
 //! order it. It gets a new number only if no attempt with the old one can be admitted.
 //! **Not here**: what each refusal means to a user of the library ([`crate::tx_host`]).
 

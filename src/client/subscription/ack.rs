@@ -1,4 +1,4 @@
-//! Repeats a participant's acknowledgement until the servers show that it is in force.
+//! Repeats a participant's acknowledgement until the servers show that it is in force (R-RELEASE).
 //!
 //! **Why it is paced.** A subscriber may acknowledge thousands of batches a second, and only the newest counts. So
 //! acknowledgements are frequent only while the backlog holds a good part of its quota.

@@ -2,7 +2,7 @@
 //!
 //! **How.** Pages are pushed at the *frontier*. One that begins beyond it leaves a gap, and waits until the gap has
 //! been filled by a late page or by a READ (selective repeat). A page that reaches past its gap is cut.
-//! **Invariants**: the transactions are whole, valid and numbered without a gap, whatever the pages say.
+//! **Invariants**: the transactions are whole, valid and numbered without a gap, whatever the pages say (R-SUBSCRIBE).
 //! **Not here**: how much may be kept, and when a gap is too long to be read (`machine`).
 
 use std::collections::BTreeMap;

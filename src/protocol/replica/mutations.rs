@@ -186,7 +186,7 @@ pub enum RemovedRule {
     AllocateUnasked,
     /// R-BARRIER: a reader does not wait for its barrier (S144).
     ReadWithoutBarrier,
-    /// A server forbids a request that its predecessor may have admitted.
+    /// R-RIGHTS: a server forbids a request that its predecessor may have admitted (S150).
     ForbidAdmitted,
 }
 

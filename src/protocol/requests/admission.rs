@@ -131,7 +131,7 @@ impl<W: Copy> Replica<W> {
         } else if self.streams.closed_rows().any(|row| !self.streams[row].is_delivered())
             && !self.settings.omits(RemovedRule::ForbidAdmitted)
         {
-            // This server's predecessor may have admitted it, under other rules.
+            // R-RIGHTS: this server's predecessor may have admitted it, under other rules.
             (Refusal::NotMember, 0)
         } else {
             (Cause::Forbidden.refusal(), Cause::Forbidden.detail())

@@ -1,4 +1,4 @@
-//! Recognises the datagrams of clients that the network has duplicated.
+//! Recognises the datagrams of clients that the network has duplicated (R-VERDICT).
 //!
 //! **Why.** A client that sent a request once and is refused concludes that the request has no place. So the server
 //! must not refuse one copy and admit the other. Retries are not duplicates: their serial numbers differ

@@ -41,7 +41,8 @@ impl Order {
     #[inline]
     pub(super) fn publish_when_due(&mut self, engine: EngineNow, now: Now) -> LocalTime {
         let is_steady = self.published.is_safe && self.replica.is_safe_to_stop() && !self.stop.is_requested();
-        if is_steady && now.local.since(self.published.metrics) < PUBLISH_EVERY {
+        // Nobody waits for the metrics of a simulated server.
+        if (is_steady || self.out.tap.is_some()) && now.local.since(self.published.metrics) < PUBLISH_EVERY {
             return self.published.metrics.plus(STALE_MAX);
         }
         self.published.metrics = now.local;

@@ -43,6 +43,7 @@ pub(super) use hold;
 
 mod data;
 pub(crate) mod idempotency;
+mod paxos;
 pub(crate) mod provisional;
 mod recovery;
 pub(crate) mod replies;
@@ -153,6 +154,7 @@ pub(super) struct Checks {
     hashes: Vec<u64>,
     views: [View; SERVERS_MAX],
     voted: [recovery::Voted; SERVERS_MAX],
+    votes: paxos::Votes,
     /// The processes that have ended.
     ended: Vec<Incarnation>,
     /// By server and stream: the most frames that any process there ever held.
@@ -181,6 +183,7 @@ impl Checks {
             hashes: Vec::new(),
             views: Default::default(),
             voted: Default::default(),
+            votes: Default::default(),
             ended: Vec::new(),
             ever: Default::default(),
             answered: 0,
@@ -248,6 +251,7 @@ impl Checks {
             return Ok(());
         }
         self.entered.insert(configuration.epoch, *configuration);
+        self.votes.new.push(configuration.epoch);
         for of in configuration.rows() {
             let at = self.row(of.stream);
             let row = &mut self.rows[at];
@@ -298,7 +302,7 @@ impl Checks {
         hold!(!is_lost || !lives, "I11", "server {} calls an instance with {living} members lost", server + 1);
         let defect = output.events.iter().find(|event| matches!(event, Event::PeerDefect { .. }));
         hold!(defect.is_none(), "defect", "server {} rejects what a peer has sent: {defect:?}", server + 1);
-        Ok(())
+        self.votes(server, replica, output)
     }
 
     fn step(

@@ -103,6 +103,7 @@ enum Event {
     Reply {
         server: usize,
         to: (usize, u16),
+        written: u64,
         bytes: Rc<[u8]>,
     },
     /// A user's program goes on.
@@ -265,6 +266,23 @@ impl World {
         };
         world.begin(servers);
         world
+    }
+
+    /// Whether it takes many steps for few faults.
+    #[cfg(test)]
+    pub(super) fn is_slow(&self) -> bool {
+        self.slow_disks.is_some() || self.distances.are_drawn()
+    }
+
+    #[cfg(test)]
+    pub(super) fn synchronizes_clocks(&self) -> bool {
+        self.servers[0].clock.set(&mut Default::default(), 0).is_none()
+    }
+
+    /// Whether rights change at servers that take long to deliver.
+    #[cfg(test)]
+    pub(super) fn revokes_under_load(&self) -> bool {
+        self.rights.is_some() && self.conditions.is_loaded() && (1..=3).contains(&self.conditions.slice())
     }
 
     /// Simulated time.
@@ -441,7 +459,8 @@ impl World {
                     self.step(server)?;
                 }
             }
-            Event::Reply { server, to, bytes } => self.reach_user(server, to, bytes),
+            Event::Reply { server, written, .. } if written < self.servers[server].started_at => {}
+            Event::Reply { server, to, bytes, .. } => self.reach_user(server, to, bytes),
             Event::User(user) => self.step_user(user)?,
             Event::Fault => self.fault(),
             Event::Restart { server } if self.stays_away(server) => self.enqueue(self.now + 50_000_000, what),

@@ -110,6 +110,9 @@ impl World {
     }
 
     pub(super) fn arrive(&mut self, server: usize, datagram: Datagram) -> Result<(), Broken> {
+        if !datagram.is_of_peer && datagram.written < Some(self.servers[server].started_at) {
+            return Ok(());
+        }
         self.understands(server, &datagram)?;
         let (node, soon) = (&mut self.servers[server], self.now + self.rng.u64(0..4_000));
         node.inbox.push_back((node.clock.wall(self.now), datagram));

@@ -14,7 +14,7 @@ use ordain_journal::memory::{Loss, Memory};
 use ordain_journal::{
     self as journal, Journal, JournalError, Known, Lineage, Mark, Saved, Space, Stopping, Storage, Writer,
 };
-use ordain_protocol::journal::record::Record;
+use ordain_protocol::journal::record::{Kind, Record};
 use ordain_protocol::journal::{Health, Options};
 use ordain_protocol::replica::{Event as ReplicaEvent, SnapshotReason};
 use ordain_types::{Incarnation, Instance, ServerId, Span};
@@ -43,6 +43,11 @@ pub(super) enum DiskEvent {
         server: usize,
         life: u32,
         bytes: u64,
+    },
+    /// A server is killed while it may be writing the checkpoint after a gap (S95).
+    Tear {
+        server: usize,
+        life: u32,
     },
     /// An operator replaces a failed disk, and restarts its server.
     Repair {
@@ -167,6 +172,12 @@ impl World {
     #[cfg(test)]
     pub(crate) fn has_disks(&self) -> bool {
         self.disks.is_some()
+    }
+
+    /// Whether the ring to the disks is so small that journals get gaps.
+    #[cfg(test)]
+    pub(crate) fn has_gaps(&self) -> bool {
+        self.disks.as_ref().is_some_and(|disks| disks.room < 4_000 && disks.on_of_four > 0)
     }
 
     /// Whether a server counts as up for the fault budget. One that stops may end at any moment.
@@ -361,6 +372,7 @@ impl World {
             DiskEvent::Mount => self.mount_all()?,
             DiskEvent::Write { server, life }
             | DiskEvent::Sync { server, life, .. }
+            | DiskEvent::Tear { server, life }
             | DiskEvent::Repair { server, life } => {
                 self.on_event_of(server, life, event);
             }
@@ -380,6 +392,8 @@ impl World {
                 self.tally.crashes += 1;
                 self.end(server, is_clean);
             }
+            DiskEvent::Tear { .. } if self.healed_at.is_some() => {}
+            DiskEvent::Tear { .. } => self.kill(server),
             _ if self.now < *frozen_until => self.enqueue(self.now + 5_000_000, Event::Disk(event)),
             DiskEvent::Write { .. } => {
                 let records = std::mem::take(&mut process.unwritten);
@@ -388,6 +402,11 @@ impl World {
                 let delay = self.slow_disks.as_mut().map_or(0, |slow| slow.delay(server, self.now));
                 self.tally.slow_syncs += u64::from(delay > 0);
                 let (at, bytes) = (self.now + delay + random.u64(1..*slowest_ns), process.written);
+                let mut written = std::iter::successors(Record::split(&records), |(_, rest)| Record::split(rest));
+                if written.any(|(record, _)| record.kind == Kind::CheckpointAfterGap) && random.bool() {
+                    let at = self.now + random.u64(1..2 * *slowest_ns);
+                    self.enqueue(at, Event::Disk(DiskEvent::Tear { server, life }));
+                }
                 self.enqueue(at, Event::Disk(DiskEvent::Sync { server, life, bytes }));
             }
             DiskEvent::Sync { bytes, .. } => {

@@ -7,6 +7,8 @@
 //!
 //! **Fast clocks.** Most hosts' clocks run several times too fast. Their timeouts then strike amid the faults, and a
 //! schedule does not spend its steps waiting for them.
+//! **Limits**: as R-VERDICT assumes, a datagram of or for a user is lost if it takes [`LIFETIME_NS`], or if its server
+//! starts meanwhile.
 //! **Not here**: whether what they are told is true (`check::told`).
 mod operators;
 mod senders;
@@ -40,6 +42,7 @@ use crate::net::OUTSIDE;
 
 /// What the users' clocks show when a schedule begins.
 const BOOT_NS: u64 = 1 << 40;
+const LIFETIME_NS: u64 = 500_000_000;
 /// A timeout that no schedule reaches, so that a call which hangs shows as stuck.
 const NO_TIMEOUT: Span = Span::secs(3_600);
 
@@ -190,18 +193,30 @@ impl World {
         })
     }
 
+    fn arrivals(&mut self, from: usize, to: usize) -> impl Iterator<Item = u64> + use<> {
+        let latest = self.now + LIFETIME_NS;
+        self.network.send(&mut self.rng, &mut self.tally, from, to, self.now).filter(move |at| *at < latest)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_narrow_path(&self) -> bool {
+        self.users.all.iter().flatten().any(|user| user.process.carries < 1_000)
+    }
+
     /// A server sends a datagram to a user.
     pub(super) fn send_to_user(&mut self, server: usize, (user, port): (usize, u16), bytes: &Rc<[u8]>) {
         let Some(to) = self.users.all[user].as_deref_mut().filter(|to| to.process.port == port) else { return };
-        if let Program::Subscriber(subscriber) = &mut to.program {
+        if let Program::Subscriber(subscriber) = &mut to.program
+            && self.servers[server].replica.is_member()
+        {
             subscriber.hears_from(self.servers[server].replica.ledger());
         }
         if bytes.len() > to.process.carries {
             self.tally.too_long += 1;
             return;
         }
-        for at in self.network.send(&mut self.rng, &mut self.tally, server, OUTSIDE, self.now) {
-            self.enqueue(at, Event::Reply { server, to: (user, port), bytes: Rc::clone(bytes) });
+        for at in self.arrivals(server, OUTSIDE) {
+            self.enqueue(at, Event::Reply { server, to: (user, port), written: self.now, bytes: Rc::clone(bytes) });
         }
     }
 
@@ -260,7 +275,7 @@ impl World {
                 continue;
             }
             let datagram = Datagram::of_user(source, Rc::clone(&bytes), self.now);
-            for at in self.network.send(&mut self.rng, &mut self.tally, OUTSIDE, server, self.now) {
+            for at in self.arrivals(OUTSIDE, server) {
                 self.enqueue(at, Event::Arrive { server, datagram: datagram.clone() });
             }
         }

@@ -94,7 +94,7 @@ impl World {
         if is_idle(sender) && sender.client.is_none() {
             return Ok(u64::MAX);
         }
-        if sender.client.is_none() || self.is_unlucky(200) {
+        if sender.client.is_none() || (sender.has_begun && self.is_unlucky(300)) {
             self.restart_sender(process, sender);
         }
         self.trouble_sender(process, sender);
@@ -220,7 +220,7 @@ impl World {
         results.iter().try_for_each(|sent| self.on_result(sender, sent))?;
         hold!(in_flight == sender.calls.len(), "I19", "{in_flight} are in flight of {:?}", sender.calls);
         let is_late = |sent: &Sent| matches!(sent.result, Err(SendError::Order(OrderError::Deadline(_))));
-        if sender.is_hasty && self.healed_at.is_some() && results.iter().any(is_late) {
+        if sender.is_hasty && results.iter().any(is_late) && (self.healed_at.is_some() || self.rng.u32(0..8) == 0) {
             self.restart_sender(process, sender);
         }
         Ok(!results.is_empty())
@@ -295,6 +295,6 @@ impl World {
 
     /// How long a user waits before it repeats a call that has failed so many times.
     pub(super) fn retry_pause(&mut self, tries: u32) -> u64 {
-        (self.rng.u64(500_000..2_500_000) << tries.min(4)) + self.distances.trips(1) + self.retry_delay_for_slow_disks()
+        (self.rng.u64(500_000..2_500_000) << tries.min(5)) + self.distances.trips(1) + self.retry_delay_for_slow_disks()
     }
 }

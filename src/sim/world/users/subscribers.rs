@@ -56,7 +56,8 @@ impl World {
         let (feed, acknowledged, confirmed, may_be_unregistered, server) = Default::default();
         let subscriber =
             Subscriber { id, feed, saved: Bookmark::START, acknowledged, confirmed, may_be_unregistered, server };
-        self.add_user("subscriber", Program::Subscriber(Box::new(subscriber)), 2_000_000);
+        let at = self.rng.u64(0..self.span_ns());
+        self.add_user("subscriber", Program::Subscriber(Box::new(subscriber)), at);
     }
 
     /// The last number of its sequence that a participant has applied.
@@ -81,7 +82,10 @@ impl World {
             (it.acknowledged, it.confirmed, it.may_be_unregistered, it.server) = Default::default();
             return Ok(self.now);
         };
-        let (most, mut ends) = (self.rng.usize(1..=32), self.is_unlucky(60));
+        // Only a new process is certain to have heard of its registration.
+        let is_unsure =
+            it.may_be_unregistered && it.id.is_some_and(|id| self.checks.model.data.registered.contains_key(&id));
+        let (most, mut ends) = (self.rng.usize(1..=32), self.is_unlucky(if is_unsure { 4 } else { 100 }));
         match process.host.run(|| feed.next_batch(most, Span::default())) {
             Ok(batch) => self.apply(process, it, &batch)?,
             Err(SubscriptionError::Gone { next, oldest }) => {
