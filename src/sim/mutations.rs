@@ -36,6 +36,7 @@ use ordain_protocol::replica::mutations::{Mutation, RemovedRule};
 use ordain_types::Mutated;
 
 use super::world::World;
+use super::world::rights::Rights;
 use super::{Faults, Mode, Schedule, play, schedule_seed, servers_of};
 
 const SEED: u64 = 20_260_701;
@@ -63,6 +64,7 @@ impl Mutant {
         match self {
             _ if world.is_slow() => false,
             Self::RemovedRule(RemovedRule::ForbidAdmitted) => world.has_disks() && world.revokes_under_load(),
+            Self::RemovedRule(RemovedRule::AllocateUnasked) => world.may_lack_memory(),
             Self::RemovedRule(RemovedRule::ReplayPastGap) => world.has_gaps(),
             Self::Fix(Fix::ShortenDatagrams) => world.has_narrow_path(),
             Self::Fix(Fix::ResetRate) => world.synchronizes_clocks(),
@@ -98,6 +100,7 @@ fn is_caught(mutant: Mutant, faults: Faults, most: usize, check: &str, words: &s
         };
         Schedule { mode, ..Schedule::new(seed, servers, faults) }
     });
+    let schedules = schedules.filter(|it| !removes(RemovedRule::ForbidAdmitted) || Rights::draw(it).is_some());
     let mut others = Vec::new();
     for (at, control) in
         schedules.filter(|it| mutant.may_show_in(&World::with(it, has_data), check)).take(most).enumerate()

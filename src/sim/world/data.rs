@@ -4,8 +4,9 @@
 //! **Older builds.** In some schedules servers begin without data, and are upgraded one by one. Once data is in force, a
 //! server now and then comes back as an older build, and must stay out until it is upgraded again.
 //! **Not simulated**: a downgrade at the very moment at which data is first used.
-use ordain_protocol::replica::{Replica, Settings};
+use ordain_protocol::replica::{Now, Replica, Settings};
 use ordain_server::order::Waiter;
+use ordain_types::{Incarnation, SERVERS_MAX};
 use ordain_wire::Features;
 use ordain_wire::frame::LONG_FRAME_MAX;
 
@@ -26,6 +27,8 @@ pub(super) struct DataUse {
     /// The time within which the requests begin.
     span_ns: u64,
     pub(super) memory: Memory,
+    /// By server: the process at which a reader waits, its barrier, and how many entries were in the order when it came.
+    readers: [Option<(Incarnation, u64, u64)>; SERVERS_MAX],
 }
 
 /// Whether a schedule has data. One that may lose its instance has none.
@@ -51,7 +54,7 @@ impl DataUse {
             workload.asks.iter_mut().for_each(|ask| ask.start_ns = random.u64(0..2 * span_ns));
         }
         workload.add_data(&mut random, WATCHED);
-        Self { random, span_ns, memory: Memory::draw(schedule) }
+        Self { random, span_ns, memory: Memory::draw(schedule), readers: Default::default() }
     }
 
     /// The servers that begin as a build without data, a bit each.
@@ -77,6 +80,24 @@ impl World {
     /// The time within which the requests of a schedule with data begin.
     pub(super) fn span_ns(&self) -> u64 {
         self.data.as_ref().map_or(1, |data| data.span_ns)
+    }
+
+    /// I18 before a step: behind its barrier, a reader sees every entry that any server had delivered when it came. Operators
+    /// notice only the few entries that change a registration, so now and then such a reader comes besides them.
+    pub(super) fn check_barrier(&mut self, server: usize, now: Now) -> Result<(), Broken> {
+        let (Some(data), replica) = (&mut self.data, &mut self.servers[server].replica) else { return Ok(()) };
+        let (reader, process) = (&mut data.readers[server], replica.sender().incarnation);
+        reader.take_if(|(at, ..)| *at != process);
+        let may_come = self.healed_at.is_none() && replica.ledger().data_limits().is_some();
+        if may_come && data.random.u32(0..100) == 0 && replica.supports_data(now).is_ok() {
+            reader.get_or_insert((process, replica.barriers().next(), self.checks.model.delivered));
+            replica.append_barrier(now);
+        }
+        if let Some((.., least)) = reader.take_if(|(_, barrier, _)| replica.barriers().is_passed(*barrier)) {
+            let seen = replica.ledger().delivered();
+            hold!(seen >= least, "I18", "a reader at server {} sees {seen} of {least} entries", server + 1);
+        }
+        Ok(())
     }
 
     /// Whether a server comes back as an older build. With a disk, that would not even read its journal.

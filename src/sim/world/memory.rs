@@ -45,6 +45,15 @@ impl Memory {
 }
 
 impl World {
+    /// Whether a build without profiles may put more in force than a host has that is short of memory.
+    #[cfg(test)]
+    pub(crate) fn may_lack_memory(&self) -> bool {
+        self.data.as_ref().map(|data| &data.memory).is_some_and(|Memory { offers, short, without_profiles, .. }| {
+            let lacks = |one: DataLimits| short.into_iter().any(|id| one.with(offers[id.index()], usize::min) != one);
+            without_profiles.into_iter().any(|id| lacks(offers[id.index()]))
+        })
+    }
+
     /// A new process reads its limits.
     pub(super) fn reserve_data(&mut self, server: usize) {
         let Some(data) = &mut self.data else { return };

@@ -44,7 +44,7 @@ mod distances;
 mod faults;
 mod memory;
 mod replays;
-mod rights;
+pub(crate) mod rights;
 mod servers;
 mod slow;
 mod slow_disks;

@@ -12,13 +12,13 @@ use crate::Schedule;
 
 /// The list in the servers' configuration file.
 #[derive(Debug)]
-pub(super) struct Rights {
+pub(crate) struct Rights {
     random: fastrand::Rng,
     revoked: BTreeSet<usize>,
 }
 
 impl Rights {
-    pub(super) fn draw(schedule: &Schedule) -> Option<Self> {
+    pub(crate) fn draw(schedule: &Schedule) -> Option<Self> {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x7269_6768_7473);
         let is_drawn = schedule.faults.come_back() && schedule.restarts == 0 && random.u32(0..10) == 0;
         is_drawn.then(|| Self { random, revoked: BTreeSet::new() })

@@ -132,8 +132,9 @@ impl World {
         self.output.takes_replays = self.schedule.plant.is(RemovedRule::TakeReplays);
         self.poll_disk(server);
         let allocated = self.limit_memory(server);
+        let now = self.servers[server].now(self.now);
+        self.check_barrier(server, now)?;
         let node = &mut self.servers[server];
-        let now = node.now(self.now);
         node.swap_output(&mut self.output);
         for _ in 0..self.rng.usize(1..=node.batch_max) {
             let Server { replica, host, inbox, .. } = &mut self.servers[server];
