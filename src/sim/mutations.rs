@@ -63,7 +63,7 @@ impl Mutant {
     fn may_show_in(self, world: &World, check: &str) -> bool {
         match self {
             _ if world.is_slow() => false,
-            Self::RemovedRule(RemovedRule::ForbidAdmitted) => world.has_disks() && world.revokes_under_load(),
+            Self::RemovedRule(RemovedRule::ForbidAdmitted) => world.has_disks(),
             Self::RemovedRule(RemovedRule::AllocateUnasked) => world.may_lack_memory(),
             Self::RemovedRule(RemovedRule::ReplayPastGap) => world.has_gaps(),
             Self::Fix(Fix::ShortenDatagrams) => world.has_narrow_path(),

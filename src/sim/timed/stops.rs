@@ -86,6 +86,7 @@ fn s63_an_echo_of_a_predecessor_is_no_sign_of_life() {
     let mut timed = Timed::idle(None);
     timed.off[C] = (5_000 * MS).wrapping_neg();
     timed.sim.restart(C);
+    timed.sim.replicas[C].set_insurance(ordain_protocol::replica::Insurance::Measured);
     timed.sim.wake_at[C] = 0;
     timed.load_until(&[A], Timed::is_whole);
     timed.lose(A);

@@ -279,12 +279,6 @@ impl World {
         self.servers[0].clock.set(&mut Default::default(), 0).is_none()
     }
 
-    /// Whether rights change at servers that take long to deliver.
-    #[cfg(test)]
-    pub(super) fn revokes_under_load(&self) -> bool {
-        self.rights.is_some() && self.conditions.is_loaded() && (1..=3).contains(&self.conditions.slice())
-    }
-
     /// Simulated time.
     #[must_use]
     pub fn now(&self) -> u64 {

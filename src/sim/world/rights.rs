@@ -1,7 +1,8 @@
 //! Rights that change under load (S150): an operator revokes and grants the senders' right to write.
 //!
 //! Each server learns of a change at a time of its own, by a reload or by a restart. So a request may be admitted under
-//! one list, and retried under another.
+//! one list, and retried under another. A restarted process delivers its first entries slowly, so that retries
+//! overtake what its predecessor has admitted.
 use std::collections::BTreeSet;
 
 use ordain_server::config::acl::Allowed;
@@ -41,6 +42,10 @@ impl World {
         };
         let (client, server) = (random.usize(0..self.workload.clients), random.usize(0..self.servers.len()));
         let (restarts, next) = (random.bool(), self.now + random.u64(1..12_000_000));
+        // Mostly wait for a moment at which it matters.
+        if self.servers[server].replica.under_way() < 2 && random.u32(0..32) > 0 {
+            return self.enqueue(self.now + 300_000, Event::Rights);
+        }
         if self.checks.ordered() > 0 {
             if random.usize(0..self.servers.len()) == 0 && !revoked.remove(&client) {
                 revoked.insert(client);

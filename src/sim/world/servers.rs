@@ -40,6 +40,8 @@ pub(super) struct Server {
     pub(super) has_recovered: bool,
     /// Maximum number of datagrams per turn.
     batch_max: usize,
+    /// So many more entries are delivered one at a time, with a pause after each.
+    cold_entries: u32,
 }
 
 impl Server {
@@ -99,6 +101,7 @@ impl World {
             dead: false,
             is_restarted: false,
             has_recovered: false,
+            cold_entries: if self.rights.is_some() && self.now > 0 { self.rng.u32(0..8) } else { 0 },
             batch_max: [1, 2, 8][self.rng.usize(0..3)],
         }
     }
@@ -130,6 +133,9 @@ impl World {
         self.output.checks_replays =
             self.checks_replays && self.servers[server].replica.sender().supports(Features::FRESH);
         self.output.takes_replays = self.schedule.plant.is(RemovedRule::TakeReplays);
+        if self.servers[server].cold_entries > 0 {
+            self.output.slice = 1;
+        }
         self.poll_disk(server);
         let allocated = self.limit_memory(server);
         let now = self.servers[server].now(self.now);
@@ -149,6 +155,9 @@ impl World {
         // Usually accurate, but a real loop may also expect input that does not come.
         let again = node.replica.take_turns(&mut node.host, waits || chance(&mut self.rng, 50_000));
         node.swap_output(&mut self.output);
+        if node.cold_entries > 0 && node.replica.is_member() && !self.output.merged.is_empty() {
+            (node.cold_entries, node.paused_until) = (node.cold_entries - 1, self.now + self.rng.u64(0..10_000_000));
+        }
         let time = node.replica.now(&node.host).clock;
         self.tally.clock_references +=
             u64::from(node.rate.check(node.replica.clock_role(), node.host.oscillator, time)?);

@@ -275,7 +275,10 @@ impl World {
                 continue;
             }
             let datagram = Datagram::of_user(source, Rc::clone(&bytes), self.now);
-            for at in self.arrivals(OUTSIDE, server) {
+            // By the time of such a copy, the reason for a refusal may have passed (S151).
+            let late_copy =
+                self.is_unlucky(8).then(|| self.now + self.distances.trips(1) + self.rng.u64(0..10_000_000));
+            for at in self.arrivals(OUTSIDE, server).chain(late_copy) {
                 self.enqueue(at, Event::Arrive { server, datagram: datagram.clone() });
             }
         }
