@@ -36,6 +36,8 @@ permission.";
 
 /// How often a server is asked for a new snapshot after it has given one up.
 const ATTEMPTS: u32 = 3;
+/// A journal on the same disk waits for each sync, so these are kept short.
+const SYNC_EVERY: usize = 512 << 10;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
@@ -124,11 +126,16 @@ fn from_server(
 }
 
 fn fetch(reader: Reader, path: &Path, header: &Header) -> Result<Head, Incomplete> {
-    let mut head = None;
+    let (mut head, mut unsynced) = (None, 0);
     write_file(path, header, |writer| {
         reader.backup(|chunk| {
             head = head
                 .or_else(|| rows(chunk).find_map(|row| if let Ok(Row::Head(head)) = row { Some(head) } else { None }));
+            unsynced += chunk.len();
+            if unsynced >= SYNC_EVERY {
+                unsynced = 0;
+                writer.get_ref().sync_data()?;
+            }
             writer.rows(chunk)
         })
     })?;

@@ -73,6 +73,10 @@ impl<W: Write> Writer<W> {
         writer.end_block().map(|()| writer)
     }
 
+    pub fn get_ref(&self) -> &W {
+        &self.to
+    }
+
     /// Appends whole rows, at most a block of them.
     pub fn rows(&mut self, rows: &[u8]) -> io::Result<()> {
         if self.block.len() + rows.len() > BLOCK_MAX {

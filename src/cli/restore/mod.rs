@@ -185,7 +185,7 @@ impl Restore<'_> {
             ("lost", loss),
             ("servers", format!("{} before, {} after", remains.servers(), self.servers())),
         ];
-        rows.map(|(name, value)| format!("{name:<9}{value}\n")).concat()
+        rows.map(|(name, value)| format!("{name:<9}{value}")).join("\n")
     }
 
     /// Asks at the configured addresses, and at those in a backup. A drill has another key, and leaves those alone.

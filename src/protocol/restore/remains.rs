@@ -8,13 +8,11 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use ordain_types::{
-    FrameNo, Instance, LocalTime, OrderNo, SERVERS_MAX, ServerId, ServerSet, Span, StreamId, Timestamp,
-};
+use ordain_types::{FrameNo, Instance, LocalTime, OrderNo, ServerId, ServerSet, Span, StreamId, Timestamp};
 use ordain_wire::frame::{Entries, IdShare, Since, id_share};
 use ordain_wire::peer::SETTINGS_MAX;
 use ordain_wire::snapshot::{Row, rows};
-use ordain_wire::{Features, PAYLOAD_MAX, body_max};
+use ordain_wire::{Features, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
 use thiserror::Error;
 
 use crate::configuration::Configuration;
@@ -83,16 +81,15 @@ impl Remains {
         server: ServerId,
         seed: u64,
         mut read: impl FnMut(&mut dyn FnMut(Record<'_>) -> bool),
-        mut has_memory: impl FnMut(usize) -> bool,
+        has_memory: impl FnMut(usize) -> bool,
     ) -> Result<Self, RecoveryError> {
-        let mut recover = |servers| {
-            let mut replica = offline(server, servers, seed);
-            replica.recover(LocalTime::default(), &mut read, &mut has_memory).map(|_| replica)
-        };
-        let replica = match recover(SERVERS_MAX) {
-            Err(RecoveryError::Servers { found, .. }) if server.index() < found => recover(found),
-            other => other,
-        }?;
+        let mut servers = None;
+        read(&mut |head| {
+            servers = servers_in(head.body).filter(|servers| server.index() < *servers);
+            false
+        });
+        let mut replica = offline(server, servers.ok_or(RecoveryError::Invalid("a checkpoint"))?, seed);
+        replica.recover(LocalTime::default(), read, has_memory)?;
         let installed = *replica.configuration().ok_or(RecoveryError::Invalid("the configuration"))?;
         let report = Report {
             voter: replica.is_heir().then_some(server),
@@ -238,6 +235,13 @@ impl Remains {
     }
 }
 
+/// The size of the cluster, by the first record of a checkpoint.
+fn servers_in(head: &[u8]) -> Option<usize> {
+    let (incarnations, rest) = head.split_first()?;
+    let Row::Configuration(body) = rows(rest.get(8 * usize::from(*incarnations)..)?).next()?.ok()? else { return None };
+    Some(body.incs.len())
+}
+
 /// A replica that only replays. No setting decides an outcome (R-LIMITS), and its memory grows as needed.
 fn offline(me: ServerId, servers: usize, seed: u64) -> Replica<()> {
     Replica::new(Settings {
@@ -245,7 +249,7 @@ fn offline(me: ServerId, servers: usize, seed: u64) -> Replica<()> {
         servers,
         seed,
         table_seed: seed,
-        body_max: body_max(PAYLOAD_MAX),
+        body_max: body_max(PAYLOAD_MIN),
         beat: Span::secs(1),
         delays: timeout::Limits::DEFAULT,
         ack_delay: Span::default(),
@@ -256,7 +260,7 @@ fn offline(me: ServerId, servers: usize, seed: u64) -> Replica<()> {
         max_ahead: Span::default(),
         min_gap: Span::default(),
         inflight: 64,
-        frames: servers * 8 * PAYLOAD_MAX,
+        frames: servers * 4 * PAYLOAD_MAX,
         limits: LEAST,
         id_share: IdShare::ALL,
         participant_ttl: None,

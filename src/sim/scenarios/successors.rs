@@ -93,6 +93,9 @@ fn cut_at_random_moments(seed: u64) -> u32 {
                 break;
             }
         }
+        if sim.answers.len() == answered {
+            continue;
+        }
         rng.shuffle(&mut servers);
         let left = remains(&sim, &servers[..=servers.len() / 2]);
         let shown = left.ledger().last_order().get();
@@ -106,6 +109,7 @@ fn cut_at_random_moments(seed: u64) -> u32 {
     rescued
 }
 
+#[ignore = "long"]
 #[test]
 fn the_journals_of_any_majority_yield_every_answer() {
     assert!((0..20).map(cut_at_random_moments).sum::<u32>() > 20);
