@@ -89,6 +89,10 @@ impl Order {
         metrics.journal_no_vote.set(status.no_vote.bits().into());
         // Its peers' journals are probably in memory too, and it cannot see that.
         metrics.survives_power_cut.set((status.survives_power_cut && metrics.journal_in_memory.get() == 0).into());
+        if let Some(cut) = self.replica.ledger().ancestry().parent() {
+            metrics.parent.set(cut.parent.get());
+            metrics.parent_cut.set(cut.order.get());
+        }
         metrics.heir.set(status.is_heir.into());
         metrics.one_more_wait_ns.set(status.waits_for_one_more.map_or(0, |waited| waited.max(Span::new(1)).get()));
     }
