@@ -167,6 +167,8 @@ pub const ROWS: &[(&str, &str)] = &[
     ("house", "rights_age_ns"),
     ("order", "encryption"),
     ("order", "rolled_back_from"),
+    ("order", "parent"),
+    ("order", "parent_cut"),
 ];
 
 /// Packs the metrics of a running server.

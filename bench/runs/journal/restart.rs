@@ -36,7 +36,7 @@ const FILL_MAX: Span = Span::secs(120);
 pub(super) fn round(disk: &Path, records: u64, is_quick: bool, runs: &mut Runs) -> Result<(), Failure> {
     let with = |is_on: bool, measure: &mut dyn FnMut(&mut Cluster, &Path) -> Result<(), Failure>| {
         let dir = scratch(disk)?;
-        measure(&mut start(dir.path(), is_on)?, dir.path())
+        measure(&mut start(dir.path(), is_on, &[])?, dir.path())
     };
     if !is_quick {
         with(true, &mut |cluster, dir| power_cut(cluster, dir).map(|metrics| runs.add("power_cut", metrics)))?;

@@ -13,15 +13,17 @@ use std::process::ExitCode;
 use ordain_client::cluster::Cluster;
 use ordain_hist::time::utc;
 use ordain_journal::backup::Header;
+use ordain_journal::{Dir, Journal};
 use ordain_keys::keyring::KeyId;
 use ordain_os::clock;
 use ordain_protocol::restore::{Remains, Successor};
 use ordain_server::config::Config;
-use ordain_types::{Instance, SERVERS_MAX, ServerSet, Span, majority_of};
+use ordain_types::{Instance, SERVERS_MAX, ServerSet, Span, Timestamp, majority_of};
 
 use self::install::Stopped;
 use self::sources::Sources;
 use super::backup::{check_is_free, write_file};
+use super::new_instance::journal_error;
 use super::status::ask_all;
 use super::status::report::Report;
 use super::target::{OneServer, Target, instance};
@@ -99,6 +101,14 @@ fn unchanged(status: Status, why: impl std::fmt::Display) -> Error {
     Error::new(status, format!("nothing was changed: {why}"))
 }
 
+fn restored_already(remains: &Remains, ancestor: Instance) -> &'static str {
+    if remains.ledger().ancestry().has(ancestor) {
+        ", which continues it: that restore is done, so start the servers"
+    } else {
+        ""
+    }
+}
+
 impl Restore<'_> {
     fn servers(&self) -> usize {
         self.cluster.servers.len()
@@ -112,7 +122,19 @@ impl Restore<'_> {
         let (args, parent) = (self.args, sources.remains.instance());
         self.check_lossless(&sources.remains)?;
         out::notes(self.outlook(&sources));
+        if !args.lossless {
+            self.check_journals(parent, sources.remains.ledger().time(), clock::realtime(), false)?;
+        }
         self.check_is_stopped(&sources)?;
+        if let Some(other) = args.yes.first().filter(|_| !args.yes.contains(&parent)) {
+            return Err(unchanged(
+                Status::Usage,
+                format!(
+                    "--yes names {other}, but the sources are of instance {parent}{}",
+                    restored_already(&sources.remains, *other)
+                ),
+            ));
+        }
         let lacks_out = args.out.is_none() && self.servers() > 1 && (!self.is_one_host() || args.server.id.is_some());
         let with_out =
             "All servers must start from one restore: give --out FILE and no --id, and install that file on each host";
@@ -130,6 +152,9 @@ impl Restore<'_> {
         let stopped = if args.out.is_none() { self.lock(&header)? } else { Vec::new() };
         let successor =
             Successor::new(sources.remains, instance, self.servers(), args.lossless).expect("it was checked");
+        if args.lossless {
+            self.check_journals(parent, successor.ledger().time(), header.written, true)?;
+        }
         let here = || self.config.state_dir(stopped[0].id).join(format!("successor-{instance}"));
         let file = args.out.clone().unwrap_or_else(here);
         save(&successor, &header, &file)?;
@@ -137,14 +162,44 @@ impl Restore<'_> {
         let begun = format!("instance {instance} continues {parent} after number {cut}{loss}");
         let command = format!("ordain restore {} --config {}", file.display(), self.config.path().display());
         if args.out.is_some() {
-            return Ok(out::line(format_args!(
-                "{begun}\nwithin an hour, copy the file to each server N, and run there: {command} --id N"
+            return Ok(out::text(format_args!(
+                "{begun}\nwithin an hour, copy the file to each server N, and run there: {command} --id N\n"
             ))?);
         }
         let unfinished = |error: Error| Error::new(error.status(), format!("{error}. Then finish with `{command}`"));
         let lines = self.install(stopped, instance, Some(&successor)).map_err(unfinished)?;
         std::fs::remove_file(&file).map_err(|cause| Error::file("state_dir", &file, &cause))?;
         Ok(out::text(format_args!("{begun}\n{lines}"))?)
+    }
+
+    /// Looks at the parent's journals on this host that are no sources. A restore that promises to lose nothing fails
+    /// if one goes beyond the time of its cut, and any other warns.
+    fn check_journals(
+        &self,
+        parent: Instance,
+        cut: Timestamp,
+        written: Timestamp,
+        is_lossless: bool,
+    ) -> Result<(), Error> {
+        let mut seen: Vec<_> =
+            self.args.sources.iter().flat_map(|path| sources::journal_in(path).canonicalize()).collect();
+        for dir in ServerSet::all(SERVERS_MAX).into_iter().map(|id| self.config.journal_dir(id)) {
+            let Some(real) = dir.canonicalize().ok().filter(|real| !seen.contains(real)) else { continue };
+            seen.push(real);
+            let journal = Dir::open_read_only(&dir).and_then(|(dir, _)| Journal::inspect(dir, |_, _| {}));
+            let found = journal.map_err(journal_error)?.found().checkpoint;
+            if found.is_some_and(|found| found.instance == Some(parent) && found.goes_beyond(cut, written)) {
+                let newer = format!("the journal in {} goes beyond the cut", dir.display());
+                if is_lossless {
+                    return Err(unchanged(
+                        Status::No,
+                        format!("{newer}, so the parent has run since. Restore again, from the current journals"),
+                    ));
+                }
+                out::warning(format_args!("ordain: warning: {newer}; a restore with it as a source loses less"));
+            }
+        }
+        Ok(())
     }
 
     fn check_lossless(&self, remains: &Remains) -> Result<(), Error> {
@@ -240,6 +295,14 @@ impl Restore<'_> {
                 ),
             ));
         }
+        if !has_begun && seen.iter().any(|server| instance_of(server) == Some(header.parent)) {
+            return Err(unchanged(
+                Status::No,
+                "a server of the parent runs again. Stop it; if the parent has ordered since, restore again",
+            ));
+        }
+        let is_lossless = own.ledger().ancestry().parent().is_some_and(|cut| cut.is_lossless);
+        self.check_journals(header.parent, own.ledger().time(), header.written, is_lossless)?;
         let first = Successor::again(own).filter(|_| !has_begun);
         Ok(out::text(self.install(stopped, instance, first.as_ref())?)?)
     }
@@ -261,7 +324,8 @@ impl Restore<'_> {
             Some(Stopped { id, held, .. }) => Err(unchanged(
                 Status::Usage,
                 format!(
-                    "server {id} belongs to instance {held}, which is not the parent, and may be newer. To give that up too, add --yes {held}"
+                    "server {id} belongs to instance {held}, which is not the parent. If you have restored already, just start \
+                     the servers. To give up that instance and all that it has ordered, add --yes {held}"
                 ),
             )),
             None => Ok(stopped),

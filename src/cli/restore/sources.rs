@@ -120,7 +120,13 @@ impl Sources {
                 continue;
             };
             let newest = if remains.is_ahead_of(&before) { path } else { other };
-            let differ = |why| Error::no(format!("{} and {}: {why}; leave one out", other.display(), path.display()));
+            let older = [(&before, &remains, path), (&remains, &before, other)]
+                .into_iter()
+                .find(|(new, old, _)| new.ledger().ancestry().has(old.instance()));
+            let fix = older.map_or("leave one out".to_owned(), |(.., path)| {
+                format!("leave out {}, which is from before a restore", path.display())
+            });
+            let differ = |why| Error::no(format!("{} and {}: {why}; {fix}", other.display(), path.display()));
             best = Some((before.merge(remains).map_err(differ)?, newest));
         }
         let (remains, newest) = best.ok_or_else(|| {

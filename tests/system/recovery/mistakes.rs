@@ -51,6 +51,7 @@ fn a_restore_refuses_what_could_give_a_number_twice() {
     site.start_all();
     site.repeat("ordain status --check");
     assert_eq!(site.send(11..=11), [11]);
+    site.expect(&format!("ordain participant ack 1 1 --instance {parent}"), 1, "continues it after number 10");
 
     site.lose(&[3]);
     site.expect("ordain restore next --id 3", 0, "fetches from the others");
@@ -58,13 +59,32 @@ fn a_restore_refuses_what_could_give_a_number_twice() {
     site.repeat("ordain status --check");
     site.expect("ordain stop --all", 0, "");
     site.expect("ordain restore next --id 1", 0, "left as it is");
-    site.expect("ordain restore early state-1 --yes $ID", 1, "two instances");
+    site.expect("ordain restore early state-1 --yes $ID", 1, "leave out early");
+    site.expect(&format!("ordain restore state-1 --yes {parent}"), 2, "that restore is done");
     site.expect(&format!("ordain restore early --yes {parent}"), 2, &format!("add --yes {}", site.instance));
     site.expect("cp moved.toml ordain.toml && ordain restore next", 2, "its 3 servers");
     site.expect("ordain restore state-* --lossless --yes $ID", 0, "server 3 is retired");
     site.expect("ordain journal export state-2 state-3", 1, "nothing to read");
     site.start_all();
     assert_eq!(site.send(12..=12), [12]);
+}
+
+#[test]
+fn a_lossless_successor_is_refused_once_the_parent_has_gone_on() {
+    let mut site = Site::start(1, &[JOURNAL]);
+    site.expect("ordain backup early --timeout 60s", 0, "");
+    assert!(site.servers.terminate_all(TIMEOUT));
+    site.expect("cp -a state-1 copy && ordain restore state-1 --lossless --yes $ID --out next", 0, "is lost\nwithin");
+    site.start_all();
+    site.send(1..=1);
+    site.servers.kill_all();
+    site.expect("ordain restore next --id 1", 1, "the parent has run since");
+    site.start_all();
+    assert_eq!(site.send(2..=2), [2]);
+    assert!(site.servers.terminate_all(TIMEOUT));
+    site.expect("ordain restore copy --lossless --yes $ID", 1, "the parent has run since");
+    site.expect("ordain restore early", 2, "state-1/journal goes beyond the cut");
+    site.expect("ordain restore early --yes 00000000000000aa", 2, "--yes names 00000000000000aa, but");
 }
 
 #[test]
