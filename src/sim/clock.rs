@@ -26,6 +26,11 @@ pub(super) struct Resolution {
 }
 
 impl Resolution {
+    /// Whether a second of cluster time takes a second.
+    pub(super) const fn is_true(self) -> bool {
+        self.unit_ns == 1
+    }
+
     /// Draws how clocks count.
     pub(super) fn draw(rng: &mut fastrand::Rng) -> Self {
         let drawn = rng.u32(0..8);

@@ -201,7 +201,7 @@ pub enum Faults {
     /// at any moment. In some, frame memory is small, and servers fall far behind: by long pauses, by links that flap
     /// or leak, or by many epochs. In some, servers and clients are far apart.
     /// In some, servers have slow links or stutter, and are set aside. In some, they have journals, and lose their power;
-    /// disks are slow, freeze, fail, and are set back.
+    /// disks are slow, freeze, fail, and are set back. In some, a minority stays broken. A few are long and busy.
     All,
     /// All of the above for longer, under a load that keeps filling the frame memory, so that a returning server needs
     /// truncated frames; as many servers as can be spared are killed at once.
@@ -370,6 +370,16 @@ pub struct Tally {
     pub overloads: u64,
     /// Schedules with distances.
     pub distances: u64,
+    /// Schedules that were long and busy.
+    pub marathons: u64,
+    /// Sessions that expired, and gave way to new ones.
+    pub sessions_evicted: u64,
+    /// Schedules in which a majority had to serve while the others stayed broken.
+    pub with_lasting_faults: u64,
+    /// Schedules with servers of released builds.
+    pub with_releases: u64,
+    /// Schedules whose order began just below 2^32 or 2^48.
+    pub with_high_numbers: u64,
     /// Times that new limits of the ledger came into force.
     pub settings: u64,
     /// Schedules with data and subscribers.
@@ -472,6 +482,11 @@ impl Tally {
         self.instances += other.instances;
         self.overloads += other.overloads;
         self.distances += other.distances;
+        self.marathons += other.marathons;
+        self.sessions_evicted += other.sessions_evicted;
+        self.with_lasting_faults += other.with_lasting_faults;
+        self.with_releases += other.with_releases;
+        self.with_high_numbers += other.with_high_numbers;
         self.settings += other.settings;
         self.with_data += other.with_data;
         self.entries_with_data += other.entries_with_data;

@@ -139,7 +139,11 @@ fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
     assert!(tally.set_asides >= tally.schedules / 20, "{tally:?}");
     assert!(tally.distances >= tally.schedules / 20, "{tally:?}");
     assert!(tally.kept_out >= tally.with_data / 50, "{tally:?}");
-    [tally, disks].iter().for_each(assert_enough_data);
+    for it in [tally, disks] {
+        assert_enough_data(&it);
+        assert!(it.with_lasting_faults.min(it.with_releases).min(it.with_high_numbers) >= it.schedules / 10, "{it:?}");
+        assert!(it.marathons >= it.schedules / 1_000 && it.sessions_evicted >= it.marathons, "{it:?}");
+    }
 }
 
 #[test]

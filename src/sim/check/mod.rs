@@ -231,9 +231,9 @@ impl Checks {
                 server + 1,
                 self.configuration
             );
-            let inc = self.views[server].inc;
+            let (inc, origin) = (self.views[server].inc, self.model.origin);
             *self = Self { instances: self.instances, ..Self::new(self.limits) };
-            self.views[server].inc = inc;
+            (self.views[server].inc, self.model.origin) = (inc, origin);
         }
         if self.configuration.is_none() {
             self.configuration = Some(*configuration);
@@ -695,18 +695,20 @@ impl Checks {
 
     /// The prefix hash of the first server that came to `order`.
     fn hash(&self, order: u64) -> Option<u64> {
-        self.hashes.get(index(order)).copied()
+        self.hashes.get(index(order.checked_sub(self.model.origin)?)).copied()
     }
 
     /// I7: at equal N the ledgers are equal, record by record and by their hash.
     fn ledger(&mut self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
-        let (delivered, before) = (self.views[server].delivered, self.views[server].last);
+        let (delivered, before) = (self.views[server].delivered, self.views[server].last.max(self.model.origin));
         let ledger = replica.ledger();
         let last = ledger.last_order().get();
-        let expected = delivered.checked_sub(1).map_or(0, |at| self.order[at].last);
+        let expected = delivered.checked_sub(1).map_or(self.model.origin, |at| self.order[at].last);
         hold!(last == expected, "I7", "server {} gave {last} of {expected} numbers to {delivered} entries", server + 1);
-        let (from, expected) =
-            (ledger.retained_from().get(), delivered.checked_sub(1).map_or(1, |at| self.order[at].from));
+        let (from, expected) = (
+            ledger.retained_from().get(),
+            delivered.checked_sub(1).map_or(self.model.origin + 1, |at| self.order[at].from),
+        );
         hold!(from == expected, "I7", "server {} retains from {from}, not {expected}, of {last}", server + 1);
         for order in before + 1..=last {
             let number = OrderNo::new(order);

@@ -106,6 +106,7 @@ impl Checks {
             Refusal::TxDiffers | Refusal::ParticipantsFull => {
                 self.model.was_refused(&key, body.tx, why, refused.detail)
             }
+            Refusal::SessionsFull => !refused.is_final && self.model.was_refused(&key, body.tx, why, 0),
             Refusal::SessionUnknown => refused.is_final && self.model.has_ended(&key),
             _ if Cause::of(why, refused.detail) == Some(Cause::DataUnsupported) => {
                 workload.may_lack_data && !body.data.is_empty() && !refused.is_final

@@ -34,6 +34,9 @@ impl World {
     /// Kills a server, which later restarts without state, if at most f would then be down. A server counts as down
     /// until it is a member again.
     pub(super) fn kill(&mut self, server: usize) {
+        if self.must_serve(server) {
+            return;
+        }
         if self.can_spare(server) || (!self.servers[server].dead && self.keeps_vote(server, false)) {
             self.tally.crashes += 1;
             self.end(server, false);
@@ -82,7 +85,9 @@ impl World {
     /// Whether a majority is up without this server.
     pub(super) fn can_spare(&self, server: usize) -> bool {
         let is_up = |at: &usize| *at != server && self.is_up(*at);
-        (0..self.servers.len()).filter(is_up).count() * 2 > self.servers.len() && !self.servers[server].dead
+        (0..self.servers.len()).filter(is_up).count() * 2 > self.servers.len()
+            && !self.servers[server].dead
+            && !self.must_serve(server)
     }
 
     pub(super) fn end(&mut self, server: usize, is_clean: bool) {
@@ -129,6 +134,7 @@ impl World {
         if self.checks.ordered() > 0 {
             self.conditions.configure(&mut settings);
         }
+        settings.speaks = settings.speaks.and(self.conditions.releases.restart(me, seed));
         if self.is_downgraded() {
             settings.speaks = settings.speaks.without(Features::DATA);
             self.workload.may_lack_data = true;

@@ -19,7 +19,7 @@ pub(super) struct Memory {
     offers: [DataLimits; SERVERS_MAX],
     most: [DataLimits; SERVERS_MAX],
     short: ServerSet,
-    without_profiles: ServerSet,
+    pub(super) without_profiles: ServerSet,
     /// The servers that no epoch has gone on without.
     always_up: ServerSet,
 }
@@ -35,12 +35,7 @@ impl Memory {
             if is_drawn { ServerSet::from_bits(random.u8(..) & all.bits()) } else { ServerSet::EMPTY }
         };
         let least = [DataLimits::new(0, 0); SERVERS_MAX];
-        Self { offers: least, most: least, short: some(2), without_profiles: some(4), always_up: all }
-    }
-
-    /// The features that a server's first process lacks.
-    pub(super) fn first_lacks(&self, server: ServerId) -> Features {
-        if self.without_profiles.contains(server) { Features::PROFILES } else { Features::NOTHING }
+        Self { offers: least, most: least, short: some(2), without_profiles: ServerSet::EMPTY, always_up: all }
     }
 }
 

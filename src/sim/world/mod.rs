@@ -23,6 +23,8 @@ use self::data::DataUse;
 use self::datagrams::{BlackHoles, Datagram};
 use self::disks::{DiskEvent, Disks};
 use self::distances::Distances;
+use self::faults::lasting::Lasting;
+use self::faults::swarm::Swarm;
 use self::replays::Replays;
 use self::rights::Rights;
 use self::servers::Server;
@@ -112,6 +114,8 @@ enum Event {
     Restart {
         server: usize,
     },
+    /// A broken minority does something more.
+    Lasting,
     Storm(storms::StormStep),
     Slow(slow::Slowdown),
     Disk(DiskEvent),
@@ -177,6 +181,8 @@ pub struct World {
     instances: u32,
     conditions: Conditions,
     distances: Distances,
+    swarm: Swarm,
+    lasting: Option<Lasting>,
     holes: BlackHoles,
     replays: Option<Replays>,
     /// The generator of a stormy schedule.
@@ -223,11 +229,7 @@ impl World {
                 seed,
                 table_seed: seed,
                 frames: storms::frames(&settings, storm.is_some(), seed),
-                speaks: conditions
-                    .first_features()
-                    .and(settings.speaks)
-                    .without(lacks)
-                    .without(data.as_ref().map_or(Features::NOTHING, |data| data.memory.first_lacks(me))),
+                speaks: conditions.releases.of(me).and(settings.speaks).without(lacks),
                 ..settings.clone()
             }
         });
@@ -237,6 +239,8 @@ impl World {
             now: 0,
             made: 0,
             heap: BinaryHeap::new(),
+            swarm: Swarm::draw(schedule, &mut network),
+            lasting: None,
             network,
             servers: Vec::new(),
             checks: Checks::new(settings.limits),
@@ -285,12 +289,15 @@ impl World {
         self.now
     }
 
-    fn begin(&mut self, servers: Vec<Settings>) {
+    fn begin(&mut self, mut servers: Vec<Settings>) {
         self.checks_replays |= self.replays.is_some();
         self.slow_disks = SlowDisks::draw(&self.schedule).filter(|_| self.disks.is_some());
         // Senders then have a timeout, which the servers must be able to meet.
         self.rights = Rights::draw(&self.schedule).filter(|_| self.slow_disks.is_none() && !self.distances.are_drawn());
         let resolution = Resolution::draw(&mut self.rng);
+        self.draw_marathon(&mut servers, resolution);
+        self.draw_origin();
+        self.begin_releases();
         for settings in servers {
             let clock = Clock::draw(&mut self.rng, resolution);
             let server = self.new_process(settings, clock);
@@ -369,7 +376,7 @@ impl World {
             .collect::<Vec<_>>()
             .into_iter()
             .for_each(|at| self.add_counters(at));
-        self.tally.entries = self.checks.model.last();
+        self.tally.entries = self.checks.model.last() - self.checks.model.origin;
         self.tally.epochs = self.checks.epochs();
         self.tally.add(&self.checks.model.tally);
         self.tally.recovery_ns = self.healed_at.map_or(0, |at| self.now - at);
@@ -382,6 +389,9 @@ impl World {
     fn is_over(&mut self) -> Result<bool, Broken> {
         if self.schedule.restarts > 0 {
             return Ok(self.now >= self.ends_at || (self.workload.open == 0 && self.checks.is_level()));
+        }
+        if self.lasting.is_some() {
+            return Ok(false);
         }
         let all_back = || !self.schedule.faults.come_back() || (self.all_back() && !self.is_any_aside());
         if self.workload.open == 0
@@ -400,6 +410,7 @@ impl World {
                     || self.now >= self.distances.faults_end()
                 {
                     self.heal();
+                    self.draw_lasting_faults();
                 }
             }
             Some(at) if self.now > at + self.distances.liveness() + self.time_for_slow_disks() => {
@@ -447,9 +458,10 @@ impl World {
     fn handle(&mut self, what: Event) -> Result<(), Broken> {
         match what {
             Event::Arrive { server, .. } | Event::Wake { server } if self.servers[server].dead => {}
-            Event::Arrive { server, datagram } => self.arrive(server, datagram)?,
+            Event::Arrive { server, datagram } => self.arrive(server, datagram),
             Event::Wake { server } => {
                 if self.servers[server].wake_at == self.now {
+                    self.set_origin(server);
                     self.step(server)?;
                 }
             }
@@ -462,6 +474,7 @@ impl World {
             Event::Disk(what) => self.on_disk_event(what)?,
             Event::Upgrade => self.upgrade(),
             Event::Rights => self.change_rights(),
+            Event::Lasting => self.prolong_faults()?,
             Event::Storm(step) => self.advance_storm(step),
             Event::Slow(what) => self.slow_down(what),
             Event::Replay => self.replay(),

@@ -83,7 +83,7 @@ impl World {
         let is_peer = |at: &usize| *at < settings.servers && *at != settings.me.index();
         let peers = std::array::from_fn(|at| Some(at).filter(is_peer).map(|at| self.peer_address(at)));
         // The recorder, and the check of what older builds are sent, read datagrams.
-        let encrypts = self.schedule.seed % 23 == 5 && self.replays.is_none() && !self.conditions.is_upgrade();
+        let encrypts = self.schedule.seed % 23 == 5 && self.replays.is_none() && self.tally.with_releases == 0;
         let encryption =
             if encrypts { [Encryption::On, Encryption::Required][self.rng.usize(0..2)] } else { Encryption::Off };
         let (access, depth) = ((&self.keyring, encryption, self.writers()), [8, 16, 64][self.rng.usize(0..3)]);
@@ -102,7 +102,7 @@ impl World {
             is_restarted: false,
             has_recovered: false,
             cold_entries: if self.rights.is_some() && self.now > 0 { self.rng.u32(0..8) } else { 0 },
-            batch_max: [1, 2, 8][self.rng.usize(0..3)],
+            batch_max: [1, 2, 8][self.rng.usize(0..3)] * if self.is_marathon() { 16 } else { 1 },
         }
     }
 
@@ -112,17 +112,16 @@ impl World {
         self.servers[server] = Server { paused_until, is_restarted: true, ..self.new_process(settings, clock) };
     }
 
-    pub(super) fn arrive(&mut self, server: usize, datagram: Datagram) -> Result<(), Broken> {
+    pub(super) fn arrive(&mut self, server: usize, datagram: Datagram) {
         if !datagram.is_of_peer && datagram.written < Some(self.servers[server].started_at) {
-            return Ok(());
+            return;
         }
-        self.understands(server, &datagram)?;
+
         let (node, soon) = (&mut self.servers[server], self.now + self.rng.u64(0..4_000));
         node.inbox.push_back((node.clock.wall(self.now), datagram));
         if node.wake_at > soon.max(node.paused_until) {
             self.wake(server, soon);
         }
-        Ok(())
     }
 
     /// One turn of a server's loop, and all checks.
@@ -176,7 +175,7 @@ impl World {
         }
         self.feed_disk(server)?;
         self.tally.refusals += self.output.refusals.len() as u64;
-        sent.drain(..).for_each(|(to, bytes)| self.send_datagram(server, to, bytes));
+        sent.drain(..).try_for_each(|(to, bytes)| self.send_if_readable(server, to, bytes))?;
         self.servers[server].host.sent = sent;
         self.leave_if_free(server, now, again.is_none())
     }
