@@ -83,6 +83,8 @@ impl Machine {
             && refused.is_final
             && flight.early.is_none()
             && now.since(flight.sent) < SESSION_TTL_MIN;
+        // Otherwise no server will ever tell, and the session cannot be reopened while the request waits.
+        let is_forgotten = refused.reason == Refusal::SessionUnknown && refused.is_final && !flight.again.is_empty();
         let (known, nowhere) = (flight.session, never_was || flight.may_be_admitted_at().is_empty());
         if refused.reason == Refusal::SessionUnknown {
             let moved = flight.moves > 0;
@@ -105,7 +107,7 @@ impl Machine {
         let wait = self.wait_after(slot, server, verdict.retry_after);
         if (nowhere && !retries) || (refused.is_final && never) {
             self.finish(slot, End::Refused(verdict), OrderNo::default(), sink);
-        } else if stays_open {
+        } else if stays_open || is_forgotten {
             self.finish(slot, End::Unanswered, OrderNo::default(), sink);
         } else if self.pool.get(slot).asked == server {
             match self.pool.get(slot).queue {
