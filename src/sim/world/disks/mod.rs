@@ -447,12 +447,12 @@ impl World {
         };
         disks.faults -= 1;
         let (mut random, count) = (disks.random.fork(), self.servers.len());
-        let (server, is_far) = (random.usize(0..count), disks.is_far);
+        let (server, is_far, has_lies) = (random.usize(0..count), disks.is_far, disks.has_lies);
         let unmounts = disks.has_mounts && !disks.has_lies && random.bool();
         let is_taken = disks.unmounted() > 0 || (unmounts && self.unmount(server, &mut random));
         let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.of[server]) else { return };
         let weights = [
-            (Fault::PowerCutOfAll, 3),
+            (Fault::PowerCutOfAll, 4),
             (Fault::PowerCut, 5),
             (Fault::FrozenDisk, 2),
             (Fault::StopOfAll, 2),
@@ -462,7 +462,8 @@ impl World {
         match self.swarm.pick(&mut random, &weights) {
             _ if is_taken => {}
             // Far schedules have time for few faults, and one accident of mounts may take all of it.
-            _ if is_far && random.u32(0..4) == 0 => self.cut_power(u32::MAX, &mut random),
+            _ if is_far && random.bool() => self.cut_power(u32::MAX, &mut random),
+            _ if has_lies && random.u32(0..3) == 0 => self.spoil_journal(server, &mut random),
             Some(Fault::PowerCutOfAll) => self.cut_power(u32::MAX, &mut random),
             Some(Fault::PowerCut) if random.u32(0..5) < 3 => self.cut_power(random.u32(..), &mut random),
             Some(Fault::PowerCut) => self.cut_power(1 << server, &mut random),
