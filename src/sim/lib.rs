@@ -41,6 +41,7 @@
 //! | I21 | a subscriber or reader is handed exactly its sequence, and is told of a gap only if there is one |
 //! | I22 | nothing is acknowledged that the program has not; an acknowledgement or a registration that is confirmed has come into force |
 //! | I23 | trusted cluster time never steps, and at the reference has the rate of its oscillator |
+//! | I30 | across restores and rollbacks, no user gets two transactions for one position unless it is told; none is told of a loss that it has not had; nothing is freed that its participant has not applied |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/internals/protocol.md`. Each scenario passes with all rules, and fails with its
@@ -155,6 +156,7 @@
 //! | S167 | two servers turn deaf, suspect all others, and die | R-FENCE | `scenarios` |
 //! | S168 | an heir hears two members that do not hear each other | R-HEIR | `scenarios` |
 //! | S169 | a server turns deaf during a change | R-FENCE | `scenarios` |
+//! | S170 | all servers go on from survivors or a backup, as another number, or from a snapshot of their disks | R-LANDMARK | `world::disasters` |
 
 use std::fmt;
 
@@ -202,6 +204,7 @@ pub enum Faults {
     /// or leak, or by many epochs. In some, servers and clients are far apart.
     /// In some, servers have slow links or stutter, and are set aside. In some, they have journals, and lose their power;
     /// disks are slow, freeze, fail, and are set back. In some, a minority stays broken. A few are long and busy.
+    /// Some end with restores, resizes and rollbacks of all servers.
     All,
     /// All of the above for longer, under a load that keeps filling the frame memory, so that a returning server needs
     /// truncated frames; as many servers as can be spared are killed at once.
@@ -326,6 +329,14 @@ pub struct Tally {
     pub power_cuts: u64,
     /// Those that hit all servers.
     pub power_cuts_of_all: u64,
+    /// Successors begun from journals or a backup.
+    pub restores: u64,
+    /// Those that were to lose nothing.
+    pub lossless_restores: u64,
+    /// Times that all disks went back to a snapshot.
+    pub rollbacks: u64,
+    /// Times that a client was told that places are lost.
+    pub losses_told: u64,
     /// Times that all servers were stopped at once.
     pub stops_of_all: u64,
     /// Processes that recovered a state from their disk.
@@ -460,6 +471,10 @@ impl Tally {
         self.slow_syncs += other.slow_syncs;
         self.power_cuts += other.power_cuts;
         self.power_cuts_of_all += other.power_cuts_of_all;
+        self.restores += other.restores;
+        self.lossless_restores += other.lossless_restores;
+        self.rollbacks += other.rollbacks;
+        self.losses_told += other.losses_told;
         self.stops_of_all += other.stops_of_all;
         self.recoveries += other.recoveries;
         self.checkpoints += other.checkpoints;
@@ -573,7 +588,15 @@ impl std::error::Error for Violation {}
 /// If a replica's own assertion fails: that is a violation too, and the replica says which.
 pub fn run(schedule: &Schedule) -> Result<Tally, Box<Violation>> {
     runs::now_playing(schedule);
-    play(schedule, world::World::new(schedule))
+    let mut tally = play(schedule, world::World::new(schedule))?;
+    if let Some(mut disasters) = world::disasters::Disasters::draw(schedule) {
+        tally.add(&disasters.play().map_err(|broken| Violation {
+            schedule: *schedule,
+            broken,
+            at_ns: disasters.now(),
+        })?);
+    }
+    Ok(tally)
 }
 
 fn play(schedule: &Schedule, mut world: world::World) -> Result<Tally, Box<Violation>> {

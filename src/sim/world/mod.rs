@@ -41,6 +41,7 @@ mod conditions;
 mod crashes;
 mod data;
 mod datagrams;
+pub(crate) mod disasters;
 mod disks;
 mod distances;
 mod faults;

@@ -59,7 +59,7 @@ impl Server {
     }
 }
 
-fn clock_settings(settings: &Settings) -> ordain_clock::Settings {
+pub(super) fn clock_settings(settings: &Settings) -> ordain_clock::Settings {
     let plant = Mutation::NONE;
     #[cfg(test)]
     let plant = crate::mutations::of_clock().unwrap_or(plant);
