@@ -88,7 +88,7 @@ impl Machine {
 
     /// Writes the OPENs that are due at a server, behind the landmark that asks for its HISTORY.
     pub(super) fn put_handshake(&mut self, now: LocalTime, server: ServerId, body: &mut BodyWriter<'_>) {
-        let fits = self.latest.landmark.put_for(body, SessionId::default());
+        let fits = self.latest.unchecked.unwrap_or(self.latest.landmark).put_for(body, SessionId::default());
         debug_assert!(fits.is_ok(), "the body is empty");
         let empty = body.len();
         self.put_probe(server, body);

@@ -44,7 +44,11 @@ pub(super) struct LatestOrder {
     /// The newest transaction known.
     pub(super) landmark: Landmark,
     /// There was a silence, and no server has confirmed the landmark since.
-    is_doubted: bool,
+    pub(super) is_doubted: bool,
+    /// When the last request that was answered had been sent. Its answer may have waited in the socket for long.
+    asked: LocalTime,
+    /// An earlier landmark, after which the order may have paused. The next OPEN asks about it.
+    pub(super) unchecked: Option<Landmark>,
     /// A server has opened a session.
     pub(super) has_opened: bool,
     fresh_until: LocalTime,
@@ -65,36 +69,43 @@ impl LatestOrder {
     pub(super) fn on_order(&mut self, now: LocalTime, sent: LocalTime, order: OrderNo) {
         // The answer to a retry may carry an old number.
         if order >= self.last {
-            self.last = order;
+            (self.last, self.asked) = (order, sent);
             if now.since(sent) < self.prompt {
                 self.mark_fresh(now);
             }
         }
     }
 
-    /// Records a certain answer. One to a request with a token of its own says nothing about the client's landmark.
+    /// Records a certain answer.
     #[inline(always)]
-    pub(super) fn on_answer(&mut self, answered: Landmark, has_token: bool) {
-        if answered.order > self.landmark.order && !(has_token && self.is_doubted) {
+    pub(super) fn on_answer(&mut self, answered: Landmark) {
+        if answered.order > self.landmark.order {
             (self.landmark, self.is_doubted) = (answered, false);
         }
     }
 
-    /// Whether a number up to the landmark's was given after it, across a silence.
-    pub(super) fn is_contradicted_by(&self, order: OrderNo, ts: Timestamp) -> bool {
-        self.is_doubted && order <= self.landmark.order && self.landmark.is_before(ts)
+    /// Looks at an answer for which no server has checked the landmark. Returns a landmark that it proves lost.
+    pub(super) fn on_unchecked_answer(&mut self, order: OrderNo, ts: Timestamp) -> Option<Landmark> {
+        let is_long_before = |known: Landmark| known.is_before(Timestamp::new(ts.get().saturating_sub(FRESH.get())));
+        if self.landmark != Landmark::NONE && is_long_before(self.landmark) {
+            self.unchecked = Some(self.landmark);
+        }
+        self.unchecked.filter(|known| order <= known.order && is_long_before(*known))
     }
 
     /// A server that has come as far as `newest` has the landmark.
     pub(super) fn confirm(&mut self, newest: Landmark) {
-        self.is_doubted = false;
-        self.on_answer(newest, false);
+        if std::mem::take(&mut self.is_doubted) {
+            // It has not confirmed a higher number that came without a landmark, and reports its own next.
+            self.last = self.landmark.order;
+        }
+        self.on_answer(newest);
     }
 
     /// Whether requests that are sent now must name the landmark.
     #[inline]
     pub(super) fn check_silence(&mut self, now: LocalTime) -> bool {
-        self.is_doubted |= now >= self.fresh_until;
+        self.is_doubted |= now.since(self.asked) >= FRESH;
         self.is_doubted
     }
 
@@ -109,7 +120,7 @@ impl LatestOrder {
 
     /// Forgets the numbers of an instance that is over.
     pub(super) fn forget(&mut self) {
-        (self.last, self.landmark, self.fresh_until) = Default::default();
+        (self.last, self.landmark, self.unchecked, self.fresh_until) = Default::default();
     }
 
     /// Whether an OPEN with this nonce asks only for a number.
@@ -125,7 +136,8 @@ impl LatestOrder {
     /// needed.
     pub(super) fn on_reply(&mut self, now: LocalTime, nonce: u64, order: Option<OrderNo>) {
         self.last = self.last.max(order.unwrap_or_default());
-        if self.probe.is_some_and(|probe| probe.nonce == nonce && now.since(probe.began) < AWAITED) {
+        if let Some(probe) = self.probe.filter(|probe| probe.nonce == nonce && now.since(probe.began) < AWAITED) {
+            self.asked = probe.began;
             self.mark_fresh(now);
         }
     }
@@ -169,7 +181,8 @@ impl Machine {
         if !self.continues(token.instance()) && self.sessions.open() > 0 {
             return Err(SubmitError::InstanceChanged(self.instance));
         }
-        if self.latest.is_enabled && self.may_have_missed_encryption(now) {
+        let has_question = self.latest.unchecked.is_some() && now >= self.latest.fresh_until;
+        if self.latest.is_enabled && (has_question || self.may_have_missed_encryption(now)) {
             self.start_probe(now);
         }
         self.latest.is_enabled = true;

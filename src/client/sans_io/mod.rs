@@ -605,7 +605,7 @@ impl Machine {
                 return;
             }
             self.latest.on_order(now, sent, head.order);
-            self.latest.on_answer(Landmark::of(head.order, head.ts, tx), has_token);
+            self.latest.on_answer(Landmark::of(head.order, head.ts, tx));
         }
         let was_provisional = early.is_some();
         if !was_provisional {

@@ -58,7 +58,7 @@ impl Machine {
         // Every server would give the same reply.
         if refused.reason == Refusal::WindowExceeded {
             if refused.detail == Refused::ROLLED_BACK && !flight.has_token {
-                self.on_rollback();
+                self.on_rollback(self.latest.landmark);
             }
             return self.finish(slot, End::Unanswered, OrderNo::default(), sink);
         }

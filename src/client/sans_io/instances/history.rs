@@ -8,7 +8,7 @@
 
 use ordain_types::{Cut, Instance, OrderNo, Refusal, Timestamp};
 use ordain_wire::client::Refused;
-use ordain_wire::history::{Ancestry, Fit, HistoryView, Landmark};
+use ordain_wire::history::{Ancestry, Fit, History, HistoryView, Landmark};
 
 use crate::retry_token::RetryToken;
 use crate::sans_io::Machine;
@@ -44,18 +44,23 @@ impl Machine {
     #[cold]
     pub(in crate::sans_io) fn on_history(&mut self, history: &HistoryView<'_>) {
         self.ancestry = history.ancestry();
-        let is_current = history.head.asked == self.latest.landmark;
-        if is_current && history.head.fit == Fit::Lost {
-            self.on_rollback();
+        let History { asked, newest, fit } = history.head;
+        let is_current = asked == self.latest.landmark;
+        let is_earlier = self.latest.unchecked.take_if(|earlier| *earlier == asked && fit != Fit::Ahead).is_some();
+        if (is_current || is_earlier) && fit == Fit::Lost {
+            self.on_rollback(asked);
         }
-        if (is_current && history.head.fit == Fit::Held) || self.latest.landmark == Landmark::NONE {
-            self.latest.confirm(history.head.newest);
+        if (is_current && fit == Fit::Held) || self.latest.landmark == Landmark::NONE {
+            self.latest.confirm(newest);
+        } else {
+            self.latest.is_doubted = true;
         }
     }
 
-    /// The order lacks the client's own landmark.
+    /// The order lacks a landmark of the client's own.
     #[cold]
-    pub(in crate::sans_io) fn on_rollback(&mut self) {
+    pub(in crate::sans_io) fn on_rollback(&mut self, lost: Landmark) {
+        self.latest.landmark = lost;
         self.pin_tokens();
         self.note_loss();
     }
@@ -110,8 +115,8 @@ impl Machine {
     /// number may be one that the program knows for another transaction, and its retry is refused.
     #[inline(never)]
     pub(in crate::sans_io) fn takes_answer(&mut self, order: OrderNo, ts: Timestamp) -> bool {
-        if self.latest.is_contradicted_by(order, ts) {
-            self.on_rollback();
+        if let Some(lost) = self.latest.on_unchecked_answer(order, ts) {
+            self.on_rollback(lost);
         }
         self.before_loss.is_none_or(|token| self.cut_for(token).is_some_and(|cut| order <= cut.order))
     }
