@@ -86,7 +86,8 @@ impl<W: Copy> Replica<W> {
         let is_unsure = fit == Fit::Ahead
             && self.streams.own().is_some_and(|own| self.ledger.time() <= own.snapshot_row().ts0)
             && self.has_quorum(now)
-            && self.all_support(Features::SESSION_END, now);
+            // Then every member can read a barrier, also one that has not been heard since the restart.
+            && self.ledger.checks_retries();
         if is_unsure {
             self.append_barrier(now);
         }
