@@ -125,7 +125,10 @@ mod tests {
     use crate::ledger::{Command, Entry, Limits, Participants, SnapshotLoader};
 
     const ME: NodeId = NodeId::new(1);
-    const SMALL: Limits = Limits { retain_entries: 8, participants: 10, ..Limits::laptop() };
+
+    fn small() -> Ledger {
+        Ledger::new(Limits { retain_entries: 8, participants: 10, ..Limits::laptop() })
+    }
 
     /// Orders a transaction for a participant at this millisecond.
     fn order(ledger: &mut Ledger, ms: u64, participant: u8) -> Seen {
@@ -139,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_lost_landmark_is_told_from_one_ahead_and_stays_lost_in_a_backlog() {
-        let [mut old, mut new] = [(); 2].map(|()| Ledger::new(SMALL));
+        let [mut old, mut new] = [(); 2].map(|()| small());
         new.deliver_command(Timestamp::new(1), Some(Command::Add { id: ME, quota: 0, seen: 0 }));
         let [kept, _, lost] = [1, 2, 3].map(|ms| order(&mut old, ms, 1));
         let fits = |ledger: &Ledger| [kept, lost].map(|seen| ledger.fit_of_reader(Some(ME), seen, None));
@@ -156,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_bare_number_is_placed_on_its_side_of_the_cut_also_past_retention() {
-        let mut ledger = Ledger::new(SMALL);
+        let mut ledger = small();
         order(&mut ledger, 1, 1);
         ledger.succeed(Instance::new(7), false);
         for ms in 2..20 {
@@ -171,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_has_the_latest_cuts_and_a_loss_counts_for_all_earlier_ancestors() {
-        let (mut ledger, mut copy, mut loader) = (Ledger::new(SMALL), Ledger::new(SMALL), SnapshotLoader::new());
+        let (mut ledger, mut copy, mut loader) = (small(), small(), SnapshotLoader::new());
         (0..=CUTS_MAX as u64).for_each(|parent| ledger.succeed(Instance::new(parent), parent != 5));
         let snapshot = ledger.begin_snapshot();
         ledger.tell(&snapshot, 0, u64::MAX, |row| loader.row(&mut copy, row).is_ok()).unwrap();
