@@ -18,6 +18,10 @@ use crate::net::OUTSIDE;
 use crate::workload::Attempt;
 use crate::{Mode, STANDS};
 
+/// How long a sender tries to connect, by its own clock, before it starts over. A client's serial numbers repeat after
+/// longer than this. Only on a fast clock is that so soon that servers would take every further OPEN for a duplicate.
+const CONNECT_NS: u64 = 15_000_000_000;
+
 /// A Tx host.
 #[derive(Default)]
 pub(super) struct Sender {
@@ -29,6 +33,8 @@ pub(super) struct Sender {
     calls: BTreeMap<TxId, Call>,
     /// Its timeout may be shorter than the servers need.
     is_hasty: bool,
+    /// When its process began, until that has a session.
+    connects_since: Option<u64>,
 }
 
 /// A request that the client has accepted, and has yet to end.
@@ -94,7 +100,9 @@ impl World {
         if is_idle(sender) && sender.client.is_none() {
             return Ok(u64::MAX);
         }
-        if sender.client.is_none() || (sender.has_begun && self.is_unlucky(300)) {
+        sender.connects_since.take_if(|_| sender.client.as_ref().is_some_and(Client::is_ready));
+        let gives_up = sender.connects_since.is_some_and(|since| (self.now - since) * process.speed > CONNECT_NS);
+        if sender.client.is_none() || gives_up || (sender.has_begun && self.is_unlucky(300)) {
             self.restart_sender(process, sender);
         }
         self.trouble_sender(process, sender);
@@ -120,6 +128,7 @@ impl World {
         process.close(sender.client.take(), false);
         sender.due.extend(std::mem::take(&mut sender.calls).into_values().map(|call| (self.now, call.ask)));
         self.bind(process);
+        sender.connects_since = Some(self.now);
         sender.is_hasty = self.is_unlucky(4);
         let (rng, true_ms) = (&mut self.rng, |ms| Span::millis(ms * process.speed));
         let preferred = ServerId::from_index(rng.usize(0..self.servers.len())).filter(|_| rng.u32(0..4) == 0);
