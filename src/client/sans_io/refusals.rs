@@ -87,8 +87,7 @@ impl Machine {
         let is_forgotten = refused.reason == Refusal::SessionUnknown && refused.is_final && !flight.again.is_empty();
         let (known, nowhere) = (flight.session, never_was || flight.may_be_admitted_at().is_empty());
         if refused.reason == Refusal::SessionUnknown {
-            let moved = flight.moves > 0;
-            self.forget(known, moved);
+            self.forget(known, self.pool.get(slot).moves > 0);
         }
         // These refusals apply to every attempt: the content is invalid or contradicts the ledger, or the table was
         // full at the first attempt, which the ledger remembers and repeats for all others.

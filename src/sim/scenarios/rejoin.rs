@@ -207,6 +207,8 @@ fn s33(removed: Option<RemovedRule>) -> Sim {
     }
     sim.queue.clear();
     assert_eq!([B, D, E].map(|server| sim.epoch(server)), [0; 3]);
+    // A value that is built anew would have another base.
+    sim.ask(D, 'd', 2);
     sim.restart(A);
     for _ in 0..20 {
         sim.settle_if(|datagram| [(A, C), (C, A)].contains(&(datagram.from, datagram.to)));
