@@ -450,85 +450,20 @@ pub struct Tally {
 impl Tally {
     /// Adds what happened in other schedules.
     pub fn add(&mut self, other: &Self) {
-        self.schedules += other.schedules;
-        self.entries += other.entries;
-        self.retries += other.retries;
-        self.losses += other.losses;
-        self.too_long += other.too_long;
-        self.duplicated += other.duplicated;
-        self.reordered += other.reordered;
-        self.replays += other.replays;
-        self.moves += other.moves;
-        self.cuts += other.cuts;
-        self.partitions += other.partitions;
-        self.pauses += other.pauses;
-        self.clock_jumps += other.clock_jumps;
-        self.restarts += other.restarts;
-        self.crashes += other.crashes;
-        self.drains += other.drains;
-        self.with_disks += other.with_disks;
-        self.with_slow_disks += other.with_slow_disks;
-        self.slow_syncs += other.slow_syncs;
-        self.power_cuts += other.power_cuts;
-        self.power_cuts_of_all += other.power_cuts_of_all;
-        self.restores += other.restores;
-        self.lossless_restores += other.lossless_restores;
-        self.rollbacks += other.rollbacks;
-        self.losses_told += other.losses_told;
-        self.stops_of_all += other.stops_of_all;
-        self.recoveries += other.recoveries;
-        self.checkpoints += other.checkpoints;
-        self.disk_failures += other.disk_failures;
-        self.journals_spoilt += other.journals_spoilt;
-        self.disks_missing += other.disks_missing;
-        self.disks_unreadable += other.disks_unreadable;
-        self.disks_swapped += other.disks_swapped;
-        self.disks_back += other.disks_back;
-        self.journals_outdated += other.journals_outdated;
-        self.journals_trusted += other.journals_trusted;
-        self.epochs += other.epochs;
-        self.snapshots += other.snapshots;
-        self.restored += other.restored;
-        self.ended_unrestored += other.ended_unrestored;
-        self.given_up += other.given_up;
-        self.catch_ups += other.catch_ups;
-        self.set_asides += other.set_asides;
-        self.recovery_ns += other.recovery_ns;
-        self.instances += other.instances;
-        self.overloads += other.overloads;
-        self.distances += other.distances;
-        self.marathons += other.marathons;
-        self.sessions_evicted += other.sessions_evicted;
-        self.with_lasting_faults += other.with_lasting_faults;
-        self.with_releases += other.with_releases;
-        self.with_high_numbers += other.with_high_numbers;
-        self.settings += other.settings;
-        self.with_data += other.with_data;
-        self.entries_with_data += other.entries_with_data;
-        self.data_limits += other.data_limits;
-        self.registrations += other.registrations;
-        self.acks += other.acks;
-        self.backlogged += other.backlogged;
-        self.read += other.read;
-        self.read_past_retention += other.read_past_retention;
-        self.kept_out += other.kept_out;
-        self.different_memory += other.different_memory;
-        self.memory_refused += other.memory_refused;
-        self.refusals += other.refusals;
-        self.calls += other.calls;
-        self.places += other.places;
-        self.without_place += other.without_place;
-        self.undecided += other.undecided;
-        self.failovers += other.failovers;
-        self.client_restarts += other.client_restarts;
-        self.acks_confirmed += other.acks_confirmed;
-        self.gaps_reported += other.gaps_reported;
-        self.operator_calls += other.operator_calls;
-        self.revocations += other.revocations;
-        self.clock_references += other.clock_references;
-        self.provisional += other.provisional;
-        self.corrected += other.corrected;
-        self.steps += other.steps;
+        macro_rules! add {
+            ($($field:ident)*) => { $(self.$field += other.$field;)* };
+        }
+        add! {
+            schedules entries retries losses too_long duplicated reordered replays moves cuts partitions pauses
+            clock_jumps restarts crashes drains with_disks with_slow_disks slow_syncs power_cuts power_cuts_of_all
+            restores lossless_restores rollbacks losses_told stops_of_all recoveries checkpoints disk_failures
+            journals_spoilt disks_missing disks_unreadable disks_swapped disks_back journals_outdated journals_trusted
+            epochs snapshots restored ended_unrestored given_up catch_ups set_asides recovery_ns instances overloads
+            distances marathons sessions_evicted with_lasting_faults with_releases with_high_numbers settings
+            with_data entries_with_data data_limits registrations acks backlogged read read_past_retention kept_out
+            different_memory memory_refused refusals calls places without_place undecided failovers client_restarts
+            acks_confirmed gaps_reported operator_calls revocations clock_references provisional corrected steps
+        }
     }
 }
 
