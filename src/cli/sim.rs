@@ -299,6 +299,7 @@ impl Recovery {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "one line for each field")]
 fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
     let Report { tally, recovery_ns, violation } = report;
     let violation = violation.as_deref();
