@@ -36,14 +36,15 @@ use ordain_protocol::replica::mutations::{Mutation, RemovedRule};
 use ordain_types::Mutated;
 
 use super::world::World;
+use super::world::faults::swarm::Fault;
 use super::world::rights::Rights;
 use super::{Faults, Mode, Schedule, play, schedule_seed, servers_of};
 
 const SEED: u64 = 20_260_701;
 
 /// What a schedule violates: the rule and its values, or the message of a replica's own assertion.
-fn violation(schedule: &Schedule, has_data: bool) -> Option<String> {
-    match catch_unwind(AssertUnwindSafe(|| play(schedule, World::with(schedule, has_data)))) {
+fn violation(schedule: &Schedule, world: impl FnOnce() -> World) -> Option<String> {
+    match catch_unwind(AssertUnwindSafe(|| play(schedule, world()))) {
         Ok(outcome) => outcome.err().map(|violation| format!("{}: {}", violation.broken.rule, violation.broken.what)),
         Err(panic) => {
             let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
@@ -65,11 +66,27 @@ impl Mutant {
             _ if world.is_slow() => false,
             Self::RemovedRule(RemovedRule::ForbidAdmitted) => world.has_disks(),
             Self::RemovedRule(RemovedRule::AllocateUnasked) => world.may_lack_memory(),
+            Self::RemovedRule(RemovedRule::JumpWithoutBase) => world.lags_under_load(),
+            Self::RemovedRule(RemovedRule::KeepStopFile) => world.has_journals_off(),
+            Self::RemovedRule(RemovedRule::ForgetAccepted | RemovedRule::AddUpBallots) => world.has_rival_ballots(),
             Self::RemovedRule(RemovedRule::ReplayPastGap) => world.has_gaps(),
             Self::Fix(Fix::ShortenDatagrams) => world.has_narrow_path(),
             Self::Fix(Fix::ResetRate) => world.synchronizes_clocks(),
             _ => world.has_disks() || !matches!(check, "I13" | "R-ONE-MORE"),
         }
+    }
+
+    /// Leaves out the faults that would hide it, also in the control run.
+    fn world(self, schedule: &Schedule, has_data: bool) -> World {
+        let mut world = World::with(schedule, has_data);
+        match self {
+            Self::RemovedRule(RemovedRule::VoteAfterDiskFailure) => world.keep_to(&[Fault::FailedDisk]),
+            Self::RemovedRule(RemovedRule::KeepStopFile) => {
+                world.keep_to(&[Fault::Stop, Fault::StopOfAll, Fault::Kill])
+            }
+            _ => {}
+        }
+        world
     }
 
     fn violation(self, control: &Schedule, has_data: bool) -> Option<String> {
@@ -78,7 +95,8 @@ impl Mutant {
             Self::Fix(fix) => (Mutation::NONE, Mutated::new(fix)),
         };
         Fix::undo(fix);
-        let seen = violation(&Schedule { plant, ..*control }, has_data);
+        let schedule = Schedule { plant, ..*control };
+        let seen = violation(&schedule, || self.world(&schedule, has_data));
         Fix::undo(Mutated::NONE);
         seen
     }
@@ -106,7 +124,7 @@ fn is_caught(mutant: Mutant, faults: Faults, most: usize, check: &str, words: &s
         schedules.filter(|it| mutant.may_show_in(&World::with(it, has_data), check)).take(most).enumerate()
     {
         let Some(seen) = mutant.violation(&control, has_data) else { continue };
-        assert_eq!(violation(&control, has_data), None, "the control run of {control:?}");
+        assert_eq!(violation(&control, || mutant.world(&control, has_data)), None, "the control run of {control:?}");
         if seen.split_once(": ").is_some_and(|(rule, what)| rule == check && what.contains(words)) {
             return println!("{mutant:?}: after {} schedules, {seen:.200}", at + 1);
         }
@@ -169,7 +187,7 @@ caught! {
     s29_promises_of_another_incarnation_of_the_stream: PromiseOfOtherStream, All, 4_000, "R-TAKE", "promise";
     s30_votes_after_a_jump_without_the_bases: JumpWithoutBase, Long, 500, "I3", "base";
     s31_corrections_withheld: WithholdCorrections, All, 100, "a wrong answer stands", "";
-    s50_sessions_that_begin_again_after_their_end: LedgerForgetsEnds, All, 200, "I7", "sessions";
+    s50_sessions_that_begin_again_after_their_end: LedgerForgetsEnds, All, 200, "I7", "numbers";
     s53_replays_that_reach_the_replica: TakeReplays, All, 100, "I10", "accepts";
     s60_a_member_that_forgets_when_it_is_behind: ForgetWhenBehind, All, 100, "I11", "discards";
     s62_silence_mistaken_for_a_stop: SilenceMeansStop, All, 500, "R-LEAVE", "members are left";

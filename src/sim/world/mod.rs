@@ -44,7 +44,7 @@ mod datagrams;
 pub(crate) mod disasters;
 mod disks;
 mod distances;
-mod faults;
+pub(crate) mod faults;
 mod memory;
 mod replays;
 pub(crate) mod rights;
@@ -276,12 +276,24 @@ impl World {
     /// Whether it takes many steps for few faults.
     #[cfg(test)]
     pub(super) fn is_slow(&self) -> bool {
-        self.slow_disks.is_some() || self.distances.are_drawn()
+        self.slow_disks.is_some() || self.distances.are_drawn() || self.is_marathon()
     }
 
     #[cfg(test)]
     pub(super) fn synchronizes_clocks(&self) -> bool {
         self.servers[0].clock.set(&mut Default::default(), 0).is_none()
+    }
+
+    /// Whether servers fall far behind, while the others take long to deliver.
+    #[cfg(test)]
+    pub(super) fn lags_under_load(&self) -> bool {
+        self.storm.is_some() && self.conditions.is_loaded() && (1..=3).contains(&self.conditions.slice())
+    }
+
+    /// Whether D is so short that many servers lead changes at once.
+    #[cfg(test)]
+    pub(super) fn has_rival_ballots(&self) -> bool {
+        matches!(self.settings.insurance, Insurance::Fixed(d) if d < Span::millis(1))
     }
 
     /// Simulated time.

@@ -182,6 +182,11 @@ impl World {
         self.disks.as_ref().is_some_and(|disks| disks.room < 4_000 && disks.on_of_four > 0)
     }
 
+    #[cfg(test)]
+    pub(crate) fn has_journals_off(&self) -> bool {
+        self.disks.as_ref().is_some_and(|disks| disks.on_of_four == 0)
+    }
+
     /// Whether a server counts as up for the fault budget. One that stops may end at any moment.
     pub(super) fn is_up(&self, server: usize) -> bool {
         let is_stopping = !self.servers[server].dead && self.servers[server].replica.is_draining();

@@ -9,7 +9,7 @@
 pub(super) mod lasting;
 pub(super) mod marathon;
 pub(super) mod releases;
-pub(super) mod swarm;
+pub(crate) mod swarm;
 
 use self::swarm::Fault;
 use super::{Event, World};

@@ -48,3 +48,11 @@ impl Swarm {
         random.choice(on.flat_map(|(fault, weight)| (0..*weight).map(|_| *fault)).collect::<Vec<_>>())
     }
 }
+
+#[cfg(test)]
+impl crate::world::World {
+    /// Turns on exactly these faults of servers and disks.
+    pub(crate) fn keep_to(&mut self, faults: &[Fault]) {
+        self.swarm = Swarm(faults.iter().map(|fault| 1 << *fault as u32).sum());
+    }
+}
