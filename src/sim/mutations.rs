@@ -171,13 +171,13 @@ caught! {
     s6_cuts_at_the_proposers_length: CutAtOwnLength, All, 500, "I5", "has base";
     s7_open_streams_without_a_base: NoBaseForOpen, All, 50, "I5", "has base";
     s8_installing_without_the_bases: EnterWithoutBase, All, 500, "I3", "base";
-    s9_accepting_without_the_bases: AcceptWithoutBase, All, 500, "I5", "held by";
+    s9_accepting_without_the_bases: AcceptWithoutBase, All, 1_200, "I5", "held by";
     #[ignore = "long"]
-    s10_accepted_values_forgotten: ForgetAccepted, All, 3_000, "I1", "installed";
+    s10_accepted_values_forgotten: ForgetAccepted, All, 1_000, "R-CHOOSE", "a new value";
     s10_lower_ballots_accepted: TakeLowerBallots, All, 1_000, "R-AGREE", "behind the fence";
     s10_too_few_reports: TooFewReports, All, 500, "I5", "has base";
     #[ignore = "long"]
-    s10_ballots_added_up: AddUpBallots, All, 2_000, "R-LEARN", "no ballot";
+    s10_ballots_added_up: AddUpBallots, All, 600, "R-LEARN", "no ballot";
     s11_s12_a_predecessor_resumed_after_a_snapshot: ResumePlace, All, 50, "I11", "has ended";
     s13_streams_kept_past_their_cut: KeepPastCut, All, 500, "I1", "ends";
     s17_votes_of_learners: LearnerVotes, All, 50, "I9", "votes";
@@ -197,9 +197,9 @@ caught! {
     s62_silence_mistaken_for_a_stop: SilenceMeansStop, All, 800, "R-LEAVE", "members are left";
     s90_acknowledgements_before_the_sync: AcknowledgeUnsynced, All, 300, "I13", "frames";
     s90_reports_before_the_sync: ReportUnsynced, All, 400, "I13", "ballots";
-    s90_accepting_before_the_sync: AcceptUnsynced, All, 600, "I13", "ballots";
+    s90_accepting_before_the_sync: AcceptUnsynced, All, 800, "I13", "ballots";
     s91_a_predecessor_resumed_from_its_journal: ResumeIncarnation, All, 50, "I11", "has ended";
-    s92_predecessors_forgotten: ForgetPredecessors, All, 50, "I11", "lost";
+    s92_predecessors_forgotten: ForgetPredecessors, All, 150, "I11", "lost";
     s93_a_bare_majority_that_trusts_a_journal_set_back: NoOneMore, All, 200, "R-ONE-MORE", "bare majority";
     s94_checkpoints_without_the_votes: CheckpointWithoutVotes, All, 500, "I13", "ballots";
     s94_checkpoints_without_the_frames: CheckpointWithoutFrames, All, 200, "I13", "recover";
@@ -207,7 +207,7 @@ caught! {
     s95_records_replayed_past_a_gap: ReplayPastGap, All, 2_000, "I13", "recover";
     s97_votes_after_a_failed_sync: VoteAfterDiskFailure, All, 300, "I13", "recover";
     #[ignore = "long"]
-    s99_a_saved_state_that_outlives_a_vote: KeepStopFile, All, 4_000, "I13", "recover";
+    s99_a_saved_state_that_outlives_a_vote: KeepStopFile, All, 1_000, "I13", "recover";
     s100_data_lost_when_stamped_again: RestampWithoutData, All, 300, "I14", "no client has sent";
     s101_data_without_the_support_of_all: DataWithoutSupport, All, 600, "I16", "older build";
     s102_an_older_build_let_in: AdmitWithoutData, All, 500, "I16", "older build";

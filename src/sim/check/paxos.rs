@@ -1,4 +1,4 @@
-//! Checks the votes behind each configuration (R-AGREE, R-LEARN, R-ONE-MORE).
+//! Checks the votes behind each configuration (R-CHOOSE, R-AGREE, R-LEARN, R-ONE-MORE).
 //!
 //! **Why besides I1.** Of thousands of wrong votes, only one leads to two configurations.
 use std::collections::BTreeMap;
@@ -15,6 +15,9 @@ use crate::outbox::StepOutput;
 pub(super) struct Votes {
     /// By epoch and ballot: the servers that have accepted it, and those of them that did so as members, not as heirs.
     voters: BTreeMap<(Epoch, u32), [ServerSet; 2]>,
+    /// By epoch and ballot: the servers that have reported no accepted value, and the digest of the proposal.
+    blank: BTreeMap<(Epoch, u32), ServerSet>,
+    proposed: BTreeMap<(Epoch, u32), u64>,
     /// Each server's process as its last step has left it: epoch, fence and accepted ballot.
     before: [Option<(Incarnation, Epoch, u32, u32)>; SERVERS_MAX],
     /// The processes that have stopped waiting for one more server.
@@ -35,6 +38,25 @@ impl Checks {
         let id = ServerId::from_index(server).unwrap_or_default();
         let is_heir = self.entered.get(&epoch).is_some_and(|it| it.incarnation(id) != Some(self.views[server].inc));
         [ServerSet::of(id), ServerSet::of(id).filter(|_| !is_heir)]
+    }
+
+    pub(super) fn reports_no_value(&mut self, server: usize, epoch: Epoch, ballot: u32) {
+        self.votes.blank.entry((epoch, ballot)).or_default().insert(ServerId::from_index(server).unwrap_or_default());
+    }
+
+    /// R-CHOOSE: a new value is proposed only if a majority has accepted none.
+    pub(super) fn proposes(&mut self, server: usize, epoch: Epoch, ballot: u32, digest: u64) -> Result<(), Broken> {
+        let ([me, member], Votes { voters, blank, proposed, .. }) = (self.as_voter(server, epoch), &mut self.votes);
+        proposed.insert((epoch, ballot), digest);
+        let earlier = || voters.range((epoch, 0)..(epoch, ballot));
+        // A value that only its proposer has accepted may never have been sent.
+        let is_new = earlier().all(|(of, _)| proposed.get(of).is_some_and(|other| *other != digest));
+        // Its own report is not sent either. An heir may have lost a value that was not synced.
+        let has_none = earlier().all(|(_, [all, _])| (*all & member).is_empty());
+        let blank = blank.get(&(epoch, ballot)).copied().unwrap_or_default() | me.filter(|_| has_none);
+        let is_free = self.entered.get(&epoch).is_none_or(|it| blank.len() >= it.majority());
+        hold!(!is_new || is_free, "R-CHOOSE", "server {} proposes a new value; only {blank:?} have none", server + 1);
+        Ok(())
     }
 
     /// R-AGREE: a server accepts no ballot below its fence.

@@ -44,6 +44,9 @@ impl Checks {
                 | PeerMessage::Accepted(Accepted { epoch, ballot, .. }) => {
                     self.voted[server].accepted = (epoch, ballot);
                     self.accepts(server, epoch, ballot)?;
+                    if let PeerMessage::Accept(accept) = message {
+                        self.proposes(server, epoch, ballot, accept.value.digest())?;
+                    }
                 }
                 PeerMessage::Own(own) => self.promise(own.stream, own.last, own.promise)?,
                 PeerMessage::Report(report) => self.reported(server, &report)?,
@@ -61,6 +64,9 @@ impl Checks {
 
     /// I4: a report counts all that was acknowledged in its epoch, before it or after.
     fn reported(&mut self, server: usize, report: &Report<'_>) -> Result<(), Broken> {
+        if report.accepted.is_none() {
+            self.reports_no_value(server, report.epoch, report.ballot);
+        }
         let view = &mut self.views[server];
         if view.reported.is_none_or(|(epoch, _)| epoch != report.epoch) {
             let mut lens = [0; ROWS_MAX];
