@@ -1,8 +1,8 @@
 //! Liveness with faults that stay: a majority with good links and disks must serve, whatever the others go on doing.
 //!
-//! **Why.** A restart or a mended link gets most things going again, and so hides that they were stuck.
+//! **Why.** A restart or a fixed link gets most things going again, and so hides that they were stuck.
 //! **How.** When the other faults end, up to f servers become or stay broken, each in its own ways. The open requests
-//! must end, and then [`PROBES`] new ones in a row. Each has the time of a recovery. Only then is the minority mended.
+//! must end, and then [`PROBES`] new ones in a row. Each has the time of a recovery. Only then is the minority fixed.
 use crate::check::Broken;
 use crate::world::{Event, World};
 

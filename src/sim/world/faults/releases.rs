@@ -64,7 +64,7 @@ impl Releases {
     }
 
     /// Checks that a server can read the body of a datagram. Returns false if it drops it: a sender takes a member that
-    /// it has never heard for dead, and does not hold HELD back for it.
+    /// it has never heard for dead, and does not withhold HELD from it.
     fn check_readable(&self, server: usize, body: &[u8]) -> Result<bool, Broken> {
         let build = self.0[server];
         if build == Features::ALL {
