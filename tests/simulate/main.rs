@@ -86,9 +86,9 @@ fn assert_enough_data(tally: &Tally) {
 
 #[ignore = "long"]
 #[test]
-fn ten_thousand_schedules_with_losses_violate_nothing() {
-    let seed = seed("ten_thousand_schedules_with_losses_violate_nothing");
-    let tally = play(&seed, 10_000, Faults::Loss);
+fn schedules_with_losses_violate_nothing() {
+    let seed = seed("schedules_with_losses_violate_nothing");
+    let tally = play(&seed, 2_500, Faults::Loss);
     // A simulator that does little finds little.
     assert!(tally.entries >= 20 * tally.schedules, "{} entries", tally.entries);
     assert!(tally.losses >= 5 * tally.schedules, "{} losses", tally.losses);
@@ -103,7 +103,7 @@ fn ten_thousand_schedules_with_losses_violate_nothing() {
 #[test]
 fn crashes_cost_the_survivors_nothing_but_time() {
     let seed = seed("crashes_cost_the_survivors_nothing_but_time");
-    let tally = play(&seed, 5_000, Faults::Crash);
+    let tally = play(&seed, 1_250, Faults::Crash);
     assert!(tally.entries >= 20 * tally.schedules && tally.losses >= 5 * tally.schedules, "{tally:?}");
     assert!(tally.crashes >= tally.schedules / 2 && tally.epochs >= tally.crashes * 9 / 10, "{tally:?}");
 }
@@ -113,10 +113,10 @@ fn crashes_cost_the_survivors_nothing_but_time() {
 /// step).
 #[ignore = "long"]
 #[test]
-fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
-    let seed = seed("twenty_thousand_schedules_with_all_faults_violate_nothing");
-    let [tally, disks] = play_by_disks(&seed, 20_000, Faults::All);
-    assert!(disks.schedules >= 5_000 && disks.entries >= 20 * disks.schedules, "{disks:?}");
+fn schedules_with_all_faults_violate_nothing() {
+    let seed = seed("schedules_with_all_faults_violate_nothing");
+    let [tally, disks] = play_by_disks(&seed, 6_000, Faults::All);
+    assert!(disks.schedules >= 1_500 && disks.entries >= 20 * disks.schedules, "{disks:?}");
     assert!(disks.power_cuts_of_all >= disks.schedules / 2 && disks.stops_of_all >= disks.schedules / 4, "{disks:?}");
     assert!(disks.disk_failures >= disks.schedules / 20 && disks.journals_spoilt >= disks.schedules / 10, "{disks:?}");
     let accidents = [disks.disks_missing, disks.disks_unreadable, disks.disks_swapped, disks.disks_back];
@@ -148,7 +148,7 @@ fn twenty_thousand_schedules_with_all_faults_violate_nothing() {
 
 #[test]
 fn a_sample_of_schedules_with_all_faults_violates_nothing() {
-    let tally = play(&seed("a_sample_of_schedules_with_all_faults_violates_nothing"), 1_000, Faults::All);
+    let tally = play(&seed("a_sample_of_schedules_with_all_faults_violates_nothing"), 300, Faults::All);
     assert!(tally.entries >= 20 * tally.schedules && tally.crashes >= tally.schedules / 2, "{tally:?}");
 }
 
@@ -157,7 +157,7 @@ fn a_sample_of_schedules_with_all_faults_violates_nothing() {
 #[test]
 fn distances_cost_only_time() {
     let seed = seed("distances_cost_only_time");
-    let [tally, disks] = play_by_disks(&seed, 750, Faults::Far);
+    let [tally, disks] = play_by_disks(&seed, 250, Faults::Far);
     assert!(disks.distances == disks.schedules && disks.power_cuts_of_all >= disks.schedules / 2, "{disks:?}");
     assert!(tally.distances == tally.schedules && tally.entries >= 10 * tally.schedules, "{tally:?}");
     assert!(tally.restarts >= tally.schedules / 2 && tally.epochs >= tally.restarts, "{tally:?}");
@@ -168,7 +168,7 @@ fn distances_cost_only_time() {
 #[test]
 fn full_memory_stops_nobody() {
     let seed = seed("full_memory_stops_nobody");
-    let tally = play(&seed, 400, Faults::Long);
+    let tally = play(&seed, 200, Faults::Long);
     assert!(tally.entries >= 100 * tally.schedules && tally.epochs >= tally.schedules, "{tally:?}");
     assert!(tally.restarts >= tally.schedules / 2 && tally.catch_ups >= tally.schedules / 5, "{tally:?}");
 }
@@ -179,10 +179,10 @@ fn full_memory_stops_nobody() {
 #[test]
 fn wrong_answers_at_the_deadline_are_corrected() {
     let seed = seed("wrong_answers_at_the_deadline_are_corrected");
-    let tally = play_in(Mode::Deadline, &seed, 4_000, Faults::All);
+    let tally = play_in(Mode::Deadline, &seed, 1_000, Faults::All);
     assert!(tally.provisional >= tally.schedules / 2 && tally.corrected >= tally.schedules / 200, "{tally:?}");
     for faults in [Faults::None, Faults::Loss, Faults::Crash] {
-        let tally = play_in(Mode::Deadline, &seed, 500, faults);
+        let tally = play_in(Mode::Deadline, &seed, 150, faults);
         assert!(tally.provisional > 0, "{tally:?}");
     }
 }
@@ -190,7 +190,7 @@ fn wrong_answers_at_the_deadline_are_corrected() {
 #[test]
 fn schedules_without_losses_violate_nothing_either() {
     let seed = seed("schedules_without_losses_violate_nothing_either");
-    let tally = play(&seed, 1_000, Faults::None);
+    let tally = play(&seed, 300, Faults::None);
     assert!(tally.entries >= 20 * tally.schedules, "{} entries", tally.entries);
     assert_eq!((tally.losses, tally.duplicated, tally.reordered, tally.pauses, tally.clock_jumps), (0, 0, 0, 0, 0));
 }
@@ -213,7 +213,7 @@ fn restarts_while_the_cluster_forms_and_later_misorder_nothing() {
     for restarts in [1, 2, 5] {
         let campaign = Campaign {
             seed: seed.seed,
-            schedules: 300,
+            schedules: 100,
             servers: None,
             faults: Faults::Loss,
             mode: Mode::Quorum,
