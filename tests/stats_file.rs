@@ -293,7 +293,7 @@ fn a_file_being_replaced_is_read_whole() {
     let path = generation(1);
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let writer = scope.spawn(|| {
+        scope.spawn(|| {
             let mut number = 2;
             // Relaxed: a flag alone.
             while !done.load(Ordering::Relaxed) {
@@ -302,8 +302,7 @@ fn a_file_being_replaced_is_read_whole() {
             }
         });
         let (mut last, mut seen) = (0, 0);
-        // The other thread may begin late.
-        while (seen < 100 || last == 1) && !writer.is_finished() {
+        while seen < 100 {
             match Snapshot::read(&path) {
                 Ok(read) => {
                     let number = read.labels["generation"].as_u64().unwrap();

@@ -7,7 +7,7 @@
 
 mod disk;
 mod etcd;
-pub(super) mod restart;
+mod restart;
 
 use std::collections::BTreeMap;
 use std::path::Path;

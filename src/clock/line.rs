@@ -41,8 +41,7 @@ pub(super) fn part(length: i64, ppb: i64) -> i64 {
 
 impl Line {
     /// Through this point, at this rate.
-    #[must_use]
-    pub fn through(here: Reading, cluster: Timestamp, rate_ppb: i64) -> Self {
+    pub(super) fn through(here: Reading, cluster: Timestamp, rate_ppb: i64) -> Self {
         Self { here, cluster, rate_ppb, slew_ppb: 0, slew_for: Span::default() }
     }
 

@@ -28,7 +28,6 @@ const LEFT_OUT: &[&str] = &[
     "state",
     "instance",
     "not_named",
-    "parent",
     "remembered",
     "awaited",
     "stream_promise_ns",

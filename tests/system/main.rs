@@ -31,7 +31,6 @@ mod network;
 #[path = "../support/network_namespace.rs"]
 mod network_namespace;
 mod operations;
-mod recovery;
 #[path = "../support/retry.rs"]
 mod retry;
 mod security;

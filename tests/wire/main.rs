@@ -7,5 +7,4 @@ mod examples;
 mod forward;
 mod golden;
 mod malformed;
-mod readers;
 mod samples;

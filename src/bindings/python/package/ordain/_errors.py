@@ -52,10 +52,6 @@ class InstanceChangedError(OrdainError):
     """The cluster runs another instance of the order."""
 
 
-class HistoryLostError(InstanceChangedError):
-    """The cluster was restored or rolled back, and lacks transactions that this client may know of."""
-
-
 class PositionError(OrdainError):
     """The position is past retention, or beyond the end of the sequence."""
 
@@ -70,7 +66,6 @@ _CLASSES: dict[str, type[OrdainError]] = {
     "backlogged": BackloggedError,
     "forbidden": ForbiddenError,
     "instance_changed": InstanceChangedError,
-    **dict.fromkeys(["beyond_cut", "rolled_back"], HistoryLostError),
     **dict.fromkeys(["gone", "past_the_end"], PositionError),
 }
 
