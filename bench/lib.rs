@@ -12,7 +12,7 @@ use clap::Parser as _;
 use runs::stages;
 use support::{Args, Failure, Measure, floor};
 
-const BENCHMARKS: [(&str, Measure, &str); 13] = [
+const BENCHMARKS: [(&str, Measure, &str); 14] = [
     ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
     ("clock", runs::clock::run, "cluster time against the true time, with drifting oscillators"),
     ("crash", runs::crash::run, "how long the loss of a server delays clients"),
@@ -23,6 +23,7 @@ const BENCHMARKS: [(&str, Measure, &str); 13] = [
     ("overload", runs::overload::run, "load beyond capacity, with and without flow control"),
     ("paths", runs::paths::run, "plain sockets and AF_XDP against io_uring (as root)"),
     ("peers", runs::peers::run, "Ordain beside Redis and corosync"),
+    ("recovery", runs::recovery::run, "how long a backup takes, what it costs clients, and the pause of a resize"),
     ("saturation", runs::saturation::run, "peak throughput by window, packing and number of servers"),
     ("stages", stages::run, "an entry's instructions and time, stage by stage, without sockets"),
     ("summary", runs::summary::run, "rate and latency: bare, with data, and with the journal"),
@@ -35,7 +36,9 @@ pub fn main() -> ExitCode {
     let name = arguments.first().map_or("", String::as_str);
     exit(match (name, BENCHMARKS.iter().find(|row| row.0 == name)) {
         (_, Some((_, measure, _))) => support::run(name, *measure, &Args::parse_from(&arguments[1..])),
-        ("serve" | "load" | "query" | "keygen", _) => return ordain::cli::main(),
+        ("serve" | "load" | "query" | "keygen" | "order" | "stop" | "backup" | "restore", _) => {
+            return ordain::cli::main();
+        }
         (floor::NODE, _) => floor::node(&arguments[1..]),
         (stages::DRIVER, _) => stages::driver(&arguments[1..]),
         // Cargo adds `--bench`.

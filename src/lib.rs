@@ -52,7 +52,7 @@
 // | `hist` | interval logs of latencies: write, read, merge, compare, plot | `types` |
 // | `engine` | pinned workers, rings, io_uring, plain sockets and AF_XDP | `os`, `stats`, `types` |
 // | `journal` | the journal on disk: blocks, files, and the thread that syncs them | `hist`, `os`, `protocol`, `types`, `wire` |
-// | `sim` | deterministic simulation of the replica, with checkers | `flow`, `journal`, `protocol`, `types`, `wire` |
+// | `sim` | deterministic simulation of servers and clients, with checkers | `client`, `clock`, `flow`, `journal`, `keys`, `os`, `protocol`, `server`, `types`, `wire` |
 // | `client` | the client library: sessions, retries, failover, queries, the participant's gate | `keys`, `os`, `types`, `wire` |
 // | `workload` | the load generator, and the verifier of traces | `client`, `engine`, `hist`, `os`, `types`, `wire` |
 // | `server` | configuration, start-up, and the roles of a running server | `clock`, `engine`, `flow`, `hist`, `journal`, `keys`, `os`, `protocol`, `stats`, `types`, `wire` |
@@ -118,7 +118,7 @@ pub use ordain_tune as tune;
 #[doc(inline)]
 pub use ordain_types as types;
 #[doc(inline)]
-pub use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Principal, ServerId, Span, Timestamp, TxId};
+pub use ordain_types::{Cut, Instance, NodeId, OrderNo, ParticipantSeq, Principal, ServerId, Span, Timestamp, TxId};
 #[doc(inline)]
 pub use ordain_wire as wire;
 #[doc(inline)]

@@ -293,7 +293,7 @@ fn a_file_being_replaced_is_read_whole() {
     let path = generation(1);
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        scope.spawn(|| {
+        let writer = scope.spawn(|| {
             let mut number = 2;
             // Relaxed: a flag alone.
             while !done.load(Ordering::Relaxed) {
@@ -302,7 +302,8 @@ fn a_file_being_replaced_is_read_whole() {
             }
         });
         let (mut last, mut seen) = (0, 0);
-        while seen < 100 {
+        // The other thread may begin late.
+        while (seen < 100 || last == 1) && !writer.is_finished() {
             match Snapshot::read(&path) {
                 Ok(read) => {
                     let number = read.labels["generation"].as_u64().unwrap();

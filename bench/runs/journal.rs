@@ -7,7 +7,7 @@
 
 mod disk;
 mod etcd;
-mod restart;
+pub(super) mod restart;
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -28,7 +28,7 @@ pub(crate) const PARTS: &[Part] = &[
         name: "parse_request",
         budget_in: Some("src/server/ingress/mod.rs"),
         paths: "server/ingress/mod.rs server/ingress/reply_packer.rs server/messages.rs wire/client.rs
-                wire/data/send.rs wire/serial.rs wire/since.rs",
+                wire/data/send.rs wire/history.rs wire/serial.rs wire/since.rs",
     },
     Part {
         name: "admit",
@@ -102,7 +102,7 @@ pub(crate) const PARTS: &[Part] = &[
                 server/startup/ server/supervisor/ sim/ tune/ wire/bootstrap.rs wire/compat.rs wire/config.rs
                 wire/epoch_change.rs wire/error.rs wire/forward.rs wire/records.rs wire/snapshot/ wire/status.rs
                 wire/data/mod.rs wire/data/read.rs wire/command.rs wire/transaction.rs wire/stop.rs
-                wire/data/backlog.rs wire/transfer.rs journal/ bindings/",
+                wire/data/backlog.rs wire/transfer.rs wire/backup.rs protocol/restore/ journal/ bindings/",
     },
 ];
 

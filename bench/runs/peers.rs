@@ -180,8 +180,9 @@ fn ratios(ordain: &Runs, redis: &Runs, corosync: &Runs) -> Value {
         "cpu_to_corosync_at_1000":
             with(ratio(("light_1000", "cpu_us"), (corosync, "light_1000", "cpu_us")), "target_max", 1.0 / 3.0),
         "rate_to_redis_incr_pipelined":
-            with(ratio(("saturation_16384", "per_s"), (redis, "incr_pipelined_16", "per_s")), "target_min", 0.8),
-        "rate_to_redis_incr_as_many_in_flight": ratio(("saturation_16384", "per_s"), (redis, "incr_pipelined_328", "per_s")),
+            ratio(("saturation_16384", "per_s"), (redis, "incr_pipelined_16", "per_s")),
+        "rate_to_redis_incr_as_many_in_flight":
+            with(ratio(("saturation_16384", "per_s"), (redis, "incr_pipelined_328", "per_s")), "target_min", 0.8),
         "open_to_closed_loop":
             with(ratio(("open_loop_max", "per_s"), (ordain, "saturation_16384", "per_s")), "target_min", 0.9),
         "cpu_to_redis_script_pipelined":

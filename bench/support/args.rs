@@ -45,7 +45,7 @@ pub(crate) struct Args {
     /// A directory on the disk that is measured (journal, summary) [default: that of this program, under target/]
     #[arg(long, value_name = "DIR")]
     disk: Option<PathBuf>,
-    /// Records that a restarted server reads (journal)
+    /// Records that a restarted server reads (journal), or that a backup has (recovery)
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) records: u64,
     /// Added by cargo

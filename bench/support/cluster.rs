@@ -169,6 +169,23 @@ impl Cluster {
         self.spawn(id, &[])
     }
 
+    /// Configures a stopped cluster on the loopback for `n` servers.
+    pub(crate) fn set_size(&mut self, n: u8) -> Result<(), Failure> {
+        let (old, first) = (fs::read_to_string(self.config())?, self.peer_ports[0]);
+        let (mut text, mut is_server) = (String::new(), false);
+        for line in old.split_inclusive('\n') {
+            is_server = if line.starts_with('[') { line.starts_with("[[server]]") } else { is_server };
+            text.extend((!is_server).then_some(line));
+        }
+        self.peer_ports = (first..).step_by(2).take(n.into()).collect();
+        self.addresses.servers = self.peer_ports.iter().map(|port| (Ipv4Addr::LOCALHOST, port + 1).into()).collect();
+        text.extend((1..).zip(&self.peer_ports).map(|(id, port)| {
+            format!("[[server]]\nid = {id}\nhost = \"127.0.0.1\"\npeer_port = {port}\nclient_port = {}\n", port + 1)
+        }));
+        self.servers = Servers::new(n, self.files.dir());
+        Ok(fs::write(self.config(), text)?)
+    }
+
     /// Its configuration.
     pub(crate) fn config(&self) -> PathBuf {
         self.files.config()

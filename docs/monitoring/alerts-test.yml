@@ -3,6 +3,18 @@ rule_files:
   - alerts.yml
 evaluation_interval: 5s
 tests:
+  - interval: 1m
+    input_series:
+      - {series: 'ordain_rolled_back_from{job="ordain", server="2"}', values: 0 0 50 50}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: OrdainRolledBack}
+      - eval_time: 3m
+        alertname: OrdainRolledBack
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ordain, server: "2"}
+            exp_annotations:
+              summary: A client of server 2 has seen a transaction that the order lacks.
+              description: The disks were rolled back. Stop the Tx hosts, and reconcile the participants.
   - name: a healthy cluster raises nothing
     interval: 5s
     input_series:

@@ -26,6 +26,13 @@ groups:
         annotations:
           summary: Server {{ $labels.server }} reports that a majority has lost its state.
           description: Do not stop any server yet. `ordain status` shows whether the other servers agree.
+      - alert: OrdainRolledBack
+        expr: ordain_rolled_back_from{job="ordain"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: A client of server {{ $labels.server }} has seen a transaction that the order lacks.
+          description: The disks were rolled back. Stop the Tx hosts, and reconcile the participants.
       - alert: OrdainServerDown
         expr: up{job="ordain"} == 0
         for: 30s

@@ -9,7 +9,8 @@ use std::process::ExitCode;
 
 use ordain_journal::{Damage, Dir, Found, Journal, JournalError};
 
-use super::{Error, Status, out};
+use super::restore::sources::{extent, journal_in, read_file};
+use super::{Error, Status, export, out};
 
 const EXAMPLES: &str = "Examples:
   ordain journal check d/state-1
@@ -32,12 +33,22 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Verify a journal, and show what it holds; changes nothing
+    /// Verify a journal or a backup, and show what it holds; changes nothing
     #[command(after_help = EXAMPLES)]
     Check {
-        /// A journal directory, a state directory, or a journal that was moved aside
+        /// A journal directory, a state directory, a journal that was moved aside, or a backup
         dir: PathBuf,
         /// Print one JSON object
+        #[arg(long)]
+        json: bool,
+    },
+    /// Print the transactions, backlogs and registrations of a journal or a backup; changes nothing
+    #[command(after_help = export::HELP)]
+    Export {
+        /// Journal directories, state directories, journals that were moved aside, or backups
+        #[arg(value_name = "SOURCE", required = true)]
+        sources: Vec<PathBuf>,
+        /// Print one JSON object a line
         #[arg(long)]
         json: bool,
     },
@@ -72,9 +83,11 @@ struct Checkpoint {
 }
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
-    let Command::Check { dir, json } = &args.command;
-    let default = dir.join("journal");
-    let dir = if default.is_dir() && !dir.join("segments").exists() { &default } else { dir };
+    let (dir, json) = match &args.command {
+        Command::Export { sources, json } => return export::run(sources, *json),
+        Command::Check { dir, json } if dir.is_file() => return check_backup(dir, *json),
+        Command::Check { dir, json } => (&journal_in(dir), json),
+    };
     let report = inspect(dir).map_err(|error| match &error {
         JournalError::Io { cause, .. } if cause.kind() == io::ErrorKind::PermissionDenied => Error::permission(error),
         _ => Error::usage(error),
@@ -92,6 +105,17 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         out::text(report.text())?;
     }
     Ok(if report.whole { Status::Done } else { Status::No }.into())
+}
+
+fn check_backup(file: &Path, json: bool) -> Result<ExitCode, Error> {
+    let (header, remains) = read_file(file)?;
+    if json {
+        let (instance, last) = (header.instance.to_string(), remains.ledger().last_order().get());
+        out::line(serde_json::json!({"whole": true, "instance": instance, "checkpoint": {"last_order": last}}))?;
+    } else {
+        out::line(format_args!("{}: whole; {}", file.display(), extent(&remains)))?;
+    }
+    Ok(Status::Done.into())
 }
 
 fn inspect(dir: &Path) -> Result<Report, JournalError> {

@@ -19,11 +19,13 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _};
 use ordain_stats::commit::Commit;
 
+mod backup;
 pub mod config;
 mod core_dumps;
 pub mod demo;
 pub mod dev;
 pub mod error;
+mod export;
 pub mod hist;
 pub mod init;
 mod journal;
@@ -36,6 +38,7 @@ pub mod order;
 pub mod out;
 mod participant;
 pub mod query;
+mod restore;
 pub mod serve;
 pub mod sim;
 pub mod status;
@@ -103,8 +106,12 @@ commands! {
         Keygen(keygen),
         /// Change the cluster key while the cluster runs, or revoke a principal
         Key(key),
-        /// Verify a server's journal on disk
+        /// Verify or export a journal or a backup, offline
         Journal(journal),
+        /// Write a backup of a running cluster
+        Backup(backup),
+        /// Go on from a backup or a surviving journal, or change the number of servers
+        Restore(restore),
         /// After an instance is lost: let this host's server help to form a new one
         NewInstance(new_instance),
         /// Check how this host is tuned, tune it, undo it

@@ -26,8 +26,8 @@ Run this once for each server of a cluster from `ordain init --production`. Run 
 an order on purpose. A clean stop does not call for it, nor does a crash with the journal on: the servers continue the order \
 when they are started.
 
-First export what a server that was not restarted still holds, because a new instance begins without it: `ordain query stream --server N \
---json > order.jsonl`. Then stop all servers, run this for each with the id of the lost instance, and start them. Numbers start again from 1, and clients are notified. \
+A new instance begins empty; to go on from a survivor or a backup instead, see `ordain restore --help`. First save what a \
+server that was not restarted still holds: `ordain backup FILE --server N`. Then stop all servers, run this for each with the id of the lost instance, and start them. Numbers start again from 1, and clients are notified. \
 --vacant leaves out servers whose hosts are gone for good, the same list for every server; you thereby assert that these \
 hosts remember nothing that matters. They may join later.
 
@@ -59,7 +59,7 @@ const ON_DISK: &str =
 enum Refused {
     #[error(
         "server {id} belongs to instance {held}; nothing was changed. {on_disk}If no majority of the servers remembers it, say so: \
-         --yes {held}. Before you stop a server that still holds records, export them: `ordain query stream --json`"
+         --yes {held}. Before you stop a server that still holds records, save them: `ordain backup FILE --server N`"
     )]
     Unconfirmed { id: ServerId, held: Instance, on_disk: &'static str },
     #[error("server {id} belongs to instance {held}, not to {named}; nothing was changed")]
@@ -83,7 +83,7 @@ impl From<InstanceFileError> for Error {
     }
 }
 
-fn journal_error(error: JournalError) -> Error {
+pub(super) fn journal_error(error: JournalError) -> Error {
     let status = match &error {
         JournalError::Io { cause, .. } if cause.kind() == io::ErrorKind::PermissionDenied => Status::Permission,
         JournalError::InUse { .. } => Status::No,
@@ -158,9 +158,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let left_out = Ids::all(&args.vacant);
     let vacant = vacant(&left_out, &config, id).map_err(Error::usage)?.bits();
     let file = InstanceFile::open(&config.state_dir(id), id, &config.keyring()?).map_err(|error| match error {
-        InstanceFileError::Running { .. } => Error::no(format!(
-            "{error}, after you have exported what it still holds: `ordain query stream --server {id} --json`"
-        )),
+        InstanceFileError::Running { .. } => {
+            Error::no(format!("{error}, after you have saved what it still holds: `ordain backup FILE --server {id}`"))
+        }
         other => other.into(),
     })?;
     let lineage = LineageFile::read(&config.state_dir(id), id);

@@ -40,9 +40,9 @@ pub struct Args {
     /// The transaction's id; a random one if not given
     #[arg(long, value_name = "HEX32", value_parser = tx_id)]
     tx: Option<TxId>,
-    /// Makes a retry of --tx idempotent: the token that the first attempt printed, or an instance and any earlier order
-    /// number
-    #[arg(long, value_name = "INSTANCE-NUMBER", requires = "tx")]
+    /// Makes a retry of --tx idempotent: the token that the first attempt printed, or INSTANCE-NUMBER with any earlier
+    /// order number
+    #[arg(long, value_name = "TOKEN", requires = "tx")]
     retry_token: Option<RetryToken>,
     /// The participants: ids from 0 to 4294967295, up to 64 of them, such as 1,2,3 or 1-3; for a test, ids from
     /// 4200000001 on

@@ -167,7 +167,7 @@ fn show(state: &BacklogState) -> Result<(), Error> {
     ))?)
 }
 
-fn list(states: &[BacklogState], json: bool) -> Result<(), Error> {
+pub(super) fn list(states: &[BacklogState], json: bool) -> Result<(), Error> {
     let now = clock::realtime();
     let lags: Vec<Lag> = states.iter().map(|state| Lag::of(state, now)).collect();
     if json {

@@ -9,10 +9,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ordain_client::connector::Connector;
 use ordain_client::query::{QueryError, Reader, write_place};
-use ordain_client::subscription::{Batch, Position, Subscription, SubscriptionError, Transaction};
+use ordain_client::subscription::{Batch, Position, Subscription, SubscriptionError};
 use ordain_protocol::ledger::ROWS_MAX;
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, TxId};
 use ordain_wire::records::{Lookup, Page};
+use ordain_wire::transaction::TransactionView;
 
 use super::load::Interrupt;
 use super::target::instance::Expected;
@@ -280,6 +281,11 @@ fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usi
     }
     if page.gone_below {
         note_begin(page.from, what);
+        if matches!(lookup, Lookup::Order(_)) {
+            out::note(
+                "ordain: backlogs may hold older ones; `ordain backup` and `ordain journal export` include those",
+            );
+        }
     }
     if records > 0 {
         return Ok(());
@@ -307,12 +313,16 @@ fn note_begin(from: u64, what: &str) {
 fn print(batch: &Batch, json: bool) -> Result<(), Error> {
     let mut text = Vec::with_capacity(batch.len() * 128);
     for transaction in batch.iter() {
-        if json { write_json(&transaction, &mut text) } else { write_text(&transaction, &mut text) }
+        write_line(&transaction.view, json, &mut text);
     }
     Ok(out::text(String::from_utf8_lossy(&text))?)
 }
 
-fn write_json(transaction: &Transaction<'_>, text: &mut Vec<u8>) {
+pub(super) fn write_line(transaction: &TransactionView<'_>, json: bool, text: &mut Vec<u8>) {
+    if json { write_json(transaction, text) } else { write_text(transaction, text) }
+}
+
+fn write_json(transaction: &TransactionView<'_>, text: &mut Vec<u8>) {
     write_place(text, (transaction.order, transaction.ts, transaction.tx), transaction.parts());
     if let Some(sender) = transaction.sender {
         text.extend(format!(r#","sender":"{sender}","data":"{}""#, STANDARD.encode(transaction.data)).bytes());
@@ -321,8 +331,8 @@ fn write_json(transaction: &Transaction<'_>, text: &mut Vec<u8>) {
 }
 
 /// Data is anybody's bytes, so all but printable ASCII is escaped: it cannot forge a line or control the terminal.
-fn write_text(transaction: &Transaction<'_>, text: &mut Vec<u8>) {
-    let Transaction { order, ts, tx, data, .. } = transaction;
+fn write_text(transaction: &TransactionView<'_>, text: &mut Vec<u8>) {
+    let TransactionView { order, ts, tx, data, .. } = transaction;
     let parts: Vec<String> = transaction.parts().map(|(id, seq)| format!("{id}:{seq}")).collect();
     text.extend(format!("{order:>10}  {ts}  {tx}  {}", parts.join(" ")).bytes());
     if !data.is_empty() {

@@ -219,8 +219,16 @@ struct Outcome {
     pauses: u64,
     with_slow_disks: u64,
     slow_syncs: u64,
+    with_lasting_faults: u64,
+    with_releases: u64,
+    with_high_numbers: u64,
+    marathons: u64,
     power_cuts: u64,
     power_cuts_of_all: u64,
+    restores: u64,
+    lossless_restores: u64,
+    rollbacks: u64,
+    losses_told: u64,
     stops_of_all: u64,
     recoveries: u64,
     checkpoints: u64,
@@ -244,6 +252,17 @@ struct Outcome {
     backlogged: u64,
     read: u64,
     read_past_retention: u64,
+    calls: u64,
+    places: u64,
+    without_place: u64,
+    undecided: u64,
+    failovers: u64,
+    client_restarts: u64,
+    acks_confirmed: u64,
+    gaps_reported: u64,
+    operator_calls: u64,
+    revocations: u64,
+    clock_references: u64,
     kept_out: u64,
     different_memory: u64,
     memory_refused: u64,
@@ -280,6 +299,7 @@ impl Recovery {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "one line for each field")]
 fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
     let Report { tally, recovery_ns, violation } = report;
     let violation = violation.as_deref();
@@ -306,8 +326,16 @@ fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
         pauses: tally.pauses,
         with_slow_disks: tally.with_slow_disks,
         slow_syncs: tally.slow_syncs,
+        with_lasting_faults: tally.with_lasting_faults,
+        with_releases: tally.with_releases,
+        with_high_numbers: tally.with_high_numbers,
+        marathons: tally.marathons,
         power_cuts: tally.power_cuts,
         power_cuts_of_all: tally.power_cuts_of_all,
+        restores: tally.restores,
+        lossless_restores: tally.lossless_restores,
+        rollbacks: tally.rollbacks,
+        losses_told: tally.losses_told,
         stops_of_all: tally.stops_of_all,
         recoveries: tally.recoveries,
         checkpoints: tally.checkpoints,
@@ -330,6 +358,17 @@ fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
         backlogged: tally.backlogged,
         read: tally.read,
         read_past_retention: tally.read_past_retention,
+        calls: tally.calls,
+        places: tally.places,
+        without_place: tally.without_place,
+        undecided: tally.undecided,
+        failovers: tally.failovers,
+        client_restarts: tally.client_restarts,
+        acks_confirmed: tally.acks_confirmed,
+        gaps_reported: tally.gaps_reported,
+        operator_calls: tally.operator_calls,
+        revocations: tally.revocations,
+        clock_references: tally.clock_references,
         kept_out: tally.kept_out,
         different_memory: tally.different_memory,
         memory_refused: tally.memory_refused,
@@ -362,6 +401,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
         recovery_ms: Recovery { p50, p99, max, .. }, catch_ups, set_asides, slow_syncs, with_slow_disks, ..
     } = outcome;
     let Outcome { entries_with_data, registrations, acks, backlogged, read, read_past_retention, .. } = outcome;
+    let Outcome { calls, places, without_place, undecided, failovers, client_restarts, operator_calls, .. } = outcome;
     let early = match campaign.mode {
         sim::Mode::Quorum => String::new(),
         sim::Mode::Deadline => {
@@ -380,6 +420,8 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
         "seed          {seed:>12}\n\
          schedules     {schedules:>12}   {servers} servers, faults {}, {seconds:.1} s\n\
          entries       {entries:>12}   numbered; {retries} retries\n\
+         calls         {calls:>12}   of clients: {places} got a place, {without_place} none, {undecided} undecided\n\
+         failovers     {failovers:>12}   of clients; {client_restarts} restarts, {operator_calls} calls of registries and readers\n\
          with data     {entries_with_data:>12}   {registrations} changes of participants, {acks} acks, {backlogged} backlogged\n\
          read          {read:>12}   by subscribers; {read_past_retention} past retention\n\
          datagrams     {losses:>12}   lost; {duplicated} duplicated, {reordered} reordered\n\

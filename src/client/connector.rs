@@ -184,7 +184,7 @@ impl Connector {
         } else if ![Instance::NONE, position.instance].contains(&self.instance) {
             return Err(SubscriptionError::OtherInstance { expected: position.instance, running: self.instance });
         }
-        Subscription::open_with(self, participant, position, None, false)
+        Ok(Subscription::open_with(self, participant, position, None, false)?.knowing(after.landmark))
     }
 
     /// Creates a reader whose calls fail after `timeout` without an answer. A [`Registry`](crate::Registry) is made

@@ -80,5 +80,5 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[doc(hidden)]
 #[must_use]
 pub fn seed() -> u64 {
-    std::collections::hash_map::RandomState::new().build_hasher().finish()
+    ordain_os::simulated::seed().unwrap_or_else(|| std::hash::RandomState::new().build_hasher().finish())
 }

@@ -7,13 +7,15 @@ use std::fmt;
 use std::str::FromStr;
 
 use ordain_types::{Instance, OrderNo};
+use ordain_wire::history::Landmark;
 
 /// Makes a transaction's retries idempotent, even from another client or after a restart. It holds an order number from
 /// before the transaction's first attempt.
 ///
 /// Every attempt with the same token gets the same place, or [`WindowExceeded`](crate::OrderError::WindowExceeded) once
 /// the servers can no longer tell. Get one from [`Client::retry_token`](crate::Client::retry_token) before the first
-/// attempt, and save it with the transaction's id. As text, it is `INSTANCE-NUMBER`.
+/// attempt, and save it with the transaction's id. As text, it is `INSTANCE-NUMBER-HISTORY`, of at most 68 characters.
+/// The last part is optional, and lets the servers notice that they were rolled back. Comparisons ignore it.
 ///
 /// ```
 /// use ordain::{Instance, OrderNo, RetryToken};
@@ -23,11 +25,18 @@ use ordain_types::{Instance, OrderNo};
 /// assert_eq!(token.to_string(), "79a438a57ffd58d2-1500");
 /// # Ok::<(), ordain::RetryTokenError>(())
 /// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Eq)]
 #[non_exhaustive]
 pub struct RetryToken {
     instance: Instance,
     order: OrderNo,
+    pub(crate) landmark: Landmark,
+}
+
+impl PartialEq for RetryToken {
+    fn eq(&self, other: &Self) -> bool {
+        (self.instance, self.order) == (other.instance, other.order)
+    }
 }
 
 impl RetryToken {
@@ -35,7 +44,12 @@ impl RetryToken {
     #[must_use]
     #[inline]
     pub const fn new(instance: Instance, order: OrderNo) -> Self {
-        Self { instance, order }
+        Self { instance, order, landmark: Landmark::NONE }
+    }
+
+    #[inline]
+    pub(crate) const fn knowing(self, landmark: Landmark) -> Self {
+        Self { landmark, ..self }
     }
 
     /// The instance that the number belongs to.
@@ -53,7 +67,8 @@ impl RetryToken {
 
 impl fmt::Display for RetryToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.instance, self.order.get())
+        write!(f, "{}-{}", self.instance, self.order.get())?;
+        if self.landmark == Landmark::NONE { Ok(()) } else { write!(f, "-{}", self.landmark) }
     }
 }
 
@@ -66,7 +81,11 @@ impl FromStr for RetryToken {
         };
         let (instance, order) =
             text.split_once('-').filter(|(instance, _)| instance.len() == 16).ok_or(RetryTokenError)?;
-        Ok(Self::new(Instance::new(number(instance, 16)?), OrderNo::new(number(order, 10)?)))
+        let (order, landmark) = match order.split_once('-') {
+            Some((order, landmark)) => (order, Landmark::parse(landmark).ok_or(RetryTokenError)?),
+            None => (order, Landmark::NONE),
+        };
+        Ok(Self::new(Instance::new(number(instance, 16)?), OrderNo::new(number(order, 10)?)).knowing(landmark))
     }
 }
 
@@ -78,7 +97,8 @@ pub struct RetryTokenError;
 impl fmt::Display for RetryTokenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
-            "a retry token is an instance of 16 hexadecimal digits, `-` and an order number: 79a438a57ffd58d2-1500",
+            "a retry token is an instance of 16 hexadecimal digits, `-` and an order number: 79a438a57ffd58d2-1500; \
+             `-` and 30 more digits may follow",
         )
     }
 }
@@ -95,6 +115,10 @@ mod tests {
     fn only_a_complete_token_parses() {
         let largest = RetryToken::new(Instance::new(1), OrderNo::new(u64::MAX));
         assert_eq!(largest.to_string().parse(), Ok(largest));
+        let landmark = Landmark { order: OrderNo::new(7), stamp: 9 };
+        let text = largest.knowing(landmark).to_string();
+        assert_eq!((text.len(), text.parse().map(|token: RetryToken| token.landmark)), (68, Ok(landmark)));
+        assert_eq!(text[..67].parse::<RetryToken>(), Err(RetryTokenError));
         for text in
             ["", "15", "1-15", "79a438a57ffd58d2-", "79a438a57ffd58dx-1", "79a438a57ffd58d2-+1", "79a438a57ffd58d2-1a"]
         {

@@ -41,7 +41,8 @@ pub(super) fn part(length: i64, ppb: i64) -> i64 {
 
 impl Line {
     /// Through this point, at this rate.
-    pub(super) fn through(here: Reading, cluster: Timestamp, rate_ppb: i64) -> Self {
+    #[must_use]
+    pub fn through(here: Reading, cluster: Timestamp, rate_ppb: i64) -> Self {
         Self { here, cluster, rate_ppb, slew_ppb: 0, slew_for: Span::default() }
     }
 

@@ -187,6 +187,12 @@ impl Clock {
         1 + self.live_peers(now).count() >= majority_of(self.settings.servers)
     }
 
+    /// Its role in keeping cluster time.
+    #[must_use]
+    pub const fn role(&self) -> Role {
+        self.role
+    }
+
     /// Whether cluster time is trusted here.
     #[must_use]
     pub fn is_trusted(&self) -> bool {
@@ -481,7 +487,9 @@ impl Clock {
             // The rate was an estimate. If references kept theirs, the errors would add up with each takeover. Peers still
             // take this line for a follower's, so their bounds allow for the bend.
             self.carried = self.eps(here).map_or(self.carried, |eps| (eps, here));
-            self.line = self.cluster(here).map(|at| Line::through(here, at, 0));
+            if !self.settings.plant.is(OmittedTerm::KeptRate) {
+                self.line = self.cluster(here).map(|at| Line::through(here, at, 0));
+            }
         }
         self.role = if eligible { Role::Reference } else { Role::Free };
         if eligible && self.is_followed_by_all(here) {

@@ -12,6 +12,8 @@ pub enum OmittedTerm {
     NoDrift,
     /// Delays are assumed to be symmetric.
     Symmetric,
+    /// A new reference keeps the rate that it had estimated as a follower.
+    KeptRate,
 }
 
 /// Which part, if any, is left out.

@@ -14,12 +14,7 @@ use super::storage::Volume;
 impl<S: Volume> Journal<S> {
     /// Moves the files to a directory beside them, and returns that if there were any. This journal is then empty.
     pub fn move_aside(&mut self) -> Result<Option<PathBuf>, JournalError> {
-        let dir = self.path();
-        let storage = self.forget();
-        for (file, len) in storage.list().unwrap_or_default() {
-            let _else_it_keeps_its_space = trim(storage, file, len);
-        }
-        storage.move_aside().map_err(|cause| JournalError::io(&dir, "move", cause))
+        move_aside(self.forget())
     }
 
     /// Leaves the files alone, and becomes an empty journal in a directory beside them. Returns that directory.
@@ -47,6 +42,14 @@ impl<S: Volume> Journal<S> {
     }
 }
 
+/// Moves the files to a directory beside them, whatever they hold, and returns that if there were any.
+pub fn move_aside(storage: &mut impl Volume) -> Result<Option<PathBuf>, JournalError> {
+    for (file, len) in storage.list().unwrap_or_default() {
+        let _else_it_keeps_its_space = trim(storage, file, len);
+    }
+    storage.move_aside().map_err(|cause| JournalError::io(storage.path(), "move", cause))
+}
+
 fn header(storage: &mut impl Volume, file: u64) -> Option<FileHeader> {
     let mut bytes = [0; FILE_HEADER_LEN];
     storage.read(file, 0, &mut bytes).ok()?;
@@ -57,7 +60,8 @@ fn header(storage: &mut impl Volume, file: u64) -> Option<FileHeader> {
 fn trim<S: Volume>(storage: &mut S, file: u64, len: u64) -> io::Result<()> {
     let (Some(_), Ok(len)) = (header(storage, file), u32::try_from(len)) else { return Ok(()) };
     let (mut window, mut end) = (Vec::new(), S::SECTOR);
-    for from in (S::SECTOR..len).step_by(WINDOW) {
+    let written = storage.written_len(file).unwrap_or(len).min(len);
+    for from in (S::SECTOR..written).step_by(WINDOW) {
         window.resize(WINDOW.min((len - from) as usize), 0);
         storage.read(file, from, &mut window)?;
         for (sector, offset) in window.chunks_exact(S::SECTOR as usize).zip((from..len).step_by(S::SECTOR as usize)) {

@@ -28,6 +28,12 @@ impl Contents {
         self.frames == 0 && self.last_order.is_none_or(|last| last.get() == 0)
     }
 
+    /// Whether it has delivered an entry after `cut`, or holds one that is also later than `written`.
+    #[must_use]
+    pub fn goes_beyond(&self, cut: Timestamp, written: Timestamp) -> bool {
+        self.delivered_ts > cut || self.max_ts > cut.max(written)
+    }
+
     pub(super) fn note(&mut self, Record { kind, body }: Record<'_>) {
         match kind {
             Kind::Frame => {

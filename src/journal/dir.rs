@@ -22,7 +22,7 @@ use nix::fcntl::{
     FallocateFlags, OFlag, PosixFadviseAdvice, fallocate, openat, posix_fadvise, posix_fallocate, renameat,
 };
 use nix::sys::stat::Mode;
-use nix::unistd::{UnlinkatFlags, geteuid, unlinkat};
+use nix::unistd::{UnlinkatFlags, Whence, geteuid, lseek, unlinkat};
 use ordain_hist::time::utc;
 use ordain_os::clock;
 
@@ -215,6 +215,16 @@ impl Dir {
 }
 
 impl Volume for Dir {
+    fn written_len(&mut self, file: u64) -> Option<u32> {
+        let (file, mut end) = (&self.file(file).ok()?.file, 0);
+        loop {
+            match lseek(file, end, Whence::SeekData) {
+                Err(Errno::ENXIO) => return end.try_into().ok(),
+                data => end = lseek(file, data.ok()?, Whence::SeekHole).ok().filter(|hole| *hole > end)?,
+            }
+        }
+    }
+
     fn release(&mut self, file: u64, offset: u32) -> io::Result<()> {
         let Current { file, len, .. } = self.file(file)?;
         let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;

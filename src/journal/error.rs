@@ -68,7 +68,7 @@ pub enum JournalError {
     OtherInstance { dir: PathBuf, found: Instance, named: Instance, is_unused: bool },
     #[error(
         "the journal in {} is of a cluster of {found} servers, and {configured} are configured; put the list of servers back, \
-         since an order keeps its number of servers. To begin a new order instead, run `ordain new-instance` for each server",
+         or resize the cluster with `ordain restore --lossless`. To begin a new order instead, run `ordain new-instance` for each server",
         .dir.display()
     )]
     Servers { dir: PathBuf, found: usize, configured: usize },

@@ -7,6 +7,7 @@
 //! - `reader` verifies a journal, and tells a torn tail from damage; `contents` sums up its records.
 //! - `writer` appends blocks, and allocates and reuses files; [`thread`] runs it beside the order thread.
 //! - `start` decides which files a server trusts, and `stop` where it saves; `lineage` is what it remembers of them.
+//! - [`backup`] is the file of a backup; `restore` reads what is left of an instance, and writes its successor's journal.
 //! - `aside` moves a journal out of the way, and back; `space` says what the file system has, and what it promises.
 //!
 //! **Invariants.** No write touches a sector that holds synced data. No crash leaves a state that is taken for damage.
@@ -16,6 +17,7 @@
 #![expect(clippy::missing_errors_doc, clippy::missing_panics_doc, missing_docs, reason = "an internal crate")]
 
 mod aside;
+pub mod backup;
 mod contents;
 mod dir;
 mod error;
@@ -23,6 +25,7 @@ mod format;
 mod lineage;
 pub mod memory;
 mod reader;
+mod restore;
 pub mod space;
 mod start;
 mod stop;
@@ -32,10 +35,12 @@ mod tests;
 pub mod thread;
 mod writer;
 
+pub use aside::move_aside;
 pub use dir::{Dir, Progress};
 pub use error::{Damage, JournalError};
 pub use lineage::{Lineage, Mark, Vote};
 pub use reader::{Found, Journal};
+pub use restore::install;
 pub use space::free_bytes;
 pub use start::{Known, Start, start};
 pub use stop::{Saved, Stopping};

@@ -119,6 +119,19 @@ impl<S: Storage> Journal<S> {
         self.replay(visit).map_err(|stop| self.explain(stop))
     }
 
+    /// Lets [`Self::read`] pass on what precedes any damage, and returns whether there is some. Nothing may be written
+    /// afterwards.
+    pub(super) fn salvage(&mut self) -> bool {
+        let Some(damage) = self.found.damage.take() else { return false };
+        if let Damage::Length { found, allocated, .. } = damage {
+            self.files.lens.extend(u32::try_from(found.min(allocated)).map(|len| len - len % S::SECTOR));
+        }
+        if self.found.records == 0 {
+            let _it_ends_at_the_damage = self.read_blocks(|_, _| true);
+        }
+        true
+    }
+
     /// Syncs what was read, and allocates the files that `space` asks for. Refuses a damaged journal. `rng` must not
     /// repeat what it gave an earlier process.
     pub fn into_writer(self, space: Space, rng: &mut fastrand::Rng) -> Result<Writer<S>, JournalError> {
@@ -213,7 +226,8 @@ impl<S: Storage> Journal<S> {
             let Position { file, offset } = cursor.at;
             let (_, records) = cursor.next()?.ok_or(Damage::LostBlock { file, offset })?;
             let mut rest = records.get(std::mem::take(&mut skip)..).unwrap_or_default();
-            while let Some((record, after)) = Record::split(rest) {
+            while !rest.is_empty() {
+                let (record, after) = Record::split(rest).ok_or(Damage::Record { file, offset })?;
                 if !visit(record) {
                     return Ok(());
                 }

@@ -49,6 +49,11 @@ pub trait Storage {
 
 /// A journal's files, and the directories beside them that hold what was in the way.
 pub trait Volume: Storage + Sized {
+    /// The offset from which a file is known to be zeros, without reading it.
+    fn written_len(&mut self, _file: u64) -> Option<u32> {
+        None
+    }
+
     /// Gives back the space of a file from `offset` on. It keeps its length, and reads as zeros there.
     fn release(&mut self, file: u64, offset: u32) -> io::Result<()>;
 

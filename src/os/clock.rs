@@ -11,18 +11,20 @@
 use nix::time::ClockId;
 use ordain_types::{LocalTime, Look, Reading, Timestamp};
 
+use crate::simulated;
+
 /// This host's monotonic clock (`CLOCK_MONOTONIC`).
 #[inline]
 #[must_use]
 pub fn monotonic() -> LocalTime {
-    LocalTime::new(read(ClockId::CLOCK_MONOTONIC))
+    simulated::with(|host| host.monotonic).unwrap_or_else(|| LocalTime::new(read(ClockId::CLOCK_MONOTONIC)))
 }
 
 /// The system's wall clock (`CLOCK_REALTIME`) in nanoseconds since 1970: the clock of the kernel's rx timestamps.
 #[inline]
 #[must_use]
 pub fn realtime() -> Timestamp {
-    Timestamp::new(read(ClockId::CLOCK_REALTIME))
+    simulated::with(|host| host.wall).unwrap_or_else(|| Timestamp::new(read(ClockId::CLOCK_REALTIME)))
 }
 
 /// How far `CLOCK_TAI` is ahead of the wall clock, in nanoseconds. It is a whole number of seconds.
@@ -43,7 +45,7 @@ pub fn oscillator() -> Reading {
     let raw = ClockId::CLOCK_MONOTONIC;
     #[cfg(target_os = "linux")]
     let raw = ClockId::CLOCK_MONOTONIC_RAW;
-    Reading::new(read(raw))
+    simulated::with(|host| host.oscillator).unwrap_or_else(|| Reading::new(read(raw)))
 }
 
 /// Samples the wall clock between two oscillator readings. Returns the tightest of a few samples.

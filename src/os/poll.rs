@@ -128,6 +128,9 @@ pub fn readable(fd: BorrowedFd<'_>, until: LocalTime) -> io::Result<bool> {
 /// # Errors
 /// If polling the descriptors fails.
 pub fn any_readable<const N: usize>(fds: [BorrowedFd<'_>; N], until: LocalTime) -> io::Result<bool> {
+    if let Some(waited) = super::simulated::wait(N > 0, until) {
+        return waited;
+    }
     let (now, interrupt) = (clock::monotonic(), INTERRUPT.get());
     if let Some((is_interrupted, _)) = interrupt.filter(|(_, at)| *at <= now) {
         INTERRUPT.set(Some((is_interrupted, now.plus(ASK_EVERY))));

@@ -135,7 +135,7 @@ impl Configuration {
     /// same instance and servers, and list exactly the previously open streams and those it opens, open rows first.
     #[must_use]
     pub fn follows(&self, before: &Self) -> bool {
-        let same = self.epoch == before.epoch.next()
+        let same = self.epoch.get().checked_sub(1) == Some(before.epoch.get())
             && self.instance == before.instance
             && self.servers == before.servers
             && self.rows().is_sorted_by_key(|row| !row.open);

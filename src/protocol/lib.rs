@@ -15,7 +15,8 @@
 //! | `slow_servers` | finds slow servers, and sets them aside |
 //! | [`epoch_change`] | the view change: one run of Paxos for each configuration |
 //! | [`membership`] | bootstrap, rejoin, promotion and heirs; feature negotiation |
-//! | `state_transfer` | snapshots between servers |
+//! | `state_transfer` | snapshots between servers, and for backups |
+//! | [`restore`] | a successor goes on from what is left of an instance |
 //! | [`transport`] | path MTU, fragmentation, round trips, anti-replay |
 //! | [`ledger`] | the replicated state machine, which assigns the numbers |
 //! | [`configuration`], `quorum` | one epoch's members and streams; what a majority is |
@@ -39,6 +40,7 @@ pub mod repair;
 pub mod replica;
 pub mod replication;
 pub mod requests;
+pub mod restore;
 pub mod slow_servers;
 mod state_transfer;
 pub mod transport;

@@ -11,12 +11,16 @@ use std::net::SocketAddr;
 use ordain_engine::backend::ShortSocketId;
 use ordain_engine::sync::{Arc, AtomicU8, AtomicU64, Ordering};
 use ordain_keys::keyring::KeySlot;
+use ordain_protocol::ledger::Seen;
 use ordain_types::{DATA_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
 use ordain_wire::answer::{ANSWER_HEAD_LEN, PART_LEN_MAX};
+use ordain_wire::backup::Backup;
 use ordain_wire::bulk::Extras;
 use ordain_wire::bytes::HEAD_LEN;
+use ordain_wire::client::OpenedSession;
 use ordain_wire::data::backlog::Backlog;
 use ordain_wire::data::read::{Read, Subscribe};
+use ordain_wire::history::{History, Landmark};
 use ordain_wire::records::{Follow, Query};
 use ordain_wire::{PAYLOAD_MAX, body_max};
 
@@ -26,6 +30,7 @@ use super::order::peer_resolver::NOWHERE;
 pub const MESSAGE_MAX: usize = 448;
 
 const _: () = assert!(HEAD_LEN + ANSWER_HEAD_LEN + PART_LEN_MAX <= MESSAGE_MAX);
+const _: () = assert!(2 * HEAD_LEN + History::LEN_MAX + OpenedSession::LEN <= MESSAGE_MAX);
 
 /// How much may be sent to a client's address, from least to most ([`ordain_wire::address_validation`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,7 +103,7 @@ pub enum Want {
 }
 
 /// Bytes of participants and data in a [`RequestSlot`]: what is left of its last cache line.
-const SLOT_BYTES: usize = 318;
+const SLOT_BYTES: usize = 302;
 
 const _: () = assert!(4 * PARTICIPANTS_MAX < SLOT_BYTES && size_of::<RequestSlot>() <= 7 * 64);
 
@@ -122,6 +127,7 @@ pub struct RequestSlot {
     pub depth: u8,
     /// The request may have been sent before.
     pub is_retry: bool,
+    has_landmark: bool,
     /// Where this slot's data begins within the transaction's, and its length.
     data: [u16; 2],
     /// An order number from before the transaction's first attempt, if the client named one.
@@ -129,6 +135,8 @@ pub struct RequestSlot {
     len: u16,
     /// The participants, then data.
     bytes: [u8; SLOT_BYTES],
+    /// Few requests have one, so it lies outside their cache lines.
+    landmark: Landmark,
 }
 
 impl Default for RequestSlot {
@@ -141,6 +149,8 @@ impl Default for RequestSlot {
             depth: 0,
             instance: Instance::NONE,
             is_retry: false,
+            has_landmark: false,
+            landmark: Landmark::NONE,
             since: None,
             at: LocalTime::default(),
             len: 0,
@@ -155,6 +165,19 @@ impl RequestSlot {
     #[must_use]
     pub fn request(&self) -> RequestNo {
         RequestNo::new(self.number)
+    }
+
+    #[inline(always)]
+    pub(crate) fn landmark(&self) -> Option<&Landmark> {
+        self.has_landmark.then_some(&self.landmark)
+    }
+
+    #[inline(always)]
+    pub(crate) fn set_landmark(&mut self, landmark: Option<Landmark>) {
+        self.has_landmark = landmark.is_some();
+        if let Some(landmark) = landmark {
+            self.landmark = landmark;
+        }
     }
 
     /// The participants' ids in wire format. For an OPEN, the principal's name.
@@ -240,6 +263,8 @@ pub enum Reading {
     Read(Read),
     /// A subscription: whole transactions of a participant, or of the order.
     Subscribe(Subscribe),
+    /// Rows of a backup.
+    Backup(Backup),
 }
 
 /// A request to read the order, passed from ingress to `order`.
@@ -251,6 +276,8 @@ pub struct QuerySlot {
     pub instance: Instance,
     /// The request; `None` in a slot that was never filled.
     pub reading: Option<Reading>,
+    /// What the reader has seen, if it says so.
+    pub seen: Option<Seen>,
 }
 
 /// Bytes of one page of records, with its head, for the longest datagram.

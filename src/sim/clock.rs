@@ -1,11 +1,16 @@
-//! A simulated server's two clocks: neither is right.
+//! A simulated server's clocks: none is right.
 //!
-//! **Why.** The order must not depend on clocks. So these have offsets, drift and step back. Some are so coarse that
-//! many entries of many servers get the same reading (ties), and some count in other units.
+//! **Why.** The order must not depend on clocks. So these have offsets, drift and step back. In some schedules the
+//! servers synchronize them. In the others, cluster time is imposed, and is worse than any that they would agree on: so
+//! coarse that many entries of many servers get the same reading (ties), or counted in other units.
 //! **Invariants**: the local clock never goes back. **Limits**: readings stay within a second of each other, since a
 //! session's creation is checked against that. **Not here**: time itself (`world`).
+use ordain_os::simulated::Host;
 use ordain_protocol::replica::Now;
-use ordain_types::{LocalTime, Timestamp};
+use ordain_types::{LocalTime, Reading, Timestamp};
+
+/// No oscillator is further off than this.
+pub(super) const DRIFT_PPM: u32 = 200;
 
 /// True time at the start of a schedule, as the cluster's clocks would show it.
 const EPOCH_NS: u64 = 1_000_000_000_000;
@@ -17,19 +22,27 @@ pub(super) struct Resolution {
     unit_ns: u64,
     /// Readings are rounded down to multiples of this.
     step: u64,
+    is_synchronized: bool,
 }
 
 impl Resolution {
+    /// Whether a second of cluster time takes a second.
+    pub(super) const fn is_true(self) -> bool {
+        self.unit_ns == 1
+    }
+
     /// Draws how clocks count.
     pub(super) fn draw(rng: &mut fastrand::Rng) -> Self {
-        match rng.u32(0..8) {
-            0..=3 => Self { unit_ns: 1, step: 1 },
-            4 => Self { unit_ns: 1, step: 1_000 },
-            5 => Self { unit_ns: 1, step: 4_000_000 },
-            6 => Self { unit_ns: 10_000, step: 1 },
+        let drawn = rng.u32(0..8);
+        let (unit_ns, step) = match drawn {
+            0..=3 => (1, 1),
+            4 => (1, 1_000),
+            5 => (1, 4_000_000),
+            6 => (10_000, 1),
             // Slow counters: the logical part of every clock has to do the work.
-            _ => Self { unit_ns: 100_000, step: 1 },
-        }
+            _ => (100_000, 1),
+        };
+        Self { unit_ns, step, is_synchronized: drawn < 3 }
     }
 }
 
@@ -44,8 +57,7 @@ pub(super) struct Clock {
 }
 
 fn drifted(true_ns: u64, ppm: i64) -> u64 {
-    let signed = i128::from(true_ns) + i128::from(true_ns) * i128::from(ppm) / 1_000_000;
-    u64::try_from(signed.max(0)).unwrap_or(u64::MAX)
+    true_ns.saturating_add_signed(true_ns.cast_signed() * ppm / 1_000_000)
 }
 
 impl Clock {
@@ -61,20 +73,31 @@ impl Clock {
         }
     }
 
-    /// Sets the cluster clock back by a little; what was promised must hold all the same.
+    /// Sets the wall clock back by a little; what was promised must hold all the same.
     pub(super) fn step_back(&mut self, rng: &mut fastrand::Rng) {
         self.offset_ns -= rng.i64(1_000..10_000_000);
     }
 
-    /// Sets the cluster clock ahead by a little.
+    /// Sets the wall clock ahead by a little.
     pub(super) fn step_ahead(&mut self, rng: &mut fastrand::Rng) {
         self.offset_ns += rng.i64(1_000..10_000_000);
     }
 
-    /// Both clocks at a true time.
+    /// The wall clock at a true time.
+    pub(super) fn wall(&self, true_ns: u64) -> Timestamp {
+        Timestamp::new((drifted(true_ns, self.drift_ppm) + EPOCH_NS).saturating_add_signed(self.offset_ns))
+    }
+
+    /// Sets a host's clocks. Returns the cluster time to impose, unless the servers synchronize.
+    pub(super) fn set(&self, host: &mut Host, true_ns: u64) -> Option<Timestamp> {
+        let Now { clock, local, .. } = self.read(true_ns);
+        (host.monotonic, host.oscillator, host.wall) = (local, Reading::new(local.get()), self.wall(true_ns));
+        (!self.resolution.is_synchronized).then_some(clock)
+    }
+
+    /// The imposed cluster time and the local clock at a true time.
     pub(super) fn read(&self, true_ns: u64) -> Now {
-        let cluster = drifted(true_ns, self.drift_ppm) + EPOCH_NS;
-        let units = cluster.saturating_add_signed(self.offset_ns) / self.resolution.unit_ns;
+        let units = self.wall(true_ns).get() / self.resolution.unit_ns;
         let local = self.local_base + drifted(true_ns, self.local_ppm);
         let local = LocalTime::new(local);
         Now { clock: Timestamp::new(units - units % self.resolution.step), local, heard: local }

@@ -1,20 +1,19 @@
-//! The simulator: real replicas and ledgers under a simulated network, simulated clocks and clients, from one seed.
+//! The simulator: real servers and real clients on simulated networks, disks and clocks, from one seed.
 //!
 //! **Why.** A bug caused by loss, duplication, reordering or wrong clocks shows once in thousands of schedules. Here a
-//! schedule takes a millisecond, and a failed one can be replayed bit for bit.
-//! **How.** [`run`] plays one schedule in a [`world`], which is driven by a heap of events. Datagrams travel as bytes.
-//! Servers handle several inputs per turn, pause, crash and restart, and clients retry. After every step of a server,
-//! the simulator checks the invariants below, and then the replies to clients. At the end the faults stop; every
-//! request must then be answered, and all servers must agree. Only deaths count against the fault budget, and no
-//! schedule is excused.
-//! **Map.** `net`, `clock` and `client` simulate the environment, and `outbox` collects a replica's output. `check`
-//! checks the invariants and the replies to clients; `model` is its reference ledger. `runs` plays many schedules. The
-//! tests are in `mutations` (removed rules), `scenarios` (scripts for the harness in `script`) and `timed` (scripts
-//! that depend on timing).
+//! schedule takes milliseconds, and a failed one can be replayed step for step.
+//! **How.** [`run`] plays one schedule in a [`world`], which is driven by a heap of events. Servers run the roles `order`
+//! and `ingress`, and users call the public library. All pause, crash and restart, and exchange sealed datagrams. The
+//! simulator checks the invariants below after every step of a server, and on all that a user is told. At the end the
+//! faults stop; every request must then be answered, and all servers must agree. Only deaths count against the fault
+//! budget, and no schedule is excused.
+//! **Map.** `net`, `clock` and `workload` simulate the environment, and `outbox` collects a replica's output. `check`
+//! checks the invariants; `model` is its reference ledger. `runs` plays many schedules. The tests are in `mutations`
+//! (removed rules), `scenarios` (scripts for the harness in `script`) and `timed` (scripts that depend on timing).
 //! **Invariants**: all randomness comes from one seed; nothing on the host (time, hash order, floating point) affects a
 //! run.
 //! **Limits**: the cluster sizes in [`SERVERS`], and the faults in [`Faults`].
-//! **Not here**: the instance file, I/O and threads (`tests/system` runs real processes).
+//! **Not here**: the instance file, the supervisor, the kernel and threads (`tests/system` runs real processes).
 //!
 //! # Invariants
 //! | | checked after every step of a server |
@@ -30,13 +29,19 @@
 //! | I9 | a server counts only messages whose incarnation and epoch match its own configuration |
 //! | I10 | no replica gets a datagram twice, or one for another server, or one older than its process; no replay changes a server's address, or makes a server believe that it was restored |
 //! | I11 | a member never discards its state, and no process goes on as one that has ended; nobody calls an instance lost that has a majority |
-//! | I12 | no transaction whose requests say when it was first attempted gets two numbers |
+//! | I12 | no transaction gets two numbers if it is retried with its token, or through the same client |
 //! | I13 | a restarted server recovers every acknowledgement, report and accepted value that has left it, and no power cut leaves a journal that is taken for damaged |
 //! | I14 | every server has the same data for a number, and it is what the client sent; every change of a participant is one that a client asked for |
 //! | I15 | limits, backlogs and `backlogged` are those of the reference ledger; every server can read all that a registered participant has not acknowledged; a subscriber gets nothing twice, and no gap but what is neither retained nor kept for it |
 //! | I16 | from the first entry with data or a command, no older build is a member or gets a snapshot |
 //! | I17 | no ledger grows on a host without the memory; no limit of data is in force that a member has not offered |
-//! | I18 | behind a barrier, a reader sees every entry that was delivered anywhere when it came |
+//! | I18 | the registrations that a call returns held at some moment during that call |
+//! | I19 | every call that a client accepts ends once, and nothing is sent for it afterwards |
+//! | I20 | a user is told its transaction's true place, which is after all that was answered before the call; a call that is said to have no place never gets one |
+//! | I21 | a subscriber or reader is handed exactly its sequence, and is told of a gap only if there is one |
+//! | I22 | nothing is acknowledged that the program has not; an acknowledgement or a registration that is confirmed has come into force |
+//! | I23 | trusted cluster time never steps, and at the reference has the rate of its oscillator |
+//! | I30 | across restores and rollbacks, no user gets two transactions for one position unless it is told; none is told of a loss that it has not had; nothing is freed that its participant has not applied |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/internals/protocol.md`. Each scenario passes with all rules, and fails with its
@@ -91,8 +96,8 @@
 //! | S45 | a clock steps | `failure_detector` | `timed` |
 //! | S46 | one peer far away, or all | `repair`, `failure_detector` | `timed`, [`Faults::Far`] |
 //! | S47 | a snapshot while nothing of an open stream is undelivered | R-SNAP | `scenarios` |
-//! | S48 | an epoch change while a member has no capacity for the frames it needs first | R-ACK, R-DISCARD | [`Faults::Long`] |
-//! | S49 | a server has no capacity for the bases of the next configuration | R-DELIVER | [`Faults::Long`] |
+//! | S48 | an epoch change needs a frame, and the ring is full of delivered ones | R-ROOM | `scenarios`, [`Faults::Long`] |
+//! | S49 | it is full of undelivered ones: the server lags, or a peer has a larger ring | R-ROOM | `scenarios`, [`Faults::Long`] |
 //! | S50 | a duplicate of a request arrives after its client has ended the session | the ledger | `mutations` |
 //! | S51 | servers are reconfigured one by one, or reverted half-way | R-LIMITS | [`Faults::All`] |
 //! | S52 | links silently drop every datagram above a length | `transport::path_mtu` | `timed`, [`Faults::All`] |
@@ -135,11 +140,27 @@
 //! | S142 | a host offers less than is in use | R-LIMITS | `scenarios` |
 //! | S143 | an entry needs memory that a host lacks, at delivery or in recovery | R-MEMORY | `scenarios`, `mutations` |
 //! | S144 | a server that lags is asked whether a participant is registered | R-BARRIER | `scenarios`, `mutations` |
+//! | S150 | a request is admitted, and retried after its right is revoked | R-RIGHTS | `mutations` |
+//! | S151 | a server refuses one attempt or copy of a request, and admits another | R-VERDICT | `mutations` |
+//! | S152 | a program repeats an undecided call without a token | R-ONCE | `mutations` |
+//! | S153 | a client's path drops long datagrams for good | `client::sans_io::path_mtu` | `mutations` |
+//! | S154 | a server has replied to an acknowledgement that is not ordered yet | R-RELEASE | `mutations` |
+//! | S155 | a follower becomes the reference of cluster time | `clock` | `mutations` |
+//! | S160 | a ring is full, and every promise in a header lies beyond it | R-TAKE | `scenarios` |
+//! | S161 | a new member has heard only the predecessors of a majority | `membership::instance_loss` | `scenarios` |
+//! | S162 | a snapshot's source restarts before its first reply | R-SNAP | `scenarios` |
+//! | S163 | a learner that ran without its disk has ended when heirs take over | R-HEIR | `scenarios` |
+//! | S164 | D falls while a takeover timer runs | R-WAIT | `scenarios` |
+//! | S165 | a single server is promoted without a stream | R-HEIR | `scenarios` |
+//! | S166 | a session is ended before the ledger's time has reached its creation | R-DEDUP | `scenarios` |
+//! | S167 | two servers turn deaf, suspect all others, and die | R-FENCE | `scenarios` |
+//! | S168 | an heir hears two members that do not hear each other | R-HEIR | `scenarios` |
+//! | S169 | a server turns deaf during a change | R-FENCE | `scenarios` |
+//! | S170 | all servers go on from survivors or a backup, as another number, or from a snapshot of their disks | R-LANDMARK | `world::disasters` |
 
 use std::fmt;
 
 mod check;
-mod client;
 mod clock;
 mod model;
 #[cfg(test)]
@@ -149,6 +170,7 @@ mod outbox;
 mod runs;
 #[cfg(test)]
 mod script;
+mod workload;
 pub mod world;
 
 #[cfg(test)]
@@ -181,7 +203,8 @@ pub enum Faults {
     /// at any moment. In some, frame memory is small, and servers fall far behind: by long pauses, by links that flap
     /// or leak, or by many epochs. In some, servers and clients are far apart.
     /// In some, servers have slow links or stutter, and are set aside. In some, they have journals, and lose their power;
-    /// disks are slow, freeze, fail, and are set back.
+    /// disks are slow, freeze, fail, and are set back. In some, a minority stays broken. A few are long and busy.
+    /// Some end with restores, resizes and rollbacks of all servers.
     All,
     /// All of the above for longer, under a load that keeps filling the frame memory, so that a returning server needs
     /// truncated frames; as many servers as can be spared are killed at once.
@@ -306,6 +329,14 @@ pub struct Tally {
     pub power_cuts: u64,
     /// Those that hit all servers.
     pub power_cuts_of_all: u64,
+    /// Successors begun from journals or a backup.
+    pub restores: u64,
+    /// Those that were to lose nothing.
+    pub lossless_restores: u64,
+    /// Times that all disks went back to a snapshot.
+    pub rollbacks: u64,
+    /// Times that a client was told that places are lost.
+    pub losses_told: u64,
     /// Times that all servers were stopped at once.
     pub stops_of_all: u64,
     /// Processes that recovered a state from their disk.
@@ -350,6 +381,16 @@ pub struct Tally {
     pub overloads: u64,
     /// Schedules with distances.
     pub distances: u64,
+    /// Schedules that were long and busy.
+    pub marathons: u64,
+    /// Sessions that expired, and gave way to new ones.
+    pub sessions_evicted: u64,
+    /// Schedules in which a majority had to serve while the others stayed broken.
+    pub with_lasting_faults: u64,
+    /// Schedules with servers of released builds.
+    pub with_releases: u64,
+    /// Schedules whose order began just below 2^32 or 2^48.
+    pub with_high_numbers: u64,
     /// Times that new limits of the ledger came into force.
     pub settings: u64,
     /// Schedules with data and subscribers.
@@ -376,6 +417,28 @@ pub struct Tally {
     pub memory_refused: u64,
     /// Refusals given to clients.
     pub refusals: u64,
+    /// Requests that users submitted to their clients, repeated ones included.
+    pub calls: u64,
+    /// Those that ended with a place.
+    pub places: u64,
+    /// Those that ended with an error which says that they have none.
+    pub without_place: u64,
+    /// Those that ended with an error which leaves that open.
+    pub undecided: u64,
+    /// Times that a client found a server silent, or a subscriber moved to another.
+    pub failovers: u64,
+    /// Clients and subscribers that were stopped or killed, and went on from what they had saved.
+    pub client_restarts: u64,
+    /// Acknowledgements that registered subscribers were told are in force.
+    pub acks_confirmed: u64,
+    /// Times that a subscriber was told that transactions are past retention.
+    pub gaps_reported: u64,
+    /// Calls of registries and readers.
+    pub operator_calls: u64,
+    /// Times that a client lost the right to write.
+    pub revocations: u64,
+    /// Times that a server became the reference of cluster time.
+    pub clock_references: u64,
     /// Provisional answers given.
     pub provisional: u64,
     /// Wrong provisional answers that reached their clients and were corrected.
@@ -387,65 +450,20 @@ pub struct Tally {
 impl Tally {
     /// Adds what happened in other schedules.
     pub fn add(&mut self, other: &Self) {
-        self.schedules += other.schedules;
-        self.entries += other.entries;
-        self.retries += other.retries;
-        self.losses += other.losses;
-        self.too_long += other.too_long;
-        self.duplicated += other.duplicated;
-        self.reordered += other.reordered;
-        self.replays += other.replays;
-        self.moves += other.moves;
-        self.cuts += other.cuts;
-        self.partitions += other.partitions;
-        self.pauses += other.pauses;
-        self.clock_jumps += other.clock_jumps;
-        self.restarts += other.restarts;
-        self.crashes += other.crashes;
-        self.drains += other.drains;
-        self.with_disks += other.with_disks;
-        self.with_slow_disks += other.with_slow_disks;
-        self.slow_syncs += other.slow_syncs;
-        self.power_cuts += other.power_cuts;
-        self.power_cuts_of_all += other.power_cuts_of_all;
-        self.stops_of_all += other.stops_of_all;
-        self.recoveries += other.recoveries;
-        self.checkpoints += other.checkpoints;
-        self.disk_failures += other.disk_failures;
-        self.journals_spoilt += other.journals_spoilt;
-        self.disks_missing += other.disks_missing;
-        self.disks_unreadable += other.disks_unreadable;
-        self.disks_swapped += other.disks_swapped;
-        self.disks_back += other.disks_back;
-        self.journals_outdated += other.journals_outdated;
-        self.journals_trusted += other.journals_trusted;
-        self.epochs += other.epochs;
-        self.snapshots += other.snapshots;
-        self.restored += other.restored;
-        self.ended_unrestored += other.ended_unrestored;
-        self.given_up += other.given_up;
-        self.catch_ups += other.catch_ups;
-        self.set_asides += other.set_asides;
-        self.recovery_ns += other.recovery_ns;
-        self.instances += other.instances;
-        self.overloads += other.overloads;
-        self.distances += other.distances;
-        self.settings += other.settings;
-        self.with_data += other.with_data;
-        self.entries_with_data += other.entries_with_data;
-        self.data_limits += other.data_limits;
-        self.registrations += other.registrations;
-        self.acks += other.acks;
-        self.backlogged += other.backlogged;
-        self.read += other.read;
-        self.read_past_retention += other.read_past_retention;
-        self.kept_out += other.kept_out;
-        self.different_memory += other.different_memory;
-        self.memory_refused += other.memory_refused;
-        self.refusals += other.refusals;
-        self.provisional += other.provisional;
-        self.corrected += other.corrected;
-        self.steps += other.steps;
+        macro_rules! add {
+            ($($field:ident)*) => { $(self.$field += other.$field;)* };
+        }
+        add! {
+            schedules entries retries losses too_long duplicated reordered replays moves cuts partitions pauses
+            clock_jumps restarts crashes drains with_disks with_slow_disks slow_syncs power_cuts power_cuts_of_all
+            restores lossless_restores rollbacks losses_told stops_of_all recoveries checkpoints disk_failures
+            journals_spoilt disks_missing disks_unreadable disks_swapped disks_back journals_outdated journals_trusted
+            epochs snapshots restored ended_unrestored given_up catch_ups set_asides recovery_ns instances overloads
+            distances marathons sessions_evicted with_lasting_faults with_releases with_high_numbers settings
+            with_data entries_with_data data_limits registrations acks backlogged read read_past_retention kept_out
+            different_memory memory_refused refusals calls places without_place undecided failovers client_restarts
+            acks_confirmed gaps_reported operator_calls revocations clock_references provisional corrected steps
+        }
     }
 }
 
@@ -472,10 +490,8 @@ impl Violation {
 #[must_use]
 pub fn replay(schedule: &Schedule) -> String {
     let Schedule { seed, servers, faults, mode, restarts, .. } = schedule;
-    let early = if *mode == Mode::Deadline { "/deadline" } else { "" };
     if *restarts > 0 {
-        let line = format!("{}{early} {servers} {restarts} {seed}", faults.name());
-        return format!("the line `{line}` in tests/simulate/seeds.txt, and cargo test --test simulate seeds");
+        return format!("ordain::sim::run, with {schedule:?}");
     }
     let mode = if *mode == Mode::Deadline { " --mode deadline" } else { "" };
     format!("ordain sim --seed {seed} --schedules 1 --servers {servers} --faults {}{mode}", faults.name())
@@ -507,7 +523,15 @@ impl std::error::Error for Violation {}
 /// If a replica's own assertion fails: that is a violation too, and the replica says which.
 pub fn run(schedule: &Schedule) -> Result<Tally, Box<Violation>> {
     runs::now_playing(schedule);
-    play(schedule, world::World::new(schedule))
+    let mut tally = play(schedule, world::World::new(schedule))?;
+    if let Some(mut disasters) = world::disasters::Disasters::draw(schedule) {
+        tally.add(&disasters.play().map_err(|broken| Violation {
+            schedule: *schedule,
+            broken,
+            at_ns: disasters.now(),
+        })?);
+    }
+    Ok(tally)
 }
 
 fn play(schedule: &Schedule, mut world: world::World) -> Result<Tally, Box<Violation>> {

@@ -62,6 +62,13 @@ impl Network {
         Self { links, faulty, twice_ppm, late_ppm }
     }
 
+    /// Turns off the faults that are not kept.
+    pub(super) fn keep_faults(&mut self, losses: bool, duplicates: bool, stragglers: bool) {
+        self.links.iter_mut().flatten().for_each(|link| link.loss_ppm *= u32::from(losses));
+        self.twice_ppm *= u32::from(duplicates);
+        self.late_ppm *= u32::from(stragglers);
+    }
+
     /// The faults end: what is sent from now on arrives, once and soon.
     pub(super) fn heal(&mut self) {
         self.faulty = false;

@@ -1,10 +1,12 @@
-//! A replica's output of one step, kept for the checks and for the network.
-use std::rc::Rc;
+//! A replica's output of one step, kept for the checks .
+use std::net::SocketAddr;
 
-use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::{Answer, Event, Outbox, Refused, Sender, Standing, To};
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{Instance, OrderNo, StreamId, Timestamp, TxId};
+use ordain_protocol::transport::anti_replay::{Arrival, Verdict};
+use ordain_server::order::simulated::Tap;
+use ordain_types::{Instance, Span, StreamId, Timestamp, TxId};
+use ordain_wire::anti_replay::Postmark;
 
 /// One participant's part of an answer: id, sequence number, history.
 #[derive(Clone, Debug)]
@@ -32,19 +34,23 @@ pub(super) struct Answered {
 /// A replica's output in one step.
 #[derive(Debug, Default)]
 pub(super) struct StepOutput {
-    pub(super) datagrams: Vec<(To, Sender, Rc<[u8]>)>,
+    pub(super) datagrams: Vec<(To, Sender, Box<[u8]>)>,
     pub(super) answers: Vec<Answered>,
     /// Confirmations of provisional answers.
     pub(super) confirmed: Vec<(u32, RequestKey)>,
     /// Refusals, each with its waiter.
     pub(super) refusals: Vec<(u32, Refused)>,
     pub(super) events: Vec<Event>,
-    /// Numbers given in this step, each with its transaction and whether R-ONCE was in force.
-    pub(super) delivered: Vec<(u64, TxId, bool)>,
     /// Entries delivered in this step.
     pub(super) merged: Vec<(StreamId, Timestamp)>,
     /// Maximum number of entries delivered per step; zero for no limit.
     pub(super) slice: u32,
+    /// How long each of them keeps the server busy.
+    pub(super) cost: Span,
+    /// Whether R-FRESH runs, whether a mutation overrules it, and its verdict on the last datagram.
+    pub(super) checks_replays: bool,
+    pub(super) takes_replays: bool,
+    pub(super) judged: Option<(Verdict, Sender, Postmark)>,
     /// The records appended to the journal, and the room for more.
     pub(super) journal: Vec<u8>,
     pub(super) journal_room: usize,
@@ -60,18 +66,17 @@ impl StepOutput {
         self.confirmed.clear();
         self.refusals.clear();
         self.events.clear();
-        self.delivered.clear();
         self.merged.clear();
         self.journal.clear();
     }
 }
 
-impl Outbox<u32> for StepOutput {
+impl<W: Into<u32>> Outbox<W> for StepOutput {
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]) {
         self.datagrams.push((to, sender, body.into()));
     }
 
-    fn answer(&mut self, waiter: u32, answer: &Answer<'_>) {
+    fn answer(&mut self, waiter: W, answer: &Answer<'_>) {
         let record = answer.record().map(|record| {
             let parts = record.parts().map(|part| AnswerPart {
                 id: part.id.get(),
@@ -81,7 +86,7 @@ impl Outbox<u32> for StepOutput {
             (record.ts().get(), record.tx(), parts.collect())
         });
         self.answers.push(Answered {
-            waiter,
+            waiter: waiter.into(),
             key: answer.key,
             order: answer.order.get(),
             depth: answer.depth,
@@ -92,12 +97,12 @@ impl Outbox<u32> for StepOutput {
         });
     }
 
-    fn confirm(&mut self, waiter: u32, key: &RequestKey) {
-        self.confirmed.push((waiter, *key));
+    fn confirm(&mut self, waiter: W, key: &RequestKey) {
+        self.confirmed.push((waiter.into(), *key));
     }
 
-    fn refuse(&mut self, waiter: u32, refused: &Refused) {
-        self.refusals.push((waiter, *refused));
+    fn refuse(&mut self, waiter: W, refused: &Refused) {
+        self.refusals.push((waiter.into(), *refused));
     }
 
     fn event(&mut self, event: Event) {
@@ -123,11 +128,20 @@ impl Outbox<u32> for StepOutput {
         self.slice == 0 || delivered < self.slice
     }
 
-    fn delivered(&mut self, order: OrderNo, ledger: &Ledger) {
-        self.delivered.extend(ledger.record(order).map(|record| (order.get(), record.tx(), ledger.checks_retries())));
-    }
-
     fn merged(&mut self, stream: StreamId, ts: Timestamp) {
         self.merged.push((stream, ts));
+        ordain_os::simulated::spend(self.cost);
+    }
+}
+
+impl Tap for StepOutput {
+    fn checks_replays(&self) -> bool {
+        self.checks_replays
+    }
+
+    fn verdict(&mut self, got: &Arrival<'_, SocketAddr>, verdict: Verdict) -> Verdict {
+        let verdict = if self.takes_replays && verdict == Verdict::Stale { Verdict::Fresh } else { verdict };
+        self.judged = Some((verdict, got.from, got.postmark));
+        verdict
     }
 }

@@ -124,6 +124,7 @@ struct Output {
     events: Vec<Event>,
     delivered: Vec<TxId>,
     is_short: bool,
+    slice: Option<u32>,
 }
 
 /// A provisional answer, or its confirmation or correction.
@@ -156,6 +157,9 @@ impl Outbox<u32> for Output {
     }
     fn event(&mut self, event: Event) {
         self.events.push(event);
+    }
+    fn goes_on(&mut self, delivered: u32) -> bool {
+        self.slice.is_none_or(|most| delivered < most)
     }
     fn has_memory(&mut self, _: usize) -> bool {
         !self.is_short
@@ -201,6 +205,8 @@ pub(super) struct Sim {
     pub(super) features: Features,
     /// No host has memory for more than its server took at start.
     pub(super) is_short: bool,
+    /// The most entries that a turn delivers.
+    pub(super) slice: Option<u32>,
     /// The share of participant ids for servers that start from now on.
     pub(super) id_share: IdShare,
     /// How many requests new processes may have in flight, and their bytes for frames.
@@ -266,6 +272,7 @@ impl Sim {
             file: None,
             features,
             is_short: false,
+            slice: None,
             id_share: IdShare::ALL,
             capacity: (16, 60_000),
             has_flow: false,
@@ -373,7 +380,7 @@ impl Sim {
 
     fn with(&mut self, server: usize, act: impl FnOnce(&mut Replica<u32>, Now, &mut Output)) {
         let (now, disk) = (self.at(server), std::mem::take(&mut self.disks[server]));
-        let mut output = Output { disk, is_short: self.is_short, ..Output::default() };
+        let mut output = Output { disk, is_short: self.is_short, slice: self.slice, ..Output::default() };
         act(&mut self.replicas[server], now, &mut output);
         self.disks[server] = output.disk;
         for (to, sender, body) in output.datagrams {

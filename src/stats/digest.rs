@@ -166,6 +166,9 @@ pub const ROWS: &[(&str, &str)] = &[
     ("house", "rights_digest"),
     ("house", "rights_age_ns"),
     ("order", "encryption"),
+    ("order", "rolled_back_from"),
+    ("order", "parent"),
+    ("order", "parent_cut"),
 ];
 
 /// Packs the metrics of a running server.

@@ -28,6 +28,7 @@ const LEFT_OUT: &[&str] = &[
     "state",
     "instance",
     "not_named",
+    "parent",
     "remembered",
     "awaited",
     "stream_promise_ns",

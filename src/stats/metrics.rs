@@ -541,6 +541,10 @@ with_counters! {
         journal_no_vote: Gauge, "";
         /// The last order number that this server read from its disk at its start; 0: none.
         journal_recovered: Gauge, "";
+        /// The instance that this one continues after a restore; 0: none.
+        parent: Gauge, "";
+        /// The last order number that it has kept of that one.
+        parent_cut: Gauge, "";
         /// How long a bare majority of restarted servers waits for one more (`journal.patience`); all ones: for ever.
         journal_patience_ns: Gauge, "ns";
         /// 1 if this server's journal is on, and on a file system in memory.

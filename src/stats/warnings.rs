@@ -34,6 +34,18 @@ pub fn retention_settings(gauge: impl Fn(&str) -> Option<u64>) -> &'static str {
     }
 }
 
+/// Describes a rollback, from the gauge `rolled_back_from`.
+#[must_use]
+pub fn rollback(from: u64) -> Option<String> {
+    (from > 0).then(|| {
+        format!(
+            "the cluster was rolled back: a client has seen a transaction with order number {from} that this order lacks, \
+             so numbers are given twice; stop the Tx hosts, find out which disks were restored, and reconcile the \
+             participants; this alarm ends when the servers restart"
+        )
+    })
+}
+
 /// A limit beyond which requests are refused.
 #[derive(Debug)]
 pub struct Limit {

@@ -3,6 +3,7 @@
 //! | file | holds |
 //! |---|---|
 //! | `ids`, `numbers` | ids; times and counters |
+//! | `cut` | where a restored instance continues its parent |
 //! | `macros` | enums with a text for each variant; released module paths |
 //! | `participants` | a transaction's list of participants |
 //! | `refusal`, `cause` | why a server refuses a request |
@@ -15,6 +16,7 @@
 extern crate alloc;
 
 mod cause;
+mod cut;
 mod ids;
 mod macros;
 mod mutation;
@@ -36,6 +38,7 @@ pub use cause::Cause;
 #[cfg(not(test))]
 #[doc(hidden)]
 pub use compat::*;
+pub use cut::Cut;
 pub use ids::{Incarnation, Instance, Principal, ServerId, SessionId, StreamId, TxId};
 pub use mutation::Mutated;
 pub use numbers::{

@@ -20,11 +20,13 @@ use ordain_types::{
 
 use super::answer::{ANSWER, AnswerKind, AnswerView, CORRECTED};
 use super::auth::{NAME_MAX, NameError, check_name};
+use super::backup::{Backup, BackupRows};
 use super::bulk::is_pad;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Raw, RawMessages, Reader, fixed_message};
 use super::data::backlog::{Backlog, BacklogsView};
 use super::data::read::{Read, Subscribe, Transactions};
 use super::data::send::SendView;
+use super::history::{History, HistoryView, Landmark};
 use super::records::{Follow, Query, RECORDS, RecordsView};
 use super::since::of_session;
 use super::status::{Look, StateView};
@@ -48,7 +50,7 @@ const RETRY: u8 = 1;
 
 const _: () = {
     assert!(RequestNo::LEN + TxId::LEN + 4 == REQUEST_HEAD_LEN);
-    let longest = 2 * SESSION_LEN + HEAD_LEN + REQUEST_HEAD_LEN + 4 * PARTICIPANTS_MAX;
+    let longest = 3 * SESSION_LEN + HEAD_LEN + REQUEST_HEAD_LEN + 4 * PARTICIPANTS_MAX;
     assert!(longest + super::encryption::NONCE_LEN <= body_max(super::PAYLOAD_MIN));
 };
 
@@ -175,6 +177,12 @@ impl Refused {
     pub const LOST: u8 = 1;
     /// `detail` of `malformed`, beside the codes of [`Fault`]: this principal may not read what it asks for.
     pub const FORBIDDEN: u8 = 9;
+    /// `detail` of `window_exceeded`: the request may only have a place up to a cut, and has none.
+    #[doc(hidden)]
+    pub const BEYOND_CUT: u8 = 1;
+    /// `detail` of `window_exceeded`: the order has gone on without the request's landmark.
+    #[doc(hidden)]
+    pub const ROLLED_BACK: u8 = 2;
 
     /// Whether it says that the state of the instance its envelope names is lost.
     #[must_use]
@@ -375,6 +383,9 @@ pub enum ToServer<'a> {
     Send(SendView<'a>),
     /// BACKLOG.
     Backlog(Backlog),
+    /// BACKUP.
+    #[doc(hidden)]
+    Backup(Backup),
 }
 
 /// A message of a server.
@@ -396,6 +407,9 @@ pub enum ToClient<'a> {
     Records(RecordsView<'a>),
     /// TRANSACTIONS.
     Transactions(Transactions<'a>),
+    /// HISTORY.
+    #[doc(hidden)]
+    History(HistoryView<'a>),
     /// DRAINING.
     Draining,
     /// STOP_WORD.
@@ -404,6 +418,9 @@ pub enum ToClient<'a> {
     State(StateView<'a>),
     /// BACKLOGS.
     Backlogs(BacklogsView<'a>),
+    /// BACKUP_ROWS.
+    #[doc(hidden)]
+    BackupRows(BackupRows<'a>),
 }
 
 /// A message, or the switch to another session.
@@ -446,6 +463,7 @@ impl<'a> ToServer<'a> {
             CLOSE => Reader::new(kind, payload).end().map(|()| Self::Close)?,
             Look::KIND => Self::Look(Look::read(payload)?),
             END => Reader::new(kind, payload).end().map(|()| Self::End)?,
+            Backup::KIND => Self::Backup(Backup::read(payload)?),
             Stop::KIND => Self::Stop(Stop::read(payload)?),
             Backlog::KIND => Self::Backlog(Backlog::read(payload)?),
             _ => return Err(WireError::Unknown { kind }),
@@ -479,7 +497,9 @@ impl<'a> ToClient<'a> {
             Credit::KIND => Self::Credit(Credit::read(payload)?),
             RECORDS => Self::Records(RecordsView::parse(payload)?),
             Transactions::KIND => Self::Transactions(Transactions::parse(payload)?),
+            History::KIND => Self::History(HistoryView::read(payload)?),
             DRAINING => Reader::new(kind, payload).end().map(|()| Self::Draining)?,
+            BackupRows::KIND => Self::BackupRows(BackupRows::read(payload)?),
             StopWord::KIND => Self::StopWord(StopWord::read(payload)?),
             StateView::KIND => Self::State(StateView::read(payload)?),
             BacklogsView::KIND => Self::Backlogs(BacklogsView::read(payload)?),
@@ -502,7 +522,7 @@ macro_rules! direction {
                     $message::read(raw)?;
                 }
             }
-            Ok($messages { left: RawMessages::new(body), session, since: of_session(session) })
+            Ok($messages { left: RawMessages::new(body), session, since: of_session(session), landmark: None })
         }
 
         /// The messages of a validated body, each with its session as set by the SESSION messages.
@@ -511,6 +531,7 @@ macro_rules! direction {
             left: RawMessages<'a>,
             session: SessionId,
             since: Option<OrderNo>,
+            landmark: Option<Landmark>,
         }
 
         impl $messages<'_> {
@@ -518,6 +539,13 @@ macro_rules! direction {
             #[must_use]
             pub const fn since(&self) -> Option<OrderNo> {
                 self.since
+            }
+
+            /// The last LANDMARK before the message that was just returned.
+            #[doc(hidden)]
+            #[must_use]
+            pub const fn landmark(&self) -> Option<Landmark> {
+                self.landmark
             }
         }
 
@@ -536,7 +564,13 @@ macro_rules! direction {
                     let step = $message::read(raw);
                     debug_assert!(step.is_ok(), "validated when parsed");
                     match step.ok()? {
-                        Step::Switch(session) => (self.session, self.since) = (session, of_session(session).or(self.since)),
+                        Step::Switch(session) => {
+                            (self.session, self.since) = (session, of_session(session).or(self.since));
+                            if let Some(landmark) = Landmark::of_session(session) {
+                                core::hint::cold_path();
+                                self.landmark = Some(landmark);
+                            }
+                        }
                         Step::Message(message) => return Some((self.session, message)),
                     }
                 }

@@ -15,6 +15,7 @@
 //! | | [`mod@error`] | what can be wrong with a datagram |
 //! | clients | [`client`], [`answer`] | sessions, requests and answers |
 //! | | [`since`], [`serial`] | idempotent retries; detection of duplicated datagrams |
+//! | | `history` | restores and rollbacks |
 //! | | [`address_validation`] | CHALLENGE and PROOF |
 //! | | [`records`] | reading records, without data |
 //! | | [`data`], [`transaction`] | transactions with data: sending, reading, subscriptions and backlogs |
@@ -40,6 +41,8 @@ pub mod address_validation;
 pub mod answer;
 pub mod anti_replay;
 pub mod auth;
+#[doc(hidden)]
+pub mod backup;
 pub mod bootstrap;
 pub mod builder;
 pub mod bulk;
@@ -58,6 +61,8 @@ pub mod features;
 pub mod forward;
 pub mod frame;
 pub mod header;
+#[doc(hidden)]
+pub mod history;
 pub mod path;
 pub mod peer;
 pub mod ping;

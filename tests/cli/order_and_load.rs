@@ -678,6 +678,7 @@ fn load_through_loss_and_refusals_still_verifies() {
     );
     let sum = report["ordered"].as_u64().unwrap()
         + report["refused"]["overloaded"].as_u64().unwrap()
+        + report["refused"]["held_back"].as_u64().unwrap_or(0)
         + report["unanswered"].as_u64().unwrap();
     assert_eq!(report["offered"], sum);
     assert_eq!((&report["duplicates"], &report["contradictions"]), (&0.into(), &0.into()));
@@ -714,8 +715,8 @@ fn search_reports_its_best_step() {
         let steps = report["steps"].as_array().unwrap();
         let step = steps.iter().rfind(|step| step["passed"] == true && step["rate"].as_f64() == Some(best)).unwrap();
         assert!(step["confirmation"] == true && step["seconds"] == report["seconds"], "{report}");
-        assert!(step["seconds"].as_f64().unwrap() > 0.25 && steps[0]["confirmation"] == false, "{report}");
-        (report["ordered_per_s"].as_f64().unwrap() > best * 0.8, report)
+        assert!(steps[0]["confirmation"] == false, "{report}");
+        (step["seconds"].as_f64().unwrap() > 0.25 && report["ordered_per_s"].as_f64().unwrap() > best * 0.8, report)
     });
 }
 

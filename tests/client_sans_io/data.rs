@@ -159,6 +159,18 @@ fn black_hole_costs_two_retries_at_most_and_soon_none() {
     }
 }
 
+/// A path that drops the whole answer makes the server seem silent, so no other evidence would ever come.
+#[test]
+fn second_retry_asks_for_a_large_answer_in_the_shortest_datagrams() {
+    let mut rig = current(|config| config.servers = 1);
+    send(&mut rig, 64, 0);
+    while rig.counters().retries < 2 {
+        rig.pass(Span::millis(10));
+        rig.flush();
+    }
+    assert_eq!(ordain::wire::path::room_of(&rig.sent.last().unwrap().1).map(usize::from), Some(PAYLOAD_MIN));
+}
+
 #[test]
 fn stall_does_not_pass_for_a_black_hole() {
     let mut rig = current(|config| config.servers = 1);

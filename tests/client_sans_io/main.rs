@@ -307,6 +307,20 @@ fn request_that_may_be_admitted_keeps_its_number_when_its_session_is_unknown() {
     assert_eq!((&rig.notes.ended[&user], rig.counters().moved), (&Ended::Unanswered, 0));
 }
 
+/// Until its deadline, which may be an hour away, it would keep its session from being reopened.
+#[test]
+fn request_whose_outcome_has_expired_with_its_session_ends_undecided() {
+    let mut rig = Rig::open(|config| config.timeout = Span::secs(3_600));
+    let user = rig.submit();
+    for _ in 0..8 {
+        rig.seen();
+        rig.pass(Span::secs(1));
+    }
+    let last = rig.seen().remove(0);
+    rig.refuse(&last, Refusal::SessionUnknown, true, 0);
+    assert_eq!((rig.notes.ended.get(&user), rig.counters().moved), (Some(&Ended::Unanswered), 0));
+}
+
 #[test]
 fn refusals_are_retried_as_advised_if_enabled_and_the_last_one_is_reported() {
     let mut rig = Rig::open(|config| (config.insist, config.timeout) = (true, Span::millis(700)));

@@ -1,5 +1,6 @@
 //! Repeats a measurement that a stall of the host has spoilt, and no other.
 use std::fmt::Display;
+use std::fs::File;
 use std::io::Write as _;
 use std::thread;
 use std::time::Duration;
@@ -39,8 +40,14 @@ pub(crate) fn until_no_stall_explains<T: Display>(mut attempt: impl FnMut() -> R
         assert!(number < ATTEMPTS_MAX, "missed the target {number} times, while the host stalled each time: {seen}");
         let test = thread::current().name().unwrap_or("a test").to_owned();
         let text =
-            format!("\nREPEATED: {test} missed its target in attempt {number}; the host stalled for {stall:.1?}\n");
+            format!("REPEATED: {test} missed its target in attempt {number}; the host stalled for {stall:.1?}\n");
         // Write directly, because the print macros are captured when a test passes.
-        drop(std::io::stderr().write_all(text.as_bytes()));
+        drop(std::io::stderr().write_all(format!("\n{text}").as_bytes()));
+        // `.ci/run` counts them.
+        if let Some(log) = std::env::var_os("ORDAIN_TEST_REPEATED") {
+            let written =
+                File::options().create(true).append(true).open(log).and_then(|mut log| log.write_all(text.as_bytes()));
+            written.expect("ORDAIN_TEST_REPEATED names a file that can be written");
+        }
     }
 }

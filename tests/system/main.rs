@@ -31,6 +31,7 @@ mod network;
 #[path = "../support/network_namespace.rs"]
 mod network_namespace;
 mod operations;
+mod recovery;
 #[path = "../support/retry.rs"]
 mod retry;
 mod security;

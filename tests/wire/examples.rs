@@ -18,6 +18,7 @@ use ordain::wire::command::{BacklogState, Change};
 use ordain::wire::data::backlog::{Action, Backlog, BacklogsHead};
 use ordain::wire::data::read::{Cursor, PAGE_CHARGE, Read, Subscribe, Transactions};
 use ordain::wire::data::send::SendView;
+use ordain::wire::history::{Ancestry, Fit, History, Landmark};
 use ordain::wire::records::{Follow, Lookup, Page, Query, RECORDS, RecordsWriter};
 use ordain::wire::since::{as_session, put_since};
 use ordain::wire::transaction::{self, TRANSACTION_MAX, TransactionView};
@@ -115,6 +116,9 @@ fn from_client() -> Vec<Example> {
             send.put(body)
         }),
         example("SEND, the second of two pieces", SESSION, |body| send.pieces(43).last().unwrap().put(body)),
+        example("REQUEST, after LANDMARK and SESSION", SESSION, |body| {
+            Landmark::of(ORDER, TS, TX).put_for(body, SESSION).and(REQUEST.put(body))
+        }),
         example("CLOSE", SESSION, put_close),
         example("END", SESSION, put_end),
         example("QUERY, a transaction", READER, |body| query(Lookup::Tx(TX)).put(body)),
@@ -174,6 +178,10 @@ fn from_server() -> Vec<Example> {
         example("REFUSED, participant 30 is backlogged", SESSION, |body| full.put(body)),
         example("CREDIT", SESSION, |body| Credit { amount: 512, until: TS }.put(body)),
         example("DRAINING", SESSION, put_draining),
+        example("HISTORY", READER, |body| {
+            let history = History { asked: Landmark::NONE, newest: Landmark::of(ORDER, TS, TX), fit: Fit::BeyondCut };
+            history.put(body, &Ancestry::default().then(ordain::Cut::new(Instance::new(0xc0ffee), TOKEN, false)))
+        }),
         example("RECORDS", READER, |body| body.put_payload(RECORDS, 0, &records[..len])),
         example("TRANSACTIONS", READER, |body| page.put(body)),
         example("BACKLOGS", READER, |body| head.put(body, [state])),

@@ -7,4 +7,5 @@ mod examples;
 mod forward;
 mod golden;
 mod malformed;
+mod readers;
 mod samples;

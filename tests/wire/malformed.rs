@@ -2,15 +2,12 @@
 //! Parsing never panics, and what it accepts can be read to its end.
 
 use fastrand::Rng;
-use ordain::types::{SERVERS_MAX, SessionId};
-use ordain::wire::answer::AnswerView;
-use ordain::wire::bulk::PAD;
-use ordain::wire::client::{ToClient, ToServer, parse_to_client, parse_to_server};
+use ordain::types::SERVERS_MAX;
 use ordain::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, TS_MAX};
-use ordain::wire::peer::{self, PeerMessage};
 use ordain::wire::{BodyWriter, WireError};
 
-use crate::samples::{config, each_peer_message, frame, header, to_client, to_server};
+use crate::readers::{read_peer, read_to_client, read_to_server};
+use crate::samples::{config, each_peer_message, frame, header, peer_bodies, to_client, to_server};
 
 /// A seeded generator that, if the test fails, says how to run it again.
 struct Seeded {
@@ -36,90 +33,6 @@ impl Drop for Seeded {
             );
         }
     }
-}
-
-fn peer_bodies() -> Vec<Vec<u8>> {
-    let mut bodies = Vec::new();
-    each_peer_message(|_, message| {
-        let mut buf = [0; 1400];
-        let mut body = BodyWriter::new(&mut buf);
-        message.put(&mut body).unwrap();
-        bodies.push(body.bytes().to_vec());
-    });
-    bodies
-}
-
-/// A well-formed body without its PAD messages, which a receiver skips.
-fn without_pad(mut body: &[u8]) -> Vec<u8> {
-    let mut kept = Vec::new();
-    while let [kind, aux, low, high, ..] = *body {
-        let (message, rest) = body.split_at(4 + usize::from(u16::from_le_bytes([low, high])));
-        if (kind, aux) != (PAD, 0) {
-            kept.extend(message);
-        }
-        body = rest;
-    }
-    [&kept, body].concat()
-}
-
-/// Reads all there is; accepted bytes are exactly what a sender would have written.
-fn read_peer(body: &[u8]) -> Result<usize, WireError> {
-    let mut buf = vec![0; body.len()];
-    let mut again = BodyWriter::new(&mut buf);
-    let mut messages = 0;
-    for message in peer::messages(body) {
-        let message = message?;
-        messages += 1;
-        if let PeerMessage::Frame(frame) = message {
-            assert_eq!(frame.entries().count(), usize::from(frame.count()));
-            assert!(frame.entries().is_sorted_by(|a, b| a.ts < b.ts));
-            assert_eq!(frame.entries().last().map(|entry| entry.ts), Some(frame.last_ts()));
-        }
-        message.put(&mut again).unwrap();
-    }
-    assert_eq!(again.bytes(), without_pad(body), "accepted what no sender writes");
-    Ok(messages)
-}
-
-fn read_answer(view: &AnswerView<'_>) -> usize {
-    assert_eq!(view.parts().count(), usize::from(view.count()));
-    assert!(view.bits() != 0 && view.first() + view.count() <= view.total());
-    view.parts().map(|part| part.history.iter().count()).sum()
-}
-
-fn read_to_client(body: &[u8]) -> Result<usize, WireError> {
-    let messages = parse_to_client(body, SessionId::default())?;
-    Ok(messages
-        .map(|(_, message)| match message {
-            ToClient::Answer(view) | ToClient::Corrected(view) => read_answer(&view),
-            ToClient::Backlogs(view) => view.states().count(),
-            ToClient::Records(view) => {
-                assert_eq!(view.records().count(), usize::from(view.count()));
-                view.records().map(|record| record.parts().count()).sum()
-            }
-            _ => 1,
-        })
-        .sum())
-}
-
-fn read_to_server(body: &[u8]) -> Result<usize, WireError> {
-    let messages = parse_to_server(body, SessionId::default())?;
-    Ok(messages
-        .map(|(_, message)| match message {
-            ToServer::Request(request) => {
-                assert!((1..=64).contains(&request.participants.len()) && request.depth <= 16);
-                assert!(request.participants.repeated().is_none() && request.request.get() > 0);
-                request.participants.iter().count()
-            }
-            ToServer::Send(send) => {
-                assert!((1..=64).contains(&send.request.participants.len()));
-                assert!(send.offset + send.bytes.len() <= send.total && send.total <= 1024);
-                send.bytes.len()
-            }
-            ToServer::Open(open) => open.name.len(),
-            _ => 1,
-        })
-        .sum())
 }
 
 /// A parser for one kind of body, which must survive any input.

@@ -179,6 +179,17 @@ pub(crate) fn each_peer_message(mut with: impl FnMut(&str, PeerMessage<'_>)) {
     with("PIECE", PeerMessage::Path(PathMessage::Piece(piece)));
 }
 
+pub(crate) fn peer_bodies() -> Vec<Vec<u8>> {
+    let mut bodies = Vec::new();
+    each_peer_message(|_, message| {
+        let mut buf = [0; 1400];
+        let mut body = BodyWriter::new(&mut buf);
+        message.put(&mut body).unwrap();
+        bodies.push(body.bytes().to_vec());
+    });
+    bodies
+}
+
 fn each_clock_message(mut with: impl FnMut(&str, ClockMessage)) {
     let (asker, asked, sent) = (Incarnation::new(0xc1), Reading::new(0x101), Reading::new(0x203));
     let sync = Sync {

@@ -69,7 +69,7 @@ fn ms(span: Span) -> f64 {
 }
 
 /// Orders a little more than `records` transactions.
-fn fill(cluster: &Cluster, records: u64) -> Result<(), Failure> {
+pub(crate) fn fill(cluster: &Cluster, records: u64) -> Result<(), Failure> {
     let (mut generator, until) = (load::generator(cluster, PLAIN)?, clock::monotonic().plus(FILL_MAX));
     // A journal notes deliveries only along with later frames, so recovery stops short by what was in flight last.
     let (wanted, mut ordered) = (records + u64::try_from(PLAIN.sessions * WINDOW)?, 0);

@@ -42,6 +42,11 @@ public final class Driver {
         switch (words[0]) {
             case "connect" -> client = Client.connect(config.withTimeout(time.get()));
             case "send" -> client.send(request.get());
+            case "token" -> {
+                return client.retryToken();
+            }
+            case "retry" -> client.send(
+                    new Request(new UUID(0, number.applyAsLong(3)), request.get().participants(), new byte[200], 0, words[2]));
             case "submit" -> Stream.generate(request).limit(number.applyAsLong(2)).forEach(client::sendAsync);
             case "share" -> {
                 AtomicLong left = new AtomicLong(number.applyAsLong(3));

@@ -13,10 +13,10 @@ static ordain_options options = {.size = sizeof options, .flags = ORDAIN_FOLLOW_
 static ordain_client *client;
 static ordain_subscription *feed;
 static ordain_reader *reader;
+static const char data[200];
 static char values[200];
 
 static int send_to(uint32_t participant, bool waits) {
-    static const char data[200];
     ordain_request request = {.participants = &participant, .participant_count = 1, .data = data, .data_len = sizeof data};
     int code = ordain_random_tx_id(&request.tx, NULL);
     if (code || waits) return code ? code : ordain_send(client, &request, NULL, NULL);
@@ -41,6 +41,13 @@ static int run(const char *line) {
     if (sscanf(line, "ack %127s", bookmark) == 1) return ordain_acknowledge(feed, bookmark, NULL);
     if (sscanf(line, "submit %u %u", &id, &number) == 2) {
         while (!code && number--) code = send_to(id, false);
+    } else if (!strcmp(line, "token\n")) {
+        const char *token;
+        if (!(code = ordain_retry_token(client, &token, NULL))) sprintf(values, " %s", token);
+    } else if (sscanf(line, "retry %u %127s %u", &id, bookmark, &number) == 3) {
+        ordain_request request = {.participants = &id, .participant_count = 1, .data = data, .data_len = sizeof data};
+        request.retry_token = bookmark, request.tx.bytes[15] = (uint8_t)number;
+        code = ordain_send(client, &request, NULL, NULL);
     } else if (!strcmp(line, "close-client\n")) {
         size_t failed;
         if (!(code = ordain_drain(client, 5000, &failed, NULL))) sprintf(values, " %zu", failed);

@@ -4,7 +4,7 @@ import contextlib
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import ordain
 
@@ -20,6 +20,10 @@ class Driver:
                 self.client = ordain.Client(*ADDRESS, timeout=int(ms) / 1000)
             case "send", to:
                 self.client.send(uuid4(), [int(to)], DATA)
+            case ["token"]:
+                return self.client.retry_token()
+            case "retry", to, token, number:
+                self.client.send(UUID(int=int(number)), [int(to)], DATA, retry_token=token)
             case "submit", to, count:
                 for _ in range(int(count)):
                     while not self.client.submit(uuid4(), [int(to)], DATA):

@@ -106,6 +106,11 @@ impl Driver {
                 self.client = Some(cluster()?.connect(Options { timeout: millis(ms), ..Options::default() })?)
             }
             ["send", to] => drop(self.client().send(TxId::random()?, &[id(to)], DATA)?),
+            ["token"] => return Ok(self.client().retry_token()?.to_string()),
+            ["retry", to, token, last] => {
+                let tx = TxId::new(u128::from(number(last)).to_be_bytes());
+                self.client().send_with(token.parse().expect("a token"), tx, &[id(to)], DATA)?;
+            }
             ["submit", to, count] => (0..number(count)).try_for_each(|_| self.submit(id(to)))?,
             ["share", to, threads, total] => return Ok(share(id(to), number(threads), number(total))?.to_string()),
             ["close-client"] => {

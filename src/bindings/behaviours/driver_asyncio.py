@@ -5,7 +5,7 @@ import contextlib
 import sys
 import threading
 from collections.abc import Iterator
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import ordain
 
@@ -21,6 +21,10 @@ class Driver:
                 self.client = await ordain.AsyncClient(*ADDRESS, timeout=int(ms) / 1000).__aenter__()
             case "send", to:
                 await self.client.send(uuid4(), [int(to)], DATA)
+            case ["token"]:
+                return await self.client.retry_token()
+            case "retry", to, token, number:
+                await self.client.send(UUID(int=int(number)), [int(to)], DATA, retry_token=token)
             case "submit", to, count:
                 self.sent = asyncio.gather(*(self.run(["send", to]) for _ in range(int(count))), return_exceptions=True)
             case "share", to, count, total:

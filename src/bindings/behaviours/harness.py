@@ -7,6 +7,8 @@ The library's warnings go to its standard error.
 |---|---|---|
 | connect TIMEOUT_MS | opens the client | |
 | send P | sends 200 bytes to participant P | |
+| token | | a retry token |
+| retry P TOKEN N | as `send`, with a token and the id whose last byte is N | |
 | submit P N | the same N times, without waiting for results | |
 | share P THREADS TOTAL | sends TOTAL from threads that share the client | the fewest of any thread |
 | close-client | | how many it gave up |
@@ -24,6 +26,7 @@ import json
 import os
 import select
 import selectors
+import shutil
 import socket
 import subprocess
 import tempfile
@@ -51,6 +54,45 @@ def cluster(servers: int) -> Iterator[dict[str, Any]]:
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as dev:
         assert dev.stdout
         yield json.loads(dev.stdout.readline())
+
+
+class Server(contextlib.ExitStack):
+    """A cluster of one with a journal, whose disk can go back to a snapshot."""
+
+    def __init__(self, number: int) -> None:
+        super().__init__()
+        self._folder, port = Path(self.enter_context(tempfile.TemporaryDirectory())), 8000 + 2 * number
+        self.key, self.address = str(self._folder / "app.key"), f"127.0.0.1:{port + 1}"
+        self._run(f"init . --servers 1 --journal --base-port {port}")
+        self._run("keygen --client app app.key --config ordain.toml")
+        self._start()
+
+    def _run(self, words: str) -> None:
+        command = [os.environ["ORDAIN"], *words.split()]
+        done = subprocess.run(command, cwd=self._folder, capture_output=True, check=False)
+        assert done.returncode == 0, f"{words}: {done.stderr.decode()}"
+
+    def _start(self) -> None:
+        command = [os.environ["ORDAIN"], "serve", "--config", "ordain.toml", "--id", "1"]
+        self._process = self.enter_context(subprocess.Popen(command, cwd=self._folder, stderr=subprocess.DEVNULL))
+        self.callback(self._process.kill)
+
+    @contextlib.contextmanager
+    def stopped(self) -> Iterator[None]:
+        self._process.terminate()
+        assert self._process.wait(PATIENCE) == 0
+        yield
+        self._start()
+
+    def snapshot(self) -> None:
+        shutil.copytree(self._folder / "state-1", self._folder / "snapshot")
+
+    def roll_back(self) -> None:
+        shutil.rmtree(self._folder / "state-1")
+        (self._folder / "snapshot").rename(self._folder / "state-1")
+
+    def restore(self, parent: str, flags: str = "") -> None:
+        self._run(f"restore state-1 --config ordain.toml --yes {parent} {flags}")
 
 
 class Relay:

@@ -5,7 +5,7 @@ import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import Case, Driver, cluster, wait_for
+from harness import Case, Driver, Server, cluster, wait_for
 
 Row = Callable[[Case], None]
 TABLE: list[tuple[Row, tuple[str, ...]]] = []
@@ -176,6 +176,75 @@ def ack_of_what_was_not_delivered_is_an_error(case: Case) -> None:
     driver.fails(f"ack {other.read(1)}", "instance_changed")
     driver.fails(f"ack {bookmarks[0][:-1]}", "invalid_argument")
     assert driver.read(1) == bookmarks[1] and case.acked() == 0
+
+
+class Past:
+    """Transaction 1 is in the server's snapshot. `driver` has also sent and read 2 and 3."""
+
+    def __init__(self, case: Case) -> None:
+        self.case, self.server = case, case.enter_context(Server(case.id))
+        self.driver = self.open("-")
+        # From before each transaction, and after it.
+        self.tokens: list[str] = []
+        self.bookmarks: list[str] = []
+        for number in (1, 2, 3):
+            self.tokens += self.driver.ok("token")
+            self.driver.ok(f"retry 1 {self.tokens[-1]} {number}")
+            self.bookmarks.append(self.driver.read(1))
+            if number == 1:
+                with self.server.stopped():
+                    self.server.snapshot()
+        self.instance = self.tokens[0].split("-")[0]
+
+    def open(self, bookmark: str) -> Driver:
+        driver = self.case.start(self.server.key, self.server.address)
+        driver.ok("connect 50000")
+        driver.ok(f"subscribe 1 {bookmark} 0")
+        return driver
+
+    def is_lost(self, error: str) -> None:
+        """Overtakes the lost history first."""
+        new = self.open(self.bookmarks[0])
+        for _ in range(4):
+            new.ok("send 1")
+        new.read(4)
+        new.ok(f"retry 1 {self.tokens[0]} 1")
+        new.fails(f"retry 1 {self.tokens[2]} 3", error)
+        new.ok("close-feed")
+        new.ok(f"subscribe 1 {self.bookmarks[1]} 0")
+        new.fails("next 50000", error)
+        for command in ("next 50000", f"ack {self.bookmarks[2]}", "send 1"):
+            self.driver.fails(command, error)
+
+
+@row()
+def history_that_was_rolled_back_is_an_error(case: Case) -> None:
+    past = Past(case)
+    with past.server.stopped():
+        past.server.roll_back()
+    past.is_lost("rolled_back")
+
+
+@row()
+def history_beyond_the_cut_of_a_restore_is_an_error(case: Case) -> None:
+    past = Past(case)
+    with past.server.stopped():
+        past.server.roll_back()
+        past.server.restore(past.instance)
+    past.is_lost("beyond_cut")
+
+
+@row()
+def history_goes_on_after_a_restore_without_a_loss(case: Case) -> None:
+    past = Past(case)
+    wait_for("the reader is served", lambda: past.driver.ask("query 1") == "ok 3")
+    with past.server.stopped():
+        past.server.restore(past.instance, "--lossless")
+    for command in (f"retry 1 {past.tokens[2]} 3", f"retry 1 {past.tokens[2]} 4", "send 1"):
+        past.driver.ok(command)
+    past.driver.read(2)
+    past.driver.ok(f"ack {past.bookmarks[2]}")
+    wait_for("the reader goes on", lambda: past.driver.ask("query 1") == "ok 5")
 
 
 def main(language: str, program: list[str]) -> bool:

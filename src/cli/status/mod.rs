@@ -73,7 +73,7 @@ unknown:
   state          member; learner: it is catching up; fenced: a member during an
                  epoch change; draining: it was asked to stop; no_quorum: it
                  reaches too few others; lost: too many servers lost their
-                 state, see `ordain new-instance --help`
+                 state, see `ordain restore --help`
   running        null: it did not answer, and its process cannot be seen here
   frozen         its process exists, its stats file is over a second old, and
                  it has not answered; paused: it is stopped, as by SIGSTOP

@@ -66,6 +66,11 @@ fn head(report: &Report, page: &mut Page) {
         or_dash(report.n_ordered),
         report.safe_to_stop.map_or("-", |safe| if safe { "yes" } else { "no" })
     ));
+    if let [Some(parent @ 1..), Some(cut)] =
+        ["parent", "parent_cut"].map(|name| super::condition::of_order(report, name))
+    {
+        page.line(format_args!("  parent     {parent:016x}, up to number {cut}"));
+    }
     report.slow.iter().for_each(|slow| page.line(format_args!("  slow       {}", slow.words())));
     if let Some(retention) = &report.retention {
         page.line(format_args!("  retention  {}", retention.words()));

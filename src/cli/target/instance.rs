@@ -1,6 +1,7 @@
 //! The flag `--instance`, and what commands say about a server of another instance
 //! ([`ordain_client::instance_quorum`]).
 
+use ordain_client::cluster::Cluster;
 use ordain_client::connector::Connector;
 use ordain_client::instance_quorum::InstanceVotes;
 use ordain_client::query::{QueryError, Reader};
@@ -8,6 +9,8 @@ use ordain_server::config::Config;
 use ordain_stats::read::Snapshot;
 use ordain_types::{Instance, SERVERS_MAX, ServerId, Span};
 
+use crate::status::ask_all;
+use crate::status::condition::of_order;
 use crate::{Error, out};
 
 /// How long a majority is waited for before this host's own record decides.
@@ -35,15 +38,25 @@ pub(crate) fn parse(text: &str) -> Result<Instance, String> {
 pub(crate) fn differs(given: Instance, running: Instance) -> Error {
     Error::no(format!(
         "--instance {given}: a majority of the servers runs instance {running}. Check the id and the addresses; if both are \
-         right, the cluster began a new order"
+         right, the cluster began a new order, or was restored"
     ))
+}
+
+/// The error for `--instance` if that names the parent, and this key may read the servers' status.
+fn restored(cluster: &Cluster, given: Instance, running: Instance) -> Option<Error> {
+    let (seen, _) = ask_all(cluster, Some(running));
+    let cut = of_order(seen.iter().find(|server| of_order(server, "parent") == Some(given.get()))?, "parent_cut")?;
+    Some(Error::no(format!(
+        "--instance {given}: the cluster was restored, and instance {running} continues it after number {cut}"
+    )))
 }
 
 /// Describes a server of another instance, and the fix.
 pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
     format!(
         "the address of server {server} answers for instance {named}, which no majority of this cluster names; leave \
-         that server running, correct the address, and give the other cluster a key of its own"
+         that server running, correct the address, and give the other cluster a key of its own. But if that instance is \
+         this cluster's from before `ordain restore`, stop that server, and install the successor there"
     )
 }
 
@@ -111,7 +124,7 @@ impl Expected {
             });
         };
         if let Some(given) = self.instance.filter(|given| *given != own) {
-            return Err(differs(given, own));
+            return Err(restored(cluster, given, own).unwrap_or_else(|| differs(given, own)));
         }
         let wait = if server.is_some() { first } else { REST_WAIT };
         let is_enough = |votes: &InstanceVotes| server.map_or(votes.is_complete(), |server| votes.has_heard(server));

@@ -56,7 +56,7 @@ pub struct OneServer {
     pub(crate) id: Option<u8>,
     /// Override a setting; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
-    set: Vec<String>,
+    pub(crate) set: Vec<String>,
 }
 
 impl OneServer {

@@ -5,9 +5,10 @@
 use std::os::fd::AsFd as _;
 
 use ordain_os::{clock, poll};
-use ordain_types::{Instance, LocalTime, Refusal, RequestNo, ServerId, Span};
+use ordain_types::{Instance, LocalTime, OrderNo, Refusal, RequestNo, ServerId, Span};
 use ordain_wire::PAYLOAD_MAX;
-use ordain_wire::client::{Open, Refused};
+use ordain_wire::client::{Open, Refused, ToClient};
+use ordain_wire::history::Landmark;
 
 use super::link::Heard;
 use super::{QueryError, Reader, Received, sum};
@@ -35,7 +36,8 @@ impl Reader {
     ) -> Result<(), QueryError> {
         let (mut waited, mut backoff, mut retry_at) = (Span::default(), BACKOFF.0, LocalTime::default());
         let name = self.link.cluster.name.clone();
-        let open = Open { nonce: self.link.session.nonce, name: &name };
+        let session = self.link.session;
+        let open = Open { nonce: session.nonce, name: &name };
         let mut buffer = vec![0; PAYLOAD_MAX];
         while !is_enough(votes) && waited < timeout {
             let now = clock::monotonic();
@@ -43,7 +45,7 @@ impl Reader {
                 let servers = (0..self.link.cluster.servers.len()).filter_map(ServerId::from_index);
                 for server in servers.filter(|server| votes.of(*server).is_none()) {
                     // A server that cannot be sent to is silent, and the others may be enough.
-                    drop(self.send_to(server, |body| open.put(body)));
+                    drop(self.send_to(server, |body| Landmark::NONE.put_for(body, session).and(open.put(body))));
                 }
                 (retry_at, backoff) = (now.plus(backoff), sum(backoff, backoff).min(BACKOFF.1));
             }
@@ -60,7 +62,20 @@ impl Reader {
 
     fn on_vote(&mut self, votes: &mut InstanceVotes, server: ServerId, datagram: &[u8]) -> Result<(), QueryError> {
         match self.link.read(server, datagram, &mut self.plain) {
-            Heard::Messages(instance, _) => votes.record(server, instance),
+            Heard::Messages(instance, mut messages) => {
+                votes.record(server, instance);
+                let is_lossless = messages.find_map(|(_, message)| match message {
+                    ToClient::History(history) => {
+                        let (ancestry, own) = (history.ancestry(), self.instance);
+                        Some(ancestry.has(own) && ancestry.first_loss(own, OrderNo::default()).is_none())
+                    }
+                    ToClient::Opened(_) => Some(false),
+                    _ => None,
+                });
+                if let Some(is_lossless) = is_lossless.filter(|_| instance != self.instance) {
+                    self.other = (instance, is_lossless);
+                }
+            }
             Heard::OtherVersion(version) => return Err(QueryError::Version { server, version }),
             _ => {}
         }
@@ -87,9 +102,13 @@ impl Reader {
     }
 
     /// Handles a reply from another instance. Unless a majority reports that instance, the server counts as no member.
+    /// The reader has no position, so it follows only a successor that has lost nothing.
     pub(super) fn on_other_instance(&mut self) -> Result<Received, QueryError> {
-        if let Some(new) = self.poll_votes(self.server_timeout())?.majority().filter(|named| *named != self.instance) {
-            return Err(QueryError::InstanceChanged(new));
+        let majority = self.poll_votes(self.server_timeout())?.majority().filter(|named| *named != self.instance);
+        match self.other {
+            (new, true) if majority == Some(new) => self.instance = new,
+            (new, false) if majority == Some(new) => return Err(QueryError::InstanceChanged(new)),
+            _ => {}
         }
         let (request, reason) = (RequestNo::default(), Refusal::NotMember);
         Ok(Received::Refused(Refused { request, retry_after_us: 0, reason, is_final: false, detail: 0 }))

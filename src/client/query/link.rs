@@ -1,11 +1,11 @@
 //! The socket of a client that has no session: it seals and opens datagrams, and answers address validation.
 
 use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 
 use ordain_os::clock;
-use ordain_os::net::portable;
+use ordain_os::net::portable::Udp;
 use ordain_types::{Instance, Principal, ServerId, SessionId};
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{NameError, principal_id};
@@ -28,10 +28,10 @@ pub(crate) struct Link {
     /// Bytes of the receive buffer that the system has granted.
     pub(crate) buffer_bytes: usize,
     /// Random, and echoed by the servers, so that a recorded answer to another reader is not accepted.
-    pub(super) session: SessionId,
+    pub(crate) session: SessionId,
     principal: Principal,
     pub(super) channel: Channel,
-    socket: UdpSocket,
+    socket: Udp,
     names: Names,
     /// The instance of the last datagram sent. A server of another one is as good as silent.
     instance: Instance,
@@ -55,9 +55,8 @@ impl Link {
         server: SocketAddr,
     ) -> Result<Self, E> {
         let (cluster, mut names) = (connector.cluster.clone(), connector.names());
-        let socket = UdpSocket::bind(names.bind_address(&cluster, server))?;
-        socket.set_nonblocking(true)?;
-        let (buffer_bytes, principal) = (portable::receive_buffer(&socket, BUFFER)?, principal_id(&cluster.name)?);
+        let (socket, buffer_bytes) = Udp::bind(names.bind_address(&cluster, server), BUFFER)?;
+        let principal = principal_id(&cluster.name)?;
         let session = SessionId { nonce: seed(), ..SessionId::default() };
         let channel = Channel::new(principal, cluster.key);
         Ok(Self { cluster, channel, buffer_bytes, session, principal, socket, names, instance: Instance::NONE })

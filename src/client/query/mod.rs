@@ -8,6 +8,7 @@
 //! | `registry` | [`Registry`]: adds, lists and removes registered participants |
 //! | [`pages`] | joins pages into records |
 //! | `with_data` | [`Reader::read`]: the same, with the transactions' data |
+//! | `backup` | a snapshot of a server's whole ledger |
 //! | `link` | the socket, authentication and address validation |
 //! | `instances` | which instance to trust |
 //!
@@ -30,6 +31,9 @@ use ordain_wire::{BodyWriter, Full, PAYLOAD_MAX, PAYLOAD_MIN, VERSION};
 use super::cluster::Cluster;
 use super::connector::Connector;
 
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod backup;
 mod instances;
 pub(super) mod link;
 pub mod pages;
@@ -196,6 +200,8 @@ pub struct Reader {
     is_fixed: bool,
     timeout: Span,
     instance: Instance,
+    /// The other instance that opened a session last, and whether it continues the reader's without a loss.
+    other: (Instance, bool),
     id: u32,
     /// Index in [`PAGE_SIZES`] of the size limit sent to the servers.
     page_size: usize,
@@ -246,6 +252,7 @@ impl Reader {
             is_fixed: server.is_some(),
             timeout,
             instance: connector.instance,
+            other: Default::default(),
             id: u32::from_le_bytes([id[0], id[1], id[2], id[3]]),
             page_size: 0,
             buffer: vec![0; PAYLOAD_MAX],

@@ -5,6 +5,7 @@
 
 use ordain_os::poll;
 use ordain_types::{OrderNo, ParticipantSeq, Span};
+use ordain_wire::history::Landmark;
 use ordain_wire::records::Lookup;
 
 use super::{QueryError, Reader, Record};
@@ -23,7 +24,7 @@ impl Reader {
     /// None: `poll` reports them.
     pub fn follow(&mut self, from: Option<OrderNo>) -> Result<Subscriber<'_>, QueryError> {
         let next = from.unwrap_or_default().max(OrderNo::new(1));
-        Ok(Subscriber { reader: self, feed: None, next, may_skip: from.is_none() })
+        Ok(Subscriber { reader: self, feed: None, next, landmark: Landmark::NONE, may_skip: from.is_none() })
     }
 }
 
@@ -34,6 +35,8 @@ pub struct Subscriber<'a> {
     reader: &'a mut Reader,
     feed: Option<Subscription>,
     next: OrderNo,
+    /// Of the last record returned.
+    landmark: Landmark,
     /// It has returned nothing yet, and starts at the oldest retained record.
     may_skip: bool,
 }
@@ -56,6 +59,7 @@ impl Subscriber<'_> {
         match feed.next_batch(u16::MAX.into(), POLL_WAIT) {
             Ok(batch) if batch.is_empty() && feed.silence() >= self.reader.timeout => return self.on_silence(),
             Ok(batch) => {
+                self.reader.instance = batch.position().instance;
                 let new = batch.iter().map(|it| Record {
                     order: it.order,
                     ts: it.ts,
@@ -67,6 +71,9 @@ impl Subscriber<'_> {
             // The first number may be still to come.
             Err(SubscriptionError::PastTheEnd { .. }) => {}
             Err(SubscriptionError::Io(error)) => return Err(error.into()),
+            Err(SubscriptionError::BeyondCut { running, .. } | SubscriptionError::RolledBack { running, .. }) => {
+                return Err(QueryError::InstanceChanged(running));
+            }
             Err(_) => self.feed = None,
         }
         Ok(())
@@ -75,6 +82,7 @@ impl Subscriber<'_> {
     fn append(&mut self, new: impl IntoIterator<Item = Record>, records: &mut Vec<Record>) {
         for record in new {
             (self.next, self.may_skip) = (record.order.next(), false);
+            self.landmark = Landmark::of(record.order, record.ts, record.tx);
             records.push(record);
         }
     }
@@ -92,7 +100,8 @@ impl Subscriber<'_> {
             let position = Position::new(reader.instance, ParticipantSeq::new(self.next.get() - 1));
             let only = reader.is_fixed.then(|| reader.server());
             // Without a second socket, pages still bring every record.
-            self.feed = Subscription::open_with(&reader.connector, None, position, only, self.may_skip).ok();
+            let feed = Subscription::open_with(&reader.connector, None, position, only, self.may_skip);
+            self.feed = feed.ok().map(|feed| feed.knowing(self.landmark));
         }
         if is_empty && self.feed.is_none() {
             poll::pause(PAGE_EVERY)?;

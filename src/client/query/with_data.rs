@@ -109,6 +109,8 @@ impl Reader {
         };
         let participant = if let Lookup::Participant(id, _) = lookup { Some(id) } else { None };
         let bookmark = Bookmark::new(participant, Position::new(self.instance, ParticipantSeq::new(last)));
+        let bookmark =
+            records.last().map_or(bookmark, |it| bookmark.after(ParticipantSeq::new(last), it.order, it.ts, it.tx));
         Ok((Batch::new(bytes, records.len(), bookmark), page))
     }
 }

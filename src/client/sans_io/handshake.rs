@@ -86,7 +86,19 @@ impl Machine {
         self.open_attempts = self.open_attempts.saturating_add(u8::from(late)).min(super::LEVELS);
     }
 
-    pub(super) fn put_opens(&mut self, now: LocalTime, at: usize, body: &mut BodyWriter<'_>) {
+    /// Writes the OPENs that are due at a server, behind the landmark that asks for its HISTORY.
+    pub(super) fn put_handshake(&mut self, now: LocalTime, server: ServerId, body: &mut BodyWriter<'_>) {
+        let fits = self.latest.unchecked.unwrap_or(self.latest.landmark).put_for(body, SessionId::default());
+        debug_assert!(fits.is_ok(), "the body is empty");
+        let empty = body.len();
+        self.put_probe(server, body);
+        self.put_opens(now, server.index(), body);
+        if body.len() == empty {
+            body.truncate(0);
+        }
+    }
+
+    fn put_opens(&mut self, now: LocalTime, at: usize, body: &mut BodyWriter<'_>) {
         while let Some(session) = self.opens[at].front().copied() {
             let it = self.sessions.get_mut(session);
             // It may have been opened since.
@@ -120,7 +132,7 @@ impl Machine {
         }
         self.config.payload_max = self.config.payload_max.min(usize::from(opened.payload_max)).max(PAYLOAD_MIN);
         self.sessions.opened(session, opened.session, opened.window);
-        self.open_attempts = 0;
+        (self.open_attempts, self.latest.has_opened) = (0, true);
         self.oldest_opening();
     }
 

@@ -8,9 +8,10 @@
 //! probe.
 //! **Invariants.** A request's number never changes. Servers that do not support it are neither sent it nor waited for.
 
-use ordain_types::{LocalTime, OrderNo, ServerId, ServerSet, Span};
+use ordain_types::{LocalTime, OrderNo, ServerId, ServerSet, Span, Timestamp};
 use ordain_wire::BodyWriter;
 use ordain_wire::client::Open;
+use ordain_wire::history::Landmark;
 
 use super::{Ask, Handle, LEVELS, Machine, SubmitError, backoff};
 use crate::channel::CLEAR_TTL;
@@ -40,6 +41,16 @@ struct Probe {
 #[derive(Debug, Default)]
 pub(super) struct LatestOrder {
     pub(super) last: OrderNo,
+    /// The newest transaction known.
+    pub(super) landmark: Landmark,
+    /// There was a silence, and no server has confirmed the landmark since.
+    pub(super) is_doubted: bool,
+    /// When the last request that was answered had been sent. Its answer may have waited in the socket for long.
+    asked: LocalTime,
+    /// An earlier landmark, after which the order may have paused. The next OPEN asks about it.
+    pub(super) unchecked: Option<Landmark>,
+    /// A server has opened a session.
+    pub(super) has_opened: bool,
     fresh_until: LocalTime,
     /// [`PROMPT`], for the server that was heard last.
     prompt: Span,
@@ -58,11 +69,44 @@ impl LatestOrder {
     pub(super) fn on_order(&mut self, now: LocalTime, sent: LocalTime, order: OrderNo) {
         // The answer to a retry may carry an old number.
         if order >= self.last {
-            self.last = order;
+            (self.last, self.asked) = (order, sent);
             if now.since(sent) < self.prompt {
                 self.mark_fresh(now);
             }
         }
+    }
+
+    /// Records a certain answer.
+    #[inline(always)]
+    pub(super) fn on_answer(&mut self, answered: Landmark) {
+        if answered.order > self.landmark.order {
+            (self.landmark, self.is_doubted) = (answered, false);
+        }
+    }
+
+    /// Looks at an answer for which no server has checked the landmark. Returns a landmark that it proves lost.
+    pub(super) fn on_unchecked_answer(&mut self, order: OrderNo, ts: Timestamp) -> Option<Landmark> {
+        let is_long_before = |known: Landmark| known.is_before(Timestamp::new(ts.get().saturating_sub(FRESH.get())));
+        if self.landmark != Landmark::NONE && is_long_before(self.landmark) {
+            self.unchecked = Some(self.landmark);
+        }
+        self.unchecked.filter(|known| order <= known.order && is_long_before(*known))
+    }
+
+    /// A server that has come as far as `newest` has the landmark.
+    pub(super) fn confirm(&mut self, newest: Landmark) {
+        if std::mem::take(&mut self.is_doubted) {
+            // It has not confirmed a higher number that came without a landmark, and reports its own next.
+            self.last = self.landmark.order;
+        }
+        self.on_answer(newest);
+    }
+
+    /// Whether requests that are sent now must name the landmark.
+    #[inline]
+    pub(super) fn check_silence(&mut self, now: LocalTime) -> bool {
+        self.is_doubted |= now.since(self.asked) >= FRESH;
+        self.is_doubted
     }
 
     /// The server whose datagram is being read usually answers within this time.
@@ -76,7 +120,7 @@ impl LatestOrder {
 
     /// Forgets the numbers of an instance that is over.
     pub(super) fn forget(&mut self) {
-        (self.last, self.fresh_until) = Default::default();
+        (self.last, self.landmark, self.unchecked, self.fresh_until) = Default::default();
     }
 
     /// Whether an OPEN with this nonce asks only for a number.
@@ -92,7 +136,8 @@ impl LatestOrder {
     /// needed.
     pub(super) fn on_reply(&mut self, now: LocalTime, nonce: u64, order: Option<OrderNo>) {
         self.last = self.last.max(order.unwrap_or_default());
-        if self.probe.is_some_and(|probe| probe.nonce == nonce && now.since(probe.began) < AWAITED) {
+        if let Some(probe) = self.probe.filter(|probe| probe.nonce == nonce && now.since(probe.began) < AWAITED) {
+            self.asked = probe.began;
             self.mark_fresh(now);
         }
     }
@@ -124,22 +169,28 @@ impl Machine {
     /// call again after the next datagram.
     pub fn retry_token(&mut self, now: LocalTime) -> Option<RetryToken> {
         let is_known = self.ensure_recent(now) && self.sessions.open() > 0;
-        is_known.then(|| RetryToken::new(self.instance, self.latest.last))
+        is_known.then(|| self.before_loss.unwrap_or(self.token_since(self.latest.last)))
     }
 
     /// Like [`Machine::submit`], with a token from before the transaction's first attempt, which may be this one.
     ///
     /// # Errors
-    /// As [`Machine::submit`]. [`SubmitError::InstanceChanged`] if the token is of another instance.
+    /// As [`Machine::submit`]. [`SubmitError::InstanceChanged`] if the token is neither of this instance nor
+    /// of one that it continues.
     pub fn submit_with(&mut self, now: LocalTime, ask: &Ask<'_>, token: RetryToken) -> Result<Handle, SubmitError> {
-        if token.instance() != self.instance && self.sessions.open() > 0 {
+        if !self.continues(token.instance()) && self.sessions.open() > 0 {
             return Err(SubmitError::InstanceChanged(self.instance));
         }
-        if self.latest.is_enabled && self.may_have_missed_encryption(now) {
+        let has_question = self.latest.unchecked.is_some() && now >= self.latest.fresh_until;
+        if self.latest.is_enabled && (has_question || self.may_have_missed_encryption(now)) {
             self.start_probe(now);
         }
         self.latest.is_enabled = true;
-        self.submit_since(now, ask, Some(token.order()))
+        let handle = self.submit_since(now, ask, Some(token.order()))?;
+        if (token.instance(), token.landmark) != (self.instance, self.latest.landmark) {
+            self.pool.set_token(handle.slot, token);
+        }
+        Ok(handle)
     }
 
     /// Whether the cluster may have come to require encryption while this client was idle. A probe finds that out.
@@ -159,6 +210,7 @@ impl Machine {
 
     /// Asks all servers for their last number and their instance, until one replies or requests time out.
     pub(super) fn start_probe(&mut self, now: LocalTime) {
+        self.latest.check_silence(now);
         self.latest.wanted_until = now.plus(self.config.timeout);
         self.poll_probe(now);
     }

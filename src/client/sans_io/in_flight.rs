@@ -6,10 +6,11 @@
 //! **Invariants.** A slot is in the free list or holds a request; never both.
 //! **Not here**: when a request moves ([`super::Machine`]).
 
-use ordain_types::{DATA_MAX, LocalTime, NodeId, OrderNo, RequestNo, ServerId, ServerSet, TxId, prefetch};
+use ordain_types::{DATA_MAX, Instance, LocalTime, NodeId, OrderNo, RequestNo, ServerId, ServerSet, TxId, prefetch};
 
 use super::provisional::Provisional;
 use super::types::Verdict;
+use crate::retry_token::RetryToken;
 
 pub(super) const NONE: u32 = u32::MAX;
 
@@ -109,6 +110,8 @@ pub(super) struct InFlight {
     pub(super) tx: TxId,
     /// A number from before its transaction's first attempt; `None` until it is sent, unless the caller gave one.
     pub(super) since: Option<OrderNo>,
+    /// Its token is in the pool, because it may be of another history than the client's.
+    pub(super) has_token: bool,
     pub(super) depth: u8,
     pub(super) participants: u8,
     /// The length of its data, and how much of that the attempt being written has sent in pieces.
@@ -174,12 +177,12 @@ impl InFlight {
         self.data_sent == 0
     }
 
-    /// By how many steps the datagrams of its next attempt are smaller than usual (`path_mtu`). Only data can make a
-    /// single request too long for a path.
+    /// By how many steps the datagrams of its next attempt are smaller than usual (`path_mtu`). Only data or a large
+    /// answer can make a single request too long for a path.
     pub(super) const fn size_steps(&self) -> u8 {
         match self.attempts {
             0 => 0,
-            2.. if self.data_len > 0 => 2,
+            2.. if self.data_len > 0 || self.answer_bytes > 0 => 2,
             _ => 1,
         }
     }
@@ -208,6 +211,7 @@ pub(super) struct Pool {
     /// [`DATA_MAX`] bytes a slot, allocated for the first request with data. The kernel maps each page on its first
     /// write, and the slot freed last is used first, so only the most requests ever in flight take memory.
     data: Box<[u8]>,
+    tokens: Box<[RetryToken]>,
     free: Vec<u32>,
     pub(super) queues: Links,
     pub(super) ages: Links,
@@ -221,6 +225,7 @@ impl Pool {
             participants: (0..capacity * stride).map(|_| 0).collect(),
             stride,
             data: Box::default(),
+            tokens: vec![RetryToken::new(Instance::NONE, OrderNo::default()); capacity].into(),
             free: (0..slot(capacity)).rev().collect(),
             queues: Links::new(capacity),
             ages: Links::new(capacity),
@@ -255,6 +260,22 @@ impl Pool {
         }
         self.data[index(slot) * DATA_MAX..][..data.len()].copy_from_slice(data);
         self.get_mut(slot).data_len = u16::try_from(data.len()).expect("at most DATA_MAX");
+    }
+
+    pub(super) fn set_token(&mut self, slot: u32, token: RetryToken) {
+        self.tokens[index(slot)] = token;
+        let flight = self.get_mut(slot);
+        (flight.has_token, flight.since) = (true, flight.since.or(Some(token.order())));
+    }
+
+    #[inline(always)]
+    pub(super) fn token(&self, slot: u32) -> Option<RetryToken> {
+        self.get(slot).has_token.then(|| self.tokens[index(slot)])
+    }
+
+    /// All slots, free or not.
+    pub(super) fn slots(&self) -> std::ops::Range<u32> {
+        0..slot(self.flights.len())
     }
 
     /// The data of a request that has some.

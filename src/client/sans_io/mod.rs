@@ -21,7 +21,7 @@
 //! | `refusals` | what to do about each refusal |
 //! | `idempotency` | the order number that makes a late retry safe |
 //! | `provisional`, `reassembly` | answers that are not certain yet; answers in several parts |
-//! | `instances` | which instance of the order to trust |
+//! | `instances` | which instance of the order to trust; successors and rollbacks |
 //! | `auth`, `address_validation`, `path_mtu` | MACs; the reply to a CHALLENGE; detection of black holes |
 //!
 //! **Retries** carry the same number in the same session, so that a request cannot be ordered twice. A request ends as
@@ -68,6 +68,7 @@ use ordain_wire::auth::{NameError, principal_id};
 use ordain_wire::bulk::Extras;
 use ordain_wire::client::{ToClient, parse_to_client};
 use ordain_wire::encryption::Encryption;
+use ordain_wire::history::{Ancestry, Landmark};
 use ordain_wire::since::of_session;
 use ordain_wire::{ClientEnvelope, DropReason, Notice, Opened, PAYLOAD_MAX, PAYLOAD_MIN, Participants};
 
@@ -76,6 +77,7 @@ use self::credits::{CREDIT_TTL, Credits, answer_bytes};
 use self::idempotency::LatestOrder;
 use self::in_flight::{InFlight, Links, List, Pool, Queue};
 use self::instances::RETIRED_MAX;
+pub use self::instances::history::Loss;
 use self::path_mtu::PathMtu;
 use self::provisional::{Store, digest};
 use self::reassembly::Reassembler;
@@ -114,6 +116,9 @@ pub struct Machine {
     instance: Instance,
     votes: InstanceVotes,
     retired: VecDeque<Instance>,
+    ancestry: Ancestry,
+    /// The last token from before a loss that the program has not accepted yet.
+    before_loss: Option<RetryToken>,
     sessions: Sessions,
     pool: Pool,
     out: [List; SERVERS_MAX],
@@ -184,6 +189,8 @@ impl Machine {
             instance: config.instance,
             votes: InstanceVotes::new(config.servers),
             retired: VecDeque::with_capacity(RETIRED_MAX),
+            ancestry: Ancestry::default(),
+            before_loss: None,
             sessions: Sessions::new(homes),
             pool: Pool::new(requests, config.participants_max),
             out: [List::EMPTY; SERVERS_MAX],
@@ -320,9 +327,16 @@ impl Machine {
         self.auth.on_datagram(now, server, datagram);
         self.latest.is_enabled |= Extras::of(datagram).reads_since();
         self.mtu[at].inbound.on_delivered(datagram.len(), self.config.payload_max);
+        let mut history = None;
         for (session, message) in messages {
             match message {
+                ToClient::History(view) => history = Some(view),
                 ToClient::Opened(opened) => {
+                    if let Some(history) =
+                        history.take().filter(|_| is_own && self.concerns(session, &ToClient::Opened(opened)))
+                    {
+                        self.on_history(&history);
+                    }
                     self.credits[at].bdp.opened(now, opened.nonce);
                     if is_own || envelope.instance == Instance::NONE {
                         self.on_opened(now, &opened, of_session(session).filter(|_| is_own));
@@ -341,6 +355,7 @@ impl Machine {
                 ToClient::Draining => self.health[server.index()].avoid(now),
                 ToClient::Credit(_)
                 | ToClient::Backlogs(_)
+                | ToClient::BackupRows(_)
                 | ToClient::Records(_)
                 | ToClient::Transactions(_)
                 | ToClient::State(_)
@@ -581,12 +596,16 @@ impl Machine {
             return;
         };
         self.pool.warm_next(slot);
-        let InFlight { participants, sent, early, .. } = *self.pool.get(slot);
+        let InFlight { participants, sent, early, tx, has_token, .. } = *self.pool.get(slot);
         if view.total() != participants {
             return self.drop(DropReason::Malformed);
         }
         if !head.provisional {
+            if has_token && !self.takes_answer(head.order, head.ts) {
+                return;
+            }
             self.latest.on_order(now, sent, head.order);
+            self.latest.on_answer(Landmark::of(head.order, head.ts, tx));
         }
         let was_provisional = early.is_some();
         if !was_provisional {
@@ -707,6 +726,7 @@ impl Machine {
             Early { told: early.reported, proof }
         });
         let is_same = !matches!(end, End::InstanceChanged(_));
+        let given = self.pool.token(slot);
         Completion {
             handle: Handle { slot, generation: flight.generation },
             user: flight.user,
@@ -723,7 +743,8 @@ impl Machine {
             attempts: flight.attempts,
             said: flight.last_refusal.map(|verdict| verdict.refusal),
             early,
-            token: flight.since.filter(|_| is_same).map(|since| RetryToken::new(self.instance, since)),
+            token: given.or(flight.since.map(|since| self.token_since(since))).filter(|_| is_same),
+            loss: given.filter(|_| matches!(end, End::Unanswered)).and_then(|token| self.loss_of(slot, token)),
             end,
         }
     }

@@ -11,9 +11,11 @@
 //! counts as missed only if a later one was answered, or if no first attempt was answered for [`LOSS_TIMEOUT`].
 //! **Data** can make a single request too long, and its loss looks like a silent server. So its second retry has the size
 //! that every path carries. If [`ROUNDS`] such requests, one after the other, got through only as retries in pieces, the
-//! size on the path of their first attempt drops to that of their last.
+//! size on the path of their first attempt drops to that of their last. A large answer is lost in the same way, so the
+//! second retry asks for it in the smallest datagrams.
 //! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
 //! **Not here**: how the server learns the size ([`ordain_wire::path`]).
+use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, ServerId, Span};
 use ordain_wire::PAYLOAD_MIN;
 
@@ -59,7 +61,7 @@ impl SizeLimit {
     /// The size that is so many steps below the current limit.
     pub(crate) fn below(&self, full: usize, steps: u8) -> usize {
         let full = self.ceiling.map_or(full, |(ceiling, _)| full.min(ceiling));
-        let down = self.level + usize::from(steps);
+        let down = if Fix::ShortenDatagrams.is_undone() { 0 } else { self.level + usize::from(steps) };
         down.checked_sub(1).map_or(full, |at| full.min(STEPS[at.min(STEPS.len() - 1)]))
     }
 

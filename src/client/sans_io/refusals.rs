@@ -1,9 +1,10 @@
 //! Handles refusals: the request ends, fails over, backs off, or moves to another session.
 //!
-//! **Invariants.** A request ends as refused only if none of its attempts can still be admitted, or if no server could
+//! **R-VERDICT.** A request ends as refused only if none of its attempts can still be admitted, or if no server could
 //! order it. It gets a new number only if no attempt with the old one can be admitted.
 //! **Not here**: what each refusal means to a user of the library ([`crate::tx_host`]).
 
+use ordain_os::simulated::Fix;
 use ordain_types::{Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, ServerSet, SessionId, Span};
 use ordain_wire::client::Refused;
 
@@ -56,6 +57,9 @@ impl Machine {
         // window. So the servers can no longer tell whether the transaction has a place, or which.
         // Every server would give the same reply.
         if refused.reason == Refusal::WindowExceeded {
+            if refused.detail == Refused::ROLLED_BACK && !flight.has_token {
+                self.on_rollback(self.latest.landmark);
+            }
             return self.finish(slot, End::Unanswered, OrderNo::default(), sink);
         }
         // A provisional answer proves that an attempt was admitted, so after one only a final refusal counts.
@@ -64,7 +68,7 @@ impl Machine {
         }
         // A server grants no right until a second after its last such refusal, so it admits no other attempt.
         let cause = Cause::of(refused.reason, refused.detail);
-        if cause == Some(Cause::Forbidden) {
+        if cause == Some(Cause::Forbidden) || Fix::DoubtRefusalOfRetry.is_undone() {
             flight.again.remove(server);
         }
         // An upgrade may end while another attempt is on its way, so the outcome is open. Waiting will not settle it,
@@ -79,10 +83,11 @@ impl Machine {
             && refused.is_final
             && flight.early.is_none()
             && now.since(flight.sent) < SESSION_TTL_MIN;
+        // Otherwise no server will ever tell, and the session cannot be reopened while the request waits.
+        let is_forgotten = refused.reason == Refusal::SessionUnknown && refused.is_final && !flight.again.is_empty();
         let (known, nowhere) = (flight.session, never_was || flight.may_be_admitted_at().is_empty());
         if refused.reason == Refusal::SessionUnknown {
-            let moved = flight.moves > 0;
-            self.forget(known, moved);
+            self.forget(known, self.pool.get(slot).moves > 0);
         }
         // These refusals apply to every attempt: the content is invalid or contradicts the ledger, or the table was
         // full at the first attempt, which the ledger remembers and repeats for all others.
@@ -101,7 +106,7 @@ impl Machine {
         let wait = self.wait_after(slot, server, verdict.retry_after);
         if (nowhere && !retries) || (refused.is_final && never) {
             self.finish(slot, End::Refused(verdict), OrderNo::default(), sink);
-        } else if stays_open {
+        } else if stays_open || is_forgotten {
             self.finish(slot, End::Unanswered, OrderNo::default(), sink);
         } else if self.pool.get(slot).asked == server {
             match self.pool.get(slot).queue {

@@ -6,6 +6,7 @@ use ordain_types::{LocalTime, ServerId, SessionId, Span};
 use ordain_wire::bulk::{Extras, pad};
 use ordain_wire::client::{RequestView, put_session};
 use ordain_wire::encryption::NONCE_LEN;
+use ordain_wire::history::Landmark;
 use ordain_wire::since::put_since;
 use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MIN, Participants, body_max, serial};
 
@@ -51,8 +52,7 @@ impl Machine {
         // A retry uses no extension, so that a server of any release can read it.
         let offered = if is_retry { Extras::default() } else { self.auth.offered(now, server) };
         if opens {
-            self.put_probe(server, &mut body);
-            self.put_opens(now, server.index(), &mut body);
+            self.put_handshake(now, server, &mut body);
         } else {
             session = self.put_requests(now, server, &mut body);
             if offered.reads_pad() && self.out[server.index()].first().is_some() && !self.sends_alone(server) {
@@ -82,10 +82,20 @@ impl Machine {
         };
         let (mut in_force, mut named, timeout) = (envelope, None, self.attempt_timeout(server, 0));
         let overhead = OVERHEAD + if self.auth.channel.encrypts(server) { NONCE_LEN } else { 0 };
+        // A landmark holds for the rest of the datagram, so after one each request needs its own.
+        let (mut landmark, mut is_careful) =
+            (Landmark::NONE, self.latest.check_silence(now) || self.before_loss.is_some());
         for _ in 0..most {
             let Some(slot) = self.out[server.index()].first() else { break };
+            let (flight, whole) = (self.pool.get(slot), body.len());
+            if is_careful || flight.has_token || flight.attempts > 0 {
+                let before = std::mem::replace(&mut landmark, self.landmark_for(slot));
+                is_careful = true;
+                if landmark != before && self.latest.is_enabled && landmark.put(body, &mut in_force).is_err() {
+                    break;
+                }
+            }
             let since = *self.pool.get_mut(slot).since.get_or_insert(self.latest.last);
-            let whole = body.len();
             if named != Some(since) {
                 named = Some(since);
                 if self.latest.is_enabled && put_since(body, &mut in_force, since).is_err() {

@@ -11,6 +11,7 @@ use ordain_wire::answer::AnswerView;
 use ordain_wire::auth::PrincipalKey;
 use ordain_wire::{DropReason, PAYLOAD_DEFAULT, Participants};
 
+use super::Loss;
 use crate::retry_token::RetryToken;
 use crate::trace::{Earlier, Line, Outcome, Part};
 
@@ -263,6 +264,9 @@ pub struct Completion<'a> {
     pub early: Option<Early>,
     /// What to pass to [`super::Machine::submit_with`] for a retry; `None` if the next attempt counts as the first.
     pub token: Option<RetryToken>,
+    /// Why the servers can no longer tell, if they were restored or rolled back.
+    #[doc(hidden)]
+    pub loss: Option<Loss>,
     /// How it ended.
     pub end: End<'a>,
 }

@@ -1,4 +1,4 @@
-//! Repeats a participant's acknowledgement until the servers show that it is in force.
+//! Repeats a participant's acknowledgement until the servers show that it is in force (R-RELEASE).
 //!
 //! **Why it is paced.** A subscriber may acknowledge thousands of batches a second, and only the newest counts. So
 //! acknowledgements are frequent only while the backlog holds a good part of its quota.
@@ -6,6 +6,7 @@
 //! transaction would then come to make it acknowledge, so a subscription that resumes asks what is in force. It
 //! does so by acknowledging 0, which changes nothing.
 
+use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, ParticipantSeq, Span};
 use ordain_wire::command::Declined;
 use ordain_wire::data::backlog::BacklogsView;
@@ -44,6 +45,11 @@ pub(super) struct Acks {
 impl Acks {
     pub(super) fn new(resumes: bool) -> Self {
         Self { show_at: resumes.then(LocalTime::default), ..Self::default() }
+    }
+
+    /// Forgets what the servers have said: a successor may lack the latest acknowledgements.
+    pub(super) fn begin_again(&mut self, resumes: bool) {
+        *self = Self { wanted: self.wanted, awaited: self.awaited, ..Self::new(resumes) };
     }
 
     /// Whether the servers keep transactions up to `seq` that the caller has not acknowledged.
@@ -115,7 +121,7 @@ impl Acks {
         self.is_forbidden = self.sent.get() > 0 && reply.head.declined == Some(Declined::Forbidden);
         (self.show_at, self.has_backlog) = (None, reply.states().next().is_some());
         if let Some(state) = reply.states().next() {
-            self.in_force = self.in_force.max(state.acked);
+            self.in_force = self.in_force.max(if Fix::ConfirmAck.is_undone() { self.sent } else { state.acked });
             self.is_urgent = state.bytes >= state.quota / 8;
         }
     }

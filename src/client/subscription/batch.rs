@@ -7,7 +7,8 @@ use ordain_wire::transaction::TransactionView;
 
 use super::bookmark::Bookmark;
 
-/// How far a subscriber has come, as two numbers of 64 bits without a sign. A [`Bookmark`] is easier to store.
+/// How far a subscriber has come, as two numbers of 64 bits without a sign. A [`Bookmark`] is easier to store, and
+/// also shows if the cluster was rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Position {
@@ -44,7 +45,8 @@ pub struct Transaction<'a> {
     pub sender: Option<Principal>,
     /// Its data; empty if it has none.
     pub data: &'a [u8],
-    view: TransactionView<'a>,
+    #[doc(hidden)]
+    pub view: TransactionView<'a>,
     bookmark: Bookmark,
 }
 
@@ -92,7 +94,7 @@ impl Batch {
         split(&self.bytes).zip(1..).map(move |((view, _), count)| {
             let TransactionView { order, ts, tx, sender, data, .. } = view;
             let seq = ParticipantSeq::new(first + count);
-            Transaction { order, ts, tx, seq, sender, data, view, bookmark: self.bookmark.at(seq) }
+            Transaction { order, ts, tx, seq, sender, data, view, bookmark: self.bookmark.after(seq, order, ts, tx) }
         })
     }
 

@@ -1,19 +1,20 @@
 //! [`Bookmark`]: a position as opaque text.
 //!
-//! **Format.** `b1-INSTANCE-SEQUENCE-NUMBER-CHECKSUM`. The sequence is `pID`, `all` or `any`. The checksum is the first 8
-//! hexadecimal digits of the BLAKE3 hash of what precedes its hyphen. A format that says more, such as which history of
-//! an instance is meant, gets another number than 1 and keeps the checksum, so that older clients know it as newer.
+//! **Format.** `b1-INSTANCE-SEQUENCE-NUMBER[-LANDMARK]-CHECKSUM`. The sequence is `pID`, `all` or `any`. The checksum is
+//! the first 8 hexadecimal digits of the BLAKE3 hash of what precedes its hyphen. A format that says more gets another
+//! number than 1 and keeps the checksum, so that older clients know it as newer.
 
 use std::error::Error;
 use std::fmt;
 use std::str::FromStr;
 
-use ordain_types::{Instance, NodeId, ParticipantSeq};
+use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
+use ordain_wire::history::Landmark;
 
 use super::{Position, SubscriptionError};
 
-/// How far a subscriber has come, and in which sequence. Store its text with the effects of the transactions, in one
-/// commit.
+/// How far a subscriber has come, in which sequence and in which history. Store its text with the effects of the
+/// transactions, in one commit.
 ///
 /// The text is opaque: at most [`Bookmark::LEN_MAX`] ASCII letters, digits and hyphens, which do not sort. The clients
 /// of all languages and of later releases read it.
@@ -28,6 +29,7 @@ pub struct Bookmark {
     instance: Instance,
     sequence: Sequence,
     seq: ParticipantSeq,
+    pub(crate) landmark: Landmark,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -45,7 +47,12 @@ impl Bookmark {
     pub const LEN_MAX: usize = 127;
 
     pub(crate) const fn new(participant: Option<NodeId>, position: Position) -> Self {
-        Self { instance: position.instance, sequence: Sequence::Of(participant), seq: position.seq }
+        Self {
+            instance: position.instance,
+            sequence: Sequence::Of(participant),
+            seq: position.seq,
+            landmark: Landmark::NONE,
+        }
     }
 
     /// Its instance and number.
@@ -54,11 +61,22 @@ impl Bookmark {
         Position::new(self.instance, self.seq)
     }
 
-    /// The bookmark of another transaction of the same batch.
+    /// The bookmark of a bare number of the same sequence.
     #[doc(hidden)]
     #[must_use]
     pub const fn at(self, seq: ParticipantSeq) -> Self {
-        Self { seq, ..self }
+        Self { seq, landmark: Landmark::NONE, ..self }
+    }
+
+    /// The bookmark of another transaction of the same batch.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn after(self, seq: ParticipantSeq, order: OrderNo, ts: Timestamp, tx: TxId) -> Self {
+        self.at(seq).knowing(Landmark::of(order, ts, tx))
+    }
+
+    pub(crate) const fn knowing(self, landmark: Landmark) -> Self {
+        Self { landmark, ..self }
     }
 
     /// Its position, unless it is known to be of another sequence.
@@ -70,14 +88,16 @@ impl Bookmark {
     }
 
     fn of_fields(fields: &str) -> Option<Self> {
-        let [instance, sequence, seq] = fields.split('-').collect::<Vec<_>>().try_into().ok()?;
+        let mut fields = fields.splitn(4, '-');
+        let (instance, sequence, seq) = (fields.next()?, fields.next()?, fields.next()?);
+        let landmark = fields.next().map_or(Some(Landmark::NONE), Landmark::parse)?;
         let sequence = match sequence {
             "any" => Sequence::Any,
             "all" => Sequence::Of(None),
             id => Sequence::Of(Some(NodeId::new(id.strip_prefix('p')?.parse().ok()?))),
         };
         let instance = Instance::new(u64::from_str_radix(instance, 16).ok()?);
-        Some(Self { instance, sequence, seq: ParticipantSeq::new(seq.parse().ok()?) })
+        Some(Self { instance, sequence, seq: ParticipantSeq::new(seq.parse().ok()?), landmark })
     }
 }
 
@@ -99,7 +119,8 @@ impl fmt::Display for Bookmark {
             Sequence::Of(None) => "all".to_owned(),
             Sequence::Of(Some(id)) => format!("p{}", id.get()),
         };
-        let body = format!("b1-{:016x}-{sequence}-{}", self.instance.get(), self.seq.get());
+        let landmark = if self.landmark == Landmark::NONE { String::new() } else { format!("-{}", self.landmark) };
+        let body = format!("b1-{:016x}-{sequence}-{}{landmark}", self.instance.get(), self.seq.get());
         write!(f, "{body}-{}", checksum(&body))
     }
 }
@@ -153,7 +174,9 @@ mod tests {
     #[test]
     fn text_is_read_back_and_any_damage_is_noticed() {
         let last = Position::new(Instance::new(u64::MAX), ParticipantSeq::new(u64::MAX));
-        for bookmark in [Bookmark::START, Bookmark::new(None, last), Bookmark::new(Some(NodeId::new(u32::MAX)), last)] {
+        let landmark = Landmark { order: OrderNo::new(5), stamp: u64::MAX };
+        let longest = Bookmark::new(Some(NodeId::new(u32::MAX)), last).knowing(landmark);
+        for bookmark in [Bookmark::START, Bookmark::new(None, last), longest] {
             let text = bookmark.to_string();
             assert!(text.len() <= Bookmark::LEN_MAX && format!("{text} \n").parse() == Ok(bookmark), "{text}");
             for at in 1..text.len() {

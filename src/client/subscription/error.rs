@@ -3,14 +3,14 @@
 use std::error::Error;
 use std::{fmt, io};
 
-use ordain_types::{Instance, NodeId, ParticipantSeq, SERVERS_MAX, Span};
+use ordain_types::{Cut, Instance, NodeId, OrderNo, ParticipantSeq, SERVERS_MAX, Span};
 use ordain_wire::VERSION;
 use ordain_wire::auth::NameError;
 
 /// Why a subscription cannot go on. Lost datagrams and failed servers are no errors: it waits for the cluster.
 ///
 /// A reason that servers give is reported only when a majority gives it, and after every transaction before it has been
-/// returned. The position stays as it is, and a later call tries again.
+/// returned. The position stays as it is, and a later call tries again, except after `BeyondCut` and `RolledBack`.
 #[non_exhaustive]
 pub enum SubscriptionError {
     /// The cluster runs another instance than the position's, so its numbers mean other transactions. Check the
@@ -88,11 +88,44 @@ pub enum SubscriptionError {
         /// The number that was acknowledged.
         seq: ParticipantSeq,
     },
+    /// The cluster was restored from before the position: the participant has applied transactions that are lost. Take it
+    /// back to the cut or before, and subscribe from there. `docs/develop/restores.md` is the guide.
+    #[non_exhaustive]
+    BeyondCut {
+        /// The position's number.
+        position: ParticipantSeq,
+        /// What the cluster has kept.
+        cut: Cut,
+        /// The instance that it runs now.
+        running: Instance,
+    },
+    /// The cluster lacks the transaction at the position: its disks were rolled back. Alert an operator, and take the
+    /// participant back to a bookmark that the cluster accepts.
+    #[non_exhaustive]
+    RolledBack {
+        /// The position's number.
+        position: ParticipantSeq,
+        /// The order number that the transaction had. Earlier ones may be lost too.
+        seen: OrderNo,
+        /// The instance that the cluster runs.
+        running: Instance,
+    },
 }
 
 /// Names a sequence in a message.
 pub(super) fn sequence(participant: Option<NodeId>) -> String {
     participant.map_or_else(|| "the whole order".to_owned(), |id| format!("participant {id}"))
+}
+
+fn write_silence(f: &mut fmt::Formatter<'_>, silence: Span, is_stalled: bool) -> fmt::Result {
+    let seconds = std::time::Duration::from_nanos(silence.get()).as_secs_f64();
+    write!(f, "no server has served the subscription for {seconds:.1} s: ")?;
+    f.write_str(if is_stalled {
+        "those that answer have no quorum; see `ordain status`"
+    } else {
+        "the servers are down or have too many subscribers, the addresses or client ports (UDP) are wrong \
+         or blocked, or the key is revoked or of another cluster"
+    })
 }
 
 impl fmt::Display for SubscriptionError {
@@ -102,6 +135,16 @@ impl fmt::Display for SubscriptionError {
                 f,
                 "the position is of instance {expected}, but the cluster runs instance {running}; check the addresses, \
                  and if the cluster began a new order, reconcile the participants and subscribe from the start"
+            ),
+            Self::BeyondCut { position, cut, running } => write!(
+                f,
+                "the cluster was restored as instance {running} from {cut}, and position {position} is beyond it; take \
+                 the participant back to the cut or before, and subscribe from there"
+            ),
+            Self::RolledBack { position, seen, .. } => write!(
+                f,
+                "the cluster was rolled back: it lacks the transaction at position {position}, which had order number \
+                 {seen}; alert an operator, and take the participant back to a bookmark from before the rollback"
             ),
             Self::Gone { next, oldest } => write!(
                 f,
@@ -150,16 +193,7 @@ impl fmt::Display for SubscriptionError {
                 sequence(*given),
                 sequence(*subscribed)
             ),
-            Self::Silent { silence, is_stalled } => {
-                let seconds = std::time::Duration::from_nanos(silence.get()).as_secs_f64();
-                write!(f, "no server has served the subscription for {seconds:.1} s: ")?;
-                f.write_str(if *is_stalled {
-                    "those that answer have no quorum; see `ordain status`"
-                } else {
-                    "the servers are down or have too many subscribers, the addresses or client ports (UDP) are wrong \
-                     or blocked, or the key is revoked or of another cluster"
-                })
-            }
+            Self::Silent { silence, is_stalled } => write_silence(f, *silence, *is_stalled),
             Self::Unconfirmed { seq } => write!(
                 f,
                 "closing gave up the acknowledgement of {seq}, which no server has confirmed; the servers may keep \

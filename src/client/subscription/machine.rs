@@ -7,20 +7,28 @@
 //! **A slow caller.** Credit is given only for what the socket's buffer and the stream can hold. The server drops a
 //! subscription that is not renewed, and the next renewal starts it again. A timeout counts once, however late the
 //! caller comes, so its absence is not mistaken for the server's.
+//! **Restores and rollbacks** (R-LANDMARK). Every message names the last transaction that has come, because a server
+//! takes any SUBSCRIBE as a start. If that one is lost, the subscription drops what the caller has not taken, and asks
+//! again. If the caller has taken it, the subscription ends for good.
 //! **Not here**: the messages and the server's side ([`ordain_wire::data::read`]).
 
-use ordain_types::{Instance, LocalTime, NodeId, ParticipantSeq, Refusal, ServerId, ServerSet, Span, updated};
+use ordain_types::{
+    Cut, Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, ServerSet, SessionId, Span, updated,
+};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{Refused, ToClient};
 use ordain_wire::command::Change;
 use ordain_wire::data::backlog::{Action, Backlog};
 use ordain_wire::data::read::{Cursor, PAGE_CHARGE, RENEW_EVERY, Read, Subscribe, Transactions};
+use ordain_wire::history::{Ancestry, Fit, HistoryView, Landmark};
 use ordain_wire::records::Query;
+use ordain_wire::since::put_since;
 use ordain_wire::transfer::RttEstimator;
 use ordain_wire::{BodyWriter, Full, OVERHEAD, PAYLOAD_MIN};
 
 use super::ack::Acks;
 use super::batch::{Batch, Position};
+use super::bookmark::Bookmark;
 use super::error::SubscriptionError;
 use super::search::{Obstacle, Search};
 use super::stream::{Invalid, Stream};
@@ -44,6 +52,8 @@ const LAG_MAX: Span = Span::millis(100);
 const REPAIRS_MAX: u8 = 8;
 /// A gap of more full pages than this restarts the subscription, because READs fill it at one page a round trip.
 const GAP_PAGES_MAX: u64 = 2;
+/// A caller that is this late may have missed a restart of all servers.
+const AWAY: Span = Span::millis(50);
 /// The least and the first window, in bytes of credit.
 const WINDOW_MIN: u64 = 16 << 10;
 const WINDOW_FIRST: u64 = 64 << 10;
@@ -92,6 +102,10 @@ impl Message {
     const fn to(self, server: ServerId) -> Outgoing {
         Outgoing { server, reply_max: PAYLOAD_MIN, message: self }
     }
+}
+
+fn is_wrong_instance(message: &ToClient<'_>) -> bool {
+    matches!(message, ToClient::Refused(refused) if refused.reason == Refusal::WrongInstance)
 }
 
 /// How well the current server serves.
@@ -165,7 +179,13 @@ impl Attachment {
 #[derive(Debug)]
 pub(super) struct Machine {
     instance: Instance,
+    /// Who has named which instance: at first, and later in a HISTORY.
     votes: InstanceVotes,
+    /// The ancestors of the instance, if the subscription has come from one, and the last number handed out before.
+    inherited: (Ancestry, ParticipantSeq),
+    /// The instance that lacks what the caller has taken, and the cut if a restore is the reason.
+    lost: Option<(Instance, Option<Cut>)>,
+    was_away: bool,
     stream: Stream,
     may_skip: bool,
     at: Attachment,
@@ -201,6 +221,9 @@ impl Machine {
         Self {
             instance: position.instance,
             votes: InstanceVotes::new(servers.len()),
+            inherited: Default::default(),
+            lost: None,
+            was_away: false,
             stream: Stream::after(participant, position.seq.get()),
             may_skip,
             at: Attachment::to(pick(first), service),
@@ -222,6 +245,33 @@ impl Machine {
 
     pub(super) const fn position(&self) -> Position {
         Position::new(self.instance, self.stream.last())
+    }
+
+    pub(super) const fn bookmark(&self) -> Bookmark {
+        self.stream.bookmark(self.instance)
+    }
+
+    /// Names the transaction at the position that it was opened at.
+    pub(super) fn set_landmark(&mut self, landmark: Landmark) {
+        self.stream.reset(landmark);
+    }
+
+    /// Writes a message of `session`, behind what the subscription has seen.
+    pub(super) fn put(&self, message: &Message, session: SessionId, body: &mut BodyWriter<'_>) -> Result<(), Full> {
+        let (seq, landmark) = self.stream.seen();
+        put_since(body, &mut { session }, OrderNo::new(seq))?;
+        landmark.put_for(body, session)?;
+        message.put(body)
+    }
+
+    /// Why the subscription has ended for good, if it has.
+    pub(super) fn check_history(&self) -> Result<(), SubscriptionError> {
+        let (position, seen) = (self.stream.last(), self.bookmark().landmark.order);
+        match self.lost {
+            None => Ok(()),
+            Some((running, Some(cut))) => Err(SubscriptionError::BeyondCut { position, cut, running }),
+            Some((running, None)) => Err(SubscriptionError::RolledBack { position, seen, running }),
+        }
     }
 
     pub(super) const fn server(&self) -> Option<ServerId> {
@@ -250,8 +300,10 @@ impl Machine {
 
     /// Acknowledging frees transactions for good, so it never goes past what the caller was handed.
     pub(super) fn ack(&mut self, Position { instance, seq }: Position) -> Result<(), SubscriptionError> {
+        self.check_history()?;
+        let is_inherited = self.inherited.0.has(instance) && seq <= self.inherited.1;
         // The position that it was opened at need not name an instance.
-        if instance != self.instance && (instance != Instance::NONE || seq > self.opened) {
+        if instance != self.instance && !is_inherited && (instance != Instance::NONE || seq > self.opened) {
             return Err(SubscriptionError::ForeignAck { given: instance, subscribed: self.instance });
         }
         if seq > self.stream.last() {
@@ -277,10 +329,11 @@ impl Machine {
 
     /// Whether [`Self::take`] has transactions or an error.
     pub(super) fn is_ready(&self) -> bool {
-        self.stream.waiting() > 0 || self.verdict().is_some()
+        self.stream.waiting() > 0 || self.verdict().is_some() || self.lost.is_some()
     }
 
     pub(super) fn take(&mut self, most: usize) -> Result<Batch, SubscriptionError> {
+        self.check_history()?;
         let Some(obstacle) = self.verdict().filter(|_| self.stream.waiting() == 0) else {
             return Ok(self.stream.take(most, self.instance));
         };
@@ -308,6 +361,10 @@ impl Machine {
 
     /// Counts the time since the last call, except that by which the caller is late. Call it before anything else.
     pub(super) fn advance(&mut self, now: LocalTime) {
+        if self.lost.is_some() {
+            return;
+        }
+        self.was_away |= now.since(self.counted) >= AWAY && now.since(self.due()) >= AWAY;
         let is_silent = self.at.tries > 0 || self.at.service == Service::Down;
         let waited = if is_silent || self.is_stalled { now.min(self.due()).since(self.counted).get() } else { 0 };
         self.unserved = Span::new(self.unserved.get() + waited);
@@ -320,6 +377,9 @@ impl Machine {
 
     /// When [`Self::poll`] has something to send, if nothing arrives.
     pub(super) fn due(&self) -> LocalTime {
+        if self.lost.is_some() {
+            return LocalTime::NEVER;
+        }
         let lead = self.at.lead.map_or(LocalTime::NEVER, |lead| lead.until);
         let served = self.server().map_or(LocalTime::NEVER, |_| self.acks.due().min(self.stream.repair_due()));
         self.subscribe_due().min(self.search.due(self.is_searching())).min(served).min(lead)
@@ -347,11 +407,17 @@ impl Machine {
 
     /// The next datagram to send. Call it until it returns `None`, after all that has arrived was handled.
     pub(super) fn poll(&mut self, now: LocalTime) -> Option<Outgoing> {
+        self.check_history().ok()?;
         if let Some(lead) = self.at.lead.filter(|lead| now >= lead.until) {
             self.move_to(lead.server, now);
         }
         if self.at.tries >= TRIES && self.at.service != Service::Down && now >= self.subscribe_due() {
             self.at.service = Service::Down;
+        }
+        if (std::mem::take(&mut self.was_away) || self.at.service == Service::Down) && self.stream.has_loose_bytes() {
+            self.stream.rewind();
+            self.restart();
+            self.at.must_ask = true;
         }
         if now >= self.search.due(self.is_searching()) {
             let all = self.search.servers;
@@ -395,7 +461,7 @@ impl Machine {
 
     /// What to send when the subscription ends.
     pub(super) fn close(&self) -> impl Iterator<Item = Outgoing> + use<> {
-        let pending = self.acks.pending().filter(|_| self.instance != Instance::NONE);
+        let pending = self.acks.pending().filter(|_| self.instance != Instance::NONE && self.lost.is_none());
         pending.and_then(|seq| self.acknowledgement(seq)).into_iter().chain([self.cancellation()])
     }
 
@@ -443,7 +509,7 @@ impl Machine {
 
     /// Handles a message of `server`, whose envelope names `instance`.
     pub(super) fn on_message(&mut self, now: LocalTime, server: ServerId, instance: Instance, message: &ToClient<'_>) {
-        if !self.search.servers.contains(server) {
+        if !self.search.servers.contains(server) || self.lost.is_some() {
             return;
         }
         if self.instance == Instance::NONE && instance != Instance::NONE {
@@ -455,6 +521,11 @@ impl Machine {
             return;
         }
         match message {
+            // Such a server does not say whether it continues the subscription's instance.
+            ToClient::Refused(refused) if !is_wrong_instance(message) => self.on_refusal(server, refused),
+            // An ancestor that still runs refuses the subscription. All else from it is late.
+            _ if self.inherited.0.has(instance) && !is_wrong_instance(message) => {}
+            ToClient::History(history) => self.on_history(server, instance, history),
             _ if instance != self.instance && instance != Instance::NONE => {
                 self.on_obstacle(server, Obstacle::OtherInstance(instance));
             }
@@ -467,6 +538,36 @@ impl Machine {
             ToClient::Backlogs(reply) => self.acks.on_reply(reply),
             _ => {}
         }
+    }
+
+    /// Handles the reply of a successor, or of a server that lacks what the subscription has seen.
+    fn on_history(&mut self, server: ServerId, running: Instance, history: &HistoryView<'_>) {
+        let (fit, ancestry, is_own) = (history.head.fit, history.ancestry(), running == self.instance);
+        let (seq, landmark) = self.stream.seen();
+        let is_news = if is_own { fit == Fit::Lost } else { ancestry.has(self.instance) };
+        if history.head.asked != landmark || !is_news {
+            return;
+        }
+        if server == self.at.server {
+            self.at.service = Service::Down;
+        }
+        // One server may be a rehearsal of a restore, at a reused address.
+        self.votes.record(server, running);
+        if !is_own && self.votes.majority() != Some(running) {
+            return;
+        }
+        match fit {
+            Fit::Held | Fit::Ahead => {
+                (self.instance, self.inherited) = (running, (ancestry, self.stream.last()));
+                self.acks.begin_again(self.stream.participant.is_some() && seq > 0);
+                self.stream.rewind();
+            }
+            _ if seq > self.stream.last().get() => self.stream.reset(self.bookmark().landmark),
+            _ => self.lost = Some((running, ancestry.cut_of(self.instance).filter(|_| fit == Fit::BeyondCut))),
+        }
+        self.at = Attachment::to(server, Service::Unknown);
+        self.search.end();
+        self.restart();
     }
 
     pub(super) fn on_obstacle(&mut self, server: ServerId, obstacle: Obstacle) {

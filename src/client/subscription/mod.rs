@@ -32,6 +32,7 @@ use std::time::Duration;
 use ordain_os::{clock, poll};
 use ordain_types::{LocalTime, NodeId, SERVERS_MAX, ServerId, ServerSet, Span};
 use ordain_wire::PAYLOAD_MAX;
+use ordain_wire::history::Landmark;
 
 pub use self::async_subscription::AsyncSubscription;
 pub use self::batch::{Batch, Position, Transaction};
@@ -135,6 +136,12 @@ impl Subscription {
             bad_ack: AssertUnwindSafe(None),
             is_closed: false,
         })
+    }
+
+    /// Names the transaction at the position that it was just opened at.
+    pub(crate) fn knowing(mut self, landmark: Landmark) -> Self {
+        self.machine.set_landmark(landmark);
+        self
     }
 
     /// Hands the subscription to a background thread, for async code.
@@ -246,6 +253,7 @@ impl Subscription {
             if now >= until || self.machine.is_acked() {
                 break;
             }
+            self.machine.check_history()?;
             poll::readable(self.as_fd(), self.machine.due().min(until))?;
         }
         self.bad_ack.take().map_or(Ok(self.machine.is_acked()), Err)
@@ -275,7 +283,8 @@ impl Subscription {
         if self.machine.acks.is_refused() {
             return Err(SubscriptionError::MayNotAct);
         }
-        self.machine.unconfirmed().map_or(waited, |seq| Err(SubscriptionError::Unconfirmed { seq }))
+        let Some(seq) = self.machine.unconfirmed() else { return waited };
+        self.machine.check_history().and(Err(SubscriptionError::Unconfirmed { seq }))
     }
 
     fn warn(&self, error: &SubscriptionError) {
@@ -287,13 +296,20 @@ impl Subscription {
     /// The bookmark after the last transaction that was returned.
     #[must_use]
     pub const fn bookmark(&self) -> Bookmark {
-        Bookmark::new(self.machine.participant(), self.position())
+        self.machine.bookmark()
     }
 
     /// Whether the last acknowledgement is in force, or a server has said that the participant is not registered.
     #[must_use]
     pub fn is_acked(&self) -> bool {
         self.machine.is_acked() && self.bad_ack.is_none()
+    }
+
+    /// Whether the cluster has lost the position, so that every call fails.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.machine.check_history().is_err()
     }
 
     /// The position after the last transaction that was returned.
@@ -353,8 +369,11 @@ impl Subscription {
 
     fn transmit(&mut self, outgoing: &Outgoing) {
         let reply_max = u16::try_from(outgoing.reply_max).unwrap_or(u16::MAX);
+        let (machine, session) = (&self.machine, self.link.session);
         // A route that is down or a firewall's veto is a loss like any other.
-        drop(self.link.send(outgoing.server, self.position().instance, reply_max, |body| outgoing.message.put(body)));
+        drop(self.link.send(outgoing.server, machine.position().instance, reply_max, |body| {
+            machine.put(&outgoing.message, session, body)
+        }));
     }
 }
 

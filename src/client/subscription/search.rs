@@ -17,7 +17,7 @@ const BACKOFF: (Span, Span) = (Span::millis(5), Span::millis(500));
 /// Rounds for which the silent servers get their chance before a majority's obstacle is reported: about 600 ms.
 const ROUNDS_FOR_SILENT: u32 = 8;
 /// Rounds for which the servers may catch up with the position, as they do after a restart: about 5 s.
-const ROUNDS_TO_CATCH_UP: u32 = 16;
+const ROUNDS_TO_CATCH_UP: u32 = 15;
 /// A server that was left is not chosen again for this long, so that two full servers cannot hide a third.
 const AVOID: Span = Span::millis(250);
 
@@ -46,6 +46,8 @@ pub(super) struct Search {
     /// Rounds since the subscriber was last served well, and when it last probed.
     rounds: u32,
     probed: LocalTime,
+    /// Those rounds that a server was behind in. An outage before must not use up its time to catch up.
+    rounds_behind: u32,
     /// The servers still to be probed, and the one that was probed last.
     pending: ServerSet,
     last: ServerId,
@@ -57,7 +59,16 @@ impl Search {
     /// Probes go round the servers, beginning after `last`. The first to reply is chosen, so `last` should be random.
     pub(super) fn new(servers: ServerSet, last: ServerId, now: LocalTime) -> Self {
         let (obstacles, avoided_until) = Default::default();
-        Self { servers, rounds: 0, probed: now, pending: ServerSet::EMPTY, last, obstacles, avoided_until }
+        Self {
+            servers,
+            rounds: 0,
+            rounds_behind: 0,
+            probed: now,
+            pending: ServerSet::EMPTY,
+            last,
+            obstacles,
+            avoided_until,
+        }
     }
 
     /// When the next round or the next single probe is due.
@@ -73,6 +84,8 @@ impl Search {
     pub(super) fn probe(&mut self, now: LocalTime, among: ServerSet, is_searching: bool) {
         self.probed = now;
         self.rounds = self.rounds.saturating_add(is_searching.into());
+        let is_behind = self.obstacles.iter().any(|said| matches!(said, Some(Obstacle::Behind(_))));
+        self.rounds_behind = self.rounds_behind.saturating_add((is_searching && is_behind).into());
         self.pending = if is_searching { among } else { self.after_last(among).into_iter().collect() };
     }
 
@@ -94,7 +107,7 @@ impl Search {
 
     /// Ends the search, and forgets what the servers said.
     pub(super) fn end(&mut self) {
-        (self.rounds, self.obstacles) = Default::default();
+        (self.rounds, self.rounds_behind, self.obstacles) = Default::default();
     }
 
     pub(super) const fn record(&mut self, server: ServerId, obstacle: Option<Obstacle>) {
@@ -115,7 +128,7 @@ impl Search {
         let is_agreed =
             |one: &Obstacle| said().filter(|other| one.agrees(*other)).count() >= majority_of(self.servers.len());
         said().filter(is_agreed).max().filter(|obstacle| match obstacle {
-            Obstacle::Behind(_) => self.rounds >= ROUNDS_TO_CATCH_UP,
+            Obstacle::Behind(_) => self.rounds_behind >= ROUNDS_TO_CATCH_UP,
             _ => self.rounds >= ROUNDS_FOR_SILENT || said().count() == self.servers.len(),
         })
     }
@@ -123,5 +136,23 @@ impl Search {
     /// Forgets a verdict that was reported, so that the next takes another round.
     pub(super) fn forget_verdict(&mut self) {
         self.obstacles = Default::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_does_not_use_up_the_time_to_catch_up() {
+        let (all, only, now) = (ServerSet::all(1), ServerId::default(), LocalTime::default());
+        let mut search = Search::new(all, only, now);
+        (0..100).for_each(|_| search.probe(now, all, true));
+        search.record(only, Some(Obstacle::Behind(2)));
+        for _ in 0..ROUNDS_TO_CATCH_UP {
+            assert_eq!(search.verdict(), None);
+            search.probe(now, all, true);
+        }
+        assert_eq!(search.verdict(), Some(Obstacle::Behind(2)));
     }
 }

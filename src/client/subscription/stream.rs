@@ -2,13 +2,14 @@
 //!
 //! **How.** Pages are pushed at the *frontier*. One that begins beyond it leaves a gap, and waits until the gap has
 //! been filled by a late page or by a READ (selective repeat). A page that reaches past its gap is cut.
-//! **Invariants**: the transactions are whole, valid and numbered without a gap, whatever the pages say.
+//! **Invariants**: the transactions are whole, valid and numbered without a gap, whatever the pages say (R-SUBSCRIBE).
 //! **Not here**: how much may be kept, and when a gap is too long to be read (`machine`).
 
 use std::collections::BTreeMap;
 
-use ordain_types::{Instance, LocalTime, NodeId, ParticipantSeq};
+use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 use ordain_wire::data::read::{Cursor, Transactions};
+use ordain_wire::history::Landmark;
 use ordain_wire::transaction::TransactionView;
 use ordain_wire::transfer::RttEstimator;
 
@@ -37,6 +38,9 @@ pub(super) struct Stream {
     taken: usize,
     /// The number of the last transaction handed out.
     last: u64,
+    /// The landmarks of that transaction, and of the last one that has come whole and in order.
+    handed: Landmark,
+    newest: Landmark,
     next: Cursor,
     frontier: Cursor,
     /// Together these cover `next..frontier`. A page is kept with the cursor up to which it is needed.
@@ -48,8 +52,35 @@ pub(super) struct Stream {
 impl Stream {
     pub(super) fn after(participant: Option<NodeId>, last: u64) -> Self {
         let next = Cursor::new(last.saturating_add(1), 0);
-        let (bytes, gaps, early) = Default::default();
-        Self { participant, bytes, taken: 0, last, next, frontier: next, gaps, early, early_bytes: 0 }
+        let (bytes, gaps, early, handed, newest) = Default::default();
+        Self { participant, bytes, taken: 0, last, handed, newest, next, frontier: next, gaps, early, early_bytes: 0 }
+    }
+
+    /// Drops all that was not handed out. `landmark` is that of the last transaction that was.
+    pub(super) fn reset(&mut self, landmark: Landmark) {
+        *self = Self { handed: landmark, newest: landmark, ..Self::after(self.participant, self.last) };
+    }
+
+    /// The bookmark after the last transaction handed out.
+    pub(super) const fn bookmark(&self, instance: Instance) -> Bookmark {
+        Bookmark::new(self.participant, Position::new(instance, self.last())).knowing(self.handed)
+    }
+
+    /// The number and the landmark of the last transaction whose head has come in order.
+    pub(super) fn seen(&self) -> (u64, Landmark) {
+        self.incomplete().map_or((self.next.number - 1, self.newest), |landmark| (self.next.number, landmark))
+    }
+
+    fn incomplete(&self) -> Option<Landmark> {
+        let (order, rest) = self.bytes[self.bytes.len() - usize::from(self.next.offset)..].split_first_chunk()?;
+        let (ts, rest) = rest.split_first_chunk()?;
+        let [order, ts] = [*order, *ts].map(u64::from_le_bytes);
+        Some(Landmark::of(OrderNo::new(order), Timestamp::new(ts), TxId::new(*rest.first_chunk()?)))
+    }
+
+    /// Whether it holds bytes that [`Self::seen`] does not cover. A server cannot tell if those are of its history.
+    pub(super) fn has_loose_bytes(&self) -> bool {
+        self.frontier > self.next || (self.next.offset > 0 && self.incomplete().is_none())
     }
 
     /// The number of the first transaction that has not come whole and in order.
@@ -77,8 +108,11 @@ impl Stream {
         self.waiting() + self.early_bytes
     }
 
-    /// Drops what waits for a gap, and moves the frontier back to the first missing byte.
+    /// Drops the loose bytes, and moves the frontier back to the first missing byte.
     pub(super) fn rewind(&mut self) {
+        if self.incomplete().is_none() {
+            self.bytes.truncate(self.bytes.len() - usize::from(std::mem::take(&mut self.next.offset)));
+        }
         (self.gaps, self.early, self.early_bytes) = Default::default();
         self.frontier = self.next;
     }
@@ -126,18 +160,18 @@ impl Stream {
         let had = self.bytes.len();
         let start = had - usize::from(self.next.offset);
         self.bytes.extend_from_slice(bytes);
-        let (mut number, mut whole) = (self.next.number, start);
+        let (mut number, mut whole, mut newest) = (self.next.number, start, self.newest);
         for (view, end) in split(&self.bytes[start..]) {
             if number == until.number || self.number_of(&view) != Some(number) {
                 break;
             }
-            (number, whole) = (number + 1, start + end);
+            (number, whole, newest) = (number + 1, start + end, Landmark::of(view.order, view.ts, view.tx));
         }
         let end = whole + usize::from(until.offset);
         let is_incomplete = |rest: &[u8]| TransactionView::split(rest) == Ok(None);
         if until >= self.next && number == until.number && self.bytes.get(whole..end).is_some_and(is_incomplete) {
             self.bytes.truncate(end);
-            self.next = until;
+            (self.next, self.newest) = (until, newest);
             return Ok(());
         }
         // The fault may be in the part of a transaction that came earlier.
@@ -172,13 +206,16 @@ impl Stream {
     /// Hands out up to `most` transactions.
     pub(super) fn take(&mut self, most: usize, instance: Instance) -> Batch {
         let waiting = &self.bytes[self.taken..][..self.waiting()];
-        let (count, len) = split(waiting).take(most).fold((0, 0), |(count, _), (_, end)| (count + 1, end));
+        let (mut count, mut len) = (0, 0);
+        for (view, end) in split(waiting).take(most) {
+            (count, len, self.handed) = (count + 1, end, Landmark::of(view.order, view.ts, view.tx));
+        }
         let bytes = waiting[..len].to_vec();
         self.last += count as u64;
         self.taken += len;
         if 2 * self.taken >= self.bytes.len() {
             self.bytes.drain(..std::mem::take(&mut self.taken));
         }
-        Batch::new(bytes, count, Bookmark::new(self.participant, Position::new(instance, self.last())))
+        Batch::new(bytes, count, self.bookmark(instance))
     }
 }

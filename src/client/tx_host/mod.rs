@@ -224,8 +224,9 @@ struct TurnResults {
 
 impl TurnResults {
     fn on_event(&mut self, now: LocalTime, event: Event<'_>) {
-        if let Event::Done(sans_io::Completion { tx, token: Some(token), end: End::Unanswered, .. }) = event {
+        if let Event::Done(sans_io::Completion { tx, token: Some(token), end: End::Unanswered, loss, .. }) = event {
             self.undecided.keep(tx, token);
+            self.undecided.lost.extend(loss.map(|_| tx));
         }
         match event {
             Event::Done(done) if self.awaited == Some(done.handle) => self.found = Some(Sent::of(now, &done)),
@@ -617,12 +618,14 @@ impl Client {
         self.machine.other_instances()
     }
 
-    /// Acknowledges that the cluster began a new order, and that earlier places are void. Returns true if `instance` is
-    /// the current one; the client then accepts requests again.
+    /// Acknowledges that the cluster began a new order or has lost places, and that those are void. Returns true if
+    /// `instance` is the current one; the client then accepts requests again.
     pub fn accept_instance(&mut self, instance: Instance) -> bool {
         let is_current = self.machine.instance() == instance;
         if is_current {
             self.results.changed = None;
+            self.results.undecided.forget_lost();
+            self.machine.accept_loss();
         }
         is_current
     }
@@ -742,7 +745,7 @@ impl AsFd for Client {
 
 impl AsRawFd for Client {
     fn as_raw_fd(&self) -> RawFd {
-        self.socket.plain().as_raw_fd()
+        self.as_fd().as_raw_fd()
     }
 }
 

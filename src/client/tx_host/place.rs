@@ -168,6 +168,7 @@ impl Sent {
     pub(super) fn of(now: LocalTime, done: &Completion<'_>) -> Self {
         let result = match done.end {
             End::Ordered(view) => Ok(Place::of(done.tx, &view)),
+            End::Unanswered if let Some(loss) = done.loss => Err(SendError::of_loss(loss, done.instance)),
             End::Unanswered if done.said == Some(Refusal::WindowExceeded) => Err(OrderError::WindowExceeded.into()),
             End::Unanswered => Err(OrderError::Deadline(done.said).into()),
             End::Refused(verdict) => Err(SendError::of(verdict, done)),

@@ -5,9 +5,10 @@
 //! **Limits**: [`TOKENS_MAX`] transactions. Beyond that the oldest token is dropped and counted: refusing requests
 //! instead would stop a program that never retries.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use ordain_os::clock;
+use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, TxId};
 
 use super::{Client, IN_FLIGHT_MAX, OrderError};
@@ -21,6 +22,8 @@ const TOKENS_MAX: usize = IN_FLIGHT_MAX;
 pub(super) struct Undecided {
     tokens: HashMap<TxId, RetryToken>,
     by_age: VecDeque<TxId>,
+    /// Those that were refused because of a restore or a rollback.
+    pub(super) lost: HashSet<TxId>,
     dropped: u64,
 }
 
@@ -34,8 +37,11 @@ impl Undecided {
         if token.order() < kept.order() {
             *kept = token;
         }
-        if self.by_age.len() > TOKENS_MAX {
-            self.by_age.pop_front().and_then(|oldest| self.tokens.remove(&oldest));
+        if self.by_age.len() > TOKENS_MAX
+            && let Some(oldest) = self.by_age.pop_front()
+        {
+            self.tokens.remove(&oldest);
+            self.lost.remove(&oldest);
             self.dropped += 1;
         }
     }
@@ -44,6 +50,14 @@ impl Undecided {
     pub(super) fn clear(&mut self) {
         self.tokens.clear();
         self.by_age.clear();
+        self.lost.clear();
+    }
+
+    /// Lets the transactions whose loss the program has accepted be sent as new ones.
+    pub(super) fn forget_lost(&mut self) {
+        let lost = std::mem::take(&mut self.lost);
+        self.tokens.retain(|tx, _| !lost.contains(tx));
+        self.by_age.retain(|tx| !lost.contains(tx));
     }
 }
 
@@ -96,15 +110,19 @@ impl Client {
 
     /// Keeps the token of a request whose end the program will not learn.
     pub(super) fn keep_token(&mut self, tx: TxId, token: RetryToken) {
-        if token.instance() == self.instance() {
+        if self.machine.continues(token.instance()) {
             self.results.undecided.keep(tx, token);
         }
     }
 
     /// The earlier of the token that the program passes and the one that is kept.
     pub(super) fn earliest(&self, tx: TxId, given: Option<RetryToken>) -> Option<RetryToken> {
-        match (given, self.retry_token_of(tx)) {
+        match (given, self.retry_token_of(tx).filter(|_| !Fix::KeepToken.is_undone())) {
             (Some(given), Some(kept)) if kept.instance() == given.instance() && kept.order() < given.order() => {
+                Some(kept)
+            }
+            // A token from before a restore is earlier than any from after it.
+            (Some(given), Some(kept)) if given.instance() == self.instance() && kept.instance() != self.instance() => {
                 Some(kept)
             }
             (given, kept) => given.or(kept),

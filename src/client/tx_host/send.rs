@@ -3,12 +3,12 @@
 use std::error::Error;
 use std::{fmt, io};
 
-use ordain_types::{Cause, DATA_MAX, NodeId, TxId};
+use ordain_types::{Cause, Cut, DATA_MAX, Instance, NodeId, OrderNo, TxId};
 use ordain_wire::client::Fault;
 
 use super::{Ask, Client, Handle, OrderError, Place, Sent, SubmitError};
 use crate::retry_token::RetryToken;
-use crate::sans_io::{Completion, Verdict};
+use crate::sans_io::{Completion, Loss, Verdict};
 
 /// Why [`Client::send`] returned no place. Each variant says what to do.
 ///
@@ -33,6 +33,25 @@ pub enum SendError {
     Submit(SubmitError),
     /// An error that a transaction without data can have too. Never [`OrderError::Submit`].
     Order(OrderError),
+    /// The cluster was restored, and does not know the transaction at its cut. The token is from before the restore, or
+    /// the client knows of places beyond the cut. Participants may have applied those: reconcile them, call
+    /// [`Client::accept_instance`], and send with a new token. `docs/develop/restores.md` is the guide.
+    #[non_exhaustive]
+    BeyondCut {
+        /// What the cluster has kept.
+        cut: Cut,
+        /// The instance that it runs now.
+        running: Instance,
+    },
+    /// The cluster lacks a transaction that the client or the token knows of: its disks were rolled back. Alert an
+    /// operator, and go on as after [`SendError::BeyondCut`].
+    #[non_exhaustive]
+    RolledBack {
+        /// The order number that the transaction had. Earlier ones may be lost too.
+        seen: OrderNo,
+        /// The instance that the cluster runs.
+        running: Instance,
+    },
 }
 
 impl SendError {
@@ -45,7 +64,7 @@ impl SendError {
             Self::Forbidden => Some(Cause::Forbidden),
             Self::DataTooLong { .. } => Some(Cause::DataTooLong),
             Self::DataUnsupported => Some(Cause::DataUnsupported),
-            Self::Submit(_) | Self::Order(_) => None,
+            Self::Submit(_) | Self::Order(_) | Self::BeyondCut { .. } | Self::RolledBack { .. } => None,
         }
     }
 
@@ -67,6 +86,13 @@ impl SendError {
         precise.unwrap_or_else(|| OrderError::from_verdict(verdict, request.server).into())
     }
 
+    pub(super) const fn of_loss(loss: Loss, running: Instance) -> Self {
+        match loss {
+            Loss::BeyondCut(cut) => Self::BeyondCut { cut, running },
+            Loss::RolledBack(seen) => Self::RolledBack { seen, running },
+        }
+    }
+
     /// The nearest error that [`Client::order`] can return. Not a `From`, so that `?` never drops the reason unnoticed.
     pub(super) fn nearest(self) -> OrderError {
         match self {
@@ -75,6 +101,7 @@ impl SendError {
             Self::Forbidden | Self::DataUnsupported => OrderError::Malformed(None),
             Self::Submit(error) => OrderError::Submit(error),
             Self::Order(error) => error,
+            Self::BeyondCut { running, .. } | Self::RolledBack { running, .. } => OrderError::InstanceChanged(running),
         }
     }
 
@@ -82,6 +109,7 @@ impl SendError {
     #[must_use]
     pub const fn is_undecided(&self) -> bool {
         matches!(self, Self::Order(error) if error.is_undecided())
+            || matches!(self, Self::BeyondCut { .. } | Self::RolledBack { .. })
     }
 
     /// Whether the error is retryable: the same request may succeed later. If not, the program, the configuration or the
@@ -91,6 +119,7 @@ impl SendError {
         match self {
             Self::Backlogged(_) => true,
             Self::Forbidden | Self::DataTooLong { .. } | Self::DataUnsupported => false,
+            Self::BeyondCut { .. } | Self::RolledBack { .. } => false,
             Self::Submit(error) => OrderError::Submit(*error).may_mend(),
             Self::Order(error) => error.may_mend(),
         }
@@ -115,6 +144,16 @@ impl fmt::Display for SendError {
                 f,
                 "the cluster does not carry data yet: a server runs an older release; upgrade all servers, or send no \
                  data"
+            ),
+            Self::BeyondCut { cut, running } => write!(
+                f,
+                "the cluster was restored as instance {running} from {cut}, where this transaction is not known; any \
+                 place beyond the cut is lost: reconcile the participants, then send with a new client and a new token"
+            ),
+            Self::RolledBack { seen, .. } => write!(
+                f,
+                "the cluster was rolled back: it lacks the transaction that had order number {seen}; alert an operator, \
+                 reconcile the participants, then send with a new client and a new token"
             ),
             Self::Submit(error) => write!(f, "{error}"),
             Self::Order(error) => write!(f, "{error}"),
@@ -160,7 +199,7 @@ impl Client {
     /// Like [`Client::send`], with the token from before the transaction's first attempt ([`Client::retry_token`]).
     ///
     /// # Errors
-    /// As [`Client::send`]. [`OrderError::InstanceChanged`] if the token is of another instance: get a new token then.
+    /// As [`Client::send`]. [`OrderError::InstanceChanged`] if the token is of an unrelated instance: get a new one.
     pub fn send_with(
         &mut self,
         token: RetryToken,

@@ -9,6 +9,7 @@
 //! With `ORDAIN_PLAIN_SOCKETS=1` in the environment, a client does without them on Linux too. Tests use that.
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
+use std::os::fd::{AsFd, BorrowedFd};
 
 use nix::errno::Errno;
 use nix::sys::socket::{SetSockOpt, getsockopt, setsockopt, sockopt};
@@ -16,6 +17,7 @@ use nix::sys::socket::{SetSockOpt, getsockopt, setsockopt, sockopt};
 use super::{SocketError, classify};
 #[cfg(target_os = "linux")]
 use crate::route::{self, Fragments, MtuDiscovery};
+use crate::simulated;
 
 /// Whether clients use Linux's extras.
 #[cfg(target_os = "linux")]
@@ -27,8 +29,58 @@ pub(crate) fn has_extras() -> bool {
 
 /// A nonblocking UDP socket.
 #[derive(Debug)]
+pub struct Udp(Kind);
+
+#[derive(Debug)]
+enum Kind {
+    Real(UdpSocket),
+    /// That of a simulated host. It has no descriptor, and lends one that no simulated wait looks at.
+    Simulated(io::Stdin),
+}
+
+impl Udp {
+    /// Asks for a receive buffer of `bytes`, and also returns the size that it has got.
+    pub fn bind(address: SocketAddr, bytes: usize) -> io::Result<(Self, usize)> {
+        if simulated::is_running() {
+            return Ok((Self(Kind::Simulated(io::stdin())), bytes.min(64 << 10)));
+        }
+        let socket = UdpSocket::bind(address)?;
+        socket.set_nonblocking(true)?;
+        receive_buffer(&socket, bytes).map(|got| (Self(Kind::Real(socket)), got))
+    }
+
+    /// As [`UdpSocket::send_to`].
+    #[inline]
+    pub fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<usize> {
+        match &self.0 {
+            Kind::Real(socket) => socket.send_to(datagram, to),
+            Kind::Simulated(_) => Ok(simulated::send(to, datagram).map_or(0, |_| datagram.len())),
+        }
+    }
+
+    /// As [`UdpSocket::recv_from`].
+    #[inline]
+    pub fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
+        match &self.0 {
+            Kind::Real(socket) => socket.recv_from(buffer),
+            Kind::Simulated(_) => simulated::receive(buffer).ok_or_else(|| io::ErrorKind::WouldBlock.into()),
+        }
+    }
+}
+
+impl AsFd for Udp {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match &self.0 {
+            Kind::Real(socket) => socket.as_fd(),
+            Kind::Simulated(unused) => unused.as_fd(),
+        }
+    }
+}
+
+/// The socket of a client that sends much.
+#[derive(Debug)]
 pub struct ClientSocket {
-    socket: UdpSocket,
+    socket: Udp,
     receive_bytes: usize,
     #[cfg(target_os = "linux")]
     discovery: Option<MtuDiscovery>,
@@ -38,16 +90,16 @@ impl ClientSocket {
     /// Asks for a receive buffer of `bytes`, and half as much to send.
     pub fn bind(address: SocketAddr, bytes: usize) -> Result<Self, SocketError> {
         let failed = |step| move |cause| classify(step, address, cause);
-        let socket = UdpSocket::bind(address).map_err(failed("bind"))?;
-        socket.set_nonblocking(true).map_err(failed("set up"))?;
-        let receive_bytes = receive_buffer(&socket, bytes).map_err(failed("size the receive buffer of"))?;
-        buffer(&socket, sockopt::SndBuf, bytes / 2).map_err(failed("size the send buffer of"))?;
+        let (socket, receive_bytes) = Udp::bind(address, bytes).map_err(failed("bind"))?;
+        let real = if let Kind::Real(real) = &socket.0 { Some(real) } else { None };
+        real.map_or(Ok(()), |real| buffer(real, sockopt::SndBuf, bytes / 2))
+            .map_err(failed("size the send buffer of"))?;
         #[cfg(target_os = "linux")]
-        let discovery = has_extras().then(|| MtuDiscovery::of(&socket, address));
+        let discovery = real.filter(|_| has_extras()).map(|real| MtuDiscovery::of(real, address));
         #[cfg(target_os = "linux")]
-        if let Some(discovery) = discovery {
-            let _needs_a_capability = setsockopt(&socket, sockopt::SndBufForce, &(bytes / 2));
-            discovery.set(&socket, Fragments::LastResort).map_err(failed("forbid fragments on"))?;
+        if let Some((real, discovery)) = real.zip(discovery) {
+            let _needs_a_capability = setsockopt(real, sockopt::SndBufForce, &(bytes / 2));
+            discovery.set(real, Fragments::LastResort).map_err(failed("forbid fragments on"))?;
         }
         Ok(Self {
             socket,
@@ -59,7 +111,7 @@ impl ClientSocket {
 
     /// The socket itself, for calls that this type does not offer.
     #[must_use]
-    pub const fn plain(&self) -> &UdpSocket {
+    pub const fn plain(&self) -> &Udp {
         &self.socket
     }
 
@@ -72,10 +124,10 @@ impl ClientSocket {
     /// Sends a datagram that the system has [refused as too long](is_too_long), in IP fragments.
     pub fn send_in_fragments(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
         #[cfg(target_os = "linux")]
-        if let Some(discovery) = self.discovery {
-            discovery.set(&self.socket, Fragments::Allowed)?;
+        if let (Kind::Real(real), Some(discovery)) = (&self.socket.0, self.discovery) {
+            discovery.set(real, Fragments::Allowed)?;
             let sent = self.socket.send_to(datagram, to).map(drop);
-            return discovery.set(&self.socket, Fragments::LastResort).and(sent);
+            return discovery.set(real, Fragments::LastResort).and(sent);
         }
         self.socket.send_to(datagram, to).map(drop)
     }
@@ -92,14 +144,14 @@ pub fn is_too_long(error: &io::Error) -> bool {
 #[must_use]
 pub fn path_payload_max(to: SocketAddr) -> Option<usize> {
     #[cfg(target_os = "linux")]
-    if has_extras() {
+    if has_extras() && !simulated::is_running() {
         return route::path_payload_max(to);
     }
     None
 }
 
 /// Asks for a receive buffer of `bytes`, and returns the size that it has got.
-pub fn receive_buffer(socket: &UdpSocket, bytes: usize) -> io::Result<usize> {
+fn receive_buffer(socket: &UdpSocket, bytes: usize) -> io::Result<usize> {
     buffer(socket, sockopt::RcvBuf, bytes)?;
     #[cfg(target_os = "linux")]
     if has_extras() {

@@ -99,7 +99,8 @@ impl<W: Copy> Replica<W> {
         let replaced = self.quorum.all().filter(|server| forgets && is_replaced(server));
         self.state.promotion.on_install(now.local, replaced);
         replaced.into_iter().for_each(|server| self.state.nonces.revoke(server));
-        self.instance_loss.on_install(replaced, !self.is_taking());
+        let keeps = self.settings.omits(RemovedRule::KeepOldApplicants);
+        self.instance_loss.on_install(replaced.filter(|_| !keeps), !self.is_taking());
         self.state.heirs.on_install(self.quorum, new, self.incarnation);
         self.state.no_vote -= replaced;
         self.state.history.on_install(*new, &self.state.peers);

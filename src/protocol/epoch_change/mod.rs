@@ -80,10 +80,10 @@ impl<W: Copy> Replica<W> {
         while self.try_install(now, out) {}
         if self.is_changing() {
             self.request_bases(now);
+            due = due.min(self.poll_stalled_change(now, out));
         }
-        let stall_at = self.poll_stalled_change(now, out);
         let change_at = self.state.change.due().min(self.config_request_due());
-        due.min(change_at).min(stall_at).min(self.reopen_due(now))
+        due.min(change_at).min(self.reopen_due(now))
     }
 
     /// Whether `message` belongs to a run of Paxos in which it does not count: that of another epoch, or one in which

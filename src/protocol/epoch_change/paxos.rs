@@ -94,9 +94,6 @@ pub(crate) struct Change {
     accepted: Option<Proposal>,
     /// A proposal that waits for its bases, and its sender.
     pending: Option<(Proposal, ServerId)>,
-    /// A value that still waited for its bases when a higher ballot came. That ballot will likely need the same frames,
-    /// and making room for them can take longer than a ballot lasts.
-    overtaken: Option<Configuration>,
 
     /// The last ballot that this server led; 0 if none. The reports and the chosen value belong to it.
     led: u32,
@@ -201,9 +198,7 @@ impl Change {
         mutation: Mutation,
     ) -> Option<Proposal> {
         let takes_lower = mutation.is(RemovedRule::TakeLowerBallots);
-        if let Some((lower, _)) = self.pending.take_if(|(pending, _)| pending.ballot < self.promised && !takes_lower) {
-            self.overtaken = Some(lower.value);
-        }
+        self.pending.take_if(|(pending, _)| pending.ballot < self.promised && !takes_lower);
         let (proposal, from) = self.pending.take_if(|(pending, _)| holds(&pending.value))?;
         self.holder = Some(from);
         Some(proposal)
@@ -211,7 +206,7 @@ impl Change {
 
     /// Accepts a proposal and votes for it.
     pub(super) fn accept(&mut self, now: LocalTime, me: ServerId, proposal: Proposal) {
-        (self.accepted, self.overtaken) = (Some(proposal), None);
+        self.accepted = Some(proposal);
         self.on_vote(me, proposal.ballot, proposal.digest);
         self.send_at = now;
     }
@@ -247,7 +242,6 @@ impl Change {
 
     /// Begins to lead the promised ballot. The reports and the value of an earlier ballot do not count for it.
     pub(super) fn lead(&mut self, me: ServerId, report: Reported) {
-        self.overtaken = self.overtaken.or(self.chosen.filter(|_| !self.is_proposed));
         (self.led, self.chosen, self.is_proposed) = (self.promised, None, false);
         self.reports = Default::default();
         self.reports[me.index()] = Some(report);
@@ -339,10 +333,10 @@ impl Change {
         (self.decided, self.holder) = (Some(value), Some(holder));
     }
 
-    /// The decided, the pending and the chosen value; and the overtaken one, until there is a decision.
+    /// The decided, the pending and the chosen value.
     pub(crate) fn wanted(&self) -> impl Iterator<Item = &Configuration> {
         let pending = self.pending.as_ref().map(|(pending, _)| &pending.value);
-        [self.decided().or(self.overtaken.as_ref()), pending, self.chosen()].into_iter().flatten()
+        [self.decided(), pending, self.chosen()].into_iter().flatten()
     }
 
     /// The largest base of a stream in the [wanted](Self::wanted) values.

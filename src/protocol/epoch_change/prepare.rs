@@ -7,7 +7,7 @@
 use ordain_types::{FrameNo, LocalTime, ROWS_MAX, ServerId, ServerSet, Span};
 use ordain_wire::config::CONFIG_LEN_MAX;
 use ordain_wire::peer::{Prepare, Reason, Refuse, Report};
-use ordain_wire::{Few, StateFlags};
+use ordain_wire::{Features, Few, StateFlags};
 
 use super::paxos::{Reported, ballot_above, owner_of};
 use crate::membership::heirs::suffice;
@@ -52,6 +52,7 @@ impl<W: Copy> Replica<W> {
 
     /// If a majority suspects the writer of an open stream, promises the smallest ballot whose owner none of that
     /// majority suspects, and is not slow if there is a choice. Every member that sees the suspicion does the same.
+    /// Accusers that hear little may leave no such owner. A member that trusts a majority then goes by its own suspects.
     pub(super) fn promise_if_suspected(&mut self, now: Now) {
         if self.fence() != 0 || self.state.change.decided().is_some() {
             return;
@@ -60,19 +61,52 @@ impl<W: Copy> Replica<W> {
         if self.suspects() == 0 && peers.iter().all(|peer| peer.status.suspects.is_empty()) {
             return;
         }
+        let trusted = self.quorum.all() - self.state.failure_detector.suspects();
+        let may_judge = self.quorum.is_majority(trusted) && !self.settings.omits(RemovedRule::AccusersVeto);
         let leader = self.streams.open().iter().find_map(|stream| {
-            let candidates = self.leaders_against(stream.id.server);
+            let mut candidates = self.leaders_against(stream.id.server)?;
+            if candidates.is_empty() && may_judge && !trusted.contains(stream.id.server) {
+                candidates = trusted - self.no_vote();
+            }
             candidates.into_iter().min_by_key(|server| self.aside().contains(*server))
         });
         if let Some(leader) = leader {
             self.promise_ballot(now, ballot_above(0, leader, self.quorum), Reason::Suspected);
+        } else if !self.has_quorum(now)
+            && self.could_lead(now)
+            && self.hears_heirs(now)
+            && !self.journal.withholds_votes()
+        {
+            // The heirs may hear a majority of members, and cannot know that those do not reach each other.
+            self.promise_own_ballot(now, Reason::Admit);
         }
     }
 
+    /// This server, and the members and heirs that it hears.
+    fn voters_heard(&self, now: Now) -> ServerSet {
+        ((self.members_heard(now) - self.state.failure_detector.silent()) | self.heirs_heard(now))
+            .with(self.quorum.me())
+    }
+
+    fn hears_heirs(&self, now: Now) -> bool {
+        !self.heirs_heard(now).is_empty()
+            && self.settings.supports(Features::JOURNAL)
+            && !self.settings.omits(RemovedRule::LeaveItToHeirs)
+    }
+
+    /// Whether a ballot of this server could get a majority. Any other would only interrupt those that can.
+    fn could_lead(&self, now: Now) -> bool {
+        if self.is_heir() {
+            return self.are_heirs_needed(now);
+        }
+        (self.quorum.is_majority(self.voters_heard(now)) || self.settings.omits(RemovedRule::LeadWhileDeaf))
+            && (self.reaches_majority(now) || self.hears_heirs(now))
+    }
+
     /// If a majority suspects `server`, the servers that can vote and that none of that majority suspects.
-    fn leaders_against(&self, server: ServerId) -> ServerSet {
+    fn leaders_against(&self, server: ServerId) -> Option<ServerSet> {
         let (count, suspects) = self.suspected_by(server);
-        if count >= self.quorum.majority() { self.quorum.all() - suspects - self.no_vote() } else { ServerSet::EMPTY }
+        (count >= self.quorum.majority()).then(|| self.quorum.all() - suspects - self.no_vote())
     }
 
     /// Takes over the change at once if a majority suspects the ballot's owner and this server has the next ballot
@@ -81,7 +115,9 @@ impl<W: Copy> Replica<W> {
         if self.fence() == 0 || self.state.change.decided().is_some() {
             return;
         }
-        if self.state.change.takeover.is_overlong(now.local, || self.reply_timeout()) {
+        if self.state.change.takeover.is_overlong(now.local, || self.reply_timeout())
+            && !self.settings.omits(RemovedRule::KeepLongTakeover)
+        {
             self.set_takeover(now.local);
         }
         let heeds_disks = !self.settings.omits(RemovedRule::OutrunDisks);
@@ -89,13 +125,13 @@ impl<W: Copy> Replica<W> {
             self.watch_disks(now);
         }
         let next_ballot = |server: &ServerId| ballot_above(self.state.change.highest_ballot(), *server, self.quorum);
-        let successor = self.leaders_against(owner_of(self.fence(), self.quorum)).into_iter().min_by_key(next_ballot);
-        if successor == Some(self.quorum.me()) && !self.is_heir() {
+        let successor =
+            self.leaders_against(owner_of(self.fence(), self.quorum)).into_iter().flatten().min_by_key(next_ballot);
+        if successor == Some(self.quorum.me()) && !self.is_heir() && self.could_lead(now) {
             self.promise_own_ballot(now, Reason::Suspected);
         } else if self.state.change.takeover.poll(now.local) {
-            let is_possible = if self.is_heir() { self.are_heirs_needed(now) } else { self.reaches_majority(now) };
             let can_lead = !self.journal.withholds_votes() && self.are_votes_synced();
-            if is_possible && can_lead && self.state.change.takeover.awaited().is_empty() {
+            if self.could_lead(now) && can_lead && self.state.change.takeover.awaited().is_empty() {
                 // Ballots that lack voters have not failed for lack of time.
                 let lacks_voters = self.state.change.waits_for_one_more().is_some();
                 if heeds_disks && !lacks_voters {
@@ -113,7 +149,7 @@ impl<W: Copy> Replica<W> {
     fn watch_disks(&mut self, now: Now) {
         let (me, owner) = (self.quorum.me(), owner_of(self.fence(), self.quorum));
         let heirs = if self.is_heir() { self.heirs_heard(now).with(me) } else { self.heirs_heard(now) };
-        let heard = ((self.members_heard(now) - self.state.failure_detector.silent()) | heirs).with(me);
+        let heard = self.voters_heard(now);
         let flags = |server| if server == me { self.sender().flags() } else { self.state.features.of(server).flags };
         let [syncing, stalled] =
             [StateFlags::SYNCING, StateFlags::NO_VOTE].map(|flag| heard.filter(|server| flags(server).has(flag)));

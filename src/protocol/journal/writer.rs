@@ -94,7 +94,7 @@ pub struct Source<'a> {
     pub(crate) hlc: Timestamp,
     pub(crate) incarnation: Incarnation,
     pub(crate) predecessors: &'a [Incarnation],
-    /// The ledger's one snapshot is being sent to a peer.
+    /// The ledger's one snapshot is being sent to a peer, or for a backup.
     pub(crate) is_snapshot_in_use: bool,
 }
 
@@ -121,6 +121,8 @@ pub struct Journal {
     /// How many changes of the profiles are appended since the last checkpoint began.
     profiles: u64,
     delivered: (Timestamp, ServerId),
+    /// The next turn appends the delivery position, even if nothing else has changed.
+    is_delivered_due: bool,
     checkpoint: Option<Checkpoint>,
     /// The bytes of other records since the last checkpoint.
     since_checkpoint: u64,
@@ -237,6 +239,10 @@ impl Journal {
         self.has_state && !self.is_on()
     }
 
+    pub(crate) fn request_delivered(&mut self) {
+        self.is_delivered_due = true;
+    }
+
     /// Ends the journal's state: nothing so far may be recovered.
     pub(crate) fn discard<W>(&mut self, out: &mut impl Outbox<W>) {
         self.on_gap();
@@ -302,7 +308,8 @@ impl Journal {
         // A value may need the memory of streams that are delivered. If recovery had to deliver those again, it might
         // wait for a dead server's promise, and could never install the value.
         let has_voted = self.ballots != source.votes.ballots();
-        let must_be_exact = has_voted && !self.mutation.is(RemovedRule::VoteWithoutDelivered);
+        let must_be_exact = (has_voted && !self.mutation.is(RemovedRule::VoteWithoutDelivered))
+            | core::mem::take(&mut self.is_delivered_due);
         self.is_following
             && self.append_log(source.streams, must_be_exact, out)
             && ((!has_voted && self.profiles == source.profiles.changes()) || self.append_votes(source, out))
@@ -411,6 +418,10 @@ impl Journal {
     /// Whether a peer must wait for its snapshot. A ledger has one snapshot at a time.
     pub(crate) fn needs_snapshot(&self) -> bool {
         matches!(self.health, Health::Synced | Health::Rewriting) && self.is_checkpoint_urgent()
+    }
+
+    pub(crate) fn is_checkpointing(&self) -> bool {
+        self.checkpoint.is_some() && self.health != Health::Failed
     }
 
     /// Abandons the checkpoint that is being written, if there is one. The next is urgent.

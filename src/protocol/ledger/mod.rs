@@ -41,12 +41,14 @@
 //! | `participants`, `quota` | each participant's sequence; how many ids each principal has introduced |
 //! | `data` | the data of transactions, and the backlogs of registered participants |
 //! | `idempotency` | R-ONCE at delivery |
+//! | `history` | the instances that this one continues; whether it has what a client has seen |
 //! | `limits`, `limits_in_force` | the sizes of the tables, and how an entry changes them |
 //! | `queries`, `snapshot`, `speculation` | reading: pages of records, state transfer, predicted outcomes |
 //! | `hash`, `index`, `lru` | hash functions, a fixed-size hash index, least-recently-used lists |
 
 pub mod data;
 pub(crate) mod hash;
+mod history;
 mod idempotency;
 mod index;
 mod limits;
@@ -66,6 +68,7 @@ mod tx_index;
 
 pub use data::commands::Command;
 pub use data::limits::DataLimits;
+pub use history::Seen;
 pub use limits::{CREATED_AHEAD_MAX, Limits, LimitsError, ROWS_MAX};
 pub use ordain_types::{Participants, ParticipantsError, ParticipantsIter};
 /// A delivered request, in the form in which a stream stores it.

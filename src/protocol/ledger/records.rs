@@ -432,6 +432,12 @@ impl Records {
         (link.index() < usize::from(record.row.parts)).then(|| self.part(record.row, link.index()))
     }
 
+    /// Whether a snapshot may have this link: it leads back to a part, or past retention.
+    pub(super) fn may_link(&self, link: Link) -> bool {
+        let has_part = |record: Record<'_>| link.index() < usize::from(record.row.parts);
+        link.order() <= self.last && self.record(link.order()).is_none_or(has_part)
+    }
+
     /// The retained record whose number has this low half, if the participant has number `seq` of its sequence there.
     pub(super) fn sought(&self, low: u32, id: NodeId, seq: ParticipantSeq) -> Option<(OrderNo, Part)> {
         let back = Link::new(self.last, 0).low().wrapping_sub(low);

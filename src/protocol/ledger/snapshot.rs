@@ -10,7 +10,7 @@
 //!
 //! **How.** [`Ledger::begin_snapshot`] fixes the position in the order. [`Ledger::tell`] produces the rows from any
 //! snapshot position on, as often as asked. The head comes first, then the records (oldest first, because those expire
-//! first), the participants, the sessions, the tombstones, the quota's counts, and the backlogs. The receiver,
+//! first), the participants, the sessions, the tombstones, the quota's counts, the backlogs and the ancestry. The receiver,
 //! [`SnapshotLoader`], fills an empty ledger in that order and checks the totals. The ledger then delivers the entries that follow the
 //! snapshot. Ids without a record (`idempotency`) are spread evenly between the records, because the oldest of both
 //! expire first.
@@ -141,7 +141,7 @@ impl Ledger {
             sessions_end,
             tombstones_end,
             quota_end,
-            end: quota_end + backlogs.unwrap_or(0),
+            end: quota_end + backlogs.unwrap_or(0) + u64::from(self.ancestry.parent().is_some()),
             data,
             tombstones,
             ids,
@@ -210,6 +210,9 @@ impl Ledger {
                     owner => Row::OwnedNode(row, owner),
                 }
             }));
+        }
+        if at + 1 == snapshot.end && self.ancestry.parent().is_some() {
+            return Ok(Some(Row::Ancestry(self.ancestry)));
         }
         if at >= snapshot.quota_end {
             return Ok(self.data.backlogs.kept_row(at - snapshot.quota_end));
@@ -284,14 +287,19 @@ impl Ledger {
         self.sessions.clear();
         self.participants.clear();
         self.data.clear();
+        self.ancestry = Default::default();
         self.quota.follow(IdShare::ALL);
-        self.records.clear(OrderNo::new(0));
-        self.hash = INITIAL_HASH;
-        self.hashes_from = OrderNo::new(0);
-        self.hashes[hash_slot(OrderNo::new(0))] = self.hash;
+        self.number_after(OrderNo::new(0));
         self.time = Default::default();
         self.counters = Counters::default();
         self.apply(self.configured);
+    }
+
+    /// Forgets all records, and goes on after `last`.
+    pub(crate) fn number_after(&mut self, last: OrderNo) {
+        self.records.clear(last);
+        (self.hash, self.hashes_from) = (INITIAL_HASH, last);
+        self.hashes[hash_slot(last)] = self.hash;
     }
 }
 
@@ -358,7 +366,8 @@ impl SnapshotLoader {
             }
             Row::Node(row) => {
                 let (seq, last, anchors) = (row.seq, Link::from_word(row.last), row.anchors);
-                let fits = last.order() <= head.last
+                let fits = seq.get() <= head.last.get()
+                    && ledger.records.may_link(last)
                     && ledger.participants.restore(row.id, SequenceEnd { seq, last, anchors });
                 fits.then_some(()).ok_or(SnapshotError::DoesNotFit("participant"))
             }
@@ -380,9 +389,16 @@ impl SnapshotLoader {
             Row::RecordData(row) => self.data.record_data(row).ok_or(SnapshotError::DoesNotFit("piece of data")),
             Row::Backlog(row) => self.data.backlog(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
             Row::Cells(row) => self.data.cells(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
+            Row::Ancestry(ancestry) => {
+                ledger.ancestry = *ancestry;
+                let fits = ancestry.cuts().iter().all(|cut| cut.order <= head.last);
+                fits.then_some(()).ok_or(SnapshotError::DoesNotFit("cut"))
+            }
             Row::Ids(count) => {
                 self.ids.0 = *count;
-                ledger.records.expect_ids(*count).then_some(()).ok_or(SnapshotError::DoesNotFit("count of ids"))
+                // Ids outlive their records only while there are newer records.
+                let fits = (*count == 0 || head.first <= head.last) && ledger.records.expect_ids(*count);
+                fits.then_some(()).ok_or(SnapshotError::DoesNotFit("count of ids"))
             }
             Row::Id(ts, tx) => {
                 let fits = ledger.records.restore_id(self.ids.1, *ts, *tx);
@@ -427,7 +443,11 @@ impl SnapshotLoader {
         }
         let parts = self.held.get(..self.parts).unwrap_or_default();
         let order = ledger.records.last().next();
-        if parts.iter().any(|part| Link::from_word(part.before).order() >= order) {
+        // No sequence is longer than the order.
+        let fits = |part: &PartFields| {
+            (1..=order.get()).contains(&part.seq.get()) && ledger.records.may_link(Link::from_word(part.before))
+        };
+        if !parts.iter().all(fits) {
             return Err(NO_FIT);
         }
         let rows = parts.iter().map(|part| {
@@ -481,6 +501,7 @@ const fn stage_of(row: &Row) -> u8 {
         Row::Ended(_) => 5,
         Row::Quota(_) => 6,
         Row::Backlog(_) | Row::Cells(_) => 7,
+        Row::Ancestry(_) => 8,
     }
 }
 

@@ -6,6 +6,7 @@ use ordain_types::{
     Cause, NodeId, OrderNo, ParticipantSeq, Participants, Principal, Refusal, RequestNo, SessionId, Timestamp, TxId,
 };
 use ordain_wire::frame::{EntryView as Entry, IdShare, Since};
+use ordain_wire::history::Ancestry;
 use ordain_wire::transaction::TRANSACTION_MAX;
 
 use super::data::state::DataState;
@@ -82,6 +83,7 @@ pub struct Ledger {
     pub(super) quota: Quota,
     pub(super) records: Records,
     pub(super) data: DataState,
+    pub(super) ancestry: Ancestry,
     /// The detail of the last refusal for `participants_full`.
     detail: u8,
     /// The number that the entry being delivered names.
@@ -136,6 +138,7 @@ impl Ledger {
             quota: Quota::new(),
             records: Records::new(limits.retain_entries, limits.retain_parts, Spare::Eighth, hasher),
             data: DataState::default(),
+            ancestry: Ancestry::default(),
             detail: 0,
             since: Since::default(),
             hash: INITIAL_HASH,

@@ -198,6 +198,37 @@ impl FrameRing {
         true
     }
 
+    /// R-ROOM: makes room for `len` bytes, at the cost of the oldest frames before `keep`. Fails only if they and the
+    /// frames from `keep` on would fit no ring of this size.
+    #[inline(never)]
+    pub(super) fn make_room(&mut self, len: usize, keep: FrameNo) -> bool {
+        while !self.has_room(len) {
+            if self.first >= keep || self.is_empty() {
+                return self.compact_for(len);
+            }
+            self.first = self.first.next();
+        }
+        true
+    }
+
+    /// Moves the frames to the start of the ring, if `len` bytes fit behind them then.
+    #[cold]
+    fn compact_for(&mut self, len: usize) -> bool {
+        let numbers = (self.first.get()..=self.last.get()).map(FrameNo::new);
+        let ranges = numbers.clone().filter_map(|s| self.held(s)).map(FrameMeta::range);
+        let (used, end) = ranges.fold((0, 0), |(used, end), range| (used + range.len(), range.end.max(end)));
+        if used + len > self.size() || self.last.next().get() - self.first.get() >= self.frames_max() {
+            return false;
+        }
+        let head = self.held(self.first).map_or(0, |oldest| oldest.start);
+        self.bytes[..end].rotate_left(head);
+        for s in numbers {
+            let held = &mut self.frames[self.slot(s)];
+            held.start = (held.start + end - head) % end;
+        }
+        true
+    }
+
     /// The next frame held will be `s`: those before it count as held and dropped.
     pub fn skip_to(&mut self, s: FrameNo) {
         self.first = s;
@@ -313,5 +344,28 @@ mod tests {
                 }
             }
         }
+    }
+
+    /// R-ROOM: whether frames fit depends only on their sizes, and not on what the ring has held before.
+    #[test]
+    fn frames_that_fit_one_ring_fit_every_ring_of_its_size() {
+        let (mut rng, mut ring) = (fastrand::Rng::with_seed(1), FrameRing::new(2_000));
+        let (mut frames, mut delivered, mut refused) = (Vec::<Vec<u8>>::new(), 0, 0);
+        for _ in 0..20_000 {
+            let longest = if frames.len() % 400 < 200 { 700 } else { 60 };
+            let frame = vec![rng.u8(..); rng.usize(24..longest)];
+            let kept = &frames[delivered..];
+            let fits = kept.iter().chain([&frame]).map(Vec::len).sum::<usize>() <= 2_000 && kept.len() < 20;
+            assert_eq!(ring.make_room(frame.len(), FrameNo::new(delivered as u64 + 1)), fits);
+            assert_eq!(ring.push(&frame, Timestamp::default(), FrameArrival::own(LocalTime::default())), fits);
+            frames.extend(fits.then_some(frame));
+            for (at, frame) in frames.iter().enumerate().skip(delivered) {
+                assert_eq!(ring.bytes(FrameNo::new(at as u64 + 1)), Some(&frame[..]));
+            }
+            if !fits {
+                (delivered, refused) = (rng.usize(delivered..=frames.len()), refused + 1);
+            }
+        }
+        assert!(refused > 1_000, "{refused}");
     }
 }

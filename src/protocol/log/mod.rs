@@ -12,6 +12,9 @@
 //! **Why by row.** Acknowledgements and reports name a stream by its row, so a row is also an index here.
 //! **Invariants**: streams change their rows only when the server installs a configuration; `max_ts` covers every frame
 //! that was written or accepted; delivered entries rise by (timestamp, server).
+//! **R-ROOM.** An epoch change needs frames while nothing can be delivered. So a writer leaves half of its ring in
+//! reserve, and elsewhere only undelivered frames take up room. Whatever one server holds then fits every server that
+//! has delivered as much; any other lags (`state_transfer::lagging`).
 //! **Limits**: twice as many streams as servers.
 //!
 //! | file | contents |
@@ -32,7 +35,7 @@ use core::ops::{Index, IndexMut, Range};
 use ordain_types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
 use ordain_wire::Few;
 use ordain_wire::builder::FrameBuilder;
-use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, IdShare, LONG_FRAME_MAX, Since, data_len, id_share};
+use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, IdShare, Since, data_len, id_share};
 use ordain_wire::snapshot::{Moment, StreamRow};
 
 use self::stream::{Acceptance, Stream, is_possible};
@@ -57,6 +60,8 @@ pub(crate) struct Streams {
     own: Option<usize>,
     /// The frame of this turn.
     building: FrameBuilder,
+    /// The bytes of own undelivered frames beyond which no transaction is stamped.
+    undelivered_max: usize,
     backlog: bool,
     /// No client waits here for own entries up to this timestamp.
     released: Timestamp,
@@ -82,6 +87,7 @@ impl Streams {
             named_by: None,
             own: None,
             building: FrameBuilder::new(frame_max),
+            undelivered_max: settings.frames / count / if mutation.is(RemovedRule::NoReserve) { 1 } else { 2 },
             backlog: false,
             released: Timestamp::default(),
             max_ts: Timestamp::default(),
@@ -244,12 +250,6 @@ impl Streams {
         accepted
     }
 
-    /// Whether the stream in `row` has room for a whole frame.
-    #[inline]
-    pub(super) fn has_room(&self, row: usize) -> bool {
-        self.all[row].store.has_room(self.building.capacity())
-    }
-
     /// The share of participant ids that applies to the entries of a held frame.
     #[inline]
     pub(super) fn id_share(&self, row: usize, frame: FrameNo) -> IdShare {
@@ -315,20 +315,14 @@ impl Streams {
         })
     }
 
-    /// Whether an entry may be stamped. It needs room for a whole frame, so that its frame can always be closed.
+    /// Whether a frame may begin with this entry. It needs room for its full length, so that it can always be closed.
+    /// Control entries may use the reserve: transactions must not crowd out acknowledgements and new limits.
     #[inline]
-    pub(super) fn can_write(&self) -> bool {
-        // A frame that is begun has its room: nothing else is put into its stream meanwhile.
-        (self.own.is_some() && !self.building.is_empty()) || self.written().is_some_and(|row| self.has_room(row))
-    }
-
-    /// Whether this server may stamp more data. Its undelivered frames stay within half of a stream's share of `memory`:
-    /// an epoch change needs its peers to hold them all, at other positions and behind older frames, while nothing can
-    /// be delivered.
-    #[inline]
-    pub(super) fn has_room_for_data(&self, memory: usize) -> bool {
-        let (more, most) = (self.building.capacity() + LONG_FRAME_MAX, memory / self.all.len() / 2);
-        self.own().is_none_or(|own| own.store.used_from(own.head_frame()).is_none_or(|used| used + more <= most))
+    fn may_begin_frame(&self, own: &Stream, entry: &EntryView<'_>, data: &[u8]) -> bool {
+        let len = self.building.capacity().max(FRAME_HEAD_LEN + entry.len() + Since::LEN + data_len(data.len()));
+        let leaves_reserve =
+            own.store.used_from(own.head_frame()).is_none_or(|used| used + len <= self.undelivered_max);
+        own.store.has_room(len) && (leaves_reserve || entry.participants.is_empty())
     }
 
     /// Appends an entry to the frame of this turn. If that frame is full, closes it and begins the next. Returns false
@@ -346,11 +340,9 @@ impl Streams {
             return true;
         }
         self.close_frame(now);
-        let Some(row) = self.written().filter(|row| self.has_room(*row)) else { return false };
-        let len = FRAME_HEAD_LEN + entry.len() + Since::LEN + data_len(data.len());
-        if len > self.building.capacity() && !self.all[row].make_room(len) {
+        let Some(row) = self.written().filter(|row| self.may_begin_frame(&self.all[*row], entry, data)) else {
             return false;
-        }
+        };
         self.building.start(self.all[row].id, self.all[row].store.len().next());
         self.building.set_id_share(share);
         let pushed = self.building.push_with(entry, since, data);
@@ -413,6 +405,12 @@ impl Streams {
         };
         value.rows().iter().all(holds_base)
             && self.live().iter().all(|held| held.fin().is_none_or(|fin| held.len() == fin))
+    }
+
+    /// Whether `value` cuts off nothing that is delivered here.
+    pub(super) fn fits_cuts(&self, value: &Configuration) -> bool {
+        let mut closed = value.rows().iter().filter(|row| !row.open);
+        closed.all(|row| self.row_of(row.stream).is_none_or(|at| self.all[at].may_end_at(row.base)))
     }
 
     /// Whether there is memory for the streams that `configuration` opens.

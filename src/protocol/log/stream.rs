@@ -9,7 +9,7 @@
 //!
 //! **Budget**: 400 instructions an entry to check, hold and read frames at three servers (`bench/budget.rs`).
 use ordain_types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
-use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
+use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, LONG_FRAME_MAX};
 use ordain_wire::peer::PULL_MAX;
 use ordain_wire::snapshot::StreamRow;
 
@@ -29,7 +29,7 @@ pub enum Acceptance {
     Duplicate,
     /// A frame before it is missing: it waits, unacknowledged.
     Early,
-    /// The ring or the reorder buffer is full. The frame will be pulled later.
+    /// Undelivered frames fill the ring, or the reorder buffer is full. The frame will be pulled later.
     NoRoom,
     /// Its timestamps do not rise above what the stream holds: its author is defective.
     NotRising,
@@ -48,7 +48,10 @@ pub enum Next {
 
 /// Whether the position that a snapshot gives for a stream is possible.
 pub(super) fn is_possible(position: &StreamRow) -> bool {
-    position.next.get().checked_sub(1).is_some_and(|delivered| position.fin.is_none_or(|fin| delivered <= fin.get()))
+    /// No stream gets so long, and counting on from here cannot overflow.
+    const LEN_MAX: u64 = 1 << 63;
+    let end = position.fin.map_or(LEN_MAX, FrameNo::get);
+    end <= LEN_MAX && (1..=end + 1).contains(&position.next.get())
 }
 
 /// A promise that takes effect once the stream is held up to frame `last`.
@@ -88,8 +91,6 @@ pub struct Stream {
     /// Entries up to here were executed speculatively, if that is past the head.
     speculated: (FrameNo, usize),
     early: ReorderBuffer,
-    /// The largest known frame size. Other servers may be configured for longer frames than this one.
-    longest: usize,
     mutation: Mutation,
 }
 
@@ -115,7 +116,6 @@ impl Stream {
             head: None,
             speculated: (FrameNo::default(), 0),
             early: ReorderBuffer::new(bytes, frame_max),
-            longest: frame_max,
             mutation,
         }
     }
@@ -134,7 +134,6 @@ impl Stream {
         assert!(self.is_over(), "stream {} is not over", self.id);
         self.store.clear();
         self.early.clear();
-        self.longest = self.early.frame_max();
         (self.id, self.journaled) = (id, FrameNo::default());
         self.fin = None;
         self.pending = (FrameNo::default(), FRAME_HEAD_LEN);
@@ -207,10 +206,15 @@ impl Stream {
         self.end_at(cut, is_own);
     }
 
+    /// Whether no entry past `cut` is delivered.
+    pub(crate) fn may_end_at(&self, cut: FrameNo) -> bool {
+        let delivered = FrameNo::new(self.next.get() - 1);
+        delivered < cut || (delivered == cut && self.offset <= FRAME_HEAD_LEN)
+    }
+
     /// Like [`Stream::close`], for a cut taken from a snapshot. Frames below it may still be missing.
     pub(crate) fn end_at(&mut self, cut: FrameNo, is_own: bool) {
-        let delivered = FrameNo::new(self.next.get() - 1);
-        assert!(delivered <= cut && (delivered < cut || self.offset <= FRAME_HEAD_LEN), "delivered past the cut {cut}");
+        assert!(self.may_end_at(cut), "delivered past the cut {cut}");
         assert!(self.speculated <= (cut.next(), FRAME_HEAD_LEN), "answered past the cut {cut}");
         self.fin = Some(cut);
         if is_own {
@@ -261,15 +265,14 @@ impl Stream {
         self.store.bytes(self.pending.0).map_or(&[], |frame| EntryView::data_at(frame, self.pending.1))
     }
 
-    /// Whether an unusually long frame fits. If not, truncation will make room for it.
-    pub(super) fn make_room(&mut self, len: usize) -> bool {
-        self.longest = self.longest.max(len);
-        self.store.has_room(len)
+    /// R-ROOM: the frames before this one give way to a new one.
+    fn first_needed(&self) -> FrameNo {
+        if self.mutation.is(RemovedRule::KeepDelivered) { self.store.first() } else { self.next }
     }
 
-    /// Whether data has made a frame of this stream longer than others may be, and such a frame would find no room.
-    pub(crate) fn lacks_room_for_data(&self) -> bool {
-        self.longest > self.early.frame_max() && !self.store.has_room(self.longest)
+    /// Whether undelivered frames leave no room for a whole frame.
+    pub(crate) fn is_full(&self) -> bool {
+        self.store.first() >= self.first_needed() && !self.store.has_room(self.early.frame_max())
     }
 
     /// Steps past an entry that was stamped again.
@@ -432,7 +435,6 @@ impl Stream {
                 return self.append(frame, arrival);
             }
             let near = s.get() - self.len().get() <= self.early.reach();
-            self.longest = self.longest.max(frame.bytes().len());
             return if near && self.early.put(s, frame.bytes()) { Acceptance::Early } else { Acceptance::NoRoom };
         }
         let accepted = self.append(frame, arrival);
@@ -447,8 +449,10 @@ impl Stream {
         if frame.first_ts() <= self.last_ts || frame.first_ts() <= self.promise_bound() {
             return Acceptance::NotRising;
         }
-        self.longest = self.longest.max(frame.bytes().len());
-        if !self.store.push(frame.bytes(), frame.last_ts(), arrival) {
+        let push = |store: &mut FrameRing| store.push(frame.bytes(), frame.last_ts(), arrival);
+        let is_stored = push(&mut self.store)
+            || (self.store.make_room(frame.bytes().len(), self.first_needed()) && push(&mut self.store));
+        if !is_stored {
             return Acceptance::NoRoom;
         }
         self.grow(frame.last_ts());
@@ -478,7 +482,7 @@ impl Stream {
                 return;
             }
             let last_ts = frame.last_ts();
-            if !self.store.push(bytes, last_ts, arrival) {
+            if !(self.store.make_room(bytes.len(), self.first_needed()) && self.store.push(bytes, last_ts, arrival)) {
                 return;
             }
             self.grow(last_ts);
@@ -490,7 +494,9 @@ impl Stream {
     /// holds and make room.
     fn grow(&mut self, last_ts: Timestamp) {
         self.last_ts = last_ts;
-        self.promise = self.promise.max(last_ts);
+        if !self.mutation.is(RemovedRule::FramesPromiseNothing) {
+            self.promise = self.promise.max(last_ts);
+        }
         if self.head.is_none() {
             self.find_head();
         }
@@ -553,8 +559,8 @@ impl Stream {
         self.promise = self.promise.max(promise);
     }
 
-    /// Log truncation (R-DISCARD): drops the frames that are delivered here and held `everywhere`. Never drops an
-    /// undelivered frame.
+    /// Log truncation at the writer (R-DISCARD): drops the frames that are delivered here and held `everywhere`. Never
+    /// drops an undelivered frame.
     ///
     /// When the ring is nearly full, it also drops frames that all live servers hold (`living`), or a dead server would
     /// fill the ring. It drops only as many as needed, because a returning server catches up from the rest.
@@ -568,7 +574,7 @@ impl Stream {
         let oldest = |share: u64| FrameNo::new(first + delivered.get().saturating_sub(first) / share);
         let held = if self.store.is_nearly_full() { everywhere.max(living().min(oldest(8))) } else { everywhere };
         self.store.drop_through(held.min(delivered));
-        if !self.store.has_room(self.longest) {
+        if !self.store.has_room(self.early.frame_max().max(LONG_FRAME_MAX)) {
             self.store.drop_through(oldest(4).min(delivered).min(enough()));
         }
     }

@@ -152,7 +152,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn on_challenge(&mut self, now: Now, from: ServerId, Challenge { nonce }: Challenge) {
         self.state.nonces.on_challenge(from, nonce);
         self.state.promotion.join_now(now.local);
-        self.snapshot_receiver.on_challenge(now.local, from, nonce);
+        self.snapshot_receiver.on_challenge(now.local, from, nonce, self.settings.plant);
     }
 
     /// The learners that this member may propose.

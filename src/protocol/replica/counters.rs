@@ -66,6 +66,8 @@ macro_rules! with_counters {
         retries_joined: Counter, "";
         /// Retries whose large answer was not sent again, because their principal was above its share.
         repeats_withheld: Counter, "";
+        /// The highest order number that a client has seen and this order lacks. Not 0: the cluster was rolled back.
+        rolled_back_from: Gauge, "";
         /// Configurations installed.
         epochs: Counter, "";
         /// Suspicions raised here: a server kept the order waiting for longer than D.
@@ -99,7 +101,7 @@ macro_rules! with_counters {
         snapshots_taken: Counter, "";
         /// Times this process was too far behind and caught up by a snapshot, without giving up its vote.
         catch_ups: Counter, "";
-        /// Times that the memory for a stream's frames was doubled, since an epoch change needed more.
+        /// Times that the memory for a stream's frames was doubled, since a peer has a larger `ledger.frames`.
         stores_enlarged: Counter, "";
         /// Times this process discarded its state and rejoined: it was replaced or restored, or its first snapshot failed.
         given_up: Counter, "";

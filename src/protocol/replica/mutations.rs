@@ -44,6 +44,32 @@ pub enum RemovedRule {
     AcceptWithoutBase,
     /// R-PROPOSE and R-AGREE without room for the streams that the value opens (S89).
     AcceptWithoutRoom,
+    /// R-ROOM: delivered frames do not give way to new ones (S48).
+    KeepDelivered,
+    /// R-ROOM: a writer may fill its whole ring with undelivered frames (S49).
+    NoReserve,
+    /// R-ROOM: a higher ballot makes a server forget that it lacks room (S49).
+    StallPerBallot,
+    /// R-TAKE: only a header promises, and a frame does not (S160).
+    FramesPromiseNothing,
+    /// A HELLO still counts after a configuration has named its server anew (S161).
+    KeepOldApplicants,
+    /// R-SNAP: only the process that was first asked may send the snapshot (S162).
+    IgnoreSuccessor,
+    /// R-HEIR: the change that ends an outage also promotes learners (S163).
+    PromoteLearnersWithHeirs,
+    /// R-WAIT: a takeover timer keeps its length when D falls (S164).
+    KeepLongTakeover,
+    /// R-HEIR: without a failure timeout, nobody opens a stream (S165).
+    ReopenOnlyWithTimeout,
+    /// R-DEDUP: an ended session is refused like one that is not valid yet (S166).
+    RetryEndedSessions,
+    /// R-FENCE: no change begins while every server is suspected by some accuser (S167).
+    AccusersVeto,
+    /// R-HEIR: a member leads no change that needs the votes of heirs (S168).
+    LeaveItToHeirs,
+    /// R-FENCE: a server that hears no majority takes over a change (S169).
+    LeadWhileDeaf,
     /// R-CHOOSE: a previously accepted value is not adopted (S10a).
     ForgetAccepted,
     /// R-AGREE: lower ballots are taken too (S10b).
@@ -98,6 +124,8 @@ pub enum RemovedRule {
     LedgerForgetsEnds,
     /// R-ONCE: a server ignores the number that the client names (S70).
     IgnoreFirstAttempt,
+    /// R-LANDMARK: whatever a client has seen fits the order.
+    IgnoreLandmarks,
     /// R-ONCE: an entry that is stamped again names the present number (S71).
     RestampAsNew,
     /// Bootstrap: a server votes for every coordinator that asks (S37).
@@ -158,6 +186,8 @@ pub enum RemovedRule {
     AllocateUnasked,
     /// R-BARRIER: a reader does not wait for its barrier (S144).
     ReadWithoutBarrier,
+    /// R-RIGHTS: a server forbids a request that its predecessor may have admitted (S150).
+    ForbidAdmitted,
 }
 
 /// Which rule, if any, is removed in a server.

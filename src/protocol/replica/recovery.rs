@@ -70,7 +70,7 @@ pub enum RecoveryError {
 use RecoveryError::Invalid;
 
 /// The outbox of a replica that replays: all was said and answered before.
-struct Silent<F>(F);
+pub(crate) struct Silent<F>(pub(crate) F);
 
 impl<W, F: FnMut(usize) -> bool> Outbox<W> for Silent<F> {
     fn datagram(&mut self, _: To, _: Sender, _: &[u8]) {}
@@ -227,7 +227,9 @@ impl<W: Copy> Replica<W> {
                 }
             }
             Kind::Install => {
-                let next = self.next_configuration(record.body).filter(|next| self.streams.holds(next));
+                let next = self
+                    .next_configuration(record.body)
+                    .filter(|next| self.streams.holds(next) && self.streams.fits_cuts(next));
                 next.filter(|next| self.install(now, *next, out)).ok_or(Invalid("a configuration"))?;
             }
             Kind::Vote => self.replay_votes(record.body).ok_or(Invalid("a vote"))?,
@@ -245,14 +247,8 @@ impl<W: Copy> Replica<W> {
                 Acceptance::NoRoom if frame.number() == self.streams[row].len().next() => {}
                 _ => return Err(Invalid("a frame")),
             }
-            // Delivered frames stay for as long as there is room, because a peer's journal may end earlier.
-            let stream = &mut self.streams[row];
-            if stream.store.first() < stream.head_frame() {
-                stream.store.drop_through(stream.store.first());
-            } else {
-                reserve(FrameRing::memory(2 * stream.store.size()), out)?;
-                stream.store.enlarge();
-            }
+            reserve(FrameRing::memory(2 * self.streams[row].store.size()), out)?;
+            self.streams[row].store.enlarge();
         }
     }
 

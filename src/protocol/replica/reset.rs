@@ -4,7 +4,7 @@
 //! nothing: one that was replaced or restored, a learner without a ledger, or a member of an instance that never
 //! ordered.
 //! **Invariants**: it allocates nothing.
-use ordain_types::{Incarnation, ServerId};
+use ordain_types::{Incarnation, OrderNo, ServerId};
 
 use super::Replica;
 use super::events::{Event, SnapshotReason};
@@ -33,6 +33,14 @@ impl<W: Copy> Replica<W> {
         self.snapshot_sender.abort();
         self.snapshot_receiver.abort();
         self.counters.given_up += 1;
+    }
+
+    /// Lets the order begin after `last`, if this process has yet to form it. For simulations.
+    #[doc(hidden)]
+    pub fn number_after(&mut self, last: OrderNo) {
+        if self.state.configuration.is_none() && self.ledger.last_order() < last {
+            self.ledger.number_after(last);
+        }
     }
 
     pub(crate) fn draw_incarnation(&mut self) {

@@ -24,6 +24,7 @@ use crate::repair::retransmit::Retransmitter;
 use crate::replication::acks::Acks;
 use crate::replication::heartbeat::Heartbeat;
 use crate::requests::participant_expiry::ParticipantExpiry;
+use crate::state_transfer::backup::BackupSender;
 use crate::state_transfer::lagging::Lagging;
 
 #[derive(Debug, Default)]
@@ -66,6 +67,7 @@ pub(crate) struct State {
     pub(crate) settings_exchange: SettingsExchange,
     pub(crate) participant_expiry: ParticipantExpiry,
     pub(crate) lagging: Lagging,
+    pub(crate) backup: BackupSender,
     /// The bytes that the next entry needs and this host lacks, and when to ask for them again (R-MEMORY).
     pub(crate) shortage: Option<(usize, LocalTime)>,
 }

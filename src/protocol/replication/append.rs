@@ -24,9 +24,6 @@ impl<W: Copy> Replica<W> {
     /// R-STAMP: `ts := max(hlc + 1, clock)`, appended to the frame of this turn. False if there is no room for it.
     #[inline(always)]
     pub(crate) fn stamp(&mut self, now: Now, request: &Request<'_>, since: OrderNo, data: &[u8]) -> bool {
-        if !self.streams.can_write() {
-            return false;
-        }
         let entry = EntryView {
             ts: self.hlc.stamp(self.capped_clock(now)),
             principal: request.principal,
@@ -97,6 +94,7 @@ impl<W: Copy> Replica<W> {
             Acceptance::NoRoom => {
                 stream.note_known(frame.number(), now.local, self.settings.delays.omega);
                 self.counters.frame_no_room += 1;
+                self.on_no_room(now, from, row, frame.number());
             }
             Acceptance::NotRising => {
                 self.counters.frame_defect += 1;

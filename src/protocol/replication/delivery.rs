@@ -237,7 +237,7 @@ impl<W: Copy> Replica<W> {
 
     /// Delivers an entry that asks for no number.
     #[cold]
-    fn deliver_control(&mut self, entry: &EntryView<'_>, out: &mut impl Outbox<W>) -> Outcome {
+    pub(crate) fn deliver_control(&mut self, entry: &EntryView<'_>, out: &mut impl Outbox<W>) -> Outcome {
         match entry.purpose() {
             Purpose::Order => unreachable!("it asks for a number"),
             Purpose::End => {
@@ -298,7 +298,7 @@ impl<W: Copy> Replica<W> {
                 let session = waiting.key.session;
                 let early = why == Refusal::SessionUnknown
                     && session.created > self.ledger.time()
-                    && !self.ledger.has_ended(session);
+                    && (!self.ledger.has_ended(session) || self.settings.omits(RemovedRule::RetryEndedSessions));
                 let is_final = !matches!(why, Refusal::SessionsFull | Refusal::WindowExceeded) && !early;
                 let retry_after = if why == Refusal::SessionsFull || early { Span::secs(1) } else { Span::default() };
                 let (grant, detail) = (self.flow.grant(waiting.share), cause.map_or(0, Cause::detail));

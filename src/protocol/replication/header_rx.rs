@@ -46,7 +46,8 @@ impl<W: Copy> Replica<W> {
             self.streams.live_mut().iter_mut().for_each(|stream| stream.pull_anew(now.local));
         }
         let echo = header.echo.as_slice().get(self.settings.me.index()).copied().unwrap_or_default();
-        if echo > peer.echoed {
+        // A later time is that of a predecessor whose clock was ahead. It would pass for an answer to headers yet to be sent.
+        if echo > peer.echoed && echo <= self.state.heartbeat.last_sent() {
             (peer.echoed, peer.echoed_at) = (echo, Some(now.local));
         }
         if header.flags.draining {

@@ -11,7 +11,9 @@
 use ordain_flow::Cost;
 use ordain_types::{Cause, DATA_MAX, Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
 use ordain_wire::Features;
+use ordain_wire::client::Refused as RefusedMessage;
 use ordain_wire::command::Declined;
+use ordain_wire::history::{Fit, Landmark};
 
 use super::answer::{Answer, Standing};
 use super::in_flight::{AnswerState, RequestKey, Waiting};
@@ -76,6 +78,36 @@ impl<W: Copy> Replica<W> {
         }
     }
 
+    /// R-LANDMARK: whether a request may go on to [`Self::request_since`]. If not, it was refused, or its retry will tell.
+    #[inline(never)]
+    pub fn check_landmark(
+        &mut self,
+        now: Now,
+        request: &Request<'_>,
+        landmark: Landmark,
+        waiter: W,
+        out: &mut impl Outbox<W>,
+    ) -> bool {
+        if !self.is_member() || self.is_draining() || self.is_catching_up() || request.instance != self.instance() {
+            return true;
+        }
+        let detail = if landmark == Landmark::only_through(landmark.order) {
+            if self.ledger.has_place_through(request.tx, landmark.order) {
+                return true;
+            }
+            RefusedMessage::BEYOND_CUT
+        } else {
+            let fit = self.ledger.fit(landmark);
+            let is_unsure = self.note_fit(now, landmark, fit);
+            if fit != Fit::Lost {
+                return !is_unsure;
+            }
+            RefusedMessage::ROLLED_BACK
+        };
+        self.refuse_with(request.key(), waiter, (Refusal::WindowExceeded, detail), Some(Span::default()), out);
+        false
+    }
+
     /// Refuses a request that names a participant which its principal may not name. Returns false if it is in flight
     /// or in its session's memory, or the ledger is behind: [`Self::request_since`] then replies, and stamps nothing.
     #[cold]
@@ -96,8 +128,10 @@ impl<W: Copy> Replica<W> {
         let is_late = since.is_some_and(|since| since.next() < self.ledger.ids_from());
         let why = if is_late || self.ledger.has_id(tx) {
             (Refusal::WindowExceeded, 0)
-        } else if self.streams.closed_rows().any(|row| !self.streams[row].is_delivered()) {
-            // This server's predecessor may have admitted it, under other rules.
+        } else if self.streams.closed_rows().any(|row| !self.streams[row].is_delivered())
+            && !self.settings.omits(RemovedRule::ForbidAdmitted)
+        {
+            // R-RIGHTS: this server's predecessor may have admitted it, under other rules.
             (Refusal::NotMember, 0)
         } else {
             (Cause::Forbidden.refusal(), Cause::Forbidden.detail())
@@ -112,21 +146,17 @@ impl<W: Copy> Replica<W> {
     #[inline(never)]
     fn admits_data(&mut self, now: Now, key: RequestKey, data: &[u8], waiter: W, out: &mut impl Outbox<W>) -> bool {
         let by_name = |cause: Cause| ((cause.refusal(), cause.detail()), Span::default());
-        let has_room = self.streams.has_room_for_data(self.settings.frames);
         let (why, retry_after) = if data.len() > DATA_MAX {
             by_name(Cause::DataTooLong)
-        } else if self.in_flight.find(&key).is_some() || (has_room && self.ledger.data_limits().is_some()) {
+        } else if self.ledger.data_limits().is_some() || self.in_flight.find(&key).is_some() {
             return true;
         } else if !self.has_quorum(now) {
             ((Refusal::NoQuorum, 0), UNAVAILABLE)
         } else if self.supports_data(now) == Err(Declined::Unsupported) {
             by_name(Cause::DataUnsupported)
-        } else if has_room && self.supports_data(now).is_ok() && self.begin_data(now) {
+        } else if self.supports_data(now).is_ok() && self.begin_data(now) {
             return true;
         } else {
-            if !has_room {
-                self.flow.shrink_to_in_flight();
-            }
             ((Refusal::Overloaded, 0), NO_ROOM)
         };
         self.refuse_with(key, waiter, why, Some(retry_after), out);
@@ -210,6 +240,7 @@ impl<W: Copy> Replica<W> {
         let told = if request.is_retry { AnswerState::Certainty } else { AnswerState::Nothing };
         let waiting = Waiting { key, tx: request.tx, body, depth: request.depth, told, waiter: Some(waiter), share };
         if !self.put_in_flight(now, request, since, data, waiting) {
+            self.flow.shrink_to_in_flight();
             self.refuse(key, waiter, Refusal::Overloaded, Some(NO_ROOM), out);
         }
     }

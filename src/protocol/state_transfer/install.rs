@@ -6,6 +6,7 @@
 //! configuration. So a server may jump to the epoch of a source that has delivered less (S23).
 //! **Invariants**: no frame is dropped unless the new ledger covers it or it lies past a cut (S25); after a jump the
 //! server does not vote until it holds the bases (I3).
+use ordain_types::ServerId;
 use ordain_wire::snapshot::rows;
 
 use super::lagging::Lagging;
@@ -53,8 +54,9 @@ impl<W: Copy> Replica<W> {
             self.state.failure_detector.restart(now.local);
             out.event(Event::CaughtUp { epoch: self.epoch(), order: self.ledger.last_order() });
         } else {
-            self.state.lagging.on_source_failed(now.local, self.snapshot_receiver.source()?);
-            self.enlarge_stores(out);
+            let source = self.snapshot_receiver.source()?;
+            self.state.lagging.on_source_failed(now.local, source);
+            self.match_rings_of(source, out);
         }
         self.finish_transfer(out);
         if self.settings.omits(RemovedRule::ResumePlace) {
@@ -108,25 +110,15 @@ impl<W: Copy> Replica<W> {
         self.counters.snapshots_taken += 1;
     }
 
-    /// Whether a change needs frames or streams for which there is no capacity here.
-    pub(crate) fn lacks_capacity(&self) -> bool {
-        self.is_changing()
-            && ((0..self.streams.live().len()).any(|row| self.is_too_full(row))
-                || self.state.change.wanted().any(|next| !self.streams.has_room_for(next)))
-    }
-
-    /// Whether frames of a stream are [required](Self::required_len), and its store is full of undelivered ones.
-    fn is_too_full(&self, row: usize) -> bool {
-        let stream = &self.streams[row];
-        stream.len() < self.required_len(row) && (!self.streams.has_room(row) || stream.lacks_room_for_data())
-    }
-
-    /// The last resort for a change that lacks capacity, when no snapshot helps: a peer's `ledger.frames` may be
-    /// larger, or its frames may lie closer together. No store grows beyond twice what that peer needs.
-    fn enlarge_stores(&mut self, out: &mut impl Outbox<W>) {
-        for row in 0..self.streams.live().len() {
-            if self.is_too_full(row) && out.has_memory(FrameRing::memory(2 * self.streams[row].store.size())) {
-                self.streams[row].store.enlarge();
+    /// R-ROOM: `peer` has delivered no more than this server. If it holds a frame that does not fit here, its
+    /// `ledger.frames` is larger, and the ring doubles. So none grows beyond twice what a peer has.
+    fn match_rings_of(&mut self, peer: ServerId, out: &mut impl Outbox<W>) {
+        let position = self.position();
+        let Some(stall) = self.state.lagging.stall.filter(|stall| stall.position == position) else { return };
+        for (stream, senders) in self.streams.live_mut().iter_mut().zip(stall.senders) {
+            if senders.contains(peer) && out.has_memory(FrameRing::memory(2 * stream.store.size())) {
+                stream.store.enlarge();
+                self.state.lagging.stall = None;
                 self.counters.stores_enlarged += 1;
             }
         }

@@ -3,7 +3,7 @@
 //! **Why it stays who it is.** Only death takes a vote away. A server that forgot its acknowledgements would count as
 //! crashed, so a pause and one real crash would end the order. It therefore keeps its incarnation, promised ballot,
 //! accepted value and frames, and goes on voting with its old ledger while the new one arrives.
-use ordain_types::{Epoch, LocalTime, ServerId, ServerSet, Span};
+use ordain_types::{Epoch, LocalTime, ROWS_MAX, ServerId, ServerSet, Span};
 
 use crate::replica::events::SnapshotReason;
 
@@ -18,14 +18,24 @@ pub(crate) struct Lag {
     pub(crate) delivered: u64,
 }
 
+/// R-ROOM: a change has needed room that only delivery can free. It lasts until this server moves on, whatever becomes
+/// of the ballot.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stall {
+    /// The epoch, and the entries delivered.
+    pub(crate) position: (Epoch, u64),
+    pub(crate) since: LocalTime,
+    /// By row: who sent the frame that did not fit. Each has delivered more, or has a larger ring.
+    pub(crate) senders: [ServerSet; ROWS_MAX],
+}
+
 /// What a server remembers between attempts to catch up.
 #[derive(Debug, Default)]
 pub(crate) struct Lagging {
     /// The sources that have failed, or were no further than this server.
     failed: ServerSet,
     retry_at: LocalTime,
-    /// While a change waits for capacity here: the entries delivered, and since when.
-    stalled: Option<(u64, LocalTime)>,
+    pub(crate) stall: Option<Stall>,
 }
 
 impl Lagging {
@@ -46,18 +56,9 @@ impl Lagging {
         (candidates - self.failed).into_iter().next()
     }
 
-    /// A change may need capacity that only delivery can free, while delivery waits for that change. Returns when a
-    /// peer that has delivered more has to help: after `timeout` without progress, and again after each further one.
-    pub(crate) fn poll_stall(&mut self, now: LocalTime, is_full: bool, delivered: u64, timeout: Span) -> LocalTime {
-        self.stalled.take_if(|(then, _)| !is_full || *then != delivered);
-        if !is_full {
-            return LocalTime::NEVER;
-        }
-        let (_, since) = self.stalled.get_or_insert((delivered, now));
-        if now >= since.plus(timeout) {
-            *since = now;
-            return now;
-        }
-        since.plus(timeout)
+    /// Begins a stall at this position, or returns the one that has begun there.
+    pub(crate) fn stall_at(&mut self, now: LocalTime, position: (Epoch, u64)) -> &mut Stall {
+        self.stall.take_if(|stall| stall.position != position);
+        self.stall.get_or_insert(Stall { position, since: now, senders: Default::default() })
     }
 }

@@ -13,7 +13,9 @@
 //! | `ranges` | the receiver's selective repeat and reorder buffer |
 //! | `install` | puts the snapshot in force |
 //! | `lagging` | when a server that has state needs a snapshot, and from whom |
+//! | `backup` | sends the ledger alone, to an operator |
 
+pub(crate) mod backup;
 mod install;
 pub(crate) mod lagging;
 mod ranges;

@@ -18,7 +18,7 @@ use crate::configuration::Configuration;
 use crate::ledger::{DataLimits, Ledger, SnapshotLoader};
 use crate::log::StreamRows;
 use crate::replica::io::{Now, Sender};
-use crate::replica::mutations::RemovedRule;
+use crate::replica::mutations::{Mutation, RemovedRule};
 use crate::replica::settings::Settings;
 
 /// The bytes of one credit. At most one and a half are in flight, which fits a default socket buffer.
@@ -217,11 +217,11 @@ impl SnapshotReceiver {
     }
 
     /// Repeats the first request at once if the source has sent a new nonce. It may be a new process by now.
-    pub(crate) fn on_challenge(&mut self, now: LocalTime, from: ServerId, nonce: u64) {
+    pub(crate) fn on_challenge(&mut self, now: LocalTime, from: ServerId, nonce: u64, mutation: Mutation) {
         let is_news = |transfer: &&mut Transfer| transfer.id == 0 && transfer.source == from && transfer.nonce != nonce;
         if let Some(transfer) = self.transfer.as_mut().filter(is_news) {
             (transfer.request_at, transfer.tries, transfer.nonce, transfer.heard_at) = (now, 0, nonce, None);
-            transfer.incarnation = None;
+            transfer.incarnation.take_if(|_| !mutation.is(RemovedRule::IgnoreSuccessor));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Recognises the datagrams of clients that the network has duplicated.
+//! Recognises the datagrams of clients that the network has duplicated (R-VERDICT).
 //!
 //! **Why.** A client that sent a request once and is refused concludes that the request has no place. So the server
 //! must not refuse one copy and admit the other. Retries are not duplicates: their serial numbers differ
@@ -8,6 +8,7 @@
 //! **Limits**: the last [`DATAGRAMS`] datagrams, for [`REMEMBERED`]. A later copy counts as a retry.
 use std::hash::{BuildHasher as _, RandomState};
 
+use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, Span};
 
 const DATAGRAMS: usize = 1 << 13;
@@ -48,7 +49,7 @@ impl Duplicates {
         while self.next - ticket <= DATAGRAMS {
             let seen = &self.ring[ticket % DATAGRAMS];
             if seen.mac == mac && now < seen.until {
-                return false;
+                return Fix::DropDuplicates.is_undone();
             }
             ticket = seen.before;
         }

@@ -27,17 +27,19 @@ use ordain_engine::worker::{Now, Role, Turn};
 use ordain_keys::LOCAL;
 use ordain_keys::accepted::ClientKeys;
 use ordain_keys::keyring::KeySlot;
+use ordain_protocol::ledger::Seen;
 use ordain_stats::cells::Run;
 use ordain_stats::digest::Digest;
 use ordain_stats::file::Owner;
 use ordain_stats::metrics;
-use ordain_types::{Instance, LocalTime, OrderNo, Refusal, RequestNo, ServerId, Span};
+use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Refusal, RequestNo, ServerId, Span};
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{is_monitor, principal_id};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{Fault, REQUEST_HEAD_LEN, Refused, RequestView, ToServer, parse_to_server};
 use ordain_wire::data::send::SendView;
 use ordain_wire::encryption::Encryption;
+use ordain_wire::history::Landmark;
 use ordain_wire::status::{Look, STATE_HEAD_LEN, StateView};
 use ordain_wire::stop::StopWord;
 use ordain_wire::{BodyWriter, ClientEnvelope, DropReason, OVERHEAD, PAYLOAD_MAX, body_max};
@@ -188,6 +190,7 @@ struct Source {
     limit: Option<u16>,
     /// Its principal may not use the last slots of the ring.
     is_heavy: bool,
+    landmark: Option<Landmark>,
 }
 
 /// The role.
@@ -306,13 +309,13 @@ impl Ingress {
             return messages.for_each(|(session, message)| self.monitor(Reply { session, ..from }, &message));
         }
         let is_heavy = self.heavy_hitters.note(from.principal, body.len());
-        let source = Source { instance: envelope.instance, came, limit, is_heavy };
         while let Some((session, message)) = messages.next() {
-            let reply = Reply { session, ..from };
+            let (reply, since) = (Reply { session, ..from }, messages.since());
+            let source = Source { instance: envelope.instance, came, limit, is_heavy, landmark: messages.landmark() };
             match message {
-                ToServer::Open(open) => self.on_open(reply, open.nonce, open.name),
-                ToServer::Request(request) => self.on_request(reply, &request, messages.since(), &[], source),
-                ToServer::Send(send) => self.on_send(reply, &send, messages.since(), source),
+                ToServer::Open(open) => self.on_open(reply, open.nonce, open.name, Some(source)),
+                ToServer::Request(request) => self.on_request(reply, &request, since, &[], source),
+                ToServer::Send(send) => self.on_send(reply, &send, since, source),
                 ToServer::Fault(fault) => {
                     self.metrics.data_too_long.add((fault.fault == Fault::DataTooLong).into());
                     self.refuse(reply, fault.request, Refusal::Malformed, fault.fault.code());
@@ -320,13 +323,14 @@ impl Ingress {
                 // Nothing to free: a session takes no memory until one of its requests is ordered.
                 ToServer::Close => {}
                 ToServer::Stop(stop) => self.on_stop(reply, stop.word),
+                ToServer::Backup(backup) => self.on_query(reply, (source, since), Reading::Backup(backup)),
                 ToServer::Look(look) => self.on_look(reply, look),
                 ToServer::End => self.on_end(reply),
-                ToServer::Query(query) => self.on_query(reply, envelope.instance, Reading::Query(query)),
-                ToServer::Follow(follow) => self.on_query(reply, envelope.instance, Reading::Follow(follow)),
-                ToServer::Backlog(backlog) => self.on_query(reply, envelope.instance, Reading::Backlog(backlog)),
-                ToServer::Read(read) => self.on_query(reply, envelope.instance, Reading::Read(read)),
-                ToServer::Subscribe(start) => self.on_query(reply, envelope.instance, Reading::Subscribe(start)),
+                ToServer::Query(query) => self.on_query(reply, (source, since), Reading::Query(query)),
+                ToServer::Follow(follow) => self.on_query(reply, (source, since), Reading::Follow(follow)),
+                ToServer::Backlog(backlog) => self.on_query(reply, (source, since), Reading::Backlog(backlog)),
+                ToServer::Read(read) => self.on_query(reply, (source, since), Reading::Read(read)),
+                ToServer::Subscribe(start) => self.on_query(reply, (source, since), Reading::Subscribe(start)),
             }
         }
     }
@@ -368,6 +372,7 @@ impl Ingress {
                 slot.depth = request.depth;
                 slot.is_retry = request.retry;
                 slot.since = since;
+                slot.set_landmark(of.landmark);
                 slot.instance = of.instance;
                 slot.set_participants(request.participants.bytes());
                 if !data.is_empty() {
@@ -415,7 +420,7 @@ impl Ingress {
     fn monitor(&mut self, reply: Reply, message: &ToServer<'_>) {
         let request = match message {
             ToServer::Look(look) => return self.on_look(reply, *look),
-            ToServer::Open(open) => return self.on_open(reply, open.nonce, open.name),
+            ToServer::Open(open) => return self.on_open(reply, open.nonce, open.name, None),
             ToServer::Close | ToServer::End => return,
             ToServer::Request(request) | ToServer::Send(SendView { request, .. }) => request.request,
             _ => RequestNo::default(),
@@ -450,7 +455,7 @@ impl Ingress {
     }
 
     /// OPEN: the digest of the name must equal the envelope's principal.
-    fn on_open(&mut self, reply: Reply, nonce: u64, name: &str) {
+    fn on_open(&mut self, reply: Reply, nonce: u64, name: &str, source: Option<Source>) {
         if principal_id(name) != Ok(reply.principal) {
             self.metrics.client_dropped[DropReason::Principal.index()].add(1);
             return;
@@ -460,6 +465,8 @@ impl Ingress {
             slot.reply = reply;
             slot.want = Want::Open;
             slot.number = nonce;
+            slot.instance = source.map_or(Instance::NONE, |of| of.instance);
+            slot.set_landmark(source.and_then(|of| of.landmark));
             slot.at = self.now;
             slot.set_participants(name.as_bytes());
         });
@@ -495,8 +502,9 @@ impl Ingress {
         self.metrics.client_out_full.add(u64::from(pushed.is_err()));
     }
 
-    fn on_query(&mut self, reply: Reply, instance: Instance, reading: Reading) {
-        if !self.queries.push(QuerySlot { reply, instance, reading: Some(reading) }) {
+    fn on_query(&mut self, reply: Reply, (of, since): (Source, Option<OrderNo>), reading: Reading) {
+        let seen = of.landmark.zip(since).map(|(landmark, seq)| Seen { seq: ParticipantSeq::new(seq.get()), landmark });
+        if !self.queries.push(QuerySlot { reply, instance: of.instance, reading: Some(reading), seen }) {
             self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
         }
     }

@@ -70,7 +70,11 @@ impl Order {
     /// Whether a datagram may reach the replica or the clock (R-FRESH).
     #[inline]
     pub(super) fn is_fresh(&mut self, now: LocalTime, got: &Arrival<'_, SocketAddr>, socket: SocketId) -> bool {
+        if self.out.tap.as_ref().is_some_and(|tap| !tap.checks_replays()) {
+            return true;
+        }
         let (verdict, reply) = self.out.anti_replay.judge(now, self.replica.sender(), got);
+        let verdict = self.out.tap.as_mut().map_or(verdict, |tap| tap.verdict(got, verdict));
         reply.inspect(|reply| self.reply(socket, got.source, reply));
         match verdict {
             Verdict::Fresh | Verdict::Checked => {}

@@ -100,6 +100,9 @@ impl Order {
     /// been appended, which only the next turn sends.
     pub(super) fn serve_backlogs(&mut self, now: Now) -> bool {
         let mut has_served = false;
+        while let Some((landmark, fit)) = self.readers.next_misfit() {
+            has_served |= self.may_number() && self.replica.note_fit(now, landmark, fit);
+        }
         while let Some(pending) = self.readers.next_backlog() {
             has_served = true;
             match self.why_not_backlog(now, &pending) {

@@ -79,6 +79,11 @@ impl Slice {
         more > 0
     }
 
+    /// Lets the simulator decide whether there is time for another entry, given those delivered.
+    pub(crate) fn overrule(&mut self, has_time: impl FnOnce(u32) -> bool) {
+        (self.allowed, self.most) = (0, Span::new(if has_time(self.delivered) { u64::MAX } else { 0 }));
+    }
+
     /// Starts a turn, before its first entry is delivered.
     fn begin(&mut self, now: LocalTime) {
         (self.delivered, self.began) = (0, clock::monotonic());
@@ -91,7 +96,7 @@ impl Slice {
     #[inline]
     fn has_time(&mut self, delivered: u32) -> bool {
         self.full_since = None;
-        !delivered.is_multiple_of(CHECK_EVERY) || delivered == 0 || clock::monotonic().since(self.began) < self.most
+        delivered == 0 || clock::monotonic().since(self.began) < self.most
     }
 
     /// Call this when the ring is full. Returns whether it has been full for so long that its reader must be stuck.

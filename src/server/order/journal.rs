@@ -11,6 +11,9 @@ use ordain_types::{LocalTime, Span};
 use super::{Order, OrderSetup, Out, Waiter};
 use crate::startup::recovery::Started;
 
+/// After so long without a delivery, the position of the last one is worth a sync of its own.
+const IDLE: Span = Span::millis(100);
+
 /// What is left of the role after its last turn.
 pub(crate) struct LastState {
     pub(crate) replica: Replica<Waiter>,
@@ -53,6 +56,17 @@ impl Order {
         }
     }
 
+    /// Makes the journal of an idle or stopping server show all that it has delivered.
+    pub(super) fn journal_delivered_when_idle(&mut self, now: LocalTime) {
+        let delivered = self.replica.ledger().delivered();
+        if delivered != self.delivered.0 {
+            self.delivered = (delivered, now);
+        }
+        if now.since(self.delivered.1) >= IDLE || self.replica.ends_order() && self.replica.is_draining() {
+            self.replica.journal_delivered();
+        }
+    }
+
     /// If the sender is an heir that votes, counts its server as heard and returns true.
     #[inline(never)]
     pub(super) fn note_heir(&self, from: Sender, now: Now) -> bool {
@@ -75,6 +89,10 @@ impl Order {
         metrics.journal_no_vote.set(status.no_vote.bits().into());
         // Its peers' journals are probably in memory too, and it cannot see that.
         metrics.survives_power_cut.set((status.survives_power_cut && metrics.journal_in_memory.get() == 0).into());
+        if let Some(cut) = self.replica.ledger().ancestry().parent() {
+            metrics.parent.set(cut.parent.get());
+            metrics.parent_cut.set(cut.order.get());
+        }
         metrics.heir.set(status.is_heir.into());
         metrics.one_more_wait_ns.set(status.waits_for_one_more.map_or(0, |waited| waited.max(Span::new(1)).get()));
     }

@@ -7,6 +7,7 @@
 //! - `backlogs` shows and changes the registrations of participants.
 //! - `journal` connects the replica to the journal's thread.
 //! - `publish_metrics` and `wait_timing` produce the role's metrics.
+//! - `simulated` runs it in the simulator.
 //!
 //! **Why.** One thread reads a peer's datagram and sends the resulting frames and headers, without a hand-over, because
 //! the one round trip that ordering costs is spent here.
@@ -73,6 +74,8 @@ mod outbox;
 pub mod peer_resolver;
 mod publish_metrics;
 pub mod queries;
+#[doc(hidden)]
+pub mod simulated;
 mod source_addresses;
 mod wait_timing;
 
@@ -198,6 +201,8 @@ pub struct Order {
     generation: Option<Generation>,
     /// What the replica knows of the journal's thread: the synced bytes, and whether it has failed.
     journal_seen: (u64, bool),
+    /// How many entries are delivered, and since when.
+    delivered: (u64, LocalTime),
     ended: Option<mpsc::Sender<LastState>>,
 }
 
@@ -241,6 +246,7 @@ struct Out {
     anti_replay: AntiReplay<SocketAddr>,
     journal: Option<Link>,
     guard: Guard,
+    tap: Option<Box<dyn simulated::Tap>>,
 }
 
 impl Order {
@@ -305,6 +311,7 @@ impl Order {
             anti_replay: AntiReplay::new(),
             journal: None,
             guard: Guard::default(),
+            tap: None,
         };
         let readers = Readers::new(reader_links, payload_max, read);
         Self {
@@ -330,6 +337,7 @@ impl Order {
             replies: anti_replay::Replies::new(),
             generation: None,
             journal_seen: (0, false),
+            delivered: Default::default(),
             ended: None,
         }
     }
@@ -408,7 +416,11 @@ impl Order {
             is_draining: replica.is_draining(),
         };
         let stale_until = if is_prompt { replica.catches_up_until(now.local) } else { Some(now.local) };
-        self.readers.turn(Source { ledger: replica.ledger(), standing, stale_until }, now.local)
+        let served = self.readers.turn(Source { ledger: replica.ledger(), standing, stale_until }, now.local);
+        if self.readers.has_backups() {
+            self.readers.serve_backups(&mut self.replica, now.local);
+        }
+        served
     }
 
     /// Handles a peer's clock datagram. Ignores one from another instance, or sent by another cluster by mistake.
@@ -551,6 +563,9 @@ fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, data: &[u
         instance: slot.instance,
         is_retry: slot.is_retry,
     };
+    if slot.landmark().is_some_and(|landmark| !replica.check_landmark(now, &{ request }, *landmark, waiter, out)) {
+        return;
+    }
     if out.guard.rights.to(Right::Write).permits_naming(principal, request.participants)
         || !access::forbid(replica, now.local, &request, (slot.since, data), waiter, out)
     {
@@ -593,8 +608,9 @@ fn open(
     if slot.reply.extras.reads_since() {
         waiter.reply.session = since::as_session(replica.last_given());
     }
+    let history = slot.landmark().map(|asked| replica.history_for(now, slot.instance, *asked));
     out.reply(waiter, sender.instance, grant, |body| {
-        let fits = message.put(body);
+        let fits = history.map_or(Ok(()), |it| it.put(body, replica.ledger().ancestry())).and(message.put(body));
         debug_assert!(fits.is_ok(), "an OPENED fits every slot");
     });
 }

@@ -18,12 +18,14 @@ use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD};
 
 use super::delivery_budget::slots;
 use super::peer_resolver::NOWHERE;
+use super::simulated::Tap;
 use super::{OUT_MAX, Out, Waiter, wide};
 use crate::messages::Trust;
 use crate::startup::memory_check;
 
 impl Outbox<Waiter> for Out {
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]) {
+        self.show(|tap| tap.datagram(to, sender, body));
         let start = self.waiting.last().map_or(0, |(.., end)| *end);
         let slot = self.bytes.get_mut(start..start + OVERHEAD + body.len());
         let Some(slot) = slot.filter(|_| self.waiting.len() < OUT_MAX) else {
@@ -50,6 +52,7 @@ impl Outbox<Waiter> for Out {
 
     #[inline(always)]
     fn answer(&mut self, mut waiter: Waiter, answer: &Answer<'_>) {
+        self.show(|tap| tap.answer(waiter.into(), &{ *answer }));
         if self.delivering.is_some() {
             waiter.reply.trust = waiter.reply.trust.max(Trust::Ordered);
         }
@@ -97,6 +100,7 @@ impl Outbox<Waiter> for Out {
     }
 
     fn confirm(&mut self, waiter: Waiter, key: &RequestKey) {
+        self.show(|tap| tap.confirm(waiter.into(), key));
         let message = Confirmed { request: key.request };
         self.reply(waiter, self.instance, 0, |body| {
             let fits = message.put(body);
@@ -105,6 +109,7 @@ impl Outbox<Waiter> for Out {
     }
 
     fn refuse(&mut self, waiter: Waiter, refused: &Refused) {
+        self.show(|tap| tap.refuse(waiter.into(), refused));
         let lost = if refused.why == Refusal::NotMember { self.lost } else { Instance::NONE };
         match Cause::of(refused.why, refused.detail) {
             Some(Cause::Forbidden) => self.metrics.write_forbidden.add(1),
@@ -127,12 +132,9 @@ impl Outbox<Waiter> for Out {
     }
 
     #[inline]
-    fn merged(&mut self, _: StreamId, _: Timestamp) {
+    fn merged(&mut self, stream: StreamId, ts: Timestamp) {
         if self.slow > Span::default() {
-            let until = clock::monotonic().plus(self.slow);
-            while clock::monotonic() < until {
-                std::hint::spin_loop();
-            }
+            self.slow_down(stream, ts);
         }
     }
 
@@ -143,20 +145,24 @@ impl Outbox<Waiter> for Out {
     }
 
     fn has_memory(&mut self, bytes: usize) -> bool {
-        memory_check::check(bytes, &[]).is_ok()
+        self.tap.as_mut().map_or_else(|| memory_check::check(bytes, &[]).is_ok(), |tap| tap.has_memory(bytes))
     }
 
     #[inline]
     fn journal_room(&self) -> usize {
-        self.journal.as_ref().map_or(0, Link::room)
+        self.journal.as_ref().map_or_else(|| self.tap.as_ref().map_or(0, |tap| tap.journal_room()), Link::room)
     }
 
     #[inline]
     fn journal_append(&mut self, head: &[u8], body: &[u8]) {
-        self.journal.as_mut().expect("there is no room without a journal").append(head, body);
+        match &mut self.journal {
+            Some(link) => link.append(head, body),
+            None => self.tap.as_mut().expect("there is no room without a journal").journal_append(head, body),
+        }
     }
 
     fn event(&mut self, event: Event) {
+        self.show(|tap| tap.event(event));
         self.second |= matches!(event, Event::PeerNotNamed { is_second: true, .. });
         if self.events.push(Some(event)).is_err() {
             self.metrics.event_dropped.add(1);
@@ -164,7 +170,38 @@ impl Outbox<Waiter> for Out {
     }
 }
 
+/// The client's port, by which a [`Tap`] knows it.
+impl From<Waiter> for u32 {
+    #[inline(always)]
+    fn from(waiter: Waiter) -> Self {
+        waiter.reply.address.port().into()
+    }
+}
+
 impl Out {
+    /// Shows output to the simulator, if that runs this server.
+    #[inline(always)]
+    fn show(&mut self, output: impl FnOnce(&mut dyn Tap)) {
+        if let Some(tap) = &mut self.tap {
+            std::hint::cold_path();
+            output(tap.as_mut());
+        }
+    }
+
+    /// Lets a delivered entry take time, in a test or in the simulator.
+    #[cold]
+    #[inline(never)]
+    fn slow_down(&mut self, stream: StreamId, ts: Timestamp) {
+        if let Some(tap) = &mut self.tap {
+            tap.merged(stream, ts);
+            return self.slice.overrule(|delivered| tap.goes_on(delivered));
+        }
+        let until = clock::monotonic().plus(self.slow);
+        while clock::monotonic() < until {
+            std::hint::spin_loop();
+        }
+    }
+
     /// Encodes one message into the ring to the waiter's ingress. If the ring is full, the message is dropped and
     /// counted, and the client retries.
     #[inline(always)]

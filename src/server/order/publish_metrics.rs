@@ -41,10 +41,12 @@ impl Order {
     #[inline]
     pub(super) fn publish_when_due(&mut self, engine: EngineNow, now: Now) -> LocalTime {
         let is_steady = self.published.is_safe && self.replica.is_safe_to_stop() && !self.stop.is_requested();
-        if is_steady && now.local.since(self.published.metrics) < PUBLISH_EVERY {
+        // Nobody waits for the metrics of a simulated server.
+        if (is_steady || self.out.tap.is_some()) && now.local.since(self.published.metrics) < PUBLISH_EVERY {
             return self.published.metrics.plus(STALE_MAX);
         }
         self.published.metrics = now.local;
+        self.journal_delivered_when_idle(now.local);
         self.out.metrics.insurance.set(self.replica.in_force(now) as u64);
         self.out.metrics.outage.set(Outage::of(&self.replica, now, self.may_number()).map_or(0, Outage::number));
         self.publish_retention(now.clock);

@@ -1,4 +1,4 @@
-//! The rights in force in `order`, and how they change while it runs.
+//! The rights in force in `order`, and how they change while it runs (R-RIGHTS).
 //!
 //! **Why a change takes care.** A client takes `forbidden` to mean that no attempt of its transaction is ordered through
 //! this server. So a request is left unanswered, as if it were lost, in two cases. A new right waits until copies of the
@@ -34,7 +34,7 @@ impl Default for Guard {
 }
 
 impl Guard {
-    pub(super) fn new(rights: Arc<Rights>, incoming: Consumer<Option<Arc<Rights>>>, denials: Denials) -> Self {
+    pub(crate) fn new(rights: Arc<Rights>, incoming: Consumer<Option<Arc<Rights>>>, denials: Denials) -> Self {
         Self { rights, denials, incoming, next: None, copies_until: LocalTime::default(), admitted_before: None }
     }
 

@@ -72,6 +72,13 @@ impl Rights {
         Self([&settings.write.allowed, &settings.read.allowed, act, admin].map(Clone::clone))
     }
 
+    /// Allows everything but writing, which only these may.
+    pub(crate) fn of_writers(writers: Allowed) -> Self {
+        let mut rights = Self::default();
+        rights.0[Right::Write as usize] = writers;
+        rights
+    }
+
     /// Who has this right.
     #[inline]
     #[must_use]

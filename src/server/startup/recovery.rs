@@ -125,7 +125,8 @@ fn refusal(problem: &JournalError) -> StartError {
     let fix = finding(problem).map_or("", Finding::fix);
     let text = match problem {
         JournalError::Damaged { .. } | JournalError::Outdated { .. } => format!(
-            "{problem}. No other server has the order, and going on from this could give a number twice: {fix}. To begin a new \
+            "{problem}. No other server has the order, and going on from this could give a number twice: {fix}. To go on from \
+             what is left, see `ordain restore --help`. To begin a new \
              order, run `ordain new-instance`, which keeps the journal's files"
         ),
         JournalError::OtherInstance { .. } => {
@@ -193,6 +194,10 @@ impl<'a> Recovery<'a> {
             let mut replica = self.replica(settings);
             let recovered = self.replay(journal, &mut replica)?;
             info!("{}", found_message(&self.dir, journal.found(), &recovered, clock::monotonic().since(self.since)));
+            if let Some(cut) = replica.ledger().ancestry().parent() {
+                let loss = if cut.is_lossless { "nothing was lost" } else { "what that ordered later is lost" };
+                info!("instance {} continues {} after number {}; {loss}", recovered.instance, cut.parent, cut.order);
+            }
             Ok((replica, Some(recovered)))
         })?;
         self.unless_stopped()?;

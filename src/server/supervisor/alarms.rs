@@ -17,7 +17,7 @@ use ordain_stats::backlogs::Lag;
 use ordain_stats::metrics::{NAME_WORDS, Order, State};
 use ordain_stats::outage::Outage;
 use ordain_stats::read::Share;
-use ordain_stats::warnings::{DISK_STALL, LIMITS, RETENTION_LEAST, retention_settings};
+use ordain_stats::warnings::{DISK_STALL, LIMITS, RETENTION_LEAST, retention_settings, rollback};
 use ordain_types::{Instance, LocalTime, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
 use ordain_wire::encryption::Encryption;
 use tracing::{error, info, warn};
@@ -99,6 +99,7 @@ pub(crate) struct Alarms {
     disk: Lasting,
     limits: [Lasting; LIMITS.len()],
     backlogs: Lasting,
+    is_rolled_back: bool,
     /// The last sample: its time, the refusals by reason, and the number of stamped requests.
     counted: (LocalTime, [u64; Refusal::ALL.len()], u64),
     /// When a burst was last seen, and the number of refusals since it began.
@@ -128,6 +129,12 @@ impl Alarms {
             self.check_refusals(metrics, stats, now);
         }
         self.check_disk(stats, now);
+        if !self.is_rolled_back
+            && let Some(text) = rollback(metrics.order.rolled_back_from.get())
+        {
+            self.is_rolled_back = true;
+            stats.warn("rolled_back", &text);
+        }
     }
 
     /// Why this member orders nothing. As in status and metrics, [`SILENCE`] counts even if D is still longer.

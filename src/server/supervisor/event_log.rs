@@ -252,7 +252,8 @@ fn lost_message(instance: Instance, journal_dir: &Path) -> String {
         "instance {instance} is lost: more servers have lost their state than it can do without, so nothing is ordered any \
          more. First check journal.dir on every server, and that its disk is mounted: this one looked for its state in {}. If a \
          server could not read its journal or its saved state, its log says why: fix that, and restart it. Otherwise, \
-         a server that has kept its state still holds records: first export them with `ordain query stream --json`. \
+         a server that has kept its state still holds records: first save them with `ordain backup FILE --server N`. \
+         `ordain restore` goes on from that, or from a journal. \
          Numbers start again from 1 only when you say so: stop all servers, run \
          `ordain new-instance --config FILE --id N --yes {instance}` for each, and start them",
         journal_dir.display()

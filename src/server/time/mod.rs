@@ -20,7 +20,7 @@ use ordain_clock::line::Line;
 use ordain_clock::machine::{self, Clock, Now as ClockNow, Role};
 use ordain_engine::tx_timestamps::TxTimestampSocket;
 use ordain_engine::worker::Now as EngineNow;
-use ordain_os::clock;
+use ordain_os::{clock, simulated};
 use ordain_protocol::replica::Sender;
 use ordain_protocol::transport::anti_replay::Marker;
 use ordain_stats::file::Owner;
@@ -167,6 +167,8 @@ pub struct Timekeeper {
     dated: (u64, u64),
     /// Whether received datagrams have carried kernel timestamps.
     received_dated: bool,
+    /// The simulator sets cluster time.
+    is_imposed: bool,
 }
 
 impl Timekeeper {
@@ -192,6 +194,7 @@ impl Timekeeper {
             known: false,
             dated: (0, 0),
             received_dated: false,
+            is_imposed: false,
         }
     }
 
@@ -210,6 +213,19 @@ impl Timekeeper {
     /// Keeps cluster time from starting below a timestamp that the order has reached.
     pub(super) fn not_before(&mut self, reached: Timestamp) {
         self.clock.not_before(reached);
+    }
+
+    /// Shows this time from the reading `host` on, as exact, and synchronizes no more.
+    pub(super) fn impose(&mut self, host: Reading, time: Timestamp) {
+        let line = Some(Line::through(self.hook.reading(host), time, 0));
+        (self.view, self.known, self.is_imposed) = (ClockView { line, ..ClockView::default() }, true, true);
+        (self.again, self.shown_until) = (LocalTime::NEVER, Reading::new(u64::MAX));
+    }
+
+    /// The role of a trusted clock, and how often it has lost trust or taken another reference.
+    pub(super) fn trusted_role(&self) -> Option<(Role, u64)> {
+        let counted = self.clock.counters();
+        self.clock.is_trusted().then(|| (self.clock.role(), counted.losses + counted.handovers))
     }
 
     pub(super) fn send_from(&mut self, sources: [Option<IpAddr>; SERVERS_MAX]) {
@@ -303,7 +319,9 @@ impl Timekeeper {
         debug_assert!(fits.is_ok(), "a message of the clock is short");
         let len = body.len();
         let len = self.sealer.seal((&self.view, marker), &mut datagram, mine, Some(to), len);
-        let socket = self.socket.as_mut()?;
+        let Some(socket) = &mut self.socket else {
+            return simulated::send(address, &datagram[..len]).map(|left| self.hook.reading(left));
+        };
         let source = self.sources[to.index()];
         // The host may have lost the source address.
         let id = socket.send_from(source, address, &datagram[..len]);
@@ -327,7 +345,7 @@ impl Timekeeper {
 
     /// Runs the clock's timers, after the protocol. Returns when the next turn is due.
     pub fn turn(&mut self, now: EngineNow, mine: Sender, marker: &mut Marker, is_member: bool) -> LocalTime {
-        if mine.instance == Instance::NONE {
+        if mine.instance == Instance::NONE || self.is_imposed {
             return LocalTime::NEVER;
         }
         self.clock.set_member(mine.incarnation, is_member);
@@ -348,6 +366,9 @@ impl Timekeeper {
     }
 
     fn update_view(&mut self, now: Reading) {
+        if self.is_imposed {
+            return;
+        }
         let here = self.hook.reading(now);
         let trusted = self.clock.is_trusted();
         // The bound keeps growing at its current rate, and at least as fast as oscillators drift apart.

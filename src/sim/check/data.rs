@@ -7,17 +7,17 @@ use ordain_wire::records::{Lookup, Page};
 use ordain_wire::transaction::TransactionView;
 
 use super::{Broken, Checks, Stamped, index};
-use crate::client::SimulatedClients;
 use crate::model::data::{Data, change_of, is_command};
+use crate::workload::Workload;
 
 impl Stamped {
     /// I14: an entry holds a request or a change that some client has sent, unaltered.
-    pub(super) fn check_origin(&self, workload: &SimulatedClients) -> Result<(), Broken> {
+    pub(super) fn check_origin(&self, workload: &Workload) -> Result<(), Broken> {
         let Self { key, body, .. } = self;
         if let Some(change) = change_of(key, body.tx).filter(|_| is_command(key)) {
             hold!(workload.changes.contains(&change), "I14", "no client has sent {change:?}");
         }
-        let is_sent = body.participants.is_empty() || workload.has_sent(key, body);
+        let is_sent = body.participants.is_empty() || workload.sent(key, body).is_some();
         hold!(is_sent, "I14", "no client has sent {body:?} as {key:?}");
         Ok(())
     }

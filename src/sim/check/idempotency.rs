@@ -1,34 +1,30 @@
-//! I12: no transaction whose requests say when it was first attempted gets two numbers.
+//! I12: no transaction gets two numbers if its hosts retry as the manual says.
 //!
 //! **Why apart from the reference ledger.** That one evaluates an entry by the number in it, as the servers do, so it
-//! agrees with a server that wrote a wrong number. This check knows only what clients said, and which numbers were
+//! agrees with a server that wrote a wrong number. This check knows only what users did, and which numbers were
 //! given.
 //! **Limits**: R-ONCE is not in force while an older build takes part.
 use std::collections::BTreeMap;
 
+use ordain_types::TxId;
+
 use super::Broken;
-use crate::client::SimulatedClients;
-use crate::outbox::StepOutput;
+use crate::workload::Workload;
 
 /// The latest number of each transaction.
 #[derive(Debug, Default)]
 pub(crate) struct Numbers(BTreeMap<[u8; 16], u64>);
 
 impl Numbers {
-    /// Checks the numbers that a server gave in one step.
-    pub(crate) fn check(
-        &mut self,
-        server: usize,
-        output: &StepOutput,
-        workload: &SimulatedClients,
-    ) -> Result<(), Broken> {
-        for &(order, tx, is_in_force) in &output.delivered {
-            let known = self.0.entry(tx.bytes()).or_insert(order);
-            if order > *known {
-                let may_be_twice = workload.since(tx).is_none() || (workload.meets_older && !is_in_force);
-                hold!(may_be_twice, "I12", "server {} gives number {order} to {tx}, which has {known}", server + 1);
-                *known = order;
-            }
+    pub(crate) fn has(&self, tx: TxId) -> bool {
+        self.0.contains_key(&tx.bytes())
+    }
+
+    /// Checks a number that is given, by an entry for which R-ONCE `is_in_force` or not.
+    pub(crate) fn check(&mut self, order: u64, tx: TxId, is_in_force: bool, workload: &Workload) -> Result<(), Broken> {
+        if let Some(known) = self.0.insert(tx.bytes(), order) {
+            let may_be_twice = !workload.is_idempotent(tx) || (workload.meets_older && !is_in_force);
+            hold!(may_be_twice, "I12", "number {order} is given to {tx}, which has {known}");
         }
         Ok(())
     }

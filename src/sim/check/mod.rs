@@ -6,20 +6,21 @@
 //! **Invariants**: the reference data comes from the authors' replicas, never from what a receiver says about other
 //! servers.
 //! **Limits**: one instance at a time. **Not here**: checking datagrams (`sent`) and answers to clients (`replies`),
-//! data and backlogs (`data`), the reference ledger (`model`).
+//! data and backlogs (`data`), what users are told (`told`), the reference ledger (`model`).
 use std::collections::BTreeMap;
 
 use ordain_protocol::configuration::Configuration;
 use ordain_protocol::ledger::Limits;
-use ordain_protocol::replica::{Event, Replica, SnapshotReason, To};
+use ordain_protocol::replica::{Event, Replica, SnapshotReason};
+use ordain_server::order::Waiter;
 use ordain_types::{Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, ServerId, StreamId, TxId};
 use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since};
 
 use self::provisional::Given;
-use super::client::SimulatedClients;
 use super::model::data::{Data, is_command};
 use super::model::{Body, Key, Model, Outcome};
 use super::outbox::StepOutput;
+use super::workload::Workload;
 
 /// A rule that does not hold, and the values that show it.
 #[derive(Clone, Debug)]
@@ -42,10 +43,13 @@ pub(super) use hold;
 
 mod data;
 pub(crate) mod idempotency;
+mod paxos;
 pub(crate) mod provisional;
 mod recovery;
 pub(crate) mod replies;
 mod sent;
+pub(crate) mod time;
+mod told;
 
 /// A frame as its author made it.
 #[derive(Debug)]
@@ -140,7 +144,6 @@ pub(super) struct Checks {
     /// All configurations that any server installed.
     entered: BTreeMap<Epoch, Configuration>,
     rows: Vec<Row>,
-    index: BTreeMap<StreamId, usize>,
     order: Vec<Placed>,
     pub(super) model: Model,
     /// The reference ledger's limits and backlogs after each entry.
@@ -151,6 +154,7 @@ pub(super) struct Checks {
     hashes: Vec<u64>,
     views: [View; SERVERS_MAX],
     voted: [recovery::Voted; SERVERS_MAX],
+    votes: paxos::Votes,
     /// The processes that have ended.
     ended: Vec<Incarnation>,
     /// By server and stream: the most frames that any process there ever held.
@@ -160,6 +164,8 @@ pub(super) struct Checks {
     /// Provisional answers.
     pub(super) given: Vec<Given>,
     pub(super) numbers: idempotency::Numbers,
+    /// The requests whose users were told that they have no place, and in which words.
+    without_place: BTreeMap<Key, String>,
 }
 
 impl Checks {
@@ -170,7 +176,6 @@ impl Checks {
             configuration: None,
             entered: BTreeMap::new(),
             rows: Vec::new(),
-            index: BTreeMap::new(),
             order: Vec::new(),
             model: Model::new(limits),
             data_states: Vec::new(),
@@ -178,11 +183,13 @@ impl Checks {
             hashes: Vec::new(),
             views: Default::default(),
             voted: Default::default(),
+            votes: Default::default(),
             ended: Vec::new(),
             ever: Default::default(),
             answered: 0,
             given: Vec::new(),
             numbers: Default::default(),
+            without_place: BTreeMap::new(),
         }
     }
 
@@ -224,9 +231,9 @@ impl Checks {
                 server + 1,
                 self.configuration
             );
-            let inc = self.views[server].inc;
+            let (inc, origin) = (self.views[server].inc, self.model.origin);
             *self = Self { instances: self.instances, ..Self::new(self.limits) };
-            self.views[server].inc = inc;
+            (self.views[server].inc, self.model.origin) = (inc, origin);
         }
         if self.configuration.is_none() {
             self.configuration = Some(*configuration);
@@ -244,6 +251,7 @@ impl Checks {
             return Ok(());
         }
         self.entered.insert(configuration.epoch, *configuration);
+        self.votes.new.push(configuration.epoch);
         for of in configuration.rows() {
             let at = self.row(of.stream);
             let row = &mut self.rows[at];
@@ -266,12 +274,11 @@ impl Checks {
 
     /// The index of a stream in `rows`. Adds the stream if it is new.
     fn row(&mut self, id: StreamId) -> usize {
-        if let Some(at) = self.index.get(&id) {
-            return *at;
+        if let Some(at) = self.rows.iter().rposition(|row| row.id == id) {
+            return at;
         }
         self.rows.push(Row { id, frames: Vec::new(), entries: Vec::new(), promised: 0, placed: 0, cut: None });
         let at = self.rows.len() - 1;
-        self.index.insert(id, at);
         for (view, ever) in self.views.iter_mut().zip(&mut self.ever) {
             view.lens.resize(at + 1, 0);
             ever.resize(at + 1, 0);
@@ -283,9 +290,9 @@ impl Checks {
     pub(super) fn after(
         &mut self,
         server: usize,
-        replica: &Replica<u32>,
+        replica: &Replica<Waiter>,
         output: &StepOutput,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
         self.step(server, replica, output, workload)?;
         let is_lost = output.events.iter().any(|event| matches!(event, Event::Lost { .. }));
@@ -295,15 +302,15 @@ impl Checks {
         hold!(!is_lost || !lives, "I11", "server {} calls an instance with {living} members lost", server + 1);
         let defect = output.events.iter().find(|event| matches!(event, Event::PeerDefect { .. }));
         hold!(defect.is_none(), "defect", "server {} rejects what a peer has sent: {defect:?}", server + 1);
-        Ok(())
+        self.votes(server, replica, output)
     }
 
     fn step(
         &mut self,
         server: usize,
-        replica: &Replica<u32>,
+        replica: &Replica<Waiter>,
         output: &StepOutput,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
         if self.views[server].inc != replica.sender().incarnation {
             let is_new = !self.ended.contains(&replica.sender().incarnation);
@@ -361,9 +368,9 @@ impl Checks {
     fn learner(
         &mut self,
         server: usize,
-        replica: &Replica<u32>,
+        replica: &Replica<Waiter>,
         output: &StepOutput,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
         hold!(output.answers.is_empty(), "membership", "server {} answers as a learner", server + 1);
         let Some(configuration) = replica.configuration() else { return Ok(()) };
@@ -392,9 +399,9 @@ impl Checks {
     fn follow(
         &mut self,
         server: usize,
-        replica: &Replica<u32>,
+        replica: &Replica<Waiter>,
         output: &StepOutput,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
         let Some(configuration) = replica.configuration() else { return Ok(()) };
         let has_changed = !self.views[server].whole || !output.merged.is_empty();
@@ -419,12 +426,12 @@ impl Checks {
         if has_changed {
             self.backlogs(server, replica.ledger())?;
         }
-        self.numbers.check(server, output, workload)
+        Ok(())
     }
 
     /// I2 and I8 at the author: a new frame's timestamps are above all earlier ones in its stream, above every promise
     /// and, while the stream is open, above everything delivered anywhere.
-    fn own_frames(&mut self, server: usize, replica: &Replica<u32>) -> Result<(), Broken> {
+    fn own_frames(&mut self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
         let clock = replica.hlc().get();
         hold!(clock >= self.views[server].clock, "hlc", "of server {} fell to {clock}", server + 1);
         self.views[server].clock = clock;
@@ -485,7 +492,7 @@ impl Checks {
     }
 
     /// I2 at receivers: they hold exactly the author's frames, without a gap, and have truncated only delivered frames.
-    fn frames_held(&mut self, server: usize, replica: &Replica<u32>) -> Result<(), Broken> {
+    fn frames_held(&mut self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
         for stream in replica.streams() {
             let at = self.row(stream.id);
             let row = &self.rows[at];
@@ -545,9 +552,9 @@ impl Checks {
     }
 
     /// R-TAKE: the promise that a server holds for a stream is below the first frame it lacks.
-    fn promises_held(&self, server: usize, replica: &Replica<u32>) -> Result<(), Broken> {
+    fn promises_held(&self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
         for stream in replica.streams().iter().filter(|stream| stream.fin().is_none()) {
-            let row = self.index.get(&stream.id).and_then(|at| self.rows.get(*at));
+            let row = self.rows.iter().rfind(|row| row.id == stream.id);
             let next = usize::try_from(stream.len().get()).ok();
             let next = row.zip(next).and_then(|(row, next)| row.frames.get(next));
             hold!(
@@ -568,7 +575,7 @@ impl Checks {
     fn acknowledgements(
         &mut self,
         server: usize,
-        replica: &Replica<u32>,
+        replica: &Replica<Waiter>,
         configuration: &Configuration,
     ) -> Result<(), Broken> {
         let Some(acks) = replica.acks() else { return Ok(()) };
@@ -595,7 +602,7 @@ impl Checks {
         stream: StreamId,
         ts: u64,
         configuration: &Configuration,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
         let row = self.row(stream);
         let at = self.views[server].delivered;
@@ -627,7 +634,7 @@ impl Checks {
         row: usize,
         ts: u64,
         configuration: &Configuration,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
         let next = |row: &Row| row.next().map(|entry| (entry.ts, row.id.server.index()));
         let smallest = self.rows.iter().filter_map(next).min();
@@ -668,7 +675,9 @@ impl Checks {
         self.model.expect(entry.since.map(|since| last.saturating_sub(since.behind(OrderNo::new(last)))));
         let outcome = self.model.deliver(ts, entry.key, &entry.body, entry.leaves);
         if let Outcome::Numbered(order) = outcome {
-            let floor = workload.floor(&entry.key, entry.body.tx);
+            self.stays_without_place(&entry.key)?;
+            self.numbers.check(order, entry.body.tx, entry.since.is_some(), workload)?;
+            let floor = workload.sent(&entry.key, &entry.body).map(|attempt| attempt.floor);
             hold!(
                 floor.is_some_and(|floor| order > floor),
                 "real time",
@@ -686,18 +695,20 @@ impl Checks {
 
     /// The prefix hash of the first server that came to `order`.
     fn hash(&self, order: u64) -> Option<u64> {
-        self.hashes.get(index(order)).copied()
+        self.hashes.get(index(order.checked_sub(self.model.origin)?)).copied()
     }
 
     /// I7: at equal N the ledgers are equal, record by record and by their hash.
-    fn ledger(&mut self, server: usize, replica: &Replica<u32>) -> Result<(), Broken> {
-        let (delivered, before) = (self.views[server].delivered, self.views[server].last);
+    fn ledger(&mut self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
+        let (delivered, before) = (self.views[server].delivered, self.views[server].last.max(self.model.origin));
         let ledger = replica.ledger();
         let last = ledger.last_order().get();
-        let expected = delivered.checked_sub(1).map_or(0, |at| self.order[at].last);
+        let expected = delivered.checked_sub(1).map_or(self.model.origin, |at| self.order[at].last);
         hold!(last == expected, "I7", "server {} gave {last} of {expected} numbers to {delivered} entries", server + 1);
-        let (from, expected) =
-            (ledger.retained_from().get(), delivered.checked_sub(1).map_or(1, |at| self.order[at].from));
+        let (from, expected) = (
+            ledger.retained_from().get(),
+            delivered.checked_sub(1).map_or(self.model.origin + 1, |at| self.order[at].from),
+        );
         hold!(from == expected, "I7", "server {} retains from {from}, not {expected}, of {last}", server + 1);
         for order in before + 1..=last {
             let number = OrderNo::new(order);
@@ -716,7 +727,7 @@ impl Checks {
     }
 
     /// Checks the record of a number with its data, if the server retains it.
-    fn retained(&self, replica: &Replica<u32>, order: OrderNo) -> Result<(), Broken> {
+    fn retained(&self, replica: &Replica<Waiter>, order: OrderNo) -> Result<(), Broken> {
         let Some(record) = replica.ledger().record(order) else { return Ok(()) };
         let parts: Vec<(u32, u64)> = record.parts().map(|part| (part.id.get(), part.seq.get())).collect();
         self.record(order.get(), record.ts().get(), record.tx(), &parts)?;
@@ -748,9 +759,7 @@ fn index(number: u64) -> usize {
 }
 
 /// The indices of the servers that a datagram goes to.
-pub(super) fn receivers(to: To, from: usize, servers: usize) -> impl Iterator<Item = usize> {
-    (0..servers).filter(move |index| match to {
-        To::Others => *index != from,
-        To::One(one) => one.index() == *index,
-    })
+#[cfg(test)]
+pub(super) fn receivers(to: ordain_protocol::replica::To, from: usize, servers: usize) -> impl Iterator<Item = usize> {
+    (0..servers).filter(move |index| to.one().map_or(*index != from, |one| one.index() == *index))
 }

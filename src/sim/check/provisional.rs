@@ -1,26 +1,25 @@
-//! Checks that a server confirms or corrects each of its provisional answers, and that no client keeps a wrong one.
+//! Checks that a server confirms or corrects each of its provisional answers.
 //!
 //! **Why separate.** A provisional answer cannot be judged when it is given. So it is stored until the same server
 //! delivers the entry. In that step, the server must confirm or correct it.
 //! **Invariants**: a request gets at most one provisional answer, across all servers and incarnations.
-//! **Not here**: certain answers (`replies`), what a client does meanwhile (`client`).
+//! **Not here**: certain answers (`replies`), what a client makes of them (`told`).
 use ordain_protocol::replica::Standing;
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::Incarnation;
 
 use super::replies::plain;
 use super::{Broken, Checks};
-use crate::client::{Done, SimulatedClients};
+use crate::STANDS;
 use crate::model::Key;
 use crate::outbox::{Answered, StepOutput};
-use crate::{STANDS, Tally};
+use crate::workload::Workload;
 
 /// A provisional answer that was given.
 #[derive(Debug)]
 pub(crate) struct Given {
     server: usize,
     inc: Incarnation,
-    ask: usize,
     answer: Answered,
     /// Whether the answering server has delivered the entry, and whether it has confirmed or corrected the answer.
     due: bool,
@@ -48,13 +47,13 @@ impl Checks {
         server: usize,
         inc: Incarnation,
         output: &StepOutput,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
         for answer in output.answers.iter().filter(|answer| answer.standing == Standing::Provisional) {
-            let ask = workload.ask_of(answer.waiter);
-            let before = self.given.iter().find(|given| given.ask == ask);
+            let before =
+                self.given.iter().find(|given| (given.answer.key, given.answer.waiter) == (answer.key, answer.waiter));
             hold!(before.is_none(), "R-PROVISIONAL", "server {} gives {answer:?} after {before:?}", server + 1);
-            self.given.push(Given { server, inc, ask, answer: answer.clone(), due: false, ended: false });
+            self.given.push(Given { server, inc, answer: answer.clone(), due: false, ended: false });
         }
         for (_, key) in &output.confirmed {
             let right = self.end(server, inc, key, workload);
@@ -81,28 +80,14 @@ impl Checks {
 
     /// Marks the provisional answer of a delivered entry as resolved. Returns whether it was right; `None` if there was
     /// none.
-    fn end(&mut self, server: usize, inc: Incarnation, key: &RequestKey, workload: &SimulatedClients) -> Option<bool> {
+    fn end(&mut self, server: usize, inc: Incarnation, key: &RequestKey, workload: &Workload) -> Option<bool> {
         let is_it = |given: &Given| given.due && !given.ended && given.answer.key == *key;
         let at = self.given.iter().position(|given| (given.server, given.inc) == (server, inc) && is_it(given))?;
         self.given[at].ended = true;
         Some(self.is_right(&self.given[at].answer, workload))
     }
 
-    fn is_right(&self, answer: &Answered, workload: &SimulatedClients) -> bool {
+    fn is_right(&self, answer: &Answered, workload: &Workload) -> bool {
         self.judge(answer, workload).is_ok()
-    }
-
-    /// At the end of a schedule, counts the provisional answers and the wrong ones that reached clients. Each of those
-    /// must have been corrected.
-    pub(crate) fn count_provisional(&self, tally: &mut Tally, workload: &SimulatedClients) -> Result<(), Broken> {
-        tally.provisional = self.given.len() as u64;
-        for given in &self.given {
-            let ask = &workload.asks[given.ask];
-            if ask.held_until.is_some() && !self.is_right(&given.answer, workload) {
-                hold!(ask.done != Some(Done::Confirmed), STANDS, "a client believes {given:?}");
-                tally.corrected += 1;
-            }
-        }
-        Ok(())
     }
 }

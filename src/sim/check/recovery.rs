@@ -2,6 +2,7 @@
 
 use ordain_protocol::epoch_change::Ballots;
 use ordain_protocol::replica::Replica;
+use ordain_server::order::Waiter;
 use ordain_types::{Epoch, SERVERS_MAX};
 
 use super::{Broken, Checks};
@@ -24,7 +25,7 @@ impl Checks {
 
     /// A process has started. If its server `holds_vote`, it must have recovered all of it. Otherwise it may be epochs
     /// behind, but in an epoch in which it is an heir it must know all votes.
-    pub(crate) fn recovered(&self, server: usize, replica: &Replica<u32>, holds_vote: bool) -> Result<(), Broken> {
+    pub(crate) fn recovered(&self, server: usize, replica: &Replica<Waiter>, holds_vote: bool) -> Result<(), Broken> {
         let (id, mut voted) = (server + 1, self.voted[server]);
         hold!(replica.configuration().is_some() || !holds_vote, "I13", "server {id} recovers nothing, after {voted:?}");
         let Some(installed) = replica.configuration().filter(|_| holds_vote || replica.is_heir()) else {

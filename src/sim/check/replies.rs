@@ -8,13 +8,22 @@ use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{Cause, Refusal};
 
 use super::{Broken, Checks};
-use crate::client::SimulatedClients;
 use crate::model::Key;
 use crate::outbox::{Answered, StepOutput};
+use crate::workload::{Attempt, Workload};
 
 /// Converts a request key to the reference ledger's form.
 pub(crate) fn plain(key: &RequestKey) -> Key {
     (key.principal.get(), key.session, key.request.get())
+}
+
+/// What the client at this port has sent under a key, to which it gets a reply.
+fn attempt<'w>(key: &Key, port: u32, workload: &'w Workload) -> Result<&'w Attempt, Broken> {
+    let attempt = workload.attempts(key).iter().find(|attempt| u32::from(attempt.port) == port);
+    attempt.ok_or_else(|| Broken {
+        rule: "answers",
+        what: format!("port {port} gets a reply to {key:?}, which it never sent"),
+    })
 }
 
 impl Checks {
@@ -24,23 +33,24 @@ impl Checks {
         server: usize,
         output: &StepOutput,
         from: u64,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
         for answer in output.answers.iter().filter(|answer| answer.standing != Standing::Provisional) {
             self.judge(answer, workload)
                 .map_err(|broken| Broken { what: format!("server {}: {}", server + 1, broken.what), ..broken })?;
             self.answered = self.answered.max(answer.order);
         }
-        for (waiter, refused) in &output.refusals {
+        // Request 0 stands for an OPEN.
+        for (waiter, refused) in output.refusals.iter().filter(|(_, refused)| refused.key.request.get() > 0) {
             self.refusal(server, *waiter, refused, from, workload)?;
         }
         Ok(())
     }
 
     /// Checks an answer against the entries delivered so far at any server.
-    pub(crate) fn judge(&self, answer: &Answered, workload: &SimulatedClients) -> Result<(), Broken> {
-        let (key, body, depth) = workload.attempt(answer.waiter);
-        hold!(plain(&answer.key) == key, "answers", "{:?} is answered to the sender of {key:?}", answer.key);
+    pub(crate) fn judge(&self, answer: &Answered, workload: &Workload) -> Result<(), Broken> {
+        let key = plain(&answer.key);
+        let &Attempt { ref body, depth, .. } = attempt(&key, answer.waiter, workload)?;
         let known = self.model.answer(&key);
         let order = answer.order;
         hold!(known == Some(order), "I7", "{key:?} is answered with number {order}; its number is {known:?}");
@@ -77,30 +87,31 @@ impl Checks {
         waiter: u32,
         refused: &Refused,
         from: u64,
-        workload: &SimulatedClients,
+        workload: &Workload,
     ) -> Result<(), Broken> {
-        let (key, body, _) = workload.attempt(waiter);
-        let id = server + 1;
-        hold!(plain(&refused.key) == key, "answers", "server {id} refuses {:?} to the sender of {key:?}", refused.key);
+        let (key, id) = (plain(&refused.key), server + 1);
+        let Attempt { body, since, client, .. } = attempt(&key, waiter, workload)?;
+        let may_be_forbidden = workload.were_revoked.contains(client);
         let why = refused.why;
         let has_cause = match why {
             Refusal::Overloaded | Refusal::NotMember | Refusal::NoQuorum => !refused.is_final,
-            // No simulated session outgrows the window of 64, so only retention can cause this refusal.
             Refusal::WindowExceeded => {
-                let left = self.model.answer(&key).is_some_and(|order| order < from);
-                let is_late = workload.since(body.tx).is_some_and(|since| since.get() + 1 < from);
+                let left = self.model.answer(&key).is_some_and(|order| order < from) || workload.is_overtaken(&key);
+                let is_late = since.is_some_and(|since| since.get() + 1 < from)
+                    || (may_be_forbidden && self.numbers.has(body.tx));
                 (left || is_late || self.model.was_refused(&key, body.tx, why, 0)) && !refused.is_final
             }
             Refusal::WrongInstance => self.instances > 1,
-            Refusal::RequestDiffers => workload.bodies(&key) > 1,
+            Refusal::RequestDiffers => workload.attempts(&key).len() > 1,
             Refusal::TxDiffers | Refusal::ParticipantsFull => {
                 self.model.was_refused(&key, body.tx, why, refused.detail)
             }
+            Refusal::SessionsFull => !refused.is_final && self.model.was_refused(&key, body.tx, why, 0),
             Refusal::SessionUnknown => refused.is_final && self.model.has_ended(&key),
             _ if Cause::of(why, refused.detail) == Some(Cause::DataUnsupported) => {
                 workload.may_lack_data && !body.data.is_empty() && !refused.is_final
             }
-            _ => false,
+            _ => may_be_forbidden && Cause::of(why, refused.detail) == Some(Cause::Forbidden),
         };
         hold!(has_cause, "refusals", "server {id} refuses {key:?} as {why} (final: {}) for no cause", refused.is_final);
         Ok(())

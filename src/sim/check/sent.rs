@@ -2,7 +2,7 @@
 use ordain_types::{FrameNo, ROWS_MAX, SERVERS_MAX, StreamId, Timestamp};
 use ordain_wire::header::Header;
 use ordain_wire::path::PathMessage;
-use ordain_wire::peer::{PeerMessage, Report, messages};
+use ordain_wire::peer::{Accept, Accepted, PeerMessage, Report, messages};
 
 use super::{Broken, Checks, index};
 use crate::outbox::StepOutput;
@@ -40,8 +40,14 @@ impl Checks {
             match message {
                 PeerMessage::Header(header) => self.header(server, &header, true)?,
                 PeerMessage::Held(held) => self.header(server, &held.0, false)?,
-                PeerMessage::Accept(got) => self.voted[server].accepted = (got.epoch, got.ballot),
-                PeerMessage::Accepted(got) => self.voted[server].accepted = (got.epoch, got.ballot),
+                PeerMessage::Accept(Accept { epoch, ballot, .. })
+                | PeerMessage::Accepted(Accepted { epoch, ballot, .. }) => {
+                    self.voted[server].accepted = (epoch, ballot);
+                    self.accepts(server, epoch, ballot)?;
+                    if let PeerMessage::Accept(accept) = message {
+                        self.proposes(server, epoch, ballot, accept.value.digest())?;
+                    }
+                }
                 PeerMessage::Own(own) => self.promise(own.stream, own.last, own.promise)?,
                 PeerMessage::Report(report) => self.reported(server, &report)?,
                 PeerMessage::Frame(frame) => {
@@ -58,6 +64,9 @@ impl Checks {
 
     /// I4: a report counts all that was acknowledged in its epoch, before it or after.
     fn reported(&mut self, server: usize, report: &Report<'_>) -> Result<(), Broken> {
+        if report.accepted.is_none() {
+            self.reports_no_value(server, report.epoch, report.ballot);
+        }
         let view = &mut self.views[server];
         if view.reported.is_none_or(|(epoch, _)| epoch != report.epoch) {
             let mut lens = [0; ROWS_MAX];

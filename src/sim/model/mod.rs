@@ -3,7 +3,7 @@
 //!
 //! **Why a second one.** Seven servers with the same wrong ledger agree with each other; this one shares no code with
 //! theirs. **Invariants**: it sees every entry once, in the order of the merge.
-//! **Limits**: sessions are never evicted here, so a schedule must stay below their time to live.
+//! **Limits**: a schedule that lets sessions expire must not change their time to live, or fill the ring of ended ones.
 //! **Not here**: how the order came about (`check`).
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -58,8 +58,10 @@ pub(super) enum Outcome {
 
 #[derive(Debug, Default)]
 struct Session {
-    /// Whether its client ended it. It cannot be created again, and its answers are kept only for comparison.
+    /// Whether it was ended or evicted. It cannot be created again, and its answers are kept only for comparison.
     ended: bool,
+    /// The timestamp and position of its last entry.
+    used: (u64, u64),
     highest: u64,
     outcomes: BTreeMap<u64, Result<u64, (Outcome, Body)>>,
 }
@@ -68,11 +70,15 @@ struct Session {
 #[derive(Debug)]
 pub(super) struct Model {
     limits: Limits,
+    /// The number before the first.
+    pub(crate) origin: u64,
     /// No number below is retained, whatever the limits are.
     gone: u64,
     /// The number that the next entry names (R-ONCE), and the last number whose id is forgotten.
     since: Option<u64>,
     forgotten: u64,
+    /// The timestamp of the last entry.
+    time: u64,
     /// How many entries it has seen.
     pub(crate) delivered: u64,
     pub(super) data: Data,
@@ -94,9 +100,11 @@ impl Model {
     pub(super) fn new(limits: Limits) -> Self {
         Self {
             limits,
+            origin: 0,
             gone: 0,
             since: None,
             forgotten: 0,
+            time: 0,
             delivered: 0,
             data: Data::default(),
             tally: Tally::default(),
@@ -112,12 +120,12 @@ impl Model {
 
     /// The last number given.
     pub(super) fn last(&self) -> u64 {
-        self.records.len() as u64
+        self.origin + self.records.len() as u64
     }
 
     /// The oldest number retained now.
     pub(super) fn retained_from(&self) -> u64 {
-        (self.last() + 1).saturating_sub(self.limits.retain_entries as u64).max(self.gone).max(1)
+        (self.last() + 1).saturating_sub(self.limits.retain_entries as u64).max(self.gone).max(self.origin + 1)
     }
 
     /// Notes the number that the next entry names.
@@ -151,7 +159,7 @@ impl Model {
 
     /// The record of a number.
     pub(super) fn record(&self, order: u64) -> Option<&Record> {
-        usize::try_from(order.checked_sub(1)?).ok().and_then(|at| self.records.get(at))
+        usize::try_from(order.checked_sub(self.origin + 1)?).ok().and_then(|at| self.records.get(at))
     }
 
     /// The number that answers a request, if one was given or found.
@@ -167,9 +175,10 @@ impl Model {
         self.sessions.values().filter(|held| !held.ended).count()
     }
 
-    /// Whether a session has been ended by its client.
+    /// Whether a session was ended or evicted, or has grown too old to begin.
     pub(super) fn has_ended(&self, key: &Key) -> bool {
-        self.sessions.get(&(key.0, key.1)).is_some_and(|held| held.ended)
+        let is_too_old = self.time.saturating_sub(key.1.created.get()) >= self.limits.session_ttl.get();
+        self.sessions.get(&(key.0, key.1)).map_or(is_too_old, |held| held.ended)
     }
 
     /// Whether a request with this transaction was ever refused for this reason on delivery.
@@ -189,7 +198,7 @@ impl Model {
     /// Delivers the next entry of the order. Its principal must leave `leaves` percent of the participant ids to
     /// others.
     pub(super) fn deliver(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Outcome {
-        self.delivered += 1;
+        (self.delivered, self.time) = (self.delivered + 1, ts);
         if !body.data.is_empty() {
             self.apply_offers();
         }
@@ -238,7 +247,11 @@ impl Model {
         if is_new && (too_old || created.saturating_sub(ts) > 1_000_000_000) {
             return Outcome::Refused(Refusal::SessionUnknown);
         }
+        if is_new && !self.make_room_for_session(principal, ts) {
+            return Outcome::Refused(Refusal::SessionsFull);
+        }
         let held = self.sessions.entry((principal, session)).or_default();
+        held.used = (ts, self.delivered);
         if request + WINDOW as u64 <= held.highest {
             return Outcome::Refused(Refusal::WindowExceeded);
         }
@@ -268,6 +281,20 @@ impl Model {
             held.outcomes.insert(request, outcomes);
         }
         outcome
+    }
+
+    /// At a limit, evicts the least recently used session that counts against it. Returns false if that is in use.
+    fn make_room_for_session(&mut self, principal: u64, ts: u64) -> bool {
+        let own = self.sessions.iter().filter(|((of, _), held)| *of == principal && !held.ended).count();
+        let has_share = own < self.limits.sessions_per_key;
+        if has_share && self.sessions() < self.limits.sessions {
+            return true;
+        }
+        let counted = self.sessions.iter_mut().filter(|((of, _), held)| !held.ended && (has_share || *of == principal));
+        let Some(oldest) = counted.map(|(_, held)| held).min_by_key(|held| held.used) else { return false };
+        oldest.ended = ts - oldest.used.0 >= self.limits.session_ttl.get() + 1_000_000_000;
+        self.tally.sessions_evicted += u64::from(oldest.ended);
+        oldest.ended
     }
 
     fn number(&mut self, ts: u64, principal: u64, body: &Body, leaves: u8) -> Outcome {

@@ -72,7 +72,7 @@ fn sequence(last: u8) -> Vec<(u64, Vec<u8>)> {
 }
 
 /// A cluster whose participant is registered, and has no room for another transaction.
-fn with_full_backlog(retain_data: usize, removed: Option<RemovedRule>) -> Sim {
+pub(super) fn with_full_backlog(retain_data: usize, removed: Option<RemovedRule>) -> Sim {
     let mut sim = cluster(retain_data, removed);
     change(&mut sim, A, ADD, all).unwrap();
     (1..=FIT).for_each(|request| assert_eq!(send(&mut sim, request, all), Ok(request.into())));

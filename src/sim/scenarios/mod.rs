@@ -2,7 +2,7 @@
 //! removed. This file has those without a change of epoch; `epoch_change` has those with one, `provisional` provisional
 //! answers, and `rejoin` restarts, snapshots and promotions. `journal` has what is written and when, `heirs` who votes
 //! after a restart, and `power_cuts` whole clusters that stop; `durable` is what those three share. `data` has
-//! data and registered participants.
+//! data and registered participants, `room` full rings of frames, and `regressions` what random schedules have found.
 mod data;
 mod data_limits;
 mod durable;
@@ -13,9 +13,12 @@ mod journal;
 mod power_cuts;
 mod provisional;
 mod recorded_journal;
+mod regressions;
 mod rejoin;
+mod room;
 mod settings;
 mod slow_disks;
+mod successors;
 
 use std::collections::BTreeSet;
 
@@ -143,6 +146,22 @@ fn s14_a_promise_is_kept_though_the_clock_went_back() {
 #[test]
 fn s14_by_the_clock_alone_a_promise_is_broken() {
     assert_eq!(s14(Some(RemovedRule::StampBelowPromise)), 2_000);
+}
+
+/// R-DELIVER needs a server's promise, not the server. C's clock is ahead when it stops, so A answers without it, and
+/// without an epoch change, until its own clock has passed that promise.
+#[test]
+fn a_stopped_servers_last_promise_serves_until_the_clocks_pass_it() {
+    let mut sim = Sim::formed(3, None);
+    sim.clocks[C] += 500_000;
+    sim.heartbeat(C);
+    sim.pass_all();
+    for (tx, request) in [('a', 1), ('b', 2)] {
+        sim.ask(A, tx, request);
+        sim.settle_if(|datagram| datagram.from != C && datagram.to != C);
+        assert_eq!((sim.order(A), sim.answers.len(), sim.refusals.len(), sim.epoch(A)), ("a", 1, 0, 0));
+        sim.clocks.iter_mut().for_each(|clock| *clock += 500_000);
+    }
 }
 
 /// S15. Frames 1 and 3 of B reach A. Returns what A then acknowledges of B's stream, and the cluster.

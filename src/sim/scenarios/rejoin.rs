@@ -215,8 +215,11 @@ fn s33(removed: Option<RemovedRule>) -> Sim {
         }
     }
     assert_eq!(sim.epoch(A), 1);
+    // D and E must not learn the outcome from each other's votes.
+    let ballot = sim.replicas[D].ballots().accepted;
+    let is_old_vote = |it: &PeerMessage<'_>| matches!(it, PeerMessage::Accepted(vote) if vote.ballot == ballot);
     for _ in 0..20 {
-        sim.settle_if(|datagram| ![datagram.from, datagram.to].iter().any(|at| [A, C].contains(at)));
+        sim.settle_if(|it| ![it.from, it.to].iter().any(|at| [A, C].contains(at)) && !it.has(is_old_vote));
         if [B, D, E].iter().all(|server| sim.epoch(*server) > 0) {
             break;
         }

@@ -110,7 +110,7 @@ fn a_snapshot_passes_between_builds_in_both_directions() {
 /// clients are then slowed down for a part of the time.
 #[test]
 fn clients_are_slowed_down_only_while_the_transfer_needs_it() {
-    let mut timed = after_crash(5 * MS, |sim| (sim.has_flow, sim.capacity.1) = (true, 800_000));
+    let mut timed = after_crash(5 * MS, |sim| (sim.has_flow, sim.capacity.1) = (true, 600_000));
     timed.sim.set_failure_timeout(Span::millis(100));
     let (begun, mut braked) = (timed.now, Vec::new());
     timed.replace(C);

@@ -80,6 +80,21 @@ fn s63_a_server_that_died_a_moment_ago_is_not_counted_on() {
     assert!(s63(Some(RemovedRule::LeaveOnOldNews)));
 }
 
+/// Until C is a member again, its peers echo the headers of its predecessor, which have later times than its own.
+#[test]
+fn s63_an_echo_of_a_predecessor_is_no_sign_of_life() {
+    let mut timed = Timed::idle(None);
+    timed.off[C] = (5_000 * MS).wrapping_neg();
+    timed.sim.restart(C);
+    timed.sim.replicas[C].set_insurance(ordain_protocol::replica::Insurance::Measured);
+    timed.sim.wake_at[C] = 0;
+    timed.load_until(&[A], Timed::is_whole);
+    timed.lose(A);
+    timed.flying.clear();
+    timed.stop(C);
+    assert_eq!(timed.sim.replicas[C].stays(timed.sim.at(C)), Stays::UntilReplaced);
+}
+
 /// B is heard, and hears nobody. Nobody suspects it, since no entry waits.
 #[test]
 fn s63_a_deaf_server_is_not_counted_on_and_nobody_is_safe_to_stop() {

@@ -5,24 +5,19 @@
 //! order. The overload ends with the faults, and recovery must be as fast as after any other fault.
 //! **Ended sessions.** A client that has all its answers ends its session; duplicates of its requests are still in
 //! flight then.
-//! **Older builds.** Every server starts as a build that does not support ending sessions, and restarts as one that
-//! does. No process may ever be sent something it does not understand.
 //! **Settings.** An operator edits the file, and restarts one server after the other; sometimes half-way the file is
 //! edited once more. In the end the limits in it must be in force.
 //! **Quota.** In a quarter of the schedules principals have a share of the participant ids; a restart changes it.
 //! Idle participants are forgotten there.
-//! **Why separate generators.** These conditions use their own random generators, so that the schedules that once found
-//! a bug stay unchanged.
 use ordain_protocol::ledger::Limits;
 use ordain_protocol::replica::{Differs, Settings};
-use ordain_types::{ServerId, Span};
-use ordain_wire::frame::{FRAME_HEAD_LEN, IdShare, id_share};
-use ordain_wire::peer::{PeerMessage, messages};
+use ordain_types::Span;
+use ordain_wire::frame::IdShare;
 use ordain_wire::snapshot::LIMITS;
 use ordain_wire::{Features, Few, PAYLOAD_MIN, body_max};
 
-use super::{Datagram, Event, Input, Server, World};
-use crate::check::Broken;
+use super::faults::releases::Releases;
+use super::{Event, Server, World};
 use crate::{Faults, Schedule};
 
 /// The extra conditions of one schedule.
@@ -34,7 +29,8 @@ pub(super) struct Conditions {
     slice: u32,
     /// Clients end their sessions.
     ends: bool,
-    /// Servers begin as an older build.
+    pub(super) releases: Releases,
+    /// A server begins as a build from before the journal.
     is_upgrade: bool,
     /// Servers limit the participant ids of each principal.
     has_quota: bool,
@@ -61,7 +57,7 @@ impl File {
         self.limits = Limits {
             retain_entries: [8, 64, 256][random.usize(0..3)],
             participants: [10, 64][random.usize(0..2)],
-            sessions: [16, 40][random.usize(0..2)],
+            sessions: [256, 300][random.usize(0..2)],
             session_ttl: Span::secs([3_600, 7_200][random.usize(0..2)]),
             ..self.limits
         };
@@ -81,11 +77,13 @@ impl Conditions {
         let has_quota = can_be && fastrand::Rng::with_seed(!schedule.seed).u32(0..4) == 0;
         settings.id_share = IdShare::percent(20).filter(|_| has_quota).unwrap_or(IdShare::ALL);
         settings.participant_ttl = has_quota.then_some(Span::millis(20));
+        let releases = Releases::draw(&mut random, schedule.servers, can_be);
         Self {
             cost_ns: (0..schedule.servers).map(cost_of).collect(),
             slice: if can_be { [0, 1, 3, 16][random.usize(0..4)] } else { 0 },
             ends: can_be && random.bool(),
-            is_upgrade: can_be && random.u32(0..4) == 0,
+            is_upgrade: !releases.without(Features::JOURNAL).is_empty(),
+            releases,
             has_quota,
             file: None,
         }
@@ -118,11 +116,6 @@ impl Conditions {
         settings.terms.settings = Few::from_slice(&limits.words()).unwrap_or_default();
     }
 
-    /// The features of each server's first incarnation.
-    pub(super) fn first_features(&self) -> Features {
-        if self.is_upgrade { Features::NOTHING } else { Features::ALL }
-    }
-
     pub(super) const fn ends_sessions(&self) -> bool {
         self.ends
     }
@@ -133,6 +126,11 @@ impl Conditions {
 
     pub(super) const fn slice(&self) -> u32 {
         self.slice
+    }
+
+    /// How long a delivered entry keeps a server busy.
+    pub(super) fn cost(&self, server: usize) -> Span {
+        Span::new(self.cost_ns[server])
     }
 
     pub(super) fn is_loaded(&self) -> bool {
@@ -172,58 +170,5 @@ impl World {
             file.next == self.servers.len() && self.servers.iter().all(limits)
         };
         self.conditions.file.as_ref().is_none_or(goes_by)
-    }
-
-    /// Until when a server is busy with the `delivered` entries of a step.
-    pub(super) fn busy_until(&mut self, server: usize, delivered: usize) -> u64 {
-        let cost = self.conditions.cost_ns[server];
-        if cost == 0 || delivered == 0 {
-            return self.now;
-        }
-        let count = u32::try_from(delivered).unwrap_or(u32::MAX);
-        let busy = cost * u64::from(count);
-        self.servers[server].replica.note_work(Span::new(busy), count);
-        self.now + busy
-    }
-
-    /// A client that has all its answers ends its session, at any server.
-    pub(super) fn end_session(&mut self, ask: usize) {
-        let client = self.workload.asks[ask].client;
-        let is_open = |ask: &crate::client::Ask| ask.client == client && ask.done.is_none();
-        if !self.conditions.ends || self.workload.asks.iter().any(is_open) {
-            return;
-        }
-        if let Some(session) = self.workload.clients[client].session {
-            let server = self.rng.usize(0..self.servers.len());
-            self.ask_server(server, &Input::End { client, session });
-        }
-    }
-
-    /// A process is never sent a quota, a number in an entry, the end of a session or a PING that it would not
-    /// understand.
-    pub(super) fn understands(&self, server: usize, input: &Input) -> Result<(), Broken> {
-        let Input::Datagram(Datagram { body, .. }) = input else { return Ok(()) };
-        if self.servers[server].replica.sender().supports(Features::SESSION_END) {
-            return Ok(());
-        }
-        for message in messages(body) {
-            let is_new = match message {
-                Ok(PeerMessage::Frame(frame)) => {
-                    let plain = FRAME_HEAD_LEN + frame.entries().map(|entry| entry.len()).sum::<usize>();
-                    id_share(frame.bytes()) != IdShare::ALL
-                        || frame.bytes().len() != plain
-                        || frame.entries().any(|entry| entry.participants.is_empty())
-                }
-                other => matches!(other, Ok(PeerMessage::Ping(_) | PeerMessage::Pong(_))),
-            };
-            if is_new {
-                let server = ServerId::from_index(server).unwrap_or_default();
-                return Err(Broken {
-                    rule: "features",
-                    what: format!("server {server} is sent a message of a newer build"),
-                });
-            }
-        }
-        Ok(())
     }
 }

@@ -6,7 +6,7 @@
 //! **Stops are not budgeted.** A member may be asked to stop at any moment, and ends when its replica says that it may.
 //! **Not here**: when that happens (`world`), and other faults.
 use ordain_protocol::epoch_change::Stays;
-use ordain_protocol::replica::{Now, Replica, Settings};
+use ordain_protocol::replica::{Now, Settings};
 use ordain_types::ServerId;
 use ordain_wire::Features;
 
@@ -34,6 +34,9 @@ impl World {
     /// Kills a server, which later restarts without state, if at most f would then be down. A server counts as down
     /// until it is a member again.
     pub(super) fn kill(&mut self, server: usize) {
+        if self.must_serve(server) {
+            return;
+        }
         if self.can_spare(server) || (!self.servers[server].dead && self.keeps_vote(server, false)) {
             self.tally.crashes += 1;
             self.end(server, false);
@@ -61,12 +64,12 @@ impl World {
 
     /// Ends a stopping server at some step after its replica has allowed that, now and then with requests left.
     /// R-LEAVE: a majority of members must remain.
-    pub(super) fn leave_if_free(&mut self, server: usize, now: Now) -> Result<(), Broken> {
+    pub(super) fn leave_if_free(&mut self, server: usize, now: Now, has_ended: bool) -> Result<(), Broken> {
         let replica = &self.servers[server].replica;
-        if !replica.is_draining() || replica.stays(now) != Stays::No {
+        if !has_ended && (!replica.is_draining() || replica.stays(now) != Stays::No) {
             return Ok(());
         }
-        if self.rng.u32(0..if replica.is_drained() { 2 } else { 32 }) == 0 {
+        if has_ended || self.rng.u32(0..if replica.is_drained() { 2 } else { 32 }) == 0 {
             let left = (0..self.servers.len())
                 .filter(|at| *at != server && (self.checks.is_living(*at) || self.is_up(*at)))
                 .count();
@@ -82,7 +85,9 @@ impl World {
     /// Whether a majority is up without this server.
     pub(super) fn can_spare(&self, server: usize) -> bool {
         let is_up = |at: &usize| *at != server && self.is_up(*at);
-        (0..self.servers.len()).filter(is_up).count() * 2 > self.servers.len() && !self.servers[server].dead
+        (0..self.servers.len()).filter(is_up).count() * 2 > self.servers.len()
+            && !self.servers[server].dead
+            && !self.must_serve(server)
     }
 
     pub(super) fn end(&mut self, server: usize, is_clean: bool) {
@@ -129,22 +134,20 @@ impl World {
         if self.checks.ordered() > 0 {
             self.conditions.configure(&mut settings);
         }
+        settings.speaks = settings.speaks.and(self.conditions.releases.restart(me, seed));
         if self.is_downgraded() {
             settings.speaks = settings.speaks.without(Features::DATA);
             self.workload.may_lack_data = true;
         }
-        self.servers[server].replica = Replica::new(settings);
+        self.start_process(server, settings);
         self.reserve_data(server);
         self.set_slow_policies();
-        self.servers[server].dead = false;
-        (self.servers[server].is_restarted, self.servers[server].has_recovered) = (true, false);
-        self.servers[server].inbox.clear();
         self.checks.died(server);
         self.tally.restarts += 1;
         if let Some(replays) = &mut self.replays {
             // Only servers that check freshness learn addresses here.
             let may_move = self.healed_at.is_none() && !self.conditions.is_upgrade();
-            self.tally.moves += u64::from(replays.restart(server, self.now, may_move));
+            self.tally.moves += u64::from(replays.restart(server, may_move));
         }
         self.wake(server, self.now + 1_000);
         self.open_journal(server)

@@ -1,30 +1,71 @@
-//! Carries datagrams between servers. Some are really sealed and opened, and those too long for their link are dropped.
+//! Addresses, and the datagrams that servers send. Those too long for their link are dropped.
 //!
 //! **Black holes.** In some schedules, some links start to silently drop every datagram above a length. These black
 //! holes usually remain when the other faults stop, and ordering must continue regardless.
-//! **Why only for some seeds.** Servers probe paths only in these schedules, because probes consume values of the
-//! shared random generator. So the schedules that once found a bug stay unchanged.
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
-use ordain_protocol::replica::{Sender, To};
-use ordain_types::{SERVERS_MAX, Timestamp};
-use ordain_wire::anti_replay::{Mark, Postmark};
-use ordain_wire::{ENVELOPE_LEN, Features, OVERHEAD, PAYLOAD_MIN, PeerEnvelope, open_peer, seal_peer_with};
+use ordain_types::SERVERS_MAX;
+use ordain_wire::{ENVELOPE_LEN, Features, OVERHEAD, PAYLOAD_MIN};
 
-use super::replays::Address;
-use super::{Event, Input, World};
-use crate::check::receivers;
+use super::{Event, World};
 use crate::{Faults, Schedule};
 
-/// A datagram between servers.
+/// What an address stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Endpoint {
+    /// A server's socket for its peers, after so many moves.
+    ForPeers(usize, u16),
+    ForClients(usize),
+    /// A user, and the port of one of its processes.
+    User(usize, u16),
+    Recorder,
+}
+
+impl Endpoint {
+    pub(super) fn address(self) -> SocketAddr {
+        let (kind, index, port) = match self {
+            Self::ForPeers(server, moves) => (1, server, moves + 1),
+            Self::ForClients(server) => (2, server, 1),
+            Self::User(user, port) => (3, user, port),
+            Self::Recorder => (4, 0, 1),
+        };
+        let [low, high, ..] = index.to_le_bytes();
+        ([127, kind, high, low], port).into()
+    }
+
+    pub(super) fn at(address: SocketAddr) -> Self {
+        let [_, kind, high, low] = if let IpAddr::V4(ip) = address.ip() { ip.octets() } else { [0; 4] };
+        let index = u16::from_le_bytes([low, high]).into();
+        match kind {
+            1 => Self::ForPeers(index, address.port() - 1),
+            2 => Self::ForClients(index),
+            3 => Self::User(index, address.port()),
+            _ => Self::Recorder,
+        }
+    }
+}
+
+/// A sealed datagram for a server.
 #[derive(Clone, Debug)]
 pub(super) struct Datagram {
-    pub(super) sender: Sender,
-    pub(super) postmark: Postmark,
-    pub(super) body: Rc<[u8]>,
-    pub(super) source: Address,
+    /// It goes to the port for peers.
+    pub(super) is_of_peer: bool,
+    pub(super) source: SocketAddr,
+    pub(super) bytes: Rc<[u8]>,
     /// When it was first sent; none: in an earlier instance.
     pub(super) written: Option<u64>,
+}
+
+impl Datagram {
+    pub(super) const fn of_user(source: SocketAddr, bytes: Rc<[u8]>, now: u64) -> Self {
+        Self { is_of_peer: false, source, bytes, written: Some(now) }
+    }
+
+    /// Its messages, unless it is encrypted.
+    pub(super) fn body(&self) -> &[u8] {
+        &self.bytes[ENVELOPE_LEN..][..self.bytes.len() - OVERHEAD]
+    }
 }
 
 /// A link that drops datagrams longer than `carries`, starting at time `from`.
@@ -56,6 +97,10 @@ impl BlackHoles {
         Self { is_on, stays, of }
     }
 
+    pub(super) const fn are_drawn(&self) -> bool {
+        self.is_on
+    }
+
     /// The servers' features in this schedule.
     pub(super) const fn features(&self) -> Features {
         if self.is_on { Features::ALL } else { Features::ALL.without(Features::PATHS) }
@@ -74,61 +119,32 @@ impl BlackHoles {
 }
 
 impl World {
-    /// Passes a server's outgoing datagrams to the network.
-    pub(super) fn send_datagrams(&mut self, server: usize, sent: Timestamp, datagrams: &[(To, Sender, Rc<[u8]>)]) {
-        for (to, sender, body) in datagrams {
-            let datagram = self.write(server, *to, *sender, sent, body);
-            for receiver in receivers(*to, server, self.servers.len()) {
-                if self.replays.as_ref().is_none_or(|replays| replays.finds(server, receiver)) {
-                    self.carry(server, receiver, &datagram);
-                }
-            }
-        }
+    /// Where a server's peers reach it now.
+    pub(super) fn peer_address(&self, server: usize) -> SocketAddr {
+        Endpoint::ForPeers(server, self.replays.as_ref().map_or(0, |replays| replays.moves[server])).address()
     }
 
-    /// Puts a body in its envelope.
-    pub(super) fn write(
-        &mut self,
-        server: usize,
-        to: To,
-        sender: Sender,
-        sent: Timestamp,
-        body: &Rc<[u8]>,
-    ) -> Datagram {
-        let (sender, sent, body) = self.seal_and_open(sender, sent, body);
-        let postmark = Postmark { to: to.one(), mark: Mark { era: 0, sent } };
-        let mut datagram = Datagram { sender, postmark, body, source: server, written: Some(self.now) };
-        if let Some(replays) = &mut self.replays {
-            replays.mark(server, &mut datagram);
+    /// Passes a server's datagram to the network.
+    pub(super) fn send_datagram(&mut self, server: usize, to: SocketAddr, bytes: Rc<[u8]>) {
+        let receiver = match Endpoint::at(to) {
+            Endpoint::User(user, port) => return self.send_to_user(server, (user, port), &bytes),
+            Endpoint::ForPeers(receiver, _) => Some(receiver).filter(|receiver| self.peer_address(*receiver) == to),
+            Endpoint::Recorder => self.replays.as_mut().and_then(|replays| replays.passes_on(self.tally.steps)),
+            Endpoint::ForClients(_) => None,
+        };
+        let datagram = Datagram { is_of_peer: true, source: self.peer_address(server), bytes, written: Some(self.now) };
+        if let Some(replays) =
+            self.replays.as_mut().filter(|_| self.output.checks_replays && to != Endpoint::Recorder.address())
+        {
+            replays.record(&datagram);
         }
-        datagram
-    }
-
-    /// Sends a datagram over one link.
-    pub(super) fn carry(&mut self, server: usize, receiver: usize, datagram: &Datagram) {
-        if self.holes.drops(server, receiver, datagram.body.len() + OVERHEAD, self.now) {
+        let Some(receiver) = receiver else { return };
+        if self.holes.drops(server, receiver, datagram.bytes.len(), self.now) {
             self.tally.too_long += 1;
             return;
         }
         for at in self.network.send(&mut self.rng, &mut self.tally, server, receiver, self.now) {
-            self.enqueue(at, Event::Arrive { server: receiver, input: Input::Datagram(datagram.clone()) });
+            self.enqueue(at, Event::Arrive { server: receiver, datagram: datagram.clone() });
         }
-    }
-
-    /// Every sixteenth datagram really is sealed and opened.
-    fn seal_and_open(&mut self, sender: Sender, sent: Timestamp, body: &Rc<[u8]>) -> (Sender, Timestamp, Rc<[u8]>) {
-        if self.rng.u32(0..16) != 0 {
-            return (sender, sent, Rc::clone(body));
-        }
-        self.sealed.resize(body.len() + OVERHEAD, 0);
-        self.sealed[ENVELOPE_LEN..ENVELOPE_LEN + body.len()].copy_from_slice(body);
-        let envelope =
-            PeerEnvelope { from: sender.server, instance: sender.instance, inc: sender.incarnation, sent, eps_ns: 0 };
-        let len = seal_peer_with(&mut self.sealed, &envelope, sender.speaks, body.len(), &self.key);
-        let opened = open_peer(&self.sealed[..len], &self.key);
-        let (envelope, body) = opened.expect("what was sealed with a key opens with it");
-        let speaks = Features::of(&self.sealed);
-        let sender = Sender { server: envelope.from, incarnation: envelope.inc, instance: envelope.instance, speaks };
-        (sender, envelope.sent, body.into())
     }
 }

@@ -8,8 +8,8 @@ use ordain_protocol::replica::{Insurance, Settings};
 use ordain_types::Span;
 use ordain_wire::Features;
 
-use crate::client::SimulatedClients;
 use crate::net::{Network, OUTSIDE};
+use crate::workload::Workload;
 use crate::{Faults, Mode, Schedule};
 
 /// The longest round trip of a schedule is one of these, in ns.
@@ -31,6 +31,8 @@ pub(crate) const LIVENESS_MORE_NS: u64 = LIVENESS_TRIPS * FARTHEST;
 pub(super) struct Distances {
     /// The longest round trip; zero in a schedule without distances.
     round_trip: u64,
+    /// What a `marathon` adds to the time of the faults, and to the time after them.
+    pub(super) overtime: (u64, u64),
 }
 
 impl Distances {
@@ -40,7 +42,7 @@ impl Distances {
         is_upgrade: bool,
         network: &mut Network,
         settings: &mut Settings,
-        workload: &mut SimulatedClients,
+        workload: &mut Workload,
     ) -> Self {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x6661_7261_7761);
         let is_drawn = random.u32(0..ONE_IN) == 0 && schedule.faults == Faults::All && schedule.restarts == 0;
@@ -48,7 +50,7 @@ impl Distances {
             return Self::default();
         }
         let choices = if is_upgrade { OF_OLDER_BUILDS } else { ROUND_TRIPS.len() };
-        let drawn = Self { round_trip: ROUND_TRIPS[random.usize(0..choices)] };
+        let drawn = Self { round_trip: ROUND_TRIPS[random.usize(0..choices)], ..Self::default() };
         drawn.lay_out(&mut random, schedule.servers, network);
         workload.asks.iter_mut().for_each(|ask| ask.start_ns = drawn.stretch(ask.start_ns));
         (settings.speaks, settings.beat) = (Features::ALL, Span::millis(10));
@@ -97,7 +99,7 @@ impl Distances {
 
     /// When the faults end at the latest.
     pub(super) const fn faults_end(self) -> u64 {
-        super::FAULTS_END_NS + self.trips(FAULTS_TRIPS)
+        super::FAULTS_END_NS + self.trips(FAULTS_TRIPS) + self.overtime.0
     }
 
     /// No request is first sent later than this, so that each has half of [`Self::liveness`] to be answered.
@@ -107,6 +109,6 @@ impl Distances {
 
     /// The time after the faults within which all must be done.
     pub(super) const fn liveness(self) -> u64 {
-        super::LIVENESS_NS + self.trips(LIVENESS_TRIPS)
+        super::LIVENESS_NS + self.trips(LIVENESS_TRIPS) + self.overtime.1
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct Memory {
     offers: [DataLimits; SERVERS_MAX],
     most: [DataLimits; SERVERS_MAX],
     short: ServerSet,
-    without_profiles: ServerSet,
+    pub(super) without_profiles: ServerSet,
     /// The servers that no epoch has gone on without.
     always_up: ServerSet,
 }
@@ -35,16 +35,20 @@ impl Memory {
             if is_drawn { ServerSet::from_bits(random.u8(..) & all.bits()) } else { ServerSet::EMPTY }
         };
         let least = [DataLimits::new(0, 0); SERVERS_MAX];
-        Self { offers: least, most: least, short: some(2), without_profiles: some(4), always_up: all }
-    }
-
-    /// The features that a server's first process lacks.
-    pub(super) fn first_lacks(&self, server: ServerId) -> Features {
-        if self.without_profiles.contains(server) { Features::PROFILES } else { Features::NOTHING }
+        Self { offers: least, most: least, short: some(2), without_profiles: ServerSet::EMPTY, always_up: all }
     }
 }
 
 impl World {
+    /// Whether a build without profiles may put more in force than a host has that is short of memory.
+    #[cfg(test)]
+    pub(crate) fn may_lack_memory(&self) -> bool {
+        self.data.as_ref().map(|data| &data.memory).is_some_and(|Memory { offers, short, without_profiles, .. }| {
+            let lacks = |one: DataLimits| short.into_iter().any(|id| one.with(offers[id.index()], usize::min) != one);
+            without_profiles.into_iter().any(|id| lacks(offers[id.index()]))
+        })
+    }
+
     /// A new process reads its limits.
     pub(super) fn reserve_data(&mut self, server: usize) {
         let Some(data) = &mut self.data else { return };

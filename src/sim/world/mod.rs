@@ -1,49 +1,59 @@
 //! One schedule: servers, network, clients, faults, and the heap of future events.
 //!
-//! **Why like an engine.** A server handles some of its queued inputs, then has its turn, and is called again at the
-//! time it asked for, as under the real engine; so batching, `more_input` and timers are tried too.
 //! **Invariants**: simultaneous events run in the order they were created; all random values come from one generator.
 //! **Limits**: [`STEPS_MAX`], which a replica that never idles would exceed; [`FAULTS_END_NS`]; [`LIVENESS_NS`]. **Not
 //! here**: the checks (`check`).
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::BinaryHeap;
+use std::rc::Rc;
 
 use ordain_flow as flow;
+use ordain_keys::keyring::Keyring;
 use ordain_protocol::failure_detector::timeout;
-use ordain_protocol::ledger::{Limits, Participants};
-use ordain_protocol::replica::{Insurance, Now, Redundancy, Replica, Request, Settings, Standing};
-use ordain_types::{Instance, PARTICIPANTS_MAX, Principal, RequestNo, ServerId, SessionId, Span, Timestamp};
-use ordain_wire::auth::{ClusterKey, PeerKey};
+use ordain_protocol::ledger::Limits;
+use ordain_protocol::replica::{Insurance, Redundancy, Replica, Settings};
+use ordain_server::order::Waiter;
+use ordain_types::{Instance, PARTICIPANTS_MAX, ServerId, Span};
+use ordain_wire::auth::ClusterKey;
 use ordain_wire::peer::Terms;
-use ordain_wire::{Features, OVERHEAD, PAYLOAD_MIN};
+use ordain_wire::{Features, PAYLOAD_MIN};
 
 use self::conditions::Conditions;
-use self::data::{ChangeRequest, DataEvent, DataUse};
+use self::data::DataUse;
 use self::datagrams::{BlackHoles, Datagram};
 use self::disks::{DiskEvent, Disks};
 use self::distances::Distances;
+use self::faults::lasting::Lasting;
+use self::faults::swarm::Swarm;
 use self::replays::Replays;
+use self::rights::Rights;
+use self::servers::Server;
 use self::slow_disks::SlowDisks;
+use self::users::Users;
 use super::check::{Broken, Checks};
-use super::client::{Done, SimulatedClients};
 use super::clock::{Clock, Resolution};
-use super::net::{Network, OUTSIDE, chance};
+use super::net::Network;
 use super::outbox::StepOutput;
+use super::workload::Workload;
 use super::{Faults, Mode, Schedule, Tally};
 
 mod conditions;
 mod crashes;
 mod data;
 mod datagrams;
+pub(crate) mod disasters;
 mod disks;
 mod distances;
-mod faults;
+pub(crate) mod faults;
 mod memory;
 mod replays;
+pub(crate) mod rights;
+mod servers;
 mod slow;
 mod slow_disks;
 mod storms;
 mod stuck;
+mod users;
 
 /// Faults stop no later than this, unless the servers are far apart (`distances`).
 pub const FAULTS_END_NS: u64 = 2_000_000_000;
@@ -78,58 +88,40 @@ const DEADLINES: [Insurance; 8] = [
 ];
 /// The least fixed D once the faults are over.
 const CALM: Span = Span::millis(10);
-/// How long a client waits for a provisional answer's confirmation before it asks another server.
-const CONFIRM_WAIT_NS: u64 = 20_000_000;
 /// How long a schedule continues after restarts. Sometimes that is long enough for bootstrap votes to expire.
 const AFTER_RESTARTS_NS: [u64; 4] = [300_000_000, 300_000_000, 300_000_000, 7_000_000_000];
 /// More steps than any schedule needs.
 pub const STEPS_MAX: u64 = 1_000_000;
 
-/// A queued input of a server.
-#[derive(Clone, Debug)]
-enum Input {
-    Datagram(Datagram),
-    Open { client: usize },
-    End { client: usize, session: SessionId },
-    Ask { waiter: u32, depth: u8, session: SessionId, instance: Instance, is_retry: bool },
-    Change(ChangeRequest),
-}
-
-/// A reply to a client.
-#[derive(Clone, Copy, Debug)]
-enum Reply {
-    Opened { client: usize, session: SessionId },
-    Answered { waiter: u32, standing: Standing },
-    Confirmed { waiter: u32 },
-    Refused { waiter: u32, why: ordain_types::Refusal, is_final: bool },
-}
-
 #[derive(Clone, Debug)]
 enum Event {
     Arrive {
         server: usize,
-        input: Input,
+        datagram: Datagram,
     },
     Wake {
         server: usize,
     },
-    Reply(Reply),
-    /// A client without a session asks for one.
-    Open {
-        client: usize,
+    /// A server's datagram reaches a user's port.
+    Reply {
+        server: usize,
+        to: (usize, u16),
+        written: u64,
+        bytes: Rc<[u8]>,
     },
-    /// A request is sent, or sent again, unless it is done.
-    Send {
-        ask: usize,
-    },
+    /// A user's program goes on.
+    User(usize),
     Fault,
     Restart {
         server: usize,
     },
+    /// A broken minority does something more.
+    Lasting,
     Storm(storms::StormStep),
     Slow(slow::Slowdown),
     Disk(DiskEvent),
-    Data(DataEvent),
+    Upgrade,
+    Rights,
     /// An operator changes settings.
     Change,
     /// Recorded datagrams are sent again.
@@ -160,40 +152,6 @@ impl Ord for Scheduled {
     }
 }
 
-#[derive(Debug)]
-struct Server {
-    replica: Replica<u32>,
-    clock: Clock,
-    /// The queued inputs, each with the server's clocks at its arrival.
-    inbox: VecDeque<(Now, Input)>,
-    /// When its loop runs next. A wake event for any other time is stale.
-    wake_at: u64,
-    paused_until: u64,
-    /// Killed, for good.
-    dead: bool,
-    is_restarted: bool,
-    /// This process has read a state from its disk.
-    has_recovered: bool,
-    /// Maximum number of inputs per turn.
-    batch_max: usize,
-}
-
-impl Server {
-    fn draw(settings: Settings, rng: &mut fastrand::Rng, resolution: Resolution) -> Self {
-        Self {
-            replica: Replica::new(settings),
-            clock: Clock::draw(rng, resolution),
-            inbox: VecDeque::new(),
-            wake_at: 0,
-            paused_until: 0,
-            dead: false,
-            is_restarted: false,
-            has_recovered: false,
-            batch_max: [1, 2, 8][rng.usize(0..3)],
-        }
-    }
-}
-
 /// A running schedule.
 #[derive(Debug)]
 pub struct World {
@@ -205,12 +163,15 @@ pub struct World {
     network: Network,
     servers: Vec<Server>,
     settings: Settings,
-    workload: SimulatedClients,
+    workload: Workload,
     checks: Checks,
     tally: Tally,
     output: StepOutput,
-    key: PeerKey,
-    sealed: Vec<u8>,
+    keyring: Keyring,
+    users: Users,
+    rights: Option<Rights>,
+    /// Whether R-FRESH runs.
+    checks_replays: bool,
     healed_at: Option<u64>,
     /// When the operator last stopped or killed a server for a rolling restart, which outlasts the other faults.
     rolled_at: u64,
@@ -221,6 +182,8 @@ pub struct World {
     instances: u32,
     conditions: Conditions,
     distances: Distances,
+    swarm: Swarm,
+    lasting: Option<Lasting>,
     holes: BlackHoles,
     replays: Option<Replays>,
     /// The generator of a stormy schedule.
@@ -248,8 +211,7 @@ impl World {
         // Profiles come with data.
         settings.speaks = holes.features().without(Features::PROFILES);
         let mut network = Network::draw(&mut rng, schedule.faults);
-        let resolution = Resolution::draw(&mut rng);
-        let mut workload = SimulatedClients::draw(&mut rng, schedule.faults);
+        let mut workload = Workload::draw(&mut rng, schedule.faults);
         let storm = storms::draw(schedule, &mut settings, &mut workload);
         let slowdowns = slow::Slowdowns::draw(schedule, &mut workload);
         let conditions = Conditions::draw(schedule, &mut settings);
@@ -263,34 +225,34 @@ impl World {
         let servers = (0..schedule.servers).filter_map(ServerId::from_index).map(|me| {
             let (seed, lacks) =
                 (rng.u64(..), if (older >> me.index()) & 1 == 1 { Features::DATA } else { Features::NOTHING });
-            let settings = Settings {
+            Settings {
                 me,
                 seed,
                 table_seed: seed,
                 frames: storms::frames(&settings, storm.is_some(), seed),
-                speaks: conditions
-                    .first_features()
-                    .and(settings.speaks)
-                    .without(lacks)
-                    .without(data.as_ref().map_or(Features::NOTHING, |data| data.memory.first_lacks(me))),
+                speaks: conditions.releases.of(me).and(settings.speaks).without(lacks),
                 ..settings.clone()
-            };
-            Server::draw(settings, &mut rng, resolution)
+            }
         });
+        let (servers, keyring): (Vec<_>, _) = (servers.collect(), Keyring::new(ClusterKey::PUBLIC));
         let mut world = Self {
             schedule: *schedule,
             now: 0,
             made: 0,
             heap: BinaryHeap::new(),
+            swarm: Swarm::draw(schedule, &mut network),
+            lasting: None,
             network,
-            servers: servers.collect(),
+            servers: Vec::new(),
             checks: Checks::new(settings.limits),
             settings,
             workload,
             tally: Tally { schedules: 1, ..Tally::default() },
             output: StepOutput::default(),
-            key: ClusterKey::PUBLIC.peer(),
-            sealed: vec![0; OVERHEAD],
+            users: Users::new(&keyring),
+            keyring,
+            rights: None,
+            checks_replays: rng.bool(),
             healed_at: None,
             rolled_at: 0,
             ends_at: u64::MAX,
@@ -307,8 +269,31 @@ impl World {
             flapping: None,
             rng,
         };
-        world.begin();
+        world.begin(servers);
         world
+    }
+
+    /// Whether it takes many steps for few faults.
+    #[cfg(test)]
+    pub(super) fn is_slow(&self) -> bool {
+        self.slow_disks.is_some() || self.distances.are_drawn() || self.is_marathon()
+    }
+
+    #[cfg(test)]
+    pub(super) fn synchronizes_clocks(&self) -> bool {
+        self.servers[0].clock.set(&mut Default::default(), 0).is_none()
+    }
+
+    /// Whether servers fall far behind, while the others take long to deliver.
+    #[cfg(test)]
+    pub(super) fn lags_under_load(&self) -> bool {
+        self.storm.is_some() && self.conditions.is_loaded() && (1..=3).contains(&self.conditions.slice())
+    }
+
+    /// Whether D is so short that many servers lead changes at once.
+    #[cfg(test)]
+    pub(super) fn has_rival_ballots(&self) -> bool {
+        matches!(self.settings.insurance, Insurance::Fixed(d) if d < Span::millis(1))
     }
 
     /// Simulated time.
@@ -317,7 +302,22 @@ impl World {
         self.now
     }
 
-    fn begin(&mut self) {
+    fn begin(&mut self, mut servers: Vec<Settings>) {
+        self.checks_replays |= self.replays.is_some();
+        self.slow_disks = SlowDisks::draw(&self.schedule).filter(|_| self.disks.is_some());
+        // Senders then have a timeout, which the servers must be able to meet.
+        self.rights = Rights::draw(&self.schedule).filter(|_| self.slow_disks.is_none() && !self.distances.are_drawn());
+        let resolution = Resolution::draw(&mut self.rng);
+        self.draw_marathon(&mut servers, resolution);
+        self.draw_origin();
+        self.begin_releases();
+        for settings in servers {
+            let clock = Clock::draw(&mut self.rng, resolution);
+            let server = self.new_process(settings, clock);
+            self.servers.push(server);
+        }
+        self.begin_senders();
+        self.enqueue(0, Event::Rights);
         self.tally.overloads = u64::from(self.conditions.is_loaded());
         self.tally.distances = u64::from(self.distances.are_drawn());
         if self.schedule.faults.come_back() && self.rng.u32(0..4) == 0 && self.storm.is_none() {
@@ -328,16 +328,11 @@ impl World {
             let at = self.rng.u64(0..2_000_000);
             self.wake(server, at);
         }
-        for client in 0..self.workload.clients.len() {
-            let at = self.rng.u64(0..4_000_000);
-            self.enqueue(at, Event::Open { client });
-        }
         if self.schedule.faults != Faults::None {
             let at = self.rng.u64(0..4_000_000);
             self.enqueue(at, Event::Fault);
         }
         if self.disks.is_some() {
-            self.slow_disks = SlowDisks::draw(&self.schedule);
             self.tally.with_slow_disks = self.slow_disks.is_some().into();
             self.tally.with_disks = 1;
             (0..self.servers.len()).try_for_each(|server| self.open_journal(server)).expect("the disks are empty");
@@ -394,22 +389,29 @@ impl World {
             .collect::<Vec<_>>()
             .into_iter()
             .for_each(|at| self.add_counters(at));
-        self.tally.entries = self.checks.model.last();
+        self.tally.entries = self.checks.model.last() - self.checks.model.origin;
         self.tally.epochs = self.checks.epochs();
         self.tally.add(&self.checks.model.tally);
         self.tally.recovery_ns = self.healed_at.map_or(0, |at| self.now - at);
         self.tally.instances = u64::from(self.checks.instances);
-        self.checks.count_provisional(&mut self.tally, &self.workload)?;
+        self.tally.provisional = self.checks.given.len() as u64;
         Ok(self.tally)
     }
 
-    /// Whether the schedule has come to its end; ends the faults when all requests were sent.
+    /// Whether the schedule has come to its end; ends the faults when all requests are due.
     fn is_over(&mut self) -> Result<bool, Broken> {
         if self.schedule.restarts > 0 {
             return Ok(self.now >= self.ends_at || (self.workload.open == 0 && self.checks.is_level()));
         }
-        let all_back = !self.schedule.faults.come_back() || (self.all_back() && !self.is_any_aside());
-        if self.workload.open == 0 && self.checks.is_level() && all_back && self.is_settled() && self.is_data_settled()
+        if self.lasting.is_some() {
+            return Ok(false);
+        }
+        let all_back = || !self.schedule.faults.come_back() || (self.all_back() && !self.is_any_aside());
+        if self.workload.open == 0
+            && self.checks.is_level()
+            && all_back()
+            && self.is_settled()
+            && self.is_data_settled()
         {
             return Ok(true);
         }
@@ -417,9 +419,11 @@ impl World {
         let rolled_at = if self.workload.open == 0 { self.rolled_at } else { 0 };
         match self.healed_at.map(|at| at.max(rolled_at)) {
             None => {
-                let all_sent = self.workload.asks.iter().all(|ask| ask.floor.is_some());
-                if all_sent || self.now >= self.distances.faults_end() {
+                if (self.workload.unsent == 0 && self.now >= self.workload.last_due)
+                    || self.now >= self.distances.faults_end()
+                {
                     self.heal();
+                    self.draw_lasting_faults();
                 }
             }
             Some(at) if self.now > at + self.distances.liveness() + self.time_for_slow_disks() => {
@@ -435,7 +439,7 @@ impl World {
 
     /// Every server is a member again.
     fn all_back(&self) -> bool {
-        let is_back = |replica: &Replica<u32>| {
+        let is_back = |replica: &Replica<Waiter>| {
             !replica.is_draining()
                 && if self.servers.len() == 1 { replica.is_member() } else { replica.is_safe_to_stop() }
         };
@@ -448,6 +452,7 @@ impl World {
         self.network.heal();
         self.conditions.end();
         self.heal_disks();
+        self.heal_users();
         self.set_slow_policies();
         self.holes.heal(self.conditions.is_upgrade());
         // A fixed D that is too short for the delays is also a fault, so raise it.
@@ -466,221 +471,29 @@ impl World {
     fn handle(&mut self, what: Event) -> Result<(), Broken> {
         match what {
             Event::Arrive { server, .. } | Event::Wake { server } if self.servers[server].dead => {}
-            Event::Arrive { server, input } => {
-                self.understands(server, &input)?;
-                let node = &mut self.servers[server];
-                node.inbox.push_back((node.clock.read(self.now), input));
-                let soon = self.now + self.rng.u64(0..4_000);
-                if self.servers[server].wake_at > soon {
-                    self.wake(server, soon);
-                }
-            }
+            Event::Arrive { server, datagram } => self.arrive(server, datagram),
             Event::Wake { server } => {
                 if self.servers[server].wake_at == self.now {
+                    self.set_origin(server);
                     self.step(server)?;
                 }
             }
-            Event::Reply(reply) => self.reply(reply),
-            Event::Open { client } => self.open(client),
-            Event::Send { ask } => self.send(ask),
+            Event::Reply { server, written, .. } if written < self.servers[server].started_at => {}
+            Event::Reply { server, to, bytes, .. } => self.reach_user(server, to, bytes),
+            Event::User(user) => self.step_user(user)?,
             Event::Fault => self.fault(),
             Event::Restart { server } if self.stays_away(server) => self.enqueue(self.now + 50_000_000, what),
             Event::Restart { server } => self.restart(server)?,
             Event::Disk(what) => self.on_disk_event(what)?,
-            Event::Data(what) => self.on_data_event(what)?,
+            Event::Upgrade => self.upgrade(),
+            Event::Rights => self.change_rights(),
+            Event::Lasting => self.prolong_faults()?,
             Event::Storm(step) => self.advance_storm(step),
             Event::Slow(what) => self.slow_down(what),
             Event::Replay => self.replay(),
             Event::Change => self.change_settings(),
         }
         Ok(())
-    }
-
-    /// One turn of a server's loop, and all checks.
-    fn step(&mut self, server: usize) -> Result<(), Broken> {
-        self.tally.steps += 1;
-        self.output.clear();
-        self.output.slice = self.conditions.slice();
-        self.poll_disk(server);
-        let allocated = self.limit_memory(server);
-        let node = &mut self.servers[server];
-        let now = node.clock.read(self.now);
-        let batch = self.rng.usize(1..=node.batch_max);
-        let mut opened = Vec::new();
-        for _ in 0..batch {
-            let node = &mut self.servers[server];
-            let Some((came, input)) = node.inbox.pop_front() else { break };
-            match input {
-                Input::End { client, session } => {
-                    node.replica.end_session(now, Principal::new(SimulatedClients::principal(client)), session);
-                }
-                Input::Datagram(datagram) => self.receive(server, now, came, &datagram)?,
-                Input::Change(request) => self.change_backlog(server, now, request),
-                Input::Open { client } => {
-                    opened.extend(node.replica.open_session(now).map(|session| (client, session)))
-                }
-                Input::Ask { waiter, depth, session, instance, is_retry } => {
-                    let ask = &self.workload.asks[self.workload.ask_of(waiter)];
-                    let mut ids = [[0; 4]; PARTICIPANTS_MAX];
-                    ids.iter_mut().zip(&ask.body.participants).for_each(|(to, id)| *to = id.to_le_bytes());
-                    let request = Request {
-                        principal: Principal::new(SimulatedClients::principal(ask.client)),
-                        session,
-                        request: RequestNo::new(ask.request),
-                        tx: ask.body.tx,
-                        participants: Participants::held(&ids[..ask.body.participants.len()]),
-                        depth,
-                        instance,
-                        is_retry,
-                    };
-                    let since = self.workload.since(request.tx);
-                    node.replica.request_since(now, &request, since, &ask.body.data, waiter, &mut self.output);
-                }
-            }
-        }
-        let node = &mut self.servers[server];
-        // Usually accurate, but a real loop may also expect input that does not come.
-        let more_input = !node.inbox.is_empty() || chance(&mut self.rng, 50_000);
-        let heard = node.inbox.front().map_or(now.local, |(came, _)| came.local);
-        let again = node.replica.turn(Now { heard, ..now }, more_input, &mut self.output);
-        let waits = !node.inbox.is_empty();
-        let at = node.clock.when(again).max(self.now + 1);
-        let at = if waits { self.now + self.rng.u64(500..10_000) } else { at.saturating_add(self.rng.u64(0..50_000)) };
-        let at = at.max(self.busy_until(server, self.output.merged.len()));
-        self.wake(server, at);
-        self.checks.after(server, &self.servers[server].replica, &self.output, &self.workload)?;
-        self.check_older_builds()?;
-        self.check_memory(server, allocated)?;
-        self.check_barrier(server)?;
-        if self.checks.instances > self.instances {
-            self.instances = self.checks.instances;
-            if self.instances > 1 {
-                self.workload.forget();
-                self.checks.answered = 0;
-            }
-        }
-        self.feed_disk(server)?;
-        self.send_output(server, now.clock, opened);
-        self.leave_if_free(server, now)
-    }
-
-    /// Passes the output of a step to the network.
-    fn send_output(&mut self, server: usize, sent: Timestamp, opened: Vec<(usize, SessionId)>) {
-        let output = std::mem::take(&mut self.output);
-        self.renew_proofs(server);
-        self.send_datagrams(server, sent, &output.datagrams);
-        let opened = opened.into_iter().map(|(client, session)| Reply::Opened { client, session });
-        let answers =
-            output.answers.iter().map(|answer| Reply::Answered { waiter: answer.waiter, standing: answer.standing });
-        let confirmed = output.confirmed.iter().map(|(waiter, _)| Reply::Confirmed { waiter: *waiter });
-        let refusals = output.refusals.iter().map(|(waiter, refused)| Reply::Refused {
-            waiter: *waiter,
-            why: refused.why,
-            is_final: refused.is_final,
-        });
-        self.tally.refusals += output.refusals.len() as u64;
-        for reply in opened.chain(answers).chain(refusals).chain(confirmed) {
-            let arrivals = self.network.send(&mut self.rng, &mut self.tally, server, OUTSIDE, self.now);
-            for at in arrivals {
-                self.enqueue(at, Event::Reply(reply));
-            }
-        }
-        self.output = output;
-    }
-
-    fn ask_server(&mut self, server: usize, input: &Input) {
-        let arrivals = self.network.send(&mut self.rng, &mut self.tally, OUTSIDE, server, self.now);
-        for at in arrivals {
-            self.enqueue(at, Event::Arrive { server, input: input.clone() });
-        }
-        if self.conditions.ends_sessions() && self.healed_at.is_none() && self.rng.u32(0..16) == 0 {
-            // A duplicate that may arrive after the end of its session (S50).
-            let at = self.now + self.rng.u64(0..40_000_000);
-            self.enqueue(at, Event::Arrive { server, input: input.clone() });
-        }
-    }
-
-    fn open(&mut self, client: usize) {
-        if self.workload.clients[client].session.is_some() {
-            return;
-        }
-        let server = self.rng.usize(0..self.servers.len());
-        self.ask_server(server, &Input::Open { client });
-        self.workload.clients[client].tries += 1;
-        let wait = self.retry_timeout(self.workload.clients[client].tries);
-        self.enqueue(self.now + wait, Event::Open { client });
-    }
-
-    /// A client's retry timeout. It is longer in deadline mode, because a retry never gets a provisional answer.
-    fn retry_timeout(&mut self, tries: u32) -> u64 {
-        let doublings = if self.schedule.mode == Mode::Deadline { tries.max(3) } else { tries };
-        ((500_000 + self.rng.u64(0..2_000_000)) << doublings.min(5))
-            + self.distances.trips(2)
-            + self.retry_delay_for_slow_disks()
-    }
-
-    fn send(&mut self, at: usize) {
-        let ask = &mut self.workload.asks[at];
-        if ask.done.is_some() {
-            return;
-        }
-        if let Some(until) = ask.held_until.filter(|until| *until > self.now) {
-            return self.enqueue(until, Event::Send { ask: at });
-        }
-        let first = ask.floor.is_none();
-        ask.floor.get_or_insert(self.checks.answered);
-        let tries = ask.tries;
-        let Some(session) = self.workload.clients[ask.client].session else { return };
-        self.tally.retries += u64::from(!first);
-        let (waiter, depth) = self.workload.try_again(at, &mut self.rng);
-        let instance = self.checks.configuration.map_or(Instance::NONE, |held| held.instance);
-        let instance = if self.rng.bool() { instance } else { Instance::NONE };
-        let server = self.rng.usize(0..self.servers.len());
-        self.ask_server(server, &Input::Ask { waiter, depth, session, instance, is_retry: !first });
-        let wait = self.retry_timeout(tries);
-        self.enqueue(self.now + wait, Event::Send { ask: at });
-    }
-
-    fn reply(&mut self, reply: Reply) {
-        match reply {
-            Reply::Opened { client, session } => {
-                if self.workload.clients[client].session.is_some() {
-                    return;
-                }
-                self.workload.clients[client].session = Some(session);
-                for ask in 0..self.workload.asks.len() {
-                    if self.workload.asks[ask].client == client {
-                        let at = (self.now + self.workload.asks[ask].start_ns)
-                            .min(self.distances.last_start().max(self.now));
-                        self.enqueue(at, Event::Send { ask });
-                    }
-                }
-            }
-            Reply::Answered { waiter, standing: Standing::Provisional } => {
-                let ask = self.workload.ask_of(waiter);
-                if self.workload.asks[ask].done.is_none() {
-                    self.workload.asks[ask].held_until = Some(self.now + CONFIRM_WAIT_NS + self.distances.trips(4));
-                }
-            }
-            Reply::Answered { waiter, .. } => {
-                let ask = self.workload.ask_of(waiter);
-                self.workload.finish(ask, Done::Answered);
-                self.end_session(ask);
-            }
-            Reply::Confirmed { waiter } => {
-                let ask = self.workload.ask_of(waiter);
-                // Ignore a confirmation whose provisional answer has not arrived.
-                if self.workload.asks[ask].held_until.is_some() {
-                    self.workload.finish(ask, Done::Confirmed);
-                }
-            }
-            Reply::Refused { waiter, why, is_final } => {
-                // A request past retention was numbered once, and further retries would get the same refusal.
-                if is_final || why == ordain_types::Refusal::WindowExceeded {
-                    self.workload.finish(self.workload.ask_of(waiter), Done::Refused(why));
-                }
-            }
-        }
     }
 }
 
@@ -691,8 +504,8 @@ fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Settings {
     let limits = Limits {
         retain_entries: [8, 64, 256][rng.usize(0..3)],
         retain_parts: if schedule.seed.is_multiple_of(3) { PARTICIPANTS_MAX } else { 4_096 },
-        sessions: 16,
-        sessions_per_key: 4,
+        sessions: 256,
+        sessions_per_key: 64,
         session_ttl: Span::secs(3_600),
         participants: [10, 64, 64, 64][rng.usize(0..4)],
     };

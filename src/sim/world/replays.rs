@@ -4,24 +4,20 @@
 //! that headers do not crowd out the rare ones. It goes on after the other faults have ceased.
 //! **Addresses.** The recorder has one of its own. Now and then a server comes back at a new one, which nobody is told
 //! (S55).
-//! **Why only in some schedules.** In the others the replicas run without R-FRESH in front of them, as they do towards
-//! an older build, and must tolerate every duplicate themselves.
+//! **Why only in some schedules.** In half of the others the replicas run without R-FRESH in front of them, as
+//! they do towards an older build, and must tolerate every duplicate themselves.
 //! **Limits**: [`KEPT`] datagrams of each type. Nothing is replayed from or to an older build, which has no defence.
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordain_protocol::replica::mutations::RemovedRule;
-use ordain_protocol::replica::{Now, Stamps, To};
-use ordain_protocol::transport::anti_replay::{AntiReplay, Arrival, Verdict};
-use ordain_protocol::transport::peer_addresses::Addresses;
-use ordain_types::{Incarnation, Instance, SERVERS_MAX};
-use ordain_wire::anti_replay::Mark;
-use ordain_wire::clock::{ClockMessage, DelayRequest, Sync};
-use ordain_wire::peer::{PeerMessage, messages};
-use ordain_wire::{BodyWriter, Features};
+use ordain_protocol::replica::Sender;
+use ordain_protocol::transport::anti_replay::Verdict;
+use ordain_types::{Incarnation, SERVERS_MAX};
+use ordain_wire::Features;
+use ordain_wire::anti_replay::{Mark, Postmark};
 
-use super::datagrams::Datagram;
-use super::{Event, Input, World};
+use super::datagrams::{Datagram, Endpoint};
+use super::{Event, World};
 use crate::check::{Broken, hold};
 use crate::{Faults, Schedule};
 
@@ -30,51 +26,28 @@ const KEPT: usize = 16;
 /// How much happens in the earlier instance.
 const EARLIER_STEPS: usize = 600;
 
-/// Where a process is. At first, each server's address is its index.
-pub(super) type Address = usize;
-const RECORDER: Address = Address::MAX;
-
-/// The replay protection of one replica, and the datagrams that it has accepted.
-#[derive(Debug)]
-struct Guard {
-    freshness: AntiReplay<Address>,
-    peers: Addresses<Address>,
-    started: u64,
-    taken: BTreeSet<(Incarnation, Mark)>,
-}
-
-impl Guard {
-    fn new(addresses: [Address; SERVERS_MAX], started: u64) -> Self {
-        Self {
-            freshness: AntiReplay::new(),
-            peers: Addresses::new(addresses.map(Some)),
-            started,
-            taken: BTreeSet::new(),
-        }
-    }
-}
-
-/// A schedule's recorder, and the servers' replay protection.
+/// A schedule's recorder.
 #[derive(Debug)]
 pub(super) struct Replays {
     random: fastrand::Rng,
     /// By type of the first message, and by whether it is of this schedule.
     kept: BTreeMap<(u8, bool), Vec<Datagram>>,
-    guards: Vec<Guard>,
-    /// Where each server really is.
-    addresses: [Address; SERVERS_MAX],
+    /// By server: the datagrams that its process has accepted, and how often it has moved.
+    taken: [BTreeSet<(Incarnation, Mark)>; SERVERS_MAX],
+    pub(super) moves: [u16; SERVERS_MAX],
+    /// Whose datagram it has replayed last, and the last step in which a server took one for fresh.
+    victim: usize,
+    fooled_in: u64,
 }
 
 impl Replays {
     pub(super) fn draw(schedule: &Schedule) -> Option<Self> {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x7265_706c);
-        // These include a seed of `tests/simulate/seeds.txt`, whose schedule must not change.
-        let is_spared = schedule.seed.is_multiple_of(32);
-        if schedule.faults != Faults::All || is_spared || schedule.servers == 1 || random.u32(0..4) != 0 {
+        if schedule.faults != Faults::All || schedule.servers == 1 || random.u32(0..4) != 0 {
             return None;
         }
         let mut earlier = World::with(&Schedule::new(random.u64(..), schedule.servers, Faults::Crash), false);
-        earlier.replays = Some(Self::new(schedule, random.fork()));
+        (earlier.replays, earlier.checks_replays) = (Some(Self::new(random.fork())), true);
         earlier.enqueue(5_000_000, Event::Restart { server: random.usize(0..schedule.servers) });
         for _ in 0..EARLIER_STEPS {
             let Some(Reverse(next)) = earlier.heap.pop() else { break };
@@ -83,7 +56,7 @@ impl Replays {
                 break;
             }
         }
-        let mut replays = Self::new(schedule, random);
+        let mut replays = Self::new(random);
         for ((kind, _), mut datagrams) in earlier.replays?.kept {
             datagrams.iter_mut().for_each(|datagram| datagram.written = None);
             replays.kept.insert((kind, false), datagrams);
@@ -91,39 +64,38 @@ impl Replays {
         Some(replays)
     }
 
-    fn new(schedule: &Schedule, random: fastrand::Rng) -> Self {
-        let addresses = std::array::from_fn(|index| index);
-        let guards = (0..schedule.servers).map(|_| Guard::new(addresses, 0)).collect();
-        Self { random, kept: BTreeMap::new(), guards, addresses }
+    fn new(random: fastrand::Rng) -> Self {
+        Self {
+            random,
+            kept: BTreeMap::new(),
+            taken: Default::default(),
+            moves: [0; SERVERS_MAX],
+            victim: 0,
+            fooled_in: 0,
+        }
     }
 
-    /// Starts a process, which looks up its peers. Returns true if it has a new address; that is rare, because a move
-    /// takes a second.
-    pub(super) fn restart(&mut self, server: usize, now: u64, may_move: bool) -> bool {
+    /// A process starts. Returns true if it has a new address; that is rare, because a move takes a second.
+    pub(super) fn restart(&mut self, server: usize, may_move: bool) -> bool {
         let moves = may_move && self.random.u32(0..8) == 0;
-        self.addresses[server] += if moves { SERVERS_MAX } else { 0 };
-        self.guards[server] = Guard::new(self.addresses, now);
+        self.moves[server] += u16::from(moves);
+        self.taken[server].clear();
         moves
     }
 
-    /// Whether a server knows where another is.
-    pub(super) fn finds(&self, server: usize, receiver: usize) -> bool {
-        self.guards[server].peers.of(receiver) == Some(self.addresses[receiver])
+    /// The server to which the recorder forwards a reply of this step, if any. It forwards none that may validate its own
+    /// address: that would make it a real route to the server.
+    pub(super) fn passes_on(&mut self, step: u64) -> Option<usize> {
+        (self.fooled_in != step && self.random.bool()).then_some(self.victim)
     }
 
-    /// Gives an outgoing datagram its packet number, and records it.
-    pub(super) fn mark(&mut self, server: usize, datagram: &mut Datagram) {
-        if !datagram.sender.supports(Features::FRESH) {
-            return;
-        }
-        datagram.source = self.addresses[server];
-        datagram.postmark.mark = self.guards[server].freshness.marker().mark(datagram.postmark.mark.sent, true);
-        let kept = self.kept.entry((datagram.body.first().copied().unwrap_or(0), true)).or_default();
+    pub(super) fn record(&mut self, datagram: &Datagram) {
+        let kept = self.kept.entry((datagram.body().first().copied().unwrap_or(0), true)).or_default();
         if kept.len() == KEPT {
             // The first ones stay, so that some grow old.
             kept.swap_remove(self.random.usize(KEPT / 4..KEPT));
         }
-        kept.push(Datagram { source: RECORDER, ..datagram.clone() });
+        kept.push(Datagram { source: Endpoint::Recorder.address(), ..datagram.clone() });
     }
 }
 
@@ -138,7 +110,7 @@ impl World {
             if let Some(datagram) = datagram.filter(|_| self.servers[server].replica.sender().supports(Features::FRESH))
             {
                 self.tally.replays += 1;
-                self.enqueue(self.now, Event::Arrive { server, input: Input::Datagram(datagram.clone()) });
+                self.enqueue(self.now, Event::Arrive { server, datagram: datagram.clone() });
             }
         }
         // Most often while the instance forms.
@@ -146,87 +118,30 @@ impl World {
         self.replays = Some(replays);
     }
 
-    /// A server receives a datagram as a real one does. Checks I10.
-    pub(super) fn receive(&mut self, server: usize, now: Now, came: Now, datagram: &Datagram) -> Result<(), Broken> {
-        let replica = &mut self.servers[server].replica;
-        let (me, &Datagram { sender: from, postmark, source, .. }) = (replica.sender(), datagram);
-        let stamps = Stamps { sent: postmark.mark.sent, received: came.clock };
-        let checks = me.supports(Features::FRESH);
-        let Some(Replays { guards, addresses, random, .. }) = self.replays.as_mut().filter(|_| checks) else {
-            if datagram.body.first() == Some(&DelayRequest::KIND) {
-                self.older_clock_answers(server, now, datagram);
-            } else {
-                replica.datagram(now, from, stamps, &datagram.body, &mut self.output);
-            }
-            return Ok(());
-        };
-        let (guard, index) = (&mut guards[server], from.server.index());
-        let got = Arrival { from, postmark, source, came: came.local, body: &datagram.body };
-        let (verdict, mut reply) = guard.freshness.judge(now.local, me, &got);
-        hold!(
-            verdict != Verdict::Restored,
-            "I10",
-            "server {} believes that it was restored, after {datagram:?}",
-            me.server
-        );
-        if verdict == Verdict::Met {
-            replica.greet_again();
+    /// Checks I10, after a server has read a datagram.
+    pub(super) fn check_verdict(
+        &mut self,
+        server: usize,
+        datagram: &Datagram,
+        (verdict, from, postmark): (Verdict, Sender, Postmark),
+    ) -> Result<(), Broken> {
+        let (node, id, recorder) = (&self.servers[server], server + 1, Endpoint::Recorder.address());
+        hold!(verdict != Verdict::Restored, "I10", "server {id} believes that it was restored, after {datagram:?}");
+        let Some(replays) = &mut self.replays else { return Ok(()) };
+        if verdict == Verdict::Fresh {
+            let is_for_it =
+                datagram.written >= Some(node.started_at) && postmark.to.is_none_or(|to| to.index() == server);
+            let is_new = is_for_it && replays.taken[server].insert((from.incarnation, postmark.mark));
+            hold!(is_new || !from.supports(Features::FRESH), "I10", "server {id} accepts {datagram:?}");
         }
-        if verdict == Verdict::Fresh || (verdict == Verdict::Stale && self.schedule.plant.is(RemovedRule::TakeReplays))
-        {
-            let is_for_it = datagram.written >= Some(guard.started) && postmark.to.is_none_or(|to| to == me.server);
-            let is_new = is_for_it && guard.taken.insert((from.incarnation, postmark.mark));
-            hold!(is_new || !from.supports(Features::FRESH), "I10", "server {} accepts {datagram:?}", me.server);
-            let lives = replica.datagram(now, from, stamps, &datagram.body, &mut self.output)
-                && replica.configuration().is_some();
-            let mut is_there = guard.peers.of(index) == Some(source);
-            if !is_there {
-                (is_there, reply) = guard.freshness.receives_at(now.local, replica.sender(), &got);
+        if datagram.source == recorder {
+            replays.victim = from.server.index();
+            if verdict == Verdict::Fresh {
+                replays.fooled_in = self.tally.steps;
             }
-            if is_there {
-                hold!(
-                    source != RECORDER,
-                    "I10",
-                    "server {} mistakes the recorder for server {}",
-                    me.server,
-                    from.server
-                );
-                guard.peers.came(source, (from.server, from.incarnation, stamps.sent), lives, now.local);
-            }
-        }
-        // The recorder forwards some replies, but none that validate its own address: that would make it a real route
-        // to the server.
-        let is_passed_on = source == RECORDER && verdict != Verdict::Fresh && random.bool();
-        if let Some(reply) = reply.filter(|_| source == addresses[index] || is_passed_on) {
-            let datagram = self.write(server, To::One(reply.to), reply.sender, now.clock, &reply.body().into());
-            self.carry(server, index, &datagram);
+            let is_fooled = node.replica.peer_addresses().contains(&Some(recorder));
+            hold!(!is_fooled, "I10", "server {id} mistakes the recorder for server {}", from.server);
         }
         Ok(())
-    }
-
-    /// The clock of an older build answers a DELAY_REQ of its own instance.
-    fn older_clock_answers(&mut self, server: usize, now: Now, datagram: &Datagram) {
-        let Some(Ok(PeerMessage::Clock(ClockMessage::Request(request)))) = messages(&datagram.body).next() else {
-            return;
-        };
-        let (received, sent, cluster, rate_ppb, eps_ns, reference, is_member) = Default::default();
-        let (me, asker, asked) = (self.servers[server].replica.sender(), datagram.sender.incarnation, request.sent);
-        let sync = Sync { asker, asked, received, sent, cluster, rate_ppb, eps_ns, reference, is_member };
-        let mut bytes = [0; 2 * Sync::LEN];
-        let mut body = BodyWriter::new(&mut bytes);
-        if me.instance != Instance::NONE && me.instance == datagram.sender.instance && sync.put(&mut body).is_ok() {
-            self.send_datagrams(server, now.clock, &[(To::One(datagram.sender.server), me, body.bytes().into())]);
-        }
-    }
-
-    /// A server challenges its peers again, if that is due.
-    pub(super) fn renew_proofs(&mut self, server: usize) {
-        let Some(replays) = &mut self.replays else { return };
-        let (node, mut output) = (&self.servers[server], Vec::new());
-        let now = node.clock.read(self.now);
-        replays.guards[server].freshness.renew(now.local, node.replica.sender(), |_, reply| {
-            output.push((To::One(reply.to), reply.sender, reply.body().into()));
-        });
-        self.send_datagrams(server, now.clock, &output);
     }
 }

@@ -8,7 +8,7 @@ use ordain_types::Span;
 
 use super::{Event, World};
 use crate::Schedule;
-use crate::client::SimulatedClients;
+use crate::workload::Workload;
 
 /// What happens next to a slow server.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +28,7 @@ pub(super) struct Slowdowns {
 
 impl Slowdowns {
     /// Whether a schedule has slow servers. If so, spreads its requests over a longer time.
-    pub(super) fn draw(schedule: &Schedule, workload: &mut SimulatedClients) -> Option<Self> {
+    pub(super) fn draw(schedule: &Schedule, workload: &mut Workload) -> Option<Self> {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x736c_6f77);
         if !schedule.faults.come_back() || schedule.restarts > 0 || schedule.servers == 1 || random.u32(0..8) > 0 {
             return None;

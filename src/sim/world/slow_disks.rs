@@ -6,7 +6,7 @@
 //! They are few, since their heartbeats take many steps.
 //! **Why a separate generator.** The other schedules then draw the same values.
 use super::World;
-use crate::client::ASKS_MAX;
+use crate::workload::ASKS_MAX;
 use crate::{Faults, Schedule};
 
 /// One in so many schedules with disks has slow ones.

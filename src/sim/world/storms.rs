@@ -8,7 +8,7 @@ use ordain_protocol::replica::Settings;
 use ordain_wire::{PAYLOAD_MIN, body_max};
 
 use super::{Event, World};
-use crate::client::SimulatedClients;
+use crate::workload::Workload;
 use crate::{Faults, Schedule};
 
 /// What happens next in a storm.
@@ -25,11 +25,7 @@ pub(super) enum StormStep {
 }
 
 /// Whether a schedule is stormy. If so, adapts its settings and requests, and returns the storm's generator.
-pub(super) fn draw(
-    schedule: &Schedule,
-    settings: &mut Settings,
-    workload: &mut SimulatedClients,
-) -> Option<fastrand::Rng> {
+pub(super) fn draw(schedule: &Schedule, settings: &mut Settings, workload: &mut Workload) -> Option<fastrand::Rng> {
     let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x73_746f_726d);
     let is_drawn = random.u32(0..if schedule.faults == Faults::Long { 2 } else { 8 }) == 0;
     if !schedule.faults.come_back() || schedule.restarts > 0 || schedule.servers == 1 || !is_drawn {
@@ -38,7 +34,7 @@ pub(super) fn draw(
     settings.body_max = body_max(PAYLOAD_MIN);
     settings.frames = 2 * schedule.servers * settings.body_max * [3, 3, 4, 8][random.usize(0..4)];
     if schedule.faults == Faults::All {
-        *workload = SimulatedClients::draw(&mut random, Faults::Long);
+        *workload = Workload::draw(&mut random, Faults::Long);
         let span = [40_000_000, 100_000_000, 250_000_000][random.usize(0..3)];
         workload.asks.iter_mut().for_each(|ask| ask.start_ns = random.u64(0..span));
     }
@@ -79,7 +75,8 @@ impl World {
                 let server = random.usize(0..self.servers.len());
                 let node = &mut self.servers[server];
                 if !node.dead && node.paused_until <= self.now {
-                    node.replica.change_for_nothing(node.clock.read(self.now));
+                    let now = node.now(self.now);
+                    node.replica.change_for_nothing(now);
                     self.wake(server, self.now + 1_000);
                 }
                 self.enqueue(self.now + random.u64(200_000..2_000_000), Event::Storm(step));

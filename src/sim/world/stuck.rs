@@ -6,8 +6,8 @@ use super::{Broken, World};
 impl World {
     /// Builds the violation report for a stuck schedule.
     pub(super) fn stuck(&self, why: &str) -> Broken {
-        let open = self.workload.asks.iter().filter(|ask| ask.done.is_none());
-        let open: Vec<_> = open.map(|ask| (ask.client, ask.request, ask.start_ns, ask.tries)).collect();
+        let open = self.workload.asks.iter().filter(|ask| !ask.is_done);
+        let open: Vec<_> = open.map(|ask| (ask.client, ask.start_ns, ask.tries)).collect();
         let held = |stream: &Stream| {
             let (first, last, next) = (stream.store.first(), stream.len(), stream.head_frame());
             let has_room = stream.store.has_room(self.settings.body_max);
@@ -31,9 +31,10 @@ impl World {
             what: format!(
                 "{why}, yet of {} entries delivered somewhere, servers have \
                  (delivered, blocked, in flight, change, streams) {blocked:?}; \
-                 {} requests are open (client, number, start, attempts): {open:?}; {:?}; {:?}; {:?}",
+                 {} requests are open (client, start, calls): {open:?}; {:?}; {:?}; {:?}; {:?}",
                 self.checks.ordered(),
                 self.workload.open,
+                self.users,
                 self.disks,
                 self.slow_disks,
                 self.data,

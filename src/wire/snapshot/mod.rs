@@ -20,6 +20,7 @@
 //! | 16 | [`RecordDataRow`]: the next piece of the data of the next record | 10, then up to [`PIECE_BYTES`] |
 //! | 17 | [`BacklogRow`]: a registered participant | 76 |
 //! | 18 | [`CellsRow`]: the next six cells of that backlog, less those that are gone | 18, then [`CELL`] for each |
+//! | 19 | the cuts that lead to this instance: parent, order number, lossless; last, and only after a restore | 1, then 17 for each |
 //!
 //! **Why rows.** Tables have a different layout at every server (their seeds differ), so a table is sent as whole rows,
 //! one by one. **Invariants**: every row fits the smallest allowed datagram. **Limits**: [`ROW_MAX`] bytes.
@@ -31,6 +32,7 @@ use ordain_types::{
 
 use super::bytes::{Few, Field as _, Fields, Reader};
 use super::config::{CONFIG_LEN_MAX, ConfigBody};
+use super::history::Ancestry;
 use super::{PAYLOAD_MIN, WireError, body_max};
 
 mod data;
@@ -245,6 +247,8 @@ pub enum Row {
     Backlog(BacklogRow),
     /// Cells of its backlog.
     Cells(CellsRow),
+    /// The instances that this one continues.
+    Ancestry(Ancestry),
 }
 
 impl Row {
@@ -263,6 +267,7 @@ impl Row {
             Self::Limits(_) => LIMITS_LEN,
             Self::Quota(_) => QUOTA_LEN,
             Self::OwnedNode(..) => NODE_LEN + 2,
+            Self::Ancestry(ancestry) => ancestry.len(),
             Self::Ids(_) => 8,
             Self::Id(..) => 8 + TxId::LEN,
             Self::Data(_) => DataRow::LEN,
@@ -310,6 +315,7 @@ impl Row {
             Self::RecordData(row) => row.bytes.write(f.field(16_u8).field(row.sender)),
             Self::Backlog(row) => f.field(17_u8).field(*row),
             Self::Cells(row) => row.bytes.write(f.field(18_u8).field(row.gone)),
+            Self::Ancestry(ancestry) => ancestry.write(f.field(19_u8)),
             Self::Record(row) => {
                 f.field(4_u8).field(row.ts).field(row.tx).field(row.total).field(row.from).field(row.parts.count());
                 for part in row.parts.as_slice() {
@@ -449,7 +455,8 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         16 => Row::RecordData(RecordDataRow { sender: r.field("sender")?, bytes: Piece::read(r)? }),
         17 => Row::Backlog(r.field("backlog")?),
         18 => Row::Cells(CellsRow { gone: r.field("gone")?, bytes: Piece::read(r)? }),
-        other => return Err(r.range("row type", other, 1, 18)),
+        19 => Row::Ancestry(Ancestry::read(r)?),
+        other => return Err(r.range("row type", other, 1, 19)),
     })
 }
 
@@ -488,6 +495,7 @@ mod tests {
             Row::Stream(StreamRow { fin: Some(FrameNo::new(0)), next: FrameNo::new(1), ..StreamRow::default() }),
             Row::Stream(StreamRow { next: FrameNo::new(9), offset: 40, ..StreamRow::default() }),
             Row::Ended(SessionId { created: Timestamp::new(8), nonce: 9 }),
+            Row::Ancestry(Ancestry::default().then(ordain_types::Cut::default())),
             Row::Ids(3),
             Row::Id(Timestamp::new(4), TxId::new([5; 16])),
             Row::Quota(QuotaRow { principal: Principal::new(3), ids: 4, owner: 5 }),

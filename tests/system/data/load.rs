@@ -3,17 +3,17 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::support::load::{Load, assert_each_ordered_or_shed};
-use crate::support::{Cluster, ordain, wait_for};
+use crate::support::load::{Load, has_ordered};
+use crate::support::{Cluster, STEADY, UNLIMITED, ordain, wait_for};
 
 #[test]
 fn reader_gets_what_a_load_sent_and_any_change_of_it_is_found() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_with(3, &[STEADY, UNLIMITED]);
     let dir = tempfile::tempdir().unwrap();
     let (trace, records) = (dir.path().join("run.trace"), dir.path().join("got.jsonl"));
     let flags = ["--rate", "500", "--duration", "500ms", "--warmup", "0s", "--data-bytes", "1024", "--trace"];
     let report = Load::start(&cluster, &[&flags[..], &[trace.to_str().unwrap()]].concat()).report();
-    assert_each_ordered_or_shed(&report);
+    assert!(has_ordered(&report, 100), "{report}");
     let got = wait_for("a reader to get all", || {
         let mut query = ordain();
         query.args(["query", "stream", "--from", "1", "--limit", "10000", "--json", "--config"]).arg(cluster.config());

@@ -138,15 +138,28 @@ fn a_journal_goes_on_with_a_warning_if_its_disk_lacks_the_reserve_for_data() {
     });
 }
 
+/// How many datagrams have arrived in IP fragments, in this thread's network.
+fn reassembled_by_the_kernel() -> u64 {
+    let table = fs::read_to_string("/proc/thread-self/net/snmp").unwrap();
+    let [names, values] = [0, 1].map(|line| table.lines().nth(line).unwrap().split(' '));
+    names.zip(values).find(|(name, _)| *name == "ReasmOKs").unwrap().1.parse().unwrap()
+}
+
 /// Sends the longest transactions over paths that `narrow` has changed.
-fn assert_crosses(pieces: u64, narrow: impl FnOnce() + Send) {
+fn assert_crosses(in_pieces: bool, narrow: impl FnOnce() + Send) {
     in_own_network(|_| {
         let cluster = Cluster::start_with(3, &["engine.offload=off"]);
-        lose("ip frag-off & 0x3fff != 0");
         narrow();
-        let mut lens = Vec::new();
-        send_all(&mut connect(&cluster, "billing"), &mut lens, 64, [DATA_MAX; 40]);
-        assert!(of_ingresses(&cluster, "data_pieces") >= pieces);
+        let (mut client, mut lens) = (connect(&cluster, "billing"), Vec::new());
+        send_all(&mut client, &mut lens, 64, [DATA_MAX; 40]);
+        let (pieces, retries) = (of_ingresses(&cluster, "data_pieces"), client.counters().machine.retries);
+        if in_pieces {
+            assert!(pieces >= 80, "{pieces} pieces");
+        } else {
+            // A retry goes in smaller datagrams, and a stall of the host can cause one.
+            assert!(pieces == 0 || retries > 0, "{pieces} pieces without a retry");
+            assert!(reassembled_by_the_kernel() + pieces / 2 >= 40, "the path is not narrow");
+        }
         assert_all_hold(&cluster, &lens);
     });
 }
@@ -155,13 +168,13 @@ fn assert_crosses(pieces: u64, narrow: impl FnOnce() + Send) {
 fn the_longest_transaction_crosses_a_narrow_path() {
     // A plain socket is not told the path MTU, and the kernel sends IP fragments instead.
     let is_plain = std::env::var_os("ORDAIN_PLAIN_SOCKETS").is_some_and(|value| value == "1");
-    assert_crosses(if is_plain { 0 } else { 80 }, || run("ip", &["link", "set", "lo", "mtu", "700"]).unwrap());
+    assert_crosses(!is_plain, || run("ip", &["link", "set", "lo", "mtu", "700"]).unwrap());
 }
 
 #[ignore = "long"]
 #[test]
 fn the_longest_transaction_crosses_a_black_hole() {
-    assert_crosses(80, || lose("meta length > 700"));
+    assert_crosses(true, || lose("meta length > 700"));
 }
 
 #[test]

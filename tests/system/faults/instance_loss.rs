@@ -59,7 +59,7 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
     for id in 1..=3 {
         cluster.wait_log(id, &format!("instance {before} is lost"));
         cluster.wait_log(id, &format!("ordain new-instance --config FILE --id N --yes {before}"));
-        cluster.wait_log(id, "first export them with `ordain query stream");
+        cluster.wait_log(id, "first save them with `ordain backup");
         state(&cluster, id, "lost");
         assert_eq!(of(&cluster, id)["instance"], id_of.as_str());
         let refused = client.order(cluster.client_address(id), 4, 4, &[9], 0);
@@ -126,7 +126,7 @@ fn the_survivor_of_a_lost_instance_can_be_exported() {
     exported(&cluster, &["--server", "3"]);
     exported(&cluster, &[]);
     let (_, text) = new_instance(&cluster, 3, &[]);
-    assert!(text.contains("`ordain query stream --server 3 --json`"), "{text}");
+    assert!(text.contains("`ordain backup FILE --server 3`"), "{text}");
 }
 
 /// A host that is gone for good is left out, by the same list everywhere. A server of an old instance logs that, does

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ordain::types::Span;
 
 use crate::retry::until_undisturbed;
-use crate::support::load::{Load, assert_each_ordered_or_shed};
+use crate::support::load::{Load, SERVED, has_ordered};
 use crate::support::network::on_wan;
 use crate::support::status::{wait_all_safe, wait_status};
 use crate::support::{Cluster, assert_verified, ordain, wait_for};
@@ -22,8 +22,7 @@ fn assert_set_aside(cluster: &Cluster, cause: &str) {
     assert!(line.starts_with("orders; any one server may be stopped; server 3 is set aside: its "), "{line}");
     until_undisturbed(|| {
         let report = Load::start(cluster, &["--rate", "1000", "--warmup", "500ms", "--duration", "1s"]).report();
-        assert_each_ordered_or_shed(&report);
-        (report["latency_us"]["p90"].as_f64().unwrap() < 10_000.0, report)
+        (has_ordered(&report, SERVED) && report["latency_us"]["p90"].as_f64().unwrap() < 10_000.0, report)
     });
 }
 
@@ -42,7 +41,7 @@ fn a_far_server_is_set_aside_and_returns_when_it_is_near_or_needed() {
         move_to(0);
         wait_status(&cluster, 1, |server| server["slow"][0].is_null());
         wait_all_safe(&cluster);
-        assert_each_ordered_or_shed(&load.finish());
+        load.assert_nothing_lost();
         assert_verified(&[trace]);
 
         let load = Load::endless(&cluster, 500, &scratch.path().join("second.jsonl"), &["--timeout", "30s"]);
@@ -50,7 +49,7 @@ fn a_far_server_is_set_aside_and_returns_when_it_is_near_or_needed() {
         assert_set_aside(&cluster, "network");
         assert_eq!(cluster.terminate(2).code(), Some(0), "{}", cluster.log(2));
         cluster.wait_log(1, "server 2 has left gracefully");
-        assert_each_ordered_or_shed(&load.finish());
+        load.assert_nothing_lost();
     });
 }
 
@@ -75,5 +74,5 @@ fn a_server_that_is_stopped_most_of_the_time_is_set_aside() {
         has_ended.store(true, Ordering::Relaxed);
     });
     wait_status(&cluster, 1, |server| server["slow"][0].is_null());
-    assert_each_ordered_or_shed(&load.finish());
+    load.assert_nothing_lost();
 }

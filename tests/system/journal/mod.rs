@@ -3,6 +3,7 @@
 mod bad_disks;
 mod clean_stop;
 mod damage;
+mod histories;
 mod mounts;
 mod power_cuts;
 mod rolling;

@@ -7,7 +7,7 @@ use ordain::client::trace;
 use serde_json::{Value, json};
 
 use crate::support::load::{Load, command};
-use crate::support::{Cluster, free_ports, ordain};
+use crate::support::{Cluster, UNLIMITED, free_ports, ordain};
 
 const BRIEF: [&str; 6] = ["--rate", "200", "--duration", "300ms", "--warmup", "0s"];
 
@@ -85,7 +85,7 @@ fn load_says_what_else_it_uses_up() {
 
 #[test]
 fn thresholds_set_the_exit_status() {
-    let cluster = Cluster::start_with(1, &["ledger.participants=10"]);
+    let cluster = Cluster::start_with(1, &["ledger.participants=10", UNLIMITED]);
     let (status, report, said) = load(&cluster, &["--participant-space", "3", "--target-ordered", "100%"]);
     assert_eq!(
         (status, &report["targets_met"], &report["targets_missed"]),

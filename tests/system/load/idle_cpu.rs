@@ -9,6 +9,9 @@ use crate::support::{Cluster, wait_for};
 /// The length of one measurement.
 const WINDOW_NS: u64 = 3_000_000_000;
 
+/// Heartbeats, both sent and received, and the clocks' exchanges come to about 400. A timer of 1 ms would exceed this.
+const SLEEPS_PER_S_MAX: u64 = 750;
+
 /// Processor time of every thread of a process, in nanoseconds: what ran, not what waited to run.
 fn cpu_ns(pid: u32) -> u64 {
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
@@ -37,10 +40,12 @@ fn share_of_a_window(cluster: &Cluster) -> [f64; 3] {
 #[ignore = "long"]
 #[test]
 fn an_idle_cluster_of_three_costs_at_most_two_percent_a_server() {
+    let begun = uptime_ns();
     let mut cluster = Cluster::start(3);
     until_no_stall_explains(|| {
         let shares = share_of_a_window(&cluster);
-        // Any other work that keeps a processor for a while leaves the caches cold, which inflates the shares.
+        // Any other work that keeps a processor for a while leaves the caches cold, which inflates the shares. The counts
+        // below do not grow with that, and get no second attempt.
         let miss = (Span::millis(1), format!("shares of a processor: {shares:?}"));
         if shares.iter().all(|share| *share <= 0.02) { Ok(()) } else { Err(miss) }
     });
@@ -51,6 +56,7 @@ fn an_idle_cluster_of_three_costs_at_most_two_percent_a_server() {
             ["core_turns", "busy_turns", "sleeps", "overdue"].map(|name| cluster.counted(id, name));
         let log = cluster.log(id);
         assert_eq!(overdue, 0, "{log}");
+        assert!(sleeps <= SLEEPS_PER_S_MAX * (uptime_ns() - begun) / 1_000_000_000, "{log}");
         // A turn ends in sleep unless its last round did something: then there is one more.
         assert!(sleeps > 100 && turns <= 2 * sleeps + busy + 100, "{log}");
     }

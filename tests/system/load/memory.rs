@@ -1,9 +1,13 @@
 //! A server uses the memory that it states at start, however much is ordered.
 use std::process::Stdio;
 
-use ordain::protocol::ledger::{DataLimits, Limits};
+use ordain::protocol::ledger::DataLimits;
 
 use crate::support::{Cluster, ordain};
+
+/// The manual's figures are for one worker, and it adds so much for the heap.
+const ONE_WORKER: &str = "engine.map=order+ingress";
+const HEAP_MIB: u64 = 4;
 
 /// The sum of tables, rings and buffers that a server states at start, in bytes.
 fn stated(cluster: &Cluster, id: u8) -> u64 {
@@ -13,13 +17,14 @@ fn stated(cluster: &Cluster, id: u8) -> u64 {
 }
 
 /// Orders `wanted` requests and more, as fast as the machine at hand allows.
-fn order(cluster: &Cluster, wanted: u64) {
+fn order(cluster: &Cluster, wanted: u64, data_bytes: &str) {
     let mut ordered = 0;
     for _ in 0..20 {
         let load = ordain()
             .args(["load", "--json", "--rate", "25000", "--duration", "4s", "--warmup", "0s", "--history", "4"])
             .args(["--clients", "64", "--participants", "3..3", "--participant-space", "50000", "--config"])
             .arg(cluster.config())
+            .args(["--data-bytes", data_bytes])
             .stderr(Stdio::null())
             .output()
             .unwrap();
@@ -36,7 +41,7 @@ fn order(cluster: &Cluster, wanted: u64) {
 #[test]
 fn memory_stays_within_the_stated_sum() {
     let cluster = Cluster::start(3);
-    order(&cluster, 100_000);
+    order(&cluster, 100_000, "0");
     for id in 1..=3 {
         let (resident, stated) = (cluster.resident_kib(id) << 10, stated(&cluster, id));
         assert!(resident <= stated + (24 << 20), "server {id}: {resident} bytes resident, {stated} stated");
@@ -70,20 +75,39 @@ fn all_that_asks_for_huge_pages_is_prepared_before_the_server_begins() {
     assert!(asking >> 20 <= present_mib, "{asking} bytes ask for huge pages, {present_mib} MiB were prepared");
 }
 
-/// A `laptop` server uses at most 64 MB of its own besides the spare ledger, even when its ledger is full and wraps around.
-/// The memory for data is not part of that, and comes on top to the byte.
+/// What the manual gives for a server of this profile, in MiB: as one of three, and alone.
+fn documented(profile: &str) -> [u64; 2] {
+    let (_, row) = include_str!("../../../docs/operate/install.md").split_once(&format!("\n| `{profile}` |")).unwrap();
+    [0, 2].map(|cell| row.split('|').nth(cell).unwrap().trim().trim_end_matches(" MiB").parse().unwrap())
+}
+
+#[test]
+fn each_profile_states_the_memory_that_the_manual_gives() {
+    for profile in ["standard", "laptop"] {
+        for (n, most) in [3, 1].into_iter().zip(documented(profile)) {
+            let mut cluster = Cluster::prepare(n, &[&format!("ledger.profile={profile}"), ONE_WORKER]);
+            cluster.spawn(1, &[]);
+            cluster.wait_log(1, "stats file at ");
+            let mib = stated(&cluster, 1).div_ceil(1 << 20);
+            assert!((most * 97 / 100..=most).contains(&mib), "{profile}, one of {n}: {mib} MiB; the manual has {most}");
+        }
+    }
+}
+
+/// The profile is as shipped, and its rings of records and of data have wrapped around.
 #[ignore = "long"]
 #[test]
-fn laptop_profile_takes_at_most_64_mb_and_a_spare_ledger() {
-    let (spare, least) = (Limits::laptop().bytes() as u64, DataLimits::new(0, 0));
-    let data = [format!("ledger.retain_data={}", least.retain_data), format!("ledger.backlog={}", least.backlog)];
-    let cluster = Cluster::start_with(3, &["ledger.profile=laptop", &data[0], &data[1]]);
-    order(&cluster, 210_000);
+fn a_full_laptop_server_takes_no_more_than_the_manual_gives() {
+    let cluster = Cluster::start_with(3, &["ledger.profile=laptop", ONE_WORKER]);
+    order(&cluster, 210_000, "0");
+    order(&cluster, 10_000, "1024");
     for id in 1..=3 {
         let (own, resident, stated) = (cluster.own_kib(id) << 10, cluster.resident_kib(id) << 10, stated(&cluster, id));
-        assert!(own <= 64_000_000 + spare, "server {id}: {own} bytes of its own, {stated} stated");
+        assert!(own <= (documented("laptop")[0] + HEAP_MIB) << 20, "server {id}: {own} bytes of its own");
         assert!(resident <= stated + (24 << 20), "server {id}: {resident} bytes resident, {stated} stated");
     }
-    let with_data = stated(&Cluster::start_with(3, &["ledger.profile=laptop"]), 1);
-    assert_eq!(with_data - stated(&cluster, 1), (DataLimits::LAPTOP.memory(3) - least.memory(3)) as u64);
+    let least = DataLimits::new(0, 0);
+    let data = [format!("ledger.retain_data={}", least.retain_data), format!("ledger.backlog={}", least.backlog)];
+    let without_data = stated(&Cluster::start_with(3, &["ledger.profile=laptop", ONE_WORKER, &data[0], &data[1]]), 1);
+    assert_eq!(stated(&cluster, 1) - without_data, (DataLimits::LAPTOP.memory(3) - least.memory(3)) as u64);
 }

@@ -2,7 +2,7 @@
 use std::os::unix::fs::chown;
 use std::process::Command;
 
-use crate::support::load::{Load, assert_each_ordered_or_shed, assert_served};
+use crate::support::load::{Load, assert_served};
 use crate::support::network::{in_own_network, run};
 use crate::support::status::{fresh, of, wait_all_safe};
 use crate::support::{Cluster, assert_verified, ordain, wait_for};
@@ -46,7 +46,7 @@ fn load_kill_cut_and_rejoin_keep_the_order() {
         let details = ordain().arg("status").arg(crate::support::status::file(&cluster, 1)).output().unwrap();
         assert!(String::from_utf8_lossy(&details.stdout).contains("\n  bypassed   "));
         let [load] = load;
-        assert_each_ordered_or_shed(&load.finish());
+        load.assert_little_shed();
         assert_verified(&[trace]);
     });
 }

@@ -1,7 +1,7 @@
 //! Servers and clients that are far apart, with the default timeouts.
 use ordain::types::{Refusal, Span};
 
-use crate::support::load::{Load, assert_each_ordered_or_shed};
+use crate::support::load::Load;
 use crate::support::network::{in_own_network, lose, on_wan};
 use crate::support::status::of;
 use crate::support::{Cluster, RawClient, Reply, assert_verified, wait_for};
@@ -34,7 +34,7 @@ fn survives_at(round_trip_ms: u64) {
         assert_eq!(cluster.terminate(2).code(), Some(0), "{}", cluster.log(2));
         cluster.wait_log(3, "server 2 has left gracefully");
         orders_on(&cluster);
-        assert_each_ordered_or_shed(&load.finish());
+        load.assert_little_shed();
         assert_verified(&[trace]);
     });
 }

@@ -1,14 +1,13 @@
 //! The emulated network that other tests rely on: its delay and loss, and a cluster on it.
 use std::net::UdpSocket;
-use std::time::Duration;
 
 use ordain::engine::clock;
 use ordain::types::Span;
 
 use crate::retry::until_undisturbed;
-use crate::support::load::{Load, assert_each_ordered_or_shed};
+use crate::support::load::{Load, SERVED, has_ordered};
 use crate::support::network::on_wan;
-use crate::support::{Cluster, STEADY, TIMEOUT};
+use crate::support::{Cluster, STEADY, TIMEOUT, wait_for};
 use crate::wan::{CLIENTS, Wan};
 
 /// An answer needs one round trip between the servers, and the client's own.
@@ -23,10 +22,9 @@ fn round_trips_show_in_the_latency() {
             until_undisturbed(|| {
                 let report =
                     Load::start(&cluster, &["--rate", "200", "--warmup", "200ms", "--duration", "1s"]).report();
-                assert_each_ordered_or_shed(&report);
                 let median = report["latency_us"]["p50"].as_f64().unwrap();
                 assert!(median >= least_us, "{report}");
-                (median < least_us + 4_000.0, report)
+                (has_ordered(&report, SERVED) && median < least_us + 4_000.0, report)
             });
         }
         assert_eq!(wan.overflows(), 0);
@@ -45,17 +43,16 @@ fn the_emulator_delays_by_what_it_is_told() {
     on_wan(|wan| {
         let ((client, server), delay) = (sockets(), Span::millis(2));
         wan.set_one_way(CLIENTS, 1, delay, 0.0).unwrap();
-        until_undisturbed(|| {
-            let mut taken = [(); 101].map(|()| {
-                let sent = clock::monotonic();
-                client.send_to(&[0], server.local_addr().unwrap()).unwrap();
-                server.recv(&mut [0]).unwrap();
-                clock::monotonic().since(sent)
-            });
-            taken.sort();
-            assert!(taken[0] >= delay, "{taken:?}");
-            let late = Duration::from_nanos(taken[50].get() - delay.get());
-            (late < Duration::from_micros(500), format!("the median is {late:?} late"))
+        // A busy host makes datagrams late, but never early. So a wrong delay cannot meet both checks.
+        let mut on_time = 0;
+        wait_for("51 datagrams that are less than 500 us late", || {
+            let sent = clock::monotonic();
+            client.send_to(&[0], server.local_addr().unwrap()).unwrap();
+            server.recv(&mut [0]).unwrap();
+            let taken = clock::monotonic().since(sent);
+            assert!(taken >= delay, "{taken}");
+            on_time += u32::from(taken.get() - delay.get() < 500_000);
+            (on_time == 51).then_some(())
         });
     });
 }

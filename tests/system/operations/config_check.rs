@@ -71,7 +71,8 @@ fn root_checks_the_permissions_of_the_servers_user() {
         let mut cluster = prepare_durable(1, &[]);
         let (home, new) = (cluster.config().with_file_name(""), cluster.config().with_file_name("new"));
         // The build's directory may be closed to other users.
-        fs::copy(ordain().get_program(), home.join("ordain")).unwrap();
+        // Another process copies, because a file cannot be executed while a fork of this one has it open for writing.
+        run("cp", &[env!("CARGO_BIN_EXE_ordain"), home.join("ordain").to_str().unwrap()]).unwrap();
         let top = home.ancestors().find(|dir| dir.parent() == Some(&std::env::temp_dir())).unwrap();
         run("chown", &["-R", "65534:65534", top.to_str().unwrap()]).unwrap();
         let _disk = disks.mount(&new);

@@ -3,12 +3,14 @@ use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
 use ordain::types::{
-    Epoch, FrameNo, Incarnation, Instance, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, StreamId, Timestamp,
+    Epoch, FrameNo, Incarnation, Instance, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, StreamId,
+    Timestamp,
 };
 use ordain::wire::clock::{ClockMessage, Sync};
 use ordain::wire::peer::{PeerMessage, Pull, messages};
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, PeerEnvelope, open_peer, seal_peer};
 
+use crate::retry::until_no_stall_explains;
 use crate::support::status::{fresh, of, wait_status};
 use crate::support::{Cluster, RawClient, Reply, ordain, tx_id, wait_for};
 
@@ -65,11 +67,14 @@ fn ingress_and_order_run_on_threads_of_their_own() {
 #[expect(clippy::disallowed_methods, reason = "how long the end takes is what is asked")]
 fn a_server_that_holds_nothing_ends_at_once() {
     for map in ["engine.map=order+ingress", "engine.map=order | ingress", "engine.map=ingress | order+ingress"] {
-        let mut cluster = Cluster::start_with(1, &[map]);
-        let asked = Instant::now();
-        assert!(cluster.terminate(1).success(), "{}", cluster.log(1));
-        let took = asked.elapsed();
-        assert!(took < Duration::from_secs(2), "{map}: {took:?}\n{}", cluster.log(1));
+        until_no_stall_explains(|| {
+            let mut cluster = Cluster::start_with(1, &[map]);
+            let asked = Instant::now();
+            assert!(cluster.terminate(1).success(), "{}", cluster.log(1));
+            let took = asked.elapsed();
+            let miss = (Span::millis(250), format!("{map}: {took:?}\n{}", cluster.log(1)));
+            if took < Duration::from_secs(2) { Ok(()) } else { Err(miss) }
+        });
     }
 }
 
@@ -82,12 +87,16 @@ fn without_failure_handling_one_stopped_server_stops_the_order_until_it_goes_on(
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert_eq!(order_of(&client.order(cluster.client_address(1), 1, 1, &[9], 0)), 1);
     for (stopped, request) in [(1_u8, 2_u64), (2, 3), (3, 4)] {
-        cluster.stop(stopped);
+        cluster.stop_past_its_promise(stopped);
         for id in (1..=3).filter(|id| *id != stopped) {
             let datagram = client.request(request, request, &[9], 0);
             client.send(cluster.client_address(id), &datagram);
-            let said = client.reply_within(request, Duration::from_millis(400));
-            assert_eq!(said, None, "server {stopped} stopped, asked at {id}");
+            let fault = match client.reply_within(request, Duration::from_millis(400)) {
+                None => continue,
+                Some(Reply::Ordered { order, .. }) => format!("gave the number {order} without its promise"),
+                Some(Reply::Refused { why, .. }) => format!("refused with {why:?}, instead of waiting"),
+            };
+            panic!("while server {stopped} was stopped, server {id} {fault}: {}", fresh(&cluster, id));
         }
         // Repeating an earlier answer needs no other server.
         let other = if stopped == 1 { 2 } else { 1 };
@@ -165,8 +174,9 @@ fn what_a_killed_server_answered_is_in_a_survivors_streams() {
         // Frames that every server held may have been dropped after delivery: then the survivors' ledgers have them.
         let mut said = |number| client.order(cluster.client_address(2), number, 100 + number, &[3], 0);
         let held = |number: &u64| found.contains(&tx(*number));
-        let delivered =
-            (1..=10).filter(|number| !held(number)).all(|number| matches!(said(number), Reply::Ordered { .. }));
+        // Last first, because a lost one would be ordered anew, and in its turn would get its old number.
+        let is_known = |number| matches!(said(number), Reply::Ordered { order, .. } if order.get() == number);
+        let delivered = (1..=10).rev().filter(|number| !held(number)).all(is_known);
         delivered.then_some(())
     });
 }
@@ -267,7 +277,7 @@ fn sigterm_finishes_what_is_held() {
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert_eq!(order_of(&client.order(cluster.client_address(1), 1, 1, &[9], 0)), 1);
     // A request that waits for a stopped server is finished by a server that was told to end meanwhile.
-    cluster.stop(3);
+    cluster.stop_past_its_promise(3);
     let datagram = client.request(2, 2, &[9], 0);
     client.send(cluster.client_address(1), &datagram);
     assert_eq!(client.reply_within(2, Duration::from_millis(200)), None);

@@ -12,7 +12,7 @@ use ordain::wire::client::ToClient;
 use ordain::wire::records::{Follow, Lookup, Page, Query};
 use serde_json::Value;
 
-use crate::support::{Cluster, RawClient, Reply, STEADY, UNLIMITED, ordain, tx_id, wait_for};
+use crate::support::{Cluster, RawClient, Reply, STEADY, TIMEOUT, UNLIMITED, ordain, tx_id, wait_for};
 
 /// Order number and parts of a record.
 type Record = (u64, Vec<(u32, u64)>);
@@ -188,7 +188,7 @@ fn hostile_queries_are_refused_or_answered_and_the_order_goes_on() {
     for (kind, payload) in payloads {
         let datagram = client.seal(|body| body.put_payload(kind, 0, payload).unwrap());
         client.send(to, &datagram);
-        let said = client.reply_within(0, Duration::from_secs(5));
+        let said = client.reply_within(0, TIMEOUT);
         assert_eq!(said.as_ref(), Some(&unreadable), "{kind:#x} {payload:?}");
     }
     // The extreme numbers.

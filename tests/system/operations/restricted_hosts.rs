@@ -68,7 +68,7 @@ fn a_server_locks_what_it_uses_and_takes_no_more_for_that() {
     refused.wait_log(1, "memory is not locked");
     assert!(refused.log(1).contains("LimitMEMLOCK=infinity"), "{}", refused.log(1));
     locked.spawn(1, &[]);
-    locked.wait_log(1, "stats file at ");
+    [&locked, &refused].iter().for_each(|cluster| cluster.wait_log(1, "ready: instance"));
     if locked.log(1).contains("memory is not locked") {
         return not_tested("memory cannot be locked: `ulimit -l unlimited`, or run as root");
     }

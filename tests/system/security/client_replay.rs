@@ -174,7 +174,7 @@ fn duplicate_of_a_request_in_flight_does_not_take_its_answer() {
     let cluster = Cluster::start_with(3, &["insurance.mode=off"]);
     let (to, mut client) = (cluster.client_address(1), RawClient::new(&cluster, "billing"));
     client.open(to);
-    cluster.stop(3);
+    cluster.stop_past_its_promise(3);
     let counted = |name: &str| (of(&cluster, 1)["metrics"]["order"][name].as_u64().unwrap() > 0).then_some(());
     let (datagram, replayer) = (client.request(1, 1, &[7], 0), socket(100));
     wait_for("the request to be in flight", || {

@@ -10,7 +10,7 @@ use ordain::wire::client::ToClient;
 use ordain::wire::records::{Follow, Lookup, Query};
 
 use crate::retry::until_undisturbed;
-use crate::support::load::{Load, assert_each_ordered_or_shed};
+use crate::support::load::{Load, has_ordered};
 use crate::support::{Cluster, RawClient, Reply, ordain, tx_id, wait_for};
 
 const TIMEOUT: Span = Span::secs(60);
@@ -96,12 +96,10 @@ fn a_flood_of_the_largest_requests_leaves_a_modest_principal_its_rate() {
         let flood = start("greedy", "--rate 200000 --duration 600s --warmup 0s --participants 64..64 --history 16");
         let modest = start("modest", "--rate 10000 --duration 2s --warmup 1s").report();
         let flood = flood.finish();
-        assert_each_ordered_or_shed(&modest);
-        let [offered, ordered] =
-            ["offered", "ordered"].map(|field| [&modest, &flood].map(|of| of[field].as_u64().unwrap()));
-        assert!(ordered[1] > 100 && ordered[1] < offered[1] / 2, "no flood: {flood}");
+        let [offered, ordered] = ["offered", "ordered"].map(|field| flood[field].as_u64().unwrap());
+        assert!(ordered > 100 && ordered < offered / 2, "no flood: {flood}");
         assert_eq!(flood["contradictions"], 0, "{flood}");
-        (ordered[0] * 10 >= offered[0] * 9, format!("{modest}\n{flood}"))
+        (has_ordered(&modest, 90), format!("{modest}\n{flood}"))
     });
 }
 

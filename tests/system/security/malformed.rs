@@ -1,13 +1,12 @@
 //! What attackers and defective clients send: dropped and counted, or refused by name; nothing else happens.
 use std::net::{SocketAddr, UdpSocket};
-use std::time::Duration;
 
 use ordain::types::{Instance, Principal, Refusal, RequestNo, SessionId, TxId};
 use ordain::wire::auth::{ClusterKey, principal_id};
 use ordain::wire::client::{Fault, RequestView, SESSION};
 use ordain::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Participants, PeerEnvelope, seal_client, seal_peer};
 
-use crate::support::{Cluster, RawClient, Reply};
+use crate::support::{Cluster, RawClient, Reply, TIMEOUT};
 
 fn malformed(fault: Fault) -> Reply {
     Reply::Refused { why: Refusal::Malformed, is_final: true, detail: fault.code() }
@@ -33,7 +32,7 @@ fn invalid_content_under_a_valid_key_is_refused_by_name() {
     // Bytes that are no messages, under a valid MAC.
     let junk = client.seal(|body| body.put_payload(0x99, 0, &[1, 2, 3]).unwrap());
     client.send(to, &junk);
-    assert_eq!(client.reply_within(0, Duration::from_secs(5)), Some(malformed(Fault::Unreadable)));
+    assert_eq!(client.reply_within(0, TIMEOUT), Some(malformed(Fault::Unreadable)));
     // None of it used a number.
     let said = client.order(to, 9, 9, &[7], 0);
     assert!(matches!(said, Reply::Ordered { order, .. } if order.get() == 1), "{said:?}");
@@ -53,7 +52,7 @@ fn another_version_is_refused_as_such() {
     let tag = ordain::wire::auth::tag(&key, &datagram[..covered]);
     datagram[covered..].copy_from_slice(&tag);
     client.send(to, &datagram);
-    let said = client.reply_within(0, Duration::from_secs(5));
+    let said = client.reply_within(0, TIMEOUT);
     assert_eq!(said, Some(Reply::Refused { why: Refusal::Version, is_final: true, detail: ordain::wire::VERSION }));
 }
 

@@ -8,8 +8,8 @@ use ordain::server::launch::{Ports, Servers, serve};
 use ordain::types::Span;
 use ordain::wire::auth::ClusterKey;
 
-use super::status::{is_safe, wait_status};
-use super::{TIMEOUT, ordain, poll_until, wait_for};
+use super::status::{fresh, is_safe, of, wait_status};
+use super::{TIMEOUT, keep_checking, ordain, poll_until, wait_for};
 use crate::counted::assert_is_counter;
 use crate::hosts::Host;
 use crate::network_namespace::Links;
@@ -232,6 +232,16 @@ impl Cluster {
             stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with('T'))
         };
         wait_for("every thread to stop", || fs::read_dir(&tasks).unwrap().flatten().all(stopped).then_some(()));
+    }
+
+    /// Like [`Cluster::stop`], and waits until a new entry would need that server. Its last promise lies ahead of a clock
+    /// that is behind its own, and entries below a promise are rightly delivered without it.
+    pub(crate) fn stop_past_its_promise(&self, id: u8) {
+        let error_of = |id| wait_for("a trusted clock", || of(self, id)["clock"]["error_ns"].as_u64());
+        let apart = Span::new(self.ids().map(error_of).sum());
+        self.stop(id);
+        keep_checking(apart, || ());
+        self.ids().filter(|other| *other != id).for_each(|other| _ = fresh(self, other));
     }
 
     /// Sends SIGKILL and waits for the exit.

@@ -18,7 +18,10 @@ const SLICE: Span = Span::millis(250);
 const BACK_WITHIN: usize = 8;
 const STAYS_FOR: usize = 4;
 /// The share of a slice's requests, in percent, that must be ordered. The rest allows for a generator that is late.
-const SERVED: u64 = 95;
+pub(crate) const SERVED: u64 = 95;
+/// Up to this rate, even a busy host keeps up. Of a higher one, flow control rightly refuses most while other programs
+/// have the processors, so its share is judged by [`assert_served`].
+const LIGHT: u64 = 2_000;
 
 /// A running load; it ends with the test.
 pub(crate) struct Load {
@@ -77,8 +80,18 @@ impl Load {
     #[track_caller]
     pub(crate) fn assert_nothing_lost(self) -> Value {
         assert_served(std::slice::from_ref(&self));
+        self.assert_little_shed()
+    }
+
+    /// Ends an endless load, and checks its whole run, faults included. Returns its report.
+    #[track_caller]
+    pub(crate) fn assert_little_shed(self) -> Value {
+        let rate = self.steady.as_ref().expect("an endless load").1;
         let report = self.finish();
-        assert_each_ordered_or_shed(&report);
+        let (offered, shed) = offered_and_shed(&report);
+        // A stall, and the burst after it, may cost the requests of a second.
+        let most = if rate <= LIGHT { offered / 4 + rate } else { offered };
+        assert!(offered - shed > 100 && shed < most.min(offered * 9 / 10), "{shed} of {offered} were shed: {report}");
         report
     }
 }
@@ -96,17 +109,27 @@ pub(crate) fn command(mut program: Command, cluster: &Cluster, more: &[&str]) ->
     program
 }
 
-/// Checks a report: every request was ordered once, except those that flow control refused by name. It rightly refuses
-/// even most of a high rate while the test's host is busy, but a load that is hardly ordered at all proves nothing.
+/// Checks a report: every request was ordered once, except those that flow control refused by name. Returns how many
+/// were offered, and how many were so refused.
 #[track_caller]
-pub(crate) fn assert_each_ordered_or_shed(report: &Value) {
+fn offered_and_shed(report: &Value) -> (u64, u64) {
     let reasons = report["refused"].as_object().unwrap().iter();
     let shed = reasons.filter(|(reason, _)| ["overloaded", "held_back"].contains(&reason.as_str()));
     let shed: u64 = shed.map(|(_, count)| count.as_u64().unwrap()).sum();
     let ordered = report["ordered"].as_u64().unwrap();
     assert_eq!(report["offered"], ordered + shed, "{report}");
-    assert!(ordered > 100 && shed < 9 * ordered, "{report}");
+    assert!(ordered + shed > 100, "{report}");
     assert_eq!((&report["duplicates"], &report["contradictions"]), (&0.into(), &0.into()), "{report}");
+    (ordered + shed, shed)
+}
+
+/// Checks that every request was ordered once or shed, and returns whether `percent` of them were ordered. A stall of
+/// the host can cause a miss.
+#[must_use]
+#[track_caller]
+pub(crate) fn has_ordered(report: &Value, percent: u64) -> bool {
+    let (offered, shed) = offered_and_shed(report);
+    (offered - shed) * 100 >= offered * percent
 }
 
 /// Checks that each of these endless loads gets its whole rate again within two seconds, and keeps it for a second.

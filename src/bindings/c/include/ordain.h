@@ -50,6 +50,8 @@ enum ordain_code {
     ORDAIN_GONE = 22, /* What was asked for is past retention. */
     ORDAIN_PAST_THE_END = 23, /* The position is beyond the end of the sequence. */
     ORDAIN_REFUSED = 24, /* The servers refused for another reason, which the text gives. */
+    ORDAIN_BEYOND_CUT = 25, /* The cluster was restored, and has lost what followed the cut that the text names. */
+    ORDAIN_ROLLED_BACK = 26, /* The cluster lacks a transaction that this client has seen: its disks were rolled back. */
 };
 
 typedef struct ordain_error {

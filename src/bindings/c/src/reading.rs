@@ -4,7 +4,7 @@ use std::ptr::null;
 
 use ordain_binding::ordain::{
     Batch, Bookmark, Instance, Lookup, NodeId, OrderNo, ParticipantSeq, Position, Principal, Reader, Span,
-    Subscription, TxId,
+    Subscription, Timestamp, TxId,
 };
 use ordain_binding::{Error, Query, Result, next_batch};
 
@@ -115,8 +115,9 @@ pub unsafe extern "C" fn ordain_transaction_bookmark(
             return Err(Error::argument(format_args!("index {index}, but the batch has {} transactions", batch.count)));
         }
         // SAFETY: the batch is still valid.
-        let (last, seq) = unsafe { (text(batch.bookmark, "batch.bookmark")?, (*batch.transactions.add(index)).seq) };
-        given(bookmark, "bookmark")?.write(to_text(last.parse::<Bookmark>()?.at(ParticipantSeq::new(seq))));
+        let (last, it) = unsafe { (text(batch.bookmark, "batch.bookmark")?, &*batch.transactions.add(index)) };
+        let (seq, order, ts) = (ParticipantSeq::new(it.seq), OrderNo::new(it.order), Timestamp::new(it.ts_ns));
+        given(bookmark, "bookmark")?.write(to_text(last.parse::<Bookmark>()?.after(seq, order, ts, TxId::new(it.tx))));
         Ok(())
     })
 }

@@ -84,6 +84,10 @@ codes! {
     PastTheEnd = 23 c"past_the_end",
     /// The servers refused for another reason, which the text gives.
     Refused = 24 c"refused",
+    /// The cluster was restored, and has lost what followed the cut that the text names.
+    BeyondCut = 25 c"beyond_cut",
+    /// The cluster lacks a transaction that this client has seen: its disks were rolled back.
+    RolledBack = 26 c"rolled_back",
 }
 
 /// Why a call failed.
@@ -203,6 +207,8 @@ impl From<SendError> for Error {
             SendError::Forbidden => (Code::Forbidden, None),
             SendError::DataTooLong { .. } => (Code::DataTooLong, None),
             SendError::DataUnsupported => (Code::Unsupported, None),
+            SendError::BeyondCut { .. } => (Code::BeyondCut, None),
+            SendError::RolledBack { .. } => (Code::RolledBack, None),
             _ => (Code::Refused, None),
         };
         Self { may_have_place: error.is_undecided(), retry: error.may_mend(), participant, ..Self::new(code, &error) }
@@ -214,6 +220,8 @@ impl From<SubscriptionError> for Error {
         let code = match error {
             SubscriptionError::Io(cause) => return cause.into(),
             SubscriptionError::OtherInstance { .. } | SubscriptionError::ForeignAck { .. } => Code::InstanceChanged,
+            SubscriptionError::BeyondCut { .. } => Code::BeyondCut,
+            SubscriptionError::RolledBack { .. } => Code::RolledBack,
             SubscriptionError::Gone { .. } => Code::Gone,
             SubscriptionError::PastTheEnd { .. } | SubscriptionError::NotDelivered { .. } => Code::PastTheEnd,
             SubscriptionError::Forbidden | SubscriptionError::MayNotAct => Code::Forbidden,

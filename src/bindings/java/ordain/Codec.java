@@ -48,10 +48,10 @@ final class Codec {
         return ByteBuffer.allocate(16).putLong(position.seq()).putLong(position.instance());
     }
 
-    /** With room for one more number. */
+    /** With room for three more numbers and an id. */
     static ByteBuffer bookmark(String bookmark) {
         ByteBuffer text = text(Objects.requireNonNull(bookmark, "bookmark")).flip();
-        return ByteBuffer.allocate(16 + text.limit()).putLong(-1).put(text);
+        return ByteBuffer.allocate(48 + text.limit()).putLong(-1).put(text);
     }
 
     /** Appends a request, or nothing if it throws. */

@@ -49,7 +49,11 @@ public enum ErrorCode {
     /** The position is beyond the end of the sequence. */
     PAST_THE_END,
     /** The servers refused for another reason, which the text gives. */
-    REFUSED;
+    REFUSED,
+    /** The cluster was restored, and has lost what followed the cut that the text names. */
+    BEYOND_CUT,
+    /** The cluster lacks a transaction that this client has seen: its disks were rolled back. */
+    ROLLED_BACK;
 
     /** Its number, as docs/develop/languages.md lists it. */
     public int number() {

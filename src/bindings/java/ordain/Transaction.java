@@ -28,8 +28,8 @@ public record Transaction(UUID tx, long order, long tsNs, long seq, long sender,
 
     /** Marks the point after it in the sequence that is read, as opaque text. */
     public String bookmark() {
-        ByteBuffer input = Codec.bookmark(Bookmarked.bookmarkOf(parts)).putLong(seq);
-        return Codec.text(Native.run(Native.BOOKMARK_AT, input));
+        ByteBuffer input = Codec.bookmark(Bookmarked.bookmarkOf(parts)).putLong(seq).putLong(order).putLong(tsNs);
+        return Codec.text(Native.run(Native.BOOKMARK_AT, Codec.put(input, tx)));
     }
 
     private Object[] fields() {

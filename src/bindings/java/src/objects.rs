@@ -1,7 +1,9 @@
 //! The objects behind handles, and their operations.
 use std::sync::{Mutex, PoisonError};
 
-use ordain_binding::ordain::{Lookup, NodeId, Options, OrderNo, ParticipantSeq, Principal, Reader, Registry, Span};
+use ordain_binding::ordain::{
+    Lookup, NodeId, Options, OrderNo, ParticipantSeq, Principal, Reader, Registry, Span, Timestamp,
+};
 use ordain_binding::shared::{Exclusive, SharedSubscription, connector};
 use ordain_binding::{ClientOptions, Error, Guarded, Query, Result};
 
@@ -51,7 +53,9 @@ pub(crate) fn call(object: Option<&Object>, operation: i32, input: &mut Input<'_
     match (object, operation) {
         (None, op::PRINCIPAL) => _ = out.u64(Principal::of(input.text()?).map_err(Error::argument)?.get()),
         (None, op::BOOKMARK_AT) => {
-            out.bytes(input.bookmark()?.at(ParticipantSeq::new(input.u64()?)).to_string().as_bytes());
+            let (last, seq) = (input.bookmark()?, ParticipantSeq::new(input.u64()?));
+            let (order, ts) = (OrderNo::new(input.u64()?), Timestamp::new(input.u64()?));
+            out.bytes(last.after(seq, order, ts, input.tx()?).to_string().as_bytes());
         }
         (None, _) => {
             let object = Box::new(open(operation, input, out)?);

@@ -49,7 +49,8 @@ fn of_lost(servers: &[Report]) -> Option<String> {
     Some(if servers.iter().filter(|server| is_lost(server) || is_gone(server)).count() >= majority_of(servers.len()) {
         format!(
             "the memory of instance {instance} is lost; first check journal.dir on every server, and that its disk is mounted: \
-             the logs say where they looked. If that is right, before you stop a server, export what it holds: see `ordain \
+             the logs say where they looked. If that is right, before you stop a server, save what it holds: see `ordain \
+             restore --help`, or to begin again at number 1, `ordain \
              new-instance --help`"
         )
     } else {

@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ordain_stats::warnings::DISK_STALL;
+use ordain_stats::warnings::{DISK_STALL, rollback};
 
 use super::absence::{Absence, CHECK_THIS_HOST, foreign, heard_by};
-use crate::status::condition::{is_copying, is_heir, is_live, is_older, slowness};
+use crate::status::condition::{is_copying, is_heir, is_live, is_older, of_order, slowness};
 use crate::status::journal::{bad_disks, is_on, lost_vote, named};
 use crate::status::report::Report;
 
@@ -18,7 +18,10 @@ const BUSY_MS: u64 = 500;
 /// Every trouble, the most urgent first.
 pub(super) fn all(servers: &[Report]) -> Vec<String> {
     let of_servers = servers.iter().filter_map(|server| of_server(server, servers));
-    second_processes(servers).into_iter().chain(of_servers).chain(bad_disks(servers)).chain(disks(servers)).collect()
+    let lost =
+        servers.iter().filter(|server| is_live(server)).filter_map(|server| of_order(server, "rolled_back_from"));
+    let urgent = lost.max().and_then(rollback).into_iter().chain(second_processes(servers));
+    urgent.chain(of_servers).chain(bad_disks(servers)).chain(disks(servers)).collect()
 }
 
 /// A server that does not find it safe to stop any one. What a slow server knows of the others is out of date.

@@ -18,6 +18,8 @@ use crate::replica::mutations::RemovedRule;
 /// Rows that the data of a record may need.
 pub(crate) const DATA_ROWS: u64 = DATA_MAX.div_ceil(PIECE_BYTES) as u64;
 const ROW_CELLS: u64 = (PIECE_BYTES / CELL) as u64;
+/// No cell has such a number, so that counting on cannot overflow.
+const CELL_END: u64 = 1 << 63;
 /// All cells of a backlog that has been removed since.
 const ALL_GONE: Mark = Mark::from_parts(u64::MAX, u64::MAX);
 
@@ -74,6 +76,17 @@ impl Ledger {
         Some((row, backlogs.keep()))
     }
 
+    /// Prepares the ledger for a successor with so many servers. It will never deliver the acks that freed cells during
+    /// a snapshot, nor a new offer of a server that it lacks.
+    pub(crate) fn settle_data(&mut self, servers: usize) {
+        self.data.offers = core::array::from_fn(|server| self.data.limits.filter(|_| server < servers));
+        for at in 0..self.data.backlogs.all().len() {
+            let row = self.data.backlogs.row_mut(at);
+            row.acked = row.gone.min(row.end);
+            row.gone = row.acked;
+        }
+    }
+
     /// The bytes that an empty ledger has to allocate when it loads this row.
     pub(crate) fn growth_for(&self, row: &Row) -> usize {
         match row {
@@ -95,6 +108,11 @@ fn offers(row: &DataRow) -> [Option<DataLimits>; ordain_types::SERVERS_MAX] {
 fn needed(row: &DataRow) -> DataLimits {
     let quotas = DataLimits::from_words([0, row.quotas.saturating_mul(CELL as u64)]);
     smallest(offers(row)).with(quotas, usize::max)
+}
+
+/// Whether a backlog can have been acknowledged up to `gone` since, which may lie beyond the end that it had.
+fn may_be_gone(row: &BacklogRow, gone: Mark) -> bool {
+    row.acked.precedes(gone) && (gone.seq < row.end.seq) == (gone.cell < row.end.cell)
 }
 
 /// Loads these rows.
@@ -144,7 +162,8 @@ impl DataLoader {
         let backlogs = &mut ledger.data.backlogs;
         let (count, room) = (backlogs.all().len(), (backlogs.capacity() / CELL) as u64 - backlogs.quotas());
         let is_next = self.is_filled(backlogs) && backlogs.index(row.id) == Err(count) && count < REGISTERED_MAX;
-        let is_valid = row.acked.precedes(row.gone) && row.acked.precedes(row.end) && row.end.seq == last;
+        let is_valid =
+            may_be_gone(row, row.gone) && row.acked.precedes(row.end) && row.end.seq == last && row.end.cell < CELL_END;
         (is_next && is_valid && ((row.end.cell - row.acked.cell).max(1)..=room).contains(&row.quota)).then_some(())?;
         backlogs.insert(count, *row);
         self.cell = row.acked.cell;
@@ -155,6 +174,8 @@ impl DataLoader {
         let backlogs = &mut ledger.data.backlogs;
         let at = backlogs.all().len().checked_sub(1).filter(|_| !self.is_filled(backlogs))?;
         let backlog = backlogs.row_mut(at);
+        let is_ordered = backlog.gone.precedes(row.gone) || row.gone.precedes(backlog.gone);
+        (is_ordered && may_be_gone(backlog, row.gone)).then_some(())?;
         backlog.gone = backlog.gone.max(row.gone);
         let end = backlog.end.cell.min(self.cell.saturating_add(ROW_CELLS));
         let (sent, (cells, rest)) = (self.cell.max(row.gone.cell).min(end)..end, row.bytes.as_slice().as_chunks());

@@ -35,7 +35,10 @@ impl<W: Copy> Replica<W> {
     /// Whether the sender is an heir whose vote counts. That of a copy, which runs beside the member, does not.
     #[must_use]
     pub fn is_voting_heir(&self, now: Now, from: Sender) -> bool {
-        self.state.heirs.contains(from) && !self.is_copy(now, from) && !self.doubts(from)
+        self.state.heirs.contains(from)
+            && self.settings.supports(Features::JOURNAL)
+            && !self.is_copy(now, from)
+            && !self.doubts(from)
     }
 
     fn is_copy(&self, now: Now, from: Sender) -> bool {
@@ -115,7 +118,9 @@ impl<W: Copy> Replica<W> {
         let (change, mut wishes) = (&self.state.change, self.wishes(now));
         let absent = self.quorum.all() - change.reporters() - self.members_heard(now);
         // A learner that had no disk may have been restarted with it since, and would take the place of its own heir.
-        wishes.admit = Default::default();
+        if !self.settings.omits(RemovedRule::PromoteLearnersWithHeirs) {
+            wishes.admit = Default::default();
+        }
         for heir in change.reporters() & change.heirs() {
             wishes.admit[heir.index()] = change.heir_of(heir);
         }

@@ -48,6 +48,12 @@ impl<W: Copy> Replica<W> {
         self.journal.on_padding(total);
     }
 
+    /// Has the next turn append the delivery position, which otherwise waits for the next frame. A restore from this
+    /// journal alone ends there (R-CUT).
+    pub fn journal_delivered(&mut self) {
+        self.journal.request_delivered();
+    }
+
     /// R-DISK: a write or a sync has failed.
     pub fn on_journal_failed(&mut self) {
         if self.settings.omits(RemovedRule::VoteAfterDiskFailure) {
@@ -102,7 +108,8 @@ impl<W: Copy> Replica<W> {
             hlc: self.hlc.last(),
             incarnation: self.incarnation,
             predecessors: self.state.heirs.predecessors(),
-            is_snapshot_in_use: self.snapshot_sender.current().is_some(),
+            is_snapshot_in_use: self.snapshot_sender.current().is_some()
+                || (self.state.backup.is_active(now) && !self.journal.needs_snapshot()),
         };
         if self.journal.poll(now, source, out) { now } else { LocalTime::NEVER }
     }

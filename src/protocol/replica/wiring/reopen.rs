@@ -6,6 +6,7 @@ use crate::epoch_change::choose::Wishes;
 use crate::epoch_change::roster::Roster;
 use crate::replica::Replica;
 use crate::replica::io::Now;
+use crate::replica::mutations::RemovedRule;
 use crate::replication::acks::Acks;
 
 impl<W: Copy> Replica<W> {
@@ -48,7 +49,8 @@ impl<W: Copy> Replica<W> {
             return LocalTime::NEVER;
         }
         // Without failure handling no stream is closed, except that an heir may have been promoted without one.
-        if (self.bound().is_none() && !self.wants_open()) || self.journal.withholds_votes() {
+        let lacks_stream = || self.wants_open() && !self.settings.omits(RemovedRule::ReopenOnlyWithTimeout);
+        if (self.bound().is_none() && !lacks_stream()) || self.journal.withholds_votes() {
             return LocalTime::NEVER;
         }
         // Every turn asks, and nearly always every server writes and none wants to leave or join.

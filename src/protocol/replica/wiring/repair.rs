@@ -79,7 +79,7 @@ impl<W: Copy> Replica<W> {
     /// frames may be shorter.
     #[inline(never)]
     fn pull(&mut self, now: Now, row: usize, out: &mut impl Outbox<W>) {
-        let has_room = self.streams.has_room(row) || self.is_changing();
+        let has_room = !self.streams[row].is_full() || self.is_changing();
         let Some((frame, _)) = self.streams[row].missing().filter(|_| has_room) else {
             return self.streams[row].put_off(now.local, self.settings.beat);
         };

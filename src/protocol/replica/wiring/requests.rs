@@ -1,7 +1,8 @@
 //! Connects idempotency (R-ONCE), participant expiry and commands to the replica.
-use ordain_types::{LocalTime, NodeId, OrderNo, Principal, RequestNo, SessionId, Timestamp, TxId};
+use ordain_types::{Instance, LocalTime, NodeId, OrderNo, Principal, RequestNo, SessionId, Timestamp, TxId};
 use ordain_wire::command::{Change, Declined};
 use ordain_wire::frame::Since;
+use ordain_wire::history::{Fit, History, Landmark};
 use ordain_wire::{Features, StateFlags};
 
 use crate::ledger::{Command, DataLimits};
@@ -60,6 +61,37 @@ impl<W: Copy> Replica<W> {
             self.append_session_end(now, Principal::default(), SessionId::default());
         }
         self.lacks_idempotency(now, from)
+    }
+
+    /// What goes with OPENED to a client of `instance` that has named a landmark.
+    pub fn history_for(&mut self, now: Now, instance: Instance, asked: Landmark) -> History {
+        let cut = self.ledger.ancestry().cut_of(instance);
+        let fit = if cut.is_some_and(|cut| cut.order < asked.order) { Fit::BeyondCut } else { self.ledger.fit(asked) };
+        if instance == self.instance() {
+            self.note_fit(now, asked, fit);
+        }
+        self.ledger.history_for(asked, fit)
+    }
+
+    /// Acts on how a client's landmark fits (R-LANDMARK). Returns true if the ledger is about to tell more.
+    ///
+    /// A ledger that was rolled back looks like one that lags, until it has delivered something new. So a server that
+    /// has delivered nothing since its stream began orders a barrier.
+    pub fn note_fit(&mut self, now: Now, landmark: Landmark, fit: Fit) -> bool {
+        // The sequence of an expired participant begins again, which is no rollback.
+        let may_have_expired = self.settings.participant_ttl.is_some() && landmark.order < self.ledger.ids_from();
+        if fit == Fit::Lost && !may_have_expired {
+            self.counters.rolled_back_from = self.counters.rolled_back_from.max(landmark.order.get());
+        }
+        let is_unsure = fit == Fit::Ahead
+            && self.streams.own().is_some_and(|own| self.ledger.time() <= own.snapshot_row().ts0)
+            && self.has_quorum(now)
+            // Then every member can read a barrier, also one that has not been heard since the restart.
+            && self.ledger.checks_retries();
+        if is_unsure {
+            self.append_barrier(now);
+        }
+        is_unsure
     }
 
     /// The last number that any server is known to have given. This server's own is too old for a client while it lags.

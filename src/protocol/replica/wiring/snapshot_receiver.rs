@@ -1,5 +1,5 @@
 //! Connects the snapshot receiver (`state_transfer::receiver`, `state_transfer::lagging`) to the replica.
-use ordain_types::{LocalTime, ServerSet};
+use ordain_types::{Epoch, FrameNo, LocalTime, ServerId, ServerSet};
 use ordain_wire::Features;
 use ordain_wire::peer::Snap;
 
@@ -71,19 +71,34 @@ impl<W: Copy> Replica<W> {
         self.members_heard(now) | self.heirs_heard(now)
     }
 
-    /// Fetches a snapshot if a change is stalled for lack of capacity. Returns when to call again.
-    pub(crate) fn poll_stalled_change(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
-        let (lacks_capacity, timeout) = (self.lacks_capacity(), self.reply_timeout());
-        let due = self.state.lagging.poll_stall(now.local, lacks_capacity, self.ledger.delivered(), timeout);
-        if due <= now.local {
-            self.catch_up_by_snapshot(
-                now,
-                SnapshotReason::NoRoom { epoch: self.epoch().next() },
-                self.quorum.peers(),
-                out,
-            );
+    /// How far this server has come: its epoch, and the entries delivered.
+    pub(crate) fn position(&self) -> (Epoch, u64) {
+        (self.epoch(), self.ledger.delivered())
+    }
+
+    /// A frame has found no room. That stalls a change which needs it next.
+    #[cold]
+    pub(crate) fn on_no_room(&mut self, now: Now, from: ServerId, row: usize, frame: FrameNo) {
+        if frame == self.streams[row].len().next() && frame <= self.required_len(row) {
+            self.state.lagging.stall_at(now.local, self.position()).senders[row].insert(from);
         }
-        due
+    }
+
+    /// Fetches a snapshot whenever a stall has lasted for another timeout. Returns when to call again.
+    pub(crate) fn poll_stalled_change(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        let (position, timeout) = (self.position(), self.reply_timeout());
+        if self.state.change.wanted().any(|next| !self.streams.has_room_for(next)) {
+            self.state.lagging.stall_at(now.local, position);
+        }
+        let forgets = self.settings.omits(RemovedRule::StallPerBallot) && self.state.change.wanted().next().is_none();
+        self.state.lagging.stall.take_if(|stall| stall.position != position || forgets);
+        let Some(stall) = &mut self.state.lagging.stall else { return LocalTime::NEVER };
+        if now.local < stall.since.plus(timeout) {
+            return stall.since.plus(timeout);
+        }
+        stall.since = now.local;
+        self.catch_up_by_snapshot(now, SnapshotReason::NoRoom { epoch: self.epoch().next() }, self.quorum.peers(), out);
+        now.local
     }
 
     fn still_lags(&self, lag: &Lag) -> bool {
@@ -91,7 +106,7 @@ impl<W: Copy> Replica<W> {
             SnapshotReason::Gone { stream, frame } => self.streams.row_of(stream).is_some_and(|row| {
                 self.streams[row].len() < frame && self.streams[row].fin().is_none_or(|fin| frame <= fin)
             }),
-            SnapshotReason::NoRoom { .. } => lag.delivered == self.ledger.delivered() && self.lacks_capacity(),
+            SnapshotReason::NoRoom { .. } => (lag.epoch, lag.delivered) == self.position(),
             SnapshotReason::NoMemory { .. } => self.state.shortage.is_some(),
             _ => lag.epoch == self.epoch(),
         }

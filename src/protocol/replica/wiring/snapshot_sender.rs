@@ -1,5 +1,6 @@
-//! Connects the snapshot sender (`state_transfer::sender`) to the replica.
-use ordain_types::{LocalTime, ServerId};
+//! Connects the snapshot senders (`state_transfer::sender`, `state_transfer::backup`) to the replica.
+use ordain_types::{LocalTime, Refusal, ServerId, SessionId};
+use ordain_wire::backup::{Backup, BackupRows};
 use ordain_wire::peer::{Snap, SnapRange, SnapRequest};
 
 use crate::replica::Replica;
@@ -37,6 +38,24 @@ impl<W: Copy> Replica<W> {
         let outcome =
             self.snapshot_sender.on_range(now.local, from, range, &mut self.counters.snapshot_requests_dropped);
         self.reply_to_receiver(now, from.server, range.id, outcome, out);
+    }
+
+    /// Handles an operator's BACKUP, and writes its rows to `buffer`. Any process that has a ledger serves it.
+    pub fn on_backup<'b>(
+        &mut self,
+        now: LocalTime,
+        from: SessionId,
+        request: Backup,
+        buffer: &'b mut [u8],
+    ) -> Result<BackupRows<'b>, Refusal> {
+        if self.state.configuration.is_none() || self.is_taking() {
+            return Err(Refusal::NotMember);
+        }
+        let is_needed = self.snapshot_sender.current().is_some() || self.journal.is_checkpointing();
+        self.state
+            .backup
+            .on_request(now, (from, request), is_needed, &mut self.ledger, buffer)
+            .ok_or(Refusal::Overloaded)
     }
 
     fn reply_to_receiver(&mut self, now: Now, to: ServerId, id: u64, outcome: Outcome, out: &mut impl Outbox<W>) {

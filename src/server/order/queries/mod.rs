@@ -2,6 +2,8 @@
 //!
 //! - `pages` builds the messages. `subscriber` is one subscription: its position, credit and timing.
 //! - `table` holds all of them, and finds those that an entry concerns and those that are due.
+//! - `backup` serves an operator who reads the whole ledger.
+//! - `history` answers the readers of an ancestor, and those that have seen what this order lacks.
 //!
 //! **Why here.** The ledger has one owner and so needs no lock. Readers are served after the protocol's work in a turn,
 //! and only some pages at a time, so the delay to ordering does not grow with their number.
@@ -20,8 +22,10 @@ use ordain_types::{Instance, LocalTime, Refusal, RequestNo, Span};
 use ordain_wire::body_max;
 use ordain_wire::client::Refused;
 use ordain_wire::data::read::Subscribe;
+use ordain_wire::history::{Fit, Landmark};
 use ordain_wire::records::{Follow, Lookup};
 
+use self::backup::Backups;
 use self::pages::{CUTS_MAX, Pager};
 use self::subscriber::{Key, Subscriber};
 use self::table::Table;
@@ -32,6 +36,8 @@ use crate::messages::{PAGE_MAX, PageSlot, QuerySlot, Reading, Reply, Trust};
 use crate::rights::Right;
 use crate::rights::denials::{Denials, Why};
 
+mod backup;
+mod history;
 mod pages;
 mod subscriber;
 mod table;
@@ -144,6 +150,8 @@ pub(crate) struct Readers {
     table: Table,
     /// The BACKLOGs taken in this turn, which `backlogs` answers.
     backlogs: Vec<Pending>,
+    backups: Backups,
+    misfits: Vec<(Landmark, Fit)>,
     /// The link whose request is taken next.
     link: usize,
     /// A request that was taken from this link, and waits for an up-to-date ledger or for space for its reply.
@@ -165,6 +173,8 @@ impl Readers {
             denials: Denials::default(),
             table: Table::new(),
             backlogs: Vec::with_capacity(PAGES_A_TURN),
+            backups: Backups::new(),
+            misfits: Vec::with_capacity(PAGES_A_TURN),
             link: 0,
             held: None,
             standing: Standing::default(),
@@ -237,7 +247,7 @@ impl Readers {
         for taken in 0..PAGES_A_TURN {
             let Some((link, slot)) = self.held.take().or_else(|| self.pop()) else { return (taken, LocalTime::NEVER) };
             // What a subscriber lacks is pushed later, so it need not wait.
-            let is_query = !matches!(slot.reading, Some(Reading::Subscribe(_)));
+            let is_query = !matches!(slot.reading, Some(Reading::Subscribe(_) | Reading::Backup(_)));
             let no_room = (!self.pager.has_room(link, CUTS_MAX)).then(|| now.plus(RETRY_AFTER));
             if let Some(until) = source.stale_until.filter(|_| is_query).or(no_room) {
                 self.held = Some((link, slot));
@@ -268,7 +278,10 @@ impl Readers {
     /// Handles one request, or returns why not.
     fn serve(&mut self, source: Source<'_>, link: usize, slot: &QuerySlot, now: LocalTime) -> Option<Refused> {
         let (reply, reading) = (slot.reply, slot.reading?);
-        if let Some(refused) = source.standing.refusal(slot.instance) {
+        let expected = history::cut_for(source, slot).map_or(slot.instance, |_| source.standing.instance);
+        if let Some(refused) = source.standing.refusal(expected)
+            && !matches!(reading, Reading::Backup(_))
+        {
             return Some(refused);
         }
         let lookup = match reading {
@@ -276,18 +289,22 @@ impl Readers {
             Reading::Read(read) => Some(read.query.lookup),
             Reading::Follow(follow) => Some(Lookup::Order(follow.from)),
             Reading::Subscribe(subscribe) => Some(subscribe.lookup()),
-            Reading::Backlog(_) => None,
+            Reading::Backlog(_) | Reading::Backup(_) => None,
         };
         if let Some(lookup) = lookup.filter(|of| !self.rules.allowed.permits(reply.principal, *of, source.ledger)) {
             let id = if let Lookup::Participant(id, _) = lookup { Some(id) } else { None };
             self.denials.note(now, reply.principal, reply.address, Why::Lacks(Right::Read, id));
             return Some(FORBIDDEN);
         }
+        if self.answer_misfit(source, link, slot, lookup) {
+            return None;
+        }
         match reading {
             Reading::Query(query) => self.pager.answer_query(source, link, reply, &query),
             Reading::Read(read) => self.pager.answer_read(source, link, reply, &read),
             Reading::Follow(follow) => return self.follow(source, link, reply, &follow, now),
             Reading::Subscribe(subscribe) => return self.subscribe(source, link, reply, &subscribe, now),
+            Reading::Backup(request) => return self.take_backup(link, slot, request, now),
             // Its reply leaves out or declines each participant that the principal may not read.
             Reading::Backlog(backlog) => {
                 self.backlogs.push(Pending::new(link, slot, backlog));

@@ -3,11 +3,13 @@
 //!
 //! **Invariants**: a page fits its reader's path. The caller has checked that the ring has space.
 use ordain_protocol::ledger::{Filled, Ledger};
-use ordain_types::{PARTICIPANTS_MAX, updated};
+use ordain_types::{Instance, PARTICIPANTS_MAX, updated};
+use ordain_wire::backup::BackupRows;
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::Refused;
 use ordain_wire::data::read::{Cursor, Read, Transactions};
 use ordain_wire::encryption::NONCE_LEN;
+use ordain_wire::history::History;
 use ordain_wire::records::{Lookup, Page, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RECORDS_HEAD_LEN, RecordsWriter};
 use ordain_wire::transaction::transaction_len;
 use ordain_wire::{BodyWriter, PAYLOAD_MIN, body_max};
@@ -81,6 +83,37 @@ impl Pager {
             let mut body = BodyWriter::new(slot);
             let fits = refused.put(&mut body);
             debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
+            body.len()
+        });
+    }
+
+    /// Sends the rows of a backup that `fill` writes, or its refusal. Returns false for that, or if the ring is full.
+    pub(super) fn send_rows(
+        &mut self,
+        link: usize,
+        to: Reply,
+        instance: Instance,
+        fill: impl FnOnce(&mut [u8]) -> Result<BackupRows<'_>, Refused>,
+    ) -> bool {
+        let room = self.page_max(&to) - HEAD_LEN - BackupRows::FIXED_LEN;
+        let reply = fill(&mut self.bytes[..room]);
+        let pushed = self.links[link].sheets.push_with(|slot| {
+            let mut body = BodyWriter::new(&mut slot.bytes);
+            let fits = match reply {
+                Ok(rows) => rows.put(&mut body),
+                Err(refused) => refused.put(&mut body),
+            };
+            debug_assert!(fits.is_ok(), "it was built to fit");
+            (slot.len, slot.reply, slot.instance) = (body.len(), to, instance);
+        });
+        reply.is_ok() && pushed.is_ok()
+    }
+
+    pub(super) fn send_history(&mut self, source: Source<'_>, link: usize, to: Reply, history: &History) {
+        self.send(source, link, to, |slot, _| {
+            let mut body = BodyWriter::new(slot);
+            let fits = history.put(&mut body, source.ledger.ancestry());
+            debug_assert!(fits.is_ok(), "a HISTORY fits every slot");
             body.len()
         });
     }

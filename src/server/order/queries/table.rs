@@ -108,7 +108,7 @@ impl Table {
             slots_used: 0,
             of_principal: Tally::new(SUBSCRIBERS_MAX),
             seen: 0,
-            factor: secret.hash_one(0) | 1,
+            factor: ordain_os::simulated::seed().unwrap_or_else(|| secret.hash_one(0)) | 1,
             secret,
         }
     }

@@ -14,12 +14,14 @@ use ordain_journal::memory::{Loss, Memory};
 use ordain_journal::{
     self as journal, Journal, JournalError, Known, Lineage, Mark, Saved, Space, Stopping, Storage, Writer,
 };
-use ordain_protocol::journal::record::Record;
+use ordain_protocol::journal::record::{Kind, Record};
 use ordain_protocol::journal::{Health, Options};
 use ordain_protocol::replica::{Event as ReplicaEvent, SnapshotReason};
 use ordain_types::{Incarnation, Instance, ServerId, Span};
 
 use self::mounts::Unmounted;
+use super::faults::releases::knows_journals;
+use super::faults::swarm::Fault;
 use super::slow_disks::SlowDisks;
 use super::{Event, World};
 use crate::Schedule;
@@ -43,6 +45,11 @@ pub(super) enum DiskEvent {
         server: usize,
         life: u32,
         bytes: u64,
+    },
+    /// A server is killed while it may be writing the checkpoint after a gap (S95).
+    Tear {
+        server: usize,
+        life: u32,
     },
     /// An operator replaces a failed disk, and restarts its server.
     Repair {
@@ -131,10 +138,10 @@ impl std::fmt::Debug for Disks {
 }
 
 impl Disks {
-    /// Whether a schedule has disks. An older build counts no heirs, so an upgrade has none.
+    /// Whether a schedule has disks. Few upgrades from before the journal do, since they spare most faults of disks.
     pub(super) fn draw(schedule: &Schedule, is_upgrade: bool, is_far: bool) -> Option<Self> {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ SALT);
-        if !schedule.faults.come_back() || schedule.restarts > 0 || is_upgrade || random.u32(0..3) > 0 {
+        if !schedule.faults.come_back() || schedule.restarts > 0 || random.u32(0..if is_upgrade { 8 } else { 3 }) > 0 {
             return None;
         }
         let usual = [50_000, 500_000, 3_000_000][random.usize(0..3)];
@@ -157,7 +164,6 @@ impl Disks {
     }
 }
 
-/// With this value, no seed of `tests/simulate/seeds.txt` from before the journal has disks.
 const SALT: u64 = 0x6469_736b_0032;
 
 impl World {
@@ -170,6 +176,17 @@ impl World {
         self.disks.is_some()
     }
 
+    /// Whether the ring to the disks is so small that journals get gaps.
+    #[cfg(test)]
+    pub(crate) fn has_gaps(&self) -> bool {
+        self.disks.as_ref().is_some_and(|disks| disks.room < 4_000 && disks.on_of_four > 0)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_journals_off(&self) -> bool {
+        self.disks.as_ref().is_some_and(|disks| disks.on_of_four == 0)
+    }
+
     /// Whether a server counts as up for the fault budget. One that stops may end at any moment.
     pub(super) fn is_up(&self, server: usize) -> bool {
         let is_stopping = !self.servers[server].dead && self.servers[server].replica.is_draining();
@@ -179,10 +196,11 @@ impl World {
         }
     }
 
-    /// Whether a server's vote survives the end of its process.
+    /// Whether a server's vote survives the end of its process. An older build saves nothing, and counts no heirs.
     pub(super) fn keeps_vote(&self, server: usize, is_clean: bool) -> bool {
         let keeps = |process: &Process| if process.is_on { process.is_in_journal } else { is_clean };
         self.disk(server).is_some_and(|disk| disk.holds_vote && keeps(&disk.process))
+            && self.servers.iter().all(|it| it.dead || knows_journals(it))
     }
 
     /// The instance that a new process finds in its state directory.
@@ -205,12 +223,23 @@ impl World {
         self.enqueue(self.now, Event::Disk(DiskEvent::Mount));
     }
 
+    /// A disk syncs nothing before `until`.
+    pub(super) fn freeze_disk(&mut self, server: usize, until: u64) {
+        self.disks.iter_mut().for_each(|disks| disks.of[server].frozen_until = until);
+    }
+
+    /// Whether every disk is in its place, and none is set back.
+    pub(super) fn are_disks_honest(&self) -> bool {
+        self.disks.iter().flat_map(|disks| &disks.of).all(|disk| !disk.lies && disk.unmounted.is_none())
+    }
+
     /// A new process opens its journal, as a real server does. Checks I13.
     pub(super) fn open_journal(&mut self, server: usize) -> Result<(), Broken> {
         let (patience, Some(disks)) = (self.patience(), &mut self.disks) else { return Ok(()) };
         let has_peers = disks.of.len() > 1;
         let (disk, node) = (&mut disks.of[server], &mut self.servers[server]);
         let (is_on, me) = (disks.random.u32(0..4) < disks.on_of_four, ServerId::from_index(server).unwrap_or_default());
+        let is_on = is_on && knows_journals(node);
         node.replica.set_journal(Options { is_on, checkpoint_bytes: disks.checkpoint_bytes, patience });
         disk.files.fail_after(None);
         let StateDir { remembered: instance, lineage, is_empty } = disk.state;
@@ -261,7 +290,7 @@ impl World {
         let (disk, node) = (&mut of[server], &mut self.servers[server]);
         (disk.holds_vote, disk.life) = (keeps_vote, disk.life + 1);
         let mut saved = StepOutput { journal_room: usize::MAX, ..StepOutput::default() };
-        let saves = is_clean && (!disk.process.is_on || disk.process.has_failed);
+        let saves = is_clean && knows_journals(node) && (!disk.process.is_on || disk.process.has_failed);
         if saves && node.replica.configuration().is_some() {
             let synced = disk.process.writer.as_ref().map(Writer::synced).unwrap_or_default();
             let stopping = Stopping::new(&node.replica, disk.process.read, synced, disk.state.remembered);
@@ -362,6 +391,7 @@ impl World {
             DiskEvent::Mount => self.mount_all()?,
             DiskEvent::Write { server, life }
             | DiskEvent::Sync { server, life, .. }
+            | DiskEvent::Tear { server, life }
             | DiskEvent::Repair { server, life } => {
                 self.on_event_of(server, life, event);
             }
@@ -381,6 +411,8 @@ impl World {
                 self.tally.crashes += 1;
                 self.end(server, is_clean);
             }
+            DiskEvent::Tear { .. } if self.healed_at.is_some() => {}
+            DiskEvent::Tear { .. } => self.kill(server),
             _ if self.now < *frozen_until => self.enqueue(self.now + 5_000_000, Event::Disk(event)),
             DiskEvent::Write { .. } => {
                 let records = std::mem::take(&mut process.unwritten);
@@ -389,6 +421,11 @@ impl World {
                 let delay = self.slow_disks.as_mut().map_or(0, |slow| slow.delay(server, self.now));
                 self.tally.slow_syncs += u64::from(delay > 0);
                 let (at, bytes) = (self.now + delay + random.u64(1..*slowest_ns), process.written);
+                let mut written = std::iter::successors(Record::split(&records), |(_, rest)| Record::split(rest));
+                if written.any(|(record, _)| record.kind == Kind::CheckpointAfterGap) && random.bool() {
+                    let at = self.now + random.u64(1..2 * *slowest_ns);
+                    self.enqueue(at, Event::Disk(DiskEvent::Tear { server, life }));
+                }
                 self.enqueue(at, Event::Disk(DiskEvent::Sync { server, life, bytes }));
             }
             DiskEvent::Sync { bytes, .. } => {
@@ -415,24 +452,34 @@ impl World {
         };
         disks.faults -= 1;
         let (mut random, count) = (disks.random.fork(), self.servers.len());
-        let (server, is_far) = (random.usize(0..count), disks.is_far);
+        let (server, is_far, has_lies) = (random.usize(0..count), disks.is_far, disks.has_lies);
         let unmounts = disks.has_mounts && !disks.has_lies && random.bool();
         let is_taken = disks.unmounted() > 0 || (unmounts && self.unmount(server, &mut random));
         let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.of[server]) else { return };
-        match random.u32(0..16) {
+        let weights = [
+            (Fault::PowerCutOfAll, 4),
+            (Fault::PowerCut, 5),
+            (Fault::FrozenDisk, 2),
+            (Fault::StopOfAll, 2),
+            (Fault::FailedDisk, 1),
+            (Fault::SpoiltJournal, 3),
+        ];
+        match self.swarm.pick(&mut random, &weights) {
             _ if is_taken => {}
             // Far schedules have time for few faults, and one accident of mounts may take all of it.
-            _ if is_far && random.u32(0..4) == 0 => self.cut_power(u32::MAX, &mut random),
-            0..=2 => self.cut_power(u32::MAX, &mut random),
-            3..=5 => self.cut_power(random.u32(..), &mut random),
-            6 | 7 => self.cut_power(1 << server, &mut random),
-            8 | 9 => {
+            _ if is_far && random.bool() => self.cut_power(u32::MAX, &mut random),
+            _ if has_lies && random.u32(0..3) == 0 => self.spoil_journal(server, &mut random),
+            Some(Fault::PowerCutOfAll) => self.cut_power(u32::MAX, &mut random),
+            Some(Fault::PowerCut) if random.u32(0..5) < 3 => self.cut_power(random.u32(..), &mut random),
+            Some(Fault::PowerCut) => self.cut_power(1 << server, &mut random),
+            Some(Fault::FrozenDisk) => {
                 let longest = if random.u32(0..8) == 0 { 1_500_000_000 } else { 60_000_000 };
                 disk.frozen_until = self.now + random.u64(0..longest);
             }
-            10 | 11 => self.stop_all(),
-            12 => self.fail_disk(server, &mut random),
-            _ => self.spoil_journal(server, &mut random),
+            Some(Fault::StopOfAll) => self.stop_all(),
+            Some(Fault::FailedDisk) => self.fail_disk(server, &mut random),
+            Some(Fault::SpoiltJournal) => self.spoil_journal(server, &mut random),
+            _ => {}
         }
         for disk in
             self.disks.iter_mut().filter(|disks| disks.has_lies || disks.has_mounts).flat_map(|disks| &mut disks.of)

@@ -27,7 +27,7 @@ impl Driven for Option<Subscription> {
     }
 
     fn has_work(&self) -> bool {
-        self.as_ref().is_some_and(|subscription| !subscription.is_acked())
+        self.as_ref().is_some_and(|subscription| !subscription.is_acked() && !subscription.has_ended())
     }
 }
 

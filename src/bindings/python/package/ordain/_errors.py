@@ -52,6 +52,10 @@ class InstanceChangedError(OrdainError):
     """The cluster runs another instance of the order."""
 
 
+class HistoryLostError(InstanceChangedError):
+    """The cluster was restored or rolled back, and lacks transactions that this client may know of."""
+
+
 class PositionError(OrdainError):
     """The position is past retention, or beyond the end of the sequence."""
 
@@ -66,6 +70,7 @@ _CLASSES: dict[str, type[OrdainError]] = {
     "backlogged": BackloggedError,
     "forbidden": ForbiddenError,
     "instance_changed": InstanceChangedError,
+    **dict.fromkeys(["beyond_cut", "rolled_back"], HistoryLostError),
     **dict.fromkeys(["gone", "past_the_end"], PositionError),
 }
 

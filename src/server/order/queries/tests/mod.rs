@@ -74,7 +74,7 @@ impl Fixture {
     }
 
     fn asks(&mut self, port: u16, instance: Instance, reading: Reading) {
-        self.ask.push(QuerySlot { reply: reply(port), instance, reading: Some(reading) }).unwrap();
+        self.ask.push(QuerySlot { reply: reply(port), instance, reading: Some(reading), seen: None }).unwrap();
     }
 
     fn query(&mut self, port: u16, lookup: Lookup) {

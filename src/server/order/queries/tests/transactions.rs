@@ -110,7 +110,10 @@ fn longest_transactions_are_read_page_by_page_on_the_narrowest_path() {
         while pages.last().is_none_or(|page| page.head.more) {
             let read = Read::new(Query { id: 3, limit: 2, lookup: lookup.at(at.number) }, at.offset);
             let reply = Reply { room: u16::try_from(PAYLOAD_MIN).unwrap(), ..reply(1) };
-            fixture.ask.push(QuerySlot { reply, instance: HERE, reading: Some(Reading::Read(read)) }).unwrap();
+            fixture
+                .ask
+                .push(QuerySlot { reply, instance: HERE, reading: Some(Reading::Read(read)), seen: None })
+                .unwrap();
             let [page] = fixture.step().0.try_into().unwrap();
             at = page.head.next;
             pages.push(page);
@@ -244,7 +247,10 @@ fn a_principal_follows_only_what_it_may_read_and_only_within_its_quota() {
     let mut refusal = |name, port, participant: Option<u32>| {
         let reply = Reply { principal: ordain_wire::auth::principal_id(name).unwrap(), ..reply(port) };
         let message = updated!(subscription(0, 1), participant = participant.map(NodeId::new));
-        fixture.ask.push(QuerySlot { reply, instance: HERE, reading: Some(Reading::Subscribe(message)) }).unwrap();
+        fixture
+            .ask
+            .push(QuerySlot { reply, instance: HERE, reading: Some(Reading::Subscribe(message)), seen: None })
+            .unwrap();
         fixture.step().0[0].refusal
     };
     assert_eq!([refusal("a", 1, Some(2)), refusal("a", 1, None)], [Some(Refusal::Malformed); 2]);

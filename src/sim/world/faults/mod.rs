@@ -1,4 +1,17 @@
 //! Draws the next of the common faults: a pause, a crash, a stop, a clock step, a cut link or a partition.
+//!
+//! | file | what some schedules have |
+//! |---|---|
+//! | `swarm` | their own subset of the faults |
+//! | `lasting` | a minority that stays broken, while the others must serve |
+//! | `releases` | servers of released builds |
+//! | `marathon` | a long life, and high order numbers |
+pub(super) mod lasting;
+pub(super) mod marathon;
+pub(super) mod releases;
+pub(crate) mod swarm;
+
+use self::swarm::Fault;
 use super::{Event, World};
 use crate::Faults;
 
@@ -17,20 +30,23 @@ impl World {
             self.enqueue(again, Event::Fault);
             return;
         }
-        match self.rng.u32(0..4) {
+        let ends = u32::from(self.schedule.faults.come_back());
+        let weights = [
+            (Fault::Kill, 8 * ends),
+            (Fault::Stop, 4 * ends),
+            (Fault::Partition, 2),
+            (Fault::Pause, 6),
+            (Fault::ClockStep, 5),
+            (Fault::Cut, 11),
+        ];
+        match self.swarm.pick(&mut self.rng, &weights) {
             _ if self.schedule.faults == Faults::Crash => self.crash(server),
             _ if self.schedule.faults == Faults::Long && self.rng.u32(0..8) == 0 => self.kill_many(),
-            _ if self.schedule.faults.come_back() && self.rng.u32(0..3) == 0 => {
-                if self.rng.u32(0..3) == 0 {
-                    self.ask_to_leave(server)
-                } else {
-                    self.kill(server)
-                }
-            }
-            // Only for some seeds, so that the schedules that once found a bug stay unchanged.
-            _ if self.schedule.seed.is_multiple_of(5) && self.rng.u32(0..3) == 0 => self.partition(),
-            0 => self.pause(server, until),
-            1 => {
+            Some(Fault::Kill) => self.kill(server),
+            Some(Fault::Stop) => self.ask_to_leave(server),
+            Some(Fault::Partition) => self.partition(),
+            Some(Fault::Pause) => self.pause(server, until),
+            Some(Fault::ClockStep) => {
                 let ahead = self.schedule.faults.come_back() && self.rng.bool();
                 let clock = &mut self.servers[server].clock;
                 if ahead {
@@ -40,14 +56,15 @@ impl World {
                 }
                 self.tally.clock_jumps += 1;
             }
-            _ => {
+            Some(Fault::Cut) => {
                 let other = self.rng.usize(0..self.servers.len());
                 self.network.cut(server, other, until);
                 self.tally.cuts += u64::from(other != server);
             }
+            _ => {}
         }
         // The others must get on, or nobody falls behind in a storm, and no slow server can be spared.
-        let is_sparse = self.storm.is_some() || self.slowdowns.is_some();
+        let is_sparse = self.storm.is_some() || self.slowdowns.is_some() || self.is_marathon();
         let pause = self.rng.u64(500_000..8_000_000) * if is_sparse { 16 } else { 1 };
         self.enqueue(self.now + self.distances.stretch(pause), Event::Fault);
     }

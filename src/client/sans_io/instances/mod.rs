@@ -6,9 +6,13 @@
 //!
 //! **Invariants.** Only a datagram about one of the client's own sessions or OPENs changes its instance, so a replayed
 //! old datagram changes nothing. Nothing that a server of another instance says ends a request or opens a session.
+//! The client never goes back to an ancestor of its instance (`history`).
+
+pub(super) mod history;
 
 use ordain_types::{Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span};
 use ordain_wire::client::{ToClient, parse_to_client};
+use ordain_wire::history::Ancestry;
 use ordain_wire::{ClientEnvelope, DropReason};
 
 use super::{End, Event, Machine, Verdict};
@@ -53,12 +57,20 @@ impl Machine {
         if messages().any(|(_, message)| matches!(message, ToClient::Refused(refused) if refused.tells_loss())) {
             return true;
         }
-        let is_ours = messages().any(|(session, message)| self.concerns(session, &message));
         let is_first = self.instance == Instance::NONE;
-        if !self.retired.contains(&envelope.instance) && (is_ours || is_first) {
+        // A server that is no member yet does not say whether it continues the client's instance.
+        let is_starting =
+            messages().any(|(_, it)| matches!(it, ToClient::Refused(it) if it.reason == Refusal::NotMember));
+        let is_ours = (is_first || !is_starting) && messages().any(|(session, it)| self.concerns(session, &it));
+        let is_over = self.retired.contains(&envelope.instance) || self.ancestry.has(envelope.instance);
+        if !is_over && (is_ours || is_first) {
             self.votes.record(server, envelope.instance);
             if is_ours && self.votes.majority() == Some(envelope.instance) {
-                self.change_instance(now, envelope.instance, sink);
+                let ancestry = messages().find_map(|(_, message)| match message {
+                    ToClient::History(history) => Some(history.ancestry()),
+                    _ => None,
+                });
+                self.change_instance(now, envelope.instance, &ancestry.unwrap_or_default(), sink);
                 return true;
             }
             if is_first {
@@ -84,14 +96,18 @@ impl Machine {
     }
 
     /// Whether a message is about one of this client's sessions or OPENs.
-    fn concerns(&self, session: SessionId, message: &ToClient<'_>) -> bool {
+    pub(super) fn concerns(&self, session: SessionId, message: &ToClient<'_>) -> bool {
         if let ToClient::Opened(opened) = message {
             return self.session_of(opened.nonce).is_some() || self.latest.is_latest_probe(opened.nonce);
         }
         self.sessions.find(session).is_some()
     }
 
-    fn change_instance(&mut self, now: LocalTime, to: Instance, sink: &mut impl FnMut(Event<'_>)) {
+    fn change_instance(&mut self, now: LocalTime, to: Instance, ancestry: &Ancestry, sink: &mut impl FnMut(Event<'_>)) {
+        if ancestry.has(self.instance) {
+            self.on_successor(ancestry);
+        }
+        self.ancestry = *ancestry;
         let from = std::mem::replace(&mut self.instance, to);
         self.votes.forget(from);
         let votes = self.votes;
@@ -104,7 +120,11 @@ impl Machine {
             self.retired.pop_front();
         }
         self.retired.push_back(from);
+        if ancestry.has(from) {
+            return;
+        }
         self.latest.forget();
+        self.accept_loss();
         while let Some(slot) = self.age.first() {
             self.finish(slot, End::InstanceChanged(to), OrderNo::default(), sink);
         }

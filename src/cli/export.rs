@@ -1,0 +1,75 @@
+//! `ordain journal export`: prints the transactions and registrations that journals or backups hold.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use ordain_protocol::ledger::Ledger;
+use ordain_wire::records::Lookup;
+use ordain_wire::transaction::TransactionView;
+
+use super::restore::sources::Sources;
+use super::{Error, Status, out, participant, query};
+
+pub(super) const HELP: &str = "Examples:
+  ordain journal export d/state-1 --json > order.jsonl
+  ordain journal export d/state-1 d/state-2 monday.backup > /dev/null      which is the newest?
+
+Of the newest source, it prints the transactions as `ordain query stream` does: first those that only backlogs still hold, \
+then all retained ones. The registrations follow, as from `ordain participant list`. What each source holds, and what could \
+not be read, goes to stderr. A damaged journal is read up to the damage.
+
+Exit status: 0 done; 1 a source is damaged, or none has a state; 2 usage, or unreadable; 77 permission.";
+
+pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<ExitCode, Error> {
+    let Sources { remains, is_whole, .. } = Sources::read(paths)?;
+    let (ledger, retained_from) = (remains.ledger(), remains.ledger().retained_from());
+    let (backlogs, mut older): (Vec<_>, _) = (ledger.backlogs().collect(), BTreeMap::new());
+    for backlog in &backlogs {
+        read_all(ledger, Lookup::Participant(backlog.id, backlog.acked.next()), |transaction, _| {
+            if transaction.order < retained_from && !older.contains_key(&transaction.order) {
+                query::write_line(transaction, json, older.entry(transaction.order).or_default());
+            }
+        })?;
+    }
+    if retained_from.get() > 1 {
+        let kept = older.len();
+        out::note(format_args!(
+            "ordain: order numbers below {retained_from} are past retention, except {kept} in backlogs"
+        ));
+    }
+    if let count @ 1.. = remains.undecided() {
+        out::note(format_args!("ordain: {count} later transactions are left out, since no source shows their numbers"));
+    }
+    older.values().try_for_each(|line| out::text(String::from_utf8_lossy(line)))?;
+    read_all(ledger, Lookup::Order(retained_from), |transaction, text| query::write_line(transaction, json, text))?;
+    if !backlogs.is_empty() {
+        participant::list(&backlogs, json)?;
+    }
+    Ok(if is_whole { Status::Done } else { Status::No }.into())
+}
+
+/// Passes each transaction from `lookup` on to `each`, and prints what that writes.
+fn read_all(
+    ledger: &Ledger,
+    mut lookup: Lookup,
+    mut each: impl FnMut(&TransactionView<'_>, &mut Vec<u8>),
+) -> Result<(), Error> {
+    loop {
+        let mut text = Vec::new();
+        let page = ledger.read(lookup, usize::MAX, |bytes| {
+            TransactionView::split(bytes).ok().flatten().map(|(transaction, _)| each(&transaction, &mut text)).is_some()
+        });
+        out::text(String::from_utf8_lossy(&text))?;
+        match (page.more, page.next > page.from) {
+            (false, _) => return Ok(()),
+            (true, true) => lookup = lookup.at(page.next),
+            (true, false) => {
+                return Err(Error::no(format!(
+                    "transaction {} of a backlog is invalid; use another source",
+                    page.next
+                )));
+            }
+        }
+    }
+}

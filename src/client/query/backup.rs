@@ -1,0 +1,125 @@
+//! Fetches a backup from one server ([`ordain_wire::backup`]), by selective repeat.
+
+use std::io;
+use std::os::fd::AsFd as _;
+
+use ordain_os::{clock, poll};
+use ordain_types::{Instance, LocalTime, Refusal, Span};
+use ordain_wire::backup::{Backup, BackupRows};
+use ordain_wire::client::ToClient;
+use ordain_wire::transfer::{RttEstimator, Transfer};
+
+use super::link::Heard;
+use super::{BATCH, PAGE_SIZES, QueryError, Reader, SLOTS, is_unreadable};
+
+/// Few, since clients' requests wait behind them.
+const IN_FLIGHT: u64 = 16;
+const INITIAL_TIMEOUT: Span = Span::millis(10);
+/// After so long without progress, shorter datagrams are tried.
+const SHRINK_AFTER: Span = Span::secs(1);
+
+/// Why a backup is not whole.
+#[derive(Debug)]
+pub enum Incomplete {
+    /// The server gave the snapshot up. Another attempt may succeed.
+    Overtaken,
+    /// The server's release has no backups.
+    Unsupported,
+    /// The server is silent, or refuses.
+    Query(QueryError),
+    /// The rows could not be stored.
+    Store(io::Error),
+}
+
+ordain_types::error_from!(Incomplete: Query(QueryError), Store(io::Error));
+
+struct Fetch {
+    /// The snapshot, once the server has named it.
+    id: u64,
+    transfer: Transfer,
+    chunks: Vec<Vec<u8>>,
+    /// Why there has been no progress.
+    obstacle: QueryError,
+}
+
+impl Fetch {
+    fn request(&mut self, now: LocalTime) -> Option<Backup> {
+        let (range, _) = self.transfer.request(now)?;
+        Some(Backup { id: self.id, from: range.start, positions: u32::try_from(range.end - range.start).ok()? })
+    }
+
+    fn on_rows(&mut self, got: &BackupRows<'_>) -> Result<(), Incomplete> {
+        if got.end == 0 || ![0, got.id].contains(&self.id) {
+            return Err(Incomplete::Overtaken);
+        }
+        self.id = got.id;
+        self.transfer.set_end(got.end);
+        if let Some(slot) = self.transfer.arrived(clock::monotonic(), got.from..got.to, got.rows.len()) {
+            got.rows.clone_into(&mut self.chunks[slot]);
+        }
+        Ok(())
+    }
+}
+
+impl Reader {
+    /// Passes the rows of a snapshot of this reader's server to `store`, in order. The reader must have its instance.
+    #[doc(hidden)]
+    pub fn backup(mut self, mut store: impl FnMut(&[u8]) -> io::Result<()>) -> Result<(), Incomplete> {
+        let slots = (self.link.buffer_bytes / self.link.cluster.payload_max.max(1)).clamp(SLOTS.0, SLOTS.1);
+        let transfer = Transfer::new(slots, IN_FLIGHT, RttEstimator::new(INITIAL_TIMEOUT));
+        let mut fetch = Fetch { id: 0, transfer, chunks: vec![Vec::new(); slots], obstacle: QueryError::Unreachable };
+        fetch.transfer.seek(0..1);
+        let mut progressed = clock::monotonic();
+        while fetch.transfer.next() < fetch.transfer.end() {
+            let now = clock::monotonic();
+            let waited = now.since(progressed);
+            if fetch.id != 0 && waited.get() > SHRINK_AFTER.get() << self.page_size {
+                self.page_size = (self.page_size + 1).min(PAGE_SIZES.len() - 1);
+            }
+            let requests: Vec<_> = std::iter::from_fn(|| fetch.request(now)).take(BATCH).collect();
+            if !requests.is_empty() {
+                self.send(|body| requests.iter().try_for_each(|request| request.put(body)))?;
+            }
+            let until = fetch.transfer.due().min(progressed.plus(self.timeout));
+            poll::readable(self.link.as_fd(), until).map_err(QueryError::Io)?;
+            self.receive_rows(&mut fetch)?;
+            if !fetch.transfer.is_ready() && waited >= self.timeout {
+                return Err(fetch.obstacle.into());
+            }
+            while let Some(slot) = fetch.transfer.pop() {
+                store(&fetch.chunks[slot]).map_err(Incomplete::Store)?;
+                (progressed, fetch.obstacle) = (clock::monotonic(), QueryError::Unreachable);
+            }
+        }
+        let _else_it_expires = self.send(|body| Backup { id: fetch.id, from: u64::MAX, positions: 0 }.put(body));
+        Ok(())
+    }
+
+    fn receive_rows(&mut self, fetch: &mut Fetch) -> Result<(), Incomplete> {
+        let (server, mut refusal) = (self.server(), None);
+        for _ in 0..BATCH {
+            let Some((from, datagram)) = self.link.receive(&mut self.buffer).map_err(QueryError::Io)? else { break };
+            let heard = (from == Some(server)).then(|| self.link.read(server, datagram, &mut self.plain));
+            let Some(Heard::Messages(instance, messages)) = heard else { continue };
+            if ![Instance::NONE, self.instance].contains(&instance) {
+                return Err(QueryError::InstanceChanged(instance).into());
+            }
+            for (_, message) in messages {
+                match message {
+                    ToClient::BackupRows(rows) => fetch.on_rows(&rows)?,
+                    ToClient::Refused(refused) => refusal = Some(refused),
+                    _ => {}
+                }
+            }
+        }
+        let Some(refused) = refusal else { return Ok(()) };
+        if refused.reason != Refusal::Overloaded {
+            return Err(if is_unreadable(&refused) { Incomplete::Unsupported } else { self.refusal(&refused).into() });
+        }
+        if fetch.id != 0 {
+            fetch.transfer.refused();
+        }
+        fetch.obstacle = self.refusal(&refused);
+        Ok(())
+    }
+}

@@ -1,0 +1,133 @@
+//! Follows a cluster into its successor, and notices when places that the client knows of are gone (R-LANDMARK).
+//!
+//! **Which requests name a landmark.** A rollback stops all servers, so a client that is answered steadily needs none.
+//! Retries name one, as do requests with a token that is not the client's latest, and all requests after a silence,
+//! until a server has confirmed it.
+//! **After a loss** the client sends all requests with its last token from before. So the servers refuse them, and the
+//! program is told by each, until it accepts the loss.
+
+use ordain_types::{Cut, Instance, OrderNo, Refusal, Timestamp};
+use ordain_wire::client::Refused;
+use ordain_wire::history::{Ancestry, Fit, History, HistoryView, Landmark};
+
+use crate::retry_token::RetryToken;
+use crate::sans_io::Machine;
+use crate::sans_io::in_flight::Queue;
+
+/// Why the cluster cannot tell a request's place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Loss {
+    BeyondCut(Cut),
+    /// The order lacks the transaction that had this number.
+    RolledBack(OrderNo),
+}
+
+impl Machine {
+    /// Lets new transactions be ordered again after a loss.
+    pub const fn accept_loss(&mut self) {
+        self.before_loss = None;
+    }
+
+    /// Whether this is the client's instance, or one that it continues.
+    pub(crate) fn continues(&self, instance: Instance) -> bool {
+        instance == self.instance || self.ancestry.has(instance)
+    }
+
+    /// A token of the history that the client follows.
+    #[inline(always)]
+    pub(in crate::sans_io) fn token_since(&self, since: OrderNo) -> RetryToken {
+        RetryToken::new(self.instance, since).knowing(self.latest.landmark)
+    }
+
+    /// Handles the HISTORY that came with an OPENED of the client's instance.
+    #[cold]
+    pub(in crate::sans_io) fn on_history(&mut self, history: &HistoryView<'_>) {
+        self.ancestry = history.ancestry();
+        let History { asked, newest, fit } = history.head;
+        let is_current = asked == self.latest.landmark;
+        let is_earlier = self.latest.unchecked.take_if(|earlier| *earlier == asked && fit != Fit::Ahead).is_some();
+        if (is_current || is_earlier) && fit == Fit::Lost {
+            self.on_rollback(asked);
+        }
+        if (is_current && fit == Fit::Held) || self.latest.landmark == Landmark::NONE {
+            self.latest.confirm(newest);
+        } else {
+            self.latest.is_doubted = true;
+        }
+    }
+
+    /// The order lacks a landmark of the client's own.
+    #[cold]
+    pub(in crate::sans_io) fn on_rollback(&mut self, lost: Landmark) {
+        self.latest.landmark = lost;
+        self.pin_tokens();
+        self.note_loss();
+    }
+
+    /// Prepares to go on with a successor of the client's instance. It has the sessions, so requests stay in flight.
+    pub(super) fn on_successor(&mut self, ancestry: &Ancestry) {
+        self.pin_tokens();
+        let known = self.latest.last;
+        // A client that was only told its instance does not know which places the program has from it.
+        let is_lost = |cut: Cut| cut.order < known || !self.latest.has_opened;
+        if ancestry.first_loss(self.instance, known).is_some_and(is_lost) {
+            self.note_loss();
+        }
+    }
+
+    fn note_loss(&mut self) {
+        self.before_loss = self.before_loss.or(Some(self.token_since(self.latest.last)));
+        self.latest.forget();
+    }
+
+    /// Ties the requests that were sent to the history that ends here, and drops what they have of its answers.
+    fn pin_tokens(&mut self) {
+        for slot in self.pool.slots() {
+            let flight = self.pool.get_mut(slot);
+            let Some(since) = flight.since.filter(|_| flight.queue != Queue::Nowhere) else { continue };
+            flight.assembly.take().into_iter().for_each(|at| self.answers.release(at));
+            flight.early.iter_mut().for_each(|early| early.renumber());
+            if !flight.has_token {
+                self.pool.set_token(slot, self.token_since(since));
+            }
+        }
+    }
+
+    /// The landmark for a request's next attempt.
+    #[inline(never)]
+    pub(in crate::sans_io) fn landmark_for(&mut self, slot: u32) -> Landmark {
+        if let Some(token) = self.before_loss
+            && self.pool.token(slot).and_then(|own| self.cut_for(own)).is_none()
+        {
+            self.pool.set_token(slot, token);
+        }
+        let Some(token) = self.pool.token(slot) else { return self.latest.landmark };
+        self.cut_for(token).map_or(token.landmark, |cut| Landmark::only_through(cut.order))
+    }
+
+    /// The cut at which a transaction with this token may have been lost.
+    fn cut_for(&self, token: RetryToken) -> Option<Cut> {
+        self.ancestry.first_loss(token.instance(), token.order())
+    }
+
+    /// Whether to take the answer to a request that has named its token's landmark in place of the client's. If not, its
+    /// number may be one that the program knows for another transaction, and its retry is refused.
+    #[inline(never)]
+    pub(in crate::sans_io) fn takes_answer(&mut self, order: OrderNo, ts: Timestamp) -> bool {
+        if let Some(lost) = self.latest.on_unchecked_answer(order, ts) {
+            self.on_rollback(lost);
+        }
+        self.before_loss.is_none_or(|token| self.cut_for(token).is_some_and(|cut| order <= cut.order))
+    }
+
+    /// The loss for which a request with this token was refused, if any.
+    #[inline(never)]
+    pub(in crate::sans_io) fn loss_of(&self, slot: u32, token: RetryToken) -> Option<Loss> {
+        match self.pool.get(slot).last_refusal.filter(|verdict| verdict.refusal == Refusal::WindowExceeded)?.detail {
+            Refused::BEYOND_CUT => self.cut_for(token).map(Loss::BeyondCut),
+            Refused::ROLLED_BACK => Some(Loss::RolledBack(token.landmark.order)),
+            _ => None,
+        }
+    }
+}

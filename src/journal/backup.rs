@@ -1,0 +1,196 @@
+//! The file of a backup, in format version 1. `docs/reference/backup-format.md` specifies it.
+//!
+//! **Why it is no journal.** It holds a ledger, and neither a configuration nor a vote, so no server can start from it.
+//! **Invariants**: no byte is used before its checksum is verified.
+
+use std::io::{self, Read, Write};
+use std::net::SocketAddr;
+
+use ordain_protocol::replica::recovery::RecoveryError;
+use ordain_protocol::restore::{LedgerLoader, Remains};
+use ordain_types::{Instance, SERVERS_MAX, Timestamp};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+const MAGIC: [u8; 8] = *b"ORDAINBK";
+const VERSION: u64 = 1;
+const BLOCK_MAX: usize = 64 << 10;
+
+/// What the file says of itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Header {
+    pub instance: Instance,
+    /// If there is one, this is no backup, but the first state of its successor `instance`.
+    pub parent: Instance,
+    pub written: Timestamp,
+    /// The id of the cluster key.
+    pub cluster: u64,
+    /// The client address of each server of `instance`.
+    pub servers: Vec<SocketAddr>,
+}
+
+/// Why a file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("it is not a backup; give a file that `ordain backup` has written, or the directory of a journal")]
+    NoBackup,
+    #[error("it has format version {0}, and this release reads version {VERSION}; use the release that wrote it")]
+    Version(u64),
+    #[error("it is damaged or incomplete from byte {0} on; copy it again, or use another backup")]
+    Damaged(u64),
+    #[error(transparent)]
+    Ledger(#[from] RecoveryError),
+}
+
+impl Header {
+    fn encode(&self) -> Vec<u8> {
+        let words = [VERSION, self.instance.get(), self.parent.get(), self.written.get(), self.cluster];
+        let servers: Vec<String> = self.servers.iter().map(ToString::to_string).collect();
+        [words.map(u64::to_le_bytes).as_flattened(), servers.join(",").as_bytes()].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let [_, instance, parent, written, cluster] = bytes.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
+        let servers = str::from_utf8(&bytes[5 * 8..]).ok()?.split(',').map(|address| address.parse().ok());
+        let servers = servers.collect::<Option<Vec<_>>>().filter(|all| all.len() <= SERVERS_MAX && instance != 0)?;
+        let (instance, parent, written) = (Instance::new(instance), Instance::new(parent), Timestamp::new(written));
+        Some(Self { instance, parent, written, cluster, servers })
+    }
+}
+
+/// Writes a backup.
+pub struct Writer<W> {
+    to: W,
+    block: Vec<u8>,
+    checksum: u64,
+}
+
+impl<W: Write> Writer<W> {
+    pub fn new(mut to: W, header: &Header) -> io::Result<Self> {
+        to.write_all(&MAGIC)?;
+        let mut writer = Self { to, block: header.encode(), checksum: 0 };
+        writer.end_block().map(|()| writer)
+    }
+
+    pub fn get_ref(&self) -> &W {
+        &self.to
+    }
+
+    /// Appends whole rows, at most a block of them.
+    pub fn rows(&mut self, rows: &[u8]) -> io::Result<()> {
+        if self.block.len() + rows.len() > BLOCK_MAX {
+            self.end_block()?;
+        }
+        self.block.extend_from_slice(rows);
+        Ok(())
+    }
+
+    /// Writes the last rows, and the empty block that ends the file.
+    pub fn finish(mut self) -> io::Result<()> {
+        self.end_block().and_then(|()| self.end_block())
+    }
+
+    fn end_block(&mut self) -> io::Result<()> {
+        self.checksum = xxh3_64_with_seed(&self.block, self.checksum);
+        self.to.write_all([self.block.len() as u64, self.checksum].map(u64::to_le_bytes).as_flattened())?;
+        self.to.write_all(&self.block)?;
+        self.block.clear();
+        Ok(())
+    }
+}
+
+struct Blocks<R> {
+    from: R,
+    block: Vec<u8>,
+    checksum: u64,
+    offset: u64,
+}
+
+impl<R: Read> Blocks<R> {
+    /// The next `len` bytes, or fewer at the end of the file.
+    fn bytes(&mut self, len: u64) -> io::Result<&[u8]> {
+        self.block.clear();
+        self.offset += (&mut self.from).take(len).read_to_end(&mut self.block)? as u64;
+        Ok(&self.block)
+    }
+
+    fn next(&mut self) -> Result<&[u8], BackupError> {
+        let damaged = BackupError::Damaged(self.offset);
+        let Some(head) = self.bytes(16)?.as_chunks().0.first_chunk() else { return Err(damaged) };
+        let [len, checksum] = head.map(u64::from_le_bytes);
+        let seed = std::mem::replace(&mut self.checksum, checksum);
+        let block = self.bytes(len.min(BLOCK_MAX as u64))?;
+        if block.len() as u64 == len && xxh3_64_with_seed(block, seed) == checksum { Ok(block) } else { Err(damaged) }
+    }
+}
+
+/// Verifies and loads a backup. `seed` lays out the hash tables.
+pub fn read(
+    from: impl Read,
+    seed: u64,
+    mut has_memory: impl FnMut(usize) -> bool,
+) -> Result<(Header, Remains), BackupError> {
+    let mut blocks = Blocks { from, block: Vec::new(), checksum: 0, offset: 0 };
+    if blocks.bytes(MAGIC.len() as u64)? != MAGIC {
+        return Err(BackupError::NoBackup);
+    }
+    let first = blocks.next()?;
+    if let Some(other) = first.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)).filter(|it| *it != VERSION) {
+        return Err(BackupError::Version(other));
+    }
+    let (header, mut loader) = (Header::decode(first).ok_or(BackupError::NoBackup)?, LedgerLoader::new(seed));
+    while let rows @ [_, ..] = blocks.next()? {
+        loader.load(rows, &mut has_memory)?;
+    }
+    if let (end, [_]) = (blocks.offset, blocks.bytes(1)?) {
+        return Err(BackupError::Damaged(end));
+    }
+    let remains = Remains::of_ledger(header.instance, header.servers.len(), loader.finish()?);
+    Ok((header, remains))
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_types::{NodeId, OrderNo};
+
+    use super::*;
+
+    /// Every release must read it. Never record it again: add another beside it.
+    const RECORDED: &[u8] = include_bytes!("../../tests/cases/backup-v1");
+
+    #[test]
+    fn the_recorded_backup_is_read() {
+        let (header, remains) = read(RECORDED, 1, |_| true).unwrap();
+        assert_eq!(
+            (header.instance.get(), header.parent, header.servers.len()),
+            (0x333d_0d3e_fee7_4f84, Instance::NONE, 5)
+        );
+        let ledger = remains.ledger();
+        let (cut, backlog) = (ledger.ancestry().parent().unwrap(), ledger.backlog(NodeId::new(7)).unwrap());
+        assert_eq!((cut.parent.get(), cut.order.get(), cut.is_lossless), (0x5a89_8195_0d3b_60a8, 7, true));
+        assert_eq!((ledger.retained_from().get(), backlog.acked.get(), backlog.last.get()), (5, 1, 7));
+        assert_eq!(ledger.record(OrderNo::new(9)).unwrap().data(), b"after");
+        assert!(matches!(read(RECORDED, 1, |_| false), Err(BackupError::Ledger(RecoveryError::NoMemory { .. }))));
+    }
+
+    #[test]
+    fn a_changed_shortened_or_lengthened_file_is_refused() {
+        let is_refused =
+            |bytes: &[u8]| matches!(read(bytes, 1, |_| true), Err(BackupError::Damaged(_) | BackupError::NoBackup));
+        let len = RECORDED.len();
+        for at in (0..200).chain((200..len - 16).step_by(97)).chain([len - 16, len - 1]) {
+            let mut changed = RECORDED.to_vec();
+            changed[at] ^= 1;
+            assert!(is_refused(&changed) && is_refused(&RECORDED[..at]), "byte {at}");
+        }
+        assert!(is_refused(&[RECORDED, &[0]].concat()));
+    }
+
+    #[test]
+    fn a_later_version_is_named() {
+        let mut bytes = MAGIC.to_vec();
+        Writer { to: &mut bytes, block: 2_u64.to_le_bytes().into(), checksum: 0 }.finish().unwrap();
+        assert!(matches!(read(&bytes[..], 1, |_| true), Err(BackupError::Version(2))));
+    }
+}

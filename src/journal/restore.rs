@@ -1,0 +1,56 @@
+//! The journals of a restore: reads what is left of the parent, and writes the successor's. The simulator runs this too.
+//!
+//! **Not here**: the cut, and the first state (`protocol::restore`); the instance file (`cli::restore`).
+
+use std::path::PathBuf;
+
+use ordain_protocol::journal::record::Record;
+use ordain_protocol::restore::{Remains, Successor};
+use ordain_types::ServerId;
+
+use super::aside::move_aside;
+use super::error::JournalError;
+use super::reader::Journal;
+use super::stop::Stopping;
+use super::storage::{Storage, Volume};
+
+impl<S: Storage> Journal<S> {
+    /// Replays any server's journal, a damaged one up to the damage. Returns `None` if it has no complete checkpoint.
+    /// `seed` lays out the hash tables.
+    pub fn remains(
+        mut self,
+        seed: u64,
+        has_memory: impl FnMut(usize) -> bool,
+    ) -> Result<Option<Remains>, JournalError> {
+        let is_damaged = self.salvage();
+        let server = self.found().server.and_then(|id| ServerId::from_index((id as usize).checked_sub(1)?));
+        let (Some(server), Some(_)) = (server, self.found().checkpoint) else { return Ok(None) };
+        let mut failure = None;
+        let read = |visit: &mut dyn FnMut(Record<'_>) -> bool| match self.read(visit) {
+            Err(JournalError::Damaged { .. }) if is_damaged => {}
+            result => failure = failure.take().or(result.err()),
+        };
+        let remains = Remains::of_journal(server, seed, read, has_memory);
+        failure.map_or(Ok(()), Err)?;
+        let mut remains = remains.map_err(|error| JournalError::of_recovery(self.path(), error))?;
+        if is_damaged {
+            remains.distrust();
+        }
+        Ok(Some(remains))
+    }
+}
+
+/// Writes and syncs the first journal of server `me`. Returns where the files that were there have been moved.
+pub fn install(
+    successor: &Successor,
+    mut storage: impl Volume,
+    me: ServerId,
+    rng: &mut fastrand::Rng,
+) -> Result<Option<PathBuf>, JournalError> {
+    let aside = move_aside(&mut storage)?;
+    Stopping { me, ..Stopping::default() }.save(storage, rng, |append| {
+        successor.records(me, append);
+        true
+    })?;
+    Ok(aside)
+}

@@ -1,0 +1,315 @@
+//! R-CUT: what is left of an instance, and how much of it a successor may keep.
+//!
+//! **Why one journal yields only what it shows as delivered.** It may lack an earlier entry of another stream, so its
+//! later entries could get other numbers than their clients were told.
+//! **Why the last journals of a majority yield all.** They are the reports of an epoch change that closes every stream
+//! (R-CHOOSE): each decided frame is in one of them, and so is a configuration that may have been decided.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use ordain_types::{FrameNo, Instance, LocalTime, OrderNo, ServerId, ServerSet, Span, StreamId, Timestamp};
+use ordain_wire::frame::{Entries, IdShare, Since, id_share};
+use ordain_wire::peer::SETTINGS_MAX;
+use ordain_wire::snapshot::{Row, rows};
+use ordain_wire::{Features, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
+use thiserror::Error;
+
+use crate::configuration::Configuration;
+use crate::failure_detector::timeout;
+use crate::journal::record::Record;
+use crate::ledger::{Ledger, Limits, SnapshotLoader};
+use crate::replica::recovery::{RecoveryError, Silent};
+use crate::replica::{Differs, Insurance, Redundancy, Replica, Settings};
+
+/// A ledger grows to the limits of what it loads.
+const LEAST: Limits = Limits {
+    retain_entries: 1,
+    retain_parts: 64,
+    sessions: 1,
+    sessions_per_key: 1,
+    session_ttl: Span::secs(1),
+    participants: 1,
+};
+
+/// Where an entry lies in the merge of the streams.
+type Position = (Timestamp, ServerId);
+
+/// What one journal says about the entries that it has not delivered.
+#[derive(Debug)]
+struct Report {
+    /// Its server, if the journal is whole and holds that server's vote.
+    voter: Option<ServerId>,
+    installed: Configuration,
+    accepted: Option<(u32, Configuration)>,
+    /// The streams that are not delivered to their end, and that end if they are closed.
+    streams: BTreeMap<StreamId, Option<FrameNo>>,
+}
+
+/// Why two sources cannot be of one order.
+#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
+pub enum Mismatch {
+    /// They name these instances.
+    #[error("they are of two instances, {0} and {1}")]
+    Instances(Instance, Instance),
+    /// Their hashes of the order differ.
+    #[error("their orders differ at or before number {0}, so the instance was rolled back between them")]
+    Histories(OrderNo),
+}
+
+/// The furthest ledger among some journals and backups, and what the journals hold beyond it.
+#[derive(Debug)]
+pub struct Remains {
+    instance: Instance,
+    servers: usize,
+    ledger: Ledger,
+    /// The ledger's last entry, if it is from a journal.
+    delivered: Option<Position>,
+    reports: Vec<Report>,
+    frames: BTreeMap<(StreamId, FrameNo), Vec<u8>>,
+}
+
+impl Remains {
+    /// What a backup holds.
+    #[must_use]
+    pub fn of_ledger(instance: Instance, servers: usize, ledger: Ledger) -> Self {
+        Self { instance, servers, ledger, delivered: None, reports: Vec::new(), frames: BTreeMap::new() }
+    }
+
+    /// Replays the journal of `server`, as [`Replica::recover`] does. `seed` lays out the hash tables.
+    pub fn of_journal(
+        server: ServerId,
+        seed: u64,
+        mut read: impl FnMut(&mut dyn FnMut(Record<'_>) -> bool),
+        has_memory: impl FnMut(usize) -> bool,
+    ) -> Result<Self, RecoveryError> {
+        let mut servers = None;
+        read(&mut |head| {
+            servers = servers_in(head.body).filter(|servers| server.index() < *servers);
+            false
+        });
+        let mut replica = offline(server, servers.ok_or(RecoveryError::Invalid("a checkpoint"))?, seed);
+        replica.recover(LocalTime::default(), read, has_memory)?;
+        let installed = *replica.configuration().ok_or(RecoveryError::Invalid("the configuration"))?;
+        let report = Report {
+            voter: replica.is_heir().then_some(server),
+            installed,
+            accepted: replica.state.change.votes().accepted.map(|(ballot, value)| (ballot, *value)),
+            streams: replica.streams().iter().map(|stream| (stream.id, stream.fin())).collect(),
+        };
+        let mut frames = BTreeMap::new();
+        for stream in replica.streams() {
+            let numbers = (stream.head_frame().get()..=stream.len().get()).map(FrameNo::new);
+            frames.extend(numbers.filter_map(|at| Some(((stream.id, at), stream.store.bytes(at)?.to_vec()))));
+        }
+        let (delivered, reports) = (Some(replica.streams.last_delivered()), [report].into());
+        let bare = Self::of_ledger(installed.instance, installed.servers(), replica.ledger);
+        let remains = Self { delivered, reports, frames, ..bare };
+        // All that the only server has written down is decided.
+        Ok(if remains.servers == 1 { remains.deliver_all() } else { remains })
+    }
+
+    /// Notes that these journals have lost their ends, so they count towards no majority.
+    pub fn distrust(&mut self) {
+        self.reports.iter_mut().for_each(|report| report.voter = None);
+    }
+
+    /// The instance that this is left of.
+    #[must_use]
+    pub fn instance(&self) -> Instance {
+        self.instance
+    }
+
+    /// How many servers that had.
+    #[must_use]
+    pub fn servers(&self) -> usize {
+        self.servers
+    }
+
+    /// All that is known to be decided.
+    #[must_use]
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    pub(super) fn into_ledger(self) -> Ledger {
+        self.ledger
+    }
+
+    /// Whether this has delivered more than `other`. Of equals, a journal goes before a backup.
+    #[must_use]
+    pub fn is_ahead_of(&self, other: &Self) -> bool {
+        (self.ledger.delivered(), self.delivered) > (other.ledger.delivered(), other.delivered)
+    }
+
+    /// What both hold together.
+    pub fn merge(self, other: Self) -> Result<Self, Mismatch> {
+        if self.instance != other.instance {
+            return Err(Mismatch::Instances(self.instance, other.instance));
+        }
+        let (mut ahead, behind) = if other.is_ahead_of(&self) { (other, self) } else { (self, other) };
+        let last = behind.ledger.last_order();
+        let [one, other] = [&ahead, &behind].map(|of| of.ledger.record(last).map(|record| (record.ts(), record.tx())));
+        if last > ahead.ledger.last_order()
+            || one.zip(other).is_some_and(|(one, other)| one != other)
+            || ahead.ledger.hash_at(last).is_some_and(|hash| hash != behind.ledger.hash())
+        {
+            return Err(Mismatch::Histories(last));
+        }
+        ahead.reports.extend(behind.reports);
+        ahead.frames.extend(behind.frames);
+        Ok(ahead)
+    }
+
+    /// The reports of the latest epoch.
+    fn latest(&self) -> impl Iterator<Item = &Report> {
+        let epoch = self.reports.iter().map(|report| report.installed.epoch).max();
+        self.reports.iter().filter(move |report| Some(report.installed.epoch) == epoch)
+    }
+
+    /// The members of the latest epoch whose journals are here. One of them must hold that epoch's bases.
+    #[must_use]
+    pub fn voters(&self) -> ServerSet {
+        let latest = self.latest().find(|report| report.voter.is_some() && self.delivered.is_some());
+        let voter = |report: &Report| {
+            let server = report.voter?;
+            (report.installed.incarnation(server) == latest?.installed.incarnation(server)).then_some(server)
+        };
+        self.reports.iter().filter_map(voter).collect()
+    }
+
+    /// Whether every answered transaction is here, given that no journal is an old copy.
+    #[must_use]
+    pub fn has_majority(&self) -> bool {
+        self.voters().len() >= ordain_types::majority_of(self.servers)
+    }
+
+    /// How many transactions the journals hold without a number.
+    #[must_use]
+    pub fn undecided(&self) -> usize {
+        let entries = self.undelivered().into_values().filter_map(|(frame, at)| Entries::from(frame, at).next());
+        let new = entries.filter(|entry| !entry.participants.is_empty() && self.ledger.by_tx(entry.tx).is_none());
+        new.map(|entry| entry.tx.bytes()).collect::<BTreeSet<_>>().len()
+    }
+
+    /// Whether a frame lies past the end of its stream, or in one that is delivered to its end.
+    fn is_over(&self, stream: StreamId, frame: FrameNo) -> bool {
+        let accepted = self.latest().filter_map(|report| report.accepted.as_ref()).max_by_key(|(ballot, _)| *ballot);
+        let mut next = accepted.iter().flat_map(|(_, value)| value.rows());
+        next.any(|row| row.stream == stream && !row.open && frame > row.base)
+            || self.reports.iter().any(|report| match report.streams.get(&stream) {
+                Some(end) => end.is_some_and(|end| frame > end),
+                None => stream.opened <= report.installed.epoch,
+            })
+    }
+
+    /// The frame and the offset of each entry that follows the ledger.
+    fn undelivered(&self) -> BTreeMap<Position, (&[u8], usize)> {
+        let (mut found, last) = (BTreeMap::new(), self.delivered.unwrap_or((self.ledger.time(), ServerId::default())));
+        for ((stream, _), frame) in self.frames.iter().filter(|((stream, at), _)| !self.is_over(*stream, *at)) {
+            let mut entries = Entries::of(frame);
+            while let (offset, Some(entry)) = (frame.len() - entries.rest().len(), entries.next()) {
+                if (entry.ts, stream.server) > last {
+                    found.insert((entry.ts, stream.server), (frame.as_slice(), offset));
+                }
+            }
+        }
+        found
+    }
+
+    /// Numbers all that the journals hold. They must be the last ones of a majority.
+    pub(super) fn deliver_all(mut self) -> Self {
+        let (mut replica, mut last) = (offline(ServerId::default(), 1, 0), self.delivered);
+        core::mem::swap(&mut replica.ledger, &mut self.ledger);
+        for (position, (frame, offset)) in self.undelivered() {
+            let Some((entry, data)) = Entries::from(frame, offset).next_with_data() else { continue };
+            replica.ledger.expect(Since::at(frame, offset));
+            if entry.participants.is_empty() {
+                replica.deliver_control(&entry, &mut Silent(|_| true));
+            } else {
+                replica.ledger.deliver_data(&entry, id_share(frame), data);
+            }
+            last = Some(position);
+        }
+        Self { ledger: replica.ledger, delivered: last, ..self }
+    }
+}
+
+/// The size of the cluster, by the first record of a checkpoint.
+fn servers_in(head: &[u8]) -> Option<usize> {
+    let (incarnations, rest) = head.split_first()?;
+    let Row::Configuration(body) = rows(rest.get(8 * usize::from(*incarnations)..)?).next()?.ok()? else { return None };
+    Some(body.incs.len())
+}
+
+/// A replica that only replays. No setting decides an outcome (R-LIMITS), and its memory grows as needed.
+fn offline(me: ServerId, servers: usize, seed: u64) -> Replica<()> {
+    Replica::new(Settings {
+        me,
+        servers,
+        seed,
+        table_seed: seed,
+        body_max: body_max(PAYLOAD_MIN),
+        beat: Span::secs(1),
+        delays: timeout::Limits::DEFAULT,
+        ack_delay: Span::default(),
+        redundancy: Redundancy::Off,
+        insurance: Insurance::Off,
+        provisional_max: 0,
+        eps: Span::default(),
+        max_ahead: Span::default(),
+        min_gap: Span::default(),
+        inflight: 64,
+        frames: servers * 4 * PAYLOAD_MAX,
+        limits: LEAST,
+        id_share: IdShare::ALL,
+        participant_ttl: None,
+        flow: Default::default(),
+        speaks: Features::ALL,
+        terms: Default::default(),
+        differ: [Differs::Never; SETTINGS_MAX],
+        remembered: Instance::NONE,
+        plant: Default::default(),
+    })
+}
+
+/// Builds a ledger from the rows of a backup: its limits, then a snapshot.
+#[derive(Debug)]
+pub struct LedgerLoader {
+    ledger: Ledger,
+    /// There is none before the limits.
+    snapshot: Option<SnapshotLoader>,
+}
+
+impl LedgerLoader {
+    const INVALID: RecoveryError = RecoveryError::Invalid("a row of the ledger");
+
+    /// `seed` lays out the hash tables.
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        Self { ledger: Ledger::seeded(LEAST, seed), snapshot: None }
+    }
+
+    /// Applies the next rows.
+    pub fn load(&mut self, encoded: &[u8], mut has_memory: impl FnMut(usize) -> bool) -> Result<(), RecoveryError> {
+        for row in rows(encoded) {
+            let row = row.map_err(|_| Self::INVALID)?;
+            let bytes = self.ledger.growth_for(&row);
+            if bytes > 0 && !has_memory(bytes) {
+                return Err(RecoveryError::NoMemory { bytes });
+            }
+            match (&mut self.snapshot, &row) {
+                (Some(snapshot), row) => snapshot.row(&mut self.ledger, row).map_err(|_| Self::INVALID)?,
+                (None, Row::Limits(row)) if self.ledger.prepare(row) => self.snapshot = Some(SnapshotLoader::new()),
+                (None, _) => return Err(Self::INVALID),
+            }
+        }
+        Ok(())
+    }
+
+    /// The ledger, if the rows add up.
+    pub fn finish(mut self) -> Result<Ledger, RecoveryError> {
+        let is_whole = self.snapshot.is_some_and(|mut snapshot| snapshot.finish(&mut self.ledger).is_ok());
+        is_whole.then_some(self.ledger).ok_or(RecoveryError::Invalid("the ledger's total"))
+    }
+}

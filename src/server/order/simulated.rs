@@ -1,0 +1,212 @@
+//! A server for the simulator: the roles `order` and `ingress` on one worker, on a [simulated host](Host).
+//!
+//! The simulator takes the places of the worker's loop, the supervisor and the journal's thread. Through a [`Tap`] it
+//! sees what the replica puts out, before any ring or network can lose it.
+use std::any::Any;
+use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+use ordain_engine::backend::{Io, Received, SendRefused, SocketId};
+use ordain_engine::link::local_link;
+use ordain_engine::ring::{Producer, ring};
+use ordain_engine::stop::Stop;
+use ordain_engine::worker::{Now as EngineNow, Role as _};
+use ordain_keys::accepted::{ClientKeys, PeerKeys};
+use ordain_keys::keyring::Keyring;
+use ordain_os::resolver::Resolver;
+use ordain_os::simulated::{self, Host};
+use ordain_protocol::replica::{Now, Outbox, Replica, Settings};
+use ordain_protocol::transport::anti_replay::{Arrival, Verdict};
+use ordain_stats::file::Owner;
+use ordain_types::{LocalTime, SERVERS_MAX, Span, Timestamp};
+use ordain_wire::encryption::Encryption;
+use ordain_wire::{OVERHEAD, PAYLOAD_MAX};
+
+use super::delivery_budget::{LONGEST_ANSWER, SLICE};
+use super::peer_resolver::track_peers;
+use super::queries::{ReadRules, ReaderLink};
+use super::{IngressLink, Order, OrderSetup, Waiter};
+use crate::config::acl::Allowed;
+use crate::ingress::{About, Ingress, IngressSetup};
+use crate::messages::{Done, SavedInstance};
+use crate::rights::Rights;
+use crate::rights::guard::Guard;
+use crate::time::TimekeeperSetup;
+use crate::time::rx_timestamps::{Device, Stamps};
+
+const PEERS: SocketId = SocketId::new(0);
+const CLIENTS: SocketId = SocketId::new(1);
+
+/// Sees the replica's output, with each client's port as its waiter. It also decides how much a turn delivers and whether
+/// there is memory, and takes the journal's records.
+pub trait Tap: Outbox<u32> + Any + Send + Sync {
+    /// Whether R-FRESH runs. If not, every datagram reaches the replica, as in an older build.
+    fn checks_replays(&self) -> bool;
+
+    /// Sees a verdict of R-FRESH, and returns the one to act on.
+    fn verdict(&mut self, got: &Arrival<'_, SocketAddr>, verdict: Verdict) -> Verdict;
+}
+
+/// A server's process. It dereferences to its replica.
+pub struct Roles {
+    order: Order,
+    ingress: Ingress,
+    new_rights: Producer<Option<Arc<Rights>>>,
+    sockets: Sockets,
+}
+
+/// Sends through the host, from a buffer for one datagram.
+struct Sockets(Box<[u8]>);
+
+impl Io for Sockets {
+    fn send(
+        &mut self,
+        _: SocketId,
+        to: SocketAddr,
+        fill: &mut dyn FnMut(&mut [u8]) -> usize,
+    ) -> Result<(), SendRefused> {
+        match fill(&mut self.0) {
+            0 => Ok(()),
+            len => simulated::send(to, &self.0[..len]).map(drop).ok_or(SendRefused::Full),
+        }
+    }
+
+    fn payload_max(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl Roles {
+    /// Starts a process, whose rings from `ingress` have `depth` slots.
+    pub fn new(
+        host: &mut Host,
+        (settings, clock): (Settings, ordain_clock::Settings),
+        peers: [Option<SocketAddr>; SERVERS_MAX],
+        (keyring, encryption, writers): (&Keyring, Encryption, Allowed),
+        depth: usize,
+        tap: impl Tap,
+    ) -> Self {
+        let (done, stop, payload_max) = (Done::default(), Stop::new(), settings.body_max + OVERHEAD);
+        let replies = (LONGEST_ANSWER + depth).next_power_of_two();
+        let ((requests, asked), (told, replies)) = (local_link(depth), local_link(replies));
+        let ((queries, inquiries), (sheets, pages)) = (local_link(depth), local_link(4));
+        let ingress = IngressSetup {
+            socket: CLIENTS,
+            keys: ClientKeys::new(keyring),
+            payload_max,
+            asked: requests,
+            told: replies,
+            inquiries: queries,
+            queries_per_key: depth / 2,
+            sheets: pages,
+            counts: Owner::in_memory(),
+            about: About { server: settings.me, servers: settings.servers, started_ns: 0, digest: None },
+            done: done.clone(),
+            stop: stop.clone(),
+        };
+        let stamps = host.run(|| Stamps::new((0, None), Err(Device::Off)));
+        let order = OrderSetup {
+            kept: SavedInstance::of(settings.remembered),
+            settings,
+            socket: PEERS,
+            peers,
+            whereabouts: track_peers(Resolver::new([]), peers).0,
+            keys: PeerKeys::new(keyring),
+            payload_max,
+            gates: vec![IngressLink { asked, told, desk: ReaderLink { inquiries, sheets } }],
+            read: ReadRules::default(),
+            events: ring(1).0,
+            counts: Owner::in_memory(),
+            clock: TimekeeperSetup { settings: clock, hook: Default::default(), stamps, socket: None, shown: None },
+            done,
+            stop,
+            // Only a slowed server looks for a tap when it delivers.
+            slow: Span::new(1),
+            slice: SLICE,
+        };
+        let (mut order, ingress) = host
+            .run(|| (Order::new(order).with_encryption(encryption), Ingress::new(ingress).with_encryption(encryption)));
+        let (new_rights, incoming) = ring(1);
+        order.out.guard = Guard::new(Arc::new(Rights::of_writers(writers)), incoming, Default::default());
+        order.out.tap = Some(Box::new(tap));
+        Self { order, ingress, new_rights, sockets: Sockets(vec![0; PAYLOAD_MAX].into()) }
+    }
+
+    /// The tap, if it has this type.
+    pub fn tap<T: Tap>(&mut self) -> Option<&mut T> {
+        (self.order.out.tap.as_deref_mut()? as &mut dyn Any).downcast_mut()
+    }
+
+    /// Reloads `write.allowed`. Returns false while the last reload is not in force.
+    pub fn reload(&mut self, writers: Allowed) -> bool {
+        !self.order.out.guard.is_changing() && self.new_rights.push(Some(Arc::new(Rights::of_writers(writers)))).is_ok()
+    }
+
+    /// Ends clock synchronization, and makes the server trust this time, however wrong it is.
+    pub fn impose_time(&mut self, host: &Host, time: Timestamp) {
+        self.order.clock.impose(host.oscillator, time);
+        self.order.out.clock_view = self.order.clock.dial();
+        self.order.replica.set_clock(true, Span::default());
+    }
+
+    /// The time that the replica would be given.
+    #[must_use]
+    pub fn now(&self, host: &Host) -> Now {
+        Now { clock: self.order.clock.dial().at(host.oscillator), local: host.monotonic, heard: host.monotonic }
+    }
+
+    /// The server's role in keeping cluster time, if it trusts its clock, and how often that role or the trust has ended.
+    #[must_use]
+    pub fn clock_role(&self) -> Option<(ordain_clock::Role, u64)> {
+        self.order.clock.trusted_role()
+    }
+
+    /// Where the server believes that its peers are.
+    #[must_use]
+    pub const fn peer_addresses(&self) -> &[Option<SocketAddr>] {
+        &self.order.out.peers
+    }
+
+    /// Reads a datagram that came at `stamp`, by the wall clock, to the port for peers or to that for clients.
+    pub fn receive(&mut self, host: &mut Host, is_of_peer: bool, from: SocketAddr, stamp: Timestamp, data: &[u8]) {
+        let (now, socket) = (engine_now(host), if is_of_peer { PEERS } else { CLIENTS });
+        let got = Received { socket, from, stamp: Some(stamp), device_stamp: None, data };
+        host.run(|| if is_of_peer { self.order.datagram(now, got) } else { self.ingress.datagram(now, got) });
+    }
+
+    /// Gives both roles a turn. Returns when the next is due; `None` once the process ends.
+    pub fn take_turns(&mut self, host: &mut Host, more_input: bool) -> Option<LocalTime> {
+        let (Self { order, ingress, sockets, .. }, now) = (self, engine_now(host));
+        let turns = host.run(|| [order.turn(now, more_input, sockets), ingress.turn(now, more_input, sockets)]);
+        order.saved_instance.set(order.replica.remembered());
+        let wake = if order.has_requests() { now.local } else { turns[0].wake.min(turns[1].wake) };
+        (!turns[0].finished).then_some(wake)
+    }
+}
+
+const fn engine_now(host: &Host) -> EngineNow {
+    EngineNow { oscillator: host.oscillator, local: host.monotonic, read: host.monotonic }
+}
+
+impl Deref for Roles {
+    type Target = Replica<Waiter>;
+
+    #[inline]
+    fn deref(&self) -> &Self::Target {
+        &self.order.replica
+    }
+}
+
+impl DerefMut for Roles {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.order.replica
+    }
+}
+
+impl std::fmt::Debug for Roles {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.order.replica.fmt(f)
+    }
+}

@@ -1,0 +1,160 @@
+//! Checks what the library tells its users against the reference ledger (I18, I20 to I22).
+//!
+//! **Why besides `replies`.** Every reply of every server may be true, and a client may still conclude the wrong thing.
+use std::ops::Range;
+
+use ordain_client::query::Record;
+use ordain_client::{Batch, OrderError, Place, SendError};
+use ordain_types::NodeId;
+use ordain_wire::command::BacklogState;
+use ordain_wire::records::{Lookup, Page};
+
+use super::{Broken, Checks, index};
+use crate::model::data::Data;
+use crate::model::{Key, Model};
+use crate::workload::{Ask, Workload};
+
+impl Model {
+    /// The last number of a participant's sequence, or of the whole order.
+    pub(crate) fn last_of(&self, id: Option<u32>) -> u64 {
+        id.map_or(self.last(), |id| self.sequence(id, u64::MAX).len() as u64)
+    }
+
+    /// The order number at a position of that sequence.
+    fn order_at(&self, id: Option<u32>, seq: u64) -> Option<u64> {
+        id.map_or(Some(seq), |id| self.sequence(id, u64::MAX).get(index(seq)).copied())
+    }
+}
+
+impl Checks {
+    /// I20: a place is that of the call which was sent under these keys.
+    pub(crate) fn told_place(&self, ask: &Ask, keys: &[Key], place: &Place) -> Result<(), Broken> {
+        if self.instances > 1 && self.configuration.is_none_or(|held| held.instance != place.instance) {
+            // The reference ledger has gone with that instance.
+            return Ok(());
+        }
+        let order = place.order.get();
+        let is_its = keys.iter().any(|key| self.model.answer(key) == Some(order))
+            && self.model.record(order).is_some_and(|record| record.body == ask.body);
+        hold!(is_its, "I20", "{ask:?}, sent as {keys:?}, is told {place:?}");
+        let parts: Vec<_> = place.parts().map(|part| (part.id.get(), part.seq.get())).collect();
+        self.record(order, place.ts.get(), place.tx, &parts)?;
+        for part in place.parts() {
+            // The server's retention was somewhere between these.
+            let [most, least] = [0, self.model.retained_from()]
+                .map(|from| self.model.history(part.id.get(), order, ask.depth.into(), from));
+            let told: Vec<_> = part.history.iter().map(|(order, tx)| (order.get(), *tx)).collect();
+            hold!(most.starts_with(&told) && told.starts_with(&least), "I20", "{place:?} has the history {most:?}");
+        }
+        Ok(())
+    }
+
+    /// I20: a call that is said to have no place has none, and never gets one.
+    pub(crate) fn told_no_place(&mut self, keys: &[Key], error: &SendError, workload: &Workload) -> Result<(), Broken> {
+        // The ledger remembers one outcome for a request number, so nothing is promised to two clients that share it.
+        let is_own = |key: &&Key| workload.attempts(key).len() == 1;
+        let is_wrong = match error {
+            SendError::Order(OrderError::RequestDiffers) => keys.iter().all(|key| is_own(&key)),
+            SendError::Order(
+                OrderError::Malformed(_) | OrderError::Version { .. } | OrderError::InstanceChanged(_),
+            ) => true,
+            _ => false,
+        };
+        hold!(!is_wrong, "refusals", "{keys:?} is told for no cause: {error}");
+        for key in keys.iter().filter(is_own) {
+            self.without_place.insert(*key, error.to_string());
+            self.stays_without_place(key)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn stays_without_place(&self, key: &Key) -> Result<(), Broken> {
+        let Some((told, order)) = self.without_place.get(key).zip(self.model.answer(key)) else { return Ok(()) };
+        Err(Broken {
+            rule: "I20",
+            what: format!("a call has number {order}, and is told that it has none: {told}; {key:?}"),
+        })
+    }
+
+    /// I21: a batch holds exactly the transactions that follow number `last` of its sequence.
+    pub(crate) fn told_batch(&self, id: Option<u32>, last: u64, batch: &Batch) -> Result<(), Broken> {
+        let is_next = batch.position().seq.get() == last + batch.len() as u64 && batch.iter().count() == batch.len();
+        hold!(is_next, "I21", "{batch:?} follows number {last} of {id:?}");
+        for (tx, seq) in batch.iter().zip(last + 1..) {
+            let order = self.model.order_at(id, seq);
+            hold!(order == Some(tx.order.get()), "I21", "number {seq} of {id:?} is {order:?}, not {}", tx.order);
+        }
+        self.contents(batch).map(drop)
+    }
+
+    /// Checks each transaction with its data, and returns their records.
+    fn contents(&self, batch: &Batch) -> Result<Vec<Record>, Broken> {
+        let checked = batch.iter().map(|it| {
+            let record = Record { order: it.order, ts: it.ts, tx: it.tx, parts: it.parts().collect() };
+            self.told_record(&record).and_then(|()| self.record_data(it.order, it.sender, it.data)).map(|()| record)
+        });
+        checked.collect()
+    }
+
+    fn told_record(&self, record: &Record) -> Result<(), Broken> {
+        let parts: Vec<_> = record.parts.iter().map(|(id, seq)| (id.get(), seq.get())).collect();
+        self.record(record.order.get(), record.ts.get(), record.tx, &parts)
+    }
+
+    /// I21: what a subscriber at `last` is said to have missed is neither retained nor kept for it.
+    pub(crate) fn told_gone(&self, id: Option<u32>, last: u64, gone: Range<u64>) -> Result<(), Broken> {
+        let registered = id.and_then(|id| self.model.data.registered.get(&id));
+        let is_gone = gone.start == last + 1
+            && !gone.is_empty()
+            && self.model.order_at(id, gone.end - 1).is_some_and(|order| order < self.model.retained_from())
+            && registered.is_none_or(|it| it.acked >= gone.end - 1);
+        hold!(is_gone, "I21", "{gone:?} of {id:?} are said to be gone, after {last}; it is {registered:?}");
+        Ok(())
+    }
+
+    /// I21: a page holds the records that were asked for, without a gap.
+    pub(crate) fn told_records(&self, lookup: Lookup, page: Page, records: &[Record]) -> Result<(), Broken> {
+        for (record, number) in records.iter().zip(page.from..) {
+            let is_asked = match lookup {
+                Lookup::Tx(tx) => record.tx == tx,
+                Lookup::Order(_) => record.order.get() == number,
+                Lookup::Participant(id, _) => record.seq(id).is_some_and(|seq| seq.get() == number),
+            };
+            hold!(is_asked, "I21", "{lookup:?} returns {page:?} with {record:?} as number {number}");
+            self.told_record(record)?;
+        }
+        Ok(())
+    }
+
+    /// The same with data.
+    pub(crate) fn told_transactions(&self, lookup: Lookup, page: Page, batch: &Batch) -> Result<(), Broken> {
+        self.told_records(lookup, page, &self.contents(batch)?)
+    }
+
+    /// I22: an acknowledgement that is said to be in force has come into force.
+    pub(crate) fn told_acknowledged(&self, id: u32, seq: u64) -> Result<(), Broken> {
+        let holds = |data: &Data| data.registered.get(&id).is_some_and(|it| it.acked >= seq);
+        let now = self.model.data.registered.get(&id);
+        hold!(self.data_states.iter().rev().any(holds), "I22", "{seq} is confirmed to participant {id}; it is {now:?}");
+        Ok(())
+    }
+
+    /// I18: the registrations that a call returns, of one participant or of all, held at some moment of the call. When it
+    /// began, so many entries had been delivered anywhere.
+    pub(crate) fn told_registered(
+        &self,
+        began: u64,
+        id: Option<NodeId>,
+        states: &[BacklogState],
+    ) -> Result<(), Broken> {
+        let told = || states.iter().map(|it| (it.id.get(), it.acked.get(), it.last.get(), it.bytes, it.quota));
+        let held = |data: &Data| {
+            let asked = data.registered.iter().filter(|(other, _)| id.is_none_or(|id| id.get() == **other));
+            asked.map(|(id, it)| (*id, it.acked, it.last, it.used, it.quota)).eq(told())
+        };
+        let empty = Data::default();
+        let mut meanwhile = self.data_states.iter().rev().chain([&empty]).zip(began..=self.model.delivered);
+        hold!(meanwhile.any(|(data, _)| held(data)), "I18", "a reader of {id:?} sees {states:?} after entry {began}");
+        Ok(())
+    }
+}

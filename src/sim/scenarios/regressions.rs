@@ -1,0 +1,149 @@
+//! Faults that random schedules have found (S161 and on), each with its fix and without. A seed would not guard them: it
+//! plays another schedule as soon as the simulator or the protocol changes.
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_types::{Principal, Refusal, SessionId, Span, Timestamp};
+use ordain_wire::peer::PeerMessage;
+
+use super::durable::{IMPATIENT, LONG, ON, all, ask, cluster, is_accept, order_all, try_order};
+use crate::script::{A, B, C, D, Datagram, E, Sim};
+
+#[track_caller]
+fn holds_only_with(fix: RemovedRule, scenario: fn(Option<RemovedRule>) -> bool) {
+    assert!(scenario(None), "it fails with all rules");
+    assert!(!scenario(Some(fix)), "it passes with {fix:?}");
+}
+
+/// E hears B, C and D wait for A. Their successors form the instance, and E learns that from A alone.
+#[test]
+fn s161_greetings_from_before_an_instance_do_not_make_it_look_lost() {
+    holds_only_with(RemovedRule::KeepOldApplicants, |removed| {
+        let mut sim = Sim::fresh(5, removed);
+        sim.down.push(A);
+        sim.run(Span::millis(500), all);
+        [B, C, D].into_iter().for_each(|server| sim.restart(server));
+        sim.down.clear();
+        sim.run(Span::millis(300), |datagram| datagram.to != E || datagram.from == A);
+        assert!(sim.replicas[A].is_member());
+        sim.replicas[E].is_member() && !sim.replicas[E].is_lost()
+    });
+}
+
+/// E asks A for its first snapshot, and A restarts before it hears that.
+#[test]
+fn s162_the_successor_of_a_source_sends_the_snapshot() {
+    holds_only_with(RemovedRule::IgnoreSuccessor, |removed| {
+        let mut sim = cluster(5, ON, removed);
+        order_all(&mut sim, A, [1]);
+        sim.restart(E);
+        let is_request = |it: &Datagram| it.has(|message| matches!(message, PeerMessage::SnapRequest(_)));
+        sim.run_until(|it| !is_request(it), |sim| sim.replicas[E].is_taking());
+        sim.reboot(A);
+        sim.run(Span::millis(400), all);
+        sim.has_ledger(E) && sim.replicas[E].counters().given_up == 0
+    });
+}
+
+/// E runs without its disk, asks A for promotion, and ends. B, C and D restart. E's journal must keep its vote.
+#[test]
+fn s163_the_change_that_ends_an_outage_promotes_only_heirs() {
+    holds_only_with(RemovedRule::PromoteLearnersWithHeirs, |removed| {
+        let mut sim = cluster(5, ON, removed);
+        let member = sim.replicas[E].sender().incarnation;
+        sim.restart(E);
+        let is_report = |it: &Datagram| it.has(|message| matches!(message, PeerMessage::Report(_)));
+        sim.run_until(|it| !is_report(it), |sim| sim.has_ledger(E) && sim.replicas[A].fence() > 0);
+        sim.down.push(E);
+        [B, C, D].into_iter().for_each(|server| sim.reboot(server));
+        sim.run_until(|it| it.to == A || !is_report(it), |sim| sim.epoch(A) == 1);
+        sim.replicas[A].configuration().unwrap().incarnations()[E] == member
+    });
+}
+
+/// A change begins while D is long, as before any delay is measured. Its owner is heard, but its ACCEPT is not.
+#[test]
+fn s164_a_takeover_comes_sooner_once_d_has_fallen() {
+    holds_only_with(RemovedRule::KeepLongTakeover, |removed| {
+        let mut sim = Sim::formed(3, removed);
+        let arrives = |datagram: &Datagram| datagram.from != A || !is_accept(datagram);
+        sim.set_failure_timeout(Span::secs(1));
+        sim.begin_change(A);
+        sim.step(arrives);
+        sim.set_failure_timeout(Span::millis(20));
+        try_order(&mut sim, B, 1, LONG, arrives).is_some()
+    });
+}
+
+/// A single server restarts twice. It has not yet delivered its first stream, so it is promoted without one.
+#[test]
+fn s165_a_single_server_opens_the_stream_that_it_had_no_room_for() {
+    holds_only_with(RemovedRule::ReopenOnlyWithTimeout, |removed| {
+        let mut sim = cluster(1, ON, removed);
+        sim.slice = Some(1);
+        (1..=15).for_each(|request| ask(&mut sim, A, request));
+        for _ in 0..2 {
+            sim.sync(A);
+            sim.reboot(A);
+            sim.run_until(all, |sim| sim.replicas[A].is_member());
+        }
+        try_order(&mut sim, A, 16, LONG, all) == Some(16)
+    });
+}
+
+/// A session was opened by a clock that is ahead. One of its requests is delivered after its end.
+#[test]
+fn s166_an_ended_session_is_refused_for_good_though_it_is_of_the_future() {
+    holds_only_with(RemovedRule::RetryEndedSessions, |removed| {
+        let mut sim = Sim::fresh(3, removed);
+        sim.clocks.fill(100);
+        let mut sim = sim.form();
+        ask(&mut sim, A, 1);
+        sim.pass_all();
+        let now = sim.at(A);
+        sim.replicas[A].end_session(now, Principal::new(1), SessionId { created: Timestamp::new(900), nonce: 7 });
+        ask(&mut sim, A, 2);
+        sim.pass_all();
+        let [(2, refused)] = sim.refusals[..] else { panic!("{:?}", sim.refusals) };
+        assert_eq!(refused.why, Refusal::SessionUnknown);
+        refused.is_final
+    });
+}
+
+/// D and E turn deaf, and then die. Their last word is that they suspect all others.
+#[test]
+fn s167_deaf_accusers_do_not_prevent_a_change() {
+    holds_only_with(RemovedRule::AccusersVeto, |removed| {
+        let mut sim = cluster(5, ON, removed);
+        sim.run(Span::millis(300), |datagram| datagram.to < D);
+        sim.down = vec![D, E];
+        try_order(&mut sim, A, 1, LONG, all).is_some()
+    });
+}
+
+/// C begins a change, turns deaf, and is not heard by A. B restarts. Its heir hears both, so it sees no need to lead.
+#[test]
+fn s168_a_member_leads_the_change_that_needs_an_heir() {
+    holds_only_with(RemovedRule::LeaveItToHeirs, |removed| {
+        let mut sim = cluster(3, IMPATIENT, removed);
+        sim.down.push(B);
+        sim.run(LONG, |_| false);
+        sim.begin_change(C);
+        sim.step(|datagram| datagram.from == C);
+        sim.run(LONG, |_| false);
+        sim.reboot(B);
+        try_order(&mut sim, A, 1, Span::secs(3), |it| it.to == B || (it.from, it.to) == (B, A)).is_some()
+    });
+}
+
+/// C turns deaf during a change. Each ballot of its own would stop the others until their next timeout.
+#[test]
+fn s169_a_deaf_server_takes_over_no_change() {
+    holds_only_with(RemovedRule::LeadWhileDeaf, |removed| {
+        let mut sim = Sim::formed(3, removed);
+        sim.set_failure_timeout(Span::millis(100));
+        sim.begin_change(A);
+        sim.step(|datagram| datagram.from == A);
+        sim.run(LONG, |datagram| datagram.to != C);
+        assert!(sim.replicas[C].fence() > 0);
+        sim.replicas[C].counters().ballots == 0
+    });
+}

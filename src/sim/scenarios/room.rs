@@ -1,0 +1,104 @@
+//! R-ROOM (S48, S49, S160): rings of frames that are full when they are needed.
+use ordain_protocol::replica::Insurance;
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_types::Span;
+use ordain_wire::peer::PeerMessage;
+
+use super::durable::{LONG, all, ask, order_all, try_order};
+use crate::script::{A, B, C, Datagram, Sim};
+
+/// How many frames of one entry fit the rings of B and C.
+const RING: u32 = 104;
+const D: Span = Span::millis(20);
+
+/// Three servers that suspect nobody yet. The rings of A are so many `times` as large as the others'.
+fn cluster(times: usize, removed: Option<RemovedRule>) -> Sim {
+    let mut sim = Sim::fresh(3, removed);
+    sim.capacity = (1_024, times * sim.capacity.1);
+    sim.restart(A);
+    let mut sim = sim.form();
+    sim.set_failure_timeout(Span::secs(10));
+    assert_eq!(sim.replicas[B].streams()[A].store.frames_max(), u64::from(RING));
+    sim
+}
+
+/// What room has cost B: snapshots, and larger rings. `None` if it does not get to `epoch`.
+fn cost_of(sim: &mut Sim, epoch: u64, arrives: fn(&Datagram) -> bool) -> Option<(u64, u64)> {
+    sim.run(LONG, arrives);
+    let counters = sim.replicas[B].counters();
+    (sim.epoch(B) >= epoch).then_some((counters.catch_ups, counters.stores_enlarged))
+}
+
+/// S48. B keeps a whole ring of delivered frames for C, which is dead. A change needs one more.
+fn s48(removed: Option<RemovedRule>) -> Option<(u64, u64)> {
+    let mut sim = cluster(1, removed);
+    sim.set_failure_timeout(D);
+    sim.down.push(C);
+    order_all(&mut sim, A, 1..=RING);
+    ask(&mut sim, A, RING + 1);
+    sim.lose(A, B);
+    sim.begin_change(A);
+    // Not even a snapshot could help.
+    cost_of(&mut sim, 2, |datagram| !datagram.has(|message| matches!(message, PeerMessage::Snap(_))))
+}
+
+#[test]
+fn s48_delivered_frames_give_way_to_those_that_a_change_needs() {
+    assert_eq!(s48(None), Some((0, 0)));
+    assert_eq!(s48(Some(RemovedRule::KeepDelivered)), None);
+}
+
+/// S49. For lack of C's promises, B falls so many frames `behind`. C dies, and A stamps all that it may.
+fn s49(behind: u32, removed: Option<RemovedRule>) -> Option<(u64, u64)> {
+    let mut sim = cluster(1, removed);
+    let arrives = |it: &Datagram| it.to != B || (it.from == A && !it.has(|it| matches!(it, PeerMessage::Own(_))));
+    for request in 1..=behind {
+        assert_eq!(try_order(&mut sim, A, request, LONG, arrives), Some(request.into()));
+    }
+    sim.down.push(C);
+    (1..=2 * RING).for_each(|more| ask(&mut sim, A, behind + more));
+    sim.set_failure_timeout(D);
+    cost_of(&mut sim, 1, arrives)
+}
+
+#[test]
+fn s49_a_server_that_is_half_a_ring_behind_has_room_for_a_change() {
+    assert_eq!(s49(RING / 2, None), Some((0, 0)));
+    assert_eq!(s49(RING / 2, Some(RemovedRule::NoReserve)), Some((1, 0)));
+}
+
+#[test]
+fn s49_one_that_is_further_behind_needs_a_snapshot_and_no_memory() {
+    assert_eq!(s49(RING - 1, None), Some((1, 0)));
+}
+
+/// S49. A has larger rings than B, and begins new ballots sooner than B's timeout.
+fn s49_larger(removed: Option<RemovedRule>) -> Option<(u64, u64)> {
+    let mut sim = cluster(4, removed);
+    sim.down.push(C);
+    (1..=RING + 10).for_each(|request| ask(&mut sim, A, request));
+    sim.set_failure_timeout(Span::millis(200));
+    sim.replicas[A].set_insurance(Insurance::Fixed(Span::millis(2)));
+    cost_of(&mut sim, 1, all)
+}
+
+#[test]
+fn s49_a_ring_grows_to_match_a_peers_however_often_ballots_change() {
+    assert_eq!(s49_larger(None), Some((0, 1)));
+    assert_eq!(s49_larger(Some(RemovedRule::StallPerBallot)), None);
+}
+
+/// S160. B misses more frames than its ring holds, so the promises in A's headers do not count there.
+fn s160(removed: Option<RemovedRule>) -> u64 {
+    let mut sim = cluster(4, removed);
+    (1..=RING + 10).for_each(|request| ask(&mut sim, A, request));
+    sim.pass_if(|datagram| datagram.to != B);
+    sim.run(LONG, |datagram| !datagram.has(|message| matches!(message, PeerMessage::Own(_))));
+    sim.replicas[B].ledger().delivered()
+}
+
+#[test]
+fn s160_a_frame_is_a_promise_so_a_full_ring_is_delivered() {
+    assert_eq!(s160(None), u64::from(RING) + 10);
+    assert_eq!(s160(Some(RemovedRule::FramesPromiseNothing)), 0);
+}

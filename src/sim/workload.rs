@@ -1,0 +1,219 @@
+//! The workload: the transactions that Tx hosts want ordered, and a record of what their clients have sent.
+//!
+//! **What they do wrong on purpose**: another request for the same transaction, also from another host, and the same
+//! transaction with other participants or data.
+//! **Not here**: sending them (`world::users`), and whether answers are right (`check`).
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use ordain_client::RetryToken;
+use ordain_types::{DATA_MAX, HISTORY_MAX, OrderNo, TxId, WINDOW};
+use ordain_wire::command::Change;
+
+use super::Faults;
+use super::model::{Body, Key};
+
+/// The most requests of a short schedule.
+pub(super) const ASKS_MAX: usize = WINDOW;
+
+/// A request and its progress.
+#[derive(Debug)]
+pub(super) struct Ask {
+    pub(super) client: usize,
+    pub(super) body: Body,
+    pub(super) depth: u8,
+    /// When it is first submitted, counted from when its client has a session.
+    pub(super) start_ns: u64,
+    /// How often it was submitted.
+    pub(super) tries: u32,
+    pub(super) is_done: bool,
+}
+
+/// What was sent under one session and request number.
+#[derive(Clone, Debug)]
+pub(super) struct Attempt {
+    pub(super) client: usize,
+    pub(super) port: u16,
+    pub(super) body: Body,
+    pub(super) depth: u8,
+    /// The largest order number answered before it was submitted.
+    pub(super) floor: u64,
+    pub(super) since: Option<OrderNo>,
+}
+
+/// What makes the retries of a transaction idempotent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Token {
+    /// Its hosts have saved this one.
+    Saved(RetryToken),
+    /// The client at this port keeps one for this request.
+    Kept(u16, usize),
+    /// Nothing: it was attempted again without its token.
+    Lost,
+}
+
+/// All requests of a schedule.
+#[derive(Debug, Default)]
+pub(super) struct Workload {
+    pub(super) clients: usize,
+    pub(super) asks: Vec<Ask>,
+    /// How many requests have no final result, and how many wait for the first session of their client.
+    pub(super) open: usize,
+    pub(super) unsent: usize,
+    /// When the last of the others is due.
+    pub(super) last_due: u64,
+    /// How often a request is wrong on purpose.
+    pub(super) odd_ppm: u32,
+    attempts: BTreeMap<Key, Vec<Attempt>>,
+    tokens: BTreeMap<TxId, Token>,
+    /// Whether servers of an older build take part, which do not read what requests name.
+    pub(super) meets_older: bool,
+    /// Whether a server has run that does not support data.
+    pub(super) may_lack_data: bool,
+    /// The changes of participants that were asked for.
+    pub(super) changes: Vec<(u32, Change)>,
+    /// The clients that have ever lacked the right to write.
+    pub(super) were_revoked: BTreeSet<usize>,
+}
+
+impl Workload {
+    /// Draws clients and their requests.
+    pub(super) fn draw(rng: &mut fastrand::Rng, faults: Faults) -> Self {
+        let is_long = faults == Faults::Long;
+        let clients = rng.usize(if is_long { 6..=14 } else { 1..=5 });
+        let count = rng.usize(if is_long { 8 * clients..=ASKS_MAX / 2 * clients } else { 16..=ASKS_MAX });
+        let span = [1_000_000, 10_000_000, 40_000_000][rng.usize(0..3)] * if is_long { 20 } else { 1 };
+        Self::of(rng, clients, count, span)
+    }
+
+    /// So many clients, with `count` requests together that begin within `span_ns`.
+    pub(super) fn of(rng: &mut fastrand::Rng, clients: usize, count: usize, span_ns: u64) -> Self {
+        let mut workload = Self { clients, odd_ppm: [0, 30_000, 150_000][rng.usize(0..3)], ..Self::default() };
+        workload.add(rng, count, span_ns);
+        workload
+    }
+
+    /// Adds requests that begin within `span_ns`.
+    pub(super) fn add(&mut self, rng: &mut fastrand::Rng, count: usize, span_ns: u64) {
+        let participants = [3, 8, 40][rng.usize(0..3)];
+        let most = [1, 3, 3, 12][rng.usize(0..4)].min(participants);
+        for at in self.asks.len()..self.asks.len() + count {
+            let mut body = Body { tx: tx(rng, at), participants: some(rng, participants, most), data: Rc::default() };
+            if let Some(other) = rng.choice(&self.asks).filter(|_| super::net::chance(rng, self.odd_ppm)) {
+                body.tx = other.body.tx;
+                if rng.u32(0..3) == 0 {
+                    body.participants.clone_from(&other.body.participants);
+                }
+            }
+            let (client, depth) = (rng.usize(0..self.clients), u8::try_from(rng.usize(0..=HISTORY_MAX)).unwrap_or(0));
+            self.asks.push(Ask { client, body, depth, start_ns: rng.u64(0..span_ns), tries: 0, is_done: false });
+        }
+        (self.open, self.unsent) = (self.open + count, self.unsent + count);
+    }
+
+    /// Gives requests data, and makes many name a participant below `watched`. Some repeat an earlier transaction,
+    /// with the same data or with other data.
+    pub(super) fn add_data(&mut self, rng: &mut fastrand::Rng, watched: u32) {
+        let (least, of_four) = ([1, 1, 700, DATA_MAX][rng.usize(0..4)], [1, 3, 4, 4][rng.usize(0..4)]);
+        for at in 0..self.asks.len() {
+            let (earlier, [ask, ..]) = self.asks.split_at_mut(at) else { return };
+            let len =
+                if rng.bool() { rng.usize(least..=DATA_MAX) } else { rng.usize(least..=DATA_MAX.min(least + 60)) };
+            let mut data = vec![0; if rng.u32(0..4) < of_four { len } else { 0 }];
+            rng.fill(&mut data);
+            let id = rng.u32(0..watched).min(rng.u32(0..watched));
+            if rng.bool() && !ask.body.participants.contains(&id) {
+                ask.body.participants[0] = id;
+            }
+            if let Some(other) = rng.choice(earlier.iter()).filter(|_| rng.u32(0..12) == 0) {
+                ask.body = other.body.clone();
+                data = other.body.data.to_vec();
+                match (rng.u32(0..3), rng.choice(data.iter_mut())) {
+                    (0, Some(byte)) => *byte ^= 1,
+                    (1, _) => data.truncate(data.len().saturating_sub(1)),
+                    _ => {}
+                }
+            }
+            ask.body.data = data.into();
+        }
+    }
+
+    /// The token to submit a transaction with: half of them have one saved. `None` while `get` has none to save.
+    pub(super) fn token(&mut self, tx: TxId, get: impl FnOnce() -> Option<RetryToken>) -> Option<Option<RetryToken>> {
+        if tx.bytes()[8].is_multiple_of(2) && !self.tokens.contains_key(&tx) {
+            self.tokens.insert(tx, Token::Saved(get()?));
+        }
+        Some(if let Some(Token::Saved(token)) = self.tokens.get(&tx) { Some(*token) } else { None })
+    }
+
+    pub(super) fn lose_token(&mut self, tx: TxId) {
+        self.tokens.insert(tx, Token::Lost);
+    }
+
+    /// Whether the hosts of a transaction have done what the manual asks for idempotent retries.
+    pub(super) fn is_idempotent(&self, tx: TxId) -> bool {
+        self.tokens.get(&tx) != Some(&Token::Lost)
+    }
+
+    /// A request has got the time at which it is due.
+    pub(super) fn note_due(&mut self, at: u64) {
+        (self.unsent, self.last_due) = (self.unsent - 1, self.last_due.max(at));
+    }
+
+    /// The client at this port has accepted a request.
+    pub(super) fn note_call(&mut self, at: usize, port: u16, has_token: bool) {
+        let (tx, kept) = (self.asks[at].body.tx, Token::Kept(port, at));
+        self.asks[at].tries += 1;
+
+        if !has_token && *self.tokens.entry(tx).or_insert(kept) != kept {
+            self.lose_token(tx);
+        }
+    }
+
+    pub(super) fn note_attempt(&mut self, key: Key, attempt: Attempt) {
+        self.attempts.entry(key).or_default().push(attempt);
+    }
+
+    pub(super) fn note_change(&mut self, id: u32, change: Change) {
+        if !self.changes.contains(&(id, change)) {
+            self.changes.push((id, change));
+        }
+    }
+
+    /// All that was sent under one key.
+    pub(super) fn attempts(&self, key: &Key) -> &[Attempt] {
+        self.attempts.get(key).map_or(&[], Vec::as_slice)
+    }
+
+    /// The attempt that sent this body under this key.
+    pub(super) fn sent(&self, key: &Key, body: &Body) -> Option<&Attempt> {
+        self.attempts(key).iter().find(|attempt| attempt.body == *body)
+    }
+
+    /// Whether the session has sent a request that pushes this one out of its window.
+    pub(super) fn is_overtaken(&self, &(principal, session, request): &Key) -> bool {
+        self.attempts
+            .range((principal, session, request + WINDOW as u64)..=(principal, session, u64::MAX))
+            .next()
+            .is_some()
+    }
+
+    /// A request has its final result.
+    pub(super) fn finish(&mut self, ask: usize) {
+        self.asks[ask].is_done = true;
+        self.open -= 1;
+    }
+}
+
+fn tx(rng: &mut fastrand::Rng, at: usize) -> TxId {
+    // The index makes the id unique within the schedule, and the random part across schedules.
+    TxId::new(((u128::from(rng.u64(..)) << 64) | at as u128).to_le_bytes())
+}
+
+/// Some distinct participants out of `space`, at most `most`.
+fn some(rng: &mut fastrand::Rng, space: usize, most: usize) -> Vec<u32> {
+    let mut ids: Vec<u32> = (0..space).filter_map(|id| u32::try_from(id).ok()).collect();
+    rng.shuffle(&mut ids);
+    ids.truncate(rng.usize(1..=most));
+    ids
+}

@@ -1,0 +1,269 @@
+//! Disasters (S170): all servers lose their power under load, and go on from less than they had, or as another number.
+//!
+//! **Why a cluster of its own.** The checks of a [`World`](super::World) rest on one history and one number of servers.
+//! So some schedules end with this second act, from a generator of its own. It runs the same roles, journals and library
+//! over the same faulty network, and checks I30.
+//! **Files**: the servers and their disks (`servers`); the programs, and what they are told (`users`).
+//! **Limits**: clocks are within milliseconds and all records are retained, since R-LANDMARK promises less otherwise.
+mod servers;
+mod users;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use ordain_journal::Journal;
+use ordain_journal::memory::Memory;
+use ordain_protocol::restore::Successor;
+use ordain_types::{Instance, NodeId, ServerSet, majority_of};
+use ordain_wire::history::Landmark;
+
+use self::servers::Server;
+use self::users::User;
+use super::datagrams::Endpoint;
+use crate::check::{Broken, hold};
+use crate::net::{Network, OUTSIDE};
+use crate::{Faults, SERVERS, Schedule, Tally};
+
+const SALT: u64 = 0x6469_7361_7374_6572;
+/// One schedule in so many has disasters.
+const ONE_IN: u32 = 64;
+const MS: u64 = 1_000_000;
+/// The longest wait for anything.
+const LIVENESS_NS: u64 = 20_000 * MS;
+/// The participant that is registered.
+const REGISTERED: NodeId = NodeId::new(1);
+
+/// The transactions of one history, each with its participants.
+type Order = Vec<(Landmark, Vec<NodeId>)>;
+
+/// A participant's transactions, or all.
+fn sequence(order: &Order, of: Option<NodeId>) -> impl Iterator<Item = Landmark> {
+    order.iter().filter(move |(_, ids)| of.is_none_or(|id| ids.contains(&id))).map(|(landmark, _)| *landmark)
+}
+
+/// A datagram in transit.
+struct Transit {
+    from: SocketAddr,
+    to: Endpoint,
+    bytes: Rc<[u8]>,
+}
+
+/// A cluster and its users.
+pub(crate) struct Disasters {
+    /// Its number of servers is the present one.
+    schedule: Schedule,
+    rng: fastrand::Rng,
+    now: u64,
+    network: Network,
+    /// By arrival, and order of sending.
+    transit: BTreeMap<(u64, u64), Transit>,
+    sent: u64,
+    instance: Instance,
+    /// None while the power is off.
+    servers: Vec<Server>,
+    users: Vec<User>,
+    /// What the servers have delivered, and the histories that disasters have ended.
+    order: Order,
+    ended: Vec<Order>,
+    /// All that the registered participant has ever applied.
+    applied: Vec<Landmark>,
+    /// How many more calls the senders may make.
+    calls_left: u32,
+    is_healed: bool,
+    tally: Tally,
+}
+
+impl Disasters {
+    /// The second act of a schedule, if it has one.
+    pub(crate) fn draw(schedule: &Schedule) -> Option<Self> {
+        let is_drawn = fastrand::Rng::with_seed(schedule.seed ^ !SALT).u32(0..ONE_IN) == 0;
+        (is_drawn && schedule.faults == Faults::All && schedule.restarts == 0).then(|| Self::new(schedule))
+    }
+
+    fn new(schedule: &Schedule) -> Self {
+        let mut rng = fastrand::Rng::with_seed(schedule.seed ^ SALT);
+        Self {
+            schedule: *schedule,
+            now: 0,
+            network: Network::draw(&mut rng, Faults::All),
+            transit: BTreeMap::new(),
+            sent: 0,
+            instance: Instance::NONE,
+            servers: Vec::new(),
+            users: User::all(&mut rng),
+            order: Order::new(),
+            ended: Vec::new(),
+            applied: Vec::new(),
+            calls_left: 0,
+            is_healed: false,
+            tally: Tally::default(),
+            rng,
+        }
+    }
+
+    pub(crate) const fn now(&self) -> u64 {
+        self.now
+    }
+
+    /// Returns only the counts of disasters, so that all others describe the first act.
+    pub(crate) fn play(&mut self) -> Result<Tally, Broken> {
+        self.start_all((0..self.schedule.servers).map(|_| Memory::default()).collect())?;
+        for _ in 0..self.rng.u32(1..=3) {
+            self.run_until("every journal to be current", Self::are_all_durable)?;
+            self.order_some()?;
+            let snapshot = self.servers.iter().map(|server| server.disk.copy()).collect();
+            self.order_some()?;
+            self.strike(snapshot)?;
+        }
+        self.order_some()?;
+        self.network.heal();
+        self.is_healed = true;
+        self.run_until("all users to have the whole order", |it| it.users.iter().all(|user| user.is_done(&it.order)))?;
+        let Tally { restores, lossless_restores, rollbacks, losses_told, .. } = self.tally;
+        Ok(Tally { restores, lossless_restores, rollbacks, losses_told, ..Tally::default() })
+    }
+
+    /// Lets the senders make some calls, of which the last stay in flight. A link may be cut, so that a journal lags.
+    fn order_some(&mut self) -> Result<(), Broken> {
+        let [from, to] = [(); 2].map(|()| self.rng.usize(0..self.servers.len()));
+        self.network.cut(from, to, self.now + self.rng.u64(0..30 * MS));
+        self.calls_left = self.rng.u32(1..30);
+        self.users.iter_mut().for_each(|user| user.wake(self.now));
+        self.run_until("the senders to make their calls", |it| it.calls_left == 0)?;
+        self.pause(0..5 * MS)
+    }
+
+    fn strike(&mut self, snapshot: Vec<Memory>) -> Result<(), Broken> {
+        let mut disks = self.cut_power();
+        self.ended.push(self.order.clone());
+        self.pause(110 * MS..300 * MS)?;
+        self.rng.shuffle(&mut disks);
+        let (some, majority) = (self.rng.usize(1..=disks.len()), majority_of(disks.len()));
+        let disks = match self.rng.u32(0..5) {
+            0 => self.restore(&disks[..some], false)?,
+            1 => self.restore(&snapshot[some - 1..some], false)?,
+            2 => self.restore(&disks[..some.max(majority)], true)?,
+            _ => {
+                // No datagram is in transit for as long as a rollback takes.
+                self.transit.clear();
+                self.order.clear();
+                self.tally.rollbacks += 1;
+                snapshot
+            }
+        };
+        self.start_all(disks)
+    }
+
+    /// Does what `ordain restore` does, and returns the successor's disks.
+    fn restore(&mut self, sources: &[Memory], is_lossless: bool) -> Result<Vec<Memory>, Broken> {
+        let read = |disk: &Memory| {
+            let journal = Journal::inspect(disk.clone(), |_, _| {});
+            journal.and_then(|it| it.remains(self.rng.u64(..), |_| true)).ok().flatten()
+        };
+        let remains = sources.iter().map(read).reduce(|one, other| one?.merge(other?).ok()).flatten();
+        if self.rng.u32(0..3) == 0 {
+            self.schedule.servers = SERVERS[self.rng.usize(0..SERVERS.len())];
+            // They need the new list.
+            self.users.iter_mut().for_each(|user| user.kill(self.now));
+        }
+        self.instance = Instance::new(self.rng.u64(1..));
+        let successor = remains.and_then(|it| Successor::new(it, self.instance, self.schedule.servers, is_lossless));
+        let successor = successor.ok_or(Broken { rule: "I30", what: "sound journals give no successor".to_owned() })?;
+        let (cut, had) = (successor.ledger().last_order(), self.order.len());
+        self.order.retain(|(landmark, _)| landmark.order <= cut);
+        hold!(!is_lossless || self.order.len() == had, "I30", "a lossless restore cuts {had} transactions at {cut}");
+        self.tally.restores += 1;
+        self.tally.lossless_restores += u64::from(is_lossless);
+        let install = |me| {
+            let disk = Memory::default();
+            ordain_journal::install(&successor, disk.clone(), me, &mut self.rng).expect("the disk has room");
+            disk
+        };
+        Ok(ServerSet::all(self.schedule.servers).into_iter().map(install).collect())
+    }
+
+    fn pause(&mut self, within: std::ops::Range<u64>) -> Result<(), Broken> {
+        let until = self.now + self.rng.u64(within);
+        while self.now < until {
+            self.advance(until)?;
+        }
+        Ok(())
+    }
+
+    fn run_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) -> Result<(), Broken> {
+        let until = self.now + LIVENESS_NS;
+        while !holds(self) {
+            hold!((self.now < until), "stuck", "waited for {what}, at {}: {:?}", self.order.len(), self.users);
+            self.advance(until)?;
+        }
+        Ok(())
+    }
+
+    /// Handles all that is due next, if that is before `until`.
+    fn advance(&mut self, until: u64) -> Result<(), Broken> {
+        let wakes = self.servers.iter().map(|it| it.wake_at).chain(self.users.iter().map(|it| it.wake_at));
+        self.now = wakes.chain(self.transit.keys().next().map(|(at, _)| *at)).fold(until, u64::min);
+        while let Some(first) = self.transit.first_entry().filter(|first| first.key().0 <= self.now) {
+            let datagram = first.remove();
+            match datagram.to {
+                Endpoint::User(user, port) => self.users[user].receive(self.now, port, datagram),
+                Endpoint::ForPeers(at, _) | Endpoint::ForClients(at) if at < self.servers.len() => {
+                    self.servers[at].receive(self.now, &datagram);
+                }
+                _ => {}
+            }
+        }
+        (0..self.servers.len()).try_for_each(|at| self.step_server(at))?;
+        let mut users = std::mem::take(&mut self.users);
+        users.iter_mut().enumerate().try_for_each(|(at, user)| self.step_user(at, user))?;
+        self.users = users;
+        Ok(())
+    }
+
+    fn send(&mut self, from: Endpoint, to: SocketAddr, bytes: &Rc<[u8]>) {
+        let host = |of| if let Endpoint::ForPeers(at, _) | Endpoint::ForClients(at) = of { at } else { OUTSIDE };
+        let to = Endpoint::at(to);
+        for at in self.network.send(&mut self.rng, &mut self.tally, host(from), host(to), self.now) {
+            self.sent += 1;
+            self.transit.insert((at, self.sent), Transit { from: from.address(), to, bytes: Rc::clone(bytes) });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_protocol::replica::mutations::{Mutation, RemovedRule};
+
+    use super::*;
+
+    fn play(seed: u64, plant: Mutation) -> Result<Tally, Broken> {
+        let servers = [3, 1, 3, 5][usize::try_from(seed % 4).unwrap()];
+        Disasters::new(&Schedule { plant, ..Schedule::new(seed, servers, Faults::All) }).play()
+    }
+
+    #[test]
+    fn s170_no_position_gets_two_transactions_unless_the_client_is_told() {
+        let mut all = Tally::default();
+        for seed in 0..60 {
+            all.add(&play(seed, Mutation::NONE).unwrap_or_else(|broken| panic!("seed {seed}: {broken:?}")));
+        }
+        let counts = [all.restores - all.lossless_restores, all.lossless_restores, all.rollbacks, all.losses_told];
+        assert!(counts.iter().all(|count| *count >= 10), "{counts:?}");
+    }
+
+    #[ignore = "long"]
+    #[test]
+    fn s170_landmarks_that_are_ignored() {
+        let mut unseen = vec!["of another history", "is given to", "is freed"];
+        for seed in 0..1_000 {
+            if let Err(Broken { rule: "I30", what }) = play(seed, Mutation::new(RemovedRule::IgnoreLandmarks)) {
+                unseen.retain(|words| !what.contains(words));
+            }
+            if unseen.is_empty() {
+                return println!("after {} schedules", seed + 1);
+            }
+        }
+        panic!("no schedule fails with {unseen:?}");
+    }
+}

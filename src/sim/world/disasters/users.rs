@@ -1,0 +1,263 @@
+//! The programs that live through a disaster, as the manual says, and the checks of what they are told (I30).
+//!
+//! **Their faults.** They are killed, and stay away for so long that the new history overtakes the old one.
+use std::collections::BTreeMap;
+
+use ordain_client::{
+    Ask, Bookmark, Client, Cluster, Connector, Options, OrderError, RetryToken, SendError, Sent, SubmitError,
+    Subscription, SubscriptionError,
+};
+use ordain_keys::Identity;
+use ordain_os::simulated::Host;
+use ordain_types::{LocalTime, NodeId, OrderNo, Span, TxId};
+use ordain_wire::auth::ClusterKey;
+use ordain_wire::history::Landmark;
+
+use super::{Disasters, Endpoint, MS, Order, REGISTERED, Transit, sequence};
+use crate::check::{Broken, hold};
+
+const BOOT_NS: u64 = 1 << 40;
+const IDS: [NodeId; 2] = [REGISTERED, NodeId::new(2)];
+
+pub(super) struct User {
+    host: Host,
+    port: u16,
+    pub(super) wake_at: u64,
+    away_until: u64,
+    program: Program,
+}
+
+enum Program {
+    Sender(Box<Sender>),
+    Participant(Box<Participant>),
+}
+
+#[derive(Default)]
+struct Sender {
+    client: Option<Client>,
+    /// The places that this process has got since it was last told of a loss.
+    places: BTreeMap<OrderNo, TxId>,
+    /// The transactions whose tokens it has saved, and the first place of each.
+    saved: BTreeMap<TxId, (RetryToken, Option<OrderNo>)>,
+}
+
+#[derive(Default)]
+struct Participant {
+    id: Option<NodeId>,
+    feed: Option<Subscription>,
+    /// Its database.
+    applied: Vec<(Landmark, Bookmark)>,
+}
+
+impl Participant {
+    fn landmarks(&self) -> impl Iterator<Item = Landmark> {
+        self.applied.iter().map(|(landmark, _)| *landmark)
+    }
+
+    /// Whether all that it has applied is of this history.
+    fn is_within(&self, order: &Order) -> bool {
+        self.landmarks().eq(sequence(order, self.id).take(self.applied.len()))
+    }
+}
+
+impl User {
+    pub(super) fn all(rng: &mut fastrand::Rng) -> Vec<Self> {
+        let participant = |id| Program::Participant(Box::new(Participant { id, ..Participant::default() }));
+        let programs = [Some(IDS[0]), Some(IDS[1]), None].map(participant).into_iter();
+        let user = |program| {
+            let host = Host { seed: rng.u64(..), ..Host::default() };
+            Self { host, port: 1, wake_at: 0, away_until: 0, program }
+        };
+        programs.chain([(); 2].map(|()| Program::Sender(Box::default()))).map(user).collect()
+    }
+
+    pub(super) fn wake(&mut self, at: u64) {
+        self.wake_at = self.wake_at.min(at.max(self.away_until));
+    }
+
+    pub(super) fn receive(&mut self, now: u64, port: u16, datagram: Transit) {
+        if port == self.port {
+            self.host.received.push_back((datagram.from, datagram.bytes));
+            self.wake(now + 20_000);
+        }
+    }
+
+    /// Ends its process. The next one goes on from what this has saved.
+    pub(super) fn kill(&mut self, now: u64) {
+        self.host.run(|| match &mut self.program {
+            Program::Sender(it) => (it.client, it.places) = Default::default(),
+            Program::Participant(it) => it.feed = None,
+        });
+        (self.host.sent, self.host.received) = Default::default();
+        self.port += 1;
+        self.wake(now);
+    }
+
+    pub(super) fn is_done(&self, order: &Order) -> bool {
+        match &self.program {
+            Program::Sender(it) => it.client.as_ref().is_none_or(|client| client.in_flight() == 0),
+            Program::Participant(it) => {
+                it.feed.as_ref().is_some_and(Subscription::is_acked) && it.landmarks().eq(sequence(order, it.id))
+            }
+        }
+    }
+}
+
+/// Off their host, the library's destructors would wait in real time.
+impl Drop for User {
+    fn drop(&mut self) {
+        self.kill(0);
+    }
+}
+
+impl std::fmt::Debug for User {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.program {
+            Program::Sender(it) => write!(f, "{:?} in flight", it.client.as_ref().map(Client::in_flight)),
+            Program::Participant(it) => write!(f, "{:?}", it.feed.as_ref().map(|it| (it.bookmark(), it.is_acked()))),
+        }
+    }
+}
+
+impl Disasters {
+    fn connector(&self) -> Connector {
+        let identity = Identity::derive(&ClusterKey::PUBLIC, "user").expect("the name is valid");
+        let servers = (0..self.schedule.servers).map(|at| Endpoint::ForClients(at).address());
+        Connector::from(Cluster::new(servers.collect(), &identity)).on_warning(|_| {})
+    }
+
+    pub(super) fn step_user(&mut self, at: usize, user: &mut User) -> Result<(), Broken> {
+        if user.wake_at > self.now {
+            return Ok(());
+        }
+        (user.host.monotonic, user.wake_at) = (LocalTime::new(BOOT_NS + self.now), u64::MAX);
+        let sleep = user.host.run(|| match &mut user.program {
+            Program::Sender(it) => self.step_sender(it),
+            Program::Participant(it) => self.step_participant(it),
+        })?;
+        for (to, bytes) in user.host.sent.drain(..) {
+            self.send(Endpoint::User(at, user.port), to, &bytes);
+        }
+        match self.rng.u32(0..200) {
+            0 if !self.is_healed => user.kill(self.now),
+            1..10 if self.servers.is_empty() => user.away_until = self.now + self.rng.u64(0..500 * MS),
+            _ => {}
+        }
+        user.wake(self.now.saturating_add(sleep.max(20_000)));
+        Ok(())
+    }
+
+    /// Returns how long it sleeps.
+    fn step_participant(&mut self, it: &mut Participant) -> Result<u64, Broken> {
+        let saved = it.applied.last().map_or(Bookmark::START, |(_, bookmark)| *bookmark);
+        let feed = it.feed.get_or_insert_with(|| {
+            let saved = saved.to_string().parse().expect("a bookmark can be read");
+            self.connector().subscribe(it.id, saved).expect("the bookmark is its own")
+        });
+        let read = feed.next_batch(self.rng.usize(1..8), Span::default());
+        let read = read.and_then(|batch| feed.acknowledge(batch.bookmark()).map(|()| batch));
+        let sleep = u64::try_from(feed.sleep_max().as_nanos()).unwrap_or(u64::MAX);
+        let kept = match read {
+            Ok(batch) if batch.is_empty() => return Ok(sleep),
+            Ok(batch) => {
+                for tx in batch.iter() {
+                    hold!(tx.data == content(tx.tx).1, "I14", "{tx:?} has data that nobody has sent");
+                    let landmark = Landmark::of(tx.order, tx.ts, tx.tx);
+                    it.applied.push((landmark, tx.bookmark()));
+                    self.applied.extend((it.id == Some(REGISTERED)).then_some(landmark));
+                }
+                let is_one = it.is_within(&self.order) || self.ended.iter().any(|order| it.is_within(order));
+                hold!(is_one, "I30", "after {saved}, a participant gets {batch:?} of another history");
+                return Ok(sleep);
+            }
+            Err(SubscriptionError::BeyondCut { cut, .. }) => cut.order,
+            Err(SubscriptionError::RolledBack { seen, .. }) if self.tally.rollbacks > 0 => OrderNo::new(seen.get() - 1),
+            Err(error) => return Err(Broken { rule: "I30", what: format!("{saved} is told: {error}") }),
+        };
+        hold!(!it.is_within(&self.order), "I30", "{saved} is said to be lost after {kept}, but is not");
+        self.tally.losses_told += 1;
+        it.applied.retain(|(landmark, _)| landmark.order <= kept);
+        it.feed = None;
+        Ok(0)
+    }
+
+    /// Makes one call at most: a new one with or without a token, or a retry. Returns how long it sleeps.
+    fn step_sender(&mut self, it: &mut Sender) -> Result<u64, Broken> {
+        let options = Options { in_flight_max: 4, timeout: Span::secs(3_600), ..Options::default() };
+        let client = it.client.get_or_insert_with(|| self.connector().client(options).expect("the options are valid"));
+        let new = TxId::new(self.rng.u128(..).to_le_bytes());
+        let call = match self.rng.u32(0..4) {
+            _ if self.calls_left == 0 => None,
+            0 => self.rng.choice(&it.saved).map(|(tx, (token, _))| (*tx, Some(*token))),
+            1 => client.try_retry_token().map(|token| (new, Some(token))),
+            _ => Some((new, None)),
+        };
+        if let Some((tx, token)) = call {
+            let (participants, data) = content(tx);
+            let ask = Ask { tx, participants, depth: 0, user: 0 };
+            let submitted = match token {
+                Some(token) => client.try_send_with(token, &ask, &data),
+                None => client.try_send(&ask, &data),
+            };
+            match submitted {
+                Ok(_) => {
+                    self.calls_left -= 1;
+                    it.saved.extend(token.filter(|_| tx == new).map(|token| (tx, (token, None))));
+                }
+                Err(SendError::Submit(SubmitError::Full | SubmitError::NoSession)) => {}
+                Err(error) => hold!(false, "I30", "{tx} with {token:?} is not submitted: {error}"),
+            }
+        }
+        while client.drive().expect("a simulated socket does not fail") {}
+        let sleep = client.deadline().get().saturating_sub(BOOT_NS + self.now);
+        while let Some(sent) = it.client.as_mut().and_then(Client::next_sent) {
+            self.on_result(it, &sent)?;
+        }
+        Ok(if self.calls_left > 0 { sleep.min(self.rng.u64(0..4 * MS)) } else { sleep })
+    }
+
+    /// Whether the order has the landmark of the token that the client keeps for a transaction.
+    fn has_landmark_of(&self, it: &Sender, tx: TxId) -> bool {
+        let token = it.client.as_ref().and_then(|client| client.retry_token_of(tx));
+        let landmark = token.and_then(|token| Landmark::parse(token.to_string().rsplit_once('-')?.1));
+        landmark.is_none_or(|landmark| sequence(&self.order, None).any(|own| own == landmark))
+    }
+
+    fn on_result(&mut self, it: &mut Sender, Sent { tx, result, .. }: &Sent) -> Result<(), Broken> {
+        let was_rolled_back = self.tally.rollbacks > 0;
+        let running = match result {
+            Ok(place) => {
+                let (order, before) = (place.order, it.places.insert(place.order, *tx).unwrap_or(*tx));
+                hold!(before == *tx, "I30", "number {order} is given to {before} and to {tx}");
+                let first = it.saved.get_mut(tx).map_or(order, |(_, first)| *first.get_or_insert(order));
+                // A token from before the snapshot cannot show a rollback.
+                hold!(first == order || was_rolled_back, "I30", "{tx} had number {first}, and its retry gets {order}");
+                return Ok(());
+            }
+            Err(SendError::Backlogged(_)) => return Ok(()),
+            // The snapshot lies between the token's landmark and its number.
+            Err(SendError::Order(OrderError::WindowExceeded)) if was_rolled_back && self.has_landmark_of(it, *tx) => {
+                return Ok(());
+            }
+            Err(SendError::BeyondCut { cut, running, .. }) if !cut.is_lossless || was_rolled_back => {
+                let is_known = it.saved.get(tx).and_then(|(_, first)| *first).is_some_and(|first| first <= cut.order);
+                hold!(!is_known || was_rolled_back, "I30", "{tx} is known at {cut}, and does not get its place");
+                running
+            }
+            Err(SendError::RolledBack { running, .. }) if was_rolled_back => running,
+            Err(error) => return Err(Broken { rule: "I30", what: format!("{tx} is told: {error}") }),
+        };
+        self.tally.losses_told += 1;
+        it.places.clear();
+        if let Some(client) = &mut it.client {
+            client.accept_instance(*running);
+        }
+        Ok(())
+    }
+}
+
+/// A transaction's participants and data. Some span two pages.
+fn content(tx: TxId) -> (&'static [NodeId], Vec<u8>) {
+    let [who, long, ..] = tx.bytes();
+    ([&IDS[..1], &IDS[1..], &IDS[..]][usize::from(who % 3)], tx.bytes().repeat([0, 1, 2, 40][usize::from(long % 4)]))
+}

@@ -1,0 +1,165 @@
+//! Liveness with faults that stay: a majority with good links and disks must serve, whatever the others go on doing.
+//!
+//! **Why.** A restart or a fixed link gets most things going again, and so hides that they were stuck.
+//! **How.** When the other faults end, up to f servers become or stay broken, each in its own ways. The open requests
+//! must end, and then [`PROBES`] new ones in a row. Each has the time of a recovery. Only then is the minority fixed.
+use crate::check::Broken;
+use crate::world::{Event, World};
+
+/// One in so many schedules has faults that stay.
+const ONE_IN: u32 = 6;
+const PROBES: u32 = 8;
+/// A link that loses all, in ppm.
+const CUT: u32 = 1_000_000;
+
+/// A way in which a server is broken.
+#[derive(Clone, Copy, Debug)]
+enum Defect {
+    /// It hears no peer.
+    Deaf,
+    /// No peer hears it.
+    Mute,
+    /// Each direction of each of its links works, or loses this share in ppm.
+    Links(u32),
+    /// Its links fail for moments.
+    Flaps,
+    /// Its datagrams take this much longer, in ns.
+    Slow(u64),
+    /// It is paused for most of the time.
+    Stutters,
+    /// It is killed again and again.
+    Crashes,
+    /// It falls silent for good at this time, so its last word stands.
+    Vanishes(u64),
+    /// Its disk never syncs.
+    DiskHangs,
+}
+
+#[derive(Debug)]
+pub(crate) struct Lasting {
+    random: fastrand::Rng,
+    /// The broken servers. Empty while there is no majority that could serve.
+    defects: Vec<(usize, Defect)>,
+    probes: u32,
+    /// When the open requests began to count.
+    since: u64,
+}
+
+impl World {
+    /// The other faults have ended. Slow disks have a server that stays away already.
+    pub(crate) fn draw_lasting_faults(&mut self) {
+        let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ 0x6c61_7374);
+        let can_be = self.schedule.faults.come_back() && self.servers.len() > 1 && self.slow_disks.is_none();
+        // Data is refused for as long as a broken server is an older build.
+        let needs_upgrade = self.data.is_some() && self.workload.may_lack_data;
+        if can_be && !needs_upgrade && random.u32(0..ONE_IN) == 0 {
+            self.lasting = Some(Lasting { random, defects: Vec::new(), probes: 0, since: self.now });
+            self.enqueue(self.now, Event::Lasting);
+        }
+    }
+
+    /// Whether a server is of the majority that has to serve now. No operator touches it.
+    pub(crate) fn must_serve(&self, server: usize) -> bool {
+        self.lasting.as_ref().is_some_and(|it| it.defects.iter().all(|(broken, _)| *broken != server))
+    }
+
+    pub(crate) fn prolong_faults(&mut self) -> Result<(), Broken> {
+        let Some(mut lasting) = self.lasting.take() else { return Ok(()) };
+        if self.now > lasting.since + self.distances.liveness() {
+            return Err(
+                self.stuck(&format!("a majority is sound beside {:?} at probe {}", lasting.defects, lasting.probes))
+            );
+        }
+        if lasting.defects.is_empty() {
+            self.break_minority(&mut lasting);
+        } else if self.workload.open == 0 {
+            if lasting.probes == PROBES {
+                self.tally.with_lasting_faults = 1;
+                self.heal();
+                return Ok(());
+            }
+            (lasting.probes, lasting.since) = (lasting.probes + 1, self.now);
+            self.workload.add(&mut lasting.random, 1, 1);
+            self.hand_out(self.workload.asks.len() - 1);
+            // A restart from its journal leaves a server sound.
+            let server = lasting.random.usize(0..2 * self.servers.len());
+            if server < self.servers.len() && self.keeps_vote(server, false) {
+                self.kill(server);
+            }
+        }
+        let Lasting { random, defects, .. } = &mut lasting;
+        let pause = self.distances.stretch(random.u64(1_000_000..40_000_000));
+        for &(server, defect) in defects.iter() {
+            let until = self.now + random.u64(pause / 2..pause);
+            match defect {
+                Defect::Flaps => self
+                    .links_of(server)
+                    .filter(|_| random.u32(0..4) > 0)
+                    .for_each(|(from, to)| self.network.cut(from, to, until)),
+                Defect::Vanishes(at) if at <= self.now => {
+                    self.links_of(server).for_each(|(from, to)| self.network.leak(from, to, CUT, u64::MAX))
+                }
+                Defect::Stutters => self.pause(server, until),
+                Defect::Crashes if random.u32(0..4) == 0 => self.kill(server),
+                _ => {}
+            }
+        }
+        self.lasting = Some(lasting);
+        self.enqueue(self.now + pause, Event::Lasting);
+        Ok(())
+    }
+
+    /// Picks a majority that has its votes and is not asked to stop, if there is one, and breaks the others.
+    fn break_minority(&mut self, Lasting { random, defects, since, .. }: &mut Lasting) {
+        let is_sound =
+            |at: &usize| self.is_up(*at) && (self.servers[*at].dead || !self.servers[*at].replica.is_draining());
+        let mut servers: Vec<_> = (0..self.servers.len()).collect();
+        random.shuffle(&mut servers);
+        servers.sort_by_key(is_sound);
+        let (minority, majority) = servers.split_at(servers.len() / 2);
+        if !majority.iter().all(is_sound) || !self.are_disks_honest() {
+            return;
+        }
+        // One cause often breaks several servers in the same way.
+        let common = random.bool().then(|| random.fork());
+        for &server in minority {
+            let mut random = common.clone().unwrap_or_else(|| random.fork());
+            let (loss, delay) = (random.u32(200_000..CUT), 1_000_000 << random.u32(0..9));
+            let mut all = [
+                Defect::Deaf,
+                Defect::Mute,
+                Defect::Links(CUT),
+                Defect::Links(loss),
+                Defect::Flaps,
+                Defect::Slow(delay),
+                Defect::Stutters,
+                Defect::Crashes,
+                Defect::Vanishes(self.now + random.u64(0..300_000_000)),
+                Defect::DiskHangs,
+            ];
+            let possible = all.len() - usize::from(self.disks.is_none());
+            random.shuffle(&mut all[..possible]);
+            defects.extend(all[..random.usize(1..=3)].iter().map(|defect| (server, *defect)));
+        }
+        for &(server, defect) in defects.iter() {
+            for (from, to) in self.links_of(server) {
+                match defect {
+                    Defect::Deaf if to == server => self.network.leak(from, to, CUT, u64::MAX),
+                    Defect::Mute if from == server => self.network.leak(from, to, CUT, u64::MAX),
+                    Defect::Links(loss) if random.bool() => self.network.leak(from, to, loss, u64::MAX),
+                    Defect::Slow(delay) => self.network.slow_down(server, delay, u64::MAX),
+                    Defect::DiskHangs => self.freeze_disk(server, u64::MAX),
+                    _ => {}
+                }
+            }
+        }
+        *since = self.now;
+    }
+
+    /// Both directions of a server's links to its peers.
+    fn links_of(&self, server: usize) -> impl Iterator<Item = (usize, usize)> + use<> {
+        (0..self.servers.len())
+            .filter(move |peer| *peer != server)
+            .flat_map(move |peer| [(server, peer), (peer, server)])
+    }
+}

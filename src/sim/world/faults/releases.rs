@@ -1,0 +1,132 @@
+//! Servers of released builds, beside each other and the present one, with disks and without.
+//!
+//! **How.** A process has only the features of its release, and must never be sent what that cannot read. A build from
+//! before the journal writes none, saves nothing when it stops, and ignores the votes of heirs. A restart upgrades it.
+//! `84588e9` may come back as itself, and recover its journal.
+//! **Not here**: the releases' own code and its faults (`tests/system` runs those).
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
+use ordain_wire::frame::{FRAME_HEAD_LEN, FrameView, IdShare, id_share};
+use ordain_wire::peer::{PeerMessage, messages};
+use ordain_wire::{ENVELOPE_LEN, Features, OVERHEAD};
+
+use crate::check::{Broken, hold};
+use crate::world::datagrams::Endpoint;
+use crate::world::{Server, World};
+
+const OF_13F2B22: Features = Features::SESSION_END
+    .with(Features::FRESH)
+    .with(Features::SETTINGS)
+    .with(Features::QUOTA)
+    .with(Features::QUIET)
+    .with(Features::PATHS)
+    .with(Features::PAD);
+const OF_84588E9: Features = OF_13F2B22
+    .with(Features::SLOW)
+    .with(Features::ONCE)
+    .with(Features::RANGES)
+    .with(Features::JOURNAL)
+    .with(Features::DATA);
+/// From `713c5e6` to the present build.
+const BUILDS: [Features; 4] = [Features::NOTHING, OF_13F2B22, OF_84588E9, Features::ALL];
+
+/// The build that each server runs.
+#[derive(Debug)]
+pub(crate) struct Releases([Features; SERVERS_MAX]);
+
+impl Releases {
+    /// The builds of the first processes. One server has the oldest, and so do most others.
+    pub(crate) fn draw(random: &mut fastrand::Rng, servers: usize, may_be_older: bool) -> Self {
+        let oldest = if may_be_older { random.usize(0..8).min(BUILDS.len() - 1) } else { BUILDS.len() - 1 };
+        let mut builds = [Features::ALL; SERVERS_MAX];
+        builds[..servers].fill_with(|| BUILDS[if random.bool() { oldest } else { random.usize(oldest..BUILDS.len()) }]);
+        builds[random.usize(0..servers)] = BUILDS[oldest];
+        Self(builds)
+    }
+
+    pub(crate) fn of(&self, server: ServerId) -> Features {
+        self.0[server.index()]
+    }
+
+    /// The servers that lack any of these features.
+    pub(crate) fn without(&self, features: Features) -> ServerSet {
+        ServerSet::all(SERVERS_MAX).filter(|server| !self.of(server).has(features))
+    }
+
+    /// The build of a server's next process, which has this seed.
+    pub(crate) fn restart(&mut self, server: ServerId, seed: u64) -> Features {
+        if self.of(server) != OF_84588E9 || seed.is_multiple_of(3) {
+            self.0[server.index()] = Features::ALL;
+        }
+        self.of(server)
+    }
+
+    /// Checks that a server can read the body of a datagram. Returns false if it drops it: a sender takes a member that
+    /// it has never heard for dead, and does not withhold HELD from it.
+    fn check_readable(&self, server: usize, body: &[u8]) -> Result<bool, Broken> {
+        let build = self.0[server];
+        if build == Features::ALL {
+            return Ok(true);
+        }
+        for message in messages(body).flatten() {
+            let needs = match &message {
+                PeerMessage::Frame(frame) => needed_for(frame),
+                PeerMessage::Offer(_) => Features::SETTINGS,
+                PeerMessage::Path(_) => Features::PATHS,
+                PeerMessage::Ping(_) | PeerMessage::Pong(_) => Features::SLOW,
+                PeerMessage::SnapRange(_) => Features::RANGES,
+                PeerMessage::Held(held)
+                    if !build.has(Features::JOURNAL) && held.0.echo.as_slice()[server].get() == 0 =>
+                {
+                    return Ok(false);
+                }
+                PeerMessage::Held(_) => Features::JOURNAL,
+                PeerMessage::Recovered(_) | PeerMessage::SetBack(_) => Features::WITNESS,
+                PeerMessage::Profile(_) => Features::PROFILES,
+                _ => Features::NOTHING,
+            };
+            hold!(build.has(needs), "features", "server {} with {build:?} is sent {message:?}", server + 1);
+        }
+        Ok(true)
+    }
+}
+
+fn needed_for(frame: &FrameView<'_>) -> Features {
+    if frame.bytes().len() != FRAME_HEAD_LEN + frame.entries().map(|entry| entry.len()).sum::<usize>() {
+        Features::ONCE
+    } else if id_share(frame.bytes()) != IdShare::ALL {
+        Features::QUOTA
+    } else if frame.entries().any(|entry| entry.participants.is_empty()) {
+        Features::SESSION_END
+    } else {
+        Features::NOTHING
+    }
+}
+
+pub(in crate::world) fn knows_journals(server: &Server) -> bool {
+    server.replica.sender().supports(Features::JOURNAL)
+}
+
+impl World {
+    /// Passes a server's datagram to the network, unless it is for an older build that would drop it.
+    pub(crate) fn send_if_readable(&mut self, server: usize, to: SocketAddr, bytes: Rc<[u8]>) -> Result<(), Broken> {
+        let is_read = match Endpoint::at(to) {
+            Endpoint::ForPeers(peer, _) => {
+                self.conditions.releases.check_readable(peer, &bytes[ENVELOPE_LEN..][..bytes.len() - OVERHEAD])?
+            }
+            _ => true,
+        };
+        if is_read {
+            self.send_datagram(server, to, bytes);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn begin_releases(&mut self) {
+        let released = self.conditions.releases.without(Features::PROFILES);
+        self.data.iter_mut().for_each(|data| data.memory.without_profiles = released);
+        self.tally.with_releases = (!released.is_empty()).into();
+    }
+}

@@ -1,0 +1,295 @@
+//! Users: programs that call the public library, each on a simulated host.
+//!
+//! - `senders` order the workload through a [`Client`](ordain_client::Client).
+//! - `subscribers` follow a sequence through a [`Subscription`](ordain_client::Subscription), and acknowledge.
+//! - `operators` make the blocking calls of [`Registry`](ordain_client::Registry) and [`Reader`](ordain_client::Reader).
+//! - `twins` are the requests that this library would never send.
+//!
+//! **Fast clocks.** Most hosts' clocks run several times too fast. Their timeouts then strike amid the faults, and a
+//! schedule does not spend its steps waiting for them.
+//! **Limits**: as R-VERDICT assumes, a datagram of or for a user is lost if it takes [`LIFETIME_NS`], or if its server
+//! starts meanwhile.
+//! **Not here**: whether what they are told is true (`check::told`).
+mod operators;
+mod senders;
+mod subscribers;
+mod twins;
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use ordain_client::{Cluster, Connector};
+use ordain_keys::Identity;
+use ordain_keys::accepted::ClientKeys;
+use ordain_keys::keyring::Keyring;
+use ordain_os::simulated::Host;
+use ordain_types::{LocalTime, OrderNo, SessionId, Span};
+use ordain_wire::auth::ClusterKey;
+use ordain_wire::client::{ToServer, parse_to_server};
+use ordain_wire::data::backlog::Action;
+use ordain_wire::encryption::is_encrypted;
+use ordain_wire::{ClientEnvelope, Opened, PAYLOAD_DEFAULT, PAYLOAD_MIN};
+
+use self::operators::Operator;
+use self::senders::Sender;
+pub(super) use self::senders::name_of;
+use self::subscribers::Subscriber;
+use super::datagrams::{Datagram, Endpoint};
+use super::{Event, World};
+use crate::Faults;
+use crate::check::Broken;
+use crate::net::OUTSIDE;
+
+/// What the users' clocks show when a schedule begins.
+const BOOT_NS: u64 = 1 << 40;
+const LIFETIME_NS: u64 = 500_000_000;
+/// A timeout that no schedule reaches, so that a call which hangs shows as stuck.
+const NO_TIMEOUT: Span = Span::secs(3_600);
+
+/// All users of a schedule.
+pub(super) struct Users {
+    /// The senders come first. A user is missing during its own step.
+    all: Vec<Option<Box<User>>>,
+    /// Each process has a port of its own.
+    last_port: u16,
+    /// To read what they send.
+    keys: ClientKeys,
+}
+
+struct User {
+    process: Process,
+    program: Program,
+}
+
+#[derive(Debug)]
+enum Program {
+    Sender(Box<Sender>),
+    Subscriber(Box<Subscriber>),
+    Operator(Box<Operator>),
+}
+
+/// A user's host, and its place in the network.
+struct Process {
+    user: usize,
+    port: u16,
+    host: Host,
+    connector: Connector,
+    /// How many times too fast its clock runs.
+    speed: u64,
+    /// Its path drops longer datagrams, also after the faults.
+    carries: usize,
+    wake_at: u64,
+    /// It makes no call before this time, unless the faults end.
+    away_until: u64,
+}
+
+impl Process {
+    /// The true time at which its clock will show `local`.
+    const fn when(&self, local: LocalTime) -> u64 {
+        local.get().saturating_sub(BOOT_NS).div_ceil(self.speed)
+    }
+
+    /// Drops an object of the library. What that sends is lost unless the end `is_clean`.
+    fn close<T>(&mut self, object: T, is_clean: bool) {
+        let sent = self.host.sent.len();
+        self.host.suspend = None;
+        self.host.run(|| drop(object));
+        self.host.sent.truncate(if is_clean { usize::MAX } else { sent });
+    }
+}
+
+/// Off their host, the library's destructors would wait in real time.
+impl Drop for User {
+    fn drop(&mut self) {
+        match &mut self.program {
+            Program::Sender(sender) => self.process.close(sender.client.take(), false),
+            Program::Subscriber(subscriber) => self.process.close(subscriber.feed.take(), false),
+            Program::Operator(operator) => self.process.close(operator.running.take(), false),
+        }
+    }
+}
+
+impl Users {
+    pub(super) fn new(keyring: &Keyring) -> Self {
+        Self { all: Vec::new(), last_port: twins::PORT, keys: ClientKeys::new(keyring) }
+    }
+
+    fn programs(&self) -> impl Iterator<Item = &Program> {
+        self.all.iter().flatten().map(|user| &user.program)
+    }
+}
+
+impl std::fmt::Debug for Users {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let each = self.all.iter().flatten().map(|user| (&user.program, user.process.speed, user.process.carries));
+        write!(f, "users (program, clock speed, path) {:?}", each.collect::<Vec<_>>())
+    }
+}
+
+/// A message of a user, as it has left its host.
+struct Message<'a> {
+    envelope: ClientEnvelope,
+    session: SessionId,
+    since: Option<OrderNo>,
+    content: ToServer<'a>,
+}
+
+impl World {
+    fn add_user(&mut self, name: &str, program: Program, at: u64) {
+        let identity = Identity::derive(&ClusterKey::PUBLIC, name).expect("the name is valid");
+        let servers = (0..self.servers.len()).map(|server| Endpoint::ForClients(server).address());
+        let is_slow = self.distances.are_drawn() || self.slow_disks.is_some();
+        let is_narrow = self.holes.are_drawn() && self.rng.u32(0..4) == 0;
+        let process = Process {
+            user: self.users.all.len(),
+            port: 0,
+            host: Host { seed: self.rng.u64(..), ..Host::default() },
+            connector: Connector::from(Cluster::new(servers.collect(), &identity)).on_warning(|_| {}),
+            speed: if is_slow || self.schedule.seed % 17 == 3 { 1 } else { [4, 8, 16][self.rng.usize(0..3)] },
+            carries: if is_narrow { self.rng.usize(PAYLOAD_MIN..PAYLOAD_DEFAULT) } else { PAYLOAD_DEFAULT },
+            wake_at: at,
+            away_until: 0,
+        };
+        self.enqueue(at, Event::User(process.user));
+        self.users.all.push(Some(Box::new(User { process, program })));
+    }
+
+    /// Gives a user's next process its socket.
+    fn bind(&mut self, process: &mut Process) {
+        self.users.last_port = self.users.last_port.checked_add(1).expect("a schedule starts fewer processes");
+        process.port = self.users.last_port;
+        process.host.received.clear();
+    }
+
+    /// Whether a user suffers a fault of its own now, which it does once in so many times.
+    fn is_unlucky(&mut self, one_in: u32) -> bool {
+        self.schedule.faults != Faults::None && self.healed_at.is_none() && self.rng.u32(0..one_in) == 0
+    }
+
+    fn wake_user(&mut self, user: usize, at: u64) {
+        let Some(User { process, .. }) = self.users.all[user].as_deref_mut() else { return };
+        let at = at.max(process.away_until);
+        if at < process.wake_at {
+            process.wake_at = at;
+            self.enqueue(at, Event::User(user));
+        }
+    }
+
+    /// The faults end, so those who are away come back.
+    pub(super) fn heal_users(&mut self) {
+        for at in 0..self.users.all.len() {
+            if self.users.all[at].as_mut().is_some_and(|user| std::mem::take(&mut user.process.away_until) > self.now) {
+                self.wake_user(at, self.now);
+            }
+        }
+    }
+
+    /// Whether all operators are done, and all subscribers have read and acknowledged all.
+    pub(super) fn are_users_done(&self) -> bool {
+        self.users.programs().all(|program| match program {
+            Program::Sender(_) => true,
+            Program::Subscriber(subscriber) => subscriber.is_done(&self.checks.model),
+            Program::Operator(operator) => operator.is_done,
+        })
+    }
+
+    fn arrivals(&mut self, from: usize, to: usize) -> impl Iterator<Item = u64> + use<> {
+        let latest = self.now + LIFETIME_NS;
+        self.network.send(&mut self.rng, &mut self.tally, from, to, self.now).filter(move |at| *at < latest)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_narrow_path(&self) -> bool {
+        self.users.all.iter().flatten().any(|user| user.process.carries < 1_000)
+    }
+
+    /// A server sends a datagram to a user.
+    pub(super) fn send_to_user(&mut self, server: usize, (user, port): (usize, u16), bytes: &Rc<[u8]>) {
+        let Some(to) = self.users.all[user].as_deref_mut().filter(|to| to.process.port == port) else { return };
+        if let Program::Subscriber(subscriber) = &mut to.program
+            && self.servers[server].replica.is_member()
+        {
+            subscriber.hears_from(self.servers[server].replica.ledger());
+        }
+        if bytes.len() > to.process.carries {
+            self.tally.too_long += 1;
+            return;
+        }
+        for at in self.arrivals(server, OUTSIDE) {
+            self.enqueue(at, Event::Reply { server, to: (user, port), written: self.now, bytes: Rc::clone(bytes) });
+        }
+    }
+
+    pub(super) fn reach_user(&mut self, server: usize, (user, port): (usize, u16), bytes: Rc<[u8]>) {
+        if let Some(to) = self.users.all[user].as_mut().filter(|to| to.process.port == port) {
+            to.process.host.received.push_back((Endpoint::ForClients(server).address(), bytes));
+            let soon = self.now + self.rng.u64(0..20_000);
+            self.wake_user(user, soon);
+        }
+    }
+
+    /// Runs a user's program until it waits.
+    pub(super) fn step_user(&mut self, at: usize) -> Result<(), Broken> {
+        let Some(mut user) = self.users.all[at].take_if(|user| user.process.wake_at == self.now) else { return Ok(()) };
+        let User { process, program } = &mut *user;
+        (process.host.monotonic, process.wake_at) = (LocalTime::new(BOOT_NS + self.now * process.speed), u64::MAX);
+        let next = match program {
+            Program::Sender(sender) => self.step_sender(process, sender),
+            Program::Subscriber(subscriber) => self.step_subscriber(process, subscriber),
+            Program::Operator(operator) => self.step_operator(process, operator),
+        }?;
+        self.users.all[at] = Some(user);
+        self.wake_user(at, next.max(self.now + 5_000));
+        Ok(())
+    }
+
+    /// Passes a process's datagrams to the network, and their messages to `see`.
+    fn transmit(
+        &mut self,
+        process: &mut Process,
+        mut see: impl FnMut(&mut Self, &Message<'_>) -> Result<(), Broken>,
+    ) -> Result<(), Broken> {
+        let source = Endpoint::User(process.user, process.port).address();
+        for (to, bytes) in process.host.sent.drain(..).filter(|(_, bytes)| !bytes.is_empty()) {
+            let (keys, mut plain) = (&mut self.users.keys, [0; PAYLOAD_DEFAULT]);
+            let opened = if is_encrypted(&bytes) { keys.decrypt(&bytes, &mut plain) } else { keys.open(&bytes) };
+            let (Ok((Opened::Body(envelope, body), _)), Endpoint::ForClients(server)) = (opened, Endpoint::at(to))
+            else {
+                return Err(Broken { rule: "wire", what: format!("a client sends {bytes:?} to {to}") });
+            };
+            // A PROOF is no such message.
+            let mut messages = parse_to_server(body, envelope.session);
+            while let Ok(messages) = &mut messages
+                && let Some((session, content)) = messages.next()
+            {
+                if let ToServer::Backlog(backlog) = content
+                    && let Action::Change(change) = backlog.action
+                {
+                    self.workload.note_change(backlog.participant.get(), change);
+                    self.repeat_much_later(source, &bytes);
+                }
+                see(self, &Message { envelope, session, since: messages.since(), content })?;
+            }
+            if bytes.len() > process.carries {
+                self.tally.too_long += 1;
+                continue;
+            }
+            let datagram = Datagram::of_user(source, Rc::clone(&bytes), self.now);
+            // By the time of such a copy, the reason for a refusal may have passed (S151).
+            let late_copy =
+                self.is_unlucky(8).then(|| self.now + self.distances.trips(1) + self.rng.u64(0..10_000_000));
+            for at in self.arrivals(OUTSIDE, server).chain(late_copy) {
+                self.enqueue(at, Event::Arrive { server, datagram: datagram.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    /// Now and then, a copy of a change reaches any server when it is long out of date (S103).
+    fn repeat_much_later(&mut self, source: SocketAddr, bytes: &Rc<[u8]>) {
+        if self.schedule.faults != Faults::None && self.rng.u32(0..4) == 0 {
+            let (at, server) = (self.now + self.rng.u64(0..2 * self.span_ns()), self.rng.usize(0..self.servers.len()));
+            self.enqueue(at, Event::Arrive { server, datagram: Datagram::of_user(source, Rc::clone(bytes), at) });
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Operators: each makes one call of a [`Registry`] or a [`Reader`], and repeats it until it has an outcome.
+//!
+//! These calls block, so each runs as a coroutine, which its waits suspend.
+use std::cell::Cell;
+
+use corosensei::{Coroutine, CoroutineResult, Yielder};
+use ordain_client::query::Record;
+use ordain_client::{Batch, QueryError, Reader, Registry, RegistryError};
+use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, ServerId, Span};
+use ordain_wire::command::{BacklogState, QUOTA_MIN};
+use ordain_wire::records::{Lookup, Page};
+
+use super::{NO_TIMEOUT, Process, Program, World};
+use crate::check::{Broken, hold};
+use crate::world::data::WATCHED;
+
+const KIB: u64 = 1 << 10;
+
+#[derive(Clone, Copy, Debug)]
+enum Call {
+    Add(NodeId, Option<u64>),
+    Remove(NodeId),
+    Ack(NodeId, ParticipantSeq),
+    List,
+    Page(Lookup),
+    Read(Lookup),
+}
+
+#[derive(Debug)]
+enum Outcome {
+    /// The registration of one participant, or of all.
+    Registered(Option<NodeId>, Vec<BacklogState>),
+    Records(Lookup, Page, Vec<Record>),
+    Transactions(Lookup, Page, Batch),
+}
+
+impl Call {
+    fn make(self, mut reader: Reader) -> Result<Outcome, RegistryError> {
+        Ok(match self {
+            Self::Add(id, quota) => Outcome::Registered(Some(id), vec![Registry::from(reader).add(id, quota)?]),
+            Self::Ack(id, seq) => Outcome::Registered(Some(id), vec![Registry::from(reader).ack(id, seq)?]),
+            Self::Remove(id) => {
+                Registry::from(reader).remove(id).map(|()| Outcome::Registered(Some(id), Vec::new()))?
+            }
+            Self::List => Outcome::Registered(None, Registry::from(reader).list()?),
+            Self::Page(lookup) => {
+                let mut records = Vec::new();
+                Outcome::Records(lookup, reader.page(lookup, 64, &mut records)?, records)
+            }
+            Self::Read(lookup) => {
+                reader.read(lookup, 8).map(|(batch, page)| Outcome::Transactions(lookup, page, batch))?
+            }
+        })
+    }
+
+    /// Whether this is a state in which the call has done its work.
+    fn is_met_by(self, state: &BacklogState) -> bool {
+        match self {
+            Self::Add(_, quota) => quota.is_none_or(|quota| state.quota == quota.next_multiple_of(64)),
+            Self::Ack(_, seq) => state.acked >= seq,
+            _ => true,
+        }
+    }
+}
+
+thread_local! {
+    /// That of the coroutine which is running.
+    static YIELDER: Cell<*const Yielder<(), LocalTime>> = const { Cell::new(std::ptr::null()) };
+}
+
+#[expect(unsafe_code, reason = "the library's waits cannot be handed the yielder")]
+fn suspend(until: LocalTime) {
+    let yielder = YIELDER.replace(std::ptr::null());
+    // SAFETY: it is set only while its coroutine runs, on whose stack it lives.
+    unsafe { yielder.as_ref() }.expect("only a coroutine waits").suspend(until);
+    YIELDER.set(yielder);
+}
+
+/// A call that has begun.
+pub(super) struct Running(Coroutine<(), LocalTime, Result<Outcome, RegistryError>>);
+
+impl Running {
+    fn new(call: Call, reader: Box<Reader>) -> Self {
+        struct Clear;
+        impl Drop for Clear {
+            fn drop(&mut self) {
+                YIELDER.set(std::ptr::null());
+            }
+        }
+        Self(Coroutine::new(move |yielder, ()| {
+            YIELDER.set(yielder);
+            let _clear = Clear;
+            call.make(*reader)
+        }))
+    }
+}
+
+/// A release build cannot unwind the call. It ends by itself, since the waits of a process that ends are interrupted.
+impl Drop for Running {
+    fn drop(&mut self) {
+        while !self.0.done() {
+            self.0.resume(());
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Operator {
+    number: usize,
+    call: Option<Call>,
+    pub(super) running: Option<Running>,
+    /// How many entries were in the order when the call began.
+    began: u64,
+    tries: u32,
+    pub(super) is_done: bool,
+}
+
+impl std::fmt::Debug for Operator {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.is_done { f.write_str("done") } else { write!(f, "{:?}, attempt {}", self.call, self.tries) }
+    }
+}
+
+impl World {
+    pub(in crate::world) fn add_operator(&mut self, number: usize, at: u64) {
+        self.add_user("operator", Program::Operator(Box::new(Operator { number, ..Operator::default() })), at);
+    }
+
+    fn draw_call(&mut self, number: usize) -> Call {
+        let (id, least) = (NodeId::new(self.rng.u32(0..WATCHED)), QUOTA_MIN as u64);
+        let lookup = match self.rng.u32(0..3) {
+            0 => Lookup::Order(OrderNo::new(1)),
+            1 => Lookup::Participant(id, ParticipantSeq::new(1)),
+            _ => Lookup::Tx(self.workload.asks[self.rng.usize(0..self.workload.asks.len())].body.tx),
+        };
+        match (number % 4, self.rng.usize(0..7)) {
+            (2, _) => Call::Remove(id),
+            (3, 0) => Call::Ack(id, ParticipantSeq::new(self.applied(id.get()))),
+            (3, 1 | 2) => Call::List,
+            (3, 3 | 4) => Call::Page(lookup),
+            (3, _) => Call::Read(lookup),
+            (_, quota) => Call::Add(id, [least, least + 1, 20 * KIB, 30 * KIB, KIB].get(quota).copied()),
+        }
+    }
+
+    /// Returns when its next step is due.
+    pub(super) fn step_operator(&mut self, process: &mut Process, it: &mut Operator) -> Result<u64, Broken> {
+        let call = *it.call.get_or_insert_with(|| self.draw_call(it.number));
+        let running = it.running.get_or_insert_with(|| {
+            self.bind(process);
+            (it.began, it.tries) = (self.checks.model.delivered, it.tries + 1);
+            process.host.suspend = Some(suspend);
+            // A reader that may choose always begins with the first server.
+            let server = ServerId::from_index(self.rng.usize(0..self.servers.len())).filter(|_| it.tries == 1);
+            let timeout = if server.is_some() { Span::millis(30 * process.speed) } else { NO_TIMEOUT };
+            let reader = process.host.run(|| Reader::open_with(&process.connector, server, timeout));
+            Running::new(call, Box::new(reader.expect("the server exists")))
+        });
+        let step = process.host.run(|| running.0.resume(()));
+        self.transmit(process, |_, _| Ok(()))?;
+        match step {
+            CoroutineResult::Yield(until) => return Ok(process.when(until)),
+            CoroutineResult::Return(result) => it.is_done = self.on_outcome(call, it.began, result)?,
+        }
+        (it.running, process.port) = (None, 0);
+        self.tally.operator_calls += 1;
+        Ok(if it.is_done { u64::MAX } else { self.now + self.retry_pause(it.tries) })
+    }
+
+    /// Checks how a call has ended. Returns false if it is to be repeated.
+    fn on_outcome(&self, call: Call, began: u64, result: Result<Outcome, RegistryError>) -> Result<bool, Broken> {
+        match (result, call) {
+            (Ok(Outcome::Registered(id, states)), _) => {
+                hold!(states.iter().all(|state| call.is_met_by(state)), "I22", "{call:?} returns {states:?}");
+                self.checks.told_registered(began, id, &states)?;
+            }
+            (Ok(Outcome::Records(lookup, page, records)), _) => self.checks.told_records(lookup, page, &records)?,
+            (Ok(Outcome::Transactions(lookup, page, batch)), _) => {
+                self.checks.told_transactions(lookup, page, &batch)?
+            }
+            (Err(RegistryError::NotRegistered(id)), _) => self.checks.told_registered(began, Some(id), &[])?,
+            (Err(RegistryError::NoMemory { .. } | RegistryError::QuotaTooSmall { .. }), Call::Add(..)) => {}
+            (Err(RegistryError::PastTheEnd { .. }), Call::Ack(id, _)) if self.checks.model.was_forgotten(id.get()) => {}
+            (Err(RegistryError::Unsupported), _) if self.workload.may_lack_data => return Ok(false),
+            (Err(RegistryError::Undecided | RegistryError::Query(QueryError::Unreachable)), _)
+            | (Err(RegistryError::Query(QueryError::NotMember(_) | QueryError::Overloaded(_))), _) => return Ok(false),
+            (Err(error), _) => hold!(false, "I22", "{call:?} fails: {error}"),
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,309 @@
+//! Tx hosts: each orders its part of the workload through a [`Client`], and retries as the manual says.
+//!
+//! **Their faults.** They give calls up, have short timeouts, stall, lose their link to a server, and are killed. They
+//! save the retry tokens of some transactions, and leave the others to the client.
+use std::collections::{BTreeMap, BTreeSet};
+
+use ordain_client::{
+    Ask, Choice, Client, Handle, Options, OrderError, Place, Proof, Provisional, SendError, Sent, SubmitError,
+};
+use ordain_types::{NodeId, ServerId, Span, TxId};
+use ordain_wire::client::ToServer;
+use ordain_wire::data::send::SendView;
+
+use super::{Message, NO_TIMEOUT, Process, Program, User, World};
+use crate::check::{Broken, hold};
+use crate::model::Key;
+use crate::net::OUTSIDE;
+use crate::workload::Attempt;
+use crate::{Mode, STANDS};
+
+/// How long a sender tries to connect, by its own clock, before it starts over. A client's serial numbers repeat after
+/// longer than this. Only on a fast clock is that so soon that servers would take every further OPEN for a duplicate.
+const CONNECT_NS: u64 = 15_000_000_000;
+
+/// A Tx host.
+#[derive(Default)]
+pub(super) struct Sender {
+    pub(super) client: Option<Client>,
+    /// Its requests that are not submitted, by when they are due. They are counted from its first session.
+    due: BTreeSet<(u64, usize)>,
+    has_begun: bool,
+    /// At most one for each transaction.
+    calls: BTreeMap<TxId, Call>,
+    /// Its timeout may be shorter than the servers need.
+    is_hasty: bool,
+    /// When its process began, until that has a session.
+    connects_since: Option<u64>,
+}
+
+/// A request that the client has accepted, and has yet to end.
+#[derive(Debug)]
+struct Call {
+    ask: usize,
+    handle: Handle,
+    /// The largest number answered anywhere before the call.
+    floor: u64,
+    /// The sessions and numbers under which it was sent.
+    keys: Vec<Key>,
+    provisional: Option<Place>,
+}
+
+impl std::fmt::Debug for Sender {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let client = self.client.as_ref().map(|client| (client.is_ready(), client.counters().machine.retries));
+        write!(f, "{} due, {} in flight, (ready, retries) {client:?}", self.due.len(), self.calls.len())
+    }
+}
+
+/// The principal of a sender.
+pub(in crate::world) fn name_of(client: usize) -> String {
+    format!("sender-{client}")
+}
+
+impl World {
+    pub(in crate::world) fn begin_senders(&mut self) {
+        for client in 0..self.workload.clients {
+            let at = self.rng.u64(0..4_000_000);
+            self.add_user(&name_of(client), Program::Sender(Box::default()), at);
+        }
+        self.hand_out(0);
+    }
+
+    /// Gives the senders the requests of the workload from this index on.
+    pub(in crate::world) fn hand_out(&mut self, first: usize) {
+        for at in first..self.workload.asks.len() {
+            let (client, start_ns) = (self.workload.asks[at].client, self.workload.asks[at].start_ns);
+            if let Some(User { program: Program::Sender(sender), .. }) = self.users.all[client].as_deref_mut() {
+                let start = start_ns + if sender.has_begun { self.now } else { 0 };
+                sender.due.insert((start, at));
+                if sender.has_begun {
+                    self.workload.note_due(start);
+                }
+                self.wake_user(client, start.max(self.now));
+            }
+        }
+    }
+
+    /// A new instance numbers from 1: what was answered in the old one counts for nothing.
+    pub(in crate::world) fn forget_calls(&mut self) {
+        for user in self.users.all.iter_mut().flatten() {
+            if let Program::Sender(sender) = &mut user.program {
+                sender.calls.values_mut().for_each(|call| call.floor = 0);
+            }
+        }
+    }
+
+    /// Returns when its next step is due.
+    pub(super) fn step_sender(&mut self, process: &mut Process, sender: &mut Sender) -> Result<u64, Broken> {
+        let is_idle = |sender: &Sender| sender.due.is_empty() && sender.calls.is_empty();
+        if is_idle(sender) && sender.client.is_none() {
+            return Ok(u64::MAX);
+        }
+        sender.connects_since.take_if(|_| sender.client.as_ref().is_some_and(Client::is_ready));
+        let gives_up = sender.connects_since.is_some_and(|since| (self.now - since) * process.speed > CONNECT_NS);
+        if sender.client.is_none() || gives_up || (sender.has_begun && self.is_unlucky(300)) {
+            self.restart_sender(process, sender);
+        }
+        self.trouble_sender(process, sender);
+        self.drive(process, sender)?;
+        loop {
+            self.submit_due(process, sender)?;
+            if !self.drive(process, sender)? {
+                break;
+            }
+        }
+        if is_idle(sender) && self.conditions.ends_sessions() {
+            process.close(sender.client.take(), true);
+            self.transmit(process, |_, _| Ok(()))?;
+        }
+        let next = sender.due.range((self.now + 1, 0)..).next().filter(|_| sender.has_begun);
+        let timer = sender.client.as_ref().map_or(u64::MAX, |client| process.when(client.deadline()));
+        Ok(next.map_or(timer, |(at, _)| timer.min(*at)))
+    }
+
+    /// Kills its process, if it has one, and starts another, which retries all that was in flight.
+    fn restart_sender(&mut self, process: &mut Process, sender: &mut Sender) {
+        self.tally.client_restarts += u64::from(sender.client.is_some());
+        process.close(sender.client.take(), false);
+        sender.due.extend(std::mem::take(&mut sender.calls).into_values().map(|call| (self.now, call.ask)));
+        self.bind(process);
+        sender.connects_since = Some(self.now);
+        sender.is_hasty = self.is_unlucky(4);
+        let (rng, true_ms) = (&mut self.rng, |ms| Span::millis(ms * process.speed));
+        let preferred = ServerId::from_index(rng.usize(0..self.servers.len())).filter(|_| rng.u32(0..4) == 0);
+        let options = Options {
+            in_flight_max: [8, 64, 64, 128][rng.usize(0..4)],
+            // A forbidden request stays undecided for as long as a server that got it is silent.
+            timeout: match () {
+                () if sender.is_hasty => true_ms(rng.u64(2..30)),
+                () if self.rights.is_some() => true_ms(500),
+                () => NO_TIMEOUT,
+            },
+            choice: preferred.map_or(Choice::Spread, Choice::Server),
+            insist: rng.u32(0..3) > 0,
+            provisional: if rng.u32(0..4) == 0 { Provisional::Hold } else { Provisional::PassOn },
+            // A retry never gets a provisional answer.
+            notice: if self.schedule.mode == Mode::Deadline {
+                (true_ms(5), true_ms(20))
+            } else {
+                Options::default().notice
+            },
+            ..Options::default()
+        };
+        sender.client = Some(process.host.run(|| process.connector.client(options)).expect("the options are valid"));
+    }
+
+    fn trouble_sender(&mut self, process: &mut Process, sender: &mut Sender) {
+        if !self.is_unlucky(24) {
+            return;
+        }
+        let (server, until) = (self.rng.usize(0..self.servers.len()), self.now + self.rng.u64(0..10_000_000));
+        match (self.rng.u32(0..6), &mut sender.client) {
+            (0, _) => process.away_until = until,
+            (1, _) => self.network.cut(server, OUTSIDE, until),
+            (_, Some(client)) if let Some(call) = self.rng.choice(sender.calls.values()) => {
+                process.host.run(|| client.give_up(call.handle));
+            }
+            _ => {}
+        }
+    }
+
+    /// Submits the requests that are due, until the client applies backpressure.
+    fn submit_due(&mut self, process: &mut Process, sender: &mut Sender) -> Result<(), Broken> {
+        let Sender { client: Some(client), due, calls, has_begun, .. } = sender else { return Ok(()) };
+        if client.is_ready() && !std::mem::replace(has_begun, true) {
+            let last = self.distances.last_start().max(self.now);
+            *due = due.iter().map(|(start_ns, ask)| ((self.now + start_ns).min(last), *ask)).collect();
+            due.iter().for_each(|(at, _)| self.workload.note_due(*at));
+        }
+        let mut from = (0, 0);
+        while let Some(&(when, at)) = due.range(from..).next().filter(|(when, _)| *when <= self.now && *has_begun) {
+            from = (when, at + 1);
+            let tx = self.workload.asks[at].body.tx;
+            if calls.contains_key(&tx) {
+                continue;
+            }
+            let Some(token) = self.workload.token(tx, || process.host.run(|| client.try_retry_token())) else { break };
+            let ask = &self.workload.asks[at];
+            let participants: Vec<_> = ask.body.participants.iter().copied().map(NodeId::new).collect();
+            let (request, data) =
+                (Ask { tx, participants: &participants, depth: ask.depth, user: at as u64 }, &ask.body.data);
+            match process.host.run(|| match token {
+                Some(token) => client.try_send_with(token, &request, data),
+                None => client.try_send(&request, data),
+            }) {
+                Ok(handle) => {
+                    due.remove(&(when, at));
+                    calls.insert(
+                        tx,
+                        Call { ask: at, handle, floor: self.checks.answered, keys: Vec::new(), provisional: None },
+                    );
+                    self.workload.note_call(at, process.port, token.is_some());
+                    self.tally.calls += 1;
+                }
+                Err(SendError::Submit(SubmitError::Full | SubmitError::NoSession)) => break,
+                Err(SendError::Submit(SubmitError::InstanceChanged(to))) if self.checks.instances > 1 => {
+                    client.accept_instance(to);
+                    self.workload.lose_token(tx);
+                    from = (when, at);
+                }
+                Err(error) => hold!(false, "I19", "{request:?} is not submitted: {error}"),
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the client receive and send, and collects its results. Returns whether there were any.
+    fn drive(&mut self, process: &mut Process, sender: &mut Sender) -> Result<bool, Broken> {
+        let Sender { client: Some(client), calls, .. } = sender else { return Ok(false) };
+        let before = client.counters().machine;
+        while process.host.run(|| client.drive()).expect("a simulated socket does not fail") {}
+        let (counted, port) = (client.counters().machine, process.port);
+        hold!(counted.duplicates == 0, "I20", "a client has seen two places for one request");
+        self.tally.retries += counted.retries - before.retries;
+        self.tally.failovers += counted.noticed - before.noticed;
+        self.tally.corrected += counted.corrected - before.corrected;
+        self.transmit(process, |world, message| world.note_attempt(port, calls, message))?;
+        let (results, in_flight) = (std::iter::from_fn(|| client.next_sent()).collect::<Vec<_>>(), client.in_flight());
+        results.iter().try_for_each(|sent| self.on_result(sender, sent))?;
+        hold!(in_flight == sender.calls.len(), "I19", "{in_flight} are in flight of {:?}", sender.calls);
+        let is_late = |sent: &Sent| matches!(sent.result, Err(SendError::Order(OrderError::Deadline(_))));
+        if sender.is_hasty && results.iter().any(is_late) && (self.healed_at.is_some() || self.rng.u32(0..8) == 0) {
+            self.restart_sender(process, sender);
+        }
+        Ok(!results.is_empty())
+    }
+
+    fn note_attempt(
+        &mut self,
+        port: u16,
+        calls: &mut BTreeMap<TxId, Call>,
+        message: &Message<'_>,
+    ) -> Result<(), Broken> {
+        let (ToServer::Request(request) | ToServer::Send(SendView { request, .. })) = &message.content else {
+            return Ok(());
+        };
+        let key = (message.envelope.principal.get(), message.session, request.request.get());
+        let Some(call) = calls.get_mut(&request.tx) else {
+            return Err(Broken { rule: "I19", what: format!("{key:?} is sent for {}, which has ended", request.tx) });
+        };
+        if !call.keys.contains(&key) {
+            call.keys.push(key);
+            let ask = &self.workload.asks[call.ask];
+            let (client, body, depth) = (ask.client, ask.body.clone(), ask.depth);
+            let attempt = Attempt { client, port, body, depth, floor: call.floor, since: message.since };
+            hold!(self.workload.attempts(&key).is_empty(), "I19", "{key:?} is used again, for {attempt:?}");
+            self.send_twin(message.envelope, key, &attempt);
+            self.workload.note_attempt(key, attempt);
+        }
+        Ok(())
+    }
+
+    /// I19: a result ends its call, once.
+    fn on_result(&mut self, sender: &mut Sender, sent: &Sent) -> Result<(), Broken> {
+        let is_its = |call: &Call| call.handle == sent.handle && call.ask as u64 == sent.user;
+        let Some(mut call) = sender.calls.remove(&sent.tx).filter(is_its) else {
+            return Err(Broken { rule: "I19", what: format!("nobody waits for {sent:?}") });
+        };
+        let is_done = match &sent.result {
+            Ok(place) if place.provisional => {
+                hold!(call.provisional.replace(place.clone()).is_none(), "I19", "{sent:?} is reported twice");
+                sender.calls.insert(sent.tx, call);
+                return Ok(());
+            }
+            Ok(place) => {
+                self.checks.told_place(&self.workload.asks[call.ask], &call.keys, place)?;
+                self.tally.places += 1;
+                true
+            }
+            Err(SendError::Order(OrderError::InstanceChanged(_))) if self.checks.instances > 1 => false,
+            Err(error) if error.is_undecided() => {
+                self.tally.undecided += 1;
+                !error.may_mend()
+            }
+            Err(error) => {
+                self.checks.told_no_place(&call.keys, error, &self.workload)?;
+                self.tally.without_place += 1;
+                matches!(error, SendError::Backlogged(_))
+                    || !(error.may_mend() || matches!(error, SendError::DataUnsupported))
+            }
+        };
+        if let Some((mut early, place)) = call.provisional.zip(sent.result.as_ref().ok()) {
+            early.provisional = false;
+            let proof = if early == *place { Proof::Confirmed } else { Proof::Corrected };
+            hold!(sent.early.is_some_and(|early| early.proof == proof), STANDS, "{early:?} ends as {sent:?}");
+        }
+        if is_done {
+            self.workload.finish(call.ask);
+        } else {
+            sender.due.insert((self.now + self.retry_pause(self.workload.asks[call.ask].tries), call.ask));
+        }
+        Ok(())
+    }
+
+    /// How long a user waits before it repeats a call that has failed so many times.
+    pub(super) fn retry_pause(&mut self, tries: u32) -> u64 {
+        (self.rng.u64(500_000..2_500_000) << tries.min(5)) + self.distances.trips(1) + self.retry_delay_for_slow_disks()
+    }
+}

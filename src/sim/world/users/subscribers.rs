@@ -1,0 +1,160 @@
+//! Participants: each follows its sequence through a [`Subscription`], saves its bookmark, and acknowledges.
+//!
+//! **Their faults.** They stay away for long, and are stopped or killed. One that is told that it has missed
+//! transactions goes on after the gap. One whose sequence has begun again (`participant_ttl`) gives up.
+use ordain_client::{Batch, Bookmark, Position, Subscription, SubscriptionError};
+use ordain_protocol::ledger::Ledger;
+use ordain_types::{NodeId, ParticipantSeq, ServerId, Span};
+use ordain_wire::client::ToServer;
+use ordain_wire::command::Change;
+use ordain_wire::data::backlog::Action;
+
+use super::{Process, Program, World};
+use crate::check::{Broken, hold};
+use crate::model::Model;
+
+/// A reader of one participant's sequence, or of the whole order.
+pub(super) struct Subscriber {
+    id: Option<u32>,
+    pub(super) feed: Option<Subscription>,
+    saved: Bookmark,
+    /// What this process has acknowledged, and what it was told is in force.
+    acknowledged: u64,
+    confirmed: u64,
+    /// A server at which the participant was not registered has sent to this process.
+    may_be_unregistered: bool,
+    server: Option<ServerId>,
+}
+
+impl Subscriber {
+    const fn seq(&self) -> u64 {
+        self.saved.position().seq.get()
+    }
+
+    fn has_given_up(&self, model: &Model) -> bool {
+        self.id.is_some_and(|id| model.was_forgotten(id))
+    }
+
+    pub(super) fn is_done(&self, model: &Model) -> bool {
+        self.has_given_up(model) || (self.seq() == model.last_of(self.id) && self.confirmed == self.acknowledged)
+    }
+
+    pub(super) fn hears_from(&mut self, ledger: &Ledger) {
+        self.may_be_unregistered |= self.id.is_none_or(|id| ledger.backlog(NodeId::new(id)).is_none());
+    }
+}
+
+impl std::fmt::Debug for Subscriber {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (Self { id, acknowledged, confirmed, .. }, server) = (self, self.feed.as_ref().map(Subscription::server));
+        write!(f, "{id:?} at {} of server {server:?}, {confirmed} of {acknowledged} confirmed", self.seq())
+    }
+}
+
+impl World {
+    pub(in crate::world) fn add_subscriber(&mut self, id: Option<u32>) {
+        let (feed, acknowledged, confirmed, may_be_unregistered, server) = Default::default();
+        let subscriber =
+            Subscriber { id, feed, saved: Bookmark::START, acknowledged, confirmed, may_be_unregistered, server };
+        let at = self.rng.u64(0..self.span_ns());
+        self.add_user("subscriber", Program::Subscriber(Box::new(subscriber)), at);
+    }
+
+    /// The last number of its sequence that a participant has applied.
+    pub(super) fn applied(&self, id: u32) -> u64 {
+        let seq = |program: &Program| match program {
+            Program::Subscriber(subscriber) if subscriber.id == Some(id) => Some(subscriber.seq()),
+            _ => None,
+        };
+        self.users.programs().find_map(seq).unwrap_or(0)
+    }
+
+    /// Returns when its next step is due.
+    pub(super) fn step_subscriber(&mut self, process: &mut Process, it: &mut Subscriber) -> Result<u64, Broken> {
+        if it.has_given_up(&self.checks.model) {
+            return Ok(u64::MAX);
+        }
+        let Some(feed) = &mut it.feed else {
+            self.bind(process);
+            let saved = it.saved.to_string().parse().expect("a bookmark can be read");
+            let feed = process.host.run(|| process.connector.subscribe(it.id.map(NodeId::new), saved));
+            it.feed = Some(feed.expect("the bookmark is its own"));
+            (it.acknowledged, it.confirmed, it.may_be_unregistered, it.server) = Default::default();
+            return Ok(self.now);
+        };
+        // Only a new process is certain to have heard of its registration.
+        let is_unsure =
+            it.may_be_unregistered && it.id.is_some_and(|id| self.checks.model.data.registered.contains_key(&id));
+        let (most, mut ends) = (self.rng.usize(1..=32), self.is_unlucky(if is_unsure { 4 } else { 100 }));
+        match process.host.run(|| feed.next_batch(most, Span::default())) {
+            Ok(batch) => self.apply(process, it, &batch)?,
+            Err(SubscriptionError::Gone { next, oldest }) => {
+                self.checks.told_gone(it.id, it.saved.position().seq.get(), next.get()..oldest.get())?;
+                it.saved = Position::new(feed.position().instance, ParticipantSeq::new(oldest.get() - 1)).into();
+                self.tally.gaps_reported += 1;
+                ends = true;
+            }
+            Err(error) => hold!(false, "I21", "the subscriber {it:?} is told: {error}"),
+        }
+        if ends {
+            process.close(it.feed.take(), self.rng.bool());
+            self.tally.client_restarts += 1;
+        }
+        self.transmit(process, |_, message| {
+            if let ToServer::Backlog(backlog) = message.content
+                && let Action::Change(Change::Ack { seq }) = backlog.action
+            {
+                hold!(seq.get() <= it.acknowledged, "I22", "{seq} is acknowledged for the subscriber {it:?}");
+            }
+            Ok(())
+        })?;
+        if self.is_unlucky(24) {
+            process.away_until = self.now + self.rng.u64(0..self.span_ns());
+        }
+        let sleep = it.feed.as_ref().map_or(0, |feed| process.host.run(|| feed.sleep_max().as_nanos()));
+        Ok(process.when(process.host.monotonic.plus(Span::new(u64::try_from(sleep).unwrap_or(u64::MAX)))))
+    }
+
+    /// Checks a batch, saves its bookmark, and mostly acknowledges it.
+    fn apply(&mut self, process: &mut Process, it: &mut Subscriber, batch: &Batch) -> Result<(), Broken> {
+        self.checks.told_batch(it.id, it.seq(), batch)?;
+        if let Some(id) = it.id.filter(|_| !batch.is_empty()) {
+            self.read_at_any_member(id, it.seq() + 1)?;
+        }
+        self.tally.read += batch.len() as u64;
+        let ledger = self.servers[it.server.unwrap_or_default().index()].replica.ledger();
+        self.tally.read_past_retention += batch.iter().filter(|tx| tx.order < ledger.retained_from()).count() as u64;
+        it.saved = batch.bookmark();
+        let (seq, Some(feed)) = (it.seq(), &mut it.feed) else { return Ok(()) };
+        if let Some(server) = feed.server() {
+            self.tally.failovers += u64::from(it.server.replace(server).is_some_and(|before| before != server));
+        }
+        if it.confirmed < it.acknowledged && feed.is_acked() {
+            it.confirmed = it.acknowledged;
+            if let Some(id) = it.id.filter(|_| !it.may_be_unregistered) {
+                self.checks.told_acknowledged(id, it.confirmed)?;
+                self.tally.acks_confirmed += 1;
+            }
+        }
+        if feed.is_ack_due() || (!batch.is_empty() && !self.is_unlucky(3)) {
+            let taken = process.host.run(|| feed.acknowledge(it.saved));
+            hold!(taken.is_ok(), "I22", "the bookmark of a batch cannot be acknowledged: {taken:?}");
+            it.acknowledged = seq;
+            // Nothing is in force for the whole order, or for a participant that is not registered.
+            if it.may_be_unregistered && feed.is_acked() {
+                it.confirmed = seq;
+            }
+        }
+        Ok(())
+    }
+
+    /// I15 holds at every member, not only at those that subscribers choose.
+    fn read_at_any_member(&mut self, id: u32, from: u64) -> Result<(), Broken> {
+        let (at, most) = (self.rng.usize(0..self.servers.len()), self.rng.usize(1..=32));
+        let server = &self.servers[at];
+        if !server.dead && server.replica.is_member() {
+            self.checks.read(at, server.replica.ledger(), id, from, most)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,55 @@
+//! Requests that this library would never send: those of a released client, without retry token or proof of address.
+//!
+//! Each is the twin of a real request, and nobody waits for it. Some take the real one's session and number for another
+//! transaction or other data, as a forked process would. Some come when their session has ended (S50).
+use std::rc::Rc;
+
+use ordain_keys::Identity;
+use ordain_types::{RequestNo, TxId};
+use ordain_wire::auth::ClusterKey;
+use ordain_wire::client::RequestView;
+use ordain_wire::data::send::SendView;
+use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, PAYLOAD_DEFAULT, Participants, seal_client};
+
+use super::{Datagram, Endpoint, Event, World, name_of};
+use crate::model::Key;
+use crate::net::chance;
+use crate::workload::Attempt;
+
+/// The port that twins come from.
+pub(super) const PORT: u16 = 1;
+
+impl World {
+    /// Now and then, sends a twin of this request to two servers.
+    pub(super) fn send_twin(&mut self, envelope: ClientEnvelope, mut key: Key, real: &Attempt) {
+        if self.healed_at.is_some() || !chance(&mut self.rng, self.workload.odd_ppm) {
+            return;
+        }
+        let mut twin = Attempt { port: PORT, since: None, ..real.clone() };
+        key.1.nonce ^= self.rng.u64(0..2);
+        if twin.body.data.is_empty() || self.rng.bool() {
+            twin.body.tx = TxId::new(self.rng.u128(..).to_le_bytes());
+        } else {
+            Rc::make_mut(&mut twin.body.data)[0] ^= 1;
+        }
+        let identity = Identity::derive(&ClusterKey::PUBLIC, &name_of(twin.client)).expect("the name is valid");
+        let ids: Vec<u8> = twin.body.participants.iter().flat_map(|id| id.to_le_bytes()).collect();
+        for (retry, latest) in [(false, 300_000), (true, 40_000_000)] {
+            let (request, participants) = (RequestNo::new(key.2), Participants::new(&ids));
+            let request = RequestView { request, tx: twin.body.tx, depth: twin.depth, retry, participants };
+            let mut bytes = [0; PAYLOAD_DEFAULT];
+            let mut body = BodyWriter::new(&mut bytes[ENVELOPE_LEN..]);
+            let fits = match &*twin.body.data {
+                [] => request.put(&mut body),
+                data => SendView::new(request, data).put(&mut body),
+            };
+            let len = fits.map(|()| body.len()).expect("a request fits a datagram");
+            let len = seal_client(&mut bytes, &ClientEnvelope { session: key.1, ..envelope }, len, identity.key());
+            let (at, server) = (self.now + self.rng.u64(0..latest), self.rng.usize(0..self.servers.len()));
+            let datagram = Datagram::of_user(Endpoint::User(twin.client, PORT).address(), bytes[..len].into(), at);
+            self.enqueue(at, Event::Arrive { server, datagram });
+        }
+        self.workload.lose_token(twin.body.tx);
+        self.workload.note_attempt(key, twin);
+    }
+}

@@ -1,0 +1,247 @@
+//! LANDMARK and HISTORY: a client names a transaction that it has seen, and a server says whether its order has it.
+//!
+//! `docs/reference/wire.md` has the layouts and the rules.
+//!
+//! **Why a session's form.** As for [SINCE](super::since): servers of every release skip it, so a client always sends it.
+//! **Replay**: a LANDMARK stays true of its history. A HISTORY repeats the landmark that it judges.
+use ordain_types::{Cut, Instance, OrderNo, SessionId, Timestamp, TxId};
+
+use super::WireError;
+use super::bytes::{BodyWriter, Few, Field, Fields, Full, Reader};
+use super::client::put_session;
+
+/// How many restores a cluster remembers. To clients, an older ancestor is just another instance.
+pub const CUTS_MAX: usize = 16;
+const CUT_LEN: usize = 17;
+
+/// Identifies a history by one of its transactions. Another history that gives the same number gives it at another time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Landmark {
+    /// The transaction's order number.
+    pub order: OrderNo,
+    /// Its timestamp, with a hash of its id mixed into the low bits: a clock that was set back repeats timestamps.
+    pub stamp: u64,
+}
+
+impl Landmark {
+    /// Fits every history.
+    pub const NONE: Self = Self { order: OrderNo::new(0), stamp: 0 };
+    const TAG: u64 = 0xfe << 56;
+    const ORDER_MASK: u64 = (1 << 56) - 1;
+    const HASH_MASK: u64 = 0xffff;
+
+    /// That of a transaction.
+    #[inline(always)]
+    #[must_use]
+    pub const fn of(order: OrderNo, ts: Timestamp, tx: TxId) -> Self {
+        const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
+        let id = u128::from_le_bytes(tx.bytes());
+        #[expect(clippy::cast_possible_truncation, reason = "the two halves")]
+        let hash = ((id as u64).wrapping_mul(ODD) ^ (id >> 64) as u64).wrapping_mul(ODD);
+        Self { order, stamp: ts.get() ^ (hash >> 48) }
+    }
+
+    /// Asks that a request get no place but one at or before a cut.
+    #[must_use]
+    pub const fn only_through(order: OrderNo) -> Self {
+        Self { order, stamp: u64::MAX }
+    }
+
+    /// Whether its transaction is certainly older than `ts`.
+    #[must_use]
+    pub const fn is_before(self, ts: Timestamp) -> bool {
+        self.stamp | Self::HASH_MASK < ts.get()
+    }
+
+    /// Whether its transaction is certainly newer than `ts`.
+    #[must_use]
+    pub const fn is_after(self, ts: Timestamp) -> bool {
+        self.stamp & !Self::HASH_MASK > ts.get()
+    }
+
+    /// Reads what `Display` has written.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        (text.len() == 30 && text.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(())?;
+        let [order, stamp] = [&text[..14], &text[14..]].map(|digits| u64::from_str_radix(digits, 16).ok());
+        Some(Self { order: OrderNo::new(order?), stamp: stamp? })
+    }
+
+    #[inline]
+    pub(super) fn of_session(session: SessionId) -> Option<Self> {
+        let order = session.created.get() ^ Self::TAG;
+        (order <= Self::ORDER_MASK).then_some(Self { order: OrderNo::new(order), stamp: session.nonce })
+    }
+
+    /// Appends LANDMARK. It replaces the session in force, so [`put_session`] must follow.
+    ///
+    /// # Errors
+    /// [`Full`] if it does not fit; nothing is written or noted then.
+    pub fn put(self, body: &mut BodyWriter<'_>, in_force: &mut SessionId) -> Result<(), Full> {
+        let created = Timestamp::new(Self::TAG | self.order.get() & Self::ORDER_MASK);
+        put_session(body, in_force, SessionId { created, nonce: self.stamp })
+    }
+
+    /// Appends LANDMARK for the messages of `session` that follow.
+    ///
+    /// # Errors
+    /// [`Full`] if it does not fit.
+    pub fn put_for(self, body: &mut BodyWriter<'_>, session: SessionId) -> Result<(), Full> {
+        let mut in_force = session;
+        self.put(body, &mut in_force)?;
+        put_session(body, &mut in_force, session)
+    }
+}
+
+/// 30 hexadecimal digits.
+impl core::fmt::Display for Landmark {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "{:014x}{:016x}", self.order.get() & Self::ORDER_MASK, self.stamp)
+    }
+}
+
+impl Field for Landmark {
+    const LEN: usize = 16;
+
+    fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
+        Ok(Self { order: r.field(name)?, stamp: r.field(name)? })
+    }
+
+    fn write(self, f: &mut Fields<'_>) {
+        f.field(self.order).field(self.stamp);
+    }
+}
+
+/// How what a client has seen fits a server's order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fit {
+    /// The order has it, or retains nothing that contradicts it.
+    Held = 0,
+    /// This server has not come that far.
+    Ahead = 1,
+    /// The order has gone on without it: the cluster was rolled back.
+    Lost = 2,
+    /// It is of an ancestor, and after its cut.
+    BeyondCut = 3,
+}
+
+/// HISTORY, without the ancestry that follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct History {
+    /// The client's landmark.
+    pub asked: Landmark,
+    /// The server's last transaction.
+    pub newest: Landmark,
+    /// How `asked` fits.
+    pub fit: Fit,
+}
+
+impl History {
+    /// Message type.
+    pub const KIND: u8 = 0x6c;
+    const LEN: usize = 2 * Landmark::LEN + 1;
+    /// Bytes of the longest payload.
+    pub const LEN_MAX: usize = Self::LEN + 1 + CUTS_MAX * CUT_LEN;
+
+    /// Appends it to a body.
+    ///
+    /// # Errors
+    /// [`Full`] if it does not fit; nothing is written then.
+    pub fn put(&self, body: &mut BodyWriter<'_>, ancestry: &Ancestry) -> Result<(), Full> {
+        let mut f = body.message(Self::KIND, 0, Self::LEN + ancestry.len())?;
+        ancestry.write(f.field(self.asked).field(self.newest).field(self.fit as u8)).done();
+        Ok(())
+    }
+}
+
+/// A HISTORY that was received.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HistoryView<'a> {
+    /// Its fixed part.
+    pub head: History,
+    cuts: &'a [u8],
+}
+
+impl<'a> HistoryView<'a> {
+    /// The instances that the server's continues.
+    #[must_use]
+    pub fn ancestry(&self) -> Ancestry {
+        Ancestry::read(&mut Reader::new(History::KIND, self.cuts)).unwrap_or_default()
+    }
+
+    #[cold]
+    pub(super) fn read(payload: &'a [u8]) -> Result<Self, WireError> {
+        let mut r = Reader::new(History::KIND, payload);
+        let (asked, newest, code) = (r.field("asked")?, r.field("newest")?, r.field::<u8>("fit")?);
+        let fit = [Fit::Held, Fit::Ahead, Fit::Lost, Fit::BeyondCut].into_iter().find(|fit| *fit as u8 == code);
+        let (fit, cuts) = (fit.ok_or_else(|| r.range("fit", code, 0, 3))?, r.rest());
+        Ancestry::read(&mut r)?;
+        r.end()?;
+        Ok(Self { head: History { asked, newest, fit }, cuts })
+    }
+}
+
+/// The cuts that lead to an instance, oldest first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Ancestry(Few<Cut, CUTS_MAX>);
+
+impl Ancestry {
+    /// The cuts, oldest first.
+    #[must_use]
+    pub fn cuts(&self) -> &[Cut] {
+        self.0.as_slice()
+    }
+
+    /// The latest cut; `None` if the instance began at number 1.
+    #[must_use]
+    pub fn parent(&self) -> Option<Cut> {
+        self.cuts().last().copied()
+    }
+
+    /// The cut at which an ancestor was left.
+    #[must_use]
+    pub fn cut_of(&self, ancestor: Instance) -> Option<Cut> {
+        self.cuts().iter().copied().find(|cut| cut.parent == ancestor)
+    }
+
+    /// Whether this instance is an ancestor.
+    #[must_use]
+    pub fn has(&self, instance: Instance) -> bool {
+        self.cut_of(instance).is_some()
+    }
+
+    /// The first cut that may have lost a transaction which was first sent to `ancestor`, after its number `known`.
+    #[must_use]
+    pub fn first_loss(&self, ancestor: Instance, known: OrderNo) -> Option<Cut> {
+        let mut since = self.cuts().iter().copied().skip_while(|cut| cut.parent != ancestor);
+        since.find(|cut| !cut.is_lossless || cut.order < known)
+    }
+
+    /// The ancestry of a successor.
+    #[must_use]
+    pub fn then(&self, cut: Cut) -> Self {
+        let kept = &self.cuts()[usize::from(self.0.len() == CUTS_MAX)..];
+        let mut cuts = Few::from_slice(kept).unwrap_or_default();
+        let fits = cuts.push(cut);
+        debug_assert!(fits.is_ok(), "the oldest has made room");
+        Self(cuts)
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        1 + self.0.len() * CUT_LEN
+    }
+
+    pub(super) fn write<'f, 'b>(&self, f: &'f mut Fields<'b>) -> &'f mut Fields<'b> {
+        let cuts = self.cuts().iter();
+        cuts.fold(f.field(self.0.count()), |f, cut| f.field(cut.parent).field(cut.order).field(cut.is_lossless))
+    }
+
+    pub(super) fn read(r: &mut Reader<'_>) -> Result<Self, WireError> {
+        let (count, mut cuts) = (r.field::<u8>("cuts")?, Few::new());
+        for _ in 0..count {
+            let cut = Cut::new(r.field("parent")?, r.field("cut")?, r.field("lossless")?);
+            cuts.push(cut).map_err(|_| r.range("cuts", count, 0, CUTS_MAX))?;
+        }
+        Ok(Self(cuts))
+    }
+}

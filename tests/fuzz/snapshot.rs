@@ -1,0 +1,111 @@
+//! The rows of a ledger, as state transfer and checkpoints carry them.
+
+use ordain_protocol::ledger::{Command, DataLimits, Entry, Ledger, Limits, SnapshotError, SnapshotLoader};
+use ordain_types::{
+    HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, Participants, Principal, RequestNo, Span, Timestamp, TxId,
+};
+use ordain_wire::frame::IdShare;
+use ordain_wire::records::Lookup;
+use ordain_wire::snapshot::{CELL, Row, rows};
+
+use crate::samples::{ids, server, session};
+
+pub(crate) const LIMITS: Limits = Limits {
+    retain_entries: 4,
+    retain_parts: 64,
+    sessions: 4,
+    sessions_per_key: 4,
+    session_ttl: Span::secs(60),
+    participants: 64,
+};
+/// The most bytes that the host grants at once (R-MEMORY).
+pub(crate) const MEMORY: usize = 1 << 20;
+
+pub(crate) fn read(bytes: &[u8]) -> bool {
+    let parsed: Vec<Row> = rows(bytes).flatten().collect();
+    assert!(bytes.starts_with(&encode(&parsed)), "accepted what no sender writes");
+    let Ok(mut ledger) = load(&parsed) else { return false };
+    query(&ledger, &parsed);
+    let again = load(&rows_of(&mut ledger)).expect("a ledger's own snapshot loads");
+    assert_eq!((again.last_order(), again.hash()), (ledger.last_order(), ledger.hash()));
+    true
+}
+
+fn load(rows: &[Row]) -> Result<Ledger, SnapshotError> {
+    let (mut ledger, mut loader) = (Ledger::new(LIMITS), SnapshotLoader::new());
+    for row in rows {
+        if let Row::Data(data) = row {
+            let mut sizes = data.offers.into_iter().flatten().chain([data.quotas.saturating_mul(CELL as u64)]);
+            sizes.all(|bytes| bytes <= MEMORY as u64).then_some(()).ok_or(SnapshotError::DoesNotFit("size"))?;
+        }
+        loader.row(&mut ledger, row)?;
+    }
+    loader.finish(&mut ledger).map(|()| ledger)
+}
+
+/// Asks all that clients can ask about these rows.
+fn query(ledger: &Ledger, rows: &[Row]) {
+    for order in ledger.retained_from().get()..=ledger.last_order().get() {
+        let record = ledger.record(OrderNo::new(order)).unwrap();
+        for part in record.parts() {
+            assert!(ledger.history(part, HISTORY_MAX).map(|(order, _)| order).is_sorted_by(|a, b| a > b));
+        }
+        ledger.read(Lookup::Tx(record.tx()), 1, |_| true);
+    }
+    for row in rows {
+        if let Row::Node(node) | Row::OwnedNode(node, _) = row {
+            for from in [ParticipantSeq::new(1), node.seq] {
+                ledger.read(Lookup::Participant(node.id, from), 8, |_| true);
+            }
+        }
+    }
+    assert!(ledger.backlogs().all(|backlog| backlog.acked <= backlog.last));
+}
+
+fn rows_of(ledger: &mut Ledger) -> Vec<Row> {
+    let (snapshot, mut rows) = (ledger.begin_snapshot(), Vec::new());
+    let put = |row: &Row| {
+        rows.push(*row);
+        true
+    };
+    ledger.tell(&snapshot, 0, u64::MAX, put).unwrap();
+    rows
+}
+
+pub(crate) fn encode(rows: &[Row]) -> Vec<u8> {
+    let mut bytes = vec![0; rows.iter().map(Row::bytes).sum()];
+    rows.iter().fold(0, |at, row| at + row.write(&mut bytes[at..]).unwrap());
+    bytes
+}
+
+/// A ledger after each step of a short life, which has every kind of its rows.
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    let (mut ledger, principal, mut seeds) = (Ledger::new(LIMITS), Principal::new(9), Vec::new());
+    for step in 1..=9_u8 {
+        let (ts, session) = (Timestamp::new(step.into()), session(1, (step % 2).into()));
+        let offer =
+            Command::Offer { server: server(0), limits: DataLimits::new(0, 32 << 10), vacant: Default::default() };
+        match step {
+            3 => ledger.deliver_command(ts, Some(offer)),
+            4 => ledger.deliver_command(ts, Some(Command::Add { id: NodeId::new(1), quota: 0, seen: 0 })),
+            9 => ledger.end_session(ts, principal, session),
+            _ => {
+                let (request, tx) = (RequestNo::new(step.into()), TxId::new([step; 16]));
+                let ids = ids(&[1, 2 + u32::from(step % 2)]);
+                let entry = Entry { ts, principal, session, request, tx, participants: Participants::new(&ids) };
+                let (share, data) = if step < 6 { (100, &[][..]) } else { (50, &[step; 9][..]) };
+                ledger.deliver_data(&entry, IdShare::percent(share).unwrap(), data);
+            }
+        }
+        seeds.push(rows_of(&mut ledger));
+    }
+    ledger.succeed(Instance::new(5), true);
+    seeds.push(rows_of(&mut ledger));
+    // The first record has left only its id.
+    let mut with_id = seeds[1].clone();
+    if let [Row::Head(head), first, ..] = &mut with_id[..] {
+        (head.first, head.parts, *first) = (OrderNo::new(2), 2, Row::Id(Timestamp::new(1), TxId::new([1; 16])));
+    }
+    with_id.insert(1, Row::Ids(1));
+    seeds.iter().chain([&with_id]).map(|rows| encode(rows)).collect()
+}
