@@ -1,0 +1,318 @@
+//! The metrics of the role `order`.
+use ordain_protocol::replica::counters::{CAUSES, Counters, REFUSALS, with_counters};
+
+#[cfg(doc)]
+use super::State;
+use super::{ADDRESS, BACKLOGS, BLOCK_ALIGN, BUSIEST, Block, CHANGEABLE, DROPS, INGRESSES, Metric, NAMES, SERVERS};
+use crate::cells::{Cell, Counter, Gauge, Histogram};
+
+// The replica's counters, declared in `protocol/replica/counters.rs`, follow the rows of this block.
+with_counters! {
+    blocks
+    /// The role `order`: the protocol and the peer socket.
+    Order("order") {
+        /// This server's state, as far as it knows: [`State`].
+        state: Gauge, "";
+        /// The last order number that this server assigned.
+        ordered: Gauge, "";
+        /// The instance; 0 before bootstrap.
+        instance: Gauge, "";
+        /// The epoch of the current configuration.
+        epoch: Gauge, "";
+        /// Turns completed, with or without work; the service manager's watchdog is fed by them.
+        turns: Counter, "";
+        /// 1 once this process is a member.
+        member: Gauge, "";
+        /// 1 while this server is too far behind and receives a state transfer. It keeps its vote meanwhile.
+        catching_up: Gauge, "";
+        /// A running instance of which this process is not a member; 0: none is known.
+        not_named: Gauge, "";
+        /// The instance this server belongs to and leaves only on an operator's command; 0: none yet.
+        remembered: Gauge, "";
+        /// The servers that bootstrap waits for, as a bit mask: bit 0 is server 1.
+        awaited: Gauge, "";
+        /// 1 if any one server may be stopped: all are members, hear this one, and have acknowledged what it delivered.
+        safe_to_stop: Gauge, "";
+        /// 1 while this stopping server stays only because nothing could be ordered without it; 2: it has stopped
+        /// together with all others.
+        needed: Gauge, "";
+        /// Requests in flight: those of this server's clients that are being ordered.
+        under_way: Gauge, "";
+        /// The highest number of requests in flight at this server.
+        under_way_high: Gauge, "";
+        /// Frames held without a gap, by server: the length of its stream.
+        stream_frames: Gauge of SERVERS, "";
+        /// Each stream's promise, by server: no entry at or below this timestamp will follow.
+        stream_promise_ns: Gauge of SERVERS, "ns";
+        /// Up to when this server knows the whole order, by cluster time: the least promise of all open streams; 0:
+        /// none is open.
+        known_until_ns: Gauge, "ns";
+        /// When a peer was last heard, by server (monotonic clock); 0: never.
+        heard_ns: Gauge of SERVERS, "ns";
+        /// When a peer last showed that it hears this server, by server (monotonic clock); 0: it was never heard.
+        hears_ns: Gauge of SERVERS, "ns";
+        /// Datagrams that came from a peer's address and did not verify, by server.
+        peer_unverified: Counter of SERVERS, "";
+        /// The setting `encryption`. 0: off; 1: on; 2: required.
+        encryption: Gauge, "";
+        /// Datagrams that came in clear although encryption is on, by server. They are dropped if it is required.
+        peer_unencrypted: Counter of SERVERS, "";
+        /// Requests that waited in the ring from an ingress when it was last emptied.
+        asked_depth: Gauge of INGRESSES, "";
+        /// The highest number of requests queued in the ring from an ingress.
+        asked_high: Gauge of INGRESSES, "";
+        /// The highest number of datagrams to peers queued for the end of a turn.
+        out_high: Gauge, "";
+        /// Datagrams to peers dropped because too many waited, or no buffer was free.
+        peer_out_full: Counter, "";
+        /// Authentic datagrams of peers that were dropped as possible replays: duplicates, recordings, and the first
+        /// few of a new process.
+        peer_stale: Counter, "";
+        /// Datagrams to peers that were sealed with the AES MAC.
+        peer_aes_tags: Counter, "";
+        /// Anti-replay challenges and responses that were dropped because too many waited, or no buffer was free.
+        checks_dropped: Counter, "";
+        /// Copies of requests in flight that were ignored, because they came from another address that is not
+        /// validated.
+        copies_from_elsewhere: Counter, "";
+        /// Requests refused as `malformed` because `write.allowed` does not let their principal name a participant.
+        write_forbidden: Counter, "";
+        /// Requests with data refused as `malformed` because a member is of an older release.
+        data_unsupported: Counter, "";
+        /// Subscribers: readers that receive the order, or a participant's sequence, as it grows.
+        followers: Gauge, "";
+        /// Queries answered.
+        queries: Counter, "";
+        /// Queries and subscriptions refused: too many subscribers, no permission, or this server cannot answer.
+        query_refused: Counter, "";
+        /// Pages sent to subscribers, empty ones included.
+        pages_followed: Counter, "";
+        /// Subscriptions that their subscriber restarted, because pages were lost.
+        subscription_restarts: Counter, "";
+        /// Subscribers dropped because they were silent for seconds.
+        follower_silent: Counter, "";
+        /// Answers dropped because the ring to ingress was full; the client retries.
+        answer_dropped: Counter, "";
+        /// Events dropped because the log did not read them in time.
+        event_dropped: Counter, "";
+        /// The largest UDP payload that the path to each server carries; for this server, the configured maximum
+        /// (`wire.payload`).
+        path_bytes: Gauge of SERVERS, "bytes";
+        /// Why each server is set aside as slow: 1: its network; 2: its host; 0: it is not.
+        set_aside: Gauge of SERVERS, "";
+        /// What is given up because a peer cannot keep up: 1: speed; 2: its spare vote; 0: nothing.
+        given_up_for: Gauge of SERVERS, "";
+        /// How long each peer takes to respond, smoothed; 0: unknown. It is measured while entries take long.
+        response_ns: Gauge of SERVERS, "ns";
+        /// The failure timeout (D): the longest wait for a silent server.
+        d_ns: Gauge, "ns";
+        /// The part of the failure timeout for two network hops; 0: no delay is known, so the timeout is at its
+        /// maximum.
+        d_hops_ns: Gauge, "ns";
+        /// The retransmission timeout (eta), which counts twice in the failure timeout.
+        eta_ns: Gauge, "ns";
+        /// The reordering window (omega), which is part of the failure timeout.
+        omega_ns: Gauge, "ns";
+        /// The part of the failure timeout by which a relay may be delayed.
+        relay_ns: Gauge, "ns";
+        /// The 99.99th percentile of delay on the worst link to this server, as stated in headers; 0: unknown.
+        own_d_ns: Gauge, "ns";
+        /// The clock error bound between this server and any that it hears, added once to the failure timeout.
+        eps_ns: Gauge, "ns";
+        /// The reference server for cluster time, possibly this one; 0: cluster time runs freely or is unknown.
+        clock_reference: Gauge, "";
+        /// The reason code for not trusting cluster time; 0: it is trusted.
+        clock_distrust: Gauge, "";
+        /// The error bound of cluster time at this server; all ones: none.
+        clock_error_ns: Gauge, "ns";
+        /// How much faster this host's oscillator runs than cluster time, in 1e-9; two's complement.
+        clock_drift_ppb: Gauge, "ppb";
+        /// How far this host's wall clock is ahead of cluster time; two's complement.
+        clock_offset_ns: Gauge, "ns";
+        /// Cluster time, trusted or not; 0: not known.
+        clock_cluster_ns: Gauge, "ns";
+        /// 1 once cluster time, or a guess at it, was known here: no request is admitted before.
+        clock_known: Gauge, "";
+        /// 1 while this server refuses all requests, because it has not saved its instance or knows no time yet.
+        unready: Gauge, "";
+        /// Why this member orders nothing. Low byte: 0: it orders; 1: not ready; 2: far behind; 3: no majority; 4: disks cost
+        /// too many votes; 5: an epoch change is overdue. Next byte: whose disks, as a bit mask.
+        outage: Gauge, "";
+        /// Flags for the clock's datagrams that the kernel timestamps: 1 received ones, 2 sent ones.
+        clock_stamps: Gauge, "";
+        /// The status code of the network device's timestamps; 6: they are used for received datagrams.
+        clock_device: Gauge, "";
+        /// Device timestamps that contradicted the kernel's.
+        clock_device_refused: Counter, "";
+        /// Maximum difference between cluster time here and at a peer, by server; 0: one of the two is not trusted.
+        clock_pair_ns: Gauge of SERVERS, "ns";
+        /// Unanswered recent clock requests per million, by server; 2^64-1: not known.
+        clock_loss_ppm: Gauge of SERVERS, "";
+        /// Readings of other servers' clocks.
+        clock_exchanges: Counter, "";
+        /// Readings of other servers' clocks that could not be explained.
+        clock_odd: Counter, "";
+        /// Clock datagrams that did not parse.
+        clock_refused: Counter, "";
+        /// Steps of cluster time while it was not trusted.
+        clock_steps_made: Counter, "";
+        /// Times cluster time became untrusted.
+        clock_losses: Counter, "";
+        /// Times the reference server for cluster time changed.
+        clock_handovers: Counter, "";
+        /// Times this host's wall clock was set, or changed its rate so much that it counts as set.
+        clock_wall_set: Counter, "";
+        /// The failure handling that is now in force: [`InForce`](ordain_protocol::replica::InForce).
+        insurance: Gauge, "";
+        /// The age of the oldest record, which is how long a retry gets its original place; 0: no record was dropped
+        /// yet.
+        retention_ns: Gauge, "ns";
+        /// The age of the oldest transaction id that is remembered; 0: no id was forgotten yet.
+        id_retention_ns: Gauge, "ns";
+        /// 1 if a retry that comes too late is refused; 0 while a server of an older version takes part.
+        retries_checked: Gauge, "";
+        /// The retention below which a retry after the library's default timeout may come too late.
+        retention_least_ns: Gauge, "ns";
+        /// Records that are retained. At the limit the oldest is dropped, which is normal.
+        records_used: Gauge, "";
+        /// The most records that are retained (`ledger.retain_entries`).
+        records_limit: Gauge, "";
+        /// 1 once the order has had data or a registered participant; servers of older releases cannot join then.
+        data_in_force: Gauge, "";
+        /// The data of the retained records. At the limit the oldest records are dropped, which is normal.
+        data_retained_bytes: Gauge, "bytes";
+        /// The most data that is retained (`ledger.retain_data`); 0: data is not in force.
+        data_limit_bytes: Gauge, "bytes";
+        /// Participants whose transactions are kept until they are acknowledged.
+        registered_participants: Gauge, "";
+        /// The quotas of all registered participants together.
+        backlog_quotas_bytes: Gauge, "bytes";
+        /// The most that all quotas together may be (`ledger.backlog`); 0: data is not in force.
+        backlog_limit_bytes: Gauge, "bytes";
+        /// The `ledger.retain_data` that each member offers; 0: not known.
+        data_offer_bytes: Gauge of SERVERS, "bytes";
+        /// The `ledger.backlog` that each member offers; 0: not known.
+        backlog_offer_bytes: Gauge of SERVERS, "bytes";
+        /// The memory that the next entry needs and the host lacks. Unless it is 0, this server delivers nothing.
+        memory_lacking_bytes: Gauge, "bytes";
+        /// The ids of the registered participants that have used the largest share of their quota, the fullest first.
+        backlog_participant: Gauge of BACKLOGS, "";
+        /// The last sequence number that each of them has acknowledged.
+        backlog_acked: Gauge of BACKLOGS, "";
+        /// The transactions that each of them has not acknowledged.
+        backlog_transactions: Gauge of BACKLOGS, "";
+        /// The bytes that those take.
+        backlog_bytes: Gauge of BACKLOGS, "bytes";
+        /// The quota of each of them; 0: there is no such participant.
+        backlog_quota_bytes: Gauge of BACKLOGS, "bytes";
+        /// The age of the oldest transaction that each of them has not acknowledged.
+        backlog_age_ms: Gauge of BACKLOGS, "ms";
+        /// Distinct participant ids that the servers remember.
+        participant_ids_used: Gauge, "";
+        /// The most participant ids (`ledger.participants`); new ones are refused beyond it.
+        participant_ids_limit: Gauge, "";
+        /// Participant ids of the principal that has introduced the most.
+        principal_ids_used: Gauge, "";
+        /// The most participant ids that this principal may introduce (`ledger.participants_share`).
+        principal_ids_limit: Gauge, "";
+        /// Sessions that cannot give way to a new one, because they were used within `ledger.session_ttl`.
+        sessions_used: Gauge, "";
+        /// The most sessions (`ledger.sessions`); new ones are refused beyond it.
+        sessions_limit: Gauge, "";
+        /// Sessions in use of the principal that has the most.
+        principal_sessions_used: Gauge, "";
+        /// The most sessions of one principal (`ledger.sessions_per_key`).
+        principal_sessions_limit: Gauge, "";
+        /// The id that a second process claimed last while the member with that id was heard; 0: none has.
+        second_id: Gauge, "";
+        /// When that process was last heard (monotonic clock).
+        second_heard_ns: Gauge, "ns";
+        /// Its address: both halves of the IPv6 or IPv4-mapped address, and the port.
+        second_address: Gauge of ADDRESS, "";
+        /// Settings in force here, with times in ns; the ledger's limits are the same at every server.
+        settings_in_force: Gauge of CHANGEABLE, "";
+        /// Settings that this server is configured with, with times in ns.
+        settings_offered: Gauge of CHANGEABLE, "";
+        /// Flow control: how many small requests of this server's clients may be in flight; all ones: it is off.
+        flow_window: Gauge, "";
+        /// Flow control: the target lag, which is how much older than at light load entries may be at delivery.
+        flow_target_ns: Gauge, "ns";
+        /// Flow control: the lag at this server.
+        flow_lag_ns: Gauge, "ns";
+        /// Flow control: the governing lag, which is the largest among all running servers.
+        flow_governing_ns: Gauge, "ns";
+        /// Flow control: the server with the governing lag.
+        flow_slowest: Gauge, "";
+        /// Flow control: principals that sent requests recently.
+        flow_principals: Gauge, "";
+        /// Requests in flight of the busiest principals.
+        share_under_way: Gauge of BUSIEST, "";
+        /// The busiest principals' shares of the flow control window.
+        share_part: Gauge of BUSIEST, "";
+        /// The busiest principals' names, 8 bytes per word, padded with zeros.
+        share_name: Gauge of NAMES, "";
+        /// This server's journal: 0: off; 1: synced; 2: being rewritten; 3: its disk is stalled; 4: it has failed.
+        journal_state: Gauge, "";
+        /// How much of the journal waits for the disk.
+        journal_unsynced_bytes: Gauge, "bytes";
+        /// How long the oldest record that is not synced has waited for the disk.
+        journal_unsynced_ns: Gauge, "ns";
+        /// Checkpoints written to the journal.
+        journal_checkpoints: Counter, "";
+        /// Syncs of the journal.
+        journal_syncs: Counter, "";
+        /// Bytes written to the journal.
+        journal_bytes: Counter, "bytes";
+        /// The members whose journals are whole and current, as a bit mask: bit 0 is server 1.
+        journal_durable: Gauge, "";
+        /// The members that cannot vote now because of their disks, as a bit mask: bit 0 is server 1.
+        journal_no_vote: Gauge, "";
+        /// The last order number that this server read from its disk at its start; 0: none.
+        journal_recovered: Gauge, "";
+        /// The instance that this one continues after a restore; 0: none.
+        parent: Gauge, "";
+        /// The last order number that it has kept of that one.
+        parent_cut: Gauge, "";
+        /// How long a bare majority of restarted servers waits for one more (`journal.patience`); all ones: for ever.
+        journal_patience_ns: Gauge, "ns";
+        /// 1 if this server's journal is on, and on a file system in memory.
+        journal_in_memory: Gauge, "";
+        /// 1 if the order would survive a power cut of all servers now; never at a server whose journal is in memory.
+        survives_power_cut: Gauge, "";
+        /// 1 while this server has read its state from disk after a restart, and is not a member again yet.
+        heir: Gauge, "";
+        /// How long a bare majority of restarted servers has waited for one more; 0: it does not wait.
+        one_more_wait_ns: Gauge, "ns";
+        /// Datagrams dropped at the peer socket, by reason.
+        peer_dropped: Counter of DROPS, "";
+        /// Stage: from a client's datagram being handed to ingress until `order` takes the request from the ring.
+        ring_wait_ns: Histogram, "ns";
+        /// Stage: the ordering time, from stamping a request until its provisional or final answer.
+        order_ns: Histogram, "ns";
+        /// The first part of the ordering time: until this server knew that a majority held the request.
+        majority_wait_ns: Histogram, "ns";
+        /// The second part of the ordering time: until every server had promised to put nothing before the request.
+        promise_wait_ns: Histogram, "ns";
+        /// How long it takes to write and sync a batch of the journal.
+        journal_sync_ns: Histogram, "ns";
+        /// One-way delay of a peer's datagrams, by server; measured while both trust cluster time, so it is off by at
+        /// most `eps_ns`; negative delays count as 0.
+        delay_ns: Histogram of SERVERS, "ns";
+    }
+}
+
+/// Makes the function that copies each of the replica's counters to its metric.
+macro_rules! publish_counters {
+    (and { $($(#[$help:meta])+ $name:ident: $cell:ident $(of $elements:ident)?, $unit:literal;)* }) => {
+        impl Order {
+            /// Puts what the replica has counted where readers see it.
+            pub fn publish_counters(&self, from: &Counters) {
+                $(publish_counters!(@copy self.$name, from.$name $(, $elements)?);)*
+            }
+        }
+    };
+    (@copy $to:expr, $from:expr) => { $to.set($from) };
+    (@copy $to:expr, $from:expr, $elements:ident) => { $to.iter().zip($from).for_each(|(to, from)| to.set(from)) };
+}
+
+with_counters!(publish_counters);
