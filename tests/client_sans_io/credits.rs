@@ -168,6 +168,23 @@ fn refused_client_sends_less_and_retries_when_it_was_advised_to() {
     assert!(again.len() == 20 && again.iter().all(|seen| seen.retry), "{}", again.len());
 }
 
+/// The refused request blocks the window, and those that wait for a session have taken all the credit.
+#[test]
+fn requests_without_a_session_do_not_starve_a_retry() {
+    let mut rig = Rig::new(|config| {
+        (config.servers, config.sessions, config.sessions_at_once, config.insist) = (1, 2, 1, true);
+    });
+    rig.notice = grant(3);
+    rig.seen();
+    rig.submit();
+    let first = rig.seen().remove(0);
+    rig.refuse(&first, Refusal::NoQuorum, false, 50_000);
+    order(&mut rig, 63);
+    assert_eq!((0..4).take_while(|_| rig.submit_with(&[1], 0).is_ok()).count(), 3);
+    rig.pass(Span::millis(75));
+    assert_eq!(rig.serve_opens(), [Seen { retry: true, ..first }]);
+}
+
 #[test]
 fn refused_client_with_nothing_in_flight_waits_as_advised() {
     let mut rig = Rig::open_with(grant(1), |config| config.servers = 1);

@@ -136,6 +136,11 @@ impl Credits {
         self.credit.is_some()
     }
 
+    /// The same as [`Self::opens_at`] with nothing in flight.
+    pub(super) fn opens_when_idle(&self) -> LocalTime {
+        self.credit.map_or(LocalTime::default(), |_| self.closed_until)
+    }
+
     /// When one more request may be sent, unless a datagram changes that; [`LocalTime::NEVER`] means after an answer.
     pub(super) fn opens_at(&self) -> LocalTime {
         if self.answers >= self.answers_max {

@@ -75,6 +75,20 @@ impl Machine {
         eligible.map(|server| self.credits[server.index()].opens_at()).min().unwrap_or(LocalTime::NEVER)
     }
 
+    /// When a retry may go to this server. Credit that only requests without a session hold does not count: they may be
+    /// waiting for the window that this very request blocks.
+    fn opens_for_retry(&self, server: ServerId) -> LocalTime {
+        let at = server.index();
+        let is_idle = self.wait[at].iter().chain([&self.out[at]]).all(|list| list.first().is_none());
+        if is_idle { self.credits[at].opens_when_idle() } else { self.credits[at].opens_at() }
+    }
+
+    /// The server that takes a refused request soonest, and when.
+    fn soonest_for_retry(&self, first: ServerId) -> Option<(ServerId, LocalTime)> {
+        let eligible = self.round_robin(first).filter(|server| self.is_eligible(*server));
+        eligible.map(|server| (server, self.opens_for_retry(server))).min_by_key(|(_, opens)| *opens)
+    }
+
     /// The timeout of an attempt of this level at this server. (It may change between two requests of a level; they are
     /// still retried in the order they were sent.)
     pub(super) fn attempt_timeout(&self, server: ServerId, level: u8) -> Span {
@@ -187,7 +201,7 @@ impl Machine {
             if health.avoid || self.is_quiet(at, now) {
                 continue;
             }
-            let ready = self.credits[at].opens_at().max(health.steady);
+            let ready = self.opens_for_retry(other).max(health.steady);
             if ready <= now {
                 if !moves_freely {
                     self.budget.pay(now, ELSEWHERE)?;
@@ -234,7 +248,10 @@ impl Machine {
     pub(super) fn retry_refused(&mut self, now: LocalTime) {
         for level in (0..REFUSED_LEVELS).rev() {
             while let Some(slot) = self.refused[level].first().filter(|slot| self.pool.get(*slot).expires <= now) {
-                let Ok(server) = self.pick(next(self.pool.get(slot).asked, self.config.servers), now) else { return };
+                let first = next(self.pool.get(slot).asked, self.config.servers);
+                let picked = self.pick(first, now).ok();
+                let idle = || self.soonest_for_retry(first).filter(|(_, opens)| *opens <= now).map(|(to, _)| to);
+                let Some(server) = picked.or_else(idle) else { return };
                 self.resend(slot, server);
             }
         }
@@ -243,6 +260,6 @@ impl Machine {
     /// When the next refused request is due and a server has credit, unless a datagram changes that.
     pub(super) fn refused_due(&self) -> Option<LocalTime> {
         let due = self.refused.iter().filter_map(|list| Some(self.pool.get(list.first()?).expires)).min()?;
-        Some(due.max(self.opens_at()))
+        Some(due.max(self.soonest_for_retry(ServerId::default())?.1))
     }
 }
