@@ -3,7 +3,7 @@
 //! - `sizing` turns the configuration into sizes, addresses and protocol settings.
 //! - `listen_addresses` chooses the addresses to bind; `retry` waits for a port or the network.
 //! - [`instance_file`] is the state that survives a restart; `permissions` keeps root's files usable for the service.
-//! - `recovery` reads the journal, and starts its thread.
+//! - `recovery` reads the journal, and starts its thread; `quiet_time` lets datagrams for a predecessor die out.
 //! - `lineage_file` remembers which journal the server had; `first_start` decides whether it may begin an order.
 //! - [`memory_check`] checks for enough free memory; [`socket_buffers`] warns of buffers that are too small.
 //! - `preflight` runs these checks without a start; `service` tells it what a running server holds.
@@ -20,7 +20,7 @@ use ordain_engine::affinity::Placement;
 use ordain_engine::backend::{Backend as _, SocketId};
 use ordain_engine::huge_pages::{self, Advised};
 use ordain_engine::link::{Outlet, link, local_link};
-use ordain_engine::path::{Backends, XdpError};
+use ordain_engine::path::{Backends, Path, XdpError};
 use ordain_engine::ring::{Consumer, ring};
 use ordain_engine::stop::Stop;
 use ordain_engine::uring::UringError;
@@ -41,6 +41,7 @@ use ordain_wire::peer::SETTINGS_MAX;
 use self::first_start::Marker;
 use self::instance_file::{InstanceFile, InstanceFileError, Remembered, make_dir};
 use self::memory_check::NotEnoughMemory;
+use self::quiet_time::QuietTime;
 use self::retry::with_retries;
 use self::sizing::{Plan, shares};
 use self::socket_buffers::Shortage;
@@ -66,6 +67,7 @@ pub mod listen_addresses;
 pub mod memory_check;
 pub mod permissions;
 pub mod preflight;
+mod quiet_time;
 pub(crate) mod recovery;
 pub mod retry;
 mod service;
@@ -487,7 +489,12 @@ fn backends(
     order: &[Socket],
     clients: &[Vec<Socket>],
     peers: &[Option<SocketAddr>],
+    quiet: &mut QuietTime,
 ) -> Result<Backends, XdpError> {
+    if plan.path() == Path::AfXdp {
+        // From here on, datagrams queue where they cannot be discarded.
+        quiet.end(clients.iter().flatten());
+    }
     let roles = by_worker(plan, order, clients.iter().map(Vec::as_slice));
     let workers: Vec<Vec<&Socket>> = roles.into_iter().map(|roles| roles.into_iter().flatten().collect()).collect();
     Backends::open(plan.path(), &workers, peers.iter().flatten().copied().find(|peer| *peer != NOWHERE))
@@ -554,11 +561,10 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let Sockets { for_peers, clients, shortage } = sockets(&mut plan, &peers)?;
     let ((whereabouts, resolver), encryption) = (plan.peer_tracking(peers), settings.cluster.encryption);
     let (done, stop, (events_in, events)) = (Done::default(), Stop::new(), ring(EVENTS));
-    let (objection, marker) = Marker::new(config, id, &keyring).at_start();
-    let mut blocks = blocks(&plan, &keyring)?;
+    let ((objection, marker), mut blocks) = (Marker::new(config, id, &keyring).at_start(), blocks(&plan, &keyring)?);
     let (instance_file, before, kept) = open_instance_file(config, id, &keyring, &marker)?;
-    let mut protocol = plan.settings(seed()?, seed()?, &before)?;
-    let backends = backends(&plan, &for_peers, &clients, &peers)?;
+    let (mut quiet, mut protocol) = (QuietTime::begin(before.instance), plan.settings(seed()?, seed()?, &before)?);
+    let backends = backends(&plan, &for_peers, &clients, &peers, &mut quiet)?;
     memory_check::check(plan.bytes(&protocol), &shares(&plan, &protocol))?;
     let (stamped, metrics) = (plan.has_stamps(), stats_file::views(&blocks.order, &blocks.ingresses));
     let (rows, bytes) = (rows(&plan, &for_peers, &clients, stamped), plan.bytes(&protocol) + backends.bytes());
@@ -593,6 +599,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let order = Order::resume(setup, started, ended).reloading(&mut reload, &sleepers[plan.order_worker()]);
     let order = order.with_slow_policy(plan.slow_policy()).with_encryption(encryption);
     let order = order.with_sockets(peer_sockets(&plan)).watching(&settings.cluster.vm_clock);
+    quiet.end(ingresses.iter().flat_map(|ingress| &ingress.sockets));
     let roles = by_worker(&plan, RoleWithSockets { role: Box::new(order), sockets: for_peers }, ingresses);
     let (cores, pages, drops) = run(&plan, (sleepers, backends), roles, blocks.cores, &stop)?;
     publish(&plan, &mut blocks.file, &cores, drops)?;

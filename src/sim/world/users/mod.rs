@@ -7,8 +7,8 @@
 //!
 //! **Fast clocks.** Most hosts' clocks run several times too fast. Their timeouts then strike amid the faults, and a
 //! schedule does not spend its steps waiting for them.
-//! **Limits**: as R-VERDICT assumes, a datagram of or for a user is lost if it takes [`LIFETIME_NS`], or if its server
-//! starts meanwhile.
+//! **Limits**: as R-VERDICT assumes, a datagram of or for a user is lost if it takes [`LIFETIME_NS`]. One whose server
+//! starts meanwhile is lost in that server's quiet time, which takes no time here.
 //! **Not here**: whether what they are told is true (`check::told`).
 mod operators;
 mod senders;
