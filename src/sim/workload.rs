@@ -119,7 +119,8 @@ impl Workload {
             let (earlier, [ask, ..]) = self.asks.split_at_mut(at) else { return };
             let len =
                 if rng.bool() { rng.usize(least..=DATA_MAX) } else { rng.usize(least..=DATA_MAX.min(least + 60)) };
-            let mut data = vec![0; if rng.u32(0..4) < of_four { len } else { 0 }];
+            // With few requests, chance alone would leave some schedules without any data.
+            let mut data = vec![0; if rng.u32(0..4) < of_four || at == 0 { len } else { 0 }];
             rng.fill(&mut data);
             let id = rng.u32(0..watched).min(rng.u32(0..watched));
             if rng.bool() && !ask.body.participants.contains(&id) {
