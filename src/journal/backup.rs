@@ -33,7 +33,7 @@ pub struct Header {
 pub enum BackupError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("it is not a backup; give a file that `ordain backup` has written, or the directory of a journal")]
+    #[error("it is not a backup; the path must be a directory with a journal, or a file that `ordain backup` wrote")]
     NoBackup,
     #[error("it has format version {0}, and this release reads version {VERSION}; use the release that wrote it")]
     Version(u64),
