@@ -27,6 +27,13 @@ fn uptime_ns() -> u64 {
     ordain::engine::clock::monotonic().since(ordain::types::LocalTime::default()).get()
 }
 
+/// The time for which the host's processors were busy or stolen, in nanoseconds.
+fn host_busy_ns() -> u64 {
+    let text = fs::read_to_string("/proc/stat").unwrap();
+    let ticks: Vec<u64> = text.split_whitespace().skip(1).take(8).map(|ticks| ticks.parse().unwrap()).collect();
+    (ticks.iter().sum::<u64>() - ticks[3] - ticks[4]) * 10_000_000
+}
+
 /// Each server's share of a processor during one idle window.
 fn share_of_a_window(cluster: &Cluster) -> [f64; 3] {
     let (begun, before) = (uptime_ns(), [1, 2, 3].map(|id| cpu_ns(cluster.pid(id))));
@@ -43,10 +50,11 @@ fn an_idle_cluster_of_three_costs_at_most_two_percent_a_server() {
     let begun = uptime_ns();
     let mut cluster = Cluster::start(3);
     until_no_stall_explains(|| {
-        let shares = share_of_a_window(&cluster);
-        // Any other work that keeps a processor for a while leaves the caches cold, which inflates the shares. The counts
-        // below do not grow with that, and get no second attempt.
-        let miss = (Span::millis(1), format!("shares of a processor: {shares:?}"));
+        let (before, shares) = (host_busy_ns(), share_of_a_window(&cluster));
+        // Other work leaves the caches cold, which inflates the shares. Without it, a short stall explains nothing. The
+        // counts below do not grow with either, and get no second attempt.
+        let is_host_busy = host_busy_ns() - before >= WINDOW_NS / 4;
+        let miss = (Span::millis(if is_host_busy { 1 } else { 10 }), format!("shares of a processor: {shares:?}"));
         if shares.iter().all(|share| *share <= 0.02) { Ok(()) } else { Err(miss) }
     });
     (1..=3).for_each(|id| cluster.signal(id, "-TERM"));
