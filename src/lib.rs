@@ -15,6 +15,7 @@
 //! | receive a participant's transactions in order, with their data | [`Subscription`], or [`AsyncSubscription`] |
 //! | save how far a participant has come | [`Bookmark`] |
 //! | have the servers keep a participant's transactions | [`Registry`] |
+//! | have them kept for each of its replicas | [`Registry::add_cursor`], [`Connector::subscribe_at`] |
 //! | end a wait from another thread or a signal handler | [`Interrupter`] |
 //! | retry idempotently, also after a restart | [`RetryToken`] |
 //! | forward a transaction's numbers (its *place*) to its participants | [`Place::forward`] |
@@ -72,9 +73,9 @@ pub use ordain_cli as cli;
 #[doc(inline)]
 pub use ordain_client::{
     Ask, AsyncClient, AsyncSubscription, Batch, Bookmark, BookmarkError, Choice, Client, Cluster, Connector,
-    ConnectorError, Done, FetchError, GateError, Handle, OpenError, Options, OrderError, Participant, Place, PlacePart,
-    Position, Proof, Provisional, QueryError, Reader, Registry, RegistryError, Response, RetryToken, RetryTokenError,
-    SendError, Sent, SubmitError, Subscription, SubscriptionError, Transaction,
+    ConnectorError, CursorOptions, Done, FetchError, GateError, Handle, OpenError, Options, OrderError, Participant,
+    Place, PlacePart, Position, Proof, Provisional, QueryError, Reader, Registry, RegistryError, Response, RetryToken,
+    RetryTokenError, SendError, Sent, SubmitError, Subscription, SubscriptionError, Transaction,
 };
 #[cfg(feature = "server")]
 #[doc(hidden)]
@@ -123,6 +124,8 @@ pub use ordain_types::{Cut, Instance, NodeId, OrderNo, ParticipantSeq, Principal
 pub use ordain_wire as wire;
 #[doc(inline)]
 pub use ordain_wire::command::BacklogState;
+#[doc(inline)]
+pub use ordain_wire::data::cursor::{CursorId, CursorNameError};
 #[doc(inline)]
 pub use ordain_wire::forward::{Forward, ForwardError};
 #[doc(inline)]

@@ -269,6 +269,30 @@ tests:
               summary: Participant 7 is 7m 0s behind.
               description: Check that it runs, and that it acknowledges what it has applied.
 
+  - name: one replica stops, and its cursor is dropped
+    interval: 1m
+    input_series:
+      - {series: 'ordain_backlog_age_seconds{job="ordain",server="1",participant="7",cursor="a"}', values: "1x60"}
+      - {series: 'ordain_backlog_age_seconds{job="ordain",server="1",participant="7",cursor="b"}', values: "0+60x20"}
+      - {series: 'ordain_cursors_dropped{job="ordain",server="1"}', values: "0x20 1x40"}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: OrdainParticipantLags
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, participant: "7", cursor: b}
+            exp_annotations:
+              summary: Participant 7 (cursor b) is 10m 0s behind.
+              description: Check that it runs, and that it acknowledges what it has applied.
+      - {eval_time: 19m, alertname: OrdainCursorDropped}
+      - eval_time: 25m
+        alertname: OrdainCursorDropped
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain}
+            exp_annotations:
+              summary: A cursor was dropped, so a replica or an export may miss transactions.
+              description: The servers' logs name it. Start its reader, and add the cursor again.
+      - {eval_time: 40m, alertname: OrdainCursorDropped}
+
   - name: journals that are off raise nothing
     interval: 5s
     input_series:

@@ -149,31 +149,46 @@ groups:
           description: "`ordain status` names the setting to raise. Below 10 s, late retries are refused."
       - alert: OrdainBacklogNearQuota
         expr: |
-          max by (job, participant) (
+          max by (job, participant, cursor) (
             ordain_backlog_bytes{job="ordain"} / ordain_backlog_quota_bytes{job="ordain"}
           ) >= 0.8
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: Participant {{ $labels.participant }} has used {{ $value | humanizePercentage }} of its quota.
+          summary: >-
+            Participant {{ $labels.participant }}{{ with $labels.cursor }} (cursor {{ . }}){{ end }}
+            has used {{ $value | humanizePercentage }} of its quota.
           description: Let it catch up, or raise its quota with `ordain participant add`.
       - alert: OrdainBacklogged
-        expr: max by (job, participant) (ordain_backlog_full{job="ordain"}) == 1
+        expr: max by (job, participant, cursor) (ordain_backlog_full{job="ordain"}) == 1
         for: 30s
         labels:
           severity: critical
         annotations:
           summary: Transactions that name participant {{ $labels.participant }} are refused.
-          description: Its backlog is full. Start it, raise its quota, or remove it if it is gone for good.
+          description: >-
+            Its backlog is full{{ with $labels.cursor }} because of cursor {{ . }}{{ end }}.
+            Start it, raise its quota, or remove it if it is gone for good.
       - alert: OrdainParticipantLags
-        expr: max by (job, participant) (ordain_backlog_age_seconds{job="ordain"}) > 300
+        expr: max by (job, participant, cursor) (ordain_backlog_age_seconds{job="ordain"}) > 300
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: Participant {{ $labels.participant }} is {{ $value | humanizeDuration }} behind.
+          summary: >-
+            Participant {{ $labels.participant }}{{ with $labels.cursor }} (cursor {{ . }}){{ end }}
+            is {{ $value | humanizeDuration }} behind.
           description: Check that it runs, and that it acknowledges what it has applied.
+      - alert: OrdainCursorDropped
+        expr: |
+          max by (job) (ordain_cursors_dropped{job="ordain"})
+            > max by (job) (max_over_time(ordain_cursors_dropped{job="ordain"}[15m] offset 15m))
+        labels:
+          severity: warning
+        annotations:
+          summary: A cursor was dropped, so a replica or an export may miss transactions.
+          description: The servers' logs name it. Start its reader, and add the cursor again.
       - alert: OrdainDiskStalls
         expr: ordain_stats_file_age_seconds{job="ordain"} > 2
         for: 30s

@@ -26,7 +26,11 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<ExitCode, Error> {
     let (ledger, retained_from) = (remains.ledger(), remains.ledger().retained_from());
     let (backlogs, mut older): (Vec<_>, _) = (ledger.backlogs().collect(), BTreeMap::new());
     for backlog in &backlogs {
-        read_all(ledger, Lookup::Participant(backlog.id, backlog.acked.next()), |transaction, _| {
+        let sequence = backlog
+            .cursor
+            .participant()
+            .map_or(Lookup::Order(retained_from), |id| Lookup::Participant(id, backlog.acked));
+        read_all(ledger, sequence.at(backlog.acked.next().get()), |transaction, _| {
             if transaction.order < retained_from && !older.contains_key(&transaction.order) {
                 query::write_line(transaction, json, older.entry(transaction.order).or_default());
             }

@@ -4,12 +4,13 @@
 
 use std::process::ExitCode;
 
-use ordain_client::{Registry, RegistryError};
+use ordain_client::{CursorOptions, Registry, RegistryError};
 use ordain_os::clock;
 use ordain_server::config::units::{self, Measure};
 use ordain_stats::backlogs::{Lag, size};
-use ordain_types::{NodeId, ParticipantSeq, Span};
+use ordain_types::{NodeId, ParticipantSeq, Span, updated};
 use ordain_wire::command::{BacklogState, QUOTA_MIN};
+use ordain_wire::data::cursor::CursorId;
 
 use super::status::backlogs::table;
 use super::target::instance::Expected;
@@ -32,9 +33,14 @@ Exit status: 0 done, also if it was so already; 1 the servers decline, or the pa
 const ADD: &str = "Examples:
   ordain participant add 7 --config d/ordain.toml
   ordain participant add 7 --quota 1MiB --config d/ordain.toml
+  ordain participant add 7 --cursor replica-2 --drop-after 30s --config d/ordain.toml
+  ordain participant add all --cursor audit --after 0 --config d/ordain.toml
 
 Add a participant before its first transaction. Otherwise its backlog begins with as many of its latest retained \
-transactions as fill half the quota. All quotas together must fit `ledger.backlog`.";
+transactions as fill half the quota. All quotas together must fit `ledger.backlog`.
+
+Give each replica a named cursor. The backlog is kept for the slowest. Without --cursor, you add the cursor without a name, \
+which must be acknowledged like any other.";
 
 const ACK: &str = "Example:
   ordain participant ack 7 340 --config d/ordain.toml
@@ -45,7 +51,8 @@ once they are past retention.";
 const LIST: &str = "Example:
   ordain participant list --config d/ordain.toml --json
 
-With --json, one object a line: participant; acked and last, sequence numbers; transactions and bytes in its backlog; \
+With --json, one object a cursor: participant, or null for the whole order; cursor, its name; drop_after_s, or null; \
+acked and last, sequence numbers; transactions and bytes in its backlog; \
 quota_bytes; share of the quota (0.5 is half); full: the next transaction may be refused; age_s of the oldest \
 transaction, by this host's clock, or null.";
 
@@ -63,32 +70,37 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Register a participant, or change its quota
+    /// Register a participant or add a cursor, or change its quota
     #[command(after_help = ADD)]
     Add {
-        /// The participant's id
-        #[arg(value_parser = node_id)]
-        id: NodeId,
+        #[command(flatten)]
+        which: Which,
         /// The most that its backlog may hold, such as 4MiB [default: its present quota, or a sixteenth of
         /// ledger.backlog]
         #[arg(long, value_name = "SIZE", value_parser = quota)]
         quota: Option<u64>,
+        /// Start a new cursor after this sequence number [default: at the slowest cursor]
+        #[arg(long, value_name = "SEQ", requires = "cursor", value_parser = |text: &str| number(text, 0..=u64::MAX))]
+        after: Option<u64>,
+        /// Let a full backlog drop the cursor once it has stood still for this long, if it stops others; or never
+        /// [default: its present rule, or never]
+        #[arg(long, value_name = "TIME", requires = "cursor", value_parser = drop_after)]
+        drop_after: Option<Span>,
         #[command(flatten)]
         at: At,
     },
     /// Acknowledge a participant's transactions, so that the servers may drop them
     #[command(after_help = ACK)]
     Ack {
-        /// The participant's id
-        #[arg(value_parser = node_id)]
-        id: NodeId,
+        #[command(flatten)]
+        which: Which,
         /// The last sequence number that it has applied
         #[arg(value_parser = |text: &str| number(text, 0..=u64::MAX))]
         seq: u64,
         #[command(flatten)]
         at: At,
     },
-    /// Show the registered participants, and how far each is behind
+    /// Show the registered participants' cursors, and how far each is behind
     #[command(after_help = LIST)]
     List {
         /// Print one JSON object a line
@@ -97,15 +109,31 @@ enum Command {
         #[command(flatten)]
         at: At,
     },
-    /// End a participant's registration, and drop its backlog
+    /// End a participant's registration or remove a cursor, and free what only it needs
     #[command(after_help = REMOVE)]
     Remove {
-        /// The participant's id
-        #[arg(value_parser = node_id)]
-        id: NodeId,
+        #[command(flatten)]
+        which: Which,
         #[command(flatten)]
         at: At,
     },
+}
+
+/// Which cursor.
+#[derive(Debug, clap::Args)]
+struct Which {
+    /// The participant's id, or all for the whole order
+    #[arg(value_parser = sequence, requires_if("all", "cursor"))]
+    id: CursorId,
+    /// The cursor's name, such as replica-2 [default: the one without a name]
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    cursor: Option<String>,
+}
+
+impl Which {
+    fn get(&self) -> Result<CursorId, Error> {
+        CursorId::new(self.id.participant(), self.cursor.as_deref().unwrap_or_default()).map_err(Error::usage)
+    }
 }
 
 /// Which cluster, and how long to wait for it.
@@ -127,8 +155,15 @@ impl At {
     }
 }
 
-fn node_id(text: &str) -> Result<NodeId, String> {
-    number(text, 0..=u32::MAX).map(NodeId::new)
+fn sequence(text: &str) -> Result<CursorId, String> {
+    (text != "all").then(|| number(text, 0..=u32::MAX).map(NodeId::new)).transpose().map(CursorId::unnamed)
+}
+
+fn drop_after(text: &str) -> Result<Span, String> {
+    if text == "never" {
+        return Ok(Span::default());
+    }
+    Some(span(text)?).filter(|span| span.get() > 0).ok_or_else(|| "give a time above 0, or never".to_owned())
 }
 
 fn quota(text: &str) -> Result<u64, String> {
@@ -143,26 +178,43 @@ struct Listed {
     #[serde(flatten)]
     lag: Lag,
     last: u64,
+    drop_after_s: Option<f64>,
 }
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     match &args.command {
-        Command::Add { id, quota, at } => show(&at.registry()?.add(*id, *quota)?)?,
-        Command::Ack { id, seq, at } => show(&at.registry()?.ack(*id, ParticipantSeq::new(*seq))?)?,
-        Command::List { json, at } => list(&at.registry()?.list()?, *json)?,
-        Command::Remove { id, at } => {
-            at.registry()?.remove(*id)?;
-            out::line(format_args!("participant {id} is no longer registered"))?;
+        Command::Add { which, quota, after, drop_after, at } => {
+            let (id, after, mut registry) = (which.get()?, after.map(ParticipantSeq::new), at.registry()?);
+            let options = updated!(CursorOptions::default(), after, quota = *quota, drop_after = *drop_after);
+            let state = registry.add_cursor(id, options)?;
+            if after.is_some_and(|after| after != state.acked) {
+                out::note("ordain: the cursor exists already, and keeps its position; to set it back, remove it first");
+            }
+            let is_sibling =
+                |other: &BacklogState| other.cursor != id && other.cursor.participant() == id.participant();
+            if !id.is_named() && registry.cursors().is_ok_and(|all| all.iter().any(is_sibling)) {
+                out::note(
+                    "ordain: besides its named cursors, it has one without a name; remove that if nobody acknowledges it",
+                );
+            }
+            show(&state)?;
+        }
+        Command::Ack { which, seq, at } => show(&at.registry()?.ack_cursor(which.get()?, ParticipantSeq::new(*seq))?)?,
+        Command::List { json, at } => list(&at.registry()?.cursors()?, *json)?,
+        Command::Remove { which, at } => {
+            let id = which.get()?;
+            at.registry()?.remove_cursor(id)?;
+            out::line(format_args!("{id} is no longer registered"))?;
         }
     }
     Ok(Status::Done.into())
 }
 
 fn show(state: &BacklogState) -> Result<(), Error> {
-    let BacklogState { id, acked, bytes, quota, .. } = *state;
+    let BacklogState { cursor, acked, bytes, quota, .. } = *state;
     let (from, bytes, quota) = (acked.get() + 1, size(bytes), size(quota));
     Ok(out::line(format_args!(
-        "participant {id} is registered: its transactions are kept from sequence number {from} on; {bytes} of {quota} \
+        "{cursor} is registered: its transactions are kept from sequence number {from} on; {bytes} of {quota} \
          are in use"
     ))?)
 }
@@ -171,7 +223,10 @@ pub(super) fn list(states: &[BacklogState], json: bool) -> Result<(), Error> {
     let now = clock::realtime();
     let lags: Vec<Lag> = states.iter().map(|state| Lag::of(state, now)).collect();
     if json {
-        let line = |(lag, state): (Lag, &BacklogState)| serde_json::json!(Listed { lag, last: state.last.get() });
+        let line = |(lag, state): (Lag, &BacklogState)| {
+            let drop_after_s = state.drop_after.map(|span| std::time::Duration::from_nanos(span.get()).as_secs_f64());
+            serde_json::json!(Listed { lag, last: state.last.get(), drop_after_s })
+        };
         lags.into_iter().zip(states).map(line).try_for_each(out::line)?;
     } else if lags.is_empty() {
         out::note("ordain: no participant that this key may read is registered; see `ordain participant add --help`");
@@ -185,9 +240,10 @@ impl From<RegistryError> for Error {
     fn from(error: RegistryError) -> Self {
         match error {
             RegistryError::Query(error) => error.into(),
-            RegistryError::Forbidden(_) | RegistryError::MayNotAct(_) | RegistryError::MayNotAdminister(_) => {
-                Self::permission(error)
-            }
+            RegistryError::Forbidden(_)
+            | RegistryError::MayNotAct(_)
+            | RegistryError::MayNotAdminister(_)
+            | RegistryError::OrderForbidden => Self::permission(error),
             RegistryError::Undecided => Self::unreachable(error),
             _ => Self::no(error),
         }

@@ -249,6 +249,9 @@ struct Outcome {
     data_limits: u64,
     registrations: u64,
     acks: u64,
+    cursors: u64,
+    cursor_acks: u64,
+    cursors_dropped: u64,
     backlogged: u64,
     read: u64,
     read_past_retention: u64,
@@ -355,6 +358,9 @@ fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
         data_limits: tally.data_limits,
         registrations: tally.registrations,
         acks: tally.acks,
+        cursors: tally.cursors,
+        cursor_acks: tally.cursor_acks,
+        cursors_dropped: tally.cursors_dropped,
         backlogged: tally.backlogged,
         read: tally.read,
         read_past_retention: tally.read_past_retention,
@@ -400,6 +406,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
     let Outcome {
         recovery_ms: Recovery { p50, p99, max, .. }, catch_ups, set_asides, slow_syncs, with_slow_disks, ..
     } = outcome;
+    let Outcome { cursors, cursor_acks, cursors_dropped, .. } = outcome;
     let Outcome { entries_with_data, registrations, acks, backlogged, read, read_past_retention, .. } = outcome;
     let Outcome { calls, places, without_place, undecided, failovers, client_restarts, operator_calls, .. } = outcome;
     let early = match campaign.mode {
@@ -423,6 +430,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
          calls         {calls:>12}   of clients: {places} got a place, {without_place} none, {undecided} undecided\n\
          failovers     {failovers:>12}   of clients; {client_restarts} restarts, {operator_calls} calls of registries and readers\n\
          with data     {entries_with_data:>12}   {registrations} changes of participants, {acks} acks, {backlogged} backlogged\n\
+         cursors       {cursors:>12}   with names; {cursor_acks} acks, {cursors_dropped} dropped by their rules\n\
          read          {read:>12}   by subscribers; {read_past_retention} past retention\n\
          datagrams     {losses:>12}   lost; {duplicated} duplicated, {reordered} reordered\n\
          replays       {replays:>12}   of recorded datagrams; {moves} servers came back at another address\n\

@@ -6,6 +6,7 @@ use std::{fmt, io};
 
 use ordain_keys::Identity;
 use ordain_types::{Instance, NodeId, SERVERS_MAX, Span, majority_of};
+use ordain_wire::data::cursor::CursorId;
 
 use super::cluster::Cluster;
 use super::names::{self, Host, Names};
@@ -178,13 +179,23 @@ impl Connector {
     /// # Errors
     /// As [`Subscription::open`], and if the bookmark is of another sequence, or not of the expected instance.
     pub fn subscribe(&self, participant: Option<NodeId>, after: Bookmark) -> Result<Subscription, SubscriptionError> {
+        self.subscribe_at(CursorId::unnamed(participant), after)
+    }
+
+    /// Like [`Connector::subscribe`], but acknowledgements move this [cursor](crate::Registry::add_cursor). The bookmark
+    /// alone says where reading begins, and may be another replica's.
+    ///
+    /// # Errors
+    /// As [`Connector::subscribe`].
+    pub fn subscribe_at(&self, cursor: CursorId, after: Bookmark) -> Result<Subscription, SubscriptionError> {
+        let participant = cursor.participant();
         let mut position = after.position_in(participant)?;
         if position.instance == Instance::NONE {
             position.instance = self.instance;
         } else if ![Instance::NONE, position.instance].contains(&self.instance) {
             return Err(SubscriptionError::OtherInstance { expected: position.instance, running: self.instance });
         }
-        Ok(Subscription::open_with(self, participant, position, None, false)?.knowing(after.landmark))
+        Ok(Subscription::open_with(self, participant, position, None, false)?.knowing(cursor, after.landmark))
     }
 
     /// Creates a reader whose calls fail after `timeout` without an answer. A [`Registry`](crate::Registry) is made

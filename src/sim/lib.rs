@@ -42,6 +42,7 @@
 //! | I22 | nothing is acknowledged that the program has not; an acknowledgement or a registration that is confirmed has come into force |
 //! | I23 | trusted cluster time never steps, and at the reference has the rate of its oscillator |
 //! | I30 | across restores and rollbacks, no user gets two transactions for one position unless it is told; none is told of a loss that it has not had; nothing is freed that its participant has not applied |
+//! | I31 | every server keeps all after the slowest cursor of a participant, or of the whole order |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/internals/protocol.md`. Each scenario passes with all rules, and fails with its
@@ -131,6 +132,9 @@
 //! | S103 | a duplicate of a remove arrives after the participant was added again | R-BACKLOG | `scenarios`, `mutations` |
 //! | S104 | a registered participant stays away until its quota is used up | R-BACKLOG | `scenarios`, `mutations` |
 //! | S105 | a backlog is acknowledged and overwritten while a snapshot of it is sent | R-BACKLOG | `scenarios` |
+//! | S190 | one replica acknowledges what another has not read | R-CURSOR | `scenarios`, `mutations` |
+//! | S191 | a replica dies, and its cursor fills the backlog | R-DROP | `scenarios`, `mutations` |
+//! | S192 | a cursor gets a name beside an older build, or one comes back afterwards | R-CURSOR | `scenarios` |
 //! | S120 | a journal is set back, and a live server has seen more | R-WITNESS | `scenarios` |
 //! | S121 | disks are missing, unreadable or swapped, and come back under running servers | R-START, R-SAVE | random schedules |
 //! | S130 | syncs take seconds, on any or all servers, while one crashes or all lose their power | R-WAIT | `scenarios`, [`Faults::All`] |
@@ -403,6 +407,12 @@ pub struct Tally {
     pub registrations: u64,
     /// Acknowledgements that freed part of a backlog.
     pub acks: u64,
+    /// Named cursors that were added.
+    pub cursors: u64,
+    /// Acknowledgements that moved one.
+    pub cursor_acks: u64,
+    /// Cursors that their rules dropped.
+    pub cursors_dropped: u64,
     /// Entries refused because a backlog was full.
     pub backlogged: u64,
     /// Transactions that subscribers read.
@@ -460,6 +470,7 @@ impl Tally {
             journals_spoilt disks_missing disks_unreadable disks_swapped disks_back journals_outdated journals_trusted
             epochs snapshots restored ended_unrestored given_up catch_ups set_asides recovery_ns instances overloads
             distances marathons sessions_evicted with_lasting_faults with_releases with_high_numbers settings
+            cursors cursor_acks cursors_dropped
             with_data entries_with_data data_limits registrations acks backlogged read read_past_retention kept_out
             different_memory memory_refused refusals calls places without_place undecided failovers client_restarts
             acks_confirmed gaps_reported operator_calls revocations clock_references provisional corrected steps

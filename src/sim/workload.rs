@@ -9,6 +9,7 @@ use std::rc::Rc;
 use ordain_client::RetryToken;
 use ordain_types::{DATA_MAX, HISTORY_MAX, OrderNo, TxId, WINDOW};
 use ordain_wire::command::Change;
+use ordain_wire::data::cursor::CursorId;
 
 use super::Faults;
 use super::model::{Body, Key};
@@ -71,7 +72,7 @@ pub(super) struct Workload {
     /// Whether a server has run that does not support data.
     pub(super) may_lack_data: bool,
     /// The changes of participants that were asked for.
-    pub(super) changes: Vec<(u32, Change)>,
+    pub(super) changes: Vec<(CursorId, Change)>,
     /// The clients that have ever lacked the right to write.
     pub(super) were_revoked: BTreeSet<usize>,
 }
@@ -175,7 +176,7 @@ impl Workload {
         self.attempts.entry(key).or_default().push(attempt);
     }
 
-    pub(super) fn note_change(&mut self, id: u32, change: Change) {
+    pub(super) fn note_change(&mut self, id: CursorId, change: Change) {
         if !self.changes.contains(&(id, change)) {
             self.changes.push((id, change));
         }

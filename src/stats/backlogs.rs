@@ -1,28 +1,32 @@
 //! How far registered participants lag, in the same terms for the log, `ordain status` and Prometheus.
 //!
-//! **Limits**: a server reports the [`FULLEST`] backlogs, so the size of its metrics does not depend on how many
+//! **Limits**: a server reports the [`FULLEST`] cursors, so the size of its metrics does not depend on how many
 //! participants are registered. `ordain participant list` shows all.
 use std::time::Duration;
 
 use ordain_protocol::ledger::data::backlog::cells_of;
-use ordain_types::Timestamp;
+use ordain_types::{NodeId, Timestamp};
 use ordain_wire::command::BacklogState;
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::snapshot::CELL;
 use ordain_wire::transaction::TRANSACTION_MAX;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::exposition::real;
-use super::metrics::{FULLEST, Order};
+use super::metrics::{FULLEST, NAME_WORDS, Order};
 use super::warnings::is_near;
 
 /// A backlog with less room than this may be too full for the next transaction.
 const ROOM_LEAST: u64 = cells_of(TRANSACTION_MAX) * CELL as u64;
 
-/// A registered participant's backlog.
+/// What is kept for a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Lag {
-    /// The participant's id.
-    pub participant: u64,
+    /// The participant's id; null for the whole order.
+    pub participant: Option<u32>,
+    /// The cursor, by its name; empty if it has none.
+    #[serde(serialize_with = "name")]
+    pub cursor: CursorId,
     /// The last sequence number that it has acknowledged.
     pub acked: u64,
     /// Its transactions after that one.
@@ -39,6 +43,13 @@ pub struct Lag {
     pub age_s: Option<f64>,
 }
 
+fn name<S: Serializer>(cursor: &CursorId, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_str(cursor.name())
+}
+
+/// Stands for the whole order in the gauge of participants.
+const WHOLE_ORDER: u64 = 1 << 32;
+
 /// A backlog as gauges, in the order of [`GAUGES`].
 type Words = [u64; 6];
 
@@ -54,21 +65,33 @@ const GAUGES: [&str; 6] = [
 fn words(state: &BacklogState, now: Timestamp) -> Words {
     let age_ms = state.oldest.map_or(0, |oldest| now.since(oldest).get() / 1_000_000);
     let (acked, last) = (state.acked.get(), state.last.get());
-    [state.id.get().into(), acked, last.saturating_sub(acked), state.bytes, state.quota, age_ms]
+    [
+        state.cursor.participant().map_or(WHOLE_ORDER, |id| id.get().into()),
+        acked,
+        last.saturating_sub(acked),
+        state.bytes,
+        state.quota,
+        age_ms,
+    ]
 }
 
-/// Publishes how many participants are registered, and the fullest backlogs.
+/// Publishes how many participants are registered, and the fullest of these cursors, which come by id.
 pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &Order) {
     let mut fullest: [Option<(u64, BacklogState)>; FULLEST] = [None; FULLEST];
-    let (mut count, mut quotas) = (0, 0);
+    let (mut cursors, mut count, mut quotas, mut before) = (0, 0, 0, None);
     for state in states {
-        (count, quotas) = (count + 1, quotas + state.quota);
+        let of = state.cursor.participant();
+        if before.replace(of) != Some(of) {
+            (count, quotas) = (count + u64::from(of.is_some()), quotas + state.quota);
+        }
+        cursors += 1;
         let share = (state.bytes << 20) / state.quota.max(1);
         if let Some(at) = fullest.iter().position(|other| other.is_none_or(|(other, _)| other < share)) {
             fullest[at..].rotate_right(1);
             fullest[at] = Some((share, state));
         }
     }
+    to.cursors.set(cursors);
     to.registered_participants.set(count);
     to.backlog_quotas_bytes.set(quotas);
     let gauges = [
@@ -82,6 +105,10 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
     for (at, one) in fullest.iter().enumerate() {
         let words = one.map(|(_, state)| words(&state, now)).unwrap_or_default();
         gauges.iter().zip(words).for_each(|(gauge, word)| gauge[at].set(word));
+        let cursor = one.map(|(_, state)| state.cursor).unwrap_or_default();
+        for (gauge, word) in to.backlog_cursor[at * NAME_WORDS..].iter().zip(cursor.padded().as_chunks().0) {
+            gauge.set(u64::from_le_bytes(*word));
+        }
     }
 }
 
@@ -89,13 +116,20 @@ impl Lag {
     /// How far a participant is behind at `now`.
     #[must_use]
     pub fn of(state: &BacklogState, now: Timestamp) -> Self {
-        Self::from_words(words(state, now))
+        Self::from_words(state.cursor, words(state, now))
     }
 
-    fn from_words([participant, acked, transactions, bytes, quota_bytes, age_ms]: Words) -> Self {
+    /// Its participant as commands name it.
+    #[must_use]
+    pub fn sequence(&self) -> String {
+        self.participant.map_or_else(|| "all".to_owned(), |id| id.to_string())
+    }
+
+    fn from_words(cursor: CursorId, [_, acked, transactions, bytes, quota_bytes, age_ms]: Words) -> Self {
         let (share, full) = (real(bytes) / real(quota_bytes), quota_bytes.saturating_sub(bytes) < ROOM_LEAST);
         let age_s = (transactions > 0).then(|| Duration::from_millis(age_ms).as_secs_f64());
-        Self { participant, acked, transactions, bytes, quota_bytes, share, full, age_s }
+        let participant = cursor.participant().map(NodeId::get);
+        Self { participant, cursor, acked, transactions, bytes, quota_bytes, share, full, age_s }
     }
 
     /// The fullest backlogs, from a server's gauges by name and element; the fullest comes first.
@@ -103,9 +137,13 @@ impl Lag {
         let mut found: Vec<Self> = Vec::new();
         for at in 0..FULLEST {
             let words = GAUGES.map(|name| gauge(name, at));
-            let lag = Self::from_words(words.map(Option::unwrap_or_default));
+            let name: [_; NAME_WORDS] =
+                std::array::from_fn(|word| gauge("backlog_cursor", at * NAME_WORDS + word).unwrap_or(0).to_le_bytes());
+            let of = words[0].and_then(|id| u32::try_from(id).ok()).map(NodeId::new);
+            let Some(cursor) = CursorId::from_padded(of, name.as_flattened()) else { continue };
+            let lag = Self::from_words(cursor, words.map(Option::unwrap_or_default));
             // The gauges are not read at one instant, so a participant that moves up may show twice.
-            let is_new = found.iter().all(|other| other.participant != lag.participant);
+            let is_new = found.iter().all(|other| other.cursor != cursor);
             if !words.contains(&None) && lag.quota_bytes > 0 && is_new {
                 found.push(lag);
             }
@@ -117,18 +155,17 @@ impl Lag {
     #[must_use]
     pub fn warning(fullest: &[Self]) -> Option<String> {
         let mut near = fullest.iter().filter(|lag| is_near(lag.bytes, lag.quota_bytes));
-        let Self { participant: id, transactions, quota_bytes, share, full, .. } = *near.next()?;
-        let quota = size(quota_bytes);
+        let lag @ Self { cursor, transactions, quota_bytes, share, full, .. } = *near.next()?;
+        let (id, quota) = (lag.sequence(), size(quota_bytes));
+        let name = if cursor.is_named() { format!(" --cursor {}", cursor.name()) } else { String::new() };
         let what = if full {
-            format!(
-                "participant {id} is backlogged: {transactions} unacknowledged transactions fill its quota of {quota}"
-            )
+            format!("{cursor} is backlogged: {transactions} unacknowledged transactions fill its quota of {quota}")
         } else {
-            format!("participant {id} has used {:.0} % of its quota of {quota}", (share * 100.0).floor())
+            format!("{cursor} has used {:.0} % of its quota of {quota}", (share * 100.0).floor())
         };
         let more = if near.next().is_some() { ", and others are near theirs" } else { "" };
         Some(format!(
-            "{what}{more}: let it catch up, or raise the quota with `ordain participant add {id} --quota SIZE`"
+            "{what}{more}: let it catch up, or raise the quota with `ordain participant add {id}{name} --quota SIZE`"
         ))
     }
 }
@@ -155,7 +192,7 @@ pub fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ordain_types::{NodeId, ParticipantSeq};
+    use ordain_types::ParticipantSeq;
 
     use super::*;
     use crate::file::Builder;
@@ -179,11 +216,14 @@ mod tests {
         // Participant 0 holds the least, in the smallest quota.
         let states = [state(0, 9, 16)].into_iter().chain((1..=20).map(|id| state(id, 10 + u64::from(id), 100)));
         publish(states, NOW, &order);
-        assert_eq!(read().iter().map(|lag| lag.participant).collect::<Vec<_>>(), [0, 20, 19, 18, 17, 16, 15, 14]);
+        assert_eq!(
+            read().iter().map(|lag| lag.participant.unwrap()).collect::<Vec<_>>(),
+            [0, 20, 19, 18, 17, 16, 15, 14]
+        );
         assert_eq!((read()[0].transactions, read()[0].age_s, read()[0].share), (9, Some(1.5), 0.5625));
         assert_eq!((order.registered_participants.get(), order.backlog_quotas_bytes.get()), (21, 2_016 << 10));
         publish([state(4, 0, 16)].into_iter(), NOW, &order);
-        assert_eq!(read().iter().map(|lag| (lag.participant, lag.age_s)).collect::<Vec<_>>(), [(4, None)]);
+        assert_eq!(read().iter().map(|lag| (lag.participant, lag.age_s)).collect::<Vec<_>>(), [(Some(4), None)]);
     }
 
     #[test]

@@ -169,6 +169,9 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "rolled_back_from"),
     ("order", "parent"),
     ("order", "parent_cut"),
+    ("order", "cursors"),
+    ("order", "cursors_dropped"),
+    ("order", "backlog_cursor"),
 ];
 
 /// Packs the metrics of a running server.

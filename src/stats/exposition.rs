@@ -67,6 +67,7 @@ const LEFT_OUT: &[&str] = &[
     "backlog_bytes",
     "backlog_quota_bytes",
     "backlog_age_ms",
+    "backlog_cursor",
 ];
 /// New names for metrics named after D, which Prometheus' own tool mistakes for days.
 const SPELT_OUT: &[(&str, &str)] = &[
@@ -304,7 +305,8 @@ fn journals(read: &Snapshot, page: &mut Page) {
 /// Adds the series of the registered participants that have used the largest share of their quota.
 fn backlogs(read: &Snapshot, page: &mut Page) {
     for lag in Lag::read(|name, at| read.block("order")?.metric(name)?.value(at)) {
-        let label = format!(",participant=\"{}\"", lag.participant);
+        let cursor = if lag.cursor.is_named() { format!(",cursor=\"{}\"", lag.cursor.name()) } else { String::new() };
+        let label = format!(",participant=\"{}\"{cursor}", lag.sequence());
         for (name, help, value) in [
             ("transactions", "Transactions that this participant has not acknowledged.", real(lag.transactions)),
             ("bytes", "The size of this participant's backlog.", real(lag.bytes)),

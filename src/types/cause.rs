@@ -16,6 +16,8 @@ pub enum Cause {
     DataTooLong,
     /// Not every member of the cluster is known to support data.
     DataUnsupported,
+    /// The whole order has a cursor, and no quota left.
+    OrderBacklogged,
 }
 
 impl Cause {
@@ -23,7 +25,7 @@ impl Cause {
     #[must_use]
     pub const fn refusal(self) -> Refusal {
         match self {
-            Self::Backlogged(_) => Refusal::ParticipantsFull,
+            Self::Backlogged(_) | Self::OrderBacklogged => Refusal::ParticipantsFull,
             Self::Forbidden | Self::DataTooLong | Self::DataUnsupported => Refusal::Malformed,
         }
     }
@@ -33,6 +35,7 @@ impl Cause {
     pub const fn detail(self) -> u8 {
         match self {
             Self::Backlogged(index) => index.saturating_add(1),
+            Self::OrderBacklogged => 65,
             Self::Forbidden => 9,
             Self::DataTooLong => 11,
             Self::DataUnsupported => 12,
@@ -42,12 +45,12 @@ impl Cause {
     /// The cause that a refusal and its detail stand for, if any.
     #[must_use]
     pub fn of(refusal: Refusal, detail: u8) -> Option<Self> {
-        let index = detail.checked_sub(1).filter(|index| usize::from(*index) < PARTICIPANTS_MAX)?;
-        Self::all(index).into_iter().find(|cause| (cause.refusal(), cause.detail()) == (refusal, detail))
+        let index = detail.checked_sub(1).filter(|index| usize::from(*index) < PARTICIPANTS_MAX);
+        Self::all(index.unwrap_or(0)).into_iter().find(|cause| (cause.refusal(), cause.detail()) == (refusal, detail))
     }
 
-    const fn all(index: u8) -> [Self; 4] {
-        [Self::Backlogged(index), Self::Forbidden, Self::DataTooLong, Self::DataUnsupported]
+    const fn all(index: u8) -> [Self; 5] {
+        [Self::Backlogged(index), Self::Forbidden, Self::DataTooLong, Self::DataUnsupported, Self::OrderBacklogged]
     }
 
     /// The cause with this [name](Cause::name). For `backlogged`, that of the first participant.
@@ -60,7 +63,7 @@ impl Cause {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Backlogged(_) => "backlogged",
+            Self::Backlogged(_) | Self::OrderBacklogged => "backlogged",
             Self::Forbidden => "forbidden",
             Self::DataTooLong => "data_too_long",
             Self::DataUnsupported => "data_unsupported",

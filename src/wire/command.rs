@@ -9,16 +9,21 @@
 //! | 2 add | participant | `seen` | quota, 0 |
 //! | 3 remove | participant | `seen` | 0, 0 |
 //! | 4 ack | participant | position of its registration | sequence number, cell after it |
+//! | 5 named cursor | 0 | ignored | position at which the cursor (ack) or its backlog (add) was made, cell after the number |
+//!
+//! Kind 5 has data: the payload of the client's [BACKLOG](crate::data::backlog), with id 0.
 //!
 //! Journals store these entries, so every later release must read them.
-use ordain_types::{NodeId, ParticipantSeq, Timestamp, enum_with_text};
+use ordain_types::{NodeId, ParticipantSeq, Span, Timestamp, enum_with_text};
+
+use crate::data::cursor::CursorId;
 
 /// Maximum number of registered participants.
 pub const REGISTERED_MAX: usize = 1_024;
 /// The smallest quota, in bytes.
 pub const QUOTA_MIN: usize = 16 << 10;
 
-/// What a client wants changed about a participant.
+/// What a client wants changed about a participant, or about one of its cursors.
 ///
 /// `seen` is how many entries a server had delivered before the client's first attempt. A change that a later add or
 /// remove has overtaken does nothing, so duplicates and replays are harmless.
@@ -41,6 +46,17 @@ pub enum Change {
     Ack {
         /// A number of its sequence.
         seq: ParticipantSeq,
+    },
+    /// Like `Add`, for a named cursor.
+    AddCursor {
+        /// As for `Add`.
+        quota: u64,
+        /// See above.
+        seen: u64,
+        /// Where it starts, if it is new.
+        after: Option<ParticipantSeq>,
+        /// Its new rule for being dropped. A zero span stands for never.
+        drop_after: Option<Span>,
     },
 }
 
@@ -68,6 +84,8 @@ enum_with_text! {
         QuotaTooSmall = 8 => "the quota is below the minimum, or below what the participant has not acknowledged",
         /// The principal lacks the right to do this for this participant.
         Forbidden = 9 => "this principal lacks the right: see read.allowed, act.allowed and admin.allowed",
+        /// What follows the start of a new cursor is past retention, or exceeds the quota.
+        Gone = 10 => "the transactions after that number are past retention, or exceed the quota",
     }
     /// A description for error messages.
     pub const fn text;
@@ -87,11 +105,11 @@ impl Declined {
     }
 }
 
-/// What the servers keep for a registered participant.
+/// What the servers keep for a registered participant, or for one cursor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BacklogState {
-    /// The participant.
+    /// The participant; 0 for the whole order.
     pub id: NodeId,
     /// The last number that it has acknowledged. All later ones are kept.
     pub acked: ParticipantSeq,
@@ -103,6 +121,10 @@ pub struct BacklogState {
     pub quota: u64,
     /// The timestamp of the oldest transaction that is kept.
     pub oldest: Option<Timestamp>,
+    /// The cursor. Those of one participant share its quota.
+    pub cursor: CursorId,
+    /// How long it may stand still before a full backlog drops it; `None`: for ever.
+    pub drop_after: Option<Span>,
 }
 
 impl BacklogState {
@@ -116,7 +138,7 @@ impl BacklogState {
         quota: u64,
         oldest: Option<Timestamp>,
     ) -> Self {
-        Self { id, acked, last, bytes, quota, oldest }
+        Self { id, acked, last, bytes, quota, oldest, cursor: CursorId::unnamed(Some(id)), drop_after: None }
     }
 }
 

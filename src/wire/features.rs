@@ -27,6 +27,7 @@
 //! | 4194304 | supports PROFILE, and leaves it to all members together to set the limits of data |
 //! | 16777216 | has a vote in an epoch change that waits for its disk |
 //! | 33554432 | wants encrypted datagrams |
+//! | 67108864 | supports named cursors, in commands and snapshots |
 //!
 //! **Compatibility.** Version 1 sends these bytes as zero and ignores them, so old and new processes understand each
 //! other. An unknown message or flag is an error in version 1, so nobody sends one before the receiver has announced
@@ -90,6 +91,9 @@ impl Features {
     /// PROFILE, and limits of data that the members agree on.
     #[doc(hidden)]
     pub const PROFILES: Self = Self(1 << 22);
+    /// Named cursors, in commands and snapshots.
+    #[doc(hidden)]
+    pub const CURSORS: Self = Self(1 << 26);
     /// The sender wants encrypted datagrams. That depends on its settings, so it is not part of [`Self::ALL`].
     #[doc(hidden)]
     pub const ENCRYPTS: Self = Self(1 << 25);
@@ -107,6 +111,7 @@ impl Features {
             | Self::WITNESS.0
             | Self::JOURNAL.0
             | Self::DATA.0
+            | Self::CURSORS.0
             | Self::PROFILES.0
             | Self::PAD.0,
     );

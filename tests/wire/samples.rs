@@ -271,6 +271,7 @@ pub(crate) fn backlog_state(id: u32, has_oldest: bool) -> BacklogState {
     let mut state = BacklogState::default();
     (state.id, state.acked, state.last) = (NodeId::new(id), ParticipantSeq::new(50), ParticipantSeq::new(51));
     (state.bytes, state.quota, state.oldest) = (64, 1 << 16, has_oldest.then_some(Timestamp::new(0x4041)));
+    state.cursor = state.id.into();
     state
 }
 

@@ -337,7 +337,7 @@ fn remedy(refusal: &str) -> Option<&'static str> {
     }
     if let Some(cause) = Cause::from_name(refusal) {
         return Some(match cause {
-            Cause::Backlogged(_) => {
+            Cause::Backlogged(_) | Cause::OrderBacklogged => {
                 "a registered participant is behind: see `ordain participant list`, or give --test-ids"
             }
             Cause::Forbidden => "write.allowed does not let this key name these participants",

@@ -232,7 +232,7 @@ impl Restore<'_> {
                 (String::new(), loss)
             }
         };
-        let (records, registered) = (ledger.records_len(), ledger.backlogs().len());
+        let (records, registered) = (ledger.records_len(), ledger.registered());
         let rows = [
             ("parent", remains.instance().to_string()),
             ("cut", format!("number {last}, from {}{more}", newest.display())),

@@ -45,23 +45,36 @@ pub(super) fn lines(servers: &[Report]) -> String {
     let Some(backlogs) = server.backlogs.as_ref().filter(|backlogs| !backlogs.fullest.is_empty()) else {
         return offers;
     };
-    let more = backlogs.registered.saturating_sub(backlogs.fullest.len() as u64);
+    let more = backlogs.cursors.saturating_sub(backlogs.fullest.len() as u64);
     let more = if more > 0 { format!("and {more} more: `ordain participant list`\n") } else { String::new() };
     offers + &table(&backlogs.fullest) + &more
 }
 
-/// A line for each backlog, under headings.
+/// A line for each cursor, under headings.
 pub(crate) fn table(lags: &[Lag]) -> String {
-    let line = |[id, acked, behind, bytes, quota, share, age]: [String; 7]| {
-        format!("{id:<11} {acked:>13} {behind:>10} {bytes:>11} {quota:>10} {share:>6} {age:>10}\n")
+    let line = |[id, acked, behind, bytes, quota, share, age, name]: [String; 8]| {
+        format!("{id:<11} {acked:>13} {behind:>10} {bytes:>11} {quota:>10} {share:>6} {age:>10}  {name}")
+            .trim_end()
+            .to_owned()
+            + "\n"
     };
     let row = |lag: &Lag| {
         let used = if lag.full { "full".to_owned() } else { format!("{:.0} %", (lag.share * 100.0).floor()) };
-        let [id, acked, behind] = [lag.participant, lag.acked, lag.transactions].map(|number| number.to_string());
+        let [acked, behind] = [lag.acked, lag.transactions].map(|number| number.to_string());
         let age = or_dash(lag.age_s.map(|seconds| long(seconds * 1e3)));
-        line([id, acked, behind, size(lag.bytes), size(lag.quota_bytes), used, age])
+        line([
+            lag.sequence(),
+            acked,
+            behind,
+            size(lag.bytes),
+            size(lag.quota_bytes),
+            used,
+            age,
+            lag.cursor.name().to_owned(),
+        ])
     };
-    let headings = ["participant", "acknowledged", "behind", "backlog", "quota", "used", "oldest"];
+    let cursor = if lags.iter().any(|lag| lag.cursor.is_named()) { "cursor" } else { "" };
+    let headings = ["participant", "acknowledged", "behind", "backlog", "quota", "used", "oldest", cursor];
     line(headings.map(str::to_owned)) + &lags.iter().map(row).collect::<String>()
 }
 
@@ -77,6 +90,9 @@ pub(super) fn details(server: &Report) -> Vec<String> {
         format!("in force; {} of {} retained", size(data.retained_bytes), size(retain_data)),
         format!("{count} registered participants, whose quotas take {quotas} of {}", size(backlog)),
     ];
+    if backlogs.cursors != count || backlogs.cursors_dropped > 0 {
+        lines.push(format!("{} cursors; {} were dropped by their rules", backlogs.cursors, backlogs.cursors_dropped));
+    }
     lines.extend(offers(server).into_iter().chain(shortage(server)));
     lines.extend(Lag::warning(&backlogs.fullest));
     lines

@@ -48,7 +48,7 @@ mod with_data;
 #[doc(hidden)]
 pub use Subscriber as Follower;
 pub use pages::Record;
-pub use registry::{Registry, RegistryError};
+pub use registry::{CursorOptions, Registry, RegistryError};
 pub use subscriber::Subscriber;
 
 use self::link::{Heard, Link};

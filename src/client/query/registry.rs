@@ -12,6 +12,7 @@ use ordain_os::{clock, poll};
 use ordain_types::{Instance, NodeId, ParticipantSeq, ServerSet, Span, majority_of};
 use ordain_wire::command::{BacklogState, Change, Declined, QUOTA_MIN, REGISTERED_MAX};
 use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead, BacklogsView};
+use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
 use ordain_wire::snapshot::CELL;
 
 use super::range_read::Retry;
@@ -30,7 +31,7 @@ const LAG_MAX: Span = Span::millis(500);
 pub enum RegistryError {
     /// This principal has no right for that participant, and may not even see it. An operator can grant one.
     Forbidden(NodeId),
-    /// A server runs a release without registered participants. Upgrade all servers.
+    /// A server runs a release without registered participants or named cursors. Upgrade all servers.
     Unsupported,
     /// The participant is not registered.
     NotRegistered(NodeId),
@@ -39,7 +40,7 @@ pub enum RegistryError {
         /// The participant's last sequence number.
         last: ParticipantSeq,
     },
-    /// The most participants are registered already. Remove one.
+    /// There are as many participants or cursors as there can be. Remove one.
     TooMany,
     /// The quotas together would exceed `ledger.backlog`. Ask for less, or raise that setting.
     NoMemory {
@@ -59,6 +60,16 @@ pub enum RegistryError {
     MayNotAct(NodeId),
     /// This principal may not add or remove that participant. An operator can allow it in `admin.allowed`.
     MayNotAdminister(NodeId),
+    /// There is no cursor of this name.
+    NoCursor(CursorId),
+    /// A new cursor cannot start after this number: what follows is past retention, or exceeds the quota.
+    Gone(ParticipantSeq),
+    /// A new cursor cannot start after this number, which has not been given yet.
+    StartAhead(ParticipantSeq),
+    /// The cursor needs a name, since it is of the whole order, or has a start or a rule.
+    Unnamed,
+    /// For a cursor of the whole order, this principal needs its right for all participants.
+    OrderForbidden,
 }
 
 impl fmt::Display for RegistryError {
@@ -81,8 +92,8 @@ impl fmt::Display for RegistryError {
             ),
             Self::Unsupported => write!(
                 f,
-                "a server runs a release without registered participants, or has not been heard yet: upgrade and start \
-                 all servers"
+                "a server runs a release without registered participants or named cursors, or has not been heard yet: \
+                 upgrade and start all servers"
             ),
             Self::NotRegistered(id) => {
                 write!(f, "participant {id} is not registered; `ordain participant list` shows those that are")
@@ -92,7 +103,9 @@ impl fmt::Display for RegistryError {
                 "the participant's sequence ends at {last}: acknowledge only a number that it has applied, of this \
                  instance"
             ),
-            Self::TooMany => write!(f, "{REGISTERED_MAX} participants are registered, which is the limit: remove one"),
+            Self::TooMany => {
+                write!(f, "the limit of {REGISTERED_MAX} participants or {CURSORS_MAX} cursors is reached: remove one")
+            }
             Self::NoMemory { most } => write!(
                 f,
                 "only {most} bytes of ledger.backlog are left for this quota: ask for less, lower another participant's \
@@ -106,6 +119,23 @@ impl fmt::Display for RegistryError {
             Self::Undecided => {
                 write!(f, "the change was not in force in time, but may be later: check `ordain status`, and try again")
             }
+            Self::NoCursor(id) => write!(f, "there is no {id}; `ordain participant list` shows all cursors"),
+            Self::Gone(after) => write!(
+                f,
+                "the transactions after number {after} are past retention, or exceed the quota: ask for a larger quota, \
+                 or add the cursor without a start and copy another replica's state"
+            ),
+            Self::StartAhead(after) => {
+                write!(f, "the sequence has not reached number {after}: check whose position it is")
+            }
+            Self::Unnamed => {
+                write!(f, "give the cursor a name: one of the whole order needs it, and so do a start and a rule")
+            }
+            Self::OrderForbidden => write!(
+                f,
+                "for a cursor of the whole order, this principal needs `all` in `admin.allowed` to add or remove it, and \
+                 in `act.allowed` to acknowledge"
+            ),
             Self::Query(error) => write!(f, "{error}"),
         }
     }
@@ -120,6 +150,45 @@ impl Error for RegistryError {
 ordain_types::error_from!(RegistryError: Query(QueryError));
 
 ordain_types::debug_as_text!(RegistryError);
+
+/// The choices of [`Registry::add_cursor`]. What is not given stays as it is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CursorOptions {
+    /// A new cursor starts after this number. By default it starts at its participant's slowest cursor, and the first as
+    /// with [`Registry::add`]. A cursor that exists keeps its position.
+    pub after: Option<ParticipantSeq>,
+    /// The quota in bytes, as for [`Registry::add`]. A participant's cursors share it.
+    pub quota: Option<u64>,
+    /// Lets a full backlog drop the cursor instead of refusing a transaction, if it has been behind for this long without
+    /// moving, and another cursor of its participant holds at most half the quota. One of the whole order needs no other.
+    /// Zero stands for never, which is the default of a new cursor.
+    pub drop_after: Option<Span>,
+}
+
+impl CursorOptions {
+    /// Sets the start.
+    #[must_use]
+    pub const fn with_after(self, seq: ParticipantSeq) -> Self {
+        Self { after: Some(seq), ..self }
+    }
+
+    /// Sets the quota.
+    #[must_use]
+    pub const fn with_quota(self, bytes: u64) -> Self {
+        Self { quota: Some(bytes), ..self }
+    }
+
+    /// Sets the rule for dropping it.
+    #[must_use]
+    pub const fn with_drop_after(self, span: Span) -> Self {
+        Self { drop_after: Some(span), ..self }
+    }
+}
+
+fn missing(id: CursorId) -> RegistryError {
+    id.participant().filter(|_| !id.is_named()).map_or(RegistryError::NoCursor(id), RegistryError::NotRegistered)
+}
 
 /// A BACKLOGS.
 #[derive(Default)]
@@ -195,11 +264,35 @@ impl Registry {
     /// # Errors
     /// If the quota cannot be granted, or no server answers.
     pub fn add(&mut self, id: NodeId, quota: Option<u64>) -> Result<BacklogState, RegistryError> {
-        // On the wire, 0 stands for no quota given.
-        let add = |seen| Change::Add { quota: quota.map_or(0, |bytes| bytes.max(1)), seen };
+        self.add_cursor(id.into(), CursorOptions { quota, ..CursorOptions::default() })
+    }
+
+    /// Adds a cursor, or changes its quota or rule. The servers then keep all after [`BacklogState::acked`] for it.
+    ///
+    /// It needs no [`Registry::add`]: that makes one more cursor, without a name, which must be acknowledged too.
+    ///
+    /// # Errors
+    /// If the start or the quota cannot be granted, or no server answers.
+    pub fn add_cursor(&mut self, id: CursorId, options: CursorOptions) -> Result<BacklogState, RegistryError> {
+        let CursorOptions { after, quota: bytes, drop_after } = options;
+        if !id.is_named() && (id.participant().is_none() || after.is_some() || drop_after.is_some()) {
+            return Err(RegistryError::Unnamed);
+        }
+        // On the wire, 0 stands for no quota given, and a rule is sent as one more.
+        let (quota, drop_after) =
+            (bytes.map_or(0, |it| it.max(1)), drop_after.map(|it| it.min(Span::new(u64::MAX - 1))));
+        let add = |seen| {
+            if id.is_named() {
+                Change::AddCursor { quota, seen, after, drop_after }
+            } else {
+                Change::Add { quota, seen }
+            }
+        };
         let shown = self.ask(id, Action::Show)?;
-        let is_granted =
-            |state: &BacklogState| quota.is_none_or(|bytes| bytes.div_ceil(CELL as u64) == state.quota / CELL as u64);
+        let is_granted = |state: &BacklogState| {
+            bytes.is_none_or(|bytes| bytes.div_ceil(CELL as u64) == state.quota / CELL as u64)
+                && drop_after.is_none_or(|span| span == state.drop_after.unwrap_or_default())
+        };
         self.change(id, shown, add, |state| state.filter(is_granted))
     }
 
@@ -209,40 +302,77 @@ impl Registry {
     /// # Errors
     /// If it is not registered, `seq` has not been given yet, or no server answers.
     pub fn ack(&mut self, id: NodeId, seq: ParticipantSeq) -> Result<BacklogState, RegistryError> {
+        self.ack_cursor(id.into(), seq)
+    }
+
+    /// The same for any cursor.
+    ///
+    /// # Errors
+    /// As [`Registry::ack`].
+    pub fn ack_cursor(&mut self, id: CursorId, seq: ParticipantSeq) -> Result<BacklogState, RegistryError> {
         let shown = self.ask(id, Action::Show)?;
         self.change(id, shown, |_| Change::Ack { seq }, |state| state.filter(|state| state.acked >= seq))
     }
 
-    /// Ends a registration and drops the backlog. The participant's sequence goes on, with the usual retention.
+    /// Ends a registration, and frees what no named cursor needs. The sequence goes on, with the usual retention.
     ///
     /// # Errors
     /// If it is not registered, or no server answers.
     pub fn remove(&mut self, id: NodeId) -> Result<(), RegistryError> {
+        self.remove_cursor(id.into())
+    }
+
+    /// The same for any cursor.
+    ///
+    /// # Errors
+    /// As [`Registry::remove`].
+    pub fn remove_cursor(&mut self, id: CursorId) -> Result<(), RegistryError> {
         let shown = self.ask(id, Action::Show)?;
         if shown.states.is_empty() {
-            return Err(RegistryError::NotRegistered(id));
+            return Err(missing(id));
         }
         self.change(id, shown, |seen| Change::Remove { seen }, |state| state.is_none().then_some(()))
     }
 
-    /// The registered participants that this principal may read, act for or administer, by ascending id.
+    /// The registered participants that this principal may read, act for or administer, by ascending id. It shows
+    /// only the cursors without a name.
     ///
     /// # Errors
     /// If no server answers.
     pub fn list(&mut self) -> Result<Vec<BacklogState>, RegistryError> {
         let (mut all, mut from) = (Vec::new(), Some(0));
         while let Some(id) = from {
-            let page = self.ask(NodeId::new(id), Action::List)?;
+            let page = self.ask(NodeId::new(id).into(), Action::List)?;
             from = page.states.last().filter(|_| page.more).and_then(|last| last.id.get().checked_add(1));
             all.extend(page.states);
         }
         Ok(all)
     }
 
+    /// Like [`Registry::list`], with all cursors. Those of the whole order come last.
+    ///
+    /// # Errors
+    /// If no server answers.
+    pub fn cursors(&mut self) -> Result<Vec<BacklogState>, RegistryError> {
+        let mut all: Vec<BacklogState> = Vec::new();
+        loop {
+            // Each page begins with the last cursor of the one before.
+            let from = all.pop().map(|last| last.cursor).unwrap_or_default();
+            let page = match self.request(Backlog::long(0, from, Action::List)) {
+                Err(RegistryError::Unsupported) => return self.list(),
+                page => page?,
+            };
+            all.extend(page.states);
+            if !page.more {
+                return Ok(all);
+            }
+        }
+    }
+
     /// Repeats a change until `outcome` accepts the participant's state. `reply` is from before the first attempt.
     fn change<T>(
         &mut self,
-        id: NodeId,
+        id: CursorId,
         mut reply: Reply,
         change_since: impl Fn(u64) -> Change,
         outcome: impl Fn(Option<BacklogState>) -> Option<T>,
@@ -259,8 +389,17 @@ impl Registry {
                 Some(Declined::PastTheEnd | Declined::NotRegistered) if waited < LAG_MAX.min(self.reader.timeout) => {
                     self.reader.fail_over();
                 }
+                Some(why @ (Declined::PastTheEnd | Declined::Gone))
+                    if let Change::AddCursor { after: Some(after), .. } = change =>
+                {
+                    return Err(if why == Declined::Gone {
+                        RegistryError::Gone(after)
+                    } else {
+                        RegistryError::StartAhead(after)
+                    });
+                }
                 Some(Declined::PastTheEnd) => return Err(RegistryError::PastTheEnd { last }),
-                Some(Declined::NotRegistered) => return Err(RegistryError::NotRegistered(id)),
+                Some(Declined::NotRegistered) => return Err(missing(id)),
                 Some(Declined::Unsupported) => return Err(RegistryError::Unsupported),
                 Some(Declined::TooMany) => return Err(RegistryError::TooMany),
                 Some(Declined::NoMemory) => {
@@ -282,12 +421,16 @@ impl Registry {
         }
     }
 
+    fn ask(&mut self, id: CursorId, action: Action) -> Result<Reply, RegistryError> {
+        self.request(Backlog::about(0, id, action))
+    }
+
     /// Gets one reply, from any server that is not behind those before it.
-    fn ask(&mut self, participant: NodeId, action: Action) -> Result<Reply, RegistryError> {
+    fn request(&mut self, mut message: Backlog) -> Result<Reply, RegistryError> {
         let (seen, mut older) = (self.seen, ServerSet::EMPTY);
         self.reader.id = self.reader.id.wrapping_add(Backlog::IDS_APART);
         let reply = self.reader.with_failover(|reader, left| {
-            let message = Backlog::new(reader.next_id(), participant, action);
+            message.id = reader.next_id();
             match reader.exchange(&message, left)? {
                 Received::Backlogs(reply) if reply.head.seen >= seen => Ok(Some(Some(reply))),
                 Received::Backlogs(_) => Err(QueryError::NotMember(reader.server())),
@@ -305,7 +448,8 @@ impl Registry {
         self.seen = reply.head.seen;
         // It shows no state, which must not pass for a participant that is not registered.
         if reply.head.declined == Some(Declined::Forbidden) {
-            return Err(match action {
+            let participant = message.subject().participant().ok_or(RegistryError::OrderForbidden)?;
+            return Err(match message.action {
                 Action::Change(Change::Ack { .. }) => RegistryError::MayNotAct(participant),
                 Action::Change(_) => RegistryError::MayNotAdminister(participant),
                 _ => RegistryError::Forbidden(participant),

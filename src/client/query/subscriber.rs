@@ -5,6 +5,7 @@
 
 use ordain_os::poll;
 use ordain_types::{OrderNo, ParticipantSeq, Span};
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::history::Landmark;
 use ordain_wire::records::Lookup;
 
@@ -101,7 +102,7 @@ impl Subscriber<'_> {
             let only = reader.is_fixed.then(|| reader.server());
             // Without a second socket, pages still bring every record.
             let feed = Subscription::open_with(&reader.connector, None, position, only, self.may_skip);
-            self.feed = feed.ok().map(|feed| feed.knowing(self.landmark));
+            self.feed = feed.ok().map(|feed| feed.knowing(CursorId::unnamed(None), self.landmark));
         }
         if is_empty && self.feed.is_none() {
             poll::pause(PAGE_EVERY)?;

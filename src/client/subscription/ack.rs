@@ -10,6 +10,9 @@ use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, ParticipantSeq, Span};
 use ordain_wire::command::Declined;
 use ordain_wire::data::backlog::BacklogsView;
+use ordain_wire::data::cursor::CursorId;
+
+use super::error::SubscriptionError;
 
 /// The pause before a newer acknowledgement: if the backlog is filling up, if it is not, and if there is none.
 const URGENT: Span = Span::millis(2);
@@ -22,6 +25,7 @@ const SHOW_EVERY: Span = Span::millis(250);
 
 #[derive(Debug, Default)]
 pub(super) struct Acks {
+    pub(super) cursor: CursorId,
     /// The highest number that the caller has acknowledged, that was sent, and that a server has shown to be in force.
     wanted: ParticipantSeq,
     sent: ParticipantSeq,
@@ -32,6 +36,8 @@ pub(super) struct Acks {
     /// What the last reply showed.
     is_unregistered: bool,
     is_forbidden: bool,
+    /// The cursor has a name, and does not exist.
+    is_missing: bool,
     is_urgent: bool,
     has_backlog: bool,
     /// The highest number whose refusal the caller was told.
@@ -42,14 +48,19 @@ pub(super) struct Acks {
     show_at: Option<LocalTime>,
 }
 
+/// The whole order has only named cursors.
+const fn can_exist(cursor: CursorId) -> bool {
+    cursor.is_named() || cursor.participant().is_some()
+}
+
 impl Acks {
-    pub(super) fn new(resumes: bool) -> Self {
-        Self { show_at: resumes.then(LocalTime::default), ..Self::default() }
+    pub(super) fn new(cursor: CursorId, resumes: bool) -> Self {
+        Self { cursor, show_at: (resumes && can_exist(cursor)).then(LocalTime::default), ..Self::default() }
     }
 
     /// Forgets what the servers have said: a successor may lack the latest acknowledgements.
     pub(super) fn begin_again(&mut self, resumes: bool) {
-        *self = Self { wanted: self.wanted, awaited: self.awaited, ..Self::new(resumes) };
+        *self = Self { wanted: self.wanted, awaited: self.awaited, ..Self::new(self.cursor, resumes) };
     }
 
     /// Whether the servers keep transactions up to `seq` that the caller has not acknowledged.
@@ -58,12 +69,16 @@ impl Acks {
     }
 
     pub(super) const fn hurry(&mut self) {
-        // The right may have been granted since the last reply.
-        (self.awaited, self.is_forbidden) = (self.wanted, false);
+        // The right may have been granted, or the cursor added, since the last reply.
+        (self.awaited, self.is_forbidden, self.is_missing) = (self.wanted, false, false);
     }
 
     pub(super) fn is_refused(&self) -> bool {
-        self.is_forbidden && self.pending().is_some()
+        (self.is_forbidden || self.is_missing) && self.pending().is_some()
+    }
+
+    pub(super) const fn refusal(&self) -> SubscriptionError {
+        if self.is_missing { SubscriptionError::NoCursor(self.cursor) } else { SubscriptionError::MayNotAct }
     }
 
     pub(super) fn has_new_refusal(&self) -> bool {
@@ -75,7 +90,9 @@ impl Acks {
     }
 
     pub(super) fn raise(&mut self, seq: ParticipantSeq) {
-        self.wanted = self.wanted.max(seq);
+        if can_exist(self.cursor) {
+            self.wanted = self.wanted.max(seq);
+        }
     }
 
     /// The acknowledgement that is not known to be in force.
@@ -89,7 +106,7 @@ impl Acks {
 
     pub(super) fn due(&self) -> LocalTime {
         let is_urgent = self.is_urgent || self.awaited > self.in_force;
-        let pause = match (self.wanted > self.sent, self.is_unregistered || self.is_forbidden) {
+        let pause = match (self.wanted > self.sent, self.is_unregistered || self.is_refused()) {
             _ if self.pending().is_none() => return self.show_at.unwrap_or(LocalTime::NEVER),
             (true, true) => UNREGISTERED,
             (false, true) => REPEAT_UNREGISTERED,
@@ -111,13 +128,15 @@ impl Acks {
                 return ParticipantSeq::default();
             }
             self.repeats = if self.wanted > self.sent { 0 } else { self.repeats.saturating_add(1) };
-            (self.sent, self.sent_at) = (self.wanted, now);
+            (self.sent, self.sent_at, self.is_missing) = (self.wanted, now, false);
             self.wanted
         })
     }
 
     pub(super) fn on_reply(&mut self, reply: &BacklogsView<'_>) {
-        self.is_unregistered = self.sent.get() > 0 && reply.head.declined == Some(Declined::NotRegistered);
+        let is_absent = self.sent.get() > 0 && reply.head.declined == Some(Declined::NotRegistered);
+        (self.is_unregistered, self.is_missing) =
+            (is_absent && !self.cursor.is_named(), is_absent && self.cursor.is_named());
         self.is_forbidden = self.sent.get() > 0 && reply.head.declined == Some(Declined::Forbidden);
         (self.show_at, self.has_backlog) = (None, reply.states().next().is_some());
         if let Some(state) = reply.states().next() {

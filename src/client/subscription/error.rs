@@ -6,6 +6,7 @@ use std::{fmt, io};
 use ordain_types::{Cut, Instance, NodeId, OrderNo, ParticipantSeq, SERVERS_MAX, Span};
 use ordain_wire::VERSION;
 use ordain_wire::auth::NameError;
+use ordain_wire::data::cursor::CursorId;
 
 /// Why a subscription cannot go on. Lost datagrams and failed servers are no errors: it waits for the cluster.
 ///
@@ -50,6 +51,9 @@ pub enum SubscriptionError {
     Io(io::Error),
     /// A server refused an acknowledgement: see its `act.allowed`. Reading goes on, and the acknowledgement is repeated.
     MayNotAct,
+    /// An acknowledgement found no cursor of this name: it was never added, or was removed or dropped. Reading goes on,
+    /// but nothing is kept for this reader until the cursor is [added](crate::Registry::add_cursor).
+    NoCursor(CursorId),
     /// An acknowledgement went beyond what the subscription has returned. It had no effect.
     #[non_exhaustive]
     NotDelivered {
@@ -113,8 +117,12 @@ pub enum SubscriptionError {
 }
 
 /// Names a sequence in a message.
-pub(super) fn sequence(participant: Option<NodeId>) -> String {
+fn sequence(participant: Option<NodeId>) -> String {
     participant.map_or_else(|| "the whole order".to_owned(), |id| format!("participant {id}"))
+}
+
+fn write_servers(f: &mut fmt::Formatter<'_>, count: usize) -> fmt::Result {
+    write!(f, "{count} server addresses: list each of the cluster's 1 to {SERVERS_MAX} servers once")
 }
 
 fn write_silence(f: &mut fmt::Formatter<'_>, silence: Span, is_stalled: bool) -> fmt::Result {
@@ -167,14 +175,13 @@ impl fmt::Display for SubscriptionError {
                 "the acknowledgement was refused: this principal may not act for the participant; an operator can \
                  allow that in `act.allowed`"
             ),
+            Self::NoCursor(id) => write!(f, "there is no {id}: it was dropped, removed or never added; add it"),
             Self::Unsupported => write!(f, "the servers run a release without subscriptions; upgrade all of them"),
             Self::Version(version) => write!(
                 f,
                 "the servers use wire version {version}, this client {VERSION}; use the client of their release"
             ),
-            Self::Servers(count) => {
-                write!(f, "{count} server addresses: list each of the cluster's 1 to {SERVERS_MAX} servers once")
-            }
+            Self::Servers(count) => write_servers(f, *count),
             Self::Name(error) => write!(f, "{error}"),
             Self::Io(error) => write!(f, "socket: {error}"),
             Self::NotDelivered { given, last } => write!(

@@ -19,6 +19,7 @@ use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{Refused, ToClient};
 use ordain_wire::command::Change;
 use ordain_wire::data::backlog::{Action, Backlog};
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::read::{Cursor, PAGE_CHARGE, RENEW_EVERY, Read, Subscribe, Transactions};
 use ordain_wire::history::{Ancestry, Fit, HistoryView, Landmark};
 use ordain_wire::records::Query;
@@ -230,7 +231,7 @@ impl Machine {
             id: READ_ID + 1,
             farewell: None,
             search: Search::new(servers, pick(probed), now),
-            acks: Acks::new(participant.is_some() && position.seq.get() > 0),
+            acks: Acks::new(CursorId::unnamed(participant), position.seq.get() > 0),
             opened: position.seq,
             window: WINDOW_FIRST.min(window_max),
             window_max,
@@ -309,9 +310,7 @@ impl Machine {
         if seq > self.stream.last() {
             return Err(SubscriptionError::NotDelivered { given: seq, last: self.stream.last() });
         }
-        if self.stream.participant.is_some() {
-            self.acks.raise(seq);
-        }
+        self.acks.raise(seq);
         Ok(())
     }
 
@@ -456,13 +455,13 @@ impl Machine {
     /// The acknowledgement to send now, if any.
     pub(super) fn poll_ack(&mut self, now: LocalTime) -> Option<Outgoing> {
         self.server()?;
-        self.acks.poll(now).and_then(|seq| self.acknowledgement(seq))
+        self.acks.poll(now).map(|seq| self.acknowledgement(seq))
     }
 
     /// What to send when the subscription ends.
     pub(super) fn close(&self) -> impl Iterator<Item = Outgoing> + use<> {
         let pending = self.acks.pending().filter(|_| self.instance != Instance::NONE && self.lost.is_none());
-        pending.and_then(|seq| self.acknowledgement(seq)).into_iter().chain([self.cancellation()])
+        pending.map(|seq| self.acknowledgement(seq)).into_iter().chain([self.cancellation()])
     }
 
     fn subscription(&self) -> Subscribe {
@@ -475,9 +474,8 @@ impl Machine {
         Message::Subscribe(updated!(self.subscription(), cancel = true)).to(self.at.server)
     }
 
-    fn acknowledgement(&self, seq: ParticipantSeq) -> Option<Outgoing> {
-        let backlog = Backlog::new(READ_ID, self.stream.participant?, Action::Change(Change::Ack { seq }));
-        Some(Message::Ack(backlog).to(self.at.server))
+    const fn acknowledgement(&self, seq: ParticipantSeq) -> Outgoing {
+        Message::Ack(Backlog::about(READ_ID, self.acks.cursor, Action::Change(Change::Ack { seq }))).to(self.at.server)
     }
 
     fn subscribe(&mut self, now: LocalTime) -> Outgoing {
@@ -559,7 +557,7 @@ impl Machine {
         match fit {
             Fit::Held | Fit::Ahead => {
                 (self.instance, self.inherited) = (running, (ancestry, self.stream.last()));
-                self.acks.begin_again(self.stream.participant.is_some() && seq > 0);
+                self.acks.begin_again(seq > 0);
                 self.stream.rewind();
             }
             _ if seq > self.stream.last().get() => self.stream.reset(self.bookmark().landmark),

@@ -32,8 +32,10 @@ use std::time::Duration;
 use ordain_os::{clock, poll};
 use ordain_types::{LocalTime, NodeId, SERVERS_MAX, ServerId, ServerSet, Span};
 use ordain_wire::PAYLOAD_MAX;
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::history::Landmark;
 
+use self::ack::Acks;
 pub use self::async_subscription::AsyncSubscription;
 pub use self::batch::{Batch, Position, Transaction};
 pub use self::bookmark::{Bookmark, BookmarkError};
@@ -138,8 +140,9 @@ impl Subscription {
         })
     }
 
-    /// Names the transaction at the position that it was just opened at.
-    pub(crate) fn knowing(mut self, landmark: Landmark) -> Self {
+    /// Names the cursor, and the transaction at the position that it was just opened at.
+    pub(crate) fn knowing(mut self, cursor: CursorId, landmark: Landmark) -> Self {
+        self.machine.acks = Acks::new(cursor, self.position().seq.get() > 0);
         self.machine.set_landmark(landmark);
         self
     }
@@ -183,7 +186,7 @@ impl Subscription {
     fn take(&mut self, most: usize) -> Result<Batch, SubscriptionError> {
         self.bad_ack.take().map_or(Ok(()), Err)?;
         if self.machine.acks.take_refusal() {
-            return Err(SubscriptionError::MayNotAct);
+            return Err(self.machine.acks.refusal());
         }
         if self.is_too_silent() && !self.machine.is_ready() {
             self.silence_returned = self.machine.unserved();
@@ -248,7 +251,7 @@ impl Subscription {
             self.send(now);
             if wait > Span::default() && self.machine.acks.is_refused() {
                 self.machine.acks.take_refusal();
-                return Err(SubscriptionError::MayNotAct);
+                return Err(self.machine.acks.refusal());
             }
             if now >= until || self.machine.is_acked() {
                 break;
@@ -281,15 +284,14 @@ impl Subscription {
         let waited = self.wait_acked(wait).map(drop);
         self.machine.close().for_each(|outgoing| self.transmit(&outgoing));
         if self.machine.acks.is_refused() {
-            return Err(SubscriptionError::MayNotAct);
+            return Err(self.machine.acks.refusal());
         }
         let Some(seq) = self.machine.unconfirmed() else { return waited };
         self.machine.check_history().and(Err(SubscriptionError::Unconfirmed { seq }))
     }
 
     fn warn(&self, error: &SubscriptionError) {
-        let (sequence, Cluster { name, servers, .. }) =
-            (error::sequence(self.machine.participant()), &self.link.cluster);
+        let (sequence, Cluster { name, servers, .. }) = (self.machine.acks.cursor, &self.link.cluster);
         self.warnings.say(format_args!("{error} ({sequence}, principal {name}, servers {servers:?})"));
     }
 

@@ -19,6 +19,9 @@ pub enum SendError {
     /// This participant is registered, and the transactions that it has not acknowledged fill its quota. Nothing was
     /// ordered. Retry once it has caught up; transactions that do not name it are not affected.
     Backlogged(NodeId),
+    /// The transactions that a cursor of the whole order has not acknowledged fill its quota. Nothing was ordered. Retry
+    /// once it has caught up.
+    OrderBacklogged,
     /// The servers do not let this principal name these participants (`write.allowed`). Nothing was ordered.
     Forbidden,
     /// The data is longer than 1,024 bytes. Nothing was ordered.
@@ -61,6 +64,7 @@ impl SendError {
     pub const fn cause(&self) -> Option<Cause> {
         match self {
             Self::Backlogged(_) => Some(Cause::Backlogged(0)),
+            Self::OrderBacklogged => Some(Cause::OrderBacklogged),
             Self::Forbidden => Some(Cause::Forbidden),
             Self::DataTooLong { .. } => Some(Cause::DataTooLong),
             Self::DataUnsupported => Some(Cause::DataUnsupported),
@@ -78,6 +82,7 @@ impl SendError {
     pub(super) fn of(verdict: Verdict, request: &Completion<'_>) -> Self {
         let precise = Cause::of(verdict.refusal, verdict.detail).and_then(|cause| match cause {
             Cause::Backlogged(index) => request.participants.iter().nth(index.into()).map(Self::Backlogged),
+            Cause::OrderBacklogged => Some(Self::OrderBacklogged),
             Cause::Forbidden => Some(Self::Forbidden),
             Cause::DataTooLong => Some(Self::DataTooLong { len: request.data_len.into() }),
             Cause::DataUnsupported => Some(Self::DataUnsupported),
@@ -96,7 +101,7 @@ impl SendError {
     /// The nearest error that [`Client::order`] can return. Not a `From`, so that `?` never drops the reason unnoticed.
     pub(super) fn nearest(self) -> OrderError {
         match self {
-            Self::Backlogged(_) => OrderError::ParticipantsFull,
+            Self::Backlogged(_) | Self::OrderBacklogged => OrderError::ParticipantsFull,
             Self::DataTooLong { .. } => OrderError::Malformed(Some(Fault::DataTooLong)),
             Self::Forbidden | Self::DataUnsupported => OrderError::Malformed(None),
             Self::Submit(error) => OrderError::Submit(error),
@@ -117,7 +122,7 @@ impl SendError {
     #[must_use]
     pub fn may_mend(&self) -> bool {
         match self {
-            Self::Backlogged(_) => true,
+            Self::Backlogged(_) | Self::OrderBacklogged => true,
             Self::Forbidden | Self::DataTooLong { .. } | Self::DataUnsupported => false,
             Self::BeyondCut { .. } | Self::RolledBack { .. } => false,
             Self::Submit(error) => OrderError::Submit(*error).may_mend(),
@@ -133,6 +138,11 @@ impl fmt::Display for SendError {
                 f,
                 "participant {id} is backlogged: the transactions that it has not acknowledged fill its quota; retry \
                  once it has caught up (see `ordain participant list`)"
+            ),
+            Self::OrderBacklogged => write!(
+                f,
+                "the whole order is backlogged: the transactions that one of its cursors has not acknowledged fill its \
+                 quota; retry once that has caught up or is removed (see `ordain participant list`)"
             ),
             Self::Forbidden => write!(
                 f,

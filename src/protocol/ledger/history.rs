@@ -70,8 +70,15 @@ impl Ledger {
             return Fit::BeyondCut;
         }
         let is_forgotten = landmark != Landmark::NONE && landmark.order < self.ids_from();
+        if is_forgotten
+            && participant.is_none()
+            && let Some((_, own)) = self.first_from(Lookup::Order(landmark.order))
+            && own.order == landmark.order
+        {
+            return if own == landmark { Fit::Held } else { Fit::Lost };
+        }
         let Some(id) = participant.filter(|_| is_forgotten) else { return self.fit(landmark) };
-        match (self.participant(id).unwrap_or_default(), self.first_from(id, seq)) {
+        match (self.participant(id).unwrap_or_default(), self.first_from(Lookup::Participant(id, seq))) {
             ((last, _), _) if last < seq => Fit::Ahead,
             ((last, order), _) if last == seq && order != landmark.order => Fit::Lost,
             (_, Some((found, own))) if found == seq && own != landmark => Fit::Lost,
@@ -90,7 +97,7 @@ impl Ledger {
         if last <= seq || order <= cut.order {
             return seq <= last && order <= cut.order;
         }
-        match self.first_from(id, seq) {
+        match self.first_from(Lookup::Participant(id, seq)) {
             Some((found, at)) if found == seq || at.order <= cut.order => at.order <= cut.order,
             Some((found, at)) if found == seq.next() => {
                 let part = self.record(at.order).and_then(|record| record.parts().find(|part| part.id == id));
@@ -105,10 +112,10 @@ impl Ledger {
         Some(Landmark::of(order, ts, tx))
     }
 
-    /// A participant's first transaction from `seq` on that is retained or in its backlog.
-    fn first_from(&self, id: NodeId, seq: ParticipantSeq) -> Option<(ParticipantSeq, Landmark)> {
+    /// The first transaction of a lookup that is retained or in a backlog.
+    fn first_from(&self, lookup: Lookup) -> Option<(ParticipantSeq, Landmark)> {
         let mut found = None;
-        let page = self.read(Lookup::Participant(id, seq), 1, |bytes| {
+        let page = self.read(lookup, 1, |bytes| {
             found = TransactionView::split(bytes).ok().flatten().map(|(it, _)| Landmark::of(it.order, it.ts, it.tx));
             true
         });

@@ -56,18 +56,18 @@ impl Ledger {
     }
 
     /// The most bytes that are allocated when this entry is delivered next.
-    pub(crate) fn growth_for_entry(&self, entry: &EntryView<'_>, data_len: usize) -> usize {
+    pub(crate) fn growth_for_entry(&self, entry: &EntryView<'_>, data: &[u8]) -> usize {
         let copy = |capacity: Limits| {
             let data = self.data_capacity().into_iter().chain(self.data_limits());
             capacity.bytes() + data.reduce(|one, other| one.with(other, usize::max)).map_or(0, |data| data.bytes())
         };
-        let bytes = match (entry.purpose(), Command::of(entry)) {
-            (Purpose::Order, _) => self.room_for_data(data_len).map(|_| copy(self.capacity)),
+        let bytes = match (entry.purpose(), Command::of(entry, data)) {
+            (Purpose::Order, _) => self.room_for_data(data.len()).map(|_| copy(self.capacity)),
             (Purpose::Limits, _) => {
                 let capacity = Limits::of_entry(entry).map(|limits| limits.or_larger(&self.capacity));
                 capacity.filter(|capacity| *capacity != self.capacity).map(copy)
             }
-            (Purpose::Command, Some(Command::Add { id, quota, seen })) => self.room_for_add(id, quota, seen),
+            (Purpose::Command, Some(command)) => self.room_for_add(command),
             _ => None,
         };
         bytes.unwrap_or(0)

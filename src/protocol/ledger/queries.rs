@@ -17,6 +17,7 @@ use ordain_wire::PAYLOAD_MAX;
 use ordain_wire::records::{Lookup, Page, RECORD_HEAD_LEN, RECORD_PART_LEN, RecordSource, RecordsWriter};
 use ordain_wire::transaction::{TRANSACTION_MAX, TransactionView};
 
+use super::data::backlog::Backlog;
 use super::participants::{LEVELS, anchor_below, stride};
 use super::records::{Link, Part, Record};
 use super::state::Ledger;
@@ -127,6 +128,13 @@ impl Ledger {
             Lookup::Order(asked) => {
                 let (asked, end) = (asked.get().max(1), self.last_order().get() + 1);
                 let from = asked.max(self.retained_from().get());
+                if let Some(backlog) = self.data.backlogs.get(None)
+                    && let kept_from = backlog.row.gone.seq.saturating_add(1).max(asked)
+                    && kept_from < from
+                {
+                    let next = self.scan_backlog(backlog, asked, kept_from, most, take);
+                    return (Page { more: next < end, gone_below: kept_from > asked, from: kept_from, next }, 1);
+                }
                 let records = (from.min(end)..end).take(most).map_while(|order| self.record(OrderNo::new(order)));
                 let taken = records.take_while(|record| take(Found::Retained(*record), record.order().get() == asked));
                 let count = taken.count();
@@ -159,13 +167,7 @@ impl Ledger {
         let from = first.map_or(end, ParticipantSeq::get).min(kept_from);
         let mut next = from;
         if let Some(backlog) = backlog.filter(|_| from == kept_from && from < end) {
-            let (mut mark, mut buf) = (self.data.backlogs.after(backlog, from - 1), [0; TRANSACTION_MAX]);
-            while next < from + most as u64
-                && let Some(bytes) = self.data.backlogs.read(backlog, &mut mark, &mut buf)
-                && take(Found::Kept(bytes), next == asked)
-            {
-                next += 1;
-            }
+            next = self.scan_backlog(backlog, asked, from, most, take);
         } else {
             for record in links[..found].iter().rev().map_while(|link| self.record(link.order())) {
                 if !take(Found::Retained(record), next == asked) {
@@ -175,6 +177,37 @@ impl Ledger {
             }
         }
         (Page { more: next < end, gone_below: from > asked, from, next }, looked + found)
+    }
+
+    /// Returns the number after the last that was taken.
+    fn scan_backlog(
+        &self,
+        backlog: &Backlog,
+        asked: u64,
+        from: u64,
+        most: usize,
+        mut take: impl FnMut(Found<'_>, bool) -> bool,
+    ) -> u64 {
+        let (mut mark, mut buf, mut next) = (self.data.backlogs.after(backlog, from - 1), [0; TRANSACTION_MAX], from);
+        while next < from + most as u64
+            && let Some(bytes) = self.data.backlogs.read(backlog, &mut mark, &mut buf)
+            && take(Found::Kept(bytes), next == asked)
+        {
+            next += 1;
+        }
+        next
+    }
+
+    /// The last number of a participant's sequence, or of the whole order.
+    #[must_use]
+    pub fn last_of(&self, of: Option<NodeId>) -> u64 {
+        of.map_or(self.last_order().get(), |id| self.participants.sequence_end(id).map_or(0, |end| end.seq.get()))
+    }
+
+    /// The order number at a number of that sequence. Past retention, it may be unknown.
+    pub(super) fn order_at(&self, of: Option<NodeId>, seq: u64) -> Option<OrderNo> {
+        let (Some(id), seq) = (of, ParticipantSeq::new(seq)) else { return Some(OrderNo::new(seq)) };
+        self.seek(id, seq, seq).0.filter(|spot| spot.part.seq == seq).map(|spot| spot.order)
     }
 
     /// Fills `links`, newest first, with the participant's records starting at `from` or at the oldest retained one.

@@ -37,6 +37,7 @@ const BODY_BITS: u32 = 56;
 
 /// The code in a slot for `backlogged`, plus the index of the participant.
 const BACKLOGGED: u8 = 64;
+const ORDER_BACKLOGGED: u8 = 63;
 
 /// A refusal, and its [detail](Cause::detail).
 pub(crate) type Why = (Refusal, u8);
@@ -44,11 +45,16 @@ pub(crate) type Why = (Refusal, u8);
 fn why_of(slot: u64) -> Option<Why> {
     let code = u8::try_from((slot & !REFUSED) >> BODY_BITS).ok()?;
     let backlogged = code.checked_sub(BACKLOGGED).map(Cause::Backlogged);
+    let backlogged = backlogged.or((code == ORDER_BACKLOGGED).then_some(Cause::OrderBacklogged));
     backlogged.map(|cause| (cause.refusal(), cause.detail())).or_else(|| Some((Refusal::from_code(code)?, 0)))
 }
 
 fn code_of((refusal, detail): Why) -> u8 {
-    if let Some(Cause::Backlogged(index)) = Cause::of(refusal, detail) { BACKLOGGED + index } else { refusal.code() }
+    match Cause::of(refusal, detail) {
+        Some(Cause::Backlogged(index)) => BACKLOGGED + index,
+        Some(Cause::OrderBacklogged) => ORDER_BACKLOGGED,
+        _ => refusal.code(),
+    }
 }
 
 /// What a session remembers of a request number.

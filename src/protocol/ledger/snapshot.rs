@@ -215,7 +215,7 @@ impl Ledger {
             return Ok(Some(Row::Ancestry(self.ancestry)));
         }
         if at >= snapshot.quota_end {
-            return Ok(self.data.backlogs.kept_row(at - snapshot.quota_end));
+            return Ok(self.data.kept_row(at - snapshot.quota_end));
         }
         if at >= snapshot.tombstones_end {
             return Ok(self.quota.kept(narrow(at - snapshot.tombstones_end)).map(Row::Quota));
@@ -389,6 +389,8 @@ impl SnapshotLoader {
             Row::RecordData(row) => self.data.record_data(row).ok_or(SnapshotError::DoesNotFit("piece of data")),
             Row::Backlog(row) => self.data.backlog(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
             Row::Cells(row) => self.data.cells(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
+            Row::Cursors(count, dropped) => self.data.cursors(ledger, *count, *dropped).ok_or(SnapshotError::OutOfTurn),
+            Row::Cursor(row) => self.data.cursor(ledger, row).ok_or(SnapshotError::DoesNotFit("cursor")),
             Row::Ancestry(ancestry) => {
                 ledger.ancestry = *ancestry;
                 let fits = ancestry.cuts().iter().all(|cut| cut.order <= head.last);
@@ -501,7 +503,8 @@ const fn stage_of(row: &Row) -> u8 {
         Row::Ended(_) => 5,
         Row::Quota(_) => 6,
         Row::Backlog(_) | Row::Cells(_) => 7,
-        Row::Ancestry(_) => 8,
+        Row::Cursors(..) | Row::Cursor(_) => 8,
+        Row::Ancestry(_) => 9,
     }
 }
 

@@ -244,7 +244,7 @@ impl Speculation {
         let participants = entry.participants;
         let mut newcomers = 0;
         for id in participants {
-            if ledger.data.backlogs.get(id).is_some() {
+            if ledger.data.backlogs.get(id).is_some() || ledger.data.backlogs.has_order() {
                 return None;
             }
             // If a predicted record advanced this participant, its row here is ahead of the ledger.

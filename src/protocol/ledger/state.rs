@@ -7,7 +7,6 @@ use ordain_types::{
 };
 use ordain_wire::frame::{EntryView as Entry, IdShare, Since};
 use ordain_wire::history::Ancestry;
-use ordain_wire::transaction::TRANSACTION_MAX;
 
 use super::data::state::DataState;
 use super::hash::{self, TableHasher};
@@ -628,9 +627,9 @@ impl Ledger {
             return Outcome::Refused(Refusal::WindowExceeded);
         }
         if !self.data.backlogs.is_empty()
-            && let Some(index) = self.data.backlogs.first_full(entry.participants, data.len())
+            && let Some(cause) = self.first_full(entry.participants, data.len())
         {
-            self.detail = Cause::Backlogged(index).detail();
+            self.detail = cause.detail();
             return Outcome::Refused(Refusal::ParticipantsFull);
         }
         let found = self.participants.find_all(entry.participants);
@@ -669,17 +668,6 @@ impl Ledger {
         self.counters.records_dropped = self.counters.records_dropped.wrapping_add(dropped);
         self.counters.numbered = self.counters.numbered.wrapping_add(1);
         Outcome::Numbered(order)
-    }
-
-    /// Copies a new record into the backlogs of its registered participants.
-    #[inline(never)]
-    fn copy_to_backlogs(&mut self, order: OrderNo) {
-        let (record, backlogs) = (self.records.record(order).expect("it is the newest"), &mut self.data.backlogs);
-        if record.parts().any(|part| backlogs.get(part.id).is_some()) {
-            let mut buf = [0; TRANSACTION_MAX];
-            let transaction = record.encode(&mut buf);
-            record.parts().for_each(|part| backlogs.append(part.id, part.seq, transaction));
-        }
     }
 
     /// Counts `new` participant ids for a principal, unless they exceed the table or its share.

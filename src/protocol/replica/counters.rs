@@ -162,7 +162,7 @@ impl Counters {
     /// Counts a refusal. A full backlog is no lack of participant ids, though it travels as one.
     pub(crate) fn count_refusal(&mut self, why: Refusal, detail: u8) {
         match types::Cause::of(why, detail) {
-            Some(types::Cause::Backlogged(_)) => self.backlogged += 1,
+            Some(types::Cause::Backlogged(_) | types::Cause::OrderBacklogged) => self.backlogged += 1,
             _ => self.refused[usize::from(why.code()) - 1] += 1,
         }
     }

@@ -123,6 +123,16 @@ pub enum Event {
         /// Which server.
         server: ServerId,
     },
+    /// A peer is kept out: its build does not know named cursors, which are in force.
+    PeerLacksCursors {
+        /// Which server.
+        server: ServerId,
+    },
+    /// Cursors were dropped by their rules.
+    CursorsDropped {
+        /// The last of them.
+        last: ordain_wire::data::cursor::CursorId,
+    },
     /// New limits of data are in force from this position in the order.
     DataInForce {
         /// `ledger.retain_data`.

@@ -178,6 +178,10 @@ pub enum RemovedRule {
     IgnoreQuota,
     /// R-BACKLOG: a snapshot sends cells that were acknowledged since it began, and may be overwritten (S105).
     SnapshotOfFreedCells,
+    /// R-CURSOR: a backlog is kept only for its fastest cursor (S190).
+    KeepForFastest,
+    /// R-DROP: a full backlog drops a cursor before its time (S191).
+    DropEarly,
     /// R-LIMITS: a server puts its own limits of data into the order, whatever the others offer (S140).
     OfferAlone,
     /// R-PROFILE: recovery skips the members' profiles (S141).

@@ -151,7 +151,7 @@ impl<W: Copy> Replica<W> {
             let since = Since::at(entries.rest(), 0);
             let Some((entry, data)) = entries.next_with_data() else { panic!("stream {id} lost an undelivered entry") };
             if (entry.participants.is_empty() || (!data.is_empty() && self.ledger.may_grow_for_data()))
-                && !self.has_memory_for(now, &entry, data.len(), out)
+                && !self.has_memory_for(now, &entry, data, out)
             {
                 if so_far == *delivered {
                     self.streams[row].store.take_back(bytes);
@@ -165,7 +165,7 @@ impl<W: Copy> Replica<W> {
             so_far += 1;
             // Control entries have no waiter, so their refusals are never sent.
             let outcome = if entry.participants.is_empty() {
-                self.deliver_control(&entry, out)
+                self.deliver_control(&entry, data, out)
             } else {
                 self.ledger.deliver_data(&entry, share, data)
             };
@@ -204,11 +204,11 @@ impl<W: Copy> Replica<W> {
 
     /// R-MEMORY: whether the host has what the ledger allocates for this entry.
     #[cold]
-    fn has_memory_for(&mut self, now: Now, entry: &EntryView<'_>, data_len: usize, out: &mut impl Outbox<W>) -> bool {
+    fn has_memory_for(&mut self, now: Now, entry: &EntryView<'_>, data: &[u8], out: &mut impl Outbox<W>) -> bool {
         if self.state.shortage.is_some_and(|(_, ask_at)| now.local < ask_at) {
             return false;
         }
-        let (bytes, was_short) = (self.ledger.growth_for_entry(entry, data_len), self.state.shortage.take().is_some());
+        let (bytes, was_short) = (self.ledger.growth_for_entry(entry, data), self.state.shortage.take().is_some());
         if bytes == 0 {
             return true;
         }
@@ -237,7 +237,7 @@ impl<W: Copy> Replica<W> {
 
     /// Delivers an entry that asks for no number.
     #[cold]
-    pub(crate) fn deliver_control(&mut self, entry: &EntryView<'_>, out: &mut impl Outbox<W>) -> Outcome {
+    pub(crate) fn deliver_control(&mut self, entry: &EntryView<'_>, data: &[u8], out: &mut impl Outbox<W>) -> Outcome {
         match entry.purpose() {
             Purpose::Order => unreachable!("it asks for a number"),
             Purpose::End => {
@@ -249,7 +249,7 @@ impl<W: Copy> Replica<W> {
             Purpose::Limits => put_in_force(&mut self.ledger, entry, out),
             Purpose::Command => {
                 let before = self.ledger.data_limits();
-                self.ledger.deliver_command(entry.ts, Command::of(entry));
+                self.ledger.deliver_command(entry.ts, Command::of(entry, data));
                 if let Some(limits) = self.ledger.data_limits().filter(|limits| Some(*limits) != before) {
                     out.event(Event::DataInForce { retain_data: limits.retain_data, backlog: limits.backlog });
                 }

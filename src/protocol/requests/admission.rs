@@ -290,6 +290,11 @@ impl<W: Copy> Replica<W> {
 
     /// Stamps a control entry, which gets no number and has no waiter. Returns false if there is no quorum or no room.
     pub(crate) fn append_control_entry(&mut self, now: Now, key: RequestKey, tx: TxId) -> bool {
+        self.append_control_data(now, key, tx, &[])
+    }
+
+    /// The same for a command, which may have data.
+    pub(crate) fn append_control_data(&mut self, now: Now, key: RequestKey, tx: TxId, data: &[u8]) -> bool {
         let has_room = !self.streams.has_backlog() && !self.in_flight.is_full();
         let is_ready =
             self.is_member() && !self.is_draining() && !self.steps_aside() && has_room && self.has_quorum(now);
@@ -301,7 +306,7 @@ impl<W: Copy> Replica<W> {
         let request = &Request { principal, session, request, tx, participants, depth: 0, instance, is_retry: false };
         let share = self.flow.enter_always(now.local, principal);
         let waiting = Waiting { key, tx, body: 0, depth: 0, told: AnswerState::Certainty, waiter: None, share };
-        self.put_in_flight(now, request, self.ledger.last_order(), &[], waiting)
+        self.put_in_flight(now, request, self.ledger.last_order(), data, waiting)
     }
 
     /// Refuses a request with `not_member`.

@@ -3,13 +3,13 @@
 //! **Why only on first use.** Once data is in force, older builds are kept out. A cluster that uses none can still be
 //! downgraded.
 //! **Why nobody waits for a command.** Its client asks again until the ledger shows what it wants.
-//! **Limits**: one command of a kind for a participant in flight. One ack for it in [`ACK_EVERY`], unless it frees a
+//! **Limits**: one command of a kind for a cursor in flight. One ack for it in [`ACK_EVERY`], unless it frees a
 //! quarter of the quota, so a participant that keeps up is not refused.
 use alloc::boxed::Box;
 use alloc::vec;
 
 use ordain_types::{LocalTime, Span};
-use ordain_wire::command::REGISTERED_MAX;
+use ordain_wire::data::cursor::CURSORS_MAX;
 
 use super::barriers::Barriers;
 use crate::ledger::DataLimits;
@@ -25,19 +25,19 @@ pub(crate) struct Commands {
     pub(crate) offer: DataLimits,
     offers_until: LocalTime,
     pub(crate) barriers: Barriers,
-    /// When the next small ack may be appended, by a participant's place among the registered ones.
+    /// When the next small ack may be appended, by a cursor's place among all.
     ack_at: Box<[LocalTime]>,
 }
 
 impl Commands {
-    pub(crate) const BYTES: usize = REGISTERED_MAX * size_of::<LocalTime>();
+    pub(crate) const BYTES: usize = CURSORS_MAX * size_of::<LocalTime>();
 
     pub(crate) fn new() -> Self {
         Self {
             offer: DataLimits::LAPTOP,
             offers_until: LocalTime::default(),
             barriers: Barriers::default(),
-            ack_at: vec![LocalTime::default(); REGISTERED_MAX].into(),
+            ack_at: vec![LocalTime::default(); CURSORS_MAX].into(),
         }
     }
 
@@ -50,7 +50,7 @@ impl Commands {
         now < self.offers_until
     }
 
-    /// Whether an ack has to wait, given its participant's place and whether it is large.
+    /// Whether an ack has to wait, given its cursor's place and whether it is large.
     pub(crate) fn ack_waits(&self, now: LocalTime, (at, is_large): (usize, bool)) -> bool {
         !is_large && now < self.ack_at[at]
     }

@@ -225,7 +225,7 @@ impl Remains {
             let Some((entry, data)) = Entries::from(frame, offset).next_with_data() else { continue };
             replica.ledger.expect(Since::at(frame, offset));
             if entry.participants.is_empty() {
-                replica.deliver_control(&entry, &mut Silent(|_| true));
+                replica.deliver_control(&entry, data, &mut Silent(|_| true));
             } else {
                 replica.ledger.deliver_data(&entry, id_share(frame), data);
             }

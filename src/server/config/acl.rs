@@ -107,9 +107,10 @@ impl Allowed {
         }
     }
 
-    /// Whether a principal's ranges include this participant.
-    pub(crate) fn names(&self, principal: Principal, id: NodeId) -> bool {
-        self.0.as_ref().is_none_or(|all| contains(ranges_of(all, principal), id))
+    /// Whether a principal's ranges include this participant, or with `None` all.
+    pub(crate) fn names(&self, principal: Principal, id: impl Into<Option<NodeId>>) -> bool {
+        let Some(own) = self.0.as_ref().map(|all| ranges_of(all, principal)) else { return true };
+        id.into().map_or_else(|| own.iter().any(|(_, ids)| *ids == EVERYTHING), |id| contains(own, id))
     }
 }
 

@@ -13,6 +13,7 @@ use ordain_types::{Instance, LocalTime, Refusal, RequestNo, Span};
 use ordain_wire::client::Refused;
 use ordain_wire::command::{Change, Declined};
 use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead};
+use ordain_wire::data::cursor::CursorId;
 
 use super::{Now, Order, Waiter, wide};
 use crate::messages::{QuerySlot, Trust};
@@ -107,11 +108,21 @@ impl Order {
             has_served = true;
             match self.why_not_backlog(now, &pending) {
                 Some(reason) => self.refuse_backlog(pending.waiter, reason),
-                None if matches!(pending.message.action, Action::Change(_)) => self.answer_backlog(now, &pending),
+                None if !self.is_read(&pending.message) => self.answer_backlog(now, &pending),
                 None => self.begin_read(now, pending),
             }
         }
         self.finish_reads(now) || has_served
+    }
+
+    /// A subscriber takes it for a fact that its named cursor is missing, so that reply waits for a barrier too.
+    fn is_read(&self, message: &Backlog) -> bool {
+        match message.action {
+            Action::Change(Change::Ack { .. }) => {
+                message.cursor.is_some_and(|id| self.replica.ledger().backlog(id).is_none())
+            }
+            action => !matches!(action, Action::Change(_)),
+        }
     }
 
     fn begin_read(&mut self, now: Now, pending: Pending) {
@@ -171,7 +182,9 @@ impl Order {
     #[inline(never)]
     fn answer_backlog(&mut self, now: Now, pending: &Pending) {
         let Self { replica, out, .. } = self;
-        let Pending { waiter, message: Backlog { id, participant, action, .. }, .. } = *pending;
+        let Pending { waiter, message: message @ Backlog { id, action, .. }, .. } = *pending;
+        let (cursor, participant, is_long) =
+            (message.subject(), message.subject().participant(), message.cursor.is_some());
         let (principal, rights) = (waiter.reply.principal, Arc::clone(&out.guard.rights));
         let may_see = |participant| rights.may_see(principal, participant);
         let lacks = |right| (!rights.to(right).names(principal, participant)).then_some(right);
@@ -184,17 +197,12 @@ impl Order {
         };
         let declined = match action {
             _ if let Some(right) = missing => {
-                out.guard.denials.note(
-                    now.local,
-                    principal,
-                    waiter.reply.address,
-                    Why::Lacks(right, Some(participant)),
-                );
+                out.guard.denials.note(now.local, principal, waiter.reply.address, Why::Lacks(right, participant));
                 Some(Declined::Forbidden)
             }
             Action::List | Action::Show => None,
             Action::Change(_) if waiter.reply.trust != Trust::Proved => Some(Declined::Forbidden),
-            Action::Change(change) => replica.change_backlog(now, participant, change).err(),
+            Action::Change(change) => replica.change_backlog(now, cursor, change).err(),
             _ => Some(Declined::Unsupported),
         };
         let ledger = replica.ledger();
@@ -204,9 +212,16 @@ impl Order {
         let head = BacklogsHead::from_parts(id, declined, ledger.delivered(), default_quota, free_quota);
         out.reply(waiter, replica.instance(), 0, |body| {
             let fits = if action == Action::List {
-                head.put(body, ledger.backlogs().filter(|state| state.id >= participant && may_see(state.id)))
+                let is_listed = |it: CursorId| (is_long || !it.is_named()) && may_see(it.participant());
+                head.put_as(body, is_long, ledger.backlogs_from(cursor).filter(|state| is_listed(state.cursor)))
             } else {
-                head.put(body, ledger.backlog(participant).filter(|_| declined != Some(Declined::Forbidden)))
+                let state = match declined {
+                    Some(Declined::Forbidden) => None,
+                    // It shows which quotas are possible.
+                    Some(Declined::NoMemory | Declined::QuotaTooSmall) => ledger.slowest(participant),
+                    _ => ledger.backlog(cursor),
+                };
+                head.put_as(body, is_long, state)
             };
             debug_assert!(fits.is_ok(), "the head of a BACKLOGS fits every slot");
         });

@@ -4,6 +4,7 @@
 //! ([`metrics`](ordain_stats::metrics)).
 use ordain_engine::worker::Now as EngineNow;
 use ordain_flow::shares::Asker;
+use ordain_protocol::replica::{Event, Outbox as _};
 use ordain_stats::backlogs;
 use ordain_stats::metrics::{NAME_WORDS, SHARES, State};
 use ordain_stats::outage::Outage;
@@ -145,7 +146,7 @@ impl Order {
     }
 
     #[inline(never)]
-    fn publish_backlogs(&self, clock: Timestamp) {
+    fn publish_backlogs(&mut self, clock: Timestamp) {
         let (ledger, metrics) = (self.replica.ledger(), &self.out.metrics);
         let limits = ledger.data_limits();
         metrics.data_in_force.set(u64::from(limits.is_some()));
@@ -161,6 +162,11 @@ impl Order {
             }
         }
         backlogs::publish(ledger.backlogs(), clock.max(ledger.time()), metrics);
+        let ((dropped, last), before) = (ledger.dropped_cursors(), metrics.cursors_dropped.get());
+        metrics.cursors_dropped.set(dropped);
+        if let Some(last) = last.filter(|_| dropped > before) {
+            self.out.event(Event::CursorsDropped { last });
+        }
     }
 
     fn publish_flow(&mut self, now: LocalTime) {

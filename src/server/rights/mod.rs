@@ -86,8 +86,8 @@ impl Rights {
         &self.0[right as usize]
     }
 
-    /// Whether a principal may see a participant's registration and the size of its backlog.
-    pub(crate) fn may_see(&self, principal: Principal, id: NodeId) -> bool {
+    /// Whether a principal may see the cursors of a participant, or of the whole order.
+    pub(crate) fn may_see(&self, principal: Principal, id: Option<NodeId>) -> bool {
         [Right::Read, Right::Act, Right::Admin].into_iter().any(|right| self.to(right).names(principal, id))
     }
 }

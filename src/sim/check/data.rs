@@ -1,4 +1,4 @@
-//! Checks data and backlogs (I14, I15): what is ordered is what a client sent, and readers get exactly that.
+//! Checks data and backlogs (I14, I15, I31): what is ordered is what a client sent, and readers get exactly that.
 //!
 //! A server may lag, so it is compared with the reference ledger as that was at the server's position.
 use ordain_protocol::ledger::{Ledger, PAGE_RECORDS_MAX};
@@ -7,14 +7,14 @@ use ordain_wire::records::{Lookup, Page};
 use ordain_wire::transaction::TransactionView;
 
 use super::{Broken, Checks, Stamped, index};
-use crate::model::data::{Data, change_of, is_command};
+use crate::model::data::{Data, change_of, is_command, shown};
 use crate::workload::Workload;
 
 impl Stamped {
     /// I14: an entry holds a request or a change that some client has sent, unaltered.
     pub(super) fn check_origin(&self, workload: &Workload) -> Result<(), Broken> {
         let Self { key, body, .. } = self;
-        if let Some(change) = change_of(key, body.tx).filter(|_| is_command(key)) {
+        if let Some(change) = change_of(key, body).filter(|_| is_command(key)) {
             hold!(workload.changes.contains(&change), "I14", "no client has sent {change:?}");
         }
         let is_sent = body.participants.is_empty() || workload.sent(key, body).is_some();
@@ -42,17 +42,44 @@ impl Checks {
         let (Some(data), id) = (self.data_at(ledger), server + 1) else { return Ok(()) };
         let limits = ledger.data_limits().map(|limits| [limits.retain_data as u64, limits.backlog as u64]);
         hold!(limits == data.limits, "I15", "server {id} has the limits {limits:?}, not {:?}", data.limits);
-        let held = ledger.backlogs().map(|it| (it.id.get(), it.acked.get(), it.last.get(), it.bytes, it.quota));
-        let same = held.eq(data.registered.iter().map(|(id, it)| (*id, it.acked, it.last, it.used, it.quota)));
-        let held = || ledger.backlogs().collect::<Vec<_>>();
-        hold!(same, "I15", "server {id} has the backlogs {:?}, not {:?}", held(), data.registered);
-        for (participant, registered) in &data.registered {
-            let mut next = registered.acked + 1;
+        let (held, same) =
+            (|| ledger.backlogs().collect::<Vec<_>>(), ledger.backlogs().map(|it| shown(&it)).eq(data.shown()));
+        hold!(same, "I15", "server {id} has the backlogs {:?}, not {data:?}", held());
+        hold!(ledger.has_named_cursors() == data.named_at.is_some(), "I31", "server {id} differs from {data:?}");
+        for (of, registered) in &data.registered {
+            let mut next = data.slowest(*of).map_or(0, |it| it.acked) + 1;
             while next <= registered.last {
-                next = self.read(server, ledger, *participant, next, usize::MAX)?.0.next;
+                next = match of {
+                    Some(participant) => self.read(server, ledger, *participant, next, usize::MAX)?.0.next,
+                    None => self.read_order(server, ledger, next)?,
+                };
             }
         }
         Ok(())
+    }
+
+    /// I31: no cursor needs a number that a server has skipped. A snapshot may leave out what is freed further on.
+    fn may_skip(&self, server: usize, ledger: &Ledger, of: Option<u32>, seq: u64) -> Result<(), Broken> {
+        let (added_at, latest) = (|data: &Data| data.registered.get(&of).map(|it| it.added_at), &self.model.data);
+        let is_kept = self.data_at(ledger).and_then(added_at) == added_at(latest)
+            && latest.slowest(of).is_some_and(|it| seq > it.acked);
+        hold!(!is_kept, "I31", "server {} has not kept number {seq} of {of:?} for {:?}", server + 1, latest.cursors);
+        Ok(())
+    }
+
+    /// Reads a page of the whole order, which has that number. Returns the next.
+    fn read_order(&self, server: usize, ledger: &Ledger, from: u64) -> Result<u64, Broken> {
+        let mut orders = Vec::new();
+        let page = ledger.read(Lookup::Order(OrderNo::new(from)), usize::MAX, |bytes| {
+            (orders.push(self.transaction(bytes)), true).1
+        });
+        let orders = orders.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let is_next = page.next > from && orders.iter().copied().eq(page.from..page.next);
+        hold!(is_next, "I31", "server {} reads the order from {from} as {page:?}, with {orders:?}", server + 1);
+        if page.from > from {
+            self.may_skip(server, ledger, None, page.from - 1)?;
+        }
+        Ok(page.next)
     }
 
     /// Reads up to `most` transactions of a participant, from number `from` on. Returns the page and their order numbers.
@@ -74,7 +101,7 @@ impl Checks {
         });
         let reads = || format!("server {} reads participant {id} from {from} as {page:?}", server + 1);
         checked.map_err(|broken| Broken { rule: "I15", what: format!("{}: {}", reads(), broken.what) })?;
-        let registered = self.data_at(ledger).and_then(|data| data.registered.get(&id));
+        let registered = self.data_at(ledger).and_then(|data| data.registered.get(&Some(id)));
         let all = self.model.sequence(id, ledger.last_order().get());
         let sequence = registered.map_or(all, |it| &all[all.len() - index(it.last + 1)..]);
         let rest = sequence.get(index(page.from)..).unwrap_or_default();
@@ -84,13 +111,9 @@ impl Checks {
         let is_marked = page.gone_below == (page.from > from);
         hold!(is_next && fits && is_marked, "I15", "{}, with {orders:?} of {sequence:?}", reads());
         if page.from > from {
-            // A snapshot may leave out what has been acknowledged further on in the order.
-            let latest = self.model.data.registered.get(&id);
-            let is_kept = registered
-                .zip(latest)
-                .is_some_and(|(then, now)| then.added_at == now.added_at && page.from - 1 > now.acked);
+            self.may_skip(server, ledger, Some(id), page.from - 1)?;
             let is_gone = sequence.get(index(page.from - 1)).is_some_and(|order| *order < ledger.retained_from().get());
-            hold!(is_gone && !is_kept, "I15", "{}, which leaves a gap; it is {latest:?}", reads());
+            hold!(is_gone, "I15", "{}, which leaves a gap", reads());
         }
         Ok((page, orders))
     }

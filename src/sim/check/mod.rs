@@ -49,7 +49,7 @@ mod recovery;
 pub(crate) mod replies;
 mod sent;
 pub(crate) mod time;
-mod told;
+pub(crate) mod told;
 
 /// A frame as its author made it.
 #[derive(Debug)]

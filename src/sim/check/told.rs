@@ -5,14 +5,22 @@ use std::ops::Range;
 
 use ordain_client::query::Record;
 use ordain_client::{Batch, OrderError, Place, SendError};
-use ordain_types::NodeId;
 use ordain_wire::command::BacklogState;
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::records::{Lookup, Page};
 
 use super::{Broken, Checks, index};
-use crate::model::data::Data;
+use crate::model::data::{Data, shown};
 use crate::model::{Key, Model};
 use crate::workload::{Ask, Workload};
+
+/// The cursors that a call is about.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Asked {
+    One(CursorId),
+    Unnamed,
+    All,
+}
 
 impl Model {
     /// The last number of a participant's sequence, or of the whole order.
@@ -103,7 +111,7 @@ impl Checks {
 
     /// I21: what a subscriber at `last` is said to have missed is neither retained nor kept for it.
     pub(crate) fn told_gone(&self, id: Option<u32>, last: u64, gone: Range<u64>) -> Result<(), Broken> {
-        let registered = id.and_then(|id| self.model.data.registered.get(&id));
+        let registered = self.model.data.slowest(id);
         let is_gone = gone.start == last + 1
             && !gone.is_empty()
             && self.model.order_at(id, gone.end - 1).is_some_and(|order| order < self.model.retained_from())
@@ -132,26 +140,22 @@ impl Checks {
     }
 
     /// I22: an acknowledgement that is said to be in force has come into force.
-    pub(crate) fn told_acknowledged(&self, id: u32, seq: u64) -> Result<(), Broken> {
-        let holds = |data: &Data| data.registered.get(&id).is_some_and(|it| it.acked >= seq);
-        let now = self.model.data.registered.get(&id);
-        hold!(self.data_states.iter().rev().any(holds), "I22", "{seq} is confirmed to participant {id}; it is {now:?}");
+    pub(crate) fn told_acknowledged(&self, id: CursorId, seq: u64) -> Result<(), Broken> {
+        let holds = |data: &Data| data.cursors.get(&id).is_some_and(|it| it.acked >= seq);
+        let now = self.model.data.cursors.get(&id);
+        hold!(self.data_states.iter().rev().any(holds), "I22", "{seq} is confirmed to {id}; it is {now:?}");
         Ok(())
     }
 
-    /// I18: the registrations that a call returns, of one participant or of all, held at some moment of the call. When it
+    /// I18: the registrations that a call returns, of one cursor or of all, held at some moment of the call. When it
     /// began, so many entries had been delivered anywhere.
-    pub(crate) fn told_registered(
-        &self,
-        began: u64,
-        id: Option<NodeId>,
-        states: &[BacklogState],
-    ) -> Result<(), Broken> {
-        let told = || states.iter().map(|it| (it.id.get(), it.acked.get(), it.last.get(), it.bytes, it.quota));
-        let held = |data: &Data| {
-            let asked = data.registered.iter().filter(|(other, _)| id.is_none_or(|id| id.get() == **other));
-            asked.map(|(id, it)| (*id, it.acked, it.last, it.used, it.quota)).eq(told())
+    pub(crate) fn told_registered(&self, began: u64, id: Asked, states: &[BacklogState]) -> Result<(), Broken> {
+        let is_asked = |other: &CursorId| match id {
+            Asked::One(id) => id == *other,
+            Asked::Unnamed => !other.is_named(),
+            Asked::All => true,
         };
+        let held = |data: &Data| data.shown().filter(|(other, _)| is_asked(other)).eq(states.iter().map(shown));
         let empty = Data::default();
         let mut meanwhile = self.data_states.iter().rev().chain([&empty]).zip(began..=self.model.delivered);
         hold!(meanwhile.any(|(data, _)| held(data)), "I18", "a reader of {id:?} sees {states:?} after entry {began}");

@@ -50,8 +50,8 @@ pub(super) enum Outcome {
     Numbered(u64),
     Repeated(u64),
     Refused(Refusal),
-    /// The participant at this index has no quota left.
-    Backlogged(u8),
+    /// A backlog has no quota left.
+    Backlogged(Cause),
     /// It ended its session, brought new limits, or was a command.
     Ended,
 }
@@ -208,7 +208,7 @@ impl Model {
         }
         self.refusals.extend(match outcome {
             Outcome::Refused(why) => Some((key, body.tx, why, 0)),
-            Outcome::Backlogged(at) => Some((key, body.tx, Refusal::ParticipantsFull, Cause::Backlogged(at).detail())),
+            Outcome::Backlogged(cause) => Some((key, body.tx, Refusal::ParticipantsFull, cause.detail())),
             _ => None,
         });
         outcome
@@ -217,13 +217,14 @@ impl Model {
     fn evaluate(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Outcome {
         let (principal, session, request) = key;
         if data::is_command(&key) {
-            self.command(&key, body.tx);
+            self.command(&key, body);
             return Outcome::Ended;
         }
         if body.participants.is_empty() && request == 0 && session.created.get() == 0 {
             let through = session.nonce.min(self.retained_from() - 1);
-            self.known
-                .retain(|id, _| self.sequences[id].last() > Some(&through) || self.data.registered.contains_key(id));
+            self.known.retain(|id, _| {
+                self.sequences[id].last() > Some(&through) || self.data.registered.contains_key(&Some(*id))
+            });
             self.introduced.retain(|id, _| self.known.contains_key(id));
             return Outcome::Ended;
         }
@@ -306,10 +307,9 @@ impl Model {
         if self.since.is_some_and(|since| since < self.forgotten || known.is_some_and(|order| order > self.forgotten)) {
             return Outcome::Refused(Refusal::WindowExceeded);
         }
-        let is_full = |id| self.data.registered.get(id).is_some_and(|it| it.used + body.backlog_bytes() > it.quota);
-        if let Some((at, _)) = (0..).zip(&body.participants).find(|(_, id)| is_full(*id)) {
+        if let Some(cause) = self.first_full(body) {
             self.tally.backlogged += 1;
-            return Outcome::Backlogged(at);
+            return Outcome::Backlogged(cause);
         }
         let new = body.participants.iter().filter(|id| !self.known.contains_key(id)).count();
         let own = self.introduced.values().filter(|by| **by == principal).count();
@@ -327,10 +327,9 @@ impl Model {
             }
             *seq += 1;
             seqs.push(*seq);
-            if let Some(registered) = self.data.registered.get_mut(id) {
-                (registered.last, registered.used) = (*seq, registered.used + body.backlog_bytes());
-            }
+            self.data.append(Some(*id), body.backlog_bytes(), ts);
         }
+        self.data.append(None, body.backlog_bytes(), ts);
         self.by_tx.insert(body.tx.bytes(), order);
         let sender = (!body.data.is_empty()).then_some(principal);
         self.tally.entries_with_data += u64::from(sender.is_some());

@@ -1,10 +1,11 @@
-//! Scenarios of data and of registered participants (R-DATA, R-BACKLOG).
+//! Scenarios of data and of registered participants (R-DATA, R-BACKLOG, R-CURSOR, R-DROP).
 use ordain_protocol::ledger::{DataLimits, Ledger};
 use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_protocol::replica::{Event, Replica};
 use ordain_types::{Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Span};
 use ordain_wire::Features;
 use ordain_wire::command::{Change, Declined, QUOTA_MIN};
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::peer::PeerMessage;
 use ordain_wire::records::Lookup;
 use ordain_wire::snapshot::{Row, rows};
@@ -210,4 +211,59 @@ fn s105(removed: Option<RemovedRule>) -> Vec<(u64, Vec<u8>)> {
 fn s105_a_snapshot_leaves_out_what_is_acknowledged_while_it_is_sent() {
     assert_eq!(s105(None), sequence(FIT));
     assert_ne!(s105(Some(RemovedRule::SnapshotOfFreedCells)), sequence(FIT));
+}
+
+fn change_cursor(sim: &mut Sim, name: &str, change: Change) -> Result<(), Declined> {
+    let now = sim.at(A);
+    let result = sim.replicas[A].change_backlog(now, CursorId::new(Some(ID), name).unwrap(), change);
+    sim.run(SOON, all);
+    result
+}
+
+fn add_cursor(sim: &mut Sim, name: &str) -> Result<(), Declined> {
+    let seen = sim.replicas[A].ledger().delivered();
+    change_cursor(sim, name, Change::AddCursor { quota: 0, seen, after: None, drop_after: Some(Span::secs(1)) })
+}
+
+/// One replica has acknowledged all of a full backlog, and the other nothing.
+fn with_dead_replica(removed: Option<RemovedRule>) -> Sim {
+    let mut sim = cluster(0, removed);
+    ["dead", "live"].into_iter().for_each(|name| add_cursor(&mut sim, name).unwrap());
+    (1..=FIT).for_each(|request| assert_eq!(send(&mut sim, request, all), Ok(request.into())));
+    change_cursor(&mut sim, "live", Change::Ack { seq: ParticipantSeq::new(FIT.into()) }).unwrap();
+    sim
+}
+
+#[test]
+fn s190_a_backlog_is_kept_for_the_slowest_cursor() {
+    assert_eq!(read(with_dead_replica(None).replicas[C].ledger()), sequence(FIT));
+    assert_eq!(read(with_dead_replica(Some(RemovedRule::KeepForFastest)).replicas[C].ledger()).len(), 3);
+}
+
+#[test]
+fn s191_a_cursor_is_dropped_only_after_its_time_also_at_a_restarted_server() {
+    let mut sim = with_dead_replica(None);
+    assert_eq!(send(&mut sim, FIT + 1, all), Err(Some(Cause::Backlogged(0))));
+    let features = sim.features;
+    restart_with(&mut sim, C, features);
+    assert_eq!(sim.replicas[C].ledger().backlogs().len(), 2, "time alone drops nothing");
+    assert_eq!(send(&mut sim, FIT + 2, all), Ok(u64::from(FIT) + 1));
+    sim.run(SOON, all);
+    let dead = CursorId::new(Some(ID), "dead").ok();
+    assert!(sim.replicas.iter().all(|replica| replica.ledger().dropped_cursors() == (1, dead)));
+
+    assert!(send(&mut with_dead_replica(Some(RemovedRule::DropEarly)), FIT + 1, all).is_ok());
+}
+
+#[test]
+fn s192_names_wait_for_the_last_upgrade_and_then_keep_older_builds_out() {
+    let mut sim = with_full_backlog(0, None);
+    let (older, newer) = (sim.features.without(Features::CURSORS), sim.features);
+    restart_with(&mut sim, C, older);
+    assert!(sim.replicas[C].is_member(), "a cursor without a name allows a downgrade");
+    assert_eq!(add_cursor(&mut sim, "one"), Err(Declined::Unsupported));
+    restart_with(&mut sim, C, newer);
+    assert_eq!(add_cursor(&mut sim, "one"), Ok(()));
+    restart_with(&mut sim, C, older);
+    assert!(sim.replicas[C].configuration().is_none());
 }

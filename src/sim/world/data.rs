@@ -6,8 +6,9 @@
 //! **Not simulated**: a downgrade at the very moment at which data is first used.
 use ordain_protocol::replica::{Now, Replica, Settings};
 use ordain_server::order::Waiter;
-use ordain_types::{Incarnation, SERVERS_MAX};
+use ordain_types::{Incarnation, NodeId, SERVERS_MAX};
 use ordain_wire::Features;
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::frame::LONG_FRAME_MAX;
 
 use super::memory::Memory;
@@ -71,7 +72,11 @@ impl World {
         for number in 0..[0, 2, 8, 16][random.usize(0..4)] {
             self.add_operator(number, random.u64(0..if number < 2 { 4_000_000 } else { 2 * span_ns }));
         }
-        (0..WATCHED).map(Some).chain((random.u32(0..4) == 0).then_some(None)).for_each(|id| self.add_subscriber(id));
+        (0..WATCHED)
+            .map(Some)
+            .chain((random.u32(0..4) == 0).then_some(None))
+            .for_each(|id| self.add_subscriber(CursorId::unnamed(id.map(NodeId::new))));
+        self.begin_replicas();
         self.enqueue(random.u64(0..2 * span_ns), Event::Upgrade);
         (0..self.servers.len()).for_each(|server| self.reserve_data(server));
         self.tally.with_data = 1;
@@ -121,6 +126,10 @@ impl World {
         for (at, server) in self.servers.iter().enumerate().filter(|_| self.checks.has_stamped_data) {
             let is_in = !server.dead && is_older(&server.replica) && !self.is_fresh(at);
             hold!(!is_in, "I16", "data is in use, and server {} takes part as an older build", at + 1);
+            let lacks_cursors =
+                !server.dead && !server.replica.sender().supports(Features::CURSORS) && !self.is_fresh(at);
+            let is_behind = lacks_cursors && self.checks.model.data.named_at.is_some();
+            hold!(!is_behind, "I16", "cursors have names, and server {} takes part as an older build", at + 1);
         }
         Ok(())
     }

@@ -195,7 +195,7 @@ with_counters! {
         backlog_offer_bytes: Gauge of SERVERS, "bytes";
         /// The memory that the next entry needs and the host lacks. Unless it is 0, this server delivers nothing.
         memory_lacking_bytes: Gauge, "bytes";
-        /// The ids of the registered participants that have used the largest share of their quota, the fullest first.
+        /// The participants of the cursors that hold the largest share of a quota, fullest first; 2^32: the whole order.
         backlog_participant: Gauge of BACKLOGS, "";
         /// The last sequence number that each of them has acknowledged.
         backlog_acked: Gauge of BACKLOGS, "";
@@ -207,6 +207,12 @@ with_counters! {
         backlog_quota_bytes: Gauge of BACKLOGS, "bytes";
         /// The age of the oldest transaction that each of them has not acknowledged.
         backlog_age_ms: Gauge of BACKLOGS, "ms";
+        /// The name of each of these cursors, in four words.
+        backlog_cursor: Gauge of NAMES, "";
+        /// Cursors, with a name or without.
+        cursors: Gauge, "";
+        /// Cursors that their rules have dropped since the order began.
+        cursors_dropped: Gauge, "";
         /// Distinct participant ids that the servers remember.
         participant_ids_used: Gauge, "";
         /// The most participant ids (`ledger.participants`); new ones are refused beyond it.

@@ -6,10 +6,11 @@
 //! acknowledgement stays true. Another instance refuses all three. Old BACKLOGS name another reader's session or an
 //! old id, as [RECORDS](crate::records) do.
 
-use ordain_types::{NodeId, ParticipantSeq, Timestamp};
+use ordain_types::{NodeId, ParticipantSeq, Span, Timestamp};
 
+use super::cursor::CursorId;
 use crate::WireError;
-use crate::bytes::{BodyWriter, Field, Fields, Full, Reader};
+use crate::bytes::{BodyWriter, Fields, Full, Reader};
 use crate::command::{BacklogState, Change, Declined};
 
 /// What a BACKLOG asks for.
@@ -34,6 +35,8 @@ pub struct Backlog {
     pub participant: NodeId,
     /// What to do.
     pub action: Action,
+    /// Only in the long form: which cursor; for a list, the lowest.
+    pub cursor: Option<CursorId>,
 }
 
 impl Backlog {
@@ -41,6 +44,8 @@ impl Backlog {
     pub const KIND: u8 = 0x4b;
     /// Bytes of the payload.
     pub const LEN: usize = 25;
+    /// Bytes of its long form.
+    pub const LONG_LEN: usize = Self::LEN + CursorId::REST_LEN + 16;
     /// A show or a list whose id is less than this after the client's last may be taken for another attempt at that one.
     #[doc(hidden)]
     pub const IDS_APART: u32 = 8;
@@ -48,7 +53,30 @@ impl Backlog {
     /// Creates the message.
     #[must_use]
     pub const fn new(id: u32, participant: NodeId, action: Action) -> Self {
-        Self { id, participant, action }
+        Self { id, participant, action, cursor: None }
+    }
+
+    /// Creates the long form.
+    #[must_use]
+    pub const fn long(id: u32, cursor: CursorId, action: Action) -> Self {
+        Self { id, participant: cursor.id, action, cursor: Some(cursor) }
+    }
+
+    /// The short form, which older servers know, unless the cursor needs the long one.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn about(id: u32, cursor: CursorId, action: Action) -> Self {
+        match cursor.participant() {
+            Some(participant) if !cursor.is_named() => Self::new(id, participant, action),
+            _ => Self::long(id, cursor, action),
+        }
+    }
+
+    /// The cursor that is meant, in either form.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn subject(&self) -> CursorId {
+        self.cursor.unwrap_or_else(|| self.participant.into())
     }
 
     /// Appends it to a body.
@@ -56,50 +84,85 @@ impl Backlog {
     /// # Errors
     /// [`Full`] if it does not fit; nothing is written then.
     pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
-        let (action, value, seen): (u8, u64, u64) = match self.action {
-            Action::Show => (1, 0, 0),
-            Action::List => (2, 0, 0),
-            Action::Change(Change::Add { quota, seen }) => (3, quota, seen),
-            Action::Change(Change::Remove { seen }) => (4, 0, seen),
-            Action::Change(Change::Ack { seq }) => (5, seq.get(), 0),
-        };
-        let mut f = body.message(Self::KIND, 0, Self::LEN)?;
-        f.field(self.id).field(self.participant).field(action).field(value).field(seen).done();
-        Ok(())
+        let len = if self.cursor.is_some() { Self::LONG_LEN } else { Self::LEN };
+        body.put_payload(Self::KIND, 0, &self.long_payload()[..len])
     }
 
-    pub(crate) fn read(payload: &[u8]) -> Result<Self, WireError> {
+    /// The short form is its beginning.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn long_payload(&self) -> [u8; Self::LONG_LEN] {
+        let (action, value, seen, more): (u8, u64, u64, _) = match self.action {
+            Action::Show => (1, 0, 0, [None; 2]),
+            Action::List => (2, 0, 0, [None; 2]),
+            Action::Change(Change::Add { quota, seen }) => (3, quota, seen, [None; 2]),
+            Action::Change(Change::Remove { seen }) => (4, 0, seen, [None; 2]),
+            Action::Change(Change::Ack { seq }) => (5, seq.get(), 0, [None; 2]),
+            Action::Change(Change::AddCursor { quota, seen, after, drop_after }) => {
+                (6, quota, seen, [after.map(ParticipantSeq::get), drop_after.map(Span::get)])
+            }
+        };
+        let mut payload = [0; Self::LONG_LEN];
+        let mut f = Fields::new(&mut payload);
+        f.field(self.id).field(self.participant).field(action).field(value).field(seen);
+        self.subject().write_rest(&mut f).all(&more.map(|given| given.map_or(0, |it| it.saturating_add(1)))).done();
+        payload
+    }
+
+    #[doc(hidden)]
+    pub fn read(payload: &[u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
         let (id, participant) = (r.field("id")?, r.field("participant")?);
-        let action = match (r.field::<u8>("action")?, r.field("value")?, r.field("seen")?) {
-            (1, 0, 0) => Action::Show,
-            (2, 0, 0) => Action::List,
-            (3, quota, seen) => Action::Change(Change::Add { quota, seen }),
-            (4, 0, seen) => Action::Change(Change::Remove { seen }),
-            (5, seq, 0) => Action::Change(Change::Ack { seq: ParticipantSeq::new(seq) }),
+        let (action, value, seen): (u8, u64, u64) = (r.field("action")?, r.field("value")?, r.field("seen")?);
+        let is_long = payload.len() >= Self::LONG_LEN;
+        let cursor = is_long.then(|| CursorId::read_rest(&mut r, participant)).transpose()?;
+        let more: [u64; 2] = if is_long { r.fields("start and rule")? } else { [0; 2] };
+        let action = match (action, value, seen, more) {
+            (1, 0, 0, [0, 0]) => Action::Show,
+            (2, 0, 0, [0, 0]) => Action::List,
+            (3, quota, seen, [0, 0]) => Action::Change(Change::Add { quota, seen }),
+            (4, 0, seen, [0, 0]) => Action::Change(Change::Remove { seen }),
+            (5, seq, 0, [0, 0]) => Action::Change(Change::Ack { seq: ParticipantSeq::new(seq) }),
+            (6, quota, seen, [after, rule]) if is_long => {
+                let (after, drop_after) =
+                    (after.checked_sub(1).map(ParticipantSeq::new), rule.checked_sub(1).map(Span::new));
+                Action::Change(Change::AddCursor { quota, seen, after, drop_after })
+            }
             (1..=5, ..) => return Err(r.not_zero("a field that the action does not use")),
-            (other, ..) => return Err(r.range("action", other, 1, 5)),
+            (other, ..) => return Err(r.range("action", other, 1, 5 + usize::from(is_long))),
         };
         r.end()?;
-        Ok(Self { id, participant, action })
+        Ok(Self { id, participant, action, cursor })
     }
 }
 
-impl Field for BacklogState {
-    const LEN: usize = 44;
-    fn read(r: &mut Reader<'_>, _: &'static str) -> Result<Self, WireError> {
-        Ok(Self {
-            id: r.field("participant")?,
-            acked: r.field("acked")?,
-            last: r.field("last")?,
-            bytes: r.field("bytes")?,
-            quota: r.field("quota")?,
-            oldest: Some(r.field::<Timestamp>("oldest")?).filter(|ts| ts.get() != 0),
-        })
+/// Flags of a BACKLOGS.
+const MORE: u8 = 1;
+const LONG: u8 = 2;
+
+impl BacklogState {
+    const fn len(is_long: bool) -> usize {
+        44 + if is_long { CursorId::REST_LEN + 8 } else { 0 }
     }
-    fn write(self, f: &mut Fields<'_>) {
+
+    fn read(r: &mut Reader<'_>, is_long: bool) -> Result<Self, WireError> {
+        let (id, [acked, last], [bytes, quota]) = (r.field("participant")?, r.fields("seq")?, r.fields("bytes")?);
+        let oldest = Some(r.field::<Timestamp>("oldest")?).filter(|ts| ts.get() != 0);
+        let mut state = Self::from_parts(id, acked, last, bytes, quota, oldest);
+        if is_long {
+            state.cursor = CursorId::read_rest(r, id)?;
+            state.drop_after = Some(Span::new(r.field("drop after")?)).filter(|span| span.get() != 0);
+        }
+        Ok(state)
+    }
+
+    fn write(self, f: &mut Fields<'_>, is_long: bool) {
         f.field(self.id).field(self.acked).field(self.last).field(self.bytes).field(self.quota);
         f.field(self.oldest.unwrap_or_default());
+        if is_long {
+            self.cursor.write_rest(f).field(self.drop_after.map_or(0, Span::get));
+        }
+        f.done();
     }
 }
 
@@ -140,14 +203,26 @@ impl BacklogsHead {
     /// # Errors
     /// [`Full`] if not even the head fits; nothing is written then.
     pub fn put(&self, body: &mut BodyWriter<'_>, states: impl IntoIterator<Item = BacklogState>) -> Result<(), Full> {
+        self.put_as(body, false, states)
+    }
+
+    /// The same in either form.
+    #[doc(hidden)]
+    pub fn put_as(
+        &self,
+        body: &mut BodyWriter<'_>,
+        is_long: bool,
+        states: impl IntoIterator<Item = BacklogState>,
+    ) -> Result<(), Full> {
         let (mut states, mut count) = (states.into_iter(), 0_u16);
         let space = body.spare().get_mut(Self::LEN..).unwrap_or_default();
-        for (bytes, state) in space.chunks_exact_mut(BacklogState::LEN).zip(&mut states) {
-            Fields::new(bytes).field(state).done();
+        for (bytes, state) in space.chunks_exact_mut(BacklogState::len(is_long)).zip(&mut states) {
+            state.write(&mut Fields::new(bytes), is_long);
             count += 1;
         }
-        let mut f = body.message(BacklogsView::KIND, 0, Self::LEN + usize::from(count) * BacklogState::LEN)?;
-        f.field(self.id).field(self.declined.map_or(0, Declined::code)).field(states.next().is_some());
+        let mut f = body.message(BacklogsView::KIND, 0, Self::LEN + usize::from(count) * BacklogState::len(is_long))?;
+        let flags = states.next().map_or(0, |_| MORE) | if is_long { LONG } else { 0 };
+        f.field(self.id).field(self.declined.map_or(0, Declined::code)).field(flags);
         f.field(count).field(self.seen).field(self.default_quota).field(self.free_quota);
         Ok(())
     }
@@ -161,6 +236,7 @@ pub struct BacklogsView<'a> {
     pub head: BacklogsHead,
     /// The list goes on after the last state.
     pub more: bool,
+    is_long: bool,
     states: &'a [u8],
 }
 
@@ -170,21 +246,51 @@ impl<'a> BacklogsView<'a> {
 
     pub(crate) fn read(payload: &'a [u8]) -> Result<Self, WireError> {
         let mut r = Reader::new(Self::KIND, payload);
-        let (id, code, more): (u32, u8, bool) = (r.field("id")?, r.field("declined")?, r.field("more")?);
+        let (id, code, flags): (u32, u8, u8) = (r.field("id")?, r.field("declined")?, r.field("flags")?);
+        r.within("flags", flags.into(), 0, (MORE | LONG).into())?;
+        let (more, is_long) = (flags & MORE != 0, flags & LONG != 0);
         let declined = Declined::from_code(code);
         if declined.is_none() && code != 0 {
             return Err(r.range("declined", code, 0, Declined::ALL.len()));
         }
         let count: u16 = r.field("states")?;
         let (seen, default_quota, free_quota) = (r.field("seen")?, r.field("default quota")?, r.field("free quota")?);
-        let states = r.slice(usize::from(count) * BacklogState::LEN)?;
+        let states = r.rest();
+        (0..count).try_for_each(|_| BacklogState::read(&mut r, is_long).map(drop))?;
         r.end()?;
-        Ok(Self { head: BacklogsHead { id, declined, seen, default_quota, free_quota }, more, states })
+        Ok(Self { head: BacklogsHead { id, declined, seen, default_quota, free_quota }, more, is_long, states })
     }
 
-    /// The states, by ascending participant.
+    /// The states, by ascending participant and name. Those of the whole order come last.
     pub fn states(&self) -> impl Iterator<Item = BacklogState> + use<'a> {
-        let mut left = self.states;
-        core::iter::from_fn(move || Reader::next_item(Self::KIND, &mut left, |r| r.field("state")))
+        let (mut left, is_long) = (self.states, self.is_long);
+        core::iter::from_fn(move || Reader::next_item(Self::KIND, &mut left, |r| BacklogState::read(r, is_long)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Journals store these bytes.
+    #[test]
+    fn the_long_form_has_its_layout_and_one_spelling() {
+        let add = Change::AddCursor {
+            quota: 2,
+            seen: 3,
+            after: Some(ParticipantSeq::new(0)),
+            drop_after: Some(Span::new(4)),
+        };
+        let (message, mut bytes) = (Backlog::long(9, CursorId::new(None, "ab").unwrap(), Action::Change(add)), [0; 74]);
+        for (at, byte) in [(0, 9), (8, 6), (9, 2), (17, 3), (25, 1), (26, b'a'), (27, b'b'), (58, 1), (66, 5)] {
+            bytes[at] = byte;
+        }
+        assert_eq!((message.long_payload(), Backlog::read(&bytes)), (bytes, Ok(message)));
+        assert!((0..bytes.len()).all(|len| Backlog::read(&bytes[..len]).is_err()));
+        for (at, byte) in [(4, 1), (8, 3), (8, 7), (25, 2), (26, 0), (27, b'"'), (27, 0xff), (57, b'c')] {
+            let mut wrong = bytes;
+            wrong[at] = byte;
+            assert!(Backlog::read(&wrong).is_err(), "byte {at}");
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Messages between clients and servers about transactions that carry data.
 
 pub mod backlog;
+pub mod cursor;
 pub mod read;
 pub mod send;

@@ -250,9 +250,9 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
     let (n, flags) = (head[52], part::<3>(head, 53));
     let [flags, zeros @ ..] = flags;
     let (flag, since_len) = (flags & !Since::FLAG, Since::len(flags));
-    let has_data = flag == DATA;
+    let has_data = flag & DATA != 0;
     let is_control = flag & !DATA != 0;
-    if (is_control && flag > FORGET && flag != COMMAND) || (since_len == 0 && zeros != [0; 2]) {
+    if (is_control && flag > FORGET && flag & !DATA != COMMAND) || (since_len == 0 && zeros != [0; 2]) {
         return Err(r.not_zero("reserved"));
     }
     if !(if is_control { 0..=0 } else { 1..=PARTICIPANTS_MAX }).contains(&n.into()) {
@@ -274,7 +274,7 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
         if (entry.request.get() == 0) != is_numberless {
             return Err(r.range("request", entry.request.get(), u64::from(!is_numberless), usize::MAX));
         }
-        if is_numberless && flag != entry.purpose().flag() {
+        if is_numberless && flag & !DATA != entry.purpose().flag() {
             return Err(r.not_zero("reserved"));
         }
     }

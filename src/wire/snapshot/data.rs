@@ -1,10 +1,11 @@
 //! The rows of a snapshot about data and backlogs. Their fields follow each other in the order given here.
 use core::fmt;
 
-use ordain_types::{NodeId, Principal, SERVERS_MAX};
+use ordain_types::{NodeId, Principal, SERVERS_MAX, Span, Timestamp};
 
 use crate::WireError;
 use crate::bytes::{Field, Fields, Reader};
+use crate::data::cursor::CursorId;
 
 /// Bytes of a cell of a backlog: the low half of a sequence number, then 60 bytes of that
 /// [transaction](crate::transaction), padded with zeros.
@@ -109,15 +110,24 @@ pub struct BacklogRow {
     pub changed_at: u64,
     /// Its quota, in cells.
     pub quota: u64,
-    /// How far it has acknowledged.
+    /// How far all its cursors have acknowledged.
     pub acked: Mark,
     /// Where the cells that can be read begin. Past `acked` only if a snapshot left out what a later entry frees.
     pub gone: Mark,
     /// The end of its sequence.
     pub end: Mark,
+    /// It is the backlog of the whole order, and `id` is 0. The row's type says so.
+    pub is_order: bool,
 }
 
 impl BacklogRow {
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn participant(&self) -> Option<NodeId> {
+        if self.is_order { None } else { Some(self.id) }
+    }
+
     #[doc(hidden)]
     #[must_use]
     pub const fn from_parts(
@@ -129,7 +139,7 @@ impl BacklogRow {
         gone: Mark,
         end: Mark,
     ) -> Self {
-        Self { id, added_at, changed_at, quota, acked, gone, end }
+        Self { id, added_at, changed_at, quota, acked, gone, end, is_order: false }
     }
 }
 
@@ -139,11 +149,40 @@ impl Field for BacklogRow {
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
         let (id, [added_at, changed_at, quota], [acked, gone, end]) =
             (r.field(name)?, r.fields(name)?, r.fields(name)?);
-        Ok(Self { id, added_at, changed_at, quota, acked, gone, end })
+        Ok(Self { id, added_at, changed_at, quota, acked, gone, end, is_order: false })
     }
 
     fn write(self, f: &mut Fields<'_>) {
         f.field(self.id).all(&[self.added_at, self.changed_at, self.quota]).all(&[self.acked, self.gone, self.end]);
+    }
+}
+
+/// A cursor.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CursorRow {
+    pub id: CursorId,
+    /// The position in the order at which it was added.
+    pub added_at: u64,
+    pub acked: Mark,
+    /// How long it may stand still; zero: for ever.
+    pub drop_after: Span,
+    /// If it has such a rule: since when it has been behind, and has not moved.
+    pub since: Timestamp,
+}
+
+impl Field for CursorRow {
+    const LEN: usize = NodeId::LEN + CursorId::REST_LEN + Mark::LEN + 3 * 8;
+
+    fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
+        let participant = r.field(name)?;
+        let (id, added_at, acked) = (CursorId::read_rest(r, participant)?, r.field(name)?, r.field(name)?);
+        Ok(Self { id, added_at, acked, drop_after: Span::new(r.field(name)?), since: r.field(name)? })
+    }
+
+    fn write(self, f: &mut Fields<'_>) {
+        self.id.write_rest(f.field(self.id.id)).field(self.added_at).field(self.acked);
+        f.field(self.drop_after.get()).field(self.since);
     }
 }
 

@@ -21,6 +21,9 @@
 //! | 17 | [`BacklogRow`]: a registered participant | 76 |
 //! | 18 | [`CellsRow`]: the next six cells of that backlog, less those that are gone | 18, then [`CELL`] for each |
 //! | 19 | the cuts that lead to this instance: parent, order number, lossless; last, and only after a restore | 1, then 17 for each |
+//! | 20 | as 17, for the whole order; after the participants' | 76 |
+//! | 21 | how many cursors follow, and how many were ever dropped; after the backlogs, and only once a cursor has had a name | 16 |
+//! | 22 | a cursor: participant, whole order, name, position of its add, mark, rule, since when it stands still | 77 |
 //!
 //! **Why rows.** Tables have a different layout at every server (their seeds differ), so a table is sent as whole rows,
 //! one by one. **Invariants**: every row fits the smallest allowed datagram. **Limits**: [`ROW_MAX`] bytes.
@@ -37,7 +40,7 @@ use super::{PAYLOAD_MIN, WireError, body_max};
 
 mod data;
 
-pub use data::{BacklogRow, CELL, CellsRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow};
+pub use data::{BacklogRow, CELL, CellsRow, CursorRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow};
 
 /// Message type of SNAP, for errors.
 const SNAP: u8 = 23;
@@ -247,6 +250,10 @@ pub enum Row {
     Backlog(BacklogRow),
     /// Cells of its backlog.
     Cells(CellsRow),
+    /// How many cursors follow, and how many were ever dropped. Without this row, each backlog has one without a name.
+    Cursors(u64, u64),
+    /// One of them.
+    Cursor(CursorRow),
     /// The instances that this one continues.
     Ancestry(Ancestry),
 }
@@ -273,6 +280,8 @@ impl Row {
             Self::Data(_) => DataRow::LEN,
             Self::RecordData(row) => Principal::LEN + row.bytes.len(),
             Self::Backlog(_) => BacklogRow::LEN,
+            Self::Cursors(..) => 16,
+            Self::Cursor(_) => CursorRow::LEN,
             Self::Cells(row) => Mark::LEN + row.bytes.len(),
             Self::Record(row) => RECORD_LEN + PART_LEN * row.parts.len(),
         }
@@ -313,7 +322,9 @@ impl Row {
             Self::Id(ts, tx) => f.field(14_u8).field(*ts).field(*tx),
             Self::Data(row) => f.field(15_u8).field(*row),
             Self::RecordData(row) => row.bytes.write(f.field(16_u8).field(row.sender)),
-            Self::Backlog(row) => f.field(17_u8).field(*row),
+            Self::Backlog(row) => f.field(if row.is_order { 20_u8 } else { 17 }).field(*row),
+            Self::Cursors(count, dropped) => f.field(21_u8).field(*count).field(*dropped),
+            Self::Cursor(row) => f.field(22_u8).field(*row),
             Self::Cells(row) => row.bytes.write(f.field(18_u8).field(row.gone)),
             Self::Ancestry(ancestry) => ancestry.write(f.field(19_u8)),
             Self::Record(row) => {
@@ -453,10 +464,12 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         14 => Row::Id(r.field("ts")?, r.field("tx")?),
         15 => Row::Data(r.field("data")?),
         16 => Row::RecordData(RecordDataRow { sender: r.field("sender")?, bytes: Piece::read(r)? }),
-        17 => Row::Backlog(r.field("backlog")?),
+        kind @ (17 | 20) => Row::Backlog(BacklogRow { is_order: kind == 20, ..r.field("backlog")? }),
         18 => Row::Cells(CellsRow { gone: r.field("gone")?, bytes: Piece::read(r)? }),
         19 => Row::Ancestry(Ancestry::read(r)?),
-        other => return Err(r.range("row type", other, 1, 19)),
+        21 => Row::Cursors(r.field("cursors")?, r.field("dropped")?),
+        22 => Row::Cursor(r.field("cursor")?),
+        other => return Err(r.range("row type", other, 1, 22)),
     })
 }
 

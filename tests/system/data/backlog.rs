@@ -30,7 +30,7 @@ fn connect(cluster: &Cluster) -> Client {
     Client::connect(servers(cluster, "local"), Options { timeout: TIMEOUT, ..Options::default() }).unwrap()
 }
 
-fn registry(cluster: &Cluster, name: &str) -> Registry {
+pub(super) fn registry(cluster: &Cluster, name: &str) -> Registry {
     Reader::new(servers(cluster, name), None, TIMEOUT).unwrap().into()
 }
 
@@ -83,7 +83,7 @@ fn participant(cluster: &Cluster, words: &str) -> (i32, String) {
 }
 
 #[track_caller]
-fn expect(cluster: &Cluster, words: &str, code: i32, part: &str) {
+pub(super) fn expect(cluster: &Cluster, words: &str, code: i32, part: &str) {
     let (ended, said) = participant(cluster, words);
     assert!(ended == code && said.contains(part), "`{words}` ended with {ended}: {said}");
 }
@@ -152,7 +152,10 @@ fn a_backlogged_participant_is_named_in_status_metrics_and_the_log() {
     let port = format!("metrics.port={}", free_ports(3));
     let cluster = Cluster::start_with(3, &[&SMALL[..], &[STEADY, &port]].concat());
     let before = wait_status(&cluster, 1, |server| server["data"]["in_force"] == false);
-    assert_eq!(before["backlogs"], json!({"registered": 0, "quotas_bytes": 0, "limit_bytes": null, "fullest": []}));
+    assert_eq!(
+        before["backlogs"],
+        json!({"registered": 0, "cursors": 0, "cursors_dropped": 0, "quotas_bytes": 0, "limit_bytes": null, "fullest": []})
+    );
     let (mut client, mut registry) = (connect(&cluster), registry(&cluster, "local"));
     (1..=30).for_each(|id| assert_eq!(registry.add(NodeId::new(id), Some(QUOTA_MIN)).unwrap().quota, QUOTA_MIN));
     assert_eq!(registry.list().unwrap().iter().map(|state| state.id.get()).collect::<Vec<_>>(), Vec::from_iter(1..=30));

@@ -1,6 +1,7 @@
 //! Data in transactions, subscriptions, and registered participants.
 
 mod backlog;
+mod cursors;
 mod limits;
 mod load;
 mod order_command;

@@ -1,9 +1,12 @@
 //! Each disaster of the runbook. The registered participant gets every transaction once, or the error with the cut.
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use ordain::{Bookmark, Connector, Options, RetryToken, SendError, Span, Subscription, SubscriptionError};
+use ordain::{
+    Bookmark, Connector, Instance, Options, Position, Registry, RetryToken, SendError, Span, Subscription,
+    SubscriptionError,
+};
 
-use super::site::{DATA_LEN, SHARD, Site};
+use super::site::{DATA_LEN, SHARD, Site, TIMEOUT};
 use crate::support::data::data_of;
 use crate::support::outage::JOURNAL;
 use crate::support::{tx_id, wait_for};
@@ -144,4 +147,30 @@ fn one_server_becomes_three_then_five_then_three_under_load() {
 #[test]
 fn three_servers_without_journals_become_one_under_load() {
     resizes_under_load(&[], &[3, 1]);
+}
+
+#[ignore = "long"]
+#[test]
+fn cursors_and_what_only_they_hold_are_in_backups_exports_and_restores() {
+    let mut site = Site::start(3, &[JOURNAL, "ledger.retain_data=4KiB"]);
+    site.repeat("ordain participant add 1 --quota 64KiB");
+    site.repeat("ordain participant add all --cursor audit --drop-after 60s");
+    site.repeat("ordain participant add 1 --cursor twin");
+    site.send(1..=60);
+    for cursor in ["1 60", "1 50 --cursor twin", "all 5 --cursor audit"] {
+        site.repeat(&format!("ordain participant ack {cursor}"));
+    }
+    let cursors = |site: &Site| Registry::from(site.connector().reader(TIMEOUT).unwrap()).cursors().unwrap();
+    let before = cursors(&site);
+    site.repeat("ordain backup one.backup");
+    let export = site.expect("ordain journal export one.backup --json", 0, "except 23 in backlogs");
+    assert_eq!(["\"data\"", "\"cursor\""].map(|field| export.matches(field).count()), [55, 3]);
+    site.repeat("ordain journal export state-1 --json | grep '\"acked\":5,'");
+    site.servers.kill_all();
+    site.lose(&[2, 3]);
+    site.follow("A disk survives");
+    site.follow("Start the successor");
+    assert_eq!(cursors(&site), before);
+    let after = Position::new(Instance::NONE, before[2].acked).into();
+    receive(&mut site.connector().subscribe_at(before[2].cursor, after).unwrap(), 6..=60);
 }

@@ -31,7 +31,7 @@ pub(super) struct Site {
 impl Site {
     pub(super) fn start(servers: usize, settings: &[&'static str]) -> Self {
         let (dir, ports, settings) =
-            (tempfile::tempdir().unwrap(), Ports::reserve().unwrap(), [&SMALL, settings].concat());
+            (tempfile::tempdir().unwrap(), Ports::reserve().unwrap(), [settings, &SMALL].concat());
         let mut site = Self { servers: Servers::new(0, dir.path()), instance: String::new(), settings, ports, dir };
         site.expect("ordain keygen cluster.key", 0, "");
         site.configure("ordain.toml", servers);

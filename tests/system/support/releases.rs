@@ -25,6 +25,12 @@ pub(crate) fn each_between(first: &str, end: &str, test: impl Fn(&dyn Fn() -> Co
     each_of(COMMITS.lines().skip_while(|commit| *commit != first).take_while(|commit| *commit != end).collect(), test);
 }
 
+/// The same for one release.
+#[track_caller]
+pub(crate) fn only(commit: &str, test: impl Fn(&dyn Fn() -> Command)) {
+    each_of(vec![commit], test);
+}
+
 #[track_caller]
 fn each_of(commits: Vec<&str>, test: impl Fn(&dyn Fn() -> Command)) {
     assert!(!commits.is_empty(), "no such release is in tests/releases.txt");

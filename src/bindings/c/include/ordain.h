@@ -228,6 +228,10 @@ int ordain_subscribe(const ordain_config *config, uint32_t participant, const or
 int ordain_subscribe_with(const ordain_config *config, const ordain_options *options, const uint32_t *participant,
                           const char *bookmark, ordain_subscription **subscription, ordain_error *error);
 
+/* The same, but acknowledgements move the cursor with this name. If there is none, a later call gives ORDAIN_GONE. */
+int ordain_subscribe_at(const ordain_config *config, const ordain_options *options, const uint32_t *participant,
+                        const char *name, const char *bookmark, ordain_subscription **subscription, ordain_error *error);
+
 /* Gets the next transactions, at most `most`, as soon as there are any. The batch is empty if none came in `wait_ms`. */
 int ordain_next_batch(ordain_subscription *subscription, size_t most, uint32_t wait_ms, const ordain_batch **batch,
                       ordain_error *error);
@@ -304,6 +308,29 @@ int ordain_registry_remove(ordain_registry *registry, uint32_t participant, orda
 
 /* The registered participants that this key may read, by ascending id. */
 int ordain_registry_list(ordain_registry *registry, const ordain_backlog **backlogs, size_t *count, ordain_error *error);
+
+/* A position of its own for each replica. The backlog is kept for the slowest. A `participant` of NULL stands for the
+ * whole order, and the name "" for the cursor that ordain_registry_add makes. `cursor` may be NULL. */
+typedef struct ordain_cursor {
+    ordain_backlog backlog; /* what is kept for it; a participant's cursors share the quota */
+    uint64_t drop_after_ms; /* 0: never */
+    bool is_order;
+    char name[33];          /* ASCII letters, digits, '.', '_' and '-' */
+} ordain_cursor;
+
+/* Adds a cursor, or changes its quota or rule; NULL, and a `quota` of 0, leave things as they are. A new cursor starts
+ * after the number `after`, or else at the slowest. If it stops others with a full backlog, and has stood still for
+ * `drop_after_ms`, it is dropped. It needs no ordain_registry_add. */
+int ordain_registry_add_cursor(ordain_registry *registry, const uint32_t *participant, const char *name,
+                               const uint64_t *after, uint64_t quota, const uint64_t *drop_after_ms,
+                               ordain_cursor *cursor, ordain_error *error);
+int ordain_registry_ack_cursor(ordain_registry *registry, const uint32_t *participant, const char *name, uint64_t seq,
+                               ordain_cursor *cursor, ordain_error *error);
+int ordain_registry_remove_cursor(ordain_registry *registry, const uint32_t *participant, const char *name,
+                                  ordain_error *error);
+
+/* All cursors that this key may read, by participant and name. */
+int ordain_registry_cursors(ordain_registry *registry, const ordain_cursor **cursors, size_t *count, ordain_error *error);
 
 /* Frees the registry, if it is not NULL. */
 void ordain_registry_close(ordain_registry *registry);

@@ -10,6 +10,7 @@ use ordain_binding::{Error, Query, Result, next_batch};
 
 use crate::config::{COptions, Config, configured};
 use crate::object::Object;
+use crate::registry::cursor;
 use crate::{CError, Out, Part, Wait, cleared, given, report, text};
 
 #[repr(C)]
@@ -144,12 +145,26 @@ pub unsafe extern "C" fn ordain_subscribe_with(
     subscription: Out<'_, Option<Box<CSubscription>>>,
     error: Out<'_, CError>,
 ) -> c_int {
+    // SAFETY: the caller's promise.
+    unsafe { ordain_subscribe_at(config, options, participant, c"".as_ptr(), bookmark, subscription, error) }
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_subscribe_at(
+    config: Option<&Config>,
+    options: *const COptions,
+    participant: Option<&u32>,
+    name: *const c_char,
+    bookmark: *const c_char,
+    subscription: Out<'_, Option<Box<CSubscription>>>,
+    error: Out<'_, CError>,
+) -> c_int {
     let open = || {
         // SAFETY: the caller's promise.
         let after = unsafe { if bookmark.is_null() { "" } else { text(bookmark, "bookmark")? } }.parse()?;
         // SAFETY: the caller's promise.
-        let settings = unsafe { configured(config, options) }?;
-        let mut feed = settings.connector.subscribe(participant.copied().map(NodeId::new), after)?;
+        let (id, settings) = unsafe { (cursor(participant, name)?, configured(config, options)?) };
+        let mut feed = settings.connector.subscribe_at(id, after)?;
         feed.set_silence_limit(settings.silence_limit);
         Ok(feed)
     };

@@ -1,11 +1,12 @@
-//! `ordain_registry`: registered participants.
-use std::ffi::c_int;
+//! `ordain_registry`: registered participants, and cursors.
+use std::ffi::{c_char, c_int};
 
-use ordain_binding::ordain::{BacklogState, NodeId, ParticipantSeq, Registry, RegistryError};
+use ordain_binding::ordain::{BacklogState, CursorId, NodeId, ParticipantSeq, Registry, Span};
+use ordain_binding::{Result, cursor_id, cursor_options};
 
 use crate::config::{COptions, Config, configured};
 use crate::object::Object;
-use crate::{CError, Out, cleared, given, report};
+use crate::{CError, Out, cleared, given, report, text};
 
 #[repr(C)]
 pub struct CBacklog {
@@ -24,7 +25,28 @@ impl From<BacklogState> for CBacklog {
     }
 }
 
-type CRegistry = Object<Registry, Vec<CBacklog>>;
+#[repr(C)]
+pub struct CCursor {
+    backlog: CBacklog,
+    drop_after_ms: u64,
+    is_order: bool,
+    name: [u8; 33],
+}
+
+impl From<BacklogState> for CCursor {
+    fn from(state: BacklogState) -> Self {
+        let name = std::array::from_fn(|at| state.cursor.padded().get(at).copied().unwrap_or(0));
+        let drop_after_ms = state.drop_after.map_or(0, |span| span.get().div_ceil(1_000_000));
+        Self { backlog: state.into(), drop_after_ms, is_order: state.cursor.participant().is_none(), name }
+    }
+}
+
+pub(crate) unsafe fn cursor(participant: Option<&u32>, name: *const c_char) -> Result<CursorId> {
+    // SAFETY: the caller's promise.
+    cursor_id(participant.copied(), unsafe { text(name, "name") }?)
+}
+
+type CRegistry = Object<Registry, (Vec<CBacklog>, Vec<CCursor>)>;
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ordain_registry_open(
@@ -41,12 +63,12 @@ pub unsafe extern "C" fn ordain_registry_open(
 
 fn change(
     registry: Option<&CRegistry>,
-    backlog: Out<'_, CBacklog>,
+    backlog: Out<'_, impl From<BacklogState>>,
     error: Out<'_, CError>,
-    change: impl FnOnce(&mut Registry) -> Result<BacklogState, RegistryError>,
+    change: impl FnOnce(&mut Registry) -> Result<BacklogState>,
 ) -> c_int {
     report(error, || {
-        let state = given(registry, "registry")?.waiting(true, |registry, _| Ok(change(registry)?))?;
+        let state = given(registry, "registry")?.waiting(true, |registry, _| change(registry))?;
         if let Some(backlog) = backlog {
             backlog.write(state.into());
         }
@@ -62,7 +84,9 @@ pub extern "C" fn ordain_registry_add(
     backlog: Out<'_, CBacklog>,
     error: Out<'_, CError>,
 ) -> c_int {
-    change(registry, backlog, error, |registry| registry.add(NodeId::new(participant), (quota > 0).then_some(quota)))
+    change(registry, backlog, error, |registry| {
+        Ok(registry.add(NodeId::new(participant), (quota > 0).then_some(quota))?)
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -73,7 +97,7 @@ pub extern "C" fn ordain_registry_ack(
     backlog: Out<'_, CBacklog>,
     error: Out<'_, CError>,
 ) -> c_int {
-    change(registry, backlog, error, |registry| registry.ack(NodeId::new(participant), ParticipantSeq::new(seq)))
+    change(registry, backlog, error, |registry| Ok(registry.ack(NodeId::new(participant), ParticipantSeq::new(seq))?))
 }
 
 #[unsafe(no_mangle)]
@@ -96,9 +120,70 @@ pub extern "C" fn ordain_registry_list(
 ) -> c_int {
     report(error, || {
         let (backlogs, count) = (cleared(backlogs, "backlogs")?, given(count, "count")?.write(0));
-        given(registry, "registry")?.waiting(true, |registry, returned| {
+        given(registry, "registry")?.waiting(true, |registry, (returned, _)| {
             *returned = registry.list()?.into_iter().map(CBacklog::from).collect();
             (*backlogs, *count) = (returned.as_ptr(), returned.len());
+            Ok(())
+        })
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_registry_add_cursor(
+    registry: Option<&CRegistry>,
+    participant: Option<&u32>,
+    name: *const c_char,
+    after: Option<&u64>,
+    quota: u64,
+    drop_after_ms: Option<&u64>,
+    state: Out<'_, CCursor>,
+    error: Out<'_, CError>,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    let id = unsafe { cursor(participant, name) };
+    let drop_after = drop_after_ms.map(|ms| Span::new(ms.saturating_mul(1_000_000)));
+    let options = cursor_options(after.copied(), (quota > 0).then_some(quota), drop_after);
+    change(registry, state, error, |registry| Ok(registry.add_cursor(id?, options)?))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_registry_ack_cursor(
+    registry: Option<&CRegistry>,
+    participant: Option<&u32>,
+    name: *const c_char,
+    seq: u64,
+    state: Out<'_, CCursor>,
+    error: Out<'_, CError>,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    let id = unsafe { cursor(participant, name) };
+    change(registry, state, error, |registry| Ok(registry.ack_cursor(id?, ParticipantSeq::new(seq))?))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_registry_remove_cursor(
+    registry: Option<&CRegistry>,
+    participant: Option<&u32>,
+    name: *const c_char,
+    error: Out<'_, CError>,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    let id = unsafe { cursor(participant, name) };
+    report(error, || given(registry, "registry")?.waiting(true, |registry, _| Ok(registry.remove_cursor(id?)?)))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ordain_registry_cursors(
+    registry: Option<&CRegistry>,
+    cursors: Out<'_, *const CCursor>,
+    count: Out<'_, usize>,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        let (cursors, count) = (cleared(cursors, "cursors")?, given(count, "count")?.write(0));
+        given(registry, "registry")?.waiting(true, |registry, (_, returned)| {
+            *returned = registry.cursors()?.into_iter().map(CCursor::from).collect();
+            (*cursors, *count) = (returned.as_ptr(), returned.len());
             Ok(())
         })
     })

@@ -225,6 +225,32 @@ static void registry_bookmarks_and_closing() {
     ordain_registry_close(registry);
 }
 
+// Participant 10 has had two transactions.
+static void cursors() {
+    const uint32_t id = 10;
+    const uint64_t start = 0, minute = 60000;
+    ordain_registry *registry;
+    ordain_cursor cursor;
+    OK(ordain_registry_open(&config, nullptr, &registry, &error));
+    INVALID(ordain_registry_add_cursor(registry, &id, "a b", nullptr, 0, nullptr, nullptr, &error), "letters");
+    OK(ordain_registry_add_cursor(registry, &id, "one", &start, 65536, &minute, &cursor, &error));
+    CHECK(cursor.backlog.acked == 0 && cursor.drop_after_ms == minute && !std::strcmp(cursor.name, "one"));
+    OK(ordain_registry_add_cursor(registry, nullptr, "audit", &start, 0, nullptr, nullptr, &error));
+    OK(ordain_registry_ack_cursor(registry, nullptr, "audit", 2, nullptr, &error));
+    ordain_subscription *feed;
+    const ordain_batch *batch;
+    bool is_acked;
+    OK(ordain_subscribe_at(&config, nullptr, &id, "one", nullptr, &feed, &error) || ordain_next_batch(feed, 1, 60000, &batch, &error));
+    OK(ordain_acknowledge(feed, batch->bookmark, &error) || ordain_is_acked(feed, 60000, &is_acked, &error));
+    ordain_subscription_close(feed);
+    const ordain_cursor *all;
+    size_t count;
+    OK(ordain_registry_cursors(registry, &all, &count, &error));
+    CHECK(count == 2 && all[0].backlog.acked == 1 && !all[0].is_order && all[1].backlog.acked == 2 && all[1].is_order);
+    OK(ordain_registry_remove_cursor(registry, &id, "one", &error) || ordain_registry_remove_cursor(registry, nullptr, "audit", &error));
+    ordain_registry_close(registry);
+}
+
 static void signal_handler_ends_a_wait_once() {
     static ordain_subscription *feed;
     const ordain_batch *batch;
@@ -313,6 +339,7 @@ int main() {
     child_of_a_fork_shares_no_session(client);
     options_of_older_and_newer_programs(client);
     registry_bookmarks_and_closing();
+    cursors();
     signal_handler_ends_a_wait_once();
     nothing_is_lost_when_a_server_is_killed(client, pids[0]);
     ordain_client_close(client);

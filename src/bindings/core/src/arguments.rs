@@ -1,6 +1,9 @@
 //! Turns the plain values of other languages into the client's types, and says what is wrong with them.
 use ordain::types::{HISTORY_MAX, PARTICIPANTS_MAX};
-use ordain::{Ask, Batch, Client, Lookup, NodeId, Options, Place, Reader, RetryToken, SendError, Span, TxId};
+use ordain::{
+    Ask, Batch, Client, CursorId, CursorOptions, Lookup, NodeId, Options, ParticipantSeq, Place, Reader, RetryToken,
+    SendError, Span, TxId,
+};
 
 use crate::error::{Code, Error, Result};
 
@@ -117,4 +120,20 @@ impl Query {
         }
         Ok(batch)
     }
+}
+
+/// A cursor of a participant, or of the whole order.
+///
+/// # Errors
+/// If the name is invalid.
+pub fn cursor_id(participant: Option<u32>, name: &str) -> Result<CursorId> {
+    CursorId::new(participant.map(NodeId::new), name).map_err(Error::argument)
+}
+
+/// The choices for a cursor.
+#[must_use]
+pub fn cursor_options(after: Option<u64>, quota: Option<u64>, drop_after: Option<Span>) -> CursorOptions {
+    let mut options = CursorOptions::default();
+    (options.after, options.quota, options.drop_after) = (after.map(ParticipantSeq::new), quota, drop_after);
+    options
 }

@@ -204,6 +204,7 @@ impl From<SendError> for Error {
             SendError::Order(error) => return error.into(),
             SendError::Submit(error) => return OrderError::Submit(error).into(),
             SendError::Backlogged(id) => (Code::Backlogged, Some(id.get())),
+            SendError::OrderBacklogged => (Code::Backlogged, None),
             SendError::Forbidden => (Code::Forbidden, None),
             SendError::DataTooLong { .. } => (Code::DataTooLong, None),
             SendError::DataUnsupported => (Code::Unsupported, None),
@@ -222,7 +223,7 @@ impl From<SubscriptionError> for Error {
             SubscriptionError::OtherInstance { .. } | SubscriptionError::ForeignAck { .. } => Code::InstanceChanged,
             SubscriptionError::BeyondCut { .. } => Code::BeyondCut,
             SubscriptionError::RolledBack { .. } => Code::RolledBack,
-            SubscriptionError::Gone { .. } => Code::Gone,
+            SubscriptionError::Gone { .. } | SubscriptionError::NoCursor(_) => Code::Gone,
             SubscriptionError::PastTheEnd { .. } | SubscriptionError::NotDelivered { .. } => Code::PastTheEnd,
             SubscriptionError::Forbidden | SubscriptionError::MayNotAct => Code::Forbidden,
             SubscriptionError::Unsupported | SubscriptionError::Version(_) => Code::Unsupported,
@@ -256,11 +257,14 @@ impl From<RegistryError> for Error {
     fn from(error: RegistryError) -> Self {
         let code = match error {
             RegistryError::Query(cause) => return cause.into(),
-            RegistryError::Forbidden(_) | RegistryError::MayNotAct(_) | RegistryError::MayNotAdminister(_) => {
-                Code::Forbidden
-            }
+            RegistryError::Forbidden(_)
+            | RegistryError::MayNotAct(_)
+            | RegistryError::MayNotAdminister(_)
+            | RegistryError::OrderForbidden => Code::Forbidden,
             RegistryError::Unsupported => Code::Unsupported,
-            RegistryError::PastTheEnd { .. } => Code::PastTheEnd,
+            RegistryError::PastTheEnd { .. } | RegistryError::StartAhead(_) => Code::PastTheEnd,
+            RegistryError::Gone(_) => Code::Gone,
+            RegistryError::Unnamed => Code::InvalidArgument,
             RegistryError::Undecided => Code::Timeout,
             _ => Code::Refused,
         };

@@ -7,7 +7,7 @@ mod error;
 mod guarded;
 pub mod shared;
 
-pub use arguments::{ClientOptions, Query, Request};
+pub use arguments::{ClientOptions, Query, Request, cursor_id, cursor_options};
 pub use error::{Code, Error, Result};
 pub use guarded::{Guarded, catch};
 pub use ordain;

@@ -131,6 +131,17 @@ final class Codec {
         return new Batch(position, new Bookmarked<>(all, bookmark));
     }
 
+    /** With room for three more numbers. */
+    static ByteBuffer cursor(long participant, String name) {
+        OrdainException.within("participant", participant, Registry.WHOLE_ORDER, 0xffff_ffffL);
+        ByteBuffer text = text(Objects.requireNonNull(name, "name")).flip();
+        return ByteBuffer.allocate(32 + text.limit()).putLong(participant).put(text);
+    }
+
+    static Registry.Cursor cursor(ByteBuffer in) {
+        return new Registry.Cursor(in.getLong(), text(in), Duration.ofNanos(in.getLong()), backlog(in));
+    }
+
     static Backlog backlog(ByteBuffer in) {
         return new Backlog(in.getLong(), in.getLong(), in.getLong(), in.getLong(), in.getLong(), in.getLong());
     }

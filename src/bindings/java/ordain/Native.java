@@ -21,6 +21,10 @@ final class Native {
     static final int ADD = 15;
     static final int REMOVE = 16;
     static final int LIST = 17;
+    static final int ADD_CURSOR = 40;
+    static final int ACK_CURSOR = 41;
+    static final int REMOVE_CURSOR = 42;
+    static final int CURSORS = 43;
     static final int PRINCIPAL = 18;
     static final int BOOKMARK_AT = 19;
 

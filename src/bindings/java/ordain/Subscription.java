@@ -11,7 +11,6 @@ import java.util.concurrent.locks.ReentrantLock;
 
 /** A participant's transactions after a position, without gaps. It outlasts failures of servers. Thread-safe. */
 public final class Subscription implements AutoCloseable {
-    private static final long WHOLE_ORDER = -1;
     private static final long LONG_WAIT_NS = TimeUnit.MINUTES.toNanos(1);
     private static final Duration CLOSE_WAIT = Duration.ofSeconds(2);
 
@@ -27,7 +26,11 @@ public final class Subscription implements AutoCloseable {
     private boolean hasOfferedAck;
 
     private Subscription(Config config, long participant, ByteBuffer from) {
-        ByteBuffer input = Codec.config(config, 0, 8 + from.position()).putLong(participant).put(from.flip());
+        this(config, Codec.cursor(participant, ""), from);
+    }
+
+    private Subscription(Config config, ByteBuffer cursor, ByteBuffer from) {
+        ByteBuffer input = Codec.config(config, 0, cursor.position() + from.position()).put(cursor.flip()).put(from.flip());
         ByteBuffer opened = Native.run(Native.OPEN_SUBSCRIPTION, input);
         empty = Codec.batch(opened);
         handle = new Handle(opened.getLong());
@@ -43,14 +46,22 @@ public final class Subscription implements AutoCloseable {
         return new Subscription(config, Integer.toUnsignedLong(Codec.participant(participant)), Codec.bookmark(bookmark));
     }
 
+    /**
+     * Like {@link #openAt}, also for {@link Registry#WHOLE_ORDER}. Acknowledgements move the cursor with this name. If there
+     * is none, a later call fails with {@link ErrorCode#GONE}.
+     */
+    public static Subscription ofCursor(Config config, long participant, String name, String bookmark) {
+        return new Subscription(config, Codec.cursor(participant, name), Codec.bookmark(bookmark));
+    }
+
     /** Subscribes to all transactions. Sequence numbers are then order numbers. */
     public static Subscription ofOrder(Config config, Position position) {
-        return new Subscription(config, WHOLE_ORDER, Codec.bookmark(position));
+        return new Subscription(config, Registry.WHOLE_ORDER, Codec.bookmark(position));
     }
 
     /** Subscribes to all transactions after a bookmark. */
     public static Subscription ofOrder(Config config, String bookmark) {
-        return new Subscription(config, WHOLE_ORDER, Codec.bookmark(bookmark));
+        return new Subscription(config, Registry.WHOLE_ORDER, Codec.bookmark(bookmark));
     }
 
     /**

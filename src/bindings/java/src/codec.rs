@@ -2,9 +2,11 @@
 //!
 //! A text or data is a length (4 bytes) and its bytes. A reply begins with an error code (4); 0 is followed by the result.
 //! Warnings come before it, each as the code -1 and a text.
-use ordain_binding::ordain::{BacklogState, Batch, Bookmark, Instance, NodeId, ParticipantSeq, Place, Position, TxId};
+use ordain_binding::ordain::{
+    BacklogState, Batch, Bookmark, CursorId, Instance, NodeId, ParticipantSeq, Place, Position, TxId,
+};
 use ordain_binding::shared::warnings;
-use ordain_binding::{Error, Result};
+use ordain_binding::{Error, Result, cursor_id};
 
 pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
 
@@ -45,6 +47,10 @@ impl<'a> Input<'a> {
     /// A number, for which -1 stands for none.
     pub(crate) fn optional(&mut self) -> Result<Option<u64>> {
         Ok(Some(self.u64()?).filter(|number| *number != u64::MAX))
+    }
+
+    pub(crate) fn cursor(&mut self) -> Result<CursorId> {
+        cursor_id(self.optional()?.map(|id| id as u32), self.text()?)
     }
 
     /// A position, or -1 and a bookmark's text.
@@ -121,6 +127,12 @@ impl Output {
     pub(crate) fn backlog(&mut self, state: &BacklogState) {
         self.u64(state.id.get().into()).u64(state.acked.get()).u64(state.last.get()).u64(state.bytes).u64(state.quota);
         self.u64(state.oldest.unwrap_or_default().get());
+    }
+
+    pub(crate) fn cursor(&mut self, state: &BacklogState) {
+        self.u64(state.cursor.participant().map_or(u64::MAX, |id| id.get().into()))
+            .bytes(state.cursor.name().as_bytes());
+        self.u64(state.drop_after.unwrap_or_default().get().min(i64::MAX as u64)).backlog(state);
     }
 
     /// What comes before the transactions of a batch.

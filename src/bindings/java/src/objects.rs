@@ -1,11 +1,9 @@
 //! The objects behind handles, and their operations.
 use std::sync::{Mutex, PoisonError};
 
-use ordain_binding::ordain::{
-    Lookup, NodeId, Options, OrderNo, ParticipantSeq, Principal, Reader, Registry, Span, Timestamp,
-};
+use ordain_binding::ordain::{Lookup, Options, OrderNo, ParticipantSeq, Principal, Reader, Registry, Span, Timestamp};
 use ordain_binding::shared::{Exclusive, SharedSubscription, connector};
-use ordain_binding::{ClientOptions, Error, Guarded, Query, Result};
+use ordain_binding::{ClientOptions, Error, Guarded, Query, Result, cursor_options};
 
 use crate::client::Driver;
 use crate::codec::{Input, Output};
@@ -29,6 +27,10 @@ mod op {
     pub(super) const ADD: i32 = 15;
     pub(super) const REMOVE: i32 = 16;
     pub(super) const LIST: i32 = 17;
+    pub(super) const ADD_CURSOR: i32 = 40;
+    pub(super) const ACK_CURSOR: i32 = 41;
+    pub(super) const REMOVE_CURSOR: i32 = 42;
+    pub(super) const CURSORS: i32 = 43;
     pub(super) const PRINCIPAL: i32 = 18;
     pub(super) const BOOKMARK_AT: i32 = 19;
 }
@@ -90,9 +92,9 @@ fn open(operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<Objec
             Object::Client(Mutex::new(Guarded::open(|| Driver::connect(&connector, options, out))?).into())
         }
         op::OPEN_SUBSCRIPTION => {
-            let (participant, from) = (input.optional()?.map(|id| NodeId::new(id as u32)), input.bookmark()?);
+            let (cursor, from) = (input.cursor()?, input.bookmark()?);
             out.batch_head(from, 0);
-            Object::Subscription(SharedSubscription::open(|| Ok(connector.subscribe(participant, from)?))?)
+            Object::Subscription(SharedSubscription::open(|| Ok(connector.subscribe_at(cursor, from)?))?)
         }
         op::OPEN_READER => Object::Reader(Exclusive::open(options.timeout, reader)?.into()),
         op::OPEN_REGISTRY => {
@@ -139,6 +141,14 @@ fn registry(registry: &mut Registry, operation: i32, input: &mut Input<'_>, out:
         op::ACK => out.backlog(&registry.ack(input.participant()?, ParticipantSeq::new(input.u64()?))?),
         op::REMOVE => registry.remove(input.participant()?)?,
         op::LIST => registry.list()?.iter().for_each(|state| out.backlog(state)),
+        op::ADD_CURSOR => {
+            let id = input.cursor()?;
+            let options = cursor_options(input.optional()?, input.optional()?, input.optional()?.map(Span::new));
+            out.cursor(&registry.add_cursor(id, options)?);
+        }
+        op::ACK_CURSOR => out.cursor(&registry.ack_cursor(input.cursor()?, ParticipantSeq::new(input.u64()?))?),
+        op::REMOVE_CURSOR => registry.remove_cursor(input.cursor()?)?,
+        op::CURSORS => registry.cursors()?.iter().for_each(|state| out.cursor(state)),
         _ => return Err(unknown(operation)),
     }
     Ok(())

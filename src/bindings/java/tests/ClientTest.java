@@ -34,6 +34,7 @@ public final class ClientTest {
             threadsAndCallbacksShareAClient(client);
             nothingIsLostWhenAServerIsKilled(client);
             aCancelledBatchIsNotLost(client);
+            cursors(client);
             registryBookmarksAndValues(client);
             callsInLineKeepTheirDeadlines(client);
         }
@@ -183,6 +184,24 @@ public final class ClientTest {
                     return;
                 }
             }
+        }
+    }
+
+    private static void cursors(Client client) throws Exception {
+        try (var registry = Registry.open(CONFIG); var feed = Subscription.ofCursor(CONFIG, 70, "one", "")) {
+            invalid("letters", () -> registry.addCursor(70, "a b"));
+            var one = registry.addCursor(70, "one", 0L, 65536L, LONG);
+            check(one.equals(new Registry.Cursor(70, "one", LONG, new Backlog(70, 0, 0, 0, 65536, 0))));
+            check(registry.addCursor(Registry.WHOLE_ORDER, "audit").participant() == Registry.WHOLE_ORDER);
+            long order = client.send(UUID.randomUUID(), new long[] {70}, NONE).order();
+            feed.ack(feed.nextBatch(1, LONG).position());
+            while (!feed.isAcked()) {
+                Thread.sleep(1);
+            }
+            registry.ackCursor(Registry.WHOLE_ORDER, "audit", order);
+            check(registry.cursors().stream().map(it -> it.backlog().acked()).toList().equals(List.of(1L, order)));
+            registry.cursors().forEach(it -> registry.removeCursor(it.participant(), it.name()));
+            check(registry.cursors().isEmpty());
         }
     }
 

@@ -32,7 +32,7 @@ pub(crate) struct Subscription(SharedSubscription);
 #[pymethods]
 impl Subscription {
     #[new]
-    #[pyo3(signature = (servers, key, participant, position = None, *, instance = None, silence_limit = None))]
+    #[pyo3(signature = (servers, key, participant, position = None, *, instance = None, silence_limit = None, cursor = ""))]
     fn new(
         servers: &Bound<'_, PyAny>,
         key: PathBuf,
@@ -40,13 +40,14 @@ impl Subscription {
         position: Option<&Bound<'_, PyAny>>,
         instance: Option<&Bound<'_, PyAny>>,
         silence_limit: Option<f64>,
+        cursor: &str,
     ) -> PyResult<Self> {
-        let id = participant.map(|id| number(id, "participant").map(NodeId::new)).transpose()?;
+        let id = crate::registry::cursor_id(servers.py(), participant, cursor)?;
         let from = position.map_or(Ok(Bookmark::START), self::position)?;
         let limit = silence_limit.map(|seconds| wait(servers.py(), Some(seconds))).transpose()?;
         let connector = connector(servers, &key, instance)?;
         let open = || {
-            let mut feed = connector.subscribe(id, from)?;
+            let mut feed = connector.subscribe_at(id, from)?;
             feed.set_silence_limit(limit);
             Ok(feed)
         };

@@ -1,19 +1,31 @@
 //! `Registry`.
 use std::path::PathBuf;
 
-use ordain_binding::ordain::{self, BacklogState, NodeId, ParticipantSeq};
+use ordain_binding::ordain::{self, BacklogState, CursorId, NodeId, ParticipantSeq};
 use ordain_binding::shared::Exclusive;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyType;
 
 use crate::calls::{blocking, check, returned};
-use crate::convert::{connector, named, number, options};
+use crate::convert::{connector, named, number, options, wait};
 
 fn backlog(py: Python<'_>, state: BacklogState) -> PyResult<Bound<'_, PyAny>> {
     static BACKLOG: PyOnceLock<Py<PyType>> = PyOnceLock::new();
     let BacklogState { id, acked, last, bytes, quota, oldest, .. } = state;
     named(py, &BACKLOG, "Backlog")?.call1((id.get(), acked.get(), last.get(), bytes, quota, oldest.map(|ts| ts.get())))
+}
+
+fn cursor(py: Python<'_>, state: BacklogState) -> PyResult<Bound<'_, PyAny>> {
+    static CURSOR: PyOnceLock<Py<PyType>> = PyOnceLock::new();
+    let BacklogState { cursor, acked, last, bytes, quota, oldest, drop_after, .. } = state;
+    let (id, oldest) = (cursor.participant().map(NodeId::get), oldest.map(|ts| ts.get()));
+    let seconds = drop_after.map(|span| span.get() as f64 / 1e9);
+    named(py, &CURSOR, "Cursor")?.call1((id, cursor.name(), acked.get(), last.get(), bytes, quota, oldest, seconds))
+}
+
+pub(crate) fn cursor_id(py: Python<'_>, participant: Option<&Bound<'_, PyAny>>, name: &str) -> PyResult<CursorId> {
+    returned(py, ordain_binding::cursor_id(participant.map(|id| number(id, "participant")).transpose()?, name))
 }
 
 #[pyclass(frozen, subclass, module = "ordain._native")]
@@ -58,6 +70,46 @@ impl Registry {
     fn list<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyAny>>> {
         let states = blocking(py, || self.0.call(check, |registry| Ok(registry.list()?)))?;
         states.into_iter().map(|state| backlog(py, state)).collect()
+    }
+
+    #[pyo3(signature = (participant, name, *, after = None, quota = None, drop_after = None))]
+    fn add_cursor<'py>(
+        &self,
+        py: Python<'py>,
+        participant: Option<&Bound<'_, PyAny>>,
+        name: &str,
+        after: Option<&Bound<'_, PyAny>>,
+        quota: Option<&Bound<'_, PyAny>>,
+        drop_after: Option<f64>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let options = ordain_binding::cursor_options(
+            after.map(|after| number(after, "after")).transpose()?,
+            quota.map(|quota| number(quota, "quota")).transpose()?,
+            drop_after.map(|seconds| wait(py, Some(seconds))).transpose()?,
+        );
+        let id = cursor_id(py, participant, name)?;
+        cursor(py, blocking(py, || self.0.call(check, |registry| Ok(registry.add_cursor(id, options)?)))?)
+    }
+
+    fn ack_cursor<'py>(
+        &self,
+        participant: Option<&Bound<'_, PyAny>>,
+        name: &str,
+        seq: &Bound<'py, PyAny>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let (py, seq) = (seq.py(), ParticipantSeq::new(number(seq, "seq")?));
+        let id = cursor_id(py, participant, name)?;
+        cursor(py, blocking(py, || self.0.call(check, |registry| Ok(registry.ack_cursor(id, seq)?)))?)
+    }
+
+    fn remove_cursor(&self, py: Python<'_>, participant: Option<&Bound<'_, PyAny>>, name: &str) -> PyResult<()> {
+        let id = cursor_id(py, participant, name)?;
+        blocking(py, || self.0.call(check, |registry| Ok(registry.remove_cursor(id)?)))
+    }
+
+    fn cursors<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        let states = blocking(py, || self.0.call(check, |registry| Ok(registry.cursors()?)))?;
+        states.into_iter().map(|state| cursor(py, state)).collect()
     }
 
     fn close(&self) {

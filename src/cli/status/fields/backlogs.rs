@@ -38,11 +38,15 @@ pub struct Offer {
 pub struct Backlogs {
     /// How many there are.
     pub registered: u64,
-    /// Their quotas together.
+    /// How many cursors they and the whole order have, with a name or without.
+    pub cursors: u64,
+    /// How many cursors their rules have dropped since the order began.
+    pub cursors_dropped: u64,
+    /// All quotas together.
     pub quotas_bytes: u64,
     /// The most that those may be (`ledger.backlog`); null until data is in force.
     pub limit_bytes: Option<u64>,
-    /// The backlogs that have used the largest share of their quota, the fullest first.
+    /// The cursors that hold the largest share of their quota, the fullest first.
     pub fullest: Vec<Lag>,
 }
 
@@ -65,6 +69,8 @@ impl Backlogs {
     pub(crate) fn of(order: &ReadBlock) -> Option<Self> {
         Some(Self {
             registered: order.value("registered_participants")?,
+            cursors: order.value("cursors").or(order.value("registered_participants"))?,
+            cursors_dropped: order.value("cursors_dropped").unwrap_or(0),
             quotas_bytes: order.value("backlog_quotas_bytes")?,
             limit_bytes: Some(order.value("backlog_limit_bytes")?).filter(|bytes| *bytes > 0),
             fullest: Lag::read(|name, at| order.metric(name)?.value(at)),

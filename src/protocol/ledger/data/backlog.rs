@@ -1,4 +1,5 @@
 //! The backlogs: for each registered participant, a copy of the transactions that it has not acknowledged (R-BACKLOG).
+//! The whole order can have one too; it goes by the participant `None`.
 //!
 //! **Why a copy at delivery.** Others' load can push any record out of retention at any time, so a quota has to cover
 //! all that is unacknowledged anyway. With a copy, dropping a record costs nothing.
@@ -10,10 +11,10 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use ordain_types::{NodeId, ParticipantSeq, Participants, Timestamp};
-use ordain_wire::command::{BacklogState, REGISTERED_MAX};
+use ordain_types::{NodeId, Timestamp};
+use ordain_wire::command::REGISTERED_MAX;
 use ordain_wire::snapshot::{BacklogRow, CELL, Mark};
-use ordain_wire::transaction::{TRANSACTION_MAX, len_of, transaction_len};
+use ordain_wire::transaction::{TRANSACTION_MAX, len_of};
 
 use crate::replica::mutations::{Mutation, RemovedRule};
 
@@ -48,8 +49,10 @@ pub(crate) struct Backlog {
     pub(crate) row: BacklogRow,
     /// The first cell of its ring in the arena.
     start: usize,
-    /// The number of a cell that lies, or lay, at `start`.
+    /// The lowest number of a cell that would lie at `start`.
     base: u64,
+    /// Whether one of its cursors may be dropped.
+    pub(super) has_rule: bool,
 }
 
 impl Backlog {
@@ -124,47 +127,46 @@ impl Backlogs {
     }
 
     /// Where a participant's backlog is among all, or would be.
-    pub(super) fn index(&self, id: NodeId) -> Result<usize, usize> {
-        self.all.binary_search_by_key(&id, |backlog| backlog.row.id)
+    pub(super) fn index(&self, of: Option<NodeId>) -> Result<usize, usize> {
+        let participants = self.all.len() - usize::from(self.has_order());
+        match of {
+            Some(id) => self.all[..participants].binary_search_by_key(&id, |backlog| backlog.row.id),
+            None if self.has_order() => Ok(participants),
+            None => Err(participants),
+        }
     }
 
-    pub(crate) fn get(&self, id: NodeId) -> Option<&Backlog> {
-        self.all.get(self.index(id).ok()?)
+    /// Whether the whole order has a backlog.
+    pub(crate) fn has_order(&self) -> bool {
+        self.all.last().is_some_and(|last| last.row.is_order)
+    }
+
+    pub(crate) fn get(&self, of: impl Into<Option<NodeId>>) -> Option<&Backlog> {
+        self.all.get(self.index(of.into()).ok()?)
     }
 
     pub(super) fn row_mut(&mut self, at: usize) -> &mut BacklogRow {
         &mut self.all[at].row
     }
 
-    pub(super) fn state(&self, backlog: &Backlog) -> BacklogState {
-        let BacklogRow { id, quota, acked, end, gone, .. } = backlog.row;
-        let oldest = (gone.cell < end.cell).then(|| self.arena[backlog.slot(gone.cell)][TAG_LEN..].as_chunks().0[1]);
-        BacklogState::from_parts(
-            id,
-            ParticipantSeq::new(acked.seq),
-            ParticipantSeq::new(end.seq),
-            backlog.used() * CELL as u64,
-            quota * CELL as u64,
-            oldest.map(|ts| Timestamp::new(u64::from_le_bytes(ts))),
-        )
+    /// Frees all before the slowest cursor.
+    pub(super) fn follow(&mut self, at: usize, slowest: Mark, has_rule: bool) {
+        let backlog = &mut self.all[at];
+        (backlog.row.acked, backlog.row.gone, backlog.has_rule) = (slowest, backlog.row.gone.max(slowest), has_rule);
     }
 
-    /// The index of the first participant whose backlog has no room for a transaction with `data_len` bytes of data.
-    #[inline(never)]
-    pub(crate) fn first_full(&self, participants: Participants<'_>, data_len: usize) -> Option<u8> {
-        let cells = cells_of(transaction_len(participants.len(), data_len));
-        let is_full = |id| self.get(id).is_some_and(|backlog| backlog.used() + cells > backlog.row.quota);
-        let first = participants.iter().zip(0..u8::MAX).find_map(|(id, index)| is_full(id).then_some(index));
-        first.filter(|_| !self.mutation.is(RemovedRule::IgnoreQuota))
+    /// The timestamp of the first transaction after a mark that can be read.
+    pub(super) fn ts_after(&self, backlog: &Backlog, mark: Mark) -> Option<Timestamp> {
+        let cell = Some(mark.cell.max(backlog.row.gone.cell)).filter(|cell| *cell < backlog.row.end.cell)?;
+        Some(Timestamp::new(u64::from_le_bytes(self.cell(backlog, cell)[TAG_LEN..].as_chunks().0[1])))
     }
 
-    /// Appends a participant's next transaction, for which there is room, if the participant is registered.
-    pub(crate) fn append(&mut self, id: NodeId, seq: ParticipantSeq, transaction: &[u8]) {
-        let Ok(at) = self.index(id) else { return };
-        let end = self.all[at].row.end;
+    /// Appends the next transaction of a sequence, for which there is room.
+    pub(super) fn append(&mut self, at: usize, seq: u64, transaction: &[u8]) {
+        let BacklogRow { id, end, quota, .. } = self.all[at].row;
         let next = Mark::from_parts(end.seq + 1, end.cell + cells_of(transaction.len()));
         self.all[at].row.end = next;
-        assert!(next.seq == seq.get() && self.all[at].used() <= self.all[at].row.quota, "backlog of participant {id}");
+        assert!(next.seq == seq && self.all[at].used() <= quota, "backlog of participant {id}");
         self.write(at, end.cell, next.seq, transaction);
     }
 
@@ -174,7 +176,9 @@ impl Backlogs {
         let (oldest, fits) = (backlog.row.acked, backlog.used() + cells <= most);
         if fits {
             let before = Mark::from_parts(oldest.seq - 1, oldest.cell - cells);
-            (backlog.row.acked, backlog.row.gone) = (before, before);
+            // Cells that a snapshot has left out stay a gap, until the entry that frees them.
+            let gone = if backlog.row.gone == oldest { before } else { backlog.row.gone };
+            (backlog.row.acked, backlog.row.gone) = (before, gone);
             self.write(at, before.cell, oldest.seq, transaction);
         }
         fits
@@ -235,7 +239,7 @@ impl Backlogs {
     pub(super) fn insert(&mut self, at: usize, row: BacklogRow) {
         let start = at.checked_sub(1).map_or(0, |before| self.all[before].start + narrow(self.all[before].row.quota));
         self.move_from(at, start + narrow(row.quota));
-        self.all.insert(at, Backlog { row, start, base: 0 });
+        self.all.insert(at, Backlog { row, start, base: 0, has_rule: false });
     }
 
     pub(super) fn remove(&mut self, at: usize) {
@@ -248,7 +252,7 @@ impl Backlogs {
         let old = self.all[at];
         let oldest = old.slot(old.row.acked.cell) - old.start;
         self.arena[old.start..][..narrow(old.row.quota)].rotate_left(oldest);
-        (self.all[at].base, self.all[at].row.quota) = (old.row.acked.cell, quota);
+        (self.all[at].base, self.all[at].row.quota) = (old.row.acked.cell % quota, quota);
         self.move_from(at + 1, old.start + narrow(quota));
     }
 

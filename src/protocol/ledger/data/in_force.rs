@@ -1,6 +1,4 @@
 //! Puts limits of data in force (R-DATA), allocates for them, and says what is kept.
-use ordain_types::NodeId;
-use ordain_wire::command::BacklogState;
 use ordain_wire::snapshot::CELL;
 
 use super::limits::{DataLimits, smallest};
@@ -16,6 +14,7 @@ impl Ledger {
             self.move_into(self.capacity, Some(limits));
         }
         self.data.backlogs.reserve(limits.backlog);
+        self.data.cursors.reserve();
     }
 
     /// Removes a rule of the backlogs, in tests.
@@ -46,18 +45,6 @@ impl Ledger {
     /// Brings [`Ledger::data_retained`] up to date. Changes no outcome.
     pub(crate) fn expire_data(&mut self) {
         self.records.expire_data();
-    }
-
-    /// What is kept for a participant, if it is registered.
-    #[must_use]
-    pub fn backlog(&self, id: NodeId) -> Option<BacklogState> {
-        self.data.backlogs.get(id).map(|backlog| self.data.backlogs.state(backlog))
-    }
-
-    /// All registered participants, by id.
-    #[must_use]
-    pub fn backlogs(&self) -> impl ExactSizeIterator<Item = BacklogState> + '_ {
-        self.data.backlogs.all().iter().map(|backlog| self.data.backlogs.state(backlog))
     }
 
     /// The quotas of all registered participants together, in bytes.

@@ -6,6 +6,7 @@ use ordain_wire::command::QUOTA_MIN;
 use ordain_wire::snapshot::CELL;
 
 use super::backlog::{self, narrow};
+use super::cursors::Cursors;
 use super::ring;
 
 pub(super) const KIB: usize = 1 << 10;
@@ -52,7 +53,7 @@ impl DataLimits {
     /// Bytes that one ledger allocates for them.
     #[must_use]
     pub const fn bytes(&self) -> usize {
-        ring::bytes(self.retain_data) + backlog::bytes(self.backlog)
+        ring::bytes(self.retain_data) + backlog::bytes(self.backlog) + Cursors::BYTES
     }
 
     /// Bytes that a server in a cluster of this size allocates for them. A spare ledger receives snapshots.

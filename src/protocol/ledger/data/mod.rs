@@ -11,12 +11,16 @@
 //! | `limits`, `in_force`, `state` | the limits; how they come into force; the fields of the ledger |
 //! | `ring` | the data of the retained records |
 //! | `backlog` | the unacknowledged transactions of registered participants |
-//! | `commands` | offers, and how participants are added, acknowledged and removed |
+//! | `cursors`, `keeping` | who still needs them, and who is dropped when a backlog is full |
+//! | `commands`, `changes` | the entries; how they add, acknowledge and remove cursors |
 //! | `rows` | all of this in a snapshot |
 
 pub mod backlog;
+mod changes;
 pub(super) mod commands;
+mod cursors;
 mod in_force;
+mod keeping;
 pub(super) mod limits;
 pub(super) mod ring;
 pub(super) mod rows;

@@ -1,16 +1,21 @@
 //! Data and backlogs in a snapshot.
 //!
 //! One row after the head has the offers. A record's data comes just before the record. The backlogs come last, each
-//! followed by its cells.
+//! followed by its cells, and then the cursors.
 //! **Why backlogs never overtake a snapshot.** A cell is overwritten only after it was acknowledged, and then nobody needs
 //! it. So the sender leaves it out, and says how much is `gone`. The receiver counts such cells until it delivers that
 //! ack itself, but never reads them.
 use ordain_types::{DATA_MAX, Principal};
 use ordain_wire::command::REGISTERED_MAX;
-use ordain_wire::snapshot::{BacklogRow, CELL, CellsRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, Row};
+use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
+use ordain_wire::snapshot::{
+    BacklogRow, CELL, CellsRow, CursorRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, Row,
+};
 
 use super::backlog::{Backlogs, narrow};
+use super::changes::FIRST_CELL;
 use super::limits::{DataLimits, smallest};
+use super::state::DataState;
 use crate::ledger::records::Record;
 use crate::ledger::state::Ledger;
 use crate::replica::mutations::RemovedRule;
@@ -44,13 +49,14 @@ impl Backlogs {
     }
 
     /// The row at one of these positions.
-    pub(crate) fn kept_row(&self, at: u64) -> Option<Row> {
+    fn kept_row(&self, at: u64) -> Option<Row> {
         let (row, end) = *self.kept.get(self.kept.partition_point(|(_, end)| *end <= at))?;
         let rows = (row.end.cell - row.acked.cell).div_ceil(ROW_CELLS);
         let Some(index) = (at + rows).checked_sub(end) else { return Some(Row::Backlog(row)) };
         let from = row.acked.cell + index * ROW_CELLS;
-        let live = self.get(row.id).filter(|live| live.row.added_at == row.added_at);
-        let (gone, mut bytes) = (live.map_or(ALL_GONE, |live| live.row.gone), Piece::default());
+        let live = self.get(row.participant()).filter(|live| live.row.added_at == row.added_at);
+        // A new cursor may have made the backlog begin earlier.
+        let (gone, mut bytes) = (live.map_or(ALL_GONE, |live| live.row.gone.max(row.acked)), Piece::default());
         let gone = if live.is_some() && self.mutation.is(RemovedRule::SnapshotOfFreedCells) { row.gone } else { gone };
         if let Some(live) = live {
             (from.max(gone.cell)..row.end.cell.min(from + ROW_CELLS))
@@ -60,12 +66,32 @@ impl Backlogs {
     }
 }
 
+impl DataState {
+    /// Copies the backlogs' rows and the cursors for a snapshot. Returns how many positions they take.
+    fn keep(&mut self) -> u64 {
+        let cursors = &mut self.cursors;
+        cursors.kept.0.clone_from(&cursors.all);
+        cursors.kept.1 = cursors.dropped;
+        self.backlogs.keep() + if cursors.are_named { 1 + cursors.all.len() as u64 } else { 0 }
+    }
+
+    /// The row at one of these positions.
+    pub(crate) fn kept_row(&self, at: u64) -> Option<Row> {
+        let (cursors, dropped) = &self.cursors.kept;
+        match at.checked_sub(self.backlogs.kept.last().map_or(0, |(_, end)| *end)) {
+            None => self.backlogs.kept_row(at),
+            Some(0) => Some(Row::Cursors(cursors.len() as u64, *dropped)),
+            Some(at) => cursors.get(narrow(at - 1)).copied().map(Row::Cursor),
+        }
+    }
+}
+
 impl Ledger {
     /// The row for a snapshot that begins now, and the positions that its backlogs take; `None` unless data is in force.
     pub(crate) fn keep_data(&mut self) -> Option<(DataRow, u64)> {
         self.data.limits?;
         self.records.expire_data();
-        let backlogs = &mut self.data.backlogs;
+        let backlogs = &self.data.backlogs;
         let row = DataRow::from_parts(
             self.data.offers.map(|offer| offer.map_or([0; 2], DataLimits::words)),
             self.data.removed_at,
@@ -73,7 +99,7 @@ impl Ledger {
             backlogs.all().len() as u64,
             backlogs.quotas(),
         );
-        Some((row, backlogs.keep()))
+        Some((row, self.data.keep()))
     }
 
     /// Prepares the ledger for a successor with so many servers. It will never deliver the acks that freed cells during
@@ -84,6 +110,7 @@ impl Ledger {
             let row = self.data.backlogs.row_mut(at);
             row.acked = row.gone.min(row.end);
             row.gone = row.acked;
+            self.data.cursors.of_mut(row.participant()).iter_mut().for_each(|it| it.acked = it.acked.max(row.acked));
         }
     }
 
@@ -125,11 +152,13 @@ pub(crate) struct DataLoader {
     len: usize,
     /// The next cell of the last backlog.
     cell: u64,
+    /// How many cursors are still to come.
+    cursors: u64,
 }
 
 impl Default for DataLoader {
     fn default() -> Self {
-        Self { row: None, sender: Principal::default(), data: [0; DATA_MAX], len: 0, cell: 0 }
+        Self { row: None, sender: Principal::default(), data: [0; DATA_MAX], len: 0, cell: 0, cursors: 0 }
     }
 }
 
@@ -158,16 +187,46 @@ impl DataLoader {
     }
 
     pub(crate) fn backlog(&mut self, ledger: &mut Ledger, row: &BacklogRow) -> Option<()> {
-        let last = ledger.participants.sequence_end(row.id).map_or(0, |end| end.seq.get());
+        let last = ledger.last_of(row.participant());
         let backlogs = &mut ledger.data.backlogs;
         let (count, room) = (backlogs.all().len(), (backlogs.capacity() / CELL) as u64 - backlogs.quotas());
-        let is_next = self.is_filled(backlogs) && backlogs.index(row.id) == Err(count) && count < REGISTERED_MAX;
-        let is_valid =
-            may_be_gone(row, row.gone) && row.acked.precedes(row.end) && row.end.seq == last && row.end.cell < CELL_END;
+        let is_next =
+            self.is_filled(backlogs) && backlogs.index(row.participant()) == Err(count) && count < REGISTERED_MAX;
+        let is_valid = may_be_gone(row, row.gone)
+            && row.acked.precedes(row.end)
+            && row.end.seq == last
+            && (FIRST_CELL..CELL_END).contains(&row.end.cell)
+            && row.id == row.participant().unwrap_or_default();
         (is_next && is_valid && ((row.end.cell - row.acked.cell).max(1)..=room).contains(&row.quota)).then_some(())?;
         backlogs.insert(count, *row);
         self.cell = row.acked.cell;
+        let id = CursorId::unnamed(row.participant());
+        ledger.data.cursors.all.push(CursorRow {
+            id,
+            added_at: row.added_at,
+            acked: row.acked,
+            ..CursorRow::default()
+        });
         Some(())
+    }
+
+    /// The cursors that follow replace those that the backlogs came with.
+    pub(crate) fn cursors(&mut self, ledger: &mut Ledger, count: u64, dropped: u64) -> Option<()> {
+        let cursors = &mut ledger.data.cursors;
+        (self.row.is_some() && !cursors.are_named && narrow(count) <= CURSORS_MAX).then_some(())?;
+        cursors.all.clear();
+        (self.cursors, cursors.are_named, cursors.dropped) = (count, true, dropped);
+        Some(())
+    }
+
+    pub(crate) fn cursor(&mut self, ledger: &mut Ledger, row: &CursorRow) -> Option<()> {
+        self.cursors = self.cursors.checked_sub(1)?;
+        let (cursors, of) = (&mut ledger.data.cursors, row.id.participant());
+        let BacklogRow { acked, gone, end, .. } = ledger.data.backlogs.get(of)?.row;
+        let mut marks = cursors.of(of).iter().map(|it| it.acked).chain([acked, gone, end]);
+        let is_ordered = marks.all(|mark| mark.seq.cmp(&row.acked.seq) == mark.cell.cmp(&row.acked.cell));
+        let is_next = cursors.all.last().is_none_or(|last| last.id < row.id);
+        (is_next && is_ordered && (acked..=end).contains(&row.acked)).then(|| cursors.all.push(*row))
     }
 
     pub(crate) fn cells(&mut self, ledger: &mut Ledger, row: &CellsRow) -> Option<()> {
@@ -190,7 +249,15 @@ impl DataLoader {
     }
 
     /// Checks that all has come, or says what differs.
-    pub(crate) fn finish(&self, ledger: &Ledger) -> Result<(), &'static str> {
+    pub(crate) fn finish(&self, ledger: &mut Ledger) -> Result<(), &'static str> {
+        let data = &mut ledger.data;
+        let begin_at_cursors = (0..data.backlogs.all().len()).all(|at| {
+            let acked = data.backlogs.all()[at].row.acked;
+            data.follow_cursors(at) && data.backlogs.all()[at].row.acked == acked
+        });
+        if self.cursors > 0 || !begin_at_cursors {
+            return Err("cursors");
+        }
         let (row, backlogs) = (self.row.unwrap_or_default(), &ledger.data.backlogs);
         if ledger.data_retained() as u64 != row.retained || self.len > 0 {
             return Err("bytes of data");

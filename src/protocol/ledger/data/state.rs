@@ -2,6 +2,7 @@
 use ordain_types::SERVERS_MAX;
 
 use super::backlog::Backlogs;
+use super::cursors::Cursors;
 use super::limits::DataLimits;
 
 /// The replicated state, apart from the ring, which belongs to the records.
@@ -10,14 +11,16 @@ pub(crate) struct DataState {
     /// `None` until data is in force.
     pub(super) limits: Option<DataLimits>,
     pub(super) offers: [Option<DataLimits>; SERVERS_MAX],
-    /// The position of the last command that removed a participant.
+    /// The position of the last entry that removed a backlog.
     pub(super) removed_at: u64,
     pub(crate) backlogs: Backlogs,
+    pub(super) cursors: Cursors,
 }
 
 impl DataState {
     pub(crate) fn clear(&mut self) {
         (self.limits, self.offers, self.removed_at) = Default::default();
         self.backlogs.clear();
+        self.cursors.clear();
     }
 }

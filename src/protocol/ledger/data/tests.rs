@@ -5,9 +5,10 @@ use alloc::vec::Vec;
 use fastrand::Rng;
 use ordain_types::{
     Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, ServerSet, SessionId,
-    Timestamp, TxId,
+    Span, Timestamp, TxId,
 };
-use ordain_wire::command::{Change, QUOTA_MIN};
+use ordain_wire::command::{Change, Declined, QUOTA_MIN};
+use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
 use ordain_wire::frame::IdShare;
 use ordain_wire::records::{Lookup, RecordsView, RecordsWriter};
 use ordain_wire::snapshot::{ROW_MAX, Row, rows};
@@ -60,7 +61,10 @@ fn deliver(ledger: &mut Ledger, step: &Step) -> Option<(Outcome, Option<Cause>)>
     match step {
         Step::Command(command) => {
             let (principal, session, tx) = command.fields();
-            ledger.deliver_command(ts, Command::of(&Entry { principal, session, tx, ..entry }));
+            ledger.deliver_command(
+                ts,
+                Command::of(&Entry { principal, session, tx, ..entry }, command.data().as_slice().as_flattened()),
+            );
             None
         }
         Step::Send(send) => {
@@ -169,6 +173,7 @@ impl Model {
                 self.offers.retain(|server, _| !vacant.contains(*server));
                 self.offers.insert(server, limits);
             }
+            Command::Named(_) => unreachable!("this model has no named cursors"),
             Command::Add { id, quota, seen } => self.add(id.get(), usize::try_from(quota).unwrap(), seen),
             Command::Remove { id, seen } => {
                 if self.registered.get(&id.get()).is_some_and(|kept| seen >= kept.changed_at) {
@@ -261,7 +266,7 @@ fn draw(random: &mut Rng, ledger: &Ledger, earlier: &[Step]) -> Option<Step> {
             return Some(Step::Send(Send { request, tx: seen, ids, data: (0..len).map(|_| random.u8(..)).collect() }));
         }
     };
-    ledger.command_for(id, change, DataLimits::DEFAULT).ok()?.map(Step::Command)
+    ledger.command_for(id.into(), change, DataLimits::DEFAULT).ok()?.map(Step::Command)
 }
 
 /// A snapshot that is sent as bytes while the order goes on.
@@ -376,4 +381,126 @@ fn snapshot_that_lacks_a_row_of_data_or_of_a_backlog_is_refused() {
         let loaded = rest.try_for_each(|row| loader.row(&mut receiver, row));
         assert!(loaded.and_then(|()| loader.finish(&mut receiver)).is_err(), "{:?}", all[lacking]);
     }
+}
+
+fn cursor(of: Option<u32>, name: &str) -> CursorId {
+    CursorId::new(of.map(NodeId::new), name).unwrap()
+}
+
+fn change(ledger: &mut Ledger, id: CursorId, change: Change) -> Result<u64, Declined> {
+    if let Some(command) = ledger.command_for(id, change, DataLimits::LEAST)? {
+        deliver(ledger, &Step::Command(command));
+    }
+    Ok(ledger.backlog(id).unwrap().acked.get())
+}
+
+fn add(after: Option<u64>, drop_after: u64) -> Change {
+    let (after, drop_after) = (after.map(ParticipantSeq::new), Some(Span::new(drop_after)));
+    Change::AddCursor { quota: 0, seen: u64::MAX, after, drop_after }
+}
+
+#[test]
+fn a_cursor_starts_exactly_where_it_asks_or_not_at_all() {
+    for of in [Some(1), None] {
+        let mut ledger = Ledger::new(limits());
+        (0..100).for_each(|_| send(&mut ledger, 1, b""));
+        let mut start = |name, after| change(&mut ledger, cursor(of, name), add(after, 0));
+        assert_eq!(
+            [39, 101, 90].map(|seq| start("a", Some(seq))),
+            [Err(Declined::Gone), Err(Declined::PastTheEnd), Ok(90)]
+        );
+        assert_eq!([start("a", Some(50)), start("b", Some(95)), start("c", None)], [Ok(90), Ok(95), Ok(90)]);
+        assert_eq!([39, 40].map(|seq| start("d", Some(seq))), [Err(Declined::Gone), Ok(40)]);
+        (0..100).for_each(|_| send(&mut ledger, 1, b""));
+        assert!(kept(&ledger, cursor(of, "d")).into_iter().eq(41..=200));
+    }
+}
+
+#[test]
+fn no_cursor_is_dropped_for_idle_time_or_while_all_replicas_are_behind() {
+    let (mut ledger, [a, b]) = (Ledger::new(limits()), ["a", "b"].map(|name| cursor(Some(1), name)));
+    assert_eq!([a, b].map(|id| change(&mut ledger, id, add(None, 50))), [Ok(0); 2]);
+    // Each entry takes a nanosecond.
+    let offer = |ledger: &mut Ledger, id, count| {
+        for request in (ledger.delivered() + 1..).take(count) {
+            deliver(ledger, &Step::Send(Send { request, tx: request, ids: [id].into(), data: [0; DATA_MAX].into() }));
+        }
+        (ledger.backlogs().len(), ledger.last_of(a.participant()))
+    };
+    let ack = |ledger: &mut Ledger, id, seq| change(ledger, id, Change::Ack { seq: ParticipantSeq::new(seq) }).unwrap();
+    offer(&mut ledger, 2, 100);
+    offer(&mut ledger, 1, 14);
+    ack(&mut ledger, a, 14);
+    assert_eq!(offer(&mut ledger, 1, 10), (2, 14));
+    ack(&mut ledger, b, 13);
+    assert_eq!(offer(&mut ledger, 1, 100), (2, 27));
+    ack(&mut ledger, a, 27);
+    assert_eq!(offer(&mut ledger, 1, 100), (1, 41));
+}
+
+#[test]
+fn cursors_have_a_limit() {
+    let mut ledger = Ledger::new(limits());
+    let added = (0..).map(|number| change(&mut ledger, cursor(Some(1), &alloc::format!("{number:04}")), add(None, 0)));
+    assert_eq!(added.enumerate().find(|(_, added)| added.is_err()), Some((CURSORS_MAX, Err(Declined::TooMany))));
+}
+
+/// The order numbers of what is kept for a cursor, which must have no gap.
+fn kept(ledger: &Ledger, id: CursorId) -> Vec<u64> {
+    let (state, mut orders) = (ledger.backlog(id).unwrap(), Vec::new());
+    let lookup = id.participant().map_or(Lookup::Order(OrderNo::new(0)), |id| Lookup::Participant(id, state.acked));
+    for seq in state.acked.get() + 1..=state.last.get() {
+        let page = ledger.read(lookup.at(seq), 1, |bytes| {
+            let read = TransactionView::split(bytes).unwrap().unwrap().0;
+            orders.push(read.order.get());
+            id.participant().map_or(read.order.get(), |id| read.seq_of(id).unwrap().get()) == seq
+        });
+        assert_eq!((page.from, page.next), (seq, seq + 1), "{state:?}");
+    }
+    orders
+}
+
+fn draw_for_cursor(random: &mut Rng, ledger: &Ledger) -> Option<Step> {
+    let id = cursor(random.bool().then_some(2), random.choice(["a", "b", "c"])?);
+    let (seq, seen) = (ledger.last_of(id.participant()).saturating_sub(random.u64(..15)), ledger.delivered());
+    let change = match random.u8(..8) {
+        0 | 1 => add(Some(seq), random.u64(..30)),
+        2 => Change::Add { quota: random.u64(16..20) << 10, seen },
+        3 => Change::Remove { seen },
+        _ => Change::Ack { seq: ParticipantSeq::new(seq) },
+    };
+    ledger.command_for(id, change, DataLimits::DEFAULT).ok()?.map(Step::Command)
+}
+
+#[test]
+fn cursors_come_whole_through_snapshots_during_which_they_move_reach_back_and_are_dropped() {
+    let (mut dropped, mut left_out) = (0, 0);
+    for seed in 0..20 {
+        let (mut random, mut ledger, mut steps) = (Rng::with_seed(seed), Ledger::new(limits()), Vec::new());
+        'snapshots: while steps.len() < 2_000 {
+            let (snapshot, loader, begun) = (ledger.begin_snapshot(), SnapshotLoader::new(), steps.len());
+            let mut it = Transfer { snapshot, at: 0, loader, ledger: Ledger::new(limits()), begun, left_out: false };
+            while it.at < snapshot.end() {
+                let step = if random.u8(..4) == 0 {
+                    draw_for_cursor(&mut random, &ledger)
+                } else {
+                    draw(&mut random, &ledger, &steps)
+                };
+                steps.extend(step.inspect(|step| _ = deliver(&mut ledger, step)));
+                if !it.send(&ledger, if it.ledger.quotas() > 0 { 1 } else { 30 }) {
+                    continue 'snapshots;
+                }
+            }
+            assert_eq!(it.loader.finish(&mut it.ledger), Ok(()), "seed {seed}");
+            steps[begun..].iter().for_each(|step| _ = deliver(&mut it.ledger, step));
+            let all = |of: &Ledger| {
+                let cursors: Vec<_> = of.backlogs().map(|state| (state, kept(of, state.cursor))).collect();
+                (of.hash(), of.dropped_cursors().0, cursors)
+            };
+            assert_eq!(all(&it.ledger), all(&ledger), "seed {seed}");
+            (ledger, left_out) = (it.ledger, left_out + u32::from(it.left_out));
+        }
+        dropped += ledger.dropped_cursors().0;
+    }
+    assert!(dropped > 20 && left_out > 20, "{dropped} dropped, {left_out} snapshots with cells left out");
 }

@@ -59,6 +59,9 @@ impl<W: Copy> Replica<W> {
         if has_data && !from.supports(Features::DATA) {
             return Some(Event::PeerLacksData { server: from.server });
         }
+        if self.ledger.has_named_cursors() && !from.supports(Features::CURSORS) {
+            return Some(Event::PeerLacksCursors { server: from.server });
+        }
         (self.ledger.has_quota() && !from.supports(Features::QUOTA))
             .then_some(Event::PeerTooOld { server: from.server })
     }

@@ -1,6 +1,7 @@
 //! Connects idempotency (R-ONCE), participant expiry and commands to the replica.
-use ordain_types::{Instance, LocalTime, NodeId, OrderNo, Principal, RequestNo, SessionId, Timestamp, TxId};
+use ordain_types::{Instance, LocalTime, OrderNo, Principal, RequestNo, SessionId, Timestamp, TxId};
 use ordain_wire::command::{Change, Declined};
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::frame::Since;
 use ordain_wire::history::{Fit, History, Landmark};
 use ordain_wire::{Features, StateFlags};
@@ -147,6 +148,16 @@ impl<W: Copy> Replica<W> {
         if is_early || !(awaited & self.writers()).is_empty() { Err(Declined::NotNow) } else { Ok(()) }
     }
 
+    /// R-CURSOR: whether every member, or its successor, is known to support named cursors.
+    fn supports_named_cursors(&self, now: Now) -> Result<(), Declined> {
+        let all_do = || self.members_support(Features::CURSORS, now, |_, heard| heard.features.has(Features::CURSORS));
+        if self.ledger.has_named_cursors() || all_do() {
+            return Ok(());
+        }
+        let is_early = now.local.since(self.state.promotion.installed_at()) < HEARD;
+        Err(if is_early { Declined::NotNow } else { Declined::Unsupported })
+    }
+
     /// Appends the first limits of data, unless some are in force. Returns whether data and commands may follow.
     pub(crate) fn begin_data(&mut self, now: Now) -> bool {
         if self.ledger.data_limits().is_some() {
@@ -170,20 +181,23 @@ impl<W: Copy> Replica<W> {
     ///
     /// # Errors
     /// Why the change is not made.
-    pub fn change_backlog(&mut self, now: Now, id: NodeId, change: Change) -> Result<(), Declined> {
+    pub fn change_backlog(&mut self, now: Now, id: impl Into<CursorId>, change: Change) -> Result<(), Declined> {
         if !self.is_member() || self.is_catching_up() || !self.has_quorum(now) {
             return Err(Declined::NotNow);
         }
-        let is_add = matches!(change, Change::Add { .. });
+        let (id, is_add) = (id.into(), matches!(change, Change::Add { .. } | Change::AddCursor { .. }));
         if is_add && self.are_data_limits_changing(now) {
             return Ok(());
         }
         let Some(command) = self.ledger.command_for(id, change, self.data_limits_or_offer())? else { return Ok(()) };
         self.supports_data(now)?;
+        if id.is_named() {
+            self.supports_named_cursors(now)?;
+        }
         if !self.begin_data(now) {
             return Err(Declined::NotNow);
         }
-        let ack = if let Command::Ack { through, .. } = command { self.ledger.weigh_ack(id, through) } else { None };
+        let ack = self.ledger.weigh_ack(command);
         if ack.is_some_and(|ack| self.commands.ack_waits(now.local, ack))
             || (is_add && self.commands.expects_offers(now.local))
         {
@@ -207,7 +221,8 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn append_command(&mut self, now: Now, command: Command) -> bool {
         let (principal, session, tx) = command.fields();
         let key = RequestKey { principal, session, request: RequestNo::default() };
-        self.in_flight.find(&key).is_some() || self.append_control_entry(now, key, tx)
+        self.in_flight.find(&key).is_some()
+            || self.append_control_data(now, key, tx, command.data().as_slice().as_flattened())
     }
 }
 

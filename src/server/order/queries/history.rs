@@ -33,7 +33,7 @@ impl Readers {
         let (Some(seen), Some(reading), cut) = (slot.seen, slot.reading, cut_for(source, slot)) else { return false };
         let participant = match (reading, of) {
             (Reading::Subscribe(subscribe), _) if subscribe.cancel => return false,
-            (Reading::Backlog(backlog), _) => Some(backlog.participant),
+            (Reading::Backlog(backlog), _) => backlog.subject().participant(),
             (_, Some(Lookup::Participant(id, _))) => Some(id),
             _ => None,
         };

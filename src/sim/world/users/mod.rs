@@ -3,6 +3,7 @@
 //! - `senders` order the workload through a [`Client`](ordain_client::Client).
 //! - `subscribers` follow a sequence through a [`Subscription`](ordain_client::Subscription), and acknowledge.
 //! - `operators` make the blocking calls of [`Registry`](ordain_client::Registry) and [`Reader`](ordain_client::Reader).
+//! - `replicas` gives some of both named cursors.
 //! - `twins` are the requests that this library would never send.
 //!
 //! **Fast clocks.** Most hosts' clocks run several times too fast. Their timeouts then strike amid the faults, and a
@@ -11,6 +12,7 @@
 //! starts meanwhile is lost in that server's quiet time, which takes no time here.
 //! **Not here**: whether what they are told is true (`check::told`).
 mod operators;
+mod replicas;
 mod senders;
 mod subscribers;
 mod twins;
@@ -265,7 +267,7 @@ impl World {
                 if let ToServer::Backlog(backlog) = content
                     && let Action::Change(change) = backlog.action
                 {
-                    self.workload.note_change(backlog.participant.get(), change);
+                    self.workload.note_change(backlog.subject(), change);
                     self.repeat_much_later(source, &bytes);
                 }
                 see(self, &Message { envelope, session, since: messages.since(), content })?;

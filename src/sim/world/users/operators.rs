@@ -5,23 +5,26 @@ use std::cell::Cell;
 
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 use ordain_client::query::Record;
-use ordain_client::{Batch, QueryError, Reader, Registry, RegistryError};
-use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, ServerId, Span};
+use ordain_client::{Batch, CursorOptions, QueryError, Reader, Registry, RegistryError};
+use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, ServerId, Span, updated};
 use ordain_wire::command::{BacklogState, QUOTA_MIN};
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::records::{Lookup, Page};
 
 use super::{NO_TIMEOUT, Process, Program, World};
+use crate::check::told::Asked;
 use crate::check::{Broken, hold};
 use crate::world::data::WATCHED;
 
 const KIB: u64 = 1 << 10;
 
 #[derive(Clone, Copy, Debug)]
-enum Call {
-    Add(NodeId, Option<u64>),
-    Remove(NodeId),
+pub(super) enum Call {
+    Add(CursorId, CursorOptions),
+    Remove(CursorId),
     Ack(NodeId, ParticipantSeq),
     List,
+    Cursors,
     Page(Lookup),
     Read(Lookup),
 }
@@ -29,7 +32,7 @@ enum Call {
 #[derive(Debug)]
 enum Outcome {
     /// The registration of one participant, or of all.
-    Registered(Option<NodeId>, Vec<BacklogState>),
+    Registered(Asked, Vec<BacklogState>),
     Records(Lookup, Page, Vec<Record>),
     Transactions(Lookup, Page, Batch),
 }
@@ -37,12 +40,17 @@ enum Outcome {
 impl Call {
     fn make(self, mut reader: Reader) -> Result<Outcome, RegistryError> {
         Ok(match self {
-            Self::Add(id, quota) => Outcome::Registered(Some(id), vec![Registry::from(reader).add(id, quota)?]),
-            Self::Ack(id, seq) => Outcome::Registered(Some(id), vec![Registry::from(reader).ack(id, seq)?]),
-            Self::Remove(id) => {
-                Registry::from(reader).remove(id).map(|()| Outcome::Registered(Some(id), Vec::new()))?
+            Self::Add(id, options) => {
+                Outcome::Registered(Asked::One(id), vec![Registry::from(reader).add_cursor(id, options)?])
             }
-            Self::List => Outcome::Registered(None, Registry::from(reader).list()?),
+            Self::Ack(id, seq) => {
+                Outcome::Registered(Asked::One(id.into()), vec![Registry::from(reader).ack(id, seq)?])
+            }
+            Self::Remove(id) => {
+                Registry::from(reader).remove_cursor(id).map(|()| Outcome::Registered(Asked::One(id), Vec::new()))?
+            }
+            Self::List => Outcome::Registered(Asked::Unnamed, Registry::from(reader).list()?),
+            Self::Cursors => Outcome::Registered(Asked::All, Registry::from(reader).cursors()?),
             Self::Page(lookup) => {
                 let mut records = Vec::new();
                 Outcome::Records(lookup, reader.page(lookup, 64, &mut records)?, records)
@@ -56,7 +64,10 @@ impl Call {
     /// Whether this is a state in which the call has done its work.
     fn is_met_by(self, state: &BacklogState) -> bool {
         match self {
-            Self::Add(_, quota) => quota.is_none_or(|quota| state.quota == quota.next_multiple_of(64)),
+            Self::Add(_, it) => {
+                it.quota.is_none_or(|quota| state.quota == quota.next_multiple_of(64))
+                    && it.drop_after.is_none_or(|span| state.drop_after == Some(span))
+            }
             Self::Ack(_, seq) => state.acked >= seq,
             _ => true,
         }
@@ -126,6 +137,14 @@ impl World {
         self.add_user("operator", Program::Operator(Box::new(Operator { number, ..Operator::default() })), at);
     }
 
+    pub(super) fn add_call(&mut self, call: Call, at: u64) {
+        self.add_user(
+            "operator",
+            Program::Operator(Box::new(Operator { call: Some(call), ..Operator::default() })),
+            at,
+        );
+    }
+
     fn draw_call(&mut self, number: usize) -> Call {
         let (id, least) = (NodeId::new(self.rng.u32(0..WATCHED)), QUOTA_MIN as u64);
         let lookup = match self.rng.u32(0..3) {
@@ -134,12 +153,15 @@ impl World {
             _ => Lookup::Tx(self.workload.asks[self.rng.usize(0..self.workload.asks.len())].body.tx),
         };
         match (number % 4, self.rng.usize(0..7)) {
-            (2, _) => Call::Remove(id),
+            (2, _) => Call::Remove(id.into()),
             (3, 0) => Call::Ack(id, ParticipantSeq::new(self.applied(id.get()))),
             (3, 1 | 2) => Call::List,
             (3, 3 | 4) => Call::Page(lookup),
             (3, _) => Call::Read(lookup),
-            (_, quota) => Call::Add(id, [least, least + 1, 20 * KIB, 30 * KIB, KIB].get(quota).copied()),
+            (_, quota) => {
+                let quota = [least, least + 1, 20 * KIB, 30 * KIB, KIB].get(quota).copied();
+                Call::Add(id.into(), updated!(CursorOptions::default(), quota))
+            }
         }
     }
 
@@ -178,7 +200,15 @@ impl World {
             (Ok(Outcome::Transactions(lookup, page, batch)), _) => {
                 self.checks.told_transactions(lookup, page, &batch)?
             }
-            (Err(RegistryError::NotRegistered(id)), _) => self.checks.told_registered(began, Some(id), &[])?,
+            (Err(RegistryError::NotRegistered(id)), _) => {
+                self.checks.told_registered(began, Asked::One(id.into()), &[])?
+            }
+            (Err(RegistryError::NoCursor(id)), _) => self.checks.told_registered(began, Asked::One(id), &[])?,
+            (Err(RegistryError::Gone(seq) | RegistryError::StartAhead(seq)), Call::Add(_, it))
+                if it.after == Some(seq) => {}
+            // A member may stay an older build, or unheard, to the end.
+            (Err(RegistryError::Unsupported), Call::Add(id, _))
+                if id.is_named() && self.checks.model.data.named_at.is_none_or(|at| at > began) => {}
             (Err(RegistryError::NoMemory { .. } | RegistryError::QuotaTooSmall { .. }), Call::Add(..)) => {}
             (Err(RegistryError::PastTheEnd { .. }), Call::Ack(id, _)) if self.checks.model.was_forgotten(id.get()) => {}
             (Err(RegistryError::Unsupported), _) if self.workload.may_lack_data => return Ok(false),

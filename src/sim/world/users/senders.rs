@@ -285,7 +285,7 @@ impl World {
             Err(error) => {
                 self.checks.told_no_place(&call.keys, error, &self.workload)?;
                 self.tally.without_place += 1;
-                matches!(error, SendError::Backlogged(_))
+                matches!(error, SendError::Backlogged(_) | SendError::OrderBacklogged)
                     || !(error.may_mend() || matches!(error, SendError::DataUnsupported))
             }
         };

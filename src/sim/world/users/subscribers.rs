@@ -2,20 +2,27 @@
 //!
 //! **Their faults.** They stay away for long, and are stopped or killed. One that is told that it has missed
 //! transactions goes on after the gap. One whose sequence has begun again (`participant_ttl`) gives up.
-use ordain_client::{Batch, Bookmark, Position, Subscription, SubscriptionError};
+use ordain_client::{Batch, Bookmark, CursorOptions, Position, Subscription, SubscriptionError};
 use ordain_protocol::ledger::Ledger;
-use ordain_types::{NodeId, ParticipantSeq, ServerId, Span};
+use ordain_types::{ParticipantSeq, ServerId, Span};
 use ordain_wire::client::ToServer;
 use ordain_wire::command::Change;
 use ordain_wire::data::backlog::Action;
+use ordain_wire::data::cursor::CursorId;
 
+use super::operators::Call;
 use super::{Process, Program, World};
+use crate::check::told::Asked;
 use crate::check::{Broken, hold};
 use crate::model::Model;
+use crate::model::data::owner;
 
 /// A reader of one participant's sequence, or of the whole order.
 pub(super) struct Subscriber {
     id: Option<u32>,
+    cursor: CursorId,
+    /// How many entries were in the order when this process began.
+    began: u64,
     pub(super) feed: Option<Subscription>,
     saved: Bookmark,
     /// What this process has acknowledged, and what it was told is in force.
@@ -40,22 +47,32 @@ impl Subscriber {
     }
 
     pub(super) fn hears_from(&mut self, ledger: &Ledger) {
-        self.may_be_unregistered |= self.id.is_none_or(|id| ledger.backlog(NodeId::new(id)).is_none());
+        self.may_be_unregistered |= !self.cursor.is_named() && ledger.backlog(self.cursor).is_none();
     }
 }
 
 impl std::fmt::Debug for Subscriber {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Self { id, acknowledged, confirmed, .. }, server) = (self, self.feed.as_ref().map(Subscription::server));
-        write!(f, "{id:?} at {} of server {server:?}, {confirmed} of {acknowledged} confirmed", self.seq())
+        let (Self { cursor, acknowledged, confirmed, .. }, server) =
+            (self, self.feed.as_ref().map(Subscription::server));
+        write!(f, "{cursor} at {} of server {server:?}, {confirmed} of {acknowledged} confirmed", self.seq())
     }
 }
 
 impl World {
-    pub(in crate::world) fn add_subscriber(&mut self, id: Option<u32>) {
+    pub(in crate::world) fn add_subscriber(&mut self, cursor: CursorId) {
         let (feed, acknowledged, confirmed, may_be_unregistered, server) = Default::default();
-        let subscriber =
-            Subscriber { id, feed, saved: Bookmark::START, acknowledged, confirmed, may_be_unregistered, server };
+        let subscriber = Subscriber {
+            id: owner(&cursor),
+            cursor,
+            began: 0,
+            feed,
+            saved: Bookmark::START,
+            acknowledged,
+            confirmed,
+            may_be_unregistered,
+            server,
+        };
         let at = self.rng.u64(0..self.span_ns());
         self.add_user("subscriber", Program::Subscriber(Box::new(subscriber)), at);
     }
@@ -77,14 +94,14 @@ impl World {
         let Some(feed) = &mut it.feed else {
             self.bind(process);
             let saved = it.saved.to_string().parse().expect("a bookmark can be read");
-            let feed = process.host.run(|| process.connector.subscribe(it.id.map(NodeId::new), saved));
+            let feed = process.host.run(|| process.connector.subscribe_at(it.cursor, saved));
+            it.began = self.checks.model.delivered;
             it.feed = Some(feed.expect("the bookmark is its own"));
             (it.acknowledged, it.confirmed, it.may_be_unregistered, it.server) = Default::default();
             return Ok(self.now);
         };
         // Only a new process is certain to have heard of its registration.
-        let is_unsure =
-            it.may_be_unregistered && it.id.is_some_and(|id| self.checks.model.data.registered.contains_key(&id));
+        let is_unsure = it.may_be_unregistered && self.checks.model.data.cursors.contains_key(&it.cursor);
         let (most, mut ends) = (self.rng.usize(1..=32), self.is_unlucky(if is_unsure { 4 } else { 100 }));
         match process.host.run(|| feed.next_batch(most, Span::default())) {
             Ok(batch) => self.apply(process, it, &batch)?,
@@ -92,6 +109,16 @@ impl World {
                 self.checks.told_gone(it.id, it.saved.position().seq.get(), next.get()..oldest.get())?;
                 it.saved = Position::new(feed.position().instance, ParticipantSeq::new(oldest.get() - 1)).into();
                 self.tally.gaps_reported += 1;
+                ends = true;
+            }
+            Err(SubscriptionError::NoCursor(id)) if id == it.cursor && id.is_named() => {
+                self.checks.told_registered(it.began, Asked::One(id), &[])?;
+                if self.is_unlucky(2) {
+                    self.add_call(
+                        Call::Add(id, CursorOptions::default().with_after(it.saved.position().seq)),
+                        self.now + 1,
+                    );
+                }
                 ends = true;
             }
             Err(error) => hold!(false, "I21", "the subscriber {it:?} is told: {error}"),
@@ -104,7 +131,8 @@ impl World {
             if let ToServer::Backlog(backlog) = message.content
                 && let Action::Change(Change::Ack { seq }) = backlog.action
             {
-                hold!(seq.get() <= it.acknowledged, "I22", "{seq} is acknowledged for the subscriber {it:?}");
+                let is_own = backlog.subject() == it.cursor && seq.get() <= it.acknowledged;
+                hold!(is_own, "I22", "{seq} is acknowledged for the subscriber {it:?}");
             }
             Ok(())
         })?;
@@ -131,8 +159,8 @@ impl World {
         }
         if it.confirmed < it.acknowledged && feed.is_acked() {
             it.confirmed = it.acknowledged;
-            if let Some(id) = it.id.filter(|_| !it.may_be_unregistered) {
-                self.checks.told_acknowledged(id, it.confirmed)?;
+            if it.cursor != CursorId::unnamed(None) && !it.may_be_unregistered {
+                self.checks.told_acknowledged(it.cursor, it.confirmed)?;
                 self.tally.acks_confirmed += 1;
             }
         }
@@ -140,7 +168,7 @@ impl World {
             let taken = process.host.run(|| feed.acknowledge(it.saved));
             hold!(taken.is_ok(), "I22", "the bookmark of a batch cannot be acknowledged: {taken:?}");
             it.acknowledged = seq;
-            // Nothing is in force for the whole order, or for a participant that is not registered.
+            // Nothing is in force without a cursor.
             if it.may_be_unregistered && feed.is_acked() {
                 it.confirmed = seq;
             }

@@ -17,7 +17,7 @@ from ._errors import (
     UnavailableError,
 )
 from ._native import Batch, Outcome, Place, Transaction, principal
-from ._types import START, Backlog, Part, Position
+from ._types import START, Backlog, Cursor, Part, Position
 
 __all__ = [
     "START",
@@ -30,6 +30,7 @@ __all__ = [
     "Batch",
     "Client",
     "ClosedError",
+    "Cursor",
     "ForbiddenError",
     "HistoryLostError",
     "InstanceChangedError",

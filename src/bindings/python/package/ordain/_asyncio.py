@@ -12,7 +12,7 @@ from . import _native
 from ._blocking import ACK_WAIT, Client, Subscription
 from ._errors import OrdainError, closed, timed_out
 from ._native import Batch, Outcome, Place, Transaction
-from ._types import START, Backlog, Data, KeyFile, Position, Servers
+from ._types import START, Backlog, Cursor, Data, KeyFile, Position, Servers
 from ._worker import Worker
 
 if TYPE_CHECKING:
@@ -279,8 +279,11 @@ class AsyncSubscription:
         *,
         instance: int | None = None,
         silence_limit: float | None = None,
+        cursor: str = "",
     ) -> None:
-        self._native = Subscription(servers, key, participant, position, instance=instance, silence_limit=silence_limit)
+        self._native = Subscription(
+            servers, key, participant, position, instance=instance, silence_limit=silence_limit, cursor=cursor
+        )
         self._loop: asyncio.AbstractEventLoop | None = None
         self._has_offered_ack = False
         self._fd = self._native.fileno()
@@ -414,6 +417,32 @@ class AsyncRegistry:
     async def remove(self, participant: int) -> None:
         """Ends a registration, and drops the backlog."""
         await self._worker.call(self._native.remove, participant)
+
+    async def add_cursor(
+        self,
+        participant: int | None,
+        name: str,
+        *,
+        after: int | None = None,
+        quota: int | None = None,
+        drop_after: float | None = None,
+    ) -> Cursor:
+        """Adds a cursor, or changes its rule or its participant's quota. It needs no `add`."""
+        return await self._worker.call(
+            lambda: self._native.add_cursor(participant, name, after=after, quota=quota, drop_after=drop_after)
+        )
+
+    async def ack_cursor(self, participant: int | None, name: str, seq: int) -> Cursor:
+        """Moves a cursor forward to `seq`."""
+        return await self._worker.call(self._native.ack_cursor, participant, name, seq)
+
+    async def remove_cursor(self, participant: int | None, name: str) -> None:
+        """Removes a cursor, and frees what only it needs."""
+        await self._worker.call(self._native.remove_cursor, participant, name)
+
+    async def cursors(self) -> list[Cursor]:
+        """All cursors that this key may read. The one that `add` makes has the empty name."""
+        return await self._worker.call(self._native.cursors)
 
     async def list(self) -> list[Backlog]:
         """The registered participants that this key may read."""

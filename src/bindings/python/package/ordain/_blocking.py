@@ -139,9 +139,15 @@ class Subscription(_native.Subscription, _Closing):
         *,
         instance: int | None = None,
         silence_limit: float | None = None,
+        cursor: str = "",
     ) -> "Self":
-        """A `participant` of None reads the whole order. After `silence_limit` seconds without service, waits raise."""
-        self = super().__new__(cls, servers, key, participant, position, instance=instance, silence_limit=silence_limit)
+        """A `participant` of None reads the whole order. After `silence_limit` seconds without service, waits raise.
+
+        Acknowledgements move the cursor with the name `cursor`.
+        """
+        self = super().__new__(
+            cls, servers, key, participant, position, instance=instance, silence_limit=silence_limit, cursor=cursor
+        )
         _open[id(self)] = self
         return self
 

@@ -13,7 +13,7 @@ class OrdainError(Exception):
     retry: bool = False
     """The same call may succeed later. Retry a transaction with the same id, participants and data."""
     participant: int | None = None
-    """For `BackloggedError`, the participant."""
+    """For `BackloggedError`, the participant; None if the whole order is backlogged."""
 
 
 class InvalidArgumentError(OrdainError, ValueError):
@@ -57,7 +57,7 @@ class HistoryLostError(InstanceChangedError):
 
 
 class PositionError(OrdainError):
-    """The position is past retention, or beyond the end of the sequence."""
+    """The position is past retention or beyond the end of the sequence, or a subscription's cursor is missing."""
 
 
 _CLASSES: dict[str, type[OrdainError]] = {

@@ -5,7 +5,7 @@ from uuid import UUID
 from typing_extensions import Self
 
 from ._errors import OrdainError
-from ._types import Backlog, Data, KeyFile, Part, Position, Servers
+from ._types import Backlog, Cursor, Data, KeyFile, Part, Position, Servers
 
 def principal(name: str) -> int:
     """The `sender` of the transactions that are sent with the key of this name."""
@@ -143,6 +143,7 @@ class Subscription:
         *,
         instance: int | None = None,
         silence_limit: float | None = None,
+        cursor: str = "",
     ) -> Self: ...
     def ack(self, position: Position | str) -> None:
         """Tells the servers that a registered participant's transactions up to `position` are durable."""
@@ -165,6 +166,26 @@ class Registry:
         """Lets the servers drop a participant's transactions up to and including `seq`."""
     def remove(self, participant: int) -> None:
         """Ends a registration, and drops the backlog."""
+    def add_cursor(
+        self,
+        participant: int | None,
+        name: str,
+        *,
+        after: int | None = None,
+        quota: int | None = None,
+        drop_after: float | None = None,
+    ) -> Cursor:
+        """Adds a cursor, or changes its rule or its participant's quota. It needs no `add`.
+
+        A new one starts after the number `after`, or else at the slowest. If it stops others with a full backlog, and
+        has stood still for `drop_after` seconds, it is dropped; 0 stands for never.
+        """
+    def ack_cursor(self, participant: int | None, name: str, seq: int) -> Cursor:
+        """Moves a cursor forward to `seq`."""
+    def remove_cursor(self, participant: int | None, name: str) -> None:
+        """Removes a cursor, and frees what only it needs."""
+    def cursors(self) -> list[Cursor]:
+        """All cursors that this key may read. The one that `add` makes has the empty name."""
     def list(self) -> list[Backlog]:
         """The registered participants that this key may read."""
     def close(self) -> None: ...

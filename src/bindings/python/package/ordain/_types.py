@@ -32,6 +32,19 @@ class Backlog(NamedTuple):
     oldest_ts_ns: int | None
 
 
+class Cursor(NamedTuple):
+    """What the servers keep for one replica of a participant, or with None for one reader of the whole order."""
+
+    participant: int | None
+    name: str
+    acked: int
+    last: int
+    bytes: int
+    quota: int
+    oldest_ts_ns: int | None
+    drop_after: float | None
+
+
 class Part(NamedTuple):
     """A transaction's number in one participant's sequence. In a place, also its predecessors there, newest first."""
 

@@ -1,0 +1,43 @@
+//! Replicas (S190 to S192), in a third of the schedules with data: named cursors on one participant, or on the whole order.
+//!
+//! Two cursors have a subscriber, and one is of a dead replica. They are added early or late, with or without a start and
+//! a rule, and some are removed. A subscriber that has lost its cursor has it added again.
+use ordain_client::CursorOptions;
+use ordain_types::{NodeId, ParticipantSeq, Span, updated};
+use ordain_wire::data::cursor::CursorId;
+
+use super::World;
+use super::operators::Call;
+use crate::world::data::WATCHED;
+
+const SALT: u64 = 0x6375_7273_6f72;
+
+impl World {
+    pub(crate) fn has_replicas(&self) -> bool {
+        self.data.is_some() && fastrand::Rng::with_seed(self.schedule.seed ^ SALT).u32(0..3) == 0
+    }
+
+    pub(in crate::world) fn begin_replicas(&mut self) {
+        if !self.has_replicas() {
+            return;
+        }
+        let (mut random, span_ns) = (fastrand::Rng::with_seed(!self.schedule.seed ^ SALT), self.span_ns());
+        let of = random.bool().then(|| NodeId::new(random.u32(0..WATCHED)));
+        let cursors = ["one", "dead", "two"].map(|name| CursorId::new(of, name).expect("the name is valid"));
+        for (number, id) in cursors.into_iter().cycle().take(random.usize(3..6)).enumerate() {
+            let options = updated!(
+                CursorOptions::default(),
+                after = (number > 1 && random.bool()).then(|| ParticipantSeq::new(random.u64(0..8))),
+                quota = (random.u32(0..4) == 0).then(|| random.u64(16..20) << 10),
+                drop_after = [1, span_ns / 8, span_ns, 1 << 40].get(random.usize(0..5)).copied().map(Span::new),
+            );
+            let call = match random.u32(0..3) {
+                0 if number > 2 => Call::Remove(id),
+                1 if number > 2 => Call::Cursors,
+                _ => Call::Add(id, options),
+            };
+            self.add_call(call, random.u64(0..if number < 2 { 4_000_000 } else { 2 * span_ns }));
+        }
+        [cursors[0], cursors[2]].into_iter().for_each(|id| self.add_subscriber(id));
+    }
+}

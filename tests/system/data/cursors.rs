@@ -1,0 +1,112 @@
+//! Named cursors: for the replicas of a participant, and for the whole order.
+use ordain::{
+    Bookmark, Connector, CursorId, CursorOptions, NodeId, ParticipantSeq, RegistryError, SendError, Span,
+    SubscriptionError,
+};
+
+use super::backlog::{expect, registry};
+use crate::support::data::{connect, send, servers};
+use crate::support::probes::{get, metrics_port, wait_check};
+use crate::support::releases::{THIRD, only};
+use crate::support::status::{is_safe, wait_status};
+use crate::support::{Cluster, STEADY, free_ports, ordain, replace, wait_for};
+
+const TIMEOUT: Span = Span::secs(60);
+const SHARD: NodeId = NodeId::new(1);
+
+fn cursor(name: &str) -> CursorId {
+    CursorId::new(Some(SHARD), name).unwrap()
+}
+
+#[ignore = "long"]
+#[test]
+fn a_dead_replica_is_named_and_stops_its_twin_until_a_rule_drops_it() {
+    let cluster = Cluster::start_with(3, &[STEADY, &format!("metrics.port={}", free_ports(3))]);
+    expect(&cluster, "add 1 --cursor live --quota 16KiB", 0, "cursor live of participant 1 is registered");
+    expect(&cluster, "add 1 --cursor dead-replica", 0, "of 16 KiB");
+    let (mut client, connector) = (connect(&cluster, "local"), Connector::from(servers(&cluster, "local")));
+    let [mut live, mut dead] =
+        ["live", "dead-replica"].map(|name| connector.subscribe_at(cursor(name), Bookmark::START).unwrap());
+    for number in 1..=14 {
+        send(&mut client, number, 1, 1_024).unwrap();
+        let bookmark = live.next_batch(1, TIMEOUT).unwrap().bookmark();
+        live.acknowledge(bookmark).unwrap();
+    }
+    assert!(live.wait_acked(TIMEOUT).unwrap());
+    assert!(matches!(send(&mut client, 15, 1, 1_024), Err(SendError::Backlogged(SHARD))));
+    for is_remote in [false, true] {
+        wait_check(
+            &cluster,
+            is_remote,
+            0,
+            &["dead-replica of participant 1 is backlogged", "add 1 --cursor dead-replica"],
+        );
+    }
+    let full = "ordain_backlog_full{server=\"1\",participant=\"1\",cursor=\"dead-replica\"} 1\n";
+    wait_for(full, || get(metrics_port(&cluster, 1), "/metrics").unwrap().1.contains(full).then_some(()));
+
+    expect(&cluster, "add 1 --cursor dead-replica --drop-after 1ms", 0, "from sequence number 1 on");
+    wait_for("the drop", || send(&mut client, 15, 1, 1_024).ok());
+    wait_for("a log to name it", || {
+        cluster.ids().find(|id| cluster.log(*id).contains("dead-replica of participant 1 was dropped"))
+    });
+    wait_status(&cluster, 1, |it| it["backlogs"]["cursors_dropped"] == 1 && it["backlogs"]["cursors"] == 1);
+    let bookmark = dead.next_batch(1, TIMEOUT).unwrap().bookmark();
+    dead.acknowledge(bookmark).unwrap();
+    assert!(matches!(dead.wait_acked(TIMEOUT), Err(SubscriptionError::NoCursor(_))));
+    expect(&cluster, "add 1 --cursor dead-replica --after 0", 1, "exceed the quota");
+    expect(&cluster, "add 1 --cursor dead-replica --after 0 --quota 32KiB", 0, "from sequence number 1 on");
+}
+
+#[test]
+fn mistakes_are_explained_and_cursors_need_the_rights_of_their_sequence() {
+    let cluster = Cluster::start_with(1, &["read.allowed=shard=1,audit=all", "admin.allowed=shard=1"]);
+    expect(&cluster, "add all", 2, "--cursor");
+    expect(&cluster, "add 1 --after 3", 2, "--cursor");
+    expect(&cluster, "add 1 --cursor a/b", 2, "letters");
+    expect(&cluster, "add 1 --cursor a --drop-after 0s", 2, "never");
+    expect(&cluster, "add 1 --cursor a --after 3", 1, "has not reached number 3");
+    expect(&cluster, "remove 1 --cursor a", 1, "there is no cursor a of participant 1");
+    expect(&cluster, "add all --cursor audit --drop-after 2s", 0, "cursor audit of the whole order");
+    expect(&cluster, "list --json", 0, "\"participant\":null");
+    send(&mut connect(&cluster, "local"), 1, 1, 0).unwrap();
+
+    let ([mut shard, mut audit], order) =
+        (["shard", "audit"].map(|name| registry(&cluster, name)), CursorId::new(None, "audit").unwrap());
+    let (one, options) = (ParticipantSeq::new(1), CursorOptions::default());
+    let own: Vec<_> = (10..22).map(|name| shard.add_cursor(cursor(&name.to_string()), options).unwrap()).collect();
+    assert_eq!((shard.cursors().unwrap(), shard.list().unwrap()), (own, Vec::new()));
+    for error in
+        [shard.ack_cursor(order, one).err(), shard.add_cursor(order, options).err(), audit.remove_cursor(order).err()]
+    {
+        assert!(matches!(error, Some(RegistryError::OrderForbidden)), "{error:?}");
+    }
+    assert!(matches!(audit.add_cursor(cursor("a"), options), Err(RegistryError::MayNotAdminister(SHARD))));
+    assert_eq!(audit.ack_cursor(order, one).unwrap().drop_after, Some(Span::secs(2)));
+    expect(&cluster, "add 1", 0, "one without a name");
+}
+
+#[ignore = "long"]
+#[test]
+fn names_wait_for_the_last_upgrade_and_then_keep_the_older_release_out() {
+    only(THIRD, |old| {
+        let mut cluster = Cluster::prepare_by(old(), 3, &[]);
+        (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
+        (1..=3).for_each(|id| cluster.wait_log(id, "ready: instance"));
+        wait_for("all to be members", || is_safe(&cluster).then_some(()));
+        let mut registry = registry(&cluster, "local");
+        let unnamed = wait_for("the registration", || registry.add(SHARD, None).ok());
+        for id in 1..=3 {
+            let added = registry.add_cursor(cursor("a"), CursorOptions::default());
+            assert!(matches!(added, Err(RegistryError::Unsupported)), "before server {id} is upgraded: {added:?}");
+            assert_eq!(registry.cursors().unwrap(), [unnamed]);
+            replace(&mut cluster, id, ordain(), &[]);
+        }
+        let named =
+            wait_for("all to know of the upgrade", || registry.add_cursor(cursor("a"), CursorOptions::default()).ok());
+        cluster.kill(3);
+        cluster.spawn_by(old(), 3, &[]);
+        wait_for("a server to say why", || (1..=2).find(|id| cluster.log(*id).contains("3 is kept out")));
+        assert_eq!(registry.cursors().unwrap(), [unnamed, named]);
+    });
+}
