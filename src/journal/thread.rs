@@ -216,6 +216,8 @@ impl<F: Fn()> Worker<F> {
             let (is_closed, now) = (self.is_closed(), clock::monotonic());
             if is_closed || now.since(checked_at) >= CHECK_EVERY {
                 writer.check_files()?;
+                // Under steady load the thread is never idle, and a start would read all files that are not recycled.
+                writer.recycle()?;
                 checked_at = now;
             }
             let published = load(&self.shared.published);
