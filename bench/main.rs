@@ -1,5 +1,11 @@
 //! `cargo bench -p ordain-bench -- NAME`: every benchmark but `budget`. Without a name, it lists them.
 
+use ordain::engine::huge_pages::Allocator;
+
+/// That of `ordain`, which this program also acts as.
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator;
+
 fn main() -> std::process::ExitCode {
     ordain_bench::main()
 }

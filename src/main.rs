@@ -1,5 +1,10 @@
 //! The `ordain` binary: it only names its commit, and dispatches; the commands are in [`ordain::cli`].
 
+use ordain::engine::huge_pages::Allocator;
+
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator;
+
 /// `git archive` writes the commit here (`.gitattributes`).
 const ARCHIVED: &str = "$Format:%H$";
 /// Empty without git or a repository.

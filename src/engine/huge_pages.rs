@@ -14,15 +14,69 @@
 //! **Limits**: only [`gather`] costs memory, and it needs the GNU C library. `/sys/kernel/mm/transparent_hugepage/enabled`
 //! set to `never` leaves small pages.
 
+use std::alloc::{GlobalAlloc, Layout, System};
 use std::fmt;
 use std::io::BufRead as _;
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
 /// The smallest mapping worth advising about, in bytes: two huge pages.
 pub const LEAST: usize = 4 << 20;
+
+/// A table that [`Allocator`] prepares no longer merges with its neighbours, so its ends stay in small pages.
+const PREPARED_LEAST: usize = 32 << 20;
+
+/// Set in a server, which uses every page of its tables.
+static IS_SERVER: OnceLock<()> = OnceLock::new();
+/// How [`lock`] has locked the memory.
+static LOCKED: OnceLock<MlockAllFlags> = OnceLock::new();
+
+/// The system's allocator. After [`gather`], it asks for huge pages before a large table is first written.
+/// Otherwise the kernel clears the table in small pages, and [`advise`] has to copy it.
+#[derive(Clone, Copy, Debug)]
+pub struct Allocator;
+
+// SAFETY: all memory comes from `System` and returns to it.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller's contract is that of `System`.
+        prepared(unsafe { System.alloc(layout) }, layout.size())
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: as above.
+        prepared(unsafe { System.alloc_zeroed(layout) }, layout.size())
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, start: *mut u8, layout: Layout, len: usize) -> *mut u8 {
+        // SAFETY: as above.
+        unsafe { System.realloc(start, layout, len) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, start: *mut u8, layout: Layout) {
+        // SAFETY: as above.
+        unsafe { System.dealloc(start, layout) }
+    }
+}
+
+#[inline]
+fn prepared(start: *mut u8, len: usize) -> *mut u8 {
+    if len >= PREPARED_LEAST && IS_SERVER.get().is_some() && !start.is_null() {
+        // A mapping begins a few bytes before its table, whatever the size of a page.
+        let offset = start.addr() % 4096;
+        // SAFETY: pages of this process, and the advice does not change what their bytes are.
+        let _only_speed_suffers =
+            unsafe { libc::madvise(start.wrapping_sub(offset).cast(), offset + len, libc::MADV_HUGEPAGE) };
+    }
+    start
+}
 
 /// How much of the tables is resident, and how much is in huge pages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,6 +103,7 @@ impl fmt::Display for Advised {
 ///
 /// This affects the whole process. Call it before starting any thread.
 pub fn gather() {
+    IS_SERVER.get_or_init(|| ());
     #[cfg(target_env = "gnu")]
     {
         let least = LEAST.try_into().unwrap_or(0);
@@ -57,6 +112,14 @@ pub fn gather() {
             let _only_speed_suffers = unsafe { libc::mallopt(setting, value) };
         }
     }
+}
+
+/// Instead of [`gather`]: makes the C library give every table a mapping of its own, which the host gets back when the table
+/// is freed. By default it stops doing so once it has freed one.
+pub fn scatter() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: this setting only changes where later allocations lie.
+    let _only_memory_suffers = unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10) };
 }
 
 /// Requests huge pages for every large mapping of this process, and faults them all in.
@@ -90,13 +153,25 @@ pub fn lock() {
     let mut flags = MlockAllFlags::MCL_CURRENT | MlockAllFlags::from_bits_retain(libc::MCL_ONFAULT);
     // Under a limit, locking later mappings too could make an allocation fail.
     flags.set(MlockAllFlags::MCL_FUTURE, lock_limit() == RLIM_INFINITY);
-    let Err(cause) = mlockall(flags).map_err(std::io::Error::from) else { return tracing::info!("memory is locked") };
+    let Err(cause) = mlockall(flags).map_err(std::io::Error::from) else {
+        LOCKED.get_or_init(|| flags);
+        return tracing::info!("memory is locked");
+    };
     let fix = "allow it with `ulimit -l unlimited`, or LimitMEMLOCK=infinity in a unit";
     // The first line has the headings.
     if std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() <= 1) {
         tracing::info!("memory is not locked ({cause}), but this host has no swap; {fix}");
     } else {
         tracing::warn!("memory is not locked ({cause}), so this server may be swapped out and stall; {fix}");
+    }
+}
+
+/// Extends [`lock`] to the mappings that were made since, if it does not cover them.
+pub fn lock_again() {
+    if let Some(Err(cause)) =
+        LOCKED.get().filter(|flags| !flags.contains(MlockAllFlags::MCL_FUTURE)).map(|flags| mlockall(*flags))
+    {
+        tracing::warn!("new memory is not locked ({cause}); allow it with `ulimit -l unlimited`");
     }
 }
 

@@ -34,7 +34,7 @@
 //! | I14 | every server has the same data for a number, and it is what the client sent; every change of a participant is one that a client asked for |
 //! | I15 | limits, backlogs and `backlogged` are those of the reference ledger; every server can read all that a registered participant has not acknowledged; a subscriber gets nothing twice, and no gap but what is neither retained nor kept for it |
 //! | I16 | from the first entry with data or a command, no older build is a member or gets a snapshot |
-//! | I17 | no ledger grows on a host without the memory; no limit of data is in force that a member has not offered |
+//! | I17 | no ledger grows, and no spare is built, on a host without the memory; no limit of data is in force that a member has not offered |
 //! | I18 | the registrations that a call returns held at some moment during that call |
 //! | I19 | every call that a client accepts ends once, and nothing is sent for it afterwards |
 //! | I20 | a user is told its transaction's true place, which is after all that was answered before the call; a call that is said to have no place never gets one |
@@ -43,6 +43,7 @@
 //! | I23 | trusted cluster time never steps, and at the reference has the rate of its oscillator |
 //! | I30 | across restores and rollbacks, no user gets two transactions for one position unless it is told; none is told of a loss that it has not had; nothing is freed that its participant has not applied |
 //! | I31 | every server keeps all after the slowest cursor of a participant, or of the whole order |
+//! | I37 | no majority has its turn for a checkpoint at once |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/internals/protocol.md`. Each scenario passes with all rules, and fails with its
@@ -161,6 +162,11 @@
 //! | S168 | an heir hears two members that do not hear each other | R-HEIR | `scenarios` |
 //! | S169 | a server turns deaf during a change | R-FENCE | `scenarios` |
 //! | S170 | all servers go on from survivors or a backup, as another number, or from a snapshot of their disks | R-LANDMARK | `world::disasters` |
+//! | S230 | a member needs a snapshot, and its host lacks the memory, or is slow to provide it | R-SPARE | `scenarios` |
+//! | S231 | a stateless process rejoins on a host without spare memory, and its first transfer fails | R-SPARE | `scenarios` |
+//! | S232 | checkpoints are due at all servers at once | R-STAGGER | `scenarios`, `mutations` |
+//! | S233 | a server dies during its checkpoint | R-STAGGER | `scenarios` |
+//! | S234 | parts or data push records out while a checkpoint waits for the disk | R-CHECKPOINT | `scenarios` |
 
 use std::fmt;
 

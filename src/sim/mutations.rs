@@ -73,7 +73,7 @@ impl Mutant {
             Self::RemovedRule(RemovedRule::ReplayPastGap) => world.has_gaps(),
             Self::Fix(Fix::ShortenDatagrams) => world.has_narrow_path(),
             Self::Fix(Fix::ResetRate) => world.synchronizes_clocks(),
-            _ => world.has_disks() || !matches!(check, "I13" | "R-ONE-MORE"),
+            _ => world.has_disks() || !matches!(check, "I13" | "I37" | "R-ONE-MORE"),
         }
     }
 
@@ -219,6 +219,7 @@ caught! {
     s191_a_cursor_dropped_before_its_time: DropEarly, All, 300, "I15", "has the backlogs";
     s140_an_offer_in_force_alone: OfferAlone, All, 100, "I17", "are in force";
     s143_allocation_without_asking: AllocateUnasked, All, 300, "I17", "grows";
+    s232_checkpoints_before_the_echo: CheckpointUnechoed, All, 200, "I37", "turn";
     s144_a_read_without_a_barrier: ReadWithoutBarrier, All, 100, "I18", "a reader";
     #[ignore = "long"]
     s150_forbidding_what_a_predecessor_admitted: ForbidAdmitted, All, 1_000, "I20", "forbidden";

@@ -1,7 +1,8 @@
 //! A replica's output of one step, kept for the checks .
 use std::net::SocketAddr;
 
-use ordain_protocol::replica::{Answer, Event, Outbox, Refused, Sender, Standing, To};
+use ordain_protocol::ledger::Ledger;
+use ordain_protocol::replica::{Answer, Event, LedgerPlan, Outbox, Refused, Sender, Standing, To};
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_protocol::transport::anti_replay::{Arrival, Verdict};
 use ordain_server::order::simulated::Tap;
@@ -57,6 +58,8 @@ pub(super) struct StepOutput {
     /// The host has no memory to spare, and how often it was asked for some.
     pub(super) is_short: bool,
     pub(super) memory_refused: u64,
+    /// A spare ledger is not ready yet.
+    pub(super) is_building: bool,
 }
 
 impl StepOutput {
@@ -112,6 +115,10 @@ impl<W: Into<u32>> Outbox<W> for StepOutput {
     fn has_memory(&mut self, _: usize) -> bool {
         self.memory_refused += u64::from(self.is_short);
         !self.is_short
+    }
+
+    fn build_ledger(&mut self, plan: &LedgerPlan) -> Option<Box<Ledger>> {
+        (!self.is_building).then(|| Box::new(plan.build()))
     }
 
     fn journal_room(&self) -> usize {

@@ -9,8 +9,8 @@ use ordain_protocol::ledger::{DataLimits, Ledger, Limits, Participants};
 use ordain_protocol::replica::mutations::{Mutation, RemovedRule};
 use ordain_protocol::replica::recovery::RecoveryError;
 use ordain_protocol::replica::{
-    Answer, Differs, Event, Insurance, Now, Outbox, Redundancy, Refused, Replica, Request, Sender, Settings, Stamps,
-    Standing, To,
+    Answer, Differs, Event, Insurance, LedgerPlan, Now, Outbox, Redundancy, Refused, Replica, Request, Sender,
+    Settings, Stamps, Standing, To,
 };
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId};
@@ -124,6 +124,7 @@ struct Output {
     events: Vec<Event>,
     delivered: Vec<TxId>,
     is_short: bool,
+    is_building: bool,
     slice: Option<u32>,
 }
 
@@ -163,6 +164,9 @@ impl Outbox<u32> for Output {
     }
     fn has_memory(&mut self, _: usize) -> bool {
         !self.is_short
+    }
+    fn build_ledger(&mut self, plan: &LedgerPlan) -> Option<Box<Ledger>> {
+        (!self.is_building).then(|| Box::new(plan.build()))
     }
     fn delivered(&mut self, order: OrderNo, ledger: &Ledger) {
         self.delivered.extend(ledger.record(order).map(|record| record.tx()));
@@ -205,6 +209,8 @@ pub(super) struct Sim {
     pub(super) features: Features,
     /// No host has memory for more than its server took at start.
     pub(super) is_short: bool,
+    /// No spare ledger gets ready.
+    pub(super) is_building: bool,
     /// The most entries that a turn delivers.
     pub(super) slice: Option<u32>,
     /// The share of participant ids for servers that start from now on.
@@ -272,6 +278,7 @@ impl Sim {
             file: None,
             features,
             is_short: false,
+            is_building: false,
             slice: None,
             id_share: IdShare::ALL,
             capacity: (16, 60_000),
@@ -380,7 +387,13 @@ impl Sim {
 
     fn with(&mut self, server: usize, act: impl FnOnce(&mut Replica<u32>, Now, &mut Output)) {
         let (now, disk) = (self.at(server), std::mem::take(&mut self.disks[server]));
-        let mut output = Output { disk, is_short: self.is_short, slice: self.slice, ..Output::default() };
+        let mut output = Output {
+            disk,
+            is_short: self.is_short,
+            is_building: self.is_building,
+            slice: self.slice,
+            ..Output::default()
+        };
         act(&mut self.replicas[server], now, &mut output);
         self.disks[server] = output.disk;
         for (to, sender, body) in output.datagrams {

@@ -170,11 +170,11 @@ impl Lag {
     }
 }
 
-/// What to say of a server whose next entry needs more memory than its host has.
+/// What to say of a server whose next entry or snapshot needs more memory than its host has.
 #[must_use]
 pub fn lacks_memory(server: &str, bytes: u64) -> String {
     format!(
-        "{server} serves no client, because the limits in force are above its settings and need {} more memory: free \
+        "{server} serves no client, because a state transfer, or limits above its settings, need {} more memory: free \
          that on its host, and it goes on by itself",
         size(bytes)
     )

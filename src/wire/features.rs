@@ -28,6 +28,7 @@
 //! | 16777216 | has a vote in an epoch change that waits for its disk |
 //! | 33554432 | wants encrypted datagrams |
 //! | 67108864 | supports named cursors, in commands and snapshots |
+//! | 1073741824 | writes a checkpoint, or claims the turn for one |
 //!
 //! **Compatibility.** Version 1 sends these bytes as zero and ignores them, so old and new processes understand each
 //! other. An unknown message or flag is an error in version 1, so nobody sends one before the receiver has announced
@@ -186,7 +187,10 @@ impl StateFlags {
     pub const NO_VOTE: Self = Self(1 << 16);
     /// Its vote in an epoch change waits for its disk (R-WAIT). Older releases ignore it.
     pub const SYNCING: Self = Self(1 << 24);
+    /// It writes a checkpoint, or claims the turn for one (R-STAGGER). Older releases ignore it.
+    pub const CHECKPOINT: Self = Self(1 << 30);
     const MASK: u32 = Self::ONCE_IN_FORCE.0
+        | Self::CHECKPOINT.0
         | Self::QUIET.0
         | Self::ASIDE.0
         | Self::HEIR.0

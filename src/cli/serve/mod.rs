@@ -177,7 +177,9 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
         end_with(parent)?;
     }
     // The laptop profile has no memory to spare.
-    if config.settings().ledger.profile != Profile::Laptop {
+    if config.settings().ledger.profile == Profile::Laptop {
+        huge_pages::scatter();
+    } else {
         huge_pages::gather();
     }
     let log = log().map_err(|cause| StartError::System { what: "the log's thread", cause })?;

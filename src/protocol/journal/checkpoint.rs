@@ -56,9 +56,10 @@ impl Checkpoint {
         self.next == self.snapshot.end()
     }
 
-    /// Whether new records will soon push out those that are still to be written.
+    /// Whether new records will soon push out those that are still to be written. Parts or data may fill the ledger
+    /// long before `retain_entries` does, so only the records that it held count.
     pub(super) fn is_behind(&self, ledger: &Ledger) -> bool {
-        has_too_many_records(ledger, &self.snapshot, self.next)
+        has_too_many_records(ledger, &self.snapshot, self.snapshot.records_before(u64::MAX), self.next)
     }
 
     /// Fills `buffer` with the next rows, and returns their length.

@@ -14,6 +14,7 @@
 //! | `record` | the kinds of records, and where recovery begins |
 //! | `writer` | what is appended, and when; which votes are synced |
 //! | `checkpoint` | a whole state, written in slices between the other records |
+//! | `stagger` | whose turn it is to write one |
 //! | `sync_marks` | turns synced bytes into acknowledgements |
 //!
 //! **Not here**: reading it (`replica::recovery`), voting after a restart (`membership::heirs`), files (`journal`, at the
@@ -21,6 +22,7 @@
 
 mod checkpoint;
 pub mod record;
+pub(crate) mod stagger;
 mod sync_marks;
 mod writer;
 

@@ -13,6 +13,7 @@ use ordain_wire::snapshot::Row;
 
 use super::checkpoint::{Checkpoint, SLICE_MAX, SLICE_MIN, put_head};
 use super::record::{HEAD_LEN, Kind};
+use super::stagger::{Claims, Turn};
 use super::sync_marks::SyncMarks;
 use crate::configuration::Configuration;
 use crate::epoch_change::paxos::{Ballots, Votes};
@@ -33,7 +34,7 @@ const SLICES_HURRIED: usize = 8;
 pub struct Options {
     /// Whether votes wait for the disk. If not, the state is saved only at a stop.
     pub is_on: bool,
-    /// A checkpoint is due after so many bytes of other records.
+    /// A checkpoint begins after at most so many bytes of other records.
     pub checkpoint_bytes: u64,
     /// R-ONE-MORE: how long a bare majority with heirs waits for another server; `None`: for ever.
     pub patience: Option<Span>,
@@ -72,6 +73,10 @@ pub struct Status {
     pub unsynced_for: Span,
     /// How many this process has completed.
     pub checkpoints: u64,
+    /// It is writing one.
+    pub is_checkpointing: bool,
+    /// R-STAGGER: the other servers have let it.
+    pub has_turn: bool,
     /// The server has read its state from disk, and is not a member again yet.
     pub is_heir: bool,
     /// R-ONE-MORE: for how long a bare majority has been waiting.
@@ -124,6 +129,7 @@ pub struct Journal {
     /// The next turn appends the delivery position, even if nothing else has changed.
     is_delivered_due: bool,
     checkpoint: Option<Checkpoint>,
+    turn: Turn,
     /// The bytes of other records since the last checkpoint.
     since_checkpoint: u64,
     /// The disk's padding that has been counted there.
@@ -197,7 +203,7 @@ impl Journal {
     /// R-DISK. After a failed sync the kernel may call pages clean that it never wrote, so no retry can be trusted.
     pub(crate) fn on_failed(&mut self) {
         if self.is_on() {
-            (self.health, self.is_following) = (Health::Failed, false);
+            (self.health, self.is_following, self.turn) = (Health::Failed, false, Turn::Unclaimed);
         }
     }
 
@@ -255,6 +261,7 @@ impl Journal {
     /// The server's state no longer follows from the records.
     pub(crate) fn on_gap(&mut self) {
         (self.is_following, self.whole_at, self.start, self.checkpoint) = (false, None, None, None);
+        self.turn = Turn::Unclaimed;
         if self.health == Health::Synced {
             self.health = Health::Rewriting;
         }
@@ -280,7 +287,11 @@ impl Journal {
         let mut is_current = self.append_changes(&mut source, out);
         // After a gap, the disk must first show that it works.
         let is_due = match self.is_following {
-            true => is_current && self.checkpoint.is_none() && self.since_checkpoint >= self.options.checkpoint_bytes,
+            true => {
+                is_current
+                    && self.checkpoint.is_none()
+                    && (self.has_turn() || self.since_checkpoint >= self.options.checkpoint_bytes)
+            }
             false => self.synced == self.appended,
         };
         if is_due && !source.is_snapshot_in_use {
@@ -410,6 +421,31 @@ impl Journal {
         self.since_checkpoint += total.saturating_sub(core::mem::replace(&mut self.padding, total));
     }
 
+    /// The last quarter of `checkpoint_bytes` is for taking turns. So no peer can make this journal outgrow its space.
+    #[inline]
+    pub(crate) fn wants_turn(&self) -> bool {
+        self.since_checkpoint >= self.options.checkpoint_bytes - self.options.checkpoint_bytes / 4
+            && self.checkpoint.is_none()
+    }
+
+    /// R-STAGGER. Without `claims`, this server has no use for a turn now.
+    pub(crate) fn poll_turn(&mut self, claims: Option<Claims<'_>>) {
+        self.turn = match claims.filter(|_| self.health == Health::Synced).map(|claims| self.turn.next(claims)) {
+            Some(Turn::Claimed(_)) if self.mutation.is(RemovedRule::CheckpointUnechoed) => Turn::Granted,
+            next => next.unwrap_or_default(),
+        };
+    }
+
+    #[inline]
+    pub(crate) fn claims_turn(&self) -> bool {
+        !matches!(self.turn, Turn::Unclaimed)
+    }
+
+    #[inline]
+    pub(crate) fn has_turn(&self) -> bool {
+        matches!(self.turn, Turn::Granted)
+    }
+
     /// Whether a checkpoint goes before other work: votes wait for it, or it is long overdue.
     fn is_checkpoint_urgent(&self) -> bool {
         self.whole_at.is_none() || self.since_checkpoint / 2 >= self.options.checkpoint_bytes
@@ -449,6 +485,9 @@ impl Journal {
         let skips_votes = self.mutation.is(RemovedRule::CheckpointWithoutVotes);
         self.ballots = if skips_votes { votes.ballots() } else { Ballots::default() };
         self.profiles = 0;
+        if !self.has_turn() {
+            self.turn = Turn::Taken;
+        }
         // The delivery position is repeated too: if this checkpoint is never finished, recovery does not learn it here.
         (self.checkpoint, self.is_following, self.delivered) = (Some(checkpoint), true, Default::default());
     }
@@ -468,7 +507,7 @@ impl Journal {
                 self.append(Kind::CheckpointEnd, &[], out);
                 self.whole_at.get_or_insert(self.appended);
                 (self.checkpoint, self.has_state, self.since_checkpoint) = (None, true, 0);
-                self.checkpoints += 1;
+                (self.checkpoints, self.turn) = (self.checkpoints + 1, Turn::Unclaimed);
                 ledger.end_snapshot();
                 return false;
             }

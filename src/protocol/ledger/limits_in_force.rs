@@ -28,6 +28,14 @@ use super::snapshot::SnapshotLoader;
 use super::state::Ledger;
 
 impl Ledger {
+    /// A ledger that reads like an empty one with these limits, but lacks the tables to deliver.
+    pub(crate) fn placeholder(limits: Limits) -> Self {
+        let least = Limits { retain_entries: 1, retain_parts: 64, sessions: 1, sessions_per_key: 1, ..limits };
+        let mut ledger = Self::new(Limits { participants: 1, ..least });
+        ledger.limits = limits;
+        ledger
+    }
+
     /// The limits in force.
     #[must_use]
     pub const fn limits(&self) -> &Limits {

@@ -45,7 +45,9 @@ impl<W: Copy> Replica<W> {
         }
         let due = receive_at.min(self.poll_snapshot_sender(now, out));
         let is_learner = self.state.configuration.is_some() && !self.is_in_configuration();
-        if is_learner && self.snapshot_receiver.source().is_none() { due.min(self.poll_join(now, out)) } else { due }
+        // An heir's vote counts only after its JOIN, and memory may never come.
+        let is_receiving = || self.snapshot_receiver.source().is_some() && self.snapshot_receiver.memory_lacking() == 0;
+        if is_learner && !is_receiving() { due.min(self.poll_join(now, out)) } else { due }
     }
 
     /// The running instance that does not name this process yet, if a member has reported one.

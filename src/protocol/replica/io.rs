@@ -1,4 +1,6 @@
 //! The inputs of a replica (time, senders, requests) and the outbox that takes its outputs.
+use alloc::boxed::Box;
+
 use ordain_types::{
     Incarnation, Instance, LocalTime, OrderNo, Participants, Principal, Refusal, RequestNo, ServerId, SessionId, Span,
     StreamId, Timestamp, TxId,
@@ -6,6 +8,7 @@ use ordain_types::{
 use ordain_wire::{Features, StateFlags};
 
 use super::events::Event;
+use super::ledger_plan::LedgerPlan;
 use crate::ledger::Ledger;
 use crate::requests::answer::Answer;
 use crate::requests::in_flight::RequestKey;
@@ -137,6 +140,16 @@ pub trait Outbox<W> {
     /// Whether this process may allocate the given number of additional bytes.
     fn has_memory(&mut self, _bytes: usize) -> bool {
         true
+    }
+    /// Builds an empty ledger. If that takes time, returns `None`, and is called again until it returns the ledger.
+    #[doc(hidden)]
+    fn build_ledger(&mut self, plan: &LedgerPlan) -> Option<Box<Ledger>> {
+        Some(Box::new(plan.build()))
+    }
+    /// Frees a ledger.
+    #[doc(hidden)]
+    fn free_ledger(&mut self, ledger: Box<Ledger>) {
+        drop(ledger);
     }
     /// How many more datagrams can be sent to `to` in this turn. Further ones would be lost.
     fn room(&self, _to: To) -> usize {

@@ -11,12 +11,12 @@
 //! | `peer` | what the peers' headers have said |
 //! | `wiring/` | calls each mechanism, and sends what it returns |
 //! | `fast_turn` | lets most turns at light load skip the polls |
-//! | `io`, `settings`, `events`, `counters` | inputs and outputs |
+//! | `io`, `settings`, `events`, `counters`, `ledger_plan` | inputs and outputs |
 //! | `mutations` | rules that tests can remove |
 //!
 //! **Invariants**: the entries stamped in a turn are in a closed frame before that turn sends a header or delivers, so a
 //! promise never overtakes the entries it covers. Nothing is allocated after [`Replica::new`], unless peers are
-//! configured for more memory than this server.
+//! configured for more memory than this server, or it needs a snapshot (R-SPARE).
 //! **Limits**: [`Settings::inflight`] own requests in flight, [`Settings::frames`] bytes of frames. Beyond that,
 //! requests are refused as `overloaded` and counted.
 use alloc::boxed::Box;
@@ -53,6 +53,7 @@ mod dispatch;
 pub(crate) mod events;
 pub(crate) mod fast_turn;
 pub(crate) mod io;
+pub(crate) mod ledger_plan;
 pub mod mutations;
 pub(crate) mod peer;
 pub mod recovery;
@@ -64,6 +65,7 @@ mod wiring;
 pub use counters::Counters;
 pub use events::{Apart, Event, SnapshotReason, Step, Waited};
 pub use io::{Now, Outbox, Refused, Request, Sender, Stamps, To};
+pub use ledger_plan::LedgerPlan;
 pub use settings::{Differs, InForce, Insurance, Redundancy, Settings};
 
 pub use super::requests::answer::{Answer, Standing};
@@ -160,6 +162,9 @@ impl<W: Copy> Replica<W> {
     #[inline(never)]
     fn begin_full_turn(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
         self.poll_instance_loss(now, out);
+        if self.has_spare_ledger() {
+            self.snapshot_receiver.release_unused_spare(now.local, out);
+        }
         if self.state.configuration.is_none() {
             return self.poll_bootstrap(now, out);
         }
@@ -236,19 +241,20 @@ impl<W: Copy> Replica<W> {
     pub fn new(settings: Settings) -> Self {
         let mut rng = fastrand::Rng::with_seed(settings.seed);
         let incarnation = Incarnation::new(rng.u64(1..));
-        let spare = (settings.servers > 1).then(|| new_ledger(&settings));
+        let plan =
+            LedgerPlan { limits: settings.limits, data: None, seed: settings.table_seed, mutation: settings.plant };
         Self {
             incarnation,
             quorum: Quorum::new(settings.me, settings.servers),
             state: State::default(),
             streams: Streams::new(&settings, frame_max(settings.body_max)),
-            ledger: new_ledger(&settings),
+            ledger: plan.build(),
             journal: Box::default(),
             speculation: (settings.provisional_max > 0)
                 .then(|| Box::new(Speculation::new(settings.provisional_max, settings.table_seed))),
             in_flight: InFlight::new(settings.inflight, settings.table_seed),
             snapshot_sender: Box::new(SnapshotSender::new(&settings)),
-            snapshot_receiver: SnapshotReceiver::new(&settings, spare),
+            snapshot_receiver: SnapshotReceiver::new(&settings, plan),
             lacks_bases: false,
             instance_loss: InstanceLoss::new(settings.remembered),
             delayed_acks: DelayedAcks::default(),
@@ -269,7 +275,7 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// The size in bytes of the tables of a replica with these settings.
+    /// The size in bytes of the tables of a replica with these settings, while it has a spare ledger.
     #[must_use]
     pub fn memory(settings: &Settings) -> usize {
         Streams::memory(settings)
@@ -295,6 +301,7 @@ impl<W: Copy> Replica<W> {
             .with(StateFlags::ASIDE, self.is_aside())
             .with(StateFlags::HEIR, self.state.heirs.is_heir())
             .with(StateFlags::SYNCING, self.is_syncing_vote())
+            .with(StateFlags::CHECKPOINT, self.journal.claims_turn())
             .with(StateFlags::DURABLE, matches!(health, Health::Synced))
             .with(StateFlags::NO_VOTE, matches!(health, Health::Rewriting | Health::Stalled | Health::Failed));
         let speaks = flags.beside(self.settings.speaks);
@@ -394,17 +401,4 @@ impl<W: Copy> Replica<W> {
         self.send_body(to, scratch.get(..len).unwrap_or_default(), out);
         self.scratch = scratch;
     }
-}
-
-fn new_ledger(settings: &Settings) -> Ledger {
-    // The tables use a random hash seed, so that no client can choose ids that collide.
-    let ledger = Ledger::seeded(settings.limits, settings.table_seed).with_mutation(settings.plant);
-    #[cfg(feature = "mutations")]
-    let ledger = {
-        let mut ledger = ledger;
-        ledger.mutate_forget_duplicates(settings.omits(mutations::RemovedRule::LedgerKeepsDuplicates));
-        ledger.mutate_forget_ends(settings.omits(mutations::RemovedRule::LedgerForgetsEnds));
-        ledger
-    };
-    ledger
 }

@@ -188,6 +188,10 @@ pub enum RemovedRule {
     ForgetProfiles,
     /// R-MEMORY: delivery allocates without asking (S143).
     AllocateUnasked,
+    /// R-SPARE: the spare ledger is allocated without asking (S230).
+    SpareUnasked,
+    /// R-STAGGER: a checkpoint begins before its claim is echoed (S232).
+    CheckpointUnechoed,
     /// R-BARRIER: a reader does not wait for its barrier (S144).
     ReadWithoutBarrier,
     /// R-RIGHTS: a server forbids a request that its predecessor may have admitted (S150).

@@ -1,5 +1,6 @@
 //! What a server has learnt about each of its peers from their headers.
 use ordain_types::{Incarnation, LocalTime, ServerSet, Span, Timestamp};
+use ordain_wire::StateFlags;
 use ordain_wire::header::Header;
 
 /// What this server knows of a peer.
@@ -10,6 +11,8 @@ pub(crate) struct Peer {
     /// The incarnation and `sent` of the newest header that proved the peer alive. The value is not capped, so it may
     /// be far ahead.
     pub(crate) newest_header: (Incarnation, Timestamp),
+    /// The flags in that header's envelope.
+    pub(crate) flags: StateFlags,
     /// When the peer was heard again after being suspected. Acknowledgements of earlier frames do not reflect its
     /// normal delay.
     pub(crate) returned_at: LocalTime,

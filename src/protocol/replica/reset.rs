@@ -29,9 +29,9 @@ impl<W: Copy> Replica<W> {
         self.state = State::default();
         self.journal.discard(out);
         self.streams.clear();
+        self.snapshot_receiver.abort(&mut self.ledger);
         self.ledger.clear();
         self.snapshot_sender.abort();
-        self.snapshot_receiver.abort();
         self.counters.given_up += 1;
     }
 

@@ -31,7 +31,7 @@ impl<W: Copy> Replica<W> {
         if of == header.inc && header.sent <= newest {
             return false;
         }
-        peer.newest_header = (header.inc, header.sent);
+        (peer.newest_header, peer.flags) = ((header.inc, header.sent), from.flags());
         self.delayed_acks.on_header(from);
         self.slow_servers.on_header(from);
         let others = self.state.no_vote.without(from.server);

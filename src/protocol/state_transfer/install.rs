@@ -21,6 +21,9 @@ impl<W: Copy> Replica<W> {
     /// Applies the rows that come next in the snapshot.
     pub(crate) fn apply_rows(&mut self, now: Now, encoded: &[u8], out: &mut impl Outbox<W>) {
         let Some(source) = self.snapshot_receiver.source() else { return };
+        if self.is_taking() {
+            self.snapshot_receiver.spare.borrow(&mut self.ledger);
+        }
         let bytes = self.snapshot_receiver.memory_needed(encoded);
         if bytes > 0 && !out.has_memory(bytes) {
             return self.fail_transfer(now, SnapshotReason::NoMemory { bytes }, out);
@@ -104,7 +107,7 @@ impl<W: Copy> Replica<W> {
     }
 
     fn install_ledger(&mut self) {
-        self.snapshot_receiver.swap_ledger(&mut self.ledger);
+        self.snapshot_receiver.spare.install(&mut self.ledger);
         self.state.shortage = None;
         self.snapshot_sender.abort();
         self.counters.snapshots_taken += 1;

@@ -9,7 +9,8 @@
 //! |---|---|
 //! | `sender` | cuts one snapshot into datagrams |
 //! | `throttle` | when the sender must slow its clients down for the transfer to succeed |
-//! | `receiver` | requests the rows, and loads them into a spare ledger |
+//! | `receiver` | requests the rows, and loads them |
+//! | `spare` | the ledger that they are loaded into, and its memory |
 //! | `ranges` | the receiver's selective repeat and reorder buffer |
 //! | `install` | puts the snapshot in force |
 //! | `lagging` | when a server that has state needs a snapshot, and from whom |
@@ -21,4 +22,5 @@ pub(crate) mod lagging;
 mod ranges;
 pub(crate) mod receiver;
 pub(crate) mod sender;
+mod spare;
 pub(crate) mod throttle;

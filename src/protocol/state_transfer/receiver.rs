@@ -2,7 +2,7 @@
 //!
 //! **How.** The first request gives a credit of bytes, so the oldest records leave before they expire. The rest comes
 //! by selective repeat (`ranges`). An older source gets more credit instead, and resends all rows from a lost one on.
-//! **Limits**: one snapshot at a time, into memory that is allocated at start. A source that sends nothing for
+//! **Limits**: one snapshot at a time. A source that sends nothing for
 //! [`SILENCE`], or for [`SILENT_TIMEOUTS`] retransmission timeouts if that is longer, has failed.
 use alloc::boxed::Box;
 use core::fmt;
@@ -14,10 +14,13 @@ use ordain_wire::transfer::RttEstimator;
 
 use super::lagging::{Lag, RETRY_MIN};
 use super::ranges::{Buffered, RangeRequests, Ranges};
+use super::spare::Spare;
 use crate::configuration::Configuration;
-use crate::ledger::{DataLimits, Ledger, SnapshotLoader};
+use crate::ledger::{Ledger, SnapshotLoader};
 use crate::log::StreamRows;
-use crate::replica::io::{Now, Sender};
+use crate::replica::events::Event;
+use crate::replica::io::{Now, Outbox, Sender};
+use crate::replica::ledger_plan::LedgerPlan;
 use crate::replica::mutations::{Mutation, RemovedRule};
 use crate::replica::settings::Settings;
 
@@ -33,6 +36,8 @@ const RETRY_MAX: Span = Span::millis(100);
 const NO_MEMORY_BACKOFF: Span = Span::secs(5);
 /// How often a host that lacks memory is asked for it again.
 pub(crate) const MEMORY_EVERY: Span = Span::millis(100);
+/// How often the host is asked whether it has built the spare ledger.
+const SPARE_EVERY: Span = Span::millis(1);
 
 /// What a SNAP leaves for the caller to do.
 pub(crate) enum Arrival {
@@ -59,6 +64,8 @@ struct Transfer {
     instance: Instance,
     /// Why a server with state needs it; `None` for a stateless process.
     lag: Option<Lag>,
+    /// The bytes of memory that it waits for.
+    lacks: usize,
     source: ServerId,
     /// The source's process, once that is known.
     incarnation: Option<Incarnation>,
@@ -87,9 +94,7 @@ pub(crate) struct SnapshotReceiver {
     transfer: Option<Transfer>,
     ranges: Box<Ranges>,
     loader: Box<SnapshotLoader>,
-    /// The ledger that a snapshot is loaded into; a cluster of one has none.
-    spare: Option<Box<Ledger>>,
-    is_spare_dirty: bool,
+    pub(crate) spare: Spare,
     backoff_until: LocalTime,
     /// The bytes that were lacking, and when to ask for them again.
     shortage: (usize, LocalTime),
@@ -97,13 +102,12 @@ pub(crate) struct SnapshotReceiver {
 
 /// Beginning and ending a transfer.
 impl SnapshotReceiver {
-    pub(crate) fn new(settings: &Settings, spare: Option<Ledger>) -> Self {
+    pub(crate) fn new(settings: &Settings, plan: LedgerPlan) -> Self {
         Self {
             transfer: None,
             ranges: Box::new(Ranges::new(settings)),
             loader: Box::new(SnapshotLoader::new()),
-            spare: spare.map(Box::new),
-            is_spare_dirty: false,
+            spare: Spare::new(plan),
             backoff_until: LocalTime::default(),
             shortage: Default::default(),
         }
@@ -157,8 +161,39 @@ impl SnapshotReceiver {
         (id != 0).then_some((source, SnapRequest { id, from: end, credit: 0 }))
     }
 
-    pub(crate) fn abort(&mut self) {
+    pub(crate) fn abort(&mut self, ledger: &mut Ledger) {
         self.transfer = None;
+        self.spare.abort(ledger);
+    }
+
+    /// Whether the transfer has a ledger to load. Nothing is requested before, since the source's snapshot would grow old.
+    pub(crate) fn poll_spare<W>(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> bool {
+        let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.lag.is_some()) else { return true };
+        if transfer.lacks > 0 && now < transfer.request_at {
+            return false;
+        }
+        let was_short = core::mem::take(&mut transfer.lacks) > 0;
+        match self.spare.acquire(now, out) {
+            Ok(true) => return true,
+            Ok(false) => transfer.request_at = now.plus(SPARE_EVERY),
+            Err(bytes) => (transfer.lacks, transfer.request_at) = (bytes, now.plus(MEMORY_EVERY)),
+        }
+        if transfer.lacks > 0 && !was_short {
+            out.event(Event::LacksMemory { bytes: transfer.lacks });
+        }
+        false
+    }
+
+    /// The bytes of the spare ledger, while the host has no room for it.
+    pub(crate) fn memory_lacking(&self) -> usize {
+        self.transfer.as_ref().map_or(0, |transfer| transfer.lacks)
+    }
+
+    #[cold]
+    pub(crate) fn release_unused_spare<W>(&mut self, now: LocalTime, out: &mut impl Outbox<W>) {
+        if self.lag().is_none() {
+            self.spare.release(now, out);
+        }
     }
 
     pub(crate) fn on_no_memory(&mut self, now: LocalTime, bytes: usize) {
@@ -247,6 +282,10 @@ impl SnapshotReceiver {
         if !(begins || snap.id == transfer.id) || snap.from != transfer.next {
             return Arrival::Ignored;
         }
+        if begins && transfer.lag.is_some() && !self.spare.begin() {
+            // It answers the request of an earlier transfer.
+            return Arrival::Ignored;
+        }
         (transfer.incarnation, transfer.id, transfer.end) = (Some(from.incarnation), snap.id, snap.end);
         (transfer.uses_ranges, transfer.tries, transfer.heard_at) = (uses_ranges, 0, Some(now));
         (transfer.next, transfer.credit) = (snap.to, credit);
@@ -255,9 +294,6 @@ impl SnapshotReceiver {
         if begins {
             self.ranges.begin(snap);
             self.loader.clear();
-            if core::mem::replace(&mut self.is_spare_dirty, true) {
-                self.spare.iter_mut().for_each(|spare| spare.clear());
-            }
         }
         Arrival::InOrder
     }
@@ -278,19 +314,15 @@ impl SnapshotReceiver {
 /// Loading the rows. `None` means that the snapshot contradicts itself.
 impl SnapshotReceiver {
     /// By how many bytes the spare ledger has to grow for the limits that these rows announce.
-    pub(super) fn memory_needed(&self, encoded: &[u8]) -> usize {
+    pub(super) fn memory_needed(&mut self, encoded: &[u8]) -> usize {
         // The limits come before the records, so later rows need not be read twice.
-        let Some(spare) = self.spare.as_ref().filter(|_| self.loader.is_early()) else { return 0 };
+        let Some(spare) = self.spare.ledger().filter(|_| self.loader.is_early()) else { return 0 };
         rows(encoded).flatten().map(|row| spare.growth_for(&row)).sum()
-    }
-
-    pub(crate) fn reserve_data(&mut self, limits: DataLimits) {
-        self.spare.iter_mut().for_each(|spare| spare.reserve_data(limits));
     }
 
     /// Loads the next row. Returns true if it ends the preamble.
     pub(super) fn load(&mut self, row: &Row, settings: &Settings) -> Option<bool> {
-        let (transfer, spare) = (self.transfer.as_mut()?, self.spare.as_mut()?);
+        let (transfer, spare) = (self.transfer.as_mut()?, self.spare.ledger()?);
         let (in_preamble, preamble) = (transfer.delivered.is_none(), &mut transfer.preamble);
         match row {
             Row::Session(_) | Row::Slots(_) | Row::Ended(_) if settings.omits(RemovedRule::SnapshotWithoutSessions) => {
@@ -327,14 +359,9 @@ impl SnapshotReceiver {
     pub(super) fn try_complete_ledger(&mut self) -> Option<bool> {
         let is_whole = self.transfer.as_ref().is_some_and(|transfer| transfer.next == transfer.end);
         if is_whole {
-            self.loader.finish(self.spare.as_mut()?).ok()?;
+            self.loader.finish(self.spare.ledger()?).ok()?;
         }
         Some(is_whole)
-    }
-
-    /// Puts the spare ledger in service. The old one becomes the spare.
-    pub(super) fn swap_ledger(&mut self, ledger: &mut Ledger) {
-        self.spare.iter_mut().for_each(|spare| ledger.swap_with(spare));
     }
 }
 

@@ -255,7 +255,7 @@ impl SnapshotSender {
     pub(crate) fn needs_brake(&self, ledger: &Ledger, streams: &Streams) -> Option<bool> {
         let transfer = self.transfer.as_ref().filter(|transfer| transfer.is_retry)?;
         Some(
-            has_too_many_records(ledger, &transfer.snapshot, transfer.furthest)
+            has_too_many_records(ledger, &transfer.snapshot, ledger.limits().retain_entries as u64, transfer.furthest)
                 || has_too_many_frames(streams, transfer.streams.as_slice(), transfer.furthest, transfer.end()),
         )
     }

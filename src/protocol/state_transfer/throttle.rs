@@ -13,8 +13,8 @@ use crate::log::Streams;
 use crate::log::frame_ring::FRAME_BYTES_MIN;
 
 /// Records are kept for an eighth past retention, and each that is sent makes room for another. Allows half of both.
-pub(crate) fn has_too_many_records(ledger: &Ledger, snapshot: &Snapshot, sent: u64) -> bool {
-    let capacity = ledger.limits().retain_entries as u64 / 8 + snapshot.records_before(sent);
+pub(crate) fn has_too_many_records(ledger: &Ledger, snapshot: &Snapshot, retained: u64, sent: u64) -> bool {
+    let capacity = retained / 8 + snapshot.records_before(sent);
     ledger.delivered().saturating_sub(snapshot.delivered()) > capacity / 2
 }
 

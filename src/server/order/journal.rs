@@ -24,7 +24,7 @@ impl Order {
     /// Creates the role around a replica that has read its journal. Its last state goes to `ended`.
     pub(crate) fn resume(setup: OrderSetup, started: Started, ended: mpsc::Sender<LastState>) -> Self {
         let mut order = Self::with_replica(setup, started.replica);
-        (order.out.journal, order.ended) = (started.link, Some(ended));
+        (order.out.journal, order.out.builder, order.ended) = (started.link, started.builder, Some(ended));
         order.out.metrics.journal_in_memory.set(started.is_in_memory.into());
         if let Some(recovered) = started.recovered {
             order.clock.not_before(recovered.max_ts);
@@ -85,6 +85,7 @@ impl Order {
         metrics.journal_unsynced_bytes.set(status.unsynced_bytes);
         metrics.journal_unsynced_ns.set(status.unsynced_for.get());
         metrics.journal_checkpoints.set(status.checkpoints);
+        metrics.journal_checkpointing.set(status.is_checkpointing.into());
         metrics.journal_durable.set(status.durable.bits().into());
         metrics.journal_no_vote.set(status.no_vote.bits().into());
         // Its peers' journals are probably in memory too, and it cannot see that.

@@ -6,6 +6,7 @@
 //! - [`queries`] serves readers of the order: queries and subscribers.
 //! - `backlogs` shows and changes the registrations of participants.
 //! - `journal` connects the replica to the journal's thread.
+//! - `spare_ledger` gets and frees the memory for a state transfer.
 //! - `publish_metrics` and `wait_timing` produce the role's metrics.
 //! - `simulated` runs it in the simulator.
 //!
@@ -77,6 +78,7 @@ pub mod queries;
 #[doc(hidden)]
 pub mod simulated;
 mod source_addresses;
+pub(super) mod spare_ledger;
 mod wait_timing;
 
 /// Maximum number of datagrams queued for the next turn. One PULL is answered with up to 64.
@@ -245,6 +247,7 @@ struct Out {
     waits: Waits,
     anti_replay: AntiReplay<SocketAddr>,
     journal: Option<Link>,
+    builder: Option<spare_ledger::LedgerBuilder>,
     guard: Guard,
     tap: Option<Box<dyn simulated::Tap>>,
 }
@@ -310,6 +313,7 @@ impl Order {
             waits: Waits::default(),
             anti_replay: AntiReplay::new(),
             journal: None,
+            builder: None,
             guard: Guard::default(),
             tap: None,
         };

@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use ordain_engine::backend::{Io, SocketId};
 use ordain_journal::thread::Link;
 use ordain_os::clock;
-use ordain_protocol::replica::{Answer, Event, Outbox, Refused, Sender, Standing, To};
+use ordain_protocol::ledger::Ledger;
+use ordain_protocol::replica::{Answer, Event, LedgerPlan, Outbox, Refused, Sender, Standing, To};
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{Cause, Instance, Refusal, ServerId, ServerSet, Span, StreamId, Timestamp};
 use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
@@ -146,6 +147,20 @@ impl Outbox<Waiter> for Out {
 
     fn has_memory(&mut self, bytes: usize) -> bool {
         self.tap.as_mut().map_or_else(|| memory_check::check(bytes, &[]).is_ok(), |tap| tap.has_memory(bytes))
+    }
+
+    fn build_ledger(&mut self, plan: &LedgerPlan) -> Option<Box<Ledger>> {
+        match (&mut self.builder, &mut self.tap) {
+            (Some(builder), _) => builder.build(plan),
+            (None, Some(tap)) => tap.build_ledger(plan),
+            (None, None) => Some(Box::new(plan.build())),
+        }
+    }
+
+    fn free_ledger(&mut self, ledger: Box<Ledger>) {
+        if let Some(builder) = &self.builder {
+            builder.free(ledger);
+        }
     }
 
     #[inline]

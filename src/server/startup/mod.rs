@@ -9,8 +9,8 @@
 //! - `preflight` runs these checks without a start; `service` tells it what a running server holds.
 //!
 //! **Why here.** Roles know their links and workers know their roles. Only this file knows both, and the configuration.
-//! **Invariants**: all memory is allocated before the first datagram is read; the printed table of roles shows what
-//! actually runs.
+//! **Invariants**: all memory but the spare ledger is allocated before the first datagram is read; the printed table of
+//! roles shows what actually runs.
 //! **Limits**: those of a [`Map`](super::config::thread_map::Map).
 //! **Not here**: signals, readiness, the log (`supervisor`).
 use std::fmt;
@@ -205,7 +205,9 @@ struct Table {
     rows: Vec<Row>,
     /// The size of the ring to the journal's thread, if the journal is on.
     journal_ring: Option<usize>,
+    /// With the `spare` ledger.
     bytes: usize,
+    spare: usize,
     pages: Advised,
 }
 
@@ -254,7 +256,7 @@ impl Assembly {
     /// Bytes of all tables, rings and buffers.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.table.bytes
+        self.table.bytes - self.table.spare
     }
 
     /// Log lines about requested processors or priorities that the system did not grant.
@@ -294,8 +296,11 @@ impl fmt::Display for Assembly {
         let waiting = format!("park {} ms", POLL_EVERY.as_millis());
         row(Part::House.name(), "main", &self.house, &waiting, &events, "")?;
         self.cores.iter().try_for_each(|thread| writeln!(f, "{thread}"))?;
-        let bytes = self.table.bytes;
+        let bytes = self.bytes();
         writeln!(f, "tables, rings and buffers: {bytes} bytes ({} MiB)", bytes.div_ceil(1 << 20))?;
+        if self.table.spare > 0 {
+            writeln!(f, "catching up by state transfer takes {} MiB more", self.table.spare.div_ceil(1 << 20))?;
+        }
         write!(f, "{}", self.table.pages)
     }
 }
@@ -564,7 +569,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let ((objection, marker), mut blocks) = (Marker::new(config, id, &keyring).at_start(), blocks(&plan, &keyring)?);
     let (instance_file, before, kept) = open_instance_file(config, id, &keyring, &marker)?;
     let (mut quiet, mut protocol) = (QuietTime::begin(before.instance), plan.settings(seed()?, seed()?, &before)?);
-    let backends = backends(&plan, &for_peers, &clients, &peers, &mut quiet)?;
+    let (backends, spare) = (backends(&plan, &for_peers, &clients, &peers, &mut quiet)?, plan.spare_bytes(&protocol));
     memory_check::check(plan.bytes(&protocol), &shares(&plan, &protocol))?;
     let (stamped, metrics) = (plan.has_stamps(), stats_file::views(&blocks.order, &blocks.ingresses));
     let (rows, bytes) = (rows(&plan, &for_peers, &clients, stamped), plan.bytes(&protocol) + backends.bytes());
@@ -626,6 +631,6 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         lookout: resolver,
         reload,
         journal,
-        table: Table { rows, journal_ring: plan.journal().on.then(|| plan.journal_ring()), bytes, pages },
+        table: Table { rows, journal_ring: plan.journal().on.then(|| plan.journal_ring()), bytes, spare, pages },
     })
 }

@@ -30,6 +30,7 @@ use super::retry::is_shortage;
 use super::sizing::Plan;
 use super::{StartError, memory_check, seed};
 use crate::order::Waiter;
+use crate::order::spare_ledger::LedgerBuilder;
 use crate::supervisor::metrics_view::RoleMetrics;
 use crate::supervisor::stats_file::StatsFile;
 use crate::supervisor::systemd;
@@ -46,6 +47,8 @@ pub(crate) struct Started {
     pub(crate) recovered: Option<Recovered>,
     /// There is none if the journal is off and held nothing.
     pub(crate) link: Option<Link>,
+    /// A single server needs none.
+    pub(crate) builder: Option<LedgerBuilder>,
     pub(crate) is_in_memory: bool,
     /// The journal as it was read.
     pub(crate) read: Mark,
@@ -84,7 +87,9 @@ pub(super) fn start(
     let spawn = |job| affinity::away_from(&pinned, || thread::spawn(job, plan.journal_ring(), move || order.wake()));
     let link =
         job.map(spawn).transpose().map_err(|cause| StartError::System { what: "the journal's thread", cause })?;
-    Ok(Started { link, ..started })
+    let builder = (settings.servers > 1).then(|| affinity::away_from(&pinned, LedgerBuilder::spawn)).transpose();
+    let builder = builder.map_err(|cause| StartError::System { what: "the thread for memory", cause })?;
+    Ok(Started { link, builder, ..started })
 }
 
 /// What a start would warn of, or why it would fail. Changes nothing, and works while the server runs.
@@ -220,7 +225,8 @@ impl<'a> Recovery<'a> {
             info!("journal in {}: it holds no state yet", self.dir.display());
         }
         let is_in_memory = known.is_on && space::is_in_memory(&self.dir);
-        Ok((Started { replica, recovered, link: None, is_in_memory, read, lineage: self.lineage, progress }, job))
+        let lineage = self.lineage;
+        Ok((Started { replica, recovered, link: None, builder: None, is_in_memory, read, lineage, progress }, job))
     }
 
     /// Like `load`, as far as that goes without writing or replaying.

@@ -346,6 +346,11 @@ impl<'a> Plan<'a> {
         })
     }
 
+    /// The part of [`Self::bytes`] that is taken only during a state transfer.
+    pub(super) fn spare_bytes(&self, protocol: &Settings) -> usize {
+        if protocol.servers > 1 { protocol.limits.bytes() + self.data_limits().bytes() } else { 0 }
+    }
+
     pub(super) fn bytes(&self, protocol: &Settings) -> usize {
         let each = self.depth() * (size_of::<RequestSlot>() + size_of::<Outgoing>())
             + queries::QUERY_SLOTS * (size_of::<QuerySlot>() + ingress::QUOTA_BYTES)

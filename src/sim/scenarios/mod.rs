@@ -3,6 +3,7 @@
 //! answers, and `rejoin` restarts, snapshots and promotions. `journal` has what is written and when, `heirs` who votes
 //! after a restart, and `power_cuts` whole clusters that stop; `durable` is what those three share. `data` has
 //! data and registered participants, `room` full rings of frames, and `regressions` what random schedules have found.
+mod background;
 mod data;
 mod data_limits;
 mod durable;

@@ -65,21 +65,26 @@ impl World {
         (*replica.ledger().room(), replica.ledger().data_capacity(), replica.counters().snapshots_taken)
     }
 
-    /// Begins a step. Returns what the server has, if its host has no more.
+    /// Begins a step. Returns what the server has, if its host has no more. A process that receives its first snapshot
+    /// shows only a placeholder.
     pub(super) fn limit_memory(&mut self, server: usize) -> Option<Allocated> {
+        // In some schedules, building a spare ledger takes up to 6 ms.
+        self.output.is_building =
+            self.schedule.seed % 7 < 2 && self.now % 8_000_000 < 6_000_000 && self.healed_at.is_none();
         let short = self.data.as_ref()?.memory.short;
         self.output.is_short = self.healed_at.is_none() && short.contains(ServerId::from_index(server)?);
-        self.output.is_short.then(|| self.allocated(server))
+        (self.output.is_short && !self.servers[server].replica.is_taking()).then(|| self.allocated(server))
     }
 
     /// I17: no ledger grows on a host without the memory, and no limit is in force that a member never had memory for.
     pub(super) fn check_memory(&mut self, server: usize, before: Option<Allocated>) -> Result<(), Broken> {
-        if let Some(before) = before {
-            self.tally.memory_refused += std::mem::take(&mut self.output.memory_refused);
+        let replica = &self.servers[server].replica;
+        self.tally.memory_refused += std::mem::take(&mut self.output.memory_refused);
+        hold!(!self.output.is_short || !replica.has_spare_ledger(), "I17", "server {} has a spare ledger", server + 1);
+        if let Some(before) = before.filter(|_| !replica.is_taking()) {
             let now = self.allocated(server);
             hold!(now == before || now.2 > before.2, "I17", "server {} grows from {before:?} to {now:?}", server + 1);
         }
-        let replica = &self.servers[server].replica;
         let (Some(data), Some(configuration)) = (&mut self.data, replica.configuration()) else { return Ok(()) };
         let memory = &mut data.memory;
         // An older build tells no offer.

@@ -174,6 +174,7 @@ impl World {
             }
         }
         self.feed_disk(server)?;
+        self.check_checkpoints(server)?;
         self.tally.refusals += self.output.refusals.len() as u64;
         sent.drain(..).try_for_each(|(to, bytes)| self.send_if_readable(server, to, bytes))?;
         self.servers[server].host.sent = sent;

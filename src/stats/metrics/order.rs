@@ -265,6 +265,8 @@ with_counters! {
         journal_unsynced_ns: Gauge, "ns";
         /// Checkpoints written to the journal.
         journal_checkpoints: Counter, "";
+        /// 1 while it writes a checkpoint.
+        journal_checkpointing: Gauge, "";
         /// Syncs of the journal.
         journal_syncs: Counter, "";
         /// Bytes written to the journal.

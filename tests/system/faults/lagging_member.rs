@@ -31,6 +31,24 @@ fn a_member_that_lacks_discarded_frames_keeps_its_incarnation() {
     survival.end();
 }
 
+/// Three times, since the C library may keep memory only once it has seen some freed.
+#[ignore = "long"]
+#[test]
+fn a_member_gives_the_memory_of_each_state_transfer_back() {
+    let mut survival = Survival::begin(3, &[SMALL_SOCKET, FEW_FRAMES]);
+    // A ledger has 52 MiB.
+    let most = survival.cluster.own_kib(3) + (16 << 10);
+    for _ in 0..3 {
+        let before = metric(&survival.cluster, 3, "snapshots_taken");
+        leave_behind(&mut survival, &[3]);
+        survival.cluster.signal(3, "-CONT");
+        survival.wait_for("a snapshot to be installed", |cluster| metric(cluster, 3, "snapshots_taken") > before);
+        survival.wait_for("the old ledger to be freed", |cluster| cluster.own_kib(3) <= most);
+        survival.wait_all_safe();
+    }
+    survival.end();
+}
+
 #[ignore = "long"]
 #[test]
 fn a_member_that_lacks_discarded_frames_makes_the_majority_when_another_is_killed() {

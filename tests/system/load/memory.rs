@@ -109,5 +109,5 @@ fn a_full_laptop_server_takes_no_more_than_the_manual_gives() {
     let least = DataLimits::new(0, 0);
     let data = [format!("ledger.retain_data={}", least.retain_data), format!("ledger.backlog={}", least.backlog)];
     let without_data = stated(&Cluster::start_with(3, &["ledger.profile=laptop", ONE_WORKER, &data[0], &data[1]]), 1);
-    assert_eq!(stated(&cluster, 1) - without_data, (DataLimits::LAPTOP.memory(3) - least.memory(3)) as u64);
+    assert_eq!(stated(&cluster, 1) - without_data, (DataLimits::LAPTOP.bytes() - least.bytes()) as u64);
 }

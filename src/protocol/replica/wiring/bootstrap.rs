@@ -124,7 +124,7 @@ impl<W: Copy> Replica<W> {
         assert_eq!(first.incarnation(self.quorum.me()), Some(self.incarnation), "it must name this process");
         (self.state.bootstrap, self.state.not_named) = (Bootstrap::default(), None);
         // A late EXISTS may have begun a state transfer, and nothing is delivered during one.
-        self.snapshot_receiver.abort();
+        self.snapshot_receiver.abort(&mut self.ledger);
         self.state.heartbeat.restart(now.local);
         let is_installed = self.install(now, first, out);
         assert!(is_installed, "a first configuration finds all streams unused");

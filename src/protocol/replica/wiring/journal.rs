@@ -4,6 +4,7 @@ use ordain_types::{LocalTime, ServerId, ServerSet, Span, Timestamp};
 use ordain_wire::{Features, StateFlags};
 
 use crate::epoch_change::Ballots;
+use crate::journal::stagger::Claims;
 use crate::journal::{Health, Journal, Options, Source, Status};
 use crate::replica::Replica;
 use crate::replica::io::{Now, Outbox};
@@ -99,6 +100,20 @@ impl<W: Copy> Replica<W> {
         else {
             return LocalTime::NEVER;
         };
+        let is_snapshot_in_use = self.snapshot_sender.current().is_some()
+            || (self.state.backup.is_active(now) && !self.journal.needs_snapshot());
+        if self.journal.wants_turn() {
+            let claims = (!is_snapshot_in_use && self.is_member()).then(|| Claims {
+                quorum: self.quorum,
+                peers: &self.state.peers,
+                voters: self.quorum.peers()
+                    - self.state.failure_detector.silent()
+                    - self.state.left
+                    - self.state.no_vote,
+                last_sent: self.state.heartbeat.last_sent(),
+            });
+            self.journal.poll_turn(claims);
+        }
         let source = Source {
             configuration,
             streams: &mut self.streams,
@@ -108,8 +123,7 @@ impl<W: Copy> Replica<W> {
             hlc: self.hlc.last(),
             incarnation: self.incarnation,
             predecessors: self.state.heirs.predecessors(),
-            is_snapshot_in_use: self.snapshot_sender.current().is_some()
-                || (self.state.backup.is_active(now) && !self.journal.needs_snapshot()),
+            is_snapshot_in_use,
         };
         if self.journal.poll(now, source, out) { now } else { LocalTime::NEVER }
     }
@@ -172,6 +186,8 @@ impl<W: Copy> Replica<W> {
             unsynced_bytes,
             unsynced_for,
             checkpoints: self.journal.checkpoints(),
+            is_checkpointing: self.journal.is_checkpointing(),
+            has_turn: self.journal.has_turn(),
             is_heir: self.is_heir(),
             waits_for_one_more: self.state.change.waits_for_one_more().map(|since| now.since(since)),
             durable,

@@ -117,12 +117,12 @@ impl<W: Copy> Replica<W> {
 
 /// Data and commands (R-DATA, R-BACKLOG).
 impl<W: Copy> Replica<W> {
-    /// Sets the limits that this server offers, and allocates [`DataLimits::memory`] for them. Without this call it
+    /// Sets the limits that this server offers, and allocates [`DataLimits::bytes`] for them. Without this call it
     /// offers [`DataLimits::LAPTOP`], and allocates when data needs it.
     pub fn reserve_data(&mut self, limits: DataLimits) {
         self.commands.offer = DataLimits::new(limits.retain_data, limits.backlog);
         self.ledger.reserve_data(self.commands.offer);
-        self.snapshot_receiver.reserve_data(self.commands.offer);
+        self.snapshot_receiver.spare.reserve_data(self.commands.offer);
     }
 
     /// Whether every member can follow entries with data, and commands. Just after a start, a member may be unheard yet.

@@ -29,7 +29,13 @@ impl<W: Copy> Replica<W> {
     /// The bytes of memory that delivery waits for.
     #[must_use]
     pub fn memory_lacking(&self) -> usize {
-        self.state.shortage.map_or(0, |(bytes, _)| bytes)
+        self.state.shortage.map_or(self.snapshot_receiver.memory_lacking(), |(bytes, _)| bytes)
+    }
+
+    /// Whether this server holds a second ledger, or its host is building one (R-SPARE).
+    #[must_use]
+    pub fn has_spare_ledger(&self) -> bool {
+        !self.snapshot_receiver.spare.is_released()
     }
 
     /// Begins to fetch a snapshot from one of `sources`. If that fails, the cause shows again.
@@ -121,6 +127,9 @@ impl<W: Copy> Replica<W> {
         } else if self.is_catching_up() && !self.snapshot_sources(now).contains(source) {
             self.fail_transfer(now, SnapshotReason::Unanswered, out);
         }
+        if !self.snapshot_receiver.poll_spare(now.local, out) {
+            return self.snapshot_receiver.due();
+        }
         self.apply_buffered_rows(now, out);
         if self.snapshot_receiver.poll_timeout(now, self.eta_of(source)) {
             self.fail_transfer(now, SnapshotReason::Unanswered, out);
@@ -157,7 +166,7 @@ impl<W: Copy> Replica<W> {
         if let Some((source, request)) = self.snapshot_receiver.last_request() {
             self.send_message(To::One(source), out, |body| request.put(body));
         }
-        self.snapshot_receiver.abort();
+        self.snapshot_receiver.abort(&mut self.ledger);
     }
 
     /// A stateless process starts over. Any other keeps what it has, and will try another source.

@@ -17,11 +17,12 @@ use ordain_journal::{
 use ordain_protocol::journal::record::{Kind, Record};
 use ordain_protocol::journal::{Health, Options};
 use ordain_protocol::replica::{Event as ReplicaEvent, SnapshotReason};
-use ordain_types::{Incarnation, Instance, ServerId, Span};
+use ordain_types::{Incarnation, Instance, LocalTime, ServerId, Span};
 
 use self::mounts::Unmounted;
 use super::faults::releases::knows_journals;
 use super::faults::swarm::Fault;
+use super::servers::Server;
 use super::slow_disks::SlowDisks;
 use super::{Event, World};
 use crate::Schedule;
@@ -373,6 +374,16 @@ impl World {
             "server {} calls {up} votes lost",
             server + 1
         );
+        Ok(())
+    }
+
+    /// I37. Only the server that has just had a step can have got its turn.
+    pub(super) fn check_checkpoints(&self, server: usize) -> Result<(), Broken> {
+        let has_turn = |node: &&Server| !node.dead && node.replica.journal_status(LocalTime::default()).has_turn;
+        if self.disks.is_some() && has_turn(&&self.servers[server]) {
+            let turns = self.servers.iter().filter(has_turn).count();
+            hold!(turns * 2 < self.servers.len(), "I37", "{turns} servers have their turn for a checkpoint");
+        }
         Ok(())
     }
 

@@ -1,0 +1,154 @@
+//! Work that must not hold up the order: getting the memory for a snapshot, and checkpoints.
+use ordain_protocol::journal::Options;
+use ordain_protocol::journal::record::Kind;
+use ordain_protocol::ledger::Limits;
+use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::replica::{Event, Replica};
+use ordain_types::Span;
+use ordain_wire::peer::PeerMessage;
+
+use super::durable::{LONG, ON, all, ask, cluster, heal, order_all};
+use crate::script::{A, B, C, Datagram, Disk, LIMITS, Sim};
+
+/// C lacks frames that the others have truncated.
+fn left_behind(removed: Option<RemovedRule>) -> Sim {
+    let mut sim = cluster(3, Options::default(), removed);
+    sim.down.push(C);
+    order_all(&mut sim, A, 1..=400);
+    sim.down.clear();
+    assert!(!sim.replicas.iter().any(Replica::has_spare_ledger));
+    sim
+}
+
+fn snapshots_given(sim: &Sim) -> u64 {
+    sim.replicas.iter().map(|replica| replica.counters().snapshots_given).sum()
+}
+
+#[test]
+fn s230_a_transfer_waits_for_its_memory_and_gives_it_back() {
+    let mut sim = left_behind(None);
+    let incarnation = sim.replicas[C].sender().incarnation;
+    sim.is_short = true;
+    sim.run(LONG, all);
+    let lacks = Event::LacksMemory { bytes: LIMITS.bytes() };
+    assert_eq!(sim.events.iter().filter(|event| **event == (C, lacks)).count(), 1);
+    assert_eq!((sim.replicas[C].memory_lacking(), sim.replicas[C].is_catching_up()), (LIMITS.bytes(), true));
+    assert!(!sim.replicas[A].is_safe_to_stop() && !sim.replicas[B].is_safe_to_stop());
+    assert!(!sim.replicas[C].has_spare_ledger());
+
+    (sim.is_short, sim.is_building) = (false, true);
+    sim.run(LONG, all);
+    assert!(sim.replicas[C].has_spare_ledger() && sim.replicas[C].is_catching_up());
+    assert_eq!(snapshots_given(&sim), 0);
+    order_all(&mut sim, A, [401]);
+
+    sim.is_building = false;
+    heal(&mut sim);
+    assert_eq!((snapshots_given(&sim), sim.replicas[C].sender().incarnation), (1, incarnation));
+    sim.run_until(all, |sim| !sim.replicas[C].has_spare_ledger());
+    order_all(&mut sim, C, [402]);
+}
+
+#[test]
+fn s230_without_asking_a_host_runs_out_of_memory() {
+    let mut sim = left_behind(Some(RemovedRule::SpareUnasked));
+    sim.is_short = true;
+    sim.run_until(all, |sim| sim.replicas[C].has_spare_ledger());
+}
+
+#[test]
+fn s230_a_spare_that_comes_after_its_transfer_has_failed_is_given_back() {
+    let mut sim = left_behind(None);
+    sim.is_building = true;
+    sim.run_until(all, |sim| sim.replicas[C].has_spare_ledger());
+    sim.run(Span::secs(2), |_| false);
+    assert!(sim.replicas[C].has_spare_ledger() && !sim.replicas[C].is_catching_up());
+    sim.is_building = false;
+    sim.run_until(|_| false, |sim| !sim.replicas[C].has_spare_ledger());
+    heal(&mut sim);
+}
+
+#[test]
+fn s231_a_stateless_process_needs_no_spare() {
+    let mut sim = cluster(3, Options::default(), None);
+    order_all(&mut sim, A, 1..=60);
+    (sim.is_short, sim.is_building) = (true, true);
+    sim.restart(C);
+    let only_first = |it: &Datagram| !it.has(|message| matches!(message, PeerMessage::Snap(snap) if snap.from > 0));
+    sim.run_until(only_first, |sim| sim.replicas[C].configuration().is_some());
+    let ledger = sim.replicas[C].ledger();
+    assert_eq!((ledger.last_order().get(), ledger.limits()), (0, &LIMITS), "no half of a snapshot is shown");
+    sim.run_until(only_first, |sim| sim.replicas[C].counters().given_up > 0);
+    heal(&mut sim);
+    order_all(&mut sim, C, [61]);
+    assert!(!sim.replicas[C].has_spare_ledger());
+}
+
+/// A checkpoint takes several syncs.
+fn with_checkpoints(servers: usize, removed: Option<RemovedRule>) -> Sim {
+    let mut sim = cluster(servers, Options { checkpoint_bytes: 12_000, ..ON }, removed);
+    sim.disks.iter_mut().for_each(|disk| disk.room = Some(2_000));
+    sim
+}
+
+fn is_checkpointing(disk: &Disk) -> bool {
+    disk.count(Kind::Checkpoint) + disk.count(Kind::CheckpointAfterGap) > disk.count(Kind::CheckpointEnd)
+}
+
+/// S232. The most servers that are in the middle of a checkpoint, until each that runs has written three more.
+fn s232(servers: usize, down: &[usize], removed: Option<RemovedRule>) -> usize {
+    let (mut sim, mut most) = (with_checkpoints(servers, removed), 0);
+    sim.down.extend(down);
+    for request in 1..1_000 {
+        order_all(&mut sim, B, [request]);
+        most = most.max(sim.disks.iter().filter(|disk| is_checkpointing(disk)).count());
+        if (0..servers).all(|at| down.contains(&at) || sim.disks[at].count(Kind::CheckpointEnd) > 3) {
+            return most;
+        }
+    }
+    panic!("a server writes no checkpoints");
+}
+
+#[test]
+fn s232_a_majority_is_always_free_of_checkpoints() {
+    assert_eq!([3, 5, 7].map(|servers| s232(servers, &[], None)), [1, 2, 3]);
+    assert_eq!(s232(5, &[A], None), 1);
+}
+
+#[test]
+fn s232_without_the_echo_a_majority_writes_at_once() {
+    assert!(s232(3, &[], Some(RemovedRule::CheckpointUnechoed)) > 1);
+}
+
+#[test]
+fn s233_a_server_that_never_ends_its_turn_fills_no_disk() {
+    let (mut sim, mut requests) = (with_checkpoints(3, None), 1..1_000);
+    while !is_checkpointing(&sim.disks[A]) {
+        order_all(&mut sim, B, [requests.next().unwrap()]);
+    }
+    sim.down.push(A);
+    order_all(&mut sim, B, requests.take(300));
+    let mut since = 0;
+    for (_, record) in sim.disks[C].records(0) {
+        since = if record.kind == Kind::Rows { 0 } else { since + record.body.len() };
+        assert!(since <= 12_000);
+    }
+    assert!(sim.disks[C].count(Kind::CheckpointEnd) > 2);
+}
+
+/// The ledger is full of parts long before it is of records, and frames alone keep a slow disk busy.
+#[test]
+fn s234_a_checkpoint_hurries_before_its_records_are_dropped() {
+    let mut sim = Sim::fresh(3, None);
+    sim.journal = Options { checkpoint_bytes: 4_000, ..ON };
+    sim.file = Some(Limits { retain_entries: 10_000, ..LIMITS });
+    let mut sim = sim.form_with_disks();
+    sim.disks[C].sync_time = Span::millis(50);
+    for request in 1..=600 {
+        ask(&mut sim, A, request);
+        sim.step(all);
+    }
+    let [begun, ended] = [Kind::Checkpoint, Kind::CheckpointEnd].map(|kind| sim.disks[C].count(kind));
+    // The first began after a gap, and the last may be unfinished.
+    assert!(begun > 3 && begun <= ended, "{begun} checkpoints have begun, and {ended} have ended");
+}
