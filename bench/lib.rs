@@ -12,7 +12,7 @@ use clap::Parser as _;
 use runs::stages;
 use support::{Args, Failure, Measure, floor};
 
-const BENCHMARKS: [(&str, Measure, &str); 14] = [
+const BENCHMARKS: [(&str, Measure, &str); 15] = [
     ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
     ("clock", runs::clock::run, "cluster time against the true time, with drifting oscillators"),
     ("crash", runs::crash::run, "how long the loss of a server delays clients"),
@@ -27,6 +27,7 @@ const BENCHMARKS: [(&str, Measure, &str); 14] = [
     ("saturation", runs::saturation::run, "peak throughput by window, packing and number of servers"),
     ("stages", stages::run, "an entry's instructions and time, stage by stage, without sockets"),
     ("summary", runs::summary::run, "rate and latency: bare, with data, and with the journal"),
+    ("tail", runs::journal::tail::run, "the longest waits through ten checkpoints, beside the host's own stalls"),
 ];
 
 /// Runs the benchmark that the first argument names, or one of the processes that benchmarks start.

@@ -3,11 +3,12 @@
 //! **How.** Every round has every case, each on a fresh cluster, and begins with the next one. Ratios are taken within
 //! a round. Apart from `engine.waiting`, the servers have their default settings.
 //! **Limits**: the three servers share one disk, where real ones have one each.
-//! **Not here**: the disk alone (`disk`), etcd (`etcd`), reading a journal (`restart`).
+//! **Not here**: the disk alone (`disk`), etcd (`etcd`), reading a journal (`restart`), long waits (`tail`).
 
 mod disk;
 mod etcd;
 pub(super) mod restart;
+pub(crate) mod tail;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -182,8 +183,10 @@ fn judge(runs: &Runs, records: u64) -> Targets {
     for case in ["read_frames", "read_checkpoint"] {
         targets.judge(format!("{case}_ms"), spread(runs.of(case), "read_ms"), read_ms);
     }
-    for case in ["power_cut", "power_cut_full"].into_iter().filter(|case| !runs.of(case).is_empty()) {
-        targets.judge(format!("{case}_ms"), spread(runs.of(case), "first_answer_ms"), Target::Most(1_500.0));
+    for (case, most) in
+        [("power_cut", 1_500.0), ("power_cut_full", 1_500.0)].into_iter().filter(|(case, _)| !runs.of(case).is_empty())
+    {
+        targets.judge(format!("{case}_ms"), spread(runs.of(case), "first_answer_ms"), Target::Most(most));
     }
     targets
 }

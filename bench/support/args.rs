@@ -12,7 +12,7 @@ pub(crate) struct Args {
     /// One line, for programs; otherwise indented, for people
     #[arg(long)]
     pub(crate) json: bool,
-    /// Fewer and shorter rounds: ends within 40 s (networks: two minutes)
+    /// Fewer and shorter rounds: ends within 40 s (networks, tail: two minutes)
     #[arg(long)]
     pub(crate) quick: bool,
     /// The `ordain` that is measured [default: the one linked into this program]
@@ -21,7 +21,7 @@ pub(crate) struct Args {
     /// Rounds of everything that is interleaved
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) rounds: Option<u32>,
-    /// Requests a second (crash)
+    /// Requests a second (crash, tail)
     #[arg(long, value_name = "R", value_parser = clap::value_parser!(u32).range(10..=1_000_000))]
     pub(crate) rate: Option<u32>,
     /// Cut a server off for this long instead, and time its return as a member; needs root and nftables (crash)
@@ -42,10 +42,10 @@ pub(crate) struct Args {
     /// The program of the benchmark `stages` of an older commit, whose instructions are compared (overload, stages)
     #[arg(long, value_name = "FILE")]
     pub(crate) before_stages: Option<PathBuf>,
-    /// A directory on the disk that is measured (journal, summary) [default: that of this program, under target/]
+    /// A directory on the disk that is measured (journal, summary, tail) [default: that of this program, under target/]
     #[arg(long, value_name = "DIR")]
     disk: Option<PathBuf>,
-    /// Records that a restarted server reads (journal), or that a backup has (recovery)
+    /// Records that a restarted server reads (journal), or that a ledger has (recovery, tail)
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) records: u64,
     /// Added by cargo

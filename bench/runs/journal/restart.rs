@@ -64,7 +64,7 @@ pub(super) fn round(disk: &Path, records: u64, is_quick: bool, runs: &mut Runs) 
     })
 }
 
-fn ms(span: Span) -> f64 {
+pub(super) fn ms(span: Span) -> f64 {
     count(span.get()) / 1e6
 }
 
