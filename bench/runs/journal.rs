@@ -184,7 +184,7 @@ fn judge(runs: &Runs, records: u64) -> Targets {
         targets.judge(format!("{case}_ms"), spread(runs.of(case), "read_ms"), read_ms);
     }
     for (case, most) in
-        [("power_cut", 1_500.0), ("power_cut_full", 1_500.0)].into_iter().filter(|(case, _)| !runs.of(case).is_empty())
+        [("power_cut", 1_000.0), ("power_cut_full", 1_500.0)].into_iter().filter(|(case, _)| !runs.of(case).is_empty())
     {
         targets.judge(format!("{case}_ms"), spread(runs.of(case), "first_answer_ms"), Target::Most(most));
     }
