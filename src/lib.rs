@@ -10,7 +10,7 @@
 //! |---|---|
 //! | name the servers and the client | [`Connector`], [`Identity`] |
 //! | send a transaction, and wait for its place | [`Client::send`] |
-//! | send many at once, which are ordered in any order | [`Client::try_send`] |
+//! | send many at once; have them ordered as they are sent | [`Client::try_send`]; [`Connector::in_order`] |
 //! | send from async code | [`AsyncClient::send`] |
 //! | receive a participant's transactions in order, with their data | [`Subscription`], or [`AsyncSubscription`] |
 //! | save how far a participant has come | [`Bookmark`] |

@@ -1,4 +1,5 @@
-//! `data`: the highest rate with and without data, the time from `send` to a subscriber, and what idle subscribers cost.
+//! `data`: the highest rate with data and with a sender's order, the time from `send` to a subscriber, and
+//! what idle subscribers cost.
 //!
 //! **How.** Every round has every case, each on a fresh cluster of three. Ratios are taken within a round.
 //! **Not here**: the instructions that idle subscribers cost an entry (`budget`).
@@ -26,7 +27,12 @@ const SERVERS: u8 = 3;
 const RATE: f64 = 1_000.0;
 const BYTES: usize = 256;
 const IDLE: u32 = 1_000;
-const RATES: [(&str, usize); 3] = [("ordered_per_s", 0), ("ordered_256_per_s", BYTES), ("ordered_1024_per_s", 1_024)];
+const RATES: [(&str, Shape); 4] = [
+    ("ordered_per_s", PLAIN),
+    ("in_order_per_s", Shape { is_in_order: true, ..PLAIN }),
+    ("ordered_256_per_s", Shape { data_bytes: BYTES, ..PLAIN }),
+    ("ordered_1024_per_s", Shape { data_bytes: 1_024, ..PLAIN }),
+];
 
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let duration = Span::millis(if args.quick { 800 } else { 2_000 });
@@ -35,8 +41,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     for round in 0..usize::try_from(args.rounds(1, 5))? {
         floors.push(floor.open(RATE, Span::millis(500))?);
         let mut metrics = Metrics::new();
-        for (name, data_bytes) in RATES.into_iter().cycle().skip(round).take(RATES.len()) {
-            metrics.insert(name, load::closed(&start()?, Shape { data_bytes, ..PLAIN }, duration)?["ordered_per_s"]);
+        for (name, shape) in RATES.into_iter().cycle().skip(round).take(RATES.len()) {
+            metrics.insert(name, load::closed(&start()?, shape, duration)?["ordered_per_s"]);
         }
         let cluster = start()?;
         engine = cluster.engine();
@@ -56,6 +62,11 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         "median to the subscriber, of an answer's",
         ratio("subscriber_p50_us", "answer_p50_us"),
         Target::Most(1.5),
+    );
+    targets.judge(
+        "rate with a sender's order, of that without",
+        ratio("in_order_per_s", "ordered_per_s"),
+        Target::Least(0.9),
     );
     let alone = ratio("subscriber_p50_us", "answer_alone_p50_us");
     targets.judge("the same, of an answer's without a subscriber", alone, Target::Most(1.5));

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use ordain::client::cluster::Cluster as Addresses;
-use ordain::client::sans_io::Choice;
+use ordain::client::sans_io::{Choice, Machine};
 use ordain::client::seed;
 use ordain::engine::net::Coalesce;
 use ordain::engine::path::Path as NetworkPath;
@@ -35,6 +35,8 @@ pub(crate) struct Shape {
     pub(crate) participants: usize,
     /// Bytes of data in a transaction.
     pub(crate) data_bytes: usize,
+    /// The sender's order is kept.
+    pub(crate) is_in_order: bool,
     /// History depth.
     pub(crate) history: u8,
     /// Requests in one datagram at most; `usize::MAX`: what fits.
@@ -53,6 +55,7 @@ pub(crate) struct Shape {
 pub(crate) const PLAIN: Shape = Shape {
     participants: 2,
     data_bytes: 0,
+    is_in_order: false,
     history: 1,
     per_datagram: usize::MAX,
     sessions: 256,
@@ -84,7 +87,9 @@ fn connect(cluster: &Addresses, shape: Shape, files: Files) -> Result<Generator,
         seed: run,
         run,
     };
-    let mut generator = Generator::connect_to(Instance::NONE, shape.path, plan, files, WAIT_MAX, &|| false)?;
+    let client = if shape.is_in_order { Machine::in_order } else { Machine::new };
+    let mut generator =
+        Generator::connect_with(client, (Instance::NONE, shape.path), plan, files, WAIT_MAX, &|| false)?;
     generator.send_data(shape.data_bytes);
     Ok(generator)
 }

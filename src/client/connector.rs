@@ -42,6 +42,7 @@ pub struct Connector {
     missing: Vec<String>,
     pub(super) instance: Instance,
     pub(super) warnings: Warnings,
+    pub(super) is_in_order: bool,
 }
 
 /// Why a list of servers cannot be used. The text says what to do.
@@ -116,7 +117,7 @@ impl Connector {
     pub fn of_hosts(cluster: Cluster, hosts: Vec<Host>) -> Self {
         let hosts = if hosts.iter().any(Host::is_name) { hosts } else { Vec::new() };
         let (missing, warnings) = Default::default();
-        Self { cluster, hosts, has_threads: true, missing, instance: Instance::NONE, warnings }
+        Self { cluster, hosts, has_threads: true, missing, instance: Instance::NONE, warnings, is_in_order: false }
     }
 
     /// Hands warnings to `handler`: that no server has answered for 10 s, and what closing gave up. It is called within
@@ -133,6 +134,17 @@ impl Connector {
     #[must_use]
     pub fn with_instance(self, instance: Instance) -> Self {
         Self { instance, ..self }
+    }
+
+    /// Makes each client keep its order: no transaction is ordered after one that the same client sent later, however
+    /// many are in flight.
+    ///
+    /// If one fails, so do all behind it, until the program calls [`Client::resume`]. Such a client stays with one server
+    /// while that works, always [insists](Options::insist), and gets no provisional places. Its first transaction keeps
+    /// older releases out of the cluster.
+    #[must_use]
+    pub fn in_order(self) -> Self {
+        Self { is_in_order: true, ..self }
     }
 
     /// Sets [`Cluster::payload_max`], for a path with a small MTU.

@@ -131,6 +131,8 @@ pub enum Fix {
     DoubtRefusalOfRetry,
     /// A client keeps the retry token of a request that ended undecided.
     KeepToken,
+    /// A client that keeps its order takes no request after a failure, until its program resumes.
+    StopAtFailure,
     /// A client falls back to shorter datagrams.
     ShortenDatagrams,
     /// A subscription takes only a server's word that an acknowledgement is in force.

@@ -43,6 +43,7 @@
 //! | I23 | trusted cluster time never steps, and at the reference has the rate of its oscillator |
 //! | I30 | across restores and rollbacks, no user gets two transactions for one position unless it is told; none is told of a loss that it has not had; nothing is freed that its participant has not applied |
 //! | I31 | every server keeps all after the slowest cursor of a participant, or of the whole order |
+//! | I35 | the calls of a client that keeps its order get their places in that order, and none passes a failure unless the program has resumed |
 //! | I37 | no majority has its turn for a checkpoint at once |
 //!
 //! # Scenarios
@@ -162,6 +163,8 @@
 //! | S168 | an heir hears two members that do not hear each other | R-HEIR | `scenarios` |
 //! | S169 | a server turns deaf during a change | R-FENCE | `scenarios` |
 //! | S170 | all servers go on from survivors or a backup, as another number, or from a snapshot of their disks | R-LANDMARK | `world::disasters` |
+//! | S210 | a request is in the order behind one of its sender that the ledger has refused | R-TURN | `mutations` |
+//! | S211 | a program goes on sending before it has seen a failure | R-RESUME | `mutations` |
 //! | S230 | a member needs a snapshot, and its host lacks the memory, or is slow to provide it | R-SPARE | `scenarios` |
 //! | S231 | a stateless process rejoins on a host without spare memory, and its first transfer fails | R-SPARE | `scenarios` |
 //! | S232 | checkpoints are due at all servers at once | R-STAGGER | `scenarios`, `mutations` |
@@ -441,6 +444,12 @@ pub struct Tally {
     pub without_place: u64,
     /// Those that ended with an error which leaves that open.
     pub undecided: u64,
+    /// The places of clients that keep their order.
+    pub places_in_order: u64,
+    /// Entries refused because their predecessor had no place.
+    pub out_of_turn: u64,
+    /// Times that such a client went on after a failure.
+    pub resumes: u64,
     /// Times that a client found a server silent, or a subscriber moved to another.
     pub failovers: u64,
     /// Clients and subscribers that were stopped or killed, and went on from what they had saved.
@@ -475,6 +484,7 @@ impl Tally {
             restores lossless_restores rollbacks losses_told stops_of_all recoveries checkpoints disk_failures
             journals_spoilt disks_missing disks_unreadable disks_swapped disks_back journals_outdated journals_trusted
             epochs snapshots restored ended_unrestored given_up catch_ups set_asides recovery_ns instances overloads
+            places_in_order out_of_turn resumes
             distances marathons sessions_evicted with_lasting_faults with_releases with_high_numbers settings
             cursors cursor_acks cursors_dropped
             with_data entries_with_data data_limits registrations acks backlogged read read_past_retention kept_out

@@ -72,6 +72,7 @@ impl Mutant {
             Self::RemovedRule(RemovedRule::ForgetAccepted | RemovedRule::AddUpBallots) => world.has_rival_ballots(),
             Self::RemovedRule(RemovedRule::ReplayPastGap) => world.has_gaps(),
             Self::Fix(Fix::ShortenDatagrams) => world.has_narrow_path(),
+            Self::RemovedRule(RemovedRule::IgnoreTurn) | Self::Fix(Fix::StopAtFailure) => world.has_senders_in_order(),
             Self::Fix(Fix::ResetRate) => world.synchronizes_clocks(),
             _ => world.has_disks() || !matches!(check, "I13" | "I37" | "R-ONE-MORE"),
         }
@@ -152,6 +153,7 @@ caught! {
     #[ignore = "long"]
     s151_a_refusal_of_one_of_two_attempts: DoubtRefusalOfRetry, All, 1_000, "I20", "has none";
     s152_a_client_that_forgets_its_tokens: KeepToken, All, 200, "I12", "which has";
+    s211_a_client_that_goes_on_after_a_failure: StopAtFailure, All, 100, "I35", "passes";
     s153_a_client_that_keeps_to_long_datagrams: ShortenDatagrams, All, 200, "stuck", "";
     s154_acknowledgements_taken_for_granted: ConfirmAck, All, 200, "I22", "is confirmed";
     s155_a_reference_that_keeps_its_estimated_rate: ResetRate, All, 200, "I23", "Reference";
@@ -167,6 +169,7 @@ caught! {
     s16_promises_without_their_prefix: PromiseWithoutPrefix, Loss, 50, "R-TAKE", "promise";
     s70_first_attempts_that_are_ignored: IgnoreFirstAttempt, All, 100, "I12", "which has";
     s27_duplicates_kept_by_the_ledger: LedgerKeepsDuplicates, Loss, 50, "I7", "numbers";
+    s210_requests_numbered_out_of_turn: IgnoreTurn, All, 200, "I7", "numbers";
     s3_foreign_acknowledgements: CountForeignAcks, All, 100, "I9", "counts";
     s4_acknowledgements_after_the_fence: AcknowledgeFenced, All, 50, "I4", "had reported";
     s5_stamps_below_what_was_accepted: StampAnywhere, All, 150, "I6", "stamps";

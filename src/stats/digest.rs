@@ -172,6 +172,7 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "cursors"),
     ("order", "cursors_dropped"),
     ("order", "backlog_cursor"),
+    ("order", "out_of_turn"),
 ];
 
 /// Packs the metrics of a running server.

@@ -18,6 +18,10 @@ pub enum Cause {
     DataUnsupported,
     /// The whole order has a cursor, and no quota left.
     OrderBacklogged,
+    /// Its sender keeps its order, and the request before it has no place.
+    OutOfTurn,
+    /// Not every member of the cluster is known to keep a sender's order.
+    InOrderUnsupported,
 }
 
 impl Cause {
@@ -26,7 +30,10 @@ impl Cause {
     pub const fn refusal(self) -> Refusal {
         match self {
             Self::Backlogged(_) | Self::OrderBacklogged => Refusal::ParticipantsFull,
-            Self::Forbidden | Self::DataTooLong | Self::DataUnsupported => Refusal::Malformed,
+            Self::Forbidden | Self::DataTooLong | Self::DataUnsupported | Self::InOrderUnsupported => {
+                Refusal::Malformed
+            }
+            Self::OutOfTurn => Refusal::RequestDiffers,
         }
     }
 
@@ -39,6 +46,8 @@ impl Cause {
             Self::Forbidden => 9,
             Self::DataTooLong => 11,
             Self::DataUnsupported => 12,
+            Self::OutOfTurn => 1,
+            Self::InOrderUnsupported => 20,
         }
     }
 
@@ -49,8 +58,16 @@ impl Cause {
         Self::all(index.unwrap_or(0)).into_iter().find(|cause| (cause.refusal(), cause.detail()) == (refusal, detail))
     }
 
-    const fn all(index: u8) -> [Self; 5] {
-        [Self::Backlogged(index), Self::Forbidden, Self::DataTooLong, Self::DataUnsupported, Self::OrderBacklogged]
+    const fn all(index: u8) -> [Self; 7] {
+        [
+            Self::Backlogged(index),
+            Self::Forbidden,
+            Self::DataTooLong,
+            Self::DataUnsupported,
+            Self::OutOfTurn,
+            Self::InOrderUnsupported,
+            Self::OrderBacklogged,
+        ]
     }
 
     /// The cause with this [name](Cause::name). For `backlogged`, that of the first participant.
@@ -67,6 +84,8 @@ impl Cause {
             Self::Forbidden => "forbidden",
             Self::DataTooLong => "data_too_long",
             Self::DataUnsupported => "data_unsupported",
+            Self::OutOfTurn => "out_of_turn",
+            Self::InOrderUnsupported => "in_order_unsupported",
         }
     }
 }

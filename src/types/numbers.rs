@@ -57,6 +57,31 @@ numbers! {
     NodeId(u32), "{}";
 }
 
+/// Requests that keep their sender's order (R-TURN) have a range of numbers to themselves, which is divided into *chains*.
+#[doc(hidden)]
+impl RequestNo {
+    pub const FIRST_IN_ORDER: Self = Self::new(0xfd << 56);
+    pub const CHAIN_LEN: u64 = 1 << 20;
+
+    #[inline(always)]
+    #[must_use]
+    pub const fn is_in_order(self) -> bool {
+        self.get() >> 56 == Self::FIRST_IN_ORDER.get() >> 56
+    }
+
+    #[must_use]
+    pub const fn chain(self) -> u64 {
+        self.get() / Self::CHAIN_LEN
+    }
+
+    /// The request that must have a place before this one; `None` at the start of a chain.
+    #[inline(always)]
+    #[must_use]
+    pub const fn predecessor(self) -> Option<Self> {
+        if self.get().is_multiple_of(Self::CHAIN_LEN) { None } else { Some(Self::new(self.get() - 1)) }
+    }
+}
+
 impl NodeId {
     /// The ids from this one, 4,200,000,001, up to `u32::MAX` are reserved for tests, such as `ordain load --test-ids`.
     ///

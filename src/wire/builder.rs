@@ -119,7 +119,7 @@ impl FrameBuilder {
         let (Some(count), true) = (self.count.checked_add(1), len <= room || self.count == 0) else { return Err(full) };
         let mut f = Fields::new(&mut self.buf[self.len..self.len + len]);
         f.field(delta).field(entry.principal).field(entry.session).field(entry.request).field(entry.tx);
-        let flags = entry.purpose().flag() | since.map_or(0, |_| Since::FLAG) | if data.is_empty() { 0 } else { DATA };
+        let flags = entry.flag() | since.map_or(0, |_| Since::FLAG) | if data.is_empty() { 0 } else { DATA };
         let ([first, second], rest) = since.unwrap_or_default().bytes();
         // At most 64, asserted above.
         f.field(u8::try_from(n).unwrap_or(u8::MAX)).bytes(&[flags, first, second]);

@@ -47,6 +47,8 @@ pub const SESSION_LEN: usize = HEAD_LEN + SessionId::LEN;
 pub const REQUEST_HEAD_LEN: usize = 28;
 
 const RETRY: u8 = 1;
+/// The number says the same. The flag makes older servers refuse what they would order out of turn.
+const IN_ORDER: u8 = 2;
 
 const _: () = {
     assert!(RequestNo::LEN + TxId::LEN + 4 == REQUEST_HEAD_LEN);
@@ -316,7 +318,8 @@ impl<'a> RequestView<'a> {
     #[inline(always)]
     pub(super) fn write(&self, f: &mut Fields<'_>) {
         let n = self.participants.len();
-        f.field(self.request).field(self.tx).field(self.depth).field(u8::from(self.retry) * RETRY);
+        let flags = u8::from(self.retry) * RETRY + u8::from(self.request.is_in_order()) * IN_ORDER;
+        f.field(self.request).field(self.tx).field(self.depth).field(flags);
         f.field(u8::try_from(n).unwrap_or(u8::MAX)).field(0_u8).bytes(&self.participants.bytes()[..4 * n]);
     }
 
@@ -340,7 +343,7 @@ impl<'a> RequestView<'a> {
         if usize::from(depth) > HISTORY_MAX {
             return fail(Fault::DepthTooLarge);
         }
-        if flags & !RETRY != 0 || reserved != 0 {
+        if (flags & !RETRY != 0 && !(flags & !RETRY == IN_ORDER && request.is_in_order())) || reserved != 0 {
             return fail(Fault::BadFlags);
         }
         if request.get() == 0 {

@@ -10,12 +10,15 @@
 //! | 3 remove | participant | `seen` | 0, 0 |
 //! | 4 ack | participant | position of its registration | sequence number, cell after it |
 //! | 5 named cursor | 0 | ignored | position at which the cursor (ack) or its backlog (add) was made, cell after the number |
+//! | 6 require | [`Features`] | 0 | 0, 0 |
 //!
 //! Kind 5 has data: the payload of the client's [BACKLOG](crate::data::backlog), with id 0.
+//! Kind 6 has flag 19: an older build would skip a command that it does not know, but cannot read past this one.
 //!
 //! Journals store these entries, so every later release must read them.
-use ordain_types::{NodeId, ParticipantSeq, Span, Timestamp, enum_with_text};
+use ordain_types::{NodeId, ParticipantSeq, SessionId, Span, Timestamp, enum_with_text};
 
+use crate::Features;
 use crate::data::cursor::CursorId;
 
 /// Maximum number of registered participants.
@@ -145,3 +148,19 @@ impl BacklogState {
 /// The time at which the session of every command is created.
 #[doc(hidden)]
 pub const COMMAND_SESSION: Timestamp = Timestamp::new(u64::MAX);
+
+const REQUIRE: u64 = 6 << 32;
+
+/// The session of the command that puts features in force for good.
+#[doc(hidden)]
+#[must_use]
+pub fn requiring(features: Features) -> SessionId {
+    SessionId { created: COMMAND_SESSION, nonce: REQUIRE | u64::from(features.0) }
+}
+
+/// The features that a command with this session puts in force, if it is of that kind.
+#[doc(hidden)]
+#[must_use]
+pub fn required_by(session: SessionId) -> Option<Features> {
+    u32::try_from(session.nonce ^ REQUIRE).ok().map(Features)
+}

@@ -28,6 +28,7 @@
 //! | 16777216 | has a vote in an epoch change that waits for its disk |
 //! | 33554432 | wants encrypted datagrams |
 //! | 67108864 | supports named cursors, in commands and snapshots |
+//! | 268435456 | keeps a sender's order |
 //! | 1073741824 | writes a checkpoint, or claims the turn for one |
 //!
 //! **Compatibility.** Version 1 sends these bytes as zero and ignores them, so old and new processes understand each
@@ -50,7 +51,7 @@ const TO_PEER: usize = 36;
 
 /// The features between servers that a server supports beyond version 1, one bit each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Features(u32);
+pub struct Features(pub(super) u32);
 
 impl Features {
     /// Version 1 and nothing more.
@@ -98,6 +99,9 @@ impl Features {
     /// The sender wants encrypted datagrams. That depends on its settings, so it is not part of [`Self::ALL`].
     #[doc(hidden)]
     pub const ENCRYPTS: Self = Self(1 << 25);
+    /// A sender's order (R-TURN).
+    #[doc(hidden)]
+    pub const IN_ORDER: Self = Self(1 << 28);
     /// All features that this release supports.
     pub const ALL: Self = Self(
         Self::SESSION_END.0
@@ -109,6 +113,7 @@ impl Features {
             | Self::PATHS.0
             | Self::ONCE.0
             | Self::RANGES.0
+            | Self::IN_ORDER.0
             | Self::WITNESS.0
             | Self::JOURNAL.0
             | Self::DATA.0

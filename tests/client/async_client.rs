@@ -6,8 +6,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use ordain::{
-    AsyncClient, Client, Cluster, Forward, Identity, Instance, LocalCluster, NodeId, Options, OrderError, Participant,
-    Response, Span, SubmitError, TxId,
+    AsyncClient, Client, Cluster, Connector, Forward, Identity, Instance, LocalCluster, NodeId, Options, OrderError,
+    Participant, Response, SendError, Span, SubmitError, TxId,
 };
 
 const NODES: [NodeId; 3] = [NodeId::new(12), NodeId::new(30), NodeId::new(7)];
@@ -166,4 +166,32 @@ fn place_reaches_the_gates_with_its_deepest_history_although_one_participant_is_
     assert_eq!(served, NODES[1..]);
     let error = sent.unwrap_err();
     assert!(error.kind() == ErrorKind::ConnectionRefused && error.to_string().starts_with("participant 12: "));
+}
+
+#[test]
+fn calls_in_order_stop_at_any_failure_until_the_program_resumes() {
+    let local = LocalCluster::start(3).unwrap();
+    let client = Connector::from(cluster(&local)).in_order().async_client(long_timeout()).unwrap();
+    run(async move {
+        // The first fails before the queue, and the second at the servers.
+        for (first, bad) in [(1, &[0; 1_025][..]), (201, b"other data")] {
+            let spawn = |number: u64| {
+                let (client, (id, data)) =
+                    (client.clone(), if number == first + 200 { (1, bad) } else { (number, &[][..]) });
+                tokio::spawn(async move { client.send(tx(id), &NODES, data).await })
+            };
+            let tasks: Vec<_> = (first..first + 400).map(spawn).collect();
+            for (at, task) in (0..).zip(tasks) {
+                match (at, task.await.unwrap()) {
+                    (..200, Ok(place)) => assert_eq!(place.order.get(), first + at),
+                    (200, Err(SendError::DataTooLong { .. } | SendError::Order(OrderError::TxDiffers))) => {}
+                    (201.., Err(SendError::OutOfTurn)) => {}
+                    other => panic!("{other:?}"),
+                }
+            }
+            assert!(matches!(client.send(tx(401), &NODES, b"").await, Err(SendError::OutOfTurn)));
+            client.resume();
+        }
+        assert_eq!(client.send(tx(401), &NODES, b"").await.unwrap().order.get(), 401);
+    });
 }

@@ -96,13 +96,17 @@ pub(crate) struct Rig {
 
 impl Rig {
     pub(crate) fn new(change: impl FnOnce(&mut Config)) -> Self {
+        Self::of(|config| Machine::new(config).unwrap(), change)
+    }
+
+    pub(crate) fn of(machine: fn(Config) -> Machine, change: impl FnOnce(&mut Config)) -> Self {
         let key = ClusterKey::from_bytes([7; 32]);
         let principal = ordain::wire::auth::principal_id("local").unwrap();
         let mut config = Config::new(3, "local".to_owned(), key.principal(principal), 1);
         (config.choice, config.instance) = (Choice::Server(server_id(1)), INSTANCE);
         change(&mut config);
         Self {
-            machine: Machine::new(config).unwrap(),
+            machine: machine(config),
             keys: KeyCache::new(&key),
             key,
             principal,

@@ -5,6 +5,7 @@ mod credits;
 mod data;
 mod fake_cluster;
 mod idempotency;
+mod in_order;
 mod instances;
 mod provisional;
 mod retry_storms;

@@ -141,6 +141,10 @@ fn schedules_with_all_faults_violate_nothing() {
     assert!(tally.kept_out >= tally.with_data / 50, "{tally:?}");
     for it in [tally, disks] {
         assert_enough_data(&it);
+        assert!(
+            it.places_in_order >= it.schedules / 2 && it.resumes.min(it.out_of_turn) >= it.schedules / 50,
+            "{it:?}"
+        );
         assert!(it.with_lasting_faults.min(it.with_releases).min(it.with_high_numbers) >= it.schedules / 10, "{it:?}");
         assert!(it.marathons >= it.schedules / 1_000 && it.sessions_evicted >= it.marathons, "{it:?}");
     }

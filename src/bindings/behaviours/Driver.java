@@ -41,6 +41,8 @@ public final class Driver {
         Supplier<Duration> time = () -> Duration.ofMillis(number.applyAsLong(words.length - 1));
         switch (words[0]) {
             case "connect" -> client = Client.connect(config.withTimeout(time.get()));
+            case "in-order" -> client = Client.connectInOrder(config.withTimeout(time.get()));
+            case "resume" -> client.resume();
             case "send" -> client.send(request.get());
             case "token" -> {
                 return client.retryToken();

@@ -37,6 +37,11 @@ static int run(const char *line) {
     const ordain_batch *batch;
     int code = ORDAIN_OK;
     if (sscanf(line, "connect %u", &config.timeout_ms) == 1) return ordain_connect_with(&config, &options, &client, NULL);
+    if (sscanf(line, "in-order %u", &config.timeout_ms) == 1) {
+        options.flags |= ORDAIN_IN_ORDER;
+        return ordain_connect_with(&config, &options, &client, NULL);
+    }
+    if (!strcmp(line, "resume\n")) return ordain_resume(client, NULL);
     if (sscanf(line, "send %u", &id) == 1) return send_to(id, true);
     if (sscanf(line, "ack %127s", bookmark) == 1) return ordain_acknowledge(feed, bookmark, NULL);
     if (sscanf(line, "submit %u %u", &id, &number) == 2) {

@@ -18,6 +18,10 @@ class Driver:
         match words:
             case "connect", ms:
                 self.client = ordain.Client(*ADDRESS, timeout=int(ms) / 1000)
+            case "in-order", ms:
+                self.client = ordain.Client(*ADDRESS, timeout=int(ms) / 1000, in_order=True)
+            case ["resume"]:
+                self.client.resume()
             case "send", to:
                 self.client.send(uuid4(), [int(to)], DATA)
             case ["token"]:

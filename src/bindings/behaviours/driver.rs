@@ -105,6 +105,11 @@ impl Driver {
             ["connect", ms] => {
                 self.client = Some(cluster()?.connect(Options { timeout: millis(ms), ..Options::default() })?)
             }
+            ["in-order", ms] => {
+                self.client =
+                    Some(cluster()?.in_order().connect(Options { timeout: millis(ms), ..Options::default() })?)
+            }
+            ["resume"] => _ = self.client().resume(),
             ["send", to] => drop(self.client().send(TxId::random()?, &[id(to)], DATA)?),
             ["token"] => return Ok(self.client().retry_token()?.to_string()),
             ["retry", to, token, last] => {

@@ -19,6 +19,10 @@ class Driver:
         match words:
             case "connect", ms:
                 self.client = await ordain.AsyncClient(*ADDRESS, timeout=int(ms) / 1000).__aenter__()
+            case "in-order", ms:
+                self.client = await ordain.AsyncClient(*ADDRESS, timeout=int(ms) / 1000, in_order=True).__aenter__()
+            case ["resume"]:
+                self.client.resume()
             case "send", to:
                 await self.client.send(uuid4(), [int(to)], DATA)
             case ["token"]:

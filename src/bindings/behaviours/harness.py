@@ -6,6 +6,8 @@ The library's warnings go to its standard error.
 | command | what the driver does | values |
 |---|---|---|
 | connect TIMEOUT_MS | opens the client | |
+| in-order TIMEOUT_MS | opens a client that keeps its order | |
+| resume | | |
 | send P | sends 200 bytes to participant P | |
 | token | | a retry token |
 | retry P TOKEN N | as `send`, with a token and the id whose last byte is N | |

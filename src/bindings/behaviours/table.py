@@ -74,6 +74,20 @@ def close_waits_for_what_is_in_flight_and_leaves_no_thread(case: Case) -> None:
 
 
 @row()
+def a_client_in_order_stops_at_a_failure_until_it_resumes(case: Case) -> None:
+    driver = case.start()
+    driver.ok("in-order 50000")
+    (token,) = driver.ok("token")
+    driver.ok(f"retry {case.id} {token} 200")
+    for _ in range(2):
+        driver.fails(f"retry {case.id + 1000} {token} 200", "tx_differs")
+        driver.fails(f"send {case.id}", "out_of_turn")
+        driver.ok("resume")
+        driver.ok(f"send {case.id}")
+    wait_for("three have a place", lambda: driver.ask(f"query {case.id}") == "ok 3")
+
+
+@row()
 def another_thread_ends_a_wait(case: Case) -> None:
     driver = case.open()
     driver.fails("stop-next", "closed", "interrupted")

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ordain_client::names::Names;
-use ordain_client::sans_io::Choice;
+use ordain_client::sans_io::{Choice, Machine};
 use ordain_client::seed;
 use ordain_engine::path::Path;
 use ordain_os::clock;
@@ -94,6 +94,10 @@ pub struct Args {
     /// Bytes of data in each transaction, up to 1,024. The first such transaction keeps older builds out of the cluster
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = |text: &str| number(text, 0..=DATA_MAX))]
     data_bytes: usize,
+    /// Have the transactions ordered as they are sent, in one session with as many in flight as --clients have. This
+    /// keeps older builds out of the cluster
+    #[arg(long)]
+    in_order: bool,
     /// The server first asked; retries may go elsewhere
     #[arg(long, value_name = "N|spread", default_value = "spread", value_parser = choice)]
     server: Choice,
@@ -291,8 +295,11 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 /// Opens the sessions. No load goes to another instance than the one given.
 fn connect(args: &Args, plan: Plan, files: Files, stop: &Interrupt) -> Result<Generator, Error> {
     let (given, timeout) = (args.expected.instance, args.timeout.max(Span::secs(1)));
+    let client = if args.in_order { Machine::in_order } else { Machine::new };
     let generator =
-        Generator::connect_to(given.unwrap_or_default(), args.path, plan, files, timeout, &|| stop.is_set())?;
+        Generator::connect_with(client, (given.unwrap_or_default(), args.path), plan, files, timeout, &|| {
+            stop.is_set()
+        })?;
     if !generator.engine().starts_with(Path::IoUring.name()) {
         out::note(format_args!("ordain: engine: {}", generator.engine()));
     }
@@ -325,7 +332,7 @@ fn plan(args: &Args) -> Result<(Plan, Names, Option<Config>), Error> {
     let confirm_wait = confirm_wait(config.as_ref());
     let per_key = config.as_ref().map(|config| config.settings().ledger.sessions_per_key);
     let clients = usize::try_from(args.clients).unwrap_or(usize::MAX);
-    if let Some(per_key) = per_key.filter(|per_key| clients > *per_key) {
+    if let Some(per_key) = per_key.filter(|per_key| clients > *per_key && !args.in_order) {
         out::note(format_args!(
             "ordain: warning: --clients {clients} is more than ledger.sessions_per_key = {per_key}: some will be refused"
         ));

@@ -343,6 +343,8 @@ fn remedy(refusal: &str) -> Option<&'static str> {
             Cause::Forbidden => "write.allowed does not let this key name these participants",
             Cause::DataTooLong => "lower --data-bytes",
             Cause::DataUnsupported => "upgrade all servers, or leave out --data-bytes",
+            Cause::OutOfTurn => "with --in-order, all that are in flight behind a failure fail too",
+            Cause::InOrderUnsupported => "upgrade all servers, or leave out --in-order",
             _ => return None,
         });
     }

@@ -43,6 +43,11 @@ impl Links {
         &mut self.0[index(slot)]
     }
 
+    /// The slot behind this one in its list.
+    pub(super) fn after(&self, slot: u32) -> Option<u32> {
+        Some(self.0[index(slot)].1).filter(|after| *after != NONE)
+    }
+
     #[inline]
     pub(super) fn push_back(&mut self, list: &mut List, slot: u32) {
         *self.of(slot) = (list.tail, NONE);
@@ -94,6 +99,8 @@ pub(super) enum Queue {
     Refused(u8),
     /// Waiting for a session: all windows were full, or the servers have forgotten its session.
     Sessionless,
+    /// Waiting for its turn to be sent (`in_order`). It has request number 0 until it needs one.
+    Held,
 }
 
 impl Queue {
@@ -119,6 +126,8 @@ pub(super) struct InFlight {
     pub(super) data_sent: u16,
     /// Whether any attempt went in pieces.
     pub(super) was_cut: bool,
+    /// It was sent again because of another request, so its response time says nothing (`in_order`).
+    pub(super) was_held: bool,
     /// The bytes of the socket's buffer that its answer needs (`credits`).
     pub(super) answer_bytes: u16,
     /// The caller's own value.

@@ -19,6 +19,7 @@
 //! | `retries`, `retry_budget` | which server gets a request, and when it is retried or fails over |
 //! | `server_health` | response times, and detection of silent servers |
 //! | `refusals` | what to do about each refusal |
+//! | `in_order` | a sender's order |
 //! | `idempotency` | the order number that makes a late retry safe |
 //! | `provisional`, `reassembly` | answers that are not certain yet; answers in several parts |
 //! | `instances` | which instance of the order to trust; successors and rollbacks |
@@ -44,6 +45,7 @@ mod data;
 mod handshake;
 mod idempotency;
 mod in_flight;
+mod in_order;
 mod instances;
 pub(super) mod path_mtu;
 mod provisional;
@@ -73,9 +75,10 @@ use ordain_wire::since::of_session;
 use ordain_wire::{ClientEnvelope, DropReason, Notice, Opened, PAYLOAD_MAX, PAYLOAD_MIN, Participants};
 
 use self::auth::Authenticator;
-use self::credits::{CREDIT_TTL, Credits, answer_bytes};
+use self::credits::{Credits, answer_bytes};
 use self::idempotency::LatestOrder;
 use self::in_flight::{InFlight, Links, List, Pool, Queue};
+use self::in_order::SenderOrder;
 use self::instances::RETIRED_MAX;
 pub use self::instances::history::Loss;
 use self::path_mtu::PathMtu;
@@ -153,6 +156,7 @@ pub struct Machine {
     answers: Reassembler,
     store: Store,
     latest: LatestOrder,
+    order: SenderOrder,
     counters: Counters,
 }
 
@@ -214,6 +218,7 @@ impl Machine {
             answers: Reassembler::default(),
             store: Store::new(requests),
             latest: LatestOrder::default(),
+            order: SenderOrder::default(),
             counters: Counters::default(),
             config,
         };
@@ -247,16 +252,8 @@ impl Machine {
         if self.sessions.open() == 0 {
             return Err(SubmitError::NoSession);
         }
-        // Requests that already wait for a session come first.
-        let next = self.sessions.next().filter(|_| self.sessionless.first().is_none());
-        if next.is_none() && self.sessions.open() == self.sessions.len() {
-            return Err(SubmitError::Full);
-        }
+        let (first, next) = self.route(now)?;
         let (session, request) = next.unwrap_or_default();
-        let first = self.pick(self.sessions.get(session).home, now).map_err(|opens| {
-            self.backpressure = Some(if opens == LocalTime::NEVER { now.plus(CREDIT_TTL) } else { opens });
-            SubmitError::Full
-        })?;
         let flight = InFlight {
             session,
             request,
@@ -277,6 +274,8 @@ impl Machine {
         if next.is_some() {
             self.sessions.start_request(session, request, slot);
             self.enqueue(slot, Queue::Out);
+        } else if self.order.is_on {
+            self.hold_last(slot);
         } else {
             self.enqueue(slot, Queue::Sessionless);
         }
@@ -381,11 +380,12 @@ impl Machine {
         }
         self.retry_refused(now);
         self.assign_sessions(now);
+        self.send_held(now);
         self.reopen(now);
         if self.latest.due().is_some() {
             self.poll_probe(now);
         }
-        if self.backpressure.is_some_and(|until| until <= now || self.opens_at() <= now) {
+        if self.backpressure.is_some_and(|until| until <= now || self.opens_for_new() <= now) {
             self.backpressure = None;
         }
     }
@@ -426,7 +426,7 @@ impl Machine {
         let opening = self.opening.front().map(|(_, sent)| sent.plus(self.open_timeout()));
         let silent = (0..self.config.servers).map(|at| self.silent_at(at));
         let others = silent.chain(self.refused_due()).chain(self.backpressure).chain(self.latest.due());
-        waits.chain(age).chain(opening).chain(others).min().unwrap_or(LocalTime::NEVER)
+        waits.chain(age).chain(opening).chain(others).chain(self.order.due).min().unwrap_or(LocalTime::NEVER)
     }
 
     /// After [`SubmitError::Full`]: the latest time at which to try again, if the servers apply backpressure. An answer
@@ -541,7 +541,7 @@ impl Machine {
             Queue::Wait(level) => &mut self.wait[at][usize::from(level)],
             Queue::Refused(level) => &mut self.refused[usize::from(level)],
             Queue::Sessionless => &mut self.sessionless,
-            Queue::Nowhere => return None,
+            Queue::Held | Queue::Nowhere => return None,
         };
         Some((&mut self.pool.queues, list))
     }
@@ -567,7 +567,7 @@ impl Machine {
     fn dequeue(&mut self, slot: u32) {
         let flight = self.pool.get_mut(slot);
         let (queue, at, answer_bytes) = (std::mem::take(&mut flight.queue), flight.asked.index(), flight.answer_bytes);
-        let Some((links, list)) = self.list(queue, at) else { return };
+        let Some((links, list)) = self.list(queue, at) else { return self.unhold(slot) };
         links.remove(list, slot);
         if queue.is_at_server() {
             self.credits[at].leave(answer_bytes);
@@ -596,7 +596,7 @@ impl Machine {
             return;
         };
         self.pool.warm_next(slot);
-        let InFlight { participants, sent, early, tx, has_token, .. } = *self.pool.get(slot);
+        let InFlight { participants, sent, early, tx, has_token, was_held, .. } = *self.pool.get(slot);
         if view.total() != participants {
             return self.drop(DropReason::Malformed);
         }
@@ -609,7 +609,10 @@ impl Machine {
         }
         let was_provisional = early.is_some();
         if !was_provisional {
-            self.measure(now, server, slot);
+            if !was_held {
+                self.measure(now, server, slot);
+            }
+            self.order.on_answer(server);
             self.confirm_size(now, server, slot);
             self.budget.answered();
             self.credits[server.index()].answered();
@@ -662,35 +665,18 @@ impl Machine {
         }
     }
 
-    /// Records the server's response time for the first answer to a request, and a lower bound for the other servers
-    /// asked.
+    /// Ends a request, and those that cannot go on without it.
     #[inline(always)]
-    fn measure(&mut self, now: LocalTime, server: ServerId, slot: u32) {
-        let flight = self.pool.get(slot);
-        let asked_unless_lost = |at: ServerId, health: &ServerHealth| {
-            let may_be_lost = flight.attempts > 1 && !flight.refused.contains(at);
-            flight.asked_at(at).filter(|sent| !(may_be_lost && health.has_answered_past(*sent)))
-        };
-        let health = &mut self.health[server.index()];
-        if let Some(sent) = asked_unless_lost(server, health) {
-            health.measure(now, now.since(sent));
+    fn finish(&mut self, slot: u32, end: End<'_>, order: OrderNo, sink: &mut impl FnMut(Event<'_>)) {
+        if !matches!(end, End::Ordered(_)) && self.order.is_on {
+            return self.fail_from(slot, end, sink);
         }
-        if flight.attempts <= 1 {
-            return;
-        }
-        for slower in [flight.first, flight.asked].into_iter().filter(|slower| *slower != server) {
-            let health = &mut self.health[slower.index()];
-            if let Some(sent) = asked_unless_lost(slower, health) {
-                // A silent server was only probed for liveness, which says nothing about its response time.
-                let was_silent = health.silent_since.is_some_and(|since| since <= sent);
-                health.at_least(now, if was_silent { Span::default() } else { now.since(sent) });
-            }
-        }
+        self.finish_one(slot, end, order, sink);
     }
 
     /// Reports how a request ended, and frees its slot.
     #[inline(always)]
-    fn finish(&mut self, slot: u32, end: End<'_>, order: OrderNo, sink: &mut impl FnMut(Event<'_>)) {
+    fn finish_one(&mut self, slot: u32, end: End<'_>, order: OrderNo, sink: &mut impl FnMut(Event<'_>)) {
         let queue = self.pool.get(slot).queue;
         self.dequeue(slot);
         self.pool.ages.remove(&mut self.age, slot);
@@ -707,7 +693,7 @@ impl Machine {
             self.store.release(kept);
         }
         self.pool.release(slot);
-        if queue != Queue::Sessionless {
+        if queue != Queue::Sessionless && request.get() != 0 {
             self.release(session, request, order);
         }
     }
@@ -731,7 +717,7 @@ impl Machine {
             handle: Handle { slot, generation: flight.generation },
             user: flight.user,
             session: self.sessions.get(flight.session).id,
-            request: flight.request,
+            request: self.sessions.shown(flight.request),
             tx: flight.tx,
             depth: flight.depth,
             participants: Participants::new(self.pool.participants(slot)),

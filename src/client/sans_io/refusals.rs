@@ -38,6 +38,7 @@ impl Machine {
         refused: &Refused,
         sink: &mut impl FnMut(Event<'_>),
     ) {
+        let refused = &self.order.understand(*refused);
         let verdict = verdict(refused);
         if refused.reason == Refusal::NotMember {
             // Even if the request has failed over: a server that stalls refuses late.
@@ -48,10 +49,13 @@ impl Machine {
             self.counters.late += 1;
             return;
         };
+        if Cause::of(refused.reason, refused.detail) == Some(Cause::OutOfTurn) {
+            return self.on_out_of_turn(now, server, slot);
+        }
         if refused.reason == Refusal::WrongInstance {
             return self.on_wrong_instance(now, server);
         }
-        let (mut all, flight) = (self.round_robin(server), self.pool.get_mut(slot));
+        let flight = self.pool.get_mut(slot);
         flight.last_refusal = Some(verdict);
         // The client uses a number only after the one a window below has finished, so it cannot have overrun the
         // window. So the servers can no longer tell whether the transaction has a place, or which.
@@ -71,11 +75,27 @@ impl Machine {
         if cause == Some(Cause::Forbidden) || Fix::DoubtRefusalOfRetry.is_undone() {
             flight.again.remove(server);
         }
+        if self.is_follower(slot) {
+            return self.on_follower_refused(now, server, slot, verdict);
+        }
+        self.act_on_refusal((now, server), slot, refused, sink);
+    }
+
+    fn act_on_refusal(
+        &mut self,
+        (now, server): (LocalTime, ServerId),
+        slot: u32,
+        refused: &Refused,
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
+        let (verdict, cause) = (verdict(refused), Cause::of(refused.reason, refused.detail));
+        let (mut all, flight) = (self.round_robin(server), self.pool.get(slot));
         // An upgrade may end while another attempt is on its way, so the outcome is open. Waiting will not settle it,
         // unless this is an older server among newer ones.
-        let stays_open = cause == Some(Cause::DataUnsupported)
-            && (flight.once - flight.refused).is_empty()
+        let lacks_data = cause == Some(Cause::DataUnsupported)
             && (self.auth.has_read_data(server) || !all.any(|other| self.auth.has_read_data(other)));
+        let stays_open =
+            (lacks_data || cause == Some(Cause::InOrderUnsupported)) && (flight.once - flight.refused).is_empty();
 
         // No attempt was ordered: the session would still be known if one had been, and an expired session stays
         // expired.
@@ -113,7 +133,7 @@ impl Machine {
                 // This server will not confirm or correct its provisional answer.
                 Queue::Wait(CONFIRMING) => self.resend(slot, self.first_healthy(next(server, self.config.servers))),
                 Queue::Wait(_) => self.back_off(slot, now, wait),
-                Queue::Out | Queue::Refused(_) | Queue::Sessionless | Queue::Nowhere => {}
+                Queue::Out | Queue::Refused(_) | Queue::Sessionless | Queue::Held | Queue::Nowhere => {}
             }
         }
         if refused.reason == Refusal::Overloaded {
@@ -143,8 +163,9 @@ impl Machine {
     /// Retries at once at a server not asked yet, if that server might not refuse for the same reason.
     fn fail_over(&mut self, slot: u32, now: LocalTime, from: ServerId, verdict: Verdict) -> bool {
         // A server of an older release may be one that the others keep out.
-        let is_older = Cause::of(verdict.refusal, verdict.detail) == Some(Cause::DataUnsupported)
-            && !self.auth.has_read_data(from);
+        let cause = Cause::of(verdict.refusal, verdict.detail);
+        let is_older = cause == Some(Cause::InOrderUnsupported)
+            || (cause == Some(Cause::DataUnsupported) && !self.auth.has_read_data(from));
         if !is_older && !matches!(verdict.refusal, Refusal::NoQuorum | Refusal::NotMember) {
             return false;
         }
@@ -177,9 +198,13 @@ impl Machine {
         if self.pool.get(slot).moves == MOVES_MAX {
             return false;
         }
+        self.pool.get_mut(slot).moves += 1;
+        if self.order.is_on {
+            self.evict_all(slot);
+            return true;
+        }
         self.dequeue(slot);
         let flight = self.pool.get_mut(slot);
-        flight.moves += 1;
         if let Some(early) = &mut flight.early {
             early.renumber();
         }

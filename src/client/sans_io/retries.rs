@@ -16,12 +16,13 @@
 //! **Invariants.** Refused requests come before new ones. Every request ends by its timeout.
 //! **Not here**: what a refusal means (`refusals`).
 
-use ordain_types::{LocalTime, ServerId, Span};
+use ordain_types::{LocalTime, RequestNo, ServerId, Span};
 
+use super::credits::CREDIT_TTL;
 use super::in_flight::Queue;
 use super::retry_budget::{ELSEWHERE, HERE};
 use super::server_health::RETRIES_SPAN;
-use super::{CONFIRMING, Choice, LEVELS, Machine, backoff, next, server};
+use super::{CONFIRMING, Choice, LEVELS, Machine, SubmitError, backoff, next, server};
 
 /// Number of attempts at a live server before the request moves to another.
 const ATTEMPTS_HERE: u8 = 3;
@@ -38,6 +39,25 @@ impl Machine {
     /// `server`, or the next one that is not to be avoided; `server` if all are.
     pub(super) fn first_healthy(&self, server: ServerId) -> ServerId {
         self.round_robin(server).find(|server| !self.health[server.index()].avoid).unwrap_or(server)
+    }
+
+    /// The server for a new request, and its session and number unless it has to wait for those.
+    #[inline(always)]
+    pub(super) fn route(&mut self, now: LocalTime) -> Result<(ServerId, Option<(u32, RequestNo)>), SubmitError> {
+        let (server, next) = if self.order.is_on {
+            self.route_in_order(now)?
+        } else {
+            // Requests that already wait for a session come first.
+            let next = self.sessions.next().filter(|_| self.sessionless.first().is_none());
+            if next.is_none() && self.sessions.open() == self.sessions.len() {
+                return Err(SubmitError::Full);
+            }
+            (self.pick(self.sessions.get(next.unwrap_or_default().0).home, now), next)
+        };
+        server.map(|server| (server, next)).map_err(|opens| {
+            self.backpressure = Some(if opens == LocalTime::NEVER { now.plus(CREDIT_TTL) } else { opens });
+            SubmitError::Full
+        })
     }
 
     /// The server to ask, `home` if it has credit.
@@ -157,6 +177,10 @@ impl Machine {
     /// Retries the due requests that wait for this server at this level, as far as the limits allow.
     pub(super) fn retry_due(&mut self, at: usize, level: usize, now: LocalTime) {
         while let Some((slot, _)) = self.next_due(at, level).filter(|(_, due)| *due <= now) {
+            if self.is_follower(slot) {
+                self.hold_from(slot);
+                continue;
+            }
             let target = if level == usize::from(CONFIRMING) {
                 self.confirm_target(slot, now)
             } else {
@@ -222,6 +246,7 @@ impl Machine {
     /// Queues a request to be sent again, to this server.
     pub(super) fn resend(&mut self, slot: u32, server: ServerId) {
         self.dequeue(slot);
+        self.hold_behind(slot);
         let flight = self.pool.get_mut(slot);
         flight.data_sent = 0;
         if flight.asked != server {
@@ -238,6 +263,7 @@ impl Machine {
     /// Delays the retry of a refused request by `wait`.
     pub(super) fn back_off(&mut self, slot: u32, now: LocalTime, wait: Span) {
         self.dequeue(slot);
+        self.hold_behind(slot);
         self.pool.get_mut(slot).expires = now.plus(wait);
         let level =
             (0..REFUSED_LEVELS - 1).find(|level| wait <= Span::millis(1 << level)).unwrap_or(REFUSED_LEVELS - 1);

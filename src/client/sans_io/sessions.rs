@@ -47,7 +47,7 @@ pub(super) struct Sessions {
     by_id: HashMap<SessionId, u32>,
     /// The result of the latest lookup.
     found: Option<(SessionId, u32)>,
-    /// Slots of requests in flight, by session and request number modulo [`WINDOW`].
+    /// Slots of requests in flight, by session and request number modulo the size of a window.
     slots: Box<[u32]>,
     /// Order numbers of finished requests, indexed the same way; zero if the request got none.
     orders: Box<[u64]>,
@@ -56,6 +56,10 @@ pub(super) struct Sessions {
     open: usize,
     /// Number of sessions that are no longer spare.
     begun: u32,
+    /// The size of a window, less one.
+    mask: u64,
+    /// The first number of a session.
+    first: RequestNo,
 }
 
 impl Sessions {
@@ -82,7 +86,34 @@ impl Sessions {
             current: None,
             open: 0,
             begun: 0,
+            mask: to_u64(WINDOW) - 1,
+            first: RequestNo::new(1),
         }
+    }
+
+    /// Gives the only session the numbers that keep a sender's order, and a window for so many requests.
+    pub(super) fn widen_for_order(&mut self, requests: usize) {
+        let window = (2 * requests).next_power_of_two();
+        (self.slots, self.orders) = (vec![NONE; window].into(), vec![0; window].into());
+        (self.mask, self.first) = (to_u64(window) - 1, RequestNo::FIRST_IN_ORDER);
+    }
+
+    /// The next number of that session, or with `is_broken` the first of its next chain. Such a number has no
+    /// predecessor to wait for at the servers, so it waits here until nothing is in flight.
+    #[inline]
+    pub(super) fn next_in_order(&mut self, is_broken: bool) -> Option<RequestNo> {
+        let it = self.get_mut(0);
+        if is_broken || RequestNo::new(it.next).predecessor().is_none() {
+            (it.in_flight == 0).then_some(())?;
+            it.next = it.next.next_multiple_of(RequestNo::CHAIN_LEN);
+        }
+        self.is_window_open(0).then(|| RequestNo::new(self.get(0).next))
+    }
+
+    /// A request's number as users and traces see it: from 1.
+    #[inline(always)]
+    pub(super) const fn shown(&self, request: RequestNo) -> RequestNo {
+        RequestNo::new(request.get().saturating_sub(self.first.get() - 1))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -124,8 +155,9 @@ impl Sessions {
         self.found.map(|(_, session)| session)
     }
 
-    fn at(session: u32, request: u64) -> usize {
-        index(session) * WINDOW + usize::try_from(request % to_u64(WINDOW)).expect("below WINDOW")
+    #[inline(always)]
+    fn at(&self, session: u32, request: u64) -> usize {
+        index(session) * WINDOW + usize::try_from(request & self.mask).expect("within a window")
     }
 
     /// Whether the session's next number may be used.
@@ -133,7 +165,7 @@ impl Sessions {
     fn is_window_open(&self, session: u32) -> bool {
         let it = self.get(session);
         let below = it.next.saturating_sub(it.window);
-        it.state == State::Open && it.in_flight < it.window && self.slots[Self::at(session, below)] == NONE
+        it.state == State::Open && it.in_flight < it.window && self.slots[self.at(session, below)] == NONE
     }
 
     /// A session with an open window, and its next request number. The same one again until [`Sessions::rotate`], so
@@ -158,7 +190,7 @@ impl Sessions {
     /// Notes that the request of [`Sessions::next`] is in flight in this slot.
     #[inline]
     pub(super) fn start_request(&mut self, session: u32, request: RequestNo, flight: u32) {
-        let at = Self::at(session, request.get());
+        let at = self.at(session, request.get());
         (self.slots[at], self.orders[at]) = (flight, 0);
         let it = self.get_mut(session);
         it.next += 1;
@@ -175,7 +207,7 @@ impl Sessions {
     /// Records that a request has finished, with its order number if it got one.
     #[inline(always)]
     pub(super) fn finish_request(&mut self, session: u32, request: RequestNo, order: OrderNo) {
-        let at = Self::at(session, request.get());
+        let at = self.at(session, request.get());
         (self.slots[at], self.orders[at]) = (NONE, order.get());
         self.get_mut(session).in_flight -= 1;
         self.mark_ready(session);
@@ -195,14 +227,14 @@ impl Sessions {
         if !self.is_recent(session, request) {
             return None;
         }
-        Some(self.slots[Self::at(session, request.get())]).filter(|flight| *flight != NONE)
+        Some(self.slots[self.at(session, request.get())]).filter(|flight| *flight != NONE)
     }
 
     /// Whether the number is the newest of its slot.
     #[inline]
     fn is_recent(&self, session: u32, request: RequestNo) -> bool {
         let next = self.get(session).next;
-        request.get() > 0 && request.get() < next && request.get() + to_u64(WINDOW) >= next
+        request.get() > 0 && request.get() < next && next - request.get() <= self.mask + 1
     }
 
     /// Handles a late answer to a finished request: returns its earlier order number, if still remembered. Stores this
@@ -211,7 +243,8 @@ impl Sessions {
         if !self.is_recent(session, request) {
             return None;
         }
-        let earlier = &mut self.orders[Self::at(session, request.get())];
+        let at = self.at(session, request.get());
+        let earlier = &mut self.orders[at];
         if *earlier == 0 {
             *earlier = order.get();
         }
@@ -222,11 +255,11 @@ impl Sessions {
         self.by_id.insert(id, session);
         self.found = None;
         self.open += 1;
-        let at = index(session) * WINDOW;
-        self.orders[at..at + WINDOW].fill(0);
+        let (all, first, most) = (self.at(session, 0)..=self.at(session, self.mask), self.first, self.mask + 1);
+        self.orders[all].fill(0);
         let it = self.get_mut(session);
-        (it.id, it.state, it.next) = (id, State::Open, 1);
-        it.window = u64::from(window).clamp(1, to_u64(WINDOW));
+        (it.id, it.state, it.next) = (id, State::Open, first.get());
+        it.window = if first.is_in_order() { most } else { u64::from(window).clamp(1, most) };
         self.mark_ready(session);
     }
 
@@ -260,7 +293,7 @@ impl Sessions {
 
     /// Whether it was used and no request is in it.
     pub(super) fn may_end(&self, session: u32) -> bool {
-        self.is_idle(session) && self.get(session).next > 1
+        self.is_idle(session) && self.get(session).next > self.first.get()
     }
 
     /// Ends the session; it cannot be used any more.
@@ -319,6 +352,22 @@ mod tests {
         assert_eq!(sessions.on_late_answer(0, RequestNo::new(37), OrderNo::new(9)), Some(OrderNo::new(1_037)));
         assert_eq!(sessions.on_late_answer(0, RequestNo::new(36), OrderNo::new(9)), None);
         assert_eq!(sessions.on_late_answer(0, RequestNo::new(101), OrderNo::new(9)), None);
+    }
+
+    #[test]
+    fn a_chain_begins_only_when_nothing_is_in_flight() {
+        for (skipped, is_broken) in [(5, true), (RequestNo::CHAIN_LEN - 1, false)] {
+            let mut sessions = Sessions::new(std::iter::once(ServerId::default()));
+            sessions.widen_for_order(100);
+            sessions.opened(0, SessionId::default(), 64);
+            sessions.get_mut(0).next += skipped;
+            let last = sessions.next_in_order(false).unwrap();
+            sessions.start_request(0, last, 7);
+            assert_eq!(sessions.next_in_order(is_broken), None);
+            sessions.finish_request(0, last, OrderNo::new(1));
+            let next = sessions.next_in_order(is_broken).unwrap();
+            assert_eq!((next.chain(), next.predecessor()), (last.chain() + 1, None));
+        }
     }
 
     #[test]

@@ -289,8 +289,8 @@ impl TurnResults {
 /// Call [`Client::try_send`] until it returns [`SubmitError::Full`], [`Client::poll`] to send, wait and receive, and
 /// [`Client::next_sent`] to collect the results. Requests submitted between two polls share datagrams.
 ///
-/// **Transactions that are in flight together are ordered in any order.** If one must come first, wait for its place
-/// before you submit the next.
+/// **Transactions that are in flight together are ordered in any order**, unless the client is
+/// [in order](Connector::in_order).
 /// ```
 /// # use ordain::{Ask, Client, Cluster, NodeId, Options, Span, SendError, SubmitError, TxId};
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -411,7 +411,8 @@ impl Client {
         }
         let bytes = (options.in_flight_max * ANSWER_BYTES).clamp(256 << 10, 4 << 20);
         let socket = ClientSocket::bind(names.bind_address(&cluster, first), bytes)?;
-        let mut machine = Machine::new(sans_io::Config { receive_buffer: socket.receive_bytes(), ..config })?;
+        let new = if connector.is_in_order { Machine::in_order } else { Machine::new };
+        let mut machine = new(sans_io::Config { receive_buffer: socket.receive_bytes(), ..config })?;
         cluster.measure_paths(&mut machine);
         let passes_on = options.provisional == Provisional::PassOn;
         Ok(Self {
@@ -471,6 +472,7 @@ impl Client {
     fn send_by(&mut self, ask: &Ask<'_>, data: &[u8], token: Option<RetryToken>) -> Result<Place, SendError> {
         let deadline = clock::monotonic().plus(self.timeout);
         let handle = loop {
+            self.check_turn()?;
             match self.submit_by(ask, data, token, deadline)? {
                 Some(handle) => break handle,
                 None => self.turn(deadline)?,

@@ -32,6 +32,11 @@ pub enum SendError {
     },
     /// A server runs a release that does not carry data. Nothing was ordered. Upgrade all servers.
     DataUnsupported,
+    /// The client keeps its order, and an earlier transaction has failed. Nothing was ordered. Deal with that one, call
+    /// [`Client::resume`], and send this one again.
+    OutOfTurn,
+    /// A server runs a release that does not keep a sender's order. Nothing was ordered. Upgrade all servers.
+    InOrderUnsupported,
     /// The request was not submitted; nothing was sent.
     Submit(SubmitError),
     /// An error that a transaction without data can have too. Never [`OrderError::Submit`].
@@ -68,6 +73,8 @@ impl SendError {
             Self::Forbidden => Some(Cause::Forbidden),
             Self::DataTooLong { .. } => Some(Cause::DataTooLong),
             Self::DataUnsupported => Some(Cause::DataUnsupported),
+            Self::OutOfTurn => Some(Cause::OutOfTurn),
+            Self::InOrderUnsupported => Some(Cause::InOrderUnsupported),
             Self::Submit(_) | Self::Order(_) | Self::BeyondCut { .. } | Self::RolledBack { .. } => None,
         }
     }
@@ -86,6 +93,8 @@ impl SendError {
             Cause::Forbidden => Some(Self::Forbidden),
             Cause::DataTooLong => Some(Self::DataTooLong { len: request.data_len.into() }),
             Cause::DataUnsupported => Some(Self::DataUnsupported),
+            Cause::OutOfTurn => Some(Self::OutOfTurn),
+            Cause::InOrderUnsupported => Some(Self::InOrderUnsupported),
             _ => None,
         });
         precise.unwrap_or_else(|| OrderError::from_verdict(verdict, request.server).into())
@@ -103,7 +112,8 @@ impl SendError {
         match self {
             Self::Backlogged(_) | Self::OrderBacklogged => OrderError::ParticipantsFull,
             Self::DataTooLong { .. } => OrderError::Malformed(Some(Fault::DataTooLong)),
-            Self::Forbidden | Self::DataUnsupported => OrderError::Malformed(None),
+            Self::Forbidden | Self::DataUnsupported | Self::InOrderUnsupported => OrderError::Malformed(None),
+            Self::OutOfTurn => OrderError::RequestDiffers,
             Self::Submit(error) => OrderError::Submit(error),
             Self::Order(error) => error,
             Self::BeyondCut { running, .. } | Self::RolledBack { running, .. } => OrderError::InstanceChanged(running),
@@ -124,6 +134,8 @@ impl SendError {
         match self {
             Self::Backlogged(_) | Self::OrderBacklogged => true,
             Self::Forbidden | Self::DataTooLong { .. } | Self::DataUnsupported => false,
+            // A loop that only repeats the call would never end.
+            Self::OutOfTurn | Self::InOrderUnsupported => false,
             Self::BeyondCut { .. } | Self::RolledBack { .. } => false,
             Self::Submit(error) => OrderError::Submit(*error).may_mend(),
             Self::Order(error) => error.may_mend(),
@@ -154,6 +166,15 @@ impl fmt::Display for SendError {
                 f,
                 "the cluster does not carry data yet: a server runs an older release; upgrade all servers, or send no \
                  data"
+            ),
+            Self::OutOfTurn => write!(
+                f,
+                "not ordered, because an earlier transaction of this client has failed: collect all results, call \
+                 resume, and send again from the first failure on"
+            ),
+            Self::InOrderUnsupported => write!(
+                f,
+                "the cluster does not keep a sender's order yet: a server runs an older release; upgrade all servers"
             ),
             Self::BeyondCut { cut, running } => write!(
                 f,
@@ -230,13 +251,15 @@ impl Client {
     }
 
     /// Queues a transaction with a copy of its data. The next [`Client::poll`] or [`Client::drive`] sends it, and
-    /// [`Client::next_sent`] returns its result. Transactions in flight together are ordered in any order.
+    /// [`Client::next_sent`] returns its result. Transactions in flight together are ordered in any order, unless
+    /// the client is [in order](crate::Connector::in_order).
     ///
     /// # Errors
-    /// The request was not queued: [`SendError::DataTooLong`], or [`SendError::Submit`]. [`SubmitError::Full`] is
-    /// backpressure: see [`Client::held_back`].
+    /// The request was not queued: [`SendError::DataTooLong`], [`SendError::OutOfTurn`] or [`SendError::Submit`].
+    /// [`SubmitError::Full`] is backpressure: see [`Client::held_back`].
     pub fn try_send(&mut self, ask: &Ask<'_>, data: &[u8]) -> Result<Handle, SendError> {
         SendError::check(data)?;
+        self.check_turn()?;
         Ok(self.submit(ask, data, None)?)
     }
 
@@ -246,7 +269,26 @@ impl Client {
     /// As [`Client::try_send`]. [`SubmitError::InstanceChanged`] if the token is of another instance.
     pub fn try_send_with(&mut self, token: RetryToken, ask: &Ask<'_>, data: &[u8]) -> Result<Handle, SendError> {
         SendError::check(data)?;
+        self.check_turn()?;
         Ok(self.submit(ask, data, Some(token))?)
+    }
+
+    /// Lets a client that is [in order](crate::Connector::in_order) go on after a failure. Collect all results first.
+    /// Returns whether it had stopped.
+    ///
+    /// What you send from now on is ordered after all earlier transactions that ever get a place, undecided ones too.
+    pub const fn resume(&mut self) -> bool {
+        self.machine.resume()
+    }
+
+    /// For a queue in front of the client: a transaction has failed there, so later ones must not pass it.
+    #[doc(hidden)]
+    pub const fn stop(&mut self) {
+        self.machine.stop();
+    }
+
+    pub(super) const fn check_turn(&self) -> Result<(), SendError> {
+        if self.machine.is_stopped() { Err(SendError::OutOfTurn) } else { Ok(()) }
     }
 
     /// Collects the oldest result, however its request was submitted. `None` if there is none at the moment.

@@ -15,6 +15,7 @@
 //! **Not here**: who proposes new limits, and when (`membership::settings_exchange`).
 
 use ordain_types::Timestamp;
+use ordain_wire::Features;
 use ordain_wire::frame::{EntryView, Purpose};
 use ordain_wire::snapshot::{LimitsRow, Row};
 
@@ -79,6 +80,20 @@ impl Ledger {
             _ => None,
         };
         bytes.unwrap_or(0)
+    }
+
+    /// The features that every server must support from here on (R-REQUIRE).
+    #[must_use]
+    #[inline]
+    pub const fn required(&self) -> Features {
+        self.required
+    }
+
+    /// Delivers a command that adds to them.
+    pub(crate) fn require(&mut self, ts: Timestamp, features: Features) {
+        assert!(ts >= self.time, "delivered {ts} after {}", self.time);
+        (self.time, self.required) = (ts, self.required.with(features));
+        self.counters.delivered += 1;
     }
 
     pub(super) fn apply(&mut self, limits: Limits) {

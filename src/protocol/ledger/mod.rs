@@ -12,7 +12,8 @@
 //! 3. Window: a request number below the window gets `window_exceeded`. An answered number in the window gets the same
 //!    answer (`Repeated`) for the same transaction, participants and data, `request_differs` for others, and
 //!    `window_exceeded` if its record is past retention. A refused number gets the same refusal for the same body, and
-//!    is evaluated afresh for another body. A slot remembers only the last refusal.
+//!    is evaluated afresh for another body. A slot remembers only the last refusal. A request that keeps its sender's
+//!    order, and whose predecessor has no place, gets `out_of_turn`, which is not remembered (`in_order`).
 //! 4. Transaction: if it has a retained record, that is the answer (`Repeated`). If the participants, their order or the
 //!    data differ, the outcome is `tx_differs`. If only its id is remembered, or may have been forgotten (`idempotency`), it
 //!    is `window_exceeded`. The session remembers each of these outcomes.
@@ -41,6 +42,7 @@
 //! | `participants`, `quota` | each participant's sequence; how many ids each principal has introduced |
 //! | `data` | the data of transactions, and the backlogs of registered participants |
 //! | `idempotency` | R-ONCE at delivery |
+//! | `in_order` | R-TURN: a sender's order |
 //! | `history` | the instances that this one continues; whether it has what a client has seen |
 //! | `limits`, `limits_in_force` | the sizes of the tables, and how an entry changes them |
 //! | `queries`, `snapshot`, `speculation` | reading: pages of records, state transfer, predicted outcomes |
@@ -50,6 +52,7 @@ pub mod data;
 pub(crate) mod hash;
 mod history;
 mod idempotency;
+mod in_order;
 mod index;
 mod limits;
 mod limits_in_force;

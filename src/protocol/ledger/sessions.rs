@@ -402,6 +402,10 @@ impl Sessions {
         request > self.rows[row as usize].highest
     }
 
+    pub(super) fn highest(&self, row: u32) -> RequestNo {
+        self.rows[row as usize].highest
+    }
+
     /// What is remembered of a request number.
     #[inline]
     pub(super) fn recall(&self, row: u32, request: RequestNo) -> RequestOutcome {

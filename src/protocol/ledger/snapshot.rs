@@ -24,9 +24,9 @@ use alloc::boxed::Box;
 use alloc::vec;
 
 use ordain_types::{OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Refusal};
-use ordain_wire::Few;
 use ordain_wire::frame::IdShare;
 use ordain_wire::snapshot::{COUNTED, DataRow, Head, NodeRow, PIECE_PARTS, PartFields, RecordRow, Row};
+use ordain_wire::{Features, Few};
 use thiserror::Error;
 
 use super::data::rows::{self, DATA_ROWS, DataLoader};
@@ -53,6 +53,7 @@ pub struct Snapshot {
     end: u64,
     /// `None` unless data is in force.
     data: Option<DataRow>,
+    required: Option<Features>,
     /// The position of the oldest tombstone.
     tombstones: u64,
     /// How many ids have no record; `None` unless R-ONCE is in force.
@@ -127,7 +128,9 @@ impl Ledger {
         let (data, backlogs) = self.keep_data().unzip();
         let stride =
             data.map_or(0, |_| DATA_ROWS) + RECORD_ROWS + ids.unwrap_or(0).div_ceil(wide(self.records.len().max(1)));
-        let records_end = 1 + u64::from(data.is_some()) + u64::from(ids.is_some()) + wide(self.records.len()) * stride;
+        let required = Some(self.required).filter(|features| *features != Features::NOTHING);
+        let heads = 1 + u64::from(required.is_some()) + u64::from(data.is_some()) + u64::from(ids.is_some());
+        let records_end = heads + wide(self.records.len()) * stride;
         let participants_end = records_end + wide(self.participants.rows());
         let sessions_end = participants_end + wide(self.sessions.rows()) * SESSION_ROWS;
         let (tombstones, next) = self.sessions.tombstones().held();
@@ -143,6 +146,7 @@ impl Ledger {
             quota_end,
             end: quota_end + backlogs.unwrap_or(0) + u64::from(self.ancestry.parent().is_some()),
             data,
+            required,
             tombstones,
             ids,
             stride,
@@ -235,7 +239,8 @@ impl Ledger {
 
     /// The row at a position among the records and ids, if there is one.
     fn record_row(&self, snapshot: &Snapshot, at: u64) -> Result<Option<Row>, Overtaken> {
-        let Snapshot { head, ids, data, stride, .. } = *snapshot;
+        let Snapshot { head, ids, data, required, stride, .. } = *snapshot;
+        let Some(at) = at.checked_sub(u64::from(required.is_some())) else { return Ok(required.map(Row::Required)) };
         let Some(at) = at.checked_sub(u64::from(data.is_some())) else { return Ok(data.map(Row::Data)) };
         let Some(at) = at.checked_sub(u64::from(ids.is_some())) else { return Ok(ids.map(Row::Ids)) };
         let (record, within, ids) = (at / stride, at % stride, ids.unwrap_or(0));
@@ -287,7 +292,7 @@ impl Ledger {
         self.sessions.clear();
         self.participants.clear();
         self.data.clear();
-        self.ancestry = Default::default();
+        (self.ancestry, self.required) = Default::default();
         self.quota.follow(IdShare::ALL);
         self.number_after(OrderNo::new(0));
         self.time = Default::default();
@@ -359,7 +364,8 @@ impl SnapshotLoader {
         if stage < self.stage || stage == 0 || self.session.is_some() != matches!(row, Row::Slots(_)) {
             return Err(SnapshotError::OutOfTurn);
         }
-        self.stage = stage;
+        // The row that follows it may still make the ledger grow.
+        self.stage = if matches!(row, Row::Required(_)) { self.stage } else { stage };
         match row {
             Row::Head(_) | Row::Configuration(_) | Row::Moment(_) | Row::Stream(_) | Row::Limits(_) => {
                 Err(SnapshotError::OutOfTurn)
@@ -395,6 +401,10 @@ impl SnapshotLoader {
                 ledger.ancestry = *ancestry;
                 let fits = ancestry.cuts().iter().all(|cut| cut.order <= head.last);
                 fits.then_some(()).ok_or(SnapshotError::DoesNotFit("cut"))
+            }
+            Row::Required(features) => {
+                ledger.required = *features;
+                Features::ALL.has(*features).then_some(()).ok_or(SnapshotError::DoesNotFit("feature"))
             }
             Row::Ids(count) => {
                 self.ids.0 = *count;
@@ -496,7 +506,7 @@ impl SnapshotLoader {
 const fn stage_of(row: &Row) -> u8 {
     match row {
         Row::Head(_) | Row::Configuration(_) | Row::Moment(_) | Row::Stream(_) | Row::Limits(_) => 0,
-        Row::Data(_) => 1,
+        Row::Required(_) | Row::Data(_) => 1,
         Row::Record(_) | Row::RecordData(_) | Row::Ids(_) | Row::Id(..) => 2,
         Row::Node(_) | Row::OwnedNode(..) => 3,
         Row::Session(_) | Row::Slots(_) => 4,

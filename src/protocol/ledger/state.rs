@@ -5,6 +5,7 @@ use alloc::boxed::Box;
 use ordain_types::{
     Cause, NodeId, OrderNo, ParticipantSeq, Participants, Principal, Refusal, RequestNo, SessionId, Timestamp, TxId,
 };
+use ordain_wire::Features;
 use ordain_wire::frame::{EntryView as Entry, IdShare, Since};
 use ordain_wire::history::Ancestry;
 
@@ -83,7 +84,8 @@ pub struct Ledger {
     pub(super) records: Records,
     pub(super) data: DataState,
     pub(super) ancestry: Ancestry,
-    /// The detail of the last refusal for `participants_full`.
+    pub(super) required: Features,
+    /// The detail of the last refusal for `participants_full` or `request_differs`.
     detail: u8,
     /// The number that the entry being delivered names.
     pub(super) since: Since,
@@ -138,6 +140,7 @@ impl Ledger {
             records: Records::new(limits.retain_entries, limits.retain_parts, Spare::Eighth, hasher),
             data: DataState::default(),
             ancestry: Ancestry::default(),
+            required: Features::NOTHING,
             detail: 0,
             since: Since::default(),
             hash: INITIAL_HASH,
@@ -212,7 +215,8 @@ impl Ledger {
     /// The precise reason, if there is one, for which the entry that was delivered last got this refusal.
     #[must_use]
     pub fn cause(&self, refusal: Refusal) -> Option<Cause> {
-        Cause::of(refusal, self.detail).filter(|_| refusal == Refusal::ParticipantsFull)
+        Cause::of(refusal, self.detail)
+            .filter(|_| matches!(refusal, Refusal::ParticipantsFull | Refusal::RequestDiffers))
     }
 
     /// Delivers an entry that ends a session. Its slot is freed at once, and later duplicates of its requests are
@@ -528,6 +532,10 @@ impl Ledger {
             Err(refusal) => return Outcome::Refused(refusal),
         };
         if self.sessions.is_new(row, entry.request) {
+            if self.is_out_of_turn(row, entry.request) {
+                self.detail = Cause::OutOfTurn.detail();
+                return Outcome::Refused(Cause::OutOfTurn.refusal());
+            }
             self.number_and_remember(search, row, entry, share, data)
         } else {
             self.evaluate_earlier(row, entry, share, data)
@@ -597,7 +605,8 @@ impl Ledger {
         participants: Participants<'_>,
         data: &[u8],
     ) -> Option<Result<OrderNo, Why>> {
-        match self.sessions.recall(row, request) {
+        match self.recall_in_chain(row, request, (tx, participants, data)).unwrap_or(self.sessions.recall(row, request))
+        {
             RequestOutcome::Open => None,
             RequestOutcome::TooOld => Some(Err((Refusal::WindowExceeded, 0))),
             RequestOutcome::Answered(_) if self.forgets_duplicates() => None,

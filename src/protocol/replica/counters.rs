@@ -115,6 +115,8 @@ macro_rules! with_counters {
         misorders: Counter, "";
         /// Requests refused because a registered participant that they name had no quota left.
         backlogged: Counter, "";
+        /// Attempts refused because their sender keeps its order, and the request before was missing or had failed.
+        out_of_turn: Counter, "";
         /// Requests refused by the replica, by reason.
         refused: Counter of REFUSALS, "";
     } } };
@@ -163,6 +165,7 @@ impl Counters {
     pub(crate) fn count_refusal(&mut self, why: Refusal, detail: u8) {
         match types::Cause::of(why, detail) {
             Some(types::Cause::Backlogged(_) | types::Cause::OrderBacklogged) => self.backlogged += 1,
+            Some(types::Cause::OutOfTurn) => self.out_of_turn += 1,
             _ => self.refused[usize::from(why.code()) - 1] += 1,
         }
     }

@@ -133,6 +133,11 @@ pub enum Event {
         /// The last of them.
         last: ordain_wire::data::cursor::CursorId,
     },
+    /// A peer is kept out: its build lacks a feature that the order requires.
+    PeerLacksFeature {
+        /// Which server.
+        server: ServerId,
+    },
     /// New limits of data are in force from this position in the order.
     DataInForce {
         /// `ledger.retain_data`.

@@ -194,6 +194,8 @@ pub enum RemovedRule {
     CheckpointUnechoed,
     /// R-BARRIER: a reader does not wait for its barrier (S144).
     ReadWithoutBarrier,
+    /// R-TURN: the ledger numbers a request whose predecessor has no place (S210).
+    IgnoreTurn,
     /// R-RIGHTS: a server forbids a request that its predecessor may have admitted (S150).
     ForbidAdmitted,
 }

@@ -10,6 +10,7 @@
 //!
 //! **Budget**: 2,250 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use ordain_types::{Cause, FrameNo, OrderNo, Refusal, RequestNo, ServerId, Span, Timestamp};
+use ordain_wire::command::required_by;
 use ordain_wire::frame::{Entries, EntryView, FRAME_HEAD_LEN, Purpose, Since, id_share};
 
 use super::blocked::Blocked;
@@ -247,6 +248,9 @@ impl<W: Copy> Replica<W> {
             }
             Purpose::Forget => self.counters.ids_forgotten += forget_idle(&mut self.ledger, entry, out),
             Purpose::Limits => put_in_force(&mut self.ledger, entry, out),
+            Purpose::Command if let Some(features) = required_by(entry.session) => {
+                self.ledger.require(entry.ts, features)
+            }
             Purpose::Command => {
                 let before = self.ledger.data_limits();
                 self.ledger.deliver_command(entry.ts, Command::of(entry, data));
@@ -293,13 +297,15 @@ impl<W: Copy> Replica<W> {
                 if cause.is_none() {
                     self.state.participant_expiry.on_refusal(why);
                 }
-                // Three refusals are not final: a full session table may have room later, a session from the future
-                // becomes valid, and a request that has left the window may have been numbered.
+                // Four refusals are not final: a full session table may have room later, a session from the future
+                // becomes valid, a turn may come, and a request that has left the window may have been numbered.
                 let session = waiting.key.session;
                 let early = why == Refusal::SessionUnknown
                     && session.created > self.ledger.time()
                     && (!self.ledger.has_ended(session) || self.settings.omits(RemovedRule::RetryEndedSessions));
-                let is_final = !matches!(why, Refusal::SessionsFull | Refusal::WindowExceeded) && !early;
+                let is_final = !matches!(why, Refusal::SessionsFull | Refusal::WindowExceeded)
+                    && !early
+                    && cause != Some(Cause::OutOfTurn);
                 let retry_after = if why == Refusal::SessionsFull || early { Span::secs(1) } else { Span::default() };
                 let (grant, detail) = (self.flow.grant(waiting.share), cause.map_or(0, Cause::detail));
                 self.counters.count_refusal(why, detail);

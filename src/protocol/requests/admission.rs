@@ -163,6 +163,23 @@ impl<W: Copy> Replica<W> {
         false
     }
 
+    /// R-TURN: refuses a request unless its predecessor is in flight here or has a place. The ledger would too, but this
+    /// tells of a loss at once, and spares all servers the entries behind it.
+    #[inline(never)]
+    fn admits_in_order(&mut self, now: Now, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) -> bool {
+        let is_next = key.request.predecessor().is_none_or(|request| {
+            self.in_flight.find(&RequestKey { request, ..key }).is_some()
+                || self.ledger.has_place(key.principal, key.session, request)
+        });
+        let cause = match self.require(now, Features::IN_ORDER) {
+            Ok(()) if is_next => return true,
+            Err(Declined::Unsupported) => Cause::InOrderUnsupported,
+            _ => Cause::OutOfTurn,
+        };
+        self.refuse_with(key, waiter, (cause.refusal(), cause.detail()), Some(Span::default()), out);
+        false
+    }
+
     /// Answers or refuses a request whose outcome the ledger already knows. Returns false if it does not know it.
     fn answer_known(
         &mut self,
@@ -226,6 +243,9 @@ impl<W: Copy> Replica<W> {
         if !has_quorum {
             // Repeating an answer (above) needs no quorum, but ordering a new request does.
             self.refuse(key, waiter, Refusal::NoQuorum, Some(UNAVAILABLE), out);
+            return;
+        }
+        if key.request.is_in_order() && !self.admits_in_order(now, key, waiter, out) {
             return;
         }
         if self.streams.has_backlog() || self.in_flight.is_full() {

@@ -82,9 +82,12 @@ impl<W: Copy> Replica<W> {
             let share = self.streams.id_share(row, self.streams[row].unforeseen().0);
             let (frame, offset) = self.streams[row].unforeseen();
             let bytes = self.streams[row].store.bytes(frame).unwrap_or_default();
-            // Data can push records out of retention, which the overlay does not model.
+            // Data can push records out of retention. The overlay models neither that nor a sender's order.
             let has_data = !EntryView::data_at(bytes, offset).is_empty();
-            if has_data || Since::at(bytes, offset).is_some_and(|since| !overlay.can_tell(&self.ledger, since)) {
+            if has_data
+                || entry.request.is_in_order()
+                || Since::at(bytes, offset).is_some_and(|since| !overlay.can_tell(&self.ledger, since))
+            {
                 return LocalTime::NEVER;
             }
             let Some(outcome) = overlay.foresee(&self.ledger, &entry, share, server) else {

@@ -67,10 +67,7 @@ impl LogLine {
                 Self::new(Warn, "gave_up", text)
             }
             Event::CatchesUp { why, source } => Self::new(Warn, "catches_up", catches_up_message(why, source)),
-            Event::CopyFailed { why } => {
-                let text = format!("this server retries the state transfer: {}", reason_message(why));
-                Self::new(Warn, "copy_failed", text)
-            }
+            Event::CopyFailed { why } => Self::new(Warn, "copy_failed", copy_failed_message(why)),
             Event::CaughtUp { epoch, order } => {
                 Self::new(Info, "caught_up", format!("this server has caught up to number {order}, in epoch {epoch}"))
             }
@@ -122,6 +119,7 @@ impl LogLine {
             Event::TrustsJournals { waited } => Self::new(Warn, "trusts_journals", trusts_message(waited)),
             Event::IdsForgotten { count } => Self::new(Warn, "ids_forgotten", forgotten_message(count)),
             Event::PeerTooOld { server } => Self::new(Error, "too_old", too_old_message(server)).about(server),
+            Event::PeerLacksFeature { server } => Self::new(Error, "too_old", lacks_message(server)).about(server),
             Event::PeerLacksData { server } => Self::new(Error, "too_old", lacks_data_message(server)).about(server),
             Event::PeerLacksCursors { server } => Self::new(Error, "too_old", no_cursors_message(server)).about(server),
             Event::CursorsDropped { last } => Self::new(Warn, "cursor_dropped", dropped_message(last)),
@@ -359,6 +357,14 @@ fn dropped_message(last: ordain_wire::data::cursor::CursorId) -> String {
         "{last} was dropped by its rule, since it stood still and its backlog was full. Its reader may miss \
          transactions, and must add it again; `ordain participant list` shows the cursors that are left"
     )
+}
+
+fn lacks_message(server: ServerId) -> String {
+    format!("server {server} is kept out: this order uses a feature that its version does not support; upgrade it")
+}
+
+fn copy_failed_message(why: SnapshotReason) -> String {
+    format!("this server retries the state transfer: {}", reason_message(why))
 }
 
 fn lacks_data_message(server: ServerId) -> String {

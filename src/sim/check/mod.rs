@@ -43,6 +43,7 @@ pub(super) use hold;
 
 mod data;
 pub(crate) mod idempotency;
+pub(crate) mod in_order;
 mod paxos;
 pub(crate) mod provisional;
 mod recovery;
@@ -164,6 +165,7 @@ pub(super) struct Checks {
     /// Provisional answers.
     pub(super) given: Vec<Given>,
     pub(super) numbers: idempotency::Numbers,
+    pub(super) turns: in_order::Turns,
     /// The requests whose users were told that they have no place, and in which words.
     without_place: BTreeMap<Key, String>,
 }
@@ -189,6 +191,7 @@ impl Checks {
             answered: 0,
             given: Vec::new(),
             numbers: Default::default(),
+            turns: Default::default(),
             without_place: BTreeMap::new(),
         }
     }
@@ -674,6 +677,9 @@ impl Checks {
         let last = self.model.last();
         self.model.expect(entry.since.map(|since| last.saturating_sub(since.behind(OrderNo::new(last)))));
         let outcome = self.model.deliver(ts, entry.key, &entry.body, entry.leaves);
+        if matches!(outcome, Outcome::Numbered(_) | Outcome::Repeated(_)) {
+            self.turns.check(&entry.key)?;
+        }
         if let Outcome::Numbered(order) = outcome {
             self.stays_without_place(&entry.key)?;
             self.numbers.check(order, entry.body.tx, entry.since.is_some(), workload)?;

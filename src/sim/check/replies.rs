@@ -8,7 +8,7 @@ use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{Cause, Refusal};
 
 use super::{Broken, Checks};
-use crate::model::Key;
+use crate::model::{Key, is_in_order};
 use crate::outbox::{Answered, StepOutput};
 use crate::workload::{Attempt, Workload};
 
@@ -53,7 +53,11 @@ impl Checks {
         let &Attempt { ref body, depth, .. } = attempt(&key, answer.waiter, workload)?;
         let known = self.model.answer(&key);
         let order = answer.order;
-        hold!(known == Some(order), "I7", "{key:?} is answered with number {order}; its number is {known:?}");
+        hold!(
+            self.model.is_answer(&key, order),
+            "I7",
+            "{key:?} is answered with number {order}; its number is {known:?}"
+        );
         hold!(answer.depth == depth, "answers", "asked for depth {depth} by {key:?}, answered to {}", answer.depth);
         let instance = self.configuration.map(|held| held.instance);
         hold!(Some(answer.instance) == instance, "answers", "an answer of instance {}", answer.instance);
@@ -102,6 +106,7 @@ impl Checks {
                 (left || is_late || self.model.was_refused(&key, body.tx, why, 0)) && !refused.is_final
             }
             Refusal::WrongInstance => self.instances > 1,
+            _ if Cause::of(why, refused.detail) == Some(Cause::OutOfTurn) => is_in_order(&key) && !refused.is_final,
             Refusal::RequestDiffers => workload.attempts(&key).len() > 1,
             Refusal::TxDiffers | Refusal::ParticipantsFull => {
                 self.model.was_refused(&key, body.tx, why, refused.detail)

@@ -42,7 +42,7 @@ impl Checks {
             return Ok(());
         }
         let order = place.order.get();
-        let is_its = keys.iter().any(|key| self.model.answer(key) == Some(order))
+        let is_its = keys.iter().any(|key| self.model.is_answer(key, order))
             && self.model.record(order).is_some_and(|record| record.body == ask.body);
         hold!(is_its, "I20", "{ask:?}, sent as {keys:?}, is told {place:?}");
         let parts: Vec<_> = place.parts().map(|part| (part.id.get(), part.seq.get())).collect();

@@ -95,9 +95,14 @@ impl Body {
     }
 }
 
-/// Whether the entry with this key is a command.
+/// Whether the entry with this key is a command about data.
 pub(crate) const fn is_command(key: &Key) -> bool {
-    key.2 == 0 && key.1.created.get() == u64::MAX
+    key.2 == 0 && key.1.created.get() == u64::MAX && !is_requirement(key)
+}
+
+/// Whether it puts a feature in force.
+pub(super) const fn is_requirement(key: &Key) -> bool {
+    key.2 == 0 && key.1.created.get() == u64::MAX && key.1.nonce >> 32 == 6
 }
 
 fn subject(key: &Key) -> u32 {

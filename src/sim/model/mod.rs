@@ -19,6 +19,14 @@ pub(super) mod data;
 /// Which request: principal, session, number.
 pub(super) type Key = (u64, SessionId, u64);
 
+/// The request numbers of a chain (R-TURN).
+const CHAIN: u64 = 1 << 20;
+
+/// Whether a request keeps its sender's order.
+pub(super) const fn is_in_order(key: &Key) -> bool {
+    key.2 >> 56 == 0xfd
+}
+
 /// What a request asks for.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Body {
@@ -170,6 +178,14 @@ impl Model {
         }
     }
 
+    /// Whether a request may be answered with this number. Below its window, a request in order is found by its id, which
+    /// can have got a second place from an attempt without a token (I12).
+    pub(super) fn is_answer(&self, key: &Key, order: u64) -> bool {
+        let is_by_id = is_in_order(key) && self.answer(&(key.0, key.1, key.2 + WINDOW as u64 - 1)).is_some();
+        let body = |order| self.record(order).map(|record| &record.body);
+        self.answer(key).is_some_and(|own| own == order || (is_by_id && own < order && body(own) == body(order)))
+    }
+
     /// How many sessions have begun and were not ended.
     pub(super) fn sessions(&self) -> usize {
         self.sessions.values().filter(|held| !held.ended).count()
@@ -216,6 +232,9 @@ impl Model {
 
     fn evaluate(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Outcome {
         let (principal, session, request) = key;
+        if data::is_requirement(&key) {
+            return Outcome::Ended;
+        }
         if data::is_command(&key) {
             self.command(&key, body);
             return Outcome::Ended;
@@ -251,10 +270,27 @@ impl Model {
         if is_new && !self.make_room_for_session(principal, ts) {
             return Outcome::Refused(Refusal::SessionsFull);
         }
+        self.evaluate_in_session(ts, key, body, leaves)
+    }
+
+    fn evaluate_in_session(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Outcome {
+        let (principal, session, request) = key;
         let held = self.sessions.entry((principal, session)).or_default();
         held.used = (ts, self.delivered);
-        if request + WINDOW as u64 <= held.highest {
+        let is_old = if is_in_order(&key) {
+            request / CHAIN < held.highest / CHAIN
+        } else {
+            request + WINDOW as u64 <= held.highest
+        };
+        if is_old {
             return Outcome::Refused(Refusal::WindowExceeded);
+        }
+        if is_in_order(&key)
+            && !request.is_multiple_of(CHAIN)
+            && !matches!(held.outcomes.get(&(request - 1)), Some(Ok(_)))
+        {
+            self.tally.out_of_turn += 1;
+            return Outcome::Refused(Refusal::RequestDiffers);
         }
         match held.outcomes.get(&request) {
             Some(Ok(order)) => {

@@ -22,7 +22,7 @@
 //! Flag 3 is like flag 2, but the first half of the session is 0 and the second is an order number: the ledger forgets
 //! the participants that no later record names. It goes only to servers that support the quota.
 //!
-//! Flag 18 marks a [command](super::command). Commands and data go only to servers that support them. A frame whose only
+//! Flag 18 or 19 marks a [command](super::command). Commands and data go only to servers that support them. A frame whose only
 //! entry is too long for a datagram travels in fragments ([`super::path`]).
 //!
 //! `since` is the low 48 bits of an order number from before the transaction's first attempt ([`super::since`]). It
@@ -46,8 +46,8 @@ use ordain_types::{
 };
 
 use super::bytes::{BodyWriter, Field, Full, Reader};
-use super::command::COMMAND_SESSION;
-use super::{Participants, WireError};
+use super::command::{COMMAND_SESSION, required_by};
+use super::{Features, Participants, WireError};
 
 mod share;
 mod since;
@@ -68,6 +68,8 @@ const LIMITS: u8 = 2;
 const FORGET: u8 = 3;
 /// Flag of an entry: it is a command.
 const COMMAND: u8 = 18;
+/// Flag of an entry: it is a command that requires features.
+const REQUIRE: u8 = 19;
 /// Added to the flag of an entry that has data.
 pub(super) const DATA: u8 = 8;
 /// Bytes of an entry before its participants.
@@ -160,6 +162,14 @@ impl Purpose {
 }
 
 impl<'a> EntryView<'a> {
+    #[inline(always)]
+    pub(super) fn flag(&self) -> u8 {
+        match self.purpose() {
+            Purpose::Command if required_by(self.session).is_some() => REQUIRE,
+            purpose => purpose.flag(),
+        }
+    }
+
     /// What it is for.
     #[must_use]
     #[inline]
@@ -252,7 +262,9 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
     let (flag, since_len) = (flags & !Since::FLAG, Since::len(flags));
     let has_data = flag & DATA != 0;
     let is_control = flag & !DATA != 0;
-    if (is_control && flag > FORGET && flag & !DATA != COMMAND) || (since_len == 0 && zeros != [0; 2]) {
+    if (is_control && flag > FORGET && flag & !DATA != COMMAND && flag != REQUIRE)
+        || (since_len == 0 && zeros != [0; 2])
+    {
         return Err(r.not_zero("reserved"));
     }
     if !(if is_control { 0..=0 } else { 1..=PARTICIPANTS_MAX }).contains(&n.into()) {
@@ -274,7 +286,9 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
         if (entry.request.get() == 0) != is_numberless {
             return Err(r.range("request", entry.request.get(), u64::from(!is_numberless), usize::MAX));
         }
-        if is_numberless && flag & !DATA != entry.purpose().flag() {
+        // A build must not follow the order past a feature that it lacks.
+        let is_unknown = flag == REQUIRE && required_by(entry.session).is_some_and(|it| !Features::ALL.has(it));
+        if is_unknown || (is_numberless && flag & !DATA != entry.flag()) {
             return Err(r.not_zero("reserved"));
         }
     }

@@ -24,6 +24,7 @@
 //! | 20 | as 17, for the whole order; after the participants' | 76 |
 //! | 21 | how many cursors follow, and how many were ever dropped; after the backlogs, and only once a cursor has had a name | 16 |
 //! | 22 | a cursor: participant, whole order, name, position of its add, mark, rule, since when it stands still | 77 |
+//! | 23 | the [`Features`] that are in force for good; right after the head, and only if there are any | 4 |
 //!
 //! **Why rows.** Tables have a different layout at every server (their seeds differ), so a table is sent as whole rows,
 //! one by one. **Invariants**: every row fits the smallest allowed datagram. **Limits**: [`ROW_MAX`] bytes.
@@ -36,7 +37,7 @@ use ordain_types::{
 use super::bytes::{Few, Field as _, Fields, Reader};
 use super::config::{CONFIG_LEN_MAX, ConfigBody};
 use super::history::Ancestry;
-use super::{PAYLOAD_MIN, WireError, body_max};
+use super::{Features, PAYLOAD_MIN, WireError, body_max};
 
 mod data;
 
@@ -242,6 +243,8 @@ pub enum Row {
     Ids(u64),
     /// One of them.
     Id(Timestamp, TxId),
+    /// The features that every server must support.
+    Required(Features),
     /// The limits of data, and the totals of the three rows below.
     Data(DataRow),
     /// A piece of the next record's data.
@@ -276,6 +279,7 @@ impl Row {
             Self::OwnedNode(..) => NODE_LEN + 2,
             Self::Ancestry(ancestry) => ancestry.len(),
             Self::Ids(_) => 8,
+            Self::Required(_) => Features::LEN,
             Self::Id(..) => 8 + TxId::LEN,
             Self::Data(_) => DataRow::LEN,
             Self::RecordData(row) => Principal::LEN + row.bytes.len(),
@@ -318,6 +322,7 @@ impl Row {
             Self::OwnedNode(row, owner) => {
                 f.field(12_u8).field(row.id).all(&row.anchors).field(row.seq).field(row.last).field(*owner)
             }
+            Self::Required(features) => f.field(23_u8).field(*features),
             Self::Ids(count) => f.field(13_u8).field(*count),
             Self::Id(ts, tx) => f.field(14_u8).field(*ts).field(*tx),
             Self::Data(row) => f.field(15_u8).field(*row),
@@ -469,7 +474,8 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         19 => Row::Ancestry(Ancestry::read(r)?),
         21 => Row::Cursors(r.field("cursors")?, r.field("dropped")?),
         22 => Row::Cursor(r.field("cursor")?),
-        other => return Err(r.range("row type", other, 1, 22)),
+        23 => Row::Required(r.field("features")?),
+        other => return Err(r.range("row type", other, 1, 23)),
     })
 }
 
@@ -508,6 +514,7 @@ mod tests {
             Row::Stream(StreamRow { fin: Some(FrameNo::new(0)), next: FrameNo::new(1), ..StreamRow::default() }),
             Row::Stream(StreamRow { next: FrameNo::new(9), offset: 40, ..StreamRow::default() }),
             Row::Ended(SessionId { created: Timestamp::new(8), nonce: 9 }),
+            Row::Required(Features::IN_ORDER),
             Row::Ancestry(Ancestry::default().then(ordain_types::Cut::default())),
             Row::Ids(3),
             Row::Id(Timestamp::new(4), TxId::new([5; 16])),

@@ -251,6 +251,21 @@ impl Generator {
         timeout: Span,
         stop: &dyn Fn() -> bool,
     ) -> Result<Self, LoadError> {
+        Self::connect_with(Machine::new, (instance, path), plan, files, timeout, stop)
+    }
+
+    /// The same with another kind of client, such as [`Machine::in_order`].
+    ///
+    /// # Errors
+    /// As [`Generator::connect`].
+    pub fn connect_with(
+        client: fn(Config) -> Result<Machine, NameError>,
+        (instance, path): (Instance, Path),
+        plan: Plan,
+        files: Files,
+        timeout: Span,
+        stop: &dyn Fn() -> bool,
+    ) -> Result<Self, LoadError> {
         let Cluster { servers, name, key, payload_max } = &plan.cluster;
         let mut config = Config::new(servers.len(), name.clone(), *key, plan.run);
         config.instance = instance;
@@ -273,7 +288,7 @@ impl Generator {
         let sockets: Vec<Socket> = sockets.collect::<Result<_, _>>()?;
         // Keep to one buffer's worth, as the library does with its one socket.
         config.receive_buffer = sockets.iter().map(|socket| socket.receive_buffer().got).min().unwrap_or(SOCKET_BYTES);
-        let mut machine = Machine::new(config)?;
+        let mut machine = client(config)?;
         plan.cluster.measure_paths(&mut machine);
         let uring = UringConfig { receive_buffers: 1024, send_buffers: 256, payload_max: *payload_max };
         let mut backends = Backends::open(path, &[sockets.iter().collect()], servers.first().copied())?;
@@ -575,6 +590,8 @@ impl Generator {
         }) == RECEIVE_BATCH
         {}
         machine.tick(now, &mut |event| sink(now, event));
+        // A load counts its failures, and goes on.
+        machine.resume();
         now
     }
 

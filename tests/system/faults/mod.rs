@@ -6,6 +6,7 @@ mod disk_full;
 mod flapping_server;
 mod graceful_stop;
 mod idempotency;
+mod in_order;
 mod instance_loss;
 mod kill_pause_partition;
 mod lagging_member;

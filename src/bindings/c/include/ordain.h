@@ -52,6 +52,7 @@ enum ordain_code {
     ORDAIN_REFUSED = 24, /* The servers refused for another reason, which the text gives. */
     ORDAIN_BEYOND_CUT = 25, /* The cluster was restored, and has lost what followed the cut that the text names. */
     ORDAIN_ROLLED_BACK = 26, /* The cluster lacks a transaction that this client has seen: its disks were rolled back. */
+    ORDAIN_OUT_OF_TURN = 27, /* The client keeps its order, and an earlier transaction has failed. */
 };
 
 typedef struct ordain_error {
@@ -76,11 +77,14 @@ typedef struct ordain_config {
  * the object is made. Either way all addresses of a name are tried, and a majority of the names must resolve. */
 #define ORDAIN_FOLLOW_NAMES 1u
 
+/* Have a client's transactions ordered as it sends them. If one fails, so do all behind it, until ordain_resume. */
+#define ORDAIN_IN_ORDER 2u
+
 /* Set all to zero, then `size`, then what you need. Later releases add fields at the end; an older library answers
  * ORDAIN_UNSUPPORTED if you set one of those. NULL for the options means the defaults. */
 typedef struct ordain_options {
     size_t size;  /* sizeof(ordain_options) */
-    size_t flags; /* ORDAIN_FOLLOW_NAMES, or 0 */
+    size_t flags; /* ORDAIN_FOLLOW_NAMES, ORDAIN_IN_ORDER, both or 0 */
     /* Gets the warnings: that no server has answered for 10 s, and what closing gave up. It is called within the
      * object's calls, and may do nothing to the object but interrupt it. NULL: they go to standard error. */
     void (*on_warning)(void *context, const char *text);
@@ -160,7 +164,7 @@ int ordain_open_with(const ordain_config *config, const ordain_options *options,
 int ordain_send(ordain_client *client, const ordain_request *request, const ordain_place **place, ordain_error *error);
 
 /* Queues a transaction; ordain_poll sends it. ORDAIN_FULL is backpressure: poll, collect results, and try again.
- * Transactions that are in flight together are ordered in any order. */
+ * Transactions that are in flight together are ordered in any order, unless the client has ORDAIN_IN_ORDER. */
 int ordain_submit(ordain_client *client, const ordain_request *request, ordain_error *error);
 
 /* Sends, retries and receives. Waits at most `wait_ms` for a result or for the end of backpressure; 0 never blocks. */
@@ -168,6 +172,9 @@ int ordain_poll(ordain_client *client, uint32_t wait_ms, ordain_error *error);
 
 /* Collects the oldest result of ordain_submit; NULL if there is none now. Each request has exactly one. */
 int ordain_next_result(ordain_client *client, const ordain_result **result, ordain_error *error);
+
+/* Lets a client with ORDAIN_IN_ORDER go on after a failure. Collect all results first. */
+int ordain_resume(ordain_client *client, ordain_error *error);
 
 /* What to wait for before the next ordain_poll, once all results are collected. */
 int ordain_client_wait(ordain_client *client, ordain_wait *wait, ordain_error *error);

@@ -226,6 +226,11 @@ pub extern "C" fn ordain_next_result(
 }
 
 #[unsafe(no_mangle)]
+pub extern "C" fn ordain_resume(client: Option<&CClient>, error: Out<'_, CError>) -> c_int {
+    report(error, || given(client, "client")?.with(|client, _| Ok(client.resume())).map(drop))
+}
+
+#[unsafe(no_mangle)]
 pub extern "C" fn ordain_client_wait(client: Option<&CClient>, wait: Out<'_, Wait>, error: Out<'_, CError>) -> c_int {
     report(error, || {
         given(wait, "wait")?

@@ -28,6 +28,7 @@ pub struct COptions {
 }
 
 const FOLLOW_NAMES: usize = 1;
+const IN_ORDER: usize = 2;
 /// A larger size is not that of a later release, but was never set.
 const SIZE_MAX: usize = 4_096;
 
@@ -49,7 +50,7 @@ impl COptions {
             }
             known.assume_init()
         };
-        if known.flags & !FOLLOW_NAMES != 0 || unknown.iter().any(|byte| *byte != 0) {
+        if known.flags & !(FOLLOW_NAMES | IN_ORDER) != 0 || unknown.iter().any(|byte| *byte != 0) {
             let text = "an option is set that this libordain does not have; set it to zero, or upgrade the library";
             return Err(Error::new(Code::Unsupported, text));
         }
@@ -71,6 +72,9 @@ pub(crate) unsafe fn configured(config: Option<&Config>, options: *const COption
     let identity = Identity::read(OsStr::from_bytes(given(key_file, "config.key_file")?.to_bytes()).as_ref())?;
     let resolve = if options.flags & FOLLOW_NAMES == 0 { Connector::without_threads } else { Connector::new };
     let mut connector = resolve(servers, &identity)?.with_instance(Instance::new(options.instance));
+    if options.flags & IN_ORDER != 0 {
+        connector = connector.in_order();
+    }
     if let Some(handler) = options.on_warning {
         let context = options.context.expose_provenance();
         connector = connector.on_warning(move |warning| {

@@ -88,6 +88,8 @@ codes! {
     BeyondCut = 25 c"beyond_cut",
     /// The cluster lacks a transaction that this client has seen: its disks were rolled back.
     RolledBack = 26 c"rolled_back",
+    /// The client keeps its order, and an earlier transaction has failed.
+    OutOfTurn = 27 c"out_of_turn",
 }
 
 /// Why a call failed.
@@ -207,7 +209,8 @@ impl From<SendError> for Error {
             SendError::OrderBacklogged => (Code::Backlogged, None),
             SendError::Forbidden => (Code::Forbidden, None),
             SendError::DataTooLong { .. } => (Code::DataTooLong, None),
-            SendError::DataUnsupported => (Code::Unsupported, None),
+            SendError::OutOfTurn => (Code::OutOfTurn, None),
+            SendError::DataUnsupported | SendError::InOrderUnsupported => (Code::Unsupported, None),
             SendError::BeyondCut { .. } => (Code::BeyondCut, None),
             SendError::RolledBack { .. } => (Code::RolledBack, None),
             _ => (Code::Refused, None),

@@ -30,6 +30,8 @@ public final class Client implements AutoCloseable {
     private static final long CLOSE_WAIT_NS = TimeUnit.SECONDS.toNanos(5);
     private static final long CLOSE_WAIT_BLOCKED_NS = TimeUnit.SECONDS.toNanos(1);
     private static final int NAMED_MAX = 8;
+    /** Added to the slot of the first request after {@link #resume}. */
+    private static final int RESUMES = 1 << 31;
     private static final String UNDECIDED = "it may still be ordered, so retry it with the same id";
 
     private final Handle handle;
@@ -54,6 +56,7 @@ public final class Client implements AutoCloseable {
     private int freeCount;
     private ByteBuffer queued = newInput();
     private boolean isWaiting;
+    private boolean resumes;
     private boolean isClosed;
 
     private static final class Pending extends CompletableFuture<Place> {
@@ -90,7 +93,24 @@ public final class Client implements AutoCloseable {
 
     /** The same, but fails with {@link ErrorCode#INSTANCE_CHANGED} if the cluster runs another instance of the order. */
     public static Client connect(Config config, long instance) {
-        Client client = new Client(config, Native.run(Native.OPEN_CLIENT, Codec.config(config, instance, 0)));
+        return open(Native.OPEN_CLIENT, config, instance);
+    }
+
+    /**
+     * Makes a client whose transactions are ordered as they are sent. If one fails, so do all behind it, until
+     * {@link #resume}.
+     */
+    public static Client connectInOrder(Config config) {
+        return connectInOrder(config, 0);
+    }
+
+    /** The same for one instance of the order, like {@link #connect(Config, long)}. */
+    public static Client connectInOrder(Config config, long instance) {
+        return open(Native.OPEN_CLIENT_IN_ORDER, config, instance);
+    }
+
+    private static Client open(int operation, Config config, long instance) {
+        Client client = new Client(config, Native.run(operation, Codec.config(config, instance, 0)));
         client.driver.start();
         unlessExiting(() -> Runtime.getRuntime().addShutdownHook(client.exitHook));
         return client;
@@ -165,6 +185,13 @@ public final class Client implements AutoCloseable {
             throw full();
         }
         return put(request, true);
+    }
+
+    /** Lets a client that keeps its order go on after a failure. Wait for all earlier futures first. */
+    public void resume() {
+        synchronized (state) {
+            resumes = true;
+        }
     }
 
     /** A token for transactions that have not been attempted yet. It makes their retries safe, however late. */
@@ -328,7 +355,8 @@ public final class Client implements AutoCloseable {
                     queued = ByteBuffer.allocate(2 * queued.capacity()).put(queued.flip());
                 }
                 isFirst = queued.position() == Long.BYTES;
-                Codec.put(queued, free[freeCount - 1], request);
+                Codec.put(queued, free[freeCount - 1] | (resumes ? RESUMES : 0), request);
+                resumes = false;
             } catch (OrdainException refused) {
                 room.release();
                 throw refused;

@@ -53,7 +53,9 @@ public enum ErrorCode {
     /** The cluster was restored, and has lost what followed the cut that the text names. */
     BEYOND_CUT,
     /** The cluster lacks a transaction that this client has seen: its disks were rolled back. */
-    ROLLED_BACK;
+    ROLLED_BACK,
+    /** The client keeps its order, and an earlier transaction has failed. */
+    OUT_OF_TURN;
 
     /** Its number, as docs/develop/languages.md lists it. */
     public int number() {

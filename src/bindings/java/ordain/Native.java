@@ -5,6 +5,7 @@ import java.nio.ByteBuffer;
 /** Calls the Rust client. */
 final class Native {
     static final int OPEN_CLIENT = 1;
+    static final int OPEN_CLIENT_IN_ORDER = 30;
     static final int OPEN_SUBSCRIPTION = 2;
     static final int OPEN_READER = 3;
     static final int TURN = 4;

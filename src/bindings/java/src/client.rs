@@ -15,6 +15,9 @@ use ordain_binding::{Code, Error, Request, Result, drive};
 
 use crate::codec::{Input, Output};
 
+/// Added to the slot of the first request after `resume`, so that those before it still fail.
+const RESUMES: u32 = 1 << 31;
+
 pub(crate) struct Driver {
     client: Client,
     timeout: Span,
@@ -87,6 +90,10 @@ impl Driver {
     fn offer(&mut self, request: &[u8], is_late: bool, out: &mut Output) -> Result<Offer> {
         let input = &mut Input(request);
         let (slot, tx, history, data, token) = (input.u32()?, input.tx()?, input.u32()?, input.bytes()?, input.text()?);
+        if slot & RESUMES != 0 {
+            self.client.resume();
+        }
+        let slot = slot & !RESUMES;
         self.participants.clear();
         while !input.0.is_empty() {
             self.participants.push(input.u32()?);
@@ -100,6 +107,7 @@ impl Driver {
             Err(_) if is_late => Error::no_room(&self.client),
             Err(_) => return Ok(Offer::NoRoom),
         };
+        self.client.stop();
         out.u32(slot).error(&error);
         Ok(Offer::Failed)
     }

@@ -11,6 +11,7 @@ use crate::codec::{Input, Output};
 /// The operations, as `ordain.Native` numbers them.
 mod op {
     pub(super) const OPEN_CLIENT: i32 = 1;
+    pub(super) const OPEN_CLIENT_IN_ORDER: i32 = 30;
     pub(super) const OPEN_SUBSCRIPTION: i32 = 2;
     pub(super) const OPEN_READER: i32 = 3;
     pub(super) const TURN: i32 = 4;
@@ -88,7 +89,8 @@ fn open(operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<Objec
     let options: Options = ClientOptions { timeout_ms: input.u64()?, in_flight_max: input.u32()? as usize }.into();
     let reader = || Ok(connector.reader(options.timeout)?);
     Ok(match operation {
-        op::OPEN_CLIENT => {
+        op::OPEN_CLIENT | op::OPEN_CLIENT_IN_ORDER => {
+            let connector = if operation == op::OPEN_CLIENT { connector } else { connector.in_order() };
             Object::Client(Mutex::new(Guarded::open(|| Driver::connect(&connector, options, out))?).into())
         }
         op::OPEN_SUBSCRIPTION => {

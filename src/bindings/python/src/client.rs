@@ -66,7 +66,7 @@ pub(crate) struct Client(SharedClient<Py<PyAny>>);
 #[pymethods]
 impl Client {
     #[new]
-    #[pyo3(signature = (servers, key, *, timeout = 5.0, in_flight_max = None, wait = true, instance = None))]
+    #[pyo3(signature = (servers, key, *, timeout = 5.0, in_flight_max = None, wait = true, instance = None, in_order = false))]
     fn new(
         servers: &Bound<'_, PyAny>,
         key: PathBuf,
@@ -74,9 +74,11 @@ impl Client {
         in_flight_max: Option<&Bound<'_, PyAny>>,
         wait: bool,
         instance: Option<&Bound<'_, PyAny>>,
+        in_order: bool,
     ) -> PyResult<Self> {
         let options = options(servers.py(), timeout, number_or(in_flight_max, "in_flight_max", 1_024)?)?;
         let connector = connector(servers, &key, instance)?;
+        let connector = if in_order { connector.in_order() } else { connector };
         let open = || Ok(if wait { connector.connect(options)? } else { connector.client(options)? });
         checked(servers.py(), || SharedClient::open(&options, open)).map(Self)
     }
@@ -134,6 +136,17 @@ impl Client {
     fn _poll(&self, py: Python<'_>, channel: u64, timeout: Option<f64>) -> PyResult<Vec<Outcome>> {
         let wait = wait(py, timeout)?;
         outcomes(py, blocking(py, || self.0.poll(Channel::Polled(channel), wait, check))?)
+    }
+
+    fn resume(&self, py: Python<'_>) -> PyResult<bool> {
+        returned(py, self.0.with(|client| Ok(client.resume())))
+    }
+
+    fn _stop(&self) {
+        let _a_closed_client_sends_nothing = self.0.with(|client| {
+            client.stop();
+            Ok(())
+        });
     }
 
     fn _finish(&self, py: Python<'_>) -> PyResult<()> {

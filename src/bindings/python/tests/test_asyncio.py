@@ -110,3 +110,25 @@ def test_cancelled_and_unsent_transactions_are_logged(cluster, caplog):
         assert all(tx.hex in caplog.text for tx in ids) and caplog.text.count("gave up 4 transactions") == 1
 
     run(main())
+
+
+@pytest.mark.parametrize("bad", [bytes(1025), b"other data"], ids=["at the client", "at the servers"])
+def test_tasks_in_order_never_pass_a_failure(cluster, bad):
+    ids = [uuid4() for _ in range(600)]
+
+    async def main():
+        async with ordain.AsyncClient(*cluster.address, timeout=60, in_flight_max=64, in_order=True) as client:
+            calls = [client.send(tx, [7]) for tx in ids]
+            calls.insert(300, client.send(ids[0], [7], bad))
+            tasks = [asyncio.create_task(call) for call in calls]
+            places = await asyncio.gather(*tasks[:300])
+            with pytest.raises((ordain.InvalidArgumentError, ordain.RefusedError)):
+                await tasks[300]
+            # Many still wait for room.
+            assert client.resume()
+            behind = await asyncio.gather(*tasks[301:], return_exceptions=True)
+            assert all(isinstance(error, ordain.OutOfTurnError) for error in behind)
+            places += await asyncio.gather(*(client.send(tx, [7]) for tx in ids[300:]))
+            assert [place.order for place in places] == list(range(1, 601))
+
+    run(main())

@@ -207,8 +207,11 @@ impl View<'_> {
 
     pub(super) fn refused(&self) -> BTreeMap<String, u64> {
         let mut found = self.reasons(&[("order", "refused", ""), ("ingress", "turned_away", "")]);
-        let backlogged = self.read.sum("order", "backlogged").filter(|count| *count > 0);
-        found.extend(backlogged.map(|count| ("backlogged".to_owned(), count)));
+        for cause in ["backlogged", "out_of_turn"] {
+            found.extend(
+                self.read.sum("order", cause).filter(|count| *count > 0).map(|count| (cause.to_owned(), count)),
+            );
+        }
         found
     }
 

@@ -17,7 +17,7 @@ use super::{Shared, lock};
 use crate::io_thread::{IoThread, must_end};
 use crate::retry_token::RetryToken;
 use crate::tx_host::close::failure;
-use crate::tx_host::{Ask, Client, Handle, OrderError, Place};
+use crate::tx_host::{Ask, Client, Handle, Place, SendError};
 
 /// Requests submitted before answers have their turn.
 const SUBMIT_BATCH: usize = 256;
@@ -39,6 +39,8 @@ pub(super) struct Request {
     pub(super) depth: u8,
     pub(super) data: Vec<u8>,
     pub(super) deadline: LocalTime,
+    /// The program has resumed just before this call.
+    pub(super) resumes: bool,
     pub(super) reply: Reply<Place>,
 }
 
@@ -97,7 +99,7 @@ impl Driver {
                     submitted => break submitted,
                 }
             };
-            lost.extend(submitted.err().map(|error| (request.tx, error.into())));
+            lost.extend(submitted.err().map(|error| (request.tx, error)));
         }
         lost.extend(client.drain(until.since(clock::monotonic())).into_iter().filter_map(failure));
         client.report_lost(&lost);
@@ -135,7 +137,7 @@ impl Driver {
                         self.submitted += 1;
                     }
                     Ok(None) => self.held = Some(Call::Order(request)),
-                    Err(error) => self.ended.push(request.reply.with(Err(error.into()))),
+                    Err(error) => self.ended.push(request.reply.with(Err(error))),
                 },
             }
             if let Some(Call::Token(deadline, _) | Call::Order(Request { deadline, .. })) = self.held {
@@ -146,7 +148,14 @@ impl Driver {
     }
 
     /// Submits a request with a token that its task can see; `None` if it has to wait.
-    fn submit_one(&self, client: &mut Client, request: &Request) -> Result<Option<Handle>, OrderError> {
+    fn submit_one(&self, client: &mut Client, request: &Request) -> Result<Option<Handle>, SendError> {
+        if request.resumes {
+            client.resume();
+        }
+        client.check_turn().and_then(|()| self.offer(client, request)).inspect_err(|_| client.stop())
+    }
+
+    fn offer(&self, client: &mut Client, request: &Request) -> Result<Option<Handle>, SendError> {
         let &Request { tx, token, ref participants, depth, ref data, deadline, .. } = request;
         let token = client.earliest(tx, token).map_or_else(|| client.token_by(deadline), |token| Ok(Some(token)))?;
         let Some(token) = token else { return Ok(None) };

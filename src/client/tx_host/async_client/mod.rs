@@ -33,8 +33,10 @@ use crate::retry_token::RetryToken;
 /// Clones share the thread and its socket, which close with the last clone. Only certain places are reported, whatever
 /// [`Options::provisional`] says. See [`Client`] for the rules on retries.
 ///
-/// [`AsyncClient::send`] is the call to use. Calls that overlap are ordered in any order; await one before the next if
-/// it must come first. If futures were dropped while their requests were in flight, dropping the last clone blocks for
+/// [`AsyncClient::send`] is the call to use. Calls that overlap are ordered in any order, or with
+/// [`Connector::in_order`] as their futures are first polled.
+///
+/// If futures were dropped while their requests were in flight, dropping the last clone blocks for
 /// those at most 2 s, and [warns](Connector::on_warning) of any that got no place.
 ///
 /// ```
@@ -55,6 +57,17 @@ struct Shared {
     queue_full: AtomicU64,
     /// Set while the thread is sure to check the queue again, so that a burst of requests writes one byte.
     is_woken: AtomicBool,
+    /// Only if the client keeps its order.
+    tail: Option<Mutex<Tail>>,
+}
+
+/// What has happened behind the last call in the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tail {
+    Nothing,
+    /// A call has failed without getting into the queue.
+    Failed,
+    Resumed,
 }
 
 /// Has the client keep the token of a call whose future is dropped, because nobody learns how that call ends.
@@ -85,6 +98,7 @@ impl AsyncClient {
         let (queue, queued) = mpsc::sync_channel(client.in_flight_max);
         let shared = Arc::new(Shared {
             timeout: client.timeout,
+            tail: client.machine.keeps_order().then(|| Mutex::new(Tail::Nothing)),
             client: Mutex::new(client),
             queue,
             queue_full: AtomicU64::new(0),
@@ -179,15 +193,30 @@ impl AsyncClient {
         depth: u8,
         data: &[u8],
     ) -> Result<Place, SendError> {
-        SendError::check(data)?;
         let (reply, result) = oneshot::pair();
         let (deadline, watch) = (clock::monotonic().plus(self.0.timeout), reply.watch());
-        let (participants, data) = (participants.to_vec(), data.to_vec());
-        self.call(Call::Order(Request { tx, token, participants, depth, data, deadline, reply }))?;
+        self.in_turn(|resumes| {
+            SendError::check(data)?;
+            let (participants, data) = (participants.to_vec(), data.to_vec());
+            Ok(self.call(Call::Order(Request { tx, token, participants, depth, data, deadline, resumes, reply }))?)
+        })?;
         let mut abandoned = Abandoned { client: &self.0.client, tx, watch: Some(watch) };
         let result = result.await;
         abandoned.watch = None;
         result
+    }
+
+    /// Queues a call, unless it would pass one that has failed. `queue` is told whether the program has just resumed.
+    fn in_turn(&self, queue: impl FnOnce(bool) -> Result<(), SendError>) -> Result<(), SendError> {
+        let Some(mut tail) = self.0.tail.as_ref().map(lock) else { return queue(false) };
+        let result = if *tail == Tail::Failed { Err(SendError::OutOfTurn) } else { queue(*tail == Tail::Resumed) };
+        *tail = if result.is_ok() { Tail::Nothing } else { Tail::Failed };
+        result
+    }
+
+    /// See [`Client::resume`]. Await all earlier calls first. Here every error is a failure, also a full queue.
+    pub fn resume(&self) {
+        self.0.tail.iter().for_each(|tail| *lock(tail) = Tail::Resumed);
     }
 
     fn call(&self, call: Call) -> Result<(), OrderError> {

@@ -1,13 +1,15 @@
 //! Connects feature negotiation to the replica.
-use ordain_types::Incarnation;
+use ordain_types::{Incarnation, TxId};
 use ordain_wire::Features;
+use ordain_wire::command::{Declined, requiring};
 use ordain_wire::frame::IdShare;
 
-use crate::membership::features::Announcement;
+use crate::membership::features::{Announcement, HEARD};
 use crate::replica::Replica;
 use crate::replica::events::Event;
 use crate::replica::io::{Now, Sender};
 use crate::replica::mutations::RemovedRule;
+use crate::requests::in_flight::RequestKey;
 
 impl<W: Copy> Replica<W> {
     /// Records the features of the sender of an authentic datagram.
@@ -43,6 +45,28 @@ impl<W: Copy> Replica<W> {
             && self.state.features.members_support(feature, now.local, self.quorum.peers(), configuration, supports)
     }
 
+    /// R-REQUIRE: puts a feature in force for good, once all members support it. Succeeds when that is delivered here.
+    pub(crate) fn require(&mut self, now: Now, feature: Features) -> Result<(), Declined> {
+        if self.ledger.required().has(feature) {
+            return Ok(());
+        }
+        let all_do = |if_unheard: bool| {
+            self.members_support(feature, now, |_, it| it.features.has(feature) || (if_unheard && it.is_missing()))
+        };
+        if !all_do(true) {
+            return Err(Declined::Unsupported);
+        }
+        // If no member that is up knows of one that is down, waiting would never end.
+        let unheard = self.quorum.peers().filter(|peer| self.state.features.of(peer).is_missing());
+        let are_down =
+            now.local.since(self.state.promotion.installed_at()) >= HEARD && (unheard & self.writers()).is_empty();
+        if all_do(false) || are_down {
+            let key = RequestKey { session: requiring(feature), ..RequestKey::default() };
+            self.append_control_entry(now, key, TxId::default());
+        }
+        Err(Declined::NotNow)
+    }
+
     /// The share of participant ids that this server writes into its frames. Once a quota is in force, an older build
     /// that asks to join does not end it.
     #[inline]
@@ -61,6 +85,9 @@ impl<W: Copy> Replica<W> {
         }
         if self.ledger.has_named_cursors() && !from.supports(Features::CURSORS) {
             return Some(Event::PeerLacksCursors { server: from.server });
+        }
+        if !from.supports(self.ledger.required()) {
+            return Some(Event::PeerLacksFeature { server: from.server });
         }
         (self.ledger.has_quota() && !from.supports(Features::QUOTA))
             .then_some(Event::PeerTooOld { server: from.server })

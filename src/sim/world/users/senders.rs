@@ -2,16 +2,19 @@
 //!
 //! **Their faults.** They give calls up, have short timeouts, stall, lose their link to a server, and are killed. They
 //! save the retry tokens of some transactions, and leave the others to the client.
+//! **In order.** In one schedule in eight, most of them keep their order. They resume as soon as they are stopped.
 use std::collections::{BTreeMap, BTreeSet};
 
 use ordain_client::{
     Ask, Choice, Client, Handle, Options, OrderError, Place, Proof, Provisional, SendError, Sent, SubmitError,
 };
 use ordain_types::{NodeId, ServerId, Span, TxId};
+use ordain_wire::Features;
 use ordain_wire::client::ToServer;
 use ordain_wire::data::send::SendView;
 
 use super::{Message, NO_TIMEOUT, Process, Program, User, World};
+use crate::check::in_order::Turn;
 use crate::check::{Broken, hold};
 use crate::model::Key;
 use crate::net::OUTSIDE;
@@ -35,6 +38,8 @@ pub(super) struct Sender {
     is_hasty: bool,
     /// When its process began, until that has a session.
     connects_since: Option<u64>,
+    /// Its next call, if it keeps its order.
+    turn: Option<Turn>,
 }
 
 /// A request that the client has accepted, and has yet to end.
@@ -47,6 +52,7 @@ struct Call {
     /// The sessions and numbers under which it was sent.
     keys: Vec<Key>,
     provisional: Option<Place>,
+    turn: Option<Turn>,
 }
 
 impl std::fmt::Debug for Sender {
@@ -68,6 +74,13 @@ impl World {
             self.add_user(&name_of(client), Program::Sender(Box::default()), at);
         }
         self.hand_out(0);
+    }
+
+    pub(crate) fn has_senders_in_order(&self) -> bool {
+        let is_supported = self.settings.speaks.has(Features::IN_ORDER) && self.tally.with_releases == 0;
+        is_supported
+            && self.schedule.restarts == 0
+            && fastrand::Rng::with_seed(self.schedule.seed ^ 0x7475_726e).u32(0..8) == 0
     }
 
     /// Gives the senders the requests of the workload from this index on.
@@ -151,7 +164,10 @@ impl World {
             },
             ..Options::default()
         };
-        sender.client = Some(process.host.run(|| process.connector.client(options)).expect("the options are valid"));
+        let is_in_order = self.has_senders_in_order() && process.user % 3 != 2;
+        sender.turn = is_in_order.then_some(Turn { port: process.port, call: 1, is_resumed: false });
+        let connector = if is_in_order { process.connector.clone().in_order() } else { process.connector.clone() };
+        sender.client = Some(process.host.run(|| connector.client(options)).expect("the options are valid"));
     }
 
     fn trouble_sender(&mut self, process: &mut Process, sender: &mut Sender) {
@@ -171,7 +187,7 @@ impl World {
 
     /// Submits the requests that are due, until the client applies backpressure.
     fn submit_due(&mut self, process: &mut Process, sender: &mut Sender) -> Result<(), Broken> {
-        let Sender { client: Some(client), due, calls, has_begun, .. } = sender else { return Ok(()) };
+        let Sender { client: Some(client), due, calls, has_begun, turn, .. } = sender else { return Ok(()) };
         if client.is_ready() && !std::mem::replace(has_begun, true) {
             let last = self.distances.last_start().max(self.now);
             *due = due.iter().map(|(start_ns, ask)| ((self.now + start_ns).min(last), *ask)).collect();
@@ -197,10 +213,22 @@ impl World {
                     due.remove(&(when, at));
                     calls.insert(
                         tx,
-                        Call { ask: at, handle, floor: self.checks.answered, keys: Vec::new(), provisional: None },
+                        Call {
+                            ask: at,
+                            handle,
+                            floor: self.checks.answered,
+                            keys: Vec::new(),
+                            provisional: None,
+                            turn: *turn,
+                        },
                     );
+                    *turn = turn.map(|last| Turn { call: last.call + 1, is_resumed: false, ..last });
                     self.workload.note_call(at, process.port, token.is_some());
                     self.tally.calls += 1;
+                }
+                Err(SendError::OutOfTurn) if let Some(turn) = turn.as_mut() => {
+                    (turn.is_resumed, from) = (client.resume(), (when, at));
+                    self.tally.resumes += 1;
                 }
                 Err(SendError::Submit(SubmitError::Full | SubmitError::NoSession)) => break,
                 Err(SendError::Submit(SubmitError::InstanceChanged(to))) if self.checks.instances > 1 => {
@@ -254,7 +282,10 @@ impl World {
             let (client, body, depth) = (ask.client, ask.body.clone(), ask.depth);
             let attempt = Attempt { client, port, body, depth, floor: call.floor, since: message.since };
             hold!(self.workload.attempts(&key).is_empty(), "I19", "{key:?} is used again, for {attempt:?}");
-            self.send_twin(message.envelope, key, &attempt);
+            match call.turn {
+                Some(turn) => _ = self.checks.turns.open.insert(key, turn),
+                None => self.send_twin(message.envelope, key, &attempt),
+            }
             self.workload.note_attempt(key, attempt);
         }
         Ok(())
@@ -275,6 +306,7 @@ impl World {
             Ok(place) => {
                 self.checks.told_place(&self.workload.asks[call.ask], &call.keys, place)?;
                 self.tally.places += 1;
+                self.tally.places_in_order += u64::from(call.turn.is_some());
                 true
             }
             Err(SendError::Order(OrderError::InstanceChanged(_))) if self.checks.instances > 1 => false,
@@ -286,7 +318,7 @@ impl World {
                 self.checks.told_no_place(&call.keys, error, &self.workload)?;
                 self.tally.without_place += 1;
                 matches!(error, SendError::Backlogged(_) | SendError::OrderBacklogged)
-                    || !(error.may_mend() || matches!(error, SendError::DataUnsupported))
+                    || !(error.may_mend() || matches!(error, SendError::DataUnsupported | SendError::OutOfTurn))
             }
         };
         if let Some((mut early, place)) = call.provisional.zip(sent.result.as_ref().ok()) {
@@ -296,6 +328,8 @@ impl World {
         }
         if is_done {
             self.workload.finish(call.ask);
+        } else if matches!(sent.result, Err(SendError::OutOfTurn)) {
+            sender.due.insert((self.now, call.ask));
         } else {
             sender.due.insert((self.now + self.retry_pause(self.workload.asks[call.ask].tries), call.ask));
         }

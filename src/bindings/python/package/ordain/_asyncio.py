@@ -10,7 +10,7 @@ from uuid import UUID
 
 from . import _native
 from ._blocking import ACK_WAIT, Client, Subscription
-from ._errors import OrdainError, closed, timed_out
+from ._errors import OrdainError, closed, out_of_turn, timed_out
 from ._native import Batch, Outcome, Place, Transaction
 from ._types import START, Backlog, Cursor, Data, KeyFile, Position, Servers
 from ._worker import Worker
@@ -77,15 +77,18 @@ class AsyncClient:
         timeout: float = 5.0,
         in_flight_max: int = 1024,
         instance: int | None = None,
+        in_order: bool = False,
     ) -> None:
-        self._native = Client(servers, key, timeout=timeout, in_flight_max=in_flight_max, wait=False, instance=instance)
+        self._native = Client(
+            servers, key, timeout=timeout, in_flight_max=in_flight_max, wait=False, instance=instance, in_order=in_order
+        )
         self._timeout, self._fd = timeout, self._native.fileno()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._in_flight: dict[asyncio.Future[Place], UUID] = {}
         self._unsent: dict[asyncio.Future[Place], UUID] = {}
         self._timer: asyncio.Handle | None = None
         self._is_due = self._is_closing = False
-        self._waiting = 0
+        self._waiting = self._resumes = 0
         # Only the first task in line waits for the next turn.
         self._line = asyncio.Lock()
         self._first: asyncio.Future[None] | None = None
@@ -112,22 +115,31 @@ class AsyncClient:
         retry_token: str | None = None,
     ) -> Place:
         """Orders a transaction with up to 1,024 bytes of data, and returns its place."""
-        ids = participants if isinstance(participants, (list, tuple, str, bytes)) else list(participants)
         future: asyncio.Future[Place] = self._attach().create_future()
+        loop, resumes, deadline = future.get_loop(), self._resumes, None
 
         def submit() -> bool:
+            if resumes != self._resumes:
+                raise out_of_turn()
             return self._native.submit(tx, ids, data, history=history, retry_token=retry_token, user=future)
 
-        if not self._waiting and submit():
-            return await self._outcome(future, tx)
-        # The wait for room counts towards the timeout.
-        loop = future.get_loop()
-        deadline = loop.time() + self._timeout
-        self._unsent[future] = tx
         try:
-            await self._until(submit)
-        finally:
-            del self._unsent[future]
+            ids = participants if isinstance(participants, (list, tuple, str, bytes)) else list(participants)
+            if self._waiting or not submit():
+                # The wait for room counts towards the timeout.
+                deadline = loop.time() + self._timeout
+                self._unsent[future] = tx
+                try:
+                    await self._until(submit)
+                finally:
+                    del self._unsent[future]
+        except BaseException:
+            # With `in_order`, the tasks behind this one must not pass it.
+            if resumes == self._resumes:
+                self._native._stop()
+            raise
+        if deadline is None:
+            return await self._outcome(future, tx)
         timer = loop.call_at(deadline + _LOOK_EVERY, _time_out, future)
         try:
             return await self._outcome(future, tx)
@@ -139,6 +151,12 @@ class AsyncClient:
     ) -> Place:
         """Orders a transaction without data. Its place lists `history` predecessors for each participant."""
         return await self.send(tx, participants, history=history, retry_token=retry_token)
+
+    def resume(self) -> bool:
+        """With `in_order`, goes on after a failure. Await all earlier calls first. Returns whether it had stopped."""
+        had_stopped = self._native.resume()
+        self._resumes += had_stopped
+        return had_stopped
 
     async def retry_token(self) -> str:
         """A token for transactions that have not been attempted yet. It makes their retries safe, however late."""

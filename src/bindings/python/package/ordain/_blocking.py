@@ -69,8 +69,12 @@ class Client(_native.Client, _Closing):
         in_flight_max: int = 1024,
         wait: bool = True,
         instance: int | None = None,
+        in_order: bool = False,
     ) -> None:
-        """Waits for a session, unless `wait` is false. With `instance`, it refuses any other instance of the order."""
+        """Waits for a session, unless `wait` is false. With `instance`, it refuses any other instance of the order.
+
+        With `in_order`, transactions are ordered as they are sent. If one fails, so do all behind it, until `resume`.
+        """
         # The channel of each thread's latest `send_many`.
         self._latest = threading.local()
         _open[id(self)] = self
@@ -89,7 +93,9 @@ class Client(_native.Client, _Closing):
 
         It is a generator: it sends nothing unless you iterate over it.
 
-        Transactions get any order. `user` is a transaction's index. If one is invalid or finds no room in time, or
+        Transactions get any order, unless the client is `in_order`.
+
+        `user` is a transaction's index. If one is invalid or finds no room in time, or
         `transactions` raises, the outcomes of all before it are yielded first. If you leave the loop early, those in
         flight go on, and this thread's next call discards their outcomes.
         """

@@ -48,6 +48,10 @@ class ForbiddenError(RefusedError):
     """The key may not do this."""
 
 
+class OutOfTurnError(RefusedError):
+    """The client keeps its order, and an earlier transaction has failed. Call `resume`, and send again."""
+
+
 class InstanceChangedError(OrdainError):
     """The cluster runs another instance of the order."""
 
@@ -69,6 +73,7 @@ _CLASSES: dict[str, type[OrdainError]] = {
     **dict.fromkeys(["sessions_full", "participants_full", "unsupported", "tx_differs", "refused"], RefusedError),
     "backlogged": BackloggedError,
     "forbidden": ForbiddenError,
+    "out_of_turn": OutOfTurnError,
     "instance_changed": InstanceChangedError,
     **dict.fromkeys(["beyond_cut", "rolled_back"], HistoryLostError),
     **dict.fromkeys(["gone", "past_the_end"], PositionError),
@@ -86,6 +91,11 @@ def make(code: int, name: str, text: str, may_have_place: bool, retry: bool, par
 def closed(may_have_place: bool) -> OrdainError:
     """For a call that was waiting when its object was closed."""
     return make(3, "closed", "this object is closed", may_have_place, False, None)
+
+
+def out_of_turn() -> OrdainError:
+    """For a call that was waiting for room when an earlier one failed."""
+    return make(27, "out_of_turn", "not ordered, because an earlier transaction has failed", False, False, None)
 
 
 def timed_out() -> OrdainError:

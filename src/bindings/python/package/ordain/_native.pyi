@@ -87,6 +87,7 @@ class Client:
         in_flight_max: int = 1024,
         wait: bool = True,
         instance: int | None = None,
+        in_order: bool = False,
     ) -> Self: ...
     def send(
         self,
@@ -111,6 +112,9 @@ class Client:
         """Queues a transaction, whose outcome `poll` returns. False is backpressure: poll, and try again."""
     def poll(self, timeout: float | None = 0.0) -> list[Outcome]:
         """Sends, retries and receives. Waits at most `timeout` for an outcome or for the end of backpressure."""
+    def resume(self) -> bool:
+        """With `in_order`, goes on after a failure. Collect all outcomes first. Returns whether it had stopped."""
+    def _stop(self) -> None: ...
     def retry_token(self) -> str:
         """A token for transactions that have not been attempted yet. It makes their retries safe, however late."""
     def fileno(self) -> int: ...

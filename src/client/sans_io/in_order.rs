@@ -1,0 +1,272 @@
+//! A sender's order (R-TURN): the servers give a request a place only behind its predecessor, and the client makes up
+//! for losses by go-back-N.
+//!
+//! All requests have one session, and follow the oldest, the *head*, to its server. Only the head is retried, backs off
+//! and fails over. At any trouble its *followers* are held, and answers then let them go again, as in TCP's slow start.
+//! **R-RESUME.** A failure ends all requests behind it, and stops the client until its program resumes. The next request
+//! begins a new chain of numbers.
+//! **Invariants.** The held requests are the youngest, and those without a number the youngest of these. All others are
+//! at the head's server, and were sent there in order.
+
+use ordain_os::simulated::Fix;
+use ordain_types::{Cause, LocalTime, OrderNo, Refusal, RequestNo, ServerId, Span, WINDOW};
+use ordain_wire::auth::NameError;
+use ordain_wire::client::{Fault, Refused};
+
+use super::in_flight::{InFlight, Pool, Queue};
+use super::{Config, End, Event, LEVELS, Machine, SubmitError, Verdict, backoff};
+
+/// What an answer adds to the window. This bounds the retransmissions for each answer, however much is lost.
+const GROWTH: u64 = 3;
+/// How long the head first waits if a server has yet to deliver its predecessor.
+const LAG: Span = Span::micros(500);
+/// A session that has used half of its numbers is replaced at its next failure. Without failures the rest last for ever.
+const WORN: RequestNo = RequestNo::new(RequestNo::FIRST_IN_ORDER.get() + (1 << 55));
+
+/// A server with credit, or when to look again; and a session and number.
+type Route = (Result<ServerId, LocalTime>, Option<(u32, RequestNo)>);
+
+#[derive(Debug, Default)]
+pub(super) struct SenderOrder {
+    pub(super) is_on: bool,
+    /// A request has failed, and the program has not resumed.
+    is_stopped: bool,
+    /// A request has failed, and no new chain has begun.
+    is_broken: bool,
+    /// The server that answered last.
+    server: Option<ServerId>,
+    /// How many requests may be sent, counted from the head.
+    window: u64,
+    first_held: Option<u32>,
+    /// When a server has credit for that one.
+    pub(super) due: Option<LocalTime>,
+}
+
+impl SenderOrder {
+    #[inline(always)]
+    pub(super) const fn on_answer(&mut self, server: ServerId) {
+        if self.is_on {
+            (self.server, self.window) = (Some(server), self.window.saturating_add(GROWTH));
+        }
+    }
+
+    /// What a refusal means to this client.
+    pub(super) fn understand(&self, refused: Refused) -> Refused {
+        let is_older = (refused.reason, refused.detail) == (Refusal::Malformed, Fault::BadFlags.code())
+            || Cause::of(refused.reason, refused.detail) == Some(Cause::InOrderUnsupported);
+        let (reason, detail) = match refused.reason {
+            _ if !self.is_on => return refused,
+            // The session is yet to become valid. In another, no new chain could fence off what was sent in this one.
+            Refusal::SessionUnknown if !refused.is_final => (Refusal::Overloaded, 0),
+            _ if !is_older => return refused,
+            // Since the first answer, older builds are kept out.
+            _ if self.server.is_some() => (Refusal::NotMember, 0),
+            _ => (Cause::InOrderUnsupported.refusal(), Cause::InOrderUnsupported.detail()),
+        };
+        Refused { reason, detail, is_final: false, ..refused }
+    }
+}
+
+impl Machine {
+    /// Like [`Machine::new`], for a client whose requests are ordered as they are submitted. It has as many in flight,
+    /// but in one session, and it always [insists](Config::insist).
+    ///
+    /// # Errors
+    /// As [`Machine::new`].
+    pub fn in_order(config: Config) -> Result<Self, NameError> {
+        let requests = config.in_flight_max.min(config.sessions * WINDOW);
+        let mut machine = Self::new(Config { sessions: 1, sessions_at_once: 1, insist: true, ..config })?;
+        machine.pool = Pool::new(requests, machine.config.participants_max);
+        machine.sessions.widen_for_order(requests);
+        machine.order = SenderOrder { is_on: true, window: u64::MAX, ..SenderOrder::default() };
+        Ok(machine)
+    }
+
+    pub(crate) const fn keeps_order(&self) -> bool {
+        self.order.is_on
+    }
+
+    /// Whether it keeps its order, and a request has failed. It then takes none ([`SubmitError::NoSession`]).
+    #[must_use]
+    #[inline]
+    pub const fn is_stopped(&self) -> bool {
+        self.order.is_stopped
+    }
+
+    pub(crate) const fn stop(&mut self) {
+        self.order.is_stopped = self.order.is_on;
+    }
+
+    /// Takes requests again. Returns whether it had stopped.
+    pub const fn resume(&mut self) -> bool {
+        std::mem::replace(&mut self.order.is_stopped, false)
+    }
+
+    pub(super) fn is_follower(&self, slot: u32) -> bool {
+        self.order.is_on && self.age.first() != Some(slot)
+    }
+
+    /// The head, unless it is held itself.
+    #[inline]
+    fn head(&self) -> Option<&InFlight> {
+        self.age.first().map(|slot| self.pool.get(slot)).filter(|head| head.queue != Queue::Held)
+    }
+
+    /// When there is credit for a new request, unless a datagram changes that.
+    pub(super) fn opens_for_new(&self) -> LocalTime {
+        let head = self.head().filter(|_| self.order.is_on);
+        head.map_or_else(|| self.opens_at(), |head| self.credits[head.asked.index()].opens_at())
+    }
+
+    #[inline]
+    fn next_server(&mut self, now: LocalTime) -> Result<ServerId, LocalTime> {
+        let Some(head) = self.head() else {
+            return self.pick(self.first_healthy(self.order.server.unwrap_or(self.sessions.get(0).home)), now);
+        };
+        let opens = self.credits[head.asked.index()].opens_at();
+        if opens <= now { Ok(head.asked) } else { Err(opens) }
+    }
+
+    /// The number under which the next request may be sent now: its own, if it has one.
+    #[inline]
+    fn next_number(&mut self, own: Option<RequestNo>) -> Option<RequestNo> {
+        let request = own.or_else(|| {
+            let next = self.sessions.next_in_order(self.order.is_broken)?;
+            self.order.is_broken = false;
+            Some(next)
+        })?;
+        let lets =
+            |head: &InFlight| head.queue.is_at_server() && request.get() - head.request.get() < self.order.window;
+        self.head().is_none_or(lets).then_some(request)
+    }
+
+    #[inline(never)]
+    pub(super) fn route_in_order(&mut self, now: LocalTime) -> Result<Route, SubmitError> {
+        if self.order.is_stopped {
+            return Err(SubmitError::NoSession);
+        }
+        let number = if self.order.first_held.is_none() { self.next_number(None) } else { None };
+        Ok((self.next_server(now), number.map(|request| (0, request))))
+    }
+
+    /// Lets held requests go, as far as the window and the credit allow.
+    pub(super) fn send_held(&mut self, now: LocalTime) {
+        self.order.due = None;
+        while let Some(slot) = self.order.first_held {
+            let own = Some(self.pool.get(slot).request).filter(|request| request.get() != 0);
+            let Some(request) = self.next_number(own) else { return };
+            let server = self.next_server(now);
+            self.order.due = server.err();
+            let Ok(server) = server else { return };
+            if own.is_none() {
+                self.sessions.start_request(0, request, slot);
+            }
+            self.dequeue(slot);
+            let flight = self.pool.get_mut(slot);
+            // It has not timed out, so it backs off no further.
+            (flight.was_held, flight.attempts) = (flight.attempts > 0, flight.attempts.min(1));
+            (flight.request, flight.asked, flight.here, flight.data_sent) = (request, server, 0, 0);
+            if flight.attempts == 0 {
+                flight.first = server;
+            }
+            self.enqueue(slot, Queue::Out);
+        }
+    }
+
+    /// Holds a request that was just submitted.
+    pub(super) fn hold_last(&mut self, slot: u32) {
+        self.enqueue(slot, Queue::Held);
+        self.order.first_held.get_or_insert(slot);
+    }
+
+    /// Holds a request and all behind it.
+    pub(super) fn hold_from(&mut self, first: u32) {
+        let mut next = Some(first);
+        while let Some(slot) = next.filter(|slot| self.pool.get(*slot).queue != Queue::Held) {
+            self.dequeue(slot);
+            self.enqueue(slot, Queue::Held);
+            (next, self.order.first_held) = (self.pool.ages.after(slot), Some(first));
+        }
+        self.order.window = 1;
+    }
+
+    /// Holds the followers, because the head is about to be sent again.
+    pub(super) fn hold_behind(&mut self, head: u32) {
+        if let Some(follower) = self.pool.ages.after(head).filter(|_| self.order.is_on) {
+            self.hold_from(follower);
+        }
+    }
+
+    #[cold]
+    pub(super) fn unhold(&mut self, slot: u32) {
+        if self.order.first_held == Some(slot) {
+            self.order.first_held = self.pool.ages.after(slot);
+        }
+    }
+
+    fn waits_for(&self, slot: u32, server: ServerId) -> bool {
+        let flight = self.pool.get(slot);
+        matches!(flight.queue, Queue::Wait(_)) && flight.asked == server
+    }
+
+    /// A server lacks a request's predecessor.
+    pub(super) fn on_out_of_turn(&mut self, now: LocalTime, server: ServerId, slot: u32) {
+        self.pool.get_mut(slot).refused.insert(server);
+        let (attempts, head) = (self.pool.get(slot).attempts, self.age.first().unwrap_or(slot));
+        if !self.waits_for(slot, server) || !self.waits_for(head, server) {
+            return;
+        }
+        if slot == head {
+            self.back_off(slot, now, backoff(LAG, u8::try_from(attempts).unwrap_or(LEVELS).min(LEVELS)));
+        } else if attempts == 1 {
+            // Only then is the news fresh. After a retransmission, a new request or a timeout tells of the next loss.
+            self.suspect_size(head, now);
+            self.pool.get_mut(head).was_held = true;
+            self.resend(head, server);
+        }
+    }
+
+    /// A refused follower is sent again. If the reason lasts, it ends as the head, so the first failure is told first.
+    pub(super) fn on_follower_refused(&mut self, now: LocalTime, server: ServerId, slot: u32, verdict: Verdict) {
+        if self.waits_for(slot, server) {
+            self.hold_from(slot);
+            if verdict.refusal == Refusal::Overloaded {
+                self.credits[server.index()].refused(now.plus(verdict.retry_after));
+            }
+        }
+    }
+
+    /// Takes all requests out of a session that the servers have forgotten. The head has no place, so none has.
+    pub(super) fn evict_all(&mut self, head: u32) {
+        self.hold_from(head);
+        let mut next = Some(head);
+        while let Some(slot) = next.filter(|slot| self.pool.get(*slot).request.get() != 0) {
+            let flight = self.pool.get_mut(slot);
+            let request = std::mem::take(&mut flight.request);
+            (flight.once, flight.again, flight.refused) = Default::default();
+            self.release(0, request, OrderNo::default());
+            self.counters.moved += 1;
+            next = self.pool.ages.after(slot);
+        }
+    }
+
+    /// Ends a request that has failed, and all behind it. Those may have a place only as long as all before them may.
+    #[cold]
+    pub(super) fn fail_from(&mut self, mut slot: u32, mut end: End<'_>, sink: &mut impl FnMut(Event<'_>)) {
+        (self.order.is_stopped, self.order.is_broken) = (!Fix::StopAtFailure.is_undone(), true);
+        if self.pool.get(slot).request >= WORN {
+            self.sessions.lost(0);
+        }
+        loop {
+            let next = self.pool.ages.after(slot);
+            self.finish_one(slot, end, OrderNo::default(), sink);
+            let Some(next) = next else { return };
+            let is_nowhere = matches!(end, End::Unanswered) && self.pool.get(next).may_be_admitted_at().is_empty();
+            if is_nowhere || matches!(end, End::Refused(_)) {
+                let (refusal, detail) = (Cause::OutOfTurn.refusal(), Cause::OutOfTurn.detail());
+                end = End::Refused(Verdict { refusal, retry_after: Span::default(), detail });
+            }
+            slot = next;
+        }
+    }
+}

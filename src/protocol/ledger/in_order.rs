@@ -1,0 +1,124 @@
+//! R-TURN: a request that keeps its sender's order gets a place only if its predecessor has one.
+//!
+//! **How.** Such a client has one session, and its request numbers say it all ([`RequestNo::predecessor`]). After a
+//! failure it begins a new chain of numbers, whose first entry fences off all that is left of the earlier ones.
+//! **Why no larger window.** Within a chain, all requests below the highest have a place, which their ids find.
+//! **Not here**: keeping hopeless requests out of the order (`requests::admission`), and sending them again (the client).
+
+use ordain_types::{Participants, Principal, RequestNo, SessionId, TxId};
+use ordain_wire::Features;
+
+use super::sessions::RequestOutcome;
+use super::state::Ledger;
+use crate::replica::mutations::RemovedRule;
+
+impl Ledger {
+    /// Older builds take these numbers like any others, and so does this one while they may take part.
+    #[inline(always)]
+    fn keeps_order_of(&self, request: RequestNo) -> bool {
+        request.is_in_order() && self.required.has(Features::IN_ORDER)
+    }
+
+    /// Whether a request that is new to its session must be refused.
+    #[inline(always)]
+    pub(super) fn is_out_of_turn(&self, row: u32, request: RequestNo) -> bool {
+        self.keeps_order_of(request)
+            && request.predecessor().is_some_and(|before| !self.is_answered(row, before))
+            && !self.data.backlogs.mutation.is(RemovedRule::IgnoreTurn)
+    }
+
+    #[inline(never)]
+    fn is_answered(&self, row: u32, request: RequestNo) -> bool {
+        matches!(self.sessions.recall(row, request), RequestOutcome::Answered(_))
+    }
+
+    /// Whether a session remembers a place for this request.
+    pub(crate) fn has_place(&self, principal: Principal, session: SessionId, request: RequestNo) -> bool {
+        matches!(self.sessions.find(principal, session), Some(Ok(row)) if self.is_answered(row, request))
+    }
+
+    /// The outcome of a request that is not new to its session, where that differs from what its window says.
+    pub(super) fn recall_in_chain(
+        &self,
+        row: u32,
+        request: RequestNo,
+        (tx, participants, data): (TxId, Participants<'_>, &[u8]),
+    ) -> Option<RequestOutcome> {
+        self.keeps_order_of(request).then_some(())?;
+        if request.chain() != self.sessions.highest(row).chain() {
+            return Some(RequestOutcome::TooOld);
+        }
+        (self.sessions.recall(row, request) == RequestOutcome::TooOld).then_some(())?;
+        let order = self.by_tx(tx)?;
+        self.record(order)?.matches(tx, participants, data).then_some(RequestOutcome::Answered(order))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_types::{Cause, OrderNo, Refusal, Span, Timestamp};
+
+    use super::*;
+    use crate::ledger::{Entry, Limits, Outcome};
+
+    const CHAIN: u64 = RequestNo::CHAIN_LEN;
+    const OUT_OF_TURN: Outcome = Outcome::Refused(Cause::OutOfTurn.refusal());
+
+    fn ledger(features: Features) -> Ledger {
+        let (sessions, session_ttl) = (4, Span::secs(10));
+        let mut ledger = Ledger::new(Limits {
+            retain_entries: 128,
+            retain_parts: 128,
+            sessions,
+            sessions_per_key: sessions,
+            session_ttl,
+            participants: 64,
+        });
+        ledger.require(Timestamp::new(1), features);
+        ledger
+    }
+
+    fn deliver(ledger: &mut Ledger, index: u64, tx: u8, participant: u8) -> Outcome {
+        let (principal, session) = Default::default();
+        let (ts, request) = (Timestamp::new(1), RequestNo::new(RequestNo::FIRST_IN_ORDER.get() + index));
+        let (tx, ids) = (TxId::new([tx; 16]), [participant, 0, 0, 0]);
+        ledger.deliver(&Entry { ts, principal, session, request, tx, participants: Participants::new(&ids) })
+    }
+
+    fn numbered(order: u64) -> Outcome {
+        Outcome::Numbered(OrderNo::new(order))
+    }
+
+    #[test]
+    fn a_request_gets_a_place_only_behind_its_predecessor() {
+        assert_eq!(deliver(&mut ledger(Features::NOTHING), 1, 1, 7), numbered(1), "as at an older build");
+        let ledger = &mut ledger(Features::IN_ORDER);
+        assert_eq!(deliver(ledger, 1, 1, 7), OUT_OF_TURN);
+        assert_eq!(ledger.cause(Refusal::RequestDiffers), Some(Cause::OutOfTurn));
+        assert_eq!([0, 1].map(|at| deliver(ledger, at.into(), at, 7)), [1, 2].map(numbered));
+        assert_eq!(deliver(ledger, 2, 0, 8), Outcome::Refused(Refusal::TxDiffers));
+        // This goes through a snapshot.
+        ledger.move_into(ledger.capacity, None);
+        assert_eq!(deliver(ledger, 3, 3, 7), OUT_OF_TURN);
+        assert_eq!(deliver(ledger, CHAIN, 3, 7), numbered(3));
+    }
+
+    #[test]
+    fn a_new_chain_fences_off_the_earlier_ones() {
+        let ledger = &mut ledger(Features::IN_ORDER);
+        assert_eq!([deliver(ledger, 0, 0, 7), deliver(ledger, 2 * CHAIN, 1, 7)], [1, 2].map(numbered));
+        for late in [1, CHAIN, 2 * CHAIN - 1] {
+            assert_eq!(deliver(ledger, late, 2, 7), Outcome::Refused(Refusal::WindowExceeded));
+        }
+    }
+
+    #[test]
+    fn a_retry_below_the_window_gets_its_place_while_that_is_retained() {
+        let ledger = &mut ledger(Features::IN_ORDER);
+        (0..200).for_each(|at| assert_eq!(deliver(ledger, at.into(), at, 7), numbered(u64::from(at) + 1)));
+        assert_eq!(deliver(ledger, 100, 100, 7), Outcome::Repeated(OrderNo::new(101)));
+        for (at, participant) in [(100, 8), (5, 7)] {
+            assert_eq!(deliver(ledger, at.into(), at, participant), Outcome::Refused(Refusal::WindowExceeded));
+        }
+    }
+}
