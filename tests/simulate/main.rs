@@ -82,6 +82,7 @@ fn assert_enough_data(tally: &Tally) {
     assert!(some >= tally.schedules / 8 && tally.entries_with_data >= 20 * some, "{tally:?}");
     assert!(tally.data_limits >= some && tally.registrations >= some && tally.acks >= some, "{tally:?}");
     assert!(tally.backlogged >= some / 8 && tally.read >= 20 * some && tally.read_past_retention >= some, "{tally:?}");
+    assert!(tally.cursors >= some / 4 && tally.cursor_acks >= some / 4 && tally.cursors_dropped > 0, "{tally:?}");
 }
 
 #[ignore = "long"]

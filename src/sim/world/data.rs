@@ -12,6 +12,7 @@ use ordain_wire::data::cursor::CursorId;
 use ordain_wire::frame::LONG_FRAME_MAX;
 
 use super::memory::Memory;
+use super::users::load_replicas;
 use super::{Event, World};
 use crate::check::{Broken, hold};
 use crate::workload::Workload;
@@ -55,6 +56,7 @@ impl DataUse {
             workload.asks.iter_mut().for_each(|ask| ask.start_ns = random.u64(0..2 * span_ns));
         }
         workload.add_data(&mut random, WATCHED);
+        load_replicas(schedule, workload, span_ns);
         Self { random, span_ns, memory: Memory::draw(schedule), readers: Default::default() }
     }
 

@@ -33,6 +33,7 @@ use ordain_wire::encryption::is_encrypted;
 use ordain_wire::{ClientEnvelope, Opened, PAYLOAD_DEFAULT, PAYLOAD_MIN};
 
 use self::operators::Operator;
+pub(super) use self::replicas::load_replicas;
 use self::senders::Sender;
 pub(super) use self::senders::name_of;
 use self::subscribers::Subscriber;
