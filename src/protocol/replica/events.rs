@@ -123,11 +123,6 @@ pub enum Event {
         /// Which server.
         server: ServerId,
     },
-    /// A peer is kept out: its build does not know named cursors, which are in force.
-    PeerLacksCursors {
-        /// Which server.
-        server: ServerId,
-    },
     /// Cursors were dropped by their rules.
     CursorsDropped {
         /// The last of them.

@@ -121,7 +121,6 @@ impl LogLine {
             Event::PeerTooOld { server } => Self::new(Error, "too_old", too_old_message(server)).about(server),
             Event::PeerLacksFeature { server } => Self::new(Error, "too_old", lacks_message(server)).about(server),
             Event::PeerLacksData { server } => Self::new(Error, "too_old", lacks_data_message(server)).about(server),
-            Event::PeerLacksCursors { server } => Self::new(Error, "too_old", no_cursors_message(server)).about(server),
             Event::CursorsDropped { last } => Self::new(Warn, "cursor_dropped", dropped_message(last)),
             Event::PeerDefect { server } => Self::new(Error, "peer_defect", defect_message(server)).about(server),
         }
@@ -346,10 +345,6 @@ fn too_old_message(server: ServerId) -> String {
         "server {server} is kept out: its version has no quota of participant ids; upgrade it, or first run all servers \
          with ledger.participants_share = 100"
     )
-}
-
-fn no_cursors_message(server: ServerId) -> String {
-    format!("server {server} is kept out: its release does not know named cursors, which are in use. Upgrade it")
 }
 
 fn dropped_message(last: ordain_wire::data::cursor::CursorId) -> String {

@@ -222,7 +222,9 @@ fn change_cursor(sim: &mut Sim, name: &str, change: Change) -> Result<(), Declin
 
 fn add_cursor(sim: &mut Sim, name: &str) -> Result<(), Declined> {
     let seen = sim.replicas[A].ledger().delivered();
-    change_cursor(sim, name, Change::AddCursor { quota: 0, seen, after: None, drop_after: Some(Span::secs(1)) })
+    let add = Change::AddCursor { quota: 0, seen, after: None, drop_after: Some(Span::secs(1)) };
+    // The first attempt may only put the feature in force.
+    change_cursor(sim, name, add).or_else(|_| change_cursor(sim, name, add))
 }
 
 /// One replica has acknowledged all of a full backlog, and the other nothing.

@@ -83,9 +83,6 @@ impl<W: Copy> Replica<W> {
         if has_data && !from.supports(Features::DATA) {
             return Some(Event::PeerLacksData { server: from.server });
         }
-        if self.ledger.has_named_cursors() && !from.supports(Features::CURSORS) {
-            return Some(Event::PeerLacksCursors { server: from.server });
-        }
         if !from.supports(self.ledger.required()) {
             return Some(Event::PeerLacksFeature { server: from.server });
         }

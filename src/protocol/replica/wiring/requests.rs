@@ -148,16 +148,6 @@ impl<W: Copy> Replica<W> {
         if is_early || !(awaited & self.writers()).is_empty() { Err(Declined::NotNow) } else { Ok(()) }
     }
 
-    /// R-CURSOR: whether every member, or its successor, is known to support named cursors.
-    fn supports_named_cursors(&self, now: Now) -> Result<(), Declined> {
-        let all_do = || self.members_support(Features::CURSORS, now, |_, heard| heard.features.has(Features::CURSORS));
-        if self.ledger.has_named_cursors() || all_do() {
-            return Ok(());
-        }
-        let is_early = now.local.since(self.state.promotion.installed_at()) < HEARD;
-        Err(if is_early { Declined::NotNow } else { Declined::Unsupported })
-    }
-
     /// Appends the first limits of data, unless some are in force. Returns whether data and commands may follow.
     pub(crate) fn begin_data(&mut self, now: Now) -> bool {
         if self.ledger.data_limits().is_some() {
@@ -192,7 +182,7 @@ impl<W: Copy> Replica<W> {
         let Some(command) = self.ledger.command_for(id, change, self.data_limits_or_offer())? else { return Ok(()) };
         self.supports_data(now)?;
         if id.is_named() {
-            self.supports_named_cursors(now)?;
+            self.require(now, Features::CURSORS)?;
         }
         if !self.begin_data(now) {
             return Err(Declined::NotNow);

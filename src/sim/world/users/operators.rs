@@ -206,7 +206,7 @@ impl World {
             (Err(RegistryError::NoCursor(id)), _) => self.checks.told_registered(began, Asked::One(id), &[])?,
             (Err(RegistryError::Gone(seq) | RegistryError::StartAhead(seq)), Call::Add(_, it))
                 if it.after == Some(seq) => {}
-            // A member may stay an older build, or unheard, to the end.
+            // A member may stay an older build to the end.
             (Err(RegistryError::Unsupported), Call::Add(id, _))
                 if id.is_named() && self.checks.model.data.named_at.is_none_or(|at| at > began) => {}
             (Err(RegistryError::NoMemory { .. } | RegistryError::QuotaTooSmall { .. }), Call::Add(..)) => {}
