@@ -43,6 +43,7 @@
 //! | I23 | trusted cluster time never steps, and at the reference has the rate of its oscillator |
 //! | I30 | across restores and rollbacks, no user gets two transactions for one position unless it is told; none is told of a loss that it has not had; nothing is freed that its participant has not applied |
 //! | I31 | every server keeps all after the slowest cursor of a participant, or of the whole order |
+//! | I32 | a cursor is dropped exactly when its rule says so, at the same entry everywhere |
 //! | I35 | the calls of a client that keeps its order get their places in that order, and none passes a failure unless the program has resumed |
 //! | I37 | no majority has its turn for a checkpoint at once |
 //!

@@ -108,8 +108,8 @@ impl Mutant {
 /// mutation is about data.
 fn is_caught(mutant: Mutant, faults: Faults, most: usize, check: &str, words: &str) {
     let removes = |rule| mutant == Mutant::RemovedRule(rule);
-    let has_data =
-        matches!(check, "I14" | "I15" | "I16" | "I17" | "I18" | "I22" | "I31") || removes(RemovedRule::IgnoreQuota);
+    let has_data = matches!(check, "I14" | "I15" | "I16" | "I17" | "I18" | "I22" | "I31" | "I32")
+        || removes(RemovedRule::IgnoreQuota);
     let mode = if removes(RemovedRule::WithholdCorrections) { Mode::Deadline } else { Mode::Quorum };
     let schedules = (0..1_000_000).map(|at| {
         let seed = schedule_seed(SEED, at);
@@ -219,7 +219,7 @@ caught! {
     s103_a_late_duplicate_of_a_remove: RemoveUnseen, All, 500, "I15", "has the backlogs";
     s104_quotas_ignored: IgnoreQuota, All, 100, "assertion", "backlog of participant";
     s190_a_backlog_kept_for_the_fastest_cursor: KeepForFastest, All, 300, "I31", "has not kept";
-    s191_a_cursor_dropped_before_its_time: DropEarly, All, 300, "I15", "has the backlogs";
+    s191_a_cursor_dropped_before_its_time: DropEarly, All, 300, "I32", "has dropped";
     s140_an_offer_in_force_alone: OfferAlone, All, 100, "I17", "are in force";
     s143_allocation_without_asking: AllocateUnasked, All, 300, "I17", "grows";
     s232_checkpoints_before_the_echo: CheckpointUnechoed, All, 200, "I37", "turn";

@@ -1,4 +1,4 @@
-//! Checks data and backlogs (I14, I15, I31): what is ordered is what a client sent, and readers get exactly that.
+//! Checks data and backlogs (I14, I15, I31, I32): what is ordered is what a client sent, and readers get exactly that.
 //!
 //! A server may lag, so it is compared with the reference ledger as that was at the server's position.
 use ordain_protocol::ledger::{Ledger, PAGE_RECORDS_MAX};
@@ -34,6 +34,14 @@ impl Checks {
         let known = self.model.record(order.get());
         let same = known.is_some_and(|known| *known.body.data == *data && known.sender == sender.map(Principal::get));
         hold!(same, "I14", "number {order} is reported with {} bytes of {sender:?}; it is {known:?}", data.len());
+        Ok(())
+    }
+
+    /// I32: a server has dropped the cursors whose rules allow it, and no others.
+    pub(super) fn drops(&self, server: usize, ledger: &Ledger) -> Result<(), Broken> {
+        let (data, (count, last)) = (self.data_at(ledger), ledger.dropped_cursors());
+        let is_right = data.is_none_or(|data| data.dropped == count);
+        hold!(is_right, "I32", "server {} has dropped {count} cursors, last {last:?}; it is {data:?}", server + 1);
         Ok(())
     }
 

@@ -425,6 +425,7 @@ impl Checks {
         }
         let (reported, seen) = (replica.ledger().delivered(), self.views[server].delivered);
         hold!(seen as u64 == reported, "I6", "server {} delivered {reported} entries, but reported {seen}", server + 1);
+        self.drops(server, replica.ledger())?;
         self.ledger(server, replica)?;
         if has_changed {
             self.backlogs(server, replica.ledger())?;

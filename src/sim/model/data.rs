@@ -53,6 +53,7 @@ pub(crate) struct Data {
     pub(crate) cursors: BTreeMap<CursorId, Cursor>,
     /// The position of the first command for a named cursor.
     pub(crate) named_at: Option<u64>,
+    pub(crate) dropped: u64,
     offers: [Option<[u64; 2]>; SERVERS_MAX],
     removed_at: u64,
 }
@@ -257,6 +258,7 @@ impl Model {
             let Some(dropped) = in_the_way.map(|(id, it)| may_go(it).then_some(*id)).collect::<Option<Vec<_>>>() else {
                 return Some(cause);
             };
+            self.data.dropped += dropped.len() as u64;
             self.tally.cursors_dropped += dropped.len() as u64;
             dropped.into_iter().for_each(|id| self.remove(id));
         }
