@@ -17,6 +17,7 @@
 //! | have the servers keep a participant's transactions | [`Registry`] |
 //! | have them kept for each of its replicas | [`Registry::add_cursor`], [`Connector::subscribe_at`] |
 //! | end a wait from another thread or a signal handler | [`Interrupter`] |
+//! | give a transaction's result, or wait for it | [`Outcomes`], or [`AsyncOutcomes`] |
 //! | retry idempotently, also after a restart | [`RetryToken`] |
 //! | forward a transaction's numbers (its *place*) to its participants | [`Place::forward`] |
 //! | apply transactions in order | [`Forward`], [`Participant`] |
@@ -77,6 +78,8 @@ pub use ordain_client::{
     Place, PlacePart, Position, Proof, Provisional, QueryError, Reader, Registry, RegistryError, Response, RetryToken,
     RetryTokenError, SendError, Sent, SubmitError, Subscription, SubscriptionError, Transaction,
 };
+#[doc(inline)]
+pub use ordain_client::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket};
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use ordain_clock as clock;
@@ -173,3 +176,8 @@ mod readme_participants {}
 #[cfg(doctest)]
 #[doc = include_str!("../docs/develop/forwards.md")]
 mod readme_forwards {}
+
+/// The programs of the page on outcomes compile.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/develop/outcomes.md")]
+mod readme_outcomes {}

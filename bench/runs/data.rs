@@ -1,5 +1,5 @@
-//! `data`: the highest rate with data and with a sender's order, the time from `send` to a subscriber, and
-//! what idle subscribers cost.
+//! `data`: the highest rate with data and with a sender's order, the time from `send` to a subscriber and to the
+//! outcome, and what idle subscribers cost.
 //!
 //! **How.** Every round has every case, each on a fresh cluster of three. Ratios are taken within a round.
 //! **Not here**: the instructions that idle subscribers cost an entry (`budget`).
@@ -10,7 +10,7 @@ use std::time::Duration;
 use ordain::engine::clock;
 use ordain::types::{LocalTime, Span};
 use ordain::workload::load::{Arrival, Schedule};
-use ordain::{Client, NodeId, Options, Position, Subscription, TxId};
+use ordain::{Client, Connector, NodeId, Options, Outcomes, Position, Subscription, TxId};
 use serde_json::{Map, json};
 
 use crate::support::cluster::{Cluster, WAIT_MAX};
@@ -46,8 +46,9 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         }
         let cluster = start()?;
         engine = cluster.engine();
-        metrics.insert("answer_alone_p50_us", percentile_us(&send(&cluster, 3, duration)?, 50));
+        metrics.insert("answer_alone_p50_us", percentile_us(&send(&cluster, 3, duration, None)?, 50));
         metrics.extend(to_subscriber(&cluster, duration)?);
+        metrics.insert("outcome_p50_us", percentile_us(&to_outcome(&cluster, duration)?, 50));
         metrics.insert("idle_subscribers_cores", idle_subscribers(&cluster)?);
         runs.push(metrics);
     }
@@ -70,6 +71,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     );
     let alone = ratio("subscriber_p50_us", "answer_alone_p50_us");
     targets.judge("the same, of an answer's without a subscriber", alone, Target::Most(1.5));
+    targets.judge("median to the outcome, of an answer's", ratio("outcome_p50_us", "answer_p50_us"), Target::Most(2.5));
     let metrics = Map::from_iter([
         ("runs".to_owned(), spreads(&runs)),
         ("missed".to_owned(), json!(targets.missed())),
@@ -79,15 +81,21 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
 }
 
 fn start() -> Result<Cluster, Failure> {
-    Cluster::start(SERVERS, &[("engine.waiting", "park")])
+    Cluster::start(SERVERS, &[("engine.waiting", "park"), ("act.allowed", "all")])
 }
 
 fn transactions(duration: Span) -> usize {
     usize::try_from(duration.get() / 1_000_000).unwrap_or(0)
 }
 
-/// Sends at [`RATE`] to a participant and the next. The data begins with the time. Returns the answers' times, sorted.
-fn send(cluster: &Cluster, participant: u32, duration: Span) -> Result<Vec<Span>, Failure> {
+/// Sends at [`RATE`] to a participant and the next. The data begins with the time. Returns the times of the answers, or
+/// of the outcomes, sorted.
+fn send(
+    cluster: &Cluster,
+    participant: u32,
+    duration: Span,
+    mut outcomes: Option<Outcomes>,
+) -> Result<Vec<Span>, Failure> {
     let mut client = Client::connect(cluster.addresses().clone(), Options::default())?;
     let mut due = Schedule::new(participant.into(), Arrival::Poisson, RATE, clock::monotonic());
     let (ids, mut data, mut took) = ([participant, participant + 1].map(NodeId::new), [0; BYTES], Vec::new());
@@ -96,7 +104,10 @@ fn send(cluster: &Cluster, participant: u32, duration: Span) -> Result<Vec<Span>
         due.advance();
         let (tx, sent) = (u128::from(participant) << 64 | u128::try_from(number)?, clock::monotonic());
         data[..8].copy_from_slice(&sent.get().to_le_bytes());
-        client.send(TxId::new(tx.to_be_bytes()), &ids, &data)?;
+        let place = client.send(TxId::new(tx.to_be_bytes()), &ids, &data)?;
+        if let Some(outcomes) = &mut outcomes {
+            outcomes.wait(&place.ticket(), ids[0], 0, WAIT_MAX)?;
+        }
         took.push(clock::monotonic().since(sent));
     }
     took.sort_unstable();
@@ -120,7 +131,7 @@ fn to_subscriber(cluster: &Cluster, duration: Span) -> Result<Metrics, Failure> 
     };
     let (answers, received) = thread::scope(|scope| {
         let receiver = scope.spawn(&mut receive);
-        (send(cluster, 1, duration), receiver.join())
+        (send(cluster, 1, duration, None), receiver.join())
     });
     let (answers, received) = (answers?, received.map_err(|_| "the subscriber panicked")??);
     Ok(Metrics::from([
@@ -129,6 +140,21 @@ fn to_subscriber(cluster: &Cluster, duration: Span) -> Result<Metrics, Failure> 
         ("subscriber_p50_us", percentile_us(&received, 50)),
         ("subscriber_p99_us", percentile_us(&received, 99)),
     ]))
+}
+
+fn to_outcome(cluster: &Cluster, duration: Span) -> Result<Vec<Span>, Failure> {
+    let (connector, id) = (Connector::from(cluster.addresses().clone()), NodeId::new(5));
+    let (asker, responder) = (connector.outcomes(None)?, connector.outcomes(Some(id))?.into_async()?);
+    let mut feed = connector.subscribe(Some(id), Position::START.into())?;
+    let mut respond = || {
+        let batch = feed.next_batch(1, WAIT_MAX).ok()?;
+        responder.give(&batch.iter().next()?.ticket(), 0, b"done").ok()
+    };
+    thread::scope(|scope| {
+        // If it fails, so does the wait for its outcome.
+        scope.spawn(|| (0..transactions(duration)).try_for_each(|_| respond()));
+        send(cluster, id.get(), duration, Some(asker))
+    })
 }
 
 /// The cores that the servers together spend on the renewals of [`IDLE`] subscribers, beyond being idle.

@@ -99,6 +99,7 @@ pub(crate) const PARTS: &[Part] = &[
                 protocol/replica/wiring/failure_detector.rs protocol/replica/wiring/settings_exchange.rs
                 protocol/state_transfer/ server/compat.rs server/config/ server/key_rotation/ server/local.rs
                 server/launch/ server/lib.rs server/order/delivery_budget.rs server/order/queries/ server/tally.rs
+                server/order/relay.rs wire/data/relay.rs
                 server/startup/ server/supervisor/ sim/ tune/ wire/bootstrap.rs wire/compat.rs wire/config.rs
                 wire/epoch_change.rs wire/error.rs wire/forward.rs wire/records.rs wire/snapshot/ wire/status.rs
                 wire/data/mod.rs wire/data/read.rs wire/command.rs wire/transaction.rs wire/stop.rs

@@ -72,7 +72,11 @@ struct Ready {
 /// If the servers do not start.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let stop = Interrupt::catch()?;
-    let mut servers = Servers::start("dev", args.servers, args.base_port, &args.set, &stop)?;
+    // Unless told otherwise, whoever may read may also give outcomes here.
+    let given = |key: &str| args.set.iter().rev().find_map(|set| set.strip_prefix(key)?.trim_start().strip_prefix('='));
+    let act = given("act.allowed").is_none().then(|| format!("act.allowed={}", given("read.allowed").unwrap_or("all")));
+    let set: Vec<String> = args.set.iter().cloned().chain(act).collect();
+    let mut servers = Servers::start("dev", args.servers, args.base_port, &set, &stop)?;
     let ready = ready(&servers)?;
     if args.json {
         out::line(serde_json::to_string(&ready).map_err(Error::no)?)?;

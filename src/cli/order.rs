@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use ordain_client::retry_token::RetryToken;
-use ordain_client::seed;
 use ordain_client::trace::{DataHash, Extra, Line};
 use ordain_client::tx_host::{Ask, Options, OrderError, Place, Proof, Provisional, SendError, Sent, SubmitError};
+use ordain_client::{Connector, OutcomeError, seed};
 use ordain_os::clock;
 use ordain_types::{Cause, DATA_MAX, Instance, NodeId, PARTICIPANTS_MAX, Span, TxId};
 
@@ -22,6 +22,7 @@ use super::{Error, Status, out};
 const EXAMPLES: &str = "Examples:
   ordain order --config d/ordain.toml --participants 4200000001,4200000002
   ordain order --config d/ordain.toml --participants 4200000001,4200000002 --data 'move 5 from a to b'
+  ordain order --config d/ordain.toml --participants 4200000001 --data 'add apples 5' --outcome
   ordain order --config d/ordain.toml --participants 4200000001 --history 16 --json
   ordain order --config d/ordain.toml --participants 4200000001 --tx 000102030405060708090a0b0c0d0e0f
 
@@ -60,6 +61,9 @@ pub struct Args {
     /// How long to try
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
     timeout: Span,
+    /// Then wait as long again for each participant's outcome of this number [default: 0], and print a line for each
+    #[arg(long, value_name = "NUMBER", num_args = 0..=1, default_missing_value = "0")]
+    outcome: Option<u8>,
     /// Print a provisional place at once (insurance.mode = deadline), and the place again once it is final
     #[arg(long)]
     provisional: bool,
@@ -157,10 +161,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         client.poll(Span::secs(1)).map_err(|cause| failed(cause.into()))?;
         while let Some(done) = client.next_sent() {
             let is_last = done.is_last();
+            let wanted = done.result.as_ref().ok().cloned().zip(args.outcome);
             instance::warn(client.other_instances().filter(|_| is_last));
             print(done, &ids, &data, args, failed)?;
             if is_last {
                 instance::compare(config.as_ref().filter(|_| instance == Instance::NONE), client.instance());
+                wanted.map_or(Ok(()), |(place, number)| print_outcomes(&cluster, &place, number, args, token))?;
                 return Ok(Status::Done.into());
             }
         }
@@ -181,6 +187,28 @@ fn print(
     } else {
         let place = done.result.map_err(failed)?;
         out::text(text(tx, &place, took, early.map(|early| early.proof)))?;
+    }
+    Ok(())
+}
+
+fn print_outcomes(cluster: &Connector, place: &Place, number: u8, args: &Args, token: RetryToken) -> Result<(), Error> {
+    let failed = |error| match error {
+        OutcomeError::Timeout | OutcomeError::Unattended(_) => {
+            Error::unreachable(format!("{error}: {}", retry_command(std::env::args_os(), args, place.tx, token)))
+        }
+        OutcomeError::Forbidden => Error::permission(error),
+        _ => Error::no(error),
+    };
+    let mut outcomes = cluster.outcomes(None).map_err(failed)?;
+    for id in place.parts().map(|part| part.id) {
+        let outcome = outcomes.wait(&place.ticket(), id, number, args.timeout).map_err(failed)?;
+        if args.json {
+            let hex: String = outcome.iter().map(|byte| format!("{byte:02x}")).collect();
+            let text = str::from_utf8(&outcome).ok();
+            out::line(serde_json::json!({"participant": id.get(), "number": number, "hex": hex, "text": text}))?;
+        } else {
+            out::line(format_args!("participant {id:>10}  outcome {}", outcome.escape_ascii()))?;
+        }
     }
     Ok(())
 }

@@ -6,6 +6,7 @@
 // | `sans_io` | their logic, without I/O: sessions, flow control, retries, failover |
 // | `query` | reads the order |
 // | `subscription` | follows a participant's transactions, with their data |
+// | `outcomes` | gives the outcomes of transactions, and waits for them |
 // | `gate` | a participant's reordering buffer |
 // | `cluster` | the servers' addresses, and the client's identity |
 // | `connector`, `names` | opens all of these, and has them follow host names |
@@ -27,6 +28,7 @@ pub mod instance_quorum;
 mod io_thread;
 #[doc(hidden)]
 pub mod names;
+mod outcomes;
 pub mod query;
 #[doc(hidden)]
 pub mod retry_token;
@@ -43,6 +45,7 @@ pub use self::connector::{Connector, ConnectorError};
 pub use self::gate::backfill::FetchError;
 pub use self::gate::{GateError, Participant, Response};
 pub use self::query::{CursorOptions, QueryError, Reader, Registry, RegistryError};
+pub use self::outcomes::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket};
 pub use self::retry_token::{RetryToken, RetryTokenError};
 pub use self::subscription::{
     AsyncSubscription, Batch, Bookmark, BookmarkError, Position, Subscription, SubscriptionError, Transaction,

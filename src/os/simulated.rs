@@ -135,6 +135,14 @@ pub enum Fix {
     StopAtFailure,
     /// A client falls back to shorter datagrams.
     ShortenDatagrams,
+    /// A server relays only outcomes of transactions that its order has.
+    RelayOwnHistory,
+    /// A responder tells transactions with the same order number apart.
+    MatchTicket,
+    /// An asker repeats its question.
+    AskAgain,
+    /// The right to read does not let a principal give outcomes.
+    SeparateResponders,
     /// A subscription takes only a server's word that an acknowledgement is in force.
     ConfirmAck,
     /// A new reference drops the rate that it had estimated as a follower.

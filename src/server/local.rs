@@ -36,6 +36,7 @@ const ATTEMPTS: u32 = 5;
 
 /// What differs from the defaults: small tables.
 const SETTINGS: &[(&str, &str)] = &[
+    ("act.allowed", "all"),
     ("ledger.profile", "laptop"),
     ("ledger.retain_entries", "50000"),
     ("ledger.retain_parts", "200000"),

@@ -20,6 +20,7 @@ use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::OpenedSession;
 use ordain_wire::data::backlog::Backlog;
 use ordain_wire::data::read::{Read, Subscribe};
+use ordain_wire::data::relay::Relay;
 use ordain_wire::history::{History, Landmark};
 use ordain_wire::records::{Follow, Query};
 use ordain_wire::{PAYLOAD_MAX, body_max};
@@ -100,12 +101,15 @@ pub enum Want {
     Send,
     /// Nothing yet: a part of the data of the next [`Want::Send`].
     Data,
+    /// That a question or an outcome be passed on. The payload of its RELAY stands for the participants.
+    Relay,
 }
 
 /// Bytes of participants and data in a [`RequestSlot`]: what is left of its last cache line.
 const SLOT_BYTES: usize = 302;
 
 const _: () = assert!(4 * PARTICIPANTS_MAX < SLOT_BYTES && size_of::<RequestSlot>() <= 7 * 64);
+const _: () = assert!(Relay::LEN_MAX <= SLOT_BYTES && HEAD_LEN + Relay::LEN_MAX <= MESSAGE_MAX);
 
 /// A client's request, passed from ingress to `order`.
 #[derive(Clone, Debug)]

@@ -44,6 +44,7 @@
 //! | I30 | across restores and rollbacks, no user gets two transactions for one position unless it is told; none is told of a loss that it has not had; nothing is freed that its participant has not applied |
 //! | I31 | every server keeps all after the slowest cursor of a participant, or of the whole order |
 //! | I32 | a cursor is dropped exactly when its rule says so, at the same entry everywhere |
+//! | I33 | an asker gets the outcome that a rightful responder gave for that very transaction; none for a transaction that the order lacks |
 //! | I35 | the calls of a client that keeps its order get their places in that order, and none passes a failure unless the program has resumed |
 //! | I37 | no majority has its turn for a checkpoint at once |
 //!
@@ -152,6 +153,8 @@
 //! | S152 | a program repeats an undecided call without a token | R-ONCE | `mutations` |
 //! | S153 | a client's path drops long datagrams for good | `client::sans_io::path_mtu` | `mutations` |
 //! | S154 | a server has replied to an acknowledgement that is not ordered yet | R-RELEASE | `mutations` |
+//! | S200, S201 | a responder has the state of another history | R-RELAY, R-OUTCOME | `mutations` |
+//! | S202, S203 | a reader poses as a responder; a question or its outcome is lost | R-RELAY, R-OUTCOME | `mutations` |
 //! | S155 | a follower becomes the reference of cluster time | `clock` | `mutations` |
 //! | S160 | a ring is full, and every promise in a header lies beyond it | R-TAKE | `scenarios` |
 //! | S161 | a new member has heard only the predecessors of a majority | `membership::instance_loss` | `scenarios` |
@@ -459,6 +462,10 @@ pub struct Tally {
     pub acks_confirmed: u64,
     /// Times that a subscriber was told that transactions are past retention.
     pub gaps_reported: u64,
+    /// Outcomes that askers got.
+    pub outcomes: u64,
+    /// Tickets of another history that askers were told are lost.
+    pub lost_tickets: u64,
     /// Calls of registries and readers.
     pub operator_calls: u64,
     /// Times that a client lost the right to write.
@@ -490,6 +497,7 @@ impl Tally {
             cursors cursor_acks cursors_dropped
             with_data entries_with_data data_limits registrations acks backlogged read read_past_retention kept_out
             different_memory memory_refused refusals calls places without_place undecided failovers client_restarts
+            outcomes lost_tickets
             acks_confirmed gaps_reported operator_calls revocations clock_references provisional corrected steps
         }
     }

@@ -74,6 +74,7 @@ impl Mutant {
             Self::Fix(Fix::ShortenDatagrams) => world.has_narrow_path(),
             Self::RemovedRule(RemovedRule::IgnoreTurn) | Self::Fix(Fix::StopAtFailure) => world.has_senders_in_order(),
             Self::Fix(Fix::ResetRate) => world.synchronizes_clocks(),
+            _ if check == "I33" || self == Self::Fix(Fix::AskAgain) => world.has_outcomes(),
             _ => world.has_disks() || !matches!(check, "I13" | "I37" | "R-ONE-MORE"),
         }
     }
@@ -110,6 +111,7 @@ fn is_caught(mutant: Mutant, faults: Faults, most: usize, check: &str, words: &s
     let removes = |rule| mutant == Mutant::RemovedRule(rule);
     let has_data = matches!(check, "I14" | "I15" | "I16" | "I17" | "I18" | "I22" | "I31" | "I32")
         || removes(RemovedRule::IgnoreQuota);
+    let has_data = has_data || check == "I33" || mutant == Mutant::Fix(Fix::AskAgain);
     let mode = if removes(RemovedRule::WithholdCorrections) { Mode::Deadline } else { Mode::Quorum };
     let schedules = (0..1_000_000).map(|at| {
         let seed = schedule_seed(SEED, at);
@@ -155,6 +157,10 @@ caught! {
     s152_a_client_that_forgets_its_tokens: KeepToken, All, 200, "I12", "which has";
     s211_a_client_that_goes_on_after_a_failure: StopAtFailure, All, 100, "I35", "passes";
     s153_a_client_that_keeps_to_long_datagrams: ShortenDatagrams, All, 200, "stuck", "";
+    s200_outcomes_of_lost_transactions: RelayOwnHistory, All, 100, "I33", "OfOtherHistory";
+    s201_outcomes_by_order_number_alone: MatchTicket, All, 100, "I33", "OfOtherHistory";
+    s202_outcomes_from_a_reader: SeparateResponders, All, 100, "I33", "WithoutRight";
+    s203_a_question_that_is_not_repeated: AskAgain, All, 50, "stuck", "";
     s154_acknowledgements_taken_for_granted: ConfirmAck, All, 200, "I22", "is confirmed";
     s155_a_reference_that_keeps_its_estimated_rate: ResetRate, All, 200, "I23", "Reference";
 }

@@ -173,6 +173,8 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "cursors_dropped"),
     ("order", "backlog_cursor"),
     ("order", "out_of_turn"),
+    ("order", "differing_participant"),
+    ("order", "differing_order"),
 ];
 
 /// Packs the metrics of a running server.

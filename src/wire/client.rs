@@ -25,6 +25,7 @@ use super::bulk::is_pad;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Raw, RawMessages, Reader, fixed_message};
 use super::data::backlog::{Backlog, BacklogsView};
 use super::data::read::{Read, Subscribe, Transactions};
+use super::data::relay::Relay;
 use super::data::send::SendView;
 use super::history::{History, HistoryView, Landmark};
 use super::records::{Follow, Query, RECORDS, RecordsView};
@@ -389,6 +390,9 @@ pub enum ToServer<'a> {
     /// BACKUP.
     #[doc(hidden)]
     Backup(Backup),
+    /// RELAY.
+    #[doc(hidden)]
+    Relay(Relay<'a>),
 }
 
 /// A message of a server.
@@ -424,6 +428,9 @@ pub enum ToClient<'a> {
     /// BACKUP_ROWS.
     #[doc(hidden)]
     BackupRows(BackupRows<'a>),
+    /// RELAY.
+    #[doc(hidden)]
+    Relay(Relay<'a>),
 }
 
 /// A message, or the switch to another session.
@@ -467,6 +474,7 @@ impl<'a> ToServer<'a> {
             Look::KIND => Self::Look(Look::read(payload)?),
             END => Reader::new(kind, payload).end().map(|()| Self::End)?,
             Backup::KIND => Self::Backup(Backup::read(payload)?),
+            Relay::KIND => Self::Relay(Relay::read(payload)?),
             Stop::KIND => Self::Stop(Stop::read(payload)?),
             Backlog::KIND => Self::Backlog(Backlog::read(payload)?),
             _ => return Err(WireError::Unknown { kind }),
@@ -503,6 +511,7 @@ impl<'a> ToClient<'a> {
             History::KIND => Self::History(HistoryView::read(payload)?),
             DRAINING => Reader::new(kind, payload).end().map(|()| Self::Draining)?,
             BackupRows::KIND => Self::BackupRows(BackupRows::read(payload)?),
+            Relay::KIND => Self::Relay(Relay::read(payload)?),
             StopWord::KIND => Self::StopWord(StopWord::read(payload)?),
             StateView::KIND => Self::State(StateView::read(payload)?),
             BacklogsView::KIND => Self::Backlogs(BacklogsView::read(payload)?),

@@ -24,7 +24,7 @@ pub(crate) struct Grants {
     /// Let it read their transactions
     #[arg(long, value_name = "IDS", value_parser = ids)]
     read: Option<String>,
-    /// Let it act for them: acknowledge their transactions
+    /// Let it act for them: acknowledge their transactions, and give their outcomes
     #[arg(long, value_name = "IDS", value_parser = ids)]
     act: Option<String>,
     /// Let it register and remove them, and set their quotas
@@ -90,6 +90,9 @@ impl Grants {
                 let wanted = own.and_then(|own| Allowed::parse(&own));
                 if ids.is_some() && !wanted.is_some_and(|wanted| rights.to(right).covers(&wanted)) {
                     return Err(unfit(&format!("is `{list}`; first set it to `none`, or to those who need it")));
+                }
+                if right == Right::Act && list == INHERIT && ids.is_some() {
+                    warnings.push(format!("{name} can give no outcomes until {key} is set to those who need it"));
                 }
                 warnings
                     .extend(is_given.then(|| format!("{key} is `{list}`, so {name} may have more than you gave it")));

@@ -355,6 +355,7 @@ impl Machine {
                 ToClient::Credit(_)
                 | ToClient::Backlogs(_)
                 | ToClient::BackupRows(_)
+                | ToClient::Relay(_)
                 | ToClient::Records(_)
                 | ToClient::Transactions(_)
                 | ToClient::State(_)

@@ -29,6 +29,10 @@ const EVERYTHING: RangeInclusive<u32> = 0..=u32::MAX;
 pub struct Allowed(Option<Arc<Ranges>>);
 
 impl Allowed {
+    pub(crate) fn only_local() -> Self {
+        Self(Some(principal_id(LOCAL).into_iter().map(|local| (local, EVERYTHING)).collect()))
+    }
+
     /// Reads the text of the setting.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {

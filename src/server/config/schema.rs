@@ -547,8 +547,8 @@ settings! {
     }
     /// Who may act for which participants.
     act("act."): Act {
-        /// The participants whose transactions each principal may acknowledge, like `shard-12=12`. `inherit`: as
-        /// `read.allowed`.
+        /// The participants whose transactions each principal may acknowledge and give outcomes, like `shard-12=12`.
+        /// `inherit`: those in `read.allowed` may acknowledge, and only the cluster key may give outcomes.
         allowed: Option<Allowed> = "inherit", Local, Kind::AllowedOrInherit;
     }
     /// Who may administer which participants.

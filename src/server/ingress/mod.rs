@@ -37,6 +37,7 @@ use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{is_monitor, principal_id};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{Fault, REQUEST_HEAD_LEN, Refused, RequestView, ToServer, parse_to_server};
+use ordain_wire::data::relay::Relay;
 use ordain_wire::data::send::SendView;
 use ordain_wire::encryption::Encryption;
 use ordain_wire::history::Landmark;
@@ -325,6 +326,7 @@ impl Ingress {
                 ToServer::Stop(stop) => self.on_stop(reply, stop.word),
                 ToServer::Backup(backup) => self.on_query(reply, (source, since), Reading::Backup(backup)),
                 ToServer::Look(look) => self.on_look(reply, look),
+                ToServer::Relay(relay) => self.on_relay(reply, relay, source),
                 ToServer::End => self.on_end(reply),
                 ToServer::Query(query) => self.on_query(reply, (source, since), Reading::Query(query)),
                 ToServer::Follow(follow) => self.on_query(reply, (source, since), Reading::Follow(follow)),
@@ -500,6 +502,23 @@ impl Ingress {
             slot.set_participants(&[]);
         });
         self.metrics.client_out_full.add(u64::from(pushed.is_err()));
+    }
+
+    /// RELAY shares the ring with requests, under the same limits.
+    #[cold]
+    #[inline(never)]
+    fn on_relay(&mut self, reply: Reply, relay: Relay<'_>, of: Source) {
+        let mut bytes = [0; HEAD_LEN + Relay::LEN_MAX];
+        let mut body = BodyWriter::new(&mut bytes);
+        let reserved = if of.is_heavy { self.requests.ring().capacity() / LEFT } else { 1 };
+        let fits = relay.put(&mut body).is_ok() && self.requests.has_room(reserved);
+        let fill = |slot: &mut RequestSlot| {
+            (slot.reply, slot.want, slot.at) = (reply, Want::Relay, of.came);
+            slot.set_participants(&body.bytes()[HEAD_LEN..]);
+        };
+        if !fits || self.requests.push_with(fill).is_err() {
+            self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
+        }
     }
 
     fn on_query(&mut self, reply: Reply, (of, since): (Source, Option<OrderNo>), reading: Reading) {

@@ -4,7 +4,7 @@
 //! - `authenticate` and `anti_replay` check peers' datagrams; `duplicate_id` notices a second process with a member's id.
 //! - [`peer_resolver`] tracks the peers' addresses; `source_addresses` chooses our own.
 //! - [`queries`] serves readers of the order: queries and subscribers.
-//! - `backlogs` shows and changes the registrations of participants.
+//! - `backlogs` shows and changes the registrations of participants; `relay` passes their outcomes on.
 //! - `journal` connects the replica to the journal's thread.
 //! - `spare_ledger` gets and frees the memory for a state transfer.
 //! - `publish_metrics` and `wait_timing` produce the role's metrics.
@@ -75,6 +75,7 @@ mod outbox;
 pub mod peer_resolver;
 mod publish_metrics;
 pub mod queries;
+pub(super) mod relay;
 #[doc(hidden)]
 pub mod simulated;
 mod source_addresses;
@@ -245,6 +246,7 @@ struct Out {
     delivering: Option<Timestamp>,
     slice: Slice,
     waits: Waits,
+    relays: Box<relay::Relays>,
     anti_replay: AntiReplay<SocketAddr>,
     journal: Option<Link>,
     builder: Option<spare_ledger::LedgerBuilder>,
@@ -311,6 +313,7 @@ impl Order {
             delivering: None,
             slice: Slice::new(slice),
             waits: Waits::default(),
+            relays: relay::Relays::new(),
             anti_replay: AntiReplay::new(),
             journal: None,
             builder: None,
@@ -544,8 +547,10 @@ fn take(
     match slot.want {
         Want::End if may_number => replica.end_session(now, slot.reply.principal, slot.reply.session),
         Want::End | Want::Data => {}
+        Want::Relay if !may_number => {}
         _ if !may_number => refuse(replica, slot, waiter, out),
         Want::Open => open(replica, now, slot, waiter, payload_max, out),
+        Want::Relay => out.on_relay(replica, now, slot.participants(), waiter),
         Want::Place | Want::Send => submit(replica, now, slot, data, waiter, out),
     }
 }

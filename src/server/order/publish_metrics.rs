@@ -90,6 +90,7 @@ impl Order {
         metrics.clock_known.set(u64::from(self.clock.is_known()));
         let read = self.readers.counters();
         metrics.followers.set(wide(self.readers.subscribers()));
+        metrics.responders.set(wide(self.out.relays.sweep(self.out.now)));
         metrics.queries.set(read.queries);
         metrics.query_refused.set(read.refused + self.waiting_reads.refused);
         metrics.pages_followed.set(read.pages_followed);

@@ -8,6 +8,7 @@
 use std::io::Read as _;
 
 use ordain_keys::{decode, regular};
+use ordain_os::simulated::Fix;
 use ordain_types::{NodeId, Principal};
 
 use crate::config::acl::{self, Allowed};
@@ -26,7 +27,7 @@ pub enum Right {
     Write,
     /// Read its transactions.
     Read,
-    /// Acknowledge them.
+    /// Acknowledge them and, unless this right is inherited, give their outcomes.
     Act,
     /// Register it, set its quota, and remove it.
     Admin,
@@ -61,7 +62,11 @@ pub(crate) fn known_names(config: &Config) -> String {
 
 /// Who has each right. The default allows everything.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Rights([Allowed; Right::ALL.len()]);
+pub struct Rights {
+    lists: [Allowed; Right::ALL.len()],
+    /// Who may give outcomes. A false one can create money, so this never follows from the right to read.
+    responders: Allowed,
+}
 
 impl Rights {
     /// Resolves what is inherited.
@@ -69,13 +74,14 @@ impl Rights {
     pub fn new(settings: &Settings) -> Self {
         let act = settings.act.allowed.as_ref().unwrap_or(&settings.read.allowed);
         let admin = settings.admin.allowed.as_ref().unwrap_or(act);
-        Self([&settings.write.allowed, &settings.read.allowed, act, admin].map(Clone::clone))
+        let responders = settings.act.allowed.clone().unwrap_or_else(Allowed::only_local);
+        Self { lists: [&settings.write.allowed, &settings.read.allowed, act, admin].map(Clone::clone), responders }
     }
 
-    /// Allows everything but writing, which only these may.
+    /// For the simulator: only these may write, and only `responder` may give outcomes.
     pub(crate) fn of_writers(writers: Allowed) -> Self {
-        let mut rights = Self::default();
-        rights.0[Right::Write as usize] = writers;
+        let mut rights = Self { responders: Allowed::parse("responder=all").unwrap_or_default(), ..Self::default() };
+        rights.lists[Right::Write as usize] = writers;
         rights
     }
 
@@ -83,7 +89,16 @@ impl Rights {
     #[inline]
     #[must_use]
     pub const fn to(&self, right: Right) -> &Allowed {
-        &self.0[right as usize]
+        &self.lists[right as usize]
+    }
+
+    pub(crate) fn may_respond(&self, principal: Principal, id: NodeId) -> bool {
+        if Fix::SeparateResponders.is_undone() { self.to(Right::Read) } else { &self.responders }.names(principal, id)
+    }
+
+    /// The same at servers that give this right alike.
+    fn digest(&self, right: Right) -> u64 {
+        self.to(right).digest() + u64::from(right == Right::Act && self.responders != *self.to(right))
     }
 
     /// Whether a principal may see the cursors of a participant, or of the whole order.

@@ -57,7 +57,7 @@ impl RightsReload {
     pub(crate) fn take(&mut self, config: Config) -> String {
         let (new, mut said) = (Arc::new(Rights::new(config.settings())), String::new());
         for (right, row) in Right::rows(&config) {
-            if new.to(right) != self.rights.to(right) {
+            if new.digest(right) != self.rights.digest(right) {
                 said += &format!("; {} reloaded", row.key);
             } else if row.origin == Origin::Set {
                 said += &format!("; {} was set at the start, which overrides the file", row.key);
@@ -77,7 +77,11 @@ impl RightsReload {
     pub(crate) fn poll(&mut self, metrics: &Supervisor) -> bool {
         if self.old.take_if(|old| Arc::strong_count(old) == 1).is_some() || self.since.is_none() {
             self.since = Some(clock::monotonic());
-            metrics.rights_digest.iter().zip(&self.rights.0).for_each(|(gauge, list)| gauge.set(list.digest()));
+            metrics
+                .rights_digest
+                .iter()
+                .zip(Right::ALL)
+                .for_each(|(gauge, right)| gauge.set(self.rights.digest(right)));
         }
         metrics.rights_age_ns.set(self.since.map_or(0, |since| clock::monotonic().since(since).get()));
         self.to_order.iter().filter(|_| self.old.is_some()).for_each(Outlet::wake);

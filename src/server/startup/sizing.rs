@@ -363,7 +363,7 @@ impl<'a> Plan<'a> {
         let sockets = |worker: &WorkerPlan| worker.roles.len() * self.own.len();
         let workers: usize = self.map.cores().map(|worker| self.uring().bytes(sockets(worker))).sum();
         let order = Replica::<Waiter>::memory(protocol) + order::out_bytes(self.payload()) + self.journal_ring();
-        let order = order + queries::READERS_BYTES;
+        let order = order + queries::READERS_BYTES + order::relay::Relays::BYTES;
         let (stats, data) = (self.stats_file().memory(), self.data_limits().memory(protocol.servers));
         order + data + self.map.ingresses() * each + workers + EVENTS * size_of::<Option<Event>>() + stats
     }

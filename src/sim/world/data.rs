@@ -82,6 +82,7 @@ impl World {
         self.enqueue(random.u64(0..2 * span_ns), Event::Upgrade);
         (0..self.servers.len()).for_each(|server| self.reserve_data(server));
         self.tally.with_data = 1;
+        self.begin_outcomes();
     }
 
     /// The time within which the requests of a schedule with data begin.

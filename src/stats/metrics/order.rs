@@ -87,6 +87,22 @@ with_counters! {
         query_refused: Counter, "";
         /// Pages sent to subscribers, empty ones included.
         pages_followed: Counter, "";
+        /// Responders: clients that listen for questions about a participant's outcomes.
+        responders: Gauge, "";
+        /// Questions for outcomes, repeated ones included.
+        outcomes_asked: Counter, "";
+        /// Those of them that found no responder.
+        outcomes_unattended: Counter, "";
+        /// Outcomes passed on, one for each replica that answered.
+        outcomes_relayed: Counter, "";
+        /// Questions, outcomes and responders turned away: no right, no room, or a transaction that this server lacks.
+        outcomes_refused: Counter, "";
+        /// Outcomes that differed from what another replica had given.
+        outcomes_differed: Counter, "";
+        /// The participant of the latest of those.
+        differing_participant: Gauge, "";
+        /// The order number of the latest outcome that differed; 0 if none has.
+        differing_order: Gauge, "";
         /// Subscriptions that their subscriber restarted, because pages were lost.
         subscription_restarts: Counter, "";
         /// Subscribers dropped because they were silent for seconds.

@@ -3,4 +3,6 @@
 pub mod backlog;
 pub mod cursor;
 pub mod read;
+#[doc(hidden)]
+pub mod relay;
 pub mod send;

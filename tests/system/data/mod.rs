@@ -5,6 +5,7 @@ mod cursors;
 mod limits;
 mod load;
 mod order_command;
+mod outcomes;
 mod send;
 mod subscriptions;
 mod upgrade;

@@ -21,6 +21,7 @@ mod absence;
 mod findings;
 mod keys;
 mod outage;
+mod outcomes;
 mod rights;
 #[cfg(test)]
 mod tests;
@@ -77,7 +78,7 @@ impl Verdict {
         let warnings = backlogs::warning(servers).into_iter().chain(limits::warnings(servers));
         let warnings = warnings.chain(journal::warning(servers)).chain(journal::no_room(servers));
         let warnings = warnings.chain(findings::unresolved(servers, true)).chain(findings::resolved(servers));
-        let warnings = warnings.chain(super::encryption::warning(servers));
+        let warnings = warnings.chain(super::encryption::warning(servers)).chain(outcomes::warning(servers));
         verdict.line.extend(warnings.map(|warning| format!("; {warning}")));
         verdict
     }

@@ -4,6 +4,7 @@
 //! - `subscribers` follow a sequence through a [`Subscription`](ordain_client::Subscription), and acknowledge.
 //! - `operators` make the blocking calls of [`Registry`](ordain_client::Registry) and [`Reader`](ordain_client::Reader).
 //! - `replicas` gives some of both named cursors.
+//! - `outcomes` give and wait for [`Outcomes`](ordain_client::Outcomes).
 //! - `twins` are the requests that this library would never send.
 //!
 //! **Fast clocks.** Most hosts' clocks run several times too fast. Their timeouts then strike amid the faults, and a
@@ -13,6 +14,7 @@
 //! **Not here**: whether what they are told is true (`check::told`).
 mod operators;
 mod replicas;
+mod outcomes;
 mod senders;
 mod subscribers;
 mod twins;
@@ -69,6 +71,7 @@ enum Program {
     Sender(Box<Sender>),
     Subscriber(Box<Subscriber>),
     Operator(Box<Operator>),
+    Outcomes(Box<outcomes::Party>),
 }
 
 /// A user's host, and its place in the network.
@@ -108,6 +111,7 @@ impl Drop for User {
             Program::Sender(sender) => self.process.close(sender.client.take(), false),
             Program::Subscriber(subscriber) => self.process.close(subscriber.feed.take(), false),
             Program::Operator(operator) => self.process.close(operator.running.take(), false),
+            Program::Outcomes(party) => self.process.close(party.outcomes.take(), false),
         }
     }
 }
@@ -193,6 +197,7 @@ impl World {
             Program::Sender(_) => true,
             Program::Subscriber(subscriber) => subscriber.is_done(&self.checks.model),
             Program::Operator(operator) => operator.is_done,
+            Program::Outcomes(party) => party.is_done(),
         })
     }
 
@@ -240,6 +245,7 @@ impl World {
             Program::Sender(sender) => self.step_sender(process, sender),
             Program::Subscriber(subscriber) => self.step_subscriber(process, subscriber),
             Program::Operator(operator) => self.step_operator(process, operator),
+            Program::Outcomes(party) => self.step_party(process, party),
         }?;
         self.users.all[at] = Some(user);
         self.wake_user(at, next.max(self.now + 5_000));

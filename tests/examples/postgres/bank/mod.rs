@@ -6,7 +6,7 @@
 //! | [`teller`] | the Tx host: sends a transfer, and learns its outcome |
 //! | [`participant`] | applies one shard's transfers in order |
 //! | [`store`] | the shard's database: effects and bookmark in one commit |
-//! | [`outcomes`] | asks a participant whether a transfer was paid |
+//! | [`outcomes`] | what a shard says of a transfer |
 
 pub(crate) mod outcomes;
 pub(crate) mod participant;

@@ -6,69 +6,55 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::mem::take;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ordain::{Bookmark, Cluster, Connector, NodeId, OrderNo, Principal};
+use ordain::{AsyncOutcomes, Bookmark, Connector, NodeId, Principal};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::{JoinSet, yield_now};
 
 use super::Result;
-use super::outcomes::{self, Key, Links, Side, Stage};
-use super::store::{Rows, Store};
+use super::outcomes::{CREDITED, DEBITED, VERDICT, encode, is_paid};
+use super::store::{Entry, Key, Rows, Side, Store};
 use super::transfer::{Transfer, shard_of};
 
 pub(crate) struct Settings {
     pub(crate) me: NodeId,
-    pub(crate) cluster: Cluster,
+    pub(crate) cluster: Connector,
     pub(crate) database: tokio_postgres::Config,
-    /// Where each participant answers questions, this one included.
-    pub(crate) sockets: HashMap<NodeId, PathBuf>,
     /// Who may send transfers. It must be the same at all shards.
     pub(crate) tellers: Vec<Principal>,
 }
 
-/// How far an entry is, and whether it is paid. `None` while it waits.
-type State = Option<(Stage, bool)>;
-
 struct Shard {
     store: Store,
-    peers: Links,
+    outcomes: AsyncOutcomes,
     /// What the next commit writes. No `await` comes between changes that belong together.
     changes: RefCell<Rows>,
     decided: Notify,
     /// Each account's balance after its latest entry, as soon as that is decided.
     balances: RefCell<HashMap<u32, oneshot::Receiver<i64>>>,
-    /// The entries whose outcome is not in the database yet.
-    open: RefCell<HashMap<Key, watch::Sender<State>>>,
-    /// The latest transaction that has arrived.
-    seen: watch::Sender<OrderNo>,
 }
 
-pub(crate) async fn run(Settings { me, cluster, database, sockets, tellers }: Settings) -> Result<()> {
+pub(crate) async fn run(Settings { me, cluster, database, tellers }: Settings) -> Result<()> {
     let (store, mut saved) = Store::open(&database).await?;
-    let (waiting, (bookmark, seen)) = (take(&mut saved.entries), saved.progress);
+    let (waiting, (bookmark, _)) = (take(&mut saved.entries), saved.progress);
     let shard = Rc::new(Shard {
         store,
-        peers: Links::new(&sockets),
+        outcomes: cluster.outcomes(Some(me))?.into_async()?,
         balances: RefCell::new(take(&mut saved.balances).into_iter().map(|(id, sum)| (id, known(sum))).collect()),
         changes: RefCell::new(saved),
         decided: Notify::new(),
-        open: RefCell::default(),
-        seen: watch::Sender::new(seen),
     });
     let (committed, mut to_ack) = watch::channel(bookmark);
     let mut tasks = JoinSet::new();
-    for (key, (transfer, _)) in waiting {
-        tasks.spawn_local(shard.enter(key, transfer));
+    for (key, entry) in waiting {
+        tasks.spawn_local(shard.enter(key, entry));
     }
     tasks.spawn_local(Rc::clone(&shard).keep_committing(committed));
-    let answering = Rc::clone(&shard);
-    let answer = move |key, stage| Rc::clone(&answering).answer(key, stage);
-    tasks.spawn_local(outcomes::serve(sockets[&me].clone(), answer));
+    tasks.spawn_local(Rc::clone(&shard).keep_answering());
 
-    let mut feed = Connector::from(cluster).subscribe(Some(me), bookmark)?.into_async()?;
+    let mut feed = cluster.subscribe(Some(me), bookmark)?.into_async()?;
     feed.acknowledge(bookmark)?; // A crash may have come between the last commit and its acknowledgement.
     loop {
         tokio::select! {
@@ -76,11 +62,14 @@ pub(crate) async fn run(Settings { me, cluster, database, sockets, tellers }: Se
                 let batch = batch?;
                 for tx in batch.iter() {
                     shard.changes.borrow_mut().progress = (tx.bookmark(), tx.order);
-                    shard.seen.send_replace(tx.order);
-                    let Some(transfer) = Transfer::decode(&tx, &tellers) else { continue };
+                    let Some(transfer) = Transfer::decode(&tx, &tellers) else {
+                        (VERDICT..=CREDITED).try_for_each(|n| shard.outcomes.give(&tx.ticket(), n, b"skipped"))?;
+                        continue;
+                    };
                     for (side, account) in [(Side::Debit, transfer.from), (Side::Credit, transfer.to)] {
                         if shard_of(account) == me {
-                            tasks.spawn_local(shard.enter((tx.order, side), transfer));
+                            let entry = Entry { transfer, ticket: tx.ticket(), paid: None };
+                            tasks.spawn_local(shard.enter((tx.order, side), entry));
                         }
                     }
                 }
@@ -99,26 +88,29 @@ fn known(balance: i64) -> oneshot::Receiver<i64> {
 
 impl Shard {
     /// Queues an entry behind the earlier ones of its account. Returns the task that decides it.
-    fn enter(self: &Rc<Self>, key: Key, transfer: Transfer) -> impl Future<Output = Result<()>> + use<> {
-        let (shard, (order, side), amount) = (Rc::clone(self), key, i64::from(transfer.amount));
+    fn enter(self: &Rc<Self>, key: Key, entry: Entry) -> impl Future<Output = Result<()>> + use<> {
+        let (shard, (_, side), transfer) = (Rc::clone(self), key, entry.transfer);
+        let amount = i64::from(transfer.amount);
         let (account, change) = if side == Side::Debit { (transfer.from, -amount) } else { (transfer.to, amount) };
         let (pass_on, after) = oneshot::channel();
         let before = shard.balances.borrow_mut().insert(account, after).unwrap_or_else(|| known(0));
-        shard.changes.borrow_mut().entries.insert(key, (transfer, None));
-        shard.open.borrow_mut().insert(key, watch::Sender::new(None));
+        shard.changes.borrow_mut().entries.insert(key, entry.clone());
         async move {
             let (paid, balance) = match side {
-                Side::Debit => before.await.map(|balance| (balance >= amount, balance))?,
-                // The verdict need not be committed: after a crash, the payer's shard comes to the same one again.
+                Side::Debit => {
+                    let balance = before.await?;
+                    // The verdict need not be committed: after a crash, this shard comes to the same one again.
+                    shard.outcomes.give(&entry.ticket, VERDICT, encode(balance >= amount))?;
+                    (balance >= amount, balance)
+                }
                 Side::Credit => {
-                    let verdict = shard.peers.ask(shard_of(transfer.from), (order, Side::Debit), Stage::Decided);
+                    let verdict = is_paid(&shard.outcomes, &entry.ticket, shard_of(transfer.from), VERDICT);
                     (verdict.await?, before.await?)
                 }
             };
             let balance = if paid { balance + change } else { balance };
-            shard.changes.borrow_mut().entries.insert(key, (transfer, Some(paid)));
+            shard.changes.borrow_mut().entries.insert(key, Entry { paid: Some(paid), ..entry });
             shard.changes.borrow_mut().balances.insert(account, balance);
-            shard.open.borrow()[&key].send_replace(Some((Stage::Decided, paid)));
             shard.decided.notify_one();
             pass_on.send(balance).ok();
             Ok(())
@@ -132,7 +124,7 @@ impl Shard {
             tokio::time::timeout(Duration::from_millis(100), self.decided.notified()).await.ok();
             yield_now().await; // Entries that are about to be decided join this commit.
             let verdicts = async {
-                while self.changes.borrow().entries.values().any(|(_, paid)| paid.is_none()) {
+                while self.changes.borrow().entries.values().any(|entry| entry.paid.is_none()) {
                     self.decided.notified().await;
                 }
             };
@@ -144,22 +136,20 @@ impl Shard {
             }
             self.store.commit(&rows).await?;
             committed.send_replace(rows.progress.0);
-            for (key, (_, paid)) in rows.entries {
-                if let Some(paid) = paid
-                    && let Some(entry) = self.open.borrow_mut().remove(&key)
-                {
-                    entry.send_replace(Some((Stage::Committed, paid)));
-                }
-            }
+            self.outcomes.give_all(rows.entries.iter().filter_map(|((_, side), entry)| {
+                Some((&entry.ticket, if *side == Side::Debit { DEBITED } else { CREDITED }, encode(entry.paid?)))
+            }))?;
         }
     }
 
-    /// Whether an entry is paid, once it has reached this stage. `None` if its transaction was skipped.
-    async fn answer(self: Rc<Self>, key: Key, stage: Stage) -> Result<Option<bool>> {
-        self.seen.subscribe().wait_for(|seen| *seen >= key.0).await?;
-        let entry = self.open.borrow().get(&key).map(watch::Sender::subscribe);
-        let Some(mut entry) = entry else { return self.store.paid(key).await };
-        let state = entry.wait_for(|state| state.is_some_and(|(reached, _)| reached >= stage)).await?;
-        Ok(state.map(|(_, paid)| paid))
+    /// Gives older outcomes again, from the database.
+    async fn keep_answering(self: Rc<Self>) -> Result<()> {
+        loop {
+            let question = self.outcomes.next_question().await?;
+            let side = if question.number == CREDITED { Side::Credit } else { Side::Debit };
+            if let Some((ticket, paid)) = self.store.paid((question.order, side)).await? {
+                self.outcomes.give(&ticket, question.number, encode(paid))?;
+            }
+        }
     }
 }

@@ -1,23 +1,23 @@
 //! The Tx host: sends a transfer, and learns its outcome. It keeps no state, so it may die at any moment.
 
-use ordain::{AsyncClient, OrderError, OrderNo, SendError, TxId};
+use ordain::{AsyncClient, AsyncOutcomes, OrderError, SendError, Ticket, TxId};
 
 use super::Result;
-use super::outcomes::{Links, Side, Stage};
+use super::outcomes::{CREDITED, DEBITED, is_paid};
 use super::transfer::{Transfer, shard_of};
 
 pub(crate) struct Teller {
     pub(crate) ordain: AsyncClient,
-    pub(crate) shards: Links,
+    pub(crate) outcomes: AsyncOutcomes,
 }
 
 impl Teller {
     /// Once this has returned, the transfer will be applied at both shards, whatever crashes. After an error, call it
     /// again only with the same id.
-    pub(crate) async fn send(&self, tx: TxId, transfer: Transfer) -> Result<OrderNo> {
+    pub(crate) async fn send(&self, tx: TxId, transfer: Transfer) -> Result<Ticket> {
         loop {
             match self.ordain.send(tx, &transfer.shards(), &transfer.encode()).await {
-                Ok(place) => return Ok(place.order),
+                Ok(place) => return Ok(place.ticket()),
                 // It may have a place. A retry with the same id gets that one, never a second.
                 Err(SendError::Order(OrderError::Deadline(_))) => {}
                 Err(error) => return Err(error.into()),
@@ -26,9 +26,9 @@ impl Teller {
     }
 
     /// Waits until both shards have committed the transfer. Returns whether it was paid.
-    pub(crate) async fn outcome(&self, order: OrderNo, transfer: Transfer) -> Result<bool> {
-        let debit = self.shards.ask(shard_of(transfer.from), (order, Side::Debit), Stage::Committed);
-        let credit = self.shards.ask(shard_of(transfer.to), (order, Side::Credit), Stage::Committed);
+    pub(crate) async fn outcome(&self, ticket: &Ticket, transfer: Transfer) -> Result<bool> {
+        let debit = is_paid(&self.outcomes, ticket, shard_of(transfer.from), DEBITED);
+        let credit = is_paid(&self.outcomes, ticket, shard_of(transfer.to), CREDITED);
         Ok(tokio::try_join!(debit, credit)?.0)
     }
 }

@@ -1,9 +1,9 @@
-//! What the bank must survive: transactions to skip, a shard that is down, and kill -9 under load.
+//! What the bank must survive: transactions to skip, a shard that is down, a paused twin, and kill -9 under load.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use ordain::{NodeId, OrderNo, Registry, SendError};
+use ordain::{NodeId, Registry, SendError, Ticket};
 use tokio::task::JoinSet;
 
 use super::answers::{Answer, now_micros};
@@ -23,6 +23,7 @@ pub(super) async fn run(site: &mut Site, serial: &mut Serial, quick: bool) -> Re
     println!();
     skipped_transactions(site, serial).await?;
     shard_down(site, serial).await?;
+    paused_twin(site, serial).await?;
     println!("\n{:32}until both Tx hosts complete new transfers", "kill -9 under load, and restart");
     for round in 0..if quick { 1 } else { 3 } {
         kills(site, 1 + round % 3).await?;
@@ -53,16 +54,16 @@ async fn skipped_transactions(site: &mut Site, serial: &mut Serial) -> Result<()
     Ok(())
 }
 
-async fn send(teller: &Teller, transfer: Transfer, answers: &mut Vec<Answer>) -> Result<OrderNo> {
+async fn send(teller: &Teller, transfer: Transfer, answers: &mut Vec<Answer>) -> Result<Ticket> {
     let tx = random_id()?;
-    let order = teller.send(tx, transfer).await?;
-    answers.push(Answer::placed(order, tx, transfer));
-    Ok(order)
+    let ticket = teller.send(tx, transfer).await?;
+    answers.push(Answer::placed(ticket.order(), tx, transfer));
+    Ok(ticket)
 }
 
-async fn outcome(teller: &Teller, order: OrderNo, transfer: Transfer, answers: &mut Vec<Answer>) -> Result<bool> {
-    let paid = within("the outcome of a transfer", teller.outcome(order, transfer)).await?;
-    answers.push(Answer::Done { host: 1, number: order.get(), paid, at: 0, micros: 0 });
+async fn outcome(teller: &Teller, ticket: &Ticket, transfer: Transfer, answers: &mut Vec<Answer>) -> Result<bool> {
+    let paid = within("the outcome of a transfer", teller.outcome(ticket, transfer)).await?;
+    answers.push(Answer::Done { host: 1, number: ticket.order().get(), paid, at: 0, micros: 0 });
     Ok(paid)
 }
 
@@ -105,8 +106,8 @@ async fn shard_down(site: &mut Site, serial: &mut Serial) -> Result<()> {
             site.launch(&[Participant(1)]).await?;
         }
         let transfer = Transfer { from: 600 + 3 * pair + pair % 2, to: 601 + 3 * pair - pair % 2, amount: 5 };
-        let order = send(&teller, transfer, &mut answers).await?;
-        outcome(&teller, order, transfer, &mut answers).await?;
+        let ticket = send(&teller, transfer, &mut answers).await?;
+        outcome(&teller, &ticket, transfer, &mut answers).await?;
     }
     let db = store::connect(&site.layout.database(1, "ordered")).await?;
     let found: i64 = db.query_one("SELECT count(*) FROM entries WHERE paid IS NULL", &[]).await?.get(0);
@@ -115,12 +116,30 @@ async fn shard_down(site: &mut Site, serial: &mut Serial) -> Result<()> {
     println!("Shard 3 is down: {waiting} transfers that depend on it wait, and more are refused as `backlogged`.");
     println!("  Behind them, shards 1 and 2 commit {INDEPENDENT} others, also after kill -9 of participant 1.");
     site.launch(&[Postgres(3), Participant(3)]).await?;
-    for (order, transfer) in places.into_iter().zip(chain) {
-        outcome(&teller, order, transfer, &mut answers).await?;
+    for (ticket, transfer) in places.into_iter().zip(chain) {
+        outcome(&teller, &ticket, transfer, &mut answers).await?;
     }
     serial.check(site, &answers).await?;
     registry.add(shard_3.id, Some(shard_3.quota))?;
     println!("  Shard 3 is back, and all that waited are applied.");
+    Ok(())
+}
+
+async fn paused_twin(site: &mut Site, serial: &mut Serial) -> Result<()> {
+    let (teller, mut answers) = (teller(&site.layout, TELLERS[0])?, Vec::new());
+    let transfer = Transfer { from: 3, to: 4, amount: 1 };
+    let before = send(&teller, transfer, &mut answers).await?;
+    let paid = outcome(&teller, &before, transfer, &mut answers).await?;
+    site.replace(1)?;
+    let stored = within("an outcome from the database", teller.outcome(&before, transfer)).await?;
+    ensure(stored == paid, || "the successor gives another outcome".into())?;
+    for _ in 0..20 {
+        let ticket = send(&teller, transfer, &mut answers).await?;
+        outcome(&teller, &ticket, transfer, &mut answers).await?;
+    }
+    ensure(site.wake_twin(1).await?.contains("fenced off"), || "the twin has ended for another reason".into())?;
+    serial.check(site, &answers).await?;
+    println!("Participant 1 is paused and replaced. When it wakes up, its database fences it off.");
     Ok(())
 }
 

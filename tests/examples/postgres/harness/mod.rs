@@ -6,7 +6,7 @@
 //! | [`roles`] | what those processes run |
 //! | [`answers`] | what the Tx hosts were told |
 //! | [`measure`] | the two columns |
-//! | [`faults`] | transactions to skip, a shard that is down, and kill -9 under load |
+//! | [`faults`] | transactions to skip, a shard that is down, a paused twin, and kill -9 under load |
 //! | [`serial`] | the serial execution that everything must equal |
 
 mod answers;

@@ -11,13 +11,12 @@ use fastrand::Rng;
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
 use nix::unistd::{setgid, setgroups, setuid};
-use ordain::{AsyncClient, NodeId, Options, SendError, TxId};
+use ordain::{Connector, NodeId, Options, SendError, TxId};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::answers::{Answer, now_micros};
 use super::site::{Layout, TELLERS, postgres_user};
-use crate::bank::outcomes::Links;
 use crate::bank::teller::Teller;
 use crate::bank::transfer::{SHARDS, Transfer, shard_of};
 use crate::bank::{Result, participant};
@@ -44,9 +43,8 @@ pub(crate) async fn participant(shard: &str) -> Result<()> {
     let (layout, shard) = (Layout(std::env::current_dir()?), shard.parse()?);
     participant::run(participant::Settings {
         me: NodeId::new(shard),
-        cluster: layout.cluster(&format!("shard-{shard}"))?,
+        cluster: layout.cluster(&format!("shard-{shard}"))?.into(),
         database: layout.database(shard, "ordered"),
-        sockets: layout.sockets(),
         tellers: TELLERS.into_iter().map(ordain::Principal::of).collect::<std::result::Result<_, _>>()?,
     })
     .await
@@ -77,8 +75,8 @@ impl Load {
 }
 
 pub(super) fn teller(layout: &Layout, name: &str) -> Result<Teller> {
-    let ordain = AsyncClient::open(layout.cluster(name)?, Options::default())?;
-    Ok(Teller { ordain, shards: Links::new(&layout.sockets()) })
+    let cluster = Connector::from(layout.cluster(name)?);
+    Ok(Teller { ordain: cluster.async_client(Options::default())?, outcomes: cluster.outcomes(None)?.into_async()? })
 }
 
 pub(super) fn random_id() -> Result<TxId> {
@@ -103,7 +101,7 @@ impl Client {
             }
             Self::Ordered(teller) => {
                 let tx = random_id()?;
-                let order = loop {
+                let ticket = loop {
                     match teller.send(tx, transfer).await {
                         Err(error) if error.downcast_ref().is_some_and(SendError::may_mend) => {
                             eprintln!("retrying: {error}");
@@ -112,8 +110,8 @@ impl Client {
                         result => break result?,
                     }
                 };
-                report(&Answer::placed(order, tx, transfer))?;
-                Ok((order.get(), teller.outcome(order, transfer).await?))
+                report(&Answer::placed(ticket.order(), tx, transfer))?;
+                Ok((ticket.order().get(), teller.outcome(&ticket, transfer).await?))
             }
         }
     }

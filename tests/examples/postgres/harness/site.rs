@@ -1,6 +1,6 @@
 //! The temporary directory and the processes in it. Dropping the site ends them all, and removes the directory.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::net::SocketAddr;
 use std::os::unix::fs::{PermissionsExt as _, chown};
@@ -22,7 +22,8 @@ use crate::bank::transfer::SHARDS;
 use crate::bank::{Result, store};
 
 pub(super) const TELLERS: [&str; 2] = ["teller-1", "teller-2"];
-const ORDAIN_SETTINGS: [&str; 2] = ["journal.on=true", "hist.disk=0"];
+const ORDAIN_SETTINGS: [&str; 4] =
+    ["journal.on=true", "hist.disk=0", "act.allowed=shard-1=1, shard-2=2, shard-3=3", "admin.allowed=operator=all"];
 /// Durability is PostgreSQL's default, and stated for the reader. A declined transfer is an error that is not logged.
 const POSTGRES_SETTINGS: [&str; 8] = [
     "fsync=on",
@@ -40,6 +41,8 @@ const POSTGRES_SETTINGS: [&str; 8] = [
 pub(super) enum Process {
     TxHost(u32),
     Participant(u32),
+    /// A participant that was paused, and has been replaced.
+    Twin(u32),
     Ordain(u32),
     Postgres(u32),
 }
@@ -56,10 +59,6 @@ impl Layout {
         let base: u16 = fs::read_to_string(self.0.join("base-port"))?.parse()?;
         let servers = [1, 3, 5].map(|offset| SocketAddr::from(([127, 0, 0, 1], base + offset)));
         Ok(Cluster::new(servers.to_vec(), &self.identity(name)?))
-    }
-
-    pub(super) fn sockets(&self) -> HashMap<NodeId, PathBuf> {
-        (1..=SHARDS).map(|shard| (NodeId::new(shard), self.0.join(format!("private/shard-{shard}")))).collect()
     }
 
     /// The data directory, which also has the server's socket.
@@ -204,7 +203,7 @@ impl Site {
                 Ok(match process {
                     Process::Postgres(shard) => store::connect(&self.layout.database(shard, "ordered")).await.is_ok(),
                     Process::Ordain(_) => Client::connect(self.layout.cluster("operator")?, Options::default()).is_ok(),
-                    Process::TxHost(_) | Process::Participant(_) => true,
+                    Process::TxHost(_) | Process::Participant(_) | Process::Twin(_) => true,
                 }
                 .then_some(()))
             };
@@ -216,7 +215,7 @@ impl Site {
     fn spawn(&mut self, process: Process) -> Result<()> {
         let log = format!("{process:?}");
         let child = match process {
-            Process::TxHost(_) => return Ok(()),
+            Process::TxHost(_) | Process::Twin(_) => return Ok(()),
             Process::Participant(shard) => self.command("participant", &log)?.arg(shard.to_string()).spawn(),
             Process::Ordain(id) => {
                 let config = Path::new("private/ordain.toml");
@@ -259,6 +258,20 @@ impl Site {
         let status = wait_for(&format!("the end of {process:?}"), async || Ok(child.try_wait()?)).await?;
         self.running.remove(&process);
         Ok(status.success())
+    }
+
+    /// Pauses a participant, and starts another for its shard.
+    pub(super) fn replace(&mut self, shard: u32) -> Result<()> {
+        let paused = self.running.remove(&Process::Participant(shard)).ok_or("no such process")?;
+        kill(pid(self.running.entry(Process::Twin(shard)).or_insert(paused)), Signal::SIGSTOP)?;
+        self.spawn(Process::Participant(shard))
+    }
+
+    /// Lets the paused one go on until it ends, and returns the shard's log.
+    pub(super) async fn wake_twin(&mut self, shard: u32) -> Result<String> {
+        kill(pid(&self.running[&Process::Twin(shard)]), Signal::SIGCONT)?;
+        self.ended(Process::Twin(shard)).await?;
+        Ok(fs::read_to_string(self.layout.0.join(format!("{:?}.log", Process::Participant(shard))))?)
     }
 
     /// kill -9, also of all of PostgreSQL's backends. None of the processes sees another one die.

@@ -1,0 +1,167 @@
+//! Outcomes for async programs, under any runtime.
+//!
+//! **Why tasks send.** Waking the thread would take as long as a hop. It only receives, answers and repeats.
+//! **Invariants**: the thread holds no lock while it sleeps or wakes a task.
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex};
+use std::task::{Poll, Waker};
+
+use ordain_os::{clock, poll};
+use ordain_types::{LocalTime, NodeId, Span};
+
+use super::{BACKOFF, OutcomeError, Outcomes, Question, Ticket};
+use crate::io_thread::{IoThread, must_end};
+use crate::lock;
+
+/// [`Outcomes`] for async programs, under any runtime. Any number of tasks may share it, and dropping a future loses
+/// nothing. A background thread answers from recent outcomes, also while no task waits.
+#[derive(Debug)]
+pub struct AsyncOutcomes {
+    shared: Arc<Mutex<Shared>>,
+    thread: IoThread,
+}
+
+#[derive(Debug)]
+struct Shared {
+    outcomes: Outcomes,
+    /// The tasks that wait for an outcome, by the id of their question, and those that wait for a question.
+    askers: BTreeMap<u32, Waker>,
+    listeners: Vec<Waker>,
+    sleeps_until: LocalTime,
+    /// Why the thread has ended.
+    failure: Option<io::Error>,
+}
+
+impl Shared {
+    fn check(&self) -> Result<(), OutcomeError> {
+        self.failure.as_ref().map_or(Ok(()), |error| Err(io::Error::new(error.kind(), error.to_string()).into()))
+    }
+
+    fn ready_tasks(&mut self) -> Vec<Waker> {
+        let ended = self.outcomes.questions.ended.keys().filter_map(|id| self.askers.remove(id));
+        let listeners = if self.outcomes.has_question() { self.listeners.len() } else { 0 };
+        ended.chain(self.listeners.drain(..listeners)).collect()
+    }
+}
+
+/// Cancels a question when its future is dropped.
+struct Asked<'a>(&'a Mutex<Shared>, u32);
+
+impl Drop for Asked<'_> {
+    fn drop(&mut self) {
+        let mut shared = lock(self.0);
+        shared.outcomes.cancel(self.1);
+        shared.askers.remove(&self.1);
+    }
+}
+
+impl AsyncOutcomes {
+    pub(super) fn start(outcomes: Outcomes) -> io::Result<Self> {
+        let (socket, (askers, listeners, sleeps_until)) = (outcomes.as_fd().try_clone_to_owned()?, Default::default());
+        let shared = Arc::new(Mutex::new(Shared { outcomes, askers, listeners, sleeps_until, failure: None }));
+        let driven = Arc::clone(&shared);
+        let thread = IoThread::start("ordain-outcomes", move |woken| {
+            let failure = drive(&driven, &socket, woken).err();
+            let mut shared = lock(&driven);
+            shared.failure = failure;
+            let tasks = std::mem::take(&mut shared.askers).into_values().chain(std::mem::take(&mut shared.listeners));
+            drop(shared);
+            tasks.for_each(Waker::wake);
+        })?;
+        Ok(Self { shared, thread })
+    }
+
+    /// Like [`Outcomes::wait`], however long it takes. Use your runtime's timeout to limit that.
+    ///
+    /// # Errors
+    /// If the outcome cannot come.
+    pub async fn wait(&self, ticket: &Ticket, participant: NodeId, number: u8) -> Result<Vec<u8>, OutcomeError> {
+        let id = lock(&self.shared).outcomes.questions.ask(ticket, participant, number, LocalTime::NEVER)?;
+        let (_asked, mut has_yielded) = (Asked(&self.shared, id), false);
+        poll_fn(|context| {
+            if !std::mem::replace(&mut has_yielded, true) {
+                // The questions of all tasks that are ready then share datagrams.
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            let shared = &mut *lock(&self.shared);
+            shared.check()?;
+            if let Some(result) = shared.outcomes.take(id) {
+                return Poll::Ready(result);
+            }
+            shared.askers.insert(id, context.waker().clone());
+            shared.outcomes.questions.poll(clock::monotonic(), &mut shared.outcomes.outbox);
+            shared.outcomes.flush();
+            if shared.outcomes.due() < shared.sleeps_until {
+                shared.sleeps_until = LocalTime::default();
+                self.thread.wake();
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// See [`Outcomes::give`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn give(&self, ticket: &Ticket, number: u8, outcome: &[u8]) -> Result<(), OutcomeError> {
+        self.give_all([(ticket, number, outcome)])
+    }
+
+    /// See [`Outcomes::give_all`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn give_all<'a>(&self, all: impl IntoIterator<Item = (&'a Ticket, u8, &'a [u8])>) -> Result<(), OutcomeError> {
+        let all = Vec::from_iter(all);
+        let mut shared = lock(&self.shared);
+        shared.check().and_then(|()| shared.outcomes.give_all(all))
+    }
+
+    /// Waits for a question that only the program's storage can answer.
+    ///
+    /// # Errors
+    /// As [`Outcomes::next_question`].
+    pub async fn next_question(&self) -> Result<Question, OutcomeError> {
+        poll_fn(|context| {
+            let mut shared = lock(&self.shared);
+            shared.check()?;
+            if let Some(question) = shared.outcomes.next_question()? {
+                return Poll::Ready(Ok(question));
+            }
+            if !shared.listeners.iter().any(|task| task.will_wake(context.waker())) {
+                shared.listeners.push(context.waker().clone());
+            }
+            // Those of dropped futures must not pile up. A task that still waits comes back.
+            let stale = (shared.listeners.len() > LISTENERS_MAX).then(|| shared.listeners.remove(0));
+            drop(shared);
+            stale.into_iter().for_each(Waker::wake);
+            Poll::Pending
+        })
+        .await
+    }
+}
+
+const LISTENERS_MAX: usize = 1_024;
+
+/// The thread.
+fn drive(shared: &Mutex<Shared>, socket: &OwnedFd, woken: &UnixStream) -> io::Result<()> {
+    while !must_end(woken) {
+        let mut shared = lock(shared);
+        shared.outcomes.poll(Span::default())?;
+        let tasks = shared.ready_tasks();
+        // These tasks may ask again. If the thread is back before that must be repeated, they need not wake it.
+        let soon = if tasks.is_empty() { LocalTime::NEVER } else { clock::monotonic().plus(BACKOFF.0) };
+        let until = shared.outcomes.due().min(soon);
+        shared.sleeps_until = until;
+        drop(shared);
+        tasks.into_iter().for_each(Waker::wake);
+        poll::any_readable([socket.as_fd(), woken.as_fd()], until)?;
+    }
+    Ok(())
+}

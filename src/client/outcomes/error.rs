@@ -1,0 +1,92 @@
+//! [`OutcomeError`].
+use std::error::Error;
+use std::{fmt, io};
+
+use ordain_types::{NodeId, SERVERS_MAX};
+use ordain_wire::auth::NameError;
+use ordain_wire::data::relay::OUTCOME_MAX;
+
+use super::asker::OPEN_MAX;
+
+/// Why an outcome did not come, or could not be given. None of these undoes the transaction.
+#[non_exhaustive]
+pub enum OutcomeError {
+    /// No outcome came in time. Ask again.
+    Timeout,
+    /// The same, and a server has said that no responder of this participant listens.
+    Unattended(NodeId),
+    /// This principal has not sent the transaction, and may read none of its participants.
+    Forbidden,
+    /// `act.allowed` does not let this principal give that participant's outcomes.
+    MayNotAct(NodeId),
+    /// The order lacks the transaction: the cluster was restored or rolled back, or began a new order.
+    Lost,
+    /// The servers run a release without outcomes. Upgrade them.
+    Unsupported,
+    /// This is not one of the transaction's participants.
+    NotNamed(NodeId),
+    /// It was opened without a participant, so it can only ask.
+    NoParticipant,
+    /// The outcome has this many bytes, which is more than 256.
+    TooLong(usize),
+    /// Other bytes were given for this outcome before.
+    Changed,
+    /// Too many questions are open.
+    Full,
+    /// The text is not a ticket.
+    InvalidTicket,
+    /// A cluster cannot have this many servers.
+    Servers(usize),
+    /// The principal's name is invalid.
+    Name(NameError),
+    /// The socket failed, or the wait was interrupted.
+    Io(io::Error),
+}
+
+impl fmt::Display for OutcomeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Timeout => f.write_str(
+                "no outcome in time, though the transaction keeps its place; ask again, and if this lasts, check the \
+                 servers, and that the participant gives this outcome and still stores it",
+            ),
+            Self::Unattended(id) => write!(
+                f,
+                "no outcome in time, though the transaction keeps its place: no responder of participant {id} listens; \
+                 start one, and ask again"
+            ),
+            Self::Forbidden => f.write_str(
+                "only the sender of a transaction, and those who may read one of its participants, get its outcomes; an \
+                 operator can allow that in `read.allowed`",
+            ),
+            Self::MayNotAct(id) => write!(
+                f,
+                "this principal may not give outcomes for participant {id}; an operator must allow that in \
+                 `act.allowed`, where `inherit` is not enough"
+            ),
+            Self::Lost => f.write_str(
+                "the order does not have this transaction: the cluster was restored or rolled back, or began a new \
+                 order; reconcile with its participants",
+            ),
+            Self::Unsupported => f.write_str("the servers run a release without outcomes; upgrade them"),
+            Self::NotNamed(id) => write!(f, "participant {id} is not in this transaction; use one that it names"),
+            Self::NoParticipant => f.write_str("this can only ask; to give outcomes, open it with a participant"),
+            Self::TooLong(len) => write!(f, "an outcome of {len} bytes; at most {OUTCOME_MAX}, so give it in several"),
+            Self::Changed => f.write_str("this outcome was given with other bytes; give a later one another number"),
+            Self::Full => write!(f, "{OPEN_MAX} questions are open; collect or cancel some"),
+            Self::InvalidTicket => {
+                f.write_str("this is not a ticket, or was cut short; use the text of a place's or transaction's ticket")
+            }
+            Self::Servers(count) => write!(f, "{count} servers: give the 1 to {SERVERS_MAX} addresses of a cluster"),
+            Self::Name(error) => write!(f, "{error}"),
+            Self::Io(error) => write!(f, "socket: {error}"),
+        }
+    }
+}
+
+impl Error for OutcomeError {}
+
+ordain_types::error_from!(OutcomeError: Io(io::Error));
+ordain_types::error_from!(OutcomeError: Name(NameError));
+
+ordain_types::debug_as_text!(OutcomeError);

@@ -1,0 +1,138 @@
+//! Responders and an asker, each on [`Outcomes`], in a third of the schedules with data (I33).
+//!
+//! The reference ledger stands for their subscriptions and their storage. They stay away, and are killed.
+//! Beside the true replicas, one responder has the state of another history, and one lacks the right.
+use std::collections::BTreeMap;
+
+use ordain_client::{OutcomeError, Outcomes, Ticket};
+use ordain_types::{NodeId, Span, TxId};
+
+use super::{NO_TIMEOUT, Process, Program, World};
+use crate::check::{Broken, hold};
+use crate::model::Model;
+
+/// How many questions a schedule has at most.
+const QUESTIONS: u32 = 12;
+/// How often the asker looks for new transactions, until the faults end.
+const LOOK_EVERY_NS: u64 = 4_000_000;
+const PARTICIPANT: NodeId = NodeId::new(0);
+/// An order number that only the other history has reached.
+const BEYOND: u64 = 1 << 55;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Asker,
+    Replica,
+    OfOtherHistory,
+    WithoutRight,
+}
+
+pub(super) struct Party {
+    role: Role,
+    pub(super) outcomes: Option<Outcomes>,
+    random: fastrand::Rng,
+    /// The asker's open questions, as order number and outcome's number, and how many more it may ask.
+    open: BTreeMap<u32, (u64, u8)>,
+    left: u32,
+}
+
+impl std::fmt::Debug for Party {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?} waits for the outcomes {:?}", self.role, self.open.values())
+    }
+}
+
+impl Party {
+    pub(super) fn is_done(&self) -> bool {
+        self.open.is_empty()
+    }
+}
+
+/// The ticket under an order number. Every transaction is taken to name [`PARTICIPANT`].
+fn ticket(model: &Model, role: Role, order: u64) -> Ticket {
+    let record = (order != BEYOND && role != Role::OfOtherHistory).then(|| model.record(order)).flatten();
+    let (ts, tx) = record.map_or((0, TxId::default()), |it| (it.ts, it.body.tx));
+    Ticket::new((order, ts, tx), 0, [PARTICIPANT.get()])
+}
+
+fn outcome(role: Role, order: u64, number: u8) -> String {
+    format!("{:.<1$}", format!("{role:?} {order} {number}"), usize::from(number) * 128)
+}
+
+impl World {
+    pub(in crate::world) fn begin_outcomes(&mut self) {
+        let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ 0x6f75_7463_6f6d_6573);
+        if random.u32(0..3) > 0 {
+            return;
+        }
+        let third = [Role::Replica, Role::OfOtherHistory, Role::WithoutRight][random.usize(0..3)];
+        for role in [Role::Asker, Role::Replica, third] {
+            let name = if matches!(role, Role::Replica | Role::OfOtherHistory) { "responder" } else { "subscriber" };
+            let party = Party { role, outcomes: None, random: random.fork(), open: BTreeMap::new(), left: QUESTIONS };
+            self.add_user(name, Program::Outcomes(Box::new(party)), random.u64(0..self.span_ns()));
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_outcomes(&self) -> bool {
+        self.users.programs().any(|program| matches!(program, Program::Outcomes(_)))
+    }
+
+    /// Returns when its next step is due.
+    pub(super) fn step_party(&mut self, process: &mut Process, it: &mut Party) -> Result<u64, Broken> {
+        let is_needed = |program: &Program| matches!(program, Program::Outcomes(other) if !other.is_done());
+        if self.healed_at.is_some() && it.is_done() && !self.users.programs().any(is_needed) {
+            return Ok(u64::MAX);
+        }
+        let mut wanted = Vec::new();
+        if it.outcomes.is_none() || self.is_unlucky(60) {
+            process.close(it.outcomes.take(), false);
+            self.bind(process);
+            let opened =
+                process.host.run(|| process.connector.outcomes((it.role != Role::Asker).then_some(PARTICIPANT)));
+            it.outcomes = Some(opened.expect("the cluster is valid"));
+            wanted.extend(std::mem::take(&mut it.open).into_values());
+        }
+        let (model, asks) = (&self.checks.model, it.role == Role::Asker && it.left > 0 && self.healed_at.is_none());
+        if asks && model.last() > model.origin {
+            let orders = [BEYOND, model.last(), model.last(), it.random.u64(model.origin + 1..=model.last())];
+            wanted.push((orders[it.random.usize(0..orders.len())], it.random.u8(0..3)));
+            it.left -= 1;
+        }
+        let due = process.host.run(|| self.run_party(it, wanted))?;
+        self.transmit(process, |_, _| Ok(()))?;
+        if self.is_unlucky(40) {
+            process.away_until = self.now + it.random.u64(0..self.span_ns());
+        }
+        Ok(process.when(due).min(if asks { self.now + LOOK_EVERY_NS } else { u64::MAX }))
+    }
+
+    fn run_party(&mut self, it: &mut Party, wanted: Vec<(u64, u8)>) -> Result<ordain_types::LocalTime, Broken> {
+        let (model, role, outcomes) = (&self.checks.model, it.role, it.outcomes.as_mut().expect("it was opened"));
+        for (order, number) in wanted {
+            let id = outcomes.ask(&ticket(model, role, order), PARTICIPANT, number, NO_TIMEOUT);
+            it.open.insert(id.expect("the ticket names the participant"), (order, number));
+        }
+        outcomes.poll(Span::default()).expect("a simulated socket does not fail");
+        while let Some((id, told)) = outcomes.next_outcome() {
+            let (asked, told) = (it.open.remove(&id), told.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()));
+            let is_true = asked.is_some_and(|(order, number)| match &told {
+                Ok(text) => *text == outcome(Role::Replica, order, number),
+                Err(error) => order == BEYOND && matches!(error, OutcomeError::Lost),
+            });
+            hold!(is_true, "I33", "the outcome {asked:?} is said to be {told:?}");
+            *if told.is_ok() { &mut self.tally.outcomes } else { &mut self.tally.lost_tickets } += 1;
+        }
+        loop {
+            let (order, number) = match (outcomes.next_question(), role) {
+                (Ok(Some(question)), _) => (question.order.get(), question.number),
+                (Ok(None), _) | (Err(_), Role::Asker | Role::WithoutRight) => return Ok(outcomes.due()),
+                (Err(error), _) => return Err(Broken { rule: "I33", what: format!("a responder is told: {error}") }),
+            };
+            if order != BEYOND || role != Role::Replica {
+                let given = outcomes.give(&ticket(model, role, order), number, outcome(role, order, number).as_bytes());
+                hold!(given.is_ok(), "I33", "{role:?} cannot give outcome {number} of {order}: {given:?}");
+            }
+        }
+    }
+}
