@@ -44,8 +44,8 @@ pub use self::cluster::Cluster;
 pub use self::connector::{Connector, ConnectorError};
 pub use self::gate::backfill::FetchError;
 pub use self::gate::{GateError, Participant, Response};
-pub use self::query::{CursorOptions, QueryError, Reader, Registry, RegistryError};
 pub use self::outcomes::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket};
+pub use self::query::{CursorOptions, QueryError, Reader, Registry, RegistryError};
 pub use self::retry_token::{RetryToken, RetryTokenError};
 pub use self::subscription::{
     AsyncSubscription, Batch, Bookmark, BookmarkError, Position, Subscription, SubscriptionError, Transaction,

@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn no_request_is_both_forbidden_and_admitted_around_a_change() {
-        let rights = |text| Arc::new(Rights([(); 4].map(|()| Allowed::read(text).unwrap())));
+        let rights =
+            |text| Arc::new(Rights { lists: [(); 4].map(|()| Allowed::read(text).unwrap()), ..Rights::default() });
         let of = |name| (Principal::of(name).unwrap(), Participants::new(&[7, 0, 0, 0]));
         let ms = |ms: u64| LocalTime::new(ms * 1_000_000);
         let (mut new, incoming) = ring(1);

@@ -1,4 +1,4 @@
-//! Outcomes through real servers: who may give and get them, replicas that differ, failures, and older releases.
+//! Outcomes through real servers: who may give and get them, replicas that differ, and older releases.
 use ordain::{AsyncOutcomes, Bookmark, Connector, NodeId, OutcomeError, Outcomes, Span, Ticket};
 
 use crate::support::data::{connect, send, servers};
@@ -85,7 +85,7 @@ fn status_names_replicas_that_differ() {
 #[ignore = "long"]
 #[test]
 fn released_servers_are_reported_as_such() {
-    releases::each_between("84588e9", "", |program| {
+    releases::each_since(releases::THIRD, |program| {
         let mut cluster = Cluster::prepare_by(program(), 1, &[SMALL]);
         cluster.spawn_by(program(), 1, &[]);
         cluster.wait_log(1, "ready: instance");

@@ -264,6 +264,61 @@ int ordain_subscription_silence(ordain_subscription *subscription, uint64_t *ms,
  * confirmed, and warns if it is not. */
 void ordain_subscription_close(ordain_subscription *subscription);
 
+/* ---- Outcomes: what a participant has made of a transaction. The guide is docs/develop/outcomes.md. ---- */
+
+#define ORDAIN_OUTCOME_MAX 256
+#define ORDAIN_TICKET_SIZE 768 /* holds any ticket, with its final zero */
+
+typedef struct ordain_outcomes ordain_outcomes;
+
+typedef struct ordain_outcome {
+    uint32_t id;               /* from ordain_ask_outcome */
+    const ordain_error *error; /* NULL if the outcome has come */
+    size_t data_len;
+    uint8_t data[ORDAIN_OUTCOME_MAX];
+} ordain_outcome;
+
+/* Somebody waits for an outcome that is not in memory. Give it again if you have stored it; otherwise do nothing. */
+typedef struct ordain_question {
+    uint64_t order;
+    uint8_t number;
+} ordain_question;
+
+/* A ticket names a transaction, as opaque text. Give outcomes with that of a transaction, and ask with either. */
+int ordain_place_ticket(const ordain_tx_id *tx, const ordain_place *place, char ticket[ORDAIN_TICKET_SIZE],
+                        ordain_error *error);
+int ordain_transaction_ticket(const ordain_transaction *transaction, char ticket[ORDAIN_TICKET_SIZE],
+                              ordain_error *error);
+
+/* Unless `participant` is NULL, it also gives that one's outcomes, and must be polled. Does not wait for a server. */
+int ordain_outcomes_open(const ordain_config *config, const ordain_options *options, const uint32_t *participant,
+                         ordain_outcomes **outcomes, ordain_error *error);
+
+/* Waits for a participant's outcome of this number. A `timeout_ms` of 0 is no limit. */
+int ordain_await_outcome(ordain_outcomes *outcomes, const char *ticket, uint32_t participant, uint8_t number,
+                         uint32_t timeout_ms, const ordain_outcome **outcome, ordain_error *error);
+
+/* The same without waiting: ordain_outcomes_poll sends the question, and ordain_next_outcome has its one result. */
+int ordain_ask_outcome(ordain_outcomes *outcomes, const char *ticket, uint32_t participant, uint8_t number,
+                       uint32_t timeout_ms, uint32_t *id, ordain_error *error);
+
+/* Gives an outcome. It does not block. Store the outcome with its ticket, to give it again for a later question. */
+int ordain_give_outcome(ordain_outcomes *outcomes, const char *ticket, uint8_t number, const void *data, size_t data_len,
+                        ordain_error *error);
+
+/* Sends, receives and answers. Waits at most `wait_ms` until there is something to collect; 0 never blocks. */
+int ordain_outcomes_poll(ordain_outcomes *outcomes, uint32_t wait_ms, ordain_error *error);
+
+/* Collect an outcome, or a question for your storage; NULL if there is none now. */
+int ordain_next_outcome(ordain_outcomes *outcomes, const ordain_outcome **outcome, ordain_error *error);
+int ordain_next_question(ordain_outcomes *outcomes, const ordain_question **question, ordain_error *error);
+
+/* What to wait for before the next ordain_outcomes_poll, once all is collected. */
+int ordain_outcomes_wait(ordain_outcomes *outcomes, ordain_wait *wait, ordain_error *error);
+
+/* Frees the object, if it is not NULL. */
+void ordain_outcomes_close(ordain_outcomes *outcomes);
+
 /* ---- Queries. They block. A batch may be shorter than `limit`: ask again after its last, until one is empty. ---- */
 
 typedef struct ordain_reader ordain_reader;
@@ -349,6 +404,7 @@ void ordain_registry_close(ordain_registry *registry);
  * these, with NULL or with an object that is not being closed. */
 void ordain_client_interrupt(ordain_client *client);
 void ordain_subscription_interrupt(ordain_subscription *subscription);
+void ordain_outcomes_interrupt(ordain_outcomes *outcomes);
 void ordain_reader_interrupt(ordain_reader *reader);
 void ordain_registry_interrupt(ordain_registry *registry);
 

@@ -9,6 +9,7 @@ use ordain_binding::{Code, Error, Request, Result, drive};
 
 use crate::config::{COptions, Config, configured};
 use crate::object::Object;
+use crate::outcomes::{CTicket, write_ticket};
 use crate::{CError, Earlier, Out, Part, Wait, cleared, given, report, string, utf8};
 
 #[repr(C)]
@@ -23,7 +24,7 @@ pub struct CRequest {
     user: u64,
 }
 
-unsafe fn slice<'a, T>(pointer: *const T, len: usize, name: &str) -> Result<&'a [T]> {
+pub(crate) unsafe fn slice<'a, T>(pointer: *const T, len: usize, name: &str) -> Result<&'a [T]> {
     if len == 0 {
         Ok(&[])
     } else {
@@ -101,6 +102,20 @@ impl Returned {
 }
 
 type CClient = Object<Client, Returned>;
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_place_ticket(
+    tx: Option<&[u8; 16]>,
+    place: Option<&CPlace>,
+    ticket: Out<'_, CTicket>,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        let (tx, it) = (*given(tx, "tx")?, given(place, "place")?);
+        // SAFETY: the caller's promise.
+        unsafe { write_ticket(ticket, (it.order, it.ts_ns, tx, 0), (it.parts, it.part_count)) }
+    })
+}
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ordain_connect(

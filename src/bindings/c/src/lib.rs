@@ -6,6 +6,7 @@
 mod client;
 mod config;
 mod object;
+mod outcomes;
 mod reading;
 mod registry;
 

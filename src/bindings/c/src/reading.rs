@@ -10,6 +10,7 @@ use ordain_binding::{Error, Query, Result, next_batch};
 
 use crate::config::{COptions, Config, configured};
 use crate::object::Object;
+use crate::outcomes::{CTicket, write_ticket};
 use crate::registry::cursor;
 use crate::{CError, Out, Part, Wait, cleared, given, report, text};
 
@@ -102,6 +103,19 @@ impl Returned {
 
 type CSubscription = Object<Subscription, Returned>;
 type CReader = Object<Reader, Returned>;
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_transaction_ticket(
+    transaction: Option<&CTransaction>,
+    ticket: Out<'_, CTicket>,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        let it = given(transaction, "transaction")?;
+        // SAFETY: the caller's promise.
+        unsafe { write_ticket(ticket, (it.order, it.ts_ns, it.tx, it.sender), (it.parts, it.part_count)) }
+    })
+}
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ordain_transaction_bookmark(

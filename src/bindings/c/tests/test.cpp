@@ -128,6 +128,49 @@ static void places_retries_and_queries(ordain_client *client) {
     ordain_subscription_close(feed);
 }
 
+static void outcomes_are_given_and_awaited(ordain_client *client) {
+    const uint32_t id = 560;
+    const std::string data = "x";
+    const ordain_request request = request_of(&id, 1, data);
+    const ordain_place *place;
+    const ordain_batch *batch;
+    ordain_subscription *feed;
+    char asked[ORDAIN_TICKET_SIZE], own[ORDAIN_TICKET_SIZE];
+    OK(ordain_send(client, &request, &place, &error));
+    OK(ordain_place_ticket(&request.tx, place, asked, &error));
+    OK(ordain_subscribe(&config, id, nullptr, &feed, &error));
+    OK(ordain_next_batch(feed, 1, 60000, &batch, &error));
+    OK(ordain_transaction_ticket(batch->transactions, own, &error));
+    ordain_outcomes *outcomes;
+    const ordain_outcome *outcome = nullptr;
+    const ordain_question *question;
+    uint32_t first;
+    OK(ordain_outcomes_open(&config, nullptr, &id, &outcomes, &error));
+    OK(ordain_ask_outcome(outcomes, asked, id, 3, 0, &first, &error));
+    while (!outcome) {
+        ordain_wait wait;
+        OK(ordain_outcomes_wait(outcomes, &wait, &error));
+        pollfd socket{wait.fd, POLLIN, 0};
+        poll(&socket, 1, wait.timeout_ms);
+        OK(ordain_outcomes_poll(outcomes, 0, &error));
+        OK(ordain_next_question(outcomes, &question, &error));
+        if (question) {
+            CHECK(question->order == place->order && question->number == 3);
+            OK(ordain_give_outcome(outcomes, own, 3, "paid", 4, &error));
+        }
+        OK(ordain_next_outcome(outcomes, &outcome, &error));
+    }
+    CHECK(outcome->id == first && !outcome->error && outcome->data_len == 4);
+    OK(ordain_await_outcome(outcomes, asked, id, 3, 60000, &outcome, &error));
+    CHECK(!std::memcmp(outcome->data, "paid", 4));
+    FAILS(ordain_await_outcome(outcomes, asked, id, 4, 10, &outcome, &error), ORDAIN_TIMEOUT, "keeps its place");
+    FAILS(ordain_give_outcome(outcomes, own, 4, own, SIZE_MAX, &error), ORDAIN_DATA_TOO_LONG, "at most 256");
+    INVALID(ordain_give_outcome(outcomes, "", 4, nullptr, 0, &error), "not a ticket");
+    ordain_outcomes_interrupt(outcomes);
+    CHECK(ordain_await_outcome(outcomes, asked, id, 4, 0, &outcome, &error) == ORDAIN_INTERRUPTED && !outcome);
+    ordain_outcomes_close(outcomes), ordain_subscription_close(feed);
+}
+
 static void child_of_a_fork_shares_no_session(ordain_client *client) {
     const uint32_t id = 6;
     const std::string none;
@@ -336,6 +379,7 @@ int main() {
     bad_configurations();
     bad_requests(client);
     places_retries_and_queries(client);
+    outcomes_are_given_and_awaited(client);
     child_of_a_fork_shares_no_session(client);
     options_of_older_and_newer_programs(client);
     registry_bookmarks_and_closing();

@@ -241,6 +241,24 @@ impl From<SubscriptionError> for Error {
     }
 }
 
+impl From<ordain::OutcomeError> for Error {
+    fn from(error: ordain::OutcomeError) -> Self {
+        use ordain::OutcomeError::{Forbidden, Full, Io, Lost, MayNotAct, Timeout, TooLong, Unattended, Unsupported};
+        let code = match &error {
+            Io(cause) => code_of_io(cause),
+            Timeout | Unattended(_) => Code::Timeout,
+            Forbidden | MayNotAct(_) => Code::Forbidden,
+            Lost => Code::RolledBack,
+            Unsupported => Code::Unsupported,
+            TooLong(_) => Code::DataTooLong,
+            Full => Code::Full,
+            _ => Code::InvalidArgument,
+        };
+        // A handler that also covers the send must not take the transaction for aborted.
+        Self { retry: matches!(error, Io(_) | Timeout | Unattended(_) | Full), ..Self::new(code, &error).undecided() }
+    }
+}
+
 impl From<ConnectorError> for Error {
     fn from(error: ConnectorError) -> Self {
         match error {

@@ -3,6 +3,7 @@ package ordain;
 import java.io.Serializable;
 import java.util.Iterator;
 import java.util.List;
+import ordain.Codec.Bookmarked;
 
 /**
  * Consecutive transactions of one sequence.

@@ -1,10 +1,13 @@
 package ordain;
 
+import java.io.Serializable;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
+import java.util.AbstractList;
 import java.util.List;
 import java.util.Objects;
+import java.util.RandomAccess;
 import java.util.UUID;
 import java.util.concurrent.TimeUnit;
 
@@ -90,7 +93,7 @@ final class Codec {
         return new String(bytes(in), StandardCharsets.UTF_8);
     }
 
-    private static byte[] bytes(ByteBuffer in) {
+    static byte[] bytes(ByteBuffer in) {
         byte[] bytes = new byte[in.getInt()];
         in.get(bytes);
         return bytes;
@@ -144,5 +147,38 @@ final class Codec {
 
     static Backlog backlog(ByteBuffer in) {
         return new Backlog(in.getLong(), in.getLong(), in.getLong(), in.getLong(), in.getLong(), in.getLong());
+    }
+
+    /**
+     * An immutable list that carries its batch's bookmark. The records that hold one cannot gain a component for the
+     * bookmark, because programs match them with record patterns.
+     */
+    static final class Bookmarked<E extends Serializable> extends AbstractList<E> implements RandomAccess, Serializable {
+        private static final long serialVersionUID = 1;
+
+        private final E[] elements;
+        private final String bookmark;
+
+        Bookmarked(E[] elements, String bookmark) {
+            this.elements = elements;
+            this.bookmark = bookmark;
+        }
+
+        static String bookmarkOf(List<?> list) {
+            if (list instanceof Bookmarked<?> marked) {
+                return marked.bookmark;
+            }
+            throw OrdainException.argument("only what a subscription or a reader has returned has a bookmark");
+        }
+
+        @Override
+        public E get(int index) {
+            return elements[index];
+        }
+
+        @Override
+        public int size() {
+            return elements.length;
+        }
     }
 }

@@ -13,4 +13,9 @@ import java.util.UUID;
  * @param tsNs its timestamp, in nanoseconds since 1970
  * @param parts its participants, in the order of the request
  */
-public record Place(UUID tx, long instance, long order, long tsNs, List<Part> parts) implements Serializable {}
+public record Place(UUID tx, long instance, long order, long tsNs, List<Part> parts) implements Serializable {
+    /** Names it to {@link Outcomes#await}, as opaque text. */
+    public String ticket() {
+        return Outcomes.ticket(order, tsNs, tx, 0, parts);
+    }
+}

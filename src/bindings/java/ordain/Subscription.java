@@ -8,6 +8,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.ReentrantLock;
+import ordain.Codec.Bookmarked;
 
 /** A participant's transactions after a position, without gaps. It outlasts failures of servers. Thread-safe. */
 public final class Subscription implements AutoCloseable {

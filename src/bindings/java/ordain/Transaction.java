@@ -7,6 +7,7 @@ import java.util.HexFormat;
 import java.util.List;
 import java.util.Objects;
 import java.util.UUID;
+import ordain.Codec.Bookmarked;
 
 /**
  * An ordered transaction, with its data.
@@ -30,6 +31,11 @@ public record Transaction(UUID tx, long order, long tsNs, long seq, long sender,
     public String bookmark() {
         ByteBuffer input = Codec.bookmark(Bookmarked.bookmarkOf(parts)).putLong(seq).putLong(order).putLong(tsNs);
         return Codec.text(Native.run(Native.BOOKMARK_AT, Codec.put(input, tx)));
+    }
+
+    /** Names it to {@link Outcomes#give} and {@link Outcomes#await}, as opaque text. */
+    public String ticket() {
+        return Outcomes.ticket(order, tsNs, tx, sender, parts);
     }
 
     private Object[] fields() {

@@ -7,6 +7,7 @@
 mod client;
 mod codec;
 mod objects;
+mod outcomes;
 
 use std::io::Write as _;
 use std::mem::ManuallyDrop;

@@ -1,12 +1,15 @@
 //! The objects behind handles, and their operations.
 use std::sync::{Mutex, PoisonError};
 
-use ordain_binding::ordain::{Lookup, Options, OrderNo, ParticipantSeq, Principal, Reader, Registry, Span, Timestamp};
-use ordain_binding::shared::{Exclusive, SharedSubscription, connector};
+use ordain_binding::ordain::{
+    Lookup, NodeId, Options, OrderNo, ParticipantSeq, Principal, Reader, Registry, Span, Timestamp,
+};
+use ordain_binding::shared::{Exclusive, SharedOutcomes, SharedSubscription, connector};
 use ordain_binding::{ClientOptions, Error, Guarded, Query, Result, cursor_options};
 
 use crate::client::Driver;
 use crate::codec::{Input, Output};
+use crate::outcomes;
 
 /// The operations, as `ordain.Native` numbers them.
 mod op {
@@ -39,16 +42,17 @@ mod op {
 pub(crate) enum Object {
     Client(Box<Mutex<Guarded<Driver>>>),
     Subscription(SharedSubscription),
+    Outcomes(SharedOutcomes),
     Reader(Box<Exclusive<Reader>>),
     Registry(Box<Exclusive<Registry>>),
 }
 
 /// The JVM handles signals on threads of its own.
-fn no_check() -> Result<()> {
+pub(crate) fn no_check() -> Result<()> {
     Ok(())
 }
 
-fn unknown(operation: i32) -> Error {
+pub(crate) fn unknown(operation: i32) -> Error {
     Error::argument(format_args!("operation {operation}: the jar and its native library do not match"))
 }
 
@@ -60,6 +64,7 @@ pub(crate) fn call(object: Option<&Object>, operation: i32, input: &mut Input<'_
             let (order, ts) = (OrderNo::new(input.u64()?), Timestamp::new(input.u64()?));
             out.bytes(last.after(seq, order, ts, input.tx()?).to_string().as_bytes());
         }
+        (None, outcomes::TICKET) => _ = out.bytes(outcomes::ticket(input)?.to_string().as_bytes()),
         (None, _) => {
             let object = Box::new(open(operation, input, out)?);
             out.u64(Box::into_raw(object).expose_provenance() as u64);
@@ -74,6 +79,8 @@ pub(crate) fn call(object: Option<&Object>, operation: i32, input: &mut Input<'_
             }
         }
         (Some(Object::Subscription(feed)), _) => subscription(feed, operation, input, out)?,
+        (Some(Object::Outcomes(shared)), op::CLOSE) => shared.close(),
+        (Some(Object::Outcomes(shared)), _) => outcomes::call(shared, operation, input, out)?,
         (Some(Object::Reader(reader)), op::CLOSE) => reader.close(),
         (Some(Object::Reader(reader)), _) => {
             out.batch(&reader.call(no_check, |reader| query(operation, input)?.run(reader))?);
@@ -99,6 +106,9 @@ fn open(operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<Objec
             Object::Subscription(SharedSubscription::open(|| Ok(connector.subscribe_at(cursor, from)?))?)
         }
         op::OPEN_READER => Object::Reader(Exclusive::open(options.timeout, reader)?.into()),
+        outcomes::OPEN => {
+            Object::Outcomes(SharedOutcomes::open(&connector, input.optional()?.map(|id| NodeId::new(id as u32)))?)
+        }
         op::OPEN_REGISTRY => {
             Object::Registry(Exclusive::open(options.timeout, || reader().map(Registry::from))?.into())
         }

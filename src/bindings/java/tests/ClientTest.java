@@ -37,6 +37,7 @@ public final class ClientTest {
             cursors(client);
             registryBookmarksAndValues(client);
             callsInLineKeepTheirDeadlines(client);
+            outcomesAreGivenAndAwaited(client);
         }
         threadsTakeTurnsAtScarceRoom();
         aCallbackClosesItsClient();
@@ -139,6 +140,28 @@ public final class ClientTest {
         }
         try (var feed = Subscription.open(CONFIG, 5, new Position(place.instance() + 1, 0))) {
             fails(ErrorCode.INSTANCE_CHANGED, "instance", () -> feed.nextBatch(1, LONG));
+        }
+    }
+
+    private static void outcomesAreGivenAndAwaited(Client client) {
+        byte[] paid = {1, 2};
+        String ticket = client.send(UUID.randomUUID(), new long[] {560}, paid).ticket();
+        try (var feed = Subscription.openAt(CONFIG, 560, "");
+                var responder = Outcomes.respondFor(CONFIG, 560);
+                var asker = Outcomes.open(CONFIG)) {
+            Transaction tx = feed.nextBatch(1, LONG).transactions().get(0);
+            check(responder.nextQuestion(Duration.ZERO).isEmpty());
+            var outcome = CompletableFuture.supplyAsync(() -> asker.await(ticket, 560, 255, LONG));
+            check(responder.nextQuestion(LONG).orElseThrow().equals(new Outcomes.Question(tx.order(), 255)));
+            responder.give(tx.ticket(), 255, paid);
+            responder.give(tx.ticket(), 0, NONE);
+            check(Arrays.equals(outcome.join(), paid) && asker.await(ticket, 560, 0, LONG).length == 0);
+            fails(ErrorCode.TIMEOUT, "keeps its place", () -> asker.await(ticket, 560, 1, Duration.ofMillis(10)));
+            invalid("can only ask", () -> asker.give(ticket, 0, paid));
+            invalid("number", () -> responder.give(ticket, 256, paid));
+            Thread.currentThread().interrupt();
+            fails(ErrorCode.INTERRUPTED, "", () -> asker.await(ticket, 560, 1, LONG));
+            check(Thread.interrupted());
         }
     }
 

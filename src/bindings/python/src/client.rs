@@ -53,7 +53,7 @@ impl<'py> Arguments<'py> {
 }
 
 /// Data that cannot change while the GIL is released.
-fn bytes<'py>(data: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
+pub(crate) fn bytes<'py>(data: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
     if data.is_instance_of::<PyByteArray>() || data.is_instance_of::<PyMemoryView>() {
         return Ok(data.py().get_type::<PyBytes>().call1((data,))?.cast_into()?);
     }

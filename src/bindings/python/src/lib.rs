@@ -3,6 +3,7 @@
 mod calls;
 mod client;
 mod convert;
+mod outcomes;
 mod reading;
 mod registry;
 mod results;
@@ -13,6 +14,8 @@ use pyo3::prelude::*;
 mod _native {
     #[pymodule_export]
     use super::client::Client;
+    #[pymodule_export]
+    use super::outcomes::Outcomes;
     #[pymodule_export]
     use super::reading::{Reader, Subscription, principal};
     #[pymodule_export]

@@ -1,5 +1,5 @@
 //! What calls return. Fields become Python objects only when they are read. The constructors are for `pickle`.
-use ordain_binding::ordain::{self, Bookmark, TxId};
+use ordain_binding::ordain::{self, Bookmark, Ticket, TxId};
 use ordain_binding::{Error, shared};
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
@@ -64,6 +64,11 @@ impl Place {
     #[getter]
     fn parts<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
         parts(py, &self.parts)
+    }
+
+    #[getter]
+    fn ticket(&self) -> String {
+        Ticket::new((self.order, self.ts_ns, TxId::new(self.tx)), 0, self.parts.iter().map(|part| part.0)).to_string()
     }
 
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
@@ -177,6 +182,16 @@ impl Transaction {
     #[getter]
     fn tx<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         uuid(py, TxId::new(self.tx))
+    }
+
+    #[getter]
+    fn ticket(&self) -> String {
+        Ticket::new(
+            (self.order, self.ts_ns, TxId::new(self.tx)),
+            self.sender.unwrap_or(0),
+            self.parts.iter().map(|part| part.0),
+        )
+        .to_string()
     }
 
     #[getter]

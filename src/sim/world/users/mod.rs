@@ -13,8 +13,8 @@
 //! starts meanwhile is lost in that server's quiet time, which takes no time here.
 //! **Not here**: whether what they are told is true (`check::told`).
 mod operators;
-mod replicas;
 mod outcomes;
+mod replicas;
 mod senders;
 mod subscribers;
 mod twins;

@@ -4,12 +4,13 @@
 //! | file | job |
 //! |---|---|
 //! | `socket` | many threads wait on one socket; the background thread |
-//! | `client`, `subscription` | these two, on `socket` |
+//! | `client`, `subscription`, `outcomes` | these three, on `socket` |
 //! | `exclusive` | readers and registries, which serve one call at a time |
 //! | `warnings` | warnings on their way to the language's logging |
 
 mod client;
 mod exclusive;
+mod outcomes;
 mod socket;
 mod subscription;
 pub mod warnings;
@@ -22,6 +23,7 @@ use ordain::{Connector, Identity, Instance, Span};
 
 pub use self::client::{Channel, Outcome, SharedClient, retry_token};
 pub use self::exclusive::Exclusive;
+pub use self::outcomes::SharedOutcomes;
 pub use self::subscription::SharedSubscription;
 use crate::error::Result;
 

@@ -18,11 +18,13 @@ from ._errors import (
     UnavailableError,
 )
 from ._native import Batch, Outcome, Place, Transaction, principal
-from ._types import START, Backlog, Cursor, Part, Position
+from ._outcomes import AsyncOutcomes, Outcomes
+from ._types import START, Backlog, Cursor, Part, Position, Question
 
 __all__ = [
     "START",
     "AsyncClient",
+    "AsyncOutcomes",
     "AsyncReader",
     "AsyncRegistry",
     "AsyncSubscription",
@@ -41,10 +43,12 @@ __all__ = [
     "OrdainTimeoutError",
     "OutOfTurnError",
     "Outcome",
+    "Outcomes",
     "Part",
     "Place",
     "Position",
     "PositionError",
+    "Question",
     "Reader",
     "RefusedError",
     "Registry",

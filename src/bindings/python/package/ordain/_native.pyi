@@ -5,7 +5,7 @@ from uuid import UUID
 from typing_extensions import Self
 
 from ._errors import OrdainError
-from ._types import Backlog, Cursor, Data, KeyFile, Part, Position, Servers
+from ._types import Backlog, Cursor, Data, KeyFile, Part, Position, Question, Servers
 
 def principal(name: str) -> int:
     """The `sender` of the transactions that are sent with the key of this name."""
@@ -24,6 +24,9 @@ class Place:
     def ts_ns(self) -> int: ...
     @property
     def parts(self) -> tuple[Part, ...]: ...
+    @property
+    def ticket(self) -> str:
+        """Names it to `Outcomes.wait`."""
 
 @final
 class Outcome:
@@ -61,6 +64,9 @@ class Transaction:
         """Marks the point after it in the sequence that is read."""
     @property
     def parts(self) -> tuple[Part, ...]: ...
+    @property
+    def ticket(self) -> str:
+        """Names it to `Outcomes.give` and `Outcomes.wait`."""
 
 @final
 class Batch:
@@ -203,3 +209,18 @@ class Reader:
     def order(self, first: int = 0, limit: int = 1000) -> list[Transaction]:
         """The same for the whole order."""
     def close(self) -> None: ...
+
+class Outcomes:
+    def __new__(cls, servers: Servers, key: KeyFile, participant: int | None = None) -> Self: ...
+    def wait(self, ticket: str, participant: int, *, number: int = 0, timeout: float | None = None) -> bytes:
+        """A participant's outcome of a transaction. It outlasts failures of servers and of that participant."""
+    def give(self, ticket: str, outcome: Data, *, number: int = 0) -> None:
+        """Gives an outcome of up to 256 bytes. Store it with its ticket, to give it again for a later question."""
+    def next_question(self, *, timeout: float | None = None) -> Question | None:
+        """A question that only your storage can answer; None if none came within `timeout` seconds."""
+    def close(self) -> None: ...
+    def _ask(self, ticket: str, participant: int, number: int, timeout: float | None) -> int: ...
+    def _cancel(self, id: int) -> None: ...
+    def _question(self) -> Question | None: ...
+    def _attach(self) -> int: ...
+    def _turn(self) -> tuple[list[tuple[int, bytes, OrdainError | None]], bool, float | None]: ...

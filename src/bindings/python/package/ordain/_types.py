@@ -45,6 +45,13 @@ class Cursor(NamedTuple):
     drop_after: float | None
 
 
+class Question(NamedTuple):
+    """Somebody waits for an outcome that is not in memory. Give it again if you have stored it."""
+
+    order: int
+    number: int
+
+
 class Part(NamedTuple):
     """A transaction's number in one participant's sequence. In a place, also its predecessors there, newest first."""
 

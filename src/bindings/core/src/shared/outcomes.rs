@@ -1,0 +1,81 @@
+//! Outcomes that threads share. A responder answers from its memory also while the program makes no call.
+use std::os::fd::{AsFd as _, AsRawFd as _, RawFd};
+
+use ordain::engine::clock;
+use ordain::types::LocalTime;
+use ordain::{Connector, NodeId, Outcomes, Question, Span};
+
+use super::Check;
+use super::socket::{Driven, Shared, Turn};
+use crate::error::{Error, Result};
+
+fn open(outcomes: &mut Option<Outcomes>) -> Result<&mut Outcomes> {
+    outcomes.as_mut().ok_or_else(Error::closed)
+}
+
+impl Driven for Option<Outcomes> {
+    fn drive(&mut self) -> Result<()> {
+        Ok(open(self)?.poll(Span::default())?)
+    }
+
+    fn wait(&self) -> Option<(RawFd, LocalTime)> {
+        self.as_ref().map(|outcomes| (outcomes.as_fd().as_raw_fd(), outcomes.due()))
+    }
+
+    fn has_work(&self) -> bool {
+        self.as_ref().is_some_and(|outcomes| outcomes.due() != LocalTime::NEVER)
+    }
+}
+
+/// Outcomes that threads share.
+pub struct SharedOutcomes(Shared<Option<Outcomes>>);
+
+impl SharedOutcomes {
+    /// Opens them. A responder begins to listen.
+    pub fn open(connector: &Connector, participant: Option<NodeId>) -> Result<Self> {
+        let shared = Shared::open(|| Ok(Some(connector.outcomes(participant)?)))?;
+        shared.with(Driven::drive).map(|()| Self(shared))
+    }
+
+    /// A call that does not wait.
+    pub fn with<R>(&self, call: impl FnOnce(&mut Outcomes) -> Result<R>) -> Result<R> {
+        self.0.with(|outcomes| call(open(outcomes)?))
+    }
+
+    /// The outcome of a question, if that ends within `wait`.
+    pub fn take(&self, id: u32, wait: Span, check: Check) -> Result<Option<Vec<u8>>> {
+        self.wait(wait, check, |outcomes| Ok(outcomes.take(id).transpose()?))
+    }
+
+    /// Forgets a question. Closing has done that already.
+    pub fn cancel(&self, id: u32) {
+        let _it_may_be_closed = self.0.with(|outcomes| open(outcomes).map(|outcomes| outcomes.cancel(id)));
+    }
+
+    /// A question for the program's storage, if one comes within `wait`.
+    pub fn next_question(&self, wait: Span, check: Check) -> Result<Option<Question>> {
+        self.wait(wait, check, |outcomes| Ok(outcomes.next_question()?))
+    }
+
+    fn wait<R>(
+        &self,
+        wait: Span,
+        check: Check,
+        find: impl Fn(&mut Outcomes) -> Result<Option<R>>,
+    ) -> Result<Option<R>> {
+        self.0.wait(Turn::Any, clock::monotonic().plus(wait), check, |outcomes, is_late| {
+            let found = find(open(outcomes)?)?;
+            Ok((is_late || found.is_some()).then_some(found))
+        })
+    }
+
+    /// Leaves the socket to an event loop for good.
+    pub fn leave_to_caller(&self) -> Result<()> {
+        self.0.leave_to_caller(LocalTime::NEVER)
+    }
+
+    /// Ends the calls that wait.
+    pub fn close(&self) {
+        let _a_child_has_nothing_to_close = self.0.close(|outcomes| Ok(outcomes.take()));
+    }
+}
