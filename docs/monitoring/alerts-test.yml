@@ -359,6 +359,7 @@ tests:
     input_series:
       - {series: 'ordain_keyring_digest{job="ordain",server="1"}', values: "5x30"}
       - {series: 'ordain_keyring_digest{job="ordain",server="2"}', values: "5x12 6x17"}
+      - {series: 'ordain_outcomes_differed_total{job="ordain",server="2"}', values: "0x22 1x7"}
       - {series: 'ordain_key_file_refused{job="ordain",server="2"}', values: "0x12 1x17"}
       - {series: 'ordain_rights_digest{job="ordain",server="1",right="read"}', values: "9x30"}
       - {series: 'ordain_rights_digest{job="ordain",server="1",right="act"}', values: "7x30"}
@@ -380,6 +381,14 @@ tests:
             exp_annotations:
               summary: The servers differ in act.allowed.
               description: Copy the newest configuration to every host, and reload. `ordain status` names the servers.
+      - {eval_time: 20m, alertname: OrdainOutcomesDiffer}
+      - eval_time: 25m
+        alertname: OrdainOutcomesDiffer
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ordain}
+            exp_annotations:
+              summary: Replicas of a participant gave different outcomes.
+              description: Stop the wrong replica, and rebuild it from a peer. `ordain status` names the participant.
       - {eval_time: 20m, alertname: OrdainKeyFileRefused}
       - eval_time: 25m
         alertname: OrdainKeyFileRefused

@@ -274,6 +274,13 @@ groups:
         annotations:
           summary: The servers differ in {{ $labels.right }}.allowed.
           description: Copy the newest configuration to every host, and reload. `ordain status` names the servers.
+      - alert: OrdainOutcomesDiffer
+        expr: sum by (job) (increase(ordain_outcomes_differed_total{job="ordain"}[10m])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: Replicas of a participant gave different outcomes.
+          description: Stop the wrong replica, and rebuild it from a peer. `ordain status` names the participant.
       - alert: OrdainKeyFileRefused
         expr: ordain_key_file_refused{job="ordain"} == 1
         for: 10m

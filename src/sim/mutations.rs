@@ -158,7 +158,7 @@ caught! {
     s211_a_client_that_goes_on_after_a_failure: StopAtFailure, All, 100, "I35", "passes";
     s153_a_client_that_keeps_to_long_datagrams: ShortenDatagrams, All, 200, "stuck", "";
     s200_outcomes_of_lost_transactions: RelayOwnHistory, All, 100, "I33", "OfOtherHistory";
-    s201_outcomes_by_order_number_alone: MatchTicket, All, 100, "I33", "OfOtherHistory";
+    s201_outcomes_by_order_number_alone: MatchTicket, All, 150, "I33", "OfOtherHistory";
     s202_outcomes_from_a_reader: SeparateResponders, All, 100, "I33", "WithoutRight";
     s203_a_question_that_is_not_repeated: AskAgain, All, 50, "stuck", "";
     s154_acknowledgements_taken_for_granted: ConfirmAck, All, 200, "I22", "is confirmed";

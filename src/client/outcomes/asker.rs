@@ -13,6 +13,8 @@ use super::{BACKOFF, OutcomeError, Ticket};
 
 pub(super) const OPEN_MAX: usize = 1 << 20;
 const BURST: usize = 256;
+/// The pauses grow until a question takes this long to go round all servers.
+const ROUND_NS: u64 = 750_000_000;
 /// The longest pause is at least this for each open question, so that a participant's outage causes no flood.
 const PAUSE_EACH_NS: u64 = 100_000;
 
@@ -115,7 +117,7 @@ impl Questions {
         if now >= self.burst.0 {
             self.burst = (now.plus(Span::millis(1)), 0);
         }
-        let longest = BACKOFF.1.max(Span::new(self.open.len() as u64 * PAUSE_EACH_NS));
+        let longest = Span::new((ROUND_NS / self.servers as u64).max(self.open.len() as u64 * PAUSE_EACH_NS));
         while self.due() <= now
             && let Some((_, id)) = self.timers.pop_first()
             && let Some(open) = self.open.get_mut(&id)

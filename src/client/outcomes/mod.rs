@@ -37,7 +37,7 @@ use crate::query::is_unreadable;
 use crate::query::link::{Heard, Link};
 use crate::warnings::Warnings;
 
-/// The first and the longest pause before a question is repeated, or a responder renews.
+/// The first pause before a question or a renewal is repeated, and the longest between renewals.
 const BACKOFF: (Span, Span) = (Span::millis(20), Span::millis(500));
 /// Maximum number of datagrams that are read in a row.
 const RECEIVE_MAX: usize = 8_192;

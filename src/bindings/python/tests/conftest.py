@@ -27,8 +27,9 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster():
+def cluster(request):
     command = [os.environ["ORDAIN"], "dev", "--json", "--exit-with-stdin"]
+    command += [f"--set={setting}" for setting in getattr(request, "param", [])]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as dev:
         yield Cluster(json.loads(dev.stdout.readline()))
     assert dev.returncode in (0, 69)

@@ -1,0 +1,150 @@
+"""The replicated service of the manual, while its replicas, callers and servers are killed."""
+
+import contextlib
+import json
+import os
+import random
+import re
+import signal
+import sqlite3
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import ordain
+import pytest
+
+EXAMPLE = Path(__file__).parents[1] / "examples/warehouse"
+ID, RETENTION = 7, 1000
+SETTINGS = [f"ledger.retain_entries={RETENTION}", "journal.on=true", "act.allowed=dev=7"]
+
+
+class Site:
+    def __init__(self, cluster, folder, stack):
+        self.cluster, self.folder, self.stack = cluster, folder, stack
+        self.registry = stack.enter_context(ordain.Registry(*cluster.address, timeout=60))
+        self.replicas, self.callers, self.killed, self.random = {}, [], set(), random.Random(1)
+
+    def start(self, *command, **options):
+        servers, key = self.cluster.address
+        env = {**os.environ, "ORDAIN_SERVERS": ",".join(servers), "ORDAIN_KEY": key}
+        process = self.stack.enter_context(subprocess.Popen(command, cwd=self.folder, env=env, **options))
+        self.stack.callback(process.kill)
+        return process
+
+    def kill(self, process):
+        self.killed.add(process)
+        process.kill()
+        assert process.wait() == -signal.SIGKILL
+
+    def replica(self, name, *peer):
+        self.replicas[name] = self.start(sys.executable, EXAMPLE / "service.py", "replica", name, *peer)
+
+    def call(self, count):
+        """Starts a caller, and returns once more is ordered. Few items, so that outcomes depend on the order."""
+        pick, last, told = self.random.choice, self.cursors()["audit"].last, self.folder / f"told-{len(self.callers)}"
+        commands = [f"{pick(['add', 'take'])} {pick('xyz')} {pick(range(100))}" for _ in range(count)]
+        with told.open("w") as output:
+            caller = self.start(sys.executable, EXAMPLE / "service.py", "call", *commands, stdout=output)
+        self.callers.append((caller, commands, told))
+        self.until(lambda: self.cursors()["audit"].last > last)
+        return caller
+
+    def restart_servers(self, ids):
+        self.cluster.signal(ids)
+        for server in ids:
+            self.until(lambda server=server: has_ended(self.cluster.pids[server - 1]))
+            serve = ["serve", "--config", self.cluster.config, "--id", str(server), *(f"--set={s}" for s in SETTINGS)]
+            self.cluster.pids[server - 1] = self.start(os.environ["ORDAIN"], *serve).pid
+
+    def cursors(self):
+        return {cursor.name: cursor for cursor in self.registry.cursors()}
+
+    def until(self, holds):
+        deadline = time.monotonic() + 180
+        while not holds():
+            processes = {*self.replicas.values(), *(caller for caller, *_ in self.callers)} - self.killed
+            assert time.monotonic() < deadline and not any(process.poll() for process in processes)
+            time.sleep(0.02)
+
+    def finish_calls(self):
+        self.until(lambda: all(caller in self.killed or caller.poll() == 0 for caller, *_ in self.callers))
+
+
+def has_ended(pid):
+    """A process keeps its sockets until the last of its threads has ended."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        return {"State:\tZ (zombie)", "Threads:\t1"} <= set(Path(f"/proc/{pid}/status").read_text().splitlines())
+    return True
+
+
+def play(site):
+    site.registry.add_cursor(ID, "audit", quota=4 << 20)
+    site.replica("a")
+    site.replica("b")
+    site.call(200)
+    site.finish_calls()
+    site.until(lambda: all(name in site.cursors() and site.cursors()[name].acked == 200 for name in "ab"))
+    site.kill(site.replicas["b"])
+    for servers in [1], [2], [1, 2, 3], [3]:
+        site.call(1300)
+        site.restart_servers(servers)
+        site.call(1300)
+        # Without a replica, this caller cannot end before it is killed.
+        site.kill(site.replicas["a"])
+        site.kill(site.call(300))
+        site.replica("a")
+        site.finish_calls()
+    away = site.cursors()["b"]
+    assert away.last - away.acked >= 10 * RETENTION
+    site.call(500)
+    site.replica("c", "a")
+    site.replica("b")
+    site.finish_calls()
+    site.until(lambda: [c.acked == c.last for name, c in site.cursors().items() if name != "audit"] == [True] * 3)
+
+
+def serial_execution(transactions):
+    """Shares no code with the service."""
+    stock, outcomes = dict.fromkeys("xyz", 0), {}
+    for tx in transactions:
+        verb, item, count = tx.data.decode().split()
+        if verb == "take" and int(count) > stock[item]:
+            outcomes[tx.order] = f"refused: only {stock[item]}"
+        else:
+            stock[item] += int(count) if verb == "add" else -int(count)
+            outcomes[tx.order] = f"done: now {stock[item]}"
+    return stock, outcomes
+
+
+@pytest.mark.parametrize("cluster", [SETTINGS], indirect=True)
+def test_replicas_and_callers_agree_with_a_serial_execution(cluster, tmp_path):
+    with contextlib.ExitStack() as stack:
+        site = Site(cluster, tmp_path, stack)
+        play(site)
+        feed, ordered = stack.enter_context(ordain.Subscription(*cluster.address, ID, silence_limit=60)), {}
+        while len(ordered) < site.cursors()["audit"].last:
+            ordered |= {tx.order: tx for tx in feed.next_batch(100_000)}
+        stock, outcomes = serial_execution(ordered.values())
+        assert any(outcome.startswith("refused") for outcome in outcomes.values())
+        for name in "abc":
+            db = stack.enter_context(contextlib.closing(sqlite3.connect(tmp_path / f"{name}.db")))
+            assert json.loads(db.execute("SELECT stock FROM snapshot").fetchone()[0]) == stock
+            assert dict(db.execute("SELECT order_no, CAST(outcome AS TEXT) FROM outcomes")) == outcomes
+        for caller, commands, output in site.callers:
+            told = [(int(order), outcome) for order, outcome in re.findall(r"(\d+) (.*)\n", output.read_text())]
+            assert told == [(order, outcomes[order]) for order in sorted(dict(told))]
+            assert [ordered[order].data.decode() for order, _ in told] == ([] if caller in site.killed else commands)
+        # The late replica alone has an outcome from before its time, long past retention.
+        site.kill(site.replicas["a"])
+        site.kill(site.replicas["b"])
+        asker = stack.enter_context(ordain.Outcomes(*cluster.address))
+        assert asker.wait(ordered[1].ticket, ID, timeout=60).decode() == outcomes[1]
+
+
+def test_the_manual_shows_the_example_and_the_plumbing_is_short():
+    page = (EXAMPLE.parents[4] / "docs/start/replicated-service.md").read_text()
+    code = "".join(path.read_text() for path in EXAMPLE.glob("*.py"))
+    assert [block in code for block in re.findall(r"```python\n(.*?)```", page, re.DOTALL)] == [True] * 4
+    assert len([line for line in (EXAMPLE / "service.py").read_text().splitlines() if line]) <= 40
