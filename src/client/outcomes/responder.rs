@@ -17,7 +17,7 @@ const KEPT_MAX: usize = 16_384;
 const WAITER_TTL: Span = Span::secs(3);
 
 /// Somebody waits for an outcome that is not in the responder's memory. If the program has stored it, it gives it again.
-/// If not, it does nothing.
+/// If not, it does nothing: a question often comes before its transaction is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct Question {
@@ -55,8 +55,6 @@ pub(super) struct Responder {
     pub(super) id: NodeId,
     given: BTreeMap<Key, (Ticket, Vec<u8>)>,
     by_age: VecDeque<Key>,
-    /// Up to this order number, the program may store outcomes that are not in `given`. `None` before the first.
-    stored_through: Option<OrderNo>,
     waiters: BTreeMap<(Key, Asker), Waiter>,
     pub(super) questions: BTreeSet<Question>,
     pub(super) renew_at: LocalTime,
@@ -87,12 +85,10 @@ impl Responder {
         if let Some((_, given)) = self.given.get(&key) {
             return if given == outcome { Ok(()) } else { Err(OutcomeError::Changed) };
         }
-        self.stored_through.get_or_insert(ticket.order());
         if self.by_age.len() == KEPT_MAX
             && let Some(oldest) = self.by_age.pop_front()
         {
             self.given.remove(&oldest);
-            self.stored_through = self.stored_through.max(Some(oldest.0.order));
         }
         self.given.insert(key, (ticket.clone(), outcome.to_vec()));
         self.by_age.push_back(key);
@@ -114,10 +110,10 @@ impl Responder {
         if let Some((ticket, outcome)) = self.given.get(&key) {
             return waiter.answer(asker, ticket, outcome, outbox);
         }
-        let is_new = self.waiters.len() < KEPT_MAX && self.waiters.insert((key, asker), waiter).is_none();
-        // A question usually comes just before its outcome, and is then not worth a look into the storage.
-        let is_early = is_new && self.stored_through.is_some_and(|stored| key.0.order > stored);
-        if !is_early && self.questions.len() < KEPT_MAX {
+        if self.waiters.len() < KEPT_MAX {
+            self.waiters.insert((key, asker), waiter);
+        }
+        if self.questions.len() < KEPT_MAX {
             self.questions.insert(key.0);
         }
     }
@@ -130,10 +126,7 @@ impl Responder {
         for to in (0..servers).filter_map(ServerId::from_index) {
             outbox.push(to, Relay { verb: Verb::Listen, subject, asker: Asker::default(), bytes: &[] });
         }
-        // An asker with many questions repeats them rarely, and its next attempt would look early again.
-        for ((key, _), _) in self.waiters.extract_if(.., |_, waiter| waiter.expires <= now) {
-            self.questions.extend((self.questions.len() < KEPT_MAX).then_some(key.0));
-        }
+        self.waiters.retain(|_, waiter| now < waiter.expires);
         (self.renew_at, self.silence) = (now.plus(self.pause), Span::new(self.silence.get() + self.pause.get()));
         self.pause = Span::new(2 * self.pause.get()).min(BACKOFF.1);
     }

@@ -87,17 +87,19 @@ def play(site):
     site.finish_calls()
     site.until(lambda: all(name in site.cursors() and site.cursors()[name].acked == 200 for name in "ab"))
     site.kill(site.replicas["b"])
+    # Less than a retention is ordered during a call: a later retry could only be refused.
     for servers in [1], [2], [1, 2, 3], [3]:
-        site.call(1300)
+        site.call(400)
         site.restart_servers(servers)
-        site.call(1300)
+        site.call(200)
         # Without a replica, this caller cannot end before it is killed.
         site.kill(site.replicas["a"])
-        site.kill(site.call(300))
+        site.kill(site.call(100))
         site.replica("a")
         site.finish_calls()
-    away = site.cursors()["b"]
-    assert away.last - away.acked >= 10 * RETENTION
+    while (away := site.cursors()["b"]).last - away.acked < 10 * RETENTION:
+        site.call(800)
+        site.finish_calls()
     site.call(500)
     site.replica("c", "a")
     site.replica("b")

@@ -3,13 +3,13 @@
 //! A transfer has two entries. The payer's shard decides the debit, and the credit waits for that verdict. Each entry
 //! is a task that gets the balance from the account's previous entry, so a wait holds up only that account.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::mem::take;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ordain::{AsyncOutcomes, Bookmark, Connector, NodeId, Principal};
+use ordain::{AsyncOutcomes, Bookmark, Connector, NodeId, OrderNo, Principal};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::{JoinSet, yield_now};
 
@@ -32,19 +32,22 @@ struct Shard {
     /// What the next commit writes. No `await` comes between changes that belong together.
     changes: RefCell<Rows>,
     decided: Notify,
+    /// The database has no later transaction.
+    stored: Cell<OrderNo>,
     /// Each account's balance after its latest entry, as soon as that is decided.
     balances: RefCell<HashMap<u32, oneshot::Receiver<i64>>>,
 }
 
 pub(crate) async fn run(Settings { me, cluster, database, tellers }: Settings) -> Result<()> {
     let (store, mut saved) = Store::open(&database).await?;
-    let (waiting, (bookmark, _)) = (take(&mut saved.entries), saved.progress);
+    let (waiting, (bookmark, stored)) = (take(&mut saved.entries), saved.progress);
     let shard = Rc::new(Shard {
         store,
         outcomes: cluster.outcomes(Some(me))?.into_async()?,
         balances: RefCell::new(take(&mut saved.balances).into_iter().map(|(id, sum)| (id, known(sum))).collect()),
         changes: RefCell::new(saved),
         decided: Notify::new(),
+        stored: Cell::new(stored),
     });
     let (committed, mut to_ack) = watch::channel(bookmark);
     let mut tasks = JoinSet::new();
@@ -136,6 +139,7 @@ impl Shard {
             }
             self.store.commit(&rows).await?;
             committed.send_replace(rows.progress.0);
+            self.stored.set(rows.progress.1);
             self.outcomes.give_all(rows.entries.iter().filter_map(|((_, side), entry)| {
                 Some((&entry.ticket, if *side == Side::Debit { DEBITED } else { CREDITED }, encode(entry.paid?)))
             }))?;
@@ -147,7 +151,9 @@ impl Shard {
         loop {
             let question = self.outcomes.next_question().await?;
             let side = if question.number == CREDITED { Side::Credit } else { Side::Debit };
-            if let Some((ticket, paid)) = self.store.paid((question.order, side)).await? {
+            if question.order <= self.stored.get()
+                && let Some((ticket, paid)) = self.store.paid((question.order, side)).await?
+            {
                 self.outcomes.give(&ticket, question.number, encode(paid))?;
             }
         }
