@@ -41,8 +41,9 @@ async def call(*commands: str) -> None:
     async with ordain.AsyncClient(*CLUSTER, timeout=60, in_order=True) as client:
         places = await asyncio.gather(*(client.send(uuid.uuid4(), [ID], command.encode()) for command in commands))
     async with ordain.AsyncOutcomes(*CLUSTER) as outcomes:
-        for place in places:
-            print(place.order, (await outcomes.wait(place.ticket, ID)).decode(), flush=True)
+        results = await asyncio.gather(*(outcomes.wait(place.ticket, ID) for place in places))
+    for place, result in zip(places, results, strict=True):
+        print(place.order, result.decode())
 
 
 asyncio.run(replica(*sys.argv[2:]) if sys.argv[1] == "replica" else call(*sys.argv[2:]))
