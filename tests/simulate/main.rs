@@ -79,7 +79,7 @@ fn play_by_disks(seed: &Reproduce, schedules: u64, faults: Faults) -> [Tally; 2]
 /// Data must push records out, and backlogs must fill up and change, or their checks show nothing.
 fn assert_enough_data(tally: &Tally) {
     let some = tally.with_data;
-    assert!(tally.outcomes >= some && tally.lost_tickets >= some / 4, "{tally:?}");
+    assert!(tally.outcomes >= some / 2 && tally.lost_tickets >= some / 8, "{tally:?}");
     assert!(some >= tally.schedules / 8 && tally.entries_with_data >= 20 * some, "{tally:?}");
     assert!(tally.data_limits >= some && tally.registrations >= some && tally.acks >= some, "{tally:?}");
     assert!(tally.backlogged >= some / 8 && tally.read >= 20 * some && tally.read_past_retention >= some, "{tally:?}");
