@@ -28,14 +28,14 @@ pub(crate) const PARTS: &[Part] = &[
         name: "parse_request",
         budget_in: Some("src/server/ingress/mod.rs"),
         paths: "server/ingress/mod.rs server/ingress/reply_packer.rs server/messages.rs wire/client.rs
-                wire/data/send.rs wire/history.rs wire/serial.rs wire/since.rs",
+                server/ingress/runs.rs wire/data/send.rs wire/history.rs wire/serial.rs wire/since.rs",
     },
     Part {
         name: "admit",
         budget_in: Some("src/protocol/requests/admission.rs"),
         paths: "flow/ protocol/replica/wiring/requests.rs protocol/requests/
                 server/config/flow_weights.rs server/config/acl.rs server/ingress/
-                server/key_rotation/usage.rs server/rights/ wire/address_validation.rs",
+                server/key_rotation/usage.rs server/order/runs.rs server/rights/ wire/address_validation.rs",
     },
     Part {
         name: "stamp_and_frame",

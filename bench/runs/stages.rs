@@ -512,6 +512,9 @@ impl Plan {
         let mut metrics: Metrics = STAGES.iter().map(|name| (*name, ns(name))).collect();
         let servers: f64 = STAGES[1..5].iter().map(|name| ns(name)).sum();
         metrics.extend([("servers", servers), ("all", servers + ns(STAGES[0]) + ns(STAGES[5]))]);
+        // On a host of its own, this thread limits a server.
+        let order = ns("order_datagram") + ns("order_turn");
+        metrics.insert("one_order_thread", order / count(u64::try_from(self.servers)?));
         metrics.insert("datagrams", number(&object["datagrams"]));
         Ok(metrics)
     }

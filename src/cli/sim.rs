@@ -244,6 +244,11 @@ struct Outcome {
     overloads: u64,
     /// Times that new limits of the ledger came into force.
     settings: u64,
+    entries_in_tails: u64,
+    runs_split_by_promises: u64,
+    runs_split_by_cuts: u64,
+    runs_split_by_snapshots: u64,
+    runs_split_by_credit: u64,
     with_data: u64,
     entries_with_data: u64,
     data_limits: u64,
@@ -358,6 +363,11 @@ fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
 
         overloads: tally.overloads,
         settings: tally.settings,
+        entries_in_tails: tally.entries_in_tails,
+        runs_split_by_promises: tally.runs_split_by_promises,
+        runs_split_by_cuts: tally.runs_split_by_cuts,
+        runs_split_by_snapshots: tally.runs_split_by_snapshots,
+        runs_split_by_credit: tally.runs_split_by_credit,
         with_data: tally.with_data,
         entries_with_data: tally.entries_with_data,
         data_limits: tally.data_limits,

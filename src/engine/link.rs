@@ -61,6 +61,19 @@ impl<T> Outlet<T> {
         Ok(())
     }
 
+    /// As [`Producer::push_weighted`].
+    #[inline(always)]
+    pub fn push_weighted(&mut self, fill: impl FnOnce(&mut T) -> usize) {
+        self.ring.push_weighted(fill);
+        self.must_wake = true;
+    }
+
+    /// How many slots are free, up to `most`.
+    #[inline]
+    pub fn room(&mut self, most: usize) -> usize {
+        self.ring.room(most)
+    }
+
     /// Whether at least `least` slots are free.
     #[inline]
     pub fn has_room(&mut self, least: usize) -> bool {

@@ -139,6 +139,30 @@ impl<T> Producer<T> {
         Ok(())
     }
 
+    /// Like [`Producer::push_with`], for a message that stands for several, and takes as much of the ring as they would.
+    /// `fill` returns how many, up to the [room](Producer::room). Read it with [`Consumer::pop_weighted`].
+    ///
+    /// # Panics
+    /// If the ring has no room for them.
+    #[inline(always)]
+    pub fn push_weighted(&mut self, fill: impl FnOnce(&mut T) -> usize) {
+        let (free, mut weight) = (self.free(), 0);
+        assert!(free > 0, "the ring is full");
+        self.fill_next(
+            #[inline(always)]
+            |slot| weight = fill(slot),
+        );
+        assert!((1..=free).contains(&weight), "{weight} messages for {free} slots");
+        self.tail = self.tail.wrapping_add(weight - 1);
+        self.publish();
+    }
+
+    /// How many slots are free, up to `most`.
+    #[inline]
+    pub fn room(&mut self, most: usize) -> usize {
+        if self.has_room(most) { most } else { self.known_free() }
+    }
+
     /// Puts `value` into the next slot and publishes it.
     ///
     /// # Errors
@@ -259,6 +283,27 @@ impl<T> Consumer<T> {
             self.release();
         }
         count
+    }
+
+    /// Like [`Consumer::pop_batch`], but `take` returns the weight with which a message was pushed. Stops once these
+    /// add up to `max` or more, and returns their sum.
+    ///
+    /// # Panics
+    /// If no such weight was pushed.
+    #[inline]
+    pub fn pop_weighted(&mut self, max: usize, mut take: impl FnMut(&mut T) -> usize) -> usize {
+        let (ready, mut taken) = (self.ready(), 0);
+        while taken < ready.min(max) {
+            let slot = &self.shared.slots[self.head.wrapping_add(taken) & self.shared.mask];
+            // SAFETY: the slot lies between head and the published tail: the producer leaves it alone until given back.
+            taken += slot.with_mut(|slot| take(unsafe { &mut *slot })).max(1);
+        }
+        assert!(taken <= ready, "{taken} of {ready} messages");
+        if taken > 0 {
+            self.head = self.head.wrapping_add(taken);
+            self.release();
+        }
+        taken
     }
 
     /// Whether nothing is waiting.

@@ -143,8 +143,30 @@ impl Control {
         if self.in_flight >= self.open_to_all() && self.is_on && self.capacity(share).0 == 0 {
             return Err(self.window.refused(cost.get()));
         }
-        self.enter(share);
+        self.enter(share, 1);
         Ok(share)
+    }
+
+    /// Admits up to `most` more requests like the one that has just got `share`: as many as would be admitted one by one.
+    #[inline]
+    pub fn admit_more(&mut self, share: Share, most: usize) -> usize {
+        let mut left = u32::try_from(most).unwrap_or(u32::MAX);
+        while left > 0 {
+            let room = match self.open_to_all().saturating_sub(self.in_flight) {
+                _ if !self.is_on => u32::MAX,
+                0 if self.shares.has_one_principal() => self.capacity(share).0,
+                // Each request may be the one that takes the principal beyond its share.
+                0 => self.capacity(share).0.min(1),
+                open => open,
+            };
+            if room == 0 {
+                break;
+            }
+            let count = room.div_ceil(share.cost().get()).min(left);
+            self.enter(share, count);
+            left -= count;
+        }
+        most - left as usize
     }
 
     /// Something else than the window has no room for another request. Credits must say so, or clients keep sending.
@@ -157,9 +179,9 @@ impl Control {
     /// Charges a request in flight anew, because a retry has changed what its answer costs.
     #[cold]
     pub fn recharge(&mut self, share: &mut Share, cost: Cost) {
-        self.release(*share);
+        self.release(*share, 1);
         *share = share.costing(cost);
-        self.enter(*share);
+        self.enter(*share, 1);
     }
 
     /// Whether an answer that the ledger already has may be sent again now. A small one costs no more than a refusal.
@@ -173,7 +195,7 @@ impl Control {
         let fits = self.repeated < self.size() || self.shares.is_below(share);
         if fits {
             self.repeated += cost.get();
-            self.shares.charge(share);
+            self.shares.charge(share, 1);
         }
         fits
     }
@@ -210,28 +232,34 @@ impl Control {
     /// Counts an entry that cannot be refused as in flight for this principal.
     pub fn enter_always(&mut self, now: LocalTime, principal: Principal) -> Share {
         let share = self.shares.of(principal, now);
-        self.enter(share);
+        self.enter(share, 1);
         share
     }
 
     #[inline(always)]
-    fn enter(&mut self, share: Share) {
-        self.in_flight += share.cost().get();
-        self.shares.enter(share);
-        self.window.note_used(self.in_flight, share.cost().get());
+    fn enter(&mut self, share: Share, count: u32) {
+        self.in_flight += share.cost().get() * count;
+        self.shares.enter(share, count);
+        self.window.note_used(self.in_flight, share.cost().get() * count);
     }
 
     /// A request that was admitted is not in flight any more.
     #[inline]
     pub fn leave(&mut self, share: Share) {
-        self.delivered_extra = self.delivered_extra.wrapping_add(share.cost().extra() as usize);
-        self.release(share);
+        self.all_leave(share, 1);
     }
 
-    #[inline(always)]
-    fn release(&mut self, share: Share) {
-        self.in_flight = self.in_flight.saturating_sub(share.cost().get());
-        self.shares.leave(share);
+    /// The same for `count` requests.
+    #[inline]
+    pub fn all_leave(&mut self, share: Share, count: u32) {
+        self.delivered_extra = self.delivered_extra.wrapping_add(share.cost().extra() as usize * count as usize);
+        self.release(share, count);
+    }
+
+    #[inline]
+    fn release(&mut self, share: Share, count: u32) {
+        self.in_flight = self.in_flight.saturating_sub(share.cost().get() * count);
+        self.shares.leave(share, count);
     }
 
     /// Records that `count` entries of another server were delivered, of `bytes` in all. Wide ones take longer.

@@ -194,32 +194,32 @@ impl Shares {
     }
 
     #[inline(always)]
-    pub(super) fn enter(&mut self, share: Share) {
+    pub(super) fn enter(&mut self, share: Share, count: u32) {
         let row = &mut self.rows[usize::from(share.0)];
-        row.in_flight += 1;
+        row.in_flight += count;
         if share.1 != Cost::ONE {
-            row.extra += share.1.extra();
+            row.extra += share.1.extra() * count;
         }
-        self.charge(share);
+        self.charge(share, count);
     }
 
-    /// Counts a request among its principal's recent admissions.
+    /// Counts requests among their principal's recent admissions.
     #[inline(always)]
-    pub(super) fn charge(&mut self, share: Share) {
+    pub(super) fn charge(&mut self, share: Share, count: u32) {
         let row = &mut self.rows[usize::from(share.0)];
         // No row has more than all rows together.
-        self.recent += share.1.get() * ONE;
-        row.recent = row.recent.wrapping_add(share.1.get() * ONE);
+        self.recent += share.1.get() * ONE * count;
+        row.recent = row.recent.wrapping_add(share.1.get() * ONE * count);
         if share.1 != Cost::ONE {
-            row.recent_extra += share.1.extra() * ONE;
+            row.recent_extra += share.1.extra() * ONE * count;
         }
     }
 
     #[inline]
-    pub(super) fn leave(&mut self, share: Share) {
+    pub(super) fn leave(&mut self, share: Share, count: u32) {
         let row = &mut self.rows[usize::from(share.0)];
-        row.in_flight = row.in_flight.saturating_sub(1);
-        row.extra = row.extra.saturating_sub(share.1.extra());
+        row.in_flight = row.in_flight.saturating_sub(count);
+        row.extra = row.extra.saturating_sub(share.1.extra() * count);
     }
 
     /// Whether there is nobody to share with.
@@ -386,10 +386,10 @@ mod tests {
             let row = &shares.rows[usize::from(share.0)];
             assert_eq!((row.principal, row.in_flight), (principal, model[at].1));
             if model[at].1 > 0 && random.bool() {
-                shares.leave(share);
+                shares.leave(share, 1);
                 model[at].1 -= 1;
             } else if random.u32(0..4) == 0 {
-                shares.enter(share);
+                shares.enter(share, 1);
                 model[at].1 += 1;
             }
             if step % 200 == 0 {
@@ -423,8 +423,8 @@ mod tests {
             for (at, principal) in [heavy, light].into_iter().enumerate() {
                 let share = shares.of(principal, now);
                 if shares.is_below(share) {
-                    shares.enter(share);
-                    shares.leave(share);
+                    shares.enter(share, 1);
+                    shares.leave(share, 1);
                     admitted[at] += 1;
                 }
             }

@@ -525,3 +525,26 @@ fn one_servers_brake_slows_all_and_ends_by_itself() {
     assert!(admitted_at(20, &mut sender, &mut other).iter().all(|count| (1..20).contains(count)));
     assert_eq!(admitted_at(300, &mut sender, &mut other), [100; 2]);
 }
+
+#[test]
+fn a_run_gets_the_credit_that_its_requests_would_get_one_by_one() {
+    for (principals, cost) in [1, 3].into_iter().flat_map(|count| [Cost::ONE, Cost::of(20, 1)].map(|it| (count, it))) {
+        let ([mut runs, mut singles], now) =
+            ([0; 2].map(|_| Control::new(&Settings::default(), 300, 0)), LocalTime::new(1));
+        let (mut admitted, mut splits) = (VecDeque::new(), 0);
+        for step in 0..300 {
+            let (principal, len) = (Principal::new(step as u64 % 5 % principals), 1 + step * 7 % 40);
+            let count = (0..len).take_while(|_| singles.admit_costing(now, principal, cost).is_ok()).count();
+            let share = runs.admit_costing(now, principal, cost).ok();
+            assert_eq!(share.map_or(0, |share| 1 + runs.admit_more(share, len - 1)), count);
+            splits += usize::from((1..len).contains(&count));
+            admitted.extend(share.map(|share| (share, u32::try_from(count).unwrap())));
+            if let Some((share, count)) = admitted.pop_front_if(|_| step % 2 == 0) {
+                runs.all_leave(share, count);
+                (0..count).for_each(|_| singles.leave(share));
+            }
+            assert_eq!(runs.grant_of(principal), singles.grant_of(principal));
+        }
+        assert!(splits > 10, "{splits}");
+    }
+}

@@ -67,6 +67,26 @@ impl AesKey {
 
 impl AesMac for AesKey {
     fn aes_tag(&self, bytes: &[u8]) -> [u8; TAG_LEN] {
+        #[cfg(target_arch = "x86_64")]
+        if is_x86_feature_detected!("pclmulqdq") && is_x86_feature_detected!("avx") {
+            #[expect(unsafe_code, reason = "code for instructions that not every processor has")]
+            // SAFETY: this processor has them.
+            return unsafe { self.compute_with_avx(bytes) };
+        }
+        self.compute(bytes)
+    }
+}
+
+impl AesKey {
+    /// The same code, into which the compiler may inline the crate's multiplications.
+    #[cfg(target_arch = "x86_64")]
+    #[target_feature(enable = "avx,pclmulqdq")]
+    fn compute_with_avx(&self, bytes: &[u8]) -> [u8; TAG_LEN] {
+        self.compute(bytes)
+    }
+
+    #[inline(always)]
+    fn compute(&self, bytes: &[u8]) -> [u8; TAG_LEN] {
         // The crate is quickest with four blocks at a time, so the odd blocks, the padding and the length go together.
         let (groups, rest) = bytes.split_at(bytes.len() / 64 * 64);
         let (mut end, padded) = ([0; 80], rest.len().next_multiple_of(16));

@@ -2,8 +2,7 @@
 //!
 //! **Why.** A slot is filled and read in place. A request with two participants touches two cache lines, however large
 //! the slot is. Answers cross the ring in wire format, so only one role encodes.
-//! Data follows the participants in their slot. What does not fit there goes ahead in slots of its own, so a request
-//! takes its share of the ring by its size.
+//! A slot holds a run of requests, or of answers. A run takes as much of its ring as its requests would one by one.
 //! **Limits**: a request's participants and an answer's longest single part fit, by const assertion. Pages of records
 //! have their own ring, with few and large slots, so that readers do not crowd out answers.
 use std::net::SocketAddr;
@@ -21,6 +20,7 @@ use ordain_wire::client::OpenedSession;
 use ordain_wire::data::backlog::Backlog;
 use ordain_wire::data::read::{Read, Subscribe};
 use ordain_wire::data::relay::Relay;
+use ordain_wire::frame::Tail;
 use ordain_wire::history::{History, Landmark};
 use ordain_wire::records::{Follow, Query};
 use ordain_wire::{PAYLOAD_MAX, body_max};
@@ -28,10 +28,12 @@ use ordain_wire::{PAYLOAD_MAX, body_max};
 use super::order::peer_resolver::NOWHERE;
 
 /// Bytes of one encoded message to a client.
-pub const MESSAGE_MAX: usize = 448;
+pub(crate) const REPLY_MAX: usize = 448;
+/// Bytes of the messages in one slot: one, or the answers to a run.
+pub const MESSAGE_MAX: usize = 1_440;
 
-const _: () = assert!(HEAD_LEN + ANSWER_HEAD_LEN + PART_LEN_MAX <= MESSAGE_MAX);
-const _: () = assert!(2 * HEAD_LEN + History::LEN_MAX + OpenedSession::LEN <= MESSAGE_MAX);
+const _: () = assert!(HEAD_LEN + ANSWER_HEAD_LEN + PART_LEN_MAX <= REPLY_MAX);
+const _: () = assert!(2 * HEAD_LEN + History::LEN_MAX + OpenedSession::LEN <= REPLY_MAX);
 
 /// How much may be sent to a client's address, from least to most ([`ordain_wire::address_validation`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,25 +95,21 @@ pub enum Want {
     /// A session; the nonce matches the answer to it.
     #[default]
     Open,
-    /// A place for a transaction.
+    /// Places for a run of transactions.
     Place,
     /// The end of its session.
     End,
-    /// A place for a transaction with data, which ends in this slot.
-    Send,
-    /// Nothing yet: a part of the data of the next [`Want::Send`].
-    Data,
     /// That a question or an outcome be passed on. The payload of its RELAY stands for the participants.
     Relay,
 }
 
-/// Bytes of participants and data in a [`RequestSlot`]: what is left of its last cache line.
-const SLOT_BYTES: usize = 302;
+/// Bytes of participants, data and tail in a [`RequestSlot`]: what is left of its last cache line.
+const SLOT_BYTES: usize = 1_384;
 
-const _: () = assert!(4 * PARTICIPANTS_MAX < SLOT_BYTES && size_of::<RequestSlot>() <= 7 * 64);
-const _: () = assert!(Relay::LEN_MAX <= SLOT_BYTES && HEAD_LEN + Relay::LEN_MAX <= MESSAGE_MAX);
+const _: () = assert!(Relay::LEN_MAX <= SLOT_BYTES && HEAD_LEN + Relay::LEN_MAX <= REPLY_MAX);
+const _: () = assert!(4 * PARTICIPANTS_MAX + DATA_MAX <= SLOT_BYTES && size_of::<RequestSlot>() <= 24 * 64);
 
-/// A client's request, passed from ingress to `order`.
+/// A client's request with the tail of its run, passed from ingress to `order`.
 #[derive(Clone, Debug)]
 #[repr(C, align(64))]
 pub struct RequestSlot {
@@ -132,12 +130,14 @@ pub struct RequestSlot {
     /// The request may have been sent before.
     pub is_retry: bool,
     has_landmark: bool,
-    /// Where this slot's data begins within the transaction's, and its length.
-    data: [u16; 2],
+    /// Where in `bytes` the data ends, and the tail.
+    ends: [u16; 2],
     /// An order number from before the transaction's first attempt, if the client named one.
     pub(crate) since: Option<OrderNo>,
     len: u16,
-    /// The participants, then data.
+    /// The requests of the run.
+    count: u8,
+    /// The participants, then data, then the tail.
     bytes: [u8; SLOT_BYTES],
     /// Few requests have one, so it lies outside their cache lines.
     landmark: Landmark,
@@ -158,7 +158,8 @@ impl Default for RequestSlot {
             since: None,
             at: LocalTime::default(),
             len: 0,
-            data: [0; 2],
+            ends: [0; 2],
+            count: 1,
             bytes: [0; SLOT_BYTES],
         }
     }
@@ -195,33 +196,36 @@ impl RequestSlot {
         let len = bytes.len().min(SLOT_BYTES);
         self.bytes[..len].copy_from_slice(&bytes[..len]);
         self.len = u16::try_from(len).unwrap_or(0);
+        (self.count, self.ends) = (1, [self.len; 2]);
     }
 
-    /// Cuts data into the parts that go ahead of their request, and the end that fits beside its participants.
-    pub(crate) fn cut<'d>(data: &'d [u8], participants: &[u8]) -> (std::slice::Chunks<'d, u8>, &'d [u8]) {
-        let (ahead, end) = data.split_at((data.len() + participants.len()).saturating_sub(SLOT_BYTES));
-        (ahead.chunks(SLOT_BYTES), end)
-    }
-
-    /// Copies a part that [`Self::cut`] has made, which begins at `offset` of the data, behind the participants.
-    pub(crate) fn set_data(&mut self, offset: usize, part: &[u8]) {
-        self.bytes[usize::from(self.len)..][..part.len()].copy_from_slice(part);
-        self.data = [offset, part.len()].map(|n| u16::try_from(n).unwrap_or(0));
-    }
-
-    /// The data up to the end of this slot's part. `whole` keeps the parts of the slots before it.
-    pub(crate) fn gather<'d>(&'d self, whole: &'d mut [u8; DATA_MAX]) -> &'d [u8] {
-        let [offset, len] = self.data.map(usize::from);
-        let part = &self.bytes[usize::from(self.len)..][..len];
-        if offset == 0 && self.want == Want::Send {
-            return part;
+    /// Copies the data behind the participants, and lets `tail` fill the rest. That returns its requests and bytes.
+    #[inline(always)]
+    #[expect(clippy::cast_possible_truncation, reason = "both fit a slot")]
+    pub(crate) fn set_run(&mut self, data: &[u8], tail: impl FnOnce(&mut [u8]) -> (usize, usize)) {
+        let (own, rest) = self.bytes[usize::from(self.len)..].split_at_mut(data.len());
+        if !data.is_empty() {
+            own.copy_from_slice(data);
         }
-        whole[offset..][..len].copy_from_slice(part);
-        &whole[..offset + len]
+        let (end, (more, len)) = (SLOT_BYTES - rest.len(), tail(rest));
+        (self.count, self.ends) = (1 + more as u8, [end as u16, (end + len) as u16]);
+    }
+
+    /// The first request's data, and the other requests.
+    #[inline(always)]
+    pub(crate) fn run(&self) -> (&[u8], Tail<'_>) {
+        let [data, tail] = self.ends.map(usize::from);
+        (&self.bytes[usize::from(self.len)..data], Tail::new(&self.bytes[data..tail], usize::from(self.count) - 1))
+    }
+
+    /// How many requests it holds.
+    #[inline(always)]
+    pub(crate) fn count(&self) -> u8 {
+        if self.want == Want::Place { self.count } else { 1 }
     }
 }
 
-/// One encoded message for a client, passed from `order` to ingress.
+/// One encoded message for a client, or the answers to a run, passed from `order` to ingress.
 #[derive(Clone, Debug)]
 #[repr(C, align(64))]
 pub struct Outgoing {
@@ -231,6 +235,8 @@ pub struct Outgoing {
     pub instance: Instance,
     /// The client's credit: how many requests it may have in flight at this server; 0 means not stated.
     pub grant: u16,
+    /// How many messages it holds.
+    pub count: u16,
     /// When `order` queued the message: the time of the turn that delivered the entry.
     pub at: LocalTime,
     /// How many of `bytes` are in use.
@@ -242,7 +248,7 @@ pub struct Outgoing {
 impl Default for Outgoing {
     fn default() -> Self {
         let (instance, at) = (Instance::NONE, LocalTime::default());
-        Self { reply: Reply::default(), instance, grant: 0, at, len: 0, bytes: [0; MESSAGE_MAX] }
+        Self { reply: Reply::default(), instance, grant: 0, count: 1, at, len: 0, bytes: [0; MESSAGE_MAX] }
     }
 }
 

@@ -169,6 +169,8 @@
 //! | S170 | all servers go on from survivors or a backup, as another number, or from a snapshot of their disks | R-LANDMARK | `world::disasters` |
 //! | S210 | a request is in the order behind one of its sender that the ledger has refused | R-TURN | `mutations` |
 //! | S211 | a program goes on sending before it has seen a failure | R-RESUME | `mutations` |
+//! | S220 | a promise, or an entry of another stream, lies within a run | R-RUN | `scenarios`, `mutations` |
+//! | S221 | so does a cut, or the position of a snapshot or a checkpoint | R-RUN | `scenarios` |
 //! | S230 | a member needs a snapshot, and its host lacks the memory, or is slow to provide it | R-SPARE | `scenarios` |
 //! | S231 | a stateless process rejoins on a host without spare memory, and its first transfer fails | R-SPARE | `scenarios` |
 //! | S232 | checkpoints are due at all servers at once | R-STAGGER | `scenarios`, `mutations` |
@@ -306,6 +308,16 @@ pub struct Tally {
     pub schedules: u64,
     /// Entries that got a number.
     pub entries: u64,
+    /// Entries that were stamped behind the head of a run.
+    pub entries_in_tails: u64,
+    /// Times that delivery stopped within a run, to wait for a promise.
+    pub runs_split_by_promises: u64,
+    /// Runs past a cut, whose requests were stamped again or retried one by one.
+    pub runs_split_by_cuts: u64,
+    /// Snapshots whose position lay within a run.
+    pub runs_split_by_snapshots: u64,
+    /// Runs within which the credit ended.
+    pub runs_split_by_credit: u64,
     /// Attempts at requests beyond the first.
     pub retries: u64,
     /// Datagrams lost.
@@ -487,6 +499,7 @@ impl Tally {
             ($($field:ident)*) => { $(self.$field += other.$field;)* };
         }
         add! {
+            entries_in_tails runs_split_by_promises runs_split_by_cuts runs_split_by_snapshots runs_split_by_credit
             schedules entries retries losses too_long duplicated reordered replays moves cuts partitions pauses
             clock_jumps restarts crashes drains with_disks with_slow_disks slow_syncs power_cuts power_cuts_of_all
             restores lossless_restores rollbacks losses_told stops_of_all recoveries checkpoints disk_failures

@@ -71,6 +71,7 @@ impl Mutant {
             Self::RemovedRule(RemovedRule::KeepStopFile) => world.has_journals_off(),
             Self::RemovedRule(RemovedRule::ForgetAccepted | RemovedRule::AddUpBallots) => world.has_rival_ballots(),
             Self::RemovedRule(RemovedRule::ReplayPastGap) => world.has_gaps(),
+            Self::RemovedRule(RemovedRule::DeliverWholeRuns) => world.has_bursts(),
             Self::Fix(Fix::ShortenDatagrams) => world.has_narrow_path(),
             Self::RemovedRule(RemovedRule::IgnoreTurn) | Self::Fix(Fix::StopAtFailure) => world.has_senders_in_order(),
             Self::Fix(Fix::ResetRate) => world.synchronizes_clocks(),
@@ -173,6 +174,7 @@ caught! {
     s14_stamps_by_the_clock_alone: StampBelowPromise, Loss, 50, "hlc", "fell";
     s15_accepted_gaps: AcceptGaps, Loss, 50, "I6", "two orders";
     s16_promises_without_their_prefix: PromiseWithoutPrefix, Loss, 50, "R-TAKE", "promise";
+    s220_runs_delivered_whole: DeliverWholeRuns, Loss, 1_000, "I6", "stamped and smaller";
     s70_first_attempts_that_are_ignored: IgnoreFirstAttempt, All, 100, "I12", "which has";
     s27_duplicates_kept_by_the_ledger: LedgerKeepsDuplicates, Loss, 50, "I7", "numbers";
     s210_requests_numbered_out_of_turn: IgnoreTurn, All, 200, "I7", "numbers";

@@ -135,6 +135,10 @@ impl<W: Into<u32>> Outbox<W> for StepOutput {
         self.slice == 0 || delivered < self.slice
     }
 
+    fn tail_max(&mut self, delivered: u32) -> usize {
+        self.slice.checked_sub(delivered + 1).map_or(usize::MAX, |left| left as usize)
+    }
+
     fn merged(&mut self, stream: StreamId, ts: Timestamp) {
         self.merged.push((stream, ts));
         ordain_os::simulated::spend(self.cost);

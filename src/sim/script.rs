@@ -14,7 +14,7 @@ use ordain_protocol::replica::{
 };
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId};
-use ordain_wire::frame::{FrameView, IdShare};
+use ordain_wire::frame::{FrameView, IdShare, Tail, TailEntry};
 use ordain_wire::header::{Header, Held};
 use ordain_wire::peer::{PeerMessage, SETTINGS_MAX, Terms, messages};
 use ordain_wire::{Features, Few, StateFlags};
@@ -443,6 +443,16 @@ impl Sim {
 
     /// Like `ask_for`, without the turn, so that several requests can share one.
     pub(super) fn ask_without_turn(&mut self, server: usize, tx: TxId, request: u64, waiter: u32) {
+        self.ask_run(server, &[tx], request, waiter);
+    }
+
+    /// The same for a run that begins with number `request`. Returns how many requests were handled.
+    pub(super) fn ask_run(&mut self, server: usize, run: &[TxId], request: u64, waiter: u32) -> usize {
+        let (participants, mut tail, mut len, mut taken) = (Participants::held(&[[1, 0, 0, 0]]), [0; 4_096], 0, 0);
+        for &tx in &run[1..] {
+            len += TailEntry { tx, participants, data: &self.data }.write(&mut tail[len..]).unwrap();
+        }
+        let (tx, tail) = (run[0], Tail::new(&tail[..len], run.len() - 1));
         let (since, data) = (self.since, self.data.clone());
         self.with(server, |replica, now, output| {
             let request = Request {
@@ -450,13 +460,14 @@ impl Sim {
                 session: SessionId { created: Timestamp::new(900), nonce: 7 },
                 request: RequestNo::new(request),
                 tx,
-                participants: Participants::held(&[[1, 0, 0, 0]]),
+                participants,
                 depth: 0,
                 instance: Instance::NONE,
                 is_retry: false,
             };
-            replica.request_since(now, &request, since, &data, waiter, output);
+            taken = replica.request_run(now, (&request, &data, tail), since, waiter, output);
         });
+        1 + taken
     }
 
     /// Delivers one datagram, then runs its receiver's turn.

@@ -112,6 +112,27 @@ impl Workload {
         (self.open, self.unsent) = (self.open + count, self.unsent + count);
     }
 
+    /// Lets one or two clients submit many similar requests at the moment of an earlier one. A few repeat a transaction.
+    pub(super) fn add_bursts(&mut self, rng: &mut fastrand::Rng) {
+        let Some(like) = rng.choice(&self.asks) else { return };
+        let (client, start_ns, data, depth) = (like.client, like.start_ns, Rc::clone(&like.body.data), rng.u8(0..3));
+        let (clients, longest) = (rng.usize(1..=2), data.len().min([40, 250][rng.usize(0..2)]));
+        let count = [4, 10, 20, 40][rng.usize(0..4)];
+        for at in self.asks.len()..self.asks.len() + count {
+            // Those with a saved token name different numbers, which ends a run.
+            let mut id = tx(rng, at).bytes();
+            id[8] |= 1;
+            let data = data[..rng.usize(longest.min(1)..=longest)].into();
+            let mut body = Body { tx: TxId::new(id), participants: some(rng, 12, 4), data };
+            if let Some(other) = rng.choice(&self.asks).filter(|_| super::net::chance(rng, self.odd_ppm)) {
+                body = if rng.bool() { other.body.clone() } else { Body { tx: other.body.tx, ..body } };
+            }
+            let client = (client + at % clients) % self.clients;
+            self.asks.push(Ask { client, body, depth, start_ns, tries: 0, is_done: false });
+        }
+        (self.open, self.unsent) = (self.open + count, self.unsent + count);
+    }
+
     /// Gives requests data, and makes many name a participant below `watched`. Some repeat an earlier transaction,
     /// with the same data or with other data.
     pub(super) fn add_data(&mut self, rng: &mut fastrand::Rng, watched: u32) {

@@ -169,11 +169,17 @@ impl<T: Copy + PartialEq> Run<T> {
     /// Counts a value. If it differs from the last, `record` gets the run that it ends.
     #[inline(always)]
     pub fn add(&mut self, value: T, record: impl FnOnce(T, u32)) {
+        self.add_n(value, 1, record);
+    }
+
+    /// Counts a value so many times.
+    #[inline(always)]
+    pub fn add_n(&mut self, value: T, count: u32, record: impl FnOnce(T, u32)) {
         if value != self.value {
             self.end(record);
             self.value = value;
         }
-        self.count = self.count.wrapping_add(1);
+        self.count = self.count.wrapping_add(count);
     }
 
     /// Passes the values that are not recorded yet to `record`.

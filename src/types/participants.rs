@@ -89,7 +89,7 @@ impl<'a> Participants<'a> {
 
     /// The first id that is named twice.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn repeated(self) -> Option<NodeId> {
         match self.check() {
             Err(ParticipantsError::Twice(id)) => Some(id),
@@ -101,7 +101,7 @@ impl<'a> Participants<'a> {
     ///
     /// # Errors
     /// [`ParticipantsError`] if the list is invalid, but never `Ragged`.
-    #[inline]
+    #[inline(always)]
     pub fn check(self) -> Result<(), ParticipantsError> {
         match self.0 {
             [_] => Ok(()),

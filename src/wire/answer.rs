@@ -118,7 +118,7 @@ pub fn put_answer(
 ///
 /// # Panics
 /// As [`put_answer`].
-#[inline]
+#[inline(always)]
 pub fn put_parts(
     body: &mut BodyWriter<'_>,
     kind: AnswerKind,

@@ -12,11 +12,12 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
-use ordain_types::{DATA_MAX, FrameNo, PARTICIPANTS_MAX, StreamId, Timestamp};
+use ordain_types::{DATA_MAX, FrameNo, PARTICIPANTS_MAX, Span, StreamId, Timestamp};
 
 use super::bytes::{Fields, Full};
 use super::frame::{
-    DATA, ENTRY_LEN_MAX, EntryView, FRAME_HEAD_LEN, FrameView, IdShare, LONG_FRAME_MAX, Since, TS_MAX, data_len,
+    DATA, ENTRY_LEN_MAX, EntryView, FRAME_HEAD_LEN, FrameView, IdShare, LONG_FRAME_MAX, MARK, RUNS_SPAN_MAX, Since,
+    TS_MAX, Tail, data_len,
 };
 
 /// Builds one frame payload after the other in its own memory, taken at construction.
@@ -29,6 +30,9 @@ pub struct FrameBuilder {
     stream: StreamId,
     s: FrameNo,
     len: usize,
+    /// Where the entry that was pushed last begins.
+    head: usize,
+    has_runs: bool,
     count: u16,
     base: Timestamp,
     last: Timestamp,
@@ -45,7 +49,19 @@ impl FrameBuilder {
         let zero = Timestamp::new(0);
         let buf = vec![0; capacity.max(LONG_FRAME_MAX)].into_boxed_slice();
         let (stream, s) = Default::default();
-        Self { buf, capacity, limit: capacity, stream, s, len: 0, count: 0, base: zero, last: zero }
+        Self {
+            buf,
+            capacity,
+            limit: capacity,
+            stream,
+            s,
+            len: 0,
+            head: 0,
+            has_runs: false,
+            count: 0,
+            base: zero,
+            last: zero,
+        }
     }
 
     /// The largest size of a frame that is not one long entry. Callers reserve this much whatever the current limit is, because
@@ -81,13 +97,41 @@ impl FrameBuilder {
         let zero = Timestamp::new(0);
         let mut f = Fields::new(&mut self.buf[..FRAME_HEAD_LEN]);
         f.field(stream.server).field(0_u8).field(0_u16).field(stream.opened).field(s).field(zero).done();
-        (self.stream, self.s) = (stream, s);
+        (self.stream, self.s, self.has_runs) = (stream, s, false);
         (self.len, self.count, self.base, self.last) = (FRAME_HEAD_LEN, 0, zero, zero);
     }
 
     /// Sets the share of participant ids for the frame that was started.
     pub fn set_id_share(&mut self, share: IdShare) {
         self.buf[1] = share.byte();
+    }
+
+    /// Gives the frame that was just started the format with runs.
+    #[doc(hidden)]
+    pub fn allow_runs(&mut self) {
+        self.has_runs = true;
+    }
+
+    /// How many bytes of a tail fit behind the last entry.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn room_for_tail(&self) -> usize {
+        if self.has_runs && self.count > 0 { self.limit.saturating_sub(self.len) } else { 0 }
+    }
+
+    /// Makes the transaction that was pushed last the head of a run. Returns the run's last timestamp.
+    ///
+    /// # Panics
+    /// If the tail does not fit.
+    #[doc(hidden)]
+    #[inline]
+    pub fn push_tail(&mut self, tail: Tail<'_>) -> Timestamp {
+        let (wanted, end) = (tail.most(), self.len + self.room_for_tail());
+        let (count, len) = tail.attach(&mut self.buf[self.head..end], self.len - self.head);
+        (self.len, self.count) = (self.head + len, self.count + u16::from(count));
+        self.last = self.last.plus(Span::new(count.into()));
+        assert!(usize::from(count) == wanted && self.last.get() <= TS_MAX, "{count} of {wanted}, to {}", self.last);
+        self.last
     }
 
     /// Appends an entry.
@@ -115,7 +159,8 @@ impl FrameBuilder {
         let len = entry.len() + since.map_or(0, |_| Since::LEN) + data_len(data.len());
         let full = Full { need: len, room };
         let base = if self.count == 0 { entry.ts } else { self.base };
-        let Ok(delta) = u32::try_from(entry.ts.since(base).get()) else { return Err(full) };
+        let delta = u32::try_from(entry.ts.since(base).get()).ok();
+        let Some(delta) = delta.filter(|delta| *delta <= RUNS_SPAN_MAX || !self.has_runs) else { return Err(full) };
         let (Some(count), true) = (self.count.checked_add(1), len <= room || self.count == 0) else { return Err(full) };
         let mut f = Fields::new(&mut self.buf[self.len..self.len + len]);
         f.field(delta).field(entry.principal).field(entry.session).field(entry.request).field(entry.tx);
@@ -131,6 +176,7 @@ impl FrameBuilder {
             f.field(u16::try_from(data.len()).unwrap_or(u16::MAX)).bytes(data);
         }
         f.done();
+        self.head = self.len;
         (self.len, self.count, self.base, self.last) = (self.len + len, count, base, entry.ts);
         Ok(())
     }
@@ -147,6 +193,7 @@ impl FrameBuilder {
     /// If no entry was pushed.
     pub fn finish(&mut self) -> FrameView<'_> {
         assert!(self.count > 0, "a frame without entries");
+        self.buf[1] |= u8::from(self.has_runs) * MARK;
         Fields::new(&mut self.buf[2..4]).field(self.count).done();
         Fields::new(&mut self.buf[16..FRAME_HEAD_LEN]).field(self.base).done();
         let count = core::mem::take(&mut self.count);

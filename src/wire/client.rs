@@ -601,6 +601,39 @@ direction! {
     parse_to_client, ToClientMessages, ToClient
 }
 
+impl<'a> ToServerMessages<'a> {
+    /// Whether a REQUEST or SEND comes next.
+    #[doc(hidden)]
+    #[inline(always)]
+    #[must_use]
+    pub fn is_at_request(&self) -> bool {
+        matches!(self.left.clone().next(), Some(Ok(raw)) if ToServer::is_usual(raw))
+    }
+
+    /// Passes the next messages to `take`, while they are valid requests with all of their data and it takes them.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn take_requests(&mut self, mut take: impl FnMut(&RequestView<'a>, &'a [u8]) -> bool) {
+        let mut left = self.left.clone();
+        while let Some(Ok(Raw { kind, payload, .. })) = left.next() {
+            let (request, data) = match kind {
+                RequestView::KIND if let Ok(request) = RequestView::read(payload) => (request, &payload[..0]),
+                SendView::KIND
+                    if let Ok(send) = SendView::read(payload)
+                        && send.is_whole() =>
+                {
+                    (send.request, send.bytes)
+                }
+                _ => return,
+            };
+            if !take(&request, data) {
+                return;
+            }
+            self.left = left.clone();
+        }
+    }
+}
+
 /// Writes a SESSION message if `session` is not the one in force, and notes it.
 ///
 /// # Errors

@@ -29,6 +29,7 @@
 //! | 33554432 | wants encrypted datagrams |
 //! | 67108864 | supports named cursors, in commands and snapshots |
 //! | 268435456 | keeps a sender's order |
+//! | 536870912 | supports frames with runs |
 //! | 1073741824 | writes a checkpoint, or claims the turn for one |
 //!
 //! **Compatibility.** Version 1 sends these bytes as zero and ignores them, so old and new processes understand each
@@ -96,6 +97,9 @@ impl Features {
     /// Named cursors, in commands and snapshots.
     #[doc(hidden)]
     pub const CURSORS: Self = Self(1 << 26);
+    /// Frames with runs (R-RUN).
+    #[doc(hidden)]
+    pub const RUNS: Self = Self(1 << 29);
     /// The sender wants encrypted datagrams. That depends on its settings, so it is not part of [`Self::ALL`].
     #[doc(hidden)]
     pub const ENCRYPTS: Self = Self(1 << 25);
@@ -114,6 +118,7 @@ impl Features {
             | Self::ONCE.0
             | Self::RANGES.0
             | Self::IN_ORDER.0
+            | Self::RUNS.0
             | Self::WITNESS.0
             | Self::JOURNAL.0
             | Self::DATA.0

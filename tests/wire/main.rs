@@ -8,4 +8,5 @@ mod forward;
 mod golden;
 mod malformed;
 mod readers;
+mod runs;
 mod samples;

@@ -5,7 +5,8 @@
 //! Tables use a different seed in each process, so that nobody can choose colliding ids; no result depends on the seed.
 //! **Not here**: authentication. These hashes do not resist an attacker who knows the seed.
 
-use ordain_types::{NodeId, Participants, Principal, RequestNo, SessionId, TxId};
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Participants, Principal, RequestNo, SessionId, TxId};
+use ordain_wire::frame::{EntryView, IdShare, has_runs, id_share};
 
 const ODD_A: u64 = 0x2D35_8DCC_AA6C_78A5;
 const ODD_B: u64 = 0x8BB8_4B93_962E_ACC9;
@@ -63,8 +64,102 @@ fn bytes(digest: u64, bytes: &[u8]) -> u64 {
 
 /// Folds participants, in their order, into a running digest.
 #[inline]
-pub(crate) fn participants(digest: u64, participants: Participants<'_>) -> u64 {
+fn participants(digest: u64, participants: Participants<'_>) -> u64 {
     participants.iter().fold(digest, |digest, id| fold(digest, u64::from(id.get())))
+}
+
+/// Adds two words to a running digest. Unlike in [`fold`], no product waits for the one before.
+#[inline(always)]
+pub(super) const fn absorb(digest: u64, [one, two]: [u64; 2]) -> u64 {
+    digest.rotate_left(23).wrapping_add(mix(one ^ ODD_A, two ^ ODD_B))
+}
+
+/// Adds data to a running digest, as [`absorb`] does.
+#[inline(never)]
+pub(super) fn absorb_data(digest: u64, data: &[u8]) -> u64 {
+    let step = |digest, block: &[u8; 16]| absorb(digest, tx_words(TxId::new(*block)));
+    let (blocks, rest) = data.as_chunks();
+    let (groups, blocks) = blocks.as_chunks::<4>();
+    let digest = blocks.iter().fold(groups.iter().fold(digest, |digest, group| group.iter().fold(digest, step)), step);
+    let short = || rest.iter().fold(0, |word, byte| word << 8 | u128::from(*byte)).to_le_bytes();
+    // The last block overlaps the one before, which saves a copy.
+    let digest = if rest.is_empty() { digest } else { step(digest, &data.last_chunk().copied().unwrap_or_else(short)) };
+    fold(digest, data.len() as u64)
+}
+
+/// A digest of participants and data, which never leaves its process.
+#[inline(always)]
+pub(crate) fn content(participants: Participants<'_>, data: &[u8]) -> u64 {
+    let digest = self::participants(0, participants);
+    if data.is_empty() { digest } else { absorb_data(digest, data) }
+}
+
+/// What a frame says of all its entries.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Format {
+    pub(super) share: IdShare,
+    pub(super) has_runs: bool,
+}
+
+impl Format {
+    #[inline]
+    pub(crate) fn of(frame: &[u8]) -> Self {
+        Self { share: id_share(frame), has_runs: has_runs(frame) }
+    }
+
+    #[inline(always)]
+    pub(super) const fn rules(self, head: &EntryView<'_>) -> (IdShare, Prefix) {
+        (self.share, if self.has_runs { Prefix::of_run(head) } else { Prefix::Plain })
+    }
+}
+
+/// How an entry enters the prefix hash. Its frame decides that, so servers agree wherever they split a run.
+///
+/// Both kinds cover number, stamp, principal, session, request and transaction; then id and sequence number of each
+/// participant, in their order; then the data.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Prefix {
+    /// Word by word.
+    Plain,
+    /// In a frame with runs: two words at a time, after this digest of principal and session.
+    OfRun(u64),
+}
+
+impl Prefix {
+    #[inline(always)]
+    pub(super) const fn of_run(entry: &EntryView<'_>) -> Self {
+        Self::OfRun(absorb(entry.principal.get(), [entry.session.created.get(), entry.session.nonce]))
+    }
+
+    #[inline(always)]
+    pub(super) fn head(self, before: u64, order: OrderNo, entry: &EntryView<'_>) -> u64 {
+        let (EntryView { ts, principal, session, request, .. }, [one, two]) = (*entry, tx_words(entry.tx));
+        match self {
+            Self::Plain => {
+                let digest = fold(fold(fold(before, order.get()), ts.get()), principal.get());
+                fold(fold(fold(fold(fold(digest, session.created.get()), session.nonce), request.get()), one), two)
+            }
+            Self::OfRun(sender) => {
+                absorb(absorb(fold(before, order.get() ^ sender), [ts.get(), request.get()]), [one, two])
+            }
+        }
+    }
+
+    #[inline(always)]
+    pub(super) const fn part(self, digest: u64, id: NodeId, seq: ParticipantSeq) -> u64 {
+        match self {
+            Self::Plain => fold(fold(digest, id.get() as u64), seq.get()),
+            Self::OfRun(_) => absorb(digest, [id.get() as u64, seq.get()]),
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn data(self, digest: u64, data: &[u8]) -> u64 {
+        match self {
+            Self::Plain => bytes(digest, data),
+            Self::OfRun(_) => absorb_data(digest, data),
+        }
+    }
 }
 
 /// The seeded hash functions of the tables.

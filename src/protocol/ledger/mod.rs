@@ -36,7 +36,7 @@
 //!
 //! | files | what they hold |
 //! |---|---|
-//! | `state` | the [`Ledger`], and the steps above |
+//! | `state` | the [`Ledger`], and the steps above; `state::run` takes the first three once for a run |
 //! | `sessions`, `session_tombstones` | the outcomes of each session's requests; the sessions that clients have ended |
 //! | `records`, `tx_index`, `simd` | the retained records, and their index by transaction id |
 //! | `participants`, `quota` | each participant's sequence; how many ids each principal has introduced |
@@ -71,6 +71,7 @@ mod tx_index;
 
 pub use data::commands::Command;
 pub use data::limits::DataLimits;
+pub(crate) use hash::Format;
 pub use history::Seen;
 pub use limits::{CREATED_AHEAD_MAX, Limits, LimitsError, ROWS_MAX};
 pub use ordain_types::{Participants, ParticipantsError, ParticipantsIter};

@@ -487,13 +487,14 @@ impl Records {
         dropped
     }
 
+    #[inline(always)]
     fn evict_for_data(&mut self, cells: usize) -> u64 {
-        let first = self.first();
+        let len = self.len;
         while let Some(oldest) = self.data.expire(self.first(), cells) {
-            (self.first().get()..=oldest.get()).for_each(|_| self.drop_oldest());
+            (self.first().get()..oldest.get() + 1).for_each(|_| self.drop_oldest());
         }
         self.keep_ids(self.keeps_ids);
-        self.first().get() - first.get()
+        (len - self.len) as u64
     }
 }
 

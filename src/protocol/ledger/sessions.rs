@@ -217,6 +217,13 @@ impl Sessions {
         self.find_or_create(principal, id, now, pos)
     }
 
+    /// Notes a later use of the session that was entered last.
+    #[inline(always)]
+    pub(super) fn touch(&mut self, row: u32, now: Timestamp, pos: u64) {
+        let row = &mut self.rows[row as usize];
+        (row.last_used, row.touched) = (now, pos);
+    }
+
     #[inline(never)]
     fn find_or_create(
         &mut self,

@@ -6,11 +6,11 @@ use ordain_types::{
     Cause, NodeId, OrderNo, ParticipantSeq, Participants, Principal, Refusal, RequestNo, SessionId, Timestamp, TxId,
 };
 use ordain_wire::Features;
-use ordain_wire::frame::{EntryView as Entry, IdShare, Since};
+use ordain_wire::frame::{EntryView as Entry, IdShare, Since, Tail};
 use ordain_wire::history::Ancestry;
 
 use super::data::state::DataState;
-use super::hash::{self, TableHasher};
+use super::hash::{self, Format, Prefix, TableHasher};
 use super::limits::Limits;
 use super::participants::{self, ParticipantTable};
 use super::quota::{self, Quota};
@@ -20,13 +20,13 @@ use super::sessions::{self, RequestOutcome, Sessions, Why};
 use super::simd::Avx2;
 use super::tx_index::{Scalar, Search};
 
+mod run;
+
 /// How many of the last prefix hashes are kept for comparison with other servers.
 pub const HASHES_KEPT: usize = 1024;
 
 /// Up to this many sessions fit a cache of half a megabyte, so prefetching them gains nothing.
 const CACHED_SESSIONS: usize = 256;
-/// Stands for any number of participants.
-const ANY: usize = 0;
 const HASHES_MASK: u64 = HASHES_KEPT as u64 - 1;
 pub(super) const INITIAL_HASH: u64 = 0x6F72_6461_696E;
 const _: () = assert!(HASHES_KEPT.is_power_of_two());
@@ -171,13 +171,7 @@ impl Ledger {
     /// As [`Ledger::deliver`].
     #[inline(always)]
     pub fn deliver_with(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        self.begin_delivery(entry, share);
-        match entry.participants.len() {
-            1 => self.evaluate_with::<1>(entry, share),
-            2 => self.evaluate_with::<2>(entry, share),
-            3 => self.evaluate_with::<3>(entry, share),
-            _ => self.evaluate_with::<ANY>(entry, share),
-        }
+        self.deliver_data(entry, share, &[])
     }
 
     /// As [`Ledger::deliver_with`], for an entry that may have data.
@@ -186,30 +180,7 @@ impl Ledger {
     /// As [`Ledger::deliver`], and if the data is longer than [`DATA_MAX`](ordain_types::DATA_MAX).
     #[inline(always)]
     pub fn deliver_data(&mut self, entry: &Entry<'_>, share: IdShare, data: &[u8]) -> Outcome {
-        if data.is_empty() { self.deliver_with(entry, share) } else { self.deliver_some_data(entry, share, data) }
-    }
-
-    #[inline(never)]
-    fn deliver_some_data(&mut self, entry: &Entry<'_>, share: IdShare, data: &[u8]) -> Outcome {
-        assert!(data.len() <= ordain_types::DATA_MAX, "{} bytes of data", data.len());
-        if self.data_limits().is_none() {
-            self.apply_offers();
-        }
-        if let Some(limits) = self.room_for_data(data.len()) {
-            self.reserve_data(limits);
-        }
-        self.begin_delivery(entry, share);
-        self.evaluate_and_count::<ANY>(Scalar, entry, share, data)
-    }
-
-    #[inline(always)]
-    fn begin_delivery(&mut self, entry: &Entry<'_>, share: IdShare) {
-        assert!(entry.ts >= self.time, "delivered {} after {}", entry.ts, self.time);
-        self.time = entry.ts;
-        self.counters.delivered = self.counters.delivered.wrapping_add(1);
-        if self.quota.is_in_force() == (share == IdShare::ALL) {
-            self.switch_quota(share);
-        }
+        self.deliver_run(entry, data, None, Format { share, has_runs: false })
     }
 
     /// The precise reason, if there is one, for which the entry that was delivered last got this refusal.
@@ -480,50 +451,16 @@ impl Ledger {
         }
     }
 
-    /// Evaluates an entry with the best code for this processor.
-    #[inline(always)]
-    fn evaluate_with<const PARTICIPANTS: usize>(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        #[cfg(target_arch = "x86_64")]
-        if let Some(avx2) = self.avx2 {
-            #[expect(unsafe_code, reason = "code for instructions that not every processor has")]
-            // SAFETY: `avx2` proves that this processor has them.
-            return unsafe { self.evaluate_avx2::<PARTICIPANTS>(avx2, entry, share) };
-        }
-        self.evaluate_scalar::<PARTICIPANTS>(entry, share)
-    }
-
-    #[inline(never)]
-    fn evaluate_scalar<const PARTICIPANTS: usize>(&mut self, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        self.evaluate_and_count::<PARTICIPANTS>(Scalar, entry, share, &[])
-    }
-
-    #[cfg(target_arch = "x86_64")]
-    #[target_feature(enable = "avx2,bmi1,bmi2")]
-    fn evaluate_avx2<const PARTICIPANTS: usize>(&mut self, search: Avx2, entry: &Entry<'_>, share: IdShare) -> Outcome {
-        self.evaluate_and_count::<PARTICIPANTS>(search, entry, share, &[])
-    }
-
-    #[inline(always)]
-    fn evaluate_and_count<const PARTICIPANTS: usize>(
-        &mut self,
-        search: impl Search,
-        entry: &Entry<'_>,
-        share: IdShare,
-        data: &[u8],
-    ) -> Outcome {
-        // Where the compiler knows the length, it unrolls the loops over participants.
-        assert!(PARTICIPANTS == ANY || entry.participants.len() == PARTICIPANTS);
-        let outcome = self.evaluate(search, entry, share, data);
-        if let Outcome::Refused(refusal) = outcome {
-            core::hint::cold_path();
-            self.counters.refused[usize::from(refusal.code()) - 1] += 1;
-        }
-        outcome
-    }
-
     /// Steps 1 to 3 of the list in `mod.rs`.
     #[inline(always)]
-    fn evaluate(&mut self, search: impl Search, entry: &Entry<'_>, share: IdShare, data: &[u8]) -> Outcome {
+    fn evaluate<'a>(
+        &mut self,
+        search: impl Search,
+        entry: &Entry<'a>,
+        data: &'a [u8],
+        tail: Option<&mut Tail<'a>>,
+        format: Format,
+    ) -> Outcome {
         if entry.request.get() == 0 || entry.participants.check().is_err() {
             return Outcome::Refused(Refusal::Malformed);
         }
@@ -536,15 +473,15 @@ impl Ledger {
                 self.detail = Cause::OutOfTurn.detail();
                 return Outcome::Refused(Cause::OutOfTurn.refusal());
             }
-            self.number_and_remember(search, row, entry, share, data)
+            self.number_run(search, row, (*entry, data), tail, format)
         } else {
-            self.evaluate_earlier(row, entry, share, data)
+            self.evaluate_earlier(row, entry, format, data)
         }
     }
 
     /// Step 3 for a request that is not its session's newest.
     #[inline(never)]
-    fn evaluate_earlier(&mut self, row: u32, entry: &Entry<'_>, share: IdShare, data: &[u8]) -> Outcome {
+    fn evaluate_earlier(&mut self, row: u32, entry: &Entry<'_>, format: Format, data: &[u8]) -> Outcome {
         match self.recall_earlier(row, entry.request, entry.tx, entry.participants, data) {
             Some(Ok(order)) => {
                 self.counters.requests_repeated += 1;
@@ -554,7 +491,7 @@ impl Ledger {
                 self.detail = detail;
                 Outcome::Refused(refusal)
             }
-            None => self.number_and_remember(Scalar, row, entry, share, data),
+            None => self.number_and_remember(Scalar, row, entry, format.rules(entry), data),
         }
     }
 
@@ -564,10 +501,10 @@ impl Ledger {
         search: impl Search,
         row: u32,
         entry: &Entry<'_>,
-        share: IdShare,
+        rules: (IdShare, Prefix),
         data: &[u8],
     ) -> Outcome {
-        let outcome = self.number(search, entry, share, data);
+        let outcome = self.number(search, entry, rules, data);
         let remembered = match outcome {
             Outcome::Numbered(order) | Outcome::Repeated(order) => RequestOutcome::Answered(order),
             Outcome::Refused(refusal) => {
@@ -621,7 +558,13 @@ impl Ledger {
 
     /// Steps 4 to 6 of the list in `mod.rs`.
     #[inline(always)]
-    fn number(&mut self, search: impl Search, entry: &Entry<'_>, share: IdShare, data: &[u8]) -> Outcome {
+    fn number(
+        &mut self,
+        search: impl Search,
+        entry: &Entry<'_>,
+        (share, prefix): (IdShare, Prefix),
+        data: &[u8],
+    ) -> Outcome {
         let tx = self.records.hashed(entry.tx);
         let known = if self.forgets_duplicates() { None } else { self.records.find_hashed(search, tx) };
         if let Some(order) = known {
@@ -647,7 +590,7 @@ impl Ledger {
             return Outcome::Refused(Refusal::ParticipantsFull);
         }
         let order = self.records.last().next();
-        let mut digest = head_hash(self.hash, order, entry);
+        let mut digest = prefix.head(self.hash, order, entry);
         let nodes = &mut self.participants;
         let dropped = self.records.append(
             entry.ts,
@@ -656,7 +599,7 @@ impl Ledger {
             #[inline(always)]
             |index, id| {
                 let part = nodes.advance(&found, index, id, order);
-                digest = hash::fold(hash::fold(digest, u64::from(id.get())), part.seq.get());
+                digest = prefix.part(digest, id, part.seq);
                 part
             },
         );
@@ -666,7 +609,7 @@ impl Ledger {
             self.snapshots += u64::from(self.participants.spread());
         }
         if !data.is_empty() {
-            digest = hash::data(digest, data);
+            digest = prefix.data(digest, data);
             self.counters.records_dropped += self.records.attach(entry.principal, data);
         }
         if !self.data.backlogs.is_empty() {
@@ -696,24 +639,6 @@ impl Limits {
             + participants::bytes(self.participants)
             + quota::BYTES
     }
-}
-
-/// The prefix hash covers number, stamp, principal, session, request, transaction; then id and sequence number of
-/// each participant, in their order; then the data.
-#[inline(always)]
-fn head_hash(before: u64, order: OrderNo, entry: &Entry<'_>) -> u64 {
-    let [one, two] = hash::tx_words(entry.tx);
-    let words = [
-        order.get(),
-        entry.ts.get(),
-        entry.principal.get(),
-        entry.session.created.get(),
-        entry.session.nonce,
-        entry.request.get(),
-        one,
-        two,
-    ];
-    words.into_iter().fold(before, hash::fold)
 }
 
 pub(super) const fn hash_slot(order: OrderNo) -> usize {

@@ -35,7 +35,7 @@ use core::ops::{Index, IndexMut, Range};
 use ordain_types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
 use ordain_wire::Few;
 use ordain_wire::builder::FrameBuilder;
-use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, IdShare, Since, data_len, id_share};
+use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, IdShare, Since, Tail, data_len, id_share};
 use ordain_wire::snapshot::{Moment, StreamRow};
 
 use self::stream::{Acceptance, Stream, is_possible};
@@ -326,7 +326,7 @@ impl Streams {
     }
 
     /// Appends an entry to the frame of this turn. If that frame is full, closes it and begins the next. Returns false
-    /// if there is no room for a new frame. A new frame carries `share`.
+    /// if there is no room for a new frame. A new frame carries `share` and `has_runs`.
     #[inline(always)]
     pub(super) fn write(
         &mut self,
@@ -334,7 +334,7 @@ impl Streams {
         entry: &EntryView<'_>,
         since: Option<Since>,
         data: &[u8],
-        share: IdShare,
+        (share, has_runs): (IdShare, bool),
     ) -> bool {
         if !self.building.is_empty() && self.building.push_with(entry, since, data).is_ok() {
             return true;
@@ -345,9 +345,24 @@ impl Streams {
         };
         self.building.start(self.all[row].id, self.all[row].store.len().next());
         self.building.set_id_share(share);
+        if has_runs {
+            self.building.allow_runs();
+        }
         let pushed = self.building.push_with(entry, since, data);
         assert!(pushed.is_ok(), "an entry must fit an empty frame");
         true
+    }
+
+    /// How many bytes of a tail fit behind the entry that was just written.
+    #[inline]
+    pub(super) fn room_for_tail(&self) -> usize {
+        self.building.room_for_tail()
+    }
+
+    /// Appends that tail, and returns its last timestamp.
+    #[inline]
+    pub(super) fn write_tail(&mut self, tail: Tail<'_>) -> Timestamp {
+        self.building.push_tail(tail)
     }
 
     /// Closes the frame of this turn, if anything was stamped.

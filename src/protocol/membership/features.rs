@@ -14,6 +14,17 @@ use crate::replica::io::Sender;
 /// The maximum interval between the messages of a joining process.
 pub(crate) const HEARD: Span = Span::secs(1);
 
+/// Whether the operator agrees to a feature that keeps older builds out, although no client asks for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Consent {
+    /// No.
+    Never,
+    /// In an instance that this process founds, with peers that all support it.
+    IfNew,
+    /// Yes, once all members support it.
+    Given,
+}
+
 /// What a process has said of itself.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Announcement {

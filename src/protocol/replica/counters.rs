@@ -14,6 +14,10 @@ macro_rules! with_counters {
     ($user:ident $($before:tt)*) => { $user! { $($before)* and {
         /// Requests stamped.
         stamped: Counter, "";
+        /// Requests stamped together with the one before them, in a run. They cost about half as much.
+        stamped_in_tails: Counter, "";
+        /// Runs of requests within which their principal's credit ended.
+        runs_over_credit: Counter, "";
         /// Own frames broadcast.
         frames_sent: Counter, "";
         /// Datagrams that carried own frames.

@@ -131,6 +131,14 @@ pub trait Outbox<W> {
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]);
     /// Sends an answer to a waiting client.
     fn answer(&mut self, waiter: W, answer: &Answer<'_>);
+    /// Sends the answers to a run of `count` requests, whose numbers count up from those of `first`.
+    #[doc(hidden)]
+    fn answer_run(&mut self, waiter: W, first: &Answer<'_>, count: u32)
+    where
+        W: Copy,
+    {
+        (0..count).for_each(|steps| self.answer(waiter, &first.later(steps)));
+    }
     /// Tells a waiting client that its provisional answer was right.
     fn confirm(&mut self, waiter: W, key: &RequestKey);
     /// Sends a refusal to a waiting client.
@@ -160,6 +168,11 @@ pub trait Outbox<W> {
     fn goes_on(&mut self, _delivered: u32) -> bool {
         true
     }
+    /// How many entries of its run may go with the one that `goes_on` has just allowed.
+    #[doc(hidden)]
+    fn tail_max(&mut self, _delivered: u32) -> usize {
+        usize::MAX
+    }
     /// How many more bytes of records the journal takes now.
     #[doc(hidden)]
     fn journal_room(&self) -> usize {
@@ -172,6 +185,11 @@ pub trait Outbox<W> {
     fn delivered(&mut self, _order: OrderNo, _ledger: &Ledger) {}
     /// Called for every delivered entry, numbered or not, in the total order.
     fn merged(&mut self, _stream: StreamId, _ts: Timestamp) {}
+    /// The same for the `count` entries that were delivered with the one at `head`.
+    #[doc(hidden)]
+    fn merged_tail(&mut self, stream: StreamId, head: Timestamp, count: u32) {
+        (1..=count).for_each(|steps| self.merged(stream, head.plus(Span::new(steps.into()))));
+    }
 }
 
 /// The timestamps of a datagram, in cluster time.

@@ -68,6 +68,7 @@ pub use io::{Now, Outbox, Refused, Request, Sender, Stamps, To};
 pub use ledger_plan::LedgerPlan;
 pub use settings::{Differs, InForce, Insurance, Redundancy, Settings};
 
+pub use super::membership::features::Consent;
 pub use super::requests::answer::{Answer, Standing};
 
 /// One server's protocol state machine. `W` is the caller's type for the destination of an answer.

@@ -166,6 +166,8 @@ pub enum RemovedRule {
     OutrunDisks,
     /// R-SAVE: an heir votes, and leaves the state of the clean stop on the disk (S99).
     KeepStopFile,
+    /// R-RUN: a tail is delivered with its head, whatever other streams hold or have promised (S220).
+    DeliverWholeRuns,
     /// R-DATA: an entry that is stamped again loses its data (S100).
     RestampWithoutData,
     /// R-DATA: data comes into force although a member does not support it (S101).

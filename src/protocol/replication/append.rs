@@ -32,7 +32,8 @@ impl<W: Copy> Replica<W> {
             tx: request.tx,
             participants: request.participants,
         };
-        let is_written = self.streams.write(now.local, &entry, self.since_field(now, since), data, self.id_share(now));
+        let format = (self.id_share(now), self.has_runs());
+        let is_written = self.streams.write(now.local, &entry, self.since_field(now, since), data, format);
         self.counters.stamped += u64::from(is_written);
         is_written
     }

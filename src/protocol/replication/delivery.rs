@@ -2,19 +2,19 @@
 //!
 //! **Why it is right.** An entry is delivered when every open stream has promised past it, so nothing smaller can
 //! follow, and when it is decided, so no crash of a minority can lose it. Both together are one round trip.
-//! **Why in runs.** Neither promises nor acknowledgements change during delivery. So the rule is applied in full to one
-//! entry, and those behind it in its frame need one comparison each (`run_end`).
+//! **Why by frames.** Neither promises nor acknowledgements change during delivery. So the rule is applied in full to one
+//! entry, and each run behind it in its frame needs one comparison (`last_deliverable`).
 //! **Invariants**, asserted in release: delivered timestamps rise strictly by (ts, server).
 //! It stops at the first entry that may not be delivered, and when [`Outbox::goes_on`] says so.
 //! **R-MEMORY.** It also stops at an entry for which the ledger has to grow, while the host lacks that memory.
 //!
 //! **Budget**: 2,250 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
-use ordain_types::{Cause, FrameNo, OrderNo, Refusal, RequestNo, ServerId, Span, Timestamp};
+use ordain_types::{Cause, FrameNo, OrderNo, Refusal, ServerId, Span, StreamId, Timestamp};
 use ordain_wire::command::required_by;
-use ordain_wire::frame::{Entries, EntryView, FRAME_HEAD_LEN, Purpose, Since, id_share};
+use ordain_wire::frame::{ENTRY_HEAD_LEN, Entries, EntryView, FRAME_HEAD_LEN, Purpose, Tail, TailEntry};
 
 use super::blocked::Blocked;
-use crate::ledger::{Command, Ledger, Limits, Outcome};
+use crate::ledger::{Command, Format, Ledger, Limits, Outcome};
 use crate::replica::Replica;
 use crate::replica::events::{Event, SnapshotReason};
 use crate::replica::io::{Now, Outbox, Refused};
@@ -39,7 +39,7 @@ impl<W: Copy> Replica<W> {
 
     /// Up to this timestamp, the entries of `row` precede those of all other streams, and none of `limits`.
     #[inline]
-    fn run_end(&self, row: usize, limits: impl Iterator<Item = Timestamp>) -> Timestamp {
+    fn last_deliverable(&self, row: usize, limits: impl Iterator<Item = Timestamp>) -> Timestamp {
         let others = self.streams.live().iter().enumerate().filter(|(at, _)| *at != row);
         let before_heads =
             others.filter_map(|(_, stream)| Some(Timestamp::new(stream.head()?.get().saturating_sub(1))));
@@ -95,7 +95,7 @@ impl<W: Copy> Replica<W> {
         while let Some((row, ts)) = self.streams.smallest() {
             let Blocked::Head { unpromised: 0, undecided: false, .. } = self.blocked_at(row, ts) else { return true };
             if !out.goes_on(delivered)
-                || !self.deliver_run(now, row, self.run_end(row, self.promises()), &mut delivered, out)
+                || !self.deliver_frame(now, row, self.last_deliverable(row, self.promises()), &mut delivered, out)
             {
                 return self.waits_for_memory(now, out);
             }
@@ -113,7 +113,7 @@ impl<W: Copy> Replica<W> {
         while let Some((row, _)) =
             self.streams.smallest().filter(|(row, ts)| (*ts, self.streams[*row].id.server) <= last)
         {
-            if !self.deliver_run(now, row, self.run_end(row, [before].into_iter()), &mut 0, out) {
+            if !self.deliver_frame(now, row, self.last_deliverable(row, [before].into_iter()), &mut 0, out) {
                 return;
             }
         }
@@ -122,7 +122,7 @@ impl<W: Copy> Replica<W> {
     /// Delivers the head of `row`, which must satisfy R-DELIVER, and the following entries of its frame up to `end`.
     /// Returns false if the caller ends the turn first, or memory is short.
     #[inline(never)]
-    fn deliver_run(
+    fn deliver_frame(
         &mut self,
         now: Now,
         row: usize,
@@ -138,18 +138,17 @@ impl<W: Copy> Replica<W> {
         let bytes = self.streams[row].store.lend();
         let frame = bytes.get(held.range()).unwrap_or_default();
         if first == FRAME_HEAD_LEN {
-            self.ledger.warm(Entries::of(frame));
+            self.ledger.warm_frame(frame);
         }
-        let share = id_share(frame);
+        let (format, mut in_tails) = (Format::of(frame), 0);
         let timing = self.timing(now, held.came(), id.server == self.settings.me);
-        let (mut entries, mut so_far, has_overlay) =
-            (Entries::from(frame, first), *delivered, self.speculation.is_some());
+        let (mut entries, mut so_far) = (Entries::from(frame, first), *delivered);
         let is_own = self.streams.is_awaited(id, oldest);
         let previous = self.streams.last_delivered();
-        // Timestamps rise within a frame, so the ends of a run stand for all of it.
+        // Timestamps rise within a frame, so the first and the last entry stand for all.
         self.streams.note_delivered((oldest, id.server));
         let goes_on = loop {
-            let since = Since::at(entries.rest(), 0);
+            let (at, since) = (entries.offset(), entries.since());
             let Some((entry, data)) = entries.next_with_data() else { panic!("stream {id} lost an undelivered entry") };
             if (entry.participants.is_empty() || (!data.is_empty() && self.ledger.may_grow_for_data()))
                 && !self.has_memory_for(now, &entry, data, out)
@@ -159,30 +158,21 @@ impl<W: Copy> Replica<W> {
                     self.streams.undo_delivered(previous);
                     return false;
                 }
-                entries = entries_after(frame, first, so_far - *delivered);
+                entries = Entries::from(frame, at);
                 break false;
             }
             self.ledger.expect(since);
-            so_far += 1;
-            // Control entries have no waiter, so their refusals are never sent.
-            let outcome = if entry.participants.is_empty() {
-                self.deliver_control(&entry, data, out)
+            if entries.is_in_tail() {
+                let mut tail = entries.tail();
+                tail.limit(out.tail_max(so_far));
+                self.limit_tail(&entry, &mut tail, end, is_own);
+                let more = self.deliver_run((id, format, is_own), &entry, data, Some(&mut tail), out);
+                entries.catch_up(&tail);
+                (so_far, in_tails) = (so_far + more, in_tails + more as usize);
             } else {
-                self.ledger.deliver_data(&entry, share, data)
-            };
-            let (request, position) = (entry.request, (entry.ts, id.server));
-            let predicted = has_overlay && self.was_predicted(position, outcome);
-            if has_overlay && entry.purpose() == Purpose::Forget {
-                // The overlay may have continued a sequence that is now forgotten.
-                self.discard_speculation();
+                self.deliver_run((id, format, is_own), &entry, data, None, out);
             }
-            out.merged(id, position.0);
-            if let Outcome::Numbered(order) = outcome {
-                out.delivered(order, &self.ledger);
-            }
-            if is_own {
-                self.finish_own(request, outcome, predicted, out);
-            }
+            so_far += 1;
             if entries.next_ts().is_none_or(|ts| ts > end) {
                 break true;
             }
@@ -190,17 +180,72 @@ impl<W: Copy> Replica<W> {
                 break false;
             }
         };
-        let (count, offset) = (so_far - core::mem::replace(delivered, so_far), frame.len() - entries.rest().len());
+        let (count, offset) = (so_far - core::mem::replace(delivered, so_far), entries.offset());
         self.streams[row].store.take_back(bytes);
         if count > 1 {
             self.streams.note_delivered((self.ledger.time(), id.server));
         }
         if !is_own {
-            self.flow.merged(count, offset - first);
+            self.flow.merged(count, offset - first + in_tails * (ENTRY_HEAD_LEN - TailEntry::FIXED_LEN));
         }
         self.count_completions(now, oldest, count, &timing);
         self.streams[row].advance(offset);
         goes_on
+    }
+
+    /// R-RUN: splits a run after the timestamp `end`, and wherever its entries need care one by one.
+    #[inline(always)]
+    fn limit_tail(&self, head: &EntryView<'_>, tail: &mut Tail<'_>, end: Timestamp, is_own: bool) {
+        if !self.settings.omits(RemovedRule::DeliverWholeRuns) {
+            tail.limit(usize::try_from(end.since(head.ts).get()).unwrap_or(usize::MAX));
+        }
+        if self.speculation.as_ref().is_some_and(|overlay| overlay.first().is_some()) {
+            tail.limit(0);
+        }
+        if is_own {
+            self.ledger.limit_to_retention(head, tail);
+        }
+    }
+
+    /// Delivers an entry and what the ledger takes of its tail, and answers them. Returns how many it took of the tail.
+    #[inline(always)]
+    #[expect(clippy::cast_possible_truncation, reason = "a run is short")]
+    fn deliver_run<'a>(
+        &mut self,
+        (stream, format, is_own): (StreamId, Format, bool),
+        head: &EntryView<'a>,
+        data: &'a [u8],
+        tail: Option<&mut Tail<'a>>,
+        out: &mut impl Outbox<W>,
+    ) -> u32 {
+        let (before, has_tail) = (self.ledger.last_order().get(), tail.is_some());
+        // Control entries have no waiter, so their refusals are never sent.
+        let last = if head.participants.is_empty() {
+            self.deliver_control(head, data, out)
+        } else {
+            self.ledger.deliver_run(head, data, tail, format)
+        };
+        let more = if has_tail { self.ledger.time().since(head.ts).get() as u32 } else { 0 };
+        let predicted = self.was_predicted((head.ts, stream.server), last);
+        if self.speculation.is_some() && head.purpose() == Purpose::Forget {
+            // The overlay may have continued a sequence that is now forgotten.
+            self.discard_speculation();
+        }
+        out.merged(stream, head.ts);
+        if more > 0 {
+            out.merged_tail(stream, head.ts, more);
+        }
+        (before..self.ledger.last_order().get()).for_each(|order| out.delivered(OrderNo::new(order + 1), &self.ledger));
+        let mut done = 0;
+        while is_own && done < more {
+            let outcome = Outcome::Numbered(OrderNo::new(before + 1 + u64::from(done)));
+            let numbered = more + u32::from(matches!(last, Outcome::Numbered(_))) - done;
+            done += self.finish_own(head.request.get() + u64::from(done), outcome, numbered, false, out);
+        }
+        if is_own && done == more {
+            self.finish_own(head.request.get() + u64::from(more), last, 1, predicted, out);
+        }
+        more
     }
 
     /// R-MEMORY: whether the host has what the ledger allocates for this entry.
@@ -262,35 +307,45 @@ impl<W: Copy> Replica<W> {
         Outcome::Refused(Refusal::Malformed)
     }
 
-    /// Ends the oldest request in flight, whose entry has just been delivered, and answers its client. One with a
-    /// provisional answer gets a confirmation if `predicted`, otherwise a correction.
+    /// Ends the oldest request in flight, whose entry has just been delivered, and more of its run that got the next
+    /// numbers, up to `most` in all. Answers their client, and returns how many they were. One with a provisional answer
+    /// gets a confirmation if `predicted`, otherwise a correction.
     #[inline(never)]
-    fn finish_own(&mut self, request: RequestNo, outcome: Outcome, predicted: bool, out: &mut impl Outbox<W>) {
+    fn finish_own(
+        &mut self,
+        request: u64,
+        outcome: Outcome,
+        most: u32,
+        predicted: bool,
+        out: &mut impl Outbox<W>,
+    ) -> u32 {
         let instance = self.instance();
-        let Some(waiting) = self.in_flight.pop_in_place() else {
+        let Some((key, count, waiting)) = self.in_flight.pop_run(most) else {
             panic!("own entry of request {request} is missing from the in-flight table");
         };
-        assert_eq!(waiting.key.request, request, "own entries and requests in flight are out of step");
-        self.flow.leave(waiting.share);
-        let Some(waiter) = waiting.waiter else { return };
+        assert_eq!(key.request.get(), request, "own entries and requests in flight are out of step");
+        self.flow.all_leave(waiting.share, count);
+        let Some(waiter) = waiting.waiter else { return count };
         let was_provisional = waiting.told == AnswerState::Provisionally;
         if was_provisional && predicted {
             self.counters.confirmed += 1;
-            return out.confirm(waiter, &waiting.key);
+            out.confirm(waiter, &key);
+            return count;
         }
         if was_provisional {
             self.counters.corrected += 1;
             if self.settings.omits(RemovedRule::WithholdCorrections) {
-                return;
+                return count;
             }
         }
         match outcome {
             Outcome::Numbered(order) | Outcome::Repeated(order) => {
-                let (key, depth) = (waiting.key, waiting.depth);
+                let depth = waiting.depth;
                 let standing = if was_provisional { Standing::Corrected } else { Standing::Certain };
                 let (ledger, grant) = (&self.ledger, self.flow.grant(waiting.share));
-                out.answer(waiter, &Answer { key, order, depth, instance, standing, grant, ledger, overlay: None });
-                self.counters.answered += u64::from(!was_provisional);
+                let first = Answer { key, order, depth, instance, standing, grant, ledger, overlay: None };
+                out.answer_run(waiter, &first, count);
+                self.counters.answered += if was_provisional { 0 } else { count.into() };
             }
             Outcome::Refused(why) => {
                 let cause = self.ledger.cause(why);
@@ -299,7 +354,7 @@ impl<W: Copy> Replica<W> {
                 }
                 // Four refusals are not final: a full session table may have room later, a session from the future
                 // becomes valid, a turn may come, and a request that has left the window may have been numbered.
-                let session = waiting.key.session;
+                let session = key.session;
                 let early = why == Refusal::SessionUnknown
                     && session.created > self.ledger.time()
                     && (!self.ledger.has_ended(session) || self.settings.omits(RemovedRule::RetryEndedSessions));
@@ -309,18 +364,11 @@ impl<W: Copy> Replica<W> {
                 let retry_after = if why == Refusal::SessionsFull || early { Span::secs(1) } else { Span::default() };
                 let (grant, detail) = (self.flow.grant(waiting.share), cause.map_or(0, Cause::detail));
                 self.counters.count_refusal(why, detail);
-                out.refuse(waiter, &Refused { key: waiting.key, why, detail, is_final, retry_after, grant });
+                out.refuse(waiter, &Refused { key, why, detail, is_final, retry_after, grant });
             }
         }
+        count
     }
-}
-
-/// The entries of a frame from `offset` on, without the first `count`.
-#[cold]
-fn entries_after(frame: &[u8], offset: usize, count: u32) -> Entries<'_> {
-    let mut entries = Entries::from(frame, offset);
-    (0..count).for_each(|_| _ = entries.next_with_data());
-    entries
 }
 
 /// Delivers an entry that forgets idle participants. Reports and returns how many they were.

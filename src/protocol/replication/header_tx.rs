@@ -84,7 +84,7 @@ impl<W: Copy> Replica<W> {
     ///
     /// Each datagram's header covers the stream only up to that datagram's last frame, and promises that frame's time
     /// stamp. Only the last datagram carries the full promise. So a receiver does not learn of frames that come later
-    /// in the same burst.
+    /// in the same burst. Builds with runs take a frame for that promise, so only the ends of a burst need a header.
     fn broadcast_frames(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
         let mut header = self.header(now);
         let kind = self.header_kind(now, &mut header, To::Others, false);
@@ -94,6 +94,7 @@ impl<W: Copy> Replica<W> {
         let discarded = FrameNo::new(self.streams[row].store.first().get() - 1);
         self.state.heartbeat.note_frames(self.state.heartbeat.sent_through().max(discarded));
         let room = self.transport.broadcast_body_max() - header.len() - HEAD_LEN;
+        let start = self.state.heartbeat.sent_through().next();
         while self.state.heartbeat.sent_through() < last {
             if out.room(To::Others) == 0 {
                 return false;
@@ -110,7 +111,9 @@ impl<W: Copy> Replica<W> {
                 To::Others,
                 out,
                 |body, replica| {
-                    let mut fits = header.put_as(kind, body);
+                    // A datagram that is too short is not padded, and would leave in a batch of its own.
+                    let is_bare = start < first && through < last && replica.has_runs() && len > room / 6 * 5;
+                    let mut fits = if is_bare { Ok(()) } else { header.put_as(kind, body) };
                     let mut next = first;
                     while next <= through {
                         let bytes = replica.streams[row].store.bytes(next).unwrap_or_default();

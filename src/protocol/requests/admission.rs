@@ -13,6 +13,7 @@ use ordain_types::{Cause, DATA_MAX, Instance, OrderNo, Principal, Refusal, Reque
 use ordain_wire::Features;
 use ordain_wire::client::Refused as RefusedMessage;
 use ordain_wire::command::Declined;
+use ordain_wire::frame::Tail;
 use ordain_wire::history::{Fit, Landmark};
 
 use super::answer::{Answer, Standing};
@@ -78,6 +79,46 @@ impl<W: Copy> Replica<W> {
         }
     }
 
+    /// R-RUN: like [`Self::request_since`]. If that stamps the request, as much of `tail` goes with it as would be stamped
+    /// one by one, and fits its frame. Returns how many those are; the caller passes the rest as another run.
+    ///
+    /// The tail's requests must be valid, [cost](Cost) as much as the head, and have data only if that has.
+    #[inline(always)]
+    pub fn request_run(
+        &mut self,
+        now: Now,
+        (head, data, tail): (&Request<'_>, &[u8], Tail<'_>),
+        since: Option<OrderNo>,
+        waiter: W,
+        out: &mut impl Outbox<W>,
+    ) -> usize {
+        let before = self.in_flight.len();
+        self.request_since(now, head, since, data, waiter, out);
+        if tail.is_empty() || self.in_flight.len() == before || self.streams.room_for_tail() == 0 {
+            0
+        } else {
+            self.admit_tail(head.key(), tail)
+        }
+    }
+
+    #[inline(never)]
+    fn admit_tail(&mut self, head: RequestKey, mut tail: Tail<'_>) -> usize {
+        let Some(share) = self.in_flight.newest().filter(|it| it.key == head).map(|it| it.share) else { return 0 };
+        if !self.ledger.checks_retries() || !self.ledger.is_new(head.principal, head.session, head.request) {
+            return 0;
+        }
+        tail.limit_bytes(self.streams.room_for_tail());
+        let fitting = self.in_flight.room_after(head, tail.most());
+        let count = self.flow.admit_more(share, fitting);
+        tail.limit(count);
+        self.in_flight.push_tail(tail.clone());
+        self.hlc.raise(self.streams.write_tail(tail));
+        self.counters.stamped += count as u64;
+        self.counters.stamped_in_tails += count as u64;
+        self.counters.runs_over_credit += u64::from(count < fitting);
+        count
+    }
+
     /// R-LANDMARK: whether a request may go on to [`Self::request_since`]. If not, it was refused, or its retry will tell.
     #[inline(never)]
     pub fn check_landmark(
@@ -121,7 +162,7 @@ impl<W: Copy> Replica<W> {
     ) -> bool {
         let (key, Request { tx, participants, .. }) = (request.key(), *request);
         let known = self.ledger.known(key.principal, key.session, key.request, tx, participants, data);
-        if known.is_some() || self.in_flight.find(&key).is_some() || !self.is_member() || self.is_catching_up() {
+        if known.is_some() || self.in_flight.position(&key).is_some() || !self.is_member() || self.is_catching_up() {
             return false;
         }
         // Its sender must not conclude that it has no place. But it may not own the id, so it is not told the place.
@@ -148,7 +189,7 @@ impl<W: Copy> Replica<W> {
         let by_name = |cause: Cause| ((cause.refusal(), cause.detail()), Span::default());
         let (why, retry_after) = if data.len() > DATA_MAX {
             by_name(Cause::DataTooLong)
-        } else if self.ledger.data_limits().is_some() || self.in_flight.find(&key).is_some() {
+        } else if self.ledger.data_limits().is_some() || self.in_flight.position(&key).is_some() {
             return true;
         } else if !self.has_quorum(now) {
             ((Refusal::NoQuorum, 0), UNAVAILABLE)
@@ -168,7 +209,7 @@ impl<W: Copy> Replica<W> {
     #[inline(never)]
     fn admits_in_order(&mut self, now: Now, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) -> bool {
         let is_next = key.request.predecessor().is_none_or(|request| {
-            self.in_flight.find(&RequestKey { request, ..key }).is_some()
+            self.in_flight.position(&RequestKey { request, ..key }).is_some()
                 || self.ledger.has_place(key.principal, key.session, request)
         });
         let cause = match self.require(now, Features::IN_ORDER) {
@@ -221,7 +262,7 @@ impl<W: Copy> Replica<W> {
         waiter: W,
         out: &mut impl Outbox<W>,
     ) {
-        let (key, body) = (request.key(), hash::data(hash::participants(0, request.participants), data));
+        let (key, body) = (request.key(), hash::content(request.participants, data));
         let has_quorum = self.has_quorum(now);
         if let Some(waiting) = self.in_flight.find(&key) {
             if waiting.tx == request.tx && waiting.body == body {
@@ -318,7 +359,7 @@ impl<W: Copy> Replica<W> {
         let has_room = !self.streams.has_backlog() && !self.in_flight.is_full();
         let is_ready =
             self.is_member() && !self.is_draining() && !self.steps_aside() && has_room && self.has_quorum(now);
-        if !is_ready || self.in_flight.find(&key).is_some() {
+        if !is_ready || self.in_flight.position(&key).is_some() {
             return false;
         }
         let RequestKey { principal, session, request } = key;

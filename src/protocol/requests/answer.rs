@@ -3,7 +3,7 @@
 //! **Why a view.** Answers are encoded into datagrams directly from the stored records. The encoder need not know
 //! whether these are in the ledger or in the overlay of predicted records.
 //! **Not here**: the encoding (`wire`), when an answer is given (`replication::delivery`, `provisional`).
-use ordain_types::{Instance, OrderNo};
+use ordain_types::{Instance, OrderNo, RequestNo};
 
 use super::in_flight::RequestKey;
 use crate::ledger::{History, Ledger, Part, Record, Speculation};
@@ -41,6 +41,14 @@ pub struct Answer<'a> {
 }
 
 impl<'a> Answer<'a> {
+    /// The answer to the request that lies so many behind this one in a run.
+    #[must_use]
+    #[inline(always)]
+    pub fn later(&self, steps: u32) -> Self {
+        let key = RequestKey { request: RequestNo::new(self.key.request.get() + u64::from(steps)), ..self.key };
+        Self { key, order: OrderNo::new(self.order.get() + u64::from(steps)), ..*self }
+    }
+
     /// The transaction's record, if it is still retained.
     #[must_use]
     #[inline]

@@ -13,6 +13,7 @@ use ordain_wire::data::cursor::CURSORS_MAX;
 
 use super::barriers::Barriers;
 use crate::ledger::DataLimits;
+use crate::membership::features::Consent;
 
 const ACK_EVERY: Span = Span::millis(200);
 /// How long older builds get to make their offers, which they do only once data is in force.
@@ -25,6 +26,7 @@ pub(crate) struct Commands {
     pub(crate) offer: DataLimits,
     offers_until: LocalTime,
     pub(crate) barriers: Barriers,
+    pub(crate) runs: Consent,
     /// When the next small ack may be appended, by a cursor's place among all.
     ack_at: Box<[LocalTime]>,
 }
@@ -37,6 +39,7 @@ impl Commands {
             offer: DataLimits::LAPTOP,
             offers_until: LocalTime::default(),
             barriers: Barriers::default(),
+            runs: Consent::Never,
             ack_at: vec![LocalTime::default(); CURSORS_MAX].into(),
         }
     }

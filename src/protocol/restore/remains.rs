@@ -9,7 +9,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use ordain_types::{FrameNo, Instance, LocalTime, OrderNo, ServerId, ServerSet, Span, StreamId, Timestamp};
-use ordain_wire::frame::{Entries, IdShare, Since, id_share};
+use ordain_wire::frame::{Entries, IdShare, Since};
 use ordain_wire::peer::SETTINGS_MAX;
 use ordain_wire::snapshot::{Row, rows};
 use ordain_wire::{Features, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
@@ -18,7 +18,7 @@ use thiserror::Error;
 use crate::configuration::Configuration;
 use crate::failure_detector::timeout;
 use crate::journal::record::Record;
-use crate::ledger::{Ledger, Limits, SnapshotLoader};
+use crate::ledger::{Format, Ledger, Limits, SnapshotLoader};
 use crate::replica::recovery::{RecoveryError, Silent};
 use crate::replica::{Differs, Insurance, Redundancy, Replica, Settings};
 
@@ -227,7 +227,7 @@ impl Remains {
             if entry.participants.is_empty() {
                 replica.deliver_control(&entry, data, &mut Silent(|_| true));
             } else {
-                replica.ledger.deliver_data(&entry, id_share(frame), data);
+                replica.ledger.deliver_run(&entry, data, None, Format::of(frame));
             }
             last = Some(position);
         }

@@ -89,6 +89,12 @@ impl Allowed {
         other.0.as_ref().is_some_and(|other| other.iter().all(has))
     }
 
+    /// Whether everybody may do everything.
+    #[inline]
+    pub(crate) const fn is_open(&self) -> bool {
+        self.0.is_none()
+    }
+
     /// Whether a principal may name all of these in a transaction.
     #[inline]
     pub(crate) fn permits_naming(&self, principal: Principal, participants: Participants<'_>) -> bool {

@@ -165,6 +165,18 @@ choice! {
 }
 
 choice! {
+    /// When a server puts runs in force.
+    Runs {
+        /// When it begins a new order.
+        Auto = "auto",
+        /// As soon as all members support them.
+        On = "on",
+        /// Never.
+        Off = "off",
+    }
+}
+
+choice! {
     /// How an idle worker thread waits.
     Waiting {
         /// Chosen from the number of available processors.
@@ -328,6 +340,10 @@ settings! {
     wire("wire."): Wire {
         /// Maximum UDP payload: the path MTU minus 28 bytes, or minus 48 for IPv6.
         payload: usize = "1472", Told, Kind::Bytes { min: PAYLOAD_MIN as u64, max: PAYLOAD_MAX as u64 };
+        /// When the cluster begins to order and store requests in runs, which is faster, and keeps servers of 0.1.0 out
+        /// for good. `auto`: in a new order. `on`: also in an existing one, once all servers are upgraded; one server
+        /// with it is enough. `off`: never, but runs that are in force stay so.
+        runs: Runs = "auto", Local, Kind::Choice(Runs::WORDS);
     }
     /// Heartbeats, acknowledgements and retransmission between servers.
     broadcast("broadcast."): Broadcast {

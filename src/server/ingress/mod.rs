@@ -3,7 +3,7 @@
 //! - `authenticate` checks each datagram: its MAC, its address (`address_validation`; meanwhile it waits in
 //!   `unvalidated`), and whether it is a copy (`duplicates`).
 //! - `heavy_hitters`, `backlog` and `query_quota` share the rings to `order` fairly among principals.
-//! - `reassembly` joins data that comes in pieces.
+//! - `reassembly` joins data that comes in pieces, and `runs` requests that follow each other.
 //! - `reply_packer` packs and seals replies, within the size that `path_mtu` knows for the client.
 //!
 //! **Why.** Clients have their own socket, so a flood of requests cannot displace a peer's frames. Unauthenticated data
@@ -36,10 +36,11 @@ use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Refusal, Reques
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{is_monitor, principal_id};
 use ordain_wire::bytes::HEAD_LEN;
-use ordain_wire::client::{Fault, REQUEST_HEAD_LEN, Refused, RequestView, ToServer, parse_to_server};
+use ordain_wire::client::{Fault, REQUEST_HEAD_LEN, Refused, RequestView, ToServer, ToServerMessages, parse_to_server};
 use ordain_wire::data::relay::Relay;
 use ordain_wire::data::send::SendView;
 use ordain_wire::encryption::Encryption;
+use ordain_wire::frame::RUN_MAX;
 use ordain_wire::history::Landmark;
 use ordain_wire::status::{Look, STATE_HEAD_LEN, StateView};
 use ordain_wire::stop::StopWord;
@@ -55,7 +56,7 @@ use self::reassembly::Reassembly;
 use self::reply_packer::{Packet, Packets};
 use self::unvalidated::Unvalidated;
 use super::key_rotation::{NewKeys, usage};
-use super::messages::{Done, MESSAGE_MAX, Outgoing, PageSlot, QuerySlot, Reading, Reply, RequestSlot, Trust, Want};
+use super::messages::{Done, Outgoing, PageSlot, QuerySlot, REPLY_MAX, Reading, Reply, RequestSlot, Trust, Want};
 use super::rights::denials::{Denials, Why};
 
 mod address_validation;
@@ -67,6 +68,7 @@ mod path_mtu;
 mod query_quota;
 mod reassembly;
 mod reply_packer;
+mod runs;
 mod unvalidated;
 
 /// Memory for address validation, path MTUs and duplicate detection.
@@ -315,8 +317,8 @@ impl Ingress {
             let source = Source { instance: envelope.instance, came, limit, is_heavy, landmark: messages.landmark() };
             match message {
                 ToServer::Open(open) => self.on_open(reply, open.nonce, open.name, Some(source)),
-                ToServer::Request(request) => self.on_request(reply, &request, since, &[], source),
-                ToServer::Send(send) => self.on_send(reply, &send, since, source),
+                ToServer::Request(request) => self.on_request(reply, &request, &[], &mut messages, source),
+                ToServer::Send(send) => self.on_send(reply, &send, &mut messages, source),
                 ToServer::Fault(fault) => {
                     self.metrics.data_too_long.add((fault.fault == Fault::DataTooLong).into());
                     self.refuse(reply, fault.request, Refusal::Malformed, fault.fault.code());
@@ -337,25 +339,24 @@ impl Ingress {
         }
     }
 
-    /// Passes a request to `order` with all of its data, or refuses it.
+    /// Passes a request to `order` with all of its data, and the `next` ones that continue it; or refuses it.
     #[inline(always)]
-    fn on_request(&mut self, reply: Reply, request: &RequestView<'_>, since: Option<OrderNo>, data: &[u8], of: Source) {
+    fn on_request(
+        &mut self,
+        reply: Reply,
+        request: &RequestView<'_>,
+        data: &[u8],
+        next: &mut ToServerMessages<'_>,
+        of: Source,
+    ) {
         if !request.retry && (of.limit.is_some() || self.narrow.is_some()) {
             self.note_size_limit(reply.address, of.limit);
         }
-        let reserved = if of.is_heavy { self.requests.ring().capacity() / LEFT } else { 0 };
-        let mut end = data;
-        if !data.is_empty() {
-            let ahead;
-            (ahead, end) = RequestSlot::cut(data, request.participants.bytes());
-            if !self.requests.has_room(reserved.max(1) + ahead.len()) {
-                return self.refuse(reply, request.request, Refusal::Overloaded, 0);
-            }
-            self.push_ahead(ahead);
-        } else if of.is_heavy && !self.requests.has_room(reserved) {
+        let reserved = if of.is_heavy { (self.requests.ring().capacity() / LEFT).saturating_sub(1) } else { 0 };
+        let Some(most) = self.requests.room(reserved + RUN_MAX).checked_sub(reserved + 1) else {
             return self.refuse(reply, request.request, Refusal::Overloaded, 0);
-        }
-        let pushed = self.requests.push_with(
+        };
+        self.requests.push_weighted(
             #[inline(always)]
             |slot| {
                 slot.reply = reply;
@@ -373,43 +374,30 @@ impl Ingress {
                 slot.tx = request.tx;
                 slot.depth = request.depth;
                 slot.is_retry = request.retry;
-                slot.since = since;
+                slot.since = next.since();
                 slot.set_landmark(of.landmark);
                 slot.instance = of.instance;
                 slot.set_participants(request.participants.bytes());
-                if !data.is_empty() {
-                    slot.want = Want::Send;
-                    slot.set_data(data.len() - end.len(), end);
-                }
+                slot.set_run(data, |space| {
+                    if next.is_at_request() {
+                        runs::take_tail((&{ *request }, data), next, most, space)
+                    } else {
+                        (0, 0)
+                    }
+                });
+                slot.count().into()
             },
         );
-        if pushed.is_err() {
-            self.refuse(reply, request.request, Refusal::Overloaded, 0);
-        }
-    }
-
-    /// Pushes the parts of the data that precede their request. The ring has room for them.
-    fn push_ahead(&mut self, parts: std::slice::Chunks<'_, u8>) {
-        let mut offset = 0;
-        for part in parts {
-            let pushed = self.requests.push_with(|slot| {
-                slot.want = Want::Data;
-                slot.set_participants(&[]);
-                slot.set_data(offset, part);
-            });
-            assert!(pushed.is_ok(), "a request must not follow a gap in its data");
-            offset += part.len();
-        }
     }
 
     #[inline(never)]
-    fn on_send(&mut self, reply: Reply, send: &SendView<'_>, since: Option<OrderNo>, source: Source) {
+    fn on_send(&mut self, reply: Reply, send: &SendView<'_>, next: &mut ToServerMessages<'_>, source: Source) {
         if send.is_whole() {
-            return self.on_request(reply, &send.request, since, send.bytes, source);
+            return self.on_request(reply, &send.request, send.bytes, next, source);
         }
         let mut reassembly = std::mem::take(&mut self.reassembly);
         if let Some(whole) = reassembly.add(&reply, send) {
-            self.on_send(reply, &whole, since, source);
+            self.on_send(reply, &whole, next, source);
         }
         self.metrics.data_pieces.add(1);
         self.metrics.reassemblies_evicted.set(reassembly.evicted());
@@ -569,14 +557,14 @@ impl Ingress {
             packets.add(&reply, Instance::NONE, 0, about.answer(&look, *now, message, packed), &mut send);
         }
         if let Some((reply, word)) = stop_sender {
-            let mut bytes = [0; MESSAGE_MAX];
+            let mut bytes = [0; REPLY_MAX];
             let mut body = BodyWriter::new(&mut bytes);
             let fits = word.put(&mut body);
             debug_assert!(fits.is_ok(), "a STOP_WORD fits every slot");
             packets.add(&reply, Instance::NONE, 0, body.bytes(), &mut send);
         }
         for (reply, refused) in refusals.drain(..) {
-            let mut bytes = [0; MESSAGE_MAX];
+            let mut bytes = [0; REPLY_MAX];
             let mut body = BodyWriter::new(&mut bytes);
             let fits = refused.put(&mut body);
             debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
@@ -587,8 +575,9 @@ impl Ingress {
         metrics.told_high.raise(waiting);
         let mut queued = Run::default();
         let record = |at, count: u32| metrics.answer_wait_ns.record_n(now.since(at).get(), count.into());
-        count += replies.pop_batch(TAKE_MAX, |slot| {
-            queued.add(slot.at, record);
+        replies.pop_batch(TAKE_MAX, |slot| {
+            count += usize::from(slot.count);
+            queued.add_n(slot.at, slot.count.into(), record);
             packets.add(&slot.reply, slot.instance, slot.grant, slot.message(), &mut send);
         });
         queued.end(record);

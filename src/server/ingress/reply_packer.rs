@@ -10,6 +10,7 @@ use ordain_keys::aes_mac;
 use ordain_keys::keyring::KeySlot;
 use ordain_stats::metrics;
 use ordain_types::{Instance, Principal, SessionId};
+use ordain_wire::answer::ANSWER;
 use ordain_wire::bulk::{AesMac, Extras, Seal, pad};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::put_session;
@@ -79,20 +80,22 @@ impl Packet {
         }
     }
 
-    /// Appends a message, preceded by a session switch if needed. Returns false if it does not fit.
+    /// Appends messages, preceded by a session switch if needed. Only answers are parted. Returns how many bytes fitted.
     #[inline(always)]
-    fn append(&mut self, session: SessionId, message: &[u8], body_max: usize) -> bool {
+    fn append(&mut self, session: SessionId, messages: &[u8], body_max: usize) -> usize {
         let switch = if session == self.session { 0 } else { HEAD_LEN + size_of::<SessionId>() };
-        let Some(free) = self.bytes[ENVELOPE_LEN..][..body_max].get_mut(self.len..self.len + switch + message.len())
-        else {
-            return false;
-        };
+        let room = body_max.saturating_sub(self.len + switch);
+        let message = if messages.len() <= room { messages } else { answers_within(&messages[..room]) };
+        if message.is_empty() {
+            return 0;
+        }
+        let free = &mut self.bytes[ENVELOPE_LEN + self.len..][..switch + message.len()];
         let (head, rest) = free.split_at_mut(switch);
         let fits = switch == 0 || put_session(&mut BodyWriter::new(head), &mut self.session, session).is_ok();
         debug_assert!(fits, "the space is of its size");
         self.len += switch + message.len();
         rest.copy_from_slice(message);
-        true
+        message.len()
     }
 
     pub(super) fn send(&mut self, io: &mut dyn Io, keys: &mut ClientKeys, metrics: &metrics::Ingress) {
@@ -130,6 +133,17 @@ impl Packet {
         }
         self.len = 0;
     }
+}
+
+/// The whole ANSWER messages with which `bytes` begin.
+fn answers_within(bytes: &[u8]) -> &[u8] {
+    let mut rest = bytes;
+    while let [ANSWER, _, low, high, payload @ ..] = rest
+        && let Some(after) = payload.get(u16::from_le_bytes([*low, *high]).into()..)
+    {
+        rest = after;
+    }
+    &bytes[..bytes.len() - rest.len()]
 }
 
 impl Packets {
@@ -170,7 +184,7 @@ impl Packets {
         reply: &Reply,
         instance: Instance,
         grant: u16,
-        message: &[u8],
+        mut messages: &[u8],
         send: &mut impl FnMut(&mut Packet),
     ) {
         let same = |packet: &Packet| {
@@ -193,18 +207,24 @@ impl Packets {
         if instance != Instance::NONE {
             packet.envelope.instance = instance;
         }
-        packet.narrow(reply.room);
-        if !packet.append(reply.session, message, packet.body_max) {
+        loop {
+            packet.narrow(reply.room);
+            // A page of records was already sized to fit when it was built.
+            let is_sized = packet.len == 0 && messages.first() != Some(&ANSWER);
+            let limit = if is_sized { self.body_max - reply.extras.nonce_len() } else { packet.body_max };
+            let len = packet.append(reply.session, messages, limit);
+            if len > 0 {
+                packet.trust = packet.trust.max(reply.trust);
+                packet.grant = if grant == 0 { packet.grant } else { grant };
+            }
+            if len == messages.len() || packet.len == 0 {
+                return debug_assert!(len == messages.len(), "a message fits an empty datagram");
+            }
+            messages = &messages[len..];
             packet.fill_up();
             send(packet);
             packet.begin(reply, instance, self.body_max);
-            packet.narrow(reply.room);
-            // A page of records was already sized to fit when it was built.
-            let fits = packet.append(reply.session, message, self.body_max - reply.extras.nonce_len());
-            debug_assert!(fits, "a message fits an empty datagram");
         }
-        packet.trust = packet.trust.max(reply.trust);
-        packet.grant = if grant == 0 { packet.grant } else { grant };
     }
 
     pub(super) fn send_all(&mut self, send: &mut impl FnMut(&mut Packet)) {

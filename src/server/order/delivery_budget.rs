@@ -12,22 +12,22 @@ use ordain_types::{HISTORY_MAX, LocalTime, PARTICIPANTS_MAX, Span};
 use ordain_wire::answer::{ANSWER_HEAD_LEN, part_len};
 use ordain_wire::bytes::HEAD_LEN;
 
-use crate::messages::{MESSAGE_MAX, Outgoing};
+use crate::messages::{Outgoing, REPLY_MAX};
 
 /// How long a turn may deliver, in a server.
 pub(crate) const SLICE: Span = Span::micros(250);
 /// Number of entries between two readings of the clock.
-const CHECK_EVERY: u32 = 8;
+pub(crate) const CHECK_EVERY: u32 = 8;
 /// How long to wait for space in a full ring.
 const TIMEOUT: Span = Span::millis(100);
-/// Slots that the longest answer takes.
+/// Slots that the longest answer takes. The answers to a run take no more.
 pub(crate) const LONGEST_ANSWER: usize = slots(PARTICIPANTS_MAX, HISTORY_MAX);
 
 /// Maximum number of slots for an answer with `parts` parts and histories of length `depth`.
 #[must_use]
 #[inline]
 pub(crate) const fn slots(parts: usize, depth: usize) -> usize {
-    let capacity = MESSAGE_MAX - HEAD_LEN - ANSWER_HEAD_LEN;
+    let capacity = REPLY_MAX - HEAD_LEN - ANSWER_HEAD_LEN;
     if parts * part_len(depth) <= capacity {
         return 1;
     }
@@ -77,6 +77,12 @@ impl Slice {
         };
         (self.delivered, self.allowed) = (delivered + more.min(1), delivered + more);
         more > 0
+    }
+
+    /// Counts entries that were delivered together with the one that was allowed.
+    #[inline]
+    pub(crate) const fn add(&mut self, count: u32) {
+        self.delivered += count;
     }
 
     /// Lets the simulator decide whether there is time for another entry, given those delivered.

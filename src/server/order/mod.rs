@@ -1,5 +1,6 @@
 //! The role `order`: runs the replica on the peer socket, to completion.
 //!
+//! - `runs` passes clients' requests to the replica.
 //! - `outbox` takes the replica's output; `delivery_budget` limits how long one turn delivers.
 //! - `authenticate` and `anti_replay` check peers' datagrams; `duplicate_id` notices a second process with a member's id.
 //! - [`peer_resolver`] tracks the peers' addresses; `source_addresses` chooses our own.
@@ -30,9 +31,8 @@ use ordain_journal::thread::Link;
 use ordain_keys::accepted::PeerKeys;
 use ordain_keys::aes_mac::{self, MacChoice};
 use ordain_protocol::epoch_change::Stays;
-use ordain_protocol::ledger::Participants;
 use ordain_protocol::log::stream::Stream;
-use ordain_protocol::replica::{Event, Now, Replica, Request, Sender, Settings, Stamps, To};
+use ordain_protocol::replica::{Consent, Event, Now, Replica, Request, Sender, Settings, Stamps, To};
 use ordain_protocol::replication::blocked::Blocked;
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_protocol::slow_servers::Policy;
@@ -40,9 +40,7 @@ use ordain_protocol::transport::anti_replay::{AntiReplay, Arrival};
 use ordain_stats::cells::Run;
 use ordain_stats::file::Owner;
 use ordain_stats::metrics;
-use ordain_types::{
-    DATA_MAX, Instance, LocalTime, RequestNo, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, WINDOW,
-};
+use ordain_types::{Instance, LocalTime, RequestNo, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, WINDOW};
 use ordain_wire::anti_replay::Postmark;
 use ordain_wire::client::OpenedSession;
 use ordain_wire::encryption::Encryption;
@@ -56,8 +54,7 @@ pub(super) use self::source_addresses::PeerSocket;
 use self::source_addresses::Sources;
 use self::wait_timing::Waits;
 use super::key_rotation::{NewKeys, Reload};
-use super::messages::{Done, Outgoing, Reply, RequestSlot, SavedInstance, Trust, Want};
-use super::rights::Right;
+use super::messages::{Done, Outgoing, Reply, RequestSlot, SavedInstance, Want};
 use super::rights::guard::Guard;
 use super::supervisor::DRAIN_MAX;
 use super::time::rx_timestamps::ReceiveStamps;
@@ -76,6 +73,7 @@ pub mod peer_resolver;
 mod publish_metrics;
 pub mod queries;
 pub(super) mod relay;
+mod runs;
 #[doc(hidden)]
 pub mod simulated;
 mod source_addresses;
@@ -161,13 +159,6 @@ pub struct OrderSetup {
     pub slice: Span,
 }
 
-/// The requests of one ingress.
-struct Requests {
-    ring: Consumer<RequestSlot>,
-    /// The data that has come ahead of the next request.
-    data: Box<[u8; DATA_MAX]>,
-}
-
 /// What decides whether a request of this turn reaches the replica.
 #[derive(Clone, Copy)]
 struct Rules {
@@ -180,7 +171,7 @@ struct Rules {
 pub struct Order {
     replica: Replica<Waiter>,
     out: Out,
-    requests: Vec<Requests>,
+    requests: Vec<Consumer<RequestSlot>>,
     readers: Readers,
     waiting_reads: backlogs::WaitingReads,
     saved_instance: SavedInstance,
@@ -284,11 +275,11 @@ impl Order {
         let OrderSetup { settings, socket, peers, keys, payload_max, read, events, clock, .. } = setup;
         let OrderSetup { done, stop, slow, slice, .. } = setup;
         let clock = Timekeeper::new(clock, peers, keys.current());
-        let requests_of = |ring| Requests { ring, data: Box::new([0; DATA_MAX]) };
         let (requests, replies, reader_links) =
-            setup.gates.into_iter().map(|to| (requests_of(to.asked), to.told, to.desk)).collect();
+            setup.gates.into_iter().map(|to| (to.asked, to.told, to.desk)).collect();
         let (me, servers) = (settings.me, settings.servers);
         replica.set_clock(false, Span::default());
+        replica.consent_to_runs(Consent::IfNew);
         let out = Out {
             waiting: Vec::with_capacity(OUT_MAX),
             bytes: vec![0; out_bytes(payload_max)].into_boxed_slice(),
@@ -358,7 +349,7 @@ impl Order {
     }
 
     fn has_requests(&self) -> bool {
-        self.requests.iter().any(|of| !of.ring.is_empty())
+        self.requests.iter().any(|ring| !ring.is_empty())
     }
 
     fn take_requests(&mut self, now: Now) -> usize {
@@ -366,8 +357,11 @@ impl Order {
         let Self { replica, out, requests, .. } = self;
         out.instance = replica.instance();
         out.lost = if replica.is_lost() { replica.instance() } else { Instance::NONE };
+        if rules.may_number {
+            replica.poll_runs(now);
+        }
         let (mut taken, mut arrivals) = (0, Run::default());
-        for (ingress, Requests { ring, data }) in requests.iter_mut().enumerate() {
+        for (ingress, ring) in requests.iter_mut().enumerate() {
             let depth = wide(ring.len());
             if let (Some(last), Some(most)) =
                 (out.metrics.asked_depth.get(ingress), out.metrics.asked_high.get(ingress))
@@ -382,16 +376,17 @@ impl Order {
                 && let Some(replies) = out.replies.get_mut(usize::from(ingress))
             {
                 let most = [TOGETHER, 1].into_iter().find(|most| replies.has_room(most * LONGEST_ANSWER));
-                let got = ring.pop_batch(most.unwrap_or(0).min(left), |slot| {
-                    if slot.want != Want::Data {
-                        arrivals.add(slot.at, |at, count| waited(replica, now.local.since(at), count, out));
-                    }
-                    take(replica, now, slot, data, Waiter { ingress, reply: slot.reply }, rules, out);
+                let got = ring.pop_weighted(most.unwrap_or(0).min(left), |slot| {
+                    arrivals.add_n(slot.at, slot.count().into(), |at, count| {
+                        waited(replica, now.local.since(at), count, out)
+                    });
+                    take(replica, now, slot, Waiter { ingress, reply: slot.reply }, rules, out);
+                    slot.count().into()
                 });
                 if got == 0 {
                     break;
                 }
-                (left, taken) = (left - got, taken + got);
+                (left, taken) = (left.saturating_sub(got), taken + got);
             }
         }
         arrivals.end(|at, count| waited(replica, now.local.since(at), count, out));
@@ -529,64 +524,34 @@ fn waited(replica: &mut Replica<Waiter>, wait: Span, count: u32, out: &Out) {
     replica.flow().all_waited(wait, count);
 }
 
-/// Handles one client request, or keeps a part of its data in `ahead`.
+/// Handles one client request, or a run of them.
 #[inline(always)]
 fn take(
     replica: &mut Replica<Waiter>,
     now: Now,
     slot: &RequestSlot,
-    ahead: &mut [u8; DATA_MAX],
     waiter: Waiter,
     Rules { may_number, payload_max }: Rules,
     out: &mut Out,
 ) {
-    let data = match slot.want {
-        Want::Send | Want::Data => slot.gather(ahead),
-        _ => &[],
-    };
     match slot.want {
         Want::End if may_number => replica.end_session(now, slot.reply.principal, slot.reply.session),
-        Want::End | Want::Data => {}
+        Want::End => {}
         Want::Relay if !may_number => {}
         _ if !may_number => refuse(replica, slot, waiter, out),
         Want::Open => open(replica, now, slot, waiter, payload_max, out),
         Want::Relay => out.on_relay(replica, now, slot.participants(), waiter),
-        Want::Place | Want::Send => submit(replica, now, slot, data, waiter, out),
+        Want::Place => runs::submit(replica, now, slot, waiter, out),
     }
 }
 
-fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, data: &[u8], waiter: Waiter, out: &mut Out) {
-    let Reply { address, principal, session, trust, .. } = slot.reply;
-    let key = RequestKey { principal, session, request: slot.request() };
-    if trust != Trust::Proved && replica.waiter(&key).is_some_and(|first| first.reply.address != address) {
-        // This copy may be a replay. A client that has really moved gets the answer when it retries.
-        return out.metrics.copies_from_elsewhere.add(1);
-    }
-    let request = Request {
-        principal,
-        session,
-        request: slot.request(),
-        tx: slot.tx,
-        participants: Participants::new(slot.participants()),
-        depth: slot.depth,
-        instance: slot.instance,
-        is_retry: slot.is_retry,
-    };
-    if slot.landmark().is_some_and(|landmark| !replica.check_landmark(now, &{ request }, *landmark, waiter, out)) {
-        return;
-    }
-    if out.guard.rights.to(Right::Write).permits_naming(principal, request.participants)
-        || !access::forbid(replica, now.local, &request, (slot.since, data), waiter, out)
-    {
-        replica.request_since(now, &request, slot.since, data, waiter, out);
-    }
-}
-
-/// Refuses a request because this server is not a member yet, or no longer.
+/// Refuses requests because this server is not a member yet, or no longer.
 fn refuse(replica: &mut Replica<Waiter>, slot: &RequestSlot, waiter: Waiter, out: &mut Out) {
     let Reply { principal, session, .. } = slot.reply;
     let request = if slot.want == Want::Open { RequestNo::default() } else { slot.request() };
-    replica.turn_away(RequestKey { principal, session, request }, waiter, out);
+    for request in (0..slot.count()).map(|steps| RequestNo::new(request.get() + u64::from(steps))) {
+        replica.turn_away(RequestKey { principal, session, request }, waiter, out);
+    }
 }
 
 fn open(

@@ -17,11 +17,11 @@ use ordain_wire::path::PathMessage;
 use ordain_wire::peer::SettingsMismatch;
 use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD};
 
-use super::delivery_budget::slots;
+use super::delivery_budget::{CHECK_EVERY, slots};
 use super::peer_resolver::NOWHERE;
 use super::simulated::Tap;
 use super::{OUT_MAX, Out, Waiter, wide};
-use crate::messages::Trust;
+use crate::messages::{Outgoing, REPLY_MAX, Trust};
 use crate::startup::memory_check;
 
 impl Outbox<Waiter> for Out {
@@ -52,51 +52,51 @@ impl Outbox<Waiter> for Out {
     }
 
     #[inline(always)]
-    fn answer(&mut self, mut waiter: Waiter, answer: &Answer<'_>) {
-        self.show(|tap| tap.answer(waiter.into(), &{ *answer }));
+    fn tail_max(&mut self, delivered: u32) -> usize {
+        if self.slow == Span::default() {
+            return usize::MAX;
+        }
+        self.tap.as_mut().map_or(CHECK_EVERY as usize - 1, |tap| tap.tail_max(delivered))
+    }
+
+    #[inline(never)]
+    fn answer(&mut self, waiter: Waiter, answer: &Answer<'_>) {
+        self.answer_run(waiter, answer, 1);
+    }
+
+    #[inline(always)]
+    fn answer_run(&mut self, mut waiter: Waiter, answer: &Answer<'_>, count: u32) {
+        self.show(|tap| tap.answer_run(waiter.into(), &{ *answer }, count));
         if self.delivering.is_some() {
             waiter.reply.trust = waiter.reply.trust.max(Trust::Ordered);
         }
         let Some(record) = answer.record() else {
             // The replica answers only from retained records. If the record was evicted meanwhile, the client retries.
-            self.metrics.answer_dropped.add(1);
+            self.metrics.answer_dropped.add(count.into());
             return;
         };
         match (self.delivering, answer.standing) {
-            (Some(clock), Standing::Certain) => self.waits.answered(record.ts(), clock, &self.metrics),
+            (Some(clock), Standing::Certain) => self.waits.answered(record.ts(), count, clock, &self.metrics),
             (Some(clock), Standing::Provisional) => self.metrics.order_ns.record(clock.since(record.ts()).get()),
             _ => {}
         }
-        let head = AnswerHead {
-            request: answer.key.request,
-            order: answer.order,
-            ts: record.ts(),
-            instance: answer.instance,
-            provisional: answer.standing == Standing::Provisional,
-        };
-        let kind = if answer.standing == Standing::Corrected { AnswerKind::Corrected } else { AnswerKind::Answer };
+        let Some(replies) = self.replies.get_mut(usize::from(waiter.ingress)) else { return };
         // Queue the whole answer or nothing: a client that gets only a part requests all of it again.
-        let needs = slots(usize::from(record.total()), usize::from(answer.depth));
-        if !self.replies.get_mut(usize::from(waiter.ingress)).is_some_and(|replies| replies.has_room(needs)) {
-            self.metrics.answer_dropped.add(1);
-            return;
-        }
-        let mut first = 0;
-        while first < record.total() {
-            let mut next = record.total();
-            self.reply(
-                waiter,
-                answer.instance,
-                answer.grant,
+        let mut has_room = replies.has_room(slots(usize::from(record.total()), usize::from(answer.depth)));
+        let mut next = (0, 0);
+        while has_room && next.0 < count {
+            let pushed = replies.push_with(
                 #[inline(always)]
-                |body| {
-                    let left = first..record.total();
-                    let parts = left.clone().map(|index| record.part_at(index));
-                    let parts = parts.map(|part| (part.id, part.seq, answer.history(part)));
-                    next = put_parts(body, kind, &head, left, parts).unwrap_or(next);
+                |slot| {
+                    (slot.reply, slot.instance, slot.grant, slot.at) =
+                        (waiter.reply, answer.instance, answer.grant, self.now);
+                    next = put_answers(slot, answer, next, count);
                 },
             );
-            first = next;
+            has_room = pushed.is_ok();
+        }
+        if !has_room {
+            self.metrics.answer_dropped.add((count - next.0).into());
         }
     }
 
@@ -136,6 +136,14 @@ impl Outbox<Waiter> for Out {
     fn merged(&mut self, stream: StreamId, ts: Timestamp) {
         if self.slow > Span::default() {
             self.slow_down(stream, ts);
+        }
+    }
+
+    #[inline]
+    fn merged_tail(&mut self, stream: StreamId, head: Timestamp, count: u32) {
+        self.slice.add(count);
+        if self.slow > Span::default() {
+            (1..=count).for_each(|steps| self.slow_down(stream, head.plus(Span::new(steps.into()))));
         }
     }
 
@@ -183,6 +191,37 @@ impl Outbox<Waiter> for Out {
             self.metrics.event_dropped.add(1);
         }
     }
+}
+
+/// Fills a slot with the answers to a run of `count` requests, from part `part` of answer `at` on. Returns where the
+/// next slot goes on.
+#[inline(always)]
+fn put_answers(slot: &mut Outgoing, first: &Answer<'_>, (mut at, mut part): (u32, u8), count: u32) -> (u32, u8) {
+    let kind = if first.standing == Standing::Corrected { AnswerKind::Corrected } else { AnswerKind::Answer };
+    let (instance, provisional) = (first.instance, first.standing == Standing::Provisional);
+    (slot.len, slot.count) = (0, 0);
+    while at < count
+        && let Some(space) = slot.bytes[slot.len..].first_chunk_mut::<REPLY_MAX>()
+    {
+        let (answer, mut body) = (first.later(at), BodyWriter::new(space));
+        let record = answer.record().expect("it is newer than the first");
+        let head =
+            AnswerHead { request: answer.key.request, order: answer.order, ts: record.ts(), instance, provisional };
+        let parts = (part..record.total()).map(
+            #[inline(always)]
+            |index| {
+                let part = record.part_at(index);
+                (part.id, part.seq, answer.history(part))
+            },
+        );
+        part = put_parts(&mut body, kind, &head, part..record.total(), parts).expect("a part fits every message");
+        (slot.len, slot.count) = (slot.len + body.len(), slot.count.wrapping_add(1));
+        if part < record.total() {
+            break;
+        }
+        (at, part) = (at + 1, 0);
+    }
+    (at, part)
 }
 
 /// The client's port, by which a [`Tap`] knows it.
@@ -235,9 +274,9 @@ impl Out {
                 slot.instance = instance;
                 slot.grant = grant;
                 slot.at = self.now;
-                let mut body = BodyWriter::new(&mut slot.bytes);
+                let mut body = BodyWriter::new(&mut slot.bytes[..REPLY_MAX]);
                 write(&mut body);
-                slot.len = body.len();
+                (slot.len, slot.count) = (body.len(), 1);
             },
         );
         if pushed.is_err() {

@@ -150,6 +150,7 @@ impl Order {
     fn publish_backlogs(&mut self, clock: Timestamp) {
         let (ledger, metrics) = (self.replica.ledger(), &self.out.metrics);
         let limits = ledger.data_limits();
+        metrics.runs_in_force.set(self.replica.has_runs().into());
         metrics.data_in_force.set(u64::from(limits.is_some()));
         metrics.data_retained_bytes.set(wide(ledger.data_retained()));
         metrics.data_limit_bytes.set(limits.map_or(0, |limits| wide(limits.retain_data)));

@@ -102,11 +102,11 @@ impl Waits {
         }
     }
 
-    /// Records the waits of this server's entry with timestamp `ts`, which is answered at `now`.
+    /// Records the waits of `count` entries of this server from timestamp `ts` on, which are answered at `now`.
     #[inline]
-    pub(crate) fn answered(&mut self, ts: Timestamp, now: Timestamp, metrics: &Order) {
+    pub(crate) fn answered(&mut self, ts: Timestamp, count: u32, now: Timestamp, metrics: &Order) {
         let rounded = Timestamp::new(ts.get() / GRAIN * GRAIN);
-        self.answered.add(rounded, |ts, count| self.fronts.record(ts, count, now, metrics));
+        self.answered.add_n(rounded, count, |ts, count| self.fronts.record(ts, count, now, metrics));
     }
 
     /// Records the rest, after the turn's delivery.

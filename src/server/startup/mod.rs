@@ -602,7 +602,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         slice: SLICE,
     };
     let order = Order::resume(setup, started, ended).reloading(&mut reload, &sleepers[plan.order_worker()]);
-    let order = order.with_slow_policy(plan.slow_policy()).with_encryption(encryption);
+    let order = order.with_slow_policy(plan.slow_policy()).with_encryption(encryption).with_runs(settings.wire.runs);
     let order = order.with_sockets(peer_sockets(&plan)).watching(&settings.cluster.vm_clock);
     quiet.end(ingresses.iter().flat_map(|ingress| &ingress.sockets));
     let roles = by_worker(&plan, RoleWithSockets { role: Box::new(order), sockets: for_peers }, ingresses);

@@ -48,6 +48,7 @@ mod paxos;
 pub(crate) mod provisional;
 mod recovery;
 pub(crate) mod replies;
+mod runs;
 mod sent;
 pub(crate) mod time;
 pub(crate) mod told;
@@ -65,6 +66,7 @@ struct Stamped {
     /// The percentage of participant ids that its principal must leave.
     leaves: u8,
     since: Option<Since>,
+    is_in_tail: bool,
     ts: u64,
     frame: u64,
     key: Key,
@@ -419,6 +421,9 @@ impl Checks {
             (view.delivered, view.last) = (usize::try_from(restored).unwrap_or(usize::MAX), last.saturating_sub(1));
             let mut retained = (replica.ledger().retained_from().get()..last).map(OrderNo::new);
             retained.try_for_each(|order| self.retained(replica, order))?;
+            if self.views[server].installed > 0 {
+                self.count_snapshot_in_run(self.views[server].delivered);
+            }
         }
         for (stream, ts) in &output.merged {
             self.delivery(server, *stream, ts.get(), configuration, workload)?;
@@ -428,6 +433,7 @@ impl Checks {
         self.drops(server, replica.ledger())?;
         self.ledger(server, replica)?;
         if has_changed {
+            self.count_wait_in_run(replica);
             self.backlogs(server, replica.ledger())?;
         }
         Ok(())
@@ -462,6 +468,7 @@ impl Checks {
                 let mut offset = FRAME_HEAD_LEN;
                 while let Some((entry, next)) = EntryView::at(frame.bytes(), offset) {
                     let data = EntryView::data_at(frame.bytes(), offset);
+                    let is_in_tail = ordain_wire::frame::head_of(frame.bytes(), offset).1 > 0;
                     let since = Since::at(frame.bytes(), std::mem::replace(&mut offset, next));
                     let ts = entry.ts.get();
                     let before = row.entries.last().map_or(0, |entry| entry.ts);
@@ -479,6 +486,7 @@ impl Checks {
                     row.entries.push(Stamped {
                         leaves: ordain_wire::frame::id_share(frame.bytes()).byte(),
                         since,
+                        is_in_tail,
                         ts,
                         frame: s.get(),
                         key,

@@ -2,7 +2,8 @@
 //! removed. This file has those without a change of epoch; `epoch_change` has those with one, `provisional` provisional
 //! answers, and `rejoin` restarts, snapshots and promotions. `journal` has what is written and when, `heirs` who votes
 //! after a restart, and `power_cuts` whole clusters that stop; `durable` is what those three share. `data` has
-//! data and registered participants, `room` full rings of frames, and `regressions` what random schedules have found.
+//! data and registered participants, `room` full rings of frames, `runs` runs that are split, and
+//! `regressions` what random schedules have found.
 mod background;
 mod data;
 mod data_limits;
@@ -17,6 +18,7 @@ mod recorded_journal;
 mod regressions;
 mod rejoin;
 mod room;
+mod runs;
 mod settings;
 mod slow_disks;
 mod successors;

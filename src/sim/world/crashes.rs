@@ -116,6 +116,7 @@ impl World {
         self.tally.given_up += counters.given_up;
         self.tally.catch_ups += counters.catch_ups;
         self.tally.set_asides += counters.set_asides;
+        self.tally.runs_split_by_credit += counters.runs_over_credit;
     }
 
     pub(super) fn restart(&mut self, server: usize) -> Result<(), Broken> {

@@ -37,6 +37,7 @@ use super::outbox::StepOutput;
 use super::workload::Workload;
 use super::{Faults, Mode, Schedule, Tally};
 
+mod bursts;
 mod conditions;
 mod crashes;
 mod data;
@@ -309,6 +310,7 @@ impl World {
         self.rights = Rights::draw(&self.schedule).filter(|_| self.slow_disks.is_none() && !self.distances.are_drawn());
         let resolution = Resolution::draw(&mut self.rng);
         self.draw_marathon(&mut servers, resolution);
+        self.draw_bursts();
         self.draw_origin();
         self.begin_releases();
         for settings in servers {
@@ -391,6 +393,7 @@ impl World {
             .for_each(|at| self.add_counters(at));
         self.tally.entries = self.checks.model.last() - self.checks.model.origin;
         self.tally.epochs = self.checks.epochs();
+        self.tally.add(&self.checks.runs());
         self.tally.add(&self.checks.model.tally);
         self.tally.recovery_ns = self.healed_at.map_or(0, |at| self.now - at);
         self.tally.instances = u64::from(self.checks.instances);

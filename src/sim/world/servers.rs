@@ -88,7 +88,8 @@ impl World {
             if encrypts { [Encryption::On, Encryption::Required][self.rng.usize(0..2)] } else { Encryption::Off };
         let (access, depth) = ((&self.keyring, encryption, self.writers()), [8, 16, 64][self.rng.usize(0..3)]);
         let synchronization = clock_settings(&settings);
-        let roles = Roles::new(&mut host, (settings, synchronization), peers, access, depth, StepOutput::default());
+        let mut roles = Roles::new(&mut host, (settings, synchronization), peers, access, depth, StepOutput::default());
+        roles.consent_to_runs(self.consent_to_runs());
         Server {
             replica: Box::new(roles),
             host,

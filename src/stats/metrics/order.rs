@@ -195,6 +195,8 @@ with_counters! {
         records_limit: Gauge, "";
         /// 1 once the order has had data or a registered participant; servers of older releases cannot join then.
         data_in_force: Gauge, "";
+        /// 1 once requests are ordered in runs (`wire.runs`); servers of 0.1.0 cannot join then.
+        runs_in_force: Gauge, "";
         /// The data of the retained records. At the limit the oldest records are dropped, which is normal.
         data_retained_bytes: Gauge, "bytes";
         /// The most data that is retained (`ledger.retain_data`); 0: data is not in force.

@@ -82,7 +82,7 @@ impl<'a> SendView<'a> {
         Ok(())
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn read(payload: &'a [u8]) -> Result<Self, RequestFault> {
         let participants = payload.get(COUNT_AT).map_or(0, |n| usize::from(*n));
         let (head, rest) = payload.split_at(payload.len().min(REQUEST_HEAD_LEN + 4 * participants));

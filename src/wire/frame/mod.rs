@@ -29,6 +29,7 @@
 //! goes only to servers that support it.
 //!
 //! `quota` is the [`IdShare`] that applies to the frame's entries. It is 0 unless all servers support it.
+//! 128 is added once runs are in force. The frame then spans at most 2.14 s, and an entry may have a tail (`tail`).
 //!
 //! The first entry's delta is 0, and deltas rise strictly; a frame spans at most 4.29 s, and ends by [`TS_MAX`].
 //!
@@ -51,10 +52,14 @@ use super::{Features, Participants, WireError};
 
 mod share;
 mod since;
+mod tail;
 
 pub use share::IdShare;
 #[doc(hidden)]
 pub use since::Since;
+pub(crate) use tail::MARK;
+#[doc(hidden)]
+pub use tail::{RUN_MAX, Tail, TailEntry, has_runs, head_of};
 
 /// Message type of a frame.
 pub const FRAME: u8 = 2;
@@ -77,6 +82,8 @@ pub const ENTRY_HEAD_LEN: usize = 56;
 /// The largest valid timestamp, in the year 2262. However wrong a peer's clock is, a server that has accepted its
 /// frame can keep stamping without overflow.
 pub const TS_MAX: u64 = i64::MAX as u64;
+/// The largest delta in a frame with runs, where the top bit marks the entries of a tail.
+pub(crate) const RUNS_SPAN_MAX: u32 = u32::MAX >> 1;
 /// Longest entry without data.
 pub const ENTRY_LEN_MAX: usize = ENTRY_HEAD_LEN + 4 * PARTICIPANTS_MAX + Since::LEN;
 /// Longest frame of one entry.
@@ -199,9 +206,7 @@ impl<'a> EntryView<'a> {
     #[must_use]
     #[inline]
     pub fn after(frame: &[u8], offset: usize) -> Option<usize> {
-        let [n, flags] = *frame.get(offset + 52..)?.first_chunk()?;
-        let next = offset + entry_len(usize::from(n)) + Since::len(flags);
-        Some(frame.len() - split_data(flags, frame.get(next..)?)?.1.len())
+        EntryView::at(frame, offset).map(|(_, next)| next)
     }
 
     /// The data of the entry at `offset`; empty if it has none.
@@ -215,8 +220,15 @@ impl<'a> EntryView<'a> {
     #[inline]
     pub fn ts_at(frame: &[u8], offset: usize) -> Option<Timestamp> {
         let base = u64::from_le_bytes(*frame.get(16..FRAME_HEAD_LEN)?.first_chunk()?);
-        let delta = u32::from_le_bytes(*frame.get(offset.max(FRAME_HEAD_LEN)..)?.first_chunk()?);
-        base.checked_add(u64::from(delta)).map(Timestamp::new)
+        let (head, steps) = head_of(frame, offset.max(FRAME_HEAD_LEN));
+        let delta = u32::from_le_bytes(*frame.get(head..)?.first_chunk()?);
+        base.checked_add(u64::from(delta) + u64::from(steps)).map(Timestamp::new)
+    }
+
+    /// How long a tail could be, until its request numbers or timestamps end.
+    #[inline]
+    fn numbers_left(&self) -> u64 {
+        if self.participants.is_empty() { 0 } else { (u64::MAX - self.request.get()).min(TS_MAX - self.ts.get()) }
     }
 
     /// Bytes it takes in a frame, without `since` and data.
@@ -307,7 +319,7 @@ fn part<const N: usize>(head: &[u8; ENTRY_HEAD_LEN], at: usize) -> [u8; N] {
 #[must_use]
 #[inline]
 pub fn id_share(frame: &[u8]) -> IdShare {
-    frame.get(1).and_then(|byte| IdShare::from_byte(*byte)).unwrap_or(IdShare::ALL)
+    frame.get(1).and_then(|byte| IdShare::from_byte(byte & !MARK)).unwrap_or(IdShare::ALL)
 }
 
 /// A frame payload that has been validated.
@@ -346,7 +358,7 @@ impl<'a> FrameView<'a> {
         let mut r = Reader::new(FRAME, payload);
         let server: ServerId = r.field("k")?;
         let quota: u8 = r.field("quota")?;
-        if IdShare::from_byte(quota).is_none() {
+        if IdShare::from_byte(quota & !MARK).is_none() {
             return Err(r.range("quota", quota, 0, 99));
         }
         let count: u16 = r.field("entries")?;
@@ -357,7 +369,9 @@ impl<'a> FrameView<'a> {
         r.within("s", s.get(), 1, usize::MAX)?;
         let mut before = None;
         let mut last = Timestamp::new(base);
-        for index in 0..count {
+        let mut index = 0;
+        while index < count {
+            let run = r.rest();
             let (delta, entry) = read_entry(&mut r, base)?;
             let rises = before.map_or(delta == 0, |before| delta > before);
             if !rises {
@@ -366,7 +380,18 @@ impl<'a> FrameView<'a> {
             if check_participants && let Some(id) = entry.participants.repeated() {
                 return Err(WireError::ParticipantTwice { index, id: id.get() });
             }
-            (before, last) = (Some(delta), entry.ts);
+            let mut more = 0;
+            if quota & MARK != 0 {
+                r.within("ts", delta.into(), 0, RUNS_SPAN_MAX as usize)?;
+                if !Tail::new(r.rest(), 1).is_empty() {
+                    let len;
+                    (more, len) = tail::read(r.rest(), run, entry.numbers_left(), index)?;
+                    r.slice(len)?;
+                    r.within("entries", count.into(), u64::from(index) + 1 + u64::from(more), u16::MAX.into())?;
+                }
+            }
+            (before, last) = (Some(delta + u32::from(more)), Timestamp::new(entry.ts.get() + u64::from(more)));
+            index += 1 + u16::from(more);
         }
         r.end()?;
         Ok(Self { bytes: payload, stream: StreamId { server, opened }, s, count, last })
@@ -421,6 +446,9 @@ impl<'a> FrameView<'a> {
 /// Iterator over the entries of a frame.
 #[derive(Clone, Debug)]
 pub struct Entries<'a> {
+    frame: &'a [u8],
+    /// The bit that marks an entry of a tail; 0 in a frame without runs.
+    mark: u8,
     base: u64,
     rest: &'a [u8],
 }
@@ -439,10 +467,10 @@ impl<'a> Entries<'a> {
     #[must_use]
     pub const fn from(frame: &'a [u8], offset: usize) -> Self {
         match (frame.first_chunk::<FRAME_HEAD_LEN>(), frame.split_at_checked(offset)) {
-            (Some(&[.., a, b, c, d, e, f, g, h]), Some((_, rest))) => {
-                Self { base: u64::from_le_bytes([a, b, c, d, e, f, g, h]), rest }
+            (Some(&[_, quota, .., a, b, c, d, e, f, g, h]), Some((_, rest))) => {
+                Self { frame, mark: quota & MARK, base: u64::from_le_bytes([a, b, c, d, e, f, g, h]), rest }
             }
-            _ => Self { base: 0, rest: &[] },
+            _ => Self { frame, mark: 0, base: 0, rest: &[] },
         }
     }
 
@@ -450,7 +478,54 @@ impl<'a> Entries<'a> {
     #[doc(hidden)]
     #[must_use]
     pub fn next_ts(&self) -> Option<Timestamp> {
+        if self.is_in_tail() {
+            core::hint::cold_path();
+            return EntryView::ts_at(self.frame, self.offset());
+        }
         Some(Timestamp::new(self.base.wrapping_add(u32::from_le_bytes(*self.rest.first_chunk()?).into())))
+    }
+
+    /// Whether the next entry continues a run.
+    #[inline(always)]
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_in_tail(&self) -> bool {
+        matches!(self.rest, [_, _, _, place, ..] if *place & self.mark != 0)
+    }
+
+    /// What the next entry names.
+    #[inline(always)]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn since(&self) -> Option<Since> {
+        if self.is_in_tail() {
+            core::hint::cold_path();
+            return Since::at(self.frame, self.offset());
+        }
+        Since::of_head(self.rest)
+    }
+
+    /// Where the next entry begins.
+    #[inline(always)]
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn offset(&self) -> usize {
+        self.frame.len().wrapping_sub(self.rest.len())
+    }
+
+    /// The rest of the run of the entry that was returned last.
+    #[inline(always)]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tail(&self) -> Tail<'a> {
+        Tail::new(self.rest, if self.is_in_tail() { RUN_MAX - 1 } else { 0 })
+    }
+
+    /// Steps past the entries that were taken from its [tail](Self::tail).
+    #[inline(always)]
+    #[doc(hidden)]
+    pub const fn catch_up(&mut self, tail: &Tail<'a>) {
+        self.rest = tail.rest();
     }
 
     /// The bytes of the entries that are left.
@@ -465,6 +540,14 @@ impl<'a> Entries<'a> {
     #[inline(always)]
     #[doc(hidden)]
     pub fn next_with_data(&mut self) -> Option<(EntryView<'a>, &'a [u8])> {
+        if self.is_in_tail() {
+            core::hint::cold_path();
+            let ((at, steps), mut tail) = (head_of(self.frame, self.offset()), self.tail());
+            let (head, own) = (self.frame.get(at..)?.first_chunk()?, tail.next()?);
+            let head = entry(head, self.base.wrapping_add(delta(head).into()), Participants::default());
+            self.catch_up(&tail);
+            return Some((own.behind(&head, steps), own.data));
+        }
         let (head, rest) = self.rest.split_first_chunk::<ENTRY_HEAD_LEN>()?;
         let (ids, rest) = rest.get(Since::len(head[53])..)?.split_at_checked(4 * usize::from(head[52]))?;
         let (data, rest) = split_data(head[53], rest)?;

@@ -33,8 +33,13 @@ impl Since {
     #[doc(hidden)]
     #[must_use]
     pub fn at(frame: &[u8], offset: usize) -> Option<Self> {
+        Self::of_head(frame.get(super::head_of(frame, offset).0..)?)
+    }
+
+    #[inline(always)]
+    pub(super) fn of_head(entry: &[u8]) -> Option<Self> {
         // One word has the count of participants, the flags and the number.
-        let word = u64::from_le_bytes(*frame.get(offset..)?.first_chunk::<60>()?.last_chunk()?);
+        let word = u64::from_le_bytes(*entry.first_chunk::<60>()?.last_chunk()?);
         (word >> 8 & u64::from(Self::FLAG) != 0).then_some(Self(word >> 16))
     }
 

@@ -20,6 +20,7 @@ fn a_burst_waits_for_the_ring_and_every_long_datagram_is_read() {
     (1..=3).for_each(|id| cluster.signal(id, "-TERM"));
     (1..=3).for_each(|id| _ = cluster.ended(id));
     let counted = |name| (1..=3).map(|id| cluster.counted(id, name)).sum::<u64>();
+    assert!(counted("stamped_in_tails") > 0, "a new cluster has runs");
     assert_eq!(counted("client_aes_tags") > 0, is_accelerated());
     for name in ["client_dropped_tag", "client_dropped_kind", "client_dropped_malformed", "messages_refused"] {
         assert_eq!(counted(name), 0, "{name}");

@@ -7,8 +7,8 @@ use crate::support::data::{registry_at, servers};
 use crate::support::load::{self, Load};
 use crate::support::outage::{JOURNAL, SMALL, wait_all_durable};
 use crate::support::releases::{FIRST, THIRD, each_since};
-use crate::support::status::{is_safe, wait_status};
-use crate::support::{Cluster, assert_verified, ordain, replace, wait_for};
+use crate::support::status::{is_safe, metric, wait_status};
+use crate::support::{Cluster, RawClient, assert_verified, ordain, replace, wait_for};
 
 #[ignore = "long"]
 #[test]
@@ -38,6 +38,41 @@ fn upgrade_and_go_back(old: &dyn Fn() -> Command) {
         client.assert_nothing_lost();
     }
     assert_verified(&traces);
+}
+
+#[ignore = "long"]
+#[test]
+fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_out() {
+    each_since(THIRD, |old| {
+        let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL]].concat());
+        (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
+        wait_all_durable(&cluster);
+        let trace = cluster.config().with_file_name("old.trace");
+        let load = Load::endless_by(load::command(old(), &cluster, &[]), 500, &trace);
+        let order_a_run = |cluster: &Cluster| {
+            wait_for("runs", || cluster.ids().all(|id| metric(cluster, id, "runs_in_force") == 1).then_some(()));
+            let (to, run): (_, Vec<_>) = (cluster.client_address(2), (1..=20).map(|tx| (tx, 5_000)).collect());
+            RawClient::connect(cluster, "billing", to).order_run(to, &run)
+        };
+        replace(&mut cluster, 1, ordain(), &["wire.runs=on"]);
+        for id in 2..=3 {
+            assert_eq!(metric(&cluster, 1, "runs_in_force"), 0);
+            replace(&mut cluster, id, ordain(), &[]);
+        }
+        load.assert_nothing_lost();
+        assert_verified(&[trace]);
+        let places = order_a_run(&cluster);
+        assert!(places.iter().all(Result::is_ok), "{places:?}");
+        wait_all_durable(&cluster);
+        cluster.ids().for_each(|id| cluster.kill(id));
+        cluster.spawn_all();
+        wait_all_durable(&cluster);
+        assert_eq!(order_a_run(&cluster), places);
+
+        assert!(cluster.terminate(3).success());
+        cluster.spawn_by(old(), 3, &[]);
+        wait_for("a server to say why", || (1..=2).any(|id| cluster.log(id).contains("3 is kept out")).then_some(()));
+    });
 }
 
 /// Each host has other limits of data, and all servers must still refuse and keep the same.

@@ -38,6 +38,31 @@ pub(crate) struct RawClient {
 }
 
 impl RawClient {
+    /// Sends requests 1, 2, .. in one datagram, each a transaction and its participant, until all have an outcome.
+    pub(crate) fn order_run(&mut self, to: SocketAddr, run: &[(u64, u32)]) -> Vec<Result<u64, Refusal>> {
+        let datagram = self.seal(|body| {
+            for (request, (tx, id)) in (1..).map(RequestNo::new).zip(run) {
+                let ids = id.to_le_bytes();
+                RequestView { request, tx: tx_id(*tx), depth: 1, retry: false, participants: Participants::new(&ids) }
+                    .put(body)
+                    .unwrap();
+            }
+        });
+        let mut outcomes = std::collections::BTreeMap::new();
+        wait_for("all outcomes", || {
+            self.send(to, &datagram);
+            while self.receive(|_, message| match message {
+                ToClient::Answer(answer) => _ = outcomes.insert(answer.head().request, Ok(answer.head().order.get())),
+                ToClient::Refused(refused) if refused.is_final => {
+                    _ = outcomes.insert(refused.request, Err(refused.reason))
+                }
+                _ => {}
+            }) {}
+            (outcomes.len() == run.len()).then_some(())
+        });
+        outcomes.into_values().collect()
+    }
+
     /// A client with a session that the server at `to` has opened.
     pub(crate) fn connect(cluster: &Cluster, name: &str, to: SocketAddr) -> Self {
         let mut client = Self::new(cluster, name);

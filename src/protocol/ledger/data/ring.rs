@@ -94,24 +94,26 @@ impl DataRing {
 
     /// Forgets the items of records before `first`. If `wanted` more cells do not fit then, returns the record of the
     /// oldest item, which has to go.
+    #[inline(always)]
     pub(crate) fn expire(&mut self, first: OrderNo, wanted: usize) -> Option<OrderNo> {
         while self.retained > 0 {
-            let (order, _, data) = self.item(self.back(self.retained));
+            let (order, cells) = self.oldest_of(self.retained);
             if order >= first {
                 return (self.retained + wanted > self.limit).then_some(order);
             }
-            self.retained -= cells_of(data.len());
+            self.retained -= cells;
         }
         None
     }
 
     /// Adds an item that [`DataRing::expire`] has found room for.
+    #[inline]
     pub(crate) fn push(&mut self, order: OrderNo, sender: Principal, data: &[u8]) -> DataRef {
         let (at, cells) = (self.next, cells_of(data.len()));
         assert!(self.retained + cells <= self.limit.min(self.cells), "retained data would be overwritten");
         while self.held + cells > self.cells {
-            let (order, _, data) = self.item(self.back(self.held));
-            (self.held, self.overwritten) = (self.held - cells_of(data.len()), order);
+            let (order, freed) = self.oldest_of(self.held);
+            (self.held, self.overwritten) = (self.held - freed, order);
         }
         let (head, rest) = self.bytes[at * CELL..].split_at_mut(HEAD_LEN);
         head[..8].copy_from_slice(&order.get().to_le_bytes());
@@ -135,9 +137,15 @@ impl DataRing {
         Some((sender, data))
     }
 
-    /// The cell that lies `count` cells before the next.
-    const fn back(&self, count: usize) -> usize {
-        if count <= self.next { self.next - count } else { self.next + self.cells - count }
+    /// The record and the cells of the item that begins `count` cells before the next.
+    #[inline(always)]
+    fn oldest_of(&self, count: usize) -> (OrderNo, usize) {
+        let (cell, wraps) = self.next.overflowing_sub(count);
+        let head = &self.bytes.as_chunks::<CELL>().0[if wraps { cell.wrapping_add(self.cells) } else { cell }];
+        (
+            OrderNo::new(u64::from_le_bytes(head.as_chunks().0[0])),
+            cells_of(u16::from_le_bytes([head[16], head[17]]).into()),
+        )
     }
 
     fn item(&self, cell: usize) -> (OrderNo, Principal, &[u8]) {

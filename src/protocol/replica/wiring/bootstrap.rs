@@ -1,5 +1,6 @@
 //! Connects bootstrap (`membership::bootstrap`) to the replica: HELLO, PLEDGE and the first CONFIG.
 use ordain_types::{Epoch, Instance, LocalTime, ServerId, ServerSet};
+use ordain_wire::Features;
 use ordain_wire::config::ConfigBody;
 use ordain_wire::peer::{Hello, Pledge};
 
@@ -100,6 +101,7 @@ impl<W: Copy> Replica<W> {
         let instance = Instance::new(self.rng.u64(1..));
         let Some(first) = Configuration::genesis(instance, &members[..self.quorum.servers()]) else { return };
         self.install_first(now, first, out);
+        self.state.founded_with_runs = self.all_support(Features::RUNS, now);
         self.send_message(To::Others, out, |body| first.body().put(body));
     }
 

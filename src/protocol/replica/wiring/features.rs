@@ -4,7 +4,7 @@ use ordain_wire::Features;
 use ordain_wire::command::{Declined, requiring};
 use ordain_wire::frame::IdShare;
 
-use crate::membership::features::{Announcement, HEARD};
+use crate::membership::features::{Announcement, Consent, HEARD};
 use crate::replica::Replica;
 use crate::replica::events::Event;
 use crate::replica::io::{Now, Sender};
@@ -65,6 +65,35 @@ impl<W: Copy> Replica<W> {
             self.append_control_entry(now, key, TxId::default());
         }
         Err(Declined::NotNow)
+    }
+
+    /// Whether runs are in force (R-RUN).
+    #[must_use]
+    #[inline]
+    pub fn has_runs(&self) -> bool {
+        self.ledger.required().has(Features::RUNS)
+    }
+
+    /// Says when this server may put runs in force. Without this call it never does.
+    pub fn consent_to_runs(&mut self, consent: Consent) {
+        self.commands.runs = consent;
+    }
+
+    /// Puts runs in force, if that is due. Call it when a request could be passed in.
+    #[inline]
+    pub fn poll_runs(&mut self, now: Now) {
+        let is_wanted = || match self.commands.runs {
+            Consent::Never => false,
+            Consent::IfNew => self.state.founded_with_runs,
+            Consent::Given => true,
+        };
+        // No client waits for this, so a member that is down and unknown is not taken to be upgraded.
+        if !self.has_runs() && is_wanted() && !self.is_catching_up() && self.all_support(Features::RUNS, now) {
+            // A cluster that nobody has used shows no requests.
+            let stamped = self.counters.stamped;
+            let _asked_again_in_the_next_turn = self.require(now, Features::RUNS);
+            self.counters.stamped = stamped;
+        }
     }
 
     /// The share of participant ids that this server writes into its frames. Once a quota is in force, an older build

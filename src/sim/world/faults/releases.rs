@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
-use ordain_wire::frame::{FRAME_HEAD_LEN, FrameView, IdShare, id_share};
+use ordain_wire::frame::{FRAME_HEAD_LEN, FrameView, IdShare, has_runs, id_share};
 use ordain_wire::peer::{PeerMessage, messages};
 use ordain_wire::{ENVELOPE_LEN, Features, OVERHEAD};
 
@@ -94,7 +94,9 @@ impl Releases {
 }
 
 fn needed_for(frame: &FrameView<'_>) -> Features {
-    if frame.bytes().len() != FRAME_HEAD_LEN + frame.entries().map(|entry| entry.len()).sum::<usize>() {
+    if has_runs(frame.bytes()) {
+        Features::RUNS
+    } else if frame.bytes().len() != FRAME_HEAD_LEN + frame.entries().map(|entry| entry.len()).sum::<usize>() {
         Features::ONCE
     } else if id_share(frame.bytes()) != IdShare::ALL {
         Features::QUOTA

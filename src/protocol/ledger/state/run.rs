@@ -1,0 +1,247 @@
+//! R-RUN in the ledger: the head of a run passes the checks of content, session and window for its whole tail.
+//!
+//! **Why that is right.** If a request is its session's newest and has got a number, the next passes those checks too.
+//! After any other outcome the run is split.
+//! **Invariant**: the ledger, with its hash, does not depend on where a run is split.
+
+use ordain_types::{DATA_MAX, Participants, Principal, RequestNo, SessionId};
+use ordain_wire::frame::{Entries, EntryView as Entry, IdShare, Tail};
+use ordain_wire::snapshot::CELL;
+
+use super::{Ledger, Outcome};
+use crate::ledger::data::ring::cells_of;
+use crate::ledger::hash::Format;
+#[cfg(target_arch = "x86_64")]
+use crate::ledger::simd::Avx2;
+use crate::ledger::tx_index::{Scalar, Search};
+
+impl Ledger {
+    /// Delivers a transaction, and entries of its tail. Returns the outcome of the last; all before it got new numbers.
+    #[inline(always)]
+    pub(crate) fn deliver_run<'a>(
+        &mut self,
+        head: &Entry<'a>,
+        data: &'a [u8],
+        mut tail: Option<&mut Tail<'a>>,
+        format: Format,
+    ) -> Outcome {
+        assert!(head.ts >= self.time, "delivered {} after {}", head.ts, self.time);
+        assert!(data.len() <= DATA_MAX, "{} bytes of data", data.len());
+        if !data.is_empty() && self.may_grow_for_data() {
+            self.grow_for_data(data.len());
+            tail = None;
+        }
+        self.note_delivery(head);
+        if self.quota.is_in_force() == (format.share == IdShare::ALL) {
+            self.switch_quota(format.share);
+        }
+        let outcome = self.evaluate_best(head, data, tail, format);
+        if let Outcome::Refused(refusal) = outcome {
+            core::hint::cold_path();
+            self.counters.refused[usize::from(refusal.code()) - 1] += 1;
+        }
+        outcome
+    }
+
+    #[cold]
+    fn grow_for_data(&mut self, len: usize) {
+        if self.data_limits().is_none() {
+            self.apply_offers();
+        }
+        if let Some(limits) = self.room_for_data(len) {
+            self.reserve_data(limits);
+        }
+    }
+
+    #[inline(always)]
+    const fn note_delivery(&mut self, entry: &Entry<'_>) {
+        (self.time, self.counters.delivered) = (entry.ts, self.counters.delivered.wrapping_add(1));
+    }
+
+    /// Evaluates a run with the best code for this processor.
+    #[inline(always)]
+    fn evaluate_best<'a>(
+        &mut self,
+        head: &Entry<'a>,
+        data: &'a [u8],
+        tail: Option<&mut Tail<'a>>,
+        format: Format,
+    ) -> Outcome {
+        #[cfg(target_arch = "x86_64")]
+        if let Some(avx2) = self.avx2 {
+            #[expect(unsafe_code, reason = "code for instructions that not every processor has")]
+            // SAFETY: `avx2` proves that this processor has them.
+            return unsafe {
+                let evaluate = if tail.is_some() { Self::evaluate_avx2::<true> } else { Self::evaluate_avx2::<false> };
+                evaluate(self, avx2, head, data, tail, format)
+            };
+        }
+        self.evaluate_scalar(head, data, tail, format)
+    }
+
+    #[inline(never)]
+    fn evaluate_scalar<'a>(
+        &mut self,
+        head: &Entry<'a>,
+        data: &'a [u8],
+        tail: Option<&mut Tail<'a>>,
+        format: Format,
+    ) -> Outcome {
+        self.evaluate(Scalar, head, data, tail, format)
+    }
+
+    #[cfg(target_arch = "x86_64")]
+    #[target_feature(enable = "avx2,bmi1,bmi2")]
+    fn evaluate_avx2<'a, const HAS_TAIL: bool>(
+        &mut self,
+        search: Avx2,
+        head: &Entry<'a>,
+        data: &'a [u8],
+        tail: Option<&mut Tail<'a>>,
+        format: Format,
+    ) -> Outcome {
+        // Compiled twice: a run of one need not prepare for a loop, and only a frame with runs has tails.
+        assert!(tail.is_some() == HAS_TAIL && (format.has_runs || !HAS_TAIL));
+        self.evaluate(search, head, data, tail, format)
+    }
+
+    /// Numbers the newest request of the session in `row`, and its tail, until one gets no new number.
+    #[inline(always)]
+    pub(super) fn number_run<'a>(
+        &mut self,
+        search: impl Search,
+        row: u32,
+        (mut entry, mut data): (Entry<'a>, &'a [u8]),
+        mut tail: Option<&mut Tail<'a>>,
+        format: Format,
+    ) -> Outcome {
+        let rules = format.rules(&entry);
+        loop {
+            // Where the compiler knows the length, it unrolls the loops over participants.
+            let outcome = match entry.participants.len() {
+                1 => self.number_and_remember(search, row, &with_length::<1>(entry), rules, data),
+                2 => self.number_and_remember(search, row, &with_length::<2>(entry), rules, data),
+                3 => self.number_and_remember(search, row, &with_length::<3>(entry), rules, data),
+                _ => self.number_and_remember(search, row, &entry, rules, data),
+            };
+            let Some(tail) = &mut tail else { return outcome };
+            if matches!(outcome, Outcome::Numbered(_))
+                && let Some(next) = tail.next()
+            {
+                (entry, data) = (next.behind(&entry, 1), next.data);
+                self.note_delivery(&entry);
+            } else {
+                self.sessions.touch(row, self.time, self.counters.delivered);
+                return outcome;
+            }
+        }
+    }
+
+    /// Shortens a tail so that it cannot push its head out of retention before that is answered.
+    #[inline]
+    pub(crate) fn limit_to_retention(&self, head: &Entry<'_>, tail: &mut Tail<'_>) {
+        let with_data = self.data_limits().map_or(usize::MAX, |it| it.retain_data / (cells_of(DATA_MAX) * CELL));
+        tail.limit(self.limits.retain_entries.min(with_data).saturating_sub(1));
+        tail.limit_bytes(4 * self.limits.retain_parts.saturating_sub(head.participants.len()));
+    }
+
+    /// Whether no request of a session from this number on was delivered.
+    #[inline]
+    pub(crate) fn is_new(&self, principal: Principal, session: SessionId, request: RequestNo) -> bool {
+        self.sessions.find(principal, session).is_none_or(|row| row.is_ok_and(|row| self.sessions.is_new(row, request)))
+    }
+
+    /// As [`Ledger::warm`], for a whole frame. Where there are tails there is load, so a small table is in the cache.
+    #[inline(never)]
+    pub(crate) fn warm_frame(&self, frame: &[u8]) {
+        let mut entries = Entries::of(frame);
+        while let Some(head) = entries.next() {
+            self.warm(core::iter::once(head));
+            if !entries.is_in_tail() {
+                continue;
+            }
+            let mut tail = entries.tail();
+            for entry in &mut tail {
+                self.records.warm(entry.tx);
+                if self.participants.is_spread() {
+                    self.participants.warm(entry.participants);
+                }
+            }
+            entries.catch_up(&tail);
+        }
+    }
+}
+
+#[inline(always)]
+fn with_length<const N: usize>(entry: Entry<'_>) -> Entry<'_> {
+    Entry { participants: Participants::new(&entry.participants.bytes()[..4 * N]), ..entry }
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_types::{OrderNo, Span, Timestamp, TxId};
+    use ordain_wire::frame::TailEntry;
+
+    use super::*;
+    use crate::ledger::Limits;
+
+    /// Delivers runs with repeated ids and numbers, and too many participants, in pieces of at most `1 + most`.
+    fn deliver(most: usize) -> (Ledger, Vec<Outcome>) {
+        let (sessions, session_ttl) = (4, Span::secs(10));
+        let limits = Limits {
+            retain_entries: 30,
+            retain_parts: 64,
+            sessions,
+            sessions_per_key: 4,
+            session_ttl,
+            participants: 22,
+        };
+        let (mut ledger, mut outcomes, mut random) = (Ledger::new(limits), Vec::new(), fastrand::Rng::with_seed(1));
+        for run in 1..100 {
+            let (mut bytes, mut len) = ([0; 4_000], 0);
+            for _ in 0..20 {
+                let ids: Vec<_> =
+                    (random.u32(0..20)..).take(random.u8(1..6).into()).flat_map(u32::to_le_bytes).collect();
+                let data: Vec<_> = (0..if run % 3 == 0 { random.u8(1..100) } else { 0 }).collect();
+                let (tx, participants) = (TxId::new([random.u8(..); 16]), Participants::new(&ids));
+                len += TailEntry { tx, participants, data: &data }.write(&mut bytes[len..]).unwrap();
+            }
+            let (ts, request) = (Timestamp::new(100 * run), RequestNo::new(10 * run + random.u64(0..5)));
+            let (session, (tx, participants)) =
+                (SessionId { created: Timestamp::new(1), nonce: run % 2 }, Default::default());
+            let first = Entry { ts, principal: Principal::new(3), session, request, tx, participants };
+            let (mut rest, mut done) = (Tail::new(&bytes[..len], 20), 0);
+            while let Some(head) = rest.next() {
+                let (mut tail, before) = (Tail::new(rest.rest(), most), ledger.last_order().get());
+                let format = Format { share: IdShare::ALL, has_runs: true };
+                let last =
+                    ledger.deliver_run(&head.behind(&first, done), head.data, (most > 0).then_some(&mut tail), format);
+                let more = most - tail.most();
+                outcomes.extend((before + 1..).take(more).map(OrderNo::new).map(Outcome::Numbered).chain([last]));
+                (rest, done) = (Tail::new(tail.rest(), 20), done + 1 + u8::try_from(more).unwrap());
+            }
+        }
+        (ledger, outcomes)
+    }
+
+    #[test]
+    fn a_ledger_does_not_depend_on_where_runs_are_split() {
+        let [singles, pieces, whole] = [0, 2, 63].map(deliver).map(|(mut ledger, outcomes)| {
+            let (snapshot, mut rows) = (ledger.begin_snapshot(), Vec::new());
+            let keep = |row: &_| {
+                rows.push(*row);
+                true
+            };
+            ledger.tell(&snapshot, 0, u64::MAX, keep).unwrap();
+            (rows, outcomes)
+        });
+        assert!(singles == pieces && singles == whole);
+    }
+
+    /// Servers of different releases compare it.
+    #[test]
+    fn the_prefix_hash_of_runs_never_changes() {
+        let (ledger, _) = deliver(63);
+        assert_eq!((ledger.last_order().get(), ledger.hash()), (1_689, 15_220_753_537_079_804_225));
+    }
+}

@@ -1,0 +1,40 @@
+//! Counts the runs that are split. The reference ledger knows only single entries, so I6 and I7 judge the splits.
+use ordain_protocol::replica::Replica;
+use ordain_protocol::replication::blocked::Blocked;
+use ordain_server::order::Waiter;
+use ordain_wire::frame::head_of;
+
+use super::Checks;
+use crate::Tally;
+
+impl Checks {
+    /// After a step that has delivered.
+    pub(super) fn count_wait_in_run(&mut self, replica: &Replica<Waiter>) {
+        if let Blocked::Head { row, unpromised: 1.., .. } = replica.blocked()
+            && let stream = &replica.streams()[row]
+            && let Some((frame, (_, offset))) = stream.store.bytes(stream.head_frame()).zip(stream.head_place())
+        {
+            self.model.tally.runs_split_by_promises += u64::from(head_of(frame, offset).1 > 0);
+        }
+    }
+
+    /// A server has installed a snapshot with so many entries.
+    pub(super) fn count_snapshot_in_run(&mut self, delivered: usize) {
+        let last = delivered.checked_sub(1).and_then(|at| self.order.get(at));
+        let next = last.and_then(|last| self.rows[last.row].entries.get(last.entry + 1));
+        self.model.tally.runs_split_by_snapshots += u64::from(next.is_some_and(|next| next.is_in_tail));
+    }
+
+    /// What the streams show at the end.
+    pub(crate) fn runs(&self) -> Tally {
+        let mut tally = Tally::default();
+        for row in &self.rows {
+            for [before, entry] in row.entries.array_windows().filter(|[_, entry]| entry.is_in_tail) {
+                tally.entries_in_tails += 1;
+                tally.runs_split_by_cuts +=
+                    u64::from(!before.is_in_tail && row.cut.is_some_and(|cut| entry.frame > cut));
+            }
+        }
+        tally
+    }
+}
