@@ -211,8 +211,8 @@ impl World {
 
     fn patience(&self) -> Option<Span> {
         let disks = self.disks.as_ref()?;
-        // Long enough for every server to take part, once all are reachable.
-        let calm = Span::new(700_000_000 + self.distances.trips(8));
+        // Long enough for every server to take part, once all are reachable. Peers follow a move after a second.
+        let calm = Span::new(700_000_000 + self.tally.moves.min(1) * 1_000_000_000 + self.distances.trips(8));
         if disks.has_lies { self.healed_at.map(|_| calm) } else { Some(disks.patience) }
     }
 
