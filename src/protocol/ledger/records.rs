@@ -383,6 +383,14 @@ impl Records {
         Some((records, parts))
     }
 
+    /// The parts of all records from `order` on, if that is retained.
+    #[inline]
+    pub(super) fn parts_from(&self, order: OrderNo) -> Option<impl Iterator<Item = &PartRow>> {
+        let ((_, count), (newer, older)) = (self.since(order)?, self.parts.split_at(self.parts_next));
+        let wrapped = count.saturating_sub(newer.len());
+        Some(older[older.len() - wrapped..].iter().chain(&newer[newer.len() - (count - wrapped)..]))
+    }
+
     /// Whether a record that is `records` records and `parts` parts from the end is retained.
     pub(super) const fn keeps(&self, (records, parts): (usize, usize)) -> bool {
         records <= self.len_max && parts <= self.parts_max

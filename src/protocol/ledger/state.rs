@@ -300,6 +300,13 @@ impl Ledger {
         self.records.record(order)
     }
 
+    /// Every sequence number that was given from `order` on, oldest first; `None` unless that record is retained.
+    #[must_use]
+    #[inline]
+    pub fn sequences_from(&self, order: OrderNo) -> Option<impl Iterator<Item = (NodeId, ParticipantSeq)>> {
+        Some(self.records.parts_from(order)?.map(|part| (part.id, part.seq)))
+    }
+
     /// The participant's transactions before `part`, newest first: at most `depth`, and only within retention.
     #[must_use]
     #[inline]

@@ -216,6 +216,9 @@ mod tests {
                 let format = Format { share: IdShare::ALL, has_runs: true };
                 let last =
                     ledger.deliver_run(&head.behind(&first, done), head.data, (most > 0).then_some(&mut tail), format);
+                let from = ledger.retained_from();
+                let parts = (from.get()..).map_while(|at| ledger.record(OrderNo::new(at))).flat_map(|it| it.parts());
+                assert!(ledger.sequences_from(from).unwrap().eq(parts.map(|part| (part.id, part.seq))));
                 let more = most - tail.most();
                 outcomes.extend((before + 1..).take(more).map(OrderNo::new).map(Outcome::Numbered).chain([last]));
                 (rest, done) = (Tail::new(tail.rest(), 20), done + 1 + u8::try_from(more).unwrap());

@@ -254,17 +254,17 @@ impl Table {
     #[inline(never)]
     fn walk(&mut self, ledger: &Ledger, seen: u64, last: u64) -> Option<usize> {
         let mut touched = 0;
-        for order in seen..last {
-            for part in ledger.record(OrderNo::new(order + 1))?.parts() {
-                let bucket = self.bucket_of_participant(part.id);
-                if self.by_sequence.first[bucket] != NONE {
-                    touched += self.grow(bucket, Some(part.id), part.seq.get());
-                    if touched > self.rows.len() {
-                        return None;
-                    }
+        ledger.sequences_from(OrderNo::new(seen + 1))?.try_for_each(
+            #[inline(always)]
+            |(id, seq)| {
+                let bucket = self.bucket_of_participant(id);
+                if self.by_sequence.first[bucket] == NONE {
+                    return Some(());
                 }
-            }
-        }
+                touched += self.grow(bucket, Some(id), seq.get());
+                (touched <= self.rows.len()).then_some(())
+            },
+        )?;
         self.grow(WHOLE_ORDER, None, last);
         Some(touched)
     }
