@@ -10,7 +10,7 @@
 //! | `server_set` | sets of servers, and the size of a majority |
 //! | `round_trip`, `prefetch`, `mutation` | a windowed minimum; a cache hint; the hook for mutation tests |
 //!
-//! **Budget**: 275 instructions an entry for numbers, ids and lists of participants (`bench/budget.rs`).
+//! **Budget**: 260 instructions an entry for numbers, ids and lists of participants (`bench/budget.rs`).
 #![cfg_attr(not(test), no_std)]
 
 extern crate alloc;

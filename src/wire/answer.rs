@@ -8,7 +8,7 @@
 //!
 //! **Limits**: a part is at most [`PART_LEN_MAX`] bytes, so one always fits the smallest datagram.
 //!
-//! **Budget**: 425 instructions an entry to write and read its answer (`bench/budget.rs`).
+//! **Budget**: 275 instructions an entry to write and read its answer (`bench/budget.rs`).
 
 use core::error::Error;
 use core::fmt;

@@ -10,7 +10,7 @@
 //!
 //! **Limits**: one payload, 65,535 bytes by its length field, [`super::PAYLOAD_MAX`] by the datagram.
 //!
-//! **Budget**: 400 instructions an entry for fields and rings (`bench/budget.rs`).
+//! **Budget**: 260 instructions an entry for fields and rings (`bench/budget.rs`).
 
 use core::error::Error;
 use core::fmt;

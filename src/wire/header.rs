@@ -28,7 +28,7 @@
 //!
 //! **Limits**: [`HEADER_LEN_MAX`] bytes.
 //!
-//! **Budget**: 175 instructions an entry to write and read headers at three servers (`bench/budget.rs`).
+//! **Budget**: 125 instructions an entry to write and read headers at three servers (`bench/budget.rs`).
 
 use ordain_types::{Epoch, FrameNo, Incarnation, OrderNo, SERVERS_MAX, ServerId, StreamId, Timestamp};
 

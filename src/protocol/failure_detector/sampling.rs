@@ -12,7 +12,7 @@
 //! the worst pair of them. That takes 30 us with three servers and 130 us with seven, on a 2.6 GHz virtual processor.
 //! **Not here**: how D is used as a timeout (`mod.rs`), the arithmetic (`timeout.rs`).
 //!
-//! **Budget**: 150 instructions an entry for clocks, delays and metrics (`bench/budget.rs`).
+//! **Budget**: 110 instructions an entry for clocks, delays and metrics (`bench/budget.rs`).
 use alloc::vec::Vec;
 
 use ordain_types::{FrameNo, Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};

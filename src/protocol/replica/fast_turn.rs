@@ -9,7 +9,7 @@
 //! fast. Work that no timer announced may wait, which is no different from a slow server.
 //! **Limits**: a full turn comes at least every [`BEATS_MAX`] heartbeat intervals and [`ENTRIES_MAX`] entries.
 //!
-//! **Budget**: 100 instructions an entry for all that is not on an entry's way (`bench/budget.rs`).
+//! **Budget**: 75 instructions an entry for all that is not on an entry's way (`bench/budget.rs`).
 use ordain_types::{LocalTime, Span};
 
 use crate::log::Streams;

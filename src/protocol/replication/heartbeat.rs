@@ -3,7 +3,7 @@
 //! **Why.** A server sends a header when its state differs from this record, or when a heartbeat is due.
 //! **Invariants**: the send times (`sent`) of an incarnation's headers rise strictly.
 //!
-//! **Budget**: 250 instructions an entry to decide what is sent to whom, and when (`bench/budget.rs`).
+//! **Budget**: 175 instructions an entry to decide what is sent to whom, and when (`bench/budget.rs`).
 use ordain_types::{Epoch, FrameNo, LocalTime, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
 
 use crate::log::Streams;

@@ -7,7 +7,7 @@
 //! **Invariants**: nothing refused here was stamped here; every stamped request is in the in-flight table.
 //! **Limits**: the window, and never more than [`Settings::inflight`](crate::replica::settings::Settings) requests in flight.
 //!
-//! **Budget**: 300 instructions an entry to admit it, with flow control (`bench/budget.rs`).
+//! **Budget**: 80 instructions an entry to admit it, with flow control (`bench/budget.rs`).
 use ordain_flow::Cost;
 use ordain_types::{Cause, DATA_MAX, Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
 use ordain_wire::Features;

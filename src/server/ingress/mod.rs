@@ -15,7 +15,7 @@
 //! The queue of refusals has a slot for every request that a worker can read between two turns.
 //! **Not here**: processing and admitting requests (`order`).
 //!
-//! **Budget**: 365 instructions an entry to read its request and pack its answer (`bench/budget.rs`).
+//! **Budget**: 260 instructions an entry to read its request and pack its answer (`bench/budget.rs`).
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 
