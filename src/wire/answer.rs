@@ -212,6 +212,24 @@ impl<'a> AnswerView<'a> {
         Ok(Self { head, total, first, count, parts, payload })
     }
 
+    /// Whether [`AnswerView::parse`] would give a whole answer. Much quicker, since it prepares no error.
+    #[inline(always)]
+    pub(super) fn is_whole_and_valid(payload: &[u8]) -> bool {
+        let Some((fixed, mut rest)) = payload.split_first_chunk::<ANSWER_HEAD_LEN>() else { return false };
+        let [.., 0 | PROVISIONAL, total, 0, count] = *fixed else { return false };
+        if fixed[8..16] == [0; 8] || total != count || !(1..=PARTICIPANTS_MAX).contains(&total.into()) {
+            return false;
+        }
+        for _ in 0..count {
+            let Some(&[_, _, _, _, ref seq @ .., depth]) = rest.first_chunk::<PART_HEAD_LEN>() else { return false };
+            match rest.get(part_len(depth.into())..) {
+                Some(after) if *seq != [0; 8] && usize::from(depth) <= HISTORY_MAX => rest = after,
+                _ => return false,
+            }
+        }
+        rest.is_empty()
+    }
+
     /// The view of a payload that [`AnswerView::parse`] has validated.
     #[inline(always)]
     pub(super) fn again(payload: &'a [u8]) -> Option<Self> {
@@ -415,5 +433,25 @@ impl Assembly {
     #[must_use]
     pub const fn is_whole(&self) -> bool {
         self.seen == mask(self.total)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_quick_check_agrees_with_the_parser_whatever_byte_changes() {
+        let part = [&[7, 0, 0, 0][..], &1_u64.to_le_bytes(), &[1], &[0; STEP_LEN]].concat();
+        let valid = [&1_u64.to_le_bytes().repeat(4)[..], &[0, 2, 0, 2], &part, &part].concat();
+        assert!(AnswerView::is_whole_and_valid(&valid));
+        for (at, byte) in (0..valid.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+            let mut changed = valid.clone();
+            changed[at] = byte;
+            for payload in [&changed[..], &changed[..=at]] {
+                let parsed = AnswerView::parse(AnswerKind::Answer, payload);
+                assert_eq!(AnswerView::is_whole_and_valid(payload), parsed.is_ok_and(|view| view.is_whole()));
+            }
+        }
     }
 }

@@ -484,10 +484,10 @@ impl<'a> ToServer<'a> {
 }
 
 impl<'a> ToClient<'a> {
-    /// Whether this is a valid ANSWER, the usual message.
+    /// Whether this is a valid and whole ANSWER, the usual message.
     #[inline(always)]
     fn is_usual(raw: Raw<'a>) -> bool {
-        raw.kind == ANSWER && raw.aux == 0 && AnswerView::parse(AnswerKind::Answer, raw.payload).is_ok()
+        raw.kind == ANSWER && raw.aux == 0 && AnswerView::is_whole_and_valid(raw.payload)
     }
 
     /// Reads a message of a validated body, if it is the usual one.
@@ -631,6 +631,19 @@ impl<'a> ToServerMessages<'a> {
             }
             self.left = left.clone();
         }
+    }
+}
+
+impl<'a> ToClientMessages<'a> {
+    /// Takes the next message if it is an ANSWER, in the same session, that `is_wanted`.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn next_answer_if(&mut self, is_wanted: impl FnOnce(&AnswerView<'a>) -> bool) -> Option<AnswerView<'a>> {
+        let mut left = self.left.clone();
+        let raw = left.next()?.ok().filter(|raw| raw.kind == ANSWER)?;
+        let view = AnswerView::again(raw.payload).filter(is_wanted)?;
+        self.left = left;
+        Some(view)
     }
 }
 

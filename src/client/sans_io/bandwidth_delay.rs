@@ -38,8 +38,8 @@ impl BandwidthDelay {
         self.timed = None;
     }
 
-    pub(super) const fn answered(&mut self) {
-        self.answers = self.answers.wrapping_add(1);
+    pub(super) const fn answered(&mut self, count: u32) {
+        self.answers = self.answers.wrapping_add(count);
     }
 
     /// Updates the estimate once a round trip. `usual` is the server's response time.
@@ -68,7 +68,7 @@ mod tests {
         bdp.opened(at(open_ms), 7);
         for millis in open_ms..1_000 {
             bdp.update(at(millis), Some(Span::millis(response_ms)));
-            (0..100).for_each(|_| bdp.answered());
+            (0..100).for_each(|_| bdp.answered(1));
         }
         bdp.requests()
     }

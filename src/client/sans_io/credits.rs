@@ -98,14 +98,20 @@ impl Credits {
     /// One request has left the server's count.
     #[inline]
     pub(super) const fn leave(&mut self, answer_bytes: u16) {
-        self.in_flight -= 1;
-        self.answers -= answer_bytes as usize;
+        self.leave_run(1, answer_bytes as usize);
+    }
+
+    /// The same for a run.
+    #[inline]
+    pub(super) const fn leave_run(&mut self, count: u32, answer_bytes: usize) {
+        self.in_flight -= count;
+        self.answers -= answer_bytes;
     }
 
     #[inline]
-    pub(super) const fn answered(&mut self) {
-        self.limit = self.limit.saturating_add(1);
-        self.bdp.answered();
+    pub(super) const fn answered(&mut self, count: u32) {
+        self.limit = self.limit.saturating_add(count);
+        self.bdp.answered(count);
     }
 
     /// Records an `overloaded` refusal with the advised time `until`. The refused request is already uncounted.
@@ -226,7 +232,7 @@ mod tests {
         }
         assert_eq!(fill(&mut credits, START), 0, "10 are in flight");
         credits.leave(0);
-        credits.answered();
+        credits.answered(1);
         assert_eq!(fill(&mut credits, START), 2);
         (0..11).for_each(|_| credits.leave(0));
         assert_eq!((fill(&mut credits, START), credits.opens_at()), (0, START.plus(Span::millis(5))));

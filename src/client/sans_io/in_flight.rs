@@ -44,24 +44,36 @@ impl Links {
     }
 
     /// The slot behind this one in its list.
+    #[inline(always)]
     pub(super) fn after(&self, slot: u32) -> Option<u32> {
         Some(self.0[index(slot)].1).filter(|after| *after != NONE)
     }
 
     #[inline]
     pub(super) fn push_back(&mut self, list: &mut List, slot: u32) {
-        *self.of(slot) = (list.tail, NONE);
-        if list.tail == NONE {
-            list.head = slot;
-        } else {
-            self.of(list.tail).1 = slot;
+        self.push_run(list, slot, slot);
+    }
+
+    /// Appends slots that are linked to each other.
+    #[inline(always)]
+    pub(super) fn push_run(&mut self, list: &mut List, first: u32, last: u32) {
+        let (links, tail) = (&mut *self.0, std::mem::replace(&mut list.tail, last));
+        (links[index(first)].0, links[index(last)].1) = (tail, NONE);
+        match links.get_mut(index(tail)) {
+            Some(tail) => tail.1 = first,
+            None => list.head = first,
         }
-        list.tail = slot;
     }
 
     #[inline]
     pub(super) fn remove(&mut self, list: &mut List, slot: u32) {
-        let (before, after) = *self.of(slot);
+        self.remove_run(list, slot, slot);
+    }
+
+    /// Removes the slots from `first` to `last`, which stay linked to each other.
+    #[inline(always)]
+    pub(super) fn remove_run(&mut self, list: &mut List, first: u32, last: u32) {
+        let (before, after) = (self.of(first).0, self.of(last).1);
         if before == NONE {
             list.head = after;
         } else {
@@ -292,6 +304,13 @@ impl Pool {
         &self.data[index(slot) * DATA_MAX..][..usize::from(self.get(slot).data_len)]
     }
 
+    /// The request behind this one, if it is next both in its queue and by age.
+    #[inline(always)]
+    pub(super) fn next_in_run(&self, slot: u32) -> Option<(u32, &InFlight)> {
+        let next = self.queues.0[index(slot)].1;
+        Some((next, self.flights.get(index(next)).filter(|_| self.ages.0[index(slot)].1 == next)?))
+    }
+
     /// Prefetches the request behind this one in its queue. Answers mostly come in that order, and under load their
     /// requests have left the cache.
     #[inline(always)]
@@ -309,7 +328,7 @@ impl Pool {
     #[inline]
     pub(super) fn release(&mut self, slot: u32) {
         let flight = &mut self.flights[index(slot)];
-        flight.generation = flight.generation.wrapping_add(1);
+        (flight.generation, flight.queue) = (flight.generation.wrapping_add(1), Queue::Nowhere);
         self.free.push(slot);
     }
 

@@ -44,9 +44,9 @@ pub(super) struct SenderOrder {
 
 impl SenderOrder {
     #[inline(always)]
-    pub(super) const fn on_answer(&mut self, server: ServerId) {
+    pub(super) const fn on_answers(&mut self, server: ServerId, count: u32) {
         if self.is_on {
-            (self.server, self.window) = (Some(server), self.window.saturating_add(GROWTH));
+            (self.server, self.window) = (Some(server), self.window.saturating_add(GROWTH * count as u64));
         }
     }
 

@@ -21,7 +21,7 @@
 //! | `refusals` | what to do about each refusal |
 //! | `in_order` | a sender's order |
 //! | `idempotency` | the order number that makes a late retry safe |
-//! | `provisional`, `reassembly` | answers that are not certain yet; answers in several parts |
+//! | `answers`, `provisional` | answers, by runs or in several parts; those that are not certain yet |
 //! | `instances` | which instance of the order to trust; successors and rollbacks |
 //! | `auth`, `address_validation`, `path_mtu` | MACs; the reply to a CHALLENGE; detection of black holes |
 //!
@@ -38,6 +38,7 @@
 //! **Budget**: 1,000 instructions an entry in the client (`bench/budget.rs`).
 
 mod address_validation;
+mod answers;
 mod auth;
 mod bandwidth_delay;
 mod credits;
@@ -49,7 +50,6 @@ mod in_order;
 mod instances;
 pub(super) mod path_mtu;
 mod provisional;
-mod reassembly;
 mod refusals;
 mod retries;
 mod retry_budget;
@@ -65,15 +65,15 @@ use ordain_types::{
     SessionId, Span, WINDOW,
 };
 use ordain_wire::address_validation::Challenge;
-use ordain_wire::answer::AnswerView;
 use ordain_wire::auth::{NameError, principal_id};
 use ordain_wire::bulk::Extras;
 use ordain_wire::client::{ToClient, parse_to_client};
 use ordain_wire::encryption::Encryption;
-use ordain_wire::history::{Ancestry, Landmark};
+use ordain_wire::history::Ancestry;
 use ordain_wire::since::of_session;
 use ordain_wire::{ClientEnvelope, DropReason, Notice, Opened, PAYLOAD_MAX, PAYLOAD_MIN, Participants};
 
+use self::answers::reassembly::Reassembler;
 use self::auth::Authenticator;
 use self::credits::{Credits, answer_bytes};
 use self::idempotency::LatestOrder;
@@ -83,7 +83,6 @@ use self::instances::RETIRED_MAX;
 pub use self::instances::history::Loss;
 use self::path_mtu::PathMtu;
 use self::provisional::{Store, digest};
-use self::reassembly::Reassembler;
 use self::retries::REFUSED_LEVELS;
 use self::retry_budget::RetryBudget;
 use self::server_health::ServerHealth;
@@ -309,7 +308,7 @@ impl Machine {
         if let Some(challenge) = Challenge::of(body) {
             return self.on_challenge(now, server, challenge);
         }
-        let Ok(messages) = parse_to_client(body, envelope.session) else { return self.drop(DropReason::Malformed) };
+        let Ok(mut messages) = parse_to_client(body, envelope.session) else { return self.drop(DropReason::Malformed) };
         let other = envelope.instance != Instance::NONE && envelope.instance != self.instance;
         if other && !self.on_other_instance((now, server), (&envelope, body), sink) {
             return;
@@ -327,7 +326,7 @@ impl Machine {
         self.latest.is_enabled |= Extras::of(datagram).reads_since();
         self.mtu[at].inbound.on_delivered(datagram.len(), self.config.payload_max);
         let mut history = None;
-        for (session, message) in messages {
+        while let Some((session, message)) = messages.next() {
             match message {
                 ToClient::History(view) => history = Some(view),
                 ToClient::Opened(opened) => {
@@ -341,7 +340,9 @@ impl Machine {
                         self.on_opened(now, &opened, of_session(session).filter(|_| is_own));
                     }
                 }
-                ToClient::Answer(view) | ToClient::Corrected(view) => self.on_answer(now, server, session, &view, sink),
+                ToClient::Answer(view) | ToClient::Corrected(view) => {
+                    self.on_answer((now, server), session, view, &mut messages, sink)
+                }
                 ToClient::Refused(refused) if data::is_unreadable(&refused) && session != SessionId::default() => {
                     self.on_unreadable(now, server, session, sink);
                 }
@@ -575,97 +576,6 @@ impl Machine {
         }
     }
 
-    fn on_answer(
-        &mut self,
-        now: LocalTime,
-        server: ServerId,
-        session: SessionId,
-        view: &AnswerView<'_>,
-        sink: &mut impl FnMut(Event<'_>),
-    ) {
-        let head = view.head();
-        let Some(known) = self.sessions.find_again(session).filter(|_| head.instance == self.instance) else {
-            self.counters.late += 1;
-            return;
-        };
-        let Some(slot) = self.sessions.flight(known, head.request) else {
-            self.counters.late += 1;
-            if !head.provisional {
-                let earlier = self.sessions.on_late_answer(known, head.request, head.order);
-                self.counters.duplicates += u64::from(earlier.is_some_and(|earlier| earlier != head.order));
-            }
-            return;
-        };
-        self.pool.warm_next(slot);
-        let InFlight { participants, sent, early, tx, has_token, was_held, .. } = *self.pool.get(slot);
-        if view.total() != participants {
-            return self.drop(DropReason::Malformed);
-        }
-        if !head.provisional {
-            if has_token && !self.takes_answer(head.order, head.ts) {
-                return;
-            }
-            self.latest.on_order(now, sent, head.order);
-            self.latest.on_answer(Landmark::of(head.order, head.ts, tx));
-        }
-        let was_provisional = early.is_some();
-        if !was_provisional {
-            if !was_held {
-                self.measure(now, server, slot);
-            }
-            self.order.on_answer(server);
-            self.confirm_size(now, server, slot);
-            self.budget.answered();
-            self.credits[server.index()].answered();
-        }
-        if view.is_whole() || (head.provisional && was_provisional) {
-            return self.on_whole_answer(now, server, slot, view, sink);
-        }
-        self.on_part(now, server, slot, &{ *view }, sink);
-    }
-
-    /// Handles a part of an answer that is too long for one message.
-    #[inline(never)]
-    fn on_part(
-        &mut self,
-        now: LocalTime,
-        server: ServerId,
-        slot: u32,
-        view: &AnswerView<'_>,
-        sink: &mut impl FnMut(Event<'_>),
-    ) {
-        let mut answers = std::mem::take(&mut self.answers);
-        let mut held = self.pool.get(slot).assembly;
-        if answers.add(&mut held, server, view).is_err() {
-            self.counters.duplicates += 1;
-        }
-        self.pool.get_mut(slot).assembly = held;
-        if let Some(at) = held
-            && let Some(whole) = answers.whole(at)
-        {
-            self.pool.get_mut(slot).assembly = None;
-            self.on_whole_answer(now, server, slot, &whole, sink);
-            answers.release(at);
-        }
-        self.answers = answers;
-    }
-
-    #[inline(always)]
-    fn on_whole_answer(
-        &mut self,
-        now: LocalTime,
-        server: ServerId,
-        slot: u32,
-        view: &AnswerView<'_>,
-        sink: &mut impl FnMut(Event<'_>),
-    ) {
-        if view.head().provisional {
-            self.on_provisional(now, server, slot, &{ *view }, sink);
-        } else {
-            self.finish(slot, End::Ordered(*view), view.head().order, sink);
-        }
-    }
-
     /// Ends a request, and those that cannot go on without it.
     #[inline(always)]
     fn finish(&mut self, slot: u32, end: End<'_>, order: OrderNo, sink: &mut impl FnMut(Event<'_>)) {
@@ -740,6 +650,11 @@ impl Machine {
     #[inline(always)]
     fn release(&mut self, session: u32, request: RequestNo, order: OrderNo) {
         self.sessions.finish_request(session, request, order);
+        self.renew_if_lost(session);
+    }
+
+    #[inline(always)]
+    fn renew_if_lost(&mut self, session: u32) {
         if self.sessions.renewable(session) {
             self.start_open(session);
         }

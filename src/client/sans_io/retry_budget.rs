@@ -35,8 +35,8 @@ impl Default for RetryBudget {
 }
 
 impl RetryBudget {
-    pub(super) fn answered(&mut self) {
-        self.tokens = (self.tokens + ANSWER).min(CAPACITY);
+    pub(super) fn answered(&mut self, count: u32) {
+        self.tokens = (self.tokens + count * ANSWER).min(CAPACITY);
     }
 
     /// Pays for a retry.
@@ -70,10 +70,10 @@ mod tests {
         let mut budget = RetryBudget::default();
         assert_eq!(retries(&mut budget, ELSEWHERE), 16 + 1, "the initial budget, and a free one");
         for (price, start_open) in [(ELSEWHERE, 10), (HERE, 40)] {
-            (0..100).for_each(|_| budget.answered());
+            (0..100).for_each(|_| budget.answered(1));
             assert_eq!(retries(&mut budget, price), start_open);
         }
-        (0..1_000_000).for_each(|_| budget.answered());
+        (0..1_000_000).for_each(|_| budget.answered(1));
         assert_eq!(retries(&mut budget, ELSEWHERE), 100);
     }
 

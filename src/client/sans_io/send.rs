@@ -2,15 +2,16 @@
 //!
 //! **Not here**: which server a request goes to, and when (`retries`); the rules for requests with data (`data`).
 
-use ordain_types::{LocalTime, ServerId, SessionId, Span};
+use ordain_types::{LocalTime, ServerId, ServerSet, SessionId, Span};
 use ordain_wire::bulk::{Extras, pad};
 use ordain_wire::client::{RequestView, put_session};
+use ordain_wire::data::send::SendView;
 use ordain_wire::encryption::NONCE_LEN;
 use ordain_wire::history::Landmark;
 use ordain_wire::since::put_since;
 use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MIN, Participants, body_max, serial};
 
-use super::in_flight::Queue;
+use super::in_flight::{InFlight, Queue};
 use super::{Choice, LEVELS, Machine, backoff, next};
 
 impl Machine {
@@ -76,7 +77,7 @@ impl Machine {
     fn put_requests(&mut self, now: LocalTime, server: ServerId, body: &mut BodyWriter<'_>) -> SessionId {
         let Some(first) = self.out[server.index()].first() else { return SessionId::default() };
         let reads_data = self.auth.offered(now, server).reads_data();
-        let (envelope, most) = match self.pool.get(first) {
+        let (envelope, mut most) = match self.pool.get(first) {
             flight if flight.data_len > 0 && !reads_data => (self.label(first), 1),
             flight => (self.sessions.get(flight.session).id, self.config.requests_per_datagram),
         };
@@ -85,7 +86,7 @@ impl Machine {
         // A landmark holds for the rest of the datagram, so after one each request needs its own.
         let (mut landmark, mut is_careful) =
             (Landmark::NONE, self.latest.check_silence(now) || self.before_loss.is_some());
-        for _ in 0..most {
+        while most > 0 {
             let Some(slot) = self.out[server.index()].first() else { break };
             let (flight, whole) = (self.pool.get(slot), body.len());
             if is_careful || flight.has_token || flight.attempts > 0 {
@@ -119,11 +120,57 @@ impl Machine {
                 break;
             }
             self.note_sent(slot, (now, timeout), server, body.len() + overhead);
+            most -= 1;
+            if most > 0 && !is_careful {
+                most = self.put_run(slot, (most, reads_data), overhead, body);
+            }
         }
         envelope
     }
 
-    #[inline]
+    /// After a first attempt, writes up to `most` more that have its session and token, and so also get its timer.
+    /// Returns what is left of `most`.
+    #[inline(always)]
+    fn put_run(
+        &mut self,
+        head: u32,
+        (mut most, reads_data): (usize, bool),
+        overhead: usize,
+        body: &mut BodyWriter<'_>,
+    ) -> usize {
+        let InFlight { session, since, asked, sent, expires, .. } = *self.pool.get(head);
+        let Some(first) = self.out[asked.index()].first() else { return most };
+        let (mut slot, mut last, mut once) = (first, None, ServerSet::default());
+        once.insert(asked);
+        while most > 0 {
+            let flight = self.pool.get(slot);
+            let is_new = flight.attempts == 0 && flight.once.is_empty() && !flight.has_token;
+            if !is_new || flight.session != session || flight.since.or(Some(self.latest.last)) != since {
+                break;
+            }
+            let fits = match flight.data_len {
+                0 => self.request(slot).put(body).is_ok(),
+                _ => reads_data && SendView::new(self.request(slot), self.pool.data(slot)).put(body).is_ok(),
+            };
+            if !fits {
+                break;
+            }
+            let flight = self.pool.get_mut(slot);
+            (flight.since, flight.sent, flight.resent, flight.expires) = (since, sent, sent, expires);
+            (flight.attempts, flight.here, flight.once, flight.queue) = (1, 1, once, Queue::Wait(0));
+            flight.datagram_len = u16::try_from(body.len() + overhead).unwrap_or(u16::MAX);
+            (last, most) = (Some(slot), most - 1);
+            let Some(next) = self.pool.queues.after(slot) else { break };
+            slot = next;
+        }
+        if let Some(last) = last {
+            self.pool.queues.remove_run(&mut self.out[asked.index()], first, last);
+            self.pool.queues.push_run(&mut self.wait[asked.index()][0], first, last);
+        }
+        most
+    }
+
+    #[inline(always)]
     pub(super) fn request(&self, slot: u32) -> RequestView<'_> {
         let flight = self.pool.get(slot);
         RequestView {

@@ -113,7 +113,7 @@ impl Sessions {
     /// A request's number as users and traces see it: from 1.
     #[inline(always)]
     pub(super) const fn shown(&self, request: RequestNo) -> RequestNo {
-        RequestNo::new(request.get().saturating_sub(self.first.get() - 1))
+        RequestNo::new(request.get().saturating_sub(self.first.get().wrapping_sub(1)))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -157,7 +157,7 @@ impl Sessions {
 
     #[inline(always)]
     fn at(&self, session: u32, request: u64) -> usize {
-        index(session) * WINDOW + usize::try_from(request & self.mask).expect("within a window")
+        (index(session) * WINDOW) | usize::try_from(request & self.mask).expect("within a window")
     }
 
     /// Whether the session's next number may be used.
@@ -207,9 +207,21 @@ impl Sessions {
     /// Records that a request has finished, with its order number if it got one.
     #[inline(always)]
     pub(super) fn finish_request(&mut self, session: u32, request: RequestNo, order: OrderNo) {
+        self.free_number(session, request, order);
+        self.finish_run(session, 1);
+    }
+
+    /// The part of that for each request of a run.
+    #[inline(always)]
+    pub(super) fn free_number(&mut self, session: u32, request: RequestNo, order: OrderNo) {
         let at = self.at(session, request.get());
         (self.slots[at], self.orders[at]) = (NONE, order.get());
-        self.get_mut(session).in_flight -= 1;
+    }
+
+    /// The part for the whole run.
+    #[inline(always)]
+    pub(super) fn finish_run(&mut self, session: u32, count: u32) {
+        self.get_mut(session).in_flight -= u64::from(count);
         self.mark_ready(session);
     }
 

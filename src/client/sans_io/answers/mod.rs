@@ -1,0 +1,182 @@
+//! Matches answers to their requests. `reassembly` joins those that come in parts.
+//!
+//! **Runs.** Requests that were sent together are mostly answered together, and lie side by side in the lists. For such
+//! a *run*, lists, credit, session and server health are updated once. Anything unusual ends the run.
+
+pub(super) mod reassembly;
+
+use ordain_types::{LocalTime, ServerId, SessionId};
+use ordain_wire::DropReason;
+use ordain_wire::answer::AnswerView;
+use ordain_wire::client::ToClientMessages;
+use ordain_wire::history::Landmark;
+
+use super::in_flight::{InFlight, Queue};
+use super::{End, Event, Machine};
+
+/// Whether this is the whole and certain answer to a request that has had only its first attempt, and no other reply.
+#[inline(always)]
+fn is_usual(flight: &InFlight, view: &AnswerView<'_>) -> bool {
+    let is_untouched = flight.attempts == 1 && !flight.has_token && flight.assembly.is_none() && flight.early.is_none();
+    is_untouched && !view.head().provisional && view.is_whole() && view.total() == flight.participants
+}
+
+impl Machine {
+    /// Handles an answer, and takes those of its run from `rest`.
+    #[inline(always)]
+    pub(super) fn on_answer<'a>(
+        &mut self,
+        (now, server): (LocalTime, ServerId),
+        session: SessionId,
+        view: AnswerView<'a>,
+        rest: &mut ToClientMessages<'a>,
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
+        let head = view.head();
+        let Some(known) = self.sessions.find_again(session).filter(|_| head.instance == self.instance) else {
+            self.counters.late += 1;
+            return;
+        };
+        let Some(slot) = self.sessions.flight(known, head.request) else {
+            self.counters.late += 1;
+            if !head.provisional {
+                let earlier = self.sessions.on_late_answer(known, head.request, head.order);
+                self.counters.duplicates += u64::from(earlier.is_some_and(|earlier| earlier != head.order));
+            }
+            return;
+        };
+        let flight = self.pool.get(slot);
+        if flight.queue == Queue::Wait(0) && flight.asked == server && is_usual(flight, &view) {
+            self.on_run(now, slot, view, rest, sink);
+        } else {
+            self.on_unusual(now, server, slot, &view, sink);
+        }
+    }
+
+    #[inline(never)]
+    fn on_run<'a>(
+        &mut self,
+        now: LocalTime,
+        first: u32,
+        mut view: AnswerView<'a>,
+        rest: &mut ToClientMessages<'a>,
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
+        let InFlight { session, sent, asked: server, answer_bytes, .. } = *self.pool.get(first);
+        let (mut last, mut count) = (first, 1);
+        loop {
+            let head = view.head();
+            self.sessions.free_number(session, head.request, head.order);
+            let Some((slot, flight)) = self.pool.next_in_run(last) else { break };
+            let is_alike = (flight.session, flight.sent, flight.answer_bytes) == (session, sent, answer_bytes);
+            let Some(next) = rest.next_answer_if(|next| {
+                let is_its = (next.head().request, next.head().instance) == (flight.request, self.instance);
+                // The last of a run is its newest.
+                is_alike && is_its && next.head().order > head.order && is_usual(flight, next)
+            }) else {
+                break;
+            };
+            self.pool.warm_next(slot);
+            sink(Event::Done(self.completion(last, End::Ordered(view))));
+            self.pool.release(last);
+            (last, view, count) = (slot, next, count + 1);
+        }
+        let (head, at) = (view.head(), server.index());
+        self.latest.on_order(now, sent, head.order);
+        self.latest.on_answer(Landmark::of(head.order, head.ts, self.pool.get(last).tx));
+        self.health[at].measure(now, now.since(sent));
+        self.count_answers(now, server, last, count);
+        self.credits[at].leave_run(count, count as usize * usize::from(answer_bytes));
+        self.pool.queues.remove_run(&mut self.wait[at][0], first, last);
+        self.pool.ages.remove_run(&mut self.age, first, last);
+        sink(Event::Done(self.completion(last, End::Ordered(view))));
+        self.pool.release(last);
+        self.sessions.finish_run(session, count);
+        self.renew_if_lost(session);
+    }
+
+    #[inline(always)]
+    fn count_answers(&mut self, now: LocalTime, server: ServerId, last: u32, count: u32) {
+        self.order.on_answers(server, count);
+        self.confirm_size(now, server, last);
+        self.budget.answered(count);
+        self.credits[server.index()].answered(count);
+    }
+
+    #[inline(never)]
+    fn on_unusual(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        slot: u32,
+        view: &AnswerView<'_>,
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
+        let head = view.head();
+        self.pool.warm_next(slot);
+        let InFlight { participants, sent, early, tx, has_token, was_held, .. } = *self.pool.get(slot);
+        if view.total() != participants {
+            return self.drop(DropReason::Malformed);
+        }
+        if !head.provisional {
+            if has_token && !self.takes_answer(head.order, head.ts) {
+                return;
+            }
+            self.latest.on_order(now, sent, head.order);
+            self.latest.on_answer(Landmark::of(head.order, head.ts, tx));
+        }
+        let was_provisional = early.is_some();
+        if !was_provisional {
+            if !was_held {
+                self.measure(now, server, slot);
+            }
+            self.count_answers(now, server, slot, 1);
+        }
+        if view.is_whole() || (head.provisional && was_provisional) {
+            return self.on_whole_answer(now, server, slot, view, sink);
+        }
+        self.on_part(now, server, slot, &{ *view }, sink);
+    }
+
+    /// Handles a part of an answer that is too long for one message.
+    #[inline(never)]
+    fn on_part(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        slot: u32,
+        view: &AnswerView<'_>,
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
+        let mut answers = std::mem::take(&mut self.answers);
+        let mut held = self.pool.get(slot).assembly;
+        if answers.add(&mut held, server, view).is_err() {
+            self.counters.duplicates += 1;
+        }
+        self.pool.get_mut(slot).assembly = held;
+        if let Some(at) = held
+            && let Some(whole) = answers.whole(at)
+        {
+            self.pool.get_mut(slot).assembly = None;
+            self.on_whole_answer(now, server, slot, &whole, sink);
+            answers.release(at);
+        }
+        self.answers = answers;
+    }
+
+    #[inline(always)]
+    fn on_whole_answer(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        slot: u32,
+        view: &AnswerView<'_>,
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
+        if view.head().provisional {
+            self.on_provisional(now, server, slot, &{ *view }, sink);
+        } else {
+            self.finish(slot, End::Ordered(*view), view.head().order, sink);
+        }
+    }
+}
