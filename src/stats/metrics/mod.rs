@@ -131,6 +131,8 @@ macro_rules! blocks {
         #[expect(unsafe_code, reason = "what may be laid over shared memory is a promise")]
         unsafe impl Block for $block {
             const NAME: &'static str = $block_name;
+            #[allow(clippy::allow_attributes, reason = "only the largest block needs it")]
+            #[allow(clippy::large_stack_arrays, reason = "a constant, which is never on a stack")]
             const METRICS: &'static [Metric] = &[
                 $(blocks!(@metric $block [$($help)+] $metric $cell $unit $($elements)?),)*
                 $($(blocks!(@metric $block [$($more_help)+] $more $more_cell $more_unit $($more_elements)?),)*)?
