@@ -151,7 +151,7 @@ impl Ledger {
         self.sessions.find(principal, session).is_none_or(|row| row.is_ok_and(|row| self.sessions.is_new(row, request)))
     }
 
-    /// As [`Ledger::warm`], for a whole frame. Where there are tails there is load, so a small table is in the cache.
+    /// As [`Ledger::warm`], for a whole frame.
     #[inline(never)]
     pub(crate) fn warm_frame(&self, frame: &[u8]) {
         let mut entries = Entries::of(frame);
@@ -163,9 +163,7 @@ impl Ledger {
             let mut tail = entries.tail();
             for entry in &mut tail {
                 self.records.warm(entry.tx);
-                if self.participants.is_spread() {
-                    self.participants.warm(entry.participants);
-                }
+                self.participants.warm(entry.participants);
             }
             entries.catch_up(&tail);
         }
