@@ -200,8 +200,16 @@ fn print_outcomes(cluster: &Connector, place: &Place, number: u8, args: &Args, t
         _ => Error::no(error),
     };
     let mut outcomes = cluster.outcomes(None).map_err(failed)?;
+    let mut failure = None;
     for id in place.parts().map(|part| part.id) {
-        let outcome = outcomes.wait(&place.ticket(), id, number, args.timeout).map_err(failed)?;
+        let outcome = match outcomes.wait(&place.ticket(), id, number, args.timeout) {
+            Ok(outcome) => outcome,
+            Err(error) => {
+                out::note(format_args!("ordain: no outcome from participant {id}"));
+                failure.get_or_insert(error);
+                continue;
+            }
+        };
         if args.json {
             let hex: String = outcome.iter().map(|byte| format!("{byte:02x}")).collect();
             let text = str::from_utf8(&outcome).ok();
@@ -210,7 +218,7 @@ fn print_outcomes(cluster: &Connector, place: &Place, number: u8, args: &Args, t
             out::line(format_args!("participant {id:>10}  outcome {}", outcome.escape_ascii()))?;
         }
     }
-    Ok(())
+    failure.map(failed).map_or(Ok(()), Err)
 }
 
 /// Adds what to do next: which flag names the wrong instance, or the command to retry with if the outcome is unknown.

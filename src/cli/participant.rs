@@ -40,7 +40,7 @@ Add a participant before its first transaction. Otherwise its backlog begins wit
 transactions as fill half the quota. All quotas together must fit `ledger.backlog`.
 
 Give each replica a named cursor. The backlog is kept for the slowest. Without --cursor, you add the cursor without a name, \
-which must be acknowledged like any other.";
+which must be acknowledged like any other. To change the quota that named cursors share, name any of them.";
 
 const ACK: &str = "Example:
   ordain participant ack 7 340 --config d/ordain.toml
@@ -186,6 +186,9 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         Command::Add { which, quota, after, drop_after, at } => {
             let (id, after, mut registry) = (which.get()?, after.map(ParticipantSeq::new), at.registry()?);
             let options = updated!(CursorOptions::default(), after, quota = *quota, drop_after = *drop_after);
+            if quota.is_some() {
+                require_name(&mut registry, id)?;
+            }
             let state = registry.add_cursor(id, options)?;
             if after.is_some_and(|after| after != state.acked) {
                 out::note("ordain: the cursor exists already, and keeps its position; to set it back, remove it first");
@@ -199,15 +202,39 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             }
             show(&state)?;
         }
-        Command::Ack { which, seq, at } => show(&at.registry()?.ack_cursor(which.get()?, ParticipantSeq::new(*seq))?)?,
+        Command::Ack { which, seq, at } => {
+            let (id, mut registry) = (which.get()?, at.registry()?);
+            require_name(&mut registry, id)?;
+            show(&registry.ack_cursor(id, ParticipantSeq::new(*seq))?)?;
+        }
         Command::List { json, at } => list(&at.registry()?.cursors()?, *json)?,
         Command::Remove { which, at } => {
-            let id = which.get()?;
-            at.registry()?.remove_cursor(id)?;
+            let (id, mut registry) = (which.get()?, at.registry()?);
+            require_name(&mut registry, id)?;
+            registry.remove_cursor(id)?;
             out::line(format_args!("{id} is no longer registered"))?;
         }
     }
     Ok(Status::Done.into())
+}
+
+/// Fails if no cursor is named, although the participant has only named ones.
+fn require_name(registry: &mut Registry, id: CursorId) -> Result<(), Error> {
+    if id.is_named() {
+        return Ok(());
+    }
+    let all = match registry.cursors() {
+        Err(RegistryError::Query(error)) => return Err(error.into()),
+        // The command itself explains a refusal more precisely.
+        listed => listed.unwrap_or_default(),
+    };
+    let own = all.iter().filter(|state| state.cursor.participant() == id.participant());
+    let names: Vec<_> = own.map(|state| state.cursor.name()).collect();
+    if names.is_empty() || names.contains(&"") {
+        return Ok(());
+    }
+    let names = names.join(", ");
+    Err(Error::no(format!("{id} has only named cursors, which share its quota; give --cursor with one of: {names}")))
 }
 
 fn show(state: &BacklogState) -> Result<(), Error> {

@@ -16,7 +16,22 @@ fn latest(servers: &[Report]) -> Option<&Report> {
 /// The warning, if a server lacks memory or a backlog is near its quota.
 pub(super) fn warning(servers: &[Report]) -> Option<String> {
     let shortage = servers.iter().filter(|server| is_member(server)).find_map(shortage);
-    shortage.or_else(|| Lag::warning(&latest(servers)?.backlogs.as_ref()?.fullest))
+    shortage.or_else(|| Lag::warning(&fullest(servers).filter(|lag| !stops_all(lag)).collect::<Vec<_>>()))
+}
+
+/// The trouble, if the whole order's backlog is full. It is no proof of an outage: a small transaction may still fit,
+/// or a rule may drop the cursor.
+pub(super) fn trouble(servers: &[Report]) -> Option<String> {
+    let why = Lag::warning(&[fullest(servers).find(stops_all)?])?;
+    Some(format!("any transaction may be refused, because {why}"))
+}
+
+fn fullest(servers: &[Report]) -> impl Iterator<Item = Lag> {
+    latest(servers).into_iter().flat_map(|server| &server.backlogs).flat_map(|all| &all.fullest).copied()
+}
+
+const fn stops_all(lag: &Lag) -> bool {
+    lag.full && lag.participant.is_none()
 }
 
 fn shortage(server: &Report) -> Option<String> {

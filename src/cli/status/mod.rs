@@ -66,7 +66,7 @@ stopped; 1: it orders, but something is wrong, which the line names; 69: it does
 not order, or too few servers answer to tell; 77: this user may not read the key
 or the stats files. A limit that is near is named, and exits with 0; so do
 journals that would not survive a power cut, and a registered participant that
-is near its quota or backlogged.
+is near its quota or backlogged. A full backlog of the whole order exits with 1.
 
 What --json prints for each server; a name's suffix is its unit, and null means
 unknown:

@@ -83,7 +83,25 @@ fn mistakes_are_explained_and_cursors_need_the_rights_of_their_sequence() {
     }
     assert!(matches!(audit.add_cursor(cursor("a"), options), Err(RegistryError::MayNotAdminister(SHARD))));
     assert_eq!(audit.ack_cursor(order, one).unwrap().drop_after, Some(Span::secs(2)));
+    for words in ["add 1 --quota 64KiB", "ack 1 1", "remove 1"] {
+        expect(&cluster, words, 1, "give --cursor with one of: 10, 11");
+    }
     expect(&cluster, "add 1", 0, "one without a name");
+    expect(&cluster, "add 1 --quota 64KiB", 0, "of 64 KiB");
+}
+
+#[ignore = "long"]
+#[test]
+fn a_full_backlog_of_the_whole_order_fails_the_check_but_not_readiness() {
+    let cluster = Cluster::start_with(1, &[STEADY, &format!("metrics.port={}", free_ports(1))]);
+    expect(&cluster, "add all --cursor audit --quota 16KiB", 0, "of 16 KiB");
+    let mut client = connect(&cluster, "local");
+    let refusal = (1..=16).find_map(|number| send(&mut client, number, 1, 1_024).err());
+    assert!(matches!(refusal, Some(SendError::OrderBacklogged)), "{refusal:?}");
+    wait_check(&cluster, false, 1, &["orders, but any transaction may be refused", "add all --cursor audit"]);
+    wait_for("readiness", || get(metrics_port(&cluster, 1), "/ready").filter(|page| page.0 == 200));
+    expect(&cluster, "remove all --cursor audit", 0, "no longer");
+    wait_check(&cluster, false, 0, &["orders;"]);
 }
 
 #[ignore = "long"]

@@ -65,6 +65,15 @@ fn a_file_without_act_allowed_lets_only_the_cluster_key_give_outcomes() {
 }
 
 #[test]
+fn a_missing_outcome_does_not_hide_the_next() {
+    let cluster = Cluster::start_with(1, &[SMALL, STEADY]);
+    let order = format!("order --participants 0,1 --tx {}", tx_id(1));
+    expect(&cluster, &order, 0, "number");
+    let _responder = responder(&cluster, "local", b"done");
+    expect(&cluster, &format!("{order} --outcome --timeout 1s"), 69, "outcome done");
+}
+
+#[test]
 fn status_names_replicas_that_differ() {
     let cluster = Cluster::start_with(1, &[SMALL, STEADY]);
     let ticket = send(&mut connect(&cluster, "alice"), 1, 1, 9).unwrap().ticket();

@@ -38,6 +38,7 @@ public final class Client implements AutoCloseable {
     private final int waker;
     private final long timeoutNs;
     private final long instance;
+    private final boolean isInOrder;
     private final Semaphore room;
     /** Both are fair, so that a thread which calls again and again does not keep others out. */
     private final ReentrantLock turns = new ReentrantLock(true);
@@ -73,7 +74,8 @@ public final class Client implements AutoCloseable {
         }
     }
 
-    private Client(Config config, ByteBuffer opened) {
+    private Client(Config config, boolean isInOrder, ByteBuffer opened) {
+        this.isInOrder = isInOrder;
         waker = opened.getInt();
         instance = opened.getLong();
         handle = new Handle(opened.getLong());
@@ -110,7 +112,8 @@ public final class Client implements AutoCloseable {
     }
 
     private static Client open(int operation, Config config, long instance) {
-        Client client = new Client(config, Native.run(operation, Codec.config(config, instance, 0)));
+        boolean isInOrder = operation == Native.OPEN_CLIENT_IN_ORDER;
+        Client client = new Client(config, isInOrder, Native.run(operation, Codec.config(config, instance, 0)));
         client.driver.start();
         unlessExiting(() -> Runtime.getRuntime().addShutdownHook(client.exitHook));
         return client;
@@ -151,8 +154,9 @@ public final class Client implements AutoCloseable {
                 } catch (TimeoutException again) {
                     // The client's thread may be in a callback, so look whether to take a turn.
                 }
-                // The native timeout, whose error is more precise, does not count the wait for room.
-                if (System.nanoTime() - begun > timeoutNs + 2 * Handle.SLICE_NS && !future.isDone()) {
+                // The native timeout, whose error is more precise, does not count the wait for room. But it alone ends
+                // the requests behind this one.
+                if (!isInOrder && System.nanoTime() - begun > timeoutNs + 2 * Handle.SLICE_NS && !future.isDone()) {
                     throw new OrdainException(ErrorCode.TIMEOUT, "no answer in time: " + UNDECIDED, true, true);
                 }
             }

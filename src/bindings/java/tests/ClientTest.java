@@ -2,6 +2,7 @@ import java.io.ByteArrayInputStream;
 import java.io.ByteArrayOutputStream;
 import java.io.ObjectInputStream;
 import java.io.ObjectOutputStream;
+import java.lang.reflect.Field;
 import java.nio.ByteBuffer;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -13,6 +14,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.locks.Lock;
 import java.util.stream.IntStream;
 import java.util.stream.LongStream;
 import ordain.*;
@@ -40,6 +42,7 @@ public final class ClientTest {
             outcomesAreGivenAndAwaited(client);
         }
         threadsTakeTurnsAtScarceRoom();
+        onlyTheNativeClientTimesOutASendInOrder();
         aCallbackClosesItsClient();
         interruptTimeoutAndClose();
         check(Thread.getAllStackTraces().keySet().stream().noneMatch(thread -> thread.getName().matches("ordain|Cleaner-.*")));
@@ -266,6 +269,21 @@ public final class ClientTest {
             var first = reader.async(it -> gate.join());
             fails(ErrorCode.UNREACHABLE, "behind other calls", reader.async(it -> it.order(0, 1))::join);
             check(gate.complete(true) && first.join());
+        }
+    }
+
+    private static void onlyTheNativeClientTimesOutASendInOrder() throws Exception {
+        try (Client client = Client.connectInOrder(CONFIG)) {
+            Field[] fields = {Client.class.getDeclaredField("timeoutNs"), Client.class.getDeclaredField("turns")};
+            Field.setAccessible(fields, true);
+            // As if the wait for room had taken all the time, and the answer were slow.
+            fields[0].setLong(client, 0);
+            Lock turns = (Lock) fields[1].get(client);
+            turns.lock();
+            var sent = CompletableFuture.supplyAsync(() -> client.send(UUID.randomUUID(), ids(79), NONE));
+            Thread.sleep(500);
+            turns.unlock();
+            check(sent.join().order() > 0);
         }
     }
 

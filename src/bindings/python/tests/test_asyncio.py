@@ -2,6 +2,7 @@ import asyncio
 import signal
 import subprocess
 import sys
+import threading
 from uuid import uuid4
 
 import ordain
@@ -130,5 +131,30 @@ def test_tasks_in_order_never_pass_a_failure(cluster, bad):
             assert all(isinstance(error, ordain.OutOfTurnError) for error in behind)
             places += await asyncio.gather(*(client.send(tx, [7]) for tx in ids[300:]))
             assert [place.order for place in places] == list(range(1, 601))
+
+    run(main())
+
+
+def test_only_the_native_client_times_out_a_send_in_order(cluster, monkeypatch):
+    async def main():
+        async with ordain.AsyncClient(*cluster.address, timeout=60, in_flight_max=1, in_order=True) as client:
+            # As if each wait for room had taken all the time.
+            monkeypatch.setattr(ordain._asyncio, "_LOOK_EVERY", -60)
+            places = await asyncio.gather(*(client.send(uuid4(), [7]) for _ in range(20)))
+            assert [place.order for place in places] == list(range(1, 21))
+
+    run(main())
+
+
+def test_a_timeout_blames_other_calls_only_if_there_were_any():
+    async def main():
+        worker, gate = ordain._worker.Worker(60), threading.Event()
+        first = asyncio.create_task(worker.call(gate.wait))
+        await asyncio.sleep(0)
+        worker._timeout = 0.01
+        calls = ordain._worker.Worker(0.01).call(gate.wait), worker.call(gate.wait)
+        alone, behind = await asyncio.gather(*calls, return_exceptions=True)
+        gate.set()
+        assert await first and "within the timeout;" in str(alone) and "other calls" in str(behind)
 
     run(main())

@@ -217,3 +217,11 @@ def test_registry_whole_order_bookmarks_senders_and_instance(cluster):
     ]:
         with pytest.raises(ordain.InstanceChangedError):
             call()
+
+
+def test_send_many_in_order_names_the_first_failure(cluster):
+    with ordain.Client(*cluster.address, timeout=60, in_flight_max=4, in_order=True) as client:
+        client.send(tx := uuid4(), [7], b"a")
+        with pytest.raises(ordain.OutOfTurnError) as raised:
+            list(client.send_many((one, [7], b"b") for one in itertools.chain([tx], iter(uuid4, None))))
+        assert raised.value.__cause__.name == "tx_differs"

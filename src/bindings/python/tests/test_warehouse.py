@@ -150,3 +150,12 @@ def test_the_manual_shows_the_example_and_the_plumbing_is_short():
     code = "".join(path.read_text() for path in EXAMPLE.glob("*.py"))
     assert [block in code for block in re.findall(r"```python\n(.*?)```", page, re.DOTALL)] == [True] * 4
     assert len([line for line in (EXAMPLE / "service.py").read_text().splitlines() if line]) <= 40
+
+
+def test_wrong_arguments_are_explained_and_add_no_cursor(cluster, tmp_path):
+    with contextlib.ExitStack() as stack:
+        site = Site(cluster, tmp_path, stack)
+        for words, says in {"": b"usage", "replica": b"usage", "cal x": b"usage", "replica z no": b"cannot"}.items():
+            process = site.start(sys.executable, EXAMPLE / "service.py", *words.split(), stderr=subprocess.PIPE)
+            assert process.communicate()[1].startswith(says) and process.returncode == 1
+        assert not site.cursors() and not list(tmp_path.iterdir())

@@ -29,6 +29,8 @@ async def apply(feed: ordain.AsyncSubscription, outcomes: ordain.AsyncOutcomes, 
 
 
 async def replica(name: str, peer: str | None = None) -> None:
+    if peer and not os.access(f"{peer}.db", os.R_OK):
+        sys.exit(f"cannot read {peer}.db: name a replica that has run in this folder")
     async with ordain.AsyncRegistry(*CLUSTER, timeout=60) as registry:
         await registry.add_cursor(ID, name)  # First, so that the servers keep all that the copy lacks.
     store = Store(Path(f"{name}.db"), Path(f"{peer}.db") if peer else None)
@@ -46,4 +48,6 @@ async def call(*commands: str) -> None:
         print(place.order, result.decode())
 
 
+if not (sys.argv[1:2] == ["call"] or (sys.argv[1:2] == ["replica"] and len(sys.argv) in (3, 4))):
+    sys.exit(f"usage: {__doc__}")
 asyncio.run(replica(*sys.argv[2:]) if sys.argv[1] == "replica" else call(*sys.argv[2:]))

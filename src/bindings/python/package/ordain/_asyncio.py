@@ -82,7 +82,7 @@ class AsyncClient:
         self._native = Client(
             servers, key, timeout=timeout, in_flight_max=in_flight_max, wait=False, instance=instance, in_order=in_order
         )
-        self._timeout, self._fd = timeout, self._native.fileno()
+        self._timeout, self._in_order, self._fd = timeout, in_order, self._native.fileno()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._in_flight: dict[asyncio.Future[Place], UUID] = {}
         self._unsent: dict[asyncio.Future[Place], UUID] = {}
@@ -138,7 +138,8 @@ class AsyncClient:
             if resumes == self._resumes:
                 self._native._stop()
             raise
-        if deadline is None:
+        # Only the native timeout also ends the requests behind this one.
+        if deadline is None or self._in_order:
             return await self._outcome(future, tx)
         timer = loop.call_at(deadline + _LOOK_EVERY, _time_out, future)
         try:

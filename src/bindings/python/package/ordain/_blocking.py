@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from . import _native
-from ._errors import OrdainError
+from ._errors import OrdainError, OutOfTurnError
 from ._native import Batch, Outcome, Place
 from ._types import START, Data, KeyFile, Position, Servers
 
@@ -93,7 +93,8 @@ class Client(_native.Client, _Closing):
 
         It is a generator: it sends nothing unless you iterate over it.
 
-        Transactions get any order, unless the client is `in_order`.
+        Transactions get any order, unless the client is `in_order`. Then a failure is yielded, as are those in flight
+        behind it. If any are still unsent, `OutOfTurnError` is raised, with that failure as its `__cause__`.
 
         `user` is a transaction's index. If one is invalid or finds no room in time, or
         `transactions` raises, the outcomes of all before it are yielded first. If you leave the loop early, those in
@@ -102,11 +103,13 @@ class Client(_native.Client, _Closing):
         latest = vars(self._latest)
         channel = latest["channel"] = next(_channels)
         pending, due = 0, 0.0
+        failure: OrdainError | None = None
 
         def collect(timeout: float | None) -> Iterator[Outcome]:
-            nonlocal pending, due
+            nonlocal pending, due, failure
             outcomes = self._poll(channel, timeout)
             pending -= len(outcomes)
+            failure = failure or next((outcome.error for outcome in outcomes if outcome.error), None)
             yield from outcomes
             due = time.monotonic() + _LINGER
             if latest["channel"] != channel:
@@ -123,9 +126,11 @@ class Client(_native.Client, _Closing):
                     yield from collect(0)
             while pending:
                 yield from collect(None)
-        except Exception:
+        except Exception as error:
             while pending:
                 yield from collect(None)
+            if failure and isinstance(error, OutOfTurnError):
+                raise error from failure
             raise
         finally:
             self._abandon(channel)

@@ -103,10 +103,11 @@ def timed_out() -> OrdainError:
     return make(9, "timeout", "no answer in time: it may still be ordered, so retry with the same id", True, True, None)
 
 
-def unanswered() -> OrdainError:
-    """For a call of a reader or registry whose time ran out behind others."""
+def unanswered(*, was_behind: bool) -> OrdainError:
+    """For a call of a reader or registry whose time ran out."""
+    behind = ", part of which was spent behind other calls on this object" if was_behind else ""
     text = (
-        "no answer within the timeout, part of which was spent behind other calls on this object; a change may still "
-        "take effect; check the servers, their addresses and the key"
+        f"no answer within the timeout{behind}; a change may still take effect; "
+        "check the servers, their addresses and the key"
     )
     return make(10, "unreachable", text, False, True, None)

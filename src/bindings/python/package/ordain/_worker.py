@@ -23,9 +23,10 @@ class Worker:
     def __init__(self, timeout: float) -> None:
         self._timeout = timeout
         self._lock = threading.Lock()
-        # A deadline and a call for each task that waits.
-        self._line: OrderedDict[Future[Any], tuple[float, Callable[[], object]]] = OrderedDict()
+        # For each task that waits: its deadline, whether others were before it, and its call.
+        self._line: OrderedDict[Future[Any], tuple[float, bool, Callable[[], object]]] = OrderedDict()
         self._thread: threading.Thread | None = None
+        self._latest: Future[Any] | None = None
 
     async def call(self, function: Callable[..., _T], *arguments: object) -> _T:
         """The time behind other calls counts towards the timeout. A call that is given up in line is never made."""
@@ -33,13 +34,15 @@ class Worker:
         result = asyncio.wrap_future(future)
         try:
             with self._lock:
-                self._line[future] = (time.monotonic() + self._timeout, functools.partial(function, *arguments))
+                deadline = time.monotonic() + self._timeout
+                was_behind = bool(self._line) or (self._latest is not None and not self._latest.done())
+                self._line[future] = (deadline, was_behind, functools.partial(function, *arguments))
                 if self._thread is None or not self._thread.is_alive():
                     self._thread = threading.Thread(target=self._work, name="ordain", daemon=True)
                     self._thread.start()
             await asyncio.wait([result], timeout=self._timeout + _GRACE)
             if not future.done():
-                raise unanswered()
+                raise unanswered(was_behind=was_behind)
             return await result
         finally:
             # A failure that nobody waits for any more is not worth a line in asyncio's log.
@@ -57,13 +60,14 @@ class Worker:
         while True:
             with self._lock:
                 if not self._line:
-                    self._thread = None
+                    self._thread = self._latest = None
                     return
-                future, (deadline, call) = self._line.popitem(last=False)
+                future, (deadline, was_behind, call) = self._line.popitem(last=False)
+                self._latest = future
             if future.set_running_or_notify_cancel():
                 try:
                     if time.monotonic() >= deadline:
-                        raise unanswered()
+                        raise unanswered(was_behind=was_behind)
                     future.set_result(call())
                 except Exception as error:  # noqa: BLE001
                     future.set_exception(error)
