@@ -36,6 +36,9 @@ pub(super) struct Sender {
     calls: BTreeMap<TxId, Call>,
     /// Its timeout may be shorter than the servers need.
     is_hasty: bool,
+    /// It has given a transaction up, and with it those behind it. Each refusal costs a sender in order a round trip, and
+    /// a marathon can have thousands.
+    leaves_rest: bool,
     /// When its process began, until that has a session.
     connects_since: Option<u64>,
     /// Its next call, if it keeps its order.
@@ -326,9 +329,13 @@ impl World {
             let proof = if early == *place { Proof::Confirmed } else { Proof::Corrected };
             hold!(sent.early.is_some_and(|early| early.proof == proof), STANDS, "{early:?} ends as {sent:?}");
         }
-        if is_done {
+        let is_out_of_turn = matches!(sent.result, Err(SendError::OutOfTurn));
+        if !is_out_of_turn {
+            sender.leaves_rest = is_done && sent.result.is_err() && self.is_marathon();
+        }
+        if is_done || (is_out_of_turn && sender.leaves_rest) {
             self.workload.finish(call.ask);
-        } else if matches!(sent.result, Err(SendError::OutOfTurn)) {
+        } else if is_out_of_turn {
             sender.due.insert((self.now, call.ask));
         } else {
             sender.due.insert((self.now + self.retry_pause(self.workload.asks[call.ask].tries), call.ask));
