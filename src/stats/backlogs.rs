@@ -164,8 +164,10 @@ impl Lag {
             format!("{cursor} has used {:.0} % of its quota of {quota}", (share * 100.0).floor())
         };
         let more = if near.next().is_some() { ", and others are near theirs" } else { "" };
+        let or_remove = if cursor.is_named() { "; if its reader is gone for good, remove the cursor" } else { "" };
         Some(format!(
-            "{what}{more}: let it catch up, or raise the quota with `ordain participant add {id}{name} --quota SIZE`"
+            "{what}{more}: let it catch up, or raise the quota with `ordain participant add {id}{name} --quota \
+             SIZE`{or_remove}"
         ))
     }
 }
