@@ -93,6 +93,8 @@ fn empty_state_directories_begin_nothing_but_deleted_ones_do() {
     cluster.ids().for_each(|id| exchange(&state_dir(&cluster, id)));
     cluster.spawn_all();
     wait_verdict(&cluster, "does not order: servers 1, 2, 3 found an empty state directory");
+    // They answer status a moment before they have named that file.
+    cluster.ids().for_each(|id| cluster.wait_log(id, "stats file at"));
     cluster.ids().for_each(|id| exchange(&state_dir(&cluster, id)));
     let instance = fs::read(state_dir(&cluster, 1).join("instance")).unwrap();
     stop_all(&mut cluster);
