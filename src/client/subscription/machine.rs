@@ -51,6 +51,8 @@ const QUIET_MIN: Span = Span::millis(25);
 const LAG_MAX: Span = Span::millis(100);
 /// After so many attempts to repair one loss, the path to this server is no good.
 const REPAIRS_MAX: u8 = 8;
+/// After so many, replies have the size that every path carries.
+const FAILURES_FOR_SHORTEST: u8 = 4;
 /// A gap of more full pages than this restarts the subscription, because READs fill it at one page a round trip.
 const GAP_PAGES_MAX: u64 = 2;
 /// A caller that is this late may have missed a restart of all servers.
@@ -351,7 +353,7 @@ impl Machine {
     }
 
     fn verdict(&self) -> Option<Obstacle> {
-        self.is_searching().then(|| self.search.verdict())?
+        self.is_searching().then(|| self.search.verdict(self.stream.next()))?
     }
 
     const fn is_searching(&self) -> bool {
@@ -613,10 +615,12 @@ impl Machine {
         if !page.gone_below {
             return self.fill(now, page);
         }
-        // The reply to a new SUBSCRIBE shows whether the first missing transaction is gone.
+        // The reply to a new SUBSCRIBE shows whether the first missing transaction is gone. Only its first page
+        // says so, and that must not be too long for the path.
         if self.stream.repair_due() != LocalTime::NEVER {
             self.stream.rewind();
             self.on_long_gap(now);
+            self.at.restarts = self.at.restarts.max(FAILURES_FOR_SHORTEST);
         }
     }
 

@@ -122,9 +122,11 @@ impl Search {
         now < self.avoided_until[server.index()]
     }
 
-    /// The obstacle that a majority agrees on, once the other servers have had their chance.
-    pub(super) fn verdict(&self) -> Option<Obstacle> {
-        let said = || self.obstacles.iter().flatten().copied();
+    /// The obstacle that a majority agrees on, once the other servers have had their chance. `next` is the number
+    /// that the subscriber needs: a poor server may have brought it past what the others lacked.
+    pub(super) fn verdict(&self, next: u64) -> Option<Obstacle> {
+        let is_current = |said: &Obstacle| !matches!(said, Obstacle::Gone(from) if *from <= next);
+        let said = || self.obstacles.iter().flatten().copied().filter(is_current);
         let is_agreed =
             |one: &Obstacle| said().filter(|other| one.agrees(*other)).count() >= majority_of(self.servers.len());
         said().filter(is_agreed).max().filter(|obstacle| match obstacle {
@@ -144,15 +146,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn what_was_gone_is_no_obstacle_once_the_subscriber_has_passed_it() {
+        let (all, now) = (ServerSet::all(3), LocalTime::default());
+        let mut search = Search::new(all, ServerId::default(), now);
+        (0..ROUNDS_FOR_SILENT).for_each(|_| search.probe(now, all, true));
+        all.into_iter().zip([17, 20]).for_each(|(server, from)| search.record(server, Some(Obstacle::Gone(from))));
+        assert_eq!([16, 17, 52].map(|next| search.verdict(next)), [Some(Obstacle::Gone(20)), None, None]);
+    }
+
+    #[test]
     fn an_outage_does_not_use_up_the_time_to_catch_up() {
         let (all, only, now) = (ServerSet::all(1), ServerId::default(), LocalTime::default());
         let mut search = Search::new(all, only, now);
         (0..100).for_each(|_| search.probe(now, all, true));
         search.record(only, Some(Obstacle::Behind(2)));
         for _ in 0..ROUNDS_TO_CATCH_UP {
-            assert_eq!(search.verdict(), None);
+            assert_eq!(search.verdict(3), None);
             search.probe(now, all, true);
         }
-        assert_eq!(search.verdict(), Some(Obstacle::Behind(2)));
+        assert_eq!(search.verdict(3), Some(Obstacle::Behind(2)));
     }
 }

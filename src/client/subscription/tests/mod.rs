@@ -194,6 +194,17 @@ fn path_that_drops_long_datagrams_is_found_out() {
 }
 
 #[test]
+fn narrow_path_does_not_hide_that_transactions_are_gone() {
+    for (path_max, count) in [600, 1_195, 1_231, 1_471].into_iter().flat_map(|path| (20..60).map(move |n| (path, n))) {
+        let mut world = World::new(1, at(1), count);
+        (world.path_max, world.states) = (path_max, [State::RetainsFrom(10); 3]);
+        let limit = world.now + 1_000 * MS;
+        let told = world.until(|world| world.now > limit);
+        assert!(matches!(told, Err(SubscriptionError::Gone { .. })), "{path_max}, {count}: {told:?}");
+    }
+}
+
+#[test]
 fn what_a_majority_says_is_an_error_and_what_one_server_says_is_not() {
     type Expected = fn(&SubscriptionError) -> bool;
     let cases: [(State, Expected); 5] = [
