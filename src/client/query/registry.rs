@@ -351,6 +351,8 @@ impl Registry {
 
     /// Like [`Registry::list`], with all cursors. Those of the whole order come last.
     ///
+    /// Both read page by page, so later cursors may show a later moment of the call.
+    ///
     /// # Errors
     /// If no server answers.
     pub fn cursors(&mut self) -> Result<Vec<BacklogState>, RegistryError> {

@@ -10,7 +10,7 @@ use ordain_wire::data::cursor::CursorId;
 use ordain_wire::records::{Lookup, Page};
 
 use super::{Broken, Checks, index};
-use crate::model::data::{Data, shown};
+use crate::model::data::{Data, Shown, shown};
 use crate::model::{Key, Model};
 use crate::workload::{Ask, Workload};
 
@@ -148,17 +148,63 @@ impl Checks {
     }
 
     /// I18: the registrations that a call returns, of one cursor or of all, held at some moment of the call. When it
-    /// began, so many entries had been delivered anywhere.
+    /// began, so many entries had been delivered anywhere. A list of several pages has a moment for each.
     pub(crate) fn told_registered(&self, began: u64, id: Asked, states: &[BacklogState]) -> Result<(), Broken> {
         let is_asked = |other: &CursorId| match id {
             Asked::One(id) => id == *other,
             Asked::Unnamed => !other.is_named(),
             Asked::All => true,
         };
-        let held = |data: &Data| data.shown().filter(|(other, _)| is_asked(other)).eq(states.iter().map(shown));
+        let held = |data: &Data| data.shown().filter(|(other, _)| is_asked(other)).collect();
         let empty = Data::default();
-        let mut meanwhile = self.data_states.iter().rev().chain([&empty]).zip(began..=self.model.delivered);
-        hold!(meanwhile.any(|(data, _)| held(data)), "I18", "a reader of {id:?} sees {states:?} after entry {began}");
+        let meanwhile = self.data_states.iter().rev().chain([&empty]).zip(began..=self.model.delivered);
+        let mut moments: Vec<_> = meanwhile.map(|(data, _)| held(data)).collect();
+        moments.reverse();
+        let told: Vec<_> = states.iter().map(shown).collect();
+        let is_true = if matches!(id, Asked::All) { is_paged_from(&moments, &told) } else { moments.contains(&told) };
+        hold!(is_true, "I18", "a reader of {id:?} sees {states:?} after entry {began}");
         Ok(())
+    }
+}
+
+/// How many cursors a server's reply has room for.
+const PAGE: usize = 4;
+
+/// Whether each page of `told` held at one of the moments, and none at an earlier one than the page before.
+fn is_paged_from(moments: &[Vec<Shown>], told: &[Shown]) -> bool {
+    // Where a page may begin, and what is left to explain from there.
+    let mut starts = vec![(CursorId::default(), told)];
+    for all in moments {
+        let mut at = 0;
+        while let Some(&(from, left)) = starts.get(at) {
+            let rest = &all[all.partition_point(|(id, _)| *id < from)..];
+            if rest == left {
+                return true;
+            }
+            // The last cursor of a page is read again with the next.
+            if rest.len() > PAGE
+                && let Some(left) = left.strip_prefix(&rest[..PAGE - 1])
+                && !starts.contains(&(rest[PAGE - 1].0, left))
+            {
+                starts.push((rest[PAGE - 1].0, left));
+            }
+            at += 1;
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_moves_on_in_time_only_between_pages() {
+        let list = |values: &[u64]| -> Vec<Shown> {
+            (0..).zip(values).map(|(id, value)| (ordain_types::NodeId::new(id).into(), [*value; 5])).collect()
+        };
+        let is_true = |told: &[u64]| is_paged_from(&[list(&[1; 5]), list(&[2; 5])], &list(told));
+        assert!(is_true(&[1; 5]) && is_true(&[1, 1, 1, 2, 2]));
+        assert!(!is_true(&[2, 2, 2, 1, 1]) && !is_true(&[1, 2, 2, 2, 2]) && !is_true(&[1; 3]));
     }
 }
