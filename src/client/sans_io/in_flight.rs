@@ -138,6 +138,8 @@ pub(super) struct InFlight {
     pub(super) data_sent: u16,
     /// Whether any attempt went in pieces.
     pub(super) was_cut: bool,
+    /// Its deadline may leave no time for a further retry (`path_mtu`).
+    pub(super) is_urgent: bool,
     /// It was sent again because of another request, so its response time says nothing (`in_order`).
     pub(super) was_held: bool,
     /// The bytes of the socket's buffer that its answer needs (`credits`).
@@ -203,7 +205,8 @@ impl InFlight {
     pub(super) const fn size_steps(&self) -> u8 {
         match self.attempts {
             0 => 0,
-            2.. if self.data_len > 0 || self.answer_bytes > 0 => 2,
+            1 if !self.is_urgent => 1,
+            _ if self.data_len > 0 || self.answer_bytes > 0 => 2,
             _ => 1,
         }
     }

@@ -12,7 +12,8 @@
 //! **Data** can make a single request too long, and its loss looks like a silent server. So its second retry has the size
 //! that every path carries. If [`ROUNDS`] such requests, one after the other, got through only as retries in pieces, the
 //! size on the path of their first attempt drops to that of their last. A large answer is lost in the same way, so the
-//! second retry asks for it in the smallest datagrams.
+//! second retry asks for it in the smallest datagrams. If the deadline may come before the second retry, the first
+//! takes its place.
 //! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
 //! **Not here**: how the server learns the size ([`ordain_wire::path`]).
 use ordain_os::simulated::Fix;
@@ -171,6 +172,13 @@ impl Machine {
             mtu.unanswered_since = None;
             mtu.outbound.on_delivered(flight.datagram_len.into(), self.config.payload_max);
         }
+    }
+
+    /// Notes whether this retry may be the last. Half of the time is kept in hand, as the budget can delay the next.
+    pub(super) fn note_urgency(&mut self, slot: u32, server: ServerId, now: LocalTime) {
+        let next_retry = now.plus(self.attempt_timeout(server, 1));
+        let flight = self.pool.get_mut(slot);
+        flight.is_urgent = next_retry.since(flight.submitted).get() >= self.config.timeout.get() / 2;
     }
 
     /// Records a retry because a live server did not answer: the datagram may have been too long in either direction.

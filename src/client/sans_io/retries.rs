@@ -189,6 +189,7 @@ impl Machine {
             match target {
                 Ok(server) => {
                     self.suspect_size(slot, now);
+                    self.note_urgency(slot, server, now);
                     self.resend(slot, server);
                 }
                 Err(until) => {
