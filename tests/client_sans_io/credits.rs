@@ -370,3 +370,27 @@ fn sessions_are_opened_when_they_are_needed_and_ended_with_the_client() {
     assert_eq!((over.len(), &over), (rig.over.len(), &used), "each once");
     assert_eq!(rig.machine.sessions_open(), open - over.len());
 }
+
+#[test]
+fn a_refused_request_passes_over_a_server_that_is_avoided() {
+    let mut rig = Rig::open_with(grant(10), |config| config.insist = true);
+    rig.submit();
+    let first = rig.seen().remove(0);
+    let unknown = Seen { server: server_id(2), request: ordain::types::RequestNo::new(9), ..first.clone() };
+    rig.refuse(&unknown, Refusal::NotMember, false, 0);
+    rig.refuse(&first, Refusal::Overloaded, false, 1_000);
+    rig.pass(Span::millis(2));
+    assert_eq!(rig.seen(), [Seen { server: server_id(3), retry: true, ..first }]);
+}
+
+#[test]
+fn the_last_retry_before_the_deadline_asks_for_a_large_answer_in_the_smallest_datagrams() {
+    let [early, last] = [Span::secs(5), Span::millis(80)].map(|timeout| {
+        let mut rig = Rig::open(|config| (config.timeout, config.participants_max) = (timeout, 64));
+        rig.submit_with(&Vec::from_iter(0..64), 0).unwrap();
+        rig.seen();
+        rig.pass(Span::millis(50));
+        usize::from(ordain::wire::path::room_of(&rig.sent[0].1).unwrap())
+    });
+    assert!(early > last && last == ordain::wire::PAYLOAD_MIN, "{early}, {last}");
+}

@@ -238,13 +238,3 @@ fn restarts_while_the_cluster_forms_and_later_misorder_nothing() {
         assert!(report.tally.instances > report.tally.schedules / 2, "{:?}", report.tally);
     }
 }
-
-#[test]
-fn an_absent_server_returns_if_data_waits_for_the_upgrade_of_another() {
-    run(&Schedule::new(9_221_377_853_357_751_073, 3, Faults::All)).unwrap_or_else(|violation| panic!("{violation}"));
-}
-
-#[test]
-fn large_answers_cross_a_narrow_path_although_the_deadline_allows_only_one_retry() {
-    run(&Schedule::new(10_798_540_845_249_235_320, 3, Faults::All)).unwrap_or_else(|violation| panic!("{violation}"));
-}

@@ -275,7 +275,7 @@ impl Machine {
     pub(super) fn retry_refused(&mut self, now: LocalTime) {
         for level in (0..REFUSED_LEVELS).rev() {
             while let Some(slot) = self.refused[level].first().filter(|slot| self.pool.get(*slot).expires <= now) {
-                let first = next(self.pool.get(slot).asked, self.config.servers);
+                let first = self.first_healthy(next(self.pool.get(slot).asked, self.config.servers));
                 let picked = self.pick(first, now).ok();
                 let idle = || self.soonest_for_retry(first).filter(|(_, opens)| *opens <= now).map(|(to, _)| to);
                 let Some(server) = picked.or_else(idle) else { return };
