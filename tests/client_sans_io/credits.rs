@@ -372,7 +372,7 @@ fn sessions_are_opened_when_they_are_needed_and_ended_with_the_client() {
 }
 
 #[test]
-fn a_refused_request_passes_over_a_server_that_is_avoided() {
+fn a_refused_request_passes_over_a_server_that_is_avoided_until_its_probe_is_due() {
     let mut rig = Rig::open_with(grant(10), |config| config.insist = true);
     rig.submit();
     let first = rig.seen().remove(0);
@@ -380,7 +380,11 @@ fn a_refused_request_passes_over_a_server_that_is_avoided() {
     rig.refuse(&unknown, Refusal::NotMember, false, 0);
     rig.refuse(&first, Refusal::Overloaded, false, 1_000);
     rig.pass(Span::millis(2));
-    assert_eq!(rig.seen(), [Seen { server: server_id(3), retry: true, ..first }]);
+    let second = rig.seen().remove(0);
+    assert_eq!(second.server, server_id(3));
+    rig.refuse(&second, Refusal::Overloaded, false, 1_000_000);
+    rig.pass(Span::millis(1_500));
+    assert_eq!(rig.seen()[0].server, server_id(2));
 }
 
 #[test]

@@ -271,12 +271,21 @@ impl Machine {
         self.enqueue(slot, Queue::Refused(u8::try_from(level).unwrap_or(0)));
     }
 
+    /// The avoided server whose probe is longest overdue. Those that refuse may be a minority, so the others need a
+    /// chance to show that they are back.
+    fn probe_target(&mut self, now: LocalTime) -> Option<ServerId> {
+        let is_open = |server: &ServerId| self.health[server.index()].avoid && self.opens_for_retry(*server) <= now;
+        let avoided = self.round_robin(ServerId::default()).filter(is_open);
+        let target = avoided.min_by_key(|server| self.health[server.index()].probe_at)?;
+        self.health[target.index()].probe(now).then_some(target)
+    }
+
     /// Retries the refused requests that are due, as far as servers have credit; the longest waits come first.
     pub(super) fn retry_refused(&mut self, now: LocalTime) {
         for level in (0..REFUSED_LEVELS).rev() {
             while let Some(slot) = self.refused[level].first().filter(|slot| self.pool.get(*slot).expires <= now) {
                 let first = self.first_healthy(next(self.pool.get(slot).asked, self.config.servers));
-                let picked = self.pick(first, now).ok();
+                let picked = self.probe_target(now).or_else(|| self.pick(first, now).ok());
                 let idle = || self.soonest_for_retry(first).filter(|(_, opens)| *opens <= now).map(|(to, _)| to);
                 let Some(server) = picked.or_else(idle) else { return };
                 self.resend(slot, server);

@@ -55,7 +55,7 @@ pub(super) struct ServerHealth {
     /// From this time it counts as steady again, and requests sent before `recovered` are retried.
     pub(super) steady: LocalTime,
     /// When one request next probes it although it is avoided.
-    probe_at: LocalTime,
+    pub(super) probe_at: LocalTime,
     /// Retries sent since `since`, and since it was last heard.
     retries: u32,
     since: LocalTime,
