@@ -398,3 +398,13 @@ fn the_last_retry_before_the_deadline_asks_for_a_large_answer_in_the_smallest_da
     });
     assert!(early > last && last == ordain::wire::PAYLOAD_MIN, "{early}, {last}");
 }
+
+#[test]
+fn small_answers_that_stay_away_are_asked_for_in_the_smallest_datagrams_too() {
+    let mut rig = Rig::open(|config| (config.servers, config.timeout) = (1, Span::secs(60)));
+    rig.submit();
+    rig.seen();
+    (0..3).for_each(|_| rig.pass(Span::secs(2)));
+    let asked = rig.sent.iter().filter_map(|(_, datagram)| ordain::wire::path::room_of(datagram)).map(usize::from);
+    assert_eq!(asked.collect::<Vec<_>>(), [1_232, 1_232, ordain::wire::PAYLOAD_MIN]);
+}

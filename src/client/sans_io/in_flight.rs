@@ -206,8 +206,8 @@ impl InFlight {
         match self.attempts {
             0 => 0,
             1 if !self.is_urgent => 1,
-            _ if self.data_len > 0 || self.answer_bytes > 0 => 2,
-            _ => 1,
+            2 if !self.is_urgent && self.data_len == 0 && self.answer_bytes == 0 => 1,
+            _ => 2,
         }
     }
 

@@ -12,8 +12,8 @@
 //! **Data** can make a single request too long, and its loss looks like a silent server. So its second retry has the size
 //! that every path carries. If [`ROUNDS`] such requests, one after the other, got through only as retries in pieces, the
 //! size on the path of their first attempt drops to that of their last. A large answer is lost in the same way, so the
-//! second retry asks for it in the smallest datagrams. If the deadline may come before the second retry, the first
-//! takes its place.
+//! second retry asks for it in the smallest datagrams. Small ones can be too long together, so the third retry of any
+//! does the same, as does one that may be the last before the deadline.
 //! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
 //! **Not here**: how the server learns the size ([`ordain_wire::path`]).
 use ordain_os::simulated::Fix;
