@@ -169,7 +169,9 @@ impl FailureDetector {
         let Some(timeout) = self.quorum_timeout else { return true };
         let is_in_touch = |server: &ServerId| {
             let peer = &peers[server.index()];
-            now.since(peer.heard.unwrap_or_default().min(peer.echoed_at.unwrap_or_default()).max(self.since)) < timeout
+            let last = peer.heard.unwrap_or_default().min(peer.echoed_at.unwrap_or_default());
+            // Otherwise a server that stutters would never tell its clients that it is cut off.
+            now.since(last) < timeout || (last >= self.stalls[0] && now.since(self.since) < timeout)
         };
         quorum.peers().into_iter().filter(is_in_touch).count() + 1 >= quorum.majority()
     }
@@ -324,5 +326,23 @@ impl FailureDetector {
             accepted.max(LocalTime::new(stamped).min(accepted.plus(ahead_max)))
         });
         begins.min().map_or(LocalTime::NEVER, |begin| begin.max(self.since).max(since).plus(timeouts.promise()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_few_stalls_excuse_a_majority_that_is_out_of_touch() {
+        let (mut detector, d) = (FailureDetector::default(), Span::millis(1));
+        detector.set_quorum_timeout(Some(d), Span::default(), d);
+        for stall in 1..=STALLS_EXCUSED {
+            let local = LocalTime::default().plus(Span::secs(stall as u64));
+            detector.expect_poll(detector.since());
+            detector.poll(Now { local, ..Now::default() }, d);
+            let has_quorum = detector.has_quorum(local, Quorum::new(ServerId::default(), 3), &Default::default());
+            assert_eq!(has_quorum, stall < STALLS_EXCUSED);
+        }
     }
 }
