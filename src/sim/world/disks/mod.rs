@@ -155,7 +155,7 @@ impl Disks {
             room: [3_000, 10_000, 1 << 20][if is_slow { 2 } else { random.usize(0..3) }],
             checkpoint_bytes: [500, 4_000, 1 << 20][random.usize(0..3)],
             patience: Span::millis([5, 50, 300][random.usize(0..3)]),
-            has_lies: random.u32(0..3) == 0 && !is_slow,
+            has_lies: random.u32(0..2) == 0 && !is_slow,
             has_mounts: fastrand::Rng::with_seed(schedule.seed ^ !SALT).bool() && !is_slow,
             is_far,
             was_lost_until: 0,
@@ -495,7 +495,8 @@ impl World {
         for disk in
             self.disks.iter_mut().filter(|disks| disks.has_lies || disks.has_mounts).flat_map(|disks| &mut disks.of)
         {
-            if disk.backup.is_none() || random.bool() {
+            // Mostly an old one: only a backup of an earlier epoch can be exposed.
+            if disk.backup.is_none() || random.u32(0..8) == 0 {
                 disk.backup = Some(disk.files.copy());
             }
         }

@@ -30,7 +30,12 @@ impl World {
         let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ 0x6c6f_6e67);
         let is_slow = self.distances.are_drawn() || self.slow_disks.is_some() || self.storm.is_some();
         let can_be = self.schedule.faults.come_back() && self.schedule.restarts == 0 && resolution.is_true();
-        if random.u32(0..ONE_IN) > 0 || !can_be || is_slow || self.conditions.edits_settings() {
+        // Few schedules have disks, and they need their share.
+        if random.u32(0..ONE_IN) > u32::from(self.disks.is_some())
+            || !can_be
+            || is_slow
+            || self.conditions.edits_settings()
+        {
             return;
         }
         for settings in first.iter_mut().chain([&mut self.settings]) {
