@@ -40,6 +40,7 @@ struct Probe {
 
 #[derive(Debug, Default)]
 pub(super) struct LatestOrder {
+    /// Never below the landmark's number, since it alone is compared with the cut of a restore.
     pub(super) last: OrderNo,
     /// The newest transaction known.
     pub(super) landmark: Landmark,
@@ -100,6 +101,8 @@ impl LatestOrder {
             self.last = self.landmark.order;
         }
         self.on_answer(newest);
+        // The OPENED that follows is ignored if another server's came first.
+        self.last = self.last.max(newest.order);
     }
 
     /// Whether requests that are sent now must name the landmark.

@@ -131,3 +131,26 @@ impl Machine {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ordain_wire::auth::PrincipalKey;
+
+    use super::*;
+    use crate::sans_io::Config;
+
+    #[test]
+    fn a_landmark_from_a_late_opened_is_not_carried_past_a_cut() {
+        let (instance, newest) = (Instance::new(7), Landmark { order: OrderNo::new(2), stamp: 9 });
+        for is_doubted in [false, true] {
+            for (cut, kept) in [(0, Landmark::NONE), (1, Landmark::NONE), (2, newest)] {
+                let mut client =
+                    Machine::new(Config::new(3, "user".into(), PrincipalKey::from_bytes([1; 32]), 1)).unwrap();
+                (client.instance, client.latest.has_opened, client.latest.is_doubted) = (instance, true, is_doubted);
+                client.latest.confirm(newest);
+                client.on_successor(&Ancestry::default().then(Cut::new(instance, OrderNo::new(cut), false)));
+                assert_eq!((client.latest.landmark, client.before_loss.is_some()), (kept, cut < 2), "cut at {cut}");
+            }
+        }
+    }
+}
