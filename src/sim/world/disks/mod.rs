@@ -209,7 +209,7 @@ impl World {
         self.disk(server).map_or(Instance::NONE, |disk| disk.state.remembered)
     }
 
-    fn patience(&self) -> Option<Span> {
+    pub(super) fn patience(&self) -> Option<Span> {
         let disks = self.disks.as_ref()?;
         // Long enough for every server to take part, once all are reachable. Peers follow a move after a second.
         let calm = Span::new(700_000_000 + self.tally.moves.min(1) * 1_000_000_000 + self.distances.trips(8));

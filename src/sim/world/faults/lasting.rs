@@ -65,7 +65,9 @@ impl World {
 
     pub(crate) fn prolong_faults(&mut self) -> Result<(), Broken> {
         let Some(mut lasting) = self.lasting.take() else { return Ok(()) };
-        if self.now > lasting.since + self.distances.liveness() {
+        // R-ONE-MORE: a bare majority with an heir is told to wait that long.
+        let patience = self.patience().unwrap_or_default().get();
+        if self.now > lasting.since + self.distances.liveness() + patience {
             return Err(
                 self.stuck(&format!("a majority is sound beside {:?} at probe {}", lasting.defects, lasting.probes))
             );
