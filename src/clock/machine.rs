@@ -57,7 +57,7 @@ pub struct Clock {
     floor: Option<(Timestamp, Reading)>,
     /// The time to stamp with while no server has cluster time, and when it was taken.
     guess: Option<(Timestamp, Reading)>,
-    /// Since when the guess has been this server's to make.
+    /// Since when this server could have made the guess.
     guesser_since: Option<Reading>,
     /// The order's latest timestamp. No time is taken from a wall clock that is behind it.
     not_before: Timestamp,
@@ -560,9 +560,11 @@ impl Clock {
     /// that may never come, nor for a server with a lower id that has yet to catch up.
     fn guess_if_late(&mut self, here: Reading, wall: Timestamp, eligible: bool) {
         let is_learner = |index| self.fresh_report(here, index).is_some_and(|report| !report.is_member);
-        let lowest = (0..self.settings.me.index()).all(|index| !self.is_live(here, index) || is_learner(index));
-        self.guesser_since = (eligible && lowest).then(|| self.guesser_since.unwrap_or(here));
-        let is_late = self.guesser_since.is_some_and(|since| here.since(since) >= self.fresh_for());
+        let lower = (0..self.settings.me.index()).filter(|index| self.is_live(here, *index) && !is_learner(*index));
+        // One that is heard may be deaf, and so never guess. Each has a head start.
+        let wait = Span::new(self.fresh_for().get() * (1 + 4 * lower.count() as u64));
+        self.guesser_since = eligible.then(|| self.guesser_since.unwrap_or(here));
+        let is_late = self.guesser_since.is_some_and(|since| here.since(since) >= wait);
         if is_late && self.line.is_none() && self.rough().is_none() {
             self.guess = Some((wall, here));
         }

@@ -664,6 +664,14 @@ fn without_any_reading_the_lowest_server_guesses_the_time() {
     assert_eq!(world.servers[0].clock.cluster(here), Some(time.plus(here.since(at))));
 }
 
+#[test]
+fn the_next_server_guesses_the_time_if_no_guess_comes_from_the_lowest() {
+    let mut world = World::new(1, 3, Fault::None, Mutation::NONE);
+    world.is_blocked = true;
+    world.run(1_100 * MS);
+    assert!(world.servers[1].clock.rough().is_some() && world.servers[2].clock.rough().is_none());
+}
+
 /// All hosts boot with wall clocks that are behind the recovered order, with readings and without any.
 #[test]
 fn neither_cluster_time_nor_a_guess_starts_below_a_recovered_order() {
