@@ -83,11 +83,14 @@ impl World {
     }
 
     /// Whether a majority is up without this server.
-    pub(super) fn can_spare(&self, server: usize) -> bool {
+    pub(super) fn has_majority_without(&self, server: usize) -> bool {
         let is_up = |at: &usize| *at != server && self.is_up(*at);
         (0..self.servers.len()).filter(is_up).count() * 2 > self.servers.len()
-            && !self.servers[server].dead
-            && !self.must_serve(server)
+    }
+
+    /// Whether the budget allows this server's death.
+    pub(super) fn can_spare(&self, server: usize) -> bool {
+        self.has_majority_without(server) && !self.servers[server].dead && !self.must_serve(server)
     }
 
     pub(super) fn end(&mut self, server: usize, is_clean: bool) {

@@ -52,7 +52,7 @@ pub(super) enum DiskEvent {
         server: usize,
         life: u32,
     },
-    /// An operator replaces a failed disk, and restarts its server.
+    /// An operator replaces a failed disk, and restarts its server, once a majority is up without it.
     Repair {
         server: usize,
         life: u32,
@@ -400,6 +400,12 @@ impl World {
         match event {
             DiskEvent::Fault => self.disk_fault(),
             DiskEvent::Mount => self.mount_all()?,
+            // Since the disk failed, another server may have stopped, counting on the vote in this process.
+            DiskEvent::Repair { server, life }
+                if self.disk(server).is_some_and(|disk| disk.life == life) && !self.has_majority_without(server) =>
+            {
+                self.enqueue(self.now + 10_000_000, Event::Disk(event));
+            }
             DiskEvent::Write { server, life }
             | DiskEvent::Sync { server, life, .. }
             | DiskEvent::Tear { server, life }
