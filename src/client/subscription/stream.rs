@@ -143,26 +143,28 @@ impl Stream {
 
     fn keep(&mut self, page: &Transactions<'_>, until: Cursor) -> Result<(), Invalid> {
         if page.from == self.next {
-            self.append(page.bytes, until)?;
+            self.append(page.bytes, until, false)?;
         } else if page.from < until {
             self.early_bytes += page.bytes.len();
             self.early.insert(page.from, (until, page.bytes.to_vec()));
         }
         while let Some((until, bytes)) = self.early.remove(&self.next) {
             self.early_bytes -= bytes.len();
-            self.append(&bytes, until)?;
+            self.append(&bytes, until, true)?;
         }
         Ok(())
     }
 
     /// Appends the bytes that lie before `until`.
-    fn append(&mut self, bytes: &[u8], until: Cursor) -> Result<(), Invalid> {
+    fn append(&mut self, bytes: &[u8], until: Cursor, has_waited: bool) -> Result<(), Invalid> {
         let had = self.bytes.len();
         let start = had - usize::from(self.next.offset);
         self.bytes.extend_from_slice(bytes);
         let (mut number, mut whole, mut newest) = (self.next.number, start, self.newest);
         for (view, end) in split(&self.bytes[start..]) {
-            if number == until.number || self.number_of(&view) != Some(number) {
+            // Timestamps rise along one history, so the gap before this page was filled after a rollback.
+            let is_lost = has_waited && newest.is_after(view.ts);
+            if is_lost || number == until.number || self.number_of(&view) != Some(number) {
                 break;
             }
             (number, whole, newest) = (number + 1, start + end, Landmark::of(view.order, view.ts, view.tx));
@@ -217,5 +219,32 @@ impl Stream {
             self.bytes.drain(..std::mem::take(&mut self.taken));
         }
         Batch::new(bytes, count, self.bookmark(instance))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_types::{Principal, updated};
+    use ordain_wire::transaction::{self, TRANSACTION_MAX};
+
+    use super::*;
+
+    /// Passes on a page with one transaction, which was ordered at this millisecond.
+    fn with_page<T>(number: u64, ms: u64, then: impl FnOnce(&Transactions<'_>) -> T) -> T {
+        let head = (OrderNo::new(number), Timestamp::new(ms * 1_000_000), TxId::default());
+        let parts = [(NodeId::new(0), ParticipantSeq::new(number))].into_iter();
+        let bytes = transaction::write(&mut [0; TRANSACTION_MAX], head, parts, Principal::new(1), &[]).to_vec();
+        let [from, next] = [number, number + 1].map(|number| Cursor::new(number, 0));
+        then(&updated!(Transactions::default(), id = 1, from, next, end = next.number, bytes = &bytes[..]))
+    }
+
+    #[test]
+    fn a_page_from_before_a_rollback_does_not_follow_a_repair_from_after_it() {
+        for (ms, count) in [(1, 2), (300, 1)] {
+            let mut stream = Stream::after(None, 0);
+            with_page(2, 2, |page| stream.push(page)).unwrap();
+            assert_eq!(with_page(1, ms, |page| stream.fill(page)).is_ok(), count == 2);
+            assert_eq!((stream.take(9, Instance::NONE).iter().count(), stream.has_loose_bytes()), (count, false));
+        }
     }
 }
