@@ -415,10 +415,8 @@ impl Machine {
         if self.at.tries >= TRIES && self.at.service != Service::Down && now >= self.subscribe_due() {
             self.at.service = Service::Down;
         }
-        if (std::mem::take(&mut self.was_away) || self.at.service == Service::Down) && self.stream.has_loose_bytes() {
-            self.stream.rewind();
-            self.restart();
-            self.at.must_ask = true;
+        if std::mem::take(&mut self.was_away) || self.at.service == Service::Down {
+            self.drop_loose_bytes();
         }
         if now >= self.search.due(self.is_searching()) {
             let all = self.search.servers;
@@ -585,6 +583,21 @@ impl Machine {
             Refusal::NotMember if server == self.at.server => self.at.service = Service::Down,
             // A server that stays overloaded counts as silent, and its pages show if it has no quorum.
             _ => {}
+        }
+    }
+
+    /// A new process sends a CHALLENGE before any page, and may have another history.
+    pub(super) fn on_challenge(&mut self, server: ServerId) {
+        if server == self.at.server {
+            self.drop_loose_bytes();
+        }
+    }
+
+    fn drop_loose_bytes(&mut self) {
+        if self.stream.has_loose_bytes() {
+            self.stream.rewind();
+            self.restart();
+            self.at.must_ask = true;
         }
     }
 

@@ -353,7 +353,8 @@ impl Subscription {
                     messages.for_each(|(_, message)| self.machine.on_message(now, server, instance, &message));
                 }
                 Heard::OtherVersion(version) => self.machine.on_obstacle(server, Obstacle::Version(version)),
-                Heard::Challenge | Heard::Nothing => {}
+                Heard::Challenge => self.machine.on_challenge(server),
+                Heard::Nothing => {}
             }
         }
         self.silence_returned = self.silence_returned.min(self.machine.unserved());
