@@ -402,7 +402,9 @@ impl World {
             DiskEvent::Mount => self.mount_all()?,
             // Since the disk failed, another server may have stopped, counting on the vote in this process.
             DiskEvent::Repair { server, life }
-                if self.disk(server).is_some_and(|disk| disk.life == life) && !self.has_majority_without(server) =>
+                if self.disk(server).is_some_and(|disk| disk.life == life)
+                    && !self.servers[server].dead
+                    && !self.has_majority_without(server) =>
             {
                 self.enqueue(self.now + 10_000_000, Event::Disk(event));
             }
