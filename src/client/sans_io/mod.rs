@@ -35,7 +35,7 @@
 //! arrives, so that the recorded times enclose the true ones. After construction nothing is allocated, except for
 //! session ids, answers that come in parts, and once for data (all bounded, and kept).
 //!
-//! **Budget**: 1,000 instructions an entry in the client (`bench/budget.rs`).
+//! **Budget**: 700 instructions an entry in the client (`bench/budget.rs`).
 
 mod address_validation;
 mod answers;
