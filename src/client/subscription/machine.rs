@@ -153,6 +153,8 @@ struct Attachment {
     granted: u64,
     /// Restarts since the last page that was taken.
     restarts: u8,
+    /// A sample of the round trip may have been an outage, so the next exact one replaces the estimate.
+    has_timed_outage: bool,
     size: SizeLimit,
     lead: Option<Lead>,
 }
@@ -173,6 +175,7 @@ impl Attachment {
             spent: 0,
             granted: 0,
             restarts: 0,
+            has_timed_outage: false,
             size: SizeLimit::default(),
             lead: None,
         }
@@ -676,7 +679,11 @@ impl Machine {
         // A page with bytes may have been pushed before the SUBSCRIBE arrived. The answer to a repeated one only bounds
         // the round trip. It counts if the subscriber is idle, or renewals would flood a slow server.
         let is_sample = page.bytes.is_empty() && (at.tries == 1 || (at.tries > 1 && !page.more));
+        if is_sample && at.tries == 1 && std::mem::take(&mut at.has_timed_outage) {
+            at.round_trip = Attachment::to(at.server, at.service).round_trip;
+        }
         if is_sample || !at.round_trip.is_measured() {
+            at.has_timed_outage |= at.tries > 1 && at.waited >= ROUND_TRIP_MAX;
             at.round_trip.sample(at.waited.min(ROUND_TRIP_MAX));
         }
         (at.tries, at.waited, self.silence) = Default::default();
