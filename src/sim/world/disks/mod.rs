@@ -561,8 +561,9 @@ impl World {
         let disk = &mut of[server];
         (disk.holds_vote, disk.lies) = (false, disk.lies || may_lie);
         disk.files = disk.backup.take().filter(|_| may_lie).unwrap_or_default();
-        // A backup of the whole host, which the lineage cannot expose.
-        disk.state.lineage.take_if(|_| may_lie);
+        // Mostly a backup of the whole host, which the lineage cannot expose.
+        let is_whole_host = self.schedule.faults != crate::Faults::All || !self.schedule.seed.is_multiple_of(11);
+        disk.state.lineage.take_if(|_| may_lie && is_whole_host);
         disk.files.cut_power(Loss::Nothing, random);
         if may_lie && random.u32(0..4) == 0 {
             disk.files.edit(|files| {
