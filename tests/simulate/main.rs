@@ -141,6 +141,7 @@ fn schedules_with_all_faults_violate_nothing() {
     assert!(tally.set_asides >= tally.schedules / 20, "{tally:?}");
     assert!(tally.distances >= tally.schedules / 20, "{tally:?}");
     assert!(tally.runs_split_by_cuts + disks.runs_split_by_cuts >= 5, "{tally:?}");
+    assert!(tally.runs_split_by_promises >= 60 && disks.runs_split_by_promises >= 5, "{tally:?} {disks:?}");
     assert!(tally.kept_out >= tally.with_data / 50, "{tally:?}");
     for it in [tally, disks] {
         assert_enough_data(&it);
@@ -149,8 +150,7 @@ fn schedules_with_all_faults_violate_nothing() {
             "{it:?}"
         );
         assert!(it.with_lasting_faults.min(it.with_releases).min(it.with_high_numbers) >= it.schedules / 10, "{it:?}");
-        let splits = it.runs_split_by_promises.min(it.runs_split_by_credit);
-        assert!(it.entries_in_tails >= it.schedules && splits >= it.schedules / 100, "{it:?}");
+        assert!(it.entries_in_tails >= it.schedules && it.runs_split_by_credit >= it.schedules / 100, "{it:?}");
         assert!(it.marathons >= it.schedules / 1_000 && it.sessions_evicted >= it.marathons, "{it:?}");
     }
 }
