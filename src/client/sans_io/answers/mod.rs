@@ -119,7 +119,7 @@ impl Machine {
             return self.drop(DropReason::Malformed);
         }
         if !head.provisional {
-            if has_token && !self.takes_answer(head.order, head.ts) {
+            if has_token && !self.takes_answer(slot, head.order, head.ts) {
                 return;
             }
             self.latest.on_order(now, sent, head.order);

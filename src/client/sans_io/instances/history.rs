@@ -114,11 +114,13 @@ impl Machine {
     /// Whether to take the answer to a request that has named its token's landmark in place of the client's. If not, its
     /// number may be one that the program knows for another transaction, and its retry is refused.
     #[inline(never)]
-    pub(in crate::sans_io) fn takes_answer(&mut self, order: OrderNo, ts: Timestamp) -> bool {
+    pub(in crate::sans_io) fn takes_answer(&mut self, slot: u32, order: OrderNo, ts: Timestamp) -> bool {
         if let Some(lost) = self.latest.on_unchecked_answer(order, ts) {
             self.on_rollback(lost);
         }
-        self.before_loss.is_none_or(|token| self.cut_for(token).is_some_and(|cut| order <= cut.order))
+        // A rollback of a successor leaves what is before its cut.
+        let own = self.pool.token(slot).and_then(|own| self.cut_for(own));
+        self.before_loss.is_none_or(|token| self.cut_for(token).or(own).is_some_and(|cut| order <= cut.order))
     }
 
     /// The loss for which a request with this token was refused, if any.
