@@ -335,7 +335,7 @@ all_at_once "restarted at once, journal off" restart
 # ---- two of three lose their memory: the steps of docs/operate/durability.md ----
 for host in 2 3; do on $host systemctl kill -s STOP --kill-who=main ordain@$host; done
 for host in 2 3; do on $host systemctl kill -s KILL --kill-who=main ordain@$host; done
-until_true 60 "the survivor's log asks for an export" log_has 1 1 'is lost.*export' err
+until_true 60 "the survivor's log asks for a backup" log_has 1 1 'is lost.*ordain backup' err
 on 1 ordain query stream --server 1 --json >"$work/export" || fail "the survivor cannot be read"
 [ -s "$work/export" ] || fail "the export is empty"
 lost=$(instance 1)
