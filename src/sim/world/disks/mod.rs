@@ -209,6 +209,11 @@ impl World {
         self.disk(server).map_or(Instance::NONE, |disk| disk.state.remembered)
     }
 
+    /// Whoever had stopped is back by now, and upgrades may be waiting for the repair in turn.
+    fn is_repair_overdue(&self) -> bool {
+        self.data_awaits_upgrade() && self.healed_at.is_some_and(|at| self.now > at + self.distances.liveness() / 2)
+    }
+
     pub(super) fn patience(&self) -> Option<Span> {
         let disks = self.disks.as_ref()?;
         // Long enough for every server to take part, once all are reachable. Peers follow a move after a second.
@@ -404,7 +409,8 @@ impl World {
             DiskEvent::Repair { server, life }
                 if self.disk(server).is_some_and(|disk| disk.life == life)
                     && !self.servers[server].dead
-                    && !self.has_majority_without(server) =>
+                    && !self.has_majority_without(server)
+                    && !self.is_repair_overdue() =>
             {
                 self.enqueue(self.now + 10_000_000, Event::Disk(event));
             }
