@@ -2,6 +2,7 @@
 
 mod backlog;
 mod cursors;
+pub(crate) mod in_order;
 mod limits;
 mod load;
 mod order_command;
