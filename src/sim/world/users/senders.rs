@@ -36,6 +36,8 @@ pub(super) struct Sender {
     calls: BTreeMap<TxId, Call>,
     /// Its timeout may be shorter than the servers need.
     is_hasty: bool,
+    /// The server that gets all its first attempts.
+    preferred: Option<ServerId>,
     /// It has given a transaction up, and with it those behind it. Each refusal costs a sender in order a round trip, and
     /// a marathon can have thousands.
     leaves_rest: bool,
@@ -147,7 +149,7 @@ impl World {
         sender.connects_since = Some(self.now);
         sender.is_hasty = self.is_unlucky(4);
         let (rng, true_ms) = (&mut self.rng, |ms| Span::millis(ms * process.speed));
-        let preferred = ServerId::from_index(rng.usize(0..self.servers.len())).filter(|_| rng.u32(0..4) == 0);
+        sender.preferred = ServerId::from_index(rng.usize(0..self.servers.len())).filter(|_| rng.u32(0..4) == 0);
         let options = Options {
             in_flight_max: [8, 64, 64, 128][rng.usize(0..4)],
             // A forbidden request stays undecided for as long as a server that got it is silent.
@@ -156,7 +158,7 @@ impl World {
                 () if self.rights.is_some() => true_ms(500),
                 () => NO_TIMEOUT,
             },
-            choice: preferred.map_or(Choice::Spread, Choice::Server),
+            choice: sender.preferred.map_or(Choice::Spread, Choice::Server),
             insist: rng.u32(0..3) > 0,
             provisional: if rng.u32(0..4) == 0 { Provisional::Hold } else { Provisional::PassOn },
             // A retry never gets a provisional answer.
@@ -260,7 +262,10 @@ impl World {
         results.iter().try_for_each(|sent| self.on_result(sender, sent))?;
         hold!(in_flight == sender.calls.len(), "I19", "{in_flight} are in flight of {:?}", sender.calls);
         let is_late = |sent: &Sent| matches!(sent.result, Err(SendError::Order(OrderError::Deadline(_))));
-        if sender.is_hasty && results.iter().any(is_late) && (self.healed_at.is_some() || self.rng.u32(0..8) == 0) {
+        // A broken server that gets every first attempt can keep a forbidden request undecided for ever.
+        let prefers_broken = self.lasting.is_some() && sender.preferred.is_some_and(|it| !self.must_serve(it.index()));
+        let is_set_up_badly = sender.is_hasty || (prefers_broken && self.workload.were_revoked.contains(&process.user));
+        if is_set_up_badly && results.iter().any(is_late) && (self.healed_at.is_some() || self.rng.u32(0..8) == 0) {
             self.restart_sender(process, sender);
         }
         Ok(!results.is_empty())
