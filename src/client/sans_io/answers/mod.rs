@@ -5,7 +5,7 @@
 
 pub(super) mod reassembly;
 
-use ordain_types::{LocalTime, ServerId, SessionId};
+use ordain_types::{LocalTime, OrderNo, ServerId, SessionId};
 use ordain_wire::DropReason;
 use ordain_wire::answer::AnswerView;
 use ordain_wire::client::ToClientMessages;
@@ -121,6 +121,9 @@ impl Machine {
         if !head.provisional {
             if has_token && !self.takes_answer(slot, head.order, head.ts) {
                 return;
+            }
+            if has_token && self.refuses_answer(slot, head.order, head.ts) {
+                return self.finish(slot, End::Unanswered, OrderNo::default(), sink);
             }
             self.latest.on_order(now, sent, head.order);
             self.latest.on_answer(Landmark::of(head.order, head.ts, tx));

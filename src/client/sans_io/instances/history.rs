@@ -6,13 +6,13 @@
 //! **After a loss** the client sends all requests with its last token from before. So the servers refuse them, and the
 //! program is told by each, until it accepts the loss.
 
-use ordain_types::{Cut, Instance, OrderNo, Refusal, Timestamp};
+use ordain_types::{Cut, Instance, OrderNo, Refusal, Span, Timestamp};
 use ordain_wire::client::Refused;
 use ordain_wire::history::{Ancestry, Fit, History, HistoryView, Landmark};
 
 use crate::retry_token::RetryToken;
-use crate::sans_io::Machine;
 use crate::sans_io::in_flight::Queue;
+use crate::sans_io::{Machine, Verdict};
 
 /// Why the cluster cannot tell a request's place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +123,18 @@ impl Machine {
         self.before_loss.is_none_or(|token| self.cut_for(token).or(own).is_some_and(|cut| order <= cut.order))
     }
 
+    /// Whether an answer from before a cut is newer than a later place that the program knows. The ancestor was then
+    /// rolled back before its restore, which the servers cannot tell. So the client records that refusal itself.
+    #[inline(never)]
+    pub(in crate::sans_io) fn refuses_answer(&mut self, slot: u32, order: OrderNo, ts: Timestamp) -> bool {
+        let contradicts = |known: &RetryToken| order <= known.landmark.order && known.landmark.is_before(ts);
+        let Some(known) = self.before_loss.filter(contradicts) else { return false };
+        let (refusal, detail) = (Refusal::WindowExceeded, Refused::ROLLED_BACK);
+        self.pool.set_token(slot, known);
+        self.pool.get_mut(slot).last_refusal = Some(Verdict { refusal, retry_after: Span::default(), detail });
+        true
+    }
+
     /// The loss for which a request with this token was refused, if any.
     #[inline(never)]
     pub(in crate::sans_io) fn loss_of(&self, slot: u32, token: RetryToken) -> Option<Loss> {
@@ -140,6 +152,20 @@ mod tests {
 
     use super::*;
     use crate::sans_io::Config;
+
+    #[test]
+    fn an_answer_before_a_cut_shows_a_rollback_that_came_before_the_restore() {
+        let (parent, known) = (Instance::new(7), Landmark { order: OrderNo::new(30), stamp: 1 << 30 });
+        for (ts, loss) in [(1 << 29, None), (1 << 31, Some(Loss::RolledBack(known.order)))] {
+            let mut client = Machine::new(Config::new(3, "user".into(), PrincipalKey::from_bytes([1; 32]), 1)).unwrap();
+            (client.instance, client.latest.has_opened) = (parent, true);
+            client.latest.confirm(known);
+            client.on_successor(&Ancestry::default().then(Cut::new(parent, OrderNo::new(15), false)));
+            client.pool.set_token(0, RetryToken::new(parent, OrderNo::new(12)));
+            assert_eq!(client.refuses_answer(0, OrderNo::new(15), Timestamp::new(ts)), loss.is_some());
+            assert_eq!(client.loss_of(0, client.pool.token(0).unwrap()), loss);
+        }
+    }
 
     #[test]
     fn a_landmark_from_a_late_opened_is_not_carried_past_a_cut() {
