@@ -5,6 +5,7 @@
 //! **Why it asks first.** A participant that died between commit and acknowledgement may have left its backlog full. No
 //! transaction would then come to make it acknowledge, so a subscription that resumes asks what is in force. It
 //! does so by acknowledging 0, which changes nothing.
+//! **Why it keeps asking.** A cursor that is removed and added again may start further back, with a full backlog too.
 
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, ParticipantSeq, Span};
@@ -21,7 +22,9 @@ const UNREGISTERED: Span = Span::millis(250);
 /// The longest pause between repetitions. They go on for an unregistered participant, which may be registered later.
 const REPEAT_MAX: Span = Span::millis(100);
 const REPEAT_UNREGISTERED: Span = Span::secs(2);
+/// The pause before it asks what is in force: if the last question got no reply, and if it got one.
 const SHOW_EVERY: Span = Span::millis(250);
+const RECHECK_EVERY: Span = Span::secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Acks {
@@ -44,8 +47,10 @@ pub(super) struct Acks {
     reported: ParticipantSeq,
     /// The caller waits until this number is in force.
     awaited: ParticipantSeq,
-    /// When to ask what is in force; `None` once there is no need.
+    /// When to ask what is in force; `None` while nothing can be owed.
     show_at: Option<LocalTime>,
+    /// When it asked, if that was its last message and has no reply yet.
+    asked_at: Option<LocalTime>,
 }
 
 /// The whole order has only named cursors.
@@ -124,23 +129,29 @@ impl Acks {
     pub(super) fn poll(&mut self, now: LocalTime) -> Option<ParticipantSeq> {
         (now >= self.due()).then(|| {
             if self.pending().is_none() {
-                self.show_at = Some(now.plus(SHOW_EVERY));
+                (self.show_at, self.asked_at) = (Some(now.plus(SHOW_EVERY)), Some(now));
                 return ParticipantSeq::default();
             }
             self.repeats = if self.wanted > self.sent { 0 } else { self.repeats.saturating_add(1) };
             (self.sent, self.sent_at, self.is_missing) = (self.wanted, now, false);
+            (self.show_at, self.asked_at) = (Some(now.plus(RECHECK_EVERY)), None);
             self.wanted
         })
     }
 
     pub(super) fn on_reply(&mut self, reply: &BacklogsView<'_>) {
-        let is_absent = self.sent.get() > 0 && reply.head.declined == Some(Declined::NotRegistered);
+        let asked_at = self.asked_at.take();
+        let is_to_ack = self.sent > self.in_force;
+        let is_absent = is_to_ack && reply.head.declined == Some(Declined::NotRegistered);
         (self.is_unregistered, self.is_missing) =
             (is_absent && !self.cursor.is_named(), is_absent && self.cursor.is_named());
-        self.is_forbidden = self.sent.get() > 0 && reply.head.declined == Some(Declined::Forbidden);
-        (self.show_at, self.has_backlog) = (None, reply.states().next().is_some());
+        self.is_forbidden = is_to_ack && reply.head.declined == Some(Declined::Forbidden);
+        self.show_at = asked_at.map(|at| at.plus(RECHECK_EVERY)).or(self.show_at);
+        self.has_backlog = reply.states().next().is_some();
         if let Some(state) = reply.states().next() {
-            self.in_force = self.in_force.max(if Fix::ConfirmAck.is_undone() { self.sent } else { state.acked });
+            let shown = if Fix::ConfirmAck.is_undone() { self.sent } else { state.acked };
+            // Replies to acknowledgements overtake each other, so those never take it back.
+            self.in_force = if asked_at.is_some() { shown } else { self.in_force.max(shown) };
             self.is_urgent = state.bytes >= state.quota / 8;
         }
     }

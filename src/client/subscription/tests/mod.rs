@@ -290,3 +290,26 @@ fn resumed_subscription_finds_a_lost_acknowledgement_but_leaves_it_to_the_caller
         assert_eq!(world.acked, acked.map(|_| 10));
     }
 }
+
+#[test]
+fn an_idle_subscription_moves_a_cursor_that_was_added_again_further_back() {
+    for (seed, opened) in (0..20).zip([0, 10].into_iter().cycle()) {
+        let mut world = World::new(seed, at(opened), 10);
+        (world.acked, world.loss) = (Some(opened), 20);
+        world.catch_up();
+        if opened == 0 {
+            world.machine.ack(at(10)).unwrap();
+        }
+        for then in [None, Some(4)] {
+            world.run(10_000 * MS);
+            assert!(world.machine.is_acked() && !world.machine.is_ack_due(), "seed {seed}");
+            world.acked = then;
+        }
+        if opened > 0 {
+            world.until(|world| world.machine.is_ack_due()).unwrap();
+            assert_eq!(world.acked, Some(4), "only the caller acknowledges");
+            world.machine.ack(at(10)).unwrap();
+        }
+        world.until(|world| world.acked == Some(10)).unwrap();
+    }
+}
