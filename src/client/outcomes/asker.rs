@@ -1,6 +1,7 @@
 //! The open questions of a client. Each is repeated, at one server after the other, until it ends (R-OUTCOME).
 //!
 //! **Why a majority refuses.** One server may have older rights, or belong to another cluster.
+//! **Why the first pause adapts.** A busy participant answers late. Repeating all its questions would slow it further.
 //! **Limits**: [`OPEN_MAX`] questions and uncollected results; [`BURST`] questions a millisecond.
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +14,7 @@ use super::{BACKOFF, OutcomeError, Ticket};
 
 pub(super) const OPEN_MAX: usize = 1 << 20;
 const BURST: usize = 256;
+const FIRST_PAUSE_MAX: Span = Span::millis(100);
 /// The pauses grow until a question takes this long to go round all servers.
 const ROUND_NS: u64 = 750_000_000;
 /// The longest pause is at least this for each open question, so that a participant's outage causes no flood.
@@ -24,6 +26,8 @@ struct Open {
     participants: Vec<u8>,
     due: LocalTime,
     deadline: LocalTime,
+    /// When it first left.
+    asked: Option<LocalTime>,
     pause: Span,
     /// The index of the server that is asked next.
     server: usize,
@@ -42,6 +46,8 @@ pub(super) struct Questions {
     servers: usize,
     /// The server that brought the last outcome.
     preferred: usize,
+    /// How long outcomes have lately taken.
+    usual: Span,
     /// When this millisecond ends, and how many questions have left in it.
     burst: (LocalTime, usize),
 }
@@ -66,11 +72,23 @@ impl Questions {
         let id = ids.find(|id| !self.open.contains_key(id) && !self.ended.contains_key(id)).unwrap_or_default();
         let subject = Subject { participant, landmark: ticket.landmark, number };
         let participants = ticket.participants.iter().flat_map(|id| id.get().to_le_bytes()).collect();
-        let ((due, forbidden, lost, unattended), pause, server) = (Default::default(), BACKOFF.0, self.preferred);
-        self.open.insert(id, Open { subject, participants, due, deadline, pause, server, forbidden, lost, unattended });
+        let ((due, asked, forbidden, lost, unattended), server) = (Default::default(), self.preferred);
+        let pause = self.first_pause();
+        let open = Open { subject, participants, due, deadline, asked, pause, server, forbidden, lost, unattended };
+        self.open.insert(id, open);
         self.timers.insert((due, id));
         self.last_id = id;
         Ok(id)
+    }
+
+    fn first_pause(&self) -> Span {
+        Span::new(4 * self.usual.get()).clamp(BACKOFF.0, FIRST_PAUSE_MAX)
+    }
+
+    /// A late outcome may be due to a loss or an outage, so the estimate rises slowly and falls fast.
+    fn note_wait(&mut self, took: Span) {
+        let (usual, took) = (self.usual.get(), took.min(self.first_pause()).get());
+        self.usual = Span::new(if took > usual { usual + (took - usual) / 8 } else { usual.midpoint(took) });
     }
 
     pub(super) fn cancel(&mut self, id: u32) {
@@ -90,11 +108,13 @@ impl Questions {
         self.ended.extend(std::mem::take(&mut self.open).into_keys().map(|id| (id, Err(error()))));
     }
 
-    pub(super) fn on_reply(&mut self, from: ServerId, reply: &Relay<'_>) {
+    pub(super) fn on_reply(&mut self, now: LocalTime, from: ServerId, reply: &Relay<'_>) {
         let id = reply.asker.id;
         let Some(open) = self.open.get_mut(&id).filter(|open| open.subject == reply.subject) else { return };
         let (servers, error) = match reply.verb {
             Verb::Outcome => {
+                let took = now.since(open.asked.unwrap_or(now));
+                self.note_wait(took);
                 self.preferred = from.index();
                 return self.end(id, Ok(reply.bytes.to_vec()));
             }
@@ -132,6 +152,7 @@ impl Questions {
             }
             let asker = Asker { id, ..Asker::default() };
             outbox.push(to, Relay { verb: Verb::Ask, subject, asker, bytes: &open.participants });
+            open.asked.get_or_insert(now);
             open.unattended.remove(to);
             open.due = if Fix::AskAgain.is_undone() { open.deadline } else { now.plus(open.pause).min(open.deadline) };
             (open.pause, open.server) =
@@ -139,5 +160,29 @@ impl Questions {
             self.timers.insert((open.due, id));
             self.burst.1 += 1;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn questions_to_a_slow_participant_are_not_repeated_and_a_fast_one_gets_short_pauses_back() {
+        let (mut questions, mut now) = (Questions::new(3, 0), LocalTime::default());
+        let mut pause_if_it_takes = |ms| {
+            let ticket = Ticket::new(Default::default(), 0, [1]);
+            let id = questions.ask(&ticket, NodeId::new(1), 0, LocalTime::NEVER).unwrap();
+            questions.poll(now, &mut Outbox::default());
+            let (pause, subject) = (questions.due().since(now), questions.open[&id].subject);
+            now = now.plus(Span::millis(ms));
+            let reply = Relay { verb: Verb::Outcome, subject, asker: Asker { id, ..Asker::default() }, bytes: &[] };
+            questions.on_reply(now, ServerId::default(), &reply);
+            pause
+        };
+        assert_eq!([1, 60_000, 1].map(&mut pause_if_it_takes), [BACKOFF.0; 3], "one outage changes nothing");
+        assert!([40; 20].map(&mut pause_if_it_takes)[5..].iter().all(|pause| *pause > Span::millis(40)));
+        assert_eq!([60_000; 20].map(&mut pause_if_it_takes)[19], FIRST_PAUSE_MAX);
+        assert_eq!([1; 6].map(&mut pause_if_it_takes)[5], BACKOFF.0);
     }
 }

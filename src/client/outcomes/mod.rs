@@ -148,7 +148,7 @@ impl Outcomes {
         given.and(self.refusal().map_or(Ok(()), Err))
     }
 
-    /// A question that only the program's storage can answer. It does no I/O.
+    /// A question that only the program's storage can answer, the lowest order number first. It does no I/O.
     ///
     /// # Errors
     /// If this is no responder, or for as long as a majority of the servers refuses it.
@@ -283,7 +283,7 @@ impl Outcomes {
         self.older.remove(server);
         match (message.verb, self.responder.as_mut().filter(|it| it.id == message.subject.participant)) {
             (Verb::Outcome | Verb::Forbidden | Verb::Lost | Verb::Unattended, _) => {
-                self.questions.on_reply(server, message)
+                self.questions.on_reply(now, server, message)
             }
             (Verb::Ask, Some(responder)) => responder.on_question(now, server, message, &mut self.outbox),
             (Verb::MayNotAct, Some(responder)) => responder.refused.insert(server),
