@@ -4,7 +4,7 @@
 //! is a task that gets the balance from the account's previous entry, so a wait holds up only that account.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::mem::take;
 use std::rc::Rc;
 use std::time::Duration;
@@ -34,6 +34,8 @@ struct Shard {
     decided: Notify,
     /// The database has no later transaction.
     stored: Cell<OrderNo>,
+    /// The entries whose outcome is not in the database yet.
+    open: RefCell<BTreeSet<Key>>,
     /// Each account's balance after its latest entry, as soon as that is decided.
     balances: RefCell<HashMap<u32, oneshot::Receiver<i64>>>,
 }
@@ -48,6 +50,7 @@ pub(crate) async fn run(Settings { me, cluster, database, tellers }: Settings) -
         changes: RefCell::new(saved),
         decided: Notify::new(),
         stored: Cell::new(stored),
+        open: RefCell::default(),
     });
     let (committed, mut to_ack) = watch::channel(bookmark);
     let mut tasks = JoinSet::new();
@@ -98,6 +101,7 @@ impl Shard {
         let (pass_on, after) = oneshot::channel();
         let before = shard.balances.borrow_mut().insert(account, after).unwrap_or_else(|| known(0));
         shard.changes.borrow_mut().entries.insert(key, entry.clone());
+        shard.open.borrow_mut().insert(key);
         async move {
             let (paid, balance) = match side {
                 Side::Debit => {
@@ -140,8 +144,10 @@ impl Shard {
             self.store.commit(&rows).await?;
             committed.send_replace(rows.progress.0);
             self.stored.set(rows.progress.1);
-            self.outcomes.give_all(rows.entries.iter().filter_map(|((_, side), entry)| {
-                Some((&entry.ticket, if *side == Side::Debit { DEBITED } else { CREDITED }, encode(entry.paid?)))
+            self.outcomes.give_all(rows.entries.iter().filter_map(|(key, entry)| {
+                let outcome = encode(entry.paid?);
+                self.open.borrow_mut().remove(key);
+                Some((&entry.ticket, if key.1 == Side::Debit { DEBITED } else { CREDITED }, outcome))
             }))?;
         }
     }
@@ -150,9 +156,12 @@ impl Shard {
     async fn keep_answering(self: Rc<Self>) -> Result<()> {
         loop {
             let question = self.outcomes.next_question().await?;
-            let side = if question.number == CREDITED { Side::Credit } else { Side::Debit };
-            if question.order <= self.stored.get()
-                && let Some((ticket, paid)) = self.store.paid((question.order, side)).await?
+            let key = (question.order, if question.number == CREDITED { Side::Credit } else { Side::Debit });
+            if question.order > self.stored.get() {
+                // The oldest comes first, so coming commits answer them all. Waking for each would slow those.
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            } else if !self.open.borrow().contains(&key)
+                && let Some((ticket, paid)) = self.store.paid(key).await?
             {
                 self.outcomes.give(&ticket, question.number, encode(paid))?;
             }
