@@ -53,16 +53,23 @@ fn offers(server: &Report) -> Vec<String> {
     retain_data.into_iter().chain(line("ledger.backlog", backlogs.limit_bytes, |offer| offer.backlog_bytes)).collect()
 }
 
-/// The cluster's overview: offers that differ, and the table of registered participants.
+/// The cluster's overview: offers that differ, the table of registered participants, and dropped cursors.
 pub(super) fn lines(servers: &[Report]) -> String {
     let Some(server) = latest(servers) else { return String::new() };
     let offers: String = offers(server).into_iter().map(|line| line + "\n").collect();
-    let Some(backlogs) = server.backlogs.as_ref().filter(|backlogs| !backlogs.fullest.is_empty()) else {
-        return offers;
+    let Some(backlogs) = &server.backlogs else { return offers };
+    let dropped = match backlogs.cursors_dropped {
+        0 => String::new(),
+        count => {
+            format!("cursors dropped by their rules since the order began: {count}; the servers' logs name them\n")
+        }
     };
+    if backlogs.fullest.is_empty() {
+        return offers + &dropped;
+    }
     let more = backlogs.cursors.saturating_sub(backlogs.fullest.len() as u64);
     let more = if more > 0 { format!("and {more} more: `ordain participant list`\n") } else { String::new() };
-    offers + &table(&backlogs.fullest) + &more
+    offers + &table(&backlogs.fullest) + &more + &dropped
 }
 
 /// A line for each cursor, under headings.

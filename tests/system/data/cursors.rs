@@ -8,7 +8,7 @@ use super::backlog::{expect, registry};
 use crate::support::data::{connect, send, servers};
 use crate::support::probes::{get, metrics_port, wait_check};
 use crate::support::releases::{THIRD, only};
-use crate::support::status::{is_safe, wait_status};
+use crate::support::status::{is_safe, status, text, wait_status};
 use crate::support::{Cluster, STEADY, free_ports, ordain, replace, wait_for};
 
 const TIMEOUT: Span = Span::secs(60);
@@ -51,11 +51,34 @@ fn a_dead_replica_is_named_and_stops_its_twin_until_a_rule_drops_it() {
         cluster.ids().find(|id| cluster.log(*id).contains("dead-replica of participant 1 was dropped"))
     });
     wait_status(&cluster, 1, |it| it["backlogs"]["cursors_dropped"] == 1 && it["backlogs"]["cursors"] == 1);
+    wait_for("the overview to show it", || {
+        let shown = text(&status(&["--config", cluster.config().to_str().unwrap()]).stdout);
+        shown.contains("cursors dropped by their rules since the order began: 1;").then_some(())
+    });
     let bookmark = dead.next_batch(1, TIMEOUT).unwrap().bookmark();
     dead.acknowledge(bookmark).unwrap();
     assert!(matches!(dead.wait_acked(TIMEOUT), Err(SubscriptionError::NoCursor(_))));
     expect(&cluster, "add 1 --cursor dead-replica --after 0", 1, "exceed the quota");
     expect(&cluster, "add 1 --cursor dead-replica --after 0 --quota 32KiB", 0, "from sequence number 1 on");
+}
+
+#[test]
+fn an_idle_subscriber_frees_the_full_backlog_of_a_cursor_that_was_added_again_further_back() {
+    let cluster = Cluster::start_with(1, &[STEADY]);
+    expect(&cluster, "add 1 --cursor a --quota 16KiB", 0, "is registered");
+    let (mut client, connector) = (connect(&cluster, "local"), Connector::from(servers(&cluster, "local")));
+    let mut feed = connector.subscribe_at(cursor("a"), Bookmark::START).unwrap();
+    for number in 1..=14 {
+        send(&mut client, number, 1, 1_024).unwrap();
+        assert_eq!(feed.next_batch(1, TIMEOUT).unwrap().len(), 1);
+    }
+    feed.acknowledge(feed.bookmark()).unwrap();
+    assert!(feed.wait_acked(TIMEOUT).unwrap());
+    expect(&cluster, "remove 1 --cursor a", 0, "no longer");
+    expect(&cluster, "add 1 --cursor a --after 0 --quota 16KiB", 0, "from sequence number 1 on");
+    assert!(matches!(send(&mut client, 15, 1, 1_024), Err(SendError::Backlogged(SHARD))));
+    let _idle = feed.into_async().unwrap();
+    wait_for("room", || send(&mut client, 15, 1, 1_024).ok());
 }
 
 #[test]
