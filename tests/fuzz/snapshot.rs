@@ -4,9 +4,10 @@ use ordain_protocol::ledger::{Command, DataLimits, Entry, Ledger, Limits, Snapsh
 use ordain_types::{
     HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, Participants, Principal, RequestNo, Span, Timestamp, TxId,
 };
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::frame::IdShare;
 use ordain_wire::records::Lookup;
-use ordain_wire::snapshot::{CELL, Row, rows};
+use ordain_wire::snapshot::{CELL, CursorRow, Row, rows};
 
 use crate::samples::{ids, server, session};
 
@@ -78,6 +79,19 @@ pub(crate) fn encode(rows: &[Row]) -> Vec<u8> {
     bytes
 }
 
+/// Gives the last backlog a named cursor at each end.
+fn with_cursors(mut rows: Vec<Row>) -> Vec<Row> {
+    let Some(&Row::Backlog(backlog)) = rows.iter().rfind(|row| matches!(row, Row::Backlog(_))) else {
+        panic!("no participant is registered")
+    };
+    let cursor = |name, acked| {
+        let id = CursorId::new(backlog.participant(), name).unwrap();
+        Row::Cursor(CursorRow { id, acked, drop_after: Span::secs(1), ..CursorRow::default() })
+    };
+    rows.extend([Row::Cursors(2, 1), cursor("a", backlog.acked), cursor("b", backlog.end)]);
+    rows
+}
+
 /// A ledger after each step of a short life, which has every kind of its rows.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let (mut ledger, principal, mut seeds) = (Ledger::new(LIMITS), Principal::new(9), Vec::new());
@@ -99,6 +113,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         }
         seeds.push(rows_of(&mut ledger));
     }
+    seeds.push(with_cursors(rows_of(&mut ledger)));
     ledger.succeed(Instance::new(5), true);
     seeds.push(rows_of(&mut ledger));
     // The first record has left only its id.

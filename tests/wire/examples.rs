@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ordain::keys::aes_mac::AesKey;
 use ordain::types::{
-    Instance, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, SessionId, Timestamp, TxId,
+    Instance, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, TxId,
 };
 use ordain::wire::address_validation::{AddressProof, Challenge};
 use ordain::wire::answer::{AnswerHead, AnswerKind, put_parts};
@@ -16,7 +16,9 @@ use ordain::wire::client::{
 };
 use ordain::wire::command::{BacklogState, Change};
 use ordain::wire::data::backlog::{Action, Backlog, BacklogsHead};
+use ordain::wire::data::cursor::CursorId;
 use ordain::wire::data::read::{Cursor, PAGE_CHARGE, Read, Subscribe, Transactions};
+use ordain::wire::data::relay::{Asker, Relay, Subject, Verb};
 use ordain::wire::data::send::SendView;
 use ordain::wire::history::{Ancestry, Fit, History, Landmark};
 use ordain::wire::records::{Follow, Lookup, Page, Query, RECORDS, RecordsWriter};
@@ -92,6 +94,16 @@ fn example(title: &'static str, of: SessionId, put: impl FnOnce(&mut BodyWriter<
     (title, of, body.bytes().to_vec())
 }
 
+fn relay(title: &'static str, verb: Verb, asker: Asker, bytes: &[u8]) -> Example {
+    let (landmark, number) = if verb == Verb::Listen { (Landmark::NONE, 0) } else { (Landmark::of(ORDER, TS, TX), 1) };
+    let subject = Subject { participant: PARTS[0].0, landmark, number };
+    example(title, READER, |body| Relay { verb, subject, asker, bytes }.put(body))
+}
+
+fn replica() -> CursorId {
+    CursorId::new(Some(PARTS[0].0), "replica-2").unwrap()
+}
+
 fn from_client() -> Vec<Example> {
     let (id, seq) = PARTS[0];
     let query = |lookup| Query { id: 9, limit: 100, lookup };
@@ -132,6 +144,12 @@ fn from_client() -> Vec<Example> {
         backlog("BACKLOG, add", Action::Change(Change::Add { quota: 65_536, seen: 1600 })),
         backlog("BACKLOG, remove", Action::Change(Change::Remove { seen: 1600 })),
         backlog("BACKLOG, acknowledge", Action::Change(Change::Ack { seq })),
+        example("BACKLOG, add a named cursor", READER, |body| {
+            let add = Change::AddCursor { quota: 0, seen: 1600, after: Some(seq), drop_after: Some(Span::secs(30)) };
+            Backlog::long(9, replica(), Action::Change(add)).put(body)
+        }),
+        relay("RELAY, listen", Verb::Listen, Asker::default(), &[]),
+        relay("RELAY, a question", Verb::Ask, Asker { id: 9, ..Asker::default() }, &[12, 0, 0, 0, 30, 0, 0, 0]),
     ]
 }
 
@@ -167,6 +185,7 @@ fn from_server() -> Vec<Example> {
     (head.id, head.seen, head.default_quota, head.free_quota) = (9, 1600, 1 << 20, 1 << 24);
     (state.id, state.last, state.acked) = (PARTS[0].0, PARTS[0].1, ParticipantSeq::new(6));
     (state.bytes, state.quota, state.oldest) = (128, 65_536, Some(TS));
+    let asker = Asker { principal: alpha().0, nonce: READER.nonce, id: 9 };
     vec![
         example("CHALLENGE", NO_SESSION, |body| Challenge { cookie: 0xc00c1e }.put(body)),
         example("OPENED, with a retry token", as_session(TOKEN), |body| opened.put(body)),
@@ -185,6 +204,12 @@ fn from_server() -> Vec<Example> {
         example("RECORDS", READER, |body| body.put_payload(RECORDS, 0, &records[..len])),
         example("TRANSACTIONS", READER, |body| page.put(body)),
         example("BACKLOGS", READER, |body| head.put(body, [state])),
+        example("BACKLOGS, a named cursor", READER, |body| {
+            (state.cursor, state.drop_after) = (replica(), Some(Span::secs(30)));
+            head.put_as(body, true, [state])
+        }),
+        relay("RELAY, a question passed on", Verb::Ask, asker, &[12, 0, 0, 0]),
+        relay("RELAY, an outcome", Verb::Outcome, asker, b"paid"),
     ]
 }
 

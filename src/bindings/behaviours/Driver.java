@@ -70,6 +70,7 @@ public final class Driver {
                     feed.setSilenceLimit(time.get());
                 }
             }
+            case "cursor" -> feed = Subscription.ofCursor(config, number.applyAsLong(1), words[2], "");
             case "next" -> {
                 Batch batch = feed.nextBatch(1000, time.get());
                 return batch.transactions().size() + " " + batch.bookmark();
@@ -84,6 +85,21 @@ public final class Driver {
             case "query" -> {
                 reader = reader == null ? Reader.open(config.withTimeout(Duration.ofSeconds(1))) : reader;
                 return reader.participant(number.applyAsLong(1), 0, 1000).size();
+            }
+            case "ticket" -> {
+                return client.send(request.get()).ticket();
+            }
+            case "respond" -> {
+                try (Outcomes outcomes = Outcomes.respondFor(config, number.applyAsLong(1))) {
+                    while (outcomes.nextQuestion(Duration.ofHours(1)).isPresent()) {
+                        outcomes.give(words[2], 0, words[3].getBytes());
+                    }
+                }
+            }
+            case "outcome" -> {
+                try (Outcomes outcomes = Outcomes.open(config)) {
+                    return new String(outcomes.await(words[2], number.applyAsLong(1), 0, Duration.ofHours(1)));
+                }
             }
             case "stop-next" -> {
                 SOON.execute(feed::close);

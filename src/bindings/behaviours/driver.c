@@ -14,7 +14,7 @@ static ordain_client *client;
 static ordain_subscription *feed;
 static ordain_reader *reader;
 static const char data[200];
-static char values[200];
+static char values[1 + ORDAIN_TICKET_SIZE];
 
 static int send_to(uint32_t participant, bool waits) {
     ordain_request request = {.participants = &participant, .participant_count = 1, .data = data, .data_len = sizeof data};
@@ -31,9 +31,38 @@ static void *interrupt_soon(void *object) {
     return NULL;
 }
 
+static int run_outcomes(const char *line) {
+    uint32_t id;
+    char ticket[ORDAIN_TICKET_SIZE], word[32];
+    ordain_outcomes *outcomes = NULL;
+    int code;
+    if (sscanf(line, "ticket %u", &id) == 1) {
+        ordain_request request = {.participants = &id, .participant_count = 1, .data = data, .data_len = sizeof data};
+        const ordain_place *place;
+        if ((code = ordain_random_tx_id(&request.tx, NULL))) return code;
+        if ((code = ordain_send(client, &request, &place, NULL))) return code;
+        if (!(code = ordain_place_ticket(&request.tx, place, ticket, NULL))) sprintf(values, " %s", ticket);
+    } else if (sscanf(line, "respond %u %767s %31s", &id, ticket, word) == 3) {
+        const ordain_question *question;
+        code = ordain_outcomes_open(&config, &options, &id, &outcomes, NULL);
+        while (!code && !(code = ordain_outcomes_poll(outcomes, 3600000, NULL)))
+            if (!(code = ordain_next_question(outcomes, &question, NULL)) && question)
+                code = ordain_give_outcome(outcomes, ticket, 0, word, strlen(word), NULL);
+    } else if (sscanf(line, "outcome %u %767s", &id, ticket) == 2) {
+        const ordain_outcome *outcome;
+        if ((code = ordain_outcomes_open(&config, &options, NULL, &outcomes, NULL))) return code;
+        code = ordain_await_outcome(outcomes, ticket, id, 0, 3600000, &outcome, NULL);
+        if (!code) sprintf(values, " %.*s", (int)outcome->data_len, (const char *)outcome->data);
+    } else {
+        abort();
+    }
+    ordain_outcomes_close(outcomes);
+    return code;
+}
+
 static int run(const char *line) {
     uint32_t id = 0, number;
-    char bookmark[ORDAIN_BOOKMARK_SIZE];
+    char bookmark[ORDAIN_BOOKMARK_SIZE], name[33];
     const ordain_batch *batch;
     int code = ORDAIN_OK;
     if (sscanf(line, "connect %u", &config.timeout_ms) == 1) return ordain_connect_with(&config, &options, &client, NULL);
@@ -60,6 +89,8 @@ static int run(const char *line) {
     } else if (sscanf(line, "subscribe %u %127s %u", &id, bookmark, &number) == 3) {
         options.silence_limit_ms = number;
         code = ordain_subscribe_with(&config, &options, &id, strcmp(bookmark, "-") ? bookmark : NULL, &feed, NULL);
+    } else if (sscanf(line, "cursor %u %32s", &id, name) == 2) {
+        code = ordain_subscribe_at(&config, &options, &id, name, NULL, &feed, NULL);
     } else if (sscanf(line, "next %u", &number) == 1) {
         code = ordain_next_batch(feed, 1000, number, &batch, NULL);
         if (!code) sprintf(values, " %zu %s", batch->count, batch->bookmark);
@@ -78,7 +109,7 @@ static int run(const char *line) {
         code = id ? send_to(id, true) : ordain_next_batch(feed, 1000, 3600000, &batch, NULL);
         pthread_join(thread, NULL);
     } else {
-        abort();
+        code = run_outcomes(line);
     }
     return code;
 }

@@ -41,6 +41,8 @@ class Driver:
             case "subscribe", to, bookmark, ms:
                 position = ordain.START if bookmark == "-" else bookmark
                 self.feed = ordain.Subscription(*ADDRESS, int(to), position, silence_limit=int(ms) / 1000 or None)
+            case "cursor", to, name:
+                self.feed = ordain.Subscription(*ADDRESS, int(to), cursor=name)
             case "next", ms:
                 batch = self.feed.next_batch(timeout=int(ms) / 1000)
                 return f"{len(batch)} {batch.bookmark}"
@@ -56,6 +58,15 @@ class Driver:
             case "query", to:
                 self.reader = self.reader or ordain.Reader(*ADDRESS, timeout=1)
                 return len(self.reader.participant(int(to)))
+            case "ticket", to:
+                return self.client.send(uuid4(), [int(to)], DATA).ticket
+            case "respond", to, ticket, word:
+                with ordain.Outcomes(*ADDRESS, int(to)) as outcomes:
+                    for _ in outcomes.questions():
+                        outcomes.give(ticket, word.encode())
+            case "outcome", to, ticket:
+                with ordain.Outcomes(*ADDRESS) as outcomes:
+                    return outcomes.wait(ticket, int(to), timeout=3600).decode()
             case ["stop-next"]:
                 threading.Timer(0.1, self.feed.close).start()
                 self.feed.next_batch()

@@ -6,12 +6,13 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use ordain::{
-    Ask, Bookmark, Client, Connector, Identity, Interrupter, NodeId, Options, Reader, SendError, Span, SubmitError,
-    Subscription, TxId,
+    Ask, Bookmark, Client, Connector, CursorId, Identity, Interrupter, NodeId, Options, Reader, SendError, Span,
+    SubmitError, Subscription, TxId,
 };
 use ordain_binding::Result;
 
 const DATA: &[u8] = &[0; 200];
+const HOUR: Span = Span::secs(3_600);
 
 #[derive(Default)]
 struct Driver {
@@ -68,6 +69,16 @@ fn share(to: NodeId, threads: u32, total: u32) -> Result<u32> {
         let all: Vec<_> = (0..threads).map(|_| scope.spawn(send)).collect();
         all.into_iter().try_fold(total, |fewest, one| Ok(fewest.min(one.join().expect("no panic")?)))
     })
+}
+
+fn respond(to: NodeId, ticket: &str, word: &str) -> Result<String> {
+    let mut outcomes = cluster()?.outcomes(Some(to))?;
+    loop {
+        outcomes.poll(HOUR)?;
+        if outcomes.next_question()?.is_some() {
+            outcomes.give(&ticket.parse()?, 0, word.as_bytes())?;
+        }
+    }
 }
 
 impl Driver {
@@ -127,6 +138,10 @@ impl Driver {
                 self.feed = Some(cluster()?.subscribe(Some(id(to)), after)?);
                 self.feed().set_silence_limit((ms != "0").then(|| millis(ms)));
             }
+            ["cursor", to, name] => {
+                let cursor = CursorId::new(Some(id(to)), name).expect("a name");
+                self.feed = Some(cluster()?.subscribe_at(cursor, Bookmark::START)?);
+            }
             ["next", ms] => {
                 let batch = self.feed().next_batch(1_000, millis(ms))?;
                 return Ok(format!("{} {}", batch.len(), batch.bookmark()));
@@ -149,6 +164,12 @@ impl Driver {
                     .0
                     .len()
                     .to_string());
+            }
+            ["ticket", to] => return Ok(self.client().send(TxId::random()?, &[id(to)], DATA)?.ticket().to_string()),
+            ["respond", to, ticket, word] => return respond(id(to), ticket, word),
+            ["outcome", to, ticket] => {
+                let outcome = cluster()?.outcomes(None)?.wait(&ticket.parse()?, id(to), 0, HOUR)?;
+                return Ok(outcome.escape_ascii().to_string());
             }
             ["stop-next"] => return self.interrupted(&["next", "3600000"]),
             ["stop-send", to] => return self.interrupted(&["send", to]),

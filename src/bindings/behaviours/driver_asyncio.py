@@ -40,6 +40,8 @@ class Driver:
             case "subscribe", to, bookmark, ms:
                 position = ordain.START if bookmark == "-" else bookmark
                 self.feed = ordain.AsyncSubscription(*ADDRESS, int(to), position, silence_limit=int(ms) / 1000 or None)
+            case "cursor", to, name:
+                self.feed = ordain.AsyncSubscription(*ADDRESS, int(to), cursor=name)
             case "next", ms:
                 with contextlib.suppress(asyncio.TimeoutError):
                     batch = await asyncio.wait_for(self.feed.next_batch(), int(ms) / 1000)
@@ -57,6 +59,15 @@ class Driver:
             case "query", to:
                 self.reader = self.reader or ordain.AsyncReader(*ADDRESS, timeout=1)
                 return len(await self.reader.participant(int(to)))
+            case "ticket", to:
+                return (await self.client.send(uuid4(), [int(to)], DATA)).ticket
+            case "respond", to, ticket, word:
+                async with ordain.AsyncOutcomes(*ADDRESS, int(to)) as outcomes:
+                    async for _ in outcomes.questions():
+                        outcomes.give(ticket, word.encode())
+            case "outcome", to, ticket:
+                async with ordain.AsyncOutcomes(*ADDRESS) as outcomes:
+                    return (await outcomes.wait(ticket, int(to))).decode()
             case ["stop-next"]:
                 threading.Timer(0.1, self.feed.close).start()
                 await self.feed.next_batch()

@@ -15,11 +15,15 @@ The library's warnings go to its standard error.
 | share P THREADS TOTAL | sends TOTAL from threads that share the client | the fewest of any thread |
 | close-client | | how many it gave up |
 | subscribe P BOOKMARK LIMIT_MS | `-` is the start; silence is an error after LIMIT_MS, unless that is 0 | |
+| cursor P NAME | subscribes from the start, at a named cursor | |
 | next MS | takes a batch | its length and bookmark |
 | ack BOOKMARK | | |
 | loop MS | runs the manual's loop of a participant | |
 | close-feed | | |
 | query P | asks a reader, which stays open and has a timeout of 1 s | the number of transactions |
+| ticket P | as `send` | the ticket |
+| respond P TICKET WORD | gives WORD as outcome 0 at each question, until it is killed | never answers |
+| outcome P TICKET | waits for outcome 0 | the outcome |
 | stop-next, stop-send P | waits, while another thread closes or interrupts the object | |
 """
 
@@ -210,8 +214,11 @@ class Case(contextlib.ExitStack):
         driver.ok(f"subscribe {self.id} - 0")
         return driver
 
-    def register(self) -> None:
-        self._participant("add", str(self.id), "--quota", "16KiB")
+    def register(self, *flags: str) -> None:
+        self._participant("add", str(self.id), "--quota", "16KiB", *flags)
+
+    def remove(self, *flags: str) -> None:
+        self._participant("remove", str(self.id), *flags)
 
     def acked(self) -> int:
         states = map(json.loads, self._participant("list", "--json").splitlines())

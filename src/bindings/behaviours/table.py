@@ -192,6 +192,33 @@ def ack_of_what_was_not_delivered_is_an_error(case: Case) -> None:
     assert driver.read(1) == bookmarks[1] and case.acked() == 0
 
 
+@row()
+def cursor_moves_with_acks_and_its_removal_is_an_error(case: Case) -> None:
+    case.register("--cursor", "a")
+    driver = case.start()
+    for command in ("connect 60000", f"cursor {case.id} a", f"send {case.id}"):
+        driver.ok(command)
+    driver.ok(f"ack {driver.read(1)}")
+    wait_for("the cursor has moved", lambda: driver.ok("next 100") and case.acked() == 1)
+    case.remove("--cursor", "a")
+    driver.ok(f"send {case.id}")
+    driver.fails("loop 600000", "gone")
+
+
+@row()
+def outcome_comes_after_an_outage_and_from_a_responder_that_starts_late(case: Case) -> None:
+    asker = case.start()
+    asker.ok("connect 60000")
+    (ticket,) = asker.ok(f"ticket {case.id}")
+    asker.fails(f"outcome {case.id + 1} {ticket}", "invalid_argument")
+    case.relay.site = None
+    asker.tell(f"outcome {case.id} {ticket}")
+    wait_for("questions are lost", lambda: case.relay.dropped > 3)
+    case.relay.site = 1
+    case.start().tell(f"respond {case.id} {ticket} paid")
+    assert asker.answer() == "ok paid"
+
+
 class Past:
     """Transaction 1 is in the server's snapshot. `driver` has also sent and read 2 and 3."""
 
