@@ -140,6 +140,7 @@
 //! | S191 | a replica dies, and its cursor fills the backlog | R-DROP | `scenarios`, `mutations` |
 //! | S192 | a cursor gets a name beside an older build, or one comes back afterwards | R-CURSOR | `scenarios` |
 //! | S120 | a journal is set back, and a live server has seen more | R-WITNESS | `scenarios` |
+//! | S121 | a journal is set back, and a later epoch was overheard | R-ONE-MORE | `scenarios` |
 //! | S121 | disks are missing, unreadable or swapped, and come back under running servers | R-START, R-SAVE | random schedules |
 //! | S130 | syncs take seconds, on any or all servers, while one crashes or all lose their power | R-WAIT | `scenarios`, [`Faults::All`] |
 //! | S131 | a majority of the disks is steadily slow, or hangs | R-DISK | `scenarios` |

@@ -8,7 +8,7 @@
 //! **Invariants**: the value with the highest ballot in a majority's reports is adopted unchanged; no ballot below the
 //! promised one is accepted; votes count for one ballot only (S10).
 //! **Limits**: only the highest ACCEPT waits for its bases.
-use ordain_types::{SERVERS_MAX, ServerId};
+use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
 use ordain_wire::config::{CONFIG_LEN_MAX, ConfigBody};
 use ordain_wire::peer::{Accept, Accepted, Reason, Value, ValueRequest};
 
@@ -16,6 +16,7 @@ use super::choose::{Wishes, choose, is_idle, without_new_streams};
 use super::paxos::{Proposal, base_in, owner_of};
 use crate::configuration::Configuration;
 use crate::log::Streams;
+use crate::membership::heirs::suffice;
 use crate::replica::Replica;
 use crate::replica::io::{Now, Outbox, To};
 use crate::replica::mutations::{Mutation, RemovedRule};
@@ -37,13 +38,31 @@ impl<W: Copy> Replica<W> {
     pub(super) fn try_choose(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let (reporters, mutation) = (self.state.change.reporters(), self.settings.plant);
         let enough = self.quorum.majority() - usize::from(mutation.is(RemovedRule::TooFewReports));
-        if !self.state.change.needs_value() || reporters.len() < enough || !self.suffice(now, reporters, out) {
+        if !self.state.change.needs_value() || reporters.len() < enough {
+            return;
+        }
+        if self.may_have_forgotten_a_value(reporters) {
+            self.state.change.wait_for_one_more(now.local);
+            return;
+        }
+        if !self.suffice(now, reporters, out) {
             return;
         }
         let adopted = self.state.change.highest_reported_value().filter(|_| !mutation.is(RemovedRule::ForgetAccepted));
         if let Some(value) = adopted.or_else(|| self.new_value(now)) {
             self.state.change.choose(self.quorum.me(), value);
         }
+    }
+
+    /// R-ONE-MORE: a later epoch exists, yet a bare majority with heirs reports no value. Either a higher ballot has
+    /// decided it since, or a journal was set back, and a new value would give that epoch two configurations (S121).
+    fn may_have_forgotten_a_value(&self, reporters: ServerSet) -> bool {
+        let change = &self.state.change;
+        let heirs = change.heirs() & reporters;
+        (self.is_behind() || change.is_outcome_requested)
+            && !(heirs.is_empty() || suffice(self.quorum, reporters, heirs))
+            && change.highest_reported_value().is_none()
+            && !self.settings.omits(RemovedRule::IgnoreLaterEpoch)
     }
 
     /// The value to propose if no reporter has accepted one; `None` while it is better to wait for more reports.

@@ -43,6 +43,7 @@ impl<W: Copy> Replica<W> {
 
     /// Handles CONFIG_REQ. A peer whose next configuration is no longer kept learns the installed one.
     pub(crate) fn on_config_request(&mut self, from: Sender, have: Option<Epoch>, out: &mut impl Outbox<W>) {
+        self.state.change.is_outcome_requested |= have == Some(self.epoch());
         if !have.is_some_and(|have| self.send_next_config(from.server, have, out)) {
             self.send_exists(from, out);
         }

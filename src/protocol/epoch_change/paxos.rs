@@ -121,6 +121,8 @@ pub(crate) struct Change {
     /// R-ONE-MORE: since when a bare majority has waited for another server, and whether it has stopped waiting.
     waits_since: Option<LocalTime>,
     trusts_journals: bool,
+    /// A peer has asked for the next configuration, which it does only if it has seen a later epoch.
+    pub(super) is_outcome_requested: bool,
 }
 
 /// The acceptor.

@@ -152,6 +152,8 @@ pub enum RemovedRule {
     NoOneMore,
     /// R-WITNESS: an heir counts although its journal lacks what was acknowledged (S120).
     NoWitness,
+    /// R-ONE-MORE: a bare majority with heirs proposes a new value although a later epoch was seen (S121).
+    IgnoreLaterEpoch,
     /// R-HEIR: an heir leads ballots that its predecessor may have led (S93).
     HeirLeadsOldBallots,
     /// R-CHECKPOINT: the fence and the accepted value are left out (S94).

@@ -7,6 +7,7 @@ use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_protocol::replica::{Event, Replica};
 use ordain_types::{Epoch, LocalTime, Span};
 use ordain_wire::StateFlags;
+use ordain_wire::peer::PeerMessage;
 
 use super::durable::{
     IMPATIENT, LONG, ON, all, among, answers, ask, cluster, heal, health, is_accept, order, order_all, try_order,
@@ -145,7 +146,7 @@ fn s120_an_heir_that_lacks_what_it_acknowledged_is_never_trusted() {
 #[test]
 fn s120_catching_up_does_not_make_up_for_the_loss() {
     let mut sim = s120(0, None);
-    sim.run(LONG, |datagram| !datagram.has(|message| matches!(message, ordain_wire::peer::PeerMessage::SetBack(_))));
+    sim.run(LONG, |datagram| !datagram.has(|message| matches!(message, PeerMessage::SetBack(_))));
     assert_eq!(sim.replicas[B].streams()[A].len(), sim.replicas[A].streams()[A].len());
     sim.reboot(B);
     assert_eq!(try_order(&mut sim, A, 3, Span::secs(3), all), None);
@@ -159,6 +160,47 @@ fn s120_without_the_witness_a_number_is_given_twice() {
 }
 
 const PATIENT: Options = Options { patience: Some(Span::secs(2)), ..ON };
+
+/// S121. B and C decide request 1 and epoch 1, which only C installs. A and B restart, B perhaps from a backup. One of
+/// them overhears C before that falls silent. Only B's ballots get reports.
+fn s121(hearer: usize, is_set_back: bool, removed: Option<RemovedRule>) -> (Sim, Option<u64>) {
+    let mut sim = cluster(3, PATIENT, removed);
+    let backup = sim.disks[B].clone();
+    assert_eq!(try_order(&mut sim, B, 1, LONG, |datagram| datagram.to != A), Some(1));
+    sim.begin_change(B);
+    let decides =
+        |it: &Datagram| it.has(|message| matches!(message, PeerMessage::Accepted(_) | PeerMessage::Config(_)));
+    sim.run_until(|it| it.to != A && !decides(it), |sim| sim.epoch(C) == 1);
+    if is_set_back {
+        sim.disks[B] = backup;
+    }
+    [A, B].into_iter().for_each(|server| sim.reboot(server));
+    sim.run(Span::millis(30), |it| (it.from, it.to) == (C, hearer) && it.frames().is_empty() && !decides(it));
+    sim.down.push(C);
+    assert_eq!([A, B].map(|server| sim.epoch(server)), [0, 0]);
+    let is_report = |it: &Datagram| it.has(|message| matches!(message, PeerMessage::Report(_)));
+    let number = try_order(&mut sim, A, 2, Span::secs(8), |it| it.to == B || !is_report(it));
+    (sim, number)
+}
+
+#[test]
+fn s121_a_bare_majority_that_has_forgotten_an_epoch_waits_beyond_its_patience() {
+    for hearer in [A, B] {
+        let (mut sim, number) = s121(hearer, true, None);
+        assert_eq!(number, None);
+        sim.down.clear();
+        order_all(&mut sim, A, [2, 1]);
+        heal(&mut sim);
+        assert_eq!(s121(hearer, false, None).1, Some(2), "whole journals have the value");
+    }
+}
+
+#[test]
+fn s121_if_the_later_epoch_is_ignored_a_number_is_given_twice() {
+    for hearer in [A, B] {
+        assert_eq!(s121(hearer, true, Some(RemovedRule::IgnoreLaterEpoch)).1, Some(1));
+    }
+}
 
 /// R-ONE-MORE: a server that stays away costs `patience`, once.
 #[test]
