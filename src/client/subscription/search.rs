@@ -18,6 +18,8 @@ const BACKOFF: (Span, Span) = (Span::millis(5), Span::millis(500));
 const ROUNDS_FOR_SILENT: u32 = 8;
 /// Rounds for which the servers may catch up with the position, as they do after a restart: about 5 s.
 const ROUNDS_TO_CATCH_UP: u32 = 15;
+/// A server no longer counts as behind after so many of the longest rounds without saying so: two renewals.
+const ROUNDS_TO_REPEAT: u32 = 4;
 /// A server that was left is not chosen again for this long, so that two full servers cannot hide a third.
 const AVOID: Span = Span::millis(250);
 
@@ -46,8 +48,10 @@ pub(super) struct Search {
     /// Rounds since the subscriber was last served well, and when it last probed.
     rounds: u32,
     probed: LocalTime,
-    /// Those rounds that a server was behind in. An outage before must not use up its time to catch up.
+    /// Those rounds that a majority was behind in. An outage must not use up its time to catch up.
     rounds_behind: u32,
+    /// By server: in which of those it last replied.
+    replied_in: [u32; SERVERS_MAX],
     /// The servers still to be probed, and the one that was probed last.
     pending: ServerSet,
     last: ServerId,
@@ -58,11 +62,12 @@ pub(super) struct Search {
 impl Search {
     /// Probes go round the servers, beginning after `last`. The first to reply is chosen, so `last` should be random.
     pub(super) fn new(servers: ServerSet, last: ServerId, now: LocalTime) -> Self {
-        let (obstacles, avoided_until) = Default::default();
+        let (replied_in, obstacles, avoided_until) = Default::default();
         Self {
             servers,
             rounds: 0,
             rounds_behind: 0,
+            replied_in,
             probed: now,
             pending: ServerSet::EMPTY,
             last,
@@ -84,9 +89,22 @@ impl Search {
     pub(super) fn probe(&mut self, now: LocalTime, among: ServerSet, is_searching: bool) {
         self.probed = now;
         self.rounds = self.rounds.saturating_add(is_searching.into());
-        let is_behind = self.obstacles.iter().any(|said| matches!(said, Some(Obstacle::Behind(_))));
-        self.rounds_behind = self.rounds_behind.saturating_add((is_searching && is_behind).into());
+        if is_searching && self.is_majority_behind_since(0) {
+            self.rounds_behind = self.rounds_behind.saturating_add(1);
+            let recent = self.rounds_behind.saturating_sub(ROUNDS_TO_REPEAT);
+            if recent > ROUNDS_FOR_SILENT && !self.is_majority_behind_since(recent) {
+                self.obstacles = self.obstacles.map(|said| said.filter(|said| !matches!(said, Obstacle::Behind(_))));
+                self.rounds_behind = 0;
+            }
+        }
         self.pending = if is_searching { among } else { self.after_last(among).into_iter().collect() };
+    }
+
+    /// Whether a majority has said that it is behind, in this round or a later one. A silent server may have caught up.
+    fn is_majority_behind_since(&self, round: u32) -> bool {
+        let is_behind =
+            |at: usize| matches!(self.obstacles[at], Some(Obstacle::Behind(_))) && self.replied_in[at] >= round;
+        self.servers.filter(|server| is_behind(server.index())).len() >= majority_of(self.servers.len())
     }
 
     /// The next server to send a probe to.
@@ -112,6 +130,7 @@ impl Search {
 
     pub(super) const fn record(&mut self, server: ServerId, obstacle: Option<Obstacle>) {
         self.obstacles[server.index()] = obstacle;
+        self.replied_in[server.index()] = self.rounds_behind;
     }
 
     pub(super) const fn avoid(&mut self, server: ServerId, now: LocalTime) {
@@ -130,7 +149,7 @@ impl Search {
         let is_agreed =
             |one: &Obstacle| said().filter(|other| one.agrees(*other)).count() >= majority_of(self.servers.len());
         said().filter(is_agreed).max().filter(|obstacle| match obstacle {
-            Obstacle::Behind(_) => self.rounds_behind >= ROUNDS_TO_CATCH_UP,
+            Obstacle::Behind(_) => self.is_majority_behind_since(ROUNDS_TO_CATCH_UP),
             _ => self.rounds >= ROUNDS_FOR_SILENT || said().count() == self.servers.len(),
         })
     }
@@ -163,6 +182,7 @@ mod tests {
         for _ in 0..ROUNDS_TO_CATCH_UP {
             assert_eq!(search.verdict(3), None);
             search.probe(now, all, true);
+            search.record(only, Some(Obstacle::Behind(2)));
         }
         assert_eq!(search.verdict(3), Some(Obstacle::Behind(2)));
     }

@@ -181,4 +181,17 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn after_a_rollback_of_a_successor_only_answers_from_before_its_cut_are_taken() {
+        let (parent, successor) = (Instance::new(7), Instance::new(8));
+        for (of, order, is_taken) in [(parent, 5, true), (parent, 6, false), (successor, 5, false)] {
+            let mut client = Machine::new(Config::new(3, "user".into(), PrincipalKey::from_bytes([1; 32]), 1)).unwrap();
+            client.instance = successor;
+            client.ancestry = Ancestry::default().then(Cut::new(parent, OrderNo::new(5), false));
+            client.on_rollback(Landmark { order: OrderNo::new(9), stamp: 9 });
+            client.pool.set_token(0, RetryToken::new(of, OrderNo::new(2)));
+            assert_eq!(client.takes_answer(0, OrderNo::new(order), Timestamp::new(1)), is_taken, "{order} of {of}");
+        }
+    }
 }

@@ -1,7 +1,9 @@
 //! The subscription's logic under faults. The [`World`] checks every transaction that is handed out.
+//!
+//! **Why not in the simulator.** These need a server in a chosen state, or bound the time and datagrams that it costs.
 mod world;
 
-use ordain_types::{Instance, ParticipantSeq, Refusal, Span};
+use ordain_types::{Instance, ParticipantSeq, Refusal, ServerId, Span};
 use ordain_wire::client::{Fault, Refused};
 use ordain_wire::data::read::PAGE_CHARGE;
 
@@ -311,5 +313,66 @@ fn an_idle_subscription_moves_a_cursor_that_was_added_again_further_back() {
             world.machine.ack(at(10)).unwrap();
         }
         world.until(|world| world.acked == Some(10)).unwrap();
+    }
+}
+
+#[test]
+fn servers_that_lag_for_a_moment_and_then_fall_silent_cause_no_error() {
+    let mut world = World::new(1, at(10), 100);
+    for lag in [3_000, 1_000, 3_000] {
+        world.states = [State::Lagging(5); 3];
+        world.run(lag * MS);
+        world.states = [State::Dead; 3];
+        world.run(10_000 * MS);
+    }
+    world.states = Default::default();
+    world.catch_up();
+}
+
+#[test]
+fn one_server_that_lags_does_not_use_up_the_time_of_the_next() {
+    let mut world = World::new(1, at(10), 100);
+    world.states = [State::Lagging(5), State::Dead, State::Dead];
+    world.run(10_000 * MS);
+    world.states[1] = State::Lagging(5);
+    world.run(3_000 * MS);
+    assert!(matches!(world.until(|_| false), Err(SubscriptionError::PastTheEnd { .. })));
+}
+
+#[test]
+fn outage_before_the_first_page_does_not_slow_down_a_later_failover() {
+    let mut world = World::new(1, at(0), 0);
+    world.states = [State::Dead; 3];
+    world.run(2_000 * MS);
+    // The one that it has been asking all the time.
+    let first = world.machine.close().next().unwrap().server.index();
+    world.states[first] = State::Up;
+    world.run(3_000 * MS);
+    (world.states, world.end) = (Default::default(), 2);
+    world.catch_up();
+    assert_eq!(world.server(), first);
+    (world.states[first], world.end) = (State::Dead, 3);
+    let took = world.catch_up();
+    assert!(took <= 70 * MS, "{took} ns");
+}
+
+/// After a rollback, the new process would fill the gap from another history than that of the page behind it.
+#[test]
+fn page_behind_a_gap_is_dropped_if_its_server_sends_a_challenge() {
+    for (other, last) in [(0, 2), (1, 3)] {
+        let mut world = World::new(1, at(0), 1);
+        world.catch_up();
+        for (end, loss) in [(3, 100), (4, 0)] {
+            (world.end, world.loss) = (end, loss);
+            world.pass(world.now + 1, false);
+        }
+        world.pass(world.now + world.round_trip, false);
+        world.call().unwrap();
+        assert_eq!(world.last, 1);
+        // Only the page that waits has transaction 3 now.
+        world.end = 3;
+        world.machine.on_challenge(ServerId::from_index((world.server() + other) % 3).unwrap());
+        world.run(100 * MS);
+        assert_eq!(world.last, last);
     }
 }

@@ -122,7 +122,14 @@ impl World {
                 ends = true;
             }
             // On a fast clock, its 5 s end before servers that lag say that they are stalled.
-            Err(SubscriptionError::PastTheEnd { .. }) if process.speed > 1 && self.does_majority_lag() => ends = true,
+            Err(SubscriptionError::PastTheEnd { position, last }) if process.speed > 1 && self.does_majority_lag() => {
+                hold!(
+                    position.get() == it.seq() && last < position,
+                    "I21",
+                    "{it:?} is told that {position} is past {last}"
+                );
+                ends = true;
+            }
             Err(error) => hold!(false, "I21", "the subscriber {it:?} is told: {error}"),
         }
         if ends {
