@@ -3,6 +3,8 @@
 //! **Why.** A restart or a fixed link gets most things going again, and so hides that they were stuck.
 //! **How.** When the other faults end, up to f servers become or stay broken, each in its own ways. The open requests
 //! must end, and then [`PROBES`] new ones in a row. Each has the time of a recovery. Only then is the minority fixed.
+use ordain_types::LocalTime;
+
 use crate::check::Broken;
 use crate::world::{Event, World};
 
@@ -43,6 +45,8 @@ pub(crate) struct Lasting {
     probes: u32,
     /// When the open requests began to count.
     since: u64,
+    /// When a bare majority with an heir last waited for one more server, as it is told to (R-ONE-MORE).
+    waited_at: u64,
 }
 
 impl World {
@@ -53,7 +57,7 @@ impl World {
         // Data is refused for as long as a broken server is an older build.
         let needs_upgrade = self.data.is_some() && self.workload.may_lack_data;
         if can_be && !needs_upgrade && random.u32(0..ONE_IN) == 0 {
-            self.lasting = Some(Lasting { random, defects: Vec::new(), probes: 0, since: self.now });
+            self.lasting = Some(Lasting { random, defects: Vec::new(), probes: 0, since: self.now, waited_at: 0 });
             self.enqueue(self.now, Event::Lasting);
         }
     }
@@ -65,8 +69,11 @@ impl World {
 
     pub(crate) fn prolong_faults(&mut self) -> Result<(), Broken> {
         let Some(mut lasting) = self.lasting.take() else { return Ok(()) };
-        // R-ONE-MORE: a bare majority with an heir is told to wait that long.
-        let patience = self.patience().unwrap_or_default().get();
+        let mut running = self.servers.iter().filter(|it| !it.dead);
+        if running.any(|it| it.replica.journal_status(LocalTime::default()).waits_for_one_more.is_some()) {
+            lasting.waited_at = self.now;
+        }
+        let patience = self.patience().filter(|_| lasting.waited_at >= lasting.since).unwrap_or_default().get();
         if self.now > lasting.since + self.distances.liveness() + patience {
             return Err(
                 self.stuck(&format!("a majority is sound beside {:?} at probe {}", lasting.defects, lasting.probes))
