@@ -124,7 +124,7 @@ commands! {
         Hist(hist),
         /// Check that traces taken together keep the contract
         Verify(verify),
-        /// Try to break the order: the real protocol code under simulated faults
+        /// Try to break the order: real servers and clients under simulated faults
         Sim(sim),
     }
     "For packagers" {

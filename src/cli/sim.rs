@@ -1,4 +1,4 @@
-//! `ordain sim`: schedules of the real replica and ledger under a simulated network, clocks and clients.
+//! `ordain sim`: schedules of real servers, clients and subscribers on simulated networks, disks and clocks.
 //!
 //! **Why a command.** Users can try to break the order before they trust it, without a network or a cluster.
 //! **Invariants**: a violation, or an assertion of a replica, exits with 1 and prints the command that replays it.
@@ -46,7 +46,8 @@ pub struct Args {
     /// repeatedly, clocks also step ahead; the failure timeout is often too short, so that live servers are suspected
     /// and several lead an epoch change at once; clients overload the servers; servers fall behind the retained frames,
     /// through long pauses, flapping or lossy links, or many epochs, and are asked to stop at any moment; some are far
-    /// apart; some have journals, and lose their power, one or all, while disks freeze, fail and are set back.
+    /// apart; some have journals, and lose their power, one or all, while disks freeze, fail and are set back; some
+    /// act as older releases; a minority may stay broken. Each schedule has its own subset of these.
     /// long: all, for longer, with memory that fills up repeatedly, and several servers killed at once. far:
     /// all, always with round trips of 0.02 to 200 ms. With any of them, some schedules have data, registered
     /// participants and subscribers [default: loss; with --mode deadline all]

@@ -10,11 +10,11 @@ mod instances;
 mod provisional;
 mod retry_storms;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
-use fake_cluster::{Ended, Rig, Seen, server_id, tx};
+use fake_cluster::{Ended, Rig, Seen, server_id};
 use ordain::client::sans_io::{Choice, SubmitError};
-use ordain::types::{LocalTime, NodeId, Refusal, SessionId, Span, TxId};
+use ordain::types::{LocalTime, NodeId, Refusal, SessionId, Span};
 use ordain::wire::answer::{AnswerKind, put_answer};
 use ordain::wire::client::put_session;
 
@@ -483,49 +483,6 @@ fn garbage_and_other_keys_are_dropped_and_counted() {
     assert!(rig.counters().dropped.iter().sum::<u64>() >= 1_900);
     rig.hear(server_id(1), &good);
     assert_eq!(rig.notes.ended.len(), 1);
-}
-
-/// A consistent cluster with truthful refusals, behind a network that loses, repeats and delays datagrams.
-#[test]
-fn every_request_ends_once_and_truly_whatever_the_network_does() {
-    for seed in 0..20 {
-        let mut random = fastrand::Rng::with_seed(seed);
-        let mut rig = Rig::open(|config| {
-            (config.choice, config.sessions, config.in_flight_max, config.seed) = (Choice::Spread, 5, 200, seed);
-            config.timeout = Span::secs(1);
-        });
-        let mut ordered: HashMap<TxId, u64> = HashMap::new();
-        let mut sent: BTreeMap<TxId, Seen> = BTreeMap::new();
-        for turn in 0..3_000_u64 {
-            if turn < 2_000 && random.u8(0..2) == 0 {
-                let _full = rig.submit_with(&[1, 2, 3], random.u8(0..=16));
-            }
-            rig.pass(Span::micros(random.u64(1..2_000)));
-            for seen in rig.seen() {
-                sent.insert(seen.tx, seen.clone());
-                let next = u64::try_from(ordered.len()).unwrap() + 1;
-                match random.u8(0..10) {
-                    0..2 => {}
-                    2 if !ordered.contains_key(&seen.tx) => rig.refuse(&seen, Refusal::Overloaded, false, 100),
-                    3 => drop(ordered.entry(seen.tx).or_insert(next)),
-                    _ => {
-                        let order = *ordered.entry(seen.tx).or_insert(next);
-                        (0..random.u8(1..3)).for_each(|_| rig.answer(seen.server, &seen, order));
-                    }
-                }
-            }
-        }
-        rig.pass(Span::secs(2));
-        assert_eq!(rig.notes.ended.len() as u64, rig.next_user, "seed {seed}: each request ends, and once");
-        assert_eq!((rig.machine.in_flight(), rig.counters().duplicates), (0, 0));
-        for (user, end) in &rig.notes.ended {
-            match (end, ordered.get(&tx(*user))) {
-                (Ended::Ordered(order, _), truth) => assert_eq!(Some(order), truth),
-                (Ended::Refused(..), truth) => assert_eq!(truth, None, "seed {seed}: refused and yet ordered"),
-                _ => {}
-            }
-        }
-    }
 }
 
 #[test]

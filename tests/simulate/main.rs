@@ -1,5 +1,5 @@
 #![cfg(test)]
-//! Thousands of schedules of the real replica and ledger under faults.
+//! Thousands of schedules of real servers, clients and subscribers under faults.
 //!
 //! The seed is `ORDAIN_SEED`, else made from the test's name, so that the same source gives the same result everywhere.
 //! New schedules are tried with `ordain sim`.

@@ -167,7 +167,7 @@ impl Checks {
     }
 }
 
-/// How many cursors a server's reply has room for.
+/// How many cursors a server's reply has room for (`REPLY_MAX`). Lists with other pages fail the check.
 const PAGE: usize = 4;
 
 /// Whether each page of `told` held at one of the moments, and none at an earlier one than the page before.
