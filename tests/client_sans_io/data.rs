@@ -159,6 +159,39 @@ fn black_hole_costs_two_retries_at_most_and_soon_none() {
     }
 }
 
+/// Refuses for good whatever a path carries whole, until nothing is in flight. Returns how many ms that took.
+fn refuse_all(rig: &mut Rig, carries: usize) -> usize {
+    let is_done = |_: &usize| {
+        rig.pass(Span::millis(1));
+        rig.sent.retain(|(_, datagram)| datagram.len() <= carries);
+        let seen = rig.serve_opens();
+        for user in (0..rig.next_user).filter(|user| assembled(&seen, *user).is_some()) {
+            rig.refuse(seen.iter().find(|seen| seen.tx == tx(user)).unwrap(), Refusal::ParticipantsFull, true, 0);
+        }
+        rig.machine.in_flight() == 0
+    };
+    (0..).find(is_done).unwrap()
+}
+
+#[test]
+fn refusals_show_a_black_hole_on_every_path_that_their_requests_took() {
+    let mut rig = current(|config| config.choice = ordain::Choice::Spread);
+    let took = [(); 9].map(|()| {
+        send(&mut rig, 2, DATA_MAX);
+        refuse_all(&mut rig, 800)
+    });
+    assert!(took[0] > 0 && took[3..] == [0; 6], "{took:?}");
+}
+
+/// Refusals earn no retries, so nearly all of these are free ones.
+#[test]
+fn burst_in_a_black_hole_is_retried_as_fast_as_replies_come() {
+    let mut rig = current(|config| (config.sessions, config.in_flight_max) = (4, 256));
+    (0..200).for_each(|_| _ = send(&mut rig, 2, DATA_MAX));
+    let took = refuse_all(&mut rig, 800);
+    assert!(took < 1_500 && rig.notes.ended.values().all(|end| matches!(end, Ended::Refused(..))), "{took} ms");
+}
+
 /// A path that drops the whole answer makes the server seem silent, so no other evidence would ever come.
 #[test]
 fn second_retry_asks_for_a_large_answer_in_the_shortest_datagrams() {

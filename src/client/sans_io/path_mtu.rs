@@ -11,9 +11,9 @@
 //! counts as missed only if a later one was answered, or if no first attempt was answered for [`LOSS_TIMEOUT`].
 //! **Data** can make a single request too long, and its loss looks like a silent server. So its second retry has the size
 //! that every path carries. If [`ROUNDS`] such requests, one after the other, got through only as retries in pieces, the
-//! size on the path of their first attempt drops to that of their last. A large answer is lost in the same way, so the
+//! size on the paths that they took drops to that of their last attempt. A large answer is lost in the same way, so the
 //! second retry asks for it in the smallest datagrams. Small ones can be too long together, so the third retry of any
-//! does the same, as does one that may be the last before the deadline.
+//! does the same, as does one that may be the last before the deadline, or that the others wait for.
 //! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
 //! **Not here**: how the server learns the size ([`ordain_wire::path`]).
 use ordain_os::simulated::Fix;
@@ -120,14 +120,16 @@ pub(super) struct PathMtu {
 }
 
 impl PathMtu {
-    /// Records the answer, from any server, to a request with data whose first attempt took this path.
-    fn on_data_answered(&mut self, flight: &InFlight, now: LocalTime) {
+    /// Records the reply, from any server, to a request with data that took this path.
+    fn on_data_arrived(&mut self, flight: &InFlight, now: LocalTime) {
+        // A follower's second attempt waited for the answers before it.
+        let is_new_round = flight.sent >= self.round_ended || (flight.was_held && flight.attempts > 2);
         if flight.attempts <= 1 {
             self.rounds = if flight.data_len >= self.round_len { 0 } else { self.rounds };
-        } else if flight.was_cut && flight.sent >= self.round_ended {
+        } else if flight.was_cut && is_new_round && flight.resent >= self.round_ended {
             (self.rounds, self.round_ended, self.round_len) = ((self.rounds + 1) % ROUNDS, now, flight.data_len);
             if self.rounds == 0 {
-                self.outbound.step_down(flight.attempts - 1, now);
+                self.outbound.step_down(if flight.is_urgent { u32::MAX } else { flight.attempts - 1 }, now);
             }
         }
     }
@@ -159,13 +161,20 @@ impl Machine {
         self.mtu[server.index()].outbound.below(self.config.payload_max, flight.size_steps())
     }
 
+    /// Records an answer or a refusal, which shows that the data of a request got through.
+    #[inline]
+    pub(super) fn on_data_arrived(&mut self, now: LocalTime, slot: u32) {
+        let flight = self.pool.get(slot);
+        if flight.data_len > 0 {
+            flight.once.into_iter().for_each(|server| self.mtu[server.index()].on_data_arrived(flight, now));
+        }
+    }
+
     /// Records an answer. If the request was sent only once, datagrams of its length get through.
     #[inline]
     pub(super) fn confirm_size(&mut self, now: LocalTime, server: ServerId, slot: u32) {
+        self.on_data_arrived(now, slot);
         let flight = self.pool.get(slot);
-        if flight.data_len > 0 {
-            self.mtu[flight.first.index()].on_data_answered(flight, now);
-        }
         if flight.attempts == 1 && flight.asked == server {
             self.health[server.index()].note_answer(flight.resent);
             let mtu = &mut self.mtu[server.index()];
@@ -175,10 +184,12 @@ impl Machine {
     }
 
     /// Notes whether this retry may be the last. Half of the time is kept in hand, as the budget can delay the next.
+    /// A free retry is as urgent, since all others wait for its reply.
     pub(super) fn note_urgency(&mut self, slot: u32, server: ServerId, now: LocalTime) {
         let next_retry = now.plus(self.attempt_timeout(server, 1));
         let flight = self.pool.get_mut(slot);
-        flight.is_urgent = next_retry.since(flight.submitted).get() >= self.config.timeout.get() / 2;
+        flight.is_urgent =
+            self.budget.is_free_for(slot) || next_retry.since(flight.submitted).get() >= self.config.timeout.get() / 2;
     }
 
     /// Records a retry because a live server did not answer: the datagram may have been too long in either direction.

@@ -49,6 +49,8 @@ impl Machine {
             self.counters.late += 1;
             return;
         };
+        self.budget.on_reply(slot);
+        self.on_data_arrived(now, slot);
         if Cause::of(refused.reason, refused.detail) == Some(Cause::OutOfTurn) {
             return self.on_out_of_turn(now, server, slot);
         }

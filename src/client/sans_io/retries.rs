@@ -216,7 +216,7 @@ impl Machine {
         let moves_freely = !is_alive && flight.is_asked_of_one();
         if is_alive && here < ATTEMPTS_HERE {
             if flight.resent >= self.health[asked.index()].recovered {
-                self.budget.pay(now, HERE)?;
+                self.budget.pay(now, slot, HERE)?;
             }
             return Ok(asked);
         }
@@ -229,7 +229,7 @@ impl Machine {
             let ready = self.opens_for_retry(other).max(health.steady);
             if ready <= now {
                 if !moves_freely {
-                    self.budget.pay(now, ELSEWHERE)?;
+                    self.budget.pay(now, slot, ELSEWHERE)?;
                 }
                 return self.health[at].count_retry(now).map(|()| other);
             }
@@ -240,7 +240,7 @@ impl Machine {
         }
         // No other server is responding.
         let to = self.first_healthy(next(asked, self.config.servers));
-        self.budget.pay(now, if to == asked { HERE } else { ELSEWHERE })?;
+        self.budget.pay(now, slot, if to == asked { HERE } else { ELSEWHERE })?;
         self.health[to.index()].count_retry(now).map(|()| to)
     }
 

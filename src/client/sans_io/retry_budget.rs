@@ -3,8 +3,8 @@
 //! A retry at the server that already has the request is merged with it and is cheap: it costs [`HERE`]. A retry at
 //! another server creates an entry that all servers must process: it costs [`ELSEWHERE`]. An answer earns [`ANSWER`].
 //!
-//! **Limits**: the budget is capped at [`CAPACITY`]. One retry every [`FREE_EVERY`] is free, so that a client whose
-//! requests were all lost can continue.
+//! **Limits**: the budget is capped at [`CAPACITY`]. One retry at a time is free, so that a client whose requests
+//! were all lost can continue. The next follows its reply, or [`FREE_EVERY`] without one.
 //! **Not here**: retries after a server fell silent or refused; `retries` bounds those.
 
 use ordain_types::{LocalTime, Span};
@@ -19,18 +19,20 @@ pub(super) const ELSEWHERE: u32 = 40;
 const INITIAL: u32 = 16 * ELSEWHERE;
 /// Maximum budget: 100 retries at another server.
 const CAPACITY: u32 = 100 * ELSEWHERE;
-/// Interval between free retries.
+/// The longest interval between free retries.
 const FREE_EVERY: Span = Span::millis(50);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryBudget {
     tokens: u32,
     free_at: LocalTime,
+    /// The slot of the request whose free retry has had no reply.
+    free_for: Option<u32>,
 }
 
 impl Default for RetryBudget {
     fn default() -> Self {
-        Self { tokens: INITIAL, free_at: LocalTime::default() }
+        Self { tokens: INITIAL, free_at: LocalTime::default(), free_for: None }
     }
 }
 
@@ -39,15 +41,26 @@ impl RetryBudget {
         self.tokens = (self.tokens + count * ANSWER).min(CAPACITY);
     }
 
-    /// Pays for a retry.
+    pub(super) fn is_free_for(&self, slot: u32) -> bool {
+        self.free_for == Some(slot)
+    }
+
+    /// Records an answer or a refusal of the request in this slot.
+    pub(super) fn on_reply(&mut self, slot: u32) {
+        if self.is_free_for(slot) {
+            (self.free_at, self.free_for) = Default::default();
+        }
+    }
+
+    /// Pays for a retry of the request in this slot.
     ///
     /// # Errors
     /// If the budget is used up: the time to try again, unless an answer arrives first.
-    pub(super) fn pay(&mut self, now: LocalTime, price: u32) -> Result<(), LocalTime> {
+    pub(super) fn pay(&mut self, now: LocalTime, slot: u32, price: u32) -> Result<(), LocalTime> {
         if let Some(left) = self.tokens.checked_sub(price) {
             self.tokens = left;
         } else if self.free_at <= now {
-            self.free_at = now.plus(FREE_EVERY);
+            (self.free_at, self.free_for) = (now.plus(FREE_EVERY), Some(slot));
         } else {
             return Err(self.free_at);
         }
@@ -62,7 +75,7 @@ mod tests {
     const START: LocalTime = LocalTime::new(1_000_000_000);
 
     fn retries(budget: &mut RetryBudget, price: u32) -> usize {
-        (0..10_000).take_while(|_| budget.pay(START, price).is_ok()).count()
+        (0..10_000).take_while(|_| budget.pay(START, 0, price).is_ok()).count()
     }
 
     #[test]
@@ -81,8 +94,8 @@ mod tests {
     fn without_answers_a_retry_is_free_at_intervals() {
         let mut budget = RetryBudget::default();
         retries(&mut budget, ELSEWHERE);
-        let again = budget.pay(START, HERE).unwrap_err();
+        let again = budget.pay(START, 0, HERE).unwrap_err();
         assert_eq!(again, START.plus(FREE_EVERY));
-        assert!(budget.pay(again, HERE).is_ok() && budget.pay(again, HERE).is_err());
+        assert!(budget.pay(again, 0, HERE).is_ok() && budget.pay(again, 0, HERE).is_err());
     }
 }

@@ -128,6 +128,7 @@ impl Machine {
             self.latest.on_order(now, sent, head.order);
             self.latest.on_answer(Landmark::of(head.order, head.ts, tx));
         }
+        self.budget.on_reply(slot);
         let was_provisional = early.is_some();
         if !was_provisional {
             if !was_held {
