@@ -109,8 +109,24 @@ impl<W: Copy> Replica<W> {
         (count >= self.quorum.majority()).then(|| self.quorum.all() - suspects - self.no_vote())
     }
 
+    /// Whether this server has promised a ballot of `server`.
+    pub(crate) fn follows(&self, server: ServerId) -> bool {
+        self.fence() != 0 && owner_of(self.fence(), self.quorum) == server
+    }
+
+    /// A new heir never finishes its predecessor's ballot. One that restarts again and again would begin the next before
+    /// any timeout (S240). An accepted ballot needs no owner.
+    pub(crate) fn note_restart(&mut self, server: ServerId) {
+        let is_open =
+            self.state.change.has_promised_here() && self.state.change.votes().ballots().accepted < self.fence();
+        if is_open && self.follows(server) && !self.settings.omits(RemovedRule::AwaitRestartedOwner) {
+            self.state.change.takeover.orphan = self.fence();
+        }
+    }
+
     /// Takes over the change at once if a majority suspects the ballot's owner and this server has the next ballot
-    /// among the unsuspected servers; otherwise on timeout, if a majority is reachable and no disk is awaited.
+    /// among the unsuspected servers, or if the owner has restarted. Otherwise it does so on timeout, if a majority is
+    /// reachable and no disk is awaited.
     pub(super) fn poll_takeover(&mut self, now: Now) {
         if self.fence() == 0 || self.state.change.decided().is_some() {
             return;
@@ -127,10 +143,12 @@ impl<W: Copy> Replica<W> {
         let next_ballot = |server: &ServerId| ballot_above(self.state.change.highest_ballot(), *server, self.quorum);
         let successor =
             self.leaders_against(owner_of(self.fence(), self.quorum)).into_iter().flatten().min_by_key(next_ballot);
-        if successor == Some(self.quorum.me()) && !self.is_heir() && self.could_lead(now) {
+        let can_lead = !self.journal.withholds_votes() && self.are_votes_synced();
+        if self.state.change.takeover.orphan == self.fence() && can_lead && self.could_lead(now) {
+            self.promise_own_ballot(now, self.state.change.reason());
+        } else if successor == Some(self.quorum.me()) && !self.is_heir() && self.could_lead(now) {
             self.promise_own_ballot(now, Reason::Suspected);
         } else if self.state.change.takeover.poll(now.local) {
-            let can_lead = !self.journal.withholds_votes() && self.are_votes_synced();
             if self.could_lead(now) && can_lead && self.state.change.takeover.awaited().is_empty() {
                 // Ballots that lack voters have not failed for lack of time.
                 let lacks_voters = self.state.change.waits_for_one_more().is_some();

@@ -25,6 +25,8 @@ pub(super) struct Takeover {
     awaited: ServerSet,
     /// When the ballot last could not have gone on, whoever led it.
     blocked_at: LocalTime,
+    /// A ballot whose owner has restarted, or 0.
+    pub(super) orphan: u32,
 }
 
 impl Takeover {

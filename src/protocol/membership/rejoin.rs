@@ -131,6 +131,7 @@ impl<W: Copy> Replica<W> {
             // The change may be waiting for this heir, which first has to know this process.
             self.state.promotion.join_now(now.local);
             self.state.change.send_at(now.local);
+            self.note_restart(from.server);
         }
         self.state.settings_exchange.on_offer(from, &join.terms);
         self.snapshot_sender.finish(from, &mut self.ledger);

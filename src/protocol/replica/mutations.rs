@@ -60,6 +60,8 @@ pub enum RemovedRule {
     PromoteLearnersWithHeirs,
     /// R-WAIT: a takeover timer keeps its length when D falls (S164).
     KeepLongTakeover,
+    /// R-HEIR: the ballot of a server that has restarted is given up only on timeout (S240).
+    AwaitRestartedOwner,
     /// R-HEIR: without a failure timeout, nobody opens a stream (S165).
     ReopenOnlyWithTimeout,
     /// R-DEDUP: an ended session is refused like one that is not valid yet (S166).

@@ -73,6 +73,22 @@ fn s164_a_takeover_comes_sooner_once_d_has_fallen() {
     });
 }
 
+/// After a power cut, A leads again and again, and each time restarts before it has a report.
+#[test]
+fn s240_heirs_go_on_beside_one_that_keeps_restarting() {
+    holds_only_with(RemovedRule::AwaitRestartedOwner, |removed| {
+        let mut sim = cluster(3, IMPATIENT, removed);
+        let arrives = |it: &Datagram| it.to != A || !it.has(|message| matches!(message, PeerMessage::Report(_)));
+        sim.cut_power();
+        for _ in 0..10 {
+            let before = sim.replicas[B].fence();
+            sim.run_until(arrives, |sim| sim.replicas[B].fence() > before || sim.epoch(B) > 0);
+            sim.reboot(A);
+        }
+        sim.epoch(B) > 0
+    });
+}
+
 /// A single server restarts twice. It has not yet delivered its first stream, so it is promoted without one.
 #[test]
 fn s165_a_single_server_opens_the_stream_that_it_had_no_room_for() {

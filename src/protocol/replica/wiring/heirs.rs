@@ -103,7 +103,8 @@ impl<W: Copy> Replica<W> {
         let (me, heirs) = (self.quorum.me(), self.heirs_heard(now));
         // A process that has just started may not have heard all members yet.
         let listen = if self.quorum.is_majority(heirs.with(me)) { 0 } else { self.timeouts().recent().get() };
-        let rank = heirs.filter(|heir| heir < me).len() as u64;
+        // Its predecessor has ended while it led, so the others go first (S240).
+        let rank = heirs.filter(|heir| heir < me || self.follows(me)).len() as u64;
         let due = since.plus(Span::new(listen + rank * self.reply_timeout().get()));
         if now.local < due {
             return due;
