@@ -209,9 +209,9 @@ impl World {
         self.disk(server).map_or(Instance::NONE, |disk| disk.state.remembered)
     }
 
-    /// Whoever had stopped is back by now, and upgrades may be waiting for the repair in turn.
+    /// Whoever had stopped is back by now, and stops and upgrades may be waiting for the repair in turn.
     fn is_repair_overdue(&self) -> bool {
-        self.data_awaits_upgrade() && self.healed_at.is_some_and(|at| self.now > at + self.distances.liveness() / 2)
+        self.healed_at.is_some_and(|at| self.now > at + self.distances.liveness() / 2)
     }
 
     pub(super) fn patience(&self) -> Option<Span> {

@@ -24,6 +24,8 @@ use crate::{Mode, STANDS};
 /// How long a sender tries to connect, by its own clock, before it starts over. A client's serial numbers repeat after
 /// longer than this. Only on a fast clock is that so soon that servers would take every further OPEN for a duplicate.
 const CONNECT_NS: u64 = 15_000_000_000;
+/// Longer than the timeout of any hasty sender.
+const HASTY_NS: u64 = 100_000_000;
 
 /// A Tx host.
 #[derive(Default)]
@@ -120,7 +122,10 @@ impl World {
         }
         sender.connects_since.take_if(|_| sender.client.as_ref().is_some_and(Client::is_ready));
         let gives_up = sender.connects_since.is_some_and(|since| (self.now - since) * process.speed > CONNECT_NS);
-        if sender.client.is_none() || gives_up || (sender.has_begun && self.is_unlucky(300)) {
+        // Its timeout may be too short even for a retry token, and then no call ends to tell it so.
+        let has_waited = |(due, _): &(u64, usize)| self.healed_at.is_some_and(|at| self.now > at.max(*due) + HASTY_NS);
+        let lacks_token = sender.is_hasty && sender.has_begun && sender.due.first().is_some_and(has_waited);
+        if sender.client.is_none() || gives_up || lacks_token || (sender.has_begun && self.is_unlucky(300)) {
             self.restart_sender(process, sender);
         }
         self.trouble_sender(process, sender);
