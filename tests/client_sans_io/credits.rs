@@ -408,3 +408,15 @@ fn small_answers_that_stay_away_are_asked_for_in_the_smallest_datagrams_too() {
     let asked = rig.sent.iter().filter_map(|(_, datagram)| ordain::wire::path::room_of(datagram)).map(usize::from);
     assert_eq!(asked.collect::<Vec<_>>(), [1_232, 1_232, ordain::wire::PAYLOAD_MIN]);
 }
+
+#[test]
+fn server_that_refuses_a_session_as_no_member_gets_no_requests() {
+    let mut rig = Rig::open_with(grant(Notice::FREELY), many);
+    rig.submit();
+    let open = Seen { request: Default::default(), ..rig.seen().remove(0) };
+    rig.refuse(&open, Refusal::NotMember, false, 0);
+    for _ in 0..9 {
+        rig.submit();
+        assert_ne!(rig.seen()[0].server, open.server);
+    }
+}

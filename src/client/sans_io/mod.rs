@@ -348,6 +348,7 @@ impl Machine {
                 }
                 ToClient::Refused(refused) if refused.request.get() == 0 => {
                     self.credits[at].bdp.refused();
+                    self.avoid_unless_member(now, server, &refused);
                     self.on_session_refused(server, envelope.instance, &refused);
                 }
                 ToClient::Refused(refused) => self.on_refused(now, server, session, &refused, sink),

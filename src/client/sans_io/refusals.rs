@@ -30,6 +30,12 @@ impl Machine {
         self.refusals[server.index()] = Some((refused.reason, refused.tells_loss().then_some(instance)));
     }
 
+    pub(super) fn avoid_unless_member(&mut self, now: LocalTime, server: ServerId, refused: &Refused) {
+        if refused.reason == Refusal::NotMember {
+            self.health[server.index()].avoid(now);
+        }
+    }
+
     pub(super) fn on_refused(
         &mut self,
         now: LocalTime,
@@ -40,10 +46,8 @@ impl Machine {
     ) {
         let refused = &self.order.understand(*refused);
         let verdict = verdict(refused);
-        if refused.reason == Refusal::NotMember {
-            // Even if the request has failed over: a server that stalls refuses late.
-            self.health[server.index()].avoid(now);
-        }
+        // Even if the request has failed over: a server that stalls refuses late.
+        self.avoid_unless_member(now, server, refused);
         let flight = self.sessions.find(session).and_then(|known| self.sessions.flight(known, refused.request));
         let Some(slot) = flight else {
             self.counters.late += 1;
