@@ -139,6 +139,12 @@ pub trait Io {
         })
     }
 
+    /// Like [`Io::send_bytes`], where `data` is the datagram that was queued last. The two may then share a buffer.
+    #[doc(hidden)]
+    fn send_again(&mut self, socket: SocketId, to: SocketAddr, data: &[u8]) -> Result<(), SendRefused> {
+        self.send_bytes(socket, to, data)
+    }
+
     /// Flushes the queued datagrams now instead of at the end of the turn, at the price of a system call.
     fn hurry(&mut self) {}
 
@@ -221,6 +227,7 @@ impl Io for Box<dyn Backend> {
             -> Result<(), SendRefused>;
         fn send_alone(&mut; socket: SocketId, to: SocketAddr, fill: &mut dyn FnMut(&mut [u8]) -> usize)
             -> Result<(), SendRefused>;
+        fn send_again(&mut; socket: SocketId, to: SocketAddr, data: &[u8]) -> Result<(), SendRefused>;
         fn hurry(&mut;);
         fn source(&; socket: SocketId) -> Option<IpAddr>;
         fn allow_fragments(&mut; socket: SocketId, is_allowed: bool);

@@ -76,21 +76,20 @@ impl Sockets {
         self.ports.iter().map(|port| &port.socket)
     }
 
-    /// Queues one datagram; if `may_batch`, with others to the same destination.
+    /// Queues one datagram; if `may_batch`, with others to the same destination. `add` is given the limit for that.
     #[inline(always)]
     pub(crate) fn queue(
         &mut self,
         socket: SocketId,
-        to: SocketAddr,
         may_batch: bool,
-        fill: &mut dyn FnMut(&mut [u8]) -> usize,
+        add: impl FnOnce(&mut Outbox, usize) -> Option<usize>,
     ) -> Result<(), SendRefused> {
         let Some(port) = self.ports.get_mut(socket.index()) else {
             self.counters.send_refused += 1;
             return Err(SendRefused::NoSocket(socket));
         };
         let batch_below = if may_batch { port.gso.below(clock::monotonic) } else { 0 };
-        let Some(length) = self.sends.add(socket, to, batch_below, fill) else {
+        let Some(length) = add(&mut self.sends, batch_below) else {
             self.counters.send_refused += 1;
             return Err(SendRefused::Full);
         };
@@ -173,24 +172,25 @@ impl Sockets {
 
 /// Implements `Io` for a back end with a field `sockets` and a method `send_queued`.
 macro_rules! io_by_sockets {
-    (fn $name:ident, $may_batch:literal) => {
+    (fn $name:ident($payload:ty), $add:ident, $may_batch:literal) => {
         #[inline]
         fn $name(
             &mut self,
             socket: $crate::backend::SocketId,
             to: std::net::SocketAddr,
-            fill: &mut dyn FnMut(&mut [u8]) -> usize,
+            payload: $payload,
         ) -> Result<(), $crate::backend::SendRefused> {
             if self.sockets.sends.is_full() {
                 self.send_queued();
             }
-            self.sockets.queue(socket, to, $may_batch, fill)
+            self.sockets.queue(socket, $may_batch, |sends, batch_below| sends.$add(socket, to, batch_below, payload))
         }
     };
     ($backend:ident) => {
         impl $crate::backend::Io for $backend {
-            io_by_sockets!(fn send, true);
-            io_by_sockets!(fn send_alone, false);
+            io_by_sockets!(fn send(&mut dyn FnMut(&mut [u8]) -> usize), add, true);
+            io_by_sockets!(fn send_alone(&mut dyn FnMut(&mut [u8]) -> usize), add, false);
+            io_by_sockets!(fn send_again(&[u8]), add_again, true);
 
             fn hurry(&mut self) {
                 if self.sockets.sends.has_pending() {

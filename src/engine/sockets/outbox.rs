@@ -4,6 +4,7 @@
 //! **Why.** Most of a datagram's cost is its trip through the network stack. Several datagrams passed as one message
 //! with `UDP_SEGMENT` make that trip once, which halves the processor time for twenty of 1400 bytes. Datagrams to other
 //! destinations may be queued in between: a batch is a list of slots, turned into one I/O vector when it is sent.
+//! The slots of a broadcast share one payload.
 //!
 //! **Invariants.** Datagrams to one destination leave in the order queued. A batch's segments are equal, only its last may
 //! be shorter: a longer one begins a new batch, a shorter one ends it. One datagram alone is a plain send. Memory is not
@@ -198,9 +199,37 @@ impl Outbox {
         if len == 0 {
             return Some(0);
         }
+        self.enqueue(socket, to, batch_below, self.filled, len);
+        self.filled += len;
+        Some(len)
+    }
+
+    /// Like [`Self::add`], for the datagram that was added last. It is copied only if that has been released.
+    #[inline]
+    pub(crate) fn add_again(
+        &mut self,
+        socket: SocketId,
+        to: SocketAddr,
+        batch_below: usize,
+        data: &[u8],
+    ) -> Option<usize> {
+        let Some(&last) = self.slots[..self.used.into()].last().filter(|_| !self.is_full()) else {
+            return self.add(socket, to, batch_below, &mut |buffer| {
+                buffer[..data.len()].copy_from_slice(data);
+                data.len()
+            });
+        };
+        debug_assert!(self.payload(last) == data, "another datagram was added in between");
+        self.enqueue(socket, to, batch_below, last.start, last.len);
+        Some(last.len)
+    }
+
+    /// Gives the next slot to a payload in `data`, and puts it into a batch.
+    #[inline]
+    fn enqueue(&mut self, socket: SocketId, to: SocketAddr, batch_below: usize, start: usize, len: usize) {
         let slot = self.used;
-        self.slots[usize::from(slot)] = Slot { start: self.filled, len, next: slot };
-        (self.used, self.filled) = (slot + 1, self.filled + len);
+        self.slots[usize::from(slot)] = Slot { start, len, next: slot };
+        self.used += 1;
         let cached = self.recent_slot(socket, to);
         let latest = usize::from(self.recent[cached]);
         // Never batch to port 0: anyone can forge that address, and its error looks like a refusal to split a batch.
@@ -216,7 +245,6 @@ impl Outbox {
             self.recent[cached] = u16::try_from(self.begun).expect("no more batches than slots, counted in 16 bits");
             self.begun += 1;
         }
-        Some(len)
     }
 
     /// The destination's slot in `recent`: its own, else a free one, else one that another destination loses.
@@ -389,6 +417,30 @@ mod tests {
     fn interleaved_destinations_get_a_batch_each() {
         let queued: Vec<_> = (0..30).map(|n| (1 + n % 3, 500)).collect();
         assert_eq!(batches(32, &queued), [(1, 10, 10), (2, 10, 10), (3, 10, 10)]);
+    }
+
+    #[test]
+    fn a_broadcast_shares_its_payload_until_that_is_released() {
+        let (mut outbox, socket) = (Outbox::new(5, 100).expect("memory"), SocketId::new(0));
+        let sent = |outbox: &mut Outbox| {
+            let (_, Sent { batch, .. }) = outbox.entry(|_| None).expect("a batch");
+            outbox.entry_queued();
+            let (_, to, datagrams) = outbox.batch(batch).expect("submitted");
+            (to.port(), datagrams.flatten().copied().collect::<Vec<_>>())
+        };
+        for byte in 1..=3 {
+            let mut fill = |buffer: &mut [u8]| {
+                buffer.fill(byte);
+                2
+            };
+            assert_eq!(outbox.add(socket, to(1), usize::MAX, &mut fill), Some(2));
+            assert_eq!(outbox.add_again(socket, to(2), usize::MAX, &[byte; 2]), (byte < 3).then_some(2));
+        }
+        assert_eq!([sent(&mut outbox), sent(&mut outbox)], [(1, vec![1, 1, 2, 2, 3, 3]), (2, vec![1, 1, 2, 2])]);
+        assert_eq!((outbox.filled, outbox.vectors_used), (6, 2));
+        outbox.release_all();
+        assert_eq!(outbox.add_again(socket, to(2), usize::MAX, &[3; 2]), Some(2));
+        assert_eq!(sent(&mut outbox), (2, vec![3, 3]));
     }
 
     #[test]

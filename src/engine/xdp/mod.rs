@@ -175,6 +175,10 @@ impl Io for Xdp {
         self.with_room().send_alone(socket, to, fill)
     }
 
+    fn send_again(&mut self, socket: SocketId, to: SocketAddr, data: &[u8]) -> Result<(), SendRefused> {
+        self.with_room().send_again(socket, to, data)
+    }
+
     fn hurry(&mut self) {
         self.send_frames();
         self.uring.hurry();
