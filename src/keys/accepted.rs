@@ -93,10 +93,7 @@ impl PeerKeys {
     /// The reason to drop it.
     #[inline]
     pub fn open<'a>(&self, datagram: &'a [u8]) -> Result<(PeerEnvelope, &'a [u8]), DropReason> {
-        match self.sip.open(datagram) {
-            Err(DropReason::Kind) => self.aes.open(datagram),
-            opened => opened,
-        }
+        if datagram.get(3) == Some(&AesKey::KIND) { self.aes.open(datagram) } else { self.sip.open(datagram) }
     }
 }
 

@@ -7,7 +7,7 @@
 //! accounts, and so evicts no proof. A cookie needs no table: it is a keyed hash of principal, address and time.
 //! **Limits**: [`PROOFS`] and [`ACCOUNTS`]. A client whose proof is evicted proves again, at the cost of a round trip.
 //! **Not here**: the datagrams that wait for a proof (`unvalidated`).
-use std::hash::{BuildHasher as _, RandomState};
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::net::SocketAddr;
 
 use ordain_types::{LocalTime, Principal, Span};
@@ -31,7 +31,7 @@ const FACTOR: u64 = 3;
 const RESERVE: u32 = 256;
 
 /// A principal at an address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Caller {
     pub(super) address: SocketAddr,
     pub(super) principal: Principal,
@@ -47,7 +47,7 @@ pub(super) enum ProofAge {
 }
 
 /// What a hash is for. No hash says anything about one for another purpose.
-#[derive(Clone, Copy, Hash)]
+#[derive(Clone, Copy)]
 enum Purpose {
     Cookie { period: u64 },
     Proved,
@@ -118,6 +118,8 @@ impl<T: Copy + Default, const ROWS: usize> Table<T, ROWS> {
 /// What one ingress knows of its clients' addresses.
 pub(super) struct Addresses {
     secret: RandomState,
+    /// Whose proof was looked up last, and its hash. A client's datagrams come in bursts.
+    last: Option<(Caller, u64)>,
     proofs: Table<(), PROOFS>,
     accounts: Table<Account, ACCOUNTS>,
     reserve: u32,
@@ -129,11 +131,30 @@ impl Addresses {
 
     pub(super) fn new() -> Self {
         let (secret, refill_at) = (RandomState::new(), LocalTime::default());
-        Self { secret, proofs: Table::new(), accounts: Table::new(), reserve: 0, refill_at }
+        Self { secret, last: None, proofs: Table::new(), accounts: Table::new(), reserve: 0, refill_at }
     }
 
     fn hash(&self, purpose: Purpose, caller: Caller) -> u64 {
-        self.secret.hash_one((purpose, caller))
+        let (kind, period) = match purpose {
+            Purpose::Cookie { period } => (0, period),
+            Purpose::Proved => (1, 0),
+            Purpose::Ordered => (2, 0),
+            Purpose::Account => (3, 0),
+        };
+        // Whole words in one piece cost half as much as field after field. The length tells the two families apart.
+        let (what, who, port) = (period << 2 | kind, caller.principal.get(), u64::from(caller.address.port()) << 32);
+        let mut hasher = self.secret.build_hasher();
+        match caller.address {
+            SocketAddr::V4(at) => {
+                hasher.write([what, who, port | u64::from(at.ip().to_bits())].map(u64::to_ne_bytes).as_flattened());
+            }
+            SocketAddr::V6(at) => {
+                let words = [what, who, port | u64::from(at.scope_id()), at.flowinfo().into()];
+                hasher.write(words.map(u64::to_ne_bytes).as_flattened());
+                hasher.write(&at.ip().octets());
+            }
+        }
+        hasher.finish()
     }
 
     /// Rows that were evicted before they expired.
@@ -157,7 +178,11 @@ impl Addresses {
     }
 
     pub(super) fn proof(&mut self, caller: Caller, now: LocalTime) -> ProofAge {
-        match self.proofs.find(self.hash(Purpose::Proved, caller), now) {
+        let hash = match &self.last {
+            Some((last, hash)) if *last == caller => *hash,
+            _ => self.last.insert((caller, self.hash(Purpose::Proved, caller))).1,
+        };
+        match self.proofs.find(hash, now) {
             None => ProofAge::Missing,
             Some(row) if row.until.plus(RENEW_AFTER) <= now.plus(PROOF_TTL) => ProofAge::Ageing,
             Some(_) => ProofAge::Fresh,
@@ -235,6 +260,20 @@ pub(super) mod tests {
         assert!(!addresses.prove(me, cookie, NOW.plus(Span::secs(20))));
         assert_eq!(addresses.proof(me, NOW), ProofAge::Missing);
         assert!(addresses.prove(me, cookie, NOW.plus(COOKIE_PERIOD)));
+    }
+
+    #[test]
+    fn a_proof_counts_for_no_other_address_port_or_principal() {
+        let all =
+            ["127.0.0.1:1", "127.0.0.2:1", "127.0.0.1:2", "[::1]:1", "[::1]:2", "[::1%2]:1", "[::ffff:127.0.0.1]:1"];
+        let callers = [1, 2].map(|id| all.map(|at| Caller { address: at.parse().unwrap(), ..caller(id, 0) }));
+        for me in callers.as_flattened() {
+            let mut addresses = Addresses::new();
+            prove(&mut addresses, *me, NOW);
+            for other in callers.as_flattened().iter().flat_map(|other| [me, other, other]) {
+                assert_eq!(addresses.proof(*other, NOW) == ProofAge::Fresh, other == me, "{other:?} after {me:?}");
+            }
+        }
     }
 
     #[test]

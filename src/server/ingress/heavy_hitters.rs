@@ -33,7 +33,7 @@ impl HeavyHitters {
     pub(crate) fn note(&mut self, principal: Principal, len: usize) -> bool {
         if self.all >= REMEMBERED {
             self.metrics.iter_mut().for_each(|count| *count /= 2);
-            self.all = self.metrics.iter().sum();
+            self.all = self.metrics.iter().copied().fold(0, usize::wrapping_add);
         }
         self.metrics[counter_of(principal)] += len;
         self.all += len;
