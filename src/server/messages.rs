@@ -11,7 +11,10 @@ use ordain_engine::backend::ShortSocketId;
 use ordain_engine::sync::{Arc, AtomicU8, AtomicU64, Ordering};
 use ordain_keys::keyring::KeySlot;
 use ordain_protocol::ledger::Seen;
-use ordain_types::{DATA_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SessionId, TxId};
+use ordain_protocol::requests::digests::{Digests, digest};
+use ordain_types::{
+    DATA_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Participants, Principal, RequestNo, SessionId, TxId,
+};
 use ordain_wire::answer::{ANSWER_HEAD_LEN, PART_LEN_MAX};
 use ordain_wire::backup::Backup;
 use ordain_wire::bulk::Extras;
@@ -137,7 +140,7 @@ pub struct RequestSlot {
     len: u16,
     /// The requests of the run.
     count: u8,
-    /// The participants, then data, then the tail.
+    /// The participants, then data, then the tail. If there is data, then as many digests as fit.
     bytes: [u8; SLOT_BYTES],
     /// Few requests have one, so it lies outside their cache lines.
     landmark: Landmark,
@@ -209,13 +212,28 @@ impl RequestSlot {
         }
         let (end, (more, len)) = (SLOT_BYTES - rest.len(), tail(rest));
         (self.count, self.ends) = (1 + more as u8, [end as u16, (end + len) as u16]);
+        if !data.is_empty() {
+            self.add_digests(data);
+        }
     }
 
-    /// The first request's data, and the other requests.
+    #[inline(never)]
+    fn add_digests(&mut self, data: &[u8]) {
+        let (run, free) = self.bytes.split_at_mut(self.ends[1].into());
+        let Some((head, others)) = free.as_chunks_mut().0.split_first_mut() else { return };
+        *head = digest(Participants::new(&run[..self.len.into()]), data).to_ne_bytes();
+        for (place, entry) in others.iter_mut().zip(Tail::new(&run[self.ends[0].into()..], usize::MAX)) {
+            *place = digest(entry.participants, entry.data).to_ne_bytes();
+        }
+    }
+
+    /// The first request's data, the other requests, and the digests of all.
     #[inline(always)]
-    pub(crate) fn run(&self) -> (&[u8], Tail<'_>) {
-        let [data, tail] = self.ends.map(usize::from);
-        (&self.bytes[usize::from(self.len)..data], Tail::new(&self.bytes[data..tail], usize::from(self.count) - 1))
+    pub(crate) fn run(&self) -> (&[u8], Tail<'_>, Digests<'_>) {
+        let (run, rest) = self.bytes.split_at(self.ends[1].into());
+        let (head, tail) = run.split_at(self.ends[0].into());
+        let data = &head[self.len.into()..];
+        (data, Tail::new(tail, usize::from(self.count) - 1), Digests::new(if data.is_empty() { &[] } else { rest }))
     }
 
     /// How many requests it holds.

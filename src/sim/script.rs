@@ -465,7 +465,7 @@ impl Sim {
                 instance: Instance::NONE,
                 is_retry: false,
             };
-            taken = replica.request_run(now, (&request, &data, tail), since, waiter, output);
+            taken = replica.request_run(now, (&request, &data, tail), Default::default(), since, waiter, output);
         });
         1 + taken
     }

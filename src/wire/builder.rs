@@ -1,6 +1,6 @@
-//! Builds one frame from the entries that a server stamps in one turn, in memory that is allocated once.
+//! Builds one frame from the entries that a server stamps in one turn.
 //!
-//! **Why.** Entries are written into the frame as they are stamped; nothing is copied again before the frame is stored.
+//! **Why.** Entries are written into the frame as they are stamped, and a server builds it where it is stored.
 //!
 //! **Invariants**: a finished frame parses; the builder is empty then.
 //!
@@ -24,18 +24,7 @@ use super::frame::{
 #[derive(Debug)]
 pub struct FrameBuilder {
     buf: Box<[u8]>,
-    capacity: usize,
-    /// Current size limit of a frame, at most the capacity.
-    limit: usize,
-    stream: StreamId,
-    s: FrameNo,
-    len: usize,
-    /// Where the entry that was pushed last begins.
-    head: usize,
-    has_runs: bool,
-    count: u16,
-    base: Timestamp,
-    last: Timestamp,
+    writer: FrameWriter,
 }
 
 impl FrameBuilder {
@@ -45,30 +34,14 @@ impl FrameBuilder {
     /// If the longest entry would not fit an empty frame.
     #[must_use]
     pub fn new(capacity: usize) -> Self {
-        assert!(capacity >= FRAME_HEAD_LEN + ENTRY_LEN_MAX, "frames of {capacity} bytes cannot hold every entry");
-        let zero = Timestamp::new(0);
-        let buf = vec![0; capacity.max(LONG_FRAME_MAX)].into_boxed_slice();
-        let (stream, s) = Default::default();
-        Self {
-            buf,
-            capacity,
-            limit: capacity,
-            stream,
-            s,
-            len: 0,
-            head: 0,
-            has_runs: false,
-            count: 0,
-            base: zero,
-            last: zero,
-        }
+        Self { buf: vec![0; capacity.max(LONG_FRAME_MAX)].into_boxed_slice(), writer: FrameWriter::new(capacity) }
     }
 
     /// The largest size of a frame that is not one long entry. Callers reserve this much whatever the current limit is, because
     /// other servers must find space for the same frames at other positions in their memory.
     #[must_use]
     pub const fn capacity(&self) -> usize {
-        self.capacity
+        self.writer.capacity()
     }
 
     /// Limits frames to `capacity` bytes from now on, but never to more than the capacity given at construction. A
@@ -77,15 +50,14 @@ impl FrameBuilder {
     /// # Panics
     /// If the longest entry would not fit an empty frame.
     pub fn limit(&mut self, capacity: usize) {
-        assert!(capacity >= FRAME_HEAD_LEN + ENTRY_LEN_MAX, "frames of {capacity} bytes cannot hold every entry");
-        self.limit = capacity.min(self.capacity);
+        self.writer.limit(capacity);
     }
 
     /// Whether no entry has been pushed since the start.
     #[must_use]
     #[inline]
     pub const fn is_empty(&self) -> bool {
-        self.count == 0
+        self.writer.is_empty()
     }
 
     /// Starts frame `s` of `stream`, discarding any unfinished frame.
@@ -93,30 +65,18 @@ impl FrameBuilder {
     /// # Panics
     /// If `s` is zero.
     pub fn start(&mut self, stream: StreamId, s: FrameNo) {
-        assert!(s.get() > 0, "frames are numbered from 1");
-        let zero = Timestamp::new(0);
-        let mut f = Fields::new(&mut self.buf[..FRAME_HEAD_LEN]);
-        f.field(stream.server).field(0_u8).field(0_u16).field(stream.opened).field(s).field(zero).done();
-        (self.stream, self.s, self.has_runs) = (stream, s, false);
-        (self.len, self.count, self.base, self.last) = (FRAME_HEAD_LEN, 0, zero, zero);
+        self.writer.start(stream, s);
     }
 
     /// Sets the share of participant ids for the frame that was started.
     pub fn set_id_share(&mut self, share: IdShare) {
-        self.buf[1] = share.byte();
+        self.writer.set_id_share(share);
     }
 
     /// Gives the frame that was just started the format with runs.
     #[doc(hidden)]
     pub fn allow_runs(&mut self) {
-        self.has_runs = true;
-    }
-
-    /// How many bytes of a tail fit behind the last entry.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn room_for_tail(&self) -> usize {
-        if self.has_runs && self.count > 0 { self.limit.saturating_sub(self.len) } else { 0 }
+        self.writer.allow_runs();
     }
 
     /// Makes the transaction that was pushed last the head of a run. Returns the run's last timestamp.
@@ -126,12 +86,7 @@ impl FrameBuilder {
     #[doc(hidden)]
     #[inline]
     pub fn push_tail(&mut self, tail: Tail<'_>) -> Timestamp {
-        let (wanted, end) = (tail.most(), self.len + self.room_for_tail());
-        let (count, len) = tail.attach(&mut self.buf[self.head..end], self.len - self.head);
-        (self.len, self.count) = (self.head + len, self.count + u16::from(count));
-        self.last = self.last.plus(Span::new(count.into()));
-        assert!(usize::from(count) == wanted && self.last.get() <= TS_MAX, "{count} of {wanted}, to {}", self.last);
-        self.last
+        self.writer.push_tail(&mut self.buf, tail)
     }
 
     /// Appends an entry.
@@ -148,9 +103,108 @@ impl FrameBuilder {
     }
 
     /// Like [`FrameBuilder::push`], for an entry that may name a number from before its first attempt, and have data.
-    #[inline(always)]
     #[doc(hidden)]
     pub fn push_with(&mut self, entry: &EntryView<'_>, since: Option<Since>, data: &[u8]) -> Result<(), Full> {
+        self.writer.push(&mut self.buf, entry, since, data)
+    }
+
+    /// Entries so far.
+    #[must_use]
+    pub const fn count(&self) -> u16 {
+        self.writer.count
+    }
+
+    /// Writes count and base, returns the frame, and leaves the builder empty.
+    ///
+    /// # Panics
+    /// If no entry was pushed.
+    pub fn finish(&mut self) -> FrameView<'_> {
+        self.writer.finish(&mut self.buf)
+    }
+}
+
+/// A [`FrameBuilder`] without memory of its own. Every call for one frame is given the same bytes.
+#[derive(Debug, Default)]
+#[doc(hidden)]
+pub struct FrameWriter {
+    capacity: usize,
+    /// Current size limit of a frame, at most the capacity.
+    limit: usize,
+    stream: StreamId,
+    s: FrameNo,
+    len: usize,
+    /// Where the entry that was pushed last begins.
+    head: usize,
+    quota: u8,
+    has_runs: bool,
+    count: u16,
+    base: Timestamp,
+    last: Timestamp,
+}
+
+#[doc(hidden)]
+impl FrameWriter {
+    #[must_use]
+    pub fn new(capacity: usize) -> Self {
+        let mut writer = Self { capacity, ..Self::default() };
+        writer.limit(capacity);
+        writer
+    }
+
+    #[must_use]
+    pub const fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    pub fn limit(&mut self, capacity: usize) {
+        assert!(capacity >= FRAME_HEAD_LEN + ENTRY_LEN_MAX, "frames of {capacity} bytes cannot hold every entry");
+        self.limit = capacity.min(self.capacity);
+    }
+
+    #[must_use]
+    #[inline]
+    pub const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    #[inline]
+    pub fn start(&mut self, stream: StreamId, s: FrameNo) {
+        assert!(s.get() > 0, "frames are numbered from 1");
+        *self = Self { capacity: self.capacity, limit: self.limit, stream, s, len: FRAME_HEAD_LEN, ..Self::default() };
+    }
+
+    pub fn set_id_share(&mut self, share: IdShare) {
+        self.quota = share.byte();
+    }
+
+    pub fn allow_runs(&mut self) {
+        self.has_runs = true;
+    }
+
+    /// How many bytes of a tail fit behind the last entry.
+    #[must_use]
+    pub const fn room_for_tail(&self) -> usize {
+        if self.has_runs && self.count > 0 { self.limit.saturating_sub(self.len) } else { 0 }
+    }
+
+    #[inline]
+    pub fn push_tail(&mut self, buf: &mut [u8], tail: Tail<'_>) -> Timestamp {
+        let (wanted, end) = (tail.most(), self.len + self.room_for_tail());
+        let (count, len) = tail.attach(&mut buf[self.head..end], self.len - self.head);
+        (self.len, self.count) = (self.head + len, self.count + u16::from(count));
+        self.last = self.last.plus(Span::new(count.into()));
+        assert!(usize::from(count) == wanted && self.last.get() <= TS_MAX, "{count} of {wanted}, to {}", self.last);
+        self.last
+    }
+
+    #[inline(always)]
+    pub fn push(
+        &mut self,
+        buf: &mut [u8],
+        entry: &EntryView<'_>,
+        since: Option<Since>,
+        data: &[u8],
+    ) -> Result<(), Full> {
         let n = entry.participants.len();
         assert!(n <= PARTICIPANTS_MAX && data.len() <= DATA_MAX, "entry of {n} participants, or too much data");
         let rises = self.count == 0 || entry.ts > self.last;
@@ -162,7 +216,7 @@ impl FrameBuilder {
         let delta = u32::try_from(entry.ts.since(base).get()).ok();
         let Some(delta) = delta.filter(|delta| *delta <= RUNS_SPAN_MAX || !self.has_runs) else { return Err(full) };
         let (Some(count), true) = (self.count.checked_add(1), len <= room || self.count == 0) else { return Err(full) };
-        let mut f = Fields::new(&mut self.buf[self.len..self.len + len]);
+        let mut f = Fields::new(&mut buf[self.len..self.len + len]);
         f.field(delta).field(entry.principal).field(entry.session).field(entry.request).field(entry.tx);
         let flags = entry.flag() | since.map_or(0, |_| Since::FLAG) | if data.is_empty() { 0 } else { DATA };
         let ([first, second], rest) = since.unwrap_or_default().bytes();
@@ -171,7 +225,7 @@ impl FrameBuilder {
         if since.is_some() {
             f.bytes(&rest);
         }
-        f.bytes(entry.participants.bytes());
+        f.participants(entry.participants);
         if !data.is_empty() {
             f.field(u16::try_from(data.len()).unwrap_or(u16::MAX)).bytes(data);
         }
@@ -181,23 +235,14 @@ impl FrameBuilder {
         Ok(())
     }
 
-    /// Entries so far.
-    #[must_use]
-    pub const fn count(&self) -> u16 {
-        self.count
-    }
-
-    /// Writes count and base, returns the frame, and leaves the builder empty.
-    ///
-    /// # Panics
-    /// If no entry was pushed.
-    pub fn finish(&mut self) -> FrameView<'_> {
+    #[inline]
+    pub fn finish<'a>(&mut self, buf: &'a mut [u8]) -> FrameView<'a> {
         assert!(self.count > 0, "a frame without entries");
-        self.buf[1] |= u8::from(self.has_runs) * MARK;
-        Fields::new(&mut self.buf[2..4]).field(self.count).done();
-        Fields::new(&mut self.buf[16..FRAME_HEAD_LEN]).field(self.base).done();
-        let count = core::mem::take(&mut self.count);
-        FrameView::built(&self.buf[..self.len], self.stream, self.s, count, self.last)
+        let (count, quota) = (core::mem::take(&mut self.count), self.quota | (u8::from(self.has_runs) * MARK));
+        let mut f = Fields::new(&mut buf[..FRAME_HEAD_LEN]);
+        f.field(self.stream.server).field(quota).field(count).field(self.stream.opened);
+        f.field(self.s).field(self.base).done();
+        FrameView::built(&buf[..self.len], self.stream, self.s, count, self.last)
     }
 }
 

@@ -14,13 +14,14 @@
 
 use core::error::Error;
 use core::fmt;
+use core::hint::cold_path;
 
 use ordain_types::{
     Epoch, FrameNo, Incarnation, Instance, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Principal, Reading,
     RequestNo, ServerId, SessionId, StreamId, Timestamp, TxId,
 };
 
-use super::WireError;
+use super::{Participants, WireError};
 
 /// Bytes of a message head.
 pub const HEAD_LEN: usize = 4;
@@ -130,6 +131,7 @@ impl<'a> Reader<'a> {
     }
     #[inline]
     fn short(&self, wanted: usize) -> WireError {
+        cold_path();
         WireError::Short { kind: self.kind, need: self.len - self.left.len() + wanted, got: self.len }
     }
     #[inline]
@@ -225,6 +227,7 @@ impl<'a> Reader<'a> {
     /// The error of a field outside its range.
     #[inline]
     pub(super) fn range(&self, field: &'static str, value: impl Into<u64>, low: u64, high: usize) -> WireError {
+        cold_path();
         let high = u64::try_from(high).unwrap_or(u64::MAX);
         WireError::Range { kind: self.kind, field, value: value.into(), low, high }
     }
@@ -249,6 +252,19 @@ impl<'b> Fields<'b> {
         let (head, rest) = core::mem::take(&mut self.left).split_at_mut(bytes.len());
         head.copy_from_slice(bytes);
         self.left = rest;
+        self
+    }
+    /// Most lists are so short that calling `memcpy` would cost more than the copy.
+    #[inline(always)]
+    pub(super) fn participants(&mut self, participants: Participants<'_>) -> &mut Self {
+        let ids = participants.bytes();
+        let (Some(first), Some(last), ..=16) = (ids.first_chunk(), ids.last_chunk(), ids.len()) else {
+            return self.bytes(ids);
+        };
+        let (first, last) = (u64::from_ne_bytes(*first), u64::from_ne_bytes(*last));
+        let space = self.left.split_off_mut(..ids.len()).expect("the bytes were reserved");
+        space[..8].copy_from_slice(&first.to_ne_bytes());
+        space[ids.len() - 8..].copy_from_slice(&last.to_ne_bytes());
         self
     }
     #[inline]

@@ -321,14 +321,17 @@ impl<'a> RequestView<'a> {
         let n = self.participants.len();
         let flags = u8::from(self.retry) * RETRY + u8::from(self.request.is_in_order()) * IN_ORDER;
         f.field(self.request).field(self.tx).field(self.depth).field(flags);
-        f.field(u8::try_from(n).unwrap_or(u8::MAX)).field(0_u8).bytes(&self.participants.bytes()[..4 * n]);
+        f.field(u8::try_from(n).unwrap_or(u8::MAX)).field(0_u8).participants(self.participants);
     }
 
     #[inline(always)]
     pub(super) fn read(payload: &'a [u8]) -> Result<Self, RequestFault> {
         let request = payload.first_chunk().map_or(0, |number| u64::from_le_bytes(*number));
         let request = RequestNo::new(request);
-        let fail = |fault| Err(RequestFault { request, fault });
+        let fail = |fault| {
+            core::hint::cold_path();
+            Err(RequestFault { request, fault })
+        };
         let Some((head, ids)) = payload.split_first_chunk::<REQUEST_HEAD_LEN>() else { return fail(Fault::BadLength) };
         let [_, _, _, _, _, _, _, _, tx @ .., depth, flags, n, reserved] = *head;
         let n = usize::from(n);
@@ -433,17 +436,17 @@ pub enum ToClient<'a> {
     Relay(Relay<'a>),
 }
 
-/// A message, or the switch to another session.
-enum Step<T> {
-    Switch(SessionId),
-    Message(T),
-}
-
 fn read_session(payload: &[u8]) -> Result<SessionId, WireError> {
     let mut r = Reader::new(SESSION, payload);
     let session = r.field("session")?;
     r.end()?;
     Ok(session)
+}
+
+/// The session that a valid SESSION message names. Nearly every datagram of a client has some.
+#[inline(always)]
+fn as_switch(raw: Raw<'_>) -> Option<SessionId> {
+    if (raw.kind, raw.aux) == (SESSION, 0) { raw.payload.try_into().ok().map(SessionId::from_bytes) } else { None }
 }
 
 impl<'a> ToServer<'a> {
@@ -459,10 +462,11 @@ impl<'a> ToServer<'a> {
         if raw.kind == RequestView::KIND { RequestView::read(raw.payload).ok().map(Self::Request) } else { None }
     }
 
-    fn read(raw: Raw<'a>) -> Result<Step<Self>, WireError> {
+    /// `None` for SESSION.
+    fn read(raw: Raw<'a>) -> Result<Option<Self>, WireError> {
         let Raw { kind, payload, .. } = raw.without_aux()?;
         let message = match kind {
-            SESSION => return read_session(payload).map(Step::Switch),
+            SESSION => return read_session(payload).map(|_| None),
             Open::KIND => Self::Open(Open::read(payload)?),
             RequestView::KIND => RequestView::read(payload).map_or_else(Self::Fault, Self::Request),
             SendView::KIND => SendView::read(payload).map_or_else(Self::Fault, Self::Send),
@@ -479,7 +483,7 @@ impl<'a> ToServer<'a> {
             Backlog::KIND => Self::Backlog(Backlog::read(payload)?),
             _ => return Err(WireError::Unknown { kind }),
         };
-        Ok(Step::Message(message))
+        Ok(Some(message))
     }
 }
 
@@ -496,10 +500,11 @@ impl<'a> ToClient<'a> {
         if raw.kind == ANSWER { AnswerView::again(raw.payload).map(Self::Answer) } else { None }
     }
 
-    fn read(raw: Raw<'a>) -> Result<Step<Self>, WireError> {
+    /// `None` for SESSION.
+    fn read(raw: Raw<'a>) -> Result<Option<Self>, WireError> {
         let Raw { kind, payload, .. } = raw.without_aux()?;
         let message = match kind {
-            SESSION => return read_session(payload).map(Step::Switch),
+            SESSION => return read_session(payload).map(|_| None),
             OpenedSession::KIND => Self::Opened(OpenedSession::read(payload)?),
             ANSWER => Self::Answer(AnswerView::parse(AnswerKind::Answer, payload)?),
             Confirmed::KIND => Self::Confirmed(Confirmed::read(payload)?),
@@ -517,7 +522,7 @@ impl<'a> ToClient<'a> {
             BacklogsView::KIND => Self::Backlogs(BacklogsView::read(payload)?),
             _ => return Err(WireError::Unknown { kind }),
         };
-        Ok(Step::Message(message))
+        Ok(Some(message))
     }
 }
 
@@ -530,7 +535,7 @@ macro_rules! direction {
         pub fn $parse(body: &[u8], session: SessionId) -> Result<$messages<'_>, WireError> {
             for raw in RawMessages::new(body) {
                 let raw = raw?;
-                if !$message::is_usual(raw) && !is_pad(&raw) {
+                if !$message::is_usual(raw) && !is_pad(&raw) && as_switch(raw).is_none() {
                     $message::read(raw)?;
                 }
             }
@@ -570,20 +575,16 @@ macro_rules! direction {
                     if let Some(message) = $message::usual(raw) {
                         return Some((self.session, message));
                     }
-                    if is_pad(&raw) {
-                        continue;
-                    }
-                    let step = $message::read(raw);
-                    debug_assert!(step.is_ok(), "validated when parsed");
-                    match step.ok()? {
-                        Step::Switch(session) => {
-                            (self.session, self.since) = (session, of_session(session).or(self.since));
-                            if let Some(landmark) = Landmark::of_session(session) {
-                                core::hint::cold_path();
-                                self.landmark = Some(landmark);
-                            }
+                    if let Some(session) = as_switch(raw) {
+                        (self.session, self.since) = (session, of_session(session).or(self.since));
+                        if let Some(landmark) = Landmark::of_session(session) {
+                            core::hint::cold_path();
+                            self.landmark = Some(landmark);
                         }
-                        Step::Message(message) => return Some((self.session, message)),
+                    } else if !is_pad(&raw) {
+                        let message = $message::read(raw);
+                        debug_assert!(matches!(message, Ok(Some(_))), "validated when parsed");
+                        return Some((self.session, message.ok()??));
                     }
                 }
             }

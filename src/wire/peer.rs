@@ -329,11 +329,11 @@ macro_rules! peer_messages {
                 }
             }
 
+            /// Reads any message but a frame.
             fn read(raw: Raw<'a>) -> Result<Self, WireError> {
                 let Raw { kind, payload, .. } = raw.without_aux()?;
                 match kind {
                     $($plain::KIND => $plain::read(payload).map(Self::$plain),)+
-                    FRAME => FrameView::parse(payload).map(Self::Frame),
                     Pull::KIND => read_pull(payload).map(Self::Pull),
                     ConfigView::KIND => ConfigView::read(&mut Reader::new(kind, payload)).map(Self::Config),
                     _ => match PathMessage::read(&raw) {
@@ -381,5 +381,28 @@ fn read_pull(payload: &[u8]) -> Result<Pull, WireError> {
 /// The messages of a peer's datagram, each validated when it is reached; stop at the first error.
 #[inline]
 pub fn messages(body: &[u8]) -> impl Iterator<Item = Result<PeerMessage<'_>, WireError>> {
-    RawMessages::new(body).filter(|raw| !raw.as_ref().is_ok_and(is_pad)).map(|raw| PeerMessage::read(raw?))
+    unread(body).map(|message| message?.read())
+}
+
+/// The same, but the caller reads each. So the result, which is large, is never moved.
+#[doc(hidden)]
+#[inline]
+pub fn unread(body: &[u8]) -> impl Iterator<Item = Result<Unread<'_>, WireError>> {
+    RawMessages::new(body).filter(|raw| !raw.as_ref().is_ok_and(is_pad)).map(|raw| raw.map(Unread))
+}
+
+/// A message that is not validated yet.
+#[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
+pub struct Unread<'a>(Raw<'a>);
+
+#[doc(hidden)]
+impl<'a> Unread<'a> {
+    #[inline(always)]
+    pub fn read(self) -> Result<PeerMessage<'a>, WireError> {
+        match self.0 {
+            Raw { kind: FRAME, aux: 0, payload } => FrameView::parse(payload).map(PeerMessage::Frame),
+            raw => PeerMessage::read(raw),
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Stores the frames of one stream in wire format, in a ring buffer allocated at start.
 //!
-//! **Why.** A frame is stored once, delivered in place, and retransmitted without being encoded again. A stream's
-//! frames are added and removed in order, so a ring of bytes holds them without fragmentation.
+//! **Why.** A frame is built or stored once, delivered in place, and retransmitted without being encoded again. A
+//! stream's frames are added and removed in order, so a ring of bytes holds them without fragmentation.
 //! **Invariants**: frames are dense; each is contiguous; nothing is overwritten before it is dropped.
 //! **Limits**: the bytes and the number of frames are set at construction. The return value reports a full ring.
 //! **Not here**: which frames are acceptable, when they may be dropped.
@@ -56,6 +56,10 @@ pub struct FrameRing {
     first: FrameNo,
     /// Number of the last frame held.
     last: FrameNo,
+    /// Its place in `frames`. Those before it precede it there, so finding one needs no division.
+    last_slot: usize,
+    /// The bytes that are reserved for the frame that is being built; empty if there is none.
+    draft: Range<usize>,
 }
 
 impl FrameRing {
@@ -68,6 +72,8 @@ impl FrameRing {
             frames: vec![FrameMeta::default(); frames].into_boxed_slice(),
             first: FrameNo::new(1),
             last: FrameNo::new(0),
+            last_slot: 0,
+            draft: 0..0,
         }
     }
 
@@ -114,9 +120,12 @@ impl FrameRing {
         self.first
     }
 
+    /// The place of a frame that is held.
+    #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "the index has a place for each frame that is held")]
     fn slot(&self, s: FrameNo) -> usize {
-        // The remainder is below the index's length, so it fits a `usize`.
-        usize::try_from(s.get() % self.frames.len() as u64).unwrap_or(0)
+        let (slot, wraps) = self.last_slot.overflowing_sub(self.last.get().wrapping_sub(s.get()) as usize);
+        if wraps { slot.wrapping_add(self.frames.len()) } else { slot }
     }
 
     /// The metadata of frame `s`, if it is held.
@@ -154,6 +163,7 @@ impl FrameRing {
     }
 
     /// Where the next `len` bytes would lie, if there is room: after the newest frame, else from the start again.
+    #[inline]
     fn next_offset(&self, len: usize) -> Option<usize> {
         if self.is_empty() {
             return (len <= self.bytes.len()).then_some(0);
@@ -182,19 +192,57 @@ impl FrameRing {
     }
 
     /// Appends the next frame of the stream. Returns false, and changes nothing, if there is no room.
+    ///
+    /// # Panics
+    /// If that frame is being built here.
     pub fn push(&mut self, frame: &[u8], last_ts: Timestamp, arrival: FrameArrival) -> bool {
+        assert!(self.draft.is_empty(), "frame {} is being built", self.last.next());
+        self.append(frame.len(), last_ts, arrival, |bytes, at| bytes[at..][..frame.len()].copy_from_slice(frame))
+    }
+
+    /// Reserves `len` bytes in which to build the next frame. Returns false if there is no room.
+    #[inline]
+    pub(super) fn reserve(&mut self, len: usize) -> bool {
+        let Some(start) = self.next_offset(len) else { return false };
+        self.draft = start..start + len;
+        true
+    }
+
+    /// The reserved bytes.
+    #[inline(always)]
+    pub(super) fn draft(&mut self) -> &mut [u8] {
+        &mut self.bytes[self.draft.clone()]
+    }
+
+    /// Appends the first `len` reserved bytes as a frame. They move only if [`Self::push`] would now put them elsewhere,
+    /// as into the ring's last bytes: so a frame takes the same room at its writer as at any other server.
+    pub(super) fn commit(&mut self, len: usize, last_ts: Timestamp, arrival: FrameArrival) {
+        let draft = core::mem::take(&mut self.draft);
+        let settle = |bytes: &mut [u8], at| {
+            if at != draft.start {
+                bytes.copy_within(draft.start..draft.start + len, at);
+            }
+        };
+        let is_stored = len <= draft.len() && self.append(len, last_ts, arrival, settle);
+        assert!(is_stored, "room for the frame was reserved before stamping");
+    }
+
+    /// Appends a frame, if there is room. `write` puts it into the ring's bytes, at the given offset.
+    #[inline(always)]
+    fn append(
+        &mut self,
+        len: usize,
+        last_ts: Timestamp,
+        arrival: FrameArrival,
+        write: impl FnOnce(&mut [u8], usize),
+    ) -> bool {
         // A frame from a datagram always fits a `u16`.
-        let Ok(len) = u16::try_from(frame.len()) else { return false };
-        let Some(start) = self.next_offset(frame.len()) else { return false };
-        let Some(room) = self.bytes.get_mut(start..start + frame.len()) else { return false };
-        room.copy_from_slice(frame);
-        let s = self.last.next();
-        let slot = self.slot(s);
-        if let Some(held) = self.frames.get_mut(slot) {
-            let FrameArrival { at: accepted, unread_ns, cause } = arrival;
-            *held = FrameMeta { start, last_ts, accepted, unread_ns, len, cause };
-        }
-        self.last = s;
+        let (Some(start), Ok(len)) = (self.next_offset(len), u16::try_from(len)) else { return false };
+        write(&mut self.bytes, start);
+        self.last = self.last.next();
+        self.last_slot = if self.last_slot + 1 < self.frames.len() { self.last_slot + 1 } else { 0 };
+        let FrameArrival { at: accepted, unread_ns, cause } = arrival;
+        self.frames[self.last_slot] = FrameMeta { start, last_ts, accepted, unread_ns, len, cause };
         true
     }
 
@@ -238,6 +286,7 @@ impl FrameRing {
     /// Drops all frames after `s`, for good: the next one held will be `s + 1` again.
     pub fn truncate(&mut self, s: FrameNo) {
         if s < self.last {
+            self.last_slot = if s < self.first { 0 } else { self.slot(s) };
             self.last = s;
             self.first = self.first.min(s.next());
         }
@@ -247,6 +296,7 @@ impl FrameRing {
     pub fn clear(&mut self) {
         self.first = FrameNo::new(1);
         self.last = FrameNo::new(0);
+        self.draft = 0..0;
     }
 
     /// The first frame held, from `from` on, whose last entry is stamped above `ts`.
@@ -286,6 +336,10 @@ impl FrameRing {
         while let (Some(held), Some(frame)) = (self.held(larger.last.next()), self.bytes(larger.last.next())) {
             let has_room = larger.push(frame, held.last_ts, held.came());
             assert!(has_room, "the frames fit a larger ring");
+        }
+        if !self.draft.is_empty() {
+            assert!(larger.reserve(self.draft.len()), "the frame that is being built fits a larger ring");
+            larger.draft().copy_from_slice(self.draft());
         }
         *self = larger;
     }
@@ -344,6 +398,45 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_frame_built_in_place_lies_where_a_pushed_one_would_whatever_happens_meanwhile() {
+        let (mut rng, mut moved) = (fastrand::Rng::with_seed(1), 0);
+        let (ts, arrival) = Default::default();
+        for _ in 0..50 {
+            let (mut rings, mut frames) = ([FrameRing::new(1_000), FrameRing::new(1_000)], Vec::new());
+            for step in 0..200 {
+                let frame: Vec<u8> = (0..rng.usize(24..=150)).map(|_| rng.u8(..)).collect();
+                let fits = rings[0].reserve(150);
+                assert_eq!(fits, rings[1].has_room(150));
+                if fits {
+                    rings[0].draft()[..frame.len()].copy_from_slice(&frame);
+                }
+                let (event, s) = (rng.u8(..10), FrameNo::new(rng.u64(rings[0].first.get() - 1..=rings[0].last.get())));
+                for ring in &mut rings {
+                    match event {
+                        _ if step == 100 => ring.enlarge(),
+                        0 | 1 => ring.drop_through(s),
+                        2 if !fits => ring.truncate(s),
+                        _ => {}
+                    }
+                }
+                frames.retain(|(s, _)| rings[1].held(*s).is_some());
+                let [built, pushed] = &mut rings;
+                if fits {
+                    moved += usize::from(built.next_offset(frame.len()) != Some(built.draft.start));
+                    built.commit(frame.len(), ts, arrival);
+                    assert!(pushed.push(&frame, ts, arrival));
+                    frames.push((pushed.last, frame));
+                }
+                for (s, frame) in &frames {
+                    assert_eq!(built.bytes(*s), Some(&frame[..]));
+                    assert_eq!(built.held(*s).map(FrameMeta::range), pushed.held(*s).map(FrameMeta::range));
+                }
+            }
+        }
+        assert!((100..2_000).contains(&moved), "{moved}");
     }
 
     /// R-ROOM: whether frames fit depends only on their sizes, and not on what the ring has held before.

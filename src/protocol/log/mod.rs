@@ -34,7 +34,7 @@ use core::ops::{Index, IndexMut, Range};
 
 use ordain_types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
 use ordain_wire::Few;
-use ordain_wire::builder::FrameBuilder;
+use ordain_wire::builder::FrameWriter;
 use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, IdShare, Since, Tail, data_len, id_share};
 use ordain_wire::snapshot::{Moment, StreamRow};
 
@@ -58,8 +58,9 @@ pub(crate) struct Streams {
     /// The first installed epoch whose configuration names this incarnation.
     named_by: Option<Epoch>,
     own: Option<usize>,
-    /// The frame of this turn.
-    building: FrameBuilder,
+    /// The frame of this turn, and the row in whose ring it is built. It is closed before rows change.
+    building: FrameWriter,
+    building_in: usize,
     /// The bytes of own undelivered frames beyond which no transaction is stamped.
     undelivered_max: usize,
     backlog: bool,
@@ -86,7 +87,8 @@ impl Streams {
             me: settings.me,
             named_by: None,
             own: None,
-            building: FrameBuilder::new(frame_max),
+            building: FrameWriter::new(frame_max),
+            building_in: 0,
             undelivered_max: settings.frames / count / if mutation.is(RemovedRule::NoReserve) { 1 } else { 2 },
             backlog: false,
             released: Timestamp::default(),
@@ -315,14 +317,15 @@ impl Streams {
         })
     }
 
-    /// Whether a frame may begin with this entry. It needs room for its full length, so that it can always be closed.
+    /// Reserves room for a frame that begins with this entry: its full length, so that it can always be closed.
     /// Control entries may use the reserve: transactions must not crowd out acknowledgements and new limits.
     #[inline]
-    fn may_begin_frame(&self, own: &Stream, entry: &EntryView<'_>, data: &[u8]) -> bool {
+    fn reserve_frame(&mut self, row: usize, entry: &EntryView<'_>, data: &[u8]) -> bool {
+        let own = &mut self.all[row];
         let len = self.building.capacity().max(FRAME_HEAD_LEN + entry.len() + Since::LEN + data_len(data.len()));
         let leaves_reserve =
             own.store.used_from(own.head_frame()).is_none_or(|used| used + len <= self.undelivered_max);
-        own.store.has_room(len) && (leaves_reserve || entry.participants.is_empty())
+        (leaves_reserve || entry.participants.is_empty()) && own.store.reserve(len)
     }
 
     /// Appends an entry to the frame of this turn. If that frame is full, closes it and begins the next. Returns false
@@ -336,19 +339,22 @@ impl Streams {
         data: &[u8],
         (share, has_runs): (IdShare, bool),
     ) -> bool {
-        if !self.building.is_empty() && self.building.push_with(entry, since, data).is_ok() {
+        if !self.building.is_empty()
+            && self.building.push(self.all[self.building_in].store.draft(), entry, since, data).is_ok()
+        {
             return true;
         }
         self.close_frame(now);
-        let Some(row) = self.written().filter(|row| self.may_begin_frame(&self.all[*row], entry, data)) else {
+        let Some(row) = self.written().filter(|row| self.reserve_frame(*row, entry, data)) else {
             return false;
         };
+        self.building_in = row;
         self.building.start(self.all[row].id, self.all[row].store.len().next());
         self.building.set_id_share(share);
         if has_runs {
             self.building.allow_runs();
         }
-        let pushed = self.building.push_with(entry, since, data);
+        let pushed = self.building.push(self.all[row].store.draft(), entry, since, data);
         assert!(pushed.is_ok(), "an entry must fit an empty frame");
         true
     }
@@ -362,7 +368,7 @@ impl Streams {
     /// Appends that tail, and returns its last timestamp.
     #[inline]
     pub(super) fn write_tail(&mut self, tail: Tail<'_>) -> Timestamp {
-        self.building.push_tail(tail)
+        self.building.push_tail(self.all[self.building_in].store.draft(), tail)
     }
 
     /// Closes the frame of this turn, if anything was stamped.
@@ -373,10 +379,9 @@ impl Streams {
         if self.building.is_empty() {
             return;
         }
-        let written = self.written();
-        let Some(own) = written.and_then(|row| self.all.get_mut(row)) else { return };
-        let appended = own.append_own(&self.building.finish(), now);
-        assert!(appended, "room for the frame was asked for before stamping");
+        debug_assert_eq!(self.written(), Some(self.building_in), "a frame is closed in the stream that it began in");
+        let own = &mut self.all[self.building_in];
+        own.finish_own(&mut self.building, now);
         self.max_ts = self.max_ts.max(own.last_ts());
         // Do not use the logical clock here: an entry that did not fit this frame may already be stamped.
         own.promise_own(own.last_ts());

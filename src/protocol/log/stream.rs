@@ -9,6 +9,7 @@
 //!
 //! **Budget**: 400 instructions an entry to check, hold and read frames at three servers (`bench/budget.rs`).
 use ordain_types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
+use ordain_wire::builder::FrameWriter;
 use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, LONG_FRAME_MAX};
 use ordain_wire::peer::PULL_MAX;
 use ordain_wire::snapshot::StreamRow;
@@ -395,9 +396,9 @@ impl Stream {
 
     /// Steps past delivered entries of the head frame; `offset` is where the next begins.
     pub fn advance(&mut self, offset: usize) {
-        let end = self.store.bytes(self.next).map_or(0, <[u8]>::len);
+        let (end, last_ts) = self.store.held(self.next).map_or((0, self.done_ts), |it| (it.range().len(), it.last_ts));
         if offset >= end {
-            self.done_ts = self.store.held(self.next).map_or(self.done_ts, |held| held.last_ts);
+            self.done_ts = last_ts;
             self.next = self.next.next();
             self.offset = 0;
         } else {
@@ -552,6 +553,17 @@ impl Stream {
             Acceptance::NoRoom => false,
             other => panic!("own frame {} of stream {}: {other:?}", frame.number(), self.id),
         }
+    }
+
+    /// Like [`Stream::append_own`], for the frame that `writer` has built in the ring.
+    pub(super) fn finish_own(&mut self, writer: &mut FrameWriter, now: LocalTime) {
+        let (next, above) = (self.store.len().next(), self.last_ts.max(self.promise_bound()));
+        let frame = writer.finish(self.store.draft());
+        assert_eq!((frame.stream(), frame.number()), (self.id, next), "own frame out of turn");
+        assert!(frame.first_ts() > above, "own frame {next} of stream {} does not rise", self.id);
+        let (len, last_ts) = (frame.bytes().len(), frame.last_ts());
+        self.store.commit(len, last_ts, FrameArrival::own(now));
+        self.grow(last_ts);
     }
 
     /// Raises this server's promise for its own stream. The promise never falls.

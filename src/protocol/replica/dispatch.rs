@@ -5,7 +5,7 @@
 //! messages, which have a datagram to themselves.
 use ordain_wire::header::Held;
 use ordain_wire::path::PathMessage;
-use ordain_wire::peer::{PeerMessage, messages};
+use ordain_wire::peer::{PeerMessage, Unread, messages, unread};
 
 use super::Replica;
 use super::io::{Now, Outbox, Sender, Stamps};
@@ -44,19 +44,19 @@ impl<W: Copy> Replica<W> {
         }
         self.delays.on_datagram(now, stamps);
         let (mut header, mut is_vote, mut is_newest, mut has_duplicate) = (None, false, false, false);
-        for message in messages(body) {
-            match message {
+        for message in unread(body) {
+            let message = message.and_then(Unread::read);
+            match &message {
                 Ok(PeerMessage::Header(got) | PeerMessage::Held(Held { 0: got, .. })) => {
-                    is_newest |= self.on_header(now, from, stamps, &got);
-                    (header, is_vote) = (Some(got), matches!(message, Ok(PeerMessage::Header(_))));
+                    is_newest |= self.on_header(now, from, stamps, got);
+                    (header, is_vote) = (Some(*got), matches!(message, Ok(PeerMessage::Header(_))));
                 }
                 Ok(PeerMessage::Frame(frame)) => {
-                    has_duplicate |=
-                        self.on_frame(now, from.server, stamps, &frame, out) == Some(Acceptance::Duplicate);
+                    has_duplicate |= self.on_frame(now, from.server, stamps, frame, out) == Some(Acceptance::Duplicate);
                 }
                 // A sketch follows its header. If the header is stale, so is the sketch.
                 Ok(PeerMessage::Sketch(_)) if !is_newest => {}
-                Ok(other) => self.on_message(now, Origin { from, stamps, is_foreign: false }, &other, out),
+                Ok(other) => self.on_message(now, Origin { from, stamps, is_foreign: false }, other, out),
                 Err(_) => {
                     self.counters.messages_refused += 1;
                     break;

@@ -129,6 +129,16 @@ pub struct Refused {
 pub trait Outbox<W> {
     /// Sends `body` to peers, in an envelope that names `sender`.
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]);
+    /// The next datagram's body of up to `len` bytes, to be written in place; `None` if it must go by `datagram`.
+    #[doc(hidden)]
+    fn body_space(&mut self, _len: usize) -> Option<&mut [u8]> {
+        None
+    }
+    /// Like `datagram`, for the first `len` bytes of the space that was just given.
+    #[doc(hidden)]
+    fn datagram_in_place(&mut self, _to: To, _sender: Sender, _len: usize) {
+        unreachable!("this outbox gives no space");
+    }
     /// Sends an answer to a waiting client.
     fn answer(&mut self, waiter: W, answer: &Answer<'_>);
     /// Sends the answers to a run of `count` requests, whose numbers count up from those of `first`.

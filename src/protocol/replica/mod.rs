@@ -396,10 +396,17 @@ impl<W: Copy> Replica<W> {
     ) {
         let mut scratch = core::mem::take(&mut self.scratch);
         let limit = limit.min(scratch.len());
-        let mut body = BodyWriter::new(&mut scratch[..limit]);
+        let space = if self.transport.carries_whole(limit) { out.body_space(limit) } else { None };
+        let is_in_place = space.is_some();
+        let mut body = BodyWriter::new(space.unwrap_or(&mut scratch[..limit]));
         write(&mut body, self);
         let len = body.len();
-        self.send_body(to, scratch.get(..len).unwrap_or_default(), out);
+        if is_in_place {
+            self.transport.on_send(to, len);
+            out.datagram_in_place(to, self.sender(), len);
+        } else {
+            self.send_body(to, &scratch[..len], out);
+        }
         self.scratch = scratch;
     }
 }

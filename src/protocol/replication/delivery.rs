@@ -37,13 +37,13 @@ impl<W: Copy> Replica<W> {
         open.map(|(at, stream)| if Some(at) == self.streams.own_row() { self.hlc.last() } else { stream.promise() })
     }
 
-    /// Up to this timestamp, the entries of `row` precede those of all other streams, and none of `limits`.
+    /// Up to this timestamp, the entries of `row` precede those of all other streams, and are not above `limit`.
     #[inline]
-    fn last_deliverable(&self, row: usize, limits: impl Iterator<Item = Timestamp>) -> Timestamp {
+    fn last_deliverable(&self, row: usize, limit: Timestamp) -> Timestamp {
         let others = self.streams.live().iter().enumerate().filter(|(at, _)| *at != row);
         let before_heads =
             others.filter_map(|(_, stream)| Some(Timestamp::new(stream.head()?.get().saturating_sub(1))));
-        limits.chain(before_heads).fold(Timestamp::new(u64::MAX), Timestamp::min)
+        before_heads.fold(limit, Timestamp::min)
     }
 
     /// R-DELIVER's two conditions for the entry `ts` at the head of `row`.
@@ -91,11 +91,15 @@ impl<W: Copy> Replica<W> {
         if self.lacking_row().is_some() || self.is_taking() {
             return true;
         }
-        let mut delivered = 0;
+        let (mut delivered, promised) = (0, self.promises().min().unwrap_or(Timestamp::new(u64::MAX)));
         while let Some((row, ts)) = self.streams.smallest() {
-            let Blocked::Head { unpromised: 0, undecided: false, .. } = self.blocked_at(row, ts) else { return true };
+            if ts > promised || !self.is_decided(row, self.streams[row].head_frame()) {
+                let Blocked::Head { unpromised: 0, undecided: false, .. } = self.blocked_at(row, ts) else {
+                    return true;
+                };
+            }
             if !out.goes_on(delivered)
-                || !self.deliver_frame(now, row, self.last_deliverable(row, self.promises()), &mut delivered, out)
+                || !self.deliver_frame(now, row, self.last_deliverable(row, promised), &mut delivered, out)
             {
                 return self.waits_for_memory(now, out);
             }
@@ -113,7 +117,7 @@ impl<W: Copy> Replica<W> {
         while let Some((row, _)) =
             self.streams.smallest().filter(|(row, ts)| (*ts, self.streams[*row].id.server) <= last)
         {
-            if !self.deliver_frame(now, row, self.last_deliverable(row, [before].into_iter()), &mut 0, out) {
+            if !self.deliver_frame(now, row, self.last_deliverable(row, before), &mut 0, out) {
                 return;
             }
         }

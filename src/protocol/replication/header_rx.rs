@@ -19,6 +19,7 @@ impl<W: Copy> Replica<W> {
     /// Records that a peer is alive, whether it hears this server, its clock, and its datagram's delay. Returns false
     /// if the configuration does not name the sender, or if the header is not its newest (it was replayed or
     /// overtaken).
+    #[inline(never)]
     pub(crate) fn on_header(&mut self, now: Now, from: Sender, stamps: Stamps, header: &Header) -> bool {
         if !self.is_named(from) || (header.from, header.inc) != (from.server, from.incarnation) {
             self.state.heirs.on_header(now.local, from);
@@ -66,7 +67,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The second step. `stamps` is `None` unless the header is its sender's newest. `is_vote` is false for HELD.
-    #[inline]
+    #[inline(never)]
     pub(crate) fn on_header_after_frames(
         &mut self,
         now: Now,

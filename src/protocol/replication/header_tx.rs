@@ -95,6 +95,7 @@ impl<W: Copy> Replica<W> {
         self.state.heartbeat.note_frames(self.state.heartbeat.sent_through().max(discarded));
         let room = self.transport.broadcast_body_max() - header.len() - HEAD_LEN;
         let start = self.state.heartbeat.sent_through().next();
+        let pads = start < last && self.all_support(Features::PAD, now);
         while self.state.heartbeat.sent_through() < last {
             if out.room(To::Others) == 0 {
                 return false;
@@ -121,7 +122,7 @@ impl<W: Copy> Replica<W> {
                         next = next.next();
                     }
                     assert!(fits.is_ok(), "frames {first} to {through} must fit a datagram");
-                    if through < last && replica.all_support(Features::PAD, now) {
+                    if through < last && pads {
                         pad(body, replica.transport.broadcast_body_max());
                     }
                 },

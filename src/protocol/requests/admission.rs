@@ -17,8 +17,9 @@ use ordain_wire::frame::Tail;
 use ordain_wire::history::{Fit, Landmark};
 
 use super::answer::{Answer, Standing};
+use super::digests::Digests;
 use super::in_flight::{AnswerState, RequestKey, Waiting};
-use crate::ledger::{Participants, hash};
+use crate::ledger::Participants;
 use crate::replica::Replica;
 use crate::replica::io::{Now, Outbox, Refused, Request};
 use crate::replica::mutations::RemovedRule;
@@ -57,6 +58,18 @@ impl<W: Copy> Replica<W> {
         waiter: W,
         out: &mut impl Outbox<W>,
     ) {
+        self.request_one(now, request, since, (data, Digests::default()), waiter, out);
+    }
+
+    fn request_one(
+        &mut self,
+        now: Now,
+        request: &Request<'_>,
+        since: Option<OrderNo>,
+        (data, digests): (&[u8], Digests<'_>),
+        waiter: W,
+        out: &mut impl Outbox<W>,
+    ) {
         let key = request.key();
         if !self.is_member() || self.is_draining() || self.is_catching_up() || self.steps_aside() {
             self.turn_away(key, waiter, out);
@@ -75,7 +88,7 @@ impl<W: Copy> Replica<W> {
                     return self.refuse(key, waiter, Refusal::WindowExceeded, Some(Span::default()), out);
                 }
             }
-            self.admit(now, request, since.unwrap_or(self.ledger.last_order()), data, waiter, out);
+            self.admit(now, request, since.unwrap_or(self.ledger.last_order()), (data, digests), waiter, out);
         }
     }
 
@@ -88,21 +101,22 @@ impl<W: Copy> Replica<W> {
         &mut self,
         now: Now,
         (head, data, tail): (&Request<'_>, &[u8], Tail<'_>),
+        digests: Digests<'_>,
         since: Option<OrderNo>,
         waiter: W,
         out: &mut impl Outbox<W>,
     ) -> usize {
         let before = self.in_flight.len();
-        self.request_since(now, head, since, data, waiter, out);
+        self.request_one(now, head, since, (data, digests), waiter, out);
         if tail.is_empty() || self.in_flight.len() == before || self.streams.room_for_tail() == 0 {
             0
         } else {
-            self.admit_tail(head.key(), tail)
+            self.admit_tail(head.key(), tail, digests.after(1))
         }
     }
 
     #[inline(never)]
-    fn admit_tail(&mut self, head: RequestKey, mut tail: Tail<'_>) -> usize {
+    fn admit_tail(&mut self, head: RequestKey, mut tail: Tail<'_>, digests: Digests<'_>) -> usize {
         let Some(share) = self.in_flight.newest().filter(|it| it.key == head).map(|it| it.share) else { return 0 };
         if !self.ledger.checks_retries() || !self.ledger.is_new(head.principal, head.session, head.request) {
             return 0;
@@ -111,7 +125,7 @@ impl<W: Copy> Replica<W> {
         let fitting = self.in_flight.room_after(head, tail.most());
         let count = self.flow.admit_more(share, fitting);
         tail.limit(count);
-        self.in_flight.push_tail(tail.clone());
+        self.in_flight.push_tail(tail.clone(), digests);
         self.hlc.raise(self.streams.write_tail(tail));
         self.counters.stamped += count as u64;
         self.counters.stamped_in_tails += count as u64;
@@ -258,11 +272,11 @@ impl<W: Copy> Replica<W> {
         now: Now,
         request: &Request<'_>,
         since: OrderNo,
-        data: &[u8],
+        (data, mut digests): (&[u8], Digests<'_>),
         waiter: W,
         out: &mut impl Outbox<W>,
     ) {
-        let (key, body) = (request.key(), hash::content(request.participants, data));
+        let (key, body) = (request.key(), digests.take(request.participants, data));
         let has_quorum = self.has_quorum(now);
         if let Some(waiting) = self.in_flight.find(&key) {
             if waiting.tx == request.tx && waiting.body == body {

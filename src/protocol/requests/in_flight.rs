@@ -15,7 +15,8 @@ use ordain_flow::shares::Share;
 use ordain_types::{OrderNo, Principal, RequestNo, SessionId, TxId, prefetch};
 use ordain_wire::frame::Tail;
 
-use crate::ledger::hash::{self, TableHasher};
+use super::digests::Digests;
+use crate::ledger::hash::TableHasher;
 
 /// Identifies a request. All attempts have the same key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -206,6 +207,7 @@ impl<W: Copy> InFlight<W> {
         let (mut ticket, mut newer) = (self.index[bucket], self.len);
         loop {
             let steps = Some(ticket.wrapping_sub(self.first) as usize).filter(|steps| *steps < newer)?;
+            core::hint::cold_path();
             if self.row(steps)?.0 == *key {
                 return Some(steps);
             }
@@ -281,7 +283,7 @@ impl<W: Copy> InFlight<W> {
     /// Makes the request that was just pushed the head of a run, for which there is [room](Self::room_after).
     #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "a table holds at most 2^24 requests")]
-    pub(crate) fn push_tail(&mut self, mut tail: Tail<'_>) {
+    pub(crate) fn push_tail(&mut self, mut tail: Tail<'_>, mut digests: Digests<'_>) {
         let (mut at, mut ticket) = (self.after_head(self.len - 1), self.first.wrapping_add(self.len as u32));
         let (head, since) = self.rows[at].expect("the head is in flight");
         let (mut key, mut bucket) = (head.key, self.bucket(&head.key));
@@ -291,7 +293,7 @@ impl<W: Copy> InFlight<W> {
             at = if at.wrapping_add(1) < self.slots.len() { at.wrapping_add(1) } else { 0 };
             bucket = self.next_bucket(&mut key, bucket);
             let before = core::mem::replace(&mut self.index[bucket], ticket);
-            let body = hash::content(entry.participants, entry.data);
+            let body = digests.take(entry.participants, entry.data);
             self.slots[at] = Slot { tx: entry.tx, body, before, more: tail.most() as u32 };
             ticket = ticket.wrapping_add(1);
         }
@@ -371,7 +373,7 @@ mod tests {
                 for (n, space) in (next + 1..).zip(&mut bytes) {
                     TailEntry { tx: tx(n), participants: Default::default(), data: &[] }.write(space).unwrap();
                 }
-                table.push_tail(Tail::new(bytes.as_flattened(), more));
+                table.push_tail(Tail::new(bytes.as_flattened(), more), Digests::default());
                 plain.extend((next..).take(1 + more).map(|n| (n, step)));
                 next += 1 + more as u64;
             }

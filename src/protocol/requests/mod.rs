@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `admission` | accepts, deduplicates or refuses a request; appends control entries |
 //! | `in_flight` | the requests that are stamped but not delivered, and who waits for each |
+//! | `digests` | tell a retry from another request with its number |
 //! | `answer` | the view from which an answer is encoded |
 //! | `provisional` | speculative answers at a deadline, and their confirmation (R-PROVISIONAL, R-CONFIRM) |
 //! | `idempotency` | lets the ledger refuse a retry that it could no longer recognise (R-ONCE) |
@@ -15,6 +16,8 @@ mod admission;
 pub(crate) mod answer;
 pub(crate) mod barriers;
 pub(crate) mod commands;
+#[doc(hidden)]
+pub mod digests;
 pub(crate) mod idempotency;
 pub mod in_flight;
 pub(crate) mod participant_expiry;

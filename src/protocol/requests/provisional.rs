@@ -145,7 +145,7 @@ impl<W: Copy> Replica<W> {
 
     /// R-CONFIRM: compares a delivered entry with the prediction. Returns true if its client got a correct provisional
     /// answer: this entry and all numbered entries before it came in the predicted order, with the predicted outcomes.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn was_predicted(&mut self, position: (Timestamp, ServerId), outcome: Outcome) -> bool {
         let Some(overlay) = self.speculation.as_deref_mut() else { return false };
         let Some(first) = overlay.first().copied() else { return false };

@@ -129,6 +129,12 @@ impl Transport {
         body_max(self.mtu(peer)).max(body_max(PAYLOAD_MIN)).min(self.body_max)
     }
 
+    /// Whether every path carries a body of this length whole.
+    #[inline]
+    pub(crate) fn carries_whole(&self, len: usize) -> bool {
+        len <= self.common_body_max
+    }
+
     /// Records that a body is sent. Returns `None` if every path carries it whole; otherwise its recipients, for each
     /// of which it must pass [`Self::fragment`].
     #[inline]
@@ -138,7 +144,7 @@ impl Transport {
         if len > body_max(BASE_MTU) {
             self.sent_large |= recipients();
         }
-        (len > self.common_body_max).then(|| recipients() & quorum.all())
+        (!self.carries_whole(len)).then(|| recipients() & quorum.all())
     }
 
     /// The fragments of a body, or `None` if it goes to this peer whole.

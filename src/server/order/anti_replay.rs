@@ -73,9 +73,9 @@ impl Order {
         if self.out.tap.as_ref().is_some_and(|tap| !tap.checks_replays()) {
             return true;
         }
-        let (verdict, reply) = self.out.anti_replay.judge(now, self.replica.sender(), got);
+        let (verdict, ref reply) = self.out.anti_replay.judge_at(now, self.out.me, || self.replica.sender(), got);
         let verdict = self.out.tap.as_mut().map_or(verdict, |tap| tap.verdict(got, verdict));
-        reply.inspect(|reply| self.reply(socket, got.source, reply));
+        reply.as_ref().inspect(|reply| self.reply(socket, got.source, reply));
         match verdict {
             Verdict::Fresh | Verdict::Checked => {}
             Verdict::Stale => self.out.metrics.peer_stale.add(1),

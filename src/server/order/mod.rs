@@ -13,7 +13,7 @@
 //!
 //! **Why.** One thread reads a peer's datagram and sends the resulting frames and headers, without a hand-over, because
 //! the one round trip that ordering costs is spent here.
-//! **Invariants**: unauthenticated data reaches no parser; a broadcast is sealed once and copied to each peer.
+//! **Invariants**: unauthenticated data reaches no parser; a broadcast is sealed once for all peers.
 //! **Limits**: at most [`OUT_MAX`] datagrams are queued until the next turn sends them. Further ones are counted and
 //! dropped, and the protocol repairs that like network loss.
 //! **Not here**: clients (`ingress`), the protocol itself (`protocol`).
@@ -612,9 +612,9 @@ impl Order {
         let at = envelope.from.index();
         self.out.sources.on_datagram(envelope.from, got.socket, got.from, from.features(), now.local);
         let clock_view = self.clock.dial();
-        let received = clock_view.ago(now.oscillator, age);
-        let stamps = Stamps { sent: envelope.sent, received };
         let now = Now { clock: clock_view.at(now.oscillator), local: now.local, heard: now.local };
+        let received = if age == Span::default() { now.clock } else { clock_view.ago(engine.oscillator, age) };
+        let stamps = Stamps { sent: envelope.sent, received };
         self.out.heard = envelope.from.byte().into();
         let waiting = self.out.waiting.len();
         let lives = self.replica.datagram(now, from, stamps, body, &mut self.out);

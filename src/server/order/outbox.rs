@@ -26,24 +26,39 @@ use crate::startup::memory_check;
 
 impl Outbox<Waiter> for Out {
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]) {
-        self.show(|tap| tap.datagram(to, sender, body));
-        let start = self.waiting.last().map_or(0, |(.., end)| *end);
-        let slot = self.bytes.get_mut(start..start + OVERHEAD + body.len());
-        let Some(slot) = slot.filter(|_| self.waiting.len() < OUT_MAX) else {
-            self.metrics.peer_out_full.add(1);
-            return;
+        let Some(space) = self.body_space(body.len()) else {
+            self.show(|tap| tap.datagram(to, sender, body));
+            return self.metrics.peer_out_full.add(1);
         };
-        slot[ENVELOPE_LEN..ENVELOPE_LEN + body.len()].copy_from_slice(body);
+        space.copy_from_slice(body);
+        self.datagram_in_place(to, sender, body.len());
+    }
+
+    #[inline]
+    fn body_space(&mut self, len: usize) -> Option<&mut [u8]> {
+        let start = self.queued_bytes();
+        let slot = self.bytes.get_mut(start..start + OVERHEAD + len).filter(|_| self.waiting.len() < OUT_MAX)?;
+        Some(&mut slot[ENVELOPE_LEN..][..len])
+    }
+
+    fn datagram_in_place(&mut self, to: To, sender: Sender, body_len: usize) {
+        let start = self.queued_bytes();
+        let slot = &mut self.bytes[start..start + OVERHEAD + body_len];
+        let body = &slot[ENVELOPE_LEN..][..body_len];
+        if let Some(tap) = &mut self.tap {
+            tap.datagram(to, sender, body);
+        }
+        let is_probe = PathMessage::is_probe(body);
         let sender = Sender { speaks: sender.speaks.with(self.macs.offer()).with(self.sealer.offer), ..sender };
-        let len = if let Some(key) = self.macs.key(to.one(), body.len())
+        let len = if let Some(key) = self.macs.key(to.one(), body_len)
             && self.sealer.cipher(to.one()).is_none()
         {
             self.metrics.peer_aes_tags.add(1);
-            self.clock_view.seal(self.anti_replay.marker(), slot, sender, to.one(), body.len(), key)
+            self.clock_view.seal(self.anti_replay.marker(), slot, sender, to.one(), body_len, key)
         } else {
-            self.sealer.seal((&self.clock_view, self.anti_replay.marker()), slot, sender, to.one(), body.len())
+            self.sealer.seal((&self.clock_view, self.anti_replay.marker()), slot, sender, to.one(), body_len)
         };
-        self.waiting.push((to, PathMessage::is_probe(body), start, start + len));
+        self.waiting.push((to, is_probe, start, start + len));
     }
 
     #[inline(always)]
@@ -233,6 +248,10 @@ impl From<Waiter> for u32 {
 }
 
 impl Out {
+    fn queued_bytes(&self) -> usize {
+        self.waiting.last().map_or(0, |(.., end)| *end)
+    }
+
     /// Shows output to the simulator, if that runs this server.
     #[inline(always)]
     fn show(&mut self, output: impl FnOnce(&mut dyn Tap)) {
@@ -310,6 +329,7 @@ impl Out {
             let wanted = to.one().map_or(self.others, ServerSet::of);
             // Rotate the set, so that the peer heard last comes first.
             let mut left = wanted.bits().rotate_right(self.heard);
+            let mut is_queued = false;
             while left != 0 {
                 let index = ((left.trailing_zeros() + self.heard) % u8::BITS) as usize;
                 left &= left - 1;
@@ -323,9 +343,12 @@ impl Out {
                 let is_alone = self.narrow.contains(server) || *is_probe;
                 let sent = if is_alone {
                     io.send_alone(socket, address, &mut fill)
+                } else if is_queued {
+                    io.send_again(socket, address, datagram)
                 } else {
                     io.send(socket, address, &mut fill)
                 };
+                is_queued = sent.is_ok();
                 if sent.is_err() {
                     self.metrics.peer_out_full.add(1);
                 }

@@ -1,6 +1,7 @@
 //! Passes a run of requests to the replica (R-RUN). Wherever it is split, the next request is the head of the rest.
 
 use ordain_protocol::replica::{Consent, Now, Replica, Request};
+use ordain_protocol::requests::digests::Digests;
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{Participants, RequestNo};
 use ordain_wire::frame::Tail;
@@ -27,11 +28,12 @@ pub(super) fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot
     let RequestSlot { reply: Reply { principal, session, .. }, tx, depth, instance, is_retry, .. } = *slot;
     let (request, participants) = (slot.request(), Participants::new(slot.participants()));
     let mut head = Request { principal, session, request, tx, participants, depth, instance, is_retry };
-    let (mut data, mut tail) = slot.run();
+    let (mut data, mut tail, mut digests) = slot.run();
     loop {
-        let taken = submit_part(replica, now, slot, (&head, data, tail.clone()), waiter, out);
+        let taken = submit_part(replica, now, slot, (&head, data, tail.clone()), digests, waiter, out);
         let Some(next) = (taken < tail.most()).then(|| tail.nth(taken)).flatten() else { return };
         head.request = RequestNo::new(head.request.get() + 1 + taken as u64);
+        digests = digests.after(1 + taken);
         (head.tx, head.participants, data) = (next.tx, next.participants, next.data);
     }
 }
@@ -43,6 +45,7 @@ fn submit_part(
     now: Now,
     slot: &RequestSlot,
     (head, data, mut tail): (&Request<'_>, &[u8], Tail<'_>),
+    digests: Digests<'_>,
     waiter: Waiter,
     out: &mut Out,
 ) -> usize {
@@ -72,5 +75,5 @@ fn submit_part(
             tail.limit(0);
         }
     }
-    replica.request_run(now, (head, data, tail), slot.since, waiter, out)
+    replica.request_run(now, (head, data, tail), digests, slot.since, waiter, out)
 }

@@ -274,13 +274,17 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
     let (flag, since_len) = (flags & !Since::FLAG, Since::len(flags));
     let has_data = flag & DATA != 0;
     let is_control = flag & !DATA != 0;
-    if (is_control && flag > FORGET && flag & !DATA != COMMAND && flag != REQUIRE)
-        || (since_len == 0 && zeros != [0; 2])
-    {
-        return Err(r.not_zero("reserved"));
-    }
-    if !(if is_control { 0..=0 } else { 1..=PARTICIPANTS_MAX }).contains(&n.into()) {
-        return Err(r.range("participants", n, 1, PARTICIPANTS_MAX));
+    if flags & !DATA != Since::FLAG || !(1..=PARTICIPANTS_MAX).contains(&n.into()) {
+        // It is no transaction with `since`.
+        core::hint::cold_path();
+        if (is_control && flag > FORGET && flag & !DATA != COMMAND && flag != REQUIRE)
+            || (since_len == 0 && zeros != [0; 2])
+        {
+            return Err(r.not_zero("reserved"));
+        }
+        if !(if is_control { 0..=0 } else { 1..=PARTICIPANTS_MAX }).contains(&n.into()) {
+            return Err(r.range("participants", n, 1, PARTICIPANTS_MAX));
+        }
     }
     let participants = Participants::new(&r.slice(4 * usize::from(n) + since_len)?[since_len..]);
     if has_data {
@@ -337,6 +341,7 @@ impl<'a> FrameView<'a> {
     ///
     /// # Errors
     /// What is wrong with it.
+    #[inline(never)]
     pub fn parse(payload: &'a [u8]) -> Result<Self, WireError> {
         Self::read(payload, true)
     }
@@ -354,6 +359,7 @@ impl<'a> FrameView<'a> {
         Self { bytes, stream, s, count, last }
     }
 
+    #[inline(always)]
     fn read(payload: &'a [u8], check_participants: bool) -> Result<Self, WireError> {
         let mut r = Reader::new(FRAME, payload);
         let server: ServerId = r.field("k")?;
@@ -375,6 +381,7 @@ impl<'a> FrameView<'a> {
             let (delta, entry) = read_entry(&mut r, base)?;
             let rises = before.map_or(delta == 0, |before| delta > before);
             if !rises {
+                core::hint::cold_path();
                 return Err(WireError::EntryOrder { index, delta, before: before.unwrap_or(0) });
             }
             if check_participants && let Some(id) = entry.participants.repeated() {
@@ -421,7 +428,7 @@ impl<'a> FrameView<'a> {
     #[must_use]
     #[inline]
     pub fn first_ts(&self) -> Timestamp {
-        EntryView::ts_at(self.bytes, FRAME_HEAD_LEN).unwrap_or(self.last)
+        Timestamp::new(self.entries().base)
     }
     /// Timestamp of the last entry: the frame's.
     #[must_use]

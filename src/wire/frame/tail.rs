@@ -67,7 +67,7 @@ impl<'a> TailEntry<'a> {
         let (n, data_len) = (u8::try_from(self.participants.len()).ok()?, u16::try_from(self.data.len()).ok()?);
         let len = Self::FIXED_LEN + self.participants.bytes().len() + self.data.len();
         let mut f = Fields::new(space.get_mut(..len)?);
-        f.bytes(&[0, 0, n, MARK]).field(data_len).field(self.tx).bytes(self.participants.bytes());
+        f.bytes(&[0, 0, n, MARK]).field(data_len).field(self.tx).participants(self.participants);
         if data_len > 0 {
             f.bytes(self.data);
         }

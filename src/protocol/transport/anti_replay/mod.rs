@@ -265,14 +265,27 @@ impl<A: Copy + Eq> AntiReplay<A> {
     /// Checks a datagram. Send the reply to its source address, because the sender may have moved.
     #[inline]
     pub fn judge(&mut self, now: LocalTime, me: Sender, got: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
+        self.judge_at(now, me.server, || me, got)
+    }
+
+    /// The same at `server`. Few datagrams need the other fields of `me`, which take time to gather.
+    #[doc(hidden)]
+    #[inline]
+    pub fn judge_at(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        me: impl FnOnce() -> Sender,
+        got: &Arrival<'_, A>,
+    ) -> (Verdict, Option<Reply>) {
         if !got.from.supports(Features::FRESH) {
-            return self.judge_older_build(now, me, got);
+            return self.judge_older_build(now, me(), got);
         }
-        if got.from.server == me.server || got.postmark.to.is_some_and(|to| to != me.server) {
+        if got.from.server == server || got.postmark.to.is_some_and(|to| to != server) {
             return (Verdict::Stale, None);
         }
         if let Some(check) = Check::of(got.body) {
-            return self.judge_check(now, me, got, &check);
+            return self.judge_check(now, me(), got, &check);
         }
         // An attacker who replays an older build receives such challenges, and could resend them to exhaust the clock's
         // reply limit.
@@ -282,7 +295,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
         match self.peers[got.from.server.index()].accept(got) {
             Seen::Never => (Verdict::Fresh, None),
             Seen::Before => (Verdict::Stale, None),
-            Seen::Unknown => (Verdict::Stale, self.challenge_sender(now, me, got)),
+            Seen::Unknown => (Verdict::Stale, self.challenge_sender(now, me(), got)),
         }
     }
 
