@@ -7,7 +7,7 @@
 //! **Limits**: the capacity given at construction. Only an entry with data can be longer, and gets a frame to itself.
 //! [`super::frame`] has the layout.
 //!
-//! **Budget**: 165 instructions an entry to stamp it and keep it in flight (`bench/budget.rs`).
+//! **Budget**: 145 instructions an entry to stamp it and keep it in flight (`bench/budget.rs`).
 
 use alloc::boxed::Box;
 use alloc::vec;
