@@ -177,6 +177,7 @@
 //! | S232 | checkpoints are due at all servers at once | R-STAGGER | `scenarios`, `mutations` |
 //! | S233 | a server dies during its checkpoint | R-STAGGER | `scenarios` |
 //! | S234 | parts or data push records out while a checkpoint waits for the disk | R-CHECKPOINT | `scenarios` |
+//! | S235 | a server abandons its checkpoint to send a snapshot, whose receiver must write one | R-STAGGER | `scenarios` |
 
 use std::fmt;
 

@@ -2,7 +2,8 @@
 //!
 //! **How.** It is a snapshot, as state transfer sends one. Its first record holds all but the ledger, whose rows follow in
 //! slices while ordering goes on. Frames that were not delivered at that moment, and the votes, are appended again.
-//! **Limits**: a slice is at most [`SLICE_MAX`] bytes and [`POSITIONS_MAX`] positions, so that a turn stays short.
+//! **Limits**: a slice is at most [`SLICE_MAX`] bytes, [`POSITIONS_MAX`] positions and about [`STEPS_MAX`] steps, so
+//! that a turn stays short.
 
 use ordain_types::{Incarnation, Timestamp};
 use ordain_wire::snapshot::{Moment, Row};
@@ -16,6 +17,8 @@ use crate::state_transfer::throttle::has_too_many_records;
 pub(super) const SLICE_MIN: usize = 512;
 pub(super) const SLICE_MAX: usize = 32 << 10;
 const POSITIONS_MAX: u64 = 4_096;
+/// Steps back along participants' sequences. Each misses the cache twice.
+const STEPS_MAX: u64 = 1_024;
 
 /// Writes the body of a checkpoint's first record, and returns its length.
 pub(super) fn put_head(
@@ -45,11 +48,17 @@ pub(super) fn put_head(
 pub(super) struct Checkpoint {
     snapshot: Snapshot,
     next: u64,
+    bytes: u64,
 }
 
 impl Checkpoint {
     pub(super) fn begin(ledger: &mut Ledger) -> Self {
-        Self { snapshot: ledger.begin_snapshot(), next: 0 }
+        Self { snapshot: ledger.begin_snapshot(), next: 0, bytes: 0 }
+    }
+
+    /// The length of its rows so far.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     pub(super) fn is_written(&self) -> bool {
@@ -65,9 +74,10 @@ impl Checkpoint {
     /// Fills `buffer` with the next rows, and returns their length.
     pub(super) fn next_slice(&mut self, ledger: &Ledger, buffer: &mut [u8]) -> Result<usize, Overtaken> {
         let mut len = 0;
-        self.next = ledger.tell(&self.snapshot, self.next, POSITIONS_MAX, |row| {
+        self.next = ledger.tell_within(&self.snapshot, self.next, (POSITIONS_MAX, STEPS_MAX), |row| {
             row.write(&mut buffer[len..]).map(|written| len += written).is_some()
         })?;
+        self.bytes += len as u64;
         Ok(len)
     }
 }

@@ -130,8 +130,12 @@ pub struct Journal {
     is_delivered_due: bool,
     checkpoint: Option<Checkpoint>,
     turn: Turn,
-    /// The bytes of other records since the last checkpoint.
+    /// The bytes since the last checkpoint, without the rows of the one that is being written.
     since_checkpoint: u64,
+    /// The last checkpoint could wait no longer, and so began perhaps together with others.
+    has_missed_turn: bool,
+    /// No checkpoint has ended since one was abandoned.
+    has_abandoned: bool,
     /// The disk's padding that has been counted there.
     padding: u64,
     checkpoints: u64,
@@ -290,7 +294,8 @@ impl Journal {
             true => {
                 is_current
                     && self.checkpoint.is_none()
-                    && (self.has_turn() || self.since_checkpoint >= self.options.checkpoint_bytes)
+                    && (matches!(self.turn, Turn::Granted | Turn::Taken)
+                        || self.since_checkpoint >= self.options.checkpoint_bytes)
             }
             false => self.synced == self.appended,
         };
@@ -422,10 +427,12 @@ impl Journal {
     }
 
     /// The last quarter of `checkpoint_bytes` is for taking turns. So no peer can make this journal outgrow its space.
+    /// Servers for which that was too short get half, to get out of step at once.
     #[inline]
     pub(crate) fn wants_turn(&self) -> bool {
-        self.since_checkpoint >= self.options.checkpoint_bytes - self.options.checkpoint_bytes / 4
-            && self.checkpoint.is_none()
+        let size = self.options.checkpoint_bytes;
+        let for_turns = if self.has_missed_turn { size / 2 } else { size / 4 };
+        self.since_checkpoint >= size - for_turns && self.checkpoint.is_none()
     }
 
     /// R-STAGGER. Without `claims`, this server has no use for a turn now.
@@ -436,9 +443,10 @@ impl Journal {
         };
     }
 
+    /// A journal with a gap will not wait for its turn, so it warns the others from the start.
     #[inline]
     pub(crate) fn claims_turn(&self) -> bool {
-        !matches!(self.turn, Turn::Unclaimed)
+        !matches!(self.turn, Turn::Unclaimed) || matches!(self.health, Health::Rewriting)
     }
 
     #[inline]
@@ -446,9 +454,11 @@ impl Journal {
         matches!(self.turn, Turn::Granted)
     }
 
-    /// Whether a checkpoint goes before other work: votes wait for it, or it is long overdue.
+    /// Whether a checkpoint goes before other work: votes wait for it, it is long overdue, or a second attempt.
     fn is_checkpoint_urgent(&self) -> bool {
-        self.whole_at.is_none() || self.since_checkpoint / 2 >= self.options.checkpoint_bytes
+        self.whole_at.is_none()
+            || self.since_checkpoint / 2 >= self.options.checkpoint_bytes
+            || (self.has_abandoned && self.checkpoint.is_some())
     }
 
     /// Whether a peer must wait for its snapshot. A ledger has one snapshot at a time.
@@ -460,10 +470,10 @@ impl Journal {
         self.checkpoint.is_some() && self.health != Health::Failed
     }
 
-    /// Abandons the checkpoint that is being written, if there is one. The next is urgent.
+    /// Abandons the checkpoint that is being written, if there is one. Its rows keep their space for now.
     pub(crate) fn abort_checkpoint(&mut self) {
-        if self.checkpoint.take().is_some() {
-            self.since_checkpoint = self.since_checkpoint.max(2 * self.options.checkpoint_bytes);
+        if let Some(checkpoint) = self.checkpoint.take() {
+            (self.since_checkpoint, self.has_abandoned) = (self.since_checkpoint + checkpoint.bytes(), true);
             self.is_following &= self.whole_at.is_some();
         }
     }
@@ -485,6 +495,7 @@ impl Journal {
         let skips_votes = self.mutation.is(RemovedRule::CheckpointWithoutVotes);
         self.ballots = if skips_votes { votes.ballots() } else { Ballots::default() };
         self.profiles = 0;
+        self.has_missed_turn = self.since_checkpoint >= self.options.checkpoint_bytes;
         if !self.has_turn() {
             self.turn = Turn::Taken;
         }
@@ -506,6 +517,7 @@ impl Journal {
             if checkpoint.is_written() {
                 self.append(Kind::CheckpointEnd, &[], out);
                 self.whole_at.get_or_insert(self.appended);
+                self.has_abandoned = false;
                 (self.checkpoint, self.has_state, self.since_checkpoint) = (None, true, 0);
                 (self.checkpoints, self.turn) = (self.checkpoints + 1, Turn::Unclaimed);
                 ledger.end_snapshot();

@@ -5,7 +5,7 @@
 //! state:
 //! - Records never change, so those up to the snapshot's last number are sent as they are. They are kept for a while
 //!   past retention, or the next entry would drop the oldest.
-//! - A participant's parts link backwards, so walking back undoes later additions.
+//! - A participant's parts link backwards, so walking back undoes later additions. Anchors shorten the walk.
 //! - A session is copied before its first change (`sessions`).
 //!
 //! **How.** [`Ledger::begin_snapshot`] fixes the position in the order. [`Ledger::tell`] produces the rows from any
@@ -23,14 +23,14 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
-use ordain_types::{OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Refusal};
+use ordain_types::{NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Refusal};
 use ordain_wire::frame::IdShare;
 use ordain_wire::snapshot::{COUNTED, DataRow, Head, NodeRow, PIECE_PARTS, PartFields, RecordRow, Row};
 use ordain_wire::{Features, Few};
 use thiserror::Error;
 
 use super::data::rows::{self, DATA_ROWS, DataLoader};
-use super::participants::{SequenceEnd, level_of};
+use super::participants::{LEVELS, SequenceEnd, anchor_below, level_of};
 use super::records::{Link, PartRow};
 use super::state::{Counters, INITIAL_HASH, Ledger, hash_slot};
 
@@ -175,15 +175,26 @@ impl Ledger {
         snapshot: &Snapshot,
         from: u64,
         most: u64,
+        put: impl FnMut(&Row) -> bool,
+    ) -> Result<u64, Overtaken> {
+        self.tell_within(snapshot, from, (most, u64::MAX), put)
+    }
+
+    /// As [`Ledger::tell`], but also stops after the row with which it has walked back `steps_max` links.
+    pub(crate) fn tell_within(
+        &self,
+        snapshot: &Snapshot,
+        from: u64,
+        (most, steps_max): (u64, u64),
         mut put: impl FnMut(&Row) -> bool,
     ) -> Result<u64, Overtaken> {
         if snapshot.number != self.snapshots {
             return Err(Overtaken);
         }
         let end = snapshot.end.min(from.saturating_add(most));
-        let mut at = from;
-        while at < end {
-            if let Some(row) = self.row(snapshot, at)?
+        let (mut at, mut steps) = (from, 0);
+        while at < end && steps < steps_max {
+            if let Some(row) = self.row(snapshot, at, &mut steps)?
                 && !put(&row)
             {
                 break;
@@ -194,7 +205,7 @@ impl Ledger {
     }
 
     /// The row at a position, if there is one.
-    fn row(&self, snapshot: &Snapshot, at: u64) -> Result<Option<Row>, Overtaken> {
+    fn row(&self, snapshot: &Snapshot, at: u64, steps: &mut u64) -> Result<Option<Row>, Overtaken> {
         let narrow = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
         if at == 0 {
             return Ok(Some(Row::Head(snapshot.head)));
@@ -204,7 +215,7 @@ impl Ledger {
         }
         if at < snapshot.participants_end {
             let Some((id, end)) = self.participants.row(narrow(at - snapshot.records_end)) else { return Ok(None) };
-            return Ok(self.as_it_was(end, snapshot.head.last)?.map(|end| {
+            return Ok(self.as_it_was((id, end), snapshot.head.last, steps)?.map(|end| {
                 let SequenceEnd { seq, last, anchors } = end;
                 let row = NodeRow { id, anchors, seq, last: last.word() };
                 // A later entry may have cleared the owners. The receiver also delivers that entry before it needs an
@@ -275,9 +286,26 @@ impl Ledger {
     }
 
     /// A participant's state when `last` was the last order number; `None` if it did not exist yet.
-    fn as_it_was(&self, now: SequenceEnd, last: OrderNo) -> Result<Option<SequenceEnd>, Overtaken> {
+    fn as_it_was(
+        &self,
+        (id, now): (NodeId, SequenceEnd),
+        last: OrderNo,
+        steps: &mut u64,
+    ) -> Result<Option<SequenceEnd>, Overtaken> {
         let SequenceEnd { mut seq, last: mut newest, mut anchors } = now;
+        for level in (0..LEVELS).rev() {
+            while newest.order() > last
+                && let anchor = ParticipantSeq::new(anchor_below(seq, level))
+                && let Some((_, part)) = self.records.sought(anchors[level], id, anchor).filter(|(at, _)| *at > last)
+            {
+                // A higher anchor directly follows a lower one.
+                anchors[..level].fill(part.before.low());
+                (anchors[level], seq, newest) = (part.jump, ParticipantSeq::new(anchor.get() - 1), part.before);
+                *steps += 1;
+            }
+        }
         while newest.order() > last {
+            *steps += 1;
             let part = self.records.linked(newest).ok_or(Overtaken)?;
             if let Some(level) = level_of(part.seq) {
                 anchors[level] = part.jump;
@@ -523,7 +551,7 @@ mod tests {
     use alloc::collections::BTreeMap;
     use alloc::vec::Vec;
 
-    use ordain_types::{NodeId, Principal, RequestNo, SessionId, Timestamp, TxId};
+    use ordain_types::{Principal, RequestNo, SessionId, Timestamp, TxId};
 
     use super::*;
     use crate::ledger::participants::FEW;
@@ -571,6 +599,33 @@ mod tests {
             assert_eq!((reached, sent), (Ok(snapshot.participants_end), 4));
         }
         assert!(ledger.participants.sequence_end(NodeId::new(1)).unwrap().anchors.iter().all(|anchor| *anchor != 0));
+    }
+
+    /// A checkpoint reaches the participants seconds after it began, and ordering waits while it walks back.
+    #[test]
+    fn a_long_walk_back_takes_few_steps_and_is_spread_over_slices() {
+        let limits = Limits { retain_entries: 60_000, retain_parts: 120_000, participants: 10, ..Limits::laptop() };
+        let (mut ledger, mut earlier) = (Ledger::new(limits), Vec::new());
+        let fields = |end: SequenceEnd| (end.seq, end.last, end.anchors);
+        for at in 0..55_000 {
+            if at % 997 == 0 || (at + 2) % 16_384 < 6 {
+                let end = |id| (id, ledger.last_order(), ledger.participants.sequence_end(id).map(fields));
+                earlier.extend([1, 2].map(NodeId::new).map(end));
+            }
+            deliver(&mut ledger, at);
+        }
+        for (id, last, was) in earlier {
+            let (now, mut steps) = (ledger.participants.sequence_end(id).unwrap(), 0);
+            assert_eq!(ledger.as_it_was((id, now), last, &mut steps).unwrap().map(fields), was);
+            assert!(steps <= 4 + 2 * 128, "{steps} steps back to {last}");
+        }
+        let (snapshot, mut rows) = (ledger.begin_snapshot(), 0);
+        (55_000..55_010).for_each(|at| deliver(&mut ledger, at));
+        let reached = ledger.tell_within(&snapshot, snapshot.records_end, (u64::MAX, 1), |_| {
+            rows += 1;
+            true
+        });
+        assert!(rows == 1 && reached.unwrap() < snapshot.participants_end);
     }
 
     /// Entries of 64 new participants fill the small table as far as it can be filled.

@@ -95,6 +95,10 @@ fn is_checkpointing(disk: &Disk) -> bool {
     disk.count(Kind::Checkpoint) + disk.count(Kind::CheckpointAfterGap) > disk.count(Kind::CheckpointEnd)
 }
 
+fn checkpoints_at_once(sim: &Sim) -> usize {
+    sim.replicas.iter().filter(|replica| replica.journal_status(Default::default()).is_checkpointing).count()
+}
+
 /// S232. The most servers that are in the middle of a checkpoint, until each that runs has written three more.
 fn s232(servers: usize, down: &[usize], removed: Option<RemovedRule>) -> usize {
     let (mut sim, mut most) = (with_checkpoints(servers, removed), 0);
@@ -113,6 +117,50 @@ fn s232(servers: usize, down: &[usize], removed: Option<RemovedRule>) -> usize {
 fn s232_a_majority_is_always_free_of_checkpoints() {
     assert_eq!([3, 5, 7].map(|servers| s232(servers, &[], None)), [1, 2, 3]);
     assert_eq!(s232(5, &[A], None), 1);
+}
+
+#[test]
+fn s232_a_bare_majority_writes_one_at_a_time() {
+    assert_eq!([s232(3, &[A], None), s232(5, &[A, C], None)], [1, 1]);
+}
+
+/// After `journal.size` was lowered, all are overdue at once, and a checkpoint takes about a quarter of it.
+#[test]
+fn s232_servers_that_have_missed_their_turns_get_out_of_step() {
+    let mut sim = Sim::fresh(3, None);
+    (sim.journal, sim.file) = (ON, Some(Limits { retain_entries: 200, retain_parts: 400, ..LIMITS }));
+    let mut sim = sim.form_with_disks();
+    order_all(&mut sim, B, 1..=200);
+    sim.journal.checkpoint_bytes = 2_100;
+    sim.cut_power();
+    heal(&mut sim);
+    sim.disks.iter_mut().for_each(|disk| disk.room = Some(2_000));
+    let order = |request| {
+        order_all(&mut sim, B, [request]);
+        checkpoints_at_once(&sim)
+    };
+    let at_once: Vec<_> = (201..=280).map(order).collect();
+    assert_eq!(at_once[25..].iter().max(), Some(&1), "{at_once:?}");
+}
+
+#[test]
+fn s235_an_abandoned_checkpoint_waits_for_the_one_after_a_gap() {
+    let (mut sim, mut requests) = (with_checkpoints(3, None), 1..1_000);
+    while !is_checkpointing(&sim.disks[A]) {
+        order_all(&mut sim, B, [requests.next().unwrap()]);
+    }
+    let ended = sim.disks[A].count(Kind::CheckpointEnd);
+    sim.disks[A].is_frozen = true;
+    sim.restart(C);
+    sim.disks[C].room = Some(2_000);
+    let asks_a = |it: &Datagram| it.to == A || !it.has(|message| matches!(message, PeerMessage::SnapRequest(_)));
+    sim.run_until(asks_a, |sim| snapshots_given(sim) > 0);
+    assert!(!sim.replicas[A].journal_status(Default::default()).is_checkpointing);
+    sim.disks[A].is_frozen = false;
+    sim.run_until(asks_a, |sim| {
+        assert!(checkpoints_at_once(sim) <= 1);
+        sim.replicas[C].is_member() && sim.disks[A].count(Kind::CheckpointEnd) > ended
+    });
 }
 
 #[test]

@@ -103,13 +103,14 @@ impl<W: Copy> Replica<W> {
         let is_snapshot_in_use = self.snapshot_sender.current().is_some()
             || (self.state.backup.is_active(now) && !self.journal.needs_snapshot());
         if self.journal.wants_turn() {
+            let (peers, state) = (self.quorum.peers(), &self.state);
+            let voters = peers - state.failure_detector.silent() - state.left - state.no_vote;
+            let is_busy = |peer| state.features.of(peer).flags.has(StateFlags::CHECKPOINT);
             let claims = (!is_snapshot_in_use && self.is_member()).then(|| Claims {
                 quorum: self.quorum,
                 peers: &self.state.peers,
-                voters: self.quorum.peers()
-                    - self.state.failure_detector.silent()
-                    - self.state.left
-                    - self.state.no_vote,
+                voters,
+                is_other_busy: (peers - voters).into_iter().any(is_busy),
                 last_sent: self.state.heartbeat.last_sent(),
             });
             self.journal.poll_turn(claims);
