@@ -422,7 +422,7 @@ impl Checks {
             let mut retained = (replica.ledger().retained_from().get()..last).map(OrderNo::new);
             retained.try_for_each(|order| self.retained(replica, order))?;
             if self.views[server].installed > 0 {
-                self.count_snapshot_in_run(self.views[server].delivered);
+                self.model.tally.runs_split_by_snapshots += u64::from(self.is_within_run(server));
             }
         }
         for (stream, ts) in &output.merged {

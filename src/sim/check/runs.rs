@@ -18,11 +18,17 @@ impl Checks {
         }
     }
 
-    /// A server has installed a snapshot with so many entries.
-    pub(super) fn count_snapshot_in_run(&mut self, delivered: usize) {
-        let last = delivered.checked_sub(1).and_then(|at| self.order.get(at));
+    /// Whether a server has delivered a part of a run, and not the rest.
+    pub(crate) fn is_within_run(&self, server: usize) -> bool {
+        let last = self.views[server].delivered.checked_sub(1).and_then(|at| self.order.get(at));
         let next = last.and_then(|last| self.rows[last.row].entries.get(last.entry + 1));
-        self.model.tally.runs_split_by_snapshots += u64::from(next.is_some_and(|next| next.is_in_tail));
+        next.is_some_and(|next| next.is_in_tail)
+    }
+
+    /// Whether a server's open stream ends with a run that no server has delivered.
+    pub(crate) fn has_new_run(&self, server: usize) -> bool {
+        let mut own = self.rows.iter().filter(|row| row.id.server.index() == server && row.cut.is_none());
+        own.any(|row| row.entries[row.placed..].last().is_some_and(|entry| entry.is_in_tail))
     }
 
     /// What the streams show at the end.

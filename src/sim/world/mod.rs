@@ -193,6 +193,7 @@ pub struct World {
     slow_disks: Option<SlowDisks>,
     disks: Option<Disks>,
     data: Option<DataUse>,
+    splits: Option<bursts::Splits>,
 }
 
 impl World {
@@ -267,6 +268,7 @@ impl World {
             slowdowns,
             slow_disks: None,
             data,
+            splits: None,
             flapping: None,
             rng,
         };

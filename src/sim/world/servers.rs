@@ -117,7 +117,7 @@ impl World {
         if !datagram.is_of_peer && datagram.written < Some(self.servers[server].started_at) {
             return;
         }
-
+        let Some(datagram) = self.unless_held(server, datagram) else { return };
         let (node, soon) = (&mut self.servers[server], self.now + self.rng.u64(0..4_000));
         node.inbox.push_back((node.clock.wall(self.now), datagram));
         if node.wake_at > soon.max(node.paused_until) {
@@ -133,7 +133,7 @@ impl World {
         self.output.checks_replays =
             self.checks_replays && self.servers[server].replica.sender().supports(Features::FRESH);
         self.output.takes_replays = self.schedule.plant.is(RemovedRule::TakeReplays);
-        if self.servers[server].cold_entries > 0 {
+        if self.servers[server].cold_entries > 0 || self.holds_for(server) {
             self.output.slice = 1;
         }
         self.poll_disk(server);
@@ -174,6 +174,7 @@ impl World {
                 self.forget_calls();
             }
         }
+        self.split_runs(server);
         self.feed_disk(server)?;
         self.check_checkpoints(server)?;
         self.tally.refusals += self.output.refusals.len() as u64;
