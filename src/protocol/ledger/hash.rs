@@ -78,13 +78,20 @@ pub(super) const fn absorb(digest: u64, [one, two]: [u64; 2]) -> u64 {
 #[inline(never)]
 pub(super) fn absorb_data(digest: u64, data: &[u8]) -> u64 {
     let step = |digest, block: &[u8; 16]| absorb(digest, tx_words(TxId::new(*block)));
+    let Some(last) = data.last_chunk() else { return absorb_short(digest, data) };
     let (blocks, rest) = data.as_chunks();
     let (groups, blocks) = blocks.as_chunks::<4>();
     let digest = blocks.iter().fold(groups.iter().fold(digest, |digest, group| group.iter().fold(digest, step)), step);
-    let short = || rest.iter().fold(0, |word, byte| word << 8 | u128::from(*byte)).to_le_bytes();
     // The last block overlaps the one before, which saves a copy.
-    let digest = if rest.is_empty() { digest } else { step(digest, &data.last_chunk().copied().unwrap_or_else(short)) };
+    let digest = if rest.is_empty() { digest } else { step(digest, last) };
     fold(digest, data.len() as u64)
+}
+
+/// The same for 1 to 15 bytes.
+#[inline(never)]
+fn absorb_short(digest: u64, data: &[u8]) -> u64 {
+    let block = data.iter().fold(0, |word, byte| word << 8 | u128::from(*byte));
+    fold(absorb(digest, [low(block), low(block >> 64)]), data.len() as u64)
 }
 
 /// A digest of participants and data, which never leaves its process.

@@ -54,6 +54,16 @@ const _: () = assert!(size_of::<Line>() == 64);
 impl Line {
     const EMPTY: Self =
         Self { seqs: [ParticipantSeq::new(0); ROWS], lasts: [Link::NONE; ROWS], ids: [NodeId::new(0); ROWS] };
+
+    /// The next part of a row's participant, as yet without an anchor's jump.
+    #[inline(always)]
+    fn advance(&mut self, row: usize, id: NodeId, (order, index): (OrderNo, u8)) -> PartRow {
+        let before = core::mem::replace(&mut self.lasts[row], Link::new(order, index));
+        assert!(before.order() < order, "participant {} twice in {}", id.get(), order.get());
+        // A sequence is no longer than the order, whose end `Link` checks.
+        self.seqs[row] = ParticipantSeq::new(self.seqs[row].get().wrapping_add(1));
+        PartRow { id, jump: 0, seq: self.seqs[row], before }
+    }
 }
 
 /// How many levels of anchors there are.
@@ -190,7 +200,11 @@ impl ParticipantTable {
     #[inline]
     pub(super) fn warm(&self, participants: Participants<'_>) {
         let line = |id| &self.lines[self.hasher.node(id) as usize & self.mask];
-        participants.iter().for_each(|id| prefetch(&line(id).seqs[0]));
+        let warm = |id: &[u8; 4]| prefetch(&line(NodeId::new(u32::from_le_bytes(*id))).seqs[0]);
+        match participants.bytes().as_chunks().0 {
+            [one, two] => [one, two].into_iter().for_each(warm),
+            ids => ids.iter().for_each(warm),
+        }
     }
 
     /// Finds the participants' rows. Changes nothing.
@@ -217,22 +231,45 @@ impl ParticipantTable {
             None | Some(&NEW) => self.find_or_add(id),
             Some(row) => *row,
         };
-        let (line, at) = (&mut self.lines[row as usize >> 2], row as usize & 3);
-        let before = line.lasts[at];
-        assert!(before.order() < order, "participant {} twice in {}", id.get(), order.get());
-        // A sequence is no longer than the order, whose end `Link` checks.
-        line.seqs[at] = ParticipantSeq::new(line.seqs[at].get().wrapping_add(1));
-        line.lasts[at] = Link::new(order, index);
-        let seq = line.seqs[at];
-        let jump = if seq.get() % STRIDES[0] < LEVELS as u64 { self.anchor(row, seq, order) } else { 0 };
-        PartRow { id, jump, seq, before }
+        let mut part = self.lines[row as usize >> 2].advance(row as usize & 3, id, (order, index));
+        self.set_jump(&mut part, order);
+        part
+    }
+
+    /// The same for a whole list. Changes nothing, and returns `None`, unless all of it have rows.
+    #[inline(always)]
+    pub(super) fn advance_known<const N: usize>(
+        &mut self,
+        ids: [NodeId; N],
+        order: OrderNo,
+        parts: &mut [PartRow; N],
+    ) -> Option<()> {
+        let mut places = [(0, 0); N];
+        for at in 0..N {
+            places[at] = self.locate(ids[at])?;
+        }
+        let lines = &mut *self.lines;
+        for (at, index) in (0..N).zip(0..u8::MAX) {
+            parts[at] = lines[places[at].0].advance(places[at].1, ids[at], (order, index));
+        }
+        for part in parts {
+            self.set_jump(part, order);
+        }
+        Some(())
+    }
+
+    #[inline(always)]
+    fn set_jump(&mut self, part: &mut PartRow, order: OrderNo) {
+        if part.seq.get() % STRIDES[0] < LEVELS as u64 {
+            part.jump = self.anchor(part.id, part.seq, order);
+        }
     }
 
     /// If `seq` is an anchor, notes it and returns the one before it. Otherwise returns zero.
     #[cold]
-    fn anchor(&mut self, row: u32, seq: ParticipantSeq, order: OrderNo) -> u32 {
-        level_of(seq)
-            .map_or(0, |level| core::mem::replace(&mut self.anchors[side_index(row)][level], Link::new(order, 0).low()))
+    fn anchor(&mut self, id: NodeId, seq: ParticipantSeq, order: OrderNo) -> u32 {
+        let at = side_index(self.find(id));
+        level_of(seq).map_or(0, |level| core::mem::replace(&mut self.anchors[at][level], Link::new(order, 0).low()))
     }
 
     /// The participant's latest sequence number, latest record and anchors.
@@ -347,16 +384,23 @@ impl ParticipantTable {
 
     #[inline(always)]
     fn find(&self, id: NodeId) -> u32 {
+        self.locate(id).map_or(NEW, |(line, row)| address(line, row))
+    }
+
+    /// The participant's line, and its row there.
+    #[inline(always)]
+    fn locate(&self, id: NodeId) -> Option<(usize, usize)> {
         let mut at = self.hasher.node(id) as usize & self.mask;
         loop {
             let line = &self.lines[at];
             // Without a branch: the row is as good as random, and a wrong guess costs more than the whole search.
             let row = usize::from(line.ids[0] != id) << usize::from(line.ids[1] != id);
             if line.ids[row] == id && line.seqs[row].get() != 0 {
-                return address(at, row);
+                return Some((at, row));
             }
+            core::hint::cold_path();
             if line.seqs[ROWS - 1].get() == 0 {
-                return NEW;
+                return None;
             }
             at = (at + 1) & self.mask;
         }

@@ -283,33 +283,40 @@ impl Records {
         participants: Participants<'_>,
         mut next_part: impl FnMut(u8, NodeId) -> PartRow,
     ) -> u64 {
-        let (dropped, first) = (self.evict_for(participants.len()), self.parts_next);
+        let first = self.parts_next;
         for (id, index) in participants.iter().zip(0..u8::MAX) {
             self.put_part(next_part(index, id));
         }
-        self.put_row(ts, tx, first, participants.len());
-        dropped
+        self.put_row(ts, tx, first, participants.len())
     }
 
     /// Like [`Records::append`], but with `wanted` ready-made parts, such as those of a snapshot.
     pub(super) fn put(&mut self, ts: Timestamp, tx: TxId, wanted: usize, parts: impl Iterator<Item = PartRow>) -> u64 {
-        let (dropped, first) = (self.evict_for(wanted), self.parts_next);
+        let first = self.parts_next;
         parts.for_each(|part| self.put_part(part));
-        self.put_row(ts, self.hashed(tx), first, wanted);
-        dropped
+        self.put_row(ts, self.hashed(tx), first, wanted)
     }
 
-    /// Drops the oldest records until one with `wanted` parts fits. Returns how many.
+    /// Drops the oldest records until one with `wanted` parts fits, and counts that one. Returns how many it dropped,
+    /// and the ids remembered before it. The counts stay within the lengths of the rings, so they cannot wrap.
     #[inline(always)]
-    fn evict_for(&mut self, wanted: usize) -> u64 {
-        let is_full = self.len == self.len_max;
-        if is_full {
-            self.drop_oldest();
+    fn make_room(&mut self, wanted: usize) -> (u64, Retained) {
+        let mut dropped = 0;
+        if self.len == self.len_max {
+            let oldest = &self.rows[self.row(self.len.wrapping_sub(1))];
+            let parts_len = self.parts_len.wrapping_sub(oldest.parts.into()).wrapping_add(wanted);
+            if parts_len <= self.parts_max {
+                self.parts_len = parts_len;
+                return (1, self.retained());
+            }
         }
         if self.parts_len.wrapping_add(wanted) > self.parts_max {
-            return u64::from(is_full) + self.evict_for_parts(wanted);
+            dropped = self.evict_for_parts(wanted);
         }
-        u64::from(is_full)
+        let retained = self.retained();
+        (self.len, self.parts_len) = (self.len.wrapping_add(1), self.parts_len.wrapping_add(wanted));
+        self.ids_len = self.ids_len.wrapping_add(1).min(self.len_max);
+        (dropped, retained)
     }
 
     #[inline(never)]
@@ -323,8 +330,26 @@ impl Records {
         dropped
     }
 
+    /// Where the next record's parts begin.
     #[inline(always)]
-    fn put_part(&mut self, part: PartRow) {
+    pub(super) const fn parts_next(&self) -> usize {
+        self.parts_next
+    }
+
+    /// Lets `fill` write the next `N` parts in place. Puts none if it returns `None`, or if they would end a lap.
+    #[inline(always)]
+    pub(super) fn put_parts<const N: usize, T>(
+        &mut self,
+        fill: impl FnOnce(&mut [PartRow; N]) -> Option<T>,
+    ) -> Option<T> {
+        let (parts, [_, ..]) = self.parts[self.parts_next..].split_first_chunk_mut()? else { return None };
+        let filled = fill(parts)?;
+        self.parts_next = self.parts_next.wrapping_add(N);
+        Some(filled)
+    }
+
+    #[inline(always)]
+    pub(super) fn put_part(&mut self, part: PartRow) {
         let (at, len) = (self.parts_next, self.parts.len());
         self.parts[at] = part;
         self.parts_next = at + 1;
@@ -335,19 +360,27 @@ impl Records {
         }
     }
 
-    /// Completes the record whose `wanted` parts were put from `first` on.
+    /// Completes the record whose `wanted` parts were put from `first` on. Returns how many records that drops.
     #[inline(always)]
-    fn put_row(&mut self, ts: Timestamp, HashedTx { tx, hash }: HashedTx, first: usize, wanted: usize) {
-        let first_part = u32::try_from(first).expect("limits are checked to fit 32 bits");
-        let (retained, next) = (self.retained(), self.newest.wrapping_add(1));
-        self.newest = if next < self.rows.len() { next } else { 0 };
+    #[expect(clippy::cast_possible_truncation, reason = "limits are checked to fit 32 bits")]
+    pub(super) fn put_row(
+        &mut self,
+        ts: Timestamp,
+        HashedTx { tx, hash }: HashedTx,
+        first: usize,
+        wanted: usize,
+    ) -> u64 {
+        let (dropped, retained) = self.make_room(wanted);
         let parts = u8::try_from(wanted).expect("checked: at most 64 participants");
-        self.rows[self.newest] = Row { ts, tx, first_part, parts, data: DataRef::NONE };
-        self.last = self.last.next();
-        // These stay within the lengths of the rings, so they cannot wrap.
-        (self.len, self.parts_len) = (self.len.wrapping_add(1), self.parts_len.wrapping_add(wanted));
-        self.ids_len = self.ids_len.wrapping_add(1).min(self.len_max);
+        let mut next = self.newest.wrapping_add(1);
+        if next >= self.rows.len() {
+            core::hint::cold_path();
+            next = 0;
+        }
+        (self.newest, self.last) = (next, OrderNo::new(retained.last + 1));
+        self.rows[next] = Row { ts, tx, first_part: first as u32, parts, data: DataRef::NONE };
         self.by_tx.insert(hash, retained);
+        dropped
     }
 
     /// Forgets all records; the next one gets the number after `last`.
@@ -479,7 +512,7 @@ impl Records {
     }
 
     pub(super) fn expire_data(&mut self) {
-        self.data.expire(self.first(), 0);
+        self.data.skip_dropped(self.first());
     }
 
     /// Sets the limit in bytes. Returns how many records that drops.
@@ -489,6 +522,7 @@ impl Records {
     }
 
     /// Gives the newest record its data. Returns how many records that drops.
+    #[inline(never)]
     pub(super) fn attach(&mut self, sender: Principal, data: &[u8]) -> u64 {
         let dropped = self.evict_for_data(ring::cells_of(data.len()));
         self.rows[self.newest].data = self.data.push(self.last, sender, data);
@@ -497,12 +531,11 @@ impl Records {
 
     #[inline(always)]
     fn evict_for_data(&mut self, cells: usize) -> u64 {
-        let len = self.len;
-        while let Some(oldest) = self.data.expire(self.first(), cells) {
-            (self.first().get()..oldest.get() + 1).for_each(|_| self.drop_oldest());
-        }
+        let first = self.first();
+        let dropped = self.data.make_room(first, cells).get() - first.get();
+        (0..dropped).for_each(|_| self.drop_oldest());
         self.keep_ids(self.keeps_ids);
-        (len - self.len) as u64
+        dropped
     }
 }
 

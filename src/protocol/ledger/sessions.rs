@@ -454,6 +454,21 @@ impl Sessions {
         window[slot_of(request)] = slot;
     }
 
+    /// Remembers that new requests have got the numbers after `order`, one each.
+    #[inline(always)]
+    pub(super) fn remember_run(&mut self, row: u32, requests: core::ops::Range<RequestNo>, order: OrderNo) {
+        let (highest, window) = (&mut self.rows[row as usize].highest, &mut self.windows[row as usize]);
+        if requests.start.get() - 1 != highest.get() {
+            clear_skipped(window, *highest, requests.start);
+        }
+        *highest = RequestNo::new(requests.end.get() - 1);
+        let mut order = order.get();
+        for request in requests.start.get()..requests.end.get() {
+            order += 1;
+            window[slot_of(RequestNo::new(request))] = order;
+        }
+    }
+
     #[cold]
     fn create(&mut self, principal: Principal, id: SessionId, now: Timestamp, pos: u64) -> Result<u32, Refusal> {
         if self.too_old(id.created, now) || id.created.since(now) > CREATED_AHEAD_MAX || self.has_ended(id) {

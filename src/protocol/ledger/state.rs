@@ -498,20 +498,15 @@ impl Ledger {
                 self.detail = detail;
                 Outcome::Refused(refusal)
             }
-            None => self.number_and_remember(Scalar, row, entry, format.rules(entry), data),
+            None => {
+                let outcome = self.number(Scalar, entry, format.rules(entry), data);
+                self.remember(row, entry, data, outcome)
+            }
         }
     }
 
     #[inline(always)]
-    fn number_and_remember(
-        &mut self,
-        search: impl Search,
-        row: u32,
-        entry: &Entry<'_>,
-        rules: (IdShare, Prefix),
-        data: &[u8],
-    ) -> Outcome {
-        let outcome = self.number(search, entry, rules, data);
+    fn remember(&mut self, row: u32, entry: &Entry<'_>, data: &[u8], outcome: Outcome) -> Outcome {
         let remembered = match outcome {
             Outcome::Numbered(order) | Outcome::Repeated(order) => RequestOutcome::Answered(order),
             Outcome::Refused(refusal) => {
@@ -575,6 +570,7 @@ impl Ledger {
         let tx = self.records.hashed(entry.tx);
         let known = if self.forgets_duplicates() { None } else { self.records.find_hashed(search, tx) };
         if let Some(order) = known {
+            core::hint::cold_path();
             let Some(record) = self.records.record(order) else { return Outcome::Refused(Refusal::WindowExceeded) };
             if !record.matches(entry.tx, entry.participants, data) {
                 return Outcome::Refused(Refusal::TxDiffers);
@@ -591,30 +587,25 @@ impl Ledger {
             self.detail = cause.detail();
             return Outcome::Refused(Refusal::ParticipantsFull);
         }
-        let found = self.participants.find_all(entry.participants);
-        if found.new > 0 && !self.claim_ids(entry.principal, share, found.new) {
+        let (order, first_part) = (self.records.last().next(), self.records.parts_next());
+        let head = prefix.head(self.hash, order, entry);
+        // Where the compiler knows the length, it unrolls the loops over participants.
+        let known = match entry.participants.len() {
+            2 => self.put_known_parts::<2>(entry.participants, order, prefix, head),
+            1 => self.put_known_parts::<1>(entry.participants, order, prefix, head),
+            3 => self.put_known_parts::<3>(entry.participants, order, prefix, head),
+            _ => None,
+        };
+        let digest = match known {
+            None => self.put_parts(entry.participants, (entry.principal, share), prefix, head),
+            known => known,
+        };
+        let Some(mut digest) = digest else {
             self.detail = 0;
             return Outcome::Refused(Refusal::ParticipantsFull);
-        }
-        let order = self.records.last().next();
-        let mut digest = prefix.head(self.hash, order, entry);
-        let nodes = &mut self.participants;
-        let dropped = self.records.append(
-            entry.ts,
-            tx,
-            entry.participants,
-            #[inline(always)]
-            |index, id| {
-                let part = nodes.advance(&found, index, id, order);
-                digest = prefix.part(digest, id, part.seq);
-                part
-            },
-        );
-        if found.new > 0 {
-            self.participants.own_new(entry.participants, self.quota.owner(entry.principal));
-            // If rows have moved, a snapshot that is being sent is overtaken.
-            self.snapshots += u64::from(self.participants.spread());
-        }
+        };
+        let dropped = self.records.put_row(entry.ts, tx, first_part, entry.participants.len());
+        self.counters.records_dropped = self.counters.records_dropped.wrapping_add(dropped);
         if !data.is_empty() {
             digest = prefix.data(digest, data);
             self.counters.records_dropped += self.records.attach(entry.principal, data);
@@ -624,9 +615,58 @@ impl Ledger {
         }
         self.hash = digest;
         self.hashes[hash_slot(order)] = digest;
-        self.counters.records_dropped = self.counters.records_dropped.wrapping_add(dropped);
         self.counters.numbered = self.counters.numbered.wrapping_add(1);
         Outcome::Numbered(order)
+    }
+
+    /// Gives the next record its parts, and adds them to `digest`. Returns `None` if new participants lack room.
+    #[inline(never)]
+    fn put_parts(
+        &mut self,
+        participants: Participants<'_>,
+        (principal, share): (Principal, IdShare),
+        prefix: Prefix,
+        mut digest: u64,
+    ) -> Option<u64> {
+        let (found, order) = (self.participants.find_all(participants), self.records.last().next());
+        if found.new > 0 && !self.claim_ids(principal, share, found.new) {
+            return None;
+        }
+        for (id, index) in participants.iter().zip(0..u8::MAX) {
+            let part = self.participants.advance(&found, index, id, order);
+            digest = prefix.part(digest, id, part.seq);
+            self.records.put_part(part);
+        }
+        if found.new > 0 {
+            self.participants.own_new(participants, self.quota.owner(principal));
+            // If rows have moved, a snapshot that is being sent is overtaken.
+            self.snapshots += u64::from(self.participants.spread());
+        }
+        Some(digest)
+    }
+
+    /// The same for `N` participants that have sequences already. If it returns `None`, it has changed nothing.
+    #[inline(always)]
+    fn put_known_parts<const N: usize>(
+        &mut self,
+        participants: Participants<'_>,
+        order: OrderNo,
+        prefix: Prefix,
+        digest: u64,
+    ) -> Option<u64> {
+        let ids: &[_; N] = participants.bytes().as_chunks().0.first_chunk()?;
+        self.records.put_parts(
+            #[inline(always)]
+            |parts| {
+                self.participants.advance_known(ids.map(|id| NodeId::new(u32::from_le_bytes(id))), order, parts)?;
+                // `fold` would not be inlined into the vector code.
+                let mut digest = digest;
+                for part in parts {
+                    digest = prefix.part(digest, part.id, part.seq);
+                }
+                Some(digest)
+            },
+        )
     }
 
     /// Counts `new` participant ids for a principal, unless they exceed the table or its share.

@@ -17,7 +17,7 @@ const SLACK: usize = cells_of(DATA_MAX);
 
 /// The cells of an item with `len` bytes of data.
 pub(crate) const fn cells_of(len: usize) -> usize {
-    (HEAD_LEN + len).div_ceil(CELL)
+    (len + (HEAD_LEN - 1)) / CELL + 1
 }
 
 /// The cells of a ring for a limit in bytes.
@@ -92,36 +92,54 @@ impl DataRing {
         (self.next, self.retained, self.held, self.overwritten) = Default::default();
     }
 
-    /// Forgets the items of records before `first`. If `wanted` more cells do not fit then, returns the record of the
-    /// oldest item, which has to go.
+    /// Forgets the items of records before `first`.
+    pub(crate) fn skip_dropped(&mut self, first: OrderNo) {
+        self.expire(first, usize::MAX);
+    }
+
+    /// The same, and as many more as `wanted` cells need. Returns the oldest record that may stay.
     #[inline(always)]
-    pub(crate) fn expire(&mut self, first: OrderNo, wanted: usize) -> Option<OrderNo> {
+    pub(crate) fn make_room(&mut self, first: OrderNo, wanted: usize) -> OrderNo {
+        self.expire(first, self.limit.saturating_sub(wanted))
+    }
+
+    #[inline(always)]
+    fn expire(&mut self, mut first: OrderNo, most: usize) -> OrderNo {
         while self.retained > 0 {
             let (order, cells) = self.oldest_of(self.retained);
             if order >= first {
-                return (self.retained + wanted > self.limit).then_some(order);
+                if self.retained <= most {
+                    break;
+                }
+                first = order.next();
             }
             self.retained -= cells;
+            // The items behind it are newer, so the next need not be read.
+            if order.get().wrapping_add(1) == first.get() && self.retained <= most {
+                break;
+            }
         }
-        None
+        first
     }
 
-    /// Adds an item that [`DataRing::expire`] has found room for.
-    #[inline]
+    /// Adds an item that [`DataRing::make_room`] has made room for. Counts of cells fit 24 bits, so no sum wraps.
+    #[inline(always)]
     pub(crate) fn push(&mut self, order: OrderNo, sender: Principal, data: &[u8]) -> DataRef {
+        let len = u16::try_from(data.len()).expect("at most DATA_MAX");
         let (at, cells) = (self.next, cells_of(data.len()));
-        assert!(self.retained + cells <= self.limit.min(self.cells), "retained data would be overwritten");
-        while self.held + cells > self.cells {
+        self.retained = self.retained.wrapping_add(cells);
+        assert!(self.retained <= self.limit.min(self.cells), "retained data would be overwritten");
+        while self.held.wrapping_add(cells) > self.cells {
             let (order, freed) = self.oldest_of(self.held);
             (self.held, self.overwritten) = (self.held - freed, order);
         }
-        let (head, rest) = self.bytes[at * CELL..].split_at_mut(HEAD_LEN);
+        let end = at.wrapping_add(cells);
+        (self.next, self.held) = (end.checked_sub(self.cells).unwrap_or(end), self.held.wrapping_add(cells));
+        let (head, rest) = self.bytes[at.wrapping_mul(CELL)..][..HEAD_LEN + data.len()].split_at_mut(HEAD_LEN);
         head[..8].copy_from_slice(&order.get().to_le_bytes());
         head[8..16].copy_from_slice(&sender.get().to_le_bytes());
-        head[16..].copy_from_slice(&u16::try_from(data.len()).expect("at most DATA_MAX").to_le_bytes());
-        rest[..data.len()].copy_from_slice(data);
-        self.next = if at + cells < self.cells { at + cells } else { at + cells - self.cells };
-        (self.retained, self.held) = (self.retained + cells, self.held + cells);
+        head[16..].copy_from_slice(&len.to_le_bytes());
+        rest.copy_from_slice(data);
         DataRef::of(at)
     }
 

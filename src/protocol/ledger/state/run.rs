@@ -4,7 +4,7 @@
 //! After any other outcome the run is split.
 //! **Invariant**: the ledger, with its hash, does not depend on where a run is split.
 
-use ordain_types::{DATA_MAX, Participants, Principal, RequestNo, SessionId};
+use ordain_types::{DATA_MAX, Principal, RequestNo, SessionId};
 use ordain_wire::frame::{Entries, EntryView as Entry, IdShare, Tail};
 use ordain_wire::snapshot::CELL;
 
@@ -112,29 +112,25 @@ impl Ledger {
         search: impl Search,
         row: u32,
         (mut entry, mut data): (Entry<'a>, &'a [u8]),
-        mut tail: Option<&mut Tail<'a>>,
+        tail: Option<&mut Tail<'a>>,
         format: Format,
     ) -> Outcome {
         let rules = format.rules(&entry);
-        loop {
-            // Where the compiler knows the length, it unrolls the loops over participants.
-            let outcome = match entry.participants.len() {
-                1 => self.number_and_remember(search, row, &with_length::<1>(entry), rules, data),
-                2 => self.number_and_remember(search, row, &with_length::<2>(entry), rules, data),
-                3 => self.number_and_remember(search, row, &with_length::<3>(entry), rules, data),
-                _ => self.number_and_remember(search, row, &entry, rules, data),
-            };
-            let Some(tail) = &mut tail else { return outcome };
-            if matches!(outcome, Outcome::Numbered(_))
-                && let Some(next) = tail.next()
-            {
-                (entry, data) = (next.behind(&entry, 1), next.data);
-                self.note_delivery(&entry);
-            } else {
-                self.sessions.touch(row, self.time, self.counters.delivered);
-                return outcome;
-            }
-        }
+        let Some(tail) = tail else {
+            let outcome = self.number(search, &entry, rules, data);
+            return self.remember(row, &entry, data, outcome);
+        };
+        let (head, before) = (entry.request, self.records.last());
+        let outcome = loop {
+            let outcome = self.number(search, &entry, rules, data);
+            let Outcome::Numbered(_) = outcome else { break outcome };
+            let Some(next) = tail.next() else { break outcome };
+            (entry, data) = (next.behind(&entry, 1), next.data);
+            self.note_delivery(&entry);
+        };
+        self.sessions.remember_run(row, head..entry.request, before);
+        self.sessions.touch(row, self.time, self.counters.delivered);
+        self.remember(row, &entry, data, outcome)
     }
 
     /// Shortens a tail so that it cannot push its head out of retention before that is answered.
@@ -170,14 +166,9 @@ impl Ledger {
     }
 }
 
-#[inline(always)]
-fn with_length<const N: usize>(entry: Entry<'_>) -> Entry<'_> {
-    Entry { participants: Participants::new(&entry.participants.bytes()[..4 * N]), ..entry }
-}
-
 #[cfg(test)]
 mod tests {
-    use ordain_types::{OrderNo, Span, Timestamp, TxId};
+    use ordain_types::{OrderNo, Participants, Span, Timestamp, TxId};
     use ordain_wire::frame::TailEntry;
 
     use super::*;
