@@ -308,7 +308,7 @@ impl<'a> RequestView<'a> {
     ///
     /// # Errors
     /// [`Full`] if it does not fit; nothing is written then.
-    #[inline]
+    #[inline(always)]
     pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
         let mut f = body.message(Self::KIND, 0, self.len())?;
         self.write(&mut f);

@@ -266,13 +266,15 @@ impl Machine {
             sent: LocalTime::NEVER,
             first,
             asked: first,
+            queue: Queue::Out,
             ..InFlight::default()
         };
         let slot = self.pool.take(&flight, ask.participants).expect("the pool is not full");
         self.pool.ages.push_back(&mut self.age, slot);
         if next.is_some() {
             self.sessions.start_request(session, request, slot);
-            self.enqueue(slot, Queue::Out);
+            self.pool.queues.push_back(&mut self.out[first.index()], slot);
+            self.credits[first.index()].enter(flight.answer_bytes);
         } else if self.order.is_on {
             self.hold_last(slot);
         } else {

@@ -149,7 +149,7 @@ impl Machine {
                 break;
             }
             let fits = match flight.data_len {
-                0 => self.request(slot).put(body).is_ok(),
+                0 => put_unrolled(self.request(slot), body),
                 _ => reads_data && SendView::new(self.request(slot), self.pool.data(slot)).put(body).is_ok(),
             };
             if !fits {
@@ -207,4 +207,16 @@ impl Machine {
         self.pool.queues.push_back(&mut self.wait[at][usize::from(level)], slot);
         self.waits_used[at] = self.waits_used[at].max(usize::from(level) + 1);
     }
+}
+
+/// Writes a request, and returns whether it fits. Where the compiler knows its length, it needs no call to copy it.
+#[inline(always)]
+fn put_unrolled(request: RequestView<'_>, body: &mut BodyWriter<'_>) -> bool {
+    let with = |len| RequestView { participants: Participants::new(&request.participants.bytes()[..len]), ..request };
+    match request.participants.len() {
+        1 => with(4).put(body),
+        2 => with(8).put(body),
+        _ => request.put(body),
+    }
+    .is_ok()
 }

@@ -172,7 +172,10 @@ impl Sessions {
     /// that requests of one turn share a datagram.
     #[inline(always)]
     pub(super) fn next(&mut self) -> Option<(u32, RequestNo)> {
-        let session = self.current.filter(|session| self.is_window_open(*session)).or_else(|| self.next_ready())?;
+        if let Some(session) = self.current.filter(|session| self.is_window_open(*session)) {
+            return Some((session, RequestNo::new(self.get(session).next)));
+        }
+        let session = self.next_ready()?;
         Some((session, RequestNo::new(self.get(session).next)))
     }
 

@@ -73,7 +73,7 @@ impl<'a> SendView<'a> {
     ///
     /// # Errors
     /// [`Full`] if it does not fit; nothing is written then.
-    #[inline]
+    #[inline(always)]
     pub fn put(&self, body: &mut BodyWriter<'_>) -> Result<(), Full> {
         let [total, offset] = [self.total, self.offset].map(|n| u16::try_from(n).unwrap_or(u16::MAX));
         let mut f = body.message(Self::KIND, 0, self.payload_len())?;
