@@ -99,6 +99,9 @@ pub(super) fn heirs(servers: &[Report]) -> Option<String> {
     let waiting = servers.iter().filter_map(of_live).filter(|journal| journal.one_more_wait_ms.is_some());
     let left = |journal: &Journal| Some((journal.patience_ms? - journal.one_more_wait_ms?).max(0.0));
     let then = match waiting.map(|journal| left(journal).unwrap_or(f64::INFINITY)).min_by(f64::total_cmp) {
+        Some(0.0) => {
+            "the majority goes on alone now, unless it has heard of an epoch that its journals lack".to_owned()
+        }
         Some(left) if left.is_finite() => format!("the majority goes on alone in {} (journal.patience)", long(left)),
         Some(_) => "the majority never goes on alone (journal.patience = never); if a host is gone for good, restart \
                     the others with a shorter one"
