@@ -12,9 +12,10 @@ use clap::Parser as _;
 use runs::stages;
 use support::{Args, Failure, Measure, floor};
 
-const BENCHMARKS: [(&str, Measure, &str); 15] = [
+const BENCHMARKS: [(&str, Measure, &str); 16] = [
     ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
     ("clock", runs::clock::run, "cluster time against the true time, with drifting oscillators"),
+    ("cost", runs::cost::run, "processor time a transaction at saturation, against an older program"),
     ("crash", runs::crash::run, "how long the loss of a server delays clients"),
     ("data", runs::data::run, "what data and subscribers cost"),
     ("journal", runs::journal::run, "what the journal costs, beside etcd, and how fast it is read"),

@@ -7,6 +7,7 @@ pub(super) mod budget;
 pub(super) mod callgrind;
 pub(super) mod clock;
 pub(super) mod corosync;
+pub(super) mod cost;
 pub(super) mod crash;
 pub(super) mod data;
 pub(super) mod journal;

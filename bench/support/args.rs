@@ -36,7 +36,7 @@ pub(crate) struct Args {
     /// Append each round's metrics to this file, to split a long run into pieces (overload)
     #[arg(long, value_name = "FILE")]
     pub(crate) samples: Option<PathBuf>,
-    /// An older `ordain`, which is measured in the same rounds (journal, light, networks, overload, peers, saturation)
+    /// An older `ordain`, measured in the same rounds (cost, journal, light, networks, overload, peers, saturation)
     #[arg(long, value_name = "FILE")]
     pub(crate) before: Option<PathBuf>,
     /// The program of the benchmark `stages` of an older commit, whose instructions are compared (overload, stages)

@@ -138,14 +138,18 @@ pub(crate) fn saturated(cluster: &Cluster, generator: &mut Generator, duration: 
 /// The highest rate of another `ordain` with the [`PLAIN`] shape: its own `load` works off a backlog at its own
 /// servers.
 pub(crate) fn closed_by(program: &Path, duration: Span) -> Result<Metrics, Failure> {
-    let cluster = Cluster::start_program(program, 3, &[("engine.waiting", "park")])?;
+    work_off(program, &Cluster::start_program(program, 3, &[("engine.waiting", "park")])?, "", duration)
+}
+
+/// The same at these servers, with more flags for `load`.
+pub(crate) fn work_off(program: &Path, cluster: &Cluster, flags: &str, duration: Span) -> Result<Metrics, Failure> {
     let load = |rate: f64, duration: Span| -> Result<(f64, f64), Failure> {
         let arguments = format!(
-            "load --json --participants 2..2 --history 1 --warmup 0s --clients {} --rate {rate:.0} --duration {}ms --config",
+            "load {flags} --json --participants 2..2 --history 1 --warmup 0s --clients {} --rate {rate:.0} --duration {}ms --config",
             PLAIN.sessions,
             duration.get() / 1_000_000
         );
-        let output = process::command(program).args(arguments.split(' ')).arg(cluster.config()).output()?;
+        let output = process::command(program).args(arguments.split_whitespace()).arg(cluster.config()).output()?;
         let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         let found = report["ordered"].as_f64().zip(report["ordered_per_s"].as_f64());
         found.ok_or_else(|| format!("{} said: {}", program.display(), String::from_utf8_lossy(&output.stderr)).into())
