@@ -180,7 +180,7 @@ fn refusals_show_a_black_hole_on_every_path_that_their_requests_took() {
         send(&mut rig, 2, DATA_MAX);
         refuse_all(&mut rig, 800)
     });
-    assert!(took[0] > 0 && took[3..] == [0; 6], "{took:?}");
+    assert!(took[0] > 0 && rig.counters().retries == 3 * 2, "{took:?}");
 }
 
 /// Refusals earn no retries, so nearly all of these are free ones.

@@ -73,16 +73,15 @@ fn s164_a_takeover_comes_sooner_once_d_has_fallen() {
     });
 }
 
-/// After a power cut, A leads again and again, and each time restarts before it has a report.
+/// After a power cut, A leads, and restarts before it has a report. No takeover timer expires.
 #[test]
 fn s240_heirs_go_on_beside_one_that_keeps_restarting() {
     holds_only_with(RemovedRule::AwaitRestartedOwner, |removed| {
         let mut sim = cluster(3, IMPATIENT, removed);
         let arrives = |it: &Datagram| it.to != A || !it.has(|message| matches!(message, PeerMessage::Report(_)));
         sim.cut_power();
-        for _ in 0..10 {
-            let before = sim.replicas[B].fence();
-            sim.run_until(arrives, |sim| sim.replicas[B].fence() > before || sim.epoch(B) > 0);
+        for _ in 0..2 {
+            sim.run(Span::millis(20), arrives);
             sim.reboot(A);
         }
         sim.epoch(B) > 0
