@@ -140,7 +140,7 @@
 //! | S191 | a replica dies, and its cursor fills the backlog | R-DROP | `scenarios`, `mutations` |
 //! | S192 | a cursor gets a name beside an older build, or one comes back afterwards | R-CURSOR | `scenarios` |
 //! | S120 | a journal is set back, and a live server has seen more | R-WITNESS | `scenarios` |
-//! | S121 | a journal is set back, and a later epoch was overheard | R-ONE-MORE | `scenarios` |
+//! | S122 | a journal is set back, and a later epoch was overheard | R-ONE-MORE | `scenarios` |
 //! | S121 | disks are missing, unreadable or swapped, and come back under running servers | R-START, R-SAVE | random schedules |
 //! | S130 | syncs take seconds, on any or all servers, while one crashes or all lose their power | R-WAIT | `scenarios`, [`Faults::All`] |
 //! | S131 | a majority of the disks is steadily slow, or hangs | R-DISK | `scenarios` |
@@ -178,6 +178,9 @@
 //! | S233 | a server dies during its checkpoint | R-STAGGER | `scenarios` |
 //! | S234 | parts or data push records out while a checkpoint waits for the disk | R-CHECKPOINT | `scenarios` |
 //! | S235 | a server abandons its checkpoint to send a snapshot, whose receiver must write one | R-STAGGER | `scenarios` |
+//! | S240 | the leader of a change keeps restarting | R-HEIR | `scenarios` |
+//! | S241 | an heir hears a majority of members, of which one is epochs behind | R-HEIR | `scenarios` |
+//! | S242 | a change needs a frame from behind a black hole that loss hides | R-REPAIR | `scenarios` |
 
 use std::fmt;
 

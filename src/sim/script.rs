@@ -260,7 +260,12 @@ impl Sim {
         )
     }
 
-    fn fresh_with(servers: usize, removed: Option<RemovedRule>, provisional_max: usize, features: Features) -> Self {
+    pub(super) fn fresh_with(
+        servers: usize,
+        removed: Option<RemovedRule>,
+        provisional_max: usize,
+        features: Features,
+    ) -> Self {
         let mut sim = Self {
             replicas: Vec::new(),
             clocks: vec![1_000; servers],

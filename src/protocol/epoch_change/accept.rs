@@ -55,7 +55,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// R-ONE-MORE: a later epoch exists, yet a bare majority with heirs reports no value. Either a higher ballot has
-    /// decided it since, or a journal was set back, and a new value would give that epoch two configurations (S121).
+    /// decided it since, or a journal was set back, and a new value would give that epoch two configurations (S122).
     fn may_have_forgotten_a_value(&self, reporters: ServerSet) -> bool {
         let change = &self.state.change;
         let heirs = change.heirs() & reporters;

@@ -62,6 +62,10 @@ pub enum RemovedRule {
     KeepLongTakeover,
     /// R-HEIR: the ballot of a server that has restarted is given up only on timeout (S240).
     AwaitRestartedOwner,
+    /// R-HEIR: an heir leaves the change to members that cannot vote in its epoch (S241).
+    RelyOnMembersBehind,
+    /// R-REPAIR: an overdue change relies on the path MTU (S242).
+    TrustPathMtu,
     /// R-HEIR: without a failure timeout, nobody opens a stream (S165).
     ReopenOnlyWithTimeout,
     /// R-DEDUP: an ended session is refused like one that is not valid yet (S166).
@@ -154,7 +158,7 @@ pub enum RemovedRule {
     NoOneMore,
     /// R-WITNESS: an heir counts although its journal lacks what was acknowledged (S120).
     NoWitness,
-    /// R-ONE-MORE: a bare majority with heirs proposes a new value although a later epoch was seen (S121).
+    /// R-ONE-MORE: a bare majority with heirs proposes a new value although a later epoch was seen (S122).
     IgnoreLaterEpoch,
     /// R-HEIR: an heir leads ballots that its predecessor may have led (S93).
     HeirLeadsOldBallots,

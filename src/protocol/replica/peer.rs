@@ -1,5 +1,5 @@
 //! What a server has learnt about each of its peers from their headers.
-use ordain_types::{Incarnation, LocalTime, ServerSet, Span, Timestamp};
+use ordain_types::{Epoch, Incarnation, LocalTime, ServerSet, Span, Timestamp};
 use ordain_wire::StateFlags;
 use ordain_wire::header::Header;
 
@@ -13,6 +13,8 @@ pub(crate) struct Peer {
     pub(crate) newest_header: (Incarnation, Timestamp),
     /// The flags in that header's envelope.
     pub(crate) flags: StateFlags,
+    /// The epoch of that header, if the peer was a member of it.
+    pub(crate) member_of: Option<Epoch>,
     /// When the peer was heard again after being suspected. Acknowledgements of earlier frames do not reflect its
     /// normal delay.
     pub(crate) returned_at: LocalTime,

@@ -33,6 +33,7 @@ impl<W: Copy> Replica<W> {
             return false;
         }
         (peer.newest_header, peer.flags) = ((header.inc, header.sent), from.flags());
+        peer.member_of = header.flags.member.then_some(header.epoch);
         self.delayed_acks.on_header(from);
         self.slow_servers.on_header(from);
         let others = self.state.no_vote.without(from.server);

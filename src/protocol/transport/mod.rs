@@ -150,11 +150,11 @@ impl Transport {
     /// The fragments of a body, or `None` if it goes to this peer whole.
     pub(crate) fn fragment<'a>(
         &mut self,
-        to: ServerId,
+        (to, mtu): (ServerId, usize),
         body: &'a [u8],
         features: &PeerFeatures,
     ) -> Option<impl Iterator<Item = Piece<'a>> + use<'a>> {
-        let path_body_max = body_max(self.mtu(to));
+        let path_body_max = body_max(mtu);
         if body.len() <= path_body_max || !self.is_supported_by(to, features) {
             return None;
         }

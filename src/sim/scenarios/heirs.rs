@@ -161,9 +161,9 @@ fn s120_without_the_witness_a_number_is_given_twice() {
 
 const PATIENT: Options = Options { patience: Some(Span::secs(2)), ..ON };
 
-/// S121. B and C decide request 1 and epoch 1, which only C installs. A and B restart, B perhaps from a backup. One of
+/// S122. B and C decide request 1 and epoch 1, which only C installs. A and B restart, B perhaps from a backup. One of
 /// them overhears C before that falls silent. Only B's ballots get reports.
-fn s121(hearer: usize, is_set_back: bool, removed: Option<RemovedRule>) -> (Sim, Option<u64>) {
+fn s122(hearer: usize, is_set_back: bool, removed: Option<RemovedRule>) -> (Sim, Option<u64>) {
     let mut sim = cluster(3, PATIENT, removed);
     let backup = sim.disks[B].clone();
     assert_eq!(try_order(&mut sim, B, 1, LONG, |datagram| datagram.to != A), Some(1));
@@ -184,21 +184,21 @@ fn s121(hearer: usize, is_set_back: bool, removed: Option<RemovedRule>) -> (Sim,
 }
 
 #[test]
-fn s121_a_bare_majority_that_has_forgotten_an_epoch_waits_beyond_its_patience() {
+fn s122_a_bare_majority_that_has_forgotten_an_epoch_waits_beyond_its_patience() {
     for hearer in [A, B] {
-        let (mut sim, number) = s121(hearer, true, None);
+        let (mut sim, number) = s122(hearer, true, None);
         assert_eq!(number, None);
         sim.down.clear();
         order_all(&mut sim, A, [2, 1]);
         heal(&mut sim);
-        assert_eq!(s121(hearer, false, None).1, Some(2), "whole journals have the value");
+        assert_eq!(s122(hearer, false, None).1, Some(2), "whole journals have the value");
     }
 }
 
 #[test]
-fn s121_if_the_later_epoch_is_ignored_a_number_is_given_twice() {
+fn s122_if_the_later_epoch_is_ignored_a_number_is_given_twice() {
     for hearer in [A, B] {
-        assert_eq!(s121(hearer, true, Some(RemovedRule::IgnoreLaterEpoch)).1, Some(1));
+        assert_eq!(s122(hearer, true, Some(RemovedRule::IgnoreLaterEpoch)).1, Some(1));
     }
 }
 

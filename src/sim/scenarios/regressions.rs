@@ -1,7 +1,9 @@
 //! Faults that random schedules have found (S161 and on), each with its fix and without. A seed would not guard them: it
 //! plays another schedule as soon as the simulator or the protocol changes.
 use ordain_protocol::replica::mutations::RemovedRule;
-use ordain_types::{Principal, Refusal, SessionId, Span, Timestamp};
+use ordain_types::{Principal, Refusal, SessionId, Span, Timestamp, TxId};
+use ordain_wire::Features;
+use ordain_wire::path::PathMessage;
 use ordain_wire::peer::PeerMessage;
 
 use super::durable::{IMPATIENT, LONG, ON, all, ask, cluster, is_accept, order_all, try_order};
@@ -85,6 +87,37 @@ fn s240_heirs_go_on_beside_one_that_keeps_restarting() {
             sim.reboot(A);
         }
         sim.epoch(B) > 0
+    });
+}
+
+/// C is promoted, and never learns of it. A restarts, and lacks its own vote to deliver what B has delivered.
+#[test]
+fn s241_an_heir_does_not_rely_on_a_member_that_is_epochs_behind() {
+    holds_only_with(RemovedRule::RelyOnMembersBehind, |removed| {
+        let mut sim = cluster(3, IMPATIENT, removed);
+        let decides = |it: &PeerMessage<'_>| matches!(it, PeerMessage::Accepted(_) | PeerMessage::Config(_));
+        let arrives = |it: &Datagram| it.to != C || !(is_accept(it) || it.has(decides));
+        sim.reboot(C);
+        let heir = sim.replicas[C].sender().incarnation;
+        sim.run_until(arrives, |sim| sim.replicas[B].configuration().unwrap().incarnations()[C] == heir);
+        assert_eq!(try_order(&mut sim, B, 1, LONG, arrives), Some(1));
+        sim.run(Span::millis(100), arrives);
+        sim.reboot(A);
+        try_order(&mut sim, B, 2, LONG, arrives).is_some()
+    });
+}
+
+/// Only C has a long frame, which its links do not carry. Its probes get no replies. B is down.
+#[test]
+fn s242_an_overdue_change_gets_its_frames_through_an_undetected_black_hole() {
+    holds_only_with(RemovedRule::TrustPathMtu, |removed| {
+        let mut sim = Sim::fresh_with(3, removed, 0, Features::ALL).form();
+        let is_probe = |it: &PeerMessage<'_>| matches!(it, PeerMessage::Path(PathMessage::Probe(it)) if it.padding > 0);
+        let arrives = |it: &Datagram| it.from != C || (it.body.len() < 600 && !it.has(is_probe));
+        sim.set_failure_timeout(Span::millis(20));
+        sim.down.push(B);
+        (2..16).for_each(|request| sim.ask_without_turn(C, TxId::new([request; 16]), request.into(), request.into()));
+        try_order(&mut sim, A, 1, Span::secs(3), arrives).is_some() && sim.answers.len() >= 15
     });
 }
 

@@ -82,7 +82,14 @@ impl<W: Copy> Replica<W> {
     /// Whether a majority is heard, but only with heirs. Otherwise the members promote an heir like any learner.
     pub(crate) fn are_heirs_needed(&self, now: Now) -> bool {
         let members = self.members_heard(now).without(self.quorum.me());
-        !self.quorum.is_majority(members)
+        // One that is named, but has not got this far, may never do so (S241).
+        let can_vote = |server: ServerId| {
+            let peer = &self.state.peers[server.index()];
+            peer.member_of >= Some(self.epoch())
+                || peer.heard_in_future.is_some()
+                || self.settings.omits(RemovedRule::RelyOnMembersBehind)
+        };
+        !self.quorum.is_majority(members.filter(can_vote))
             && self.quorum.is_majority((members | self.heirs_heard(now)).with(self.quorum.me()))
     }
 

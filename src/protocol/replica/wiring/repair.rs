@@ -1,6 +1,7 @@
 //! Connects [loss recovery](crate::repair) to the replica: sends NACKs and retransmissions, and answers
 //! NACKs.
 use ordain_types::{FrameNo, LocalTime, ServerId, Span, StreamId};
+use ordain_wire::BodyWriter;
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::frame::put_frame;
 use ordain_wire::peer::{Ask, Gone, Own, Pull};
@@ -17,6 +18,7 @@ use crate::replica::io::{Now, Outbox, To};
 use crate::replica::mutations::RemovedRule;
 use crate::replica::settings::Redundancy;
 use crate::replication::blocked::Blocked;
+use crate::transport::path_mtu::BASE_MTU;
 
 impl<W: Copy> Replica<W> {
     /// The retransmission timeout for a peer: how long its acknowledgement may take before it counts as late.
@@ -265,6 +267,24 @@ impl<W: Copy> Replica<W> {
             });
             assert!(next > start, "frame {next} of {} does not fit a datagram", self.streams[row].id);
         }
+        if next > first && self.overdue_change(now.local).is_some() && !self.settings.omits(RemovedRule::TrustPathMtu) {
+            self.repeat_within_base_mtu(now, to, row, first, out);
+        }
         next.get() - first.get()
+    }
+
+    /// Heavy loss hides a black hole from the probes. A report may still pass, and the change then needs frames that
+    /// only its sender holds (S242).
+    #[cold]
+    fn repeat_within_base_mtu(&mut self, now: Now, to: ServerId, row: usize, frame: FrameNo, out: &mut impl Outbox<W>) {
+        let (header, mut scratch) = (self.header(now), core::mem::take(&mut self.scratch));
+        let (mut body, bytes) = (BodyWriter::new(&mut scratch), self.streams[row].store.bytes(frame));
+        let fits = header.put(&mut body).and_then(|()| put_frame(&mut body, bytes.unwrap_or_default()));
+        assert!(fits.is_ok(), "frame {frame} has just fitted a datagram");
+        let len = body.len();
+        if !self.send_fragments((to, BASE_MTU), &scratch[..len], out) {
+            self.send_body(To::One(to), &scratch[..len], out);
+        }
+        self.scratch = scratch;
     }
 }

@@ -52,13 +52,18 @@ impl<W: Copy> Replica<W> {
             return out.datagram(to, self.sender(), body);
         };
         for peer in recipients {
-            if let Some(fragments) = self.transport.fragment(peer, body, &self.state.features) {
-                self.counters.datagrams_cut += 1;
-                fragments.for_each(|fragment| self.send_path_message(peer, &PathMessage::Piece(fragment), out));
-            } else {
+            if !self.send_fragments((peer, self.transport.mtu(peer)), body, out) {
                 out.datagram(To::One(peer), self.sender(), body);
             }
         }
+    }
+
+    /// Sends a body in fragments for a path with this MTU. Returns false if it would go whole.
+    pub(crate) fn send_fragments(&mut self, path: (ServerId, usize), body: &[u8], out: &mut impl Outbox<W>) -> bool {
+        let Some(fragments) = self.transport.fragment(path, body, &self.state.features) else { return false };
+        self.counters.datagrams_cut += 1;
+        fragments.for_each(|fragment| self.send_path_message(path.0, &PathMessage::Piece(fragment), out));
+        true
     }
 
     #[inline(never)]
