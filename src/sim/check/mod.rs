@@ -441,7 +441,7 @@ impl Checks {
 
     /// I2 and I8 at the author: a new frame's timestamps are above all earlier ones in its stream, above every promise
     /// and, while the stream is open, above everything delivered anywhere.
-    fn own_frames(&mut self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
+    pub(crate) fn own_frames(&mut self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
         let clock = replica.hlc().get();
         hold!(clock >= self.views[server].clock, "hlc", "of server {} fell to {clock}", server + 1);
         self.views[server].clock = clock;

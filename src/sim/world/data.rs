@@ -142,11 +142,12 @@ impl World {
         self.are_users_done() && self.are_data_limits_settled()
     }
 
-    /// Whether a running older build keeps data out of force (R-DATA). Its upgrade may need all other servers up.
+    /// Whether an older build keeps data out of force (R-DATA), as it does until its successor is heard. Its upgrade
+    /// may need all other servers up.
     pub(super) fn data_awaits_upgrade(&self) -> bool {
         self.data.is_some()
             && !self.checks.has_stamped_data
-            && self.servers.iter().any(|server| !server.dead && is_older(&server.replica))
+            && self.servers.iter().any(|server| is_older(&server.replica))
     }
 
     /// An operator upgrades a server, if that runs a build without data.

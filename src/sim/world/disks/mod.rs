@@ -301,6 +301,9 @@ impl World {
             let synced = disk.process.writer.as_ref().map(Writer::synced).unwrap_or_default();
             let stopping = Stopping::new(&node.replica, disk.process.read, synced, disk.state.remembered);
             let has_state = node.replica.save_state(node.clock.read(self.now).local, &mut saved);
+            if self.checks.is_living(server) {
+                self.checks.own_frames(server, &node.replica).expect("the frame that saving closes is like any other");
+            }
             let records = std::iter::successors(Record::split(&saved.journal), |(_, rest)| Record::split(rest));
             match stopping.save(disk.files.clone(), random, |append| {
                 records.for_each(|(Record { kind, body }, _)| append(&kind.head(body), body));
@@ -568,7 +571,7 @@ impl World {
         (disk.holds_vote, disk.lies) = (false, disk.lies || may_lie);
         disk.files = disk.backup.take().filter(|_| may_lie).unwrap_or_default();
         // Mostly a backup of the whole host, which the lineage cannot expose.
-        let is_whole_host = self.schedule.faults != crate::Faults::All || !self.schedule.seed.is_multiple_of(11);
+        let is_whole_host = random.u32(0..10) > 0;
         disk.state.lineage.take_if(|_| may_lie && is_whole_host);
         disk.files.cut_power(Loss::Nothing, random);
         if may_lie && random.u32(0..4) == 0 {
