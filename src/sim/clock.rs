@@ -31,6 +31,11 @@ impl Resolution {
         self.unit_ns == 1
     }
 
+    /// Whether a reading stays the same for longer than a step takes.
+    pub(super) const fn has_ties(self) -> bool {
+        self.unit_ns * self.step >= 10_000
+    }
+
     /// Draws how clocks count.
     pub(super) fn draw(rng: &mut fastrand::Rng) -> Self {
         let drawn = rng.u32(0..8);

@@ -142,7 +142,10 @@ fn schedules_with_all_faults_violate_nothing() {
     assert!(tally.distances >= tally.schedules / 20, "{tally:?}");
     assert!(tally.runs_split_by_cuts + disks.runs_split_by_cuts >= 20, "{tally:?} {disks:?}");
     assert!(tally.runs_split_by_snapshots + disks.runs_split_by_snapshots >= 15, "{tally:?} {disks:?}");
-    assert!(tally.runs_split_by_promises >= 60 && disks.runs_split_by_promises >= 5, "{tally:?} {disks:?}");
+    assert!(
+        tally.runs_split_by_promises >= 60 && disks.runs_split_by_promises >= disks.schedules / 100,
+        "{tally:?} {disks:?}"
+    );
     assert!(tally.kept_out >= tally.with_data / 50, "{tally:?}");
     for it in [tally, disks] {
         assert_enough_data(&it);

@@ -30,27 +30,25 @@ pub(super) struct Splits {
     held: Option<Datagram>,
 }
 
+/// A promise splits a run only where timestamps tie. Few schedules have both such clocks and disks, so most of those
+/// have bursts.
+pub(super) fn draw_consent(seed: u64, has_ties_and_disks: bool) -> Consent {
+    match fastrand::Rng::with_seed(seed ^ !SALT).u32(0..4) {
+        0 => Consent::Given,
+        1 | 2 if has_ties_and_disks => Consent::Given,
+        1 => Consent::IfNew,
+        _ => Consent::Never,
+    }
+}
+
 impl World {
-    fn draws_of_runs(&self) -> (u32, fastrand::Rng) {
-        let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ SALT);
-        (random.u32(0..4), random)
-    }
-
-    pub(super) fn consent_to_runs(&self) -> Consent {
-        match self.draws_of_runs().0 {
-            0 => Consent::Given,
-            1 => Consent::IfNew,
-            _ => Consent::Never,
-        }
-    }
-
     pub(crate) fn has_bursts(&self) -> bool {
-        self.consent_to_runs() == Consent::Given
+        self.consent_to_runs == Consent::Given
     }
 
     pub(super) fn draw_bursts(&mut self) {
         if self.has_bursts() {
-            let (_, mut random) = self.draws_of_runs();
+            let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ SALT);
             (0..random.u32(1..=3)).for_each(|_| self.workload.add_bursts(&mut random));
             let may_mute = random.bool() && self.swarm.pick(&mut random, &[(Fault::Cut, 1)]).is_some();
             let can_be = self.schedule.faults == Faults::All && self.schedule.restarts == 0;

@@ -11,7 +11,7 @@ use ordain_flow as flow;
 use ordain_keys::keyring::Keyring;
 use ordain_protocol::failure_detector::timeout;
 use ordain_protocol::ledger::Limits;
-use ordain_protocol::replica::{Insurance, Redundancy, Replica, Settings};
+use ordain_protocol::replica::{Consent, Insurance, Redundancy, Replica, Settings};
 use ordain_server::order::Waiter;
 use ordain_types::{Instance, PARTICIPANTS_MAX, ServerId, Span};
 use ordain_wire::auth::ClusterKey;
@@ -194,6 +194,7 @@ pub struct World {
     disks: Option<Disks>,
     data: Option<DataUse>,
     splits: Option<bursts::Splits>,
+    consent_to_runs: Consent,
 }
 
 impl World {
@@ -268,6 +269,7 @@ impl World {
             slowdowns,
             slow_disks: None,
             data,
+            consent_to_runs: Consent::Never,
             splits: None,
             flapping: None,
             rng,
@@ -311,6 +313,7 @@ impl World {
         // Senders then have a timeout, which the servers must be able to meet.
         self.rights = Rights::draw(&self.schedule).filter(|_| self.slow_disks.is_none() && !self.distances.are_drawn());
         let resolution = Resolution::draw(&mut self.rng);
+        self.consent_to_runs = bursts::draw_consent(self.schedule.seed, resolution.has_ties() && self.disks.is_some());
         self.draw_marathon(&mut servers, resolution);
         self.draw_bursts();
         self.draw_origin();

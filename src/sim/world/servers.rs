@@ -89,7 +89,7 @@ impl World {
         let (access, depth) = ((&self.keyring, encryption, self.writers()), [8, 16, 64][self.rng.usize(0..3)]);
         let synchronization = clock_settings(&settings);
         let mut roles = Roles::new(&mut host, (settings, synchronization), peers, access, depth, StepOutput::default());
-        roles.consent_to_runs(self.consent_to_runs());
+        roles.consent_to_runs(self.consent_to_runs);
         Server {
             replica: Box::new(roles),
             host,
