@@ -181,6 +181,9 @@
 //! | S240 | the leader of a change keeps restarting | R-HEIR | `scenarios` |
 //! | S241 | an heir hears a majority of members, of which one is epochs behind | R-HEIR | `scenarios` |
 //! | S242 | a change needs a frame from behind a black hole that loss hides | R-REPAIR | `scenarios` |
+//! | S243 | the disk of a leading heir hangs, with the journal off | R-SAVE | `scenarios` |
+//! | S244 | an heir lacks a frame that only a dead server may hold | R-REPAIR | `scenarios` |
+//! | S245 | a member hears the others, but cannot follow them into their epoch | `requests::admission` | `scenarios` |
 
 use std::fmt;
 

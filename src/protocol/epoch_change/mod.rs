@@ -216,6 +216,14 @@ impl<W: Copy> Replica<W> {
         (self.fence() != 0 && is_overdue()).then(|| self.state.change.takeover.awaited())
     }
 
+    /// Whether the others have gone on, and this server has long failed to follow. Its clients must fail over (S245).
+    #[inline]
+    pub(crate) fn is_left_behind(&self, now: LocalTime) -> bool {
+        self.is_behind()
+            && self.overdue_change(now).is_some()
+            && !self.settings.omits(RemovedRule::OverloadedWhileBehind)
+    }
+
     /// A human-readable description of the change in progress.
     #[must_use]
     pub fn changing(&self) -> String {

@@ -123,6 +123,8 @@ pub(crate) struct Change {
     trusts_journals: bool,
     /// A peer has asked for the next configuration, which it does only if it has seen a later epoch.
     pub(super) is_outcome_requested: bool,
+    /// R-SAVE: this heir's journal is off, and its disk has not synced the removal of the saved state for long.
+    pub(crate) is_removal_stalled: bool,
 }
 
 /// The acceptor.

@@ -59,8 +59,8 @@ impl Sources {
     }
 
     /// If only a snapshot can help now: the peers that replied GONE, which are able to send one.
-    pub(crate) fn exhausted(&self) -> Option<ServerSet> {
-        let left = (self.holders & self.peers) - self.suspects - self.gone;
+    pub(crate) fn exhausted(&self, among: ServerSet) -> Option<ServerSet> {
+        let left = (self.holders & self.peers & among) - self.suspects - self.gone;
         (!self.gone.is_empty() && (left.is_empty() || self.tries >= PULLS_AFTER_GONE)).then_some(self.gone)
     }
 }

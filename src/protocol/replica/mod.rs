@@ -304,7 +304,7 @@ impl<W: Copy> Replica<W> {
             .with(StateFlags::SYNCING, self.is_syncing_vote())
             .with(StateFlags::CHECKPOINT, self.journal.claims_turn())
             .with(StateFlags::DURABLE, matches!(health, Health::Synced))
-            .with(StateFlags::NO_VOTE, matches!(health, Health::Rewriting | Health::Stalled | Health::Failed));
+            .with(StateFlags::NO_VOTE, self.journal.withholds_votes() || self.state.change.is_removal_stalled);
         let speaks = flags.beside(self.settings.speaks);
         Sender { server: self.settings.me, incarnation: self.incarnation, instance: self.instance(), speaks }
     }

@@ -66,6 +66,12 @@ pub enum RemovedRule {
     RelyOnMembersBehind,
     /// R-REPAIR: an overdue change relies on the path MTU (S242).
     TrustPathMtu,
+    /// R-SAVE: the removal of a saved state never counts as stalled (S243).
+    RemovalNeverStalls,
+    /// R-REPAIR: an heir waits for frames from servers that it does not hear (S244).
+    PullFromUnheard,
+    /// A member that is stuck in a past epoch calls itself overloaded (S245).
+    OverloadedWhileBehind,
     /// R-HEIR: without a failure timeout, nobody opens a stream (S165).
     ReopenOnlyWithTimeout,
     /// R-DEDUP: an ended session is refused like one that is not valid yet (S166).

@@ -277,7 +277,7 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
     ) {
         let (key, body) = (request.key(), digests.take(request.participants, data));
-        let has_quorum = self.has_quorum(now);
+        let has_quorum = self.has_quorum(now) && !self.is_left_behind(now.local);
         if let Some(waiting) = self.in_flight.find(&key) {
             if waiting.tx == request.tx && waiting.body == body {
                 waiting.waiter = Some(waiter);

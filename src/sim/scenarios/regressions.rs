@@ -1,5 +1,6 @@
 //! Faults that random schedules have found (S161 and on), each with its fix and without. A seed would not guard them: it
 //! plays another schedule as soon as the simulator or the protocol changes.
+use ordain_protocol::journal::Options;
 use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_types::{Principal, Refusal, SessionId, Span, Timestamp, TxId};
 use ordain_wire::Features;
@@ -90,20 +91,26 @@ fn s240_heirs_go_on_beside_one_that_keeps_restarting() {
     });
 }
 
+fn hides_outcome_from_c(datagram: &Datagram) -> bool {
+    let tells = |it: &PeerMessage<'_>| matches!(it, PeerMessage::Accepted(_) | PeerMessage::Config(_));
+    datagram.to != C || !(is_accept(datagram) || datagram.has(tells))
+}
+
 /// C is promoted, and never learns of it. A restarts, and lacks its own vote to deliver what B has delivered.
 #[test]
 fn s241_an_heir_does_not_rely_on_a_member_that_is_epochs_behind() {
     holds_only_with(RemovedRule::RelyOnMembersBehind, |removed| {
         let mut sim = cluster(3, IMPATIENT, removed);
-        let decides = |it: &PeerMessage<'_>| matches!(it, PeerMessage::Accepted(_) | PeerMessage::Config(_));
-        let arrives = |it: &Datagram| it.to != C || !(is_accept(it) || it.has(decides));
+        let arrives = hides_outcome_from_c;
         sim.reboot(C);
         let heir = sim.replicas[C].sender().incarnation;
         sim.run_until(arrives, |sim| sim.replicas[B].configuration().unwrap().incarnations()[C] == heir);
-        assert_eq!(try_order(&mut sim, B, 1, LONG, arrives), Some(1));
-        sim.run(Span::millis(100), arrives);
+        for request in [1, 2] {
+            assert!(try_order(&mut sim, B, request, LONG, arrives).is_some());
+            sim.run(Span::millis(100), arrives);
+        }
         sim.reboot(A);
-        try_order(&mut sim, B, 2, LONG, arrives).is_some()
+        try_order(&mut sim, B, 3, LONG, arrives).is_some()
     });
 }
 
@@ -118,6 +125,45 @@ fn s242_an_overdue_change_gets_its_frames_through_an_undetected_black_hole() {
         sim.down.push(B);
         (2..16).for_each(|request| sim.ask_without_turn(C, TxId::new([request; 16]), request.into(), request.into()));
         try_order(&mut sim, A, 1, Span::secs(3), arrives).is_some() && sim.answers.len() >= 15
+    });
+}
+
+/// All are stopped with their journals off. A then leads, but its disk hangs.
+#[test]
+fn s243_heirs_go_on_beside_one_that_cannot_remove_its_saved_state() {
+    holds_only_with(RemovedRule::RemovalNeverStalls, |removed| {
+        let mut sim = cluster(3, Options { is_on: false, ..IMPATIENT }, removed);
+        [A, B, C].into_iter().for_each(|server| sim.stop_and_save(server));
+        sim.cut_power();
+        sim.disks[A].is_frozen = true;
+        try_order(&mut sim, B, 1, Span::secs(3), all).is_some()
+    });
+}
+
+/// A lacks frames that B's saved state has dropped. C stays down, so nobody should wait for its reply.
+#[test]
+fn s244_an_heir_asks_for_a_snapshot_once_all_that_it_hears_lack_a_frame() {
+    holds_only_with(RemovedRule::PullFromUnheard, |removed| {
+        let mut sim = cluster(3, Options { is_on: false, ..IMPATIENT }, removed);
+        assert_eq!(try_order(&mut sim, B, 1, LONG, |it| it.to != A || it.frames().is_empty()), Some(1));
+        [A, B].into_iter().for_each(|server| sim.stop_and_save(server));
+        sim.cut_power();
+        sim.down.push(C);
+        sim.run_until(all, |sim| sim.replicas[A].is_member());
+        assert_eq!(sim.replicas[A].counters().catch_ups, 1);
+        sim.replicas[A].counters().pulls_sent <= 3
+    });
+}
+
+/// C promises a ballot and hears its peers, but never the outcome.
+#[test]
+fn s245_a_member_that_is_stuck_in_a_past_epoch_sends_its_clients_away() {
+    holds_only_with(RemovedRule::OverloadedWhileBehind, |removed| {
+        let mut sim = cluster(3, ON, removed);
+        sim.begin_change(A);
+        sim.run(Span::millis(1_100), hides_outcome_from_c);
+        ask(&mut sim, C, 1);
+        matches!(sim.refusals[..], [(1, refused)] if refused.why == Refusal::NoQuorum)
     });
 }
 

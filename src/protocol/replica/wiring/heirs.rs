@@ -103,6 +103,10 @@ impl<W: Copy> Replica<W> {
 
     /// An heir begins a change once it is needed. Returns when to call again.
     pub(crate) fn poll_heir(&mut self, now: Now) -> LocalTime {
+        self.state.change.is_removal_stalled = !self.journal.is_on()
+            && self.is_syncing_vote()
+            && self.overdue_change(now.local).is_some()
+            && !self.settings.omits(RemovedRule::RemovalNeverStalls);
         let change = &self.state.change;
         let may_lead = !change.has_promised_here() && change.decided().is_none() && !self.journal.withholds_votes();
         let is_needed = may_lead && self.are_heirs_needed(now);

@@ -99,7 +99,10 @@ impl<W: Copy> Replica<W> {
         self.send_pulls(now, stream, target, &burst, out);
         // A later configuration may end the stream before that frame.
         let is_needed = !self.is_behind() || frame <= self.required_len(row);
-        if let Some(senders) = sources.exhausted().filter(|_| is_needed) {
+        // An heir has no failure detector, and the order waits for it (S244).
+        let is_awaited = self.is_heir() && self.fence() != 0 && !self.settings.omits(RemovedRule::PullFromUnheard);
+        let among = if is_awaited { self.snapshot_sources(now) } else { self.quorum.all() };
+        if let Some(senders) = sources.exhausted(among).filter(|_| is_needed) {
             self.catch_up_by_snapshot(now, SnapshotReason::Gone { stream, frame }, senders, out);
         }
     }

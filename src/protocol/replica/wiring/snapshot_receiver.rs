@@ -73,7 +73,7 @@ impl<W: Copy> Replica<W> {
         })
     }
 
-    fn snapshot_sources(&self, now: Now) -> ServerSet {
+    pub(super) fn snapshot_sources(&self, now: Now) -> ServerSet {
         self.members_heard(now) | self.heirs_heard(now)
     }
 
