@@ -184,6 +184,7 @@
 //! | S243 | the disk of a leading heir hangs, with the journal off | R-SAVE | `scenarios` |
 //! | S244 | an heir lacks a frame that only a dead server may hold | R-REPAIR | `scenarios` |
 //! | S245 | a member hears the others, but cannot follow them into their epoch | `requests::admission` | `scenarios` |
+//! | S246 | a right is revoked, and a snapshot has emptied the table of requests in flight | R-RIGHTS | `scenarios` |
 
 use std::fmt;
 

@@ -453,26 +453,36 @@ impl Sim {
 
     /// The same for a run that begins with number `request`. Returns how many requests were handled.
     pub(super) fn ask_run(&mut self, server: usize, run: &[TxId], request: u64, waiter: u32) -> usize {
-        let (participants, mut tail, mut len, mut taken) = (Participants::held(&[[1, 0, 0, 0]]), [0; 4_096], 0, 0);
+        let (participants, mut tail, mut len, mut taken) =
+            (Self::request(run[0], request).participants, [0; 4_096], 0, 0);
         for &tx in &run[1..] {
             len += TailEntry { tx, participants, data: &self.data }.write(&mut tail[len..]).unwrap();
         }
         let (tx, tail) = (run[0], Tail::new(&tail[..len], run.len() - 1));
         let (since, data) = (self.since, self.data.clone());
         self.with(server, |replica, now, output| {
-            let request = Request {
-                principal: Principal::new(1),
-                session: SessionId { created: Timestamp::new(900), nonce: 7 },
-                request: RequestNo::new(request),
-                tx,
-                participants,
-                depth: 0,
-                instance: Instance::NONE,
-                is_retry: false,
-            };
+            let request = Self::request(tx, request);
             taken = replica.request_run(now, (&request, &data, tail), Default::default(), since, waiter, output);
         });
         1 + taken
+    }
+
+    /// A request whose principal lacks the right.
+    pub(super) fn ask_without_right(&mut self, server: usize, tx: TxId, request: u64) {
+        self.with(server, |replica, _, output| _ = replica.forbid(&Self::request(tx, request), None, &[], 0, output));
+    }
+
+    fn request(tx: TxId, number: u64) -> Request<'static> {
+        Request {
+            principal: Principal::new(1),
+            session: SessionId { created: Timestamp::new(900), nonce: 7 },
+            request: RequestNo::new(number),
+            tx,
+            participants: Participants::held(&[[1, 0, 0, 0]]),
+            depth: 0,
+            instance: Instance::NONE,
+            is_retry: false,
+        }
     }
 
     /// Delivers one datagram, then runs its receiver's turn.

@@ -303,6 +303,13 @@ impl Streams {
         self.released = ts;
     }
 
+    /// Whether this server may have admitted an undelivered entry that is not in the in-flight table: one of a
+    /// predecessor, or one that was released.
+    pub(crate) fn may_hold_unawaited(&self) -> bool {
+        let is_released = |row: usize| self[row].head().is_some_and(|ts| ts <= self.released);
+        self.closed_rows().any(|row| !self[row].is_delivered()) || self.own_row().is_some_and(is_released)
+    }
+
     /// The row that new entries are appended to: this server's open stream. Without one, they are parked past the end
     /// of its last closed stream, where they are not sent, and move into the next stream that opens.
     fn written(&self) -> Option<usize> {

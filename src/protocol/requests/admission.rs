@@ -183,10 +183,8 @@ impl<W: Copy> Replica<W> {
         let is_late = since.is_some_and(|since| since.next() < self.ledger.ids_from());
         let why = if is_late || self.ledger.has_id(tx) {
             (Refusal::WindowExceeded, 0)
-        } else if self.streams.closed_rows().any(|row| !self.streams[row].is_delivered())
-            && !self.settings.omits(RemovedRule::ForbidAdmitted)
-        {
-            // R-RIGHTS: this server's predecessor may have admitted it, under other rules.
+        } else if self.streams.may_hold_unawaited() && !self.settings.omits(RemovedRule::ForbidAdmitted) {
+            // R-RIGHTS: it may have been admitted under other rules, before a restart or a snapshot (S150, S246).
             (Refusal::NotMember, 0)
         } else {
             (Cause::Forbidden.refusal(), Cause::Forbidden.detail())

@@ -1,7 +1,7 @@
 //! R-ROOM (S48, S49, S160): rings of frames that are full when they are needed.
 use ordain_protocol::replica::Insurance;
 use ordain_protocol::replica::mutations::RemovedRule;
-use ordain_types::Span;
+use ordain_types::{Refusal, Span, TxId};
 use ordain_wire::peer::PeerMessage;
 
 use super::durable::{LONG, all, ask, order_all, try_order};
@@ -48,17 +48,43 @@ fn s48_delivered_frames_give_way_to_those_that_a_change_needs() {
     assert_eq!(s48(Some(RemovedRule::KeepDelivered)), None);
 }
 
-/// S49. For lack of C's promises, B falls so many frames `behind`. C dies, and A stamps all that it may.
-fn s49(behind: u32, removed: Option<RemovedRule>) -> Option<(u64, u64)> {
+fn lacks_promises_of_c(it: &Datagram) -> bool {
+    it.to != B || (it.from == A && !it.has(|it| matches!(it, PeerMessage::Own(_))))
+}
+
+/// For lack of C's promises, B falls so many frames `behind`. C dies, and A stamps all that it may.
+fn fall_behind(behind: u32, removed: Option<RemovedRule>) -> Sim {
     let mut sim = cluster(1, removed);
-    let arrives = |it: &Datagram| it.to != B || (it.from == A && !it.has(|it| matches!(it, PeerMessage::Own(_))));
     for request in 1..=behind {
-        assert_eq!(try_order(&mut sim, A, request, LONG, arrives), Some(request.into()));
+        assert_eq!(try_order(&mut sim, A, request, LONG, lacks_promises_of_c), Some(request.into()));
     }
     sim.down.push(C);
     (1..=2 * RING).for_each(|more| ask(&mut sim, A, behind + more));
     sim.set_failure_timeout(D);
-    cost_of(&mut sim, 1, arrives)
+    sim
+}
+
+fn s49(behind: u32, removed: Option<RemovedRule>) -> Option<(u64, u64)> {
+    cost_of(&mut fall_behind(behind, removed), 1, lacks_promises_of_c)
+}
+
+/// R-RIGHTS. B admits a request, and forgets its client when it installs a snapshot. The right is then revoked.
+#[test]
+fn s246_what_was_admitted_before_a_snapshot_is_not_forbidden() {
+    for (removed, told) in [(None, Refusal::NotMember), (Some(RemovedRule::ForbidAdmitted), Refusal::Malformed)] {
+        let (mut sim, tx, request) = (fall_behind(RING - 1, removed), TxId::new([b'x'; 16]), u64::from(RING) + 60);
+        sim.ask_for(B, tx, request, 0);
+        let mut has_begun = false;
+        let keeps_change_open = |it: &Datagram| {
+            has_begun |= it.has(|it| matches!(it, PeerMessage::Snap(_)));
+            lacks_promises_of_c(it) && (!has_begun || it.frames().is_empty())
+        };
+        sim.run_until(keeps_change_open, |sim| sim.replicas[B].counters().catch_ups == 1);
+        sim.refusals.clear();
+        sim.ask_without_right(B, tx, request);
+        assert_eq!((sim.epoch(B), sim.refusals[0].1.why), (0, told));
+        sim.run_until(all, |sim| sim.order(B).contains('x'));
+    }
 }
 
 #[test]
