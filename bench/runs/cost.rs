@@ -68,10 +68,13 @@ fn one_in_flight(cluster: &Cluster, duration: Span) -> Result<Metrics, Failure> 
         }
         Ok::<_, String>(sent)
     };
-    let threads: Vec<_> = clients.into_iter().map(|client| thread::spawn(move || send(client))).collect();
-    let sent = threads.into_iter().map(|thread| thread.join().map_err(|_| "a client panicked".to_owned())?);
+    let sent = thread::scope(|scope| {
+        let threads: Vec<_> = clients.into_iter().map(|client| scope.spawn(move || send(client))).collect();
+        let sent = threads.into_iter().map(|thread| thread.join().map_err(|_| "a client panicked".to_owned())?);
+        sent.sum::<Result<u64, _>>()
+    })?;
     // The meter does not count threads that have ended, so the clients' time is left out.
-    let (ordered, (_, servers)) = (count(sent.sum::<Result<u64, _>>()?), meter.used_us());
+    let (ordered, (_, servers)) = (count(sent), meter.used_us());
     Ok(Metrics::from([
         ("ordered_per_s", ordered * 1e9 / count(duration.get())),
         ("server_cpu_us", servers / ordered),
