@@ -62,6 +62,14 @@ fn loom_two_slots_four_items_arrive_whole_and_in_order() {
 }
 
 #[test]
+fn loom_items_arrive_whole_and_in_order_wherever_the_ring_is_rewound() {
+    four_items_arrive_whole_and_in_order(|tx, value| {
+        tx.rewind(1);
+        u32::from(tx.push(value).is_ok())
+    });
+}
+
+#[test]
 fn loom_two_slots_four_items_pushed_in_batches_arrive_whole_and_in_order() {
     four_items_arrive_whole_and_in_order(|tx, value| {
         let mut next = value;

@@ -10,6 +10,9 @@
 use super::ring::{Consumer, Full, Producer, ring};
 use super::waker::Waker;
 
+/// Rewinding reads the reader's cache line, so it waits for so many messages.
+const REWIND_AFTER: usize = 32;
+
 /// The writing end of a link.
 #[derive(Debug)]
 pub struct Outlet<T> {
@@ -45,6 +48,7 @@ impl<T> Outlet<T> {
     /// [`Full`], counted; `fill` is not called.
     #[inline(always)]
     pub fn push_with(&mut self, fill: impl FnOnce(&mut T)) -> Result<(), Full> {
+        self.rewind();
         self.ring.push_with(fill)?;
         self.must_wake = true;
         Ok(())
@@ -64,8 +68,17 @@ impl<T> Outlet<T> {
     /// As [`Producer::push_weighted`].
     #[inline(always)]
     pub fn push_weighted(&mut self, fill: impl FnOnce(&mut T) -> usize) {
+        self.rewind();
         self.ring.push_weighted(fill);
         self.must_wake = true;
+    }
+
+    /// Before a turn's first message, the reader has usually taken all others.
+    #[inline(always)]
+    fn rewind(&mut self) {
+        if !self.must_wake {
+            self.ring.rewind(REWIND_AFTER);
+        }
     }
 
     /// How many slots are free, up to `most`.

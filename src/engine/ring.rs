@@ -37,6 +37,8 @@ struct Shared<T> {
     mask: usize,
     /// Messages ever published; the producer writes it.
     tail: CachePadded<AtomicUsize>,
+    /// The number of a message that lies in the first slot. The producer writes it, and only while the ring is empty.
+    origin: CachePadded<AtomicUsize>,
     /// Messages ever taken; the consumer writes it.
     head: CachePadded<AtomicUsize>,
 }
@@ -64,6 +66,7 @@ unsafe impl<T: Send> Sync for Shared<T> {}
 pub struct Producer<T> {
     shared: Arc<Shared<T>>,
     tail: usize,
+    origin: usize,
     cached_head: usize,
     capacity: usize,
     refused: u64,
@@ -110,11 +113,13 @@ pub fn ring<T: Default + Send>(capacity: usize) -> (Producer<T>, Consumer<T>) {
         slots: (0..capacity).map(|_| UnsafeCell::new(T::default())).collect(),
         mask: capacity - 1,
         tail: CachePadded::new(AtomicUsize::new(0)),
+        origin: CachePadded::new(AtomicUsize::new(0)),
         head: CachePadded::new(AtomicUsize::new(0)),
     });
     let producer = Producer {
         shared: Arc::clone(&shared),
         tail: 0,
+        origin: 0,
         cached_head: 0,
         capacity,
         refused: 0,
@@ -155,6 +160,21 @@ impl<T> Producer<T> {
         assert!((1..=free).contains(&weight), "{weight} messages for {free} slots");
         self.tail = self.tail.wrapping_add(weight - 1);
         self.publish();
+        if weight > 1 {
+            // Such messages are long, and skip the slots that `fill_next` has prefetched.
+            prefetch_start(&self.shared.slots[self.tail.wrapping_sub(self.origin) & self.shared.mask], usize::MAX);
+        }
+    }
+
+    /// Goes back to the first slot, if the ring is empty and has moved on by `least`. A ring is sized for stalls; this keeps
+    /// its usual traffic in a few slots, and those in the cache.
+    #[inline]
+    pub(crate) fn rewind(&mut self, least: usize) {
+        if self.tail.wrapping_sub(self.origin) >= least && self.is_empty() {
+            self.origin = self.tail;
+            // `publish` orders it before the next message.
+            self.shared.origin.store(self.tail, Ordering::Relaxed);
+        }
     }
 
     /// How many slots are free, up to `most`.
@@ -248,8 +268,9 @@ impl<T> Producer<T> {
 
     #[inline(always)]
     fn fill_next(&mut self, fill: impl FnOnce(&mut T)) {
-        prefetch_start(&self.shared.slots[self.tail.wrapping_add(AHEAD) & self.shared.mask], PREFETCHED);
-        let slot = &self.shared.slots[self.tail & self.shared.mask];
+        let at = self.tail.wrapping_sub(self.origin);
+        prefetch_start(&self.shared.slots[at.wrapping_add(AHEAD) & self.shared.mask], PREFETCHED);
+        let slot = &self.shared.slots[at & self.shared.mask];
         slot.with_mut(
             #[inline(always)]
             |slot| {
@@ -274,7 +295,7 @@ impl<T> Consumer<T> {
     pub fn pop_batch(&mut self, max: usize, mut take: impl FnMut(&mut T)) -> usize {
         let count = self.ready().min(max);
         for step in 0..count {
-            let slot = &self.shared.slots[self.head.wrapping_add(step) & self.shared.mask];
+            let slot = self.slot(step);
             // SAFETY: the slot lies between head and the published tail: the producer leaves it alone until given back.
             slot.with_mut(|slot| take(unsafe { &mut *slot }));
         }
@@ -294,7 +315,7 @@ impl<T> Consumer<T> {
     pub fn pop_weighted(&mut self, max: usize, mut take: impl FnMut(&mut T) -> usize) -> usize {
         let (ready, mut taken) = (self.ready(), 0);
         while taken < ready.min(max) {
-            let slot = &self.shared.slots[self.head.wrapping_add(taken) & self.shared.mask];
+            let slot = self.slot(taken);
             // SAFETY: the slot lies between head and the published tail: the producer leaves it alone until given back.
             taken += slot.with_mut(|slot| take(unsafe { &mut *slot })).max(1);
         }
@@ -323,6 +344,13 @@ impl<T> Consumer<T> {
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.shared.mask + 1
+    }
+
+    /// The slot of a message that is ready. While there is one, the origin stays.
+    #[inline(always)]
+    fn slot(&self, step: usize) -> &UnsafeCell<T> {
+        let first = self.head.wrapping_sub(self.shared.origin.load(Ordering::Relaxed));
+        &self.shared.slots[first.wrapping_add(step) & self.shared.mask]
     }
 
     /// The number of messages known to be ready. Reads the producer's index only if the cached one shows none.
