@@ -22,16 +22,17 @@
 
 use alloc::boxed::Box;
 use alloc::vec;
+use core::ops::Range;
 
 use ordain_types::{NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Refusal};
 use ordain_wire::frame::IdShare;
-use ordain_wire::snapshot::{COUNTED, DataRow, Head, NodeRow, PIECE_PARTS, PartFields, RecordRow, Row};
+use ordain_wire::snapshot::{COUNTED, DataRow, Head, NodeRow, PIECE_BYTES, PIECE_PARTS, PartFields, RecordRow, Row};
 use ordain_wire::{Features, Few};
 use thiserror::Error;
 
 use super::data::rows::{self, DATA_ROWS, DataLoader};
 use super::participants::{LEVELS, SequenceEnd, anchor_below, level_of};
-use super::records::{Link, PartRow};
+use super::records::{Link, PartRow, Record};
 use super::state::{Counters, INITIAL_HASH, Ledger, hash_slot};
 
 /// A session takes two rows: its fields with the first half of its window, then the second half.
@@ -44,6 +45,7 @@ const RECORD_ROWS: u64 = PARTICIPANTS_MAX.div_ceil(PIECE_PARTS) as u64;
 pub struct Snapshot {
     number: u64,
     head: Head,
+    records_start: u64,
     /// The end positions (exclusive) of the records, participants, sessions, tombstones and counts, and of the whole.
     records_end: u64,
     participants_end: u64,
@@ -139,6 +141,7 @@ impl Ledger {
         Snapshot {
             number: self.snapshots,
             head,
+            records_start: heads,
             records_end,
             participants_end,
             sessions_end,
@@ -194,6 +197,14 @@ impl Ledger {
         let end = snapshot.end.min(from.saturating_add(most));
         let (mut at, mut steps) = (from, 0);
         while at < end && steps < steps_max {
+            if (snapshot.records_start..snapshot.records_end).contains(&at) {
+                let last = end.min(snapshot.records_end);
+                at = self.tell_records(snapshot, at..last, &mut put)?;
+                if at < last {
+                    break;
+                }
+                continue;
+            }
             if let Some(row) = self.row(snapshot, at, &mut steps)?
                 && !put(&row)
             {
@@ -204,14 +215,13 @@ impl Ledger {
         Ok(at)
     }
 
-    /// The row at a position, if there is one.
+    /// The row at a position outside the records, if there is one.
     fn row(&self, snapshot: &Snapshot, at: u64, steps: &mut u64) -> Result<Option<Row>, Overtaken> {
         let narrow = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
-        if at == 0 {
-            return Ok(Some(Row::Head(snapshot.head)));
-        }
-        if at < snapshot.records_end {
-            return self.record_row(snapshot, at - 1);
+        if at < snapshot.records_start {
+            let Snapshot { head, required, data, ids, .. } = *snapshot;
+            let heads = [Some(Row::Head(head)), required.map(Row::Required), data.map(Row::Data), ids.map(Row::Ids)];
+            return Ok(heads.into_iter().flatten().nth(narrow(at)));
         }
         if at < snapshot.participants_end {
             let Some((id, end)) = self.participants.row(narrow(at - snapshot.records_end)) else { return Ok(None) };
@@ -248,41 +258,43 @@ impl Ledger {
         ))
     }
 
-    /// The row at a position among the records and ids, if there is one.
-    fn record_row(&self, snapshot: &Snapshot, at: u64) -> Result<Option<Row>, Overtaken> {
-        let Snapshot { head, ids, data, required, stride, .. } = *snapshot;
-        let Some(at) = at.checked_sub(u64::from(required.is_some())) else { return Ok(required.map(Row::Required)) };
-        let Some(at) = at.checked_sub(u64::from(data.is_some())) else { return Ok(data.map(Row::Data)) };
-        let Some(at) = at.checked_sub(u64::from(ids.is_some())) else { return Ok(ids.map(Row::Ids)) };
-        let (record, within, ids) = (at / stride, at % stride, ids.unwrap_or(0));
-        let (order, data_rows) = (OrderNo::new(head.first.get() + record), data.map_or(0, |_| DATA_ROWS));
-        let Some(within) = within.checked_sub(data_rows) else {
-            return Ok(rows::record_data(&self.records.held(order).ok_or(Overtaken)?, within));
-        };
-        let Some(id) = within.checked_sub(RECORD_ROWS).map(|id| record * (stride - data_rows - RECORD_ROWS) + id)
-        else {
-            let from = usize::try_from(within).expect("below RECORD_ROWS") * PIECE_PARTS;
-            return self.piece(order, from);
-        };
-        if id >= ids {
-            return Ok(None);
+    /// [`Ledger::tell`] for positions among the records and ids. Most of those are empty, so it goes record by record.
+    fn tell_records(
+        &self,
+        snapshot: &Snapshot,
+        within: Range<u64>,
+        put: &mut impl FnMut(&Row) -> bool,
+    ) -> Result<u64, Overtaken> {
+        let Snapshot { head, ids, data, stride, records_start, .. } = *snapshot;
+        let (ids, data_rows) = (ids.unwrap_or(0), data.map_or(0, |_| DATA_ROWS));
+        let ids_each = stride - data_rows - RECORD_ROWS;
+        for index in (within.start - records_start) / stride..(within.end - records_start).div_ceil(stride) {
+            let data_at = records_start + index * stride;
+            let (parts_at, ids_at) = (data_at + data_rows, data_at + data_rows + RECORD_ROWS);
+            let wanted = |at: u64, rows: u64| at.max(within.start)..within.end.min(at + rows);
+            if within.start < ids_at {
+                let record = self.records.held(OrderNo::new(head.first.get() + index)).ok_or(Overtaken)?;
+                for at in wanted(data_at, record.data().len().div_ceil(PIECE_BYTES) as u64) {
+                    if rows::record_data(&record, at - data_at).as_ref().is_some_and(|row| !put(row)) {
+                        return Ok(at);
+                    }
+                }
+                for at in wanted(parts_at, u64::from(record.total()).div_ceil(PIECE_PARTS as u64)) {
+                    if !put_piece(&record, at - parts_at, put) {
+                        return Ok(at);
+                    }
+                }
+            }
+            let left = ids.saturating_sub(index * ids_each);
+            for at in wanted(ids_at, ids_each.min(left)) {
+                let order = OrderNo::new(head.first.get() - left + (at - ids_at));
+                let (ts, tx) = self.records.held_id(order).ok_or(Overtaken)?;
+                if !put(&Row::Id(ts, tx)) {
+                    return Ok(at);
+                }
+            }
         }
-        let (ts, tx) = self.records.held_id(OrderNo::new(head.first.get() - ids + id)).ok_or(Overtaken)?;
-        Ok(Some(Row::Id(ts, tx)))
-    }
-
-    /// A row with as many of a record's parts as fit, starting at `from`; `None` if no parts remain.
-    fn piece(&self, order: OrderNo, from: usize) -> Result<Option<Row>, Overtaken> {
-        let record = self.records.held(order).ok_or(Overtaken)?;
-        let mut parts = Few::new();
-        for part in record.parts().skip(from).take(PIECE_PARTS) {
-            let fields = PartFields { id: part.id, jump: part.jump, seq: part.seq, before: part.before.word() };
-            let fits = parts.push(fields);
-            assert!(fits.is_ok(), "no more parts were taken than a row holds");
-        }
-        let from = u8::try_from(from).expect("below 64");
-        let row = RecordRow { ts: record.ts(), tx: record.tx(), total: record.total(), from, parts };
-        Ok((!parts.is_empty()).then_some(Row::Record(row)))
+        Ok(within.end)
     }
 
     /// A participant's state when `last` was the last order number; `None` if it did not exist yet.
@@ -334,6 +346,21 @@ impl Ledger {
         (self.hash, self.hashes_from) = (INITIAL_HASH, last);
         self.hashes[hash_slot(last)] = self.hash;
     }
+}
+
+/// Passes on one row of a record's parts. It is filled in place, since most of it is unused and costly to move.
+#[inline(always)]
+fn put_piece(record: &Record<'_>, piece: u64, put: &mut impl FnMut(&Row) -> bool) -> bool {
+    let (from, total) = (u8::try_from(piece * PIECE_PARTS as u64).expect("below 64"), record.total());
+    let mut row = Row::Record(RecordRow { ts: record.ts(), tx: record.tx(), total, from, parts: Few::new() });
+    if let Row::Record(RecordRow { parts, .. }) = &mut row {
+        for part in (from..total).take(PIECE_PARTS).map(|index| record.part_at(index)) {
+            let fits =
+                parts.push(PartFields { id: part.id, jump: part.jump, seq: part.seq, before: part.before.word() });
+            assert!(fits.is_ok(), "no more parts were taken than a row holds");
+        }
+    }
+    put(&row)
 }
 
 /// The counters, in the order in which a head carries them.

@@ -29,6 +29,7 @@ const CELL_END: u64 = 1 << 63;
 const ALL_GONE: Mark = Mark::from_parts(u64::MAX, u64::MAX);
 
 /// The row with this piece of a record's data, if it has that much.
+#[inline]
 pub(crate) fn record_data(record: &Record<'_>, piece: u64) -> Option<Row> {
     let (data, sender) = (record.data(), record.sender()?);
     let bytes = Piece::of(data.chunks(PIECE_BYTES).nth(narrow(piece))?);
