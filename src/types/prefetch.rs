@@ -20,6 +20,24 @@ pub fn prefetch_start<T>(value: &T, bytes: usize) {
     }
 }
 
+/// Starts to load the first cache line of an item, which may lie beyond `items`. Only x86-64 can do so.
+#[inline(always)]
+#[doc(hidden)]
+pub fn prefetch_item<T>(items: &[T], index: usize) {
+    line(items.as_ptr().wrapping_add(index).cast());
+}
+
+/// Starts to load about `len` bytes from `at` on, which may lie beyond `bytes`. Only x86-64 can do so.
+#[inline(always)]
+#[doc(hidden)]
+pub fn prefetch_bytes(bytes: &[u8], at: usize, len: usize) {
+    for pair in 0..len.div_ceil(128) {
+        let start = bytes.as_ptr().cast::<i8>().wrapping_add(at).wrapping_add(pair << 7);
+        line(start);
+        line(start.wrapping_add(64));
+    }
+}
+
 #[inline(always)]
 #[cfg(target_arch = "x86_64")]
 #[expect(unsafe_code, reason = "the standard library has no safe prefetch")]

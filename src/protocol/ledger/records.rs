@@ -15,12 +15,16 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::iter::FusedIterator;
 
+use ordain_types::prefetch::prefetch_item;
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Participants, Principal, Timestamp, TxId};
 use ordain_wire::transaction::{self, TRANSACTION_MAX};
 
 use super::data::ring::{self, DataRef, DataRing};
 use super::hash::TableHasher;
 use super::tx_index::{self, Retained, Scalar, Search, TxIndex};
+
+/// How many rows ahead the rings are prefetched. The processor's own prefetch stops at each page.
+const AHEAD: usize = 32;
 
 /// The size in bytes of the rings, including their spare rows, and of the index.
 pub(super) const fn bytes(entries: usize, parts: usize, spare: Spare) -> usize {
@@ -241,6 +245,22 @@ impl Records {
         self.by_tx.warm(self.hasher.tx(tx));
     }
 
+    /// The same when `order` is appended.
+    #[inline]
+    pub(super) const fn warm_at(&mut self, order: u64, tx: TxId) {
+        self.by_tx.warm_at(order, self.hasher.tx(tx));
+    }
+
+    /// Prefetches the first step of each history of the records from `order` on, unless a ring wraps on the way.
+    #[inline]
+    pub(super) fn warm_histories(&self, order: OrderNo) {
+        let parts = self.record(order).and_then(|it| self.parts.get(it.row.first_part as usize..self.parts_next));
+        for part in parts.unwrap_or_default() {
+            let back = Link(self.last.get()).low().wrapping_sub(part.before.low());
+            prefetch_item(&self.rows, self.newest.wrapping_sub(back as usize));
+        }
+    }
+
     /// The record of a number, while it is retained.
     #[inline]
     pub(super) fn record(&self, order: OrderNo) -> Option<Record<'_>> {
@@ -379,6 +399,8 @@ impl Records {
         }
         (self.newest, self.last) = (next, OrderNo::new(retained.last + 1));
         self.rows[next] = Row { ts, tx, first_part: first as u32, parts, data: DataRef::NONE };
+        prefetch_item(&self.rows, next.wrapping_add(AHEAD));
+        prefetch_item(&self.parts, first.wrapping_add(AHEAD));
         self.by_tx.insert(hash, retained);
         dropped
     }
@@ -460,6 +482,7 @@ impl Records {
     #[inline(always)]
     fn drop_oldest(&mut self) {
         self.len -= 1;
+        prefetch_item(&self.rows, self.row(self.len).wrapping_add(AHEAD));
         self.parts_len -= usize::from(self.rows[self.row(self.len)].parts);
     }
 

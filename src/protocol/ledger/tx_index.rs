@@ -17,9 +17,12 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use ordain_types::prefetch::prefetch_item;
 use ordain_types::{OrderNo, prefetch};
 
 const SLOTS: usize = 7;
+/// More than the entries of the longest frame.
+const PLANNED: usize = 512;
 /// Every line is swept once within this many order numbers. It is a power of two and exceeds the number of lines.
 const SWEPT_WITHIN: u64 = 1 << 31;
 
@@ -115,6 +118,8 @@ pub(super) struct TxIndex {
     lines: Vec<Line>,
     /// How many numbers pass between two sweeps: a power of two.
     apart: u64,
+    /// By order number: the line to prefetch when that number is inserted.
+    planned: [u32; PLANNED],
 }
 
 impl TxIndex {
@@ -123,6 +128,7 @@ impl TxIndex {
         Self {
             lines: vec![Line { slots: [Slot::default(); SLOTS], overflowed: 0 }; lines],
             apart: SWEPT_WITHIN / lines.next_power_of_two() as u64,
+            planned: [0; PLANNED],
         }
     }
 
@@ -173,10 +179,20 @@ impl TxIndex {
         prefetch(&self.lines[self.home(hash)].overflowed);
     }
 
+    /// The same when `order` is inserted. Each line misses the TLB too, and a burst of those stalls the processor.
+    #[inline]
+    pub(super) const fn warm_at(&mut self, order: u64, hash: u32) {
+        self.planned[low(order) as usize % PLANNED] = low(self.home(hash) as u64);
+    }
+
     /// Inserts the number after `retained.last` into a stale slot.
     #[inline(always)]
     pub(super) fn insert(&mut self, hash: u32, retained: Retained) {
         let order = retained.last + 1;
+        let planned = core::mem::take(&mut self.planned[low(order) as usize % PLANNED]) as usize;
+        prefetch(&self.lines[planned].overflowed);
+        // In case it has overflowed.
+        prefetch_item(&self.lines, planned.wrapping_add(1));
         if order & self.apart.wrapping_sub(1) == 0 {
             self.sweep(order, retained);
         }

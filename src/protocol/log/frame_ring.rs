@@ -9,6 +9,7 @@ use alloc::boxed::Box;
 use alloc::vec;
 use core::ops::Range;
 
+use ordain_types::prefetch::prefetch_bytes;
 use ordain_types::{FrameNo, LocalTime, Timestamp};
 
 use crate::failure_detector::deadline_misses::{Cause, FrameArrival};
@@ -239,6 +240,7 @@ impl FrameRing {
         // A frame from a datagram always fits a `u16`.
         let (Some(start), Ok(len)) = (self.next_offset(len), u16::try_from(len)) else { return false };
         write(&mut self.bytes, start);
+        prefetch_bytes(&self.bytes, start + usize::from(len), len.into());
         self.last = self.last.next();
         self.last_slot = if self.last_slot + 1 < self.frames.len() { self.last_slot + 1 } else { 0 };
         let FrameArrival { at: accepted, unread_ns, cause } = arrival;

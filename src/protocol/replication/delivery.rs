@@ -9,6 +9,7 @@
 //! **R-MEMORY.** It also stops at an entry for which the ledger has to grow, while the host lacks that memory.
 //!
 //! **Budget**: 1,750 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
+use ordain_types::prefetch::prefetch_bytes;
 use ordain_types::{Cause, FrameNo, OrderNo, Refusal, ServerId, Span, StreamId, Timestamp};
 use ordain_wire::command::required_by;
 use ordain_wire::frame::{ENTRY_HEAD_LEN, Entries, EntryView, FRAME_HEAD_LEN, Purpose, Tail, TailEntry};
@@ -143,6 +144,7 @@ impl<W: Copy> Replica<W> {
         let frame = bytes.get(held.range()).unwrap_or_default();
         if first == FRAME_HEAD_LEN {
             self.ledger.warm_frame(frame);
+            prefetch_bytes(frame, frame.len(), frame.len());
         }
         let (format, mut in_tails) = (Format::of(frame), 0);
         let timing = self.timing(now, held.came(), id.server == self.settings.me);
@@ -207,6 +209,7 @@ impl<W: Copy> Replica<W> {
             tail.limit(0);
         }
         if is_own {
+            self.in_flight.warm_oldest();
             self.ledger.limit_to_retention(head, tail);
         }
     }
@@ -240,6 +243,9 @@ impl<W: Copy> Replica<W> {
             out.merged_tail(stream, head.ts, more);
         }
         (before..self.ledger.last_order().get()).for_each(|order| out.delivered(OrderNo::new(order + 1), &self.ledger));
+        if is_own && more > 0 {
+            self.ledger.warm_answers(OrderNo::new(before + 1));
+        }
         let mut done = 0;
         while is_own && done < more {
             let outcome = Outcome::Numbered(OrderNo::new(before + 1 + u64::from(done)));

@@ -12,6 +12,7 @@ use alloc::boxed::Box;
 use alloc::vec;
 
 use ordain_flow::shares::Share;
+use ordain_types::prefetch::prefetch_item;
 use ordain_types::{OrderNo, Principal, RequestNo, SessionId, TxId, prefetch};
 use ordain_wire::frame::Tail;
 
@@ -300,6 +301,14 @@ impl<W: Copy> InFlight<W> {
         assert!(tail.most() == 0 && self.len <= self.slots.len(), "a run must fit into the in-flight table");
         let Slot { tx, body, .. } = self.slots[at];
         self.rows[at] = Some((Waiting { key, tx, body, ..head }, since));
+    }
+
+    /// Prefetches the row of the oldest run, and the slot after that run.
+    #[inline]
+    pub(crate) fn warm_oldest(&self) {
+        let at = self.after_head(self.slots[self.head].more as usize);
+        prefetch(&self.rows[at]);
+        prefetch_item(&self.slots, at + 1);
     }
 
     /// Removes the oldest.

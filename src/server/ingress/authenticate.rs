@@ -34,6 +34,7 @@ impl Ingress {
     }
 
     fn open(&mut self, datagram: &[u8], address: SocketAddr, came_at: SocketId, plain: &mut [u8]) {
+        let identity = serial::identity(datagram).inspect(|mac| self.duplicates.warm(*mac));
         let is_encrypted = is_encrypted(datagram);
         let opened = if is_encrypted { self.keys.decrypt(datagram, plain) } else { self.keys.open(datagram) };
         let (opened, key) = match opened {
@@ -70,7 +71,7 @@ impl Ingress {
         }
         if age == ProofAge::Missing {
             self.metrics.held_dropped.add(self.unvalidated.hold(caller, datagram, self.now));
-        } else if serial::identity(datagram).is_some_and(|mac| !self.duplicates.is_new(mac, self.now)) {
+        } else if identity.is_some_and(|mac| !self.duplicates.is_new(mac, self.now)) {
             self.metrics.client_duplicates.add(1);
         } else {
             let extras = Extras::of(datagram).with(replies);

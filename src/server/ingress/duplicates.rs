@@ -9,9 +9,11 @@
 use std::hash::{BuildHasher as _, RandomState};
 
 use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, Span};
+use ordain_types::{LocalTime, Span, prefetch};
 
 const DATAGRAMS: usize = 1 << 13;
+/// Each step along a chain is a cache miss, so most buckets are empty.
+const BUCKETS: usize = 4 * DATAGRAMS;
 /// Serial numbers repeat, so a MAC must not be remembered for ever.
 const REMEMBERED: Span = Span::secs(10);
 
@@ -34,17 +36,28 @@ pub(super) struct Duplicates {
 }
 
 impl Duplicates {
-    pub(super) const BYTES: usize = DATAGRAMS * (size_of::<Seen>() + size_of::<usize>());
+    pub(super) const BYTES: usize = DATAGRAMS * size_of::<Seen>() + BUCKETS * size_of::<usize>();
 
     pub(super) fn new() -> Self {
-        let (ring, buckets) = (vec![Seen::default(); DATAGRAMS].into(), vec![0; DATAGRAMS].into());
+        let (ring, buckets) = (vec![Seen::default(); DATAGRAMS].into(), vec![0; BUCKETS].into());
         Self { ring, buckets, next: DATAGRAMS + 1, factor: RandomState::new().hash_one(0) | 1 }
+    }
+
+    #[inline]
+    fn bucket(&self, mac: u64) -> usize {
+        usize::try_from(mac.wrapping_mul(self.factor) >> (u64::BITS - BUCKETS.ilog2())).unwrap_or(0)
+    }
+
+    /// Prefetches the bucket of a MAC, while that is being checked.
+    #[inline]
+    pub(super) fn warm(&self, mac: u64) {
+        prefetch(&self.buckets[self.bucket(mac)]);
     }
 
     /// Whether no datagram with this MAC is remembered. From now on one is.
     #[inline]
     pub(super) fn is_new(&mut self, mac: u64, now: LocalTime) -> bool {
-        let bucket = usize::try_from(mac.wrapping_mul(self.factor) >> (u64::BITS - DATAGRAMS.ilog2())).unwrap_or(0);
+        let bucket = self.bucket(mac);
         let mut ticket = self.buckets[bucket];
         while self.next - ticket <= DATAGRAMS {
             let seen = &self.ring[ticket % DATAGRAMS];

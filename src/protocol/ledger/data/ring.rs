@@ -9,10 +9,13 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use ordain_types::prefetch::{prefetch_bytes, prefetch_item};
 use ordain_types::{DATA_MAX, OrderNo, Principal};
 use ordain_wire::snapshot::CELL;
 
 const HEAD_LEN: usize = 18;
+/// Three places move through the ring, which no cache holds. Each prefetches so many items ahead, if they are alike.
+const AHEAD: usize = 4;
 const SLACK: usize = cells_of(DATA_MAX);
 
 /// The cells of an item with `len` bytes of data.
@@ -140,6 +143,7 @@ impl DataRing {
         head[8..16].copy_from_slice(&sender.get().to_le_bytes());
         head[16..].copy_from_slice(&len.to_le_bytes());
         rest.copy_from_slice(data);
+        prefetch_bytes(&self.bytes, at.wrapping_add(AHEAD * cells).wrapping_mul(CELL), cells * CELL);
         DataRef::of(at)
     }
 
@@ -160,10 +164,9 @@ impl DataRing {
     fn oldest_of(&self, count: usize) -> (OrderNo, usize) {
         let (cell, wraps) = self.next.overflowing_sub(count);
         let head = &self.bytes.as_chunks::<CELL>().0[if wraps { cell.wrapping_add(self.cells) } else { cell }];
-        (
-            OrderNo::new(u64::from_le_bytes(head.as_chunks().0[0])),
-            cells_of(u16::from_le_bytes([head[16], head[17]]).into()),
-        )
+        let cells = cells_of(u16::from_le_bytes([head[16], head[17]]).into());
+        prefetch_item(head, AHEAD * cells * CELL);
+        (OrderNo::new(u64::from_le_bytes(head.as_chunks().0[0])), cells)
     }
 
     fn item(&self, cell: usize) -> (OrderNo, Principal, &[u8]) {

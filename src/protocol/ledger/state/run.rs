@@ -4,7 +4,7 @@
 //! After any other outcome the run is split.
 //! **Invariant**: the ledger, with its hash, does not depend on where a run is split.
 
-use ordain_types::{DATA_MAX, Principal, RequestNo, SessionId};
+use ordain_types::{DATA_MAX, OrderNo, Principal, RequestNo, SessionId};
 use ordain_wire::frame::{Entries, EntryView as Entry, IdShare, Tail};
 use ordain_wire::snapshot::CELL;
 
@@ -14,6 +14,9 @@ use crate::ledger::hash::Format;
 #[cfg(target_arch = "x86_64")]
 use crate::ledger::simd::Avx2;
 use crate::ledger::tx_index::{Scalar, Search};
+
+/// How many entries ahead a line of the index is prefetched.
+const AHEAD: u64 = 8;
 
 impl Ledger {
     /// Delivers a transaction, and entries of its tail. Returns the outcome of the last; all before it got new numbers.
@@ -147,18 +150,30 @@ impl Ledger {
         self.sessions.find(principal, session).is_none_or(|row| row.is_ok_and(|row| self.sessions.is_new(row, request)))
     }
 
-    /// As [`Ledger::warm`], for a whole frame.
+    /// Prefetches for the answers to the newest records, from `order` on.
+    #[inline]
+    pub(crate) fn warm_answers(&self, order: OrderNo) {
+        self.records.warm_histories(order);
+    }
+
+    /// As [`Ledger::warm`], for the frame that is delivered next.
     #[inline(never)]
-    pub(crate) fn warm_frame(&self, frame: &[u8]) {
-        let mut entries = Entries::of(frame);
+    pub(crate) fn warm_frame(&mut self, frame: &[u8]) {
+        let (mut entries, last, mut count) = (Entries::of(frame), self.records.last().get(), 0_u64);
         while let Some(head) = entries.next() {
             self.warm(core::iter::once(head));
+            count = count.wrapping_add(1);
             if !entries.is_in_tail() {
                 continue;
             }
             let mut tail = entries.tail();
             for entry in &mut tail {
-                self.records.warm(entry.tx);
+                count = count.wrapping_add(1);
+                if count <= AHEAD {
+                    self.records.warm(entry.tx);
+                } else {
+                    self.records.warm_at(last.wrapping_add(count - AHEAD), entry.tx);
+                }
                 self.participants.warm(entry.participants);
             }
             entries.catch_up(&tail);
