@@ -21,7 +21,14 @@ use super::{Machine, backoff, next};
 
 impl Machine {
     /// Starts to open as many sessions as the requests need.
+    #[inline(always)]
     pub(super) fn open_enough(&mut self) {
+        if self.sessions.begun() < self.sessions.len() {
+            self.open_needed();
+        }
+    }
+
+    fn open_needed(&mut self) {
         let needed = 1 + self.pool.in_use() / (WINDOW / 2);
         while self.sessions.begun() < needed && self.open_another() {}
         if self.sessionless.first().is_some() && self.sessions.begun() == self.sessions.open() {

@@ -6,6 +6,7 @@
 //! **Invariants.** A slot is in the free list or holds a request; never both.
 //! **Not here**: when a request moves ([`super::Machine`]).
 
+use ordain_types::prefetch::prefetch_bytes;
 use ordain_types::{DATA_MAX, Instance, LocalTime, NodeId, OrderNo, RequestNo, ServerId, ServerSet, TxId, prefetch};
 
 use super::provisional::Provisional;
@@ -13,6 +14,8 @@ use super::types::Verdict;
 use crate::retry_token::RetryToken;
 
 pub(super) const NONE: u32 = u32::MAX;
+/// Under load, slots have left the cache when their turn comes. They are prefetched so many requests ahead.
+pub(super) const AHEAD: u8 = 6;
 
 /// The two ends of a list of slots.
 #[derive(Clone, Copy, Debug)]
@@ -232,7 +235,7 @@ pub(super) struct Pool {
     /// Participants in wire format, `stride` bytes a slot.
     participants: Box<[u8]>,
     stride: usize,
-    /// [`DATA_MAX`] bytes a slot, allocated for the first request with data. The kernel maps each page on its first
+    /// See [`Pool::data_at`]. Allocated for the first request with data. The kernel maps each page on its first
     /// write, and the slot freed last is used first, so only the most requests ever in flight take memory.
     data: Box<[u8]>,
     tokens: Box<[RetryToken]>,
@@ -268,6 +271,7 @@ impl Pool {
     #[inline(always)]
     pub(super) fn take(&mut self, flight: &InFlight, participants: &[NodeId]) -> Option<u32> {
         let slot = self.free.pop()?;
+        self.warm(self.free_ahead().unwrap_or(NONE));
         let generation = self.flights[index(slot)].generation;
         self.flights[index(slot)] = InFlight { generation, ..*flight };
         let ids = self.participants[index(slot) * self.stride..].as_chunks_mut::<4>().0;
@@ -280,9 +284,13 @@ impl Pool {
     /// Copies the data of the request in this slot: at most [`DATA_MAX`] bytes.
     pub(super) fn set_data(&mut self, slot: u32, data: &[u8]) {
         if self.data.is_empty() {
-            self.data = vec![0; self.flights.len() * DATA_MAX].into_boxed_slice();
+            self.data = vec![0; 2 * self.flights.len() * DATA_MAX.next_power_of_two()].into_boxed_slice();
         }
-        self.data[index(slot) * DATA_MAX..][..data.len()].copy_from_slice(data);
+        let at = self.data_at(slot, data.len());
+        self.data[at..][..data.len()].copy_from_slice(data);
+        if let Some(ahead) = self.free_ahead() {
+            prefetch_bytes(&self.data, self.data_at(ahead, data.len()), data.len());
+        }
         self.get_mut(slot).data_len = u16::try_from(data.len()).expect("at most DATA_MAX");
     }
 
@@ -304,7 +312,19 @@ impl Pool {
 
     /// The data of a request that has some.
     pub(super) fn data(&self, slot: u32) -> &[u8] {
-        &self.data[index(slot) * DATA_MAX..][..usize::from(self.get(slot).data_len)]
+        let len = usize::from(self.get(slot).data_len);
+        &self.data[self.data_at(slot, len)..][..len]
+    }
+
+    /// Each power of two has a region with that many bytes a slot, so short data fills its pages and cache sets.
+    #[inline(always)]
+    fn data_at(&self, slot: u32, len: usize) -> usize {
+        (self.flights.len() + index(slot)) * len.next_power_of_two()
+    }
+
+    #[inline(always)]
+    fn free_ahead(&self) -> Option<u32> {
+        self.free.get(self.free.len().wrapping_sub(AHEAD.into())).copied()
     }
 
     /// The request behind this one, if it is next both in its queue and by age.
@@ -314,12 +334,11 @@ impl Pool {
         Some((next, self.flights.get(index(next)).filter(|_| self.ages.0[index(slot)].1 == next)?))
     }
 
-    /// Prefetches the request behind this one in its queue. Answers mostly come in that order, and under load their
-    /// requests have left the cache.
+    /// Prefetches a slot, unless it is [`NONE`].
     #[inline(always)]
-    pub(super) fn warm_next(&self, slot: u32) {
-        if let Some(next) = self.flights.get(index(self.queues.0[index(slot)].1)) {
-            prefetch(next);
+    pub(super) fn warm(&self, slot: u32) {
+        if let Some(flight) = self.flights.get(index(slot)) {
+            prefetch(flight);
         }
     }
 

@@ -9,7 +9,7 @@ use std::collections::{HashMap, VecDeque};
 
 use ordain_types::{LocalTime, OrderNo, RequestNo, ServerId, SessionId, WINDOW};
 
-use super::in_flight::{NONE, index, slot};
+use super::in_flight::{AHEAD, NONE, index, slot};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
@@ -243,6 +243,12 @@ impl Sessions {
             return None;
         }
         Some(self.slots[self.at(session, request.get())]).filter(|flight| *flight != NONE)
+    }
+
+    /// The slot that will probably be answered [`AHEAD`] requests after this one, or [`NONE`].
+    #[inline(always)]
+    pub(super) fn slot_ahead(&self, session: u32, request: RequestNo) -> u32 {
+        self.slots[self.at(session, request.get().wrapping_add(AHEAD.into()))]
     }
 
     /// Whether the number is the newest of its slot.

@@ -76,7 +76,7 @@ impl Machine {
             }) else {
                 break;
             };
-            self.pool.warm_next(slot);
+            self.pool.warm(self.sessions.slot_ahead(session, head.request));
             sink(Event::Done(self.completion(last, End::Ordered(view))));
             self.pool.release(last);
             (last, view, count) = (slot, next, count + 1);
@@ -113,7 +113,6 @@ impl Machine {
         sink: &mut impl FnMut(Event<'_>),
     ) {
         let head = view.head();
-        self.pool.warm_next(slot);
         let InFlight { participants, sent, early, tx, has_token, was_held, .. } = *self.pool.get(slot);
         if view.total() != participants {
             return self.drop(DropReason::Malformed);
