@@ -223,11 +223,8 @@ impl<F: Fn()> Worker<F> {
             let published = load(&self.shared.published);
             if published > synced {
                 while synced < published {
-                    synced += self.take(published - synced, &mut records);
-                    let written = writer.write_whole(&records)?;
-                    records.drain(..written);
+                    synced += self.write_some(&mut writer, published - synced, &mut records)?;
                 }
-                assert!(records.is_empty(), "only whole records are published");
                 writer.sync()?;
                 synced_at = clock::monotonic();
                 let _dropped_if_full = self.sync_times.push(synced_at.since(now));
@@ -247,15 +244,23 @@ impl<F: Fn()> Worker<F> {
         }
     }
 
-    /// Moves up to `most` bytes from the ring to `records`, until these fill a block. Returns their number.
-    fn take(&mut self, most: u64, records: &mut Vec<u8>) -> u64 {
-        let len = usize::try_from(most).unwrap_or(usize::MAX).min(PAYLOAD_MAX - records.len());
+    /// Writes the whole records among the ring's next `most` bytes, up to a block. Returns how many bytes it took. Only
+    /// where the ring wraps do they pass through `joined`.
+    fn write_some<S: Storage>(&mut self, writer: &mut Writer<S>, most: u64, joined: &mut Vec<u8>) -> io::Result<u64> {
+        let len = usize::try_from(most).unwrap_or(usize::MAX).min(PAYLOAD_MAX);
         let chunk = self.ring.read_chunk(len).expect("published bytes are in the ring");
-        let (first, second) = chunk.as_slices();
-        records.extend_from_slice(first);
-        records.extend_from_slice(second);
-        chunk.commit_all();
-        len as u64
+        let written = match chunk.as_slices() {
+            (all, []) => writer.write_whole(all)?,
+            (first, second) => {
+                joined.clear();
+                joined.extend_from_slice(first);
+                joined.extend_from_slice(second);
+                writer.write_whole(joined)?
+            }
+        };
+        assert!(written > 0, "only whole records are published");
+        chunk.commit(written);
+        Ok(written as u64)
     }
 
     fn discard(&mut self, storage: &mut impl Storage) -> io::Result<()> {
@@ -263,7 +268,8 @@ impl<F: Fn()> Worker<F> {
         loop {
             let (is_closed, published) = (self.is_closed(), load(&self.shared.published));
             if published > synced {
-                synced += self.take(published - synced, &mut Vec::new());
+                let len = usize::try_from(published - std::mem::replace(&mut synced, published)).unwrap_or(usize::MAX);
+                self.ring.read_chunk(len).expect("published bytes are in the ring").commit_all();
                 storage.clear()?;
                 self.report(synced);
             } else if is_closed {
