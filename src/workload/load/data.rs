@@ -18,8 +18,10 @@ impl Data {
     pub(super) fn of(&mut self, tx: TxId) -> &[u8] {
         for chunk in self.0.chunks_mut(STRIDE) {
             // The end of an id is what changes.
-            let len = chunk.len().min(size_of::<TxId>());
-            chunk[..len].copy_from_slice(&tx.bytes()[size_of::<TxId>() - len..]);
+            match chunk.first_chunk_mut() {
+                Some(whole) => *whole = tx.bytes(),
+                None => chunk.copy_from_slice(&tx.bytes()[size_of::<TxId>() - chunk.len()..]),
+            }
         }
         &self.0
     }

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `schedule` | start times and participants, from a seed |
 //! | `data` | the data of each transaction |
-//! | `recorder` | records each request of a phase |
+//! | `recorder`, `samples` | record each request of a phase |
 //! | [`report`], `timeline` | counts and latencies of a run; its rates and failovers over time |
 //! | [`interval_log`] | writes the load's own interval log |
 //! | `outputs` | the trace and the interval log |
@@ -28,6 +28,7 @@ pub mod interval_log;
 mod outputs;
 mod recorder;
 pub mod report;
+mod samples;
 mod schedule;
 pub mod timeline;
 
@@ -369,7 +370,7 @@ impl Generator {
         let give_up = clock::monotonic().plus(timeout);
         let mut version = None;
         loop {
-            let now = self.receive(&mut |_, event| {
+            let now = self.receive(|_, event| {
                 if let Event::OtherVersion(server, theirs) = event {
                     version = Some((server, theirs));
                 }
@@ -421,7 +422,7 @@ impl Generator {
         let before = (self.machine.counters(), self.datagrams());
         loop {
             let most = self.machine.in_flight() + SUBMIT_BATCH;
-            let now = self.receive(&mut |now, event| recorder.on_event(now, event));
+            let now = self.receive_for(&mut recorder);
             let end = recorder.end_at(stop(), now);
             while due.next() <= now && due.next() < end {
                 recorder.due(due.next());
@@ -465,7 +466,7 @@ impl Generator {
         let mut recorder = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files), self.data.clone());
         let (end, before) = (start.plus(duration), (self.machine.counters(), self.datagrams()));
         loop {
-            let now = self.receive(&mut |now, event| recorder.on_event(now, event));
+            let now = self.receive_for(&mut recorder);
             while now < end && self.submit(now, now, &mut recorder).is_ok() {
                 recorder.due(now);
             }
@@ -574,9 +575,16 @@ impl Generator {
         Ok(())
     }
 
+    fn receive_for(&mut self, recorder: &mut PhaseRecorder) -> LocalTime {
+        self.receive(
+            #[inline(always)]
+            |now, event| recorder.on_event(now, event),
+        )
+    }
+
     /// Handles received datagrams and the machine's timers. Reads the clock after each datagram has arrived, so that no
     /// answer is dated too early.
-    fn receive(&mut self, sink: &mut impl FnMut(LocalTime, Event<'_>)) -> LocalTime {
+    fn receive(&mut self, mut sink: impl FnMut(LocalTime, Event<'_>)) -> LocalTime {
         let Self { machine, backend, plan, names, .. } = self;
         backend.fetch();
         let mut now = clock::monotonic();
@@ -585,7 +593,7 @@ impl Generator {
             if let Some(server) = server.filter(|server| plan.cluster.servers[server.index()] == got.from) {
                 now = clock::monotonic();
                 names.on_reply(server);
-                machine.receive(now, server, got.data, &mut |event| sink(now, event));
+                machine.receive(now, server, got.data, &mut at(now, &mut sink));
             }
         }) == RECEIVE_BATCH
         {}
@@ -615,4 +623,10 @@ impl Generator {
             }
         }
     }
+}
+
+/// Inlined, so that the parts of an event that the sink does not read are never put together.
+fn at(now: LocalTime, sink: &mut impl FnMut(LocalTime, Event<'_>)) -> impl FnMut(Event<'_>) {
+    #[inline(always)]
+    move |event| sink(now, event)
 }

@@ -132,7 +132,7 @@ impl PhaseRecorder {
     pub(super) fn on_event(&mut self, now: LocalTime, event: Event<'_>) {
         match event {
             Event::Done(done) => self.done(now, &done),
-            Event::Provisional(done) => self.on_provisional(now, &done),
+            Event::Provisional(done) => self.on_provisional(now, &{ done }),
             Event::InstanceChanged { .. } => self.recorder.forget_numbers(),
             Event::OtherVersion(..) => {}
         }
@@ -171,7 +171,7 @@ impl PhaseRecorder {
             self.record(now, due, done);
         }
         if self.files.is_traced() {
-            done.describe(&mut self.line, now);
+            Completion::describe(&{ *done }, &mut self.line, now);
             self.line.warmup = done.user & MEASURED == 0;
             self.files.line(&self.line, Extra { data: DataHash::of(self.data.of(done.tx)), cause: done.end.cause() });
         }

@@ -16,9 +16,10 @@ use hdrhistogram::Histogram;
 pub use ordain_client::human;
 use ordain_client::sans_io::Proof;
 use ordain_client::trace::Outcome;
-use ordain_hist::histogram;
 use ordain_types::{LocalTime, OrderNo, Refusal, SERVERS_MAX, ServerId, Span};
 use serde::Serialize;
+
+use super::samples::Samples;
 
 /// In [`Report::refused`]: requests that were never sent, because of backpressure when they were due.
 pub const HELD_BACK: &str = "held_back";
@@ -40,9 +41,9 @@ pub struct Times {
 /// instead of those three.
 #[derive(Debug)]
 pub struct Recorder {
-    latency: Histogram<u64>,
-    service: Histogram<u64>,
-    lag: Histogram<u64>,
+    latency: Samples,
+    service: Samples,
+    lag: Samples,
     offered: u64,
     sent: u64,
     ordered: u64,
@@ -73,9 +74,9 @@ impl Recorder {
     #[must_use]
     pub fn new() -> Self {
         Self {
-            latency: histogram(),
-            service: histogram(),
-            lag: histogram(),
+            latency: Samples::new(),
+            service: Samples::new(),
+            lag: Samples::new(),
             offered: 0,
             sent: 0,
             ordered: 0,
@@ -126,7 +127,7 @@ impl Recorder {
     /// A request was sent.
     pub fn sent(&mut self, due: LocalTime, sent: LocalTime) {
         self.sent += 1;
-        self.lag.saturating_record(sent.since(due).get());
+        self.lag.record(sent.since(due).get());
     }
 
     /// A request was answered with its place.
@@ -137,9 +138,10 @@ impl Recorder {
     }
 
     /// Records the end of a user's wait, which is what latency and gaps measure.
+    #[inline(always)]
     fn answered(&mut self, server: ServerId, times: Times) {
-        self.latency.saturating_record(times.done.since(times.due).get());
-        self.service.saturating_record(times.done.since(times.sent).get());
+        self.latency.record(times.done.since(times.due).get());
+        self.service.record(times.done.since(times.sent).get());
         self.gap.answered(times.done);
         self.gap_by_server[server.index()].answered(times.done);
     }
@@ -226,7 +228,7 @@ impl Recorder {
     /// The 99th percentile of the latency so far.
     #[must_use]
     pub fn latency_p99(&self) -> Span {
-        Span::new(self.latency.value_at_quantile(0.99))
+        Span::new(self.latency.so_far().value_at_quantile(0.99))
     }
 
     /// The report of a run of `measured` length over `servers` servers, ending at `now`.
@@ -249,9 +251,9 @@ impl Recorder {
             corrected: self.corrected,
             ordered_per_s: if seconds > 0.0 { rounded(float(self.ordered) / seconds) } else { 0.0 },
             seconds,
-            latency_us: Latency::of(&self.latency),
-            service_us: Latency::of(&self.service),
-            send_lag_us: Latency::of(&self.lag),
+            latency_us: Latency::of(&self.latency.all()),
+            service_us: Latency::of(&self.service.all()),
+            send_lag_us: Latency::of(&self.lag.all()),
             longest_gap_ms: LongestGap {
                 overall: millis(self.gap.longest(now)),
                 by_server: by_server.map(|(index, gap)| ((index + 1).to_string(), millis(gap.longest(now)))).collect(),

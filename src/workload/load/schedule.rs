@@ -4,7 +4,15 @@
 //! any length is the distance between the two and takes no memory.
 //! **Not here**: sending ([`super::Generator`]).
 
+use std::f64::consts::LN_2;
+use std::sync::LazyLock;
+
 use ordain_types::{LocalTime, NodeId, Span};
+
+/// -ln(x) for x evenly from 1/2 to 1. A uniform number is such an x, halved for each leading zero. So exponential gaps,
+/// right to 0.2 % of their mean, need no logarithm, which would be the largest cost of a request that is held back.
+static LOGARITHMS: LazyLock<[f64; 256]> =
+    LazyLock::new(|| std::array::from_fn(|at| (512.0 / (super::report::float(at as u64) + 256.5)).ln()));
 
 /// How intended starts are spread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,13 +63,16 @@ impl Schedule {
         clippy::cast_sign_loss,
         reason = "not negative; saturates after centuries"
     )]
+    #[inline]
     pub fn advance(&mut self) {
         self.next_ns += match self.arrival {
             Arrival::Uniform => self.gap_ns,
-            // 1 - f64() is above 0, so the logarithm is finite. In single precision it takes a third of the time.
-            Arrival::Poisson => f64::from(-((1.0 - self.random.f64()) as f32).ln()) * self.gap_ns,
+            Arrival::Poisson => {
+                let bits = self.random.u64(..);
+                (f64::from(bits.leading_zeros()) * LN_2 + LOGARITHMS[usize::from(bits as u8)]) * self.gap_ns
+            }
         };
-        self.next = self.start.plus(Span::new(self.next_ns as u64));
+        self.next = self.start.plus(Span::new(self.next_ns as i64 as u64));
     }
 }
 
