@@ -30,14 +30,17 @@ impl Corosync {
             Command::new(program).arg("-v").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err()
         };
         if missing("corosync") {
-            return Err("corosync is not installed: apt-get install corosync libcpg-dev".into());
+            return Err("corosync is not installed: apt-get install corosync libcpg-dev libcorosync-common-dev".into());
         }
         let dir = tempfile::tempdir()?;
         let built = Command::new("cc").args(["-O2", "-o"]).arg(dir.path().join("cpg")).args([CLIENT, "-lcpg"]).output();
         let built = built.map_err(|cause| format!("no C compiler: {cause}"))?;
         if !built.status.success() {
             let said = String::from_utf8_lossy(&built.stderr);
-            return Err(format!("its client does not build (apt-get install libcpg-dev): {said}").into());
+            return Err(format!(
+                "its client does not build (apt-get install libcpg-dev libcorosync-common-dev): {said}"
+            )
+            .into());
         }
         let corosync = Self(dir);
         corosync.run(16, 0, 0.2)?;
