@@ -660,7 +660,7 @@ mod tests {
     fn participants_keep_their_numbers_and_owners_when_they_move_to_the_full_table() {
         let limits = Limits { retain_entries: 100, participants: 3 * FEW, ..Limits::laptop() };
         let (mut ledger, mut at, few) = (Ledger::new(limits), 0, u32::try_from(FEW).unwrap());
-        let mut name = |ledger: &mut Ledger, ids: core::ops::Range<u32>| {
+        let mut name = |ledger: &mut Ledger, ids: Range<u32>| {
             let ids: Vec<_> = ids.map(u32::to_le_bytes).collect();
             at += 1;
             let entry = Entry {

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use ordain_types::{LocalTime, NodeId, Span};
 
 /// -ln(x) for x evenly from 1/2 to 1. A uniform number is such an x, halved for each leading zero. So exponential gaps,
-/// right to 0.2 % of their mean, need no logarithm, which would be the largest cost of a request that is held back.
+/// right to 0.2 % of their mean, need no logarithm, which would be the largest cost of a request under backpressure.
 static LOGARITHMS: LazyLock<[f64; 256]> =
     LazyLock::new(|| std::array::from_fn(|at| (512.0 / (super::report::float(at as u64) + 256.5)).ln()));
 
