@@ -13,7 +13,7 @@
 //! | [`supervisor`] | the main thread: signals, the log, the stats file, Prometheus, systemd |
 //! | [`local`] | a whole cluster in one process, for tests and examples |
 //!
-//! **Budget**: 4,100 instructions an entry at three servers and the client, without MACs and copying
+//! **Budget**: 3,800 instructions an entry at three servers and the client, without MACs and copying
 //! (`bench/budget.rs`).
 #![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 

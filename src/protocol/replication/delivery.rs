@@ -8,7 +8,7 @@
 //! It stops at the first entry that may not be delivered, and when [`Outbox::goes_on`] says so.
 //! **R-MEMORY.** It also stops at an entry for which the ledger has to grow, while the host lacks that memory.
 //!
-//! **Budget**: 1,750 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
+//! **Budget**: 1,600 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use ordain_types::prefetch::prefetch_bytes;
 use ordain_types::{Cause, FrameNo, OrderNo, Refusal, ServerId, Span, StreamId, Timestamp};
 use ordain_wire::command::required_by;
