@@ -8,6 +8,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
+from operator import attrgetter
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -109,20 +110,22 @@ class Client(_native.Client, _Closing):
             nonlocal pending, due, failure
             outcomes = self._poll(channel, timeout)
             pending -= len(outcomes)
-            failure = failure or next((outcome.error for outcome in outcomes if outcome.error), None)
+            failure = failure or next(filter(None, map(attrgetter("error"), outcomes)), None)
             yield from outcomes
             due = time.monotonic() + _LINGER
             if latest["channel"] != channel:
                 pending = 0
                 raise RuntimeError("a later send_many has discarded the outcomes of this one; use one at a time")
 
+        # Looked up once: the interpreter takes most of a transaction's time.
+        submit, now, sequences = self._submit_to, time.monotonic, (tuple, list)
         try:
             for index, (tx, ids, data) in enumerate(transactions):
-                participants = ids if isinstance(ids, (list, tuple)) else list(ids)
-                while not self._submit_to(channel, tx, participants, data, index, not pending):
+                participants = ids if isinstance(ids, sequences) else list(ids)
+                while not submit(channel, tx, participants, data, index, not pending):
                     yield from collect(0.05)
                 pending += 1
-                if time.monotonic() >= due:
+                if now() >= due:
                     yield from collect(0)
             while pending:
                 yield from collect(None)
