@@ -6,6 +6,7 @@ use ordain::{Lookup, NodeId, ParticipantSeq, Reader, ServerId, Span};
 use crate::support::data::{registry_at, servers};
 use crate::support::load::{self, Load};
 use crate::support::outage::{JOURNAL, SMALL, wait_all_durable};
+use crate::support::probes::wait_check;
 use crate::support::releases::{FIRST, THIRD, each_since};
 use crate::support::status::{is_safe, metric, wait_status};
 use crate::support::{Cluster, RawClient, assert_verified, ordain, replace, wait_for};
@@ -72,6 +73,7 @@ fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_ou
         assert!(cluster.terminate(3).success());
         cluster.spawn_by(old(), 3, &[]);
         wait_for("a server to say why", || (1..=2).any(|id| cluster.log(id).contains("3 is kept out")).then_some(()));
+        wait_check(&cluster, false, 1, &["server 3 has another build", "upgrade it"]);
     });
 }
 
