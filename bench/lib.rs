@@ -39,7 +39,7 @@ pub fn main() -> ExitCode {
     exit(match (name, BENCHMARKS.iter().find(|row| row.0 == name)) {
         (_, Some((_, measure, _))) => support::run(name, *measure, &Args::parse_from(&arguments[1..])),
         ("serve" | "load" | "query" | "keygen" | "order" | "stop" | "backup" | "restore", _) => {
-            return ordain::cli::main();
+            return ordain_cli::main();
         }
         (floor::NODE, _) => floor::node(&arguments[1..]),
         (stages::DRIVER, _) => stages::driver(&arguments[1..]),

@@ -1,6 +1,6 @@
 //! `cargo bench -p ordain-bench -- NAME`: every benchmark but `budget`. Without a name, it lists them.
 
-use ordain::engine::huge_pages::Allocator;
+use ordain_engine::huge_pages::Allocator;
 
 /// That of `ordain`, which this program also acts as.
 #[global_allocator]

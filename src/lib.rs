@@ -30,7 +30,7 @@
 //! The feature `log` then keeps [warnings](Connector::on_warning) going to the program's logger.
 //!
 //! [`client`] and [`types`] have the other types that these lead to, and [`wire`] describes the datagrams for clients in
-//! other languages. All other modules are internals. They are hidden here, and their released paths keep compiling.
+//! other languages. All other modules are internals. They are hidden here, and have only what a release has shown.
 //!
 //! # Guarantees
 //! Order numbers are dense from 1, and the same at every server. Each request gets one number, and so does each
@@ -39,7 +39,8 @@
 //! it also survives a power cut of all. Clock errors can delay answers, but cannot change the order. New requests are
 //! answered while a majority of the servers run and have their state. `docs/internals/protocol.md` says why.
 
-// The map of the code. Each folder is a crate, `ordain-NAME`, and this one only re-exports them.
+// The map of the code. Each folder is a crate, `ordain-NAME`, and this one only re-exports a list of their items.
+// What a release has shown in modules is in the files `frozen_*.rs`. Tests and benchmarks use the crates for the rest.
 //
 // | folder | contents | depends on |
 // |---|---|---|
@@ -68,9 +69,20 @@
 #[cfg(all(feature = "server", not(target_os = "linux")))]
 compile_error!("servers need Linux; for the client alone, depend on ordain with `default-features = false`");
 
+mod frozen_client;
+#[cfg(feature = "server")]
+mod frozen_server;
+mod frozen_wire;
+
+#[doc(inline)]
+pub use frozen_client::client;
+#[doc(hidden)]
+pub use frozen_client::{engine, keys};
 #[cfg(feature = "server")]
 #[doc(hidden)]
-pub use ordain_cli as cli;
+pub use frozen_server::{cli, clock, flow, hist, protocol, server, sim, stats, tune};
+#[doc(inline)]
+pub use frozen_wire::{types, wire};
 #[doc(inline)]
 pub use ordain_client::{
     Ask, AsyncClient, AsyncSubscription, Batch, Bookmark, BookmarkError, Choice, Client, Cluster, Connector,
@@ -80,51 +92,15 @@ pub use ordain_client::{
 };
 #[doc(inline)]
 pub use ordain_client::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket};
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use ordain_clock as clock;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use ordain_engine as engine;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use ordain_flow as flow;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use ordain_hist as hist;
-#[doc(hidden)]
-pub use ordain_keys as keys;
 #[doc(inline)]
 pub use ordain_keys::{Forwarding, Identity, KeyError};
-#[cfg(not(feature = "server"))]
-#[doc(hidden)]
-pub use ordain_os as engine;
 #[doc(inline)]
 pub use ordain_os::poll::Interrupter;
 #[cfg(feature = "server")]
-#[doc(hidden)]
-pub use ordain_protocol as protocol;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use ordain_server as server;
-#[cfg(feature = "server")]
 #[doc(inline)]
 pub use ordain_server::local::{LocalCluster, LocalError};
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use ordain_sim as sim;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use ordain_stats as stats;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use ordain_tune as tune;
-#[doc(inline)]
-pub use ordain_types as types;
 #[doc(inline)]
 pub use ordain_types::{Cut, Instance, NodeId, OrderNo, ParticipantSeq, Principal, ServerId, Span, Timestamp, TxId};
-#[doc(inline)]
-pub use ordain_wire as wire;
 #[doc(inline)]
 pub use ordain_wire::command::BacklogState;
 #[doc(inline)]
@@ -133,29 +109,6 @@ pub use ordain_wire::data::cursor::{CursorId, CursorNameError};
 pub use ordain_wire::forward::{Forward, ForwardError};
 #[doc(inline)]
 pub use ordain_wire::records::Lookup;
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use ordain_workload as workload;
-
-/// The types that the client library's methods return. The library itself is at the [crate's root](crate).
-pub mod client {
-    #[doc(hidden)]
-    pub use ordain_client::{cluster, fetch, gate, human, machine, query, sans_io, seed, stop, tx_host};
-    #[doc(inline)]
-    pub use ordain_client::{
-        cluster::{RefusedSession, SessionRefusals},
-        gate::{Place as GatePlace, Released, Source, backfill::Fetched},
-        query::{Record, Subscriber},
-        sans_io::{Counters as ProtocolCounters, Early, ServerView, Verdict},
-        trace,
-        tx_host::Counters,
-    };
-    #[doc(inline)]
-    pub use ordain_os::net::SocketError;
-    #[cfg(feature = "server")]
-    #[doc(hidden)]
-    pub use ordain_workload::compat::*;
-}
 
 /// The programs of the README compile.
 #[cfg(doctest)]

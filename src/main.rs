@@ -1,6 +1,6 @@
-//! The `ordain` binary: it only names its commit, and dispatches; the commands are in [`ordain::cli`].
+//! The `ordain` binary: it only names its commit, and dispatches; the commands are in [`ordain_cli`].
 
-use ordain::engine::huge_pages::Allocator;
+use ordain_engine::huge_pages::Allocator;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -11,5 +11,5 @@ const ARCHIVED: &str = "$Format:%H$";
 const CHECKED_OUT: &str = git_version::git_version!(args = ["--always", "--abbrev=40", "--exclude=*"], fallback = "");
 
 fn main() -> std::process::ExitCode {
-    ordain::cli::main_at(if ARCHIVED.starts_with('$') { CHECKED_OUT } else { ARCHIVED })
+    ordain_cli::main_at(if ARCHIVED.starts_with('$') { CHECKED_OUT } else { ARCHIVED })
 }

@@ -9,9 +9,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ordain::server::config::Config;
-use ordain::server::launch::Files;
-use ordain::server::startup::{Assembly, start};
 use ordain::types::ServerId;
+use ordain_server::launch::Files;
+use ordain_server::startup::{Assembly, start};
 
 static ARMED: AtomicBool = AtomicBool::new(false);
 static COUNTED: AtomicU64 = AtomicU64::new(0);

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ordain::stats::cells::Kind;
 use ordain::stats::directory::FrontError;
-use ordain::stats::errors::{ErrorLog, Errors, PanicMessage};
 use ordain::stats::file::{Builder, FileError, Owner, Stats};
-use ordain::stats::metrics::{Block, Ingress, Io, Order, Supervisor, Worker};
 use ordain::stats::process::{Life, Process};
 use ordain::stats::read::{ReadError, Snapshot};
 use ordain::stats::{HEADER_LEN, LABELS_MAX, LAYOUT_VERSION, PAGE};
+use ordain_stats::errors::{ErrorLog, Errors, PanicMessage};
+use ordain_stats::metrics::{Block, Ingress, Io, Order, Supervisor, Worker};
 use serde_json::json;
 
 const NAME: &str = "server-1.stats";

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-use ordain::engine::clock;
-use ordain::keys::{self, Identity};
 use ordain::types::Span;
 use ordain::{Ask, Client, NodeId, Options, TxId};
+use ordain_engine::clock;
+use ordain_keys::{Identity, read_cluster};
 use serde_json::{Map, Value, json};
 
 use crate::support::cluster::Cluster;
@@ -77,7 +77,7 @@ fn output(command: &mut Command) -> Result<Vec<u8>, Failure> {
 /// The median one at a time, and the rate with many in flight.
 fn other(language: &str, dir: &Path, cluster: &Cluster, duration: Span) -> Result<(f64, f64), Failure> {
     let key = cluster.config().with_file_name("bench.key");
-    Identity::derive(&keys::read_cluster(&key.with_file_name("cluster.key"))?, "bench")?.create(&key)?;
+    Identity::derive(&read_cluster(&key.with_file_name("cluster.key"))?, "bench")?.create(&key)?;
     let servers: Vec<String> = cluster.addresses().servers.iter().map(ToString::to_string).collect();
     let (program, arguments) = match language {
         "c" => (dir.join("c"), &[][..]),

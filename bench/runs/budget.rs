@@ -9,7 +9,7 @@
 use std::io::Write as _;
 use std::path::Path;
 
-use ordain::protocol::ledger::Ledger;
+use ordain_protocol::ledger::Ledger;
 use serde_json::{Map, json};
 
 use super::{callgrind, parts, stages};

@@ -11,10 +11,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ordain::engine::clock;
-use ordain::stats::clock_probe::ClockState;
-use ordain::stats::read::Live;
 use ordain::types::{LocalTime, Span};
+use ordain_engine::clock;
+use ordain_stats::clock_probe::ClockState;
+use ordain_stats::read::Live;
 use serde_json::{Map, Value, json};
 
 use crate::support::cluster::Cluster;

@@ -6,9 +6,9 @@
 use std::path::Path;
 use std::thread;
 
-use ordain::engine::clock;
 use ordain::types::Span;
 use ordain::{Client, NodeId, Options, TxId};
+use ordain_engine::clock;
 use serde_json::json;
 
 use super::journal::{scratch, still_writes};

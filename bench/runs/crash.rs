@@ -15,12 +15,12 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use ordain::client::trace;
-use ordain::engine::clock;
-use ordain::stats::read::Snapshot;
 use ordain::types::{LocalTime, OrderNo, Span};
-use ordain::workload::longest_gap::of_loss;
-use ordain::workload::output_file::{Kind, Output};
-use ordain::workload::verify::{Options, Trace, check};
+use ordain_engine::clock;
+use ordain_stats::read::Snapshot;
+use ordain_workload::longest_gap::of_loss;
+use ordain_workload::output_file::{Kind, Output};
+use ordain_workload::verify::{Options, Trace, check};
 use serde_json::{Map, Value, json};
 
 use crate::support::cluster::{Cluster, WAIT_MAX};

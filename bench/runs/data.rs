@@ -7,10 +7,10 @@
 use std::thread;
 use std::time::Duration;
 
-use ordain::engine::clock;
 use ordain::types::{LocalTime, Span};
-use ordain::workload::load::{Arrival, Schedule};
 use ordain::{Client, Connector, NodeId, Options, Outcomes, Position, Subscription, TxId};
+use ordain_engine::clock;
+use ordain_workload::load::{Arrival, Schedule};
 use serde_json::{Map, json};
 
 use crate::support::cluster::{Cluster, WAIT_MAX};

@@ -13,8 +13,8 @@ pub(crate) mod tail;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use ordain::engine::clock;
 use ordain::types::Span;
+use ordain_engine::clock;
 use serde_json::{Map, Value, json};
 
 use crate::support::cluster::{Cluster, WAIT_MAX};

@@ -90,7 +90,8 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: "background",
         budget_in: Some("src/protocol/replica/fast_turn.rs"),
-        paths: "cli/ hist/ lib.rs main.rs protocol/compat.rs protocol/epoch_change/ protocol/failure_detector/mod.rs
+        paths: "frozen_client.rs frozen_server.rs frozen_wire.rs
+                cli/ hist/ lib.rs main.rs protocol/compat.rs protocol/epoch_change/ protocol/failure_detector/mod.rs
                 protocol/membership/ protocol/replica/fast_turn.rs protocol/replica/mutations.rs
                 protocol/replica/wiring/fast_turn.rs protocol/replica/reset.rs protocol/replica/wiring/bootstrap.rs
                 protocol/replica/wiring/drain.rs protocol/replica/wiring/instance_loss.rs

@@ -7,11 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use ordain::engine::affinity::place;
-use ordain::engine::net::Coalesce;
-use ordain::engine::path::Path;
 use ordain::types::Span;
-use ordain::workload::load::Phase;
+use ordain_engine::affinity::place;
+use ordain_engine::net::Coalesce;
+use ordain_engine::path::Path;
+use ordain_workload::load::Phase;
 use serde_json::{Map, json};
 
 use crate::support::cluster::Cluster;

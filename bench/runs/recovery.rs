@@ -8,8 +8,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ordain::engine::clock;
 use ordain::types::{LocalTime, Span};
+use ordain_engine::clock;
 use serde_json::{Map, json};
 
 use super::journal::restart::fill;

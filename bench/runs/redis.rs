@@ -10,9 +10,9 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
-use ordain::engine::clock;
-use ordain::server::launch::Ports;
 use ordain::types::{LocalTime, Span};
+use ordain_engine::clock;
+use ordain_server::launch::Ports;
 
 use crate::support::Failure;
 use crate::support::cluster::WAIT_MAX;

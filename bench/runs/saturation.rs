@@ -6,9 +6,9 @@
 //! **Limits**: generator and servers share this host's processors. The loop is closed, so latencies are service times.
 //! **Not here**: how a window is kept full ([`crate::support::load`]).
 
-use ordain::engine::clock;
-use ordain::engine::net::Coalesce;
 use ordain::types::Span;
+use ordain_engine::clock;
+use ordain_engine::net::Coalesce;
 use serde_json::{Map, Value, json};
 
 use crate::support::cluster::Cluster;

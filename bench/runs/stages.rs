@@ -13,33 +13,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 
-use ordain::client::sans_io::{Ask, Choice, Config, Event, Machine};
-use ordain::clock::fault_injection::Hook;
-use ordain::engine::backend::{Io, Received, SendRefused, SocketId};
-use ordain::engine::clock;
-use ordain::engine::link::link;
-use ordain::engine::resolver::Resolver;
-use ordain::engine::ring::{Consumer, ring};
-use ordain::engine::stop::Stop;
-use ordain::engine::waker::Sleeper;
-use ordain::engine::worker::{Now, Role};
-use ordain::flow;
-use ordain::keys::accepted::{ClientKeys, PeerKeys};
-use ordain::keys::keyring::Keyring;
-use ordain::keys::{Identity, LOCAL};
-use ordain::protocol::failure_detector::timeout;
-use ordain::protocol::ledger::Limits;
-use ordain::protocol::replica::mutations::Mutation;
-use ordain::protocol::replica::{Event as CoreEvent, Insurance, Redundancy, Settings};
-use ordain::server::ingress::{self, About, Ingress};
-use ordain::server::messages::{Done, SavedInstance};
-use ordain::server::order::peer_resolver::track_peers;
-use ordain::server::order::queries::{self, ReaderLink};
-use ordain::server::order::{self, IngressLink, Order};
-use ordain::server::time;
-use ordain::server::time::rx_timestamps::{Device, Stamps};
-use ordain::stats::file::{Owner, View};
-use ordain::stats::metrics;
 use ordain::types::{DATA_MAX, Instance, LocalTime, NodeId, SERVERS_MAX, ServerId, SessionId, Span, Timestamp, TxId};
 use ordain::wire::auth::{ClusterKey, principal_id};
 use ordain::wire::data::read::{Cursor, Subscribe};
@@ -47,6 +20,33 @@ use ordain::wire::peer::Terms;
 use ordain::wire::{
     BodyWriter, ClientEnvelope, ENVELOPE_LEN, Features, Few, PAYLOAD_DEFAULT, body_max, seal_client_proving,
 };
+use ordain_client::sans_io::{Ask, Choice, Config, Event, Machine};
+use ordain_clock::fault_injection::Hook;
+use ordain_engine::backend::{Io, Received, SendRefused, SocketId};
+use ordain_engine::clock;
+use ordain_engine::link::link;
+use ordain_engine::resolver::Resolver;
+use ordain_engine::ring::{Consumer, ring};
+use ordain_engine::stop::Stop;
+use ordain_engine::waker::Sleeper;
+use ordain_engine::worker::{Now, Role};
+use ordain_flow as flow;
+use ordain_keys::accepted::{ClientKeys, PeerKeys};
+use ordain_keys::keyring::Keyring;
+use ordain_keys::{Identity, LOCAL};
+use ordain_protocol::failure_detector::timeout;
+use ordain_protocol::ledger::Limits;
+use ordain_protocol::replica::mutations::Mutation;
+use ordain_protocol::replica::{Event as CoreEvent, Insurance, Redundancy, Settings};
+use ordain_server::ingress::{self, About, Ingress};
+use ordain_server::messages::{Done, SavedInstance};
+use ordain_server::order::peer_resolver::track_peers;
+use ordain_server::order::queries::{self, ReaderLink};
+use ordain_server::order::{self, IngressLink, Order};
+use ordain_server::time;
+use ordain_server::time::rx_timestamps::{Device, Stamps};
+use ordain_stats::file::{Owner, View};
+use ordain_stats::metrics;
 use serde_json::{Map, Value, json};
 
 use super::{callgrind, parts};
@@ -144,8 +144,8 @@ fn peer_address(index: usize) -> SocketAddr {
 
 /// A timekeeper for a single host, which needs to read no other clock.
 fn clock_alone(me: ServerId) -> time::TimekeeperSetup {
-    let plant = ordain::clock::mutations::Mutation::NONE;
-    let settings = ordain::clock::Settings {
+    let plant = ordain_clock::mutations::Mutation::NONE;
+    let settings = ordain_clock::Settings {
         me,
         servers: 1,
         drift_ppm: 50,

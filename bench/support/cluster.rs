@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ordain::client::cluster::Cluster as Addresses;
-use ordain::keys::{Identity, LOCAL};
-use ordain::server::config::Config;
-use ordain::server::launch::{Files, Servers, serve};
-use ordain::stats::file_name;
-use ordain::stats::read::Snapshot;
 use ordain::types::Span;
+use ordain_keys::{Identity, LOCAL};
+use ordain_server::config::Config;
+use ordain_server::launch::{Files, Servers, serve};
+use ordain_stats::file_name;
+use ordain_stats::read::Snapshot;
 
 use super::Failure;
 use super::hosts::Host;

@@ -1,6 +1,6 @@
 //! Many clients in one thread: each is a principal of its own, and its rate changes when its plan says so.
 //!
-//! **Why not a [`Generator`](ordain::workload::load::Generator) each.** A hundred of them would be a hundred threads
+//! **Why not a [`Generator`](ordain_workload::load::Generator) each.** A hundred of them would be a hundred threads
 //! and rings on the processors that they measure. Here all share one ring and one socket; a datagram names the
 //! principal that it is for.
 //! **Why every request is recorded.** The settling time shows in the sequence of answers, not in their median.
@@ -11,18 +11,18 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 
 use ordain::client::cluster::Cluster as Addresses;
-use ordain::client::sans_io::{Ask, Config, Event, Machine};
 use ordain::client::seed;
 use ordain::client::trace::Outcome;
-use ordain::engine::backend::{Backend as _, Io as _, Received, SocketId};
-use ordain::engine::clock;
-use ordain::engine::net::{Coalesce, Socket, SocketOptions};
-use ordain::engine::uring::{Uring, UringConfig};
-use ordain::engine::waker::Sleeper;
-use ordain::keys::Identity;
-use ordain::server::config::Config as Configuration;
 use ordain::types::{LocalTime, NodeId, ServerId, Span, TxId};
-use ordain::workload::load::{Arrival, IN_FLIGHT_MAX, Participants, Schedule, Skew};
+use ordain_client::sans_io::{Ask, Config, Event, Machine};
+use ordain_engine::backend::{Backend as _, Io as _, Received, SocketId};
+use ordain_engine::clock;
+use ordain_engine::net::{Coalesce, Socket, SocketOptions};
+use ordain_engine::uring::{Uring, UringConfig};
+use ordain_engine::waker::Sleeper;
+use ordain_keys::Identity;
+use ordain_server::config::Config as Configuration;
+use ordain_workload::load::{Arrival, IN_FLIGHT_MAX, Participants, Schedule, Skew};
 
 use super::Failure;
 use super::cluster::{Cluster, WAIT_MAX};

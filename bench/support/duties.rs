@@ -13,13 +13,13 @@
 
 use std::hint::black_box;
 
-use ordain::protocol::failure_detector::timeout::{self, Bound, Hops, PUBLISH_EVERY};
-use ordain::protocol::ledger::{Entry, Ledger, Limits, Participants};
 use ordain::types::{LocalTime, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId};
 use ordain::wire::auth::{self, PeerKey, TAG_LEN};
 use ordain::wire::header::Header;
 use ordain::wire::peer::messages;
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, Few};
+use ordain_protocol::failure_detector::timeout::{self, Bound, Hops, PUBLISH_EVERY};
+use ordain_protocol::ledger::{Entry, Ledger, Limits, Participants};
 
 /// The servers' default heartbeat.
 const HEARTBEAT: Span = Span::millis(10);
@@ -61,9 +61,9 @@ pub(super) struct Duties {
 impl Duties {
     pub(super) fn new() -> Self {
         let ledger = Ledger::new(Limits::laptop());
-        let _as_a_server_does = ordain::engine::huge_pages::advise();
+        let _as_a_server_does = ordain_engine::huge_pages::advise();
         let bound = Bound::new(ServerId::default(), 3, timeout::Limits::DEFAULT, Hops::Independent);
-        let clock_at = ordain::engine::clock::monotonic().plus(Span::new(ordain::client::seed() % PUBLISH_EVERY.get()));
+        let clock_at = ordain_engine::clock::monotonic().plus(Span::new(ordain::client::seed() % PUBLISH_EVERY.get()));
         Self { ledger, bound, clock_at, spoke: LocalTime::default(), is_waiting: false }
     }
 

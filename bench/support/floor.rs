@@ -19,15 +19,15 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use ordain::engine::backend::{Backend, Io as _, SocketId};
-use ordain::engine::clock;
-use ordain::engine::net::{Coalesce, Socket, SocketOptions};
-use ordain::engine::uring::{Uring, UringConfig};
-use ordain::engine::waker::Sleeper;
-use ordain::server::launch::Ports;
 use ordain::types::{LocalTime, ServerId, Span};
-use ordain::workload::load::report::{Recorder, Report, Times};
-use ordain::workload::load::{Arrival, Schedule};
+use ordain_engine::backend::{Backend, Io as _, SocketId};
+use ordain_engine::clock;
+use ordain_engine::net::{Coalesce, Socket, SocketOptions};
+use ordain_engine::uring::{Uring, UringConfig};
+use ordain_engine::waker::Sleeper;
+use ordain_server::launch::Ports;
+use ordain_workload::load::report::{Recorder, Report, Times};
+use ordain_workload::load::{Arrival, Schedule};
 
 use super::Failure;
 use super::cluster::WAIT_MAX;
@@ -138,9 +138,9 @@ pub(crate) fn node(arguments: &[String]) -> Result<(), Failure> {
     let addresses = addresses?;
     let (me, peers) = addresses.split_first().ok_or("a node needs an address")?;
     let mut ring = ring(*me, mode)?;
-    ordain::engine::affinity::shorten_slice();
+    ordain_engine::affinity::shorten_slice();
     if mode == DUTIFUL {
-        ordain::engine::huge_pages::gather();
+        ordain_engine::huge_pages::gather();
     }
     let mut duties = (mode == DUTIFUL).then(Duties::new);
     std::io::Write::write_all(&mut std::io::stdout().lock(), b"ready\n")?;

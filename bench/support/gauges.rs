@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fs, thread};
 
-use ordain::engine::clock;
-use ordain::stats::metrics::{Block as _, Order};
-use ordain::stats::read::Live;
 use ordain::types::Span;
+use ordain_engine::clock;
+use ordain_stats::metrics::{Block as _, Order};
+use ordain_stats::read::Live;
 
 use super::Failure;
 use super::cluster::Cluster;

@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use ordain::client::cluster::Cluster as Addresses;
-use ordain::client::sans_io::{Choice, Machine};
 use ordain::client::seed;
-use ordain::engine::net::Coalesce;
-use ordain::engine::path::Path as NetworkPath;
 use ordain::types::{Instance, Span};
-use ordain::workload::load::report::Report;
-use ordain::workload::load::{Arrival, Files, Generator, HELD_BACK, Phase, Plan, Skew};
-use ordain::workload::output_file::Output;
+use ordain_client::sans_io::{Choice, Machine};
+use ordain_engine::net::Coalesce;
+use ordain_engine::path::Path as NetworkPath;
+use ordain_workload::load::report::Report;
+use ordain_workload::load::{Arrival, Files, Generator, HELD_BACK, Phase, Plan, Skew};
+use ordain_workload::output_file::Output;
 
 use super::Failure;
 use super::cluster::{Cluster, Counts, WAIT_MAX};

@@ -9,8 +9,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use ordain::engine::clock;
-pub(crate) use ordain::server::launch::{Process, wait_for};
+use ordain_engine::clock;
+pub(crate) use ordain_server::launch::{Process, wait_for};
 
 use super::metrics::count;
 

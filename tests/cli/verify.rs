@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use ordain::client::trace::{Earlier, Line, Outcome, Part};
 use ordain::types::{Instance, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, SessionId, Timestamp, TxId};
-use ordain::workload::verify::{Kind, Options, Report, SHOWN_MAX, Trace, check};
+use ordain_workload::verify::{Kind, Options, Report, SHOWN_MAX, Trace, check};
 
 const REQUESTS: u64 = 600;
 const PARTICIPANTS: u32 = 20;

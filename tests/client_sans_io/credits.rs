@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordain::client::sans_io::{Choice, Config, SubmitError};
 use ordain::types::{Refusal, ServerId, Span};
 use ordain::wire::Notice;
+use ordain_client::sans_io::{Choice, Config, SubmitError};
 
 use super::fake_cluster::{Ended, Rig, Seen, server_id};
 

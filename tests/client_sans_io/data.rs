@@ -1,9 +1,9 @@
 //! Requests with data: packing, retries, pieces on narrow paths, and servers of older releases.
 
-use ordain::client::sans_io::{Ask, Config};
 use ordain::types::{Cause, DATA_MAX, NodeId, Refusal, RequestNo, SessionId, Span};
 use ordain::wire::PAYLOAD_MIN;
 use ordain::wire::client::{Fault, Refused};
+use ordain_client::sans_io::{Ask, Config};
 
 use super::fake_cluster::{Ended, Rig, Seen, server_id, tx};
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use ordain::client::sans_io::{Ask, Choice, Config, Counters, End, Event, Machine, Proof, SubmitError};
 use ordain::types::{
     Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, SessionId, Span,
     Timestamp, TxId,
@@ -13,6 +12,7 @@ use ordain::wire::bulk::{Extras, Seal};
 use ordain::wire::client::{OpenedSession, Refused, RequestView, ToServer, parse_to_server};
 use ordain::wire::since::as_session;
 use ordain::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice, Opened, open_client};
+use ordain_client::sans_io::{Ask, Choice, Config, Counters, End, Event, Machine, Proof, SubmitError};
 
 pub(crate) const PAYLOAD: usize = 1472;
 pub(crate) const INSTANCE: Instance = Instance::new(0xabc);

@@ -1,9 +1,9 @@
 //! The order number that requests name: where it comes from, that it never changes, and when a newer one is fetched.
 
 use ordain::RetryToken;
-use ordain::client::sans_io::{Ask, Machine, SubmitError};
 use ordain::types::{Instance, NodeId, OrderNo, Refusal, RequestNo, SessionId, Span};
 use ordain::wire::client::Refused;
+use ordain_client::sans_io::{Ask, Machine, SubmitError};
 
 use super::fake_cluster::{Ended, INSTANCE, Rig, server_id, tx};
 

@@ -13,10 +13,10 @@ mod retry_storms;
 use std::collections::HashMap;
 
 use fake_cluster::{Ended, Rig, Seen, server_id};
-use ordain::client::sans_io::{Choice, SubmitError};
 use ordain::types::{LocalTime, NodeId, Refusal, SessionId, Span};
 use ordain::wire::answer::{AnswerKind, put_answer};
 use ordain::wire::client::put_session;
+use ordain_client::sans_io::{Choice, SubmitError};
 
 #[test]
 fn requests_of_a_turn_share_a_datagram_and_a_lone_one_does_not_wait() {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use ordain::client::sans_io::{Choice, Proof, SubmitError};
 use ordain::types::{LocalTime, ParticipantSeq, Refusal, ServerId, Span};
 use ordain::wire::answer::{AnswerHead, AnswerKind, AnswerSource as _, put_answer};
 use ordain::wire::client::Confirmed;
+use ordain_client::sans_io::{Choice, Proof, SubmitError};
 
 use super::fake_cluster::{Ended, Rig, Seen, server_id, tx};
 

@@ -6,9 +6,9 @@
 
 use std::collections::{HashSet, VecDeque};
 
-use ordain::client::sans_io::Choice;
 use ordain::types::{Refusal, ServerId, Span, TxId};
 use ordain::wire::Notice;
+use ordain_client::sans_io::Choice;
 
 use super::fake_cluster::{Rig, Seen};
 

@@ -9,10 +9,10 @@ use std::time::Duration;
 use ordain::engine::backend::{Backend, Io, SocketId};
 use ordain::engine::clock;
 use ordain::engine::net::{Coalesce, Drops, Socket, SocketOptions};
-use ordain::engine::path::{Backends, Path, XdpError};
 use ordain::engine::uring::UringConfig;
-use ordain::engine::waker::{Sleeper, Waker};
 use ordain::types::{Span, Timestamp};
+use ordain_engine::path::{Backends, Path, XdpError};
+use ordain_engine::waker::{Sleeper, Waker};
 
 use crate::hosts::Host;
 use crate::network_namespace::{Links, run};

@@ -7,8 +7,8 @@ use ordain::engine::backend::{Backend, Io, SendRefused, SocketId};
 use ordain::engine::clock;
 use ordain::engine::net::{Coalesce, Socket, SocketOptions};
 use ordain::engine::uring::{Uring, UringConfig};
-use ordain::engine::waker::{Sleeper, Waker};
 use ordain::types::{LocalTime, Span};
+use ordain_engine::waker::{Sleeper, Waker};
 
 use crate::retry::until_undisturbed;
 

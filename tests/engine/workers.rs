@@ -12,9 +12,9 @@ use ordain::engine::net::{Socket, SocketOptions};
 use ordain::engine::ring::Consumer;
 use ordain::engine::stop::Stop;
 use ordain::engine::uring::{Uring, UringConfig};
-use ordain::engine::waker::Sleeper;
-use ordain::engine::worker::{Now, Role, Running, Turn, Waiting, Worker, WorkerConfig};
 use ordain::types::{LocalTime, Span};
+use ordain_engine::waker::Sleeper;
+use ordain_engine::worker::{Now, Role, Running, Turn, Waiting, Worker, WorkerConfig};
 
 /// One of two ping-pong roles: one sends numbers up to `last`, one at a time, and the other adds one.
 struct Player {

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ordain::protocol::ledger::{Entry, Ledger, Limits, Lookup, Outcome, Participants, Snapshot, SnapshotLoader};
 use ordain::types::{
     NodeId, OrderNo, PARTICIPANTS_MAX, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, TxId, WINDOW,
 };
 use ordain::wire::snapshot::{ROW_MAX, Row, rows};
+use ordain_protocol::ledger::{Entry, Ledger, Limits, Lookup, Outcome, Participants, Snapshot, SnapshotLoader};
 use proptest::prelude::{ProptestConfig, any, prop, proptest};
 
 const SECOND: u64 = 1_000_000_000;

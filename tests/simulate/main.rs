@@ -4,8 +4,8 @@
 //! The seed is `ORDAIN_SEED`, else made from the test's name, so that the same source gives the same result everywhere.
 //! New schedules are tried with `ordain sim`.
 
-use ordain::protocol::replica::mutations::Mutation;
 use ordain::sim::{Campaign, Faults, Mode, Schedule, Tally, run, run_all, schedule_seed, servers_of};
+use ordain_protocol::replica::mutations::Mutation;
 
 /// Prints the command that reproduces a failed test.
 struct Reproduce {

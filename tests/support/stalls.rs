@@ -6,8 +6,8 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use ordain::engine::{affinity, clock};
 use ordain::types::Span;
+use ordain_engine::{affinity, clock};
 
 const TICK: Span = Span::millis(1);
 

@@ -25,8 +25,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 
-use ordain::engine::{affinity, clock, poll};
 use ordain::types::{LocalTime, Span};
+use ordain_engine::{affinity, clock, poll};
 
 use super::network_namespace::{Links, run};
 

@@ -3,8 +3,8 @@ use ordain::types::{Incarnation, Instance, ServerId, SessionId, Timestamp};
 use ordain::wire::anti_replay::Postmark;
 use ordain::wire::auth::{ClusterKey, principal_id};
 use ordain::wire::bulk::Extras;
-use ordain::wire::encryption::{Cipher, ClientHead, Encryption, Nonces};
 use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, Features, Notice, Opened, PeerEnvelope};
+use ordain_wire::encryption::{Cipher, ClientHead, Encryption, Nonces};
 
 const PAGE: &str = include_str!("../../docs/reference/wire.md");
 const WITH_NONCE: &[&str] = &["envelope", "encrypted", "nonce", "tag"];

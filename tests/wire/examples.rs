@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use ordain::keys::aes_mac::AesKey;
 use ordain::types::{
     Instance, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, TxId,
 };
@@ -18,9 +17,7 @@ use ordain::wire::command::{BacklogState, Change};
 use ordain::wire::data::backlog::{Action, Backlog, BacklogsHead};
 use ordain::wire::data::cursor::CursorId;
 use ordain::wire::data::read::{Cursor, PAGE_CHARGE, Read, Subscribe, Transactions};
-use ordain::wire::data::relay::{Asker, Relay, Subject, Verb};
 use ordain::wire::data::send::SendView;
-use ordain::wire::history::{Ancestry, Fit, History, Landmark};
 use ordain::wire::records::{Follow, Lookup, Page, Query, RECORDS, RecordsWriter};
 use ordain::wire::since::{as_session, put_since};
 use ordain::wire::transaction::{self, TRANSACTION_MAX, TransactionView};
@@ -28,6 +25,9 @@ use ordain::wire::{
     BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Notice, Opened, PAYLOAD_DEFAULT, Participants, open_client,
     open_server, serial,
 };
+use ordain_keys::aes_mac::AesKey;
+use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
+use ordain_wire::history::{Ancestry, Fit, History, Landmark};
 
 const FILE: &str = include_str!("../../docs/wire-examples.txt");
 

@@ -1,7 +1,7 @@
 //! Frames with runs. Journals store them, so these bytes must stay readable.
 use ordain::types::{FrameNo, OrderNo, Participants, Principal, RequestNo, SessionId, StreamId, Timestamp, TxId};
 use ordain::wire::builder::FrameBuilder;
-use ordain::wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since, Tail, TailEntry};
+use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since, Tail, TailEntry};
 
 const IDS: [u8; 8] = [1, 0, 0, 0, 2, 0, 0, 0];
 const DATA: [&[u8]; 4] = [b"a", b"bc", b"", b""];

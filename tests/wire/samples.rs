@@ -20,15 +20,15 @@ use ordain::wire::data::send::SendView;
 use ordain::wire::frame::{EntryView, FrameView};
 use ordain::wire::header::{Header, HeaderFlags, Held, OwnPart};
 use ordain::wire::path::{PathMessage, Piece, Probe, Probed};
-use ordain::wire::peer::{
-    Accept, Accepted, Ask, Challenge, ConfigRequest, Exists, Gone, Hello, Join, Offer, Own, PeerMessage, Pledge,
-    Prepare, Profile, Pull, Reason, Recovered, Refuse, Report, SetBack, SettingsMismatch, Sketch, Snap, SnapRange,
-    SnapRequest, Terms, Value, ValueRequest,
-};
 use ordain::wire::records::{Follow, Lookup, Page, Query, RECORDS, RecordSource, RecordsWriter};
 use ordain::wire::status::{Look, StateView};
 use ordain::wire::stop::{Stop, StopWord};
 use ordain::wire::{BodyWriter, Few, PAYLOAD_DEFAULT, PAYLOAD_MAX, Participants, body_max};
+use ordain_wire::peer::{
+    Accept, Accepted, Ask, Challenge, ConfigRequest, Exists, Gone, Hello, Join, Offer, Own, PeerMessage, Pledge,
+    Prepare, Profile, Pull, Reason, Recovered, Refuse, Report, SetBack, SettingsMismatch, Sketch, Snap, SnapRange,
+    SnapRequest, Terms, Value, ValueRequest,
+};
 
 pub(crate) fn server(index: usize) -> ServerId {
     ServerId::from_index(index).unwrap()

@@ -12,8 +12,8 @@ use std::time::Duration;
 use std::{io, thread};
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use ordain::engine::clock;
 use ordain::types::{LocalTime, Span};
+use ordain_engine::clock;
 
 use super::SERVERS;
 use crate::support::Failure;

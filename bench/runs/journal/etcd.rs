@@ -13,9 +13,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, ppoll};
-use ordain::engine::clock;
-use ordain::server::launch::Ports;
 use ordain::types::{LocalTime, Span};
+use ordain_engine::clock;
+use ordain_server::launch::Ports;
 
 use super::SERVERS;
 use crate::support::cluster::WAIT_MAX;

@@ -12,10 +12,10 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use ordain::client::trace;
-use ordain::engine::clock;
 use ordain::types::{LocalTime, Span, WINDOW};
-use ordain::workload::output_file::{Kind, Output};
-use ordain::workload::verify::{Options, Trace, check};
+use ordain_engine::clock;
+use ordain_workload::output_file::{Kind, Output};
+use ordain_workload::verify::{Options, Trace, check};
 
 use super::{Runs, SERVERS, disk, scratch, start};
 use crate::support::cluster::{Cluster, WAIT_MAX};

@@ -10,9 +10,9 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 use std::{io, thread};
 
-use ordain::engine::clock;
 use ordain::types::Span;
-use ordain::workload::load::{Generator, Phase};
+use ordain_engine::clock;
+use ordain_workload::load::{Generator, Phase};
 use serde_json::{Map, json};
 
 use super::restart::{fill, ms};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ordain::engine::clock;
 use ordain::types::Span;
+use ordain_engine::clock;
 
 use super::rig::{Job, Report, Rig, set_round_trip, within};
 use crate::support::cluster::WAIT_MAX;

@@ -6,9 +6,9 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
-use ordain::server::launch::NotReady;
-use ordain::stats::read::Live;
 use ordain::types::Span;
+use ordain_server::launch::NotReady;
+use ordain_stats::read::Live;
 use serde_json::Value;
 
 use crate::support::Failure;

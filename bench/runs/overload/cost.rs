@@ -8,7 +8,7 @@
 use std::path::Path;
 
 use ordain::types::Span;
-use ordain::workload::load::{Generator, Phase};
+use ordain_workload::load::{Generator, Phase};
 use serde_json::{Value, json};
 
 use super::super::stages;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use ordain::types::Span;
-use ordain::workload::load::Phase;
-use ordain::workload::load::report::Report;
+use ordain_workload::load::Phase;
+use ordain_workload::load::report::Report;
 use serde_json::{Value, json};
 
 use super::samples::Samples;

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use ordain::engine::clock;
-use ordain::stats::clock_probe::ClockState;
 use ordain::stats::read::Live;
+use ordain_stats::clock_probe::ClockState;
 use serde_json::Value;
 
 use crate::retry::until_undisturbed;

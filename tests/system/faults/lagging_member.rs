@@ -1,6 +1,6 @@
 //! A member that was paused for long stays who it is, so a pause and a crash together never end the order.
-use ordain::protocol::epoch_change::CHAIN;
 use ordain::types::Span;
+use ordain_protocol::epoch_change::CHAIN;
 
 use crate::support::network::in_own_network;
 use crate::support::status::metric;

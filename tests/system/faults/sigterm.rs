@@ -69,7 +69,7 @@ fn a_server_stays_while_a_peer_is_heard_but_deaf() {
         survival.orders(1, 100);
         let cluster = &mut survival.cluster;
         cluster.signal(3, "-TERM");
-        assert_stay(cluster, &[3], Span::new(ordain::server::supervisor::DRAIN_MAX.get() + Span::secs(1).get()));
+        assert_stay(cluster, &[3], Span::new(ordain_server::supervisor::DRAIN_MAX.get() + Span::secs(1).get()));
         links.heal();
         restart_once_ended(cluster, 3);
         survival.end();

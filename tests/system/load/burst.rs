@@ -1,7 +1,7 @@
 //! Many requests at once: a burst that is larger than the ring, with padded datagrams and AES MACs, loses nothing.
 use std::process::Stdio;
 
-use ordain::keys::aes_mac::is_accelerated;
+use ordain_keys::aes_mac::is_accelerated;
 
 use crate::support::{Cluster, ordain};
 

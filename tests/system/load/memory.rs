@@ -1,7 +1,7 @@
 //! A server uses the memory that it states at start, however much is ordered.
 use std::process::Stdio;
 
-use ordain::protocol::ledger::DataLimits;
+use ordain_protocol::ledger::DataLimits;
 
 use crate::support::{Cluster, ordain};
 
@@ -71,7 +71,7 @@ fn all_that_asks_for_huge_pages_is_prepared_before_the_server_begins() {
     let fields = |name: &'static str| maps.lines().filter_map(move |line| line.strip_prefix(name));
     let sizes = fields("Size:").map(|size| size.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10);
     let asking = sizes.zip(fields("VmFlags:")).filter(|(_, flags)| flags.split(' ').any(|flag| flag == "hg"));
-    let asking: usize = asking.map(|(size, _)| size).filter(|size| *size >= ordain::engine::huge_pages::LEAST).sum();
+    let asking: usize = asking.map(|(size, _)| size).filter(|size| *size >= ordain_engine::huge_pages::LEAST).sum();
     assert!(asking >> 20 <= present_mib, "{asking} bytes ask for huge pages, {present_mib} MiB were prepared");
 }
 

@@ -7,8 +7,8 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use ordain::server::supervisor::prometheus::CONNECTIONS_MAX;
 use ordain::types::Span;
+use ordain_server::supervisor::prometheus::CONNECTIONS_MAX;
 use serde_json::Value;
 
 use crate::support::load::Load;

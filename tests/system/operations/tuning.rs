@@ -176,10 +176,10 @@ fn however_many_processors_are_kept_the_server_accepts_the_map() {
     mock.write("mine.toml", "processors = \"4-35\"\ninterrupts_away = true\n");
     mock.tune("apply ./mine.toml", 0);
     let unit = mock.read(DROP_IN);
-    let map = ordain::server::config::thread_map::Map::parse(
+    let map = ordain_server::config::thread_map::Map::parse(
         unit.split_once("engine.map=").unwrap().1.trim_end_matches(['"', '\n']),
     );
-    assert_eq!(map.map(|map| map.ingresses()), Some(ordain::server::config::thread_map::INGRESS_MAX), "{unit}");
+    assert_eq!(map.map(|map| map.ingresses()), Some(ordain_server::config::thread_map::INGRESS_MAX), "{unit}");
     assert_eq!(mock.read("proc/irq/default_smp_affinity"), "000000f0,0000000f");
 }
 

@@ -1,8 +1,8 @@
 //! What an operator or a client may get wrong. Nothing is lost or disclosed by it.
 use std::fs;
 
-use ordain::client::query::backup::Incomplete;
 use ordain::{QueryError, Reader};
+use ordain_client::query::backup::Incomplete;
 
 use super::site::{Site, TIMEOUT};
 use crate::support::outage::JOURNAL;

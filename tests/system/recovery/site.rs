@@ -4,9 +4,9 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use ordain::server::config::{Config, template};
-use ordain::server::launch::{Ports, Process, Servers, serve};
 use ordain::{Client, Connector, Identity, NodeId, Options, Span};
+use ordain_server::config::{Config, template};
+use ordain_server::launch::{Ports, Process, Servers, serve};
 
 use crate::support::data::send;
 use crate::support::outage::SMALL;

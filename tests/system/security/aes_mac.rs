@@ -1,7 +1,7 @@
 //! Long datagrams between real servers get the AES MAC, unless a server of an older build must read them.
 use std::process::Command;
 
-use ordain::keys::aes_mac::is_accelerated;
+use ordain_keys::aes_mac::is_accelerated;
 
 use crate::support::releases::{FIRST, each_since};
 use crate::support::status::{is_safe, metric};

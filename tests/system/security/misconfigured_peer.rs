@@ -3,10 +3,10 @@ use std::fs;
 use std::net::UdpSocket;
 use std::path::Path;
 
-use ordain::server::launch::{Process, serve};
 use ordain::types::{Incarnation, Instance, ServerId, Timestamp};
 use ordain::wire::auth::ClusterKey;
 use ordain::wire::{PeerEnvelope, seal_peer};
+use ordain_server::launch::{Process, serve};
 
 use crate::support::status::of;
 use crate::support::{Cluster, RawClient, Reply, STEADY, free_ports, ordain, wait_for};

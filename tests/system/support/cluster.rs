@@ -4,9 +4,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 
-use ordain::server::launch::{Ports, Servers, serve};
 use ordain::types::Span;
 use ordain::wire::auth::ClusterKey;
+use ordain_server::launch::{Ports, Servers, serve};
 
 use super::status::{fresh, is_safe, of, wait_status};
 use super::{TIMEOUT, keep_checking, ordain, poll_until, wait_for};

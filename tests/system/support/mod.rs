@@ -26,7 +26,7 @@ use std::ffi::OsStr;
 use std::process::Command;
 
 pub(crate) use cluster::{Cluster, STEADY, UNLIMITED, free_ports, replace};
-pub(crate) use ordain::server::launch::Process as Running;
+pub(crate) use ordain_server::launch::Process as Running;
 pub(crate) use raw_client::{RawClient, Reply, tx_id};
 pub(crate) use wait::{TIMEOUT, keep_checking, poll_until, wait_for};
 
