@@ -1,5 +1,4 @@
-//! `cargo run --profile dist -p ordain-bench --example budget`: fails if an entry costs more instructions than the
-//! code states.
+//! `cargo bench -p ordain-bench -- budget`: fails if an entry costs more instructions than the code states.
 //!
 //! **Why a program of its own.** It replaces the system's clocks by a counter. So heartbeats, timers and batches are
 //! the same in every run, however busy the machine is.
@@ -29,5 +28,5 @@ unsafe extern "C" fn clock_gettime(_: libc::clockid_t, time: *mut libc::timespec
 }
 
 fn main() -> ExitCode {
-    ordain_bench::budget()
+    ordain_measure::budget()
 }

@@ -1,6 +1,4 @@
 //! The benchmarks. `main.rs` runs them by name. `budget.rs` is a program of its own, because it replaces the clocks.
-//!
-//! **Why the program also acts as `ordain`.** Link-time optimisation takes minutes, so it is done only once.
 
 mod runs;
 mod support;
@@ -12,11 +10,13 @@ use clap::Parser as _;
 use runs::stages;
 use support::{Args, Failure, Measure, floor};
 
-const BENCHMARKS: [(&str, Measure, &str); 16] = [
+const BENCHMARKS: [(&str, Measure, &str); 18] = [
     ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
+    ("case2", runs::case2::run, "the paper's Case 2: how often ordering at the deadline would be wrong"),
     ("clock", runs::clock::run, "cluster time against the true time, with drifting oscillators"),
     ("cost", runs::cost::run, "processor time a transaction at saturation, against an older program"),
     ("crash", runs::crash::run, "how long the loss of a server delays clients"),
+    ("crossing", runs::crossing::run, "the paper's crossing point: Ordain against ordering among the participants"),
     ("data", runs::data::run, "what data and subscribers cost"),
     ("journal", runs::journal::run, "what the journal costs, beside etcd, and how fast it is read"),
     ("light", runs::light::run, "latency and processor time at 1,000 a second, beside bare sockets"),
@@ -38,13 +38,9 @@ pub fn main() -> ExitCode {
     let name = arguments.first().map_or("", String::as_str);
     exit(match (name, BENCHMARKS.iter().find(|row| row.0 == name)) {
         (_, Some((_, measure, _))) => support::run(name, *measure, &Args::parse_from(&arguments[1..])),
-        ("serve" | "load" | "query" | "keygen" | "order" | "stop" | "backup" | "restore", _) => {
-            return ordain_cli::main();
-        }
         (floor::NODE, _) => floor::node(&arguments[1..]),
         (stages::DRIVER, _) => stages::driver(&arguments[1..]),
-        // Cargo adds `--bench`.
-        ("" | "--bench" | "--help" | "-h", _) => writeln!(io::stdout(), "{}", usage()).map_err(Failure::from),
+        ("" | "--help" | "-h", _) => writeln!(io::stdout(), "{}", usage()).map_err(Failure::from),
         _ => Err(format!("there is no benchmark `{name}`\n{}", usage()).into()),
     })
 }
@@ -61,7 +57,8 @@ pub fn budget() -> ExitCode {
 
 fn usage() -> String {
     let rows = BENCHMARKS.map(|(name, _, about)| format!("\n  {name:12}{about}"));
-    format!("Usage: cargo bench -p ordain-bench -- NAME [--help | OPTIONS]\n{}", rows.concat())
+    let budget = "\n  budget      fails if an entry costs more instructions than the code states";
+    format!("Usage: cargo bench -p ordain-bench -- NAME [--help | OPTIONS]\n{}{budget}", rows.concat())
 }
 
 fn exit(done: Result<(), Failure>) -> ExitCode {

@@ -2,10 +2,10 @@
 
 use ordain_engine::huge_pages::Allocator;
 
-/// That of `ordain`, which this program also acts as.
+/// That of `ordain`, whose load generator runs in this program.
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> std::process::ExitCode {
-    ordain_bench::main()
+    ordain_measure::main()
 }

@@ -56,7 +56,7 @@ fn is_judged() -> Result<bool, Failure> {
 
 pub(crate) fn run(_: &Args) -> Result<Found, Failure> {
     if cfg!(debug_assertions) {
-        return Err("the budgets are those of the packaged build: add --profile dist".into());
+        return Err("the budgets are those of the packaged build: run cargo bench -p ordain-bench -- budget".into());
     }
     let unassigned = parts::faults(&Path::new(ROOT).join("src"))?;
     if !unassigned.is_empty() {

@@ -5,10 +5,12 @@
 pub(super) mod bindings;
 pub(super) mod budget;
 pub(super) mod callgrind;
+pub(super) mod case2;
 pub(super) mod clock;
 pub(super) mod corosync;
 pub(super) mod cost;
 pub(super) mod crash;
+pub(super) mod crossing;
 pub(super) mod data;
 pub(super) mod journal;
 pub(super) mod light;

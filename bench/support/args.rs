@@ -15,12 +15,15 @@ pub(crate) struct Args {
     /// Fewer and shorter rounds: ends within 40 s (networks, tail: two minutes)
     #[arg(long)]
     pub(crate) quick: bool,
-    /// The `ordain` that is measured [default: the one linked into this program]
+    /// The `ordain` that is measured [default: target/dist/ordain]
     #[arg(long, value_name = "FILE")]
     pub(super) ordain: Option<PathBuf>,
     /// Rounds of everything that is interleaved
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) rounds: Option<u32>,
+    /// Write the plot here (case2, crossing)
+    #[arg(long, value_name = "FILE.svg")]
+    pub(crate) plot: Option<PathBuf>,
     /// Requests a second (crash, tail)
     #[arg(long, value_name = "R", value_parser = clap::value_parser!(u32).range(10..=1_000_000))]
     pub(crate) rate: Option<u32>,
@@ -48,9 +51,6 @@ pub(crate) struct Args {
     /// Records that a restarted server reads (journal), or that a ledger has (recovery, tail)
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) records: u64,
-    /// Added by cargo
-    #[arg(long, hide = true)]
-    pub(super) bench: bool,
 }
 
 impl Args {

@@ -116,6 +116,9 @@ impl Cluster {
         settings: &[(&str, &str)],
         each: &[Vec<String>],
     ) -> Result<Self, Failure> {
+        if !program.exists() {
+            return Err(format!("{} is not there: build it, or name another with --ordain", program.display()).into());
+        }
         let (n, files) = (u8::try_from(hosts.len())?, Files::create("bench", hosts, None, settings)?);
         fs::write(files.config(), bare(&fs::read_to_string(files.config())?))?;
         let config = Config::load(&files.config(), &[])?;

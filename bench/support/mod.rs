@@ -12,6 +12,7 @@ pub(crate) mod cluster;
 #[path = "../../tests/support/counted.rs"]
 mod counted;
 pub(crate) mod crowd;
+pub(crate) mod curves;
 mod duties;
 pub(crate) mod floor;
 pub(crate) mod gauges;
@@ -21,6 +22,7 @@ pub(crate) mod load;
 pub(crate) mod metrics;
 #[path = "../../tests/support/network_namespace.rs"]
 pub(crate) mod network_namespace;
+pub(crate) mod plot;
 pub(crate) mod process;
 pub(crate) mod settling;
 #[path = "../../tests/support/stalls.rs"]
@@ -38,6 +40,9 @@ use std::sync::OnceLock;
 use serde_json::{Map, Value, json};
 
 pub(crate) use self::args::Args;
+
+/// The metric with a benchmark's result in words, if it has one. It is repeated at the end, on standard error.
+pub(crate) const VERDICT: &str = "verdict";
 
 static ORDAIN: OnceLock<PathBuf> = OnceLock::new();
 
@@ -66,12 +71,11 @@ pub(crate) struct Found {
 
 /// Runs a benchmark, and prints its object.
 pub(crate) fn run(bench: &str, measure: Measure, args: &Args) -> Result<(), Failure> {
-    // `cargo bench` starts in `bench/`, where a user's relative paths would not lead where they seem to.
-    if args.bench {
-        std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))?;
-    }
-    let program = args.ordain.clone().map_or_else(std::env::current_exe, Ok)?;
-    let program = program.canonicalize().map_err(|error| format!("--ordain {}: {error}", program.display()))?;
+    let program = match &args.ordain {
+        Some(given) => given.canonicalize().map_err(|error| format!("--ordain {}: {error}", given.display()))?,
+        // Cargo puts examples one folder below programs.
+        None => std::env::current_exe()?.with_file_name("../ordain"),
+    };
     ORDAIN.get_or_init(|| program);
     let machine = process::Machine::now();
     let found = measure(args)?;
@@ -79,7 +83,7 @@ pub(crate) fn run(bench: &str, measure: Measure, args: &Args) -> Result<(), Fail
         "schema": 1,
         "bench": bench,
         "quick": args.quick,
-        "commit": output_of("git", &["describe", "--always", "--dirty", "--abbrev=40"]),
+        "commit": commit(),
         "ordain": args.ordain,
         "kernel": output_of("uname", &["-r"]),
         "processor": processor(),
@@ -96,6 +100,9 @@ pub(crate) fn run(bench: &str, measure: Measure, args: &Args) -> Result<(), Fail
     }
     let text = if args.json { object.to_string() } else { format!("{object:#}") };
     writeln!(io::stdout().lock(), "{text}")?;
+    if let Some(verdict) = object[VERDICT].as_str() {
+        writeln!(io::stderr(), "{verdict}")?;
+    }
     Ok(())
 }
 
@@ -103,6 +110,12 @@ pub(crate) fn run(bench: &str, measure: Measure, args: &Args) -> Result<(), Fail
 pub(crate) fn output_of(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
     output.map_or_else(|_| String::new(), |output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// Not by `git describe --dirty`, which rewrites git's index: cargo would then link `ordain` again, for minutes.
+fn commit() -> String {
+    let changes = output_of("git", &["--no-optional-locks", "status", "--porcelain", "--untracked-files=no"]);
+    output_of("git", &["rev-parse", "HEAD"]) + if changes.is_empty() { "" } else { "-dirty" }
 }
 
 fn processor() -> String {

@@ -39,6 +39,12 @@ pub(crate) fn cpu_ns(pid: &str) -> Option<u64> {
         .sum()
 }
 
+/// Nanoseconds of processor that the calling thread has used.
+pub(crate) fn thread_ns() -> u64 {
+    let text = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    text.split_ascii_whitespace().next().and_then(|ns| ns.parse().ok()).unwrap_or(0)
+}
+
 /// The peak resident memory of a process, in MB.
 pub(crate) fn resident_mb(pid: u32) -> Option<f64> {
     let text = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
