@@ -14,7 +14,7 @@ use stalls::with_longest_stall;
 
 /// A stall of this length makes flow control refuse requests, and turns a steady load into a burst.
 const STALL: Span = Span::millis(10);
-const ATTEMPTS_MAX: u32 = 10;
+const ATTEMPTS_MAX: u32 = 5;
 
 /// Runs `attempt`, which returns whether it met its target, and what it saw. A miss fails the test unless the host
 /// stalled for [`STALL`] meanwhile. What must hold on any host, the attempt asserts itself: a panic is never retried.

@@ -72,8 +72,9 @@ fn a_server_that_holds_nothing_ends_at_once() {
             let asked = Instant::now();
             assert!(cluster.terminate(1).success(), "{}", cluster.log(1));
             let took = asked.elapsed();
-            let miss = (Span::millis(250), format!("{map}: {took:?}\n{}", cluster.log(1)));
-            if took < Duration::from_secs(2) { Ok(()) } else { Err(miss) }
+            let Some(excess) = took.checked_sub(Duration::from_secs(2)) else { return Ok(()) };
+            let stall = Span::new(excess.as_nanos().try_into().unwrap()).max(Span::millis(250));
+            Err((stall, format!("{map}: {took:?}\n{}", cluster.log(1))))
         });
     }
 }
