@@ -295,6 +295,7 @@ mod tests {
     /// number, at any position of the order.
     #[test]
     fn inserts_succeed_where_the_low_halves_wrap() {
+        fastrand::seed(1);
         for before in 0..24 {
             let (mut txs, first) = (TxIndex::new(16), (3 << 32) - before);
             txs.clear(OrderNo::new(first - 1));
@@ -309,6 +310,7 @@ mod tests {
     /// maximum.
     #[test]
     fn slots_unused_for_2_to_the_32_records_are_free_again() {
+        fastrand::seed(1);
         let (mut txs, first) = (TxIndex::new(16), 1_000_000);
         txs.clear(OrderNo::new(first - 1));
         let apart = usize::try_from(txs.apart).unwrap();

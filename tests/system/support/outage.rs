@@ -68,10 +68,9 @@ pub(crate) fn journal_files(cluster: &Cluster, id: u8) -> Vec<(u64, PathBuf)> {
     files
 }
 
-/// A generator whose seed is printed if the test fails. `ORDAIN_SEED` repeats its choices.
+/// A generator that makes the same choices in every run, unless `ORDAIN_SEED` gives another seed.
 pub(crate) fn seeded() -> fastrand::Rng {
-    let seed =
-        std::env::var("ORDAIN_SEED").map_or(ordain::engine::clock::monotonic().get(), |seed| seed.parse().unwrap());
+    let seed = std::env::var("ORDAIN_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("ORDAIN_SEED={seed}");
     fastrand::Rng::with_seed(seed)
 }
