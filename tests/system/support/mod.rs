@@ -30,8 +30,9 @@ pub(crate) use ordain_server::launch::Process as Running;
 pub(crate) use raw_client::{RawClient, Reply, tx_id};
 pub(crate) use wait::{TIMEOUT, keep_checking, poll_until, wait_for};
 
+/// This build's program, or the one whose absolute path is in `ORDAIN_TEST_PROGRAM`, such as the build that ships.
 pub(crate) fn ordain() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_ordain"))
+    Command::new(std::env::var_os("ORDAIN_TEST_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_ordain").into()))
 }
 
 /// Checks that `ordain verify` accepts these traces together.
