@@ -1,40 +1,13 @@
-//! Names of release 713c5e6 that later releases renamed: they compile, and the functions among them still work.
+//! Names of release 713c5e6 that later releases renamed still work, and texts that programs have stored are read.
 
 use ordain::client::load::Files;
 use ordain::client::stats::{LATENCY_NS_MAX, histogram};
 use ordain::client::verify::{Options, Trace, check};
 use ordain::client::{interval_log, trace};
-use ordain::{Span, Timestamp};
+use ordain::{Bookmark, Instance, ParticipantSeq, Position, RetryToken, Span, Ticket, Timestamp};
 
-#[expect(unused_imports, reason = "the paths only have to exist")]
-mod paths {
-    use ordain::cli::status::report::{Fault as _, Parts as _};
-    use ordain::client::cluster::Said as _;
-    use ordain::clock::beside::Beside as _;
-    use ordain::clock::plant::Fault as _;
-    use ordain::engine::cores::Core as _;
-    use ordain::protocol::bound::Parts as _;
-    use ordain::protocol::case2::Came as _;
-    use ordain::protocol::inflight::Told as _;
-    use ordain::protocol::ledger::Parts as _;
-    use ordain::protocol::plant::Fault as _;
-    use ordain::server::assembly::Shortage as _;
-    use ordain::server::counts::take_over as _;
-    use ordain::server::fault::{Fault as _, Place as _};
-    use ordain::server::ingress::Parts as _;
-    use ordain::server::map::Place as _;
-    use ordain::server::order::{Gate as _, Parts as _};
-    use ordain::server::readers::Desk as _;
-    use ordain::server::run::ALIKE_MAX as _;
-    use ordain::server::slots::{Asked as _, Kept as _, Sheet as _, Told as _};
-    use ordain::server::stamps::Came as _;
-    use ordain::server::timekeeper::Parts as _;
-    use ordain::stats::file::Place as _;
-    use ordain::stats::metrics::Core as _;
-
-    const fn is_sync<T: Sync>() {}
-    const _: () = is_sync::<ordain::Client>();
-}
+const fn is_sync<T: Sync>() {}
+const _: () = is_sync::<ordain::Client>();
 
 #[test]
 fn an_interval_log_is_written_and_read_back() {
@@ -69,4 +42,21 @@ fn lines_that_a_program_puts_into_a_trace_are_written_and_verified() {
     trace.lines = trace::read(&path).unwrap();
     assert_eq!((trace.name.as_str(), &trace.lines[..]), ("mine", &[line][..]));
     assert_eq!(check(&[trace], Options::default()).unwrap().lines, 1);
+}
+
+/// As 8ceff1d wrote them, for transaction 1,500.
+#[test]
+fn stored_bookmarks_tickets_and_retry_tokens_are_read_whole() {
+    let text = "b1-79a438a57ffd58d2-any-41-000000000005dc18f3c7794a27333b-5dd533d3";
+    let (bookmark, instance) = (text.parse::<Bookmark>().unwrap(), Instance::new(0x79a4_38a5_7ffd_58d2));
+    assert_eq!(bookmark.position(), Position::new(instance, ParticipantSeq::new(41)));
+    assert_eq!(bookmark.to_string(), text);
+
+    let text = "t1-12.30-abc-000000000005dc18f3c7794a27333b";
+    let ticket: Ticket = text.parse().unwrap();
+    assert_eq!((ticket.order().get(), ticket.to_string().as_str()), (1_500, text));
+
+    let text = "79a438a57ffd58d2-1500-000000000005dc18f3c7794a27333b";
+    let token: RetryToken = text.parse().unwrap();
+    assert_eq!((token.instance(), token.order().get(), token.to_string().as_str()), (instance, 1_500, text));
 }

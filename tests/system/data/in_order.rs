@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::support::data::{send, servers};
 use crate::support::load::Load;
-use crate::support::releases::{THIRD, each_since};
+use crate::support::releases::{THIRD, only};
 use crate::support::status::is_safe;
 use crate::support::{Cluster, ordain, replace, wait_for};
 
@@ -35,7 +35,7 @@ fn a_load_keeps_its_order() {
 #[ignore = "long"]
 #[test]
 fn order_waits_for_the_last_upgrade_and_then_keeps_older_releases_out() {
-    each_since(THIRD, upgrade);
+    only(THIRD, upgrade);
 }
 
 /// Whether a transaction gets a place. A refusal of a retransmitted request is undecided.

@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::support::data::{connect, registry_at, send};
 use crate::support::outage::{JOURNAL, SMALL, prepare_durable, wait_all_durable};
 use crate::support::probes::status;
-use crate::support::releases::{THIRD, each_since};
+use crate::support::releases::{FOURTH, THIRD, each_since, only};
 use crate::support::status::{text, wait_status};
 use crate::support::{Cluster, ordain, replace, wait_for};
 
@@ -53,8 +53,10 @@ fn first_data_without_server_3(before: &dyn Fn() -> Command, is_ready: impl Fn(&
 #[ignore = "long"]
 #[test]
 fn the_first_data_is_ordered_while_a_host_stays_dead_after_a_power_cut() {
-    assert_eq!(first_data_without_server_3(&ordain, |server| server["data"]["offers"][2].is_object()), MIB);
-    each_since(THIRD, |old| assert_eq!(first_data_without_server_3(old, |_| true), 8 * MIB));
+    let knows_the_offer = |server: &serde_json::Value| server["data"]["offers"][2].is_object();
+    assert_eq!(first_data_without_server_3(&ordain, knows_the_offer), MIB);
+    each_since(FOURTH, |old| assert_eq!(first_data_without_server_3(old, knows_the_offer), MIB));
+    only(THIRD, |old| assert_eq!(first_data_without_server_3(old, |_| true), 8 * MIB));
 }
 
 #[test]
@@ -75,7 +77,7 @@ fn limit_address_space(cluster: &Cluster, id: u8, bytes: &str) {
 /// Only a server of the third release still puts its offer in force alone.
 #[test]
 fn a_server_without_memory_for_an_entry_says_so_and_goes_on_once_it_has_it() {
-    each_since(THIRD, |old| {
+    only(THIRD, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL]].concat());
         cluster.spawn_by(old(), 1, &["ledger.backlog=64MiB"]);
         (2..=3).for_each(|id| cluster.spawn(id, &[]));

@@ -94,7 +94,7 @@ fn status_names_replicas_that_differ() {
 #[ignore = "long"]
 #[test]
 fn released_servers_are_reported_as_such() {
-    releases::each_since(releases::THIRD, |program| {
+    releases::only(releases::THIRD, |program| {
         let mut cluster = Cluster::prepare_by(program(), 1, &[SMALL]);
         cluster.spawn_by(program(), 1, &[]);
         cluster.wait_log(1, "ready: instance");

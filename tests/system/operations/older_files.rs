@@ -5,19 +5,24 @@
 //! | 713c5e6 | configuration, keys, instance file, stats file, trace, interval log of a load |
 //! | 13f2b22 | key file with two keys or a revocation, `cluster.principals`, a server's interval log, the record of `tune` |
 //! | 84588e9 | journal and saved state, with data and backlogs |
+//! | 8ceff1d | journal with runs and named cursors, backup, successor, `lineage`, marker, `revoked` |
+//!
+//! `tests/client/released.rs` has the bookmarks, tickets and retry tokens that programs store.
 use std::fs;
 use std::process::Command;
 
 use ordain::tune::host::{Host, Knob};
 use ordain::tune::record::{self, Record, Undone};
-use ordain::{Forwarding, Identity, NodeId, ParticipantSeq};
+use ordain::{
+    BacklogState, Bookmark, Connector, CursorId, CursorOptions, Forwarding, Identity, NodeId, ParticipantSeq, Span,
+};
 use serde_json::Value;
 
-use crate::support::data::{assert_holds, connect, registry_at, send};
-use crate::support::outage::{JOURNAL, SMALL};
-use crate::support::releases::{FIRST, THIRD, each_since};
-use crate::support::status::{is_safe, wait_status};
-use crate::support::{Cluster, ordain, wait_for};
+use crate::support::data::{assert_holds, connect, registry_at, send, servers};
+use crate::support::outage::{JOURNAL, SMALL, wait_all_durable};
+use crate::support::releases::{FIRST, FOURTH, THIRD, each_since, only};
+use crate::support::status::{is_safe, metric, wait_status};
+use crate::support::{Cluster, RawClient, UNLIMITED, ordain, tx_id, wait_for};
 
 const SECOND: &str = "13f2b22";
 
@@ -92,11 +97,11 @@ fn files_say_the_same(old: &dyn Fn() -> Command) {
 #[test]
 fn journals_and_saved_states_open_with_their_data_and_backlogs_in_both_directions() {
     for journal in [JOURNAL, "journal.on=false"] {
-        each_since(THIRD, |old| {
+        let open_both_ways = |old: &dyn Fn() -> Command, quota: u64| {
             let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[journal]].concat());
             let (mut lens, mut backlogs, participant) = (Vec::new(), Vec::new(), NodeId::new(1));
             for program in [old, &ordain, old] {
-                // The release puts the larger offer in force alone, so the quota tells whether its journal means the same.
+                // The quota follows from the offer in force, so it tells whether the journal means the same.
                 cluster.spawn_by(program(), 1, &["ledger.backlog=4MiB"]);
                 (2..=3).for_each(|id| cluster.spawn_by(program(), id, &[]));
                 cluster.ids().for_each(|id| cluster.wait_log(id, "ready: instance"));
@@ -108,7 +113,7 @@ fn journals_and_saved_states_open_with_their_data_and_backlogs_in_both_direction
                     });
                 }
                 let (mut client, mut registry) = (connect(&cluster, "billing"), registry_at(&cluster, Some(1)));
-                assert_eq!(registry.add(participant, None).unwrap().quota, 256 << 10);
+                assert_eq!(registry.add(participant, None).unwrap().quota, quota);
                 for len in [0, 1, 500, 1_024] {
                     lens.push(len);
                     assert_eq!(send(&mut client, lens.len() as u64, 2, len).unwrap().order.get(), lens.len() as u64);
@@ -122,11 +127,100 @@ fn journals_and_saved_states_open_with_their_data_and_backlogs_in_both_direction
                     cluster.ids().for_each(|id| assert!(cluster.ended(id).success()));
                 }
             }
-        });
+        };
+        // Only the third release puts the larger offer in force alone.
+        only(THIRD, |old| open_both_ways(old, 256 << 10));
+        each_since(FOURTH, |old| open_both_ways(old, 64 << 10));
     }
 }
 
-/// Starts a server of this build without a past, and checks which of these key files it serves.
+/// Starts all servers of a stopped cluster, and waits until they are members.
+fn start_all(cluster: &mut Cluster, program: &dyn Fn() -> Command) {
+    cluster.ids().for_each(|id| cluster.spawn_by(program(), id, &[]));
+    wait_all_durable(cluster);
+}
+
+/// Either build restores the release's backup. This one then runs the successor, from the files that the first left.
+#[ignore = "long"]
+#[test]
+fn backups_and_successors_keep_their_runs_cursors_and_bookmarks() {
+    let (wait, shard) = (Span::secs(60), NodeId::new(1));
+    let (cursor, lens) = (CursorId::new(Some(shard), "replica").unwrap(), [0, 1, 500, 1_024]);
+    let order_a_run = |cluster: &Cluster| {
+        wait_for("runs", || cluster.ids().all(|id| metric(cluster, id, "runs_in_force") == 1).then_some(()));
+        let (to, run): (_, Vec<_>) = (cluster.client_address(2), (101..=120).map(|tx| (tx, 5_000)).collect());
+        RawClient::connect(cluster, "billing", to).order_run(to, &run)
+    };
+    each_since(FOURTH, |old| {
+        for restorer in [old, &ordain] {
+            let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL, UNLIMITED]].concat());
+            start_all(&mut cluster, old);
+            let mut registry = registry_at(&cluster, Some(1));
+            wait_for("the cursor", || registry.add_cursor(cursor, CursorOptions::default()).ok());
+            let mut client = connect(&cluster, "billing");
+            let token = client.retry_token().unwrap();
+            (1..).zip(lens).for_each(|(number, len)| _ = send(&mut client, number, 1, len).unwrap());
+            let places = order_a_run(&cluster);
+            assert_eq!(places, Vec::from_iter((5..=24).map(Ok)));
+            let subscribe = |cluster: &Cluster, at| Connector::from(servers(cluster, "local")).subscribe_at(cursor, at);
+            let mut feed = subscribe(&cluster, Bookmark::START).unwrap();
+            let bookmark = feed.next_batch(1, wait).unwrap().bookmark();
+            feed.acknowledge(bookmark).unwrap();
+            assert!(feed.wait_acked(wait).unwrap());
+            let cursors = registry.cursors().unwrap();
+            drop((client, feed));
+
+            run(old(), &cluster, "backup old.backup --config ordain.toml");
+            run(ordain(), &cluster, "journal check old.backup");
+            cluster.kill_all();
+            let parent = token.instance();
+            let settings = SMALL.map(|setting| format!("--set {setting}")).join(" ");
+            let restore = format!("restore old.backup --yes {parent} --config ordain.toml --set {JOURNAL} {settings}");
+            run(restorer(), &cluster, &restore);
+            start_all(&mut cluster, restorer);
+            assert_eq!(send(&mut connect(&cluster, "billing"), 200, 2, 0).unwrap().order.get(), 25);
+            cluster.kill_all();
+            for file in ["state-1/lineage", ".ordain-1.marker"] {
+                assert!(cluster.config().with_file_name(file).exists(), "{file}");
+            }
+
+            start_all(&mut cluster, &ordain);
+            for id in cluster.ids() {
+                assert!(cluster.log(id).contains("recovered instance"), "{}", cluster.log(id));
+                assert_holds(&cluster, id, &lens);
+            }
+            assert_eq!(order_a_run(&cluster), places);
+            let again = connect(&cluster, "billing").send_with(token, tx_id(1), &[shard], &[]);
+            assert_eq!(again.unwrap().order.get(), 1);
+            let kept = registry_at(&cluster, Some(1)).cursors().unwrap();
+            let positions = |of: &[BacklogState]| Vec::from_iter(of.iter().map(|it| (it.id, it.acked, it.quota)));
+            assert_eq!(positions(&kept), positions(&cursors));
+            let mut feed = subscribe(&cluster, bookmark).unwrap();
+            assert_eq!(feed.next_batch(1, wait).unwrap().iter().next().map(|tx| tx.tx), Some(tx_id(2)));
+        }
+    });
+}
+
+/// The release has remembered a revocation that the key file no longer has.
+#[ignore = "long"]
+#[test]
+fn remembered_revocations_outlast_an_old_key_file() {
+    each_since(FOURTH, |old| {
+        let mut cluster = Cluster::prepare_by(old(), 1, &["ledger.profile=laptop"]);
+        let file = cluster.config().with_file_name("cluster.key");
+        let before = fs::read(&file).unwrap();
+        for words in ["keygen --client billing stolen.key", "keygen --client shop shop.key", "key revoke billing"] {
+            run(old(), &cluster, &format!("{words} --config ordain.toml"));
+        }
+        cluster.spawn_by(old(), 1, &[]);
+        cluster.wait_log(1, "ready: instance");
+        assert!(cluster.terminate(1).success());
+        fs::write(&file, before).unwrap();
+        serves(&mut cluster, &[("stolen.key", false), ("shop.key", true)]);
+    });
+}
+
+/// Starts a server of this build, checks which of these key files it serves, and deletes its state.
 #[track_caller]
 fn serves(cluster: &mut Cluster, keys: &[(&str, bool)]) {
     cluster.spawn(1, &[]);

@@ -1,13 +1,13 @@
 //! Servers of each release and of this build form one cluster during an upgrade under load, and each can be downgraded.
 use std::process::Command;
 
-use ordain::{Lookup, NodeId, ParticipantSeq, Reader, ServerId, Span};
+use ordain::{CursorId, CursorOptions, Lookup, NodeId, ParticipantSeq, Reader, ServerId, Span};
 
 use crate::support::data::{registry_at, servers};
 use crate::support::load::{self, Load};
 use crate::support::outage::{JOURNAL, SMALL, wait_all_durable};
 use crate::support::probes::wait_check;
-use crate::support::releases::{FIRST, THIRD, each_since};
+use crate::support::releases::{FIRST, FOURTH, THIRD, each_since, only};
 use crate::support::status::{is_safe, metric, wait_status};
 use crate::support::{Cluster, RawClient, assert_verified, ordain, replace, wait_for};
 
@@ -44,7 +44,7 @@ fn upgrade_and_go_back(old: &dyn Fn() -> Command) {
 #[ignore = "long"]
 #[test]
 fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_out() {
-    each_since(THIRD, |old| {
+    only(THIRD, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL]].concat());
         (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
         wait_all_durable(&cluster);
@@ -74,6 +74,32 @@ fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_ou
         cluster.spawn_by(old(), 3, &[]);
         wait_for("a server to say why", || (1..=2).any(|id| cluster.log(id).contains("3 is kept out")).then_some(()));
         wait_check(&cluster, false, 1, &["server 3 has another build", "upgrade it"]);
+    });
+}
+
+/// All that the fourth release puts in force stays in force, whichever servers are upgraded.
+#[ignore = "long"]
+#[test]
+fn a_cluster_with_runs_cursors_and_encryption_is_upgraded_under_load() {
+    each_since(FOURTH, |old| {
+        let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL, "encryption=required"]].concat());
+        (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
+        wait_all_durable(&cluster);
+        let cursor = CursorId::new(Some(NodeId::new(5_000)), "replica").unwrap();
+        let mut registry = registry_at(&cluster, None);
+        let added = wait_for("the cursor", || registry.add_cursor(cursor, CursorOptions::default()).ok());
+        let traces = ["old.trace", "new.trace"].map(|name| cluster.config().with_file_name(name));
+        let start = |program, trace| Load::endless_by(load::command(program, &cluster, &[]), 300, trace);
+        let loads = [start(old(), &traces[0]), start(ordain(), &traces[1])];
+        for id in 1..=3 {
+            replace(&mut cluster, id, ordain(), &[]);
+            wait_all_durable(&cluster);
+            assert!(cluster.log(id).contains("recovered instance"), "{}", cluster.log(id));
+            wait_for("runs", || (metric(&cluster, id, "runs_in_force") == 1).then_some(()));
+            assert_eq!(registry_at(&cluster, Some(id)).cursors().unwrap(), [added]);
+        }
+        loads.into_iter().for_each(|load| _ = load.assert_nothing_lost());
+        assert_verified(&traces);
     });
 }
 

@@ -8,7 +8,7 @@ use ordain::{Client, NodeId, Position, Reader, Span, Subscription, TxId};
 use crate::support::data::{connect, servers};
 use crate::support::load::{self, Load};
 use crate::support::network::{in_own_network, lose};
-use crate::support::releases::{FIRST, THIRD, each_since};
+use crate::support::releases::{FIRST, FOURTH, THIRD, each_between, each_since};
 use crate::support::status::{self, is_safe, text};
 use crate::support::{Cluster, assert_verified, keep_checking, keys, ordain, probes, replace, wait_for};
 
@@ -179,7 +179,7 @@ fn a_server_with_encryption_on_joins_released_ones() {
 #[ignore = "long"]
 #[test]
 fn released_clients_work_until_it_is_required_and_the_log_names_them() {
-    each_since(FIRST, |old| {
+    each_between(FIRST, FOURTH, |old| {
         for (settings, timeout, words) in
             [(ON, "60s", "will be refused"), (REQUIRED, "300ms", "encryption is required")]
         {

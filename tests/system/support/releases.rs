@@ -12,6 +12,8 @@ const COMMITS: &str = include_str!("../../releases.txt");
 pub(crate) const FIRST: &str = "713c5e6";
 /// The first release with the journal, data and registered participants.
 pub(crate) const THIRD: &str = "84588e9";
+/// The first release with runs, named cursors, a sender's order, outcomes, encryption and backups.
+pub(crate) const FOURTH: &str = "8ceff1d";
 
 /// Runs `test` for `first` and every later release. It gets a function that makes a command of that release.
 #[track_caller]
