@@ -45,7 +45,11 @@ def uses(page: Path, module: list[str]) -> Iterator[str]:
 def main() -> None:
     root = Path(sys.argv[1])
     known = {line for file in Path(__file__).parent.glob("*.txt") for line in file.read_text().splitlines()}
-    found = (use for page in sorted(root.rglob("*.html")) for use in uses(page, ["ordain", *page.relative_to(root).parent.parts]))
+    found = (
+        use
+        for page in sorted(root.rglob("*.html"))
+        for use in uses(page, ["ordain", *page.relative_to(root).parent.parts])
+    )
     print("// Uses the items that the documentation of this release showed, except those in another list.")
     print("{", *(use for use in found if use not in known), "}", sep="\n")
 
