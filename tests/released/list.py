@@ -27,6 +27,9 @@ def uses(page: Path, module: list[str]) -> Iterator[str]:
     yield f"{{ use {path}; }}"
     own = re.split(r'id="(?:deref-methods|trait-implementations|synthetic-implementations)', html)[0]
     declaration = own.split('class="rust item-decl"')[1].split("</pre>")[0]
+    # What is generic cannot be named without its types.
+    if kind == "trait" or re.search(rf"{name}&lt;(?!'\w+&gt;)", declaration):
+        return
     is_closed = len(module) == 1 and not re.search(r"non_exhaustive|private fields|variants omitted", declaration)
     if fields := re.findall(r'id="structfield\.([a-z]\w*)"', own):
         patterns = [f"r#{field}: _" for field in fields] + ([] if is_closed else [".."])
@@ -34,11 +37,9 @@ def uses(page: Path, module: list[str]) -> Iterator[str]:
     if variants := re.findall(r'id="variant\.(\w+)"', own):
         patterns = [f"{path}::{variant} {{ .. }}" for variant in variants] + ([] if is_closed else ["_"])
         yield f"let _ = |it| match it {{ {' | '.join(patterns)} => () }};"
-    # A generic member cannot be named without its types.
-    if kind == "trait" or re.search(rf"{name}&lt;(?!'\w+&gt;)", declaration):
-        return
     for member, header in re.findall(r'id="(?:method|associatedconstant)\.(\w+)".*?<h4(.*?)</h4>', own, re.DOTALL):
-        if not re.search(r"</a>&lt;(?!'\w+&gt;\()[^(]*\(|impl ", header.split("(")[0] + "(") and "impl " not in header:
+        parameters = header.split("-&gt;")[0]
+        if "impl " not in parameters and not re.search(r"</a>&lt;(?!'\w+&gt;\()", parameters.split("(")[0] + "("):
             yield f"let _ = {path}::{member};"
 
 
