@@ -147,6 +147,10 @@ fn schedules_with_all_faults_violate_nothing() {
         "{tally:?} {disks:?}"
     );
     assert!(tally.kept_out >= tally.with_data / 50, "{tally:?}");
+    // Only both halves together have enough schedules for a minimum this near the mean.
+    let with_data = tally.with_data + disks.with_data;
+    assert!(tally.outcomes + disks.outcomes >= with_data, "{tally:?} {disks:?}");
+    assert!(tally.lost_tickets + disks.lost_tickets >= with_data / 4, "{tally:?} {disks:?}");
     for it in [tally, disks] {
         assert_enough_data(&it);
         assert!(
