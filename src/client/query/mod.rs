@@ -223,6 +223,8 @@ enum Received {
     Challenge,
     Refused(Refused),
     Pages,
+    /// A part of a transaction, whose rest has been asked for.
+    Piece,
     Backlogs(registry::Reply),
 }
 
@@ -369,7 +371,8 @@ impl Reader {
         }
     }
 
-    /// Repeats one query until it is answered. Only that tells where the records begin, and whether there are more.
+    /// Repeats one query until it is answered. Only that tells where the records begin, and whether there are more. A
+    /// long transaction takes a round trip for each piece, so the server's timeout begins anew with each.
     fn first_datagram(
         &mut self,
         lookup: Lookup,
@@ -379,8 +382,9 @@ impl Reader {
     ) -> Result<Option<Page>, QueryError> {
         let (id, begun) = (self.next_id(), clock::monotonic());
         let (mut retry, mut joiner, mut first, mut done) = (Retry::default(), Joiner::default(), None, None);
+        let (mut advanced, mut pieces) = (begun, None);
         loop {
-            let (now, until) = (clock::monotonic(), begun.plus(self.server_timeout().min(left)));
+            let (now, until) = (clock::monotonic(), advanced.plus(self.server_timeout()).min(begun.plus(left)));
             if now >= retry.due(&self.range_read.transfer.round_trip) {
                 self.ask_for(&[Query { id, limit, lookup }])?;
                 retry.sent(now);
@@ -397,7 +401,11 @@ impl Reader {
                 // Half a record without the other must come again.
                 first = first.filter(|_| joiner.is_partial());
             })?;
-            if done.is_some() || matches!(heard, Received::Challenge) {
+            let has_advanced = matches!(heard, Received::Piece) && {
+                let before = std::mem::replace(&mut pieces, self.with_data.as_ref().map(|read| read.pieces));
+                before != pieces
+            };
+            if done.is_some() || has_advanced || matches!(heard, Received::Challenge) {
                 retry.answered(clock::monotonic(), &mut self.range_read.transfer.round_trip);
             }
             match heard {
@@ -405,8 +413,12 @@ impl Reader {
                 Received::Refused(refused) => return Err(self.refusal(&refused)),
                 // The PROOF has the effect of a repeated query.
                 Received::Challenge => retry.sent(clock::monotonic()),
+                _ if has_advanced => {
+                    advanced = clock::monotonic();
+                    retry.sent(advanced);
+                }
                 // Read all datagrams that have arrived, even if this process is late.
-                Received::Nothing if now >= until => return Ok(None),
+                Received::Nothing | Received::Piece if now >= until => return Ok(None),
                 _ => {}
             }
         }
@@ -497,7 +509,7 @@ impl Reader {
             let len = datagram.len();
             match self.on_datagram(len, from, take)? {
                 Received::Nothing => {}
-                Received::Pages => heard = Received::Pages,
+                page @ (Received::Pages | Received::Piece) => heard = page,
                 other => return Ok(other),
             }
         }
@@ -532,7 +544,8 @@ impl Reader {
                     match self.with_data.as_mut().map_or(Step::Ignore, |with_data| with_data.on_page(&page)) {
                         Step::Ignore => {}
                         Step::Continue(read) => {
-                            self.link.send(server, self.instance, PAGE_SIZES[self.page_size], |body| read.put(body))?
+                            self.link.send(server, self.instance, PAGE_SIZES[self.page_size], |body| read.put(body))?;
+                            heard = Received::Piece;
                         }
                         Step::Records(records) => {
                             RecordsView::parse(&records).iter().for_each(|view| take(&mut self.range_read, view));

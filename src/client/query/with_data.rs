@@ -22,6 +22,8 @@ pub(super) struct WithData {
     /// The beginnings of transactions that are longer than a page, by number, and whether those before are gone.
     begun: BTreeMap<u64, (Vec<u8>, bool)>,
     data: BTreeMap<OrderNo, (Principal, Vec<u8>)>,
+    /// How often one of `begun` has grown.
+    pub(super) pieces: u64,
 }
 
 /// What a page of transactions leads to.
@@ -35,7 +37,7 @@ pub(super) enum Step {
 
 impl WithData {
     pub(super) fn new(lookup: Lookup) -> Self {
-        Self { lookup, begun: BTreeMap::new(), data: BTreeMap::new() }
+        Self { lookup, begun: BTreeMap::new(), data: BTreeMap::new(), pieces: 0 }
     }
 
     /// The READ that asks for the same as `query`, without the bytes that have come.
@@ -57,7 +59,12 @@ impl WithData {
         };
         bytes.extend_from_slice(page.bytes);
         if page.next.number == number && page.next.offset > 0 {
-            self.begun.insert(number, (bytes, gone_below));
+            // The reply to a repeated query begins again, and must not undo what has come since.
+            let begun = self.begun.entry(number).or_default();
+            if bytes.len() > begun.0.len() {
+                (begun.0, self.pieces) = (bytes, self.pieces + 1);
+            }
+            begun.1 = gone_below;
             return Step::Continue(self.read(Query { id: page.id, limit: 1, lookup: self.lookup.at(number) }));
         }
         self.begun.remove(&number);
