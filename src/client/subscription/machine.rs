@@ -612,7 +612,9 @@ impl Machine {
             return None;
         }
         let is_behind = page.end < next;
-        self.search.record(server, (is_behind && !page.stalled).then_some(Obstacle::Behind(page.end)));
+        // A late page answers an earlier position, and says nothing of this one.
+        let is_certain = is_behind && !page.stalled && page.from.number >= next;
+        self.search.record(server, is_certain.then_some(Obstacle::Behind(page.end)));
         Some(if is_behind || page.stalled || page.draining { Service::Poor } else { Service::Good })
     }
 

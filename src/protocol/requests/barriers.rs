@@ -19,10 +19,12 @@ pub struct Barriers {
 
 impl Barriers {
     /// The barrier that a reader who arrives now has to wait for.
+    #[must_use]
     pub fn next(&self) -> u64 {
         self.appended + 1
     }
 
+    #[must_use]
     pub fn is_passed(&self, barrier: u64) -> bool {
         barrier <= self.delivered
     }

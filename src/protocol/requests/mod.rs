@@ -14,7 +14,8 @@
 
 mod admission;
 pub(crate) mod answer;
-pub(crate) mod barriers;
+#[doc(hidden)]
+pub mod barriers;
 pub(crate) mod commands;
 #[doc(hidden)]
 pub mod digests;

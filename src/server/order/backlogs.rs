@@ -112,6 +112,12 @@ impl Order {
                 None => self.begin_read(now, pending),
             }
         }
+        if self.readers.past_the_end().has_waiting() {
+            let supported = self.replica.supports_data(now);
+            let barriers = (supported != Err(Declined::Unsupported)).then(|| self.replica.barriers());
+            let is_needed = self.readers.past_the_end().poll(barriers);
+            has_served |= is_needed && supported.is_ok() && self.may_number() && self.replica.append_barrier(now);
+        }
         self.finish_reads(now) || has_served
     }
 

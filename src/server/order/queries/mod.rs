@@ -4,6 +4,7 @@
 //! - `table` holds all of them, and finds those that an entry concerns and those that are due.
 //! - `backup` serves an operator who reads the whole ledger.
 //! - `history` answers the readers of an ancestor, and those that have seen what this order lacks.
+//! - `past_the_end` tells a reader whose position was never given from one that is ahead of this server.
 //!
 //! **Why here.** The ledger has one owner and so needs no lock. Readers are served after the protocol's work in a turn,
 //! and only some pages at a time, so the delay to ordering does not grow with their number.
@@ -27,6 +28,7 @@ use ordain_wire::records::{Follow, Lookup};
 
 use self::backup::Backups;
 use self::pages::{CUTS_MAX, Pager};
+use self::past_the_end::PastTheEnd;
 use self::subscriber::{Key, Subscriber};
 use self::table::Table;
 use super::backlogs::Pending;
@@ -39,6 +41,7 @@ use crate::rights::denials::{Denials, Why};
 mod backup;
 mod history;
 mod pages;
+mod past_the_end;
 mod subscriber;
 mod table;
 #[cfg(test)]
@@ -55,7 +58,7 @@ pub const PAGES_A_TURN: usize = 4;
 /// A subscriber that is silent for this long is dropped.
 pub const SILENCE_MAX: Span = Span::secs(5);
 /// Memory for subscribers.
-pub(crate) const READERS_BYTES: usize = Table::BYTES + PAGE_MAX;
+pub(crate) const READERS_BYTES: usize = Table::BYTES + PastTheEnd::BYTES + PAGE_MAX;
 /// How soon to check again for space in the ring to ingress.
 const RETRY_AFTER: Span = Span::micros(50);
 /// From this many entries per [`PERIOD`] on, delayed acknowledgements come within a few milliseconds.
@@ -182,6 +185,10 @@ impl Readers {
             period: Default::default(),
             counters: ReadCounters::default(),
         }
+    }
+
+    pub(super) const fn past_the_end(&mut self) -> &mut PastTheEnd {
+        &mut self.pager.past_the_end
     }
 
     pub(super) fn next_backlog(&mut self) -> Option<Pending> {

@@ -14,6 +14,7 @@ use ordain_wire::records::{Lookup, Page, Query, RECORD_HEAD_LEN, RECORD_PART_LEN
 use ordain_wire::transaction::transaction_len;
 use ordain_wire::{BodyWriter, PAYLOAD_MIN, body_max};
 
+use super::past_the_end::PastTheEnd;
 use super::{PAGE_SLOTS, ReaderLink, Source};
 use crate::messages::{Reply, Trust};
 
@@ -42,11 +43,12 @@ pub(super) struct Pager {
     /// The bytes of the page of transactions that is being built. As long as the longest message.
     bytes: Box<[u8]>,
     len: usize,
+    pub(super) past_the_end: PastTheEnd,
 }
 
 impl Pager {
     pub(super) fn new(links: Vec<ReaderLink>, page_max: usize) -> Self {
-        Self { links, bytes: vec![0; page_max].into(), len: 0 }
+        Self { links, bytes: vec![0; page_max].into(), len: 0, past_the_end: PastTheEnd::new() }
     }
 
     pub(super) fn has_room(&mut self, link: usize, pages: usize) -> bool {
@@ -189,7 +191,8 @@ impl Pager {
 
     /// Sends the page that was just built, or else an empty one.
     pub(super) fn send_transactions(&mut self, source: Source<'_>, link: usize, to: Reply, head: Transactions<'_>) {
-        let (stalled, draining) = (source.standing.is_stalled, source.standing.is_draining);
+        let may_lag = head.from.number > head.end.max(1) && !self.past_the_end.is_certain(&to, head.from.number);
+        let (stalled, draining) = (source.standing.is_stalled || may_lag, source.standing.is_draining);
         self.send(source, link, to, |slot, bytes| {
             let mut body = BodyWriter::new(slot);
             let fits = updated!(head, stalled, draining, bytes).put(&mut body);
