@@ -23,6 +23,7 @@
 //! | 32768 | has a journal that is whole and current |
 //! | 65536 | has lost its vote to its disk, for now or for good |
 //! | 131072 | supports data and commands in entries, and their rows in snapshots |
+//! | 262144 | supports all that is new in the release after `8ceff1d` |
 //! | 1048576 | supports RECOVERED and SET_BACK |
 //! | 4194304 | supports PROFILE, and leaves it to all members together to set the limits of data |
 //! | 16777216 | has a vote in an epoch change that waits for its disk |
@@ -36,9 +37,13 @@
 //! other. An unknown message or flag is an error in version 1, so nobody sends one before the receiver has announced
 //! it.
 //!
-//! **When a feature is in force.** Between servers: when every member of the configuration is known to support it, and
-//! no process without it asks to join. So a cluster can be upgraded, and downgraded, one server at a time. A feature
-//! needs no vote: a server that supports it accepts it at any time, and only the sender has to wait.
+//! **One bit for each release.** Up to `8ceff1d` each feature took a bit, and that list is closed. All that a later
+//! release adds between servers shares that release's bit, which its servers always send.
+//!
+//! **When it is in force** (R-FEATURES). A server understands all of its release at any time, so only senders wait.
+//! They use something new once every member is known to have the bit, and no process without it asks to join. So a
+//! cluster can be upgraded, and downgraded, one server at a time. What an older build could not read later, in the
+//! order or on a disk, also waits for the entry that requires the bit (R-REQUIRE).
 //!
 //! **Invariants**: these bytes are covered by the MAC. Read them only after the datagram was opened.
 
@@ -106,8 +111,14 @@ impl Features {
     /// A sender's order (R-TURN).
     #[doc(hidden)]
     pub const IN_ORDER: Self = Self(1 << 28);
+    /// All that is new in the release after `8ceff1d`.
+    #[doc(hidden)]
+    pub const AFTER_8CEFF1D: Self = Self(1 << 18);
     /// All features that this release supports.
-    pub const ALL: Self = Self(
+    pub const ALL: Self = Self::OF_8CEFF1D.with(Self::AFTER_8CEFF1D);
+    /// Those of release `8ceff1d`, the last that gave each feature a bit.
+    #[doc(hidden)]
+    pub const OF_8CEFF1D: Self = Self(
         Self::SESSION_END.0
             | Self::FRESH.0
             | Self::SETTINGS.0
@@ -289,6 +300,12 @@ mod tests {
     use super::*;
     use crate::auth::{ClusterKey, KeyCache};
     use crate::{ClientEnvelope, ENVELOPE_LEN, OVERHEAD, Opened, PeerEnvelope, envelope, open_peer, open_server};
+
+    #[test]
+    fn the_released_bits_are_frozen_and_a_release_adds_one() {
+        assert_eq!(Features::OF_8CEFF1D.0, 0x3452_1faf);
+        assert_eq!(Features::ALL.without(Features::OF_8CEFF1D).0.count_ones(), 1);
+    }
 
     #[test]
     fn reserved_bytes_carry_features_and_credit_and_change_nothing_else() {

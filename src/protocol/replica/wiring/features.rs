@@ -20,7 +20,7 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Whether every member is known to support `feature`, and no process without it was heard recently.
+    /// R-FEATURES: whether every member is known to support `feature`, and no process without it was heard recently.
     pub(crate) fn all_support(&self, feature: Features, now: Now) -> bool {
         self.members_support(feature, now, |member, heard| heard.incarnation == member && heard.features.has(feature))
     }

@@ -30,7 +30,7 @@ const OF_84588E9: Features = OF_13F2B22
     .with(Features::JOURNAL)
     .with(Features::DATA);
 /// From `713c5e6` to the present build.
-const BUILDS: [Features; 4] = [Features::NOTHING, OF_13F2B22, OF_84588E9, Features::ALL];
+const BUILDS: [Features; 5] = [Features::NOTHING, OF_13F2B22, OF_84588E9, Features::OF_8CEFF1D, Features::ALL];
 
 /// The build that each server runs.
 #[derive(Debug)]
