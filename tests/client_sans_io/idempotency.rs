@@ -24,6 +24,17 @@ fn submit_with(machine: &mut Machine, now: ordain::types::LocalTime, token: Retr
 }
 
 #[test]
+fn a_token_comes_although_the_timeout_is_shorter_than_the_round_trip() {
+    let mut rig = Rig::new(|config| config.timeout = Span::millis(2));
+    rig.last = Some(500);
+    assert!(rig.seen().is_empty());
+    rig.pass(Span::secs(1));
+    assert_eq!(rig.machine.retry_token(rig.now), None);
+    (0..200).for_each(|_| rig.pass(Span::millis(1)));
+    assert!(rig.seen().is_empty() && rig.machine.retry_token(rig.now).is_some());
+}
+
+#[test]
 fn a_request_keeps_the_number_of_its_first_attempt_and_later_ones_name_newer_ones() {
     let mut rig = reported();
     let _both = [rig.submit(), rig.submit()];

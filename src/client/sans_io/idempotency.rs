@@ -211,10 +211,11 @@ impl Machine {
         is_recent
     }
 
-    /// Asks all servers for their last number and their instance, until one replies or requests time out.
+    /// Asks all servers for their last number and their instance, until one replies or requests time out. A timeout
+    /// that is shorter than the round trip must not end the wait, or no token would ever come.
     pub(super) fn start_probe(&mut self, now: LocalTime) {
         self.latest.check_silence(now);
-        self.latest.wanted_until = now.plus(self.config.timeout);
+        self.latest.wanted_until = now.plus(self.config.timeout.max(AWAITED));
         self.poll_probe(now);
     }
 
