@@ -35,7 +35,8 @@ pub(crate) const PARTS: &[Part] = &[
         budget_in: Some("src/protocol/requests/admission.rs"),
         paths: "flow/ protocol/replica/wiring/requests.rs protocol/requests/
                 server/config/flow_weights.rs server/config/acl.rs server/ingress/
-                server/key_rotation/usage.rs server/order/runs.rs server/rights/ wire/address_validation.rs",
+                server/key_rotation/usage.rs server/order/runs.rs server/rights/ wire/address_validation.rs
+                wire/connection.rs",
     },
     Part {
         name: "stamp_and_frame",

@@ -127,6 +127,8 @@ pub(crate) fn wait(for_datagram: bool, until: LocalTime) -> Option<io::Result<bo
 pub enum Fix {
     /// Ingress drops the datagrams that the network has duplicated.
     DropDuplicates,
+    /// Ingress reads no request that was meant for another process.
+    CheckConnection,
     /// A client concludes nothing from a refusal by a server that got two attempts.
     DoubtRefusalOfRetry,
     /// A client keeps the retry token of a request that ended undecided.

@@ -106,6 +106,15 @@ pub enum Want {
     Relay,
 }
 
+/// The datagram in which a request came, as far as `forbidden` depends on it (R-RIGHTS).
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Arrival {
+    /// The low half of its packet number; 0 if it has none.
+    pub(crate) packet: u32,
+    /// A later datagram of its client came first.
+    pub(crate) is_overtaken: bool,
+}
+
 /// Bytes of participants, data and tail in a [`RequestSlot`]: what is left of its last cache line.
 const SLOT_BYTES: usize = 1_384;
 
@@ -140,6 +149,9 @@ pub struct RequestSlot {
     len: u16,
     /// The requests of the run.
     count: u8,
+    /// Its [`Arrival`], without the padding.
+    is_overtaken: bool,
+    packet: u32,
     /// The participants, then data, then the tail. If there is data, then as many digests as fit.
     bytes: [u8; SLOT_BYTES],
     /// Few requests have one, so it lies outside their cache lines.
@@ -163,6 +175,8 @@ impl Default for RequestSlot {
             len: 0,
             ends: [0; 2],
             count: 1,
+            is_overtaken: false,
+            packet: 0,
             bytes: [0; SLOT_BYTES],
         }
     }
@@ -186,6 +200,15 @@ impl RequestSlot {
         if let Some(landmark) = landmark {
             self.landmark = landmark;
         }
+    }
+
+    pub(crate) const fn arrival(&self) -> Arrival {
+        Arrival { packet: self.packet, is_overtaken: self.is_overtaken }
+    }
+
+    #[inline(always)]
+    pub(crate) const fn set_arrival(&mut self, arrival: Arrival) {
+        (self.packet, self.is_overtaken) = (arrival.packet, arrival.is_overtaken);
     }
 
     /// The participants' ids in wire format. For an OPEN, the principal's name.

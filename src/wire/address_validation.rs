@@ -61,7 +61,7 @@ impl AddressProof {
 }
 
 /// The payload of a body's only message, if that is of this type.
-fn alone(body: &[u8], kind: u8) -> Option<&[u8]> {
+pub(super) fn alone(body: &[u8], kind: u8) -> Option<&[u8]> {
     let mut messages = RawMessages::new(body);
     let raw = messages.next()?.ok()?;
     (raw.kind == kind && raw.aux == 0 && messages.next().is_none()).then_some(raw.payload)

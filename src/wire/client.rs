@@ -53,7 +53,7 @@ const IN_ORDER: u8 = 2;
 
 const _: () = {
     assert!(RequestNo::LEN + TxId::LEN + 4 == REQUEST_HEAD_LEN);
-    let longest = 3 * SESSION_LEN + HEAD_LEN + REQUEST_HEAD_LEN + 4 * PARTICIPANTS_MAX;
+    let longest = 4 * SESSION_LEN + HEAD_LEN + REQUEST_HEAD_LEN + 4 * PARTICIPANTS_MAX;
     assert!(longest + super::encryption::NONCE_LEN <= body_max(super::PAYLOAD_MIN));
 };
 
@@ -163,7 +163,7 @@ fixed_message! {
     Refused = 0x65, 15 {
         /// Which request; 0: all of the datagram.
         request: RequestNo,
-        /// When to try again, us; 0: no advice.
+        /// When to try again, us; 0: no advice. In `forbidden`: the low half of the packet number, if there was one.
         retry_after_us: u32,
         /// The reason.
         reason: Refusal,
@@ -445,7 +445,7 @@ fn read_session(payload: &[u8]) -> Result<SessionId, WireError> {
 
 /// The session that a valid SESSION message names. Nearly every datagram of a client has some.
 #[inline(always)]
-fn as_switch(raw: Raw<'_>) -> Option<SessionId> {
+pub(super) fn as_switch(raw: Raw<'_>) -> Option<SessionId> {
     if (raw.kind, raw.aux) == (SESSION, 0) { raw.payload.try_into().ok().map(SessionId::from_bytes) } else { None }
 }
 

@@ -15,6 +15,7 @@
 //! | | [`mod@error`] | what can be wrong with a datagram |
 //! | clients | [`client`], [`answer`] | sessions, requests and answers |
 //! | | [`since`], [`serial`] | idempotent retries; detection of duplicated datagrams |
+//! | | `connection` | reading each datagram at most once |
 //! | | `history` | restores and rollbacks |
 //! | | [`address_validation`] | CHALLENGE and PROOF |
 //! | | [`records`] | reading records, without data |
@@ -51,6 +52,8 @@ pub mod client;
 pub mod clock;
 pub mod command;
 pub mod config;
+#[doc(hidden)]
+pub mod connection;
 pub mod data;
 #[doc(hidden)]
 pub mod encryption;

@@ -13,6 +13,7 @@ use ordain::wire::client::{OpenedSession, Refused, RequestView, ToServer, parse_
 use ordain::wire::since::as_session;
 use ordain::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice, Opened, open_client};
 use ordain_client::sans_io::{Ask, Choice, Config, Counters, End, Event, Machine, Proof, SubmitError};
+use ordain_wire::connection::Packet;
 
 pub(crate) const PAYLOAD: usize = 1472;
 pub(crate) const INSTANCE: Instance = Instance::new(0xabc);
@@ -89,6 +90,8 @@ pub(crate) struct Rig {
     pub(crate) sent: Vec<(ServerId, Vec<u8>)>,
     /// Sessions for which the client sent END.
     pub(crate) over: Vec<(ServerId, SessionId)>,
+    /// The last datagram that a server has read.
+    pub(crate) packet: Packet,
     pub(crate) notes: Notes,
     nonce: u64,
     pub(crate) next_user: u64,
@@ -116,6 +119,7 @@ impl Rig {
             now: LocalTime::new(1_000_000),
             sent: Vec::new(),
             over: Vec::new(),
+            packet: Packet::default(),
             notes: Notes::default(),
             nonce: 0,
             next_user: 0,
@@ -190,6 +194,7 @@ impl Rig {
         let mut requests = Vec::new();
         for (server, datagram) in std::mem::take(&mut self.sent) {
             let Ok(Opened::Body(envelope, body)) = open_client(&datagram, &mut self.keys) else { panic!("no client") };
+            self.packet = Packet::of(envelope.session, body).unwrap_or_default();
             let mut opened = Vec::new();
             let mut messages = parse_to_server(body, envelope.session).unwrap();
             while let Some((session, message)) = messages.next() {

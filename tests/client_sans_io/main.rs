@@ -1,6 +1,7 @@
 //! The sans-I/O client against a scripted cluster: packing, retries, refusals, endings.
 #![cfg(test)]
 
+mod connection;
 mod credits;
 mod data;
 mod fake_cluster;

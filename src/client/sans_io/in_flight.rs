@@ -7,7 +7,9 @@
 //! **Not here**: when a request moves ([`super::Machine`]).
 
 use ordain_types::prefetch::prefetch_bytes;
-use ordain_types::{DATA_MAX, Instance, LocalTime, NodeId, OrderNo, RequestNo, ServerId, ServerSet, TxId, prefetch};
+use ordain_types::{
+    DATA_MAX, Instance, LocalTime, NodeId, OrderNo, RequestNo, SERVERS_MAX, ServerId, ServerSet, TxId, prefetch,
+};
 
 use super::provisional::Provisional;
 use super::types::Verdict;
@@ -170,6 +172,8 @@ pub(super) struct InFlight {
     /// Servers asked more than once: which attempt a refusal answers is not known.
     pub(super) again: ServerSet,
     pub(super) refused: ServerSet,
+    /// An attempt that these sets do not show may have a place, so only the ledger's refusal proves that it has none.
+    pub(super) is_unsure: bool,
     pub(super) last_refusal: Option<Verdict>,
     /// How often it was moved to another session.
     pub(super) moves: u8,
@@ -184,6 +188,27 @@ impl InFlight {
     /// Servers that may have admitted an attempt: they were asked, and are not known to have refused every attempt.
     pub(super) fn may_be_admitted_at(&self) -> ServerSet {
         self.once - (self.refused - self.again)
+    }
+
+    /// Whether no attempt has a place, or can get one.
+    pub(super) fn is_nowhere(&self) -> bool {
+        self.may_be_admitted_at().is_empty() && !self.is_unsure
+    }
+
+    /// Forgets the servers that were asked, because the request gets another number.
+    pub(super) fn renumber(&mut self) {
+        self.is_unsure = !self.is_nowhere();
+        (self.once, self.again, self.refused) = Default::default();
+    }
+
+    /// Forgets the attempts at a server that has read none of them.
+    pub(super) fn forget_attempts_at(&mut self, server: ServerId) {
+        if self.attempts == 1 && self.once.contains(server) && self.once.len() == 1 {
+            (self.attempts, self.here) = (0, 0);
+        }
+        self.once.remove(server);
+        self.again.remove(server);
+        self.data_sent = if self.asked == server { 0 } else { self.data_sent };
     }
 
     /// Records that the request was written for this server, with so many bytes of its data. Returns whether that
@@ -239,6 +264,8 @@ pub(super) struct Pool {
     /// write, and the slot freed last is used first, so only the most requests ever in flight take memory.
     data: Box<[u8]>,
     tokens: Box<[RetryToken]>,
+    /// By server: the packet in which the latest attempt began. Only valid for servers that were asked more than once.
+    repeated_in: Box<[[u32; SERVERS_MAX]]>,
     free: Vec<u32>,
     pub(super) queues: Links,
     pub(super) ages: Links,
@@ -253,6 +280,7 @@ impl Pool {
             stride,
             data: Box::default(),
             tokens: vec![RetryToken::new(Instance::NONE, OrderNo::default()); capacity].into(),
+            repeated_in: vec![[0; SERVERS_MAX]; capacity].into(),
             free: (0..slot(capacity)).rev().collect(),
             queues: Links::new(capacity),
             ages: Links::new(capacity),
@@ -303,6 +331,10 @@ impl Pool {
     #[inline(always)]
     pub(super) fn token(&self, slot: u32) -> Option<RetryToken> {
         self.get(slot).has_token.then(|| self.tokens[index(slot)])
+    }
+
+    pub(super) fn repeated_in(&mut self, slot: u32, server: ServerId) -> &mut u32 {
+        &mut self.repeated_in[index(slot)][server.index()]
     }
 
     /// All slots, free or not.

@@ -243,7 +243,7 @@ impl Machine {
         while let Some(slot) = next.filter(|slot| self.pool.get(*slot).request.get() != 0) {
             let flight = self.pool.get_mut(slot);
             let request = std::mem::take(&mut flight.request);
-            (flight.once, flight.again, flight.refused) = Default::default();
+            flight.renumber();
             self.release(0, request, OrderNo::default());
             self.counters.moved += 1;
             next = self.pool.ages.after(slot);
@@ -261,7 +261,7 @@ impl Machine {
             let next = self.pool.ages.after(slot);
             self.finish_one(slot, end, OrderNo::default(), sink);
             let Some(next) = next else { return };
-            let is_nowhere = matches!(end, End::Unanswered) && self.pool.get(next).may_be_admitted_at().is_empty();
+            let is_nowhere = matches!(end, End::Unanswered) && self.pool.get(next).is_nowhere();
             if is_nowhere || matches!(end, End::Refused(_)) {
                 let (refusal, detail) = (Cause::OutOfTurn.refusal(), Cause::OutOfTurn.detail());
                 end = End::Refused(Verdict { refusal, retry_after: Span::default(), detail });

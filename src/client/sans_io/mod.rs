@@ -18,7 +18,7 @@
 //! | `credits`, `bandwidth_delay` | flow control, the source of backpressure |
 //! | `retries`, `retry_budget` | which server gets a request, and when it is retried or fails over |
 //! | `server_health` | response times, and detection of silent servers |
-//! | `refusals` | what to do about each refusal |
+//! | `connection`, `refusals` | packet numbers, which make refusals final; what to do about each refusal |
 //! | `in_order` | a sender's order |
 //! | `idempotency` | the order number that makes a late retry safe |
 //! | `answers`, `provisional` | answers, by runs or in several parts; those that are not certain yet |
@@ -41,6 +41,7 @@ mod address_validation;
 mod answers;
 mod auth;
 mod bandwidth_delay;
+mod connection;
 mod credits;
 mod data;
 mod handshake;
@@ -68,6 +69,7 @@ use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{NameError, principal_id};
 use ordain_wire::bulk::Extras;
 use ordain_wire::client::{ToClient, parse_to_client};
+use ordain_wire::connection::Connection;
 use ordain_wire::encryption::Encryption;
 use ordain_wire::history::Ancestry;
 use ordain_wire::since::of_session;
@@ -75,6 +77,7 @@ use ordain_wire::{ClientEnvelope, DropReason, Notice, Opened, PAYLOAD_MAX, PAYLO
 
 use self::answers::reassembly::Reassembler;
 use self::auth::Authenticator;
+use self::connection::ServerConnection;
 use self::credits::{Credits, answer_bytes};
 use self::idempotency::LatestOrder;
 use self::in_flight::{InFlight, Links, List, Pool, Queue};
@@ -147,6 +150,7 @@ pub struct Machine {
     mtu: [PathMtu; SERVERS_MAX],
     /// The CHALLENGE of each server that is still to be answered.
     challenges: [Option<Challenge>; SERVERS_MAX],
+    connections: [ServerConnection; SERVERS_MAX],
     budget: RetryBudget,
     /// Set if no server had credit for the last request submitted: the latest time at which to try again.
     backpressure: Option<LocalTime>,
@@ -211,6 +215,7 @@ impl Machine {
             credits: [Credits::new(config.receive_buffer / config.servers); SERVERS_MAX],
             mtu: [PathMtu::default(); SERVERS_MAX],
             challenges: [None; SERVERS_MAX],
+            connections: Default::default(),
             budget: RetryBudget::default(),
             backpressure: None,
             retries_blocked_until: LocalTime::default(),
@@ -310,6 +315,9 @@ impl Machine {
         if let Some(challenge) = Challenge::of(body) {
             return self.on_challenge(now, server, challenge);
         }
+        if let Some(connection) = Connection::of(body) {
+            return self.on_connection(now, server, connection);
+        }
         let Ok(mut messages) = parse_to_client(body, envelope.session) else { return self.drop(DropReason::Malformed) };
         let other = envelope.instance != Instance::NONE && envelope.instance != self.instance;
         if other && !self.on_other_instance((now, server), (&envelope, body), sink) {
@@ -371,7 +379,7 @@ impl Machine {
     /// Handles the retries and timeouts that are due.
     pub fn tick(&mut self, now: LocalTime, sink: &mut impl FnMut(Event<'_>)) {
         while let Some(slot) = self.age.first().filter(|slot| self.times_out(*slot) <= now) {
-            self.time_out(slot, sink);
+            self.time_out(now, slot, sink);
         }
         self.detect_silent(now);
         if self.retries_blocked_until <= now {
@@ -532,9 +540,15 @@ impl Machine {
     }
 
     /// Ends a request that timed out: as refused if no server can have admitted it, otherwise as unanswered.
-    fn time_out(&mut self, slot: u32, sink: &mut impl FnMut(Event<'_>)) {
+    fn time_out(&mut self, now: LocalTime, slot: u32, sink: &mut impl FnMut(Event<'_>)) {
         let flight = self.pool.get(slot);
-        let nowhere = flight.attempts > 0 && flight.may_be_admitted_at().is_empty();
+        if flight.last_refusal.is_some() {
+            // The others reply, so a retry that leaves these servers out can be decided.
+            for server in flight.may_be_admitted_at() {
+                self.health[server.index()].shunned_until = now.plus(self.config.timeout);
+            }
+        }
+        let nowhere = flight.attempts > 0 && flight.is_nowhere();
         let end = flight.last_refusal.filter(|_| nowhere).map_or(End::Unanswered, End::Refused);
         self.finish(slot, end, OrderNo::default(), sink);
     }

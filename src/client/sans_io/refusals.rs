@@ -1,11 +1,12 @@
 //! Handles refusals: the request ends, fails over, backs off, or moves to another session.
 //!
 //! **R-VERDICT.** A request ends as refused only if none of its attempts can still be admitted, or if no server could
-//! order it. It gets a new number only if no attempt with the old one can be admitted.
+//! order it. It gets a new number only if no attempt with the old one can be admitted. No clock has a part in a
+//! verdict.
 //! **Not here**: what each refusal means to a user of the library ([`crate::tx_host`]).
 
 use ordain_os::simulated::Fix;
-use ordain_types::{Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, ServerSet, SessionId, Span};
+use ordain_types::{Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span};
 use ordain_wire::client::Refused;
 
 use super::credits::Credits;
@@ -44,7 +45,11 @@ impl Machine {
         refused: &Refused,
         sink: &mut impl FnMut(Event<'_>),
     ) {
-        let refused = &self.order.understand(*refused);
+        let mut refused = self.order.understand(*refused);
+        let cause = Cause::of(refused.reason, refused.detail);
+        // `forbidden` names the packet that it answers, in place of a time to wait.
+        let packet = (cause == Some(Cause::Forbidden)).then(|| std::mem::take(&mut refused.retry_after_us));
+        let refused = &refused;
         let verdict = verdict(refused);
         // Even if the request has failed over: a server that stalls refuses late.
         self.avoid_unless_member(now, server, refused);
@@ -55,7 +60,7 @@ impl Machine {
         };
         self.budget.on_reply(slot);
         self.on_data_arrived(now, slot);
-        if Cause::of(refused.reason, refused.detail) == Some(Cause::OutOfTurn) {
+        if cause == Some(Cause::OutOfTurn) {
             return self.on_out_of_turn(now, server, slot);
         }
         if refused.reason == Refusal::WrongInstance {
@@ -76,10 +81,11 @@ impl Machine {
         if refused.is_final || flight.early.is_none() {
             flight.refused.insert(server);
         }
-        // A server grants no right until a second after its last such refusal, so it admits no other attempt.
-        let cause = Cause::of(refused.reason, refused.detail);
-        if cause == Some(Cause::Forbidden) || Fix::DoubtRefusalOfRetry.is_undone() {
-            flight.again.remove(server);
+        // R-RIGHTS: a server that forbids the latest attempt has admitted no earlier one, and never will.
+        let latest = *self.pool.repeated_in(slot, server);
+        let is_for_all = packet.is_some_and(|packet| self.connections[server.index()].answers(packet, latest));
+        if is_for_all || Fix::DoubtRefusalOfRetry.is_undone() {
+            self.pool.get_mut(slot).again.remove(server);
         }
         if self.is_follower(slot) {
             return self.on_follower_refused(now, server, slot, verdict);
@@ -103,15 +109,16 @@ impl Machine {
         let stays_open =
             (lacks_data || cause == Some(Cause::InOrderUnsupported)) && (flight.once - flight.refused).is_empty();
 
-        // No attempt was ordered: the session would still be known if one had been, and an expired session stays
-        // expired.
-        let never_was = refused.reason == Refusal::SessionUnknown
+        // An expired session stays expired, and it would hardly have expired so soon after an attempt was ordered. If
+        // the clocks mislead, the retry token gets the request its original place in the next session.
+        let may_move = refused.reason == Refusal::SessionUnknown
             && refused.is_final
             && flight.early.is_none()
             && now.since(flight.sent) < SESSION_TTL_MIN;
         // Otherwise no server will ever tell, and the session cannot be reopened while the request waits.
         let is_forgotten = refused.reason == Refusal::SessionUnknown && refused.is_final && !flight.again.is_empty();
-        let (known, nowhere) = (flight.session, never_was || flight.may_be_admitted_at().is_empty());
+        let (known, nowhere) = (flight.session, may_move || flight.may_be_admitted_at().is_empty());
+        let end = if flight.is_nowhere() { End::Refused(verdict) } else { End::Unanswered };
         if refused.reason == Refusal::SessionUnknown {
             self.forget(known, self.pool.get(slot).moves > 0);
         }
@@ -130,8 +137,10 @@ impl Machine {
         let is_temporary = matches!(refused.reason, Refusal::Overloaded | Refusal::NoQuorum | Refusal::NotMember);
         let retries = self.config.insist && is_temporary && !refused.is_final;
         let wait = self.wait_after(slot, server, verdict.retry_after);
-        if (nowhere && !retries) || (refused.is_final && never) {
+        if refused.is_final && never {
             self.finish(slot, End::Refused(verdict), OrderNo::default(), sink);
+        } else if nowhere && !retries {
+            self.finish(slot, end, OrderNo::default(), sink);
         } else if stays_open || is_forgotten {
             self.finish(slot, End::Unanswered, OrderNo::default(), sink);
         } else if self.pool.get(slot).asked == server {
@@ -211,6 +220,7 @@ impl Machine {
         }
         self.dequeue(slot);
         let flight = self.pool.get_mut(slot);
+        flight.renumber();
         if let Some(early) = &mut flight.early {
             early.renumber();
         }
@@ -235,8 +245,6 @@ impl Machine {
             }
             (flight.session, flight.request, flight.asked, flight.here) = (session, request, asked, 0);
             flight.data_sent = 0;
-            (flight.once, flight.again, flight.refused) =
-                (ServerSet::default(), ServerSet::default(), ServerSet::default());
             self.sessions.start_request(session, request, slot);
             self.enqueue(slot, Queue::Out);
         }

@@ -1,6 +1,8 @@
 //! Which server a request goes to, and when it is retried.
 //!
 //! **First** a request goes to its session's home server, if that has credit (`credits`), else to another that has.
+//! A silent server whose attempt has left a refused request undecided is passed over for one timeout, even if the
+//! program prefers it. Otherwise every retry of that transaction would be undecided too.
 //! **A slow request** is retried at the same server while that server is alive. There the retry is merged with the
 //! first attempt; at another server it would create one more entry for all servers. The request moves only after
 //! [`ATTEMPTS_HERE`] attempts. All these retries are charged to the retry budget.
@@ -68,9 +70,8 @@ impl Machine {
     pub(super) fn pick(&mut self, home: ServerId, now: LocalTime) -> Result<ServerId, LocalTime> {
         self.credits[home.index()].refresh(now);
         let home_opens = self.credits[home.index()].opens_at();
-        let is_choice = self.config.choice != Choice::Spread;
-        if home_opens <= now && (is_choice || !self.health[home.index()].avoid || self.health[home.index()].probe(now))
-        {
+        let (health, is_choice) = (&mut self.health[home.index()], self.config.choice != Choice::Spread);
+        if home_opens <= now && (!health.avoid || (now >= health.shunned_until && (is_choice || health.probe(now)))) {
             return Ok(home);
         }
         self.pick_another(home, now)

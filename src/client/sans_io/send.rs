@@ -48,7 +48,7 @@ impl Machine {
         // An OPEN holds no transaction. In clear, it also finds a server that has gone back to an older release.
         let encrypts = if opens { self.auth.channel.is_required() } else { self.auth.channel.encrypts(server) };
         let payload = if encrypts { payload - NONCE_LEN } else { payload };
-        let mut session = SessionId::default();
+        let mut session = self.connections[server.index()].packet().as_session();
         let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(payload)]);
         // A retry uses no extension, so that a server of any release can read it.
         let offered = if is_retry { Extras::default() } else { self.auth.offered(now, server) };
@@ -65,6 +65,7 @@ impl Machine {
             return 0;
         }
         self.counters.sent += 1;
+        self.connections[server.index()].note_sent();
         let (envelope, serial) = (self.envelope(session), serial::of_count(self.counters.sent));
         if encrypts {
             let head = self.auth.head(reply_max, serial);
@@ -77,11 +78,16 @@ impl Machine {
     fn put_requests(&mut self, now: LocalTime, server: ServerId, body: &mut BodyWriter<'_>) -> SessionId {
         let Some(first) = self.out[server.index()].first() else { return SessionId::default() };
         let reads_data = self.auth.offered(now, server).reads_data();
+        let packet = self.connections[server.index()].packet();
         let (envelope, mut most) = match self.pool.get(first) {
             flight if flight.data_len > 0 && !reads_data => (self.label(first), 1),
-            flight => (self.sessions.get(flight.session).id, self.config.requests_per_datagram),
+            _ => (packet.as_session(), self.config.requests_per_datagram),
         };
         let (mut in_force, mut named, timeout) = (envelope, None, self.attempt_timeout(server, 0));
+        // Where a label takes its place in the envelope, the packet is the first message.
+        let fits = put_session(body, &mut in_force, packet.as_session());
+        debug_assert!(fits.is_ok(), "the body is empty");
+        let empty = body.len();
         let overhead = OVERHEAD + if self.auth.channel.encrypts(server) { NONCE_LEN } else { 0 };
         // A landmark holds for the rest of the datagram, so after one each request needs its own.
         let (mut landmark, mut is_careful) =
@@ -107,15 +113,19 @@ impl Machine {
             let written = put_session(body, &mut in_force, self.sessions.get(flight.session).id).ok();
             let written = written.and_then(|()| match flight.data_len {
                 0 => self.request(slot).put(body).ok().map(|()| 0),
-                _ if whole > 0 && !reads_data => None,
-                _ => self.put_send(slot, whole == 0, body).ok(),
+                _ if whole > empty && !reads_data => None,
+                _ => self.put_send(slot, whole == empty, body).ok(),
             });
             // A retry starts a new datagram if this one would exceed its size limit.
-            let is_long = flight.attempts > 0 && whole > 0 && body.len() + overhead > self.size_limit(server, flight);
+            let is_long =
+                flight.attempts > 0 && whole > empty && body.len() + overhead > self.size_limit(server, flight);
             let Some(bytes) = written.filter(|_| !is_long) else {
                 body.truncate(whole);
                 break;
             };
+            if flight.once.contains(server) && flight.data_sent == 0 {
+                *self.pool.repeated_in(slot, server) = packet.short_number();
+            }
             if !self.pool.get_mut(slot).note_written(server, bytes) {
                 break;
             }

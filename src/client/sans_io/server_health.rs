@@ -56,6 +56,8 @@ pub(super) struct ServerHealth {
     pub(super) steady: LocalTime,
     /// When one request next probes it although it is avoided.
     pub(super) probe_at: LocalTime,
+    /// Its silence has left a request undecided. Until this time it gets no first attempt while it is avoided.
+    pub(super) shunned_until: LocalTime,
     /// Retries sent since `since`, and since it was last heard.
     retries: u32,
     since: LocalTime,

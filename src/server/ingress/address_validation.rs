@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 
 use ordain_types::{LocalTime, Principal, Span};
 
+use super::connection::ReplayWindow;
 use crate::messages::Trust;
 
 /// Rows of each table, and of each set in it. With all subscribers there, hardly a set of proofs is full.
@@ -120,18 +121,21 @@ pub(super) struct Addresses {
     secret: RandomState,
     /// Whose proof was looked up last, and its hash. A client's datagrams come in bursts.
     last: Option<(Caller, u64)>,
-    proofs: Table<(), PROOFS>,
+    proofs: Table<ReplayWindow, PROOFS>,
+    /// The connection id that was given last. They count up from a random number, so no other process gives the same.
+    last_id: u64,
     accounts: Table<Account, ACCOUNTS>,
     reserve: u32,
     refill_at: LocalTime,
 }
 
 impl Addresses {
-    pub(super) const BYTES: usize = PROOFS * size_of::<Row<()>>() + ACCOUNTS * size_of::<Row<Account>>();
+    pub(super) const BYTES: usize = PROOFS * size_of::<Row<ReplayWindow>>() + ACCOUNTS * size_of::<Row<Account>>();
 
     pub(super) fn new() -> Self {
         let (secret, refill_at) = (RandomState::new(), LocalTime::default());
-        Self { secret, last: None, proofs: Table::new(), accounts: Table::new(), reserve: 0, refill_at }
+        let last_id = secret.hash_one(0) >> 1;
+        Self { secret, last_id, last: None, proofs: Table::new(), accounts: Table::new(), reserve: 0, refill_at }
     }
 
     fn hash(&self, purpose: Purpose, caller: Caller) -> u64 {
@@ -172,17 +176,32 @@ impl Addresses {
         let before = LocalTime::new(now.get().saturating_sub(COOKIE_PERIOD.get()));
         let is_good = [now, before].into_iter().any(|then| self.cookie(caller, then) == cookie);
         if is_good {
-            self.proofs.keep(self.hash(Purpose::Proved, caller), caller.principal, now, PROOF_TTL);
+            let window = self.proofs.keep(self.hash(Purpose::Proved, caller), caller.principal, now, PROOF_TTL);
+            if window.id == 0 {
+                self.last_id += 1;
+                *window = ReplayWindow::new(self.last_id);
+            }
         }
         is_good
     }
 
-    pub(super) fn proof(&mut self, caller: Caller, now: LocalTime) -> ProofAge {
+    #[inline]
+    fn proof_row(&mut self, caller: Caller, now: LocalTime) -> Option<&mut Row<ReplayWindow>> {
         let hash = match &self.last {
             Some((last, hash)) if *last == caller => *hash,
             _ => self.last.insert((caller, self.hash(Purpose::Proved, caller))).1,
         };
-        match self.proofs.find(hash, now) {
+        self.proofs.find(hash, now)
+    }
+
+    /// The connection of a caller that is validated.
+    #[inline]
+    pub(super) fn connection(&mut self, caller: Caller, now: LocalTime) -> Option<&mut ReplayWindow> {
+        self.proof_row(caller, now).map(|row| &mut row.value)
+    }
+
+    pub(super) fn proof(&mut self, caller: Caller, now: LocalTime) -> ProofAge {
+        match self.proof_row(caller, now) {
             None => ProofAge::Missing,
             Some(row) if row.until.plus(RENEW_AFTER) <= now.plus(PROOF_TTL) => ProofAge::Ageing,
             Some(_) => ProofAge::Fresh,
@@ -284,6 +303,18 @@ pub(super) mod tests {
         assert_eq!(ages, [ProofAge::Fresh, ProofAge::Ageing, ProofAge::Missing]);
         prove(&mut addresses, me, NOW.plus(Span::secs(301)));
         assert_eq!(addresses.proof(me, NOW.plus(PROOF_TTL)), ProofAge::Fresh);
+    }
+
+    #[test]
+    fn a_connection_id_lasts_exactly_as_long_as_its_proof() {
+        let id = |addresses: &mut Addresses, seconds| {
+            let now = NOW.plus(Span::secs(seconds));
+            prove(addresses, caller(1, 1), now);
+            addresses.connection(caller(1, 1), now).unwrap().id
+        };
+        let mut addresses = Addresses::new();
+        let [first, renewed, expired] = [0, 599, 1_200].map(|seconds| id(&mut addresses, seconds));
+        assert!(first == renewed && first != expired && first != id(&mut Addresses::new(), 0));
     }
 
     #[test]

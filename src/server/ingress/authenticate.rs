@@ -11,6 +11,7 @@ use ordain_types::{Refusal, RequestNo};
 use ordain_wire::address_validation::{AddressProof, Challenge, proves};
 use ordain_wire::bulk::Extras;
 use ordain_wire::client::{ToServer, parse_to_server};
+use ordain_wire::connection::{Connection, Packet};
 use ordain_wire::encryption::{Encryption, can_encrypt, is_encrypted};
 use ordain_wire::envelope::claimed_principal;
 use ordain_wire::path::room_of;
@@ -18,6 +19,7 @@ use ordain_wire::{ClientEnvelope, DropReason, OVERHEAD, Opened, VERSION, serial}
 
 use super::Ingress;
 use super::address_validation::{Caller, ProofAge};
+use super::connection::Seen;
 use crate::messages::{Reply, Trust};
 use crate::rights::denials::Why;
 
@@ -34,7 +36,6 @@ impl Ingress {
     }
 
     fn open(&mut self, datagram: &[u8], address: SocketAddr, came_at: SocketId, plain: &mut [u8]) {
-        let identity = serial::identity(datagram).inspect(|mac| self.duplicates.warm(*mac));
         let is_encrypted = is_encrypted(datagram);
         let opened = if is_encrypted { self.keys.decrypt(datagram, plain) } else { self.keys.open(datagram) };
         let (opened, key) = match opened {
@@ -70,13 +71,39 @@ impl Ingress {
             self.challenge(caller, reply);
         }
         if age == ProofAge::Missing {
-            self.metrics.held_dropped.add(self.unvalidated.hold(caller, datagram, self.now));
-        } else if identity.is_some_and(|mac| !self.duplicates.is_new(mac, self.now)) {
+            return self.metrics.held_dropped.add(self.unvalidated.hold(caller, datagram, self.now));
+        }
+        let seen = match Packet::of(session, body) {
+            Some(packet) => self.addresses.connection(caller, self.now).map_or(Seen::Unknown, |it| it.insert(packet)),
+            None if serial::identity(datagram).is_none_or(|mac| self.duplicates.is_new(mac, self.now)) => Seen::Never,
+            None => Seen::Before,
+        };
+        if seen == Seen::Before {
             self.metrics.client_duplicates.add(1);
-        } else {
+        } else if seen == Seen::Never || self.admits_unconnected(caller, reply, body) {
             let extras = Extras::of(datagram).with(replies);
             self.body_in_turn(&envelope, body, Reply { trust: Trust::Proved, extras, ..reply });
         }
+    }
+
+    /// Tells a client its connection, because its datagram may be a copy. Returns whether that is read all the same:
+    /// only requests must not be read twice.
+    #[cold]
+    fn admits_unconnected(&mut self, caller: Caller, reply: Reply, body: &[u8]) -> bool {
+        if let Some((packet, window)) = Packet::of(reply.session, body).zip(self.addresses.connection(caller, self.now))
+            && self.connections.last().is_none_or(|(_, last)| last.id != window.id || last.answers > packet.number)
+        {
+            let (id, highest, process) = (window.id, window.highest, self.about.started_ns);
+            if self.connections.len() < self.connections.capacity() {
+                self.connections.push((reply, Connection { id, answers: packet.number, highest, process }));
+            } else {
+                self.metrics.client_out_full.add(1);
+            }
+        }
+        let mut messages = parse_to_server(body, reply.session).into_iter().flatten();
+        let has_requests = messages.any(|(_, it)| matches!(it, ToServer::Request(_) | ToServer::Send(_)));
+        self.metrics.client_unconnected.add(has_requests.into());
+        !has_requests
     }
 
     #[cold]

@@ -1,4 +1,5 @@
-//! Recognises the datagrams of clients that the network has duplicated (R-VERDICT).
+//! Recognises the datagrams of clients that the network has duplicated, for clients up to `8ceff1d`. Later ones
+//! number their packets (`connection`), which needs no limit on delays.
 //!
 //! **Why.** A client that sent a request once and is refused concludes that the request has no place. So the server
 //! must not refuse one copy and admit the other. Retries are not duplicates: their serial numbers differ
@@ -8,8 +9,7 @@
 //! **Limits**: the last [`DATAGRAMS`] datagrams, for [`REMEMBERED`]. A later copy counts as a retry.
 use std::hash::{BuildHasher as _, RandomState};
 
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, Span, prefetch};
+use ordain_types::{LocalTime, Span};
 
 const DATAGRAMS: usize = 1 << 13;
 /// Each step along a chain is a cache miss, so most buckets are empty.
@@ -48,12 +48,6 @@ impl Duplicates {
         usize::try_from(mac.wrapping_mul(self.factor) >> (u64::BITS - BUCKETS.ilog2())).unwrap_or(0)
     }
 
-    /// Prefetches the bucket of a MAC, while that is being checked.
-    #[inline]
-    pub(super) fn warm(&self, mac: u64) {
-        prefetch(&self.buckets[self.bucket(mac)]);
-    }
-
     /// Whether no datagram with this MAC is remembered. From now on one is.
     #[inline]
     pub(super) fn is_new(&mut self, mac: u64, now: LocalTime) -> bool {
@@ -62,7 +56,7 @@ impl Duplicates {
         while self.next - ticket <= DATAGRAMS {
             let seen = &self.ring[ticket % DATAGRAMS];
             if seen.mac == mac && now < seen.until {
-                return Fix::DropDuplicates.is_undone();
+                return false;
             }
             ticket = seen.before;
         }

@@ -1,7 +1,7 @@
 //! The `ingress` role owns a client socket. It authenticates, parses and forwards requests, and packs the replies.
 //!
 //! - `authenticate` checks each datagram: its MAC, its address (`address_validation`; meanwhile it waits in
-//!   `unvalidated`), and whether it is a copy (`duplicates`).
+//!   `unvalidated`), and whether it is a copy (`connection`, or for older clients `duplicates`).
 //! - `heavy_hitters`, `backlog` and `query_quota` share the rings to `order` fairly among principals.
 //! - `reassembly` joins data that comes in pieces, and `runs` requests that follow each other.
 //! - `reply_packer` packs and seals replies, within the size that `path_mtu` knows for the client.
@@ -37,6 +37,7 @@ use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{is_monitor, principal_id};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{Fault, REQUEST_HEAD_LEN, Refused, RequestView, ToServer, ToServerMessages, parse_to_server};
+use ordain_wire::connection::{self as wire_connection, Connection};
 use ordain_wire::data::relay::Relay;
 use ordain_wire::data::send::SendView;
 use ordain_wire::encryption::Encryption;
@@ -44,7 +45,7 @@ use ordain_wire::frame::RUN_MAX;
 use ordain_wire::history::Landmark;
 use ordain_wire::status::{Look, STATE_HEAD_LEN, StateView};
 use ordain_wire::stop::StopWord;
-use ordain_wire::{BodyWriter, ClientEnvelope, DropReason, OVERHEAD, PAYLOAD_MAX, body_max};
+use ordain_wire::{BodyWriter, ClientEnvelope, DropReason, Full, OVERHEAD, PAYLOAD_MAX, body_max};
 
 use self::address_validation::{Addresses, Caller};
 use self::backlog::Backlog;
@@ -56,12 +57,15 @@ use self::reassembly::Reassembly;
 use self::reply_packer::{Packet, Packets};
 use self::unvalidated::Unvalidated;
 use super::key_rotation::{NewKeys, usage};
-use super::messages::{Done, Outgoing, PageSlot, QuerySlot, REPLY_MAX, Reading, Reply, RequestSlot, Trust, Want};
+use super::messages::{
+    Arrival, Done, Outgoing, PageSlot, QuerySlot, REPLY_MAX, Reading, Reply, RequestSlot, Trust, Want,
+};
 use super::rights::denials::{Denials, Why};
 
 mod address_validation;
 mod authenticate;
 mod backlog;
+mod connection;
 mod duplicates;
 pub(crate) mod heavy_hitters;
 mod path_mtu;
@@ -76,7 +80,7 @@ pub const PROOF_BYTES: usize = Addresses::BYTES
     + PathMtus::BYTES
     + Duplicates::BYTES
     + Unvalidated::BYTES
-    + DATAGRAMS * size_of::<(Reply, Challenge)>();
+    + DATAGRAMS * (size_of::<(Reply, Challenge)>() + size_of::<(Reply, Connection)>());
 /// Memory for datagrams that wait for space in the ring, or for the rest of their data.
 pub const BACKLOG_BYTES: usize = Backlog::BYTES + Reassembly::BYTES;
 /// Memory for the quotas of queries, for each slot of their ring.
@@ -194,6 +198,7 @@ struct Source {
     /// Its principal may not use the last slots of the ring.
     is_heavy: bool,
     landmark: Option<Landmark>,
+    arrival: Arrival,
 }
 
 /// The role.
@@ -217,6 +222,7 @@ pub struct Ingress {
     backlog: Backlog,
     reassembly: Reassembly,
     challenges: Vec<(Reply, Challenge)>,
+    connections: Vec<(Reply, Connection)>,
     pages: Consumer<PageSlot>,
     metrics: Owner<metrics::Ingress>,
     done: Done,
@@ -260,6 +266,7 @@ impl Ingress {
             backlog: Backlog::new(body_max(payload_max)),
             reassembly: Reassembly::new(),
             challenges: Vec::with_capacity(DATAGRAMS),
+            connections: Vec::with_capacity(DATAGRAMS),
             pages: setup.sheets,
             metrics: setup.counts,
             done: setup.done,
@@ -312,9 +319,14 @@ impl Ingress {
             return messages.for_each(|(session, message)| self.monitor(Reply { session, ..from }, &message));
         }
         let is_heavy = self.heavy_hitters.note(from.principal, body.len());
+        let arrival = wire_connection::Packet::of(envelope.session, body).map_or_else(Arrival::default, |packet| {
+            let caller = Caller { address: from.address, principal: from.principal };
+            let is_overtaken = self.addresses.connection(caller, self.now).is_none_or(|it| it.pass_on(packet));
+            Arrival { packet: packet.short_number(), is_overtaken }
+        });
         while let Some((session, message)) = messages.next() {
-            let (reply, since) = (Reply { session, ..from }, messages.since());
-            let source = Source { instance: envelope.instance, came, limit, is_heavy, landmark: messages.landmark() };
+            let (reply, since, landmark) = (Reply { session, ..from }, messages.since(), messages.landmark());
+            let source = Source { instance: envelope.instance, came, limit, is_heavy, landmark, arrival };
             match message {
                 ToServer::Open(open) => self.on_open(reply, open.nonce, open.name, Some(source)),
                 ToServer::Request(request) => self.on_request(reply, &request, &[], &mut messages, source),
@@ -376,6 +388,7 @@ impl Ingress {
                 slot.is_retry = request.retry;
                 slot.since = next.since();
                 slot.set_landmark(of.landmark);
+                slot.set_arrival(of.arrival);
                 slot.instance = of.instance;
                 slot.set_participants(request.participants.bytes());
                 slot.set_run(data, |space| {
@@ -396,8 +409,9 @@ impl Ingress {
             return self.on_request(reply, &send.request, send.bytes, next, source);
         }
         let mut reassembly = std::mem::take(&mut self.reassembly);
-        if let Some(whole) = reassembly.add(&reply, send) {
-            self.on_send(reply, &whole, next, source);
+        let mut arrival = source.arrival;
+        if let Some(whole) = reassembly.add(&reply, send, &mut arrival.is_overtaken) {
+            self.on_send(reply, &whole, next, Source { arrival, ..source });
         }
         self.metrics.data_pieces.add(1);
         self.metrics.reassemblies_evicted.set(reassembly.evicted());
@@ -516,19 +530,22 @@ impl Ingress {
         }
     }
 
-    /// Sends each CHALLENGE in its own datagram. The send limit does not apply, because a CHALLENGE is hardly longer
-    /// than the shortest datagram.
+    /// Sends each CHALLENGE and CONNECTION in its own datagram. The send limit does not apply: a CHALLENGE is hardly
+    /// longer than the shortest datagram, and a CONNECTION goes to a validated address.
     fn send_challenges(&mut self, io: &mut dyn Io) -> usize {
-        let Self { packets, challenges, keys, metrics, .. } = self;
+        let Self { packets, challenges, connections, keys, metrics, .. } = self;
         let mut send = |packet: &mut Packet| packet.send(io, keys, metrics);
-        let count = challenges.len();
-        for (reply, challenge) in challenges.drain(..) {
-            let mut bytes = [0; HEAD_LEN + Challenge::LEN];
-            let fits = challenge.put(&mut BodyWriter::new(&mut bytes));
-            debug_assert!(fits.is_ok(), "the memory is of its size");
-            packets.add(&reply, Instance::NONE, 0, &bytes, &mut send);
+        let count = challenges.len() + connections.len();
+        let mut send_alone = |reply: Reply, put: &dyn Fn(&mut BodyWriter<'_>) -> Result<(), Full>| {
+            let mut bytes = [0; HEAD_LEN + Connection::LEN];
+            let mut body = BodyWriter::new(&mut bytes);
+            let fits = put(&mut body);
+            debug_assert!(fits.is_ok(), "the memory is of the size of the longer one");
+            packets.add(&reply, Instance::NONE, 0, body.bytes(), &mut send);
             packets.send_all(&mut send);
-        }
+        };
+        challenges.drain(..).for_each(|(reply, challenge)| send_alone(reply, &|body| challenge.put(body)));
+        connections.drain(..).for_each(|(reply, connection)| send_alone(reply, &|body| connection.put(body)));
         count
     }
 

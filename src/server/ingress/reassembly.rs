@@ -35,6 +35,8 @@ struct Partial {
     used: u64,
     /// Whether any piece was of a retry.
     is_retry: bool,
+    /// Whether any piece came behind a later datagram.
+    is_overtaken: bool,
     present: [bool; DATA_MAX],
     data: [u8; DATA_MAX],
 }
@@ -51,7 +53,14 @@ impl Reassembly {
     pub(super) const BYTES: usize = REQUESTS * size_of::<Partial>();
 
     pub(super) fn new() -> Self {
-        let free = Partial { key: None, used: 0, is_retry: false, present: [false; DATA_MAX], data: [0; DATA_MAX] };
+        let free = Partial {
+            key: None,
+            used: 0,
+            is_retry: false,
+            is_overtaken: false,
+            present: [false; DATA_MAX],
+            data: [0; DATA_MAX],
+        };
         Self { partials: vec![free; REQUESTS].into(), ..Self::default() }
     }
 
@@ -60,20 +69,27 @@ impl Reassembly {
         self.evicted
     }
 
-    /// Takes a valid piece. Returns the whole request if nothing else was missing.
-    pub(super) fn add<'a>(&'a mut self, from: &Reply, piece: &SendView<'a>) -> Option<SendView<'a>> {
+    /// Takes a valid piece. Returns the whole request if nothing else was missing; `is_overtaken` then tells of all
+    /// its pieces.
+    pub(super) fn add<'a>(
+        &'a mut self,
+        from: &Reply,
+        piece: &SendView<'a>,
+        is_overtaken: &mut bool,
+    ) -> Option<SendView<'a>> {
         let (&Reply { session, principal, address, .. }, RequestView { request, tx, .. }) = (from, piece.request);
         let at = self.slot_for(Key { request, session, principal, address, tx, total: piece.total });
         self.pieces += 1;
         let (partial, range) = (&mut self.partials[at], piece.offset..piece.offset + piece.bytes.len());
         partial.used = self.pieces;
         partial.is_retry |= piece.request.retry;
+        partial.is_overtaken |= *is_overtaken;
         partial.data[range.clone()].copy_from_slice(piece.bytes);
         partial.present[range].fill(true);
         if partial.present[..piece.total].contains(&false) {
             return None;
         }
-        partial.key = None;
+        (partial.key, *is_overtaken) = (None, partial.is_overtaken);
         Some(SendView::new(RequestView { retry: partial.is_retry, ..piece.request }, &partial.data[..piece.total]))
     }
 
@@ -88,7 +104,7 @@ impl Reassembly {
         let at = (0..REQUESTS).min_by_key(|at| worth(&self.partials[*at])).unwrap_or(0);
         let partial = &mut self.partials[at];
         self.evicted += u64::from(partial.key.replace(key).is_some());
-        partial.is_retry = false;
+        (partial.is_retry, partial.is_overtaken) = (false, false);
         partial.present.fill(false);
         at
     }
@@ -115,23 +131,33 @@ mod tests {
         let data: Vec<u8> = (0..=250).cycle().take(DATA_MAX).collect();
         let (mut table, first, second) = (Reassembly::new(), pieces(1, false, &data, 400), pieces(1, true, &data, 300));
         for piece in [first[2], second[0], second[0], second[2]] {
-            assert_eq!(table.add(&from(1), &piece), None);
+            assert_eq!(table.add(&from(1), &piece, &mut false), None);
         }
-        assert_eq!(table.add(&from(2), &first[0]), None);
-        assert_eq!(table.add(&from(1), &first[1]), None, "bytes 300 to 399 are missing");
-        assert_eq!(table.add(&from(1), &first[0]), Some(SendView::new(second[0].request, &data)));
-        assert_eq!(table.add(&from(1), &first[0]), None);
+        assert_eq!(table.add(&from(2), &first[0], &mut false), None);
+        assert_eq!(table.add(&from(1), &first[1], &mut false), None, "bytes 300 to 399 are missing");
+        assert_eq!(table.add(&from(1), &first[0], &mut false), Some(SendView::new(second[0].request, &data)));
+        assert_eq!(table.add(&from(1), &first[0], &mut false), None);
         assert_eq!(table.evicted(), 0);
+    }
+
+    #[test]
+    fn a_request_is_overtaken_if_any_of_its_pieces_is() {
+        let (mut table, halves) = (Reassembly::new(), pieces(1, false, b"ab", 1));
+        for first in [true, false] {
+            let mut is_overtaken = false;
+            assert!(table.add(&from(1), &halves[0], &mut { first }).is_none());
+            assert!(table.add(&from(1), &halves[1], &mut is_overtaken).is_some() && is_overtaken == first);
+        }
     }
 
     #[test]
     fn a_principal_that_completes_nothing_evicts_only_its_own() {
         let (mut table, modest) = (Reassembly::new(), pieces(1, false, b"ab", 1));
-        assert_eq!(table.add(&from(1), &modest[0]), None);
+        assert_eq!(table.add(&from(1), &modest[0], &mut false), None);
         for number in 1..=1_000 {
-            assert_eq!(table.add(&from(2), &pieces(number, false, b"xy", 1)[0]), None);
+            assert_eq!(table.add(&from(2), &pieces(number, false, b"xy", 1)[0], &mut false), None);
         }
         assert_eq!(table.evicted(), 1_001 - REQUESTS as u64);
-        assert_eq!(table.add(&from(1), &modest[1]).map(|whole| whole.bytes), Some(&b"ab"[..]));
+        assert_eq!(table.add(&from(1), &modest[1], &mut false).map(|whole| whole.bytes), Some(&b"ab"[..]));
     }
 }

@@ -1,7 +1,8 @@
 //! Applies the rights to transactions, and takes new rights. **Not here**: when that is safe (`rights::guard`).
-use ordain_types::{LocalTime, OrderNo};
+use ordain_types::LocalTime;
 
 use super::{Order, Out, Replica, Request, Waiter, wide};
+use crate::messages::RequestSlot;
 use crate::rights::Right;
 use crate::rights::denials::Why;
 
@@ -27,7 +28,7 @@ pub(super) fn forbid(
     replica: &mut Replica<Waiter>,
     now: LocalTime,
     request: &Request<'_>,
-    (since, data): (Option<OrderNo>, &[u8]),
+    (slot, data): (&RequestSlot, &[u8]),
     waiter: Waiter,
     out: &mut Out,
 ) -> bool {
@@ -35,7 +36,8 @@ pub(super) fn forbid(
     if !out.guard.may_forbid(now, (principal, participants), (admitted(replica), wide(replica.under_way()))) {
         return true;
     }
-    let is_refused = replica.forbid(request, since, data, waiter, out);
+    out.forbidden_packet = slot.arrival().packet;
+    let is_refused = replica.forbid(request, slot.since, data, waiter, out);
     if is_refused {
         let id = participants.iter().find(|id| !out.guard.rights.to(Right::Write).names(principal, *id));
         out.guard.denials.note(now, principal, waiter.reply.address, Why::Lacks(Right::Write, id));

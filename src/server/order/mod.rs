@@ -218,6 +218,8 @@ struct Out {
     instance: Instance,
     /// The lost instance, if any. Refusals name it.
     lost: Instance,
+    /// The packet that `forbidden` is about to answer.
+    forbidden_packet: u32,
     /// The peer heard last in this turn, which gets each datagram first. At light load it wrote the frame that is being
     /// acknowledged and its client is waiting, so it should wake before the other peers.
     heard: u32,
@@ -294,6 +296,7 @@ impl Order {
             others: ServerSet::all(servers).without(me),
             instance: Instance::NONE,
             lost: Instance::NONE,
+            forbidden_packet: 0,
             heard: 0,
             now: LocalTime::default(),
             clock_view: clock.dial(),

@@ -127,18 +127,23 @@ impl Outbox<Waiter> for Out {
     fn refuse(&mut self, waiter: Waiter, refused: &Refused) {
         self.show(|tap| tap.refuse(waiter.into(), refused));
         let lost = if refused.why == Refusal::NotMember { self.lost } else { Instance::NONE };
-        match Cause::of(refused.why, refused.detail) {
-            Some(Cause::Forbidden) => self.metrics.write_forbidden.add(1),
-            Some(Cause::DataUnsupported) => self.metrics.data_unsupported.add(1),
-            _ => {}
-        }
-        let message = RefusedMessage {
+        let mut message = RefusedMessage {
             request: refused.key.request,
             retry_after_us: u32::try_from(refused.retry_after.get() / 1_000).unwrap_or(u32::MAX),
             reason: refused.why,
             is_final: refused.is_final,
             detail: if lost == Instance::NONE { refused.detail } else { RefusedMessage::LOST },
         };
+        match Cause::of(refused.why, refused.detail) {
+            Some(Cause::Forbidden) => {
+                self.metrics.write_forbidden.add(1);
+                // R-RIGHTS: it says nothing of later attempts, which may meet other rights.
+                message.retry_after_us = self.forbidden_packet;
+                message.is_final &= self.forbidden_packet == 0;
+            }
+            Some(Cause::DataUnsupported) => self.metrics.data_unsupported.add(1),
+            _ => {}
+        }
         // A server that opens no session still counts towards the majority that names the instance.
         let named = if refused.key.request.get() == 0 { self.instance } else { lost };
         self.reply(waiter, named, refused.grant, |body| {

@@ -56,6 +56,9 @@ fn submit_part(
         out.metrics.copies_from_elsewhere.add(1);
         return 0;
     }
+    if slot.arrival().is_overtaken && !out.guard.admits_overtaken(principal) {
+        return 0;
+    }
     if let Some(&landmark) = slot.landmark() {
         if !replica.check_landmark(now, &{ *head }, landmark, waiter, out) {
             return 0;
@@ -69,7 +72,7 @@ fn submit_part(
     if !writers.is_open() {
         if writers.permits_naming(principal, head.participants) {
             tail.limit(tail.clone().take_while(|it| writers.permits_naming(principal, it.participants)).count());
-        } else if access::forbid(replica, now.local, &{ *head }, (slot.since, data), waiter, out) {
+        } else if access::forbid(replica, now.local, &{ *head }, (slot, data), waiter, out) {
             return 0;
         } else {
             tail.limit(0);

@@ -101,7 +101,12 @@ impl Roles {
             queries_per_key: depth / 2,
             sheets: pages,
             counts: Owner::in_memory(),
-            about: About { server: settings.me, servers: settings.servers, started_ns: 0, digest: None },
+            about: About {
+                server: settings.me,
+                servers: settings.servers,
+                started_ns: host.monotonic.get(),
+                digest: None,
+            },
             done: done.clone(),
             stop: stop.clone(),
         };

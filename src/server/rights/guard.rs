@@ -1,9 +1,13 @@
 //! The rights in force in `order`, and how they change while it runs (R-RIGHTS).
 //!
 //! **Why a change takes care.** A client takes `forbidden` to mean that no attempt of its transaction is ordered through
-//! this server. So a request is left unanswered, as if it were lost, in two cases. A new right waits until copies of the
-//! last forbidden request can no longer be on their way. And after a change nothing is forbidden until what was
-//! admitted before has its place.
+//! this server. So a request is left unanswered, as if it were lost, in three cases:
+//! - After a change, nothing is forbidden until what was admitted before has its place.
+//! - A principal that was forbidden something before a change must have its datagrams arrive in order. One that is
+//!   overtaken may hold an earlier attempt at the forbidden request.
+//! - Clients up to `8ceff1d` number no datagrams. For them a new right waits until copies of the last forbidden request
+//!   are unlikely to be on their way.
+//!
 //! **Invariants**: nothing is allocated or freed here. The supervisor holds the old rights until this lets go of them.
 use std::sync::Arc;
 
@@ -25,6 +29,13 @@ pub(crate) struct Guard {
     copies_until: LocalTime,
     /// How many requests had been admitted at the last change.
     admitted_before: Option<u64>,
+    /// The principals that were forbidden something: ever, and before the last change. Several may share a bit.
+    forbidden: u64,
+    forbidden_before: u64,
+}
+
+const fn bit(principal: Principal) -> u64 {
+    1 << (principal.get() % 64)
 }
 
 impl Default for Guard {
@@ -35,7 +46,8 @@ impl Default for Guard {
 
 impl Guard {
     pub(crate) fn new(rights: Arc<Rights>, incoming: Consumer<Option<Arc<Rights>>>, denials: Denials) -> Self {
-        Self { rights, denials, incoming, next: None, copies_until: LocalTime::default(), admitted_before: None }
+        let (next, copies_until, admitted_before, forbidden, forbidden_before) = Default::default();
+        Self { rights, denials, incoming, next, copies_until, admitted_before, forbidden, forbidden_before }
     }
 
     #[inline]
@@ -47,8 +59,14 @@ impl Guard {
     pub(crate) fn change(&mut self, now: LocalTime, admitted: u64) -> Option<Arc<Rights>> {
         self.incoming.pop_batch(1, |new| self.next = new.take().map(|new| (new, self.copies_until)));
         let (new, _) = self.next.take_if(|(_, at)| now >= *at)?;
-        self.admitted_before = Some(admitted);
+        (self.admitted_before, self.forbidden_before) = (Some(admitted), self.forbidden);
         Some(std::mem::replace(&mut self.rights, new))
+    }
+
+    /// Whether a request of this principal may be admitted although a later datagram has overtaken it.
+    #[inline]
+    pub(crate) const fn admits_overtaken(&self, principal: Principal) -> bool {
+        self.forbidden_before & bit(principal) == 0
     }
 
     /// Whether a request that lacks the right to write may be told so now. Requests in flight end in their order.
@@ -61,7 +79,7 @@ impl Guard {
         self.admitted_before.take_if(|before| in_flight <= admitted.saturating_sub(*before));
         let is_granted =
             self.next.as_ref().is_some_and(|(next, _)| next.to(Right::Write).permits_naming(principal, participants));
-        self.copies_until = now.plus(COPIES_LIVE);
+        (self.copies_until, self.forbidden) = (now.plus(COPIES_LIVE), self.forbidden | bit(principal));
         !is_granted && self.admitted_before.is_none()
     }
 }
@@ -84,7 +102,9 @@ mod tests {
         assert!(guard.change(ms(200), 5).is_none() && guard.is_changing());
         assert!(!guard.may_forbid(ms(300), of("new"), (5, 2)) && guard.may_forbid(ms(900), of("other"), (5, 2)));
         assert!(guard.change(ms(1_099), 5).is_none());
+        assert!(guard.admits_overtaken(of("new").0));
         assert!(guard.change(ms(1_100), 5).is_some(), "other refusals do not put it off");
+        assert!(!guard.admits_overtaken(of("new").0) && guard.admits_overtaken(of("old").0));
         assert!(!guard.may_forbid(ms(9_000), of("old"), (8, 4)), "one from before is in flight");
         assert!(guard.may_forbid(ms(9_000), of("old"), (8, 3)));
     }

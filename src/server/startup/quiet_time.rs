@@ -1,5 +1,5 @@
 //! The quiet time of a restarted server: it reads nothing that clients may also have sent to its predecessor
-//! (R-VERDICT).
+//! without a connection id, as those up to `8ceff1d` do.
 //!
 //! **Why.** A client that is refused may conclude that its request has no place. A new process does not know what its
 //! predecessor has refused, and could admit a copy that the network has made. TCP keeps quiet for the same reason.

@@ -339,6 +339,9 @@ blocks! {
         held_dropped: Counter, "";
         /// Datagrams of clients that came a second time, and were dropped.
         client_duplicates: Counter, "";
+        /// Datagrams with requests that were dropped because they may be copies: they were meant for an earlier process
+        /// or connection, or came very late. Their clients send them again at once.
+        client_unconnected: Counter, "";
         /// Requests refused as `malformed` because they have more data than a transaction can carry.
         data_too_long: Counter, "";
         /// Pieces of data from clients whose path does not carry a request whole.

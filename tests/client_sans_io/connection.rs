@@ -1,0 +1,103 @@
+//! Connections: what a refusal proves, however late a copy of the request comes (R-VERDICT).
+
+use ordain_types::{Cause, Refusal, SessionId, Span};
+use ordain_wire::client::Refused;
+use ordain_wire::connection::Connection;
+
+use super::fake_cluster::{Ended, Rig, Seen, server_id};
+
+const OVERLOADED: Ended = Ended::Refused(Refusal::Overloaded, Span::new(0));
+
+fn name(rig: &mut Rig, answers: u64, (id, process): (u64, u64), highest: u64) {
+    let connection = Connection { id, answers, highest, process };
+    rig.say(server_id(1), SessionId::default(), |body| connection.put(body).unwrap());
+}
+
+/// A client of one server, whose process 1 has given it the id 7.
+fn connected() -> Rig {
+    let mut rig = Rig::open(|config| config.servers = 1);
+    name(&mut rig, 1, (7, 1), 0);
+    rig
+}
+
+/// Answers the last datagram, or the one so many before it.
+fn forbid(rig: &mut Rig, seen: &Seen, back: u32) {
+    let (request, reason, detail) = (seen.request, Cause::Forbidden.refusal(), Cause::Forbidden.detail());
+    let refused =
+        Refused { request, retry_after_us: rig.packet.short_number() - back, reason, is_final: false, detail };
+    rig.say(seen.server, seen.session, |body| refused.put(body).unwrap());
+}
+
+#[test]
+fn a_request_from_before_the_first_id_is_sent_again_as_a_first_attempt() {
+    let mut rig = Rig::open(|config| config.servers = 1);
+    let user = rig.submit();
+    assert_eq!((rig.seen().len(), rig.packet.connection), (1, 0));
+    name(&mut rig, 1, (7, 1), 500);
+    let again = rig.seen().remove(0);
+    assert_eq!((rig.packet.connection, rig.packet.number, again.retry), (7, 501, false));
+    rig.refuse(&again, Refusal::Overloaded, false, 0);
+    assert_eq!(rig.notes.ended[&user], OVERLOADED);
+}
+
+#[test]
+fn a_new_process_is_asked_at_once_but_cannot_refuse_for_its_predecessor() {
+    let mut rig = connected();
+    let user = rig.submit();
+    let (_, first) = (rig.seen(), rig.packet);
+    name(&mut rig, first.number, (8, 2), 0);
+    name(&mut rig, 1, (7, 1), 0);
+    let again = rig.seen();
+    assert_eq!((again.len(), rig.packet.connection, again[0].retry), (1, 8, true), "the late id is ignored");
+    rig.refuse(&again[0], Refusal::Overloaded, false, 0);
+    rig.pass(Span::secs(5));
+    assert_eq!(rig.notes.ended[&user], Ended::Unanswered);
+}
+
+#[test]
+fn forbidden_counts_for_all_attempts_only_if_it_answers_the_latest() {
+    let mut rig = connected();
+    let (user, first, second) = rig.submit_unanswered();
+    forbid(&mut rig, &first, 1);
+    assert!(rig.notes.ended.is_empty(), "the second attempt may meet other rights");
+    forbid(&mut rig, &second, 0);
+    assert_eq!(rig.notes.ended[&user], Ended::Refused(Refusal::Malformed, Span::default()));
+}
+
+#[test]
+fn forbidden_covers_an_earlier_process_but_not_an_earlier_address() {
+    for (process, end) in [(2, Ended::Refused(Refusal::Malformed, Span::default())), (1, Ended::Unanswered)] {
+        let mut rig = connected();
+        let user = rig.submit();
+        let (_, first) = (rig.seen(), rig.packet);
+        name(&mut rig, first.number, (8, process), 0);
+        let second = rig.seen().remove(0);
+        forbid(&mut rig, &second, 0);
+        assert_eq!(rig.notes.ended[&user], end);
+    }
+}
+
+/// The servers' clock may have leapt, so that the session has expired behind an attempt that was ordered.
+#[test]
+fn a_request_that_leaves_an_unanswered_attempt_in_its_old_session_stays_undecided() {
+    let mut rig = connected();
+    let (user, _, second) = rig.submit_unanswered();
+    rig.refuse(&second, Refusal::SessionUnknown, true, 0);
+    assert!(rig.seen().is_empty(), "it opens another session");
+    rig.pass(Span::default());
+    let moved = rig.seen().remove(0);
+    assert_ne!(moved.session, second.session);
+    rig.refuse(&moved, Refusal::Overloaded, false, 0);
+    assert_eq!(rig.notes.ended[&user], Ended::Unanswered);
+}
+
+#[test]
+fn a_silent_server_that_has_left_a_request_undecided_does_not_get_its_retry() {
+    let mut rig = Rig::open(|_| ());
+    let (user, first, second) = rig.submit_unanswered();
+    forbid(&mut rig, &second, 0);
+    rig.pass(Span::secs(5));
+    assert_eq!(rig.notes.ended[&user], Ended::Unanswered);
+    rig.submit();
+    assert_ne!(rig.seen().remove(0).server, first.server);
+}
