@@ -2,7 +2,8 @@
 //!
 //! **How.** A distance adds to a link's delay, and stays when the faults end. All else slows down with it: requests and
 //! faults come further apart, or the faults would be over before an instance has formed.
-//! **Limits**: after the faults, a schedule has [`LIVENESS_TRIPS`] round trips more to finish.
+//! **Limits**: after the faults, a schedule has [`LIVENESS_TRIPS`] round trips more to finish, and two for each
+//! transaction that is refused for good to a sender in order.
 //! **Why a separate generator.** The other schedules then draw the same values with and without distances.
 use ordain_protocol::replica::{Insurance, Settings};
 use ordain_types::Span;
@@ -31,7 +32,7 @@ pub(crate) const LIVENESS_MORE_NS: u64 = LIVENESS_TRIPS * FARTHEST;
 pub(super) struct Distances {
     /// The longest round trip; zero in a schedule without distances.
     round_trip: u64,
-    /// What a `marathon` adds to the time of the faults, and to the time after them.
+    /// What a `marathon` and senders in order add to the time of the faults, and to the time after them.
     pub(super) overtime: (u64, u64),
 }
 
@@ -95,6 +96,12 @@ impl Distances {
     /// Scales a time that was chosen for one rack.
     pub(super) const fn stretch(self, span_ns: u64) -> u64 {
         span_ns * (1 + self.round_trip / 4_000_000)
+    }
+
+    /// A sender in order learns of one refusal at a time, since its program decides how to go on (R-RESUME). Each takes
+    /// a round trip to a server, and one among the servers.
+    pub(super) const fn allow_for_resuming(&mut self) {
+        self.overtime.1 += self.trips(2);
     }
 
     /// When the faults end at the latest.

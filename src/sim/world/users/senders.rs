@@ -343,6 +343,9 @@ impl World {
         if !is_out_of_turn {
             sender.leaves_rest = is_done && sent.result.is_err() && self.is_marathon();
         }
+        if is_done && sent.result.is_err() && call.turn.is_some() && self.healed_at.is_some() {
+            self.distances.allow_for_resuming();
+        }
         if is_done || (is_out_of_turn && sender.leaves_rest) {
             self.workload.finish(call.ask);
         } else if is_out_of_turn {
