@@ -150,7 +150,7 @@
 //! | S143 | an entry needs memory that a host lacks, at delivery or in recovery | R-MEMORY | `scenarios`, `mutations` |
 //! | S144 | a server that lags is asked whether a participant is registered | R-BARRIER | `scenarios`, `mutations` |
 //! | S150 | a request is admitted, and retried after its right is revoked | R-RIGHTS | `mutations` |
-//! | S151 | a server refuses one attempt or copy of a request, and admits another | R-VERDICT | `mutations` |
+//! | S151 | a server refuses one attempt or copy of a request, and admits another | R-CONNECTION | `mutations` |
 //! | S152 | a program repeats an undecided call without a token | R-ONCE | `mutations` |
 //! | S153 | a client's path drops long datagrams for good | `client::sans_io::path_mtu` | `mutations` |
 //! | S154 | a server has replied to an acknowledgement that is not ordered yet | R-RELEASE | `mutations` |
@@ -555,18 +555,22 @@ pub fn replay(schedule: &Schedule) -> String {
     format!("ordain sim --seed {seed} --schedules 1 --servers {servers} --faults {}{mode}", faults.name())
 }
 
+/// What the lines of a violation may take together.
+const SCREEN_CHARS: usize = 2_400;
+
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { schedule, broken, at_ns } = self;
-        write!(
-            f,
-            "{} violated after {at_ns} ns (seed {}, {} servers): {}\nreplay: {}",
-            broken.rule,
-            schedule.seed,
-            schedule.servers,
-            broken.what,
-            self.replay()
-        )
+        let Schedule { seed, servers, .. } = schedule;
+        writeln!(f, "{} violated after {at_ns} ns (seed {seed}, {servers} servers):", broken.rule)?;
+        let most = (SCREEN_CHARS / broken.what.lines().count().max(1)).min(SCREEN_CHARS / 3);
+        let mut is_cut = false;
+        for line in broken.what.lines() {
+            let rest = if line.chars().count() > most { " .." } else { "" };
+            is_cut |= !rest.is_empty();
+            writeln!(f, "  {line:.most$}{rest}")?;
+        }
+        write!(f, "replay: {}{}", self.replay(), if is_cut { "   # with --json, no line is cut" } else { "" })
     }
 }
 

@@ -153,6 +153,7 @@ macro_rules! caught {
 caught! {
     Fix;
     s151_duplicates_taken_for_retries: DropDuplicates, All, 1_000, "I20", "has none";
+    s151_a_copy_for_another_process: CheckConnection, All, 1_000, "I20", "has none";
     #[ignore = "long"]
     s151_a_refusal_of_one_of_two_attempts: DoubtRefusalOfRetry, All, 1_000, "I20", "has none";
     s152_a_client_that_forgets_its_tokens: KeepToken, All, 200, "I12", "which has";
@@ -195,7 +196,7 @@ caught! {
     s13_streams_kept_past_their_cut: KeepPastCut, All, 500, "I1", "ends";
     s17_votes_of_learners: LearnerVotes, All, 50, "I9", "votes";
     s18_predecessors_streams_written_on: ContinueStream, All, 500, "defect", "rejects";
-    s20_gone_ignored: IgnoreGone, Long, 500, "stuck", "lacks Some";
+    s20_gone_ignored: IgnoreGone, Long, 500, "stuck", "lacks frames";
     #[ignore = "long"]
     s25_a_snapshot_that_drops_held_frames: SnapshotDropsFrames, Long, 800, "I2", "held";
     s26_snapshots_without_what_is_delivered: SnapshotWithoutDone, All, 50, "assertion", "delivered";

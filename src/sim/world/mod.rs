@@ -107,7 +107,6 @@ enum Event {
     Reply {
         server: usize,
         to: (usize, u16),
-        written: u64,
         bytes: Rc<[u8]>,
     },
     /// A user's program goes on.
@@ -486,8 +485,7 @@ impl World {
                     self.step(server)?;
                 }
             }
-            Event::Reply { server, written, .. } if written < self.servers[server].started_at => {}
-            Event::Reply { server, to, bytes, .. } => self.reach_user(server, to, bytes),
+            Event::Reply { server, to, bytes } => self.reach_user(server, to, bytes),
             Event::User(user) => self.step_user(user)?,
             Event::Fault => self.fault(),
             Event::Restart { server } if self.stays_away(server) => self.enqueue(self.now + 50_000_000, what),

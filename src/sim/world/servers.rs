@@ -114,9 +114,6 @@ impl World {
     }
 
     pub(super) fn arrive(&mut self, server: usize, datagram: Datagram) {
-        if !datagram.is_of_peer && datagram.written < Some(self.servers[server].started_at) {
-            return;
-        }
         let Some(datagram) = self.unless_held(server, datagram) else { return };
         let (node, soon) = (&mut self.servers[server], self.now + self.rng.u64(0..4_000));
         node.inbox.push_back((node.clock.wall(self.now), datagram));

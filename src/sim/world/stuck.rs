@@ -1,44 +1,54 @@
-//! Describes what each server waits for in a stuck schedule.
+//! Describes a stuck schedule: what each server waits for, and which users wait. [`Violation`](crate::Violation) fits
+//! the lines to a screen.
 use ordain_protocol::log::stream::Stream;
 
+use super::servers::Server;
 use super::{Broken, World};
+
+/// So many of the waiting users are shown.
+const USERS_MAX: usize = 4;
 
 impl World {
     /// Builds the violation report for a stuck schedule.
     pub(super) fn stuck(&self, why: &str) -> Broken {
+        let healed = self.healed_at.map_or("go on".into(), |at| format!("ended at {} ms", at / 1_000_000));
+        let (ordered, steps) = (self.checks.ordered(), self.tally.steps);
+        let mut lines = vec![why.to_owned(), format!("the faults {healed}; {ordered} entries, {steps} steps")];
+        lines.extend(self.servers.iter().zip(1..).map(|(server, id)| format!("server {id}: {}", self.waits(server))));
         let open = self.workload.asks.iter().filter(|ask| !ask.is_done);
-        let open: Vec<_> = open.map(|ask| (ask.client, ask.start_ns, ask.tries)).collect();
-        let held = |stream: &Stream| {
-            let (first, last, next) = (stream.store.first(), stream.len(), stream.head_frame());
-            let has_room = stream.store.has_room(self.settings.body_max);
-            format!("{} holds {first}..={last} next {next} lacks {:?} room {has_room}", stream.id, stream.missing())
+        lines.extend(open.max_by_key(|ask| ask.tries).map(|ask| {
+            format!(
+                "{} requests are open; user {} has called {} times for one",
+                self.workload.open, ask.client, ask.tries
+            )
+        }));
+        let users = self.waiting_users();
+        lines.extend(users.iter().take(USERS_MAX).cloned());
+        lines.extend((users.len() > USERS_MAX).then(|| format!("{} more users wait", users.len() - USERS_MAX)));
+        lines.extend(self.disks.iter().map(|disks| format!("{disks:?}")));
+        lines.extend(self.slow_disks.iter().map(|disks| format!("{disks:?}")));
+        Broken { rule: "stuck", what: lines.join("\n") }
+    }
+
+    fn waits(&self, Server { replica, dead, .. }: &Server) -> String {
+        let lacks = |stream: &Stream| {
+            let room = if stream.store.has_room(self.settings.body_max) { "" } else { " and room" };
+            stream.missing().map(|(from, to)| format!(", {} lacks frames {from} to {to}{room}", stream.id))
         };
-        let blocked: Vec<_> = self
-            .servers
-            .iter()
-            .map(|server| {
-                (
-                    server.replica.ledger().delivered(),
-                    server.replica.blocked(),
-                    server.replica.under_way(),
-                    server.replica.changing(),
-                    server.replica.streams().iter().map(held).collect::<Vec<_>>(),
-                )
-            })
-            .collect();
-        Broken {
-            rule: "stuck",
-            what: format!(
-                "{why}, yet of {} entries delivered somewhere, servers have \
-                 (delivered, blocked, in flight, change, streams) {blocked:?}; \
-                 {} requests are open (client, start, calls): {open:?}; {:?}; {:?}; {:?}; {:?}",
-                self.checks.ordered(),
-                self.workload.open,
-                self.users,
-                self.disks,
-                self.slow_disks,
-                self.data,
-            ),
-        }
+        format!(
+            "{}, {} delivered, {} in flight, waits for {:?}{}; {}",
+            if *dead {
+                "dead"
+            } else if replica.is_member() {
+                "member"
+            } else {
+                "no member"
+            },
+            replica.ledger().delivered(),
+            replica.under_way(),
+            replica.blocked(),
+            replica.streams().iter().filter_map(lacks).collect::<String>(),
+            replica.changing(),
+        )
     }
 }

@@ -9,8 +9,8 @@
 //!
 //! **Fast clocks.** Most hosts' clocks run several times too fast. Their timeouts then strike amid the faults, and a
 //! schedule does not spend its steps waiting for them.
-//! **Limits**: as R-VERDICT assumes, a datagram of or for a user is lost if it takes [`LIFETIME_NS`]. One whose server
-//! starts meanwhile is lost in that server's quiet time, which takes no time here.
+//! **Late datagrams.** A datagram of or for a user, or a copy of it, may take any time, and outlive the process at its
+//! other end. A copy may also reach another server.
 //! **Not here**: whether what they are told is true (`check::told`).
 mod operators;
 mod outcomes;
@@ -47,7 +47,6 @@ use crate::net::OUTSIDE;
 
 /// What the users' clocks show when a schedule begins.
 const BOOT_NS: u64 = 1 << 40;
-const LIFETIME_NS: u64 = 500_000_000;
 /// A timeout that no schedule reaches, so that a call which hangs shows as stuck.
 const NO_TIMEOUT: Span = Span::secs(3_600);
 
@@ -128,8 +127,7 @@ impl Users {
 
 impl std::fmt::Debug for Users {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let each = self.all.iter().flatten().map(|user| (&user.program, user.process.speed, user.process.carries));
-        write!(f, "users (program, clock speed, path) {:?}", each.collect::<Vec<_>>())
+        f.debug_list().entries(self.programs()).finish()
     }
 }
 
@@ -193,17 +191,38 @@ impl World {
 
     /// Whether all operators are done, and all subscribers have read and acknowledged all.
     pub(super) fn are_users_done(&self) -> bool {
-        self.users.programs().all(|program| match program {
-            Program::Sender(_) => true,
+        self.users.programs().all(|program| matches!(program, Program::Sender(_)) || self.is_done(program))
+    }
+
+    fn is_done(&self, program: &Program) -> bool {
+        match program {
+            Program::Sender(sender) => sender.is_idle(),
             Program::Subscriber(subscriber) => subscriber.is_done(&self.checks.model),
             Program::Operator(operator) => operator.is_done,
             Program::Outcomes(party) => party.is_done(),
-        })
+        }
     }
 
+    /// A line for each user that is not done.
+    pub(super) fn waiting_users(&self) -> Vec<String> {
+        let waiting = self.users.all.iter().flatten().filter(|user| !self.is_done(&user.program));
+        let line = |User { process: Process { user, speed, carries, .. }, program }: &User| {
+            format!("user {user} (clock x{speed}, path of {carries} bytes): {program:?}")
+        };
+        waiting.map(|user| line(user)).collect()
+    }
+
+    /// When a datagram of or for a user arrives. By the time of a late one, the reason for a refusal may have passed,
+    /// or the server may have restarted (S151).
     fn arrivals(&mut self, from: usize, to: usize) -> impl Iterator<Item = u64> + use<> {
-        let latest = self.now + LIFETIME_NS;
-        self.network.send(&mut self.rng, &mut self.tally, from, to, self.now).filter(move |at| *at < latest)
+        let late = self.is_unlucky(8).then(|| {
+            // From 10 ms to 10 s at most. Short schedules are the many, and only see the short delays end.
+            let most = 10_000_000 << self.rng.u32(0..=10).min(self.rng.u32(0..=10));
+            self.now + self.distances.trips(1) + self.rng.u64(0..most)
+        });
+        let is_only_late = late.is_some() && self.rng.u32(0..8) == 0;
+        let usual = self.network.send(&mut self.rng, &mut self.tally, from, to, self.now);
+        usual.filter(move |_| !is_only_late).chain(late)
     }
 
     #[cfg(test)]
@@ -224,7 +243,7 @@ impl World {
             return;
         }
         for at in self.arrivals(server, OUTSIDE) {
-            self.enqueue(at, Event::Reply { server, to: (user, port), written: self.now, bytes: Rc::clone(bytes) });
+            self.enqueue(at, Event::Reply { server, to: (user, port), bytes: Rc::clone(bytes) });
         }
     }
 
@@ -284,11 +303,12 @@ impl World {
                 continue;
             }
             let datagram = Datagram::of_user(source, Rc::clone(&bytes), self.now);
-            // By the time of such a copy, the reason for a refusal may have passed (S151).
-            let late_copy =
-                self.is_unlucky(8).then(|| self.now + self.distances.trips(1) + self.rng.u64(0..10_000_000));
-            for at in self.arrivals(OUTSIDE, server).chain(late_copy) {
+            for at in self.arrivals(OUTSIDE, server) {
                 self.enqueue(at, Event::Arrive { server, datagram: datagram.clone() });
+            }
+            if self.is_unlucky(64) {
+                let (at, server) = (self.now + self.rng.u64(0..10_000_000), self.rng.usize(0..self.servers.len()));
+                self.enqueue(at, Event::Arrive { server, datagram });
             }
         }
         Ok(())

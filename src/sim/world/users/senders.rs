@@ -21,12 +21,6 @@ use crate::net::OUTSIDE;
 use crate::workload::Attempt;
 use crate::{Mode, STANDS};
 
-/// How long a sender tries to connect, by its own clock, before it starts over. A client's serial numbers repeat after
-/// longer than this. Only on a fast clock is that so soon that servers would take every further OPEN for a duplicate.
-const CONNECT_NS: u64 = 15_000_000_000;
-/// Longer than the timeout of any hasty sender.
-const HASTY_NS: u64 = 100_000_000;
-
 /// A Tx host.
 #[derive(Default)]
 pub(super) struct Sender {
@@ -43,8 +37,6 @@ pub(super) struct Sender {
     /// It has given a transaction up, and with it those behind it. Each refusal costs a sender in order a round trip, and
     /// a marathon can have thousands.
     leaves_rest: bool,
-    /// When its process began, until that has a session.
-    connects_since: Option<u64>,
     /// Its next call, if it keeps its order.
     turn: Option<Turn>,
 }
@@ -62,10 +54,20 @@ struct Call {
     turn: Option<Turn>,
 }
 
+impl Sender {
+    pub(super) fn is_idle(&self) -> bool {
+        self.due.is_empty() && self.calls.is_empty()
+    }
+}
+
 impl std::fmt::Debug for Sender {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let client = self.client.as_ref().map(|client| (client.is_ready(), client.counters().machine.retries));
-        write!(f, "{} due, {} in flight, (ready, retries) {client:?}", self.due.len(), self.calls.len())
+        write!(f, "{} due, {} in flight", self.due.len(), self.calls.len())?;
+        let Some(client) = &self.client else { return f.write_str(", no client") };
+        write!(f, ", {} retries", client.counters().machine.retries)?;
+        self.preferred.iter().try_for_each(|server| write!(f, ", prefers server {server}"))?;
+        let traits = [(!client.is_ready(), "no session"), (self.is_hasty, "hasty"), (self.turn.is_some(), "in order")];
+        traits.iter().filter(|(applies, _)| *applies).try_for_each(|(_, words)| write!(f, ", {words}"))
     }
 }
 
@@ -116,16 +118,10 @@ impl World {
 
     /// Returns when its next step is due.
     pub(super) fn step_sender(&mut self, process: &mut Process, sender: &mut Sender) -> Result<u64, Broken> {
-        let is_idle = |sender: &Sender| sender.due.is_empty() && sender.calls.is_empty();
-        if is_idle(sender) && sender.client.is_none() {
+        if sender.is_idle() && sender.client.is_none() {
             return Ok(u64::MAX);
         }
-        sender.connects_since.take_if(|_| sender.client.as_ref().is_some_and(Client::is_ready));
-        let gives_up = sender.connects_since.is_some_and(|since| (self.now - since) * process.speed > CONNECT_NS);
-        // Its timeout may be too short even for a retry token, and then no call ends to tell it so.
-        let has_waited = |(due, _): &(u64, usize)| self.healed_at.is_some_and(|at| self.now > at.max(*due) + HASTY_NS);
-        let lacks_token = sender.is_hasty && sender.has_begun && sender.due.first().is_some_and(has_waited);
-        if sender.client.is_none() || gives_up || lacks_token || (sender.has_begun && self.is_unlucky(300)) {
+        if sender.client.is_none() || (sender.has_begun && self.is_unlucky(300)) {
             self.restart_sender(process, sender);
         }
         self.trouble_sender(process, sender);
@@ -136,7 +132,7 @@ impl World {
                 break;
             }
         }
-        if is_idle(sender) && self.conditions.ends_sessions() {
+        if sender.is_idle() && self.conditions.ends_sessions() {
             process.close(sender.client.take(), true);
             self.transmit(process, |_, _| Ok(()))?;
         }
@@ -151,7 +147,6 @@ impl World {
         process.close(sender.client.take(), false);
         sender.due.extend(std::mem::take(&mut sender.calls).into_values().map(|call| (self.now, call.ask)));
         self.bind(process);
-        sender.connects_since = Some(self.now);
         sender.is_hasty = self.is_unlucky(4);
         let (rng, true_ms) = (&mut self.rng, |ms| Span::millis(ms * process.speed));
         sender.preferred = ServerId::from_index(rng.usize(0..self.servers.len())).filter(|_| rng.u32(0..4) == 0);
@@ -267,10 +262,8 @@ impl World {
         results.iter().try_for_each(|sent| self.on_result(sender, sent))?;
         hold!(in_flight == sender.calls.len(), "I19", "{in_flight} are in flight of {:?}", sender.calls);
         let is_late = |sent: &Sent| matches!(sent.result, Err(SendError::Order(OrderError::Deadline(_))));
-        // A broken server that gets every first attempt can keep a forbidden request undecided for ever.
-        let prefers_broken = self.lasting.is_some() && sender.preferred.is_some_and(|it| !self.must_serve(it.index()));
-        let is_set_up_badly = sender.is_hasty || (prefers_broken && self.workload.were_revoked.contains(&process.user));
-        if is_set_up_badly && results.iter().any(is_late) && (self.healed_at.is_some() || self.rng.u32(0..8) == 0) {
+        // A short timeout is a fault like the others, and ends with them.
+        if sender.is_hasty && results.iter().any(is_late) && (self.healed_at.is_some() || self.rng.u32(0..8) == 0) {
             self.restart_sender(process, sender);
         }
         Ok(!results.is_empty())

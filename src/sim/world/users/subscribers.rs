@@ -121,15 +121,6 @@ impl World {
                 }
                 ends = true;
             }
-            // On a fast clock, its 5 s end before servers that lag say that they are stalled.
-            Err(SubscriptionError::PastTheEnd { position, last }) if process.speed > 1 && self.does_majority_lag() => {
-                hold!(
-                    position.get() == it.seq() && last < position,
-                    "I21",
-                    "{it:?} is told that {position} is past {last}"
-                );
-                ends = true;
-            }
             Err(error) => hold!(false, "I21", "the subscriber {it:?} is told: {error}"),
         }
         if ends {
@@ -150,11 +141,6 @@ impl World {
         }
         let sleep = it.feed.as_ref().map_or(0, |feed| process.host.run(|| feed.sleep_max().as_nanos()));
         Ok(process.when(process.host.monotonic.plus(Span::new(u64::try_from(sleep).unwrap_or(u64::MAX)))))
-    }
-
-    fn does_majority_lag(&self) -> bool {
-        let delivered = self.servers.iter().map(|server| server.replica.ledger().delivered());
-        2 * delivered.filter(|delivered| *delivered < self.checks.model.delivered).count() > self.servers.len()
     }
 
     /// Checks a batch, saves its bookmark, and mostly acknowledges it.
