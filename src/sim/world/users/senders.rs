@@ -21,6 +21,10 @@ use crate::net::OUTSIDE;
 use crate::workload::Attempt;
 use crate::{Mode, STANDS};
 
+/// How long a sender waits after `SessionsFull`, as the servers advise. No session expires sooner, and each refusal is an
+/// entry of the order.
+const SESSIONS_FULL_NS: u64 = 1_000_000_000;
+
 /// A Tx host.
 #[derive(Default)]
 pub(super) struct Sender {
@@ -343,6 +347,8 @@ impl World {
             self.workload.finish(call.ask);
         } else if is_out_of_turn {
             sender.due.insert((self.now, call.ask));
+        } else if matches!(sent.result, Err(SendError::Order(OrderError::SessionsFull))) {
+            sender.due.insert((self.now + SESSIONS_FULL_NS, call.ask));
         } else {
             sender.due.insert((self.now + self.retry_pause(self.workload.asks[call.ask].tries), call.ask));
         }
