@@ -97,7 +97,7 @@ pub(crate) const PARTS: &[Part] = &[
                 protocol/replica/wiring/fast_turn.rs protocol/replica/reset.rs protocol/replica/wiring/bootstrap.rs
                 protocol/replica/wiring/drain.rs protocol/replica/wiring/instance_loss.rs
                 protocol/replica/wiring/reopen.rs protocol/replica/wiring/snapshot_receiver.rs
-                protocol/replica/wiring/snapshot_sender.rs
+                protocol/replica/wiring/snapshot_sender.rs protocol/replica/wiring/leader.rs
                 protocol/replica/wiring/failure_detector.rs protocol/replica/wiring/settings_exchange.rs
                 protocol/state_transfer/ server/compat.rs server/config/ server/key_rotation/ server/local.rs
                 server/launch/ server/lib.rs server/order/delivery_budget.rs server/order/queries/ server/tally.rs

@@ -164,9 +164,9 @@
 //! | S164 | D falls while a takeover timer runs | R-WAIT | `scenarios` |
 //! | S165 | a single server is promoted without a stream | R-HEIR | `scenarios` |
 //! | S166 | a session is ended before the ledger's time has reached its creation | R-DEDUP | `scenarios` |
-//! | S167 | two servers turn deaf, suspect all others, and die | R-FENCE | `scenarios` |
-//! | S168 | an heir hears two members that do not hear each other | R-HEIR | `scenarios` |
-//! | S169 | a server turns deaf during a change | R-FENCE | `scenarios` |
+//! | S167 | two servers turn deaf, suspect all others, and die | R-LEAD | `scenarios` |
+//! | S168 | an heir hears two members that do not hear each other | R-LEAD | `scenarios` |
+//! | S169 | a server turns deaf during a change | R-LEAD | `scenarios` |
 //! | S170 | all servers go on from survivors or a backup, as another number, or from a snapshot of their disks | R-LANDMARK | `world::disasters` |
 //! | S210 | a request is in the order behind one of its sender that the ledger has refused | R-TURN | `mutations` |
 //! | S211 | a program goes on sending before it has seen a failure | R-RESUME | `mutations` |
@@ -185,6 +185,9 @@
 //! | S244 | an heir lacks a frame that only a dead server may hold | R-REPAIR | `scenarios` |
 //! | S245 | a member hears the others, but cannot follow them into their epoch | `requests::admission` | `scenarios` |
 //! | S246 | a right is revoked, and a snapshot has emptied the table of requests in flight | R-RIGHTS | `scenarios` |
+//! | S250 | the leader of a change is heard, but is deaf, and its disk hangs | R-LEAD | `scenarios` |
+//! | S251 | a bare majority with heirs changes its leader while it waits for one more | R-ONE-MORE | `scenarios` |
+//! | S252 | a member is in touch with a majority, of which too few acknowledge | `requests::admission` | `scenarios` |
 
 use std::fmt;
 

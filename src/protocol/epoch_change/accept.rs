@@ -8,24 +8,17 @@
 //! **Invariants**: the value with the highest ballot in a majority's reports is adopted unchanged; no ballot below the
 //! promised one is accepted; votes count for one ballot only (S10).
 //! **Limits**: only the highest ACCEPT waits for its bases.
-use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
+use ordain_types::{ServerId, ServerSet};
 use ordain_wire::config::{CONFIG_LEN_MAX, ConfigBody};
-use ordain_wire::peer::{Accept, Accepted, Reason, Value, ValueRequest};
+use ordain_wire::peer::{Accept, Accepted, Value, ValueRequest};
 
 use super::choose::{Wishes, choose, is_idle, without_new_streams};
-use super::paxos::{Proposal, base_in, owner_of};
+use super::paxos::{Proposal, base_in};
 use crate::configuration::Configuration;
-use crate::log::Streams;
 use crate::membership::heirs::suffice;
 use crate::replica::Replica;
 use crate::replica::io::{Now, Outbox, To};
-use crate::replica::mutations::{Mutation, RemovedRule};
-
-/// Whether every base of `value` is held, and there are slots for the streams that it opens.
-fn can_install(streams: &Streams, value: &Configuration, mutation: Mutation) -> bool {
-    (streams.holds(value) || mutation.is(RemovedRule::AcceptWithoutBase))
-        && (streams.has_room_for(value) || mutation.is(RemovedRule::AcceptWithoutRoom))
-}
+use crate::replica::mutations::RemovedRule;
 
 impl<W: Copy> Replica<W> {
     /// Decodes a value, if it is a valid successor of the installed configuration.
@@ -34,13 +27,21 @@ impl<W: Copy> Replica<W> {
         Configuration::from_body(body).filter(|value| value.follows(installed))
     }
 
-    /// R-CHOOSE: the ballot's owner picks a value once a majority has reported.
-    pub(super) fn try_choose(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let (reporters, mutation) = (self.state.change.reporters(), self.settings.plant);
-        let enough = self.quorum.majority() - usize::from(mutation.is(RemovedRule::TooFewReports));
-        if !self.state.change.needs_value() || reporters.len() < enough {
-            return;
+    /// Takes the steps of Paxos that are possible now.
+    #[inline]
+    pub(super) fn run_paxos(&mut self, now: Now, out: &mut impl Outbox<W>) {
+        if self.state.change.needs_value() {
+            self.try_choose(now, out);
         }
+        let (voter, streams) = (self.voter(), &self.streams);
+        self.state.change.try_accept(now.local, voter, |it| streams.holds(it), |it| streams.has_room_for(it));
+        self.try_decide(now, out);
+    }
+
+    /// R-CHOOSE: the ballot's owner picks a value once a majority has reported.
+    fn try_choose(&mut self, now: Now, out: &mut impl Outbox<W>) {
+        let (voter, own) = (self.voter(), self.own_report());
+        let Some(reporters) = self.state.change.count_reports(voter, &own) else { return };
         if self.may_have_forgotten_a_value(reporters) {
             self.state.change.wait_for_one_more(now.local);
             return;
@@ -48,7 +49,7 @@ impl<W: Copy> Replica<W> {
         if !self.suffice(now, reporters, out) {
             return;
         }
-        let adopted = self.state.change.highest_reported_value().filter(|_| !mutation.is(RemovedRule::ForgetAccepted));
+        let adopted = self.state.change.highest_reported_value(voter.mutation);
         if let Some(value) = adopted.or_else(|| self.new_value(now)) {
             self.state.change.choose(self.quorum.me(), value);
         }
@@ -61,18 +62,14 @@ impl<W: Copy> Replica<W> {
         let heirs = change.heirs() & reporters;
         (self.is_behind() || change.is_outcome_requested)
             && !(heirs.is_empty() || suffice(self.quorum, reporters, heirs))
-            && change.highest_reported_value().is_none()
+            && change.highest_reported_value(self.settings.plant).is_none()
             && !self.settings.omits(RemovedRule::IgnoreLaterEpoch)
     }
 
     /// The value to propose if no reporter has accepted one; `None` while it is better to wait for more reports.
     fn new_value(&self, now: Now) -> Option<Configuration> {
         let (change, installed) = (&self.state.change, self.configuration()?);
-        let (heirs, mut reports) = (change.reporters() & change.heirs(), [None; 2 * SERVERS_MAX]);
-        for server in change.reporters() {
-            reports[server.index() + if heirs.contains(server) { SERVERS_MAX } else { 0 }] =
-                change.reports()[server.index()];
-        }
+        let (heirs, reports) = (change.reporters() & change.heirs(), change.reports_by_role());
         let with = |wishes| choose(installed, &reports, &wishes, self.quorum.me().index(), self.settings.plant);
         // A value that nobody has the capacity to install would stop all delivery, which alone frees capacity.
         let fits = |value: &Configuration| self.streams.has_room_for(value);
@@ -88,15 +85,6 @@ impl<W: Copy> Replica<W> {
             && change.is_recent_suspicion(now.local, self.retry_interval())
             && members.len() < (self.quorum.all() - self.state.failure_detector.suspects()).len();
         (!waits).then_some(value)
-    }
-
-    /// R-PROPOSE: once it could install it, the owner accepts the value itself, and then sends ACCEPT to all.
-    pub(super) fn try_propose(&mut self, now: Now) {
-        if let Some(proposal) =
-            self.state.change.propose(|value| can_install(&self.streams, value, self.settings.plant))
-        {
-            self.accept_proposal(now, proposal);
-        }
     }
 
     /// Sends ACCEPT to the peers that have not accepted, with the frames of its bases that their reports lack.
@@ -115,57 +103,29 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Handles ACCEPT, which counts as its sender's vote. It is answered once all bases of the value are held.
+    /// Handles ACCEPT. It is answered once all bases of the value are held.
     pub(crate) fn on_accept(&mut self, now: Now, from: ServerId, accept: &Accept<'_>, out: &mut impl Outbox<W>) {
-        let (ballot, mutation) = (accept.ballot, self.settings.plant);
-        let is_owner = owner_of(ballot, self.quorum) == from || mutation.is(RemovedRule::TakeForeignBallots);
-        let Some(value) = self.decode_value(&accept.value.body()).filter(|_| is_owner) else {
-            return self.report_defect(from, out);
-        };
-        if ballot < self.fence() && !mutation.is(RemovedRule::TakeLowerBallots) {
-            return self.send_refuse(from, out);
-        }
-        self.state.change.on_proposal(now.local, from, Proposal { ballot, value, digest: accept.value.digest() });
-    }
-
-    /// R-AGREE: accepts the pending proposal if its ballot is not below the promised one and it could be installed.
-    pub(super) fn try_accept(&mut self, now: Now) {
-        let mutation = self.settings.plant;
-        let is_ready = |value: &Configuration| can_install(&self.streams, value, mutation);
-        if let Some(proposal) = self.state.change.take_acceptable(is_ready, mutation) {
-            self.accept_proposal(now, proposal);
-        }
-    }
-
-    /// Accepts a value, this server's own or a peer's; no other function does.
-    fn accept_proposal(&mut self, now: Now, proposal: Proposal) {
-        if proposal.ballot > self.fence() {
-            self.promise_ballot(now, proposal.ballot, Reason::Suspected);
-        }
-        self.state.change.accept(now.local, self.quorum.me(), proposal);
-    }
-
-    /// R-SYNC: whether this server's vote for a value may leave, and counts here.
-    pub(super) fn may_send_accepted(&self) -> bool {
-        self.are_votes_synced() || self.settings.omits(RemovedRule::AcceptUnsynced)
+        let Some(value) = self.decode_value(&accept.value.body()) else { return self.report_defect(from, out) };
+        let proposal = Proposal { ballot: accept.ballot, value, digest: accept.value.digest() };
+        let taken = self.state.change.on_accept(now.local, self.voter(), from, proposal);
+        self.object(from, taken, out);
     }
 
     /// Sends this server's vote to all peers, so that each learns the outcome by itself.
-    pub(super) fn send_accepted(&mut self, proposal: &Proposal, out: &mut impl Outbox<W>) {
+    pub(super) fn send_accepted(&mut self, out: &mut impl Outbox<W>) {
+        let Some(proposal) = self.state.change.accepted() else { return };
         let accepted = Accepted { epoch: self.epoch(), ballot: proposal.ballot, digest: proposal.digest };
         self.send_message(To::Others, out, |body| accepted.put(body));
     }
 
     /// R-LEARN: what a majority accepted under one ballot is the next configuration. Votes carry only its digest, so a
     /// server that missed the ACCEPT asks a voter for the value.
-    pub(super) fn try_decide(&mut self, now: Now, out: &mut impl Outbox<W>) {
+    fn try_decide(&mut self, now: Now, out: &mut impl Outbox<W>) {
         if self.state.change.decided().is_some() {
             return;
         }
-        let among = if self.fence() == 0 || self.may_send_accepted() { self.quorum.all() } else { self.quorum.peers() };
-        let Some((voters, digest)) = self.state.change.majority_vote(self.quorum, among, self.settings.plant) else {
-            return;
-        };
+        let is_synced = self.fence() == 0 || self.are_votes_synced();
+        let Some((voters, digest)) = self.state.change.majority_vote(self.voter(), is_synced) else { return };
         let Some(voter) = voters.into_iter().next().filter(|_| self.suffice(now, voters, out)) else { return };
         if let Some(value) = self.state.change.value_of(digest) {
             self.state.change.decide(value, voter);

@@ -1,5 +1,5 @@
 //! The recent configurations, kept for peers that are behind, and whom to ask if this server is behind itself.
-use ordain_types::{Epoch, LocalTime, ServerId};
+use ordain_types::{Epoch, LocalTime, OrderNo, ServerId};
 
 use crate::configuration::Configuration;
 use crate::quorum::Quorum;
@@ -18,6 +18,9 @@ pub(crate) struct History {
     installed: [Option<Configuration>; CHAIN],
     peer_ahead: Option<ServerId>,
     request_at: LocalTime,
+    /// An epoch and an order number that peers have reached, and by when this server should have.
+    goal: (Epoch, OrderNo),
+    goal_due: LocalTime,
 }
 
 impl History {
@@ -44,6 +47,21 @@ impl History {
     #[inline]
     pub(super) fn request_due(&self) -> LocalTime {
         if self.peer_ahead.is_some() { self.request_at } else { LocalTime::NEVER }
+    }
+
+    #[inline]
+    pub(super) fn has_reached_goal(&self, (epoch, order): (Epoch, OrderNo)) -> bool {
+        epoch >= self.goal.0 && order >= self.goal.1
+    }
+
+    #[inline]
+    pub(super) fn set_goal(&mut self, goal: (Epoch, OrderNo), due: LocalTime) {
+        (self.goal, self.goal_due) = (goal, due);
+    }
+
+    #[inline]
+    pub(super) fn goal_due(&self) -> LocalTime {
+        self.goal_due
     }
 
     /// Returns whom to ask now. Others may know the configuration too, so the retry goes to the next peer.

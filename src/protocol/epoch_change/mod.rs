@@ -9,6 +9,7 @@
 //!
 //! | step | file | rules | messages |
 //! |---|---|---|---|
+//! | 0. a server leads a ballot | `leader` | R-LEAD | |
 //! | 1. members promise a ballot, and report what they hold | `prepare` | R-FENCE | PREPARE, REPORT, REFUSE |
 //! | 2. the ballot's owner chooses a value | [`choose`] | R-CHOOSE | |
 //! | 3. members fetch its bases, and accept it | `accept` | R-PROPOSE, R-AGREE | ACCEPT, ACCEPTED |
@@ -16,9 +17,9 @@
 //! | 5. each server installs it | `install` | R-ENTER | |
 //! | 6. a server that missed the change asks for its result | `catch_up` | R-LEARN | CONFIG_REQ, CONFIG |
 //!
-//! `paxos` holds the state of one change, and `history` the recent configurations. `reopen` decides when a request for
-//! a change is due, and `drain` when a server may stop (R-LEAVE). Both read a `roster`. `takeover` decides when
-//! a ballot is given up (R-WAIT).
+//! `leader`, `paxos` and `choose` make the decisions, and are pure; `prepare` and `accept` read and write their messages.
+//! `history` holds the recent configurations. `reopen` decides when a request for a change is due, and `drain` when a
+//! server may stop (R-LEAVE). Both read a `roster`. `takeover` decides when a ballot is given up (R-WAIT).
 //!
 //! Incoming messages only change state, and [`Replica::turn`] sends the resulting messages, so a report is always built
 //! after its fence.
@@ -31,6 +32,7 @@ use alloc::string::String;
 use ordain_types::{Epoch, FrameNo, LocalTime, ServerId, ServerSet, Span};
 use ordain_wire::peer::{PeerMessage, Reason};
 
+use self::paxos::{Phase, Voter};
 use super::replica::Replica;
 use super::replica::events::Event;
 use super::replica::io::{Now, Outbox, Sender};
@@ -42,11 +44,12 @@ pub mod choose;
 pub(crate) mod drain;
 pub(crate) mod history;
 mod install;
+pub(crate) mod leader;
 pub(crate) mod paxos;
 mod prepare;
 pub(crate) mod reopen;
 pub(crate) mod roster;
-mod takeover;
+pub(crate) mod takeover;
 
 pub use drain::Stays;
 pub use history::CHAIN;
@@ -60,30 +63,34 @@ impl<W: Copy> Replica<W> {
     pub(super) fn poll_epoch_change(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let mut due = self.poll_failure_detector(now, out);
         self.poll_config_request(now, out);
+        let position = (self.epoch(), self.ledger.last_order());
+        if self.state.history.has_reached_goal(position) {
+            let epoch = if self.is_behind() { position.0.next() } else { position.0 };
+            self.state.history.set_goal((epoch, self.last_given()), now.local.plus(OVERDUE_AFTER));
+        }
         if self.votes() {
             if self.is_heir() {
-                self.state.change.note_heir(self.quorum.me(), self.incarnation);
-                due = self.poll_heir(now);
-            } else {
-                self.promise_if_suspected(now);
-                self.poll_reopen(now);
+                self.poll_heir(now);
             }
-            self.try_choose(now, out);
-            self.try_propose(now);
-            self.try_accept(now);
-            self.try_decide(now, out);
-            self.poll_takeover(now);
+            self.run_paxos(now, out);
+            let fence = self.fence();
+            due = due.min(self.poll_leader(now));
+            if self.fence() != fence {
+                self.run_paxos(now, out);
+            }
             if self.fence() != 0 && self.state.change.is_send_due(now.local) {
                 self.send_current_phase(now, out);
             }
         }
-        while self.try_install(now, out) {}
+        while self.try_install(now, out) {
+            // The next change may be due already.
+            due = now.local;
+        }
         if self.is_changing() {
             self.request_bases(now);
             due = due.min(self.poll_stalled_change(now, out));
         }
-        let change_at = self.state.change.due().min(self.config_request_due());
-        due.min(change_at).min(self.reopen_due(now))
+        due.min(self.state.change.due()).min(self.config_request_due())
     }
 
     /// Whether `message` belongs to a run of Paxos in which it does not count: that of another epoch, or one in which
@@ -129,20 +136,19 @@ impl<W: Copy> Replica<W> {
             // The peers' timeouts may be shorter than a heartbeat (R-WAIT).
             self.quorum.peers().into_iter().for_each(|peer| self.state.heartbeat.schedule_header(peer));
         }
-        let change = &self.state.change;
-        if !change.is_leading() {
-            match change.accepted().filter(|accepted| accepted.ballot == change.promised()) {
-                Some(accepted) if self.may_send_accepted() => self.send_accepted(&accepted, out),
-                None if self.are_votes_synced() || self.settings.omits(RemovedRule::ReportUnsynced) => {
-                    self.send_report(now, out)
-                }
-                _ => {}
-            }
-        } else if change.is_proposed() && self.may_send_accepted() {
-            self.send_accepts(now, out);
-        } else if change.chosen().is_none() {
-            self.send_prepares(out);
+        match self.state.change.phase(self.voter(), self.are_votes_synced()) {
+            Some(Phase::Prepare) => self.send_prepares(out),
+            Some(Phase::Report) => self.send_report(now, out),
+            Some(Phase::Accept) => self.send_accepts(now, out),
+            Some(Phase::Accepted) => self.send_accepted(out),
+            None => {}
         }
+    }
+
+    /// This process, as it takes part in Paxos.
+    #[inline]
+    pub(crate) fn voter(&self) -> Voter {
+        Voter { quorum: self.quorum, is_heir: self.is_heir(), mutation: self.settings.plant }
     }
 
     /// How long to wait for a peer's reply during a change. A majority may need a server that D does not cover.
@@ -151,7 +157,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The interval at which unanswered messages are retransmitted.
-    fn retry_interval(&self) -> Span {
+    pub(super) fn retry_interval(&self) -> Span {
         // Most of a distant peer's retransmission timeout is its round trip, which does not vary.
         let trip = self.majority_round_trip().get();
         let wait = 4 * self.eta().get().saturating_sub(trip) + trip + trip / 8;
@@ -200,7 +206,7 @@ impl<W: Copy> Replica<W> {
 
     /// Whether this server has promised a ballot, and so acknowledges nothing more in this epoch.
     pub(super) fn is_fenced(&self) -> bool {
-        self.fence() != 0 && !self.settings.omits(RemovedRule::AcknowledgeFenced)
+        self.state.change.is_fenced(self.settings.plant)
     }
 
     /// Whether this server takes part in a change, or has yet to complete one.
@@ -216,11 +222,14 @@ impl<W: Copy> Replica<W> {
         (self.fence() != 0 && is_overdue()).then(|| self.state.change.takeover.awaited())
     }
 
-    /// Whether the others have gone on, and this server has long failed to follow. Its clients must fail over (S245).
+    /// Whether this server has long failed to get as far as a peer: to its epoch (S245), or to its order number (S252).
+    /// Its clients must fail over, whatever the cause.
     #[inline]
     pub(crate) fn is_left_behind(&self, now: LocalTime) -> bool {
-        self.is_behind()
-            && self.overdue_change(now).is_some()
+        let history = &self.state.history;
+        now >= history.goal_due()
+            && !history.has_reached_goal((self.epoch(), self.ledger.last_order()))
+            && now.since(history.goal_due()).get() >= 4 * self.majority_round_trip().get()
             && !self.settings.omits(RemovedRule::OverloadedWhileBehind)
     }
 

@@ -1,8 +1,9 @@
-//! This server's state as acceptor, proposer and learner in one run of single-decree Paxos.
+//! One run of single-decree Paxos, as one server's acceptor, proposer and learner. It makes every decision of the run
+//! from its arguments alone.
 //!
 //! **Invariants**, asserted in release: the promised ballot only rises; an epoch has one next configuration.
 //! **Limits**: one report and one vote per server.
-//! **Not here**: the messages, and when they are sent (`prepare`, `accept`).
+//! **Not here**: the bytes of the messages (`prepare`, `accept`), and who begins a ballot (`leader`).
 use core::fmt;
 
 use ordain_types::{
@@ -12,17 +13,18 @@ use ordain_wire::peer::Reason;
 
 use super::takeover::Takeover;
 use crate::configuration::Configuration;
+use crate::membership::heirs::suffice;
 use crate::quorum::Quorum;
 use crate::replica::mutations::{Mutation, RemovedRule};
 
 /// The server that may lead a change under `ballot`: the one with index `ballot mod n`.
 #[inline]
-pub(super) fn owner_of(ballot: u32, quorum: Quorum) -> ServerId {
+pub(crate) fn owner_of(ballot: u32, quorum: Quorum) -> ServerId {
     ServerId::from_index(ballot as usize % quorum.servers()).unwrap_or_default()
 }
 
 /// The smallest ballot above `ballot` that `owner` owns. Ballots begin at n, so 0 can mean none.
-pub(super) fn ballot_above(ballot: u32, owner: ServerId, quorum: Quorum) -> u32 {
+pub(crate) fn ballot_above(ballot: u32, owner: ServerId, quorum: Quorum) -> u32 {
     let [n, index] = [quorum.servers(), owner.index()].map(|small| u32::try_from(small).unwrap_or(1));
     let first = n + index;
     if ballot < first { first } else { first + ((ballot - first) / n + 1) * n }
@@ -31,6 +33,48 @@ pub(super) fn ballot_above(ballot: u32, owner: ServerId, quorum: Quorum) -> u32 
 /// The base of a stream in a value; zero if the value does not list it.
 pub(super) fn base_in(value: &Configuration, stream: StreamId) -> FrameNo {
     value.rows().iter().find(|row| row.stream == stream).map_or(FrameNo::default(), |row| row.base)
+}
+
+/// The process that takes part in a run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Voter {
+    pub(crate) quorum: Quorum,
+    pub(crate) is_heir: bool,
+    pub(crate) mutation: Mutation,
+}
+
+impl Voter {
+    /// A journal that was set back lacks ballots that the predecessor has led, and a ballot has only one value (S93).
+    fn may_lead_old_ballots(self) -> bool {
+        !self.is_heir || self.mutation.is(RemovedRule::HeirLeadsOldBallots)
+    }
+}
+
+/// The ballot that a process has promised in this epoch. One that it has only read in a journal does not count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Promised {
+    Nothing,
+    To(ServerId),
+    /// Its owner has restarted, and will never finish it.
+    Orphan,
+}
+
+/// Why a message is not taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Objection {
+    /// A higher ballot is promised.
+    Outdated,
+    /// The sender violates the protocol.
+    Defect,
+}
+
+/// The message that a server repeats until the run moves on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Prepare,
+    Report,
+    Accept,
+    Accepted,
 }
 
 /// A member's reply in phase 1.
@@ -115,12 +159,16 @@ pub(crate) struct Change {
     promised_at: LocalTime,
     /// When to send the message of the current phase, or send it again.
     send_at: LocalTime,
-    pub(super) takeover: Takeover,
+    pub(crate) takeover: Takeover,
+    /// A ballot whose owner has restarted, or 0.
+    orphan: u32,
     /// By server: the heir that has taken part, or 0.
     heirs: [Incarnation; SERVERS_MAX],
     /// R-ONE-MORE: since when a bare majority has waited for another server, and whether it has stopped waiting.
     waits_since: Option<LocalTime>,
     trusts_journals: bool,
+    /// Since when this server has been in touch with a majority that has heirs, whoever has led it.
+    majority_since: Option<LocalTime>,
     /// A peer has asked for the next configuration, which it does only if it has seen a later epoch.
     pub(super) is_outcome_requested: bool,
     /// R-SAVE: this heir's journal is off, and its disk has not synced the removal of the saved state for long.
@@ -132,6 +180,12 @@ impl Change {
     #[inline]
     pub(super) fn promised(&self) -> u32 {
         self.promised
+    }
+
+    /// R-ACK: whether this server acknowledges nothing more in this epoch.
+    #[inline]
+    pub(super) fn is_fenced(&self, mutation: Mutation) -> bool {
+        self.promised != 0 && !mutation.is(RemovedRule::AcknowledgeFenced)
     }
 
     /// Whether a ballot is promised, or a value waits for its bases.
@@ -162,11 +216,29 @@ impl Change {
         self.reason.is_some()
     }
 
-    pub(super) fn reason(&self) -> Reason {
+    pub(crate) fn promised_here(&self, quorum: Quorum) -> Promised {
+        match self.has_promised_here() {
+            false => Promised::Nothing,
+            true if self.orphan == self.promised => Promised::Orphan,
+            true => Promised::To(owner_of(self.promised, quorum)),
+        }
+    }
+
+    /// A new heir never finishes its predecessor's ballot. One that restarts again and again would begin the next before
+    /// any timeout (S240). An accepted ballot needs no owner.
+    pub(crate) fn note_restart(&mut self, voter: Voter, server: ServerId) {
+        let is_open = self.votes().ballots().accepted < self.promised;
+        let is_its = self.promised_here(voter.quorum) == Promised::To(server);
+        if is_open && is_its && !voter.mutation.is(RemovedRule::AwaitRestartedOwner) {
+            self.orphan = self.promised;
+        }
+    }
+
+    pub(crate) fn reason(&self) -> Reason {
         self.reason.unwrap_or(Reason::Suspected)
     }
 
-    pub(super) fn highest_ballot(&self) -> u32 {
+    pub(crate) fn highest_ballot(&self) -> u32 {
         self.highest_seen
     }
 
@@ -174,42 +246,117 @@ impl Change {
         self.highest_seen = self.highest_seen.max(ballot);
     }
 
+    /// R-FENCE: promises a ballot; no other function does. Its owner begins to lead it, and the reports and the value
+    /// of an earlier ballot do not count for it.
+    ///
     /// # Panics
     /// If `ballot` is not above the one promised.
-    pub(super) fn promise(&mut self, now: LocalTime, ballot: u32, reason: Reason) {
+    pub(crate) fn promise(&mut self, now: LocalTime, voter: Voter, ballot: u32, reason: Reason) {
         assert!(ballot > self.promised, "fence {} must not fall to {ballot}", self.promised);
         (self.promised, self.reason) = (ballot, Some(reason));
         (self.promised_at, self.send_at) = (now, now);
         self.began_at.get_or_insert(now);
         self.note_ballot(ballot);
+        if owner_of(ballot, voter.quorum) == voter.quorum.me() {
+            (self.led, self.chosen, self.is_proposed, self.reports) = (ballot, None, false, Default::default());
+        }
     }
 
-    /// Counts a proposal as its sender's vote. The highest proposal then waits for its bases.
-    pub(super) fn on_proposal(&mut self, now: LocalTime, from: ServerId, proposal: Proposal) {
+    /// Handles PREPARE: promises the ballot if it is the highest. A repeated PREPARE gets a new report.
+    pub(super) fn on_prepare(
+        &mut self,
+        now: LocalTime,
+        voter: Voter,
+        from: ServerId,
+        ballot: u32,
+        reason: Reason,
+    ) -> Result<(), Objection> {
+        self.admit(voter, owner_of(ballot, voter.quorum) == from, ballot)?;
+        if ballot > self.promised {
+            self.promise(now, voter, ballot, reason);
+        }
+        self.send_at = now;
+        Ok(())
+    }
+
+    fn admit(&self, voter: Voter, is_owner: bool, ballot: u32) -> Result<(), Objection> {
+        if !is_owner {
+            Err(Objection::Defect)
+        } else if ballot < self.promised && !voter.mutation.is(RemovedRule::TakeLowerBallots) {
+            Err(Objection::Outdated)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Handles ACCEPT, which counts as its sender's vote. The highest proposal then waits for its bases.
+    pub(super) fn on_accept(
+        &mut self,
+        now: LocalTime,
+        voter: Voter,
+        from: ServerId,
+        proposal: Proposal,
+    ) -> Result<(), Objection> {
+        let is_owner = owner_of(proposal.ballot, voter.quorum) == from;
+        self.admit(voter, is_owner || voter.mutation.is(RemovedRule::TakeForeignBallots), proposal.ballot)?;
         self.on_vote(from, proposal.ballot, proposal.digest);
         if self.accepted.is_some_and(|accepted| accepted.ballot == proposal.ballot) {
             self.send_at = now;
         } else if self.pending.is_none_or(|(pending, _)| pending.ballot <= proposal.ballot) {
             (self.pending, self.holder) = (Some((proposal, from)), Some(from));
         }
+        Ok(())
     }
 
-    /// Takes the pending proposal once this server holds its bases. Drops it if a higher ballot has been promised.
+    /// R-PROPOSE and R-AGREE: accepts the value that this server has chosen, or a peer's, once it `holds` its bases
+    /// and `has_room` for its streams, unless a higher ballot has been promised.
     #[inline]
-    pub(super) fn take_acceptable(
+    pub(super) fn try_accept(
         &mut self,
+        now: LocalTime,
+        voter: Voter,
         holds: impl Fn(&Configuration) -> bool,
-        mutation: Mutation,
-    ) -> Option<Proposal> {
+        has_room: impl Fn(&Configuration) -> bool,
+    ) {
+        let (me, mutation) = (voter.quorum.me(), voter.mutation);
+        let can_install = |value: &Configuration| {
+            (holds(value) || mutation.is(RemovedRule::AcceptWithoutBase))
+                && (has_room(value) || mutation.is(RemovedRule::AcceptWithoutRoom))
+        };
+        if let Some(&value) = self.chosen().filter(|value| !self.is_proposed && self.is_leading() && can_install(value))
+        {
+            self.is_proposed = true;
+            self.accept(now, me, Proposal { ballot: self.led, value, digest: value.body().digest() });
+        }
         let takes_lower = mutation.is(RemovedRule::TakeLowerBallots);
         self.pending.take_if(|(pending, _)| pending.ballot < self.promised && !takes_lower);
-        let (proposal, from) = self.pending.take_if(|(pending, _)| holds(&pending.value))?;
-        self.holder = Some(from);
-        Some(proposal)
+        if let Some((proposal, from)) = self.pending.take_if(|(pending, _)| can_install(&pending.value)) {
+            if proposal.ballot > self.promised {
+                self.promise(now, voter, proposal.ballot, Reason::Suspected);
+            }
+            self.holder = Some(from);
+            self.accept(now, me, proposal);
+        }
+    }
+
+    /// The message to send now. A vote waits until it `is_synced` (R-SYNC).
+    pub(super) fn phase(&self, voter: Voter, is_synced: bool) -> Option<Phase> {
+        let may_accept = is_synced || voter.mutation.is(RemovedRule::AcceptUnsynced);
+        if self.is_leading() && self.chosen.is_none() {
+            Some(Phase::Prepare)
+        } else if self.is_leading() {
+            (self.is_proposed && may_accept).then_some(Phase::Accept)
+        } else if self.accepted.is_some_and(|accepted| accepted.ballot == self.promised) {
+            may_accept.then_some(Phase::Accepted)
+        } else {
+            // Nobody waits for a report for a predecessor's ballot.
+            let is_awaited = self.promised != 0 && owner_of(self.promised, voter.quorum) != voter.quorum.me();
+            (is_awaited && (is_synced || voter.mutation.is(RemovedRule::ReportUnsynced))).then_some(Phase::Report)
+        }
     }
 
     /// Accepts a proposal and votes for it.
-    pub(super) fn accept(&mut self, now: LocalTime, me: ServerId, proposal: Proposal) {
+    fn accept(&mut self, now: LocalTime, me: ServerId, proposal: Proposal) {
         self.accepted = Some(proposal);
         self.on_vote(me, proposal.ballot, proposal.digest);
         self.send_at = now;
@@ -219,12 +366,14 @@ impl Change {
 /// The proposer.
 impl Change {
     /// Whether this server leads the promised ballot.
-    pub(super) fn is_leading(&self) -> bool {
+    pub(crate) fn is_leading(&self) -> bool {
         self.led != 0 && self.led == self.promised
     }
 
-    pub(super) fn has_led(&self) -> bool {
-        self.led != 0
+    /// Leads this server's smallest ballot above all that it has seen. An heir's first is higher by `skip`.
+    pub(super) fn lead(&mut self, now: LocalTime, voter: Voter, reason: Reason, skip: impl FnOnce() -> u32) {
+        let above = self.highest_seen + if self.led == 0 && !voter.may_lead_old_ballots() { skip() } else { 0 };
+        self.promise(now, voter, ballot_above(above, voter.quorum.me(), voter.quorum), reason);
     }
 
     pub(super) fn reports(&self) -> &[Option<Reported>; SERVERS_MAX] {
@@ -240,22 +389,47 @@ impl Change {
         self.chosen.as_ref()
     }
 
-    pub(super) fn is_proposed(&self) -> bool {
-        self.is_proposed
-    }
-
-    /// Begins to lead the promised ballot. The reports and the value of an earlier ballot do not count for it.
-    pub(super) fn lead(&mut self, me: ServerId, report: Reported) {
-        (self.led, self.chosen, self.is_proposed) = (self.promised, None, false);
-        self.reports = Default::default();
-        self.reports[me.index()] = Some(report);
-    }
-
-    /// Keeps a report if it is for the ballot that this server leads.
-    pub(super) fn on_report(&mut self, from: ServerId, ballot: u32, report: Reported) {
-        if self.led == ballot {
-            self.reports[from.index()] = Some(report);
+    /// Handles REPORT. An owner that gets a report for its ballot promises it and tells all members, so survivors that
+    /// chose different ballots converge on one.
+    pub(super) fn on_report(
+        &mut self,
+        now: LocalTime,
+        voter: Voter,
+        from: ServerId,
+        ballot: u32,
+        report: &Reported,
+    ) -> Result<(), Objection> {
+        self.admit(voter, owner_of(ballot, voter.quorum) == voter.quorum.me(), ballot)?;
+        self.note_ballot(ballot);
+        if ballot > self.promised && voter.may_lead_old_ballots() {
+            self.promise(now, voter, ballot, Reason::Suspected);
         }
+        if self.led == ballot {
+            self.reports[from.index()] = Some(*report);
+        }
+        Ok(())
+    }
+
+    /// This server's report, given what it holds.
+    pub(super) fn report(&self, lens: [FrameNo; ROWS_MAX], max_ts: Timestamp, suspects: u8) -> Reported {
+        Reported { lens, max_ts, suspects, accepted: self.accepted.map(|accepted| (accepted.ballot, accepted.value)) }
+    }
+
+    /// Adds the leader's `own` report to its ballot. Returns the reporters, once they are a majority.
+    pub(super) fn count_reports(&mut self, voter: Voter, own: &Reported) -> Option<ServerSet> {
+        self.reports[voter.quorum.me().index()].get_or_insert(*own);
+        let enough = voter.quorum.majority() - usize::from(voter.mutation.is(RemovedRule::TooFewReports));
+        Some(self.reporters()).filter(|reporters| reporters.len() >= enough)
+    }
+
+    /// The reports as [`choose`](super::choose::choose) takes them: those of members by server, and then those of heirs.
+    pub(super) fn reports_by_role(&self) -> [Option<Reported>; 2 * SERVERS_MAX] {
+        let (heirs, mut reports) = (self.heirs(), [None; 2 * SERVERS_MAX]);
+        for server in self.reporters() {
+            reports[server.index() + if heirs.contains(server) { SERVERS_MAX } else { 0 }] =
+                self.reports[server.index()];
+        }
+        reports
     }
 
     #[inline]
@@ -264,21 +438,14 @@ impl Change {
     }
 
     /// The reported value with the highest ballot, which the proposer must adopt.
-    pub(super) fn highest_reported_value(&self) -> Option<Configuration> {
+    pub(super) fn highest_reported_value(&self, mutation: Mutation) -> Option<Configuration> {
         let accepted = self.reports.iter().flatten().filter_map(|report| report.accepted);
-        accepted.max_by_key(|(ballot, _)| *ballot).map(|(_, value)| value)
+        let highest = accepted.max_by_key(|(ballot, _)| *ballot).map(|(_, value)| value);
+        highest.filter(|_| !mutation.is(RemovedRule::ForgetAccepted))
     }
 
     pub(super) fn choose(&mut self, me: ServerId, value: Configuration) {
         (self.chosen, self.holder) = (Some(value), Some(me));
-    }
-
-    /// Proposes the chosen value once this server holds its bases, unless a higher ballot has been promised.
-    #[inline]
-    pub(super) fn propose(&mut self, holds: impl Fn(&Configuration) -> bool) -> Option<Proposal> {
-        let value = *self.chosen.as_ref().filter(|value| !self.is_proposed && self.is_leading() && holds(value))?;
-        self.is_proposed = true;
-        Some(Proposal { ballot: self.led, value, digest: value.body().digest() })
     }
 }
 
@@ -302,13 +469,11 @@ impl Change {
         servers_where(|index| self.votes[index].ballot == ballot)
     }
 
-    /// If a majority of all servers, from `among` these, accepted one value under one ballot: the voters, and its digest.
-    pub(super) fn majority_vote(
-        &self,
-        quorum: Quorum,
-        among: ServerSet,
-        mutation: Mutation,
-    ) -> Option<(ServerSet, u64)> {
+    /// R-LEARN: if a majority accepted one value under one ballot, the voters and its digest. This server's own vote
+    /// counts once it `is_synced`.
+    pub(super) fn majority_vote(&self, voter: Voter, is_synced: bool) -> Option<(ServerSet, u64)> {
+        let Voter { quorum, mutation, .. } = voter;
+        let among = if is_synced || mutation.is(RemovedRule::AcceptUnsynced) { quorum.all() } else { quorum.peers() };
         let voted = among.filter(|server| self.votes[server.index()].ballot != 0);
         voted.into_iter().map(|server| self.votes[server.index()]).find_map(|vote| {
             let voters =
@@ -363,7 +528,7 @@ impl Change {
 /// Heirs (R-HEIR, R-ONE-MORE).
 impl Change {
     /// Records that a server's reports and votes in this change may come from a journal.
-    pub(super) fn note_heir(&mut self, server: ServerId, heir: Incarnation) {
+    pub(crate) fn note_heir(&mut self, server: ServerId, heir: Incarnation) {
         self.heirs[server.index()] = heir;
     }
 
@@ -375,9 +540,22 @@ impl Change {
         self.heirs[server.index()]
     }
 
-    /// Records that a bare majority waits for another server, and returns since when.
+    /// Whether the reports or votes of this majority suffice without a further wait.
+    pub(crate) fn suffices(&self, voter: Voter, voters: ServerSet) -> bool {
+        let heirs = self.heirs() & voters;
+        let is_enough = heirs.is_empty() || suffice(voter.quorum, voters, heirs);
+        is_enough || self.trusts_journals || voter.mutation.is(RemovedRule::NoOneMore)
+    }
+
+    /// Records whether this server is in touch with a majority that has heirs.
+    pub(crate) fn note_majority(&mut self, now: LocalTime, is_there: bool) {
+        self.majority_since = is_there.then(|| self.majority_since.unwrap_or(now));
+    }
+
+    /// Records that a bare majority waits for another server, and returns since when. The wait belongs to the change,
+    /// so a new leader does not begin it again (S251).
     pub(crate) fn wait_for_one_more(&mut self, now: LocalTime) -> LocalTime {
-        *self.waits_since.get_or_insert(now)
+        *self.waits_since.get_or_insert(self.majority_since.unwrap_or(now))
     }
 
     pub(crate) fn waits_for_one_more(&self) -> Option<LocalTime> {
@@ -395,13 +573,9 @@ impl Change {
 
 /// Timers.
 impl Change {
-    /// When the next timer expires.
+    /// When to send again.
     pub(super) fn due(&self) -> LocalTime {
-        match (self.promised, &self.decided) {
-            (0, _) => LocalTime::NEVER,
-            (_, Some(_)) => self.send_at,
-            (_, None) => self.send_at.min(self.takeover.due()),
-        }
+        if self.promised == 0 { LocalTime::NEVER } else { self.send_at }
     }
 
     pub(crate) fn send_at(&mut self, at: LocalTime) {
@@ -417,7 +591,7 @@ impl Change {
         self.reason == Some(Reason::Suspected) && now.since(self.promised_at) < within
     }
 
-    pub(super) fn send_by(&mut self, at: LocalTime) {
+    pub(crate) fn send_by(&mut self, at: LocalTime) {
         self.send_at = self.send_at.min(at);
     }
 

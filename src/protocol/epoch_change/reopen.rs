@@ -5,8 +5,7 @@
 //! cost only a bounded share of the time (S35). The first reopening after a quiet minute is immediate.
 //! **Why it never delays recovery.** It holds only while a majority writes, keeps up and stays. Otherwise the order
 //! waits for the flapping server anyway, so that gets its stream at once (S64).
-//! **Limits**: the back-off doubles from 10 ms to 10 s, and halves with every quiet minute. The lowest unsuspected
-//! member with an open stream proposes the change; the others do so only if it fails to.
+//! **Limits**: the back-off doubles from 10 ms to 10 s, and halves with every quiet minute.
 use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span};
 
 use super::choose::Wishes;
@@ -40,13 +39,10 @@ impl Backoff {
 #[derive(Debug, Default)]
 pub(crate) struct Reopen {
     backoff: [Backoff; SERVERS_MAX],
-    /// Since when a request has been waiting for a change.
-    waiting_since: Option<LocalTime>,
 }
 
 impl Reopen {
     pub(super) fn on_install(&mut self, now: LocalTime, installed: &Configuration) {
-        self.waiting_since = None;
         for row in installed.rows() {
             let Some(backoff) = self.backoff.get_mut(row.stream.server.index()) else { continue };
             if !row.open {
@@ -55,10 +51,6 @@ impl Reopen {
                 backoff.on_open(now);
             }
         }
-    }
-
-    pub(crate) fn set_waiting(&mut self, now: LocalTime, is_waiting: bool) {
-        self.waiting_since = is_waiting.then(|| self.waiting_since.unwrap_or(now));
     }
 
     /// When `server` may have a stream, if it asks for one.
@@ -84,20 +76,11 @@ impl Reopen {
         }
     }
 
-    /// When this server will propose what is requested, unless another does first.
-    pub(crate) fn due(
-        &self,
-        now: LocalTime,
-        roster: &Roster,
-        learners: &Candidates,
-        reply_timeout: Span,
-        mutation: Mutation,
-    ) -> LocalTime {
+    /// When the first request may be granted.
+    pub(crate) fn due(&self, roster: &Roster, learners: &Candidates, mutation: Mutation) -> LocalTime {
         let allowed_at =
             |server| self.opens_at(server, roster, mutation).or(learners[server.index()].map(|(_, at)| at));
         let closing = (!roster.closable().is_empty()).then(LocalTime::default);
-        let first = roster.quorum.all().into_iter().filter_map(allowed_at).chain(closing).min();
-        let delay = Span::new(4 * roster.proposer_rank() as u64 * reply_timeout.get());
-        first.map_or(LocalTime::NEVER, |first| self.waiting_since.unwrap_or(now).max(first).plus(delay))
+        roster.quorum.all().into_iter().filter_map(allowed_at).chain(closing).min().unwrap_or(LocalTime::NEVER)
     }
 }

@@ -19,8 +19,6 @@ pub(crate) struct Roster {
     pub(crate) aside: ServerSet,
     /// Were asked to stop, and have finished their requests.
     pub(crate) leavers: ServerSet,
-    /// Have stopped gracefully.
-    pub(crate) left: ServerSet,
     /// Ask for a stream, and are not suspected.
     pub(crate) want_stream: ServerSet,
 }
@@ -47,14 +45,5 @@ impl Roster {
     /// Whether a majority writes, keeps up and stays.
     pub(super) fn has_enough_writers(&self) -> bool {
         self.quorum.is_majority(self.writers - self.suspects - self.lagging - self.leavers)
-    }
-
-    /// How many members would propose a change before this one. Slow ones come last, because all wait for the proposer.
-    pub(super) fn proposer_rank(&self) -> usize {
-        let me = self.quorum.me();
-        let unfit = self.suspects | self.aside | self.no_vote;
-        let writers = self.writers - unfit;
-        let lower = self.quorum.all().filter(|server| server < me) - self.left - unfit;
-        if writers.contains(me) { (writers & lower).len() } else { (writers | lower).len() }
     }
 }

@@ -9,15 +9,17 @@ use ordain_types::{LocalTime, ServerSet, Span};
 /// With journals, every timeout doubles the next up to this. Beyond it, only a ballot that is given up does.
 const WITH_DISKS: Span = Span::millis(500);
 
-/// The takeover timer of one change.
-#[derive(Debug, Default)]
-pub(super) struct Takeover {
+/// The timers by which a server leads one change.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Takeover {
+    /// The ballot for which the timer runs.
+    pub(crate) ballot: u32,
     at: LocalTime,
     timeouts: u32,
     /// The current timeout, without its jitter.
     timeout: Span,
     /// The timeout for a reply, from which that was derived.
-    pub(super) basis: Span,
+    pub(crate) basis: Span,
     /// The timeout of the last ballot that was given up, while these servers were heard.
     too_short: Span,
     heard: ServerSet,
@@ -25,17 +27,23 @@ pub(super) struct Takeover {
     awaited: ServerSet,
     /// When the ballot last could not have gone on, whoever led it.
     blocked_at: LocalTime,
-    /// A ballot whose owner has restarted, or 0.
-    pub(super) orphan: u32,
+    needed_since: Option<LocalTime>,
 }
 
 impl Takeover {
-    pub(super) fn due(&self) -> LocalTime {
+    pub(crate) fn due(&self) -> LocalTime {
         self.at
     }
 
+    /// Records whether this server stands in line to lead, and returns since when.
+    #[inline]
+    pub(crate) fn needed_since(&mut self, now: LocalTime, is_needed: bool) -> LocalTime {
+        self.needed_since = is_needed.then(|| self.needed_since.unwrap_or(now));
+        self.needed_since.unwrap_or(now)
+    }
+
     /// Starts the timer. Each of the first two timeouts doubles `wait`, and with disks so do later ones.
-    pub(super) fn start(&mut self, now: LocalTime, wait: Span, has_disks: bool, extra: Span) {
+    pub(crate) fn start(&mut self, now: LocalTime, wait: Span, has_disks: bool, extra: Span) {
         let doubled = |times: u32| wait.get() << self.timeouts.min(times);
         let for_disks = doubled(16).min(WITH_DISKS.get()).max(2 * self.too_short.get());
         self.timeout = Span::new(doubled(2).max(if has_disks { for_disks } else { 0 }));
@@ -43,41 +51,41 @@ impl Takeover {
     }
 
     /// Whether the timer has expired. Counts the timeout.
-    pub(super) fn poll(&mut self, now: LocalTime) -> bool {
+    pub(crate) fn poll(&mut self, now: LocalTime) -> bool {
         let is_due = now >= self.at;
         self.timeouts = self.timeouts.saturating_add(is_due.into());
         is_due
     }
 
     /// Whether a long wait rests on delays far above the present ones, as when none had been measured yet.
-    pub(super) fn is_overlong(&self, now: LocalTime, basis: impl FnOnce() -> Span) -> bool {
+    pub(crate) fn is_overlong(&self, now: LocalTime, basis: impl FnOnce() -> Span) -> bool {
         self.at.since(now) > Span::secs(1) && self.basis.get() > 8 * basis().get()
     }
 
-    pub(super) fn give_up_ballot(&mut self) {
+    pub(crate) fn give_up_ballot(&mut self) {
         self.too_short = self.timeout;
     }
 
     /// Records who is heard, and whose disks are awaited. Returns true if the timer must start anew: the disks are
     /// done, or a long back-off was earned among other servers.
-    pub(super) fn observe(&mut self, heard: ServerSet, awaited: ServerSet) -> bool {
+    pub(crate) fn observe(&mut self, heard: ServerSet, awaited: ServerSet) -> bool {
         let is_outdated = core::mem::replace(&mut self.heard, heard) != heard
             && 2 * core::mem::take(&mut self.too_short).get() > WITH_DISKS.get();
         let was_waiting = !core::mem::replace(&mut self.awaited, awaited).is_empty();
         is_outdated || (was_waiting && awaited.is_empty())
     }
 
-    pub(super) fn awaited(&self) -> ServerSet {
+    pub(crate) fn awaited(&self) -> ServerSet {
         self.awaited
     }
 
     /// Whether disks have held the change up for longer than lost datagrams would.
-    pub(super) fn waits_for_slow_disks(&self) -> bool {
+    pub(crate) fn waits_for_slow_disks(&self) -> bool {
         self.timeouts > 0 && !self.awaited.is_empty()
     }
 
     /// For how long the ballot has depended on its owner alone.
-    pub(super) fn unblocked_for(&mut self, now: LocalTime, is_blocked: bool) -> Span {
+    pub(crate) fn unblocked_for(&mut self, now: LocalTime, is_blocked: bool) -> Span {
         if is_blocked {
             self.blocked_at = now;
         }

@@ -155,14 +155,6 @@ impl FailureDetector {
         peer.echoed_at.unwrap_or(self.since)
     }
 
-    /// How many members are known to suspect `server`, and the union of their suspects.
-    #[inline]
-    pub(crate) fn suspected_by(&self, server: ServerId, quorum: Quorum, peers: &[Peer]) -> (usize, ServerSet) {
-        let reported = quorum.peers().into_iter().map(|peer| peers[peer.index()].status.suspects);
-        let accusers = reported.chain([self.suspects]).filter(|suspects| suspects.contains(server));
-        accusers.fold((0, ServerSet::EMPTY), |(count, all), suspects| (count + 1, all | suspects))
-    }
-
     /// Whether a majority, including this server, was recently reachable in both directions.
     #[inline]
     pub(crate) fn has_quorum(&self, now: LocalTime, quorum: Quorum, peers: &[Peer; SERVERS_MAX]) -> bool {

@@ -7,7 +7,7 @@
 //! servers have two in common, and one of those remembers (S93).
 //! **Limits**: [`PREDECESSORS_MAX`] restarts without becoming a member. To forget one of those only costs its vote.
 
-use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerSet, Span};
+use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
 use ordain_wire::{Few, StateFlags};
 
 use crate::configuration::Configuration;
@@ -31,8 +31,8 @@ pub(crate) struct Heirs {
     is_heir: bool,
     /// By server: the heir whose settings were accepted, and when it was last heard.
     peers: [Option<(Incarnation, LocalTime)>; SERVERS_MAX],
-    /// Since when the order cannot go on without heirs.
-    needed_since: Option<LocalTime>,
+    /// By server: the newest header of this process that an heir has echoed, and when that last rose.
+    echoes: [Option<(Timestamp, LocalTime)>; SERVERS_MAX],
 }
 
 impl Heirs {
@@ -66,7 +66,6 @@ impl Heirs {
         for (peer, named) in self.peers.iter_mut().zip(installed.incarnations()) {
             peer.take_if(|(heir, _)| heir == named);
         }
-        self.needed_since = None;
     }
 
     /// Handles a JOIN whose settings are acceptable. Returns true if it is of a new heir.
@@ -76,11 +75,20 @@ impl Heirs {
         !was_known && self.contains(from)
     }
 
-    /// Handles a header of a process that the configuration does not name.
-    pub(crate) fn on_header(&mut self, now: LocalTime, from: Sender) {
+    /// Handles a header of a process that the configuration does not name, and its `echo` of this one's headers.
+    pub(crate) fn on_header(&mut self, now: LocalTime, from: Sender, echo: Timestamp) {
         if self.contains(from) {
             self.on_join(now, from);
+            let newest = &mut self.echoes[from.server.index()];
+            if echo > newest.unwrap_or_default().0 {
+                *newest = Some((echo, now));
+            }
         }
+    }
+
+    /// When an heir of `server` last showed that it hears this member.
+    pub(crate) fn echoed_at(&self, server: ServerId) -> Option<LocalTime> {
+        self.echoes[server.index()].map(|(_, at)| at)
     }
 
     /// Whether the sender is a known heir.
@@ -93,11 +101,5 @@ impl Heirs {
     pub(crate) fn heard(&self, now: LocalTime, within: Span) -> ServerSet {
         let is_recent = |(_, at): (Incarnation, LocalTime)| now.since(at) <= within;
         ServerSet::all(SERVERS_MAX).filter(|server| self.peers[server.index()].is_some_and(is_recent))
-    }
-
-    /// Records whether heirs are needed, and returns since when.
-    pub(crate) fn needed_since(&mut self, now: LocalTime, are_needed: bool) -> Option<LocalTime> {
-        self.needed_since = are_needed.then(|| self.needed_since.unwrap_or(now));
-        self.needed_since
     }
 }

@@ -127,11 +127,12 @@ impl<W: Copy> Replica<W> {
         if !is_valid || self.refuses_settings(now, from, &join.terms, out) {
             return;
         }
-        if self.state.heirs.on_join(now.local, from) {
+        // An heir that has been promoted, and does not know it yet, has no vote as an heir any more.
+        if !self.is_named(from) && self.state.heirs.on_join(now.local, from) {
             // The change may be waiting for this heir, which first has to know this process.
             self.state.promotion.join_now(now.local);
             self.state.change.send_at(now.local);
-            self.note_restart(from.server);
+            self.state.change.note_restart(self.voter(), from.server);
         }
         self.state.settings_exchange.on_offer(from, &join.terms);
         self.snapshot_sender.finish(from, &mut self.ledger);

@@ -70,17 +70,19 @@ pub enum RemovedRule {
     RemovalNeverStalls,
     /// R-REPAIR: an heir waits for frames from servers that it does not hear (S244).
     PullFromUnheard,
-    /// A member that is stuck in a past epoch calls itself overloaded (S245).
+    /// A member that is stuck behind the others calls itself overloaded (S245, S252).
     OverloadedWhileBehind,
     /// R-HEIR: without a failure timeout, nobody opens a stream (S165).
     ReopenOnlyWithTimeout,
     /// R-DEDUP: an ended session is refused like one that is not valid yet (S166).
     RetryEndedSessions,
-    /// R-FENCE: no change begins while every server is suspected by some accuser (S167).
-    AccusersVeto,
-    /// R-HEIR: a member leads no change that needs the votes of heirs (S168).
+    /// R-LEAD: a server counts on members that it hears, though they do not hear it (S250).
+    CountOneWayLinks,
+    /// R-ONE-MORE: each leader waits anew (S251).
+    PatiencePerLeader,
+    /// R-LEAD: a member leads no change that needs the votes of heirs (S168).
     LeaveItToHeirs,
-    /// R-FENCE: a server that hears no majority takes over a change (S169).
+    /// R-LEAD: a server that hears no majority takes over a change (S169).
     LeadWhileDeaf,
     /// R-CHOOSE: a previously accepted value is not adopted (S10a).
     ForgetAccepted,

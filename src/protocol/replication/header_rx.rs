@@ -21,8 +21,11 @@ impl<W: Copy> Replica<W> {
     /// overtaken).
     #[inline(never)]
     pub(crate) fn on_header(&mut self, now: Now, from: Sender, stamps: Stamps, header: &Header) -> bool {
+        let echoed = header.echo.as_slice().get(self.settings.me.index()).copied().unwrap_or_default();
+        // A later time is that of a predecessor whose clock was ahead. It would pass for an answer to headers yet to be sent.
+        let echo = if echoed <= self.state.heartbeat.last_sent() { echoed } else { Timestamp::default() };
         if !self.is_named(from) || (header.from, header.inc) != (from.server, from.incarnation) {
-            self.state.heirs.on_header(now.local, from);
+            self.state.heirs.on_header(now.local, from, echo);
             return false;
         }
         let writers = self.state.configuration.as_ref().map(Configuration::writers).unwrap_or_default();
@@ -47,15 +50,13 @@ impl<W: Copy> Replica<W> {
             // off and move on to other peers.
             self.streams.live_mut().iter_mut().for_each(|stream| stream.pull_anew(now.local));
         }
-        let echo = header.echo.as_slice().get(self.settings.me.index()).copied().unwrap_or_default();
-        // A later time is that of a predecessor whose clock was ahead. It would pass for an answer to headers yet to be sent.
-        if echo > peer.echoed && echo <= self.state.heartbeat.last_sent() {
+        if echo > peer.echoed {
             (peer.echoed, peer.echoed_at) = (echo, Some(now.local));
         }
         if header.flags.draining {
             self.drain.on_stop_announced(from, self.state.heartbeat.last_sent());
         }
-        self.state.retransmit.on_echoes(from.server, echo, header.echo.as_slice());
+        self.state.retransmit.on_echoes(from.server, echoed, header.echo.as_slice());
         let age = now.clock.since(stamps.received).get().saturating_add(one_way);
         let sent_at = LocalTime::new(now.local.get().saturating_sub(age));
         let clock = header.flags.clock_ok.then_some(stamps.sent);

@@ -205,12 +205,10 @@ fn s166_an_ended_session_is_refused_for_good_though_it_is_of_the_future() {
 /// D and E turn deaf, and then die. Their last word is that they suspect all others.
 #[test]
 fn s167_deaf_accusers_do_not_prevent_a_change() {
-    holds_only_with(RemovedRule::AccusersVeto, |removed| {
-        let mut sim = cluster(5, ON, removed);
-        sim.run(Span::millis(300), |datagram| datagram.to < D);
-        sim.down = vec![D, E];
-        try_order(&mut sim, A, 1, LONG, all).is_some()
-    });
+    let mut sim = cluster(5, ON, None);
+    sim.run(Span::millis(300), |datagram| datagram.to < D);
+    sim.down = vec![D, E];
+    assert!(try_order(&mut sim, A, 1, LONG, all).is_some());
 }
 
 /// C begins a change, turns deaf, and is not heard by A. B restarts. Its heir hears both, so it sees no need to lead.
@@ -239,5 +237,49 @@ fn s169_a_deaf_server_takes_over_no_change() {
         sim.run(LONG, |datagram| datagram.to != C);
         assert!(sim.replicas[C].fence() > 0);
         sim.replicas[C].counters().ballots == 0
+    });
+}
+
+/// E begins a change as it turns deaf, and its disk hangs. D is down, so A needs the heirs of B and C.
+#[test]
+fn s250_a_member_does_not_wait_for_the_disk_of_a_leader_that_cannot_hear_it() {
+    holds_only_with(RemovedRule::CountOneWayLinks, |removed| {
+        let mut sim = cluster(5, IMPATIENT, removed);
+        [B, C].into_iter().for_each(|server| sim.reboot(server));
+        sim.down.push(D);
+        sim.disks[E].is_frozen = true;
+        sim.begin_change(E);
+        try_order(&mut sim, A, 1, Span::millis(900), |datagram| datagram.to != E).is_some()
+    });
+}
+
+/// A and B are a bare majority of heirs. B takes over from A shortly before A's wait ends.
+#[test]
+fn s251_a_new_leader_does_not_begin_the_wait_for_one_more_again() {
+    holds_only_with(RemovedRule::PatiencePerLeader, |removed| {
+        let mut sim = cluster(3, Options { patience: Some(LONG), ..ON }, removed);
+        sim.set_failure_timeout(Span::millis(200));
+        sim.cut_power();
+        sim.down.push(C);
+        assert_eq!(try_order(&mut sim, A, 1, LONG, all), None);
+        assert!([A, B].iter().all(|server| sim.replicas[*server].counters().ballots == 1));
+        try_order(&mut sim, A, 1, Span::millis(100), all).is_some()
+    });
+}
+
+/// D is in touch with C and E, which makes a majority. But E gets no frames, so D never sees one decided.
+#[test]
+fn s252_a_member_that_cannot_deliver_what_others_have_sends_its_clients_away() {
+    holds_only_with(RemovedRule::OverloadedWhileBehind, |removed| {
+        let mut sim = cluster(5, ON, removed);
+        let arrives =
+            |it: &Datagram| (it.to != D || [C, E].contains(&it.from)) && (it.to != E || it.frames().is_empty());
+        assert_eq!(try_order(&mut sim, B, 1, LONG, arrives), Some(1));
+        sim.run(Span::millis(1_100), arrives);
+        assert!(sim.replicas[D].has_quorum(sim.at(D)) && sim.epoch(D) == 0);
+        ask(&mut sim, D, 2);
+        let is_sent_away = matches!(sim.refusals[..], [(2, refused)] if refused.why == Refusal::NoQuorum);
+        assert!(try_order(&mut sim, D, 2, LONG, all).is_some());
+        is_sent_away
     });
 }

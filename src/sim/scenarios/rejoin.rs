@@ -146,11 +146,16 @@ fn s39_nothing_is_delivered_past_a_carried_stream_of_which_the_first_frames_are_
     comes_to_the_same(&mut sim);
 }
 
-/// Without that condition, every incarnation of A' skips the entries it lacks.
+/// Without that condition, every incarnation of A' skips the entries it lacks. It stops itself if the others' headers
+/// happen to name a number that it has given to another entry.
 #[test]
 fn s39_without_it_what_is_lacking_is_passed_over() {
-    assert!(s39(Some(RemovedRule::DeliverPastLacking), 0).1.starts_with('d'));
-    assert!(s39(Some(RemovedRule::DeliverPastLacking), 2).1.starts_with("abd"));
+    for (held, wrong) in [(0, "d"), (2, "abd")] {
+        match std::panic::catch_unwind(|| s39(Some(RemovedRule::DeliverPastLacking), held).1) {
+            Ok(order) => assert!(order.starts_with(wrong), "{order}"),
+            Err(panic) => assert!(panic.downcast_ref::<String>().unwrap().contains("order differs from a majority's")),
+        }
+    }
 }
 
 /// S22. As S39, but E dies too before A' receives B's snapshot: A's old stream was closed by an epoch before the last,

@@ -43,11 +43,6 @@ impl<W: Copy> Replica<W> {
         self.state.failure_detector.last_heard_by(&self.state.peers[server.index()])
     }
 
-    /// How many members are known to suspect `server`, and the union of their suspects.
-    pub(crate) fn suspected_by(&self, server: ServerId) -> (usize, ServerSet) {
-        self.state.failure_detector.suspected_by(server, self.quorum, &self.state.peers)
-    }
-
     /// The peers that do not keep up.
     pub(crate) fn lagging_at(&self, now: LocalTime) -> ServerSet {
         let Some(view) = self.failure_detector_view() else { return ServerSet::EMPTY };

@@ -1,11 +1,10 @@
-//! Connects heirs (`membership::heirs`) to the replica: when one leads a change, what it proposes, whose votes suffice.
+//! Connects heirs (`membership::heirs`) to the replica: whose votes count and suffice, and what they propose.
 
-use ordain_types::{LocalTime, ServerId, ServerSet, Span};
+use ordain_types::{LocalTime, ServerId, ServerSet};
 use ordain_wire::Features;
-use ordain_wire::peer::{Reason, Recovered, SetBack};
+use ordain_wire::peer::{Recovered, SetBack};
 
 use crate::epoch_change::choose::Wishes;
-use crate::membership::heirs::suffice;
 use crate::replica::Replica;
 use crate::replica::events::Event;
 use crate::replica::io::{Now, Outbox, Sender, To};
@@ -79,20 +78,6 @@ impl<W: Copy> Replica<W> {
         self.state.heirs.heard(now.heard, self.timeouts().recent())
     }
 
-    /// Whether a majority is heard, but only with heirs. Otherwise the members promote an heir like any learner.
-    pub(crate) fn are_heirs_needed(&self, now: Now) -> bool {
-        let members = self.members_heard(now).without(self.quorum.me());
-        // One that is named, but has not got this far, may never do so (S241).
-        let can_vote = |server: ServerId| {
-            let peer = &self.state.peers[server.index()];
-            peer.member_of >= Some(self.epoch())
-                || peer.heard_in_future.is_some()
-                || self.settings.omits(RemovedRule::RelyOnMembersBehind)
-        };
-        !self.quorum.is_majority(members.filter(can_vote))
-            && self.quorum.is_majority((members | self.heirs_heard(now)).with(self.quorum.me()))
-    }
-
     /// An heir may have set the timers of a change before it knew a round trip, when it assumed the longest.
     pub(crate) fn rearm_heir(&mut self, now: LocalTime) {
         if self.is_heir() && self.fence() != 0 {
@@ -101,27 +86,13 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// An heir begins a change once it is needed. Returns when to call again.
-    pub(crate) fn poll_heir(&mut self, now: Now) -> LocalTime {
+    /// Records that this process votes as an heir, and whether its disk lets it (R-SAVE).
+    pub(crate) fn poll_heir(&mut self, now: Now) {
+        self.state.change.note_heir(self.quorum.me(), self.incarnation);
         self.state.change.is_removal_stalled = !self.journal.is_on()
             && self.is_syncing_vote()
             && self.overdue_change(now.local).is_some()
             && !self.settings.omits(RemovedRule::RemovalNeverStalls);
-        let change = &self.state.change;
-        let may_lead = !change.has_promised_here() && change.decided().is_none() && !self.journal.withholds_votes();
-        let is_needed = may_lead && self.are_heirs_needed(now);
-        let Some(since) = self.state.heirs.needed_since(now.local, is_needed) else { return LocalTime::NEVER };
-        let (me, heirs) = (self.quorum.me(), self.heirs_heard(now));
-        // A process that has just started may not have heard all members yet.
-        let listen = if self.quorum.is_majority(heirs.with(me)) { 0 } else { self.timeouts().recent().get() };
-        // Its predecessor has ended while it led, so the others go first (S240).
-        let rank = heirs.filter(|heir| heir < me || self.follows(me)).len() as u64;
-        let due = since.plus(Span::new(listen + rank * self.reply_timeout().get()));
-        if now.local < due {
-            return due;
-        }
-        self.promise_own_ballot(now, Reason::Admit);
-        LocalTime::NEVER
     }
 
     /// What to propose if the members that have reported are no majority: the heirs that have reported take over from
@@ -142,9 +113,7 @@ impl<W: Copy> Replica<W> {
     /// R-ONE-MORE: whether the reports or votes of a majority suffice. A bare majority with heirs waits for another
     /// server, unless none that is missing can ever vote.
     pub(crate) fn suffice(&mut self, now: Now, voters: ServerSet, out: &mut impl Outbox<W>) -> bool {
-        let heirs = self.state.change.heirs() & voters;
-        let is_enough = heirs.is_empty() || suffice(self.quorum, voters, heirs);
-        if is_enough || self.state.change.trusts_journals() || self.settings.omits(RemovedRule::NoOneMore) {
+        if self.state.change.suffices(self.voter(), voters) {
             return true;
         }
         let waited = now.local.since(self.state.change.wait_for_one_more(now.local));

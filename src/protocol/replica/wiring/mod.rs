@@ -9,6 +9,7 @@ mod features;
 mod heirs;
 mod instance_loss;
 mod journal;
+mod leader;
 mod reopen;
 mod repair;
 mod requests;

@@ -35,7 +35,6 @@ impl<W: Copy> Replica<W> {
             lagging: self.state.failure_detector.lagging(),
             aside: self.aside(),
             leavers: self.leavers(),
-            left: self.state.left,
             want_stream: if self.wants_open() { asking.with(self.quorum.me()) } else { asking },
         }
     }
@@ -44,13 +43,14 @@ impl<W: Copy> Replica<W> {
         self.state.reopen.wishes(now.local, &self.roster(), &self.promotable(now), self.settings.plant)
     }
 
-    pub(crate) fn reopen_due(&self, now: Now) -> LocalTime {
-        if self.fence() != 0 || self.state.change.decided().is_some() || !self.is_member() {
+    /// When a change on request is due.
+    pub(crate) fn request_due(&self, now: Now) -> LocalTime {
+        if self.fence() != 0 || !self.is_member() {
             return LocalTime::NEVER;
         }
         // Without failure handling no stream is closed, except that an heir may have been promoted without one.
         let lacks_stream = || self.wants_open() && !self.settings.omits(RemovedRule::ReopenOnlyWithTimeout);
-        if (self.bound().is_none() && !lacks_stream()) || self.journal.withholds_votes() {
+        if self.bound().is_none() && !lacks_stream() {
             return LocalTime::NEVER;
         }
         // Every turn asks, and nearly always every server writes and none wants to leave or join.
@@ -58,17 +58,6 @@ impl<W: Copy> Replica<W> {
         if all_write && (self.state.left | self.leavers() | self.aside()).is_empty() {
             return LocalTime::NEVER;
         }
-        let (roster, learners) = (self.roster(), self.promotable(now));
-        self.state.reopen.due(now.local, &roster, &learners, self.reply_timeout(), self.settings.plant)
-    }
-
-    /// Begins a change for what is requested, when it is this server's turn.
-    pub(crate) fn poll_reopen(&mut self, now: Now) {
-        let due = self.reopen_due(now);
-        let reason = if due <= now.local { self.wishes(now).reason() } else { None };
-        self.state.reopen.set_waiting(now.local, due != LocalTime::NEVER && reason.is_none());
-        if let Some(reason) = reason {
-            self.promise_own_ballot(now, reason);
-        }
+        self.state.reopen.due(&self.roster(), &self.promotable(now), self.settings.plant)
     }
 }

@@ -1,0 +1,154 @@
+//! R-LEAD: who leads the next ballot, as a function of what one server knows.
+//!
+//! **Rule.** While a change is needed, the servers stand in a line, and each leads after a wait that grows with its
+//! place. The first does not wait. A server stands in line only if it is in touch with a majority, since any other
+//! ballot would only interrupt those that can succeed.
+//! **Why the servers need not agree on the line.** Paxos is safe whoever leads. A server that wrongly puts another
+//! first loses a timeout, and two that both lead lose a ballot.
+//! **Not here**: the length of a wait (`takeover`), and which changes members request (`reopen`).
+use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
+
+use super::paxos::{Promised, Voter, ballot_above};
+use crate::replica::mutations::RemovedRule;
+
+/// Why a server wants a new ballot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// It has promised one, and acknowledges nothing until the change ends.
+    Unfinished,
+    /// A majority suspects the writer of an open stream.
+    Suspicion,
+    /// Only with heirs is there a majority. Otherwise the members promote an heir like any learner.
+    Heirs,
+    Request,
+}
+
+/// What a server does about the next ballot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Turn {
+    Wait,
+    /// It promises the first ballot of the member that is first in line, which spares that one a PREPARE.
+    Follow(ServerId),
+    /// It leads, after a wait for so many servers before it.
+    Lead(Need, usize),
+}
+
+/// What a server knows of the others.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outlook {
+    pub(crate) voter: Voter,
+    pub(crate) promised: Promised,
+    /// The highest ballot that it has seen.
+    pub(crate) highest: u32,
+    /// A member asks for a change, or a learner for promotion.
+    pub(crate) is_requested: bool,
+    /// The peers of which it hears a member.
+    pub(crate) heard: ServerSet,
+    /// The peers whose member or heir shows that it hears this server. Nobody shows that to an heir, which assumes it.
+    pub(crate) heard_by: ServerSet,
+    /// The peers of which it hears an heir.
+    pub(crate) heirs: ServerSet,
+    /// Members that have not got as far as this epoch, and may never do so (S241).
+    pub(crate) behind: ServerSet,
+    /// Cannot vote because of their disks (R-DISK).
+    pub(crate) no_vote: ServerSet,
+    pub(crate) writers: ServerSet,
+    /// Are slow (R-ASIDE), so that all would wait for them.
+    pub(crate) aside: ServerSet,
+    /// By server, this one included: whom it has last said that it suspects.
+    pub(crate) suspects: [ServerSet; SERVERS_MAX],
+}
+
+impl Outlook {
+    pub(crate) fn turn(&self) -> Turn {
+        let (Some(need), me) = (self.need(), self.voter.quorum.me()) else { return Turn::Wait };
+        let first = self.line().into_iter().min_by_key(|server| self.rank(*server));
+        match first.filter(|first| *first != me && !self.all_heirs().contains(*first)) {
+            Some(first) if need == Need::Suspicion => Turn::Follow(first),
+            _ if self.can_lead() => Turn::Lead(need, self.place()),
+            _ => Turn::Wait,
+        }
+    }
+
+    /// How many servers go before this one. The owner of the promised ballot does, unless it is gone.
+    pub(crate) fn place(&self) -> usize {
+        let (line, me) = (self.line(), self.voter.quorum.me());
+        if !line.contains(me) {
+            return self.voter.quorum.servers();
+        }
+        let has_owner = matches!(self.promised, Promised::To(owner) if !self.is_suspected(owner));
+        usize::from(has_owner) + line.filter(|server| self.rank(server) < self.rank(me)).len()
+    }
+
+    /// This server, and the members and heirs whose votes it can expect.
+    pub(crate) fn in_touch(&self) -> ServerSet {
+        self.members() | self.all_heirs()
+    }
+
+    /// The heirs among those.
+    pub(crate) fn all_heirs(&self) -> ServerSet {
+        let counts = self.voter.is_heir || !self.omits(RemovedRule::LeaveItToHeirs);
+        if counts { self.linked(self.heirs, self.voter.is_heir) } else { ServerSet::EMPTY }
+    }
+
+    fn members(&self) -> ServerSet {
+        self.linked(self.heard, !self.voter.is_heir)
+    }
+
+    fn linked(&self, heard: ServerSet, with_me: bool) -> ServerSet {
+        let peers = if self.omits(RemovedRule::CountOneWayLinks) { heard } else { heard & self.heard_by };
+        if with_me { peers.with(self.voter.quorum.me()) } else { peers }
+    }
+
+    fn need(&self) -> Option<Need> {
+        let quorum = self.voter.quorum;
+        let behind = if self.omits(RemovedRule::RelyOnMembersBehind) { ServerSet::EMPTY } else { self.behind };
+        let needs_heirs = !quorum.is_majority(self.members() - behind - self.no_vote) && !self.all_heirs().is_empty();
+        if self.voter.is_heir && !needs_heirs {
+            None
+        } else if self.promised != Promised::Nothing {
+            Some(Need::Unfinished)
+        } else if !self.voter.is_heir && self.writers.into_iter().any(|writer| self.is_accused(writer)) {
+            Some(Need::Suspicion)
+        } else if needs_heirs {
+            Some(Need::Heirs)
+        } else {
+            self.is_requested.then_some(Need::Request)
+        }
+    }
+
+    fn can_lead(&self) -> bool {
+        (self.voter.quorum.is_majority(self.in_touch()) || self.omits(RemovedRule::LeadWhileDeaf))
+            && !self.no_vote.contains(self.voter.quorum.me())
+    }
+
+    /// The servers that this one expects to lead in their turn. If it is not among them, its turn comes after all.
+    fn line(&self) -> ServerSet {
+        let me = self.voter.quorum.me();
+        let suspects = |a: ServerId, b: ServerId| self.suspects[a.index()].contains(b) && !self.all_heirs().contains(b);
+        (self.in_touch() - self.no_vote).filter(|server| {
+            let is_fit = if server == me { self.can_lead() } else { !suspects(me, server) && !suspects(server, me) };
+            is_fit && !self.is_suspected(server)
+        })
+    }
+
+    /// Members that write and keep up go first. Otherwise the order is that of the next ballots, so it rotates.
+    fn rank(&self, server: ServerId) -> (bool, u32) {
+        let is_first_choice = (self.writers - self.aside - self.all_heirs()).contains(server);
+        (!is_first_choice, ballot_above(self.highest, server, self.voter.quorum))
+    }
+
+    /// Whether a majority suspects the process that votes for `server`. Members suspect an heir's predecessor only.
+    fn is_suspected(&self, server: ServerId) -> bool {
+        self.is_accused(server) && !self.all_heirs().contains(server)
+    }
+
+    fn is_accused(&self, server: ServerId) -> bool {
+        let quorum = self.voter.quorum;
+        quorum.is_majority(quorum.all().filter(|accuser| self.suspects[accuser.index()].contains(server)))
+    }
+
+    fn omits(&self, rule: RemovedRule) -> bool {
+        self.voter.mutation.is(rule)
+    }
+}
