@@ -45,6 +45,8 @@ pub(crate) mod drain;
 pub(crate) mod history;
 mod install;
 pub(crate) mod leader;
+#[cfg(test)]
+mod model;
 pub(crate) mod paxos;
 mod prepare;
 pub(crate) mod reopen;

@@ -1,5 +1,5 @@
 //! One run of single-decree Paxos, as one server's acceptor, proposer and learner. It makes every decision of the run
-//! from its arguments alone.
+//! from its arguments alone, so `model` can explore it exhaustively.
 //!
 //! **Invariants**, asserted in release: the promised ballot only rises; an epoch has one next configuration.
 //! **Limits**: one report and one vote per server.
@@ -116,7 +116,7 @@ pub struct Ballots {
 }
 
 /// The highest ballot that a server has accepted (0 if none), and the digest of its value.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Vote {
     ballot: u32,
     digest: u64,
@@ -131,6 +131,7 @@ impl Votes<'_> {
 
 /// The state of the change to the next configuration. Every epoch begins with a new one.
 #[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
 pub(crate) struct Change {
     /// The highest ballot promised; 0 if none, and only then may frames be acknowledged.
     promised: u32,
@@ -609,6 +610,21 @@ impl fmt::Display for Change {
         let pending = self.pending.map(|(pending, _)| pending.ballot);
         write!(f, "promised {promised} seen {highest_seen} led {led} reports {reports:?} chosen {chosen} ")?;
         write!(f, "proposed {is_proposed} accepted {accepted:?} pending {pending:?} votes {votes:?} decided {decided}")
+    }
+}
+
+/// What tells two states apart in `model`: all that a later decision may depend on.
+#[cfg(test)]
+impl core::hash::Hash for Change {
+    fn hash<H: core::hash::Hasher>(&self, state: &mut H) {
+        let ballot = |proposal: &Proposal| (proposal.ballot, proposal.digest);
+        (self.promised, self.highest_seen, self.orphan, self.has_promised_here()).hash(state);
+        (self.accepted.as_ref().map(ballot), self.pending.as_ref().map(|(pending, _)| ballot(pending))).hash(state);
+        (self.votes, &self.fetched, self.decided(), self.heirs().bits(), self.trusts_journals).hash(state);
+        (self.led != 0, self.is_leading().then_some((self.chosen(), self.is_proposed))).hash(state);
+        for report in self.reports.iter().filter(|_| self.needs_value()) {
+            report.as_ref().map(|it| (it.lens, it.max_ts, it.suspects, &it.accepted)).hash(state);
+        }
     }
 }
 
