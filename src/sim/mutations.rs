@@ -189,7 +189,7 @@ caught! {
     #[ignore = "long"]
     s10_accepted_values_forgotten: ForgetAccepted, All, 1_000, "R-CHOOSE", "a new value";
     s10_lower_ballots_accepted: TakeLowerBallots, All, 1_000, "R-AGREE", "behind the fence";
-    s10_too_few_reports: TooFewReports, All, 500, "I5", "has base";
+    s10_too_few_reports: TooFewReports, All, 500, "R-CHOOSE", "proposes a new value";
     #[ignore = "long"]
     s10_ballots_added_up: AddUpBallots, All, 600, "R-LEARN", "no ballot";
     s11_s12_a_predecessor_resumed_after_a_snapshot: ResumePlace, All, 50, "I11", "has ended";
