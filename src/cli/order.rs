@@ -247,7 +247,8 @@ fn explained(error: SendError, args: &Args, tx: TxId, token: Option<RetryToken>)
                 (Some(given), _) => instance::differs(given, running),
                 (None, Some(token)) => Error::no(format!(
                     "--retry-token is of instance {}, but the cluster runs instance {running}. Check the token. If it is \
-                     right, the cluster began a new order, in which that attempt has no place: ask without --retry-token",
+                     right, the cluster began a new order or runs another restore. Only if the participants do not have \
+                     the transaction, ask without --retry-token",
                     token.instance()
                 )),
                 (None, None) => error.into(),
@@ -259,11 +260,7 @@ fn explained(error: SendError, args: &Args, tx: TxId, token: Option<RetryToken>)
 
 /// The command as it was typed, with the id and the token if it had none, quoted for a shell.
 fn retry_command(typed: impl Iterator<Item = OsString>, args: &Args, tx: TxId, token: RetryToken) -> String {
-    let quoted = |word: OsString| {
-        let word = word.to_string_lossy();
-        let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./,:=@".contains(c));
-        if is_plain { word.into_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
-    };
+    let quoted = |word: OsString| out::quoted(&word.to_string_lossy());
     let tx = args.tx.is_none().then(|| format!("--tx {tx}"));
     let token = args.retry_token.is_none().then(|| format!("--retry-token {token}"));
     typed.map(quoted).chain(token).chain(tx).collect::<Vec<_>>().join(" ")

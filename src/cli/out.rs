@@ -86,6 +86,12 @@ fn write_stdout(text: &str) -> Result<(), Broken> {
     Ok(stdout.flush()?)
 }
 
+/// A word of a command, as a shell takes it.
+pub(super) fn quoted(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./,:=@".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
 /// Fills lines of at most `width` characters with `words`. A longer word gets a line of its own.
 pub(super) fn wrap(words: impl Iterator<Item = impl AsRef<str>>, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();

@@ -7,6 +7,20 @@
 
 use ordain_types::{Instance, SERVERS_MAX, ServerId, majority_of};
 
+/// What a sender is told of an instance that does not name the sender's own among its ancestors.
+pub(crate) struct OtherOrder(pub(crate) Instance);
+
+impl std::fmt::Display for OtherOrder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "the cluster began a new order (instance {}), or runs another restore: earlier places and retry tokens may be \
+             void. Reconcile the participants, and send again only what they do not have",
+            self.0
+        )
+    }
+}
+
 /// The instance that each server named last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]

@@ -227,6 +227,22 @@ impl Ancestry {
         Self(cuts)
     }
 
+    /// This ancestry with a branch that is no ancestor: an instance whose order is this one's up to `cut`, and no further.
+    /// It comes first, so that no ancestor's way to the present leads through it. If there is no room, the oldest goes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_branch(&self, branch: Instance, cut: OrderNo) -> Self {
+        let kept = &self.cuts()[usize::from(self.0.len() == CUTS_MAX)..];
+        kept.iter().fold(Self::default().then(Cut::new(branch, cut, false)), |all, cut| all.then(*cut))
+    }
+
+    /// The last number that two instances share by their ancestries; `None` if they are not related.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shared_with(&self, other: &Self) -> Option<OrderNo> {
+        self.cuts().iter().filter_map(|cut| Some(other.cut_of(cut.parent)?.order.min(cut.order))).max()
+    }
+
     pub(super) const fn len(&self) -> usize {
         1 + self.0.len() * CUT_LEN
     }

@@ -117,7 +117,10 @@ impl fmt::Display for QueryError {
             Self::Overloaded(server) => write!(f, "server {server} has too many readers; try another, or retry later"),
             Self::Gone { from } => write!(f, "past retention: records are available from {from} on"),
             Self::InstanceChanged(instance) => {
-                write!(f, "the cluster began a new order (instance {instance}): what was read before is void")
+                write!(
+                    f,
+                    "the cluster began a new order (instance {instance}), or was restored: what was read before may be void"
+                )
             }
             Self::Version { server, version } => {
                 write!(f, "server {server} uses wire version {version}, this client {VERSION}")

@@ -12,6 +12,7 @@ use ordain_wire::auth::PrincipalKey;
 use ordain_wire::{DropReason, PAYLOAD_DEFAULT, Participants};
 
 use super::Loss;
+use crate::instance_quorum::OtherOrder;
 use crate::retry_token::RetryToken;
 use crate::trace::{Earlier, Line, Outcome, Part};
 
@@ -142,10 +143,7 @@ impl fmt::Display for SubmitError {
         match self {
             Self::Full => write!(f, "too many requests are in flight; try again when one has ended"),
             Self::NoSession => write!(f, "no session is open yet"),
-            Self::InstanceChanged(instance) => write!(
-                f,
-                "the cluster began a new order (instance {instance}): earlier places are void; call accept_instance first"
-            ),
+            Self::InstanceChanged(instance) => write!(f, "{}; call accept_instance first", OtherOrder(*instance)),
             Self::Participants { got, most } => write!(f, "{got} participants; 1 to {most} are allowed"),
             Self::Depth { got } => write!(f, "history depth {got}; the maximum is {HISTORY_MAX}"),
         }

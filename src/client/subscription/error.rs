@@ -14,8 +14,9 @@ use ordain_wire::data::cursor::CursorId;
 /// returned. The position stays as it is, and a later call tries again, except after `BeyondCut` and `RolledBack`.
 #[non_exhaustive]
 pub enum SubscriptionError {
-    /// The cluster runs another instance than the position's, so its numbers mean other transactions. Check the
-    /// addresses. If the cluster began a new order, start again from [`Position::START`](crate::Position::START).
+    /// The cluster runs another instance than the position's, and does not show that it has the transaction there. Check
+    /// the addresses. After a restore, take the participant back to a bookmark that is accepted. Only if the cluster began
+    /// a new order, begin again at [`Position::START`](crate::Position::START), with an empty participant.
     OtherInstance {
         /// The position's instance.
         expected: Instance,
@@ -125,6 +126,16 @@ fn write_servers(f: &mut fmt::Formatter<'_>, count: usize) -> fmt::Result {
     write!(f, "{count} server addresses: list each of the cluster's 1 to {SERVERS_MAX} servers once")
 }
 
+fn write_other_instance(f: &mut fmt::Formatter<'_>, expected: Instance, running: Instance) -> fmt::Result {
+    write!(
+        f,
+        "the position is of instance {expected}, but the cluster runs instance {running}, which does not show that \
+         it has the transaction there; check the addresses. If the cluster was restored, take the participant \
+         back, with its effects, to an earlier bookmark that is accepted (`ordain status --details` shows the \
+         cut). If it began a new order, only an empty participant may read that"
+    )
+}
+
 fn write_silence(f: &mut fmt::Formatter<'_>, silence: Span, is_stalled: bool) -> fmt::Result {
     let seconds = std::time::Duration::from_nanos(silence.get()).as_secs_f64();
     write!(f, "no server has served the subscription for {seconds:.1} s: ")?;
@@ -139,11 +150,7 @@ fn write_silence(f: &mut fmt::Formatter<'_>, silence: Span, is_stalled: bool) ->
 impl fmt::Display for SubscriptionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::OtherInstance { expected, running } => write!(
-                f,
-                "the position is of instance {expected}, but the cluster runs instance {running}; check the addresses, \
-                 and if the cluster began a new order, reconcile the participants and subscribe from the start"
-            ),
+            Self::OtherInstance { expected, running } => write_other_instance(f, *expected, *running),
             Self::BeyondCut { position, cut, running } => write!(
                 f,
                 "the cluster was restored as instance {running} from {cut}, and position {position} is beyond it; take \

@@ -524,7 +524,11 @@ impl Machine {
         match message {
             // Such a server does not say whether it continues the subscription's instance.
             ToClient::Refused(refused) if !is_wrong_instance(message) => self.on_refusal(server, refused),
-            // An ancestor that still runs refuses the subscription. All else from it is late.
+            // An ancestor that still runs refuses the subscription, or takes it for another restore's.
+            ToClient::History(it) if self.inherited.0.has(instance) && it.ancestry().has(self.instance) => {
+                self.on_obstacle(server, Obstacle::OtherInstance(instance));
+            }
+            // All else from it is late.
             _ if self.inherited.0.has(instance) && !is_wrong_instance(message) => {}
             ToClient::History(history) => self.on_history(server, instance, history),
             _ if instance != self.instance && instance != Instance::NONE => {

@@ -13,6 +13,7 @@ use ordain_wire::client::Fault;
 
 use crate::cluster::SessionRefusals;
 use crate::human;
+use crate::instance_quorum::OtherOrder;
 use crate::sans_io::{SubmitError, Verdict};
 
 /// Why a client could not be created.
@@ -192,7 +193,7 @@ impl fmt::Display for OrderError {
                  `send` and `next_sent` give the precise reason"
             ),
             Self::InstanceChanged(instance) => {
-                write!(f, "the cluster began a new order (instance {instance}): earlier places are void")
+                write!(f, "{}", OtherOrder(*instance))
             }
             Self::Version { server, version } => {
                 write!(f, "server {server} uses wire version {version}, this client {VERSION}")

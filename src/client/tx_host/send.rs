@@ -178,13 +178,15 @@ impl fmt::Display for SendError {
             ),
             Self::BeyondCut { cut, running } => write!(
                 f,
-                "the cluster was restored as instance {running} from {cut}, where this transaction is not known; any \
-                 place beyond the cut is lost: reconcile the participants, then send with a new client and a new token"
+                "the cluster was restored as instance {running} from {cut}, and this transaction has no place up to \
+                 there; any place beyond the cut is lost: undo those at the participants, then send it with a new \
+                 client, a new token and the same id"
             ),
             Self::RolledBack { seen, .. } => write!(
                 f,
                 "the cluster was rolled back: it lacks the transaction that had order number {seen}; alert an operator, \
-                 reconcile the participants, then send with a new client and a new token"
+                 and reconcile the participants. Only if they do not have this transaction, send it with a new client, \
+                 a new token and the same id"
             ),
             Self::Submit(error) => write!(f, "{error}"),
             Self::Order(error) => write!(f, "{error}"),

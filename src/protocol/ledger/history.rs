@@ -6,7 +6,7 @@
 //! **Limits**: a lost landmark passes once the transaction that took its number is forgotten.
 
 use ordain_types::{Cut, Instance, NodeId, OrderNo, ParticipantSeq, TxId};
-use ordain_wire::history::{Ancestry, Fit, History, Landmark};
+use ordain_wire::history::{Ancestry, CUTS_MAX, Fit, History, Landmark};
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::TransactionView;
 
@@ -32,6 +32,31 @@ impl Ledger {
     /// Makes this ledger of `parent` the first state of a successor. The cut is its last number.
     pub fn succeed(&mut self, parent: Instance, is_lossless: bool) {
         self.ancestry = self.ancestry.then(Cut::new(parent, self.last_order(), is_lossless));
+    }
+
+    /// Records where the order of a related instance, which is given up for this one, parts from this one's. So do the
+    /// instances that only it continues. Ancestors are never pushed out for them.
+    pub(crate) fn note_branch(&mut self, branch: Instance, its: &Ancestry) {
+        let Some(shared) = self.ancestry.shared_with(its) else { return };
+        for cut in its.then(Cut::new(branch, shared, false)).cuts().iter().rev() {
+            if !self.ancestry.has(cut.parent) && self.ancestry.cuts().len() < CUTS_MAX {
+                self.ancestry = self.ancestry.with_branch(cut.parent, cut.order.min(shared));
+            }
+        }
+    }
+
+    /// The last number that a reader of another instance is known to share with this ledger. For an instance that the
+    /// ancestry lacks, such as another restore's, the reader's own transaction is the proof: it must be here, and from
+    /// before this instance began. One from later shows a descendant, whose readers must not come back.
+    #[must_use]
+    pub fn cut_for_reader(&self, instance: Instance, participant: Option<NodeId>, seen: Seen) -> Option<Cut> {
+        let (Seen { seq, landmark }, began) = (seen, self.ancestry.parent()?.order);
+        self.ancestry.cut_of(instance).or_else(|| {
+            let lookup = participant.map_or(Lookup::Order(landmark.order), |id| Lookup::Participant(id, seq));
+            let own = || self.landmark(landmark.order).or_else(|| Some(self.first_from(lookup)?.1));
+            let is_shared = landmark != Landmark::NONE && landmark.order <= began && own() == Some(landmark);
+            is_shared.then(|| Cut::new(instance, landmark.order, false))
+        })
     }
 
     /// The reply to a client that has named this landmark.
@@ -91,6 +116,11 @@ impl Ledger {
         self.records.find(tx).is_some_and(|order| order <= last)
     }
 
+    /// Whether ids are forgotten that a transaction may have had, if its place is after `since` and at or before `last`.
+    pub(crate) fn has_forgotten_between(&self, since: OrderNo, last: OrderNo) -> bool {
+        since < last && since.next() < self.ids_from()
+    }
+
     /// Whether a number of a participant's sequence was given at or before a cut. In doubt, only if nothing was lost.
     fn is_within(&self, id: NodeId, seq: ParticipantSeq, cut: Cut) -> bool {
         let (last, order) = self.participant(id).unwrap_or_default();
@@ -126,7 +156,6 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use ordain_types::{Principal, RequestNo, SessionId, Timestamp};
-    use ordain_wire::history::CUTS_MAX;
 
     use super::*;
     use crate::ledger::{Command, Entry, Limits, Participants, SnapshotLoader};
@@ -177,6 +206,42 @@ mod tests {
                 assert_eq!(fits, [Fit::Held, Fit::Held, Fit::BeyondCut, Fit::BeyondCut], "{ms}");
             }
         }
+    }
+
+    #[test]
+    fn a_reader_of_another_restore_is_judged_where_the_two_orders_part() {
+        let [parent, sibling, nephew] = [7, 8, 9].map(Instance::new);
+        let [mut early, mut late] = [(); 2].map(|()| small());
+        let shared = [&mut early, &mut late].map(|ledger| order(ledger, 1, 1))[0];
+        assert_eq!(late.cut_for_reader(sibling, Some(ME), shared), None, "a parent serves no reader of its successor");
+        order(&mut late, 2, 1);
+        [&mut early, &mut late].into_iter().for_each(|ledger| ledger.succeed(parent, false));
+        let (apart, own) = (order(&mut early, 10, 1), order(&mut late, 20, 1));
+        let cuts = |ledger: &Ledger, of| {
+            [shared, apart, own].map(|seen| Some(ledger.cut_for_reader(of, Some(ME), seen)?.order.get()))
+        };
+        assert_eq!(cuts(&late, sibling), [Some(1), None, None]);
+
+        early.succeed(sibling, true);
+        late.note_branch(nephew, early.ancestry());
+        for of in [sibling, nephew] {
+            assert_eq!(cuts(&late, of), [Some(1); 3]);
+            let fits = [shared, apart].map(|seen| late.fit_of_reader(Some(ME), seen, late.ancestry().cut_of(of)));
+            assert_eq!(fits, [Fit::Held, Fit::BeyondCut]);
+        }
+        let loss = late.ancestry().first_loss(parent, OrderNo::new(0));
+        assert_eq!([loss, late.ancestry().parent()], [Some(Cut::new(parent, OrderNo::new(2), false)); 2]);
+    }
+
+    #[test]
+    fn an_id_is_called_unknown_at_a_cut_only_if_none_that_it_could_have_is_forgotten() {
+        let mut ledger = small();
+        for ms in 1..=20 {
+            order(&mut ledger, ms, 1);
+        }
+        let forgotten = |(since, cut)| ledger.has_forgotten_between(OrderNo::new(since), OrderNo::new(cut));
+        assert_eq!(ledger.ids_from().get(), 13);
+        assert_eq!([(11, 20), (12, 20), (4, 5), (5, 5)].map(forgotten), [true, false, true, false]);
     }
 
     #[test]

@@ -139,7 +139,7 @@ impl<W: Copy> Replica<W> {
         &mut self,
         now: Now,
         request: &Request<'_>,
-        landmark: Landmark,
+        (since, landmark): (Option<OrderNo>, Landmark),
         waiter: W,
         out: &mut impl Outbox<W>,
     ) -> bool {
@@ -150,7 +150,9 @@ impl<W: Copy> Replica<W> {
             if self.ledger.has_place_through(request.tx, landmark.order) {
                 return true;
             }
-            RefusedMessage::BEYOND_CUT
+            // A forgotten id may have a place before the cut, which no reconciliation takes back.
+            let is_unsure = since.is_some_and(|since| self.ledger.has_forgotten_between(since, landmark.order));
+            if is_unsure { 0 } else { RefusedMessage::BEYOND_CUT }
         } else {
             let fit = self.ledger.fit(landmark);
             let is_unsure = self.note_fit(now, landmark, fit);

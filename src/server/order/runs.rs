@@ -60,7 +60,7 @@ fn submit_part(
         return 0;
     }
     if let Some(&landmark) = slot.landmark() {
-        if !replica.check_landmark(now, &{ *head }, landmark, waiter, out) {
+        if !replica.check_landmark(now, &{ *head }, (slot.since, landmark), waiter, out) {
             return 0;
         }
         if landmark == Landmark::only_through(landmark.order) {

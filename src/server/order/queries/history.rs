@@ -2,7 +2,7 @@
 //!
 //! **Invariants**: such a reader gets no transaction and no subscription, and its acknowledgement frees nothing.
 //! **Not here**: the verdict (`protocol::ledger`).
-use ordain_types::{Cut, updated};
+use ordain_types::{Cut, Instance, NodeId, updated};
 use ordain_wire::data::read::{Cursor, Transactions};
 use ordain_wire::history::{Fit, Landmark};
 use ordain_wire::records::Lookup;
@@ -11,9 +11,19 @@ use super::pages::end_of;
 use super::{Readers, Source};
 use crate::messages::{QuerySlot, Reading};
 
-/// The cut of the ancestor that a reader names, if that reader can follow a successor.
-pub(super) fn cut_for(source: Source<'_>, slot: &QuerySlot) -> Option<Cut> {
-    slot.seen.and(source.ledger.ancestry().cut_of(slot.instance))
+/// The participant whose sequence a request is about; `None` for the whole order.
+fn participant_of(reading: Reading, of: Option<Lookup>) -> Option<NodeId> {
+    match (reading, of) {
+        (Reading::Backlog(backlog), _) => backlog.subject().participant(),
+        (_, Some(Lookup::Participant(id, _))) => Some(id),
+        _ => None,
+    }
+}
+
+/// How far a reader of another instance shares this one's order, if that reader can follow a successor.
+pub(super) fn cut_for(source: Source<'_>, slot: &QuerySlot, of: Option<Lookup>) -> Option<Cut> {
+    let seen = slot.seen.filter(|_| ![Instance::NONE, source.standing.instance].contains(&slot.instance))?;
+    source.ledger.cut_for_reader(slot.instance, participant_of(slot.reading?, of), seen)
 }
 
 impl Readers {
@@ -30,14 +40,12 @@ impl Readers {
         slot: &QuerySlot,
         of: Option<Lookup>,
     ) -> bool {
-        let (Some(seen), Some(reading), cut) = (slot.seen, slot.reading, cut_for(source, slot)) else { return false };
-        let participant = match (reading, of) {
-            (Reading::Subscribe(subscribe), _) if subscribe.cancel => return false,
-            (Reading::Backlog(backlog), _) => backlog.subject().participant(),
-            (_, Some(Lookup::Participant(id, _))) => Some(id),
-            _ => None,
-        };
-        let fit = source.ledger.fit_of_reader(participant, seen, cut);
+        let (Some(seen), Some(reading)) = (slot.seen, slot.reading) else { return false };
+        if matches!(reading, Reading::Subscribe(subscribe) if subscribe.cancel) {
+            return false;
+        }
+        let cut = cut_for(source, slot, of);
+        let fit = source.ledger.fit_of_reader(participant_of(reading, of), seen, cut);
         if cut.is_none() {
             if fit == Fit::Held {
                 return false;
@@ -55,7 +63,17 @@ impl Readers {
             let head = updated!(Transactions::default(), id, from, next = from, end, spent);
             self.pager.send_transactions(source, link, slot.reply, head);
         } else {
-            self.pager.send_history(source, link, slot.reply, &source.ledger.history_for(seen.landmark, fit));
+            // A reader follows only an instance whose ancestry names its own.
+            let known = source.ledger.ancestry();
+            let branch = cut.filter(|cut| !known.has(cut.parent));
+            let ancestry = branch.map_or(*known, |cut| known.with_branch(cut.parent, cut.order));
+            self.pager.send_history(
+                source,
+                link,
+                slot.reply,
+                &source.ledger.history_for(seen.landmark, fit),
+                &ancestry,
+            );
         }
         true
     }

@@ -285,12 +285,6 @@ impl Readers {
     /// Handles one request, or returns why not.
     fn serve(&mut self, source: Source<'_>, link: usize, slot: &QuerySlot, now: LocalTime) -> Option<Refused> {
         let (reply, reading) = (slot.reply, slot.reading?);
-        let expected = history::cut_for(source, slot).map_or(slot.instance, |_| source.standing.instance);
-        if let Some(refused) = source.standing.refusal(expected)
-            && !matches!(reading, Reading::Backup(_))
-        {
-            return Some(refused);
-        }
         let lookup = match reading {
             Reading::Query(query) => Some(query.lookup),
             Reading::Read(read) => Some(read.query.lookup),
@@ -298,6 +292,12 @@ impl Readers {
             Reading::Subscribe(subscribe) => Some(subscribe.lookup()),
             Reading::Backlog(_) | Reading::Backup(_) => None,
         };
+        let expected = history::cut_for(source, slot, lookup).map_or(slot.instance, |_| source.standing.instance);
+        if let Some(refused) = source.standing.refusal(expected)
+            && !matches!(reading, Reading::Backup(_))
+        {
+            return Some(refused);
+        }
         if let Some(lookup) = lookup.filter(|of| !self.rules.allowed.permits(reply.principal, *of, source.ledger)) {
             let id = if let Lookup::Participant(id, _) = lookup { Some(id) } else { None };
             self.denials.note(now, reply.principal, reply.address, Why::Lacks(Right::Read, id));

@@ -9,7 +9,7 @@ use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::Refused;
 use ordain_wire::data::read::{Cursor, Read, Transactions};
 use ordain_wire::encryption::NONCE_LEN;
-use ordain_wire::history::History;
+use ordain_wire::history::{Ancestry, History};
 use ordain_wire::records::{Lookup, Page, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RECORDS_HEAD_LEN, RecordsWriter};
 use ordain_wire::transaction::transaction_len;
 use ordain_wire::{BodyWriter, PAYLOAD_MIN, body_max};
@@ -111,10 +111,17 @@ impl Pager {
         reply.is_ok() && pushed.is_ok()
     }
 
-    pub(super) fn send_history(&mut self, source: Source<'_>, link: usize, to: Reply, history: &History) {
+    pub(super) fn send_history(
+        &mut self,
+        source: Source<'_>,
+        link: usize,
+        to: Reply,
+        history: &History,
+        ancestry: &Ancestry,
+    ) {
         self.send(source, link, to, |slot, _| {
             let mut body = BodyWriter::new(slot);
-            let fits = history.put(&mut body, source.ledger.ancestry());
+            let fits = history.put(&mut body, ancestry);
             debug_assert!(fits.is_ok(), "a HISTORY fits every slot");
             body.len()
         });
