@@ -17,12 +17,13 @@ pub(super) const HELP: &str = "Examples:
 
 Of the newest source, it prints the transactions as `ordain query stream` does: first those that only backlogs still hold, \
 then all retained ones. The registrations follow, as from `ordain participant list`. What each source holds, and what could \
-not be read, goes to stderr. A damaged journal is read up to the damage.
+not be read, goes to stderr. Of a damaged journal, it reads the newest whole checkpoint and what \
+follows that, up to the next damage.
 
 Exit status: 0 done; 1 a source is damaged, or none has a state; 2 usage, or unreadable; 77 permission.";
 
 pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<ExitCode, Error> {
-    let Sources { remains, is_whole, .. } = Sources::read(paths)?;
+    let Sources { remains, is_whole, .. } = Sources::read(paths, None, None)?;
     let (ledger, retained_from) = (remains.ledger(), remains.ledger().retained_from());
     let (backlogs, mut older): (Vec<_>, _) = (ledger.backlogs().collect(), BTreeMap::new());
     for backlog in &backlogs {

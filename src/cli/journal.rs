@@ -3,13 +3,14 @@
 //! **Invariants**: it changes nothing, and needs neither the configuration nor the key.
 //! **Not here**: the format, and what counts as damage ([`ordain_journal`]).
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use ordain_journal::{Damage, Dir, Found, Journal, JournalError};
+use ordain_journal::{Damage, Found, JournalError};
+use ordain_server::startup::holding::Holding;
 
-use super::restore::sources::{extent, journal_in, read_file};
+use super::backup::file;
+use super::restore::sources::extent;
 use super::{Error, Status, export, out};
 
 const EXAMPLES: &str = "Examples:
@@ -17,9 +18,10 @@ const EXAMPLES: &str = "Examples:
   ordain journal check /var/lib/ordain/journal --json
 
 A torn tail is a last write that a crash interrupted. No vote depended on it, so the journal is still whole. A damaged \
-journal has lost data that was synced. An old copy of a journal looks whole, too.
+journal has lost data that was synced. An old copy looks whole, unless it lies in a state directory whose file \
+`lineage` shows its age.
 
-Exit status: 0 whole; 1 damaged, no journal, or no complete checkpoint; 2 usage, or unreadable; 77 permission.";
+Exit status: 0 whole; 1 damaged, outdated, no journal, or no complete checkpoint; 2 usage, or unreadable; 77 permission.";
 
 /// A running server may reuse a file while it is being read.
 const ATTEMPTS: u32 = 5;
@@ -36,7 +38,7 @@ enum Command {
     /// Verify a journal or a backup, and show what it holds; changes nothing
     #[command(after_help = EXAMPLES)]
     Check {
-        /// A journal directory, a state directory, a journal that was moved aside, or a backup
+        /// A journal directory, a state directory, a journal that was moved aside, or a backup; - is standard input
         dir: PathBuf,
         /// Print one JSON object
         #[arg(long)]
@@ -45,7 +47,7 @@ enum Command {
     /// Print the transactions, backlogs and registrations of a journal or a backup; changes nothing
     #[command(after_help = export::HELP)]
     Export {
-        /// Journal directories, state directories, journals that were moved aside, or backups
+        /// Journal directories, state directories, journals that were moved aside, or backups; - is standard input
         #[arg(value_name = "SOURCE", required = true)]
         sources: Vec<PathBuf>,
         /// Print one JSON object a line
@@ -54,7 +56,7 @@ enum Command {
     },
 }
 
-/// The output of `--json`. Of a damaged journal, the numbers describe what precedes the damage.
+/// The output of `--json`. Of a damaged journal, the numbers describe what can be salvaged.
 #[derive(Debug, serde::Serialize)]
 struct Report {
     dir: String,
@@ -72,6 +74,8 @@ struct Report {
     records: u64,
     torn_tail_bytes: u64,
     damage: Option<String>,
+    /// Its server has had a newer journal.
+    outdated: bool,
 }
 
 #[derive(Debug, serde::Serialize)]
@@ -85,13 +89,10 @@ struct Checkpoint {
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     let (dir, json) = match &args.command {
         Command::Export { sources, json } => return export::run(sources, *json),
-        Command::Check { dir, json } if dir.is_file() => return check_backup(dir, *json),
-        Command::Check { dir, json } => (&journal_in(dir), json),
+        Command::Check { dir, json } if file::is_file(dir) => return check_backup(dir, *json),
+        Command::Check { dir, json } => (dir, json),
     };
-    let report = inspect(dir).map_err(|error| match &error {
-        JournalError::Io { cause, .. } if cause.kind() == io::ErrorKind::PermissionDenied => Error::permission(error),
-        _ => Error::usage(error),
-    })?;
+    let report = inspect(dir)?;
     if *json {
         out::line(serde_json::to_string(&report).expect("numbers and strings"))?;
     } else if report.files == 0 {
@@ -107,13 +108,19 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     Ok(if report.whole { Status::Done } else { Status::No }.into())
 }
 
-fn check_backup(file: &Path, json: bool) -> Result<ExitCode, Error> {
-    let (header, remains) = read_file(file)?;
+fn check_backup(path: &Path, json: bool) -> Result<ExitCode, Error> {
+    let (header, remains) = match file::read(path) {
+        Err(damage) if json && damage.status() == Status::No => {
+            out::line(serde_json::json!({"whole": false, "damage": damage.to_string()}))?;
+            return Err(damage);
+        }
+        read => read?,
+    };
     if json {
         let (instance, last) = (header.instance.to_string(), remains.ledger().last_order().get());
         out::line(serde_json::json!({"whole": true, "instance": instance, "checkpoint": {"last_order": last}}))?;
     } else {
-        out::line(format_args!("{}: whole; {}", file.display(), extent(&remains)))?;
+        out::line(format_args!("{}: whole; {}", path.display(), extent(&remains)))?;
     }
     Ok(Status::Done.into())
 }
@@ -121,26 +128,29 @@ fn check_backup(file: &Path, json: bool) -> Result<ExitCode, Error> {
 fn inspect(dir: &Path) -> Result<Report, JournalError> {
     let mut attempts = 0;
     loop {
-        let (storage, in_use) = Dir::open_read_only(dir)?;
-        let found = Journal::inspect(storage, |_, _| {}).map(|journal| *journal.found());
+        let report = Holding::at(dir).map(|holding| Report::new(&holding));
         attempts += 1;
-        if !in_use || attempts == ATTEMPTS || found.as_ref().is_ok_and(|found| damage(found, in_use).is_none()) {
-            return found.map(|found| Report::new(dir, &found, in_use));
+        if attempts == ATTEMPTS || report.as_ref().is_ok_and(|report| !report.in_use || report.damage.is_none()) {
+            return report;
         }
     }
 }
 
 /// While a server writes, later blocks appear behind what was the end a moment ago. They prove nothing.
 fn damage(found: &Found, in_use: bool) -> Option<Damage> {
-    found.damage.filter(|damage| !(in_use && matches!(damage, Damage::LostBlock { .. })))
+    found.old_damage.or(found.damage).filter(|damage| !(in_use && matches!(damage, Damage::LostBlock { .. })))
 }
 
 impl Report {
-    fn new(dir: &Path, found: &Found, in_use: bool) -> Self {
+    fn new(holding: &Holding) -> Self {
+        let own = &holding.journals[holding.own()];
+        let (dir, found, in_use) = (own.journal.path(), own.journal.found(), own.is_in_use);
+        let outdated = !in_use && found.damage.is_none() && holding.lineage.outdates(&own.journal);
         let (damage, contents) = (damage(found, in_use), found.checkpoint);
         Self {
             dir: dir.display().to_string(),
-            whole: damage.is_none() && contents.is_some(),
+            whole: damage.is_none() && contents.is_some() && !outdated,
+            outdated,
             in_use,
             server: found.server,
             instance: contents.and_then(|contents| contents.instance).map(|instance| instance.to_string()),
@@ -166,6 +176,9 @@ impl Report {
         let verdict = match (&self.damage, checkpoint) {
             (Some(damage), _) => format!("DAMAGED: {damage}. Check the disk, and do not put a backup in its place"),
             (None, None) => "not whole: without a complete checkpoint there is nothing to recover".to_owned(),
+            (None, Some(_)) if self.outdated => {
+                "OUTDATED: by the file `lineage`, its server has had a newer one".to_owned()
+            }
             (None, Some(_)) if self.in_use => "whole, as far as it was read".to_owned(),
             (None, Some(_)) => "whole".to_owned(),
         };

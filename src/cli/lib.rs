@@ -19,6 +19,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _};
 use ordain_stats::commit::Commit;
 
+use self::restore::install as install_successor;
+
 mod backup;
 pub mod config;
 mod core_dumps;
@@ -112,6 +114,8 @@ commands! {
         Backup(backup),
         /// Go on from a backup or a surviving journal, or change the number of servers
         Restore(restore),
+        /// Give this host's server the successor that `ordain restore --out` has written
+        InstallSuccessor(install_successor),
         /// After an instance is lost: let this host's server help to form a new one
         NewInstance(new_instance),
         /// Check how this host is tuned, tune it, undo it

@@ -1,19 +1,17 @@
 //! `ordain new-instance`: makes a server forget a lost instance, so that a new one can form.
 //!
-//! **Invariants.** The instance is forgotten only while the server is stopped, and only if the operator gives its id. A
-//! file of another cluster or server is left alone. The journal is moved aside, never deleted, and that comes first: a
-//! server whose instance file names no instance would take up a journal that is still there.
-//! **Not here**: the file ([`ordain_server::startup::instance_file`]), what servers do about it (`protocol`).
+//! **Invariants.** An instance is forgotten only while the server is stopped, and only if the operator gives its id. A
+//! file of another cluster or server is left alone.
+//! **Not here**: changing the files (`restore::stopped`), what servers do about it (`protocol`).
 use std::io::{self, BufRead as _, IsTerminal as _};
 use std::process::ExitCode;
 
-use ordain_journal::{Dir, Journal, JournalError};
 use ordain_server::config::Config;
-use ordain_server::startup::first_start::Marker;
-use ordain_server::startup::instance_file::{InstanceFile, InstanceFileError, Remembered};
-use ordain_server::startup::lineage_file::LineageFile;
+use ordain_server::startup::instance_file::Remembered;
 use ordain_types::{Instance, ServerId, ServerSet, majority_of};
 
+use super::restore::Confirmed;
+use super::restore::stopped::Stopped;
 use super::target::{Ids, OneServer, ids, instance};
 use super::{Error, Status, out};
 
@@ -32,7 +30,7 @@ server that was not restarted still holds: `ordain backup FILE --server N`. Then
 hosts remember nothing that matters. They may join later.
 
 The server's journal, or the state of its clean stop, is moved to a directory aside-TIME in \
-journal.dir. Nothing is deleted.
+journal.dir. Nothing is deleted. Without --yes you are asked, on a terminal.
 
 Exit status: 0 done; 1 the server runs; 2 not confirmed, or a file that is not this server's; 77 permission.";
 
@@ -45,9 +43,8 @@ pub struct Args {
     /// Servers to leave out, at most as many as may be down: their hosts are gone for good
     #[arg(long, value_name = "M,...", num_args = 1.., value_parser = |text: &str| ids(text, &(1..=7), 7))]
     vacant: Vec<Ids>,
-    /// The id of the instance to forget; without it you are asked, on a terminal
-    #[arg(long, value_name = "ID", value_parser = instance::parse)]
-    yes: Option<Instance>,
+    #[command(flatten)]
+    confirmed: Confirmed,
 }
 
 /// The warning that precedes the confirmation if the journal could continue the instance.
@@ -61,60 +58,15 @@ enum Refused {
         "server {id} belongs to instance {held}; nothing was changed. {on_disk}If no majority of the servers remembers it, say so: \
          --yes {held}. Before you stop a server that still holds records, save them: `ordain backup FILE --server N`"
     )]
-    Unconfirmed { id: ServerId, held: Instance, on_disk: &'static str },
+    Unconfirmed { id: ServerId, held: String, on_disk: &'static str },
     #[error("server {id} belongs to instance {held}, not to {named}; nothing was changed")]
-    Other { id: ServerId, held: Instance, named: Instance },
+    Other { id: ServerId, held: String, named: String },
     #[error("--vacant: there is no server {got}; this cluster has servers 1 to {servers}")]
     NoSuchServer { got: u32, servers: usize },
     #[error("--vacant: {0} is this server itself")]
     Itself(u32),
     #[error("--vacant: {got} servers; a cluster of {servers} does without {most} at most")]
     TooMany { got: usize, servers: usize, most: usize },
-}
-
-impl From<InstanceFileError> for Error {
-    fn from(error: InstanceFileError) -> Self {
-        let status = match &error {
-            denied if denied.is_denied() => Status::Permission,
-            InstanceFileError::Running { .. } => Status::No,
-            _ => Status::Usage,
-        };
-        Self::new(status, error)
-    }
-}
-
-pub(super) fn journal_error(error: JournalError) -> Error {
-    let status = match &error {
-        JournalError::Io { cause, .. } if cause.kind() == io::ErrorKind::PermissionDenied => Status::Permission,
-        JournalError::InUse { .. } => Status::No,
-        _ => Status::Usage,
-    };
-    Error::new(status, error)
-}
-
-/// The instance that a journal could continue, if any.
-fn instance_of(journal: &Journal<Dir>) -> Option<Instance> {
-    journal.found().checkpoint.filter(|_| journal.found().damage.is_none())?.instance
-}
-
-/// The journal in `journal.dir`, and the one that the server had if that is elsewhere, as by `--set` in its unit.
-fn journals(config: &Config, id: ServerId, file: &LineageFile) -> Result<Vec<Journal<Dir>>, JournalError> {
-    let dir = config.journal_dir(id);
-    let mut journals = vec![Journal::open(Dir::open(&dir)?, id, |_, _| {})?];
-    let had = file.lineage().map_or(0, |lineage| lineage.journal);
-    // A copy of a whole state directory must leave the original's journal alone.
-    if had != 0 && journals[0].mark().journal != had {
-        let last = file.elsewhere(&dir);
-        let other = last.map(|dir| Journal::inspect(Dir::open(dir)?, |_, _| {})).transpose()?;
-        journals.extend(other.filter(|other| other.mark().journal == had));
-        if journals.len() == 1 {
-            out::note(format_args!(
-                "ordain: server {id}: the journal that it had is not in {}; if that disk is only not mounted, mount it first",
-                last.unwrap_or(&dir).display()
-            ));
-        }
-    }
-    Ok(journals)
 }
 
 /// The servers to leave out.
@@ -148,6 +100,29 @@ fn prompt(id: ServerId, held: Instance, on_disk: &str) -> Option<Instance> {
     instance::parse(line.trim()).ok()
 }
 
+/// The instances to forget, if the operator names them all.
+fn confirm(server: &mut Stopped<'_>, yes: &[Instance]) -> Result<Vec<Instance>, Error> {
+    let (id, all) = (server.id, server.unconfirmed(&[]));
+    if all.is_empty() {
+        // Only the operator can say what a damaged file has named.
+        return server
+            .damage
+            .take()
+            .map_or(Ok(all), |damage| if yes.is_empty() { Err(damage.into()) } else { Ok(yes.to_vec()) });
+    }
+    let on_disk = if all.iter().any(|held| server.holding.has_vote_in(*held)) { ON_DISK } else { "" };
+    let named =
+        if yes.is_empty() { all.iter().map_while(|held| prompt(id, *held, on_disk)).collect() } else { yes.to_vec() };
+    let held = Confirmed::list(&all);
+    if server.unconfirmed(&named).is_empty() {
+        Ok(all)
+    } else if named.iter().all(|named| all.contains(named)) {
+        Err(Error::usage(Refused::Unconfirmed { id, held, on_disk }))
+    } else {
+        Err(Error::usage(Refused::Other { id, held, named: Confirmed::list(&named) }))
+    }
+}
+
 /// Makes the server forget its instance.
 ///
 /// # Errors
@@ -157,43 +132,16 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let id = args.server.id(&config)?;
     let left_out = Ids::all(&args.vacant);
     let vacant = vacant(&left_out, &config, id).map_err(Error::usage)?.bits();
-    let file = InstanceFile::open(&config.state_dir(id), id, &config.keyring()?).map_err(|error| match error {
-        InstanceFileError::Running { .. } => {
-            Error::no(format!("{error}, after you have saved what it still holds: `ordain backup FILE --server {id}`"))
-        }
-        other => other.into(),
-    })?;
-    let lineage = LineageFile::read(&config.state_dir(id), id);
-    let journals = journals(&config, id, &lineage).map_err(journal_error)?;
-    let saved = journals.iter().rev().find_map(instance_of);
-    let held = match file.read() {
-        // Without the file, the journal alone says where the server belongs.
-        Ok(remembered) if remembered.instance == Instance::NONE => saved.unwrap_or(Instance::NONE),
-        Ok(remembered) => remembered.instance,
-        // The file is damaged, so trust the instance id that the operator gave.
-        Err(InstanceFileError::Damaged { .. }) if args.yes.is_some() => args.yes.unwrap_or_default(),
-        Err(error) => return Err(error.into()),
-    };
-    if held != Instance::NONE {
-        let on_disk = if saved == Some(held) { ON_DISK } else { "" };
-        match args.yes.or_else(|| prompt(id, held, on_disk)) {
-            None => return Err(Error::usage(Refused::Unconfirmed { id, held, on_disk })),
-            Some(named) if named != held => return Err(Error::usage(Refused::Other { id, held, named })),
-            Some(_) => {}
-        }
-    }
-    for mut journal in journals {
-        let of = instance_of(&journal).map_or_else(String::new, |saved| format!(" of instance {saved}"));
-        let Some(aside) = journal.move_aside().map_err(journal_error)? else { continue };
+    let mut server = Stopped::lock(&config, id)?;
+    let held = Confirmed::list(&confirm(&mut server, &args.confirmed.yes)?);
+    for (of, aside) in server.replace(Instance::NONE, None)? {
+        let of = of.map_or_else(String::new, |saved| format!(" of instance {saved}"));
         out::note(format_args!(
             "ordain: server {id}: its journal{of} was moved to {}; delete it when it is no longer needed",
             aside.display()
         ));
     }
-    lineage.remove().map_err(|cause| Error::file("state_dir", lineage.path(), &cause))?;
-    file.write(&Remembered { instance: Instance::NONE, vacant })?;
-    let marker = Marker::new(&config, id, &config.keyring()?);
-    marker.leave();
+    let marker = server.commit(&Remembered { instance: Instance::NONE, vacant })?;
     if marker.objection().is_some() {
         return Err(Error::permission(format!("{}: cannot be replaced; use sudo", marker.path().display())));
     }
@@ -204,9 +152,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             format!(", without server {}", left_out.join(", "))
         }
     };
-    if held == Instance::NONE {
+    if held.is_empty() {
         out::line(format_args!("server {id}: belonged to no instance; it may help to form one{without}"))?;
-        if let Some(named) = args.yes {
+        if let Some(named) = args.confirmed.yes.first() {
             out::note(format_args!(
                 "ordain: this host has no record of instance {named}; if server {id} ran elsewhere, run this command there"
             ));

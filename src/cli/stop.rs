@@ -119,11 +119,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         fate = Fate::Unknown;
     }
     if let Some(instance) = own {
-        let when = match fate {
-            Fate::Kept => "start them again to continue the order. Only to begin anew from 1",
-            Fate::Unknown | Fate::NoRoom => "start all servers again. Only if they then say that the instance is lost",
-            Fate::Ends | Fate::NoOrder => "before you start them again",
-        };
+        let when = when_to_begin_anew(fate);
         out::note(format_args!(
             "ordain: {when}, run for each server N, on its host: ordain new-instance --config {} --id N --yes {instance}",
             path.display()
@@ -197,6 +193,18 @@ fn warnings(fate: Fate, seen: &[Report], own: Option<Instance>) -> Vec<String> {
         }
     };
     older.into_iter().chain(no_room(seen)).chain([outlook.to_owned()]).collect()
+}
+
+/// What precedes the advice to run `ordain new-instance`.
+const fn when_to_begin_anew(fate: Fate) -> &'static str {
+    match fate {
+        Fate::Kept => "start them again to continue the order. Only to begin anew from 1",
+        Fate::Unknown | Fate::NoRoom => "start all servers again. Only if they then say that the instance is lost",
+        Fate::Ends | Fate::NoOrder => {
+            "to go on from a journal or a backup, see `ordain restore --help`. To begin anew from 1 instead, before you \
+             start them again"
+        }
+    }
 }
 
 /// The running processes of this host's servers, by id.

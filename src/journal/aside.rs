@@ -59,10 +59,10 @@ fn header(storage: &mut impl Volume, file: u64) -> Option<FileHeader> {
 /// Gives back what follows a file's last block, valid or not.
 fn trim<S: Volume>(storage: &mut S, file: u64, len: u64) -> io::Result<()> {
     let (Some(_), Ok(len)) = (header(storage, file), u32::try_from(len)) else { return Ok(()) };
-    let (mut window, mut end) = (Vec::new(), S::SECTOR);
+    let (mut window, mut end) = (vec![0; WINDOW.min(len as usize)], S::SECTOR);
     let written = storage.written_len(file).unwrap_or(len).min(len);
     for from in (S::SECTOR..written).step_by(WINDOW) {
-        window.resize(WINDOW.min((len - from) as usize), 0);
+        window.truncate((len - from) as usize);
         storage.read(file, from, &mut window)?;
         for (sector, offset) in window.chunks_exact(S::SECTOR as usize).zip((from..len).step_by(S::SECTOR as usize)) {
             if let Some(block) = BlockHeader::decode(sector, Position { file, offset }) {

@@ -1,7 +1,8 @@
-//! The file of a backup, in format version 1. `docs/reference/backup-format.md` specifies it.
+//! The file of a backup, in format version 1 or 2. `docs/reference/backup-format.md` specifies it.
 //!
 //! **Why it is no journal.** It holds a ledger, and neither a configuration nor a vote, so no server can start from it.
-//! **Invariants**: no byte is used before its checksum is verified.
+//! **Invariants**: no byte is used before its checksum is verified. A file has version 2 only if its header needs that, so
+//! earlier releases read all others.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -12,7 +13,7 @@ use ordain_types::{Instance, SERVERS_MAX, Timestamp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const MAGIC: [u8; 8] = *b"ORDAINBK";
-const VERSION: u64 = 1;
+const VERSION: u64 = 2;
 const BLOCK_MAX: usize = 64 << 10;
 
 /// What the file says of itself.
@@ -24,8 +25,12 @@ pub struct Header {
     pub written: Timestamp,
     /// The id of the cluster key.
     pub cluster: u64,
-    /// The client address of each server of `instance`.
+    /// The client address of each server of `instance`. The address is unspecified if a name had none.
     pub servers: Vec<SocketAddr>,
+    /// The host of each as it is configured, or none at all.
+    pub hosts: Vec<String>,
+    /// The revocations, as lines of a server's file `revoked`.
+    pub revoked: String,
 }
 
 /// Why a file cannot be used.
@@ -35,7 +40,7 @@ pub enum BackupError {
     Io(#[from] io::Error),
     #[error("it is not a backup; the path must be a directory with a journal, or a file that `ordain backup` wrote")]
     NoBackup,
-    #[error("it has format version {0}, and this release reads version {VERSION}; use the release that wrote it")]
+    #[error("it has format version {0}, and this release reads up to version {VERSION}; use the release that wrote it")]
     Version(u64),
     #[error("it is damaged or incomplete from byte {0} on; copy it again, or use another backup")]
     Damaged(u64),
@@ -45,17 +50,24 @@ pub enum BackupError {
 
 impl Header {
     fn encode(&self) -> Vec<u8> {
-        let words = [VERSION, self.instance.get(), self.parent.get(), self.written.get(), self.cluster];
         let servers: Vec<String> = self.servers.iter().map(ToString::to_string).collect();
-        [words.map(u64::to_le_bytes).as_flattened(), servers.join(",").as_bytes()].concat()
+        let (mut version, mut text) = (1, servers.join(","));
+        if !self.hosts.is_empty() || !self.revoked.is_empty() {
+            (version, text) = (VERSION, format!("{text}\n{}\n{}", self.hosts.join(","), self.revoked));
+        }
+        let words = [version, self.instance.get(), self.parent.get(), self.written.get(), self.cluster];
+        [words.map(u64::to_le_bytes).as_flattened(), text.as_bytes()].concat()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let [_, instance, parent, written, cluster] = bytes.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
-        let servers = str::from_utf8(&bytes[5 * 8..]).ok()?.split(',').map(|address| address.parse().ok());
+        let mut parts = str::from_utf8(&bytes[5 * 8..]).ok()?.splitn(3, '\n');
+        let servers = parts.next()?.split(',').map(|address| address.parse().ok());
         let servers = servers.collect::<Option<Vec<_>>>().filter(|all| all.len() <= SERVERS_MAX && instance != 0)?;
+        let hosts = parts.next().unwrap_or_default().split_terminator(',').map(str::to_owned).collect();
         let (instance, parent, written) = (Instance::new(instance), Instance::new(parent), Timestamp::new(written));
-        Some(Self { instance, parent, written, cluster, servers })
+        let revoked = parts.next().unwrap_or_default().to_owned();
+        Some(Self { instance, parent, written, cluster, servers, hosts, revoked })
     }
 }
 
@@ -68,13 +80,13 @@ pub struct Writer<W> {
 
 impl<W: Write> Writer<W> {
     pub fn new(mut to: W, header: &Header) -> io::Result<Self> {
+        let block = header.encode();
+        if block.len() > BLOCK_MAX {
+            return Err(io::Error::other("there are more revocations than a file holds; leave out the oldest source"));
+        }
         to.write_all(&MAGIC)?;
-        let mut writer = Self { to, block: header.encode(), checksum: 0 };
+        let mut writer = Self { to, block, checksum: 0 };
         writer.end_block().map(|()| writer)
-    }
-
-    pub fn get_ref(&self) -> &W {
-        &self.to
     }
 
     /// Appends whole rows, at most a block of them.
@@ -136,7 +148,9 @@ pub fn read(
         return Err(BackupError::NoBackup);
     }
     let first = blocks.next()?;
-    if let Some(other) = first.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)).filter(|it| *it != VERSION) {
+    if let Some(other) =
+        first.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)).filter(|it| !(1..=VERSION).contains(it))
+    {
         return Err(BackupError::Version(other));
     }
     let (header, mut loader) = (Header::decode(first).ok_or(BackupError::NoBackup)?, LedgerLoader::new(seed));
@@ -175,6 +189,17 @@ mod tests {
     }
 
     #[test]
+    fn the_recorded_successor_of_version_2_is_read() {
+        let (header, remains) = read(&include_bytes!("../../tests/cases/backup-v2")[..], 1, |_| true).unwrap();
+        assert_eq!((&header.hosts[..], header.servers[0].port()), (&["one.invalid".to_owned()][..], 7_101));
+        assert!(header.revoked.starts_with("revoked ") && header.revoked.ends_with(" billing 1\n"), "{header:?}");
+        assert_eq!(
+            remains.ledger().ancestry().parent().map(|cut| (cut.parent, cut.order.get())),
+            Some((header.parent, 9))
+        );
+    }
+
+    #[test]
     fn a_changed_shortened_or_lengthened_file_is_refused() {
         let is_refused =
             |bytes: &[u8]| matches!(read(bytes, 1, |_| true), Err(BackupError::Damaged(_) | BackupError::NoBackup));
@@ -190,7 +215,18 @@ mod tests {
     #[test]
     fn a_later_version_is_named() {
         let mut bytes = MAGIC.to_vec();
-        Writer { to: &mut bytes, block: 2_u64.to_le_bytes().into(), checksum: 0 }.finish().unwrap();
-        assert!(matches!(read(&bytes[..], 1, |_| true), Err(BackupError::Version(2))));
+        Writer { to: &mut bytes, block: 3_u64.to_le_bytes().into(), checksum: 0 }.finish().unwrap();
+        assert!(matches!(read(&bytes[..], 1, |_| true), Err(BackupError::Version(3))));
+    }
+
+    #[test]
+    fn a_header_has_version_2_only_if_it_has_names_or_revocations() {
+        let plain = read(RECORDED, 1, |_| true).unwrap().0;
+        let named = Header { hosts: vec!["a".to_owned(), "b.example".to_owned()], ..plain.clone() };
+        let revoked = Header { revoked: "revoked 00000000000000aa billing 1\n".to_owned(), ..plain.clone() };
+        assert!(RECORDED[24..].starts_with(&plain.encode()));
+        for (header, version) in [(plain, 1), (named, 2), (revoked, 2)] {
+            assert_eq!((header.encode()[0], Header::decode(&header.encode())), (version, Some(header)));
+        }
     }
 }

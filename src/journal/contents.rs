@@ -24,7 +24,8 @@ pub struct Contents {
 
 impl Contents {
     /// Whether nothing was ever sent to be ordered.
-    pub(super) fn is_unused(&self) -> bool {
+    #[must_use]
+    pub fn is_unused(&self) -> bool {
         self.frames == 0 && self.last_order.is_none_or(|last| last.get() == 0)
     }
 

@@ -4,7 +4,8 @@
 //! **Map.**
 //! - `format` lays out files and blocks; `error` has what can go wrong, with the fix.
 //! - `storage` names the file operations; `dir` does them in a directory, and [`memory`] simulates them, with faults.
-//! - `reader` verifies a journal, and tells a torn tail from damage; `contents` sums up its records.
+//! - `reader` verifies a journal, and tells a torn tail from damage; `contents` sums up its records; `salvage` reads
+//!   past damage.
 //! - `writer` appends blocks, and allocates and reuses files; [`thread`] runs it beside the order thread.
 //! - `start` decides which files a server trusts, and `stop` where it saves; `lineage` is what it remembers of them.
 //! - [`backup`] is the file of a backup; `restore` reads what is left of an instance, and writes its successor's journal.
@@ -26,6 +27,7 @@ mod lineage;
 pub mod memory;
 mod reader;
 mod restore;
+mod salvage;
 pub mod space;
 mod start;
 mod stop;

@@ -83,7 +83,8 @@ impl Lineage {
     }
 
     /// Whether `found` is an old copy of this journal, or one that this server has left behind.
-    pub(super) fn is_ahead_of(&self, found: Mark) -> bool {
+    #[must_use]
+    pub fn is_ahead_of(&self, found: Mark) -> bool {
         if found.journal == self.journal {
             return found.blocks < self.blocks;
         }
@@ -93,7 +94,8 @@ impl Lineage {
     }
 
     /// Whether this journal should be there, and `found` is neither it nor a successor.
-    pub(super) fn misses(&self, found: Mark) -> bool {
+    #[must_use]
+    pub fn misses(&self, found: Mark) -> bool {
         self.journal != 0 && found.journal != self.journal && found.vote.is_none()
     }
 }

@@ -40,13 +40,15 @@ pub struct Found {
     /// The length of the later blocks that were begun but never synced, as far as their headers show.
     pub torn_tail_bytes: u64,
     pub damage: Option<Damage>,
+    /// Damage that [`Journal::salvage`] has got past, since a whole checkpoint follows it.
+    pub old_damage: Option<Damage>,
 }
 
 /// A journal that was verified, and not yet written to.
 pub struct Journal<S> {
-    files: Files<S>,
-    tail: Tail,
-    found: Found,
+    pub(super) files: Files<S>,
+    pub(super) tail: Tail,
+    pub(super) found: Found,
 }
 
 impl<S: Storage> Journal<S> {
@@ -119,30 +121,17 @@ impl<S: Storage> Journal<S> {
         self.replay(visit).map_err(|stop| self.explain(stop))
     }
 
-    /// Lets [`Self::read`] pass on what precedes any damage, and returns whether there is some. Nothing may be written
-    /// afterwards.
-    pub(super) fn salvage(&mut self) -> bool {
-        let Some(damage) = self.found.damage.take() else { return false };
-        if let Damage::Length { found, allocated, .. } = damage {
-            self.files.lens.extend(u32::try_from(found.min(allocated)).map(|len| len - len % S::SECTOR));
-        }
-        if self.found.records == 0 {
-            let _it_ends_at_the_damage = self.read_blocks(|_, _| true);
-        }
-        true
-    }
-
     /// Syncs what was read, and allocates the files that `space` asks for. Refuses a damaged journal. `rng` must not
     /// repeat what it gave an earlier process.
     pub fn into_writer(self, space: Space, rng: &mut fastrand::Rng) -> Result<Writer<S>, JournalError> {
-        if let Some(damage) = self.found.damage {
+        if let Some(damage) = self.found.damage.or(self.found.old_damage) {
             return Err(self.explain(damage.into()));
         }
         let padding = self.found.checkpoint.map_or(0, |contents| contents.padding);
         Writer::start(self.files, self.tail, padding, space, rng)
     }
 
-    fn explain(&self, stop: Stop) -> JournalError {
+    pub(super) fn explain(&self, stop: Stop) -> JournalError {
         let dir = self.path();
         match stop {
             Stop::Io(cause) => JournalError::Io { dir, action: "read", cause },
@@ -182,12 +171,22 @@ impl<S: Storage> Journal<S> {
         Ok(())
     }
 
-    fn read_blocks(&mut self, mut goes_on: impl FnMut(u64, u64) -> bool) -> Result<(), Stop> {
-        let Self { files, tail, found } = self;
-        let first = files.first;
-        let mut cursor = Cursor::new(files, Position { file: first, offset: S::SECTOR });
+    fn read_blocks(&mut self, goes_on: impl FnMut(u64, u64) -> bool) -> Result<(), Stop> {
+        let first = self.files.first;
+        let has_checkpoint = self.read_chain(Position { file: first, offset: S::SECTOR }, goes_on)?;
         // Files are released only once a later one holds the beginning of a complete checkpoint.
-        let (mut begun, mut has_beginning) = (None, first == FIRST_FILE);
+        if has_checkpoint || first == FIRST_FILE { Ok(()) } else { Err(Damage::MissingFile { file: first - 1 }.into()) }
+    }
+
+    /// Follows the blocks from `from` on. Returns whether they have had a complete checkpoint.
+    pub(super) fn read_chain(
+        &mut self,
+        from: Position,
+        mut goes_on: impl FnMut(u64, u64) -> bool,
+    ) -> Result<bool, Stop> {
+        let Self { files, tail, found } = self;
+        let (mut cursor, mut begun, mut has_checkpoint) = (Cursor::new(files, from), None, false);
+        tail.at = from;
         while let Some((header, mut rest)) = cursor.next()? {
             let (Position { file, offset }, len) = (header.at, u64::from(block_len(rest.len(), S::SECTOR)));
             while !rest.is_empty() {
@@ -200,22 +199,21 @@ impl<S: Storage> Journal<S> {
                     _ => {}
                 }
                 begun.iter_mut().chain(&mut found.checkpoint).for_each(|contents| contents.note(record));
-                has_beginning |= found.checkpoint.is_some();
+                has_checkpoint |= found.checkpoint.is_some();
                 (rest, found.records) = (after, found.records + 1);
             }
             for contents in begun.iter_mut().chain(&mut found.checkpoint) {
                 contents.padding += len - u64::from(header.len);
             }
-            tail.writer = header.nonce;
+            let Link { previous, sequence } = cursor.chain.unwrap_or_default();
+            (tail.at, tail.previous, tail.sequence, tail.writer) = (cursor.at, previous, sequence, header.nonce);
             (found.blocks, found.bytes) = (found.blocks + 1, found.bytes + len);
             if !goes_on(found.bytes, found.allocated_bytes) {
                 return Err(Stop::Io(io::ErrorKind::Interrupted.into()));
             }
         }
-        let Link { previous, sequence } = cursor.chain.unwrap_or_default();
-        (tail.at, tail.previous, tail.sequence) = (cursor.at, previous, sequence);
         found.torn_tail_bytes = cursor.search_beyond()?;
-        if has_beginning { Ok(()) } else { Err(Damage::MissingFile { file: first - 1 }.into()) }
+        Ok(has_checkpoint)
     }
 
     fn replay(&mut self, visit: &mut dyn FnMut(Record<'_>) -> bool) -> Result<(), Stop> {
@@ -246,7 +244,7 @@ fn to_the_end(mut progress: impl FnMut(u64, u64)) -> impl FnMut(u64, u64) -> boo
 }
 
 /// Reads from a file. A bad sector, or a checksum of the file system that does not match, fails each time: that is damage.
-fn read(storage: &mut impl Storage, file: u64, offset: u32, bytes: &mut [u8]) -> Result<(), Stop> {
+pub(super) fn read(storage: &mut impl Storage, file: u64, offset: u32, bytes: &mut [u8]) -> Result<(), Stop> {
     storage.read(file, offset, bytes).or_else(|_| storage.read(file, offset, bytes)).map_err(|error| {
         match error.raw_os_error().map(Errno::from_raw) {
             Some(cause @ (Errno::EIO | Errno::EBADMSG | Errno::EUCLEAN | Errno::ENODATA)) => {
@@ -259,7 +257,7 @@ fn read(storage: &mut impl Storage, file: u64, offset: u32, bytes: &mut [u8]) ->
 
 /// Why reading ends early.
 #[derive(Debug, thiserror::Error)]
-enum Stop {
+pub(super) enum Stop {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -276,7 +274,7 @@ struct Link {
 }
 
 /// Follows the chain of blocks.
-struct Cursor<'a, S> {
+pub(super) struct Cursor<'a, S> {
     files: &'a mut Files<S>,
     /// Where the last block ended.
     at: Position,
@@ -287,7 +285,7 @@ struct Cursor<'a, S> {
 }
 
 impl<'a, S: Storage> Cursor<'a, S> {
-    fn new(files: &'a mut Files<S>, at: Position) -> Self {
+    pub(super) fn new(files: &'a mut Files<S>, at: Position) -> Self {
         Self { files, at, chain: None, window: Vec::new(), window_at: Position::default() }
     }
 
@@ -302,6 +300,24 @@ impl<'a, S: Storage> Cursor<'a, S> {
                 self.at = Position { offset: at.offset + block_len(header.len as usize, S::SECTOR), ..at };
                 let block = self.bytes(at, BLOCK_HEADER_LEN + header.len as usize)?;
                 return Ok(block.map(|block| (header, &block[BLOCK_HEADER_LEN..])));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The first valid block from here on, of any chain. What cannot be read is passed over.
+    pub(super) fn seek(&mut self) -> Result<Option<BlockHeader>, Stop> {
+        for file in self.at.file..self.files.end() {
+            let mut offset = if file == self.at.file { self.at.offset } else { S::SECTOR };
+            while offset < self.files.len_of(file) {
+                let step = match self.block(Position { file, offset }) {
+                    Ok(Some((header, Some(_)))) => return Ok(Some(header)),
+                    Ok(_) => S::SECTOR,
+                    // A disk may take seconds for each failure.
+                    Err(Stop::Damage(_)) => u32::try_from(WINDOW).unwrap_or(u32::MAX),
+                    Err(stop) => return Err(stop),
+                };
+                offset = offset.saturating_add(step);
             }
         }
         Ok(None)
@@ -358,7 +374,12 @@ impl<'a, S: Storage> Cursor<'a, S> {
                 .checked_sub(self.window_at.offset)
                 .is_some_and(|skip| skip as usize + len <= self.window.len());
         if !is_in_window {
-            self.window.resize(left.min(WINDOW), 0);
+            if self.window.len() < left.min(WINDOW) {
+                self.window = vec![0; left.min(WINDOW)];
+            }
+            self.window.truncate(left);
+            // After a failure the window holds nothing of any file.
+            self.window_at = Position::default();
             read(&mut self.files.storage, at.file, at.offset, &mut self.window)?;
             self.window_at = at;
         }

@@ -2,35 +2,33 @@
 //!
 //! **Not here**: the cut, and the first state (`protocol::restore`); the instance file (`cli::restore`).
 
-use std::path::PathBuf;
-
 use ordain_protocol::journal::record::Record;
 use ordain_protocol::restore::{Remains, Successor};
 use ordain_types::ServerId;
 
-use super::aside::move_aside;
 use super::error::JournalError;
 use super::reader::Journal;
-use super::stop::Stopping;
+use super::stop::{Saved, Stopping};
 use super::storage::{Storage, Volume};
 
 impl<S: Storage> Journal<S> {
-    /// Replays any server's journal, a damaged one up to the damage. Returns `None` if it has no complete checkpoint.
+    /// Replays any server's journal, a damaged one as far as it is [salvaged](Self::salvage). Returns `None` if it has no complete checkpoint.
     /// `seed` lays out the hash tables.
     pub fn remains(
         mut self,
         seed: u64,
-        has_memory: impl FnMut(usize) -> bool,
+        mut has_memory: impl FnMut(usize) -> bool,
     ) -> Result<Option<Remains>, JournalError> {
-        let is_damaged = self.salvage();
+        self.salvage()?;
+        let is_damaged = self.found.damage.take().is_some();
         let server = self.found().server.and_then(|id| ServerId::from_index((id as usize).checked_sub(1)?));
         let (Some(server), Some(_)) = (server, self.found().checkpoint) else { return Ok(None) };
         let mut failure = None;
-        let read = |visit: &mut dyn FnMut(Record<'_>) -> bool| match self.read(visit) {
+        let mut read = |visit: &mut dyn FnMut(Record<'_>) -> bool| match self.read(visit) {
             Err(JournalError::Damaged { .. }) if is_damaged => {}
             result => failure = failure.take().or(result.err()),
         };
-        let remains = Remains::of_journal(server, seed, read, has_memory);
+        let remains = Remains::of_journal(server, seed, &mut read, &mut has_memory);
         failure.map_or(Ok(()), Err)?;
         let mut remains = remains.map_err(|error| JournalError::of_recovery(self.path(), error))?;
         if is_damaged {
@@ -40,17 +38,17 @@ impl<S: Storage> Journal<S> {
     }
 }
 
-/// Writes and syncs the first journal of server `me`. Returns where the files that were there have been moved.
+/// Writes and syncs the first journal of server `me`, where there is none.
 pub fn install(
     successor: &Successor,
-    mut storage: impl Volume,
+    storage: impl Volume,
     me: ServerId,
     rng: &mut fastrand::Rng,
-) -> Result<Option<PathBuf>, JournalError> {
-    let aside = move_aside(&mut storage)?;
-    Stopping { me, ..Stopping::default() }.save(storage, rng, |append| {
+) -> Result<(), JournalError> {
+    let dir = storage.path().to_owned();
+    let saved = Stopping { me, ..Stopping::default() }.save(storage, rng, |append| {
         successor.records(me, append);
         true
     })?;
-    Ok(aside)
+    if saved == Saved::Nothing { Err(JournalError::InUse { dir }) } else { Ok(()) }
 }

@@ -49,7 +49,7 @@ pub(super) fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> 
 }
 
 /// The journals that were moved aside in `dir`.
-pub(super) fn asides(dir: &Path) -> impl Iterator<Item = PathBuf> {
+pub fn asides(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     entries(dir).filter(|entry| entry.file_name().to_string_lossy().starts_with(ASIDE)).map(|entry| entry.path())
 }
 

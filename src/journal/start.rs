@@ -107,7 +107,7 @@ impl Known {
         let (dir, contents, named) = (journal.path(), journal.found().checkpoint.unwrap_or_default(), self.instance);
         if let Some(found) = contents.instance.filter(|found| ![Instance::NONE, *found].contains(&named)) {
             Err(JournalError::OtherInstance { dir, found, named, is_unused: contents.is_unused() })
-        } else if let Some(damage) = journal.found().damage {
+        } else if let Some(damage) = journal.found().damage.or(journal.found().old_damage) {
             Err(JournalError::Damaged { dir, damage })
         } else if self.lineage.is_some_and(|lineage| lineage.is_ahead_of(journal.mark())) {
             Err(JournalError::Outdated { dir })

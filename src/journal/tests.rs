@@ -273,6 +273,62 @@ fn a_flipped_bit_is_damage_or_changes_nothing() {
 }
 
 #[test]
+fn salvage_goes_on_from_the_newest_whole_checkpoint() {
+    let commits = [checkpoint(1), frame(1, 9), frame(2, 9), checkpoint(2), frame(3, 9), frame(4, 9), frame(5, 9)];
+    let disk = Memory::default();
+    let mut journal = writer(disk.clone(), Space { reserved: 0, file_bytes: 64 * Memory::SECTOR }, 1);
+    commits.iter().for_each(|records| commit(&mut journal, records));
+    journal.close().unwrap();
+    settle(&disk);
+    let block_of = |at: usize| {
+        let wanted = encode(&commits[at]);
+        disk.edit(|files| files[&1].windows(wanted.len()).position(|bytes| bytes == wanted).unwrap())
+    };
+    let cases: [(&[usize], _, _); 7] = [
+        (&[0], 3..7, false),
+        (&[1, 2], 3..7, false),
+        (&[3], 0..3, true),
+        (&[5], 3..5, true),
+        (&[1, 5], 3..5, true),
+        (&[1, 3], 0..1, true),
+        (&[0, 3], 0..0, true),
+    ];
+    for (spoilt, kept, is_cut_short) in cases {
+        let copy = disk.copy();
+        spoilt.iter().map(|at| block_of(*at)).for_each(|at| copy.edit(|files| files.get_mut(&1).unwrap()[at] ^= 1));
+        let mut journal = open(copy);
+        journal.salvage().unwrap();
+        assert_eq!(journal.found.damage.take().is_some(), is_cut_short, "{spoilt:?}");
+        assert_eq!(read(&mut journal), commits[kept].concat(), "{spoilt:?}");
+    }
+}
+
+#[test]
+fn salvage_calls_a_journal_whole_only_if_nothing_after_its_checkpoint_is_lost() {
+    let (disk, records) = used_journal();
+    let (mut whole, mut short) = (0, 0);
+    for (file, len) in disk.clone().list().unwrap() {
+        for offset in 0..usize::try_from(len).unwrap() {
+            for spoil in [|it: &mut Vec<u8>, at: usize| it[at] ^= 1, |it: &mut Vec<u8>, at| it.truncate(at)] {
+                let copy = disk.copy();
+                copy.edit(|files| spoil(files.get_mut(&file).unwrap(), offset));
+                let mut journal = open(copy);
+                let was_damaged = journal.found.damage.is_some();
+                journal.salvage().unwrap();
+                let (is_whole, found) = (journal.found.damage.take().is_none(), read(&mut journal));
+                assert!(
+                    if is_whole { found == records } else { records.starts_with(&found) },
+                    "file {file}, byte {offset}"
+                );
+                (whole, short) = (whole + u32::from(is_whole), short + u32::from(!is_whole));
+                assert!(!(was_damaged && is_whole) || journal.into_writer(TINY, &mut Rng::with_seed(0)).is_err());
+            }
+        }
+    }
+    assert!(whole > 100 && short > 100, "{whole} and {short}");
+}
+
+#[test]
 fn a_cut_file_is_damage_and_is_never_written_to() {
     let (disk, _) = used_journal();
     for (file, allocated) in disk.clone().list().unwrap() {

@@ -276,6 +276,13 @@ impl Keyring {
         Ok(self)
     }
 
+    /// The current key, and the second if there is one.
+    #[cfg(feature = "server")]
+    #[doc(hidden)]
+    pub fn keys(&self) -> impl Iterator<Item = &ClusterKey> {
+        self.entries().map(|entry| &entry.key)
+    }
+
     #[cfg(feature = "server")]
     fn entries(&self) -> impl Iterator<Item = &Entry> {
         [&self.current].into_iter().chain(self.second.as_ref().map(|(_, entry)| entry))

@@ -75,6 +75,7 @@ pub(crate) fn read_blocks(bytes: &[u8]) -> bool {
     let (found, contents) = (*journal.found(), contents(&mut journal));
     assert_eq!(contents.is_some(), found.damage.is_none(), "what was verified can be read");
     assert!(contents.as_ref().is_none_or(|bytes| bytes.is_empty() == found.checkpoint.is_none()));
+    journal.salvage().expect("a simulated disk can be read");
     contents.is_some() && found.checkpoint.is_some()
 }
 

@@ -1,21 +1,25 @@
 //! Reads journals, saved states and backups, says what each holds, and finds the newest.
 //!
+//! A directory stands for all that its server holds: also a journal on another disk, and those that lie aside.
 //! **Invariants**: it changes nothing, and needs neither the configuration nor the key.
-//! **Limits**: two ledgers are in memory at a time, as in a server.
+//! **Limits**: two ledgers are in memory at a time, as in a server, unless the host has room for all.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use ordain_hist::time::utc;
-use ordain_journal::backup::{self, BackupError, Header};
-use ordain_journal::{Dir, Journal, Known};
-use ordain_keys::regular;
+use ordain_journal::backup::Header;
 use ordain_protocol::restore::Remains;
+use ordain_server::config::Config;
+use ordain_server::startup::holding::{Held, Holding};
 use ordain_server::startup::lineage_file::LineageFile;
-use ordain_server::startup::memory_check;
-use ordain_types::{Instance, ServerId};
+use ordain_types::{Instance, SERVERS_MAX, ServerSet, Timestamp};
 
-use crate::new_instance::journal_error;
+use crate::backup::file::{self, has_memory};
 use crate::{Error, out};
+
+/// A journal reserves more than its ledger takes, but a saved state reserves nothing. So much is assumed for one.
+const LEDGER_BYTES: u64 = 1 << 30;
 
 /// What some sources hold together.
 pub(crate) struct Sources {
@@ -23,31 +27,12 @@ pub(crate) struct Sources {
     pub(crate) newest: PathBuf,
     /// Of those that are files.
     pub(crate) headers: Vec<Header>,
-    /// A journal that a server has open.
+    /// Of those that are directories.
+    pub(crate) state_dirs: Vec<PathBuf>,
+    /// One that a server has open.
     pub(crate) in_use: Option<PathBuf>,
-    /// Whether all of them could be read to their ends.
+    /// Whether none of them is damaged.
     pub(crate) is_whole: bool,
-}
-
-fn has_memory(bytes: usize) -> bool {
-    memory_check::check(bytes, &[]).is_ok()
-}
-
-/// The journal's directory, if `dir` is a state directory.
-pub(crate) fn journal_in(dir: &Path) -> PathBuf {
-    Some(dir.join("journal")).filter(|inner| inner.is_dir() && !dir.join("segments").exists()).unwrap_or(dir.to_owned())
-}
-
-/// Verifies and loads a backup, or the file of a successor.
-pub(crate) fn read_file(path: &Path) -> Result<(Header, Remains), Error> {
-    let read = regular::open(path)
-        .map_err(BackupError::Io)
-        .and_then(|file| backup::read(file, ordain_client::seed(), has_memory));
-    read.map_err(|error| match error {
-        BackupError::Io(cause) => Error::io(path.display(), &cause),
-        BackupError::NoBackup | BackupError::Version(_) => Error::usage(format!("{}: {error}", path.display())),
-        _ => Error::no(format!("{}: {error}", path.display())),
-    })
 }
 
 /// How far it has got, in words.
@@ -59,84 +44,220 @@ pub(crate) fn extent(remains: &Remains) -> String {
     format!("instance {instance} up to number {}{time}{}", ledger.last_order(), parent.unwrap_or_default())
 }
 
-#[derive(Default)]
-struct Findings {
-    headers: Vec<Header>,
-    in_use: Option<PathBuf>,
-    has_damage: bool,
+pub(super) fn replay(held: Held) -> Result<Option<Remains>, Error> {
+    Ok(held.journal.remains(ordain_client::seed(), has_memory)?)
 }
 
-impl Findings {
-    fn read(&mut self, path: &Path) -> Result<Option<(String, Remains)>, Error> {
-        if path.is_dir() {
-            return self.read_journal(path);
-        }
-        let (header, remains) = read_file(path)?;
-        let what = if header.parent == Instance::NONE { "a backup" } else { "the file of a successor" };
-        self.headers.push(header);
-        Ok(Some((what.to_owned(), remains)))
-    }
+/// Runs `work` for each item, side by side since clients wait.
+pub(super) fn side_by_side<T: Send, U: Send>(items: Vec<T>, work: impl Fn(T) -> U + Sync) -> Vec<U> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = items.into_iter().map(|item| scope.spawn(|| work(item))).collect();
+        threads.into_iter().map(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+    })
+}
 
-    fn read_journal(&mut self, path: &Path) -> Result<Option<(String, Remains)>, Error> {
-        let warn =
-            |text: &dyn std::fmt::Display| out::warning(format_args!("ordain: warning: {}: {text}", path.display()));
-        let (dir, is_in_use) = Dir::open_read_only(&journal_in(path)).map_err(journal_error)?;
-        let journal = Journal::inspect(dir, |_, _| {}).map_err(journal_error)?;
-        let server = journal.found().server.unwrap_or(0);
-        let id = (server as usize).checked_sub(1).and_then(ServerId::from_index);
-        let lineage = id.and_then(|id| LineageFile::read(path, id).lineage());
-        let problem = Known { is_on: true, has_peers: true, instance: Instance::NONE, lineage }.check(&journal).err();
-        if is_in_use {
-            warn(&"a server is writing it, so its end is missing; `ordain backup` reads a running cluster");
-            self.in_use = Some(path.to_owned());
-        } else if let Some(damage) = journal.found().damage {
-            warn(&format_args!("{damage}, so nothing from there on can be read"));
-            self.has_damage = true;
-        } else if problem.is_some() {
-            warn(&"an old copy: by the file `lineage`, its server has had a newer journal");
+fn warn(path: &Path, text: impl std::fmt::Display) {
+    out::warning(format_args!("ordain: warning: {}: {text}", path.display()));
+}
+
+/// What a directory holds. The configuration knows where the journal of one of its own state directories lies.
+fn holding(path: &Path, config: Option<&Config>) -> Result<Holding, Error> {
+    let real = path.canonicalize().map_err(|cause| Error::io(path.display(), &cause))?;
+    let ids = config.into_iter().flat_map(|config| ServerSet::all(SERVERS_MAX).into_iter().map(move |id| (config, id)));
+    let mut own = ids.filter(|(config, id)| config.state_dir(*id).canonicalize().is_ok_and(|dir| dir == real));
+    let holding = match (Holding::at(path)?, own.next(), own.next()) {
+        (found, Some((config, id)), None) if found.journals[found.own()].instance().is_none() => {
+            Holding::of(config, id)?
         }
-        let Some(mut remains) = journal.remains(ordain_client::seed(), has_memory).map_err(journal_error)? else {
-            return Ok(None);
-        };
-        if problem.is_some() {
+        (found, ..) => found,
+    };
+    holding.unread.iter().for_each(|problem| warn(path, problem));
+    if holding.lacks_journal() {
+        let last = holding.lineage.elsewhere(&holding.journals[0].journal.path());
+        let at = last.map(|dir| format!(", nor in {}", dir.display())).unwrap_or_default();
+        warn(
+            path,
+            format_args!("the journal that its server had last is not here{at}; if that disk exists, give it too"),
+        );
+    }
+    Ok(holding)
+}
+
+/// A journal, and the path by which it is called.
+struct Candidate {
+    path: PathBuf,
+    held: Held,
+    is_outdated: bool,
+}
+
+impl Candidate {
+    fn load(Self { path, held, is_outdated }: Self) -> Result<Option<(PathBuf, Remains)>, Error> {
+        let (found, is_in_use) = (*held.journal.found(), held.is_in_use);
+        let Some(mut remains) = replay(held)? else { return Ok(None) };
+        if is_in_use {
+            warn(&path, "a server is writing it, so its end is missing; `ordain backup` reads a running cluster");
+        } else if is_outdated && found.damage.is_none() {
+            warn(&path, "an old copy: by the file `lineage`, its server has had a newer journal");
+        }
+        if is_outdated {
             remains.distrust();
         }
-        Ok(Some((format!("the journal of server {server} of {}", remains.servers()), remains)))
+        let (server, servers) = (found.server.unwrap_or(0), remains.servers());
+        let is_copy = remains.voters().is_empty() && !is_outdated && found.damage.is_none();
+        let copy = if is_copy { ", which had only copied the order, and had no vote" } else { "" };
+        out::note(format_args!(
+            "ordain: {}: the journal of server {server} of {servers}{copy}; {}",
+            path.display(),
+            extent(&remains)
+        ));
+        Ok(Some((path, remains)))
+    }
+}
+
+/// The furthest source so far.
+#[derive(Default)]
+struct Best(Option<(PathBuf, Remains)>);
+
+impl Best {
+    fn add(&mut self, (path, remains): (PathBuf, Remains)) -> Result<(), Error> {
+        let Some((other, before)) = self.0.take() else {
+            self.0 = Some((path, remains));
+            return Ok(());
+        };
+        let newest = if remains.is_ahead_of(&before) { &path } else { &other };
+        let older = [(&before, &remains, &path), (&remains, &before, &other)]
+            .into_iter()
+            .find(|(new, old, _)| new.ledger().ancestry().has(old.instance()));
+        let fix = older.map_or("leave one out".to_owned(), |(.., path)| {
+            format!("leave out {}, which is from before a restore", path.display())
+        });
+        let differ = |why| Error::no(format!("{} and {}: {why}; {fix}", other.display(), path.display()));
+        self.0 = Some((newest.clone(), before.merge(remains).map_err(differ)?));
+        Ok(())
+    }
+
+    /// Takes a journal that nobody has named if it is further, and says what else lies aside if there is nothing to read.
+    fn add_if_further(&mut self, other: Candidate, named: Instance) -> Result<(), Error> {
+        let Some(contents) = other.held.journal.found().checkpoint else { return Ok(()) };
+        let (instance, time) =
+            self.0.as_ref().map_or((named, Timestamp::default()), |(_, best)| (best.instance(), best.ledger().time()));
+        if let Some(of) = contents.instance.filter(|of| *of != instance) {
+            if self.0.is_none() || contents.goes_beyond(time, time) {
+                warn(&other.path, format_args!("it holds instance {of}, and is read only if it is given as a source"));
+            }
+        } else if self.0.is_none() || contents.goes_beyond(time, time) {
+            let path = other.path.clone();
+            match Candidate::load(Candidate { is_outdated: true, ..other }) {
+                Err(problem) => warn(&path, problem),
+                Ok(Some((_, remains))) if self.0.as_ref().is_some_and(|(_, best)| best.contradicts(&remains)) => {
+                    warn(&path, "it holds another order of that instance, and is read only if it is given alone");
+                }
+                Ok(Some(found)) if self.0.as_ref().is_none_or(|(_, best)| found.1.is_ahead_of(best)) => {
+                    self.add(found)?
+                }
+                Ok(_) => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The journals in some directories.
+#[derive(Default)]
+struct Journals {
+    /// The server's own of each.
+    own: Vec<Candidate>,
+    /// All others, each with the instance that its server belongs to.
+    others: Vec<(Candidate, Instance)>,
+}
+
+impl Journals {
+    fn of(holdings: Vec<(&PathBuf, Holding)>, config: Option<&Config>, only: Option<Instance>) -> Self {
+        // A journal may be on one disk, and the file that shows its age on another.
+        let here = config.into_iter().flat_map(|config| {
+            ServerSet::all(SERVERS_MAX).into_iter().map(|id| LineageFile::read(&config.state_dir(id), id))
+        });
+        let lineages: Vec<_> = holdings.iter().map(|(_, it)| it.lineage.clone()).chain(here).collect();
+        let (mut this, mut seen) = (Self::default(), BTreeSet::new());
+        for (path, holding) in holdings {
+            let voted = holding.lineage.lineage().map(|lineage| lineage.vote.instance);
+            let (own, named) = (holding.own(), only.or(voted).unwrap_or(holding.named));
+            for (at, held) in holding.journals.into_iter().enumerate() {
+                let path = if at == 0 { path.clone() } else { held.journal.path() };
+                let is_outdated = lineages.iter().any(|lineage| lineage.outdates(&held.journal));
+                if only.is_some_and(|only| held.instance() != Some(only)) {
+                    continue;
+                }
+                if at == own {
+                    // A state directory and its journal.dir may both be given.
+                    let is_new = seen.insert(held.journal.path().canonicalize().unwrap_or(path.clone()));
+                    this.own.extend(is_new.then_some(Candidate { path, held, is_outdated }));
+                } else {
+                    this.others.push((Candidate { path, held, is_outdated }, named));
+                }
+            }
+        }
+        this
+    }
+
+    /// Says what is wrong with the servers' own. Returns whether none is damaged.
+    fn describe(&self) -> bool {
+        let mut is_whole = true;
+        for Candidate { path, held, .. } in self.own.iter().filter(|it| !it.held.is_in_use) {
+            let found = held.journal.found();
+            found.old_damage.inspect(|damage| warn(path, format_args!("{damage}, but a whole checkpoint follows")));
+            found.damage.inspect(|damage| warn(path, format_args!("{damage}, so nothing from there on can be read")));
+            if found.checkpoint.is_none() {
+                out::note(format_args!("ordain: {}: no journal with a complete checkpoint", path.display()));
+            }
+            is_whole &= found.damage.or(found.old_damage).is_none();
+        }
+        is_whole
     }
 }
 
 impl Sources {
-    /// Describes each on stderr. A directory without a state is passed over.
-    pub(crate) fn read(paths: &[PathBuf]) -> Result<Self, Error> {
-        let (mut findings, mut best) = (Findings::default(), None::<(Remains, &PathBuf)>);
-        for path in paths {
-            let Some((what, remains)) = findings.read(path)? else {
-                out::note(format_args!("ordain: {}: no journal with a complete checkpoint", path.display()));
-                continue;
-            };
-            out::note(format_args!("ordain: {}: {what}; {}", path.display(), extent(&remains)));
-            let Some((before, other)) = best else {
-                best = Some((remains, path));
-                continue;
-            };
-            let newest = if remains.is_ahead_of(&before) { path } else { other };
-            let older = [(&before, &remains, path), (&remains, &before, other)]
-                .into_iter()
-                .find(|(new, old, _)| new.ledger().ancestry().has(old.instance()));
-            let fix = older.map_or("leave one out".to_owned(), |(.., path)| {
-                format!("leave out {}, which is from before a restore", path.display())
-            });
-            let differ = |why| Error::no(format!("{} and {}: {why}; {fix}", other.display(), path.display()));
-            best = Some((before.merge(remains).map_err(differ)?, newest));
+    /// Describes each on stderr. A directory without a state is passed over, as is any instance but `only`.
+    pub(crate) fn read(paths: &[PathBuf], config: Option<&Config>, only: Option<Instance>) -> Result<Self, Error> {
+        if paths.iter().filter(|path| file::is_standard(path)).count() > 1 {
+            return Err(Error::usage("standard input is one source; give - once"));
         }
-        let (remains, newest) = best.ok_or_else(|| {
-            Error::no("there is nothing to read; give a backup, a state directory, a journal.dir, or an aside-TIME in that. With \
-                       the journal off, a server leaves its state only at a clean stop")
+        let (files, dirs): (Vec<_>, Vec<_>) = paths.iter().partition(|path| file::is_file(path));
+        let holdings = side_by_side(dirs, |path| Ok((path, holding(path, config)?)));
+        let holdings = holdings.into_iter().collect::<Result<Vec<_>, Error>>()?;
+        let state_dirs = holdings.iter().map(|(_, it)| it.state_dir.clone()).collect();
+        let in_use = holdings.iter().find(|(_, it)| it.is_in_use()).map(|(path, _)| (*path).clone());
+        let (journals, mut best, mut headers) = (Journals::of(holdings, config, only), Best::default(), Vec::new());
+        let (is_whole, Journals { mut own, others }) = (journals.describe(), journals);
+        for path in files {
+            // Going on without it could lose more than the operator knows.
+            let or = if paths.len() > 1 { ". To go on from the other sources, leave it out" } else { "" };
+            let (header, remains) =
+                file::read(path).map_err(|error| Error::new(error.status(), format!("{error}{or}")))?;
+            let what = if header.parent == Instance::NONE { "a backup" } else { "the file of a successor" };
+            out::note(format_args!("ordain: {}: {what}; {}", path.display(), extent(&remains)));
+            if only.is_none_or(|only| only == header.instance) {
+                headers.push(header);
+                best.add((path.clone(), remains))?;
+            }
+        }
+        let bytes: u64 = own.iter().map(|it| it.held.journal.found().allocated_bytes.max(LEDGER_BYTES)).sum();
+        let at_once = if bytes.try_into().is_ok_and(has_memory) { SERVERS_MAX } else { 1 };
+        while !own.is_empty() {
+            for loaded in side_by_side(own.drain(..at_once.min(own.len())).collect(), Candidate::load) {
+                loaded?.map_or(Ok(()), |found| best.add(found))?;
+            }
+        }
+        others.into_iter().try_for_each(|(other, named)| best.add_if_further(other, named))?;
+        let (newest, remains) = best.0.ok_or_else(|| {
+            Error::no(
+                "there is nothing to read; give a backup, a state directory, a journal.dir, or an aside-TIME in that. With \
+                 the journal off, a server leaves its state only at a clean stop",
+            )
         })?;
-        if paths.len() > 1 {
+        if paths != [newest.clone()] {
             out::note(format_args!("ordain: the newest is {}", newest.display()));
         }
-        let Findings { headers, in_use, has_damage } = findings;
-        Ok(Self { remains, newest: newest.clone(), headers, in_use, is_whole: !has_damage })
+        Ok(Self { remains, newest, headers, state_dirs, in_use, is_whole })
     }
 }

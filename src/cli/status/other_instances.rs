@@ -1,12 +1,13 @@
 //! Finds the servers of another instance among those that answer at the cluster's addresses, so that no command takes
 //! their state for the cluster's ([`ordain_client::instance_quorum`]).
 //!
-//! **Invariants**: the report of a foreign server holds nothing but its instance, and whether it has lost that. A lost
-//! one may be of this cluster, on a host that has missed `ordain new-instance`.
+//! **Invariants**: the report of a foreign server holds nothing but its instance, what that continues, and whether it
+//! has lost that. A lost one may be of this cluster, on a host that has missed `ordain new-instance`.
 use ordain_client::instance_quorum::InstanceVotes;
 use ordain_types::{Instance, ServerId};
+use serde_json::json;
 
-use super::condition::{is_live, is_member};
+use super::condition::{is_live, is_member, of_order};
 use super::report::Report;
 use crate::target::instance;
 
@@ -32,7 +33,12 @@ pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<In
         let state = server.state.filter(|state| *state == "lost");
         if own.is_some() || (is_disputed && state.is_none()) {
             let empty = Report::unavailable(id.id(), servers.len(), "stranger");
-            servers[id.index()] = Report { stranger: Some(named.to_string()), state, ..empty };
+            let mut blank = Report { stranger: Some(named.to_string()), state, ..empty };
+            if let Some(parent) = of_order(server, "parent").filter(|parent| *parent != 0) {
+                let origin = json!({"parent": parent, "parent_cut": of_order(server, "parent_cut")});
+                blank.metrics.insert("order".to_owned(), origin);
+            }
+            servers[id.index()] = blank;
         }
     }
     own

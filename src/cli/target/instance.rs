@@ -56,7 +56,7 @@ pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Disp
     format!(
         "the address of server {server} answers for instance {named}, which no majority of this cluster names; leave \
          that server running, correct the address, and give the other cluster a key of its own. But if that instance is \
-         this cluster's from before `ordain restore`, stop that server, and install the successor there"
+         this cluster's from before `ordain restore`, stop that server, and run `ordain install-successor` there"
     )
 }
 

@@ -110,7 +110,13 @@ impl InstanceLoss {
         if applicant.incarnation != from.incarnation {
             (applicant.incarnation, applicant.first_heard) = (from.incarnation, now);
         }
-        if !is_stateless || from.instance == Instance::NONE || from.instance == applicant.instance {
+        is_stateless.then(|| self.on_instance_of(from))?
+    }
+
+    /// Returns an event when a peer without a vote here first names an instance that is not this server's.
+    pub(crate) fn on_instance_of(&mut self, from: Sender) -> Option<Event> {
+        let applicant = &mut self.applicants[from.server.index()];
+        if from.instance == Instance::NONE || from.instance == applicant.instance {
             return None;
         }
         applicant.instance = from.instance;

@@ -90,7 +90,13 @@ impl<W: Copy> Replica<W> {
             M::Config(config) if is_foreign => self.on_first_config(now, from, &config.body(), out),
             M::Exists(exists) if is_foreign => self.on_exists(now, from, exists, out),
             M::SettingsMismatch(mismatch) if is_foreign => self.on_settings_mismatch(from, mismatch, out),
-            _ if is_foreign => self.counters.other_instance += 1,
+            _ if is_foreign => {
+                self.counters.other_instance += 1;
+                // Heirs of two restores exchange nothing else.
+                if matches!(message, M::Join(_)) && self.state.configuration.is_some() {
+                    self.instance_loss.on_instance_of(from).into_iter().for_each(|event| out.event(event));
+                }
+            }
 
             // Repair.
             M::Pull(pull) => self.on_pull(now, from.server, pull, out),

@@ -79,7 +79,7 @@ pub enum Event {
         /// The running instance.
         living: Instance,
     },
-    /// A peer without a configuration belongs to a different instance, so it takes no part in bootstrap.
+    /// A peer belongs to a different instance, so it neither joins this one nor takes part in a bootstrap.
     PeerRemembers {
         /// Which server.
         server: ServerId,

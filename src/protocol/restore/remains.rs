@@ -32,6 +32,9 @@ const LEAST: Limits = Limits {
     participants: 1,
 };
 
+/// Passes a journal's records to a visitor. It is no generic, which would compile the replay into the commands, unoptimised.
+type Read<'a> = dyn FnMut(&mut dyn FnMut(Record<'_>) -> bool) + 'a;
+
 /// Where an entry lies in the merge of the streams.
 type Position = (Timestamp, ServerId);
 
@@ -44,6 +47,8 @@ struct Report {
     accepted: Option<(u32, Configuration)>,
     /// The streams that are not delivered to their end, and that end if they are closed.
     streams: BTreeMap<StreamId, Option<FrameNo>>,
+    /// The largest timestamp of any entry that it holds or has delivered.
+    max_ts: Timestamp,
 }
 
 /// Why two sources cannot be of one order.
@@ -80,8 +85,8 @@ impl Remains {
     pub fn of_journal(
         server: ServerId,
         seed: u64,
-        mut read: impl FnMut(&mut dyn FnMut(Record<'_>) -> bool),
-        has_memory: impl FnMut(usize) -> bool,
+        read: &mut Read<'_>,
+        has_memory: &mut dyn FnMut(usize) -> bool,
     ) -> Result<Self, RecoveryError> {
         let mut servers = None;
         read(&mut |head| {
@@ -89,13 +94,14 @@ impl Remains {
             false
         });
         let mut replica = offline(server, servers.ok_or(RecoveryError::Invalid("a checkpoint"))?, seed);
-        replica.recover(LocalTime::default(), read, has_memory)?;
+        let max_ts = replica.recover(LocalTime::default(), read, has_memory)?.max_ts;
         let installed = *replica.configuration().ok_or(RecoveryError::Invalid("the configuration"))?;
         let report = Report {
             voter: replica.is_heir().then_some(server),
             installed,
             accepted: replica.state.change.votes().accepted.map(|(ballot, value)| (ballot, *value)),
             streams: replica.streams().iter().map(|stream| (stream.id, stream.fin())).collect(),
+            max_ts,
         };
         let mut frames = BTreeMap::new();
         for stream in replica.streams() {
@@ -142,20 +148,26 @@ impl Remains {
         (self.ledger.delivered(), self.delivered) > (other.ledger.delivered(), other.delivered)
     }
 
+    /// Whether the two have different transactions under one number.
+    #[must_use]
+    pub fn contradicts(&self, other: &Self) -> bool {
+        let (ahead, behind) = if other.is_ahead_of(self) { (other, self) } else { (self, other) };
+        let last = behind.ledger.last_order();
+        let [one, other] = [ahead, behind].map(|of| of.ledger.record(last).map(|record| (record.ts(), record.tx())));
+        last > ahead.ledger.last_order()
+            || one.zip(other).is_some_and(|(one, other)| one != other)
+            || ahead.ledger.hash_at(last).is_some_and(|hash| hash != behind.ledger.hash())
+    }
+
     /// What both hold together.
     pub fn merge(self, other: Self) -> Result<Self, Mismatch> {
         if self.instance != other.instance {
             return Err(Mismatch::Instances(self.instance, other.instance));
         }
-        let (mut ahead, behind) = if other.is_ahead_of(&self) { (other, self) } else { (self, other) };
-        let last = behind.ledger.last_order();
-        let [one, other] = [&ahead, &behind].map(|of| of.ledger.record(last).map(|record| (record.ts(), record.tx())));
-        if last > ahead.ledger.last_order()
-            || one.zip(other).is_some_and(|(one, other)| one != other)
-            || ahead.ledger.hash_at(last).is_some_and(|hash| hash != behind.ledger.hash())
-        {
-            return Err(Mismatch::Histories(last));
+        if self.contradicts(&other) {
+            return Err(Mismatch::Histories(self.ledger.last_order().min(other.ledger.last_order())));
         }
+        let (mut ahead, behind) = if other.is_ahead_of(&self) { (other, self) } else { (self, other) };
         ahead.reports.extend(behind.reports);
         ahead.frames.extend(behind.frames);
         Ok(ahead)
@@ -178,10 +190,12 @@ impl Remains {
         self.reports.iter().filter_map(voter).collect()
     }
 
-    /// Whether every answered transaction is here, given that no journal is an old copy.
+    /// Whether every answered transaction is here, given that no journal is an old copy. Some are, if another source has
+    /// delivered an entry that none of the voters holds.
     #[must_use]
     pub fn has_majority(&self) -> bool {
-        self.voters().len() >= ordain_types::majority_of(self.servers)
+        let holds_last = |report: &Report| report.voter.is_some() && report.max_ts >= self.ledger.time();
+        self.voters().len() >= ordain_types::majority_of(self.servers) && self.reports.iter().any(holds_last)
     }
 
     /// How many transactions the journals hold without a number.
@@ -218,7 +232,8 @@ impl Remains {
     }
 
     /// Numbers all that the journals hold. They must be the last ones of a majority.
-    pub(super) fn deliver_all(mut self) -> Self {
+    #[must_use]
+    pub fn deliver_all(mut self) -> Self {
         let (mut replica, mut last) = (offline(ServerId::default(), 1, 0), self.delivered);
         core::mem::swap(&mut replica.ledger, &mut self.ledger);
         for (position, (frame, offset)) in self.undelivered() {
@@ -291,7 +306,7 @@ impl LedgerLoader {
     }
 
     /// Applies the next rows.
-    pub fn load(&mut self, encoded: &[u8], mut has_memory: impl FnMut(usize) -> bool) -> Result<(), RecoveryError> {
+    pub fn load(&mut self, encoded: &[u8], has_memory: &mut dyn FnMut(usize) -> bool) -> Result<(), RecoveryError> {
         for row in rows(encoded) {
             let row = row.map_err(|_| Self::INVALID)?;
             let bytes = self.ledger.growth_for(&row);

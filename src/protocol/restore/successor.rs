@@ -7,12 +7,13 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use ordain_types::{FrameNo, Incarnation, Instance, ServerId};
+use ordain_wire::history::Ancestry;
 use ordain_wire::snapshot::{Moment, Row, StreamRow};
 
 use super::remains::Remains;
 use crate::configuration::Configuration;
 use crate::journal::record::Kind;
-use crate::ledger::{Ledger, Snapshot};
+use crate::ledger::Ledger;
 
 const SLICE_BYTES: usize = 32 << 10;
 
@@ -21,7 +22,9 @@ const SLICE_BYTES: usize = 32 << 10;
 pub struct Successor {
     first: Configuration,
     ledger: Ledger,
-    snapshot: Snapshot,
+    limits: Vec<u8>,
+    /// The ledger's other rows, in slices. They are encoded once for the file and for all journals.
+    slices: Vec<Vec<u8>>,
 }
 
 impl Successor {
@@ -29,9 +32,22 @@ impl Successor {
     /// ones that their servers wrote. Returns `None` if they are then no majority, or `servers` is out of range.
     #[must_use]
     pub fn new(parent: Remains, instance: Instance, servers: usize, is_lossless: bool) -> Option<Self> {
+        Self::in_place_of(&[], parent, instance, servers, is_lossless)
+    }
+
+    /// Like [`Self::new`], where other restores are given up for this one. Their clients then learn what they share with it.
+    #[must_use]
+    pub fn in_place_of(
+        branches: &[(Instance, Ancestry)],
+        parent: Remains,
+        instance: Instance,
+        servers: usize,
+        is_lossless: bool,
+    ) -> Option<Self> {
         let parent = if is_lossless { parent.has_majority().then(|| parent.deliver_all())? } else { parent };
         let (id, mut ledger) = (parent.instance(), parent.into_ledger());
         ledger.succeed(id, is_lossless);
+        branches.iter().for_each(|(branch, its)| ledger.note_branch(*branch, its));
         ledger.settle_data(servers);
         Self::again(Remains::of_ledger(instance, servers, ledger))
     }
@@ -41,7 +57,7 @@ impl Successor {
     pub fn again(own: Remains) -> Option<Self> {
         let founders: Vec<_> = (1..=own.servers() as u64).map(Incarnation::new).collect();
         let (first, mut ledger) = (Configuration::genesis(own.instance(), &founders)?, own.into_ledger());
-        Some(Self { first, snapshot: ledger.begin_snapshot(), ledger })
+        Some(Self { first, limits: encode([Row::Limits(ledger.limits_row())]), slices: slices(&mut ledger), ledger })
     }
 
     /// Its first configuration. No process has the incarnations that this names.
@@ -56,10 +72,9 @@ impl Successor {
         &self.ledger
     }
 
-    /// Passes the rows of a backup to `put`, in slices.
-    pub fn rows(&self, mut put: impl FnMut(&[u8])) {
-        put(&encode([Row::Limits(self.ledger.limits_row())]));
-        self.slices(put);
+    /// The rows of a backup, in slices.
+    pub fn rows(&self) -> impl Iterator<Item = &[u8]> {
+        [&self.limits].into_iter().chain(&self.slices).map(Vec::as_slice)
     }
 
     /// Passes the head and the body of each record of a server's first journal to `append`.
@@ -72,19 +87,21 @@ impl Successor {
         let rows = encode(head.into_iter().chain(self.first.rows().iter().map(|row| empty(row.stream))));
         let founder = self.first.incarnation(server).unwrap_or_default().get().to_le_bytes();
         append(Kind::CheckpointAfterGap, &[&[1][..], &founder, &rows].concat());
-        self.slices(|rows| append(Kind::Rows, rows));
+        self.slices.iter().for_each(|rows| append(Kind::Rows, rows));
         append(Kind::CheckpointEnd, &[]);
     }
+}
 
-    fn slices(&self, mut put: impl FnMut(&[u8])) {
-        let (mut slice, mut next) = (vec![0; SLICE_BYTES], 0);
-        while next < self.snapshot.end() {
-            let mut len = 0;
-            let write = |row: &Row| row.write(&mut slice[len..]).map(|written| len += written).is_some();
-            next = self.ledger.tell(&self.snapshot, next, u64::MAX, write).expect("the ledger does not change");
-            put(&slice[..len]);
-        }
+fn slices(ledger: &mut Ledger) -> Vec<Vec<u8>> {
+    let (snapshot, mut all, mut next) = (ledger.begin_snapshot(), Vec::new(), 0);
+    while next < snapshot.end() {
+        let (mut slice, mut len) = (vec![0; SLICE_BYTES], 0);
+        let write = |row: &Row| row.write(&mut slice[len..]).map(|written| len += written).is_some();
+        next = ledger.tell(&snapshot, next, u64::MAX, write).expect("the ledger does not change");
+        slice.truncate(len);
+        all.push(slice);
     }
+    all
 }
 
 fn encode(rows: impl IntoIterator<Item = Row>) -> Vec<u8> {

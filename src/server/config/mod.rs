@@ -37,7 +37,7 @@ use std::path::{Path, PathBuf};
 
 use ordain_keys::keyring::Keyring;
 use ordain_keys::{KeyError, regular};
-use ordain_protocol::ledger::Limits;
+use ordain_protocol::ledger::{DataLimits, Limits};
 use ordain_stats::file_name;
 use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
 use ordain_wire::auth::ClusterKey;
@@ -225,6 +225,13 @@ impl Config {
             session_ttl: ledger.session_ttl,
             participants: ledger.participants,
         }
+    }
+
+    /// The configured limits of data.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn data_limits(&self) -> DataLimits {
+        DataLimits::new(self.settings.ledger.retain_data, self.settings.ledger.backlog)
     }
 
     /// The directory for a server's state that must survive a restart.

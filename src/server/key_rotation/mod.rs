@@ -26,7 +26,7 @@ use ordain_keys::digest::RingDigest;
 use ordain_keys::keyring::{KeySlot, Keyring};
 use ordain_keys::{KeyError, regular};
 use ordain_os::clock;
-use ordain_types::{Instance, LocalTime, ServerId, Span};
+use ordain_types::{LocalTime, ServerId, Span};
 use tracing::{error, info, warn};
 
 use self::check::AskPeers;
@@ -39,13 +39,15 @@ use super::rights::denials::DenialLog;
 use super::rights::guard::Guard;
 use super::rights::reload::RightsReload;
 use super::startup::instance_file::{InstanceFile, Remembered};
+use super::startup::lineage_file::LineageFile;
 use super::supervisor::metrics_view::RoleMetrics;
 use super::supervisor::sighup::{self, Hangups};
 use super::supervisor::stats_file::StatsFile;
 
 pub(crate) mod check;
 mod links;
-pub(crate) mod revocations;
+#[doc(hidden)]
+pub mod revocations;
 pub mod socket;
 pub(crate) mod usage;
 
@@ -99,8 +101,8 @@ pub struct Reload {
     /// The two parts of the answer. The first waits for the disk until this time.
     of_keys: Option<(Result<String, String>, LocalTime)>,
     of_rights: Result<String, String>,
-    /// Whether the server began with an empty disk, and has yet to compare its keys.
-    is_new: Option<bool>,
+    /// Whether the server began without ever having voted here, and has yet to compare its keys.
+    is_new: bool,
     /// Since when these keys are in force, and since when the old one among them is old.
     since: LocalTime,
     old_since: LocalTime,
@@ -130,6 +132,7 @@ impl Reload {
             (this.revocations, warning) = Revocations::recall(config, id, &mut this.ring)?;
             this.refused = warning.inspect(|text| warn!("{text}")).map(|text| (text, Some(Box::new(file))));
         }
+        this.is_new = LineageFile::read(&config.state_dir(id), id).lineage().is_none();
         let ring = this.ring.clone();
         Ok((this, ring))
     }
@@ -143,7 +146,7 @@ impl Reload {
             denials: DenialLog::default(),
             of_keys: None,
             of_rights: Ok(String::new()),
-            is_new: None,
+            is_new: false,
             since: LocalTime::NEVER,
             old_since: LocalTime::default(),
             to_order: Vec::new(),
@@ -197,7 +200,7 @@ impl Reload {
         now: LocalTime,
     ) {
         self.since = self.since.min(now);
-        self.compare_if_new(metrics, instance_file.1, now);
+        self.compare_if_new(metrics, now);
         match &self.stage {
             Stage::Idle if self.of_keys.is_some() || !self.rights.poll(stats.block()) => {}
             Stage::Idle => self.begin(now),
@@ -394,11 +397,12 @@ impl Reload {
         }
     }
 
-    /// A server that joins with an empty disk remembers no revocation, so it compares its key file with the peers' keys.
-    fn compare_if_new(&mut self, metrics: &RoleMetrics, saved: Remembered, now: LocalTime) {
-        let is_new = self.is_new.get_or_insert(saved.instance == Instance::NONE);
+    /// A server that joins with an empty disk, or with a successor, may not remember every revocation. So it compares its
+    /// keys with the peers'.
+    fn compare_if_new(&mut self, RoleMetrics { order, .. }: &RoleMetrics, now: LocalTime) {
         let is_idle = matches!(self.stage, Stage::Idle) && self.of_keys.is_none();
-        if is_idle && metrics.order.snapshots_taken.get() > 0 && std::mem::take(is_new) {
+        let has_peers = order.snapshots_taken.get() > 0 || (order.parent.get() != 0 && order.epoch.get() > 0);
+        if is_idle && has_peers && std::mem::take(&mut self.is_new) {
             let (ring, ask, config) = (self.ring.clone(), Arc::clone(&self.ask), Arc::clone(&self.rights.config));
             self.read(now, move || {
                 let behind = check::catch_up(&ring, &rights::known_names(&config), &*ask);

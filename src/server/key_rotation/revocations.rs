@@ -10,6 +10,7 @@
 //! **Why the server starts all the same.** It knows what is missing, and a refusal would stop every server that got the
 //! file. **Invariants**: the file holds no secret. A damaged one is never taken for an empty one. A full or frozen disk
 //! delays no revocation. **Not here**: what a server with an empty disk learns from its peers (`check`).
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -23,6 +24,7 @@ use ordain_types::{LocalTime, ServerId, Span};
 use crate::config::Config;
 use crate::startup::permissions;
 
+const NAME: &str = "revoked";
 const HEAD: &str = "ordain revocations, version 1\n";
 const TAIL: &str = "end\n";
 /// How often a missing file is looked for, and a failed write is repeated.
@@ -49,17 +51,10 @@ impl Revocations {
         id: ServerId,
         ring: &mut Keyring,
     ) -> Result<(Self, Option<String>), KeyError> {
-        let mut this = Self { path: config.state_dir(id).join("revoked"), ..Self::default() };
-        let read = regular::open(&this.path).and_then(|file| io::read_to_string(file.take(2 * FILE_BYTES_MAX)));
-        let lacks = match read {
-            // A state directory that cannot be used has an error of its own.
-            Err(_) if this.path.symlink_metadata().is_err() => Ok(Vec::new()),
-            read => read.and_then(|text| this.apply(&text, ring).ok_or_else(|| ErrorKind::InvalidData.into())),
-        };
-        let lacks = lacks.map_err(|cause| {
-            let fix = "copy it from another server, or remove it once the key file here has every revocation";
-            KeyError::Io { path: this.path.clone(), source: io::Error::new(cause.kind(), format!("{cause}; {fix}")) }
-        })?;
+        let mut this = Self { path: config.state_dir(id).join(NAME), ..Self::default() };
+        let lacks =
+            read(&this.path).and_then(|lines| this.apply(&lines, ring).ok_or_else(|| ErrorKind::InvalidData.into()));
+        let lacks = lacks.map_err(|cause| unusable(&this.path, &cause))?;
         this.follow(ring);
         let warning = (!lacks.is_empty()).then(|| {
             format!(
@@ -72,8 +67,8 @@ impl Revocations {
         Ok((this, warning))
     }
 
-    fn apply(&mut self, text: &str, ring: &mut Keyring) -> Option<Vec<String>> {
-        let (lines, mut lacks) = (text.strip_prefix(HEAD)?.strip_suffix(TAIL)?, Vec::new());
+    fn apply(&mut self, lines: &str, ring: &mut Keyring) -> Option<Vec<String>> {
+        let mut lacks = Vec::new();
         for line in lines.lines() {
             let words: Vec<&str> = line.split(' ').collect();
             let key = KeyId(u64::from_str_radix(words.get(1)?, 16).ok()?);
@@ -132,6 +127,102 @@ impl Revocations {
         }
         None
     }
+}
+
+/// The revocations that a restore carries from the parent's hosts and backups to the successor's hosts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Revoked {
+    /// How often a name is revoked under a key.
+    names: BTreeMap<(u64, String), u32>,
+    /// The cluster keys that have been removed.
+    ended: BTreeSet<u64>,
+}
+
+impl Revoked {
+    /// Those of a key file.
+    #[must_use]
+    pub fn of_keys(ring: &Keyring) -> Self {
+        let names = ring.revoked_by_key().map(|(key, name, times)| ((key.0, name.to_owned()), times));
+        Self { names: names.collect(), ended: BTreeSet::new() }
+    }
+
+    /// Adds what [`Self::lines`] or a server has written.
+    ///
+    /// # Errors
+    /// If a line is invalid.
+    pub fn add(&mut self, lines: &str) -> io::Result<()> {
+        let mut add = |line: &str| {
+            let words: Vec<&str> = line.split(' ').collect();
+            let key = u64::from_str_radix(words.get(1)?, 16).ok()?;
+            match words[..] {
+                ["revoked", _, name, times] => {
+                    let (times, known) = (times.parse().ok()?, self.names.entry((key, name.to_owned())).or_default());
+                    *known = (*known).max(times);
+                }
+                ["ended", _] => self.ended.extend([key]),
+                ["old", _] => {}
+                _ => return None,
+            }
+            Some(())
+        };
+        lines.lines().try_for_each(|line| add(line).ok_or_else(|| ErrorKind::InvalidData.into()))
+    }
+
+    /// Adds what the server with this state directory remembers.
+    ///
+    /// # Errors
+    /// If its file is damaged, or cannot be read.
+    pub fn add_remembered(&mut self, state_dir: &Path) -> Result<(), KeyError> {
+        let path = state_dir.join(NAME);
+        read(&path).and_then(|lines| self.add(&lines)).map_err(|cause| unusable(&path, &cause))
+    }
+
+    /// Makes a stopped server remember these too.
+    ///
+    /// # Errors
+    /// If its file is damaged, or cannot be written.
+    pub fn leave_in(&self, state_dir: &Path) -> Result<(), KeyError> {
+        let (path, mut own) = (state_dir.join(NAME), Self::default());
+        own.add_remembered(state_dir)?;
+        let mut all = own.clone();
+        let written =
+            all.add(&self.lines()).and_then(|()| if all == own { Ok(()) } else { write(&path, &all.lines()) });
+        written.map_err(|source| KeyError::Io { path, source })
+    }
+
+    /// The names that are revoked here more often than in a key file that has their cluster key.
+    #[must_use]
+    pub fn lacking_in(&self, ring: &Keyring) -> BTreeSet<&str> {
+        let lacks = |key, name, times| ring.clone().revoke_at_least(KeyId(key), name, times).unwrap_or(true);
+        self.names
+            .iter()
+            .filter(|((key, name), times)| lacks(*key, name, **times))
+            .map(|((_, name), _)| &**name)
+            .collect()
+    }
+
+    /// As in the file, without its first and last line.
+    #[must_use]
+    pub fn lines(&self) -> String {
+        let names = self.names.iter().map(|((key, name), times)| format!("revoked {} {name} {times}\n", KeyId(*key)));
+        names.chain(self.ended.iter().map(|key| format!("ended {}\n", KeyId(*key)))).collect()
+    }
+}
+
+/// The lines between the first and the last; none if there is no file.
+fn read(path: &Path) -> io::Result<String> {
+    match regular::open(path).and_then(|file| io::read_to_string(file.take(2 * FILE_BYTES_MAX))) {
+        // A state directory that cannot be used has an error of its own.
+        Err(_) if path.symlink_metadata().is_err() => Ok(String::new()),
+        text => {
+            Ok(text?.strip_prefix(HEAD).and_then(|it| it.strip_suffix(TAIL)).ok_or(ErrorKind::InvalidData)?.to_owned())
+        }
+    }
+}
+
+fn unusable(path: &Path, cause: &io::Error) -> KeyError {
+    let fix = "copy it from another server, or remove it once the key file here has every revocation";
+    KeyError::Io { path: path.to_owned(), source: io::Error::new(cause.kind(), format!("{cause}; {fix}")) }
 }
 
 fn write(path: &Path, lines: &str) -> io::Result<()> {

@@ -19,6 +19,7 @@ use super::permissions;
 use crate::config::Config;
 use crate::config::schema::Bootstrap;
 
+const TITLE: &str = "ordain marker, version 1\n";
 const MARKER_BYTES_MAX: u64 = 64 << 10;
 
 /// The marker of one server.
@@ -26,8 +27,8 @@ const MARKER_BYTES_MAX: u64 = 64 << 10;
 pub struct Marker {
     path: PathBuf,
     state_dir: PathBuf,
-    /// Its first lines. The marker of another cluster or state directory says nothing about this one.
-    head: String,
+    /// For earlier releases, which heed only a marker with the id of their key. A change of the key changes no disk.
+    cluster: KeyId,
     bootstrap: Bootstrap,
 }
 
@@ -37,14 +38,39 @@ impl Marker {
     pub fn new(config: &Config, id: ServerId, keyring: &Keyring) -> Self {
         let state_dir = std::path::absolute(config.state_dir(id)).unwrap_or_default();
         let (cluster, bootstrap) = (KeyId::of(keyring.current()), config.settings().cluster.bootstrap);
-        let head = format!("ordain marker, version 1\ncluster {cluster}\nstate_dir {}\n", state_dir.display());
-        Self { path: config.path().with_file_name(format!(".ordain-{id}.marker")), state_dir, head, bootstrap }
+        Self { path: config.path().with_file_name(format!(".ordain-{id}.marker")), state_dir, cluster, bootstrap }
     }
 
-    fn read(&self) -> Option<String> {
+    fn text(&self) -> Option<String> {
         let mut text = String::new();
         regular::open(&self.path).ok()?.take(MARKER_BYTES_MAX).read_to_string(&mut text).ok()?;
-        text.strip_prefix(&self.head).map(str::to_owned)
+        Some(text)
+    }
+
+    /// The state directory that it is about, and the identities.
+    fn contents(&self) -> Option<(PathBuf, String)> {
+        let text = self.text()?;
+        let (dir, dirs) = text.strip_prefix(TITLE)?.split_once("\nstate_dir ")?.1.split_once('\n')?;
+        Some((dir.into(), dirs.to_owned()))
+    }
+
+    /// The marker of another state directory says nothing about this one.
+    fn read(&self) -> Option<String> {
+        self.contents().filter(|(dir, _)| *dir == self.state_dir).map(|(_, dirs)| dirs)
+    }
+
+    /// Why the state directory may not be the one that the server uses, if it lacks an instance file.
+    #[must_use]
+    pub fn doubt(&self) -> Option<String> {
+        let (last, _) = self.contents().filter(|_| !self.state_dir.join("instance").exists())?;
+        if last != self.state_dir && last.join("instance").exists() {
+            return Some(format!(
+                "it last had state_dir {}; if its unit sets that, give the same --set here",
+                last.display()
+            ));
+        }
+        let mount = "its state directory is not the one that it had; if that disk is only not mounted, mount it, and repeat this";
+        (self.objection() == Some(Finding::StateMissing)).then(|| mount.to_owned())
     }
 
     /// Why the server must not help to form an instance, if it belongs to none. Call this before its state
@@ -63,10 +89,11 @@ impl Marker {
     /// Records the directories as they are, now that they hold an instance file.
     pub fn leave(&self) {
         let dirs: String = self.state_dir.ancestors().map(|dir| identity(dir).unwrap_or_default() + "\n").collect();
-        if self.read().as_ref() != Some(&dirs) {
+        let text = format!("{TITLE}cluster {}\nstate_dir {}\n{dirs}", self.cluster, self.state_dir.display());
+        if self.text().as_ref() != Some(&text) {
             let _usually_absent = fs::remove_file(&self.path);
             // The directory of the configuration is often read-only.
-            if regular::create(&self.path, &format!("{}{dirs}", self.head), 0o644).is_ok() {
+            if regular::create(&self.path, &text, 0o644).is_ok() {
                 permissions::hand_over(&self.path, 0o644, 0);
             }
         }

@@ -140,6 +140,44 @@ pub(crate) fn make_dir(dir: &Path) -> Result<(), InstanceFileError> {
     permissions::make_dir(dir).map_err(|source| failed(dir, dir, source))
 }
 
+/// What an instance file says, whichever cluster and server it is of.
+pub(super) struct Written {
+    cluster: KeyId,
+    server: u8,
+    pub(super) remembered: Remembered,
+}
+
+impl Written {
+    pub(super) fn read(dir: &Path) -> Result<Option<Self>, InstanceFileError> {
+        let (path, mut bytes) = (dir.join("instance"), Vec::new());
+        match regular::open(&path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
+            Ok(_) => {}
+            Err(source) if source.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(source) => return Err(failed(dir, &path, source)),
+        }
+        let damaged = |what: &str| InstanceFileError::Damaged { path: path.clone(), what: what.to_owned() };
+        let text = String::from_utf8(bytes).map_err(|_| damaged("no text"))?;
+        let (contents, check) =
+            text.split_once("check ").ok_or_else(|| damaged("no line `check`, which is its last one"))?;
+        if check.trim_end() != digest(contents) {
+            return Err(damaged("its checksum does not match its contents"));
+        }
+        let mut lines = contents.lines();
+        if lines.next() != Some(TITLE) {
+            return Err(damaged("not of a version that is known here"));
+        }
+        let mut field = |name: &'static str| {
+            let value = lines.next().and_then(|line| line.strip_prefix(name)).and_then(|rest| rest.strip_prefix(' '));
+            value.ok_or_else(|| damaged(&format!("no line `{name}` where it belongs")))
+        };
+        let hex = |text: &str| u64::from_str_radix(text, 16).map_err(|_| damaged("an invalid number"));
+        let (cluster, server) = (KeyId(hex(field("cluster")?)?), field("server")?.parse::<u8>());
+        let (instance, vacant) = (hex(field("instance")?)?, field("vacant")?.parse::<u8>());
+        let (Ok(server), Ok(vacant)) = (server, vacant) else { return Err(damaged("an invalid number")) };
+        Ok(Some(Self { cluster, server, remembered: Remembered { instance: Instance::new(instance), vacant } }))
+    }
+}
+
 /// A server's instance file, and its lock.
 #[derive(Debug)]
 pub struct InstanceFile {
@@ -235,34 +273,10 @@ impl InstanceFile {
 
     /// The same, with the key that names the cluster in the file.
     pub(crate) fn read_with_key(&self) -> Result<(Remembered, KeyId), InstanceFileError> {
-        let path = self.path();
-        let mut bytes = Vec::new();
-        match regular::open(&path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
-            Ok(_) => {}
-            Err(source) if source.kind() == io::ErrorKind::NotFound => {
-                return Ok((Remembered::default(), self.cluster));
-            }
-            Err(source) => return Err(failed(&self.dir, &path, source)),
-        }
-        let damaged = |what: &str| InstanceFileError::Damaged { path: path.clone(), what: what.to_owned() };
-        let text = String::from_utf8(bytes).map_err(|_| damaged("no text"))?;
-        let (contents, check) =
-            text.split_once("check ").ok_or_else(|| damaged("no line `check`, which is its last one"))?;
-        if check.trim_end() != digest(contents) {
-            return Err(damaged("its checksum does not match its contents"));
-        }
-        let mut lines = contents.lines();
-        if lines.next() != Some(TITLE) {
-            return Err(damaged("not of a version that is known here"));
-        }
-        let mut field = |name: &'static str| {
-            let value = lines.next().and_then(|line| line.strip_prefix(name)).and_then(|rest| rest.strip_prefix(' '));
-            value.ok_or_else(|| damaged(&format!("no line `{name}` where it belongs")))
+        let Some(Written { cluster, server, remembered }) = Written::read(&self.dir)? else {
+            return Ok((Remembered::default(), self.cluster));
         };
-        let hex = |text: &str| u64::from_str_radix(text, 16).map_err(|_| damaged("an invalid number"));
-        let (cluster, server) = (KeyId(hex(field("cluster")?)?), field("server")?.parse::<u8>());
-        let (instance, vacant) = (hex(field("instance")?)?, field("vacant")?.parse::<u8>());
-        let (Ok(server), Ok(vacant)) = (server, vacant) else { return Err(damaged("an invalid number")) };
+        let path = self.path();
         // Without a key all clusters have the same name: then a change of `auth` is likelier than a file of another
         // cluster.
         let open = KeyId::of(&ClusterKey::PUBLIC);
@@ -275,7 +289,7 @@ impl InstanceFile {
         if server != self.id.id() {
             return Err(InstanceFileError::OtherServer { path, found: server, mine: self.id });
         }
-        Ok((Remembered { instance: Instance::new(instance), vacant }, cluster))
+        Ok((remembered, cluster))
     }
 
     /// Writes the file.

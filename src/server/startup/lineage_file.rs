@@ -9,7 +9,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use ordain_journal::{Lineage, Vote};
+use ordain_journal::{Dir, Journal, Lineage, Vote};
 use ordain_keys::regular;
 use ordain_types::{Epoch, Instance, ServerId};
 
@@ -41,6 +41,23 @@ impl LineageFile {
     pub fn read(state_dir: &Path, id: ServerId) -> Self {
         let path = state_dir.join("lineage");
         Self { seen: Contents::read(&path), path, id }
+    }
+
+    /// The file of whichever server has written it.
+    pub(super) fn of_any(state_dir: &Path) -> Self {
+        let file = Self::read(state_dir, ServerId::default());
+        let id = file
+            .seen
+            .as_ref()
+            .and_then(|seen| ServerId::from_index(usize::try_from(seen.server).ok()?.checked_sub(1)?));
+        Self { id: id.unwrap_or_default(), ..file }
+    }
+
+    /// Whether it shows that this journal is an old copy, or one that its server has left behind.
+    #[must_use]
+    pub fn outdates(&self, journal: &Journal<Dir>) -> bool {
+        let is_own = journal.found().server == Some(self.id.id().into());
+        is_own && self.lineage().is_some_and(|lineage| lineage.is_ahead_of(journal.mark()))
     }
 
     fn own(&self) -> Option<&Contents> {

@@ -5,6 +5,7 @@
 //! - [`instance_file`] is the state that survives a restart; `permissions` keeps root's files usable for the service.
 //! - `recovery` reads the journal, and starts its thread; `quiet_time` lets datagrams for a predecessor die out.
 //! - `lineage_file` remembers which journal the server had; `first_start` decides whether it may begin an order.
+//! - `holding` tells the commands what all these files hold together.
 //! - [`memory_check`] checks for enough free memory; [`socket_buffers`] warns of buffers that are too small.
 //! - `preflight` runs these checks without a start; `service` tells it what a running server holds.
 //!
@@ -61,6 +62,7 @@ use super::supervisor::metrics_view::RoleMetrics;
 use super::supervisor::stats_file::{self, StatsFile};
 
 pub mod first_start;
+pub mod holding;
 pub mod instance_file;
 pub mod lineage_file;
 pub mod listen_addresses;

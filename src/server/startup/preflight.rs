@@ -49,6 +49,12 @@ pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
     Ok(warnings)
 }
 
+/// The same for the server's files alone, so no name needs to resolve.
+#[expect(clippy::missing_errors_doc, reason = "an internal function")]
+pub fn check_files(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
+    files(&Plan::new(config, id, &|| true), &config.keyring()?)
+}
+
 /// A port in use is only a warning: its holder may be this very server, started with another `state_dir`.
 fn ports(plan: &Plan<'_>, own: SocketAddr, service: &Service) -> Result<Vec<String>, StartError> {
     let (server, mut warnings) = (plan.config.server(plan.id), Vec::new());

@@ -25,6 +25,7 @@ use ordain_types::{Instance, LocalTime, Span};
 use tracing::info;
 
 use super::first_start::Marker;
+use super::holding::check_is_finished;
 use super::lineage_file::LineageFile;
 use super::retry::is_shortage;
 use super::sizing::Plan;
@@ -65,6 +66,7 @@ pub(super) fn start(
     (stats, metrics): (&mut StatsFile, &RoleMetrics),
     sleepers: &[Sleeper],
 ) -> Result<Started, StartError> {
+    check_is_finished(&plan.config.state_dir(plan.id), settings.remembered)?;
     let loaded = Recovery::new(plan).load(settings, stats, &mut fastrand::Rng::with_seed(seed()?));
     let (mut started, job) = loaded.map_err(|problem| {
         if (plan.is_stopped)() {
@@ -94,6 +96,7 @@ pub(super) fn start(
 
 /// What a start would warn of, or why it would fail. Changes nothing, and works while the server runs.
 pub(super) fn preflight(plan: &Plan<'_>, settings: &Settings, keyring: &Keyring) -> Result<Vec<String>, StartError> {
+    check_is_finished(&plan.config.state_dir(plan.id), settings.remembered)?;
     let recovery = Recovery::new(plan);
     let objection =
         Marker::new(plan.config, plan.id, keyring).objection().filter(|_| settings.remembered == Instance::NONE);

@@ -85,8 +85,7 @@ impl<'a> Plan<'a> {
     }
 
     pub(super) fn data_limits(&self) -> DataLimits {
-        let ledger = &self.config.settings().ledger;
-        DataLimits::new(ledger.retain_data, ledger.backlog)
+        self.config.data_limits()
     }
 
     pub(super) fn slow_policy(&self) -> Policy {

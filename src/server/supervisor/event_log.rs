@@ -280,7 +280,8 @@ fn trusts_message(waited: Span) -> String {
 fn other_instance_message(remembered: Instance, living: Instance) -> String {
     format!(
         "this server belongs to instance {remembered}, and the other servers to {living}: it joins neither. If they are \
-         another cluster that has this key, correct the addresses instead. To give the old one up here: stop this server, run `ordain new-instance --config FILE --id N --yes {remembered}`, start it"
+         another cluster that has this key, correct the addresses instead. If they run a restore that this server lacks, \
+         stop it, and run `ordain install-successor` with their file. Otherwise, to give the old one up here: stop this server, run `ordain new-instance --config FILE --id N --yes {remembered}`, start it"
     )
 }
 
@@ -449,7 +450,9 @@ fn path_message(server: ServerId, bytes: usize, configured: usize) -> (Level, St
 
 fn remembers_message(server: ServerId, instance: Instance) -> String {
     format!(
-        "server {server} belongs to instance {instance} and helps to form no other: if that is lost, stop server {server}, run \
+        "server {server} belongs to instance {instance} and helps to form no other. If the cluster was restored, the two of \
+         them hold different restores, or one lacks it: give all servers the same, with `ordain install-successor`. \
+         Otherwise, if that instance is lost, stop server {server}, run \
          `ordain new-instance --config FILE --id {server} --yes {instance}`, and start it"
     )
 }

@@ -17,8 +17,8 @@ fn remains(sim: &Sim, servers: &[usize]) -> Remains {
     let one = |&server: &usize| {
         let disk = sim.disks[server].cut_at(sim.disks[server].synced);
         let from = disk.checkpoint().unwrap();
-        let read = |visit: &mut dyn FnMut(Record<'_>) -> bool| _ = disk.records(from).all(|(_, it)| visit(it));
-        Remains::of_journal(ServerId::from_index(server).unwrap(), u64::MAX, read, |_| true).unwrap()
+        let mut read = |visit: &mut dyn FnMut(Record<'_>) -> bool| _ = disk.records(from).all(|(_, it)| visit(it));
+        Remains::of_journal(ServerId::from_index(server).unwrap(), u64::MAX, &mut read, &mut |_| true).unwrap()
     };
     servers.iter().map(one).reduce(|all, next| all.merge(next).unwrap()).unwrap()
 }
@@ -133,7 +133,7 @@ impl Operator {
     fn step(&mut self, sim: &mut Sim) -> Result<Option<bool>, Refusal> {
         let (now, mut buffer) = (sim.at(A).local, [0; 480]);
         let got = sim.replicas[A].on_backup(now, self.session, self.request, &mut buffer)?;
-        self.loader.load(got.rows, |_| true).unwrap();
+        self.loader.load(got.rows, &mut |_| true).unwrap();
         (self.request.id, self.request.from) = (got.id, got.to);
         Ok((got.end > 0).then_some(got.to < got.end))
     }

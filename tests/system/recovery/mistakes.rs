@@ -65,6 +65,7 @@ fn a_restore_refuses_what_could_give_a_number_twice() {
     site.expect("cp moved.toml ordain.toml && ordain restore next", 2, "its 3 servers");
     site.expect("ordain restore state-* --lossless --yes $ID", 0, "server 3 is retired");
     site.expect("ordain journal export state-2 state-3", 1, "nothing to read");
+    site.expect("test \"$(grep ^instance state-1/instance)\" = \"$(grep ^instance state-3/instance)\"", 0, "");
     site.start_all();
     assert_eq!(site.send(12..=12), [12]);
 }
@@ -82,9 +83,11 @@ fn a_lossless_successor_is_refused_once_the_parent_has_gone_on() {
     site.start_all();
     assert_eq!(site.send(2..=2), [2]);
     assert!(site.servers.terminate_all(TIMEOUT));
-    site.expect("ordain restore copy --lossless --yes $ID", 1, "the parent has run since");
+    site.expect("ordain restore copy --lossless --yes $ID", 1, "an old copy");
+    site.expect("rm state-1/lineage && ordain restore copy --lossless --yes $ID", 1, "the parent has run since");
     site.expect("ordain restore early", 2, "state-1/journal goes beyond the cut");
     site.expect("ordain restore early --yes 00000000000000aa", 2, "--yes names 00000000000000aa, but");
+    site.expect("ordain restore early --yes 00000000000000aa", 2, &format!("add --yes {}", site.instance));
 }
 
 #[test]

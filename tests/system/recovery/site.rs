@@ -30,8 +30,9 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn start(servers: usize, settings: &[&'static str]) -> Self {
-        let (dir, ports, settings) =
-            (tempfile::tempdir().unwrap(), Ports::reserve().unwrap(), [settings, &SMALL].concat());
+        let is_free = |small: &&str| !settings.iter().any(|it| it.split('=').next() == small.split('=').next());
+        let settings = settings.iter().copied().chain(SMALL.into_iter().filter(is_free)).collect();
+        let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve().unwrap());
         let mut site = Self { servers: Servers::new(0, dir.path()), instance: String::new(), settings, ports, dir };
         site.expect("ordain keygen cluster.key", 0, "");
         site.configure("ordain.toml", servers);
@@ -99,6 +100,10 @@ impl Site {
         shell.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap())).env("ID", &self.instance);
         shell.args(["-c", line]).current_dir(self.dir.path()).env("ORDAIN_CONFIG", self.path("ordain.toml"));
         shell
+    }
+
+    pub(super) fn has(&self, program: &str) -> bool {
+        self.shell(&format!("command -v {program}")).output().unwrap().status.success()
     }
 
     /// Runs a command, and returns all that it prints.

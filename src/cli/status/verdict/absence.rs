@@ -3,7 +3,7 @@
 //! **Not here**: what follows for the cluster ([`super`]).
 use std::collections::BTreeSet;
 
-use crate::status::condition::is_live;
+use crate::status::condition::{is_live, of_order};
 use crate::status::report::Report;
 use crate::target::instance;
 
@@ -89,7 +89,15 @@ impl Absence {
 
 /// Describes the server of another instance that answers at this one's address, if there is one.
 pub(crate) fn foreign(server: &Report) -> Option<String> {
-    let words = instance::foreign(server.id?, server.stranger.as_ref()?);
+    let (id, named) = (server.id?, server.stranger.as_ref()?);
+    if let (Some(parent), Some(cut)) = (of_order(server, "parent"), of_order(server, "parent_cut")) {
+        return Some(format!(
+            "server {id} holds instance {named}, a restore of {parent:016x} after number {cut}, and the others do not: \
+             servers of different restores do not work together. Choose one, and give it to the servers that lack it, with \
+             `ordain install-successor`; if that address is another cluster's, correct it instead"
+        ));
+    }
+    let words = instance::foreign(id, named);
     let or = "; but if it is this cluster's, and belongs to another instance from before `ordain new-instance`, its log says what to do";
     Some(words + if server.state == Some("lost") { or } else { "" })
 }

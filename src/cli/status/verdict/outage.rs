@@ -15,6 +15,9 @@ use crate::status::report::Report;
 const CHECK_REACHABILITY: &str =
     "check whether this host reaches their client ports (UDP), and whether the cluster key here is theirs";
 
+const GONE_FOR_GOOD: &str = "if those disks are gone for good, see `ordain restore --help`, or to begin again at number 1, \
+                             `ordain new-instance --help`";
+
 /// Why too little is known of most servers.
 pub(super) fn why_unknown(servers: &[Report]) -> String {
     if servers.iter().all(|server| Absence::of(server) == Absence::Silent) {
@@ -77,8 +80,8 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
         "start them: after a clean stop, or with the journal on, they continue the order; if too few remember it, their logs \
          will say how to begin a new one"
     } else if are_gone {
-        "if they have ordered before, the order ended with them: first run `ordain new-instance` for each (its --help says how); \
-         then start them"
+        "if they have ordered before, the order ended with them: first restore a backup, or to begin again at number 1, run \
+         `ordain new-instance` for each (its --help says how); then start them"
     } else if servers.iter().any(|server| Absence::of(server) == Absence::Starting) {
         "wait for those that are starting, and start those that do not run"
     } else if ended >= majority_of(servers.len()) {
@@ -118,9 +121,7 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     if !found.is_empty() {
         let absent = Some(absent(servers)).filter(|absent| !absent.is_empty());
         found.extend(absent.map(|absent| format!("{absent}: the order may go on once they run")));
-        found.extend(
-            of_lost(servers).map(|_| "if those disks are gone for good, see `ordain new-instance --help`".into()),
-        );
+        found.extend(of_lost(servers).map(|_| GONE_FOR_GOOD.into()));
         return found.join("; ");
     }
     if let Some(lost) = of_lost(servers) {

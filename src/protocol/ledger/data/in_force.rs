@@ -1,8 +1,10 @@
 //! Puts limits of data in force (R-DATA), allocates for them, and says what is kept.
+use ordain_types::OrderNo;
 use ordain_wire::snapshot::CELL;
 
 use super::limits::{DataLimits, smallest};
 use super::ring::cells_of;
+use crate::ledger::limits::Limits;
 use crate::ledger::state::Ledger;
 use crate::replica::mutations::Mutation;
 
@@ -40,6 +42,22 @@ impl Ledger {
     #[must_use]
     pub const fn data_retained(&self) -> usize {
         self.records.data_retained()
+    }
+
+    /// The oldest record that would stay if these limits came into force.
+    #[must_use]
+    pub fn retained_under(&self, limits: &Limits, data: DataLimits) -> OrderNo {
+        let (mut first, mut parts, mut bytes) = (self.last_order().next(), 0, 0);
+        for entries in 1.. {
+            let Some(record) = self.record(OrderNo::new(first.get() - 1)) else { break };
+            parts += usize::from(record.total());
+            bytes += record.sender().map_or(0, |_| cells_of(record.data().len()) * CELL);
+            if entries > limits.retain_entries || parts > limits.retain_parts || bytes > data.retain_data {
+                break;
+            }
+            first = record.order();
+        }
+        first
     }
 
     /// Brings [`Ledger::data_retained`] up to date. Changes no outcome.

@@ -14,9 +14,9 @@ use std::rc::Rc;
 
 use ordain_journal::Journal;
 use ordain_journal::memory::Memory;
-use ordain_protocol::restore::Successor;
+use ordain_protocol::restore::{Remains, Successor};
 use ordain_types::{Instance, NodeId, ServerSet, majority_of};
-use ordain_wire::history::Landmark;
+use ordain_wire::history::{Ancestry, Landmark};
 
 use self::servers::Server;
 use self::users::User;
@@ -66,6 +66,10 @@ pub(crate) struct Disasters {
     /// What the servers have delivered, and the histories that disasters have ended.
     order: Order,
     ended: Vec<Order>,
+    /// The disks and the order of the parent, if the last disaster was a restore.
+    parents: Option<(Vec<Memory>, Order)>,
+    /// A parent was restored twice, so users may know an instance that the cluster does not.
+    has_branches: bool,
     /// All that the registered participant has ever applied.
     applied: Vec<Landmark>,
     /// How many more calls the senders may make.
@@ -94,6 +98,8 @@ impl Disasters {
             users: User::all(&mut rng),
             order: Order::new(),
             ended: Vec::new(),
+            parents: None,
+            has_branches: false,
             applied: Vec::new(),
             calls_left: 0,
             is_healed: false,
@@ -140,10 +146,20 @@ impl Disasters {
         self.pause(110 * MS..300 * MS)?;
         self.rng.shuffle(&mut disks);
         let (some, majority) = (self.rng.usize(1..=disks.len()), majority_of(disks.len()));
-        let disks = match self.rng.u32(0..5) {
-            0 => self.restore(&disks[..some], false)?,
-            1 => self.restore(&snapshot[some - 1..some], false)?,
-            2 => self.restore(&disks[..some.max(majority)], true)?,
+        let (own, parents) = ((disks.clone(), self.order.clone()), self.parents.take());
+        let disks = match (self.rng.u32(0..5), parents) {
+            (0..=2, Some((old, order))) if self.rng.bool() => {
+                // The operator restores the parent again, on a host that has the first successor or on another.
+                let known = self.remains(&disks[..1]).map(|it| (self.instance, *it.ledger().ancestry()));
+                let (branches, one) = (Vec::from_iter(known.filter(|_| self.rng.bool())), self.rng.usize(..old.len()));
+                (self.order, self.has_branches) = (order, true);
+                self.restore(&old[one..=one], false, &branches)?
+            }
+            (kind @ 0..=2, _) => {
+                self.parents = Some(own);
+                let sources = [&disks[..some], &snapshot[some - 1..some], &disks[..some.max(majority)]][kind as usize];
+                self.restore(sources, kind == 2, &[])?
+            }
             _ => {
                 // No datagram is in transit for as long as a rollback takes.
                 self.transit.clear();
@@ -155,20 +171,30 @@ impl Disasters {
         self.start_all(disks)
     }
 
-    /// Does what `ordain restore` does, and returns the successor's disks.
-    fn restore(&mut self, sources: &[Memory], is_lossless: bool) -> Result<Vec<Memory>, Broken> {
+    fn remains(&mut self, sources: &[Memory]) -> Option<Remains> {
         let read = |disk: &Memory| {
             let journal = Journal::inspect(disk.clone(), |_, _| {});
             journal.and_then(|it| it.remains(self.rng.u64(..), |_| true)).ok().flatten()
         };
-        let remains = sources.iter().map(read).reduce(|one, other| one?.merge(other?).ok()).flatten();
+        sources.iter().map(read).reduce(|one, other| one?.merge(other?).ok()).flatten()
+    }
+
+    /// Does what `ordain restore` does, and returns the successor's disks.
+    fn restore(
+        &mut self,
+        sources: &[Memory],
+        is_lossless: bool,
+        branches: &[(Instance, Ancestry)],
+    ) -> Result<Vec<Memory>, Broken> {
+        let remains = self.remains(sources);
         if self.rng.u32(0..3) == 0 {
             self.schedule.servers = SERVERS[self.rng.usize(0..SERVERS.len())];
             // They need the new list.
             self.users.iter_mut().for_each(|user| user.kill(self.now));
         }
         self.instance = Instance::new(self.rng.u64(1..));
-        let successor = remains.and_then(|it| Successor::new(it, self.instance, self.schedule.servers, is_lossless));
+        let successor = remains
+            .and_then(|it| Successor::in_place_of(branches, it, self.instance, self.schedule.servers, is_lossless));
         let successor = successor.ok_or(Broken { rule: "I30", what: "sound journals give no successor".to_owned() })?;
         let (cut, had) = (successor.ledger().last_order(), self.order.len());
         self.order.retain(|(landmark, _)| landmark.order <= cut);
@@ -250,6 +276,18 @@ mod tests {
         }
         let counts = [all.restores - all.lossless_restores, all.lossless_restores, all.rollbacks, all.losses_told];
         assert!(counts.iter().all(|count| *count >= 10), "{counts:?}");
+    }
+
+    #[ignore = "long"]
+    #[test]
+    fn s170_a_second_restore_of_a_parent_strands_nobody() {
+        let mut branched = 0;
+        for seed in 1_000..1_200 {
+            let mut disasters = Disasters::new(&Schedule::new(seed, [1, 3][usize::from(seed % 4 == 0)], Faults::All));
+            disasters.play().unwrap_or_else(|broken| panic!("seed {seed}: {broken:?}"));
+            branched += u32::from(disasters.has_branches);
+        }
+        assert!(branched >= 15, "{branched}");
     }
 
     #[ignore = "long"]

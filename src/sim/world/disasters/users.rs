@@ -45,6 +45,8 @@ struct Sender {
 struct Participant {
     id: Option<NodeId>,
     feed: Option<Subscription>,
+    /// How many restores there had been when that was opened.
+    opened_in: u64,
     /// Its database.
     applied: Vec<(Landmark, Bookmark)>,
 }
@@ -151,6 +153,7 @@ impl Disasters {
     fn step_participant(&mut self, it: &mut Participant) -> Result<u64, Broken> {
         let saved = it.applied.last().map_or(Bookmark::START, |(_, bookmark)| *bookmark);
         let feed = it.feed.get_or_insert_with(|| {
+            it.opened_in = self.tally.restores;
             let saved = saved.to_string().parse().expect("a bookmark can be read");
             self.connector().subscribe(it.id, saved).expect("the bookmark is its own")
         });
@@ -172,6 +175,16 @@ impl Disasters {
             }
             Err(SubscriptionError::BeyondCut { cut, .. }) => cut.order,
             Err(SubscriptionError::RolledBack { seen, .. }) if self.tally.rollbacks > 0 => OrderNo::new(seen.get() - 1),
+            // A subscription names what it has fetched, which may be more than was taken. Only a bookmark must be accepted.
+            Err(SubscriptionError::OtherInstance { .. })
+                if self.has_branches && it.opened_in < self.tally.restores && it.is_within(&self.order) =>
+            {
+                it.feed = None;
+                return Ok(0);
+            }
+            Err(SubscriptionError::OtherInstance { .. }) if self.has_branches => {
+                OrderNo::new(it.landmarks().last().map_or(0, |last| last.order.get() - 1))
+            }
             Err(error) => return Err(Broken { rule: "I30", what: format!("{saved} is told: {error}") }),
         };
         hold!(!it.is_within(&self.order), "I30", "{saved} is said to be lost after {kept}, but is not");
@@ -205,6 +218,10 @@ impl Disasters {
                     it.saved.extend(token.filter(|_| tx == new).map(|token| (tx, (token, None))));
                 }
                 Err(SendError::Submit(SubmitError::Full | SubmitError::NoSession)) => {}
+                Err(SendError::Submit(SubmitError::InstanceChanged(running))) if self.has_branches => {
+                    it.places.clear();
+                    client.accept_instance(running);
+                }
                 Err(error) => hold!(false, "I30", "{tx} with {token:?} is not submitted: {error}"),
             }
         }
@@ -244,6 +261,7 @@ impl Disasters {
                 hold!(!is_known || was_rolled_back, "I30", "{tx} is known at {cut}, and does not get its place");
                 running
             }
+            Err(SendError::Order(OrderError::InstanceChanged(running))) if self.has_branches => running,
             Err(SendError::RolledBack { running, .. }) if was_rolled_back => running,
             Err(error) => return Err(Broken { rule: "I30", what: format!("{tx} is told: {error}") }),
         };

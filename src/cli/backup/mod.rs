@@ -1,35 +1,38 @@
 //! `ordain backup`: writes a snapshot of a running server's ledger to a file.
 //!
-//! **Invariants**: the file gets its name only once it is whole and synced, and replaces no other.
+//! `file` writes and reads such files.
 //! **Not here**: the format ([`ordain_journal::backup`]), the transfer (`client::query::backup`).
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use ordain_client::query::backup::Incomplete;
 use ordain_client::query::{QueryError, Reader, Registry};
-use ordain_journal::backup::{Header, Writer};
-use ordain_keys::keyring::KeyId;
-use ordain_os::clock;
-use ordain_server::startup::permissions::parent;
+use ordain_journal::backup::Header;
+use ordain_server::key_rotation::revocations::Revoked;
 use ordain_types::{Instance, ServerId, ServerSet, Span};
 use ordain_wire::snapshot::{Head, Row, rows};
 
+use self::file::Draft;
 use super::config::{load, locate};
+use super::restore::site::Site;
 use super::target::instance::Expected;
 use super::target::{Target, check_server, server_id, span};
 use super::{Error, Status, out};
 
+pub(super) mod file;
+
 const HELP: &str = "Examples:
   ordain backup monday.backup --config d/ordain.toml
   ordain backup last.backup --config d/ordain.toml --server 1      from the last survivor
+  ordain backup - | gpg --encrypt --recipient ops > monday.backup.gpg
 
 The file holds what the servers keep at one position of the order: records, data, sequences, remembered ids, registrations \
 and backlogs. That position is after every answer from before the command. Ordering goes on meanwhile.
 
-It needs the cluster key. The file is not encrypted, and only its owner may read it. It holds no keys and no configuration: \
-back those up too. See `ordain journal export` and `ordain restore`.
+It needs the cluster key. The file is not encrypted, and only its owner may read it. It holds the revocations that this host knows, but no keys and no configuration: \
+back those up too. In a pipe, check the exit status of this command, as with `set -o pipefail`: what it has written is useless \
+if it fails. See `ordain journal export` and `ordain restore`.
 
 Exit status: 0 written and synced; 1 the servers' release has no backups; 2 usage, or FILE exists; 69 no answer in time; 77 \
 permission.";
@@ -42,7 +45,7 @@ const SYNC_EVERY: usize = 512 << 10;
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(super) struct Args {
-    /// The file to create
+    /// The file to create, or - for standard output
     file: PathBuf,
     /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE")]
@@ -61,22 +64,27 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
-    check_is_free(&args.file)?;
+    file::check_is_free(&args.file)?;
     let config = load(&locate(args.config.as_deref())?, &args.set)?;
     let (connector, _) = Target::of_config(config.path(), &args.set).connector()?;
     args.server.map_or(Ok(()), |server| check_server(connector.cluster(), server))?;
     let instance = args.expected.reader((&connector, Some(&config)), args.server, args.timeout)?.instance();
-    let (cluster, servers) = (KeyId::of(&config.cluster_key()?).0, connector.cluster().servers.clone());
-    let header = Header { instance, parent: Instance::NONE, written: clock::realtime(), cluster, servers };
-    let (mut problems, mut status) = (Vec::new(), Status::No);
+    let site = Site::new(config)?;
+    let revoked = site.revoked(&[], &[]).unwrap_or_else(|problem| {
+        out::warning(format_args!("ordain: warning: {problem}. The backup has only the key file's revocations"));
+        Revoked::of_keys(&site.ring)
+    });
+    let header = site.header(instance, Instance::NONE, &revoked);
+    let (mut problems, mut status, mut is_spent) = (Vec::new(), Status::No, false);
     for server in args.server.map_or(ServerSet::all(header.servers.len()), ServerSet::of) {
         let reader = || Ok(Reader::open_with(&connector, Some(server), args.timeout)?.with_instance(instance));
-        let problem = match from_server(args, &header, reader) {
+        let problem = match from_server(args, &header, &mut is_spent, reader) {
             Ok(head) => {
                 let (file, last, records) = (args.file.display(), head.last, head.last.get() + 1 - head.first.get());
-                out::line(format_args!(
+                let said = format!(
                     "{file}: instance {instance} up to number {last}, with {records} records, from server {server}"
-                ))?;
+                );
+                file::report(&args.file, said)?;
                 return Ok(Status::Done.into());
             }
             Err(problem) => problem,
@@ -100,13 +108,19 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             Incomplete::Query(other) => &format!("fails: {other}"),
         };
         problems.push(format!("server {server} {why}"));
+        if is_spent {
+            break;
+        }
     }
-    Err(Error::new(status, format!("no backup was written: {}", problems.join("; "))))
+    let what = if is_spent { "the output is no whole backup" } else { "no backup was written" };
+    Err(Error::new(status, format!("{what}: {}", problems.join("; "))))
 }
 
+/// `is_spent` is set once standard output has a beginning, since no other attempt can follow that.
 fn from_server(
     args: &Args,
     header: &Header,
+    is_spent: &mut bool,
     reader: impl Fn() -> Result<Reader, QueryError>,
 ) -> Result<Head, Incomplete> {
     // R-BARRIER: once a server has listed the registrations, it has delivered all that was answered before.
@@ -117,51 +131,25 @@ fn from_server(
         ));
     }
     for _ in 1..ATTEMPTS {
-        match fetch(reader()?, &args.file, header) {
-            Err(Incomplete::Overtaken) => {}
+        match fetch(reader()?, args, header, is_spent) {
+            Err(Incomplete::Overtaken) if !*is_spent => {}
             result => return result,
         }
     }
-    fetch(reader()?, &args.file, header)
+    fetch(reader()?, args, header, is_spent)
 }
 
-fn fetch(reader: Reader, path: &Path, header: &Header) -> Result<Head, Incomplete> {
-    let (mut head, mut unsynced) = (None, 0);
-    write_file(path, header, |writer| {
-        reader.backup(|chunk| {
-            head = head
-                .or_else(|| rows(chunk).find_map(|row| if let Ok(Row::Head(head)) = row { Some(head) } else { None }));
-            unsynced += chunk.len();
-            if unsynced >= SYNC_EVERY {
-                unsynced = 0;
-                writer.get_ref().sync_data()?;
-            }
-            writer.rows(chunk)
-        })
-    })?;
-    Ok(head.unwrap_or_default())
-}
-
-/// Fails early where [`write_file`] would fail late.
-pub(super) fn check_is_free(path: &Path) -> Result<(), Error> {
-    match path.symlink_metadata() {
-        Ok(_) => {
-            Err(Error::usage(format!("{}: exists, and is left alone; give the name of a new file", path.display())))
+fn fetch(reader: Reader, args: &Args, header: &Header, is_spent: &mut bool) -> Result<Head, Incomplete> {
+    let (mut draft, mut head, mut unsynced) = (Draft::new(&args.file, header)?, None, 0);
+    reader.backup(|chunk| {
+        head =
+            head.or_else(|| rows(chunk).find_map(|row| if let Ok(Row::Head(head)) = row { Some(head) } else { None }));
+        (unsynced, *is_spent) = (unsynced + chunk.len(), file::is_standard(&args.file));
+        if unsynced >= SYNC_EVERY {
+            unsynced = 0;
+            draft.sync()?;
         }
-        Err(_) => Ok(()),
-    }
-}
-
-/// Creates a file in the format of a backup, with the rows that `fill` appends.
-pub(super) fn write_file<E: From<std::io::Error>>(
-    path: &Path,
-    header: &Header,
-    fill: impl FnOnce(&mut Writer<&File>) -> Result<(), E>,
-) -> Result<(), E> {
-    let draft = tempfile::Builder::new().prefix("ordain-").suffix(".partial").tempfile_in(parent(path))?;
-    let mut writer = Writer::new(draft.as_file(), header)?;
-    fill(&mut writer)?;
-    writer.finish().and_then(|()| draft.as_file().sync_all())?;
-    draft.persist_noclobber(path).map_err(|failed| failed.error)?;
-    Ok(File::open(parent(path))?.sync_all()?)
+        draft.rows(chunk)
+    })?;
+    Ok(draft.finish().map(|()| head.unwrap_or_default())?)
 }

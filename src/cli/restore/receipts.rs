@@ -1,0 +1,58 @@
+//! Remembers which servers have installed which successors, in places that outlive a server's disk.
+//!
+//! **Why.** A successor's first state is a vote. A server that got it twice could forget what it has voted for since, and a
+//! majority of such servers would give the successor's numbers again. Empty disks look the same before the first install
+//! and after a loss.
+//! **Where**: in the state directory, beside the configuration, and beside the successor's file, as far as these can be
+//! written. Each has a line `INSTANCE SERVER` for each install.
+
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use ordain_keys::regular;
+use ordain_server::config::Config;
+use ordain_server::startup::permissions;
+use ordain_types::{Instance, ServerId};
+
+/// Room for 50,000 installs.
+const BYTES_MAX: u64 = 1 << 20;
+
+/// The receipts for one server's install of one successor.
+pub(super) struct Receipts {
+    line: String,
+    paths: Vec<PathBuf>,
+}
+
+impl Receipts {
+    pub(super) fn new(config: &Config, id: ServerId, instance: Instance, file: Option<&Path>) -> Self {
+        let own = [config.state_dir(id).join("installed"), config.path().with_file_name(".ordain.installed")];
+        let beside = file.map(|file| file.with_added_extension("installed"));
+        Self { line: format!("{instance} {id}\n"), paths: own.into_iter().chain(beside).collect() }
+    }
+
+    fn is_in(&self, path: &Path) -> bool {
+        let mut bytes = Vec::new();
+        let read = regular::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
+        read.is_ok() && String::from_utf8_lossy(&bytes).contains(&self.line)
+    }
+
+    /// A file that shows the install.
+    pub(super) fn find(&self) -> Option<&Path> {
+        self.paths.iter().map(PathBuf::as_path).find(|path| self.is_in(path))
+    }
+
+    pub(super) fn leave(&self) {
+        let append = |path: &Path| -> io::Result<()> {
+            let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+            let mut file = File::options().append(true).create(true).custom_flags(flags).open(path)?;
+            permissions::hand_over(path, 0o644, 0o020);
+            file.write_all(self.line.as_bytes()).and_then(|()| file.sync_all())?;
+            File::open(permissions::parent(path))?.sync_all()
+        };
+        for path in self.paths.iter().filter(|path| !self.is_in(path)) {
+            let _the_directory_is_often_read_only = append(path);
+        }
+    }
+}

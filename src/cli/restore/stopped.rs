@@ -1,0 +1,154 @@
+//! Replaces what a stopped server holds. `restore`, `install-successor` and `new-instance` all do it here.
+//!
+//! **Invariants.** The server is locked out meanwhile. No instance is given up unless the operator has named it. Journals
+//! are moved aside, never deleted. The instance file comes last. Every step before it can be repeated, and
+//! until then a server that is to get a successor does not start.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::PathBuf;
+
+use ordain_journal::{Dir, JournalError, install, move_aside};
+use ordain_protocol::restore::Successor;
+use ordain_server::config::Config;
+use ordain_server::startup::first_start::Marker;
+use ordain_server::startup::holding::{Holding, Location, unfinished, unfinished_path};
+use ordain_server::startup::instance_file::{InstanceFile, InstanceFileError, Remembered};
+use ordain_types::{Instance, ServerId};
+
+use crate::{Error, Status, out};
+
+impl From<InstanceFileError> for Error {
+    fn from(error: InstanceFileError) -> Self {
+        let status = match &error {
+            denied if denied.is_denied() => Status::Permission,
+            InstanceFileError::Running { .. } => Status::No,
+            _ => Status::Usage,
+        };
+        Self::new(status, error)
+    }
+}
+
+#[doc(hidden)]
+impl From<JournalError> for Error {
+    fn from(error: JournalError) -> Self {
+        let status = match &error {
+            JournalError::Io { cause, .. } if cause.kind() == io::ErrorKind::PermissionDenied => Status::Permission,
+            JournalError::InUse { .. } => Status::No,
+            _ => Status::Usage,
+        };
+        Self::new(status, error)
+    }
+}
+
+/// A server that does not run, and its files.
+pub(crate) struct Stopped<'a> {
+    config: &'a Config,
+    pub(crate) id: ServerId,
+    pub(crate) holding: Holding,
+    /// Why the instance file names nothing, if it is damaged.
+    pub(crate) damage: Option<InstanceFileError>,
+    /// There is none without a state directory, since a command that refuses must not create one.
+    file: Option<InstanceFile>,
+}
+
+fn lock(config: &Config, id: ServerId) -> Result<InstanceFile, Error> {
+    InstanceFile::open(&config.state_dir(id), id, &config.keyring()?).map_err(|error| match error {
+        InstanceFileError::Running { .. } => {
+            Error::no(format!("{error}, after you have saved what it still holds: `ordain backup FILE --server {id}`"))
+        }
+        other => other.into(),
+    })
+}
+
+impl<'a> Stopped<'a> {
+    /// Fails if the files are another cluster's or another server's.
+    pub(crate) fn lock(config: &'a Config, id: ServerId) -> Result<Self, Error> {
+        let doubt = Marker::new(config, id, &config.keyring()?).doubt();
+        let is_missing = config.state_dir(id).symlink_metadata().is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
+        let file = (!is_missing).then(|| lock(config, id)).transpose()?;
+        let damage = match file.as_ref().map(InstanceFile::read) {
+            Some(Err(damaged @ InstanceFileError::Damaged { .. })) => Some(damaged),
+            read => read.transpose().map(|_| None)?,
+        };
+        let holding = Holding::of(config, id)?;
+        for held in holding.journals.iter().filter(|held| held.location != Location::Aside) {
+            let (dir, server) = (held.journal.path(), held.journal.found().server);
+            if held.is_in_use {
+                // A process that was just killed keeps its lock for a moment, and this waits for that.
+                Dir::open(&dir)?;
+            }
+            if let Some(found) = server.filter(|found| *found != u32::from(id.id())) {
+                return Err(JournalError::OtherServer { dir, found, me: id }.into());
+            }
+        }
+        let lacks = holding.lacks_journal().then(|| {
+            let dir = config.journal_dir(id);
+            let last = holding.lineage.elsewhere(&dir).unwrap_or(&dir).display();
+            format!("the journal that it had is not in {last}; if that disk is only not mounted, mount it first")
+        });
+        for text in doubt.into_iter().chain(lacks).chain(holding.unread.iter().map(ToString::to_string)) {
+            out::warning(format_args!("ordain: warning: server {id}: {text}"));
+        }
+        Ok(Self { config, id, holding, damage, file })
+    }
+
+    /// The instances that it belongs to, and that are not among those `known` to the operator.
+    pub(crate) fn unconfirmed(&self, known: &[Instance]) -> Vec<Instance> {
+        self.holding.instances().into_iter().filter(|held| !known.contains(held)).collect()
+    }
+
+    /// Moves aside its journals of any instance but `next`, and all if it gets a `first` state of that. Returns the
+    /// instance of each, and where it is now. The server belongs to `next` only after [`Self::commit`].
+    pub(crate) fn replace(
+        &mut self,
+        next: Instance,
+        first: Option<&Successor>,
+    ) -> Result<Vec<(Option<Instance>, PathBuf)>, Error> {
+        self.file = Some(self.file.take().map_or_else(|| lock(self.config, self.id), Ok)?);
+        let dir = &self.holding.state_dir;
+        let failed = |cause| Error::file("state_dir", dir, &cause);
+        if next != Instance::NONE {
+            let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+            let created =
+                File::options().append(true).create(true).custom_flags(flags).open(unfinished_path(dir, next));
+            created.and_then(|_| File::open(dir)?.sync_all()).map_err(failed)?;
+        }
+        let (mut moved, lineage) = (Vec::new(), &self.holding.lineage);
+        let stays = |of: Option<Instance>| of == Some(next) && first.is_none();
+        for held in self.holding.journals.iter().filter(|held| held.location != Location::Aside) {
+            let path = held.journal.path();
+            if stays(held.instance()) {
+                // The command that wrote it may have been killed before its sync.
+                let synced = File::open(&path).and_then(|dir| Ok(nix::unistd::syncfs(dir)?));
+                synced.map_err(|cause| JournalError::io(&path, "sync", cause))?;
+            } else {
+                moved.extend(move_aside(&mut Dir::open(&path)?)?.map(|aside| (held.instance(), aside)));
+            }
+        }
+        if !stays(lineage.lineage().map(|lineage| lineage.vote.instance)) {
+            lineage.remove().map_err(|cause| Error::file("state_dir", lineage.path(), &cause))?;
+        }
+        if let Some(first) = first {
+            let dir = Dir::open(&self.config.journal_dir(self.id))?;
+            install(first, dir, self.id, &mut fastrand::Rng::with_seed(ordain_client::seed()))?;
+        }
+        Ok(moved)
+    }
+
+    /// Writes the instance file and the marker, and lets the server start.
+    pub(crate) fn commit(self, next: &Remembered) -> Result<Marker, Error> {
+        let file = self.file.map_or_else(|| lock(self.config, self.id), Ok)?;
+        file.write(next)?;
+        // A successor's own file may still be needed for the other servers of this host.
+        for (of, path) in unfinished(&self.holding.state_dir) {
+            if of != next.instance || path.metadata().is_ok_and(|it| it.len() == 0) {
+                fs::remove_file(&path).map_err(|cause| Error::file("state_dir", &path, &cause))?;
+            }
+        }
+        let marker = Marker::new(self.config, self.id, &self.config.keyring()?);
+        marker.leave();
+        Ok(marker)
+    }
+}

@@ -1,0 +1,216 @@
+//! What a host holds of one server: the one reading of all its files, for every command that reads, replaces or gives up state.
+//!
+//! | evidence | what it shows |
+//! |---|---|
+//! | the instance file | the instance, under whichever key it was written |
+//! | the journal in `journal.dir` | the instance, and how far it has come, also if it is damaged |
+//! | `lineage` | that the server has voted; which journal is its own, how long that was, and where it lay |
+//! | `aside-TIME` | what a start or a command has moved out of the way |
+//! | `successor-ID` | an install that was interrupted |
+//!
+//! **Why.** A missing file is not missing state, and a present one is not whole state. Journals are judged with the
+//! start's own rules ([`Known`]). **Invariants**: nothing is changed, and neither a key nor a name is needed.
+//! **Not here**: whether the state directory is the server's at all (`first_start`).
+#![expect(clippy::missing_errors_doc, reason = "an internal module")]
+use std::collections::BTreeSet;
+use std::fs::{self, File, TryLockError};
+use std::path::{Path, PathBuf};
+
+use ordain_journal::{Dir, Journal, JournalError, Known, space};
+use ordain_types::{Instance, ServerId};
+
+use super::StartError;
+use super::instance_file::Written;
+use super::lineage_file::LineageFile;
+use crate::config::Config;
+
+const UNFINISHED: &str = "successor-";
+
+/// The file that lies in a state directory while a successor is being installed there. It is empty, or the successor's own.
+#[must_use]
+pub fn unfinished_path(state_dir: &Path, successor: Instance) -> PathBuf {
+    state_dir.join(format!("{UNFINISHED}{successor}"))
+}
+
+/// The successors whose install has begun in a state directory and is not finished, each with that file.
+#[must_use]
+pub fn unfinished(state_dir: &Path) -> Vec<(Instance, PathBuf)> {
+    let of_name = |name: &str| u64::from_str_radix(name.strip_prefix(UNFINISHED)?, 16).ok().map(Instance::new);
+    let entries = fs::read_dir(state_dir).into_iter().flatten().flatten();
+    let all = entries.filter_map(|entry| Some((of_name(entry.file_name().to_str()?)?, entry.path())));
+    all.filter(|(of, path)| *path == unfinished_path(state_dir, *of)).collect()
+}
+
+/// Keeps a server from starting between two instances. It would go on with the one that has ended, or begin a third.
+pub(super) fn check_is_finished(state_dir: &Path, named: Instance) -> Result<(), StartError> {
+    let Some((successor, path)) = unfinished(state_dir).into_iter().find(|(of, _)| *of != named) else { return Ok(()) };
+    let text = format!(
+        "{}: the install of instance {successor} was interrupted; repeat `ordain restore` or `ordain install-successor`. To \
+         give that instance up instead, delete this file",
+        path.display()
+    );
+    Err(StartError::Journal { text, is_transient: false, is_denied: false })
+}
+
+/// Where a journal lies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Location {
+    /// Where the server looks.
+    Configured,
+    /// Where it looked when it last ran, as by `--set` in its unit.
+    Elsewhere,
+    /// In a directory `aside-TIME`.
+    Aside,
+}
+
+/// One journal.
+#[non_exhaustive]
+pub struct Held {
+    /// A damaged one describes what can be salvaged.
+    pub journal: Journal<Dir>,
+    /// Where it lies.
+    pub location: Location,
+    /// A server has it open.
+    pub is_in_use: bool,
+}
+
+impl Held {
+    fn read(dir: &Path, location: Location) -> Result<Self, JournalError> {
+        let (dir, is_in_use) = Dir::open_read_only(dir)?;
+        let mut journal = Journal::inspect(dir, |_, _| {})?;
+        // A journal that is being written only looks damaged.
+        if !is_in_use {
+            journal.salvage()?;
+        }
+        Ok(Self { journal, location, is_in_use })
+    }
+
+    /// The instance whose state it has, if it has any.
+    #[must_use]
+    pub fn instance(&self) -> Option<Instance> {
+        self.journal.found().checkpoint?.instance
+    }
+
+    fn has_begun(&self, instance: Instance) -> bool {
+        let epoch = self.journal.found().checkpoint.and_then(|contents| contents.epoch);
+        self.instance() == Some(instance) && epoch.is_some_and(|epoch| epoch.get() > 0)
+    }
+}
+
+/// The files of one server.
+#[non_exhaustive]
+pub struct Holding {
+    /// It need not exist.
+    pub state_dir: PathBuf,
+    /// What the instance file names; none if that is missing or damaged.
+    pub named: Instance,
+    /// Which journal the server had.
+    pub lineage: LineageFile,
+    /// The first is where the server looks, and may be empty.
+    pub journals: Vec<Held>,
+    /// Why journals that lie aside or elsewhere could not be read.
+    pub unread: Vec<JournalError>,
+}
+
+impl Holding {
+    /// What this host holds of a server, which the configuration need not list.
+    pub fn of(config: &Config, id: ServerId) -> Result<Self, JournalError> {
+        let state_dir = config.state_dir(id);
+        Self::read(LineageFile::read(&state_dir, id), state_dir, &config.journal_dir(id), true)
+    }
+
+    /// What a state directory holds, or a `journal.dir`, or one journal in that, or a copy of any of them.
+    pub fn at(path: &Path) -> Result<Self, JournalError> {
+        let is_state_dir = |dir: &Path| ["instance", "lineage"].iter().any(|name| dir.join(name).is_file());
+        if !path.join("segments").exists() && (is_state_dir(path) || path.join("journal").is_dir()) {
+            return Self::read(LineageFile::of_any(path), path.to_owned(), &path.join("journal"), true);
+        }
+        let real = path.canonicalize().unwrap_or_default();
+        let state_dir = real.ancestors().take(3).find(|dir| is_state_dir(dir)).unwrap_or(path);
+        Self::read(LineageFile::of_any(state_dir), state_dir.to_owned(), path, false)
+    }
+
+    fn read(lineage: LineageFile, state_dir: PathBuf, dir: &Path, follows: bool) -> Result<Self, JournalError> {
+        let named = Written::read(&state_dir).ok().flatten().map_or(Instance::NONE, |it| it.remembered.instance);
+        let journals = vec![Held::read(dir, Location::Configured)?];
+        let mut this = Self { state_dir, named, lineage, journals, unread: Vec::new() };
+        this.add_asides(dir);
+        let had = this.lineage.lineage().map(|lineage| lineage.journal);
+        // A copy of a whole state directory must leave the original's journal alone.
+        let is_here = this.journals.iter().any(|held| Some(held.journal.mark().journal) == had);
+        if let Some(last) = this.lineage.elsewhere(dir).filter(|_| follows && !is_here).map(Path::to_owned) {
+            match Held::read(&last, Location::Elsewhere) {
+                Ok(held) => this.journals.extend(Some(held).filter(|it| Some(it.journal.mark().journal) == had)),
+                Err(problem) => this.unread.push(problem),
+            }
+            this.add_asides(&last);
+        }
+        Ok(this)
+    }
+
+    fn add_asides(&mut self, dir: &Path) {
+        for aside in space::asides(dir).collect::<BTreeSet<_>>() {
+            match Held::read(&aside, Location::Aside) {
+                Ok(held) => self.journals.push(held),
+                Err(problem) => self.unread.push(problem),
+            }
+        }
+    }
+
+    /// The index of the server's own journal: the first, unless the lineage shows that another should be in its place.
+    #[must_use]
+    pub fn own(&self) -> usize {
+        let missed = self.lineage.lineage().filter(|lineage| lineage.misses(self.journals[0].journal.mark()));
+        let is_it = |held: &Held| missed.is_some_and(|lineage| lineage.journal == held.journal.mark().journal);
+        self.journals.iter().position(is_it).unwrap_or(0)
+    }
+
+    /// Whether the server has had a journal that is nowhere here.
+    #[must_use]
+    pub fn lacks_journal(&self) -> bool {
+        self.lineage.lineage().is_some_and(|lineage| lineage.misses(self.journals[self.own()].journal.mark()))
+    }
+
+    /// The instances that the server belongs to by any of its files. It has left those that only lie aside.
+    #[must_use]
+    pub fn instances(&self) -> BTreeSet<Instance> {
+        let journals = self.journals.iter().filter(|held| held.location != Location::Aside).filter_map(Held::instance);
+        let voted = self.lineage.lineage().map(|lineage| lineage.vote.instance);
+        let begun = unfinished(&self.state_dir).into_iter().map(|(successor, _)| successor);
+        journals.chain(voted).chain(begun).chain([self.named]).filter(|instance| *instance != Instance::NONE).collect()
+    }
+
+    /// Whether the server would start with a whole and current vote in this instance.
+    #[must_use]
+    pub fn has_vote_in(&self, instance: Instance) -> bool {
+        let known = Known { is_on: true, has_peers: true, instance, lineage: self.lineage.lineage() };
+        let journal = &self.journals[self.own()].journal;
+        known.check(journal).is_ok() && journal.mark().vote.is_some_and(|vote| vote.instance == instance)
+    }
+
+    /// Whether any file shows that the instance has got past its first state.
+    #[must_use]
+    pub fn has_seen_begin(&self, instance: Instance) -> bool {
+        let voted = self.lineage.lineage().is_some_and(|it| it.vote.instance == instance && it.vote.epoch.get() > 0);
+        voted || self.journals.iter().any(|held| held.has_begun(instance))
+    }
+
+    /// Whether the server may have had a vote in this instance. One that has only copied its first state has had none.
+    #[must_use]
+    pub fn may_have_voted_in(&self, instance: Instance) -> bool {
+        let mut journals = self.journals.iter().filter(|held| held.instance() == Some(instance)).peekable();
+        let is_unexplained = self.named == instance && journals.peek().is_none();
+        is_unexplained
+            || self.lineage.lineage().is_some_and(|lineage| lineage.vote.instance == instance)
+            || journals.any(|held| held.journal.mark().vote.is_some() || held.journal.found().damage.is_some())
+    }
+
+    /// Whether a server has its lock, or one of the journals open.
+    #[must_use]
+    pub fn is_in_use(&self) -> bool {
+        let is_locked = |lock: File| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock));
+        self.journals.iter().any(|held| held.is_in_use)
+            || ordain_keys::regular::open(&self.state_dir.join("lock")).is_ok_and(is_locked)
+    }
+}
