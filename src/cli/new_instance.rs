@@ -110,6 +110,11 @@ fn confirm(server: &mut Stopped<'_>, yes: &[Instance]) -> Result<Vec<Instance>, 
             .take()
             .map_or(Ok(all), |damage| if yes.is_empty() { Err(damage.into()) } else { Ok(yes.to_vec()) });
     }
+    if server.damage.is_some() {
+        out::warning(format_args!(
+            "ordain: warning: server {id}: its instance file is damaged, so its other files decide"
+        ));
+    }
     let on_disk = if all.iter().any(|held| server.holding.has_vote_in(*held)) { ON_DISK } else { "" };
     let named =
         if yes.is_empty() { all.iter().map_while(|held| prompt(id, *held, on_disk)).collect() } else { yes.to_vec() };

@@ -37,7 +37,7 @@ fn a_whole_journal_is_described_and_left_as_it_is() {
             "dir": dir, "whole": true, "in_use": false, "server": 1, "instance": "88dc97e5aab5fe3d", "epoch": 4,
             "checkpoint": { "last_order": 4, "frames_after": 8, "entries_after": 8 },
             "files": 4, "allocated_bytes": 65536, "bytes": 24576, "blocks": 6, "records": 51,
-            "torn_tail_bytes": 4096, "damage": null,
+            "torn_tail_bytes": 4096, "damage": null, "outdated": false,
         });
         assert_eq!(check(top.path(), given), (0, expected));
     }

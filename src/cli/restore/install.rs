@@ -1,4 +1,4 @@
-//! `ordain install-successor`: makes the servers of this host servers of a successor.
+//! `ordain install-successor`: makes the servers of this host servers of a successor (R-INSTALL).
 //!
 //! | a server | gets |
 //! |---|---|
