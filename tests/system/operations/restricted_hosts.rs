@@ -116,6 +116,7 @@ fn man_pages_read_well_at_80_columns() {
         assert!(text.lines().all(|line| line.chars().count() <= 80 && !line.ends_with('\u{2010}')), "{text}");
         // A shell must read the examples as the commands of --help.
         let name = page.file_stem().unwrap().to_str().unwrap().replace('-', " ").replace("new inst", "new-inst");
+        let name = name.replace("install succ", "install-succ");
         let help = ordain().args(name.split(' ').skip(1)).arg("--help").output().unwrap().stdout;
         let words = |text: &str| text.replace("\\\n", " ").split_whitespace().collect::<Vec<_>>().join(" ");
         let help = words(&String::from_utf8(help).unwrap());
