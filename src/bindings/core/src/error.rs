@@ -184,7 +184,7 @@ impl From<OrderError> for Error {
             OrderError::TxDiffers => Code::TxDiffers,
             OrderError::RequestDiffers | OrderError::Malformed(_) => Code::Refused,
             OrderError::InstanceChanged(to) | OrderError::Submit(SubmitError::InstanceChanged(to)) => {
-                let text = format_args!("{}; then open a new client", OrderError::InstanceChanged(to));
+                let text = format_args!("{}; then open a new client", OrderError::InstanceChanged(*to));
                 return Self::new(Code::InstanceChanged, text);
             }
             OrderError::Version { .. } => Code::Unsupported,
