@@ -53,6 +53,11 @@ impl Clients {
         tx_id(self.sent)
     }
 
+    pub(super) fn last_answered(&self, instance: &str) -> u64 {
+        let numbers = self.given.keys().filter(|(of, _)| of.to_string() == instance);
+        numbers.map(|(_, order)| order.get()).max().unwrap_or(0)
+    }
+
     /// No mistake of the operator excuses this one.
     fn note(&mut self, instance: Instance, order: OrderNo, tx: TxId) -> Result<(), Ended> {
         let before = *self.given.entry((instance, order)).or_insert(tx);

@@ -79,6 +79,14 @@ impl Operator {
             output.status
         ));
         assert!(is_killed || output.status.code().is_some_and(|code| code < 100), "the command has crashed");
+        let promise = between(&said, " continues ", "; nothing is lost").and_then(|it| it.split_once(" after number "));
+        if let Some((parent, cut)) = promise.filter(|_| !self.clients.is_misled) {
+            let last = self.clients.last_answered(parent);
+            assert!(
+                last <= cut.parse().unwrap(),
+                "called lossless: {parent} has answered number {last}, and is cut at {cut}"
+            );
+        }
         if !said.contains("nothing was changed") {
             self.clients.ended.extend(line.confirmed().map(str::to_owned));
         }
