@@ -609,6 +609,7 @@ impl fmt::Display for Change {
         let accepted = self.accepted.map(|accepted| accepted.ballot);
         let pending = self.pending.map(|(pending, _)| pending.ballot);
         write!(f, "promised {promised} seen {highest_seen} led {led} reports {reports:?} chosen {chosen} ")?;
+        let votes = votes.map(|vote| vote.ballot);
         write!(f, "proposed {is_proposed} accepted {accepted:?} pending {pending:?} votes {votes:?} decided {decided}")
     }
 }

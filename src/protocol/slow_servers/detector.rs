@@ -204,12 +204,14 @@ impl Detector {
         }
         self.is_open = false;
         let (rounds, cost) = (self.policy.rounds, self.cost);
+        let intervals = heard.since(self.began).get() / self.policy.interval.get().max(1);
+        let intervals = u32::try_from(intervals).unwrap_or(u32::MAX);
         for server in observed.in_touch.filter(|_| reference < ROUND_MAX) {
             let peer = &mut self.peers[server.index()];
-            peer.late.add(heard, peer.took.is_none_or(|took| took > allowed[server.index()]), rounds);
+            peer.late.add(heard, peer.took.is_none_or(|took| took > allowed[server.index()]), intervals, rounds);
             let is_weak = cost > 0 && u64::from(peer.load.cost_ns) > COST_RATIO * cost;
             let is_behind = observed.far_behind.contains(server) || (is_weak && observed.queued.contains(server));
-            peer.overwhelmed.add(heard, is_behind, rounds);
+            peer.overwhelmed.add(heard, is_behind, intervals, rounds);
         }
         self.next
     }

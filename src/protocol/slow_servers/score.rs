@@ -2,7 +2,7 @@
 //!
 //! **How.** A verdict begins once the bad samples outnumber the good ones by a given number. To end it takes twice as many
 //! good ones, and meanwhile a bad one undoes [`BAD_WEIGHT`] of those. A verdict that returns within [`RELAPSE`] needs twice
-//! as many again.
+//! as many again. Meanwhile a sample counts for as many intervals as it took, so that distance does not prolong a verdict.
 //! **Limits**: the number needed doubles at most [`DOUBLINGS_MAX`] times.
 use ordain_types::{LocalTime, Span};
 
@@ -30,15 +30,17 @@ impl Score {
         self.value > 0
     }
 
-    /// Adds a sample. A verdict takes `needed` more bad samples than good ones.
-    pub(super) fn add(&mut self, now: LocalTime, is_bad: bool, needed: u32) {
+    /// Adds a sample that took so many `intervals`. A verdict takes `needed` more bad samples than good ones.
+    pub(super) fn add(&mut self, now: LocalTime, is_bad: bool, intervals: u32, needed: u32) {
+        // No single sample ends a verdict.
+        let weight = if self.is_bad { intervals.min(needed).max(1) } else { 1 };
         if !is_bad {
-            self.value = self.value.saturating_sub(1);
+            self.value = self.value.saturating_sub(weight);
             if self.is_bad && self.value == 0 {
                 (self.is_bad, self.cleared) = (false, Some(now));
             }
         } else if self.is_bad {
-            self.value = (self.value + BAD_WEIGHT).min((2 * needed) << self.doublings);
+            self.value = (self.value + BAD_WEIGHT * weight).min((2 * needed) << self.doublings);
         } else if self.value + 1 < needed {
             self.value += 1;
         } else {
@@ -57,7 +59,7 @@ mod tests {
     fn changes_after(score: &mut Score, second: u64, pattern: &[bool]) -> Option<usize> {
         let (before, now) = (score.is_bad(), LocalTime::new(Span::secs(second).get()));
         pattern.iter().cycle().take(1_000).position(|is_bad| {
-            score.add(now, *is_bad, 10);
+            score.add(now, *is_bad, 1, 10);
             score.is_bad() != before
         })
     }
@@ -69,6 +71,20 @@ mod tests {
         assert_eq!(changes_after(&mut score, 0, &[true]), Some(9));
         assert_eq!(changes_after(&mut score, 0, &[false, false, false, true]), None);
         assert_eq!(changes_after(&mut score, 0, &[false]), Some(19));
+    }
+
+    #[test]
+    fn long_rounds_do_not_prolong_a_verdict_and_do_not_hasten_one() {
+        for (intervals, way_back) in [(0, 20), (4, 5), (200, 2)] {
+            let mut score = Score::default();
+            let mut until_it_is = |is_bad| {
+                (1..).find(|_| {
+                    score.add(LocalTime::default(), is_bad, intervals, 10);
+                    score.is_bad() == is_bad
+                })
+            };
+            assert_eq!([true, false].map(&mut until_it_is), [Some(10), Some(way_back)]);
+        }
     }
 
     #[test]

@@ -100,6 +100,15 @@ impl World {
         Ok(())
     }
 
+    pub(super) fn data_limits_and_offers(&self) -> String {
+        let ledger = self.servers[0].replica.ledger();
+        let kib = |limits: &DataLimits| (limits.retain_data / KIB, limits.backlog / KIB);
+        let offers = self.data.iter().flat_map(|data| &data.memory.offers[..self.servers.len()]);
+        let (in_force, offers) = (ledger.data_limits().as_ref().map(kib), offers.map(kib).collect::<Vec<_>>());
+        let in_use = (ledger.data_retained() / KIB, ledger.quotas() >> 10);
+        format!("of data and backlogs, {in_force:?} KiB are in force, {in_use:?} in use, and {offers:?} offered")
+    }
+
     /// Whether the smallest offers are in force, or more only because more is in use.
     pub(super) fn are_data_limits_settled(&self) -> bool {
         let ledger = self.servers[0].replica.ledger();

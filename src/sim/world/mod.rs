@@ -11,8 +11,7 @@ use ordain_flow as flow;
 use ordain_keys::keyring::Keyring;
 use ordain_protocol::failure_detector::timeout;
 use ordain_protocol::ledger::Limits;
-use ordain_protocol::replica::{Consent, Insurance, Redundancy, Replica, Settings};
-use ordain_server::order::Waiter;
+use ordain_protocol::replica::{Consent, Insurance, Redundancy, Settings};
 use ordain_types::{Instance, PARTICIPANTS_MAX, ServerId, Span};
 use ordain_wire::auth::ClusterKey;
 use ordain_wire::peer::Terms;
@@ -446,11 +445,14 @@ impl World {
 
     /// Every server is a member again.
     fn all_back(&self) -> bool {
-        let is_back = |replica: &Replica<Waiter>| {
-            !replica.is_draining()
-                && if self.servers.len() == 1 { replica.is_member() } else { replica.is_safe_to_stop() }
-        };
-        self.servers.iter().all(|server| !server.dead && is_back(&server.replica))
+        (0..self.servers.len()).all(|server| self.is_back(server))
+    }
+
+    fn is_back(&self, server: usize) -> bool {
+        let Server { replica, dead, .. } = &self.servers[server];
+        !dead
+            && !replica.is_draining()
+            && if self.servers.len() == 1 { replica.is_member() } else { replica.is_safe_to_stop() }
     }
 
     fn heal(&mut self) {

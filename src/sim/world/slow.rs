@@ -53,6 +53,16 @@ impl World {
         self.slowdowns.is_some() && self.servers.iter().any(|server| server.replica.steps_aside())
     }
 
+    /// How the others see each server that steps aside.
+    pub(super) fn why_aside(&self) -> String {
+        let replicas = || self.servers.iter().map(|server| &server.replica);
+        let line = |id| {
+            let seen: Vec<_> = replicas().map(|it| (it.response_of(id).get() / 1_000, it.given_up_for(id))).collect();
+            format!("server {id} steps aside. Its response in us, and what is given up, at each server: {seen:?}")
+        };
+        replicas().filter(|it| it.steps_aside()).map(|it| line(it.sender().server)).collect::<Vec<_>>().join("\n")
+    }
+
     pub(super) fn slow_down(&mut self, what: Slowdown) {
         let Some(Slowdowns { random, .. }) = self.slowdowns.as_mut().filter(|_| self.healed_at.is_none()) else {
             return;

@@ -14,6 +14,7 @@ impl World {
         let healed = self.healed_at.map_or("go on".into(), |at| format!("ended at {} ms", at / 1_000_000));
         let (ordered, steps) = (self.checks.ordered(), self.tally.steps);
         let mut lines = vec![why.to_owned(), format!("the faults {healed}; {ordered} entries, {steps} steps")];
+        lines.extend(self.unfinished().map(|what| format!("the schedule cannot end: {what}")));
         lines.extend(self.servers.iter().zip(1..).map(|(server, id)| format!("server {id}: {}", self.waits(server))));
         let open = self.workload.asks.iter().filter(|ask| !ask.is_done);
         lines.extend(open.max_by_key(|ask| ask.tries).map(|ask| {
@@ -28,6 +29,21 @@ impl World {
         lines.extend(self.disks.iter().map(|disks| format!("{disks:?}")));
         lines.extend(self.slow_disks.iter().map(|disks| format!("{disks:?}")));
         Broken { rule: "stuck", what: lines.join("\n") }
+    }
+
+    /// The conditions of a schedule's end that do not hold.
+    fn unfinished(&self) -> impl Iterator<Item = String> {
+        let must_return = self.schedule.faults.come_back();
+        let unsafe_at: Vec<_> = (1..=self.servers.len()).filter(|id| !self.is_back(id - 1)).collect();
+        [
+            (!self.checks.is_level()).then(|| "the servers have not all delivered everything".to_owned()),
+            (must_return && !self.all_back()).then(|| format!("the servers {unsafe_at:?} do not see all as healthy")),
+            (must_return && self.is_any_aside()).then(|| self.why_aside()),
+            (!self.is_settled()).then(|| "the new settings are not in force".to_owned()),
+            (!self.are_data_limits_settled()).then(|| self.data_limits_and_offers()),
+        ]
+        .into_iter()
+        .flatten()
     }
 
     fn waits(&self, Server { replica, dead, .. }: &Server) -> String {
