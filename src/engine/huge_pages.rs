@@ -8,7 +8,7 @@
 //! So [`gather`] puts these into huge pages too, which saves 2 to 3 % of the latency at light load. Prefetching after a
 //! sleep, or placing the hot functions together, saves 1 % at most.
 //! **How.** [`advise`] calls madvise(2) (`MADV_HUGEPAGE`, `MADV_POPULATE_WRITE`, `MADV_COLLAPSE`) on every existing
-//! private, anonymous mapping of [`LEAST`] or more. A server calls it after allocating its tables and buffers, and before
+//! private, anonymous mapping that holds a table. A server calls it after allocating its tables and buffers, and before
 //! starting its workers. The kernel would otherwise move the rest into huge pages within seconds, and stall the server
 //! for milliseconds while it copies. If the kernel refuses, only speed suffers.
 //! **Limits**: only [`gather`] costs memory, and it needs the GNU C library. `/sys/kernel/mm/transparent_hugepage/enabled`
@@ -25,6 +25,9 @@ use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
 /// The smallest mapping worth advising about, in bytes: two huge pages.
 pub const LEAST: usize = 4 << 20;
+
+/// The smallest mapping that is faulted in. Whether a small table merges with its neighbours is a matter of chance.
+const TABLE_LEAST: usize = 256 << 10;
 
 /// A table that [`Allocator`] prepares no longer merges with its neighbours, so its ends stay in small pages.
 const PREPARED_LEAST: usize = 32 << 20;
@@ -180,24 +183,28 @@ pub(super) fn lock_limit() -> u64 {
     getrlimit(Resource::RLIMIT_MEMLOCK).map_or(0, |(soft, _)| soft)
 }
 
-/// The large private anonymous mappings listed by proc(5). Those with a name are skipped, except the heap.
 fn mappings() -> Vec<Range<usize>> {
     let Ok(maps) = std::fs::File::open("/proc/self/maps") else { return Vec::new() };
-    let lines = std::io::BufReader::new(maps).lines().map_while(Result::ok);
-    lines.filter_map(|line| large_mapping(&line)).collect()
+    tables(std::io::BufReader::new(maps).lines().map_while(Result::ok))
 }
 
-fn large_mapping(line: &str) -> Option<Range<usize>> {
-    let mut fields = line.split_ascii_whitespace();
-    let (range, access) = (fields.next()?, fields.next()?);
-    let is_file = fields.nth(2)? != "0";
-    if access != "rw-p" || is_file || fields.next().is_some_and(|name| name != "[heap]") {
-        return None;
-    }
-    let (start, end) = range.split_once('-')?;
-    let [start, end] = [start, end].map(|text| usize::from_str_radix(text, 16).ok());
-    let range = start?..end?;
-    (range.len() >= LEAST).then_some(range)
+/// The private anonymous mappings that hold tables, among the lines of proc(5).
+fn tables(lines: impl Iterator<Item = impl AsRef<str>>) -> Vec<Range<usize>> {
+    let mut guard_end = None;
+    let mut table = |line: &str| {
+        let mut fields = line.split_ascii_whitespace();
+        let ((start, end), access) = (fields.next()?.split_once('-')?, fields.next()?);
+        let [start, end] = [start, end].map(|text| usize::from_str_radix(text, 16).ok());
+        let range = start?..end?;
+        let (is_file, name) = (fields.nth(2)? != "0", fields.next());
+        // A thread's stack begins behind a guard page. Most of a stack, and the end of a small heap, are never used.
+        let is_stack = guard_end == Some(range.start);
+        guard_end = (access == "---p" && range.len() < TABLE_LEAST).then_some(range.end);
+        let least = if is_stack || name.is_some() { LEAST } else { TABLE_LEAST };
+        let is_ours = access == "rw-p" && !is_file && name.is_none_or(|name| name == "[heap]");
+        (is_ours && range.len() >= least).then_some(range)
+    };
+    lines.filter_map(|line| table(line.as_ref())).collect()
 }
 
 fn huge_bytes() -> usize {
@@ -213,7 +220,7 @@ mod tests {
 
     #[test]
     fn only_the_heap_and_large_private_memory_without_a_name_are_meant() {
-        let mapping = |rest: &str| large_mapping(&format!("7f0000000000-7f0000400000 {rest}"));
+        let mapping = |rest: &str| tables([format!("7f0000000000-7f0000400000 {rest}")].iter()).pop();
         assert_eq!(mapping("rw-p 00000000 00:00 0 "), Some(0x7f00_0000_0000..0x7f00_0040_0000));
         assert!(mapping("rw-p 00000000 00:00 0 [heap]").is_some());
         for other in [
@@ -225,7 +232,20 @@ mod tests {
         ] {
             assert_eq!(mapping(other), None, "{other}");
         }
-        assert_eq!(large_mapping("7f0000000000-7f00003ff000 rw-p 00000000 00:00 0"), None);
+    }
+
+    #[test]
+    fn a_small_table_between_stacks_is_meant_but_no_stack_and_no_small_heap() {
+        let lines = [
+            "100000-400000 rw-p 00000000 00:00 0 [heap]",
+            "7ff000-800000 ---p 00000000 00:00 0",
+            "800000-a00000 rw-p 00000000 00:00 0",
+            "a00000-c94000 rw-p 00000000 00:00 0",
+            "c94000-c95000 ---p 00000000 00:00 0",
+            "c95000-e95000 rw-p 00000000 00:00 0",
+            "f00000-f21000 rw-p 00000000 00:00 0",
+        ];
+        assert_eq!(tables(lines.iter()), vec![0xa0_0000..0xc9_4000; 1]);
     }
 
     #[test]
