@@ -114,8 +114,19 @@ fn s39(removed: Option<RemovedRule>, held: usize) -> (Sim, String) {
     // If d named c's number, R-ONCE would refuse it at a server that has passed over c, and hide the fault.
     sim.since = Some(Default::default());
     sim.ask(C, 'd', 4);
-    for _ in 0..4 {
-        sim.settle_if(|datagram| !unheard(datagram) && !of_old(datagram));
+    // A' would stop itself as soon as a majority's headers contradict what it has delivered, so it hears no more then.
+    for _ in 0..32 {
+        for server in 0..5 {
+            sim.clocks[server] += 10_000;
+            sim.heartbeat(server);
+        }
+        while !sim.queue.is_empty() {
+            let datagram = sim.queue.remove(0);
+            let is_deaf = datagram.to == A && sim.order(A).contains('d');
+            if !unheard(&datagram) && !of_old(&datagram) && !is_deaf {
+                sim.deliver(&datagram);
+            }
+        }
     }
     assert_eq!(sim.order(C), "abcd");
     let then = sim.order(A).to_owned();
@@ -146,16 +157,11 @@ fn s39_nothing_is_delivered_past_a_carried_stream_of_which_the_first_frames_are_
     comes_to_the_same(&mut sim);
 }
 
-/// Without that condition, every incarnation of A' skips the entries it lacks. It stops itself if the others' headers
-/// happen to name a number that it has given to another entry.
+/// Without that condition, every incarnation of A' skips the entries it lacks.
 #[test]
 fn s39_without_it_what_is_lacking_is_passed_over() {
-    for (held, wrong) in [(0, "d"), (2, "abd")] {
-        match std::panic::catch_unwind(|| s39(Some(RemovedRule::DeliverPastLacking), held).1) {
-            Ok(order) => assert!(order.starts_with(wrong), "{order}"),
-            Err(panic) => assert!(panic.downcast_ref::<String>().unwrap().contains("order differs from a majority's")),
-        }
-    }
+    assert!(s39(Some(RemovedRule::DeliverPastLacking), 0).1.starts_with('d'));
+    assert!(s39(Some(RemovedRule::DeliverPastLacking), 2).1.starts_with("abd"));
 }
 
 /// S22. As S39, but E dies too before A' receives B's snapshot: A's old stream was closed by an epoch before the last,
