@@ -105,18 +105,19 @@ impl PeerFeatures {
         })
     }
 
-    /// Whether all `peers` support `feature`; `None` if that is not known yet. A peer that is still unheard some time
-    /// after the configuration was installed counts as down, and is ignored.
+    /// Whether all `peers` support `feature`; `None` if that is not known yet. A peer that is still unheard, and
+    /// not among the `recent` members, counts as down and is ignored.
     pub(crate) fn peers_support(
         &self,
         feature: Features,
         now: LocalTime,
         peers: ServerSet,
-        installed_at: LocalTime,
+        recent: ServerSet,
     ) -> Option<bool> {
-        peers.into_iter().map(|server| &self.0[server.index()]).try_fold(true, |all, peer| {
+        peers.into_iter().try_fold(true, |all, server| {
+            let peer = &self.0[server.index()];
             if peer.last.is_missing() {
-                (now.since(installed_at) >= HEARD).then_some(all)
+                (!recent.contains(server)).then_some(all)
             } else {
                 Some(all && peer.last.features.has(feature) && !peer.has_lacked(feature, now))
             }

@@ -5,6 +5,7 @@
 //! **Limits**: one learner per server; no promotion within `epoch.min_gap` of the last change.
 use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
 
+use super::features::HEARD;
 use super::nonces::NONCE_TTL;
 use crate::configuration::Configuration;
 
@@ -30,6 +31,8 @@ pub(crate) struct Promotion {
     /// Two samples of (time, entries delivered here), the newer one first.
     progress: [(LocalTime, u64); 2],
     installed_at: LocalTime,
+    /// When this process first installed a configuration with each server's present member.
+    named_at: [Option<LocalTime>; SERVERS_MAX],
     /// When this process, as a learner, sends its next JOIN.
     join_at: LocalTime,
 }
@@ -39,12 +42,16 @@ impl Promotion {
     /// Other learners of the `replaced` servers must ask again.
     pub(crate) fn on_install(&mut self, now: LocalTime, replaced: ServerSet) {
         self.installed_at = now;
+        replaced.into_iter().for_each(|server| self.named_at[server.index()] = None);
+        self.named_at.iter_mut().for_each(|at| _ = at.get_or_insert(now));
         replaced.into_iter().for_each(|server| self.learners[server.index()] = None);
     }
 
-    /// When the configuration was config.
-    pub(crate) fn installed_at(&self) -> LocalTime {
-        self.installed_at
+    /// The servers that have been members for so short a time that they may run although they are unheard. Changes of
+    /// other members do not prolong that, or a flapping server would keep features out of force for ever.
+    pub(crate) fn recent_members(&self, now: LocalTime) -> ServerSet {
+        let is_recent = |server: ServerId| now.since(self.named_at[server.index()].unwrap_or_default()) < HEARD;
+        ServerSet::all(SERVERS_MAX).filter(is_recent)
     }
 
     /// Whether it is time to sample this server's progress. A learner counts as caught up once it has reached the

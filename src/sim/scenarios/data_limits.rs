@@ -118,6 +118,18 @@ fn s141_a_dead_member_of_which_no_journal_tells_only_delays_data() {
 }
 
 #[test]
+fn s141_changes_of_other_members_do_not_prolong_that_delay() {
+    let mut sim = s141(IMPATIENT, Features::NOTHING, Some(RemovedRule::ForgetProfiles));
+    let epoch = sim.epoch(A);
+    for _ in 0..4 {
+        sim.reboot(B);
+        sim.run(Span::millis(300), all);
+    }
+    assert!(sim.epoch(A) >= epoch + 4);
+    assert_eq!(try_order(&mut sim, A, 32, A_WHILE, all), Some(32));
+}
+
+#[test]
 fn s141_a_new_process_learns_of_a_dead_member_from_its_peers() {
     let mut sim = cluster(LARGE, IMPATIENT, Some(RemovedRule::ForgetProfiles));
     offer(&mut sim, C, SMALL);

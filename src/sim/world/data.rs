@@ -12,6 +12,7 @@ use ordain_wire::data::cursor::CursorId;
 use ordain_wire::frame::LONG_FRAME_MAX;
 
 use super::memory::Memory;
+use super::servers::Server;
 use super::users::load_replicas;
 use super::{Event, World};
 use crate::check::{Broken, hold};
@@ -145,9 +146,11 @@ impl World {
     /// Whether an older build keeps data out of force (R-DATA), as it does until its successor is heard. Its upgrade
     /// may need all other servers up.
     pub(super) fn data_awaits_upgrade(&self) -> bool {
-        self.data.is_some()
-            && !self.checks.has_stamped_data
-            && self.servers.iter().any(|server| is_older(&server.replica))
+        let is_unheard_successor = |server: &Server| server.is_restarted && server.dead && !server.replica.is_member();
+        let may_be_older = |server: &Server| {
+            is_older(&server.replica) || (self.workload.may_lack_data && is_unheard_successor(server))
+        };
+        self.data.is_some() && !self.checks.has_stamped_data && self.servers.iter().any(may_be_older)
     }
 
     /// An operator upgrades a server, if that runs a build without data.

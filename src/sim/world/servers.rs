@@ -25,7 +25,7 @@ use crate::outbox::StepOutput;
 pub(super) struct Server {
     /// The replica, within the roles that run it.
     pub(super) replica: Box<Roles>,
-    host: Host,
+    pub(super) host: Host,
     pub(super) clock: Clock,
     rate: Rate,
     /// The queued datagrams, each with the wall clock at its arrival.

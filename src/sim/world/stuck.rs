@@ -46,11 +46,14 @@ impl World {
         .flatten()
     }
 
-    fn waits(&self, Server { replica, dead, .. }: &Server) -> String {
+    fn waits(&self, Server { replica, dead, host, .. }: &Server) -> String {
         let lacks = |stream: &Stream| {
             let room = if stream.store.has_room(self.settings.body_max) { "" } else { " and room" };
             stream.missing().map(|(from, to)| format!(", {} lacks frames {from} to {to}{room}", stream.id))
         };
+        let lacks_data = self.data.is_some() && replica.ledger().data_limits().is_none();
+        let data =
+            lacks_data.then(|| format!(", data is not in force: {:?}", replica.supports_data(replica.now(host))));
         format!(
             "{}, {} delivered, {} in flight, waits for {:?}{}; {}",
             if *dead {
@@ -63,7 +66,7 @@ impl World {
             replica.ledger().delivered(),
             replica.under_way(),
             replica.blocked(),
-            replica.streams().iter().filter_map(lacks).collect::<String>(),
+            replica.streams().iter().filter_map(lacks).chain(data).collect::<String>(),
             replica.changing(),
         )
     }

@@ -4,7 +4,7 @@ use ordain_wire::Features;
 use ordain_wire::command::{Declined, requiring};
 use ordain_wire::frame::IdShare;
 
-use crate::membership::features::{Announcement, Consent, HEARD};
+use crate::membership::features::{Announcement, Consent};
 use crate::replica::Replica;
 use crate::replica::events::Event;
 use crate::replica::io::{Now, Sender};
@@ -58,8 +58,7 @@ impl<W: Copy> Replica<W> {
         }
         // If no member that is up knows of one that is down, waiting would never end.
         let unheard = self.quorum.peers().filter(|peer| self.state.features.of(peer).is_missing());
-        let are_down =
-            now.local.since(self.state.promotion.installed_at()) >= HEARD && (unheard & self.writers()).is_empty();
+        let are_down = (unheard & (self.writers() | self.state.promotion.recent_members(now.local))).is_empty();
         if all_do(false) || are_down {
             let key = RequestKey { session: requiring(feature), ..RequestKey::default() };
             self.append_control_entry(now, key, TxId::default());

@@ -7,7 +7,6 @@ use ordain_wire::history::{Fit, History, Landmark};
 use ordain_wire::{Features, StateFlags};
 
 use crate::ledger::{Command, DataLimits};
-use crate::membership::features::HEARD;
 use crate::replica::Replica;
 use crate::replica::io::{Now, Sender};
 use crate::replica::mutations::RemovedRule;
@@ -141,10 +140,9 @@ impl<W: Copy> Replica<W> {
             return Err(Declined::Unsupported);
         }
         // Older builds keep no profiles. If no member that is up knows of one that is down, waiting would never end.
-        let is_early = now.local.since(self.state.promotion.installed_at()) < HEARD;
-        let is_unheard = |peer| self.state.features.of(peer).is_missing();
-        let awaited =
-            self.quorum.peers().filter(is_unheard) | self.data_offers().map(|it| it.missing()).unwrap_or_default();
+        let unheard = self.quorum.peers().filter(|peer| self.state.features.of(peer).is_missing());
+        let is_early = !(unheard & self.state.promotion.recent_members(now.local)).is_empty();
+        let awaited = unheard | self.data_offers().map(|it| it.missing()).unwrap_or_default();
         if is_early || !(awaited & self.writers()).is_empty() { Err(Declined::NotNow) } else { Ok(()) }
     }
 

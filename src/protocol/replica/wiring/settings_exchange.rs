@@ -88,7 +88,7 @@ impl<W: Copy> Replica<W> {
             Features::SETTINGS,
             now.local,
             others,
-            self.state.promotion.installed_at(),
+            self.state.promotion.recent_members(now.local),
         );
         let found = self.state.settings_exchange.mismatch(from, terms, support == Some(true), &self.settings_view());
         let Some((mismatch, why)) = found else {
