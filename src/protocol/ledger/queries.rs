@@ -157,12 +157,12 @@ impl Ledger {
         }
         let backlog = self.data.backlogs.get(id);
         let kept_from = backlog.map_or(end, |backlog| backlog.row.gone.seq.saturating_add(1).clamp(asked, end));
+        if let Some(backlog) = backlog.filter(|_| kept_from == asked) {
+            let next = self.scan_backlog(backlog, asked, asked, most, take);
+            return (Page { more: next < end, gone_below: false, from: asked, next }, 0);
+        }
         let mut links = [Link::NONE; PAGE_RECORDS_MAX];
-        let (first, found, looked) = if kept_from == asked {
-            (None, 0, 0)
-        } else {
-            self.links(id, ParticipantSeq::new(asked), &mut links[..most])
-        };
+        let (first, found, looked) = self.links(id, ParticipantSeq::new(asked), &mut links[..most]);
         // If the whole sequence is past retention, continue after its last number.
         let from = first.map_or(end, ParticipantSeq::get).min(kept_from);
         let mut next = from;

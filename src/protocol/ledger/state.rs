@@ -8,6 +8,7 @@ use ordain_types::{
 use ordain_wire::Features;
 use ordain_wire::frame::{EntryView as Entry, IdShare, Since, Tail};
 use ordain_wire::history::Ancestry;
+use ordain_wire::transaction::TRANSACTION_MAX;
 
 use super::data::state::DataState;
 use super::hash::{self, Format, Prefix, TableHasher};
@@ -97,6 +98,8 @@ pub struct Ledger {
     pub(super) counters: Counters,
     /// Snapshots begun here.
     pub(super) snapshots: u64,
+    /// Space for the transaction that is being copied into backlogs.
+    pub(super) encoded: [u8; TRANSACTION_MAX],
     #[cfg(target_arch = "x86_64")]
     avx2: Option<Avx2>,
     #[cfg(feature = "mutations")]
@@ -149,6 +152,7 @@ impl Ledger {
             time: Timestamp::new(0),
             counters: Counters::default(),
             snapshots: 0,
+            encoded: [0; TRANSACTION_MAX],
             #[cfg(target_arch = "x86_64")]
             avx2: Avx2::detect(),
             #[cfg(feature = "mutations")]

@@ -11,6 +11,7 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use ordain_types::prefetch::prefetch_item;
 use ordain_types::{NodeId, Timestamp};
 use ordain_wire::command::REGISTERED_MAX;
 use ordain_wire::snapshot::{BacklogRow, CELL, Mark};
@@ -21,6 +22,8 @@ use crate::replica::mutations::{Mutation, RemovedRule};
 const TAG_LEN: usize = 4;
 /// The bytes of a transaction in one cell.
 const HOLDS: usize = CELL - TAG_LEN;
+/// How many cells ahead of a write are prefetched.
+const AHEAD: usize = 16;
 
 pub(super) type Cell = [u8; CELL];
 
@@ -185,11 +188,20 @@ impl Backlogs {
     }
 
     fn write(&mut self, at: usize, cell: u64, seq: u64, transaction: &[u8]) {
-        for (piece, slot) in transaction.chunks(HOLDS).zip(self.all[at].slots(cell)) {
-            let mut cell = [0; CELL];
-            cell[..TAG_LEN].copy_from_slice(&tag(seq).to_le_bytes());
-            cell[TAG_LEN..][..piece.len()].copy_from_slice(piece);
-            self.arena[slot] = cell;
+        let (mut slots, (whole, rest)) = (self.all[at].slots(cell), transaction.as_chunks::<HOLDS>());
+        let mut put = |piece: &[u8; HOLDS]| {
+            let Some(slot) = slots.next() else { return };
+            // The ring is too large for the cache.
+            prefetch_item(&self.arena, slot + AHEAD);
+            let (head, bytes) = self.arena[slot].split_at_mut(TAG_LEN);
+            head.copy_from_slice(&tag(seq).to_le_bytes());
+            bytes.copy_from_slice(piece);
+        };
+        whole.iter().for_each(&mut put);
+        if !rest.is_empty() {
+            let mut last = [0; HOLDS];
+            last[..rest.len()].copy_from_slice(rest);
+            put(&last);
         }
     }
 
@@ -197,8 +209,11 @@ impl Backlogs {
     pub(crate) fn after(&self, backlog: &Backlog, seq: u64) -> Mark {
         let BacklogRow { gone, end, .. } = backlog.row;
         let (mut low, mut high) = (gone.cell, end.cell);
+        // If all transactions have one length, two probes find the place.
+        let guess = low + (high - low).checked_div(end.seq - gone.seq).unwrap_or(0) * (seq - gone.seq);
+        let mut guesses = [guess, guess.wrapping_sub(1)].into_iter();
         while low < high {
-            let middle = low + (high - low) / 2;
+            let middle = guesses.find(|guess| (low..high).contains(guess)).unwrap_or(low + (high - low) / 2);
             let found = u32::from_le_bytes(self.arena[backlog.slot(middle)].as_chunks().0[0]);
             if u64::from(found.wrapping_sub(tag(gone.seq))) <= seq - gone.seq {
                 low = middle + 1
@@ -219,9 +234,12 @@ impl Backlogs {
         if mark.seq >= backlog.row.end.seq {
             return None;
         }
-        let bytes = buf.get_mut(..len_of(self.arena[backlog.slot(mark.cell)][TAG_LEN..].first_chunk()?))?;
-        for (piece, slot) in bytes.chunks_mut(HOLDS).zip(backlog.slots(mark.cell)) {
-            piece.copy_from_slice(&self.arena[slot][TAG_LEN..][..piece.len()]);
+        let mut cells = backlog.slots(mark.cell).map(|slot| &self.arena[slot][TAG_LEN..]).peekable();
+        let bytes = buf.get_mut(..len_of(cells.peek()?.first_chunk()?))?;
+        let (whole, rest) = bytes.as_chunks_mut::<HOLDS>();
+        whole.iter_mut().zip(&mut cells).for_each(|(piece, cell)| piece.copy_from_slice(cell));
+        if !rest.is_empty() {
+            rest.copy_from_slice(&cells.next()?[..rest.len()]);
         }
         *mark = Mark::from_parts(mark.seq + 1, mark.cell + cells_of(bytes.len()));
         Some(bytes)

@@ -5,7 +5,7 @@ use ordain_types::{Cause, NodeId, OrderNo, ParticipantSeq, Participants, Timesta
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::snapshot::{BacklogRow, CELL, CursorRow};
-use ordain_wire::transaction::{TRANSACTION_MAX, transaction_len};
+use ordain_wire::transaction::transaction_len;
 
 use super::backlog::cells_of;
 use super::state::DataState;
@@ -95,8 +95,7 @@ impl Ledger {
     pub(crate) fn copy_to_backlogs(&mut self, order: OrderNo) {
         let (record, data) = (self.records.record(order).expect("it is the newest"), &mut self.data);
         if data.backlogs.has_order() || record.parts().any(|part| data.backlogs.get(part.id).is_some()) {
-            let mut buf = [0; TRANSACTION_MAX];
-            let transaction = record.encode(&mut buf);
+            let transaction = record.encode(&mut self.encoded);
             record.parts().for_each(|part| data.append(Some(part.id), part.seq.get(), transaction, self.time));
             data.append(None, order.get(), transaction, self.time);
         }
