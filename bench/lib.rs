@@ -7,10 +7,11 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use runs::production::client;
 use runs::stages;
 use support::{Args, Failure, Measure, floor};
 
-const BENCHMARKS: [(&str, Measure, &str); 18] = [
+const BENCHMARKS: [(&str, Measure, &str); 19] = [
     ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
     ("case2", runs::case2::run, "the paper's Case 2: how often ordering at the deadline would be wrong"),
     ("clock", runs::clock::run, "cluster time against the true time, with drifting oscillators"),
@@ -24,6 +25,7 @@ const BENCHMARKS: [(&str, Measure, &str); 18] = [
     ("overload", runs::overload::run, "load beyond capacity, with and without flow control"),
     ("paths", runs::paths::run, "plain sockets and AF_XDP against io_uring (as root)"),
     ("peers", runs::peers::run, "Ordain beside Redis and corosync"),
+    ("production", runs::production::run, "the main one: encrypted and journaled, with subscribers and with calls"),
     ("recovery", runs::recovery::run, "how long a backup takes, what it costs clients, and the pause of a resize"),
     ("saturation", runs::saturation::run, "peak throughput by window, packing and number of servers"),
     ("stages", stages::run, "an entry's instructions and time, stage by stage, without sockets"),
@@ -39,6 +41,7 @@ pub fn main() -> ExitCode {
     exit(match (name, BENCHMARKS.iter().find(|row| row.0 == name)) {
         (_, Some((_, measure, _))) => support::run(name, *measure, &Args::parse_from(&arguments[1..])),
         (floor::NODE, _) => floor::node(&arguments[1..]),
+        (client::NAME, _) => client::run(&arguments[1..]).map_err(|failure| failure.to_string().into()),
         (stages::DRIVER, _) => stages::driver(&arguments[1..]),
         ("" | "--help" | "-h", _) => writeln!(io::stdout(), "{}", usage()).map_err(Failure::from),
         _ => Err(format!("there is no benchmark `{name}`\n{}", usage()).into()),

@@ -19,6 +19,7 @@ pub(super) mod overload;
 pub(super) mod parts;
 pub(super) mod paths;
 pub(super) mod peers;
+pub(super) mod production;
 pub(super) mod recovery;
 pub(super) mod redis;
 pub(super) mod saturation;

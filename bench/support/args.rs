@@ -39,13 +39,20 @@ pub(crate) struct Args {
     /// Append each round's metrics to this file, to split a long run into pieces (overload)
     #[arg(long, value_name = "FILE")]
     pub(crate) samples: Option<PathBuf>,
-    /// An older `ordain`, measured in the same rounds (cost, journal, light, networks, overload, peers, saturation)
+    /// An older `ordain`, measured in the same rounds (cost, journal, light, networks, overload, peers, production,
+    /// saturation)
     #[arg(long, value_name = "FILE")]
     pub(crate) before: Option<PathBuf>,
+    /// A checkout of another commit, whose `ordain` and library are built and measured in turns with today's (production)
+    #[arg(long, value_name = "DIR", conflicts_with = "before")]
+    pub(crate) against: Option<PathBuf>,
+    /// Measure these cases alone (production) [default: all]
+    #[arg(long, value_name = "CASE,..", value_delimiter = ',')]
+    pub(crate) cases: Vec<String>,
     /// The program of the benchmark `stages` of an older commit, whose instructions are compared (overload, stages)
     #[arg(long, value_name = "FILE")]
     pub(crate) before_stages: Option<PathBuf>,
-    /// A directory on the disk that is measured (journal, summary, tail) [default: that of this program, under target/]
+    /// A directory on the disk that is measured (journal, production, summary, tail) [default: that of this program, under target/]
     #[arg(long, value_name = "DIR")]
     disk: Option<PathBuf>,
     /// Records that a restarted server reads (journal), or that a ledger has (recovery, tail)

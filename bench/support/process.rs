@@ -39,6 +39,17 @@ pub(crate) fn cpu_ns(pid: &str) -> Option<u64> {
         .sum()
 }
 
+/// The same for those of its threads whose names begin with `prefix`.
+pub(crate) fn named_thread_ns(pid: u32, prefix: &str) -> u64 {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let used = |thread: fs::DirEntry| {
+        let read = |name| fs::read_to_string(thread.path().join(name)).ok();
+        read("comm").filter(|name| name.starts_with(prefix))?;
+        read("schedstat")?.split_ascii_whitespace().next()?.parse::<u64>().ok()
+    };
+    threads.filter_map(used).sum()
+}
+
 /// Nanoseconds of processor that the calling thread has used.
 pub(crate) fn thread_ns() -> u64 {
     let text = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();

@@ -1,0 +1,203 @@
+//! One build in the benchmark `production`: its programs, and a running cluster with its clients.
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{ChildStdout, Command, Stdio};
+
+use ordain_server::launch::{Ports, Servers, serve};
+use tempfile::TempDir;
+
+use super::client::{self, DATA_BYTES, PARTICIPANTS};
+use super::{Case, Clients};
+use crate::runs::journal::scratch;
+use crate::support::cluster::WAIT_MAX;
+use crate::support::metrics::count;
+use crate::support::process::{self, Process};
+use crate::support::{self, Failure};
+
+/// The program `ordain`, and the one that runs [`client`].
+pub(super) struct Build {
+    ordain: PathBuf,
+    client: PathBuf,
+    is_today: bool,
+}
+
+impl Build {
+    pub(super) fn today() -> Result<Self, Failure> {
+        Ok(Self { ordain: support::ordain().to_owned(), client: std::env::current_exe()?, is_today: true })
+    }
+
+    /// Another `ordain`, with today's library.
+    pub(super) fn with_program(ordain: &Path) -> Result<Self, Failure> {
+        Ok(Self { ordain: ordain.canonicalize()?, is_today: false, ..Self::today()? })
+    }
+
+    /// Builds both as they ship, in the target directory of another checkout.
+    pub(super) fn of_checkout(checkout: &Path) -> Result<Self, Failure> {
+        let checkout = checkout.canonicalize().map_err(|error| format!("--against {}: {error}", checkout.display()))?;
+        let (target, cargo) = (checkout.join("target"), std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        let package = target.join(client::NAME);
+        let manifest = format!(
+            "[package]\nname = {:?}\nedition = \"2024\"\n[workspace]\n[dependencies]\n\
+             ordain = {{ path = \"../..\", default-features = false, features = [\"aes-tag\"] }}\n\
+             nix = {{ version = \"0.32\", features = [\"poll\", \"time\"] }}\n\
+             [profile.dist]\ninherits = \"release\"\nlto = \"fat\"\ncodegen-units = 1\noverflow-checks = true\npanic = \"abort\"\n",
+            client::NAME
+        );
+        let main = "#[expect(dead_code)] mod client;\n\
+                    fn main() { client::run(&std::env::args().skip(2).collect::<Vec<_>>()).unwrap() }\n";
+        fs::create_dir_all(package.join("src"))?;
+        for (name, text) in
+            [("Cargo.toml", &*manifest), ("src/main.rs", main), ("src/client.rs", include_str!("client.rs"))]
+        {
+            // A new file time would make cargo build again.
+            if fs::read_to_string(package.join(name)).ok().as_deref() != Some(text) {
+                fs::write(package.join(name), text)?;
+            }
+        }
+        fs::copy(checkout.join("Cargo.lock"), package.join("Cargo.lock"))?;
+        for dir in [&checkout, &package] {
+            let mut build = Command::new(&cargo);
+            if !build
+                .args(["build", "--profile", "dist", "--target-dir"])
+                .arg(&target)
+                .current_dir(dir)
+                .status()?
+                .success()
+            {
+                return Err(format!("{} does not build; it must be 8ceff1d or later", dir.display()).into());
+            }
+        }
+        Ok(Self { ordain: target.join("dist/ordain"), client: target.join("dist").join(client::NAME), is_today: false })
+    }
+}
+
+/// What one turn has done and used. Times are in nanoseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Turn {
+    pub(super) transactions: f64,
+    pub(super) took: f64,
+    pub(super) servers: f64,
+    pub(super) clients: f64,
+    /// Of each server's thread `order`.
+    pub(super) order: [f64; 3],
+    /// The bytes that the servers have written to files.
+    pub(super) written: f64,
+    /// The medians to the answer and to a subscriber.
+    pub(super) latency: [f64; 2],
+}
+
+/// Three servers of `ordain init`, and their clients.
+pub(super) struct Side<'a> {
+    build: &'a Build,
+    case: Case,
+    library: Option<(Process, BufReader<ChildStdout>)>,
+    /// The rate that `ordain load` offers.
+    offer: f64,
+    servers: Servers,
+    dir: TempDir,
+    _journals: TempDir,
+    _ports: Ports,
+}
+
+impl<'a> Side<'a> {
+    /// Starts all, with the journals under `journals`, and warms it up.
+    pub(super) fn start(build: &'a Build, case: Case, journals: &Path) -> Result<Self, Failure> {
+        let (dir, journals, ports) = (tempfile::tempdir()?, scratch(journals)?, Ports::reserve()?);
+        let (servers, first, journal) = (Servers::new(3, dir.path()), ports.first(), journals.path().join("{id}"));
+        let mut side =
+            Self { build, case, library: None, offer: 0.0, servers, dir, _journals: journals, _ports: ports };
+        let mut settings =
+            ["ledger.profile=standard", "wire.payload=1472", "engine.waiting=park"].map(str::to_owned).to_vec();
+        settings.push(format!("journal.dir={}", journal.display()));
+        settings.extend(case.map(build.is_today).map(|map| format!("engine.map={map}")));
+        side.ordain(&format!("init c --base-port {first} {}", if case.is_production { "--production" } else { "" }))?;
+        side.ordain("keygen --config c/ordain.toml --client app --write all --read all --act all app.key")?;
+        for id in 1..=3 {
+            if case.is_production {
+                side.ordain(&format!("new-instance --config c/ordain.toml --id {id} --set {}", settings[3]))?;
+            }
+        }
+        for id in 1..=3 {
+            let config = side.dir.path().join("c/ordain.toml");
+            side.servers.spawn(id, &mut serve(process::command(&build.ordain), &config, id, &settings))?;
+        }
+        side.servers.wait_ready(WAIT_MAX, || false)?;
+        match case.clients {
+            Clients::Library(mode) => side.start_library(first, mode)?,
+            // A turn then works off what is offered in two fifths of its time.
+            Clients::Load => side.offer = side.load(2e6, 200).map(|(ordered, took)| 2.5e9 * ordered / took)?,
+        }
+        (0..2).try_for_each(|_| side.turn(500).map(drop))?;
+        Ok(side)
+    }
+
+    fn start_library(&mut self, first_port: u16, mode: &str) -> Result<(), Failure> {
+        for id in (1..=PARTICIPANTS).filter(|_| mode != "sends") {
+            self.ordain(&format!("participant add {id} --quota 16MiB --config c/ordain.toml"))?;
+        }
+        let servers = [1, 3, 5].map(|offset| format!("127.0.0.1:{}", first_port + offset)).join(",");
+        let mut command = process::command(&self.build.client);
+        command.args([client::NAME, &servers, "app.key", mode]).current_dir(&self.dir);
+        let mut clients = Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
+        let output = BufReader::new(clients.0.stdout.take().ok_or("the clients have no output")?);
+        self.library = Some((clients, output));
+        Ok(())
+    }
+
+    fn ordain(&self, arguments: &str) -> Result<Vec<u8>, Failure> {
+        let output =
+            process::command(&self.build.ordain).args(arguments.split_whitespace()).current_dir(&self.dir).output()?;
+        // Under overload, `load` reports refusals by its exit status too.
+        if output.status.success() || (arguments.starts_with("load") && !output.stdout.is_empty()) {
+            return Ok(output.stdout);
+        }
+        Err(format!("ordain {arguments}: {}", String::from_utf8_lossy(&output.stderr)).into())
+    }
+
+    /// Returns the number of transactions, and their nanoseconds.
+    fn load(&self, rate: f64, millis: u64) -> Result<(f64, f64), Failure> {
+        let report: serde_json::Value = serde_json::from_slice(&self.ordain(&format!(
+            "load --config c/ordain.toml --set wire.payload=1472 --json --participants 2..2 --history 1 --clients 256 \
+             --data-bytes {} --warmup 0s --timeout 20s --rate {rate:.0} --duration {millis}ms",
+            if self.case.is_production { DATA_BYTES } else { 0 }
+        ))?)?;
+        let found = report["ordered"].as_f64().zip(report["ordered_per_s"].as_f64().filter(|rate| *rate > 0.0));
+        found
+            .map(|(ordered, per_s)| (ordered, ordered / per_s * 1e9))
+            .ok_or_else(|| "`load` has ordered nothing".into())
+    }
+
+    /// What has been used so far.
+    fn used(&self) -> Turn {
+        let (pids, cpu) = (self.servers.pids(), |pid: u32| count(process::cpu_ns(&pid.to_string()).unwrap_or(0)));
+        Turn {
+            servers: pids.iter().map(|pid| cpu(*pid)).sum(),
+            clients: self.library.as_ref().map_or_else(|| process::children_us() * 1e3, |(it, _)| cpu(it.pid())),
+            order: std::array::from_fn(|at| {
+                pids.get(at).map_or(0.0, |pid| count(process::named_thread_ns(*pid, "order-")))
+            }),
+            written: count(pids.iter().filter_map(|pid| process::written_bytes(*pid)).sum()),
+            ..Turn::default()
+        }
+    }
+
+    /// Works for about so many milliseconds.
+    pub(super) fn turn(&mut self, millis: u64) -> Result<Turn, Failure> {
+        let before = self.used();
+        let (transactions, took, latency) = if let Some((clients, output)) = &mut self.library {
+            writeln!(clients.0.stdin.as_ref().ok_or("the clients have no input")?, "{millis}")?;
+            let line = output.lines().next().ok_or("the clients have failed")??;
+            let numbers: Vec<f64> = line.split_whitespace().flat_map(str::parse).collect();
+            let [transactions, took, answer, subscriber] = numbers[..] else { return Err(line.into()) };
+            (transactions, took, [answer, subscriber])
+        } else {
+            self.load(self.offer, millis * 2 / 5).map(|(transactions, took)| (transactions, took, [0.0; 2]))?
+        };
+        let now = self.used();
+        let (servers, clients, written) =
+            (now.servers - before.servers, now.clients - before.clients, now.written - before.written);
+        let order = std::array::from_fn(|at| now.order[at] - before.order[at]);
+        Ok(Turn { transactions, took, servers, clients, order, written, latency })
+    }
+}
