@@ -6,6 +6,7 @@
 
 use ordain_types::{Principal, ServerId, ServerSet, Span};
 use ordain_wire::auth::PrincipalKey;
+use ordain_wire::bulk::Extras;
 use ordain_wire::encryption::{Cipher, ClientHead, Encryption, Nonces, is_encrypted};
 use ordain_wire::{ClientEnvelope, DropReason, Opened, open_server};
 
@@ -43,17 +44,18 @@ impl Channel {
         self.asked != Encryption::Off && (self.is_required() || !self.declined.contains(to))
     }
 
-    /// Seals the `len` bytes of messages in `buf`, which has room for a nonce. Returns the datagram's length.
+    /// Seals the `len` bytes of messages in `buf`, which has room for the nonce that goes with the server's extensions.
+    /// Returns the datagram's length.
     pub(crate) fn seal(
         &mut self,
-        to: ServerId,
+        (to, offered): (ServerId, Extras),
         buf: &mut [u8],
         envelope: &ClientEnvelope,
         head: ClientHead,
         len: usize,
     ) -> usize {
         if self.encrypts(to) {
-            self.cipher.seal_client(buf, envelope, head, len, &mut self.nonces)
+            self.cipher.seal_client(buf, envelope, (head, offered), len, &mut self.nonces)
         } else {
             head.seal_in_clear(buf, envelope, len, &self.key)
         }

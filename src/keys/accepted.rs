@@ -243,7 +243,7 @@ mod tests {
     use ordain_types::{Incarnation, Instance, ServerId, SessionId, Timestamp};
     use ordain_wire::anti_replay::Postmark;
     use ordain_wire::bulk::{Extras, Seal};
-    use ordain_wire::encryption::{ClientHead, NONCE_LEN};
+    use ordain_wire::encryption::NONCE_LEN;
     use ordain_wire::envelope::seal_marked;
     use ordain_wire::{ClientEnvelope, Features, OVERHEAD, seal_client, seal_peer};
 
@@ -295,7 +295,7 @@ mod tests {
         }
         assert_eq!(keys.aes.iter().flatten().count(), usize::from(slot.is_some()), "only a valid MAC fills a slot");
         let (mut encrypted, cipher) = ([0; OVERHEAD + NONCE_LEN], Cipher::of_principal(client.key()));
-        let _len = cipher.seal_client(&mut encrypted, &envelope, ClientHead::default(), 0, &mut crate::nonces());
+        let _len = cipher.seal_client(&mut encrypted, &envelope, Default::default(), 0, &mut crate::nonces());
         for _derived_then_cached in 0..2 {
             assert_eq!(keys.decrypt(&encrypted, &mut []).ok().map(|(_, slot)| slot), slot);
             assert_eq!(keys.ciphers.iter().flatten().count(), usize::from(slot.is_some()));

@@ -142,6 +142,11 @@ impl Controls {
         self.len += message.len().next_multiple_of(8);
     }
 
+    /// Has the kernel split the payload into datagrams of this length.
+    pub fn push_segment(&mut self, len: u16) {
+        self.push(libc::SOL_UDP, libc::UDP_SEGMENT, &len.to_ne_bytes());
+    }
+
     /// Adds an `in_pktinfo` or `in6_pktinfo`. It names no interface, so the route still chooses that.
     pub fn push_source(&mut self, source: IpAddr) {
         let mut info = [0; size_of::<libc::in6_pktinfo>()];
@@ -174,7 +179,21 @@ impl Controls {
 
 /// Sends one datagram from `source`, or from the address that the kernel picks.
 pub fn send(socket: &UdpSocket, source: Option<IpAddr>, to: SocketAddr, data: &[u8]) -> io::Result<()> {
+    send_batch(socket, source, to, data, data.len())
+}
+
+/// The same for datagrams of `segment` bytes that lie side by side. The kernel must support GSO if there are several.
+pub fn send_batch(
+    socket: &UdpSocket,
+    source: Option<IpAddr>,
+    to: SocketAddr,
+    data: &[u8],
+    segment: usize,
+) -> io::Result<()> {
     let (mut controls, to) = (Controls::NONE, Address::from(to));
+    if segment < data.len() {
+        controls.push_segment(u16::try_from(segment).or(Err(io::ErrorKind::InvalidInput))?);
+    }
     source.into_iter().for_each(|source| controls.push_source(source));
     let mut vectors = [libc::iovec { iov_base: data.as_ptr().cast_mut().cast(), iov_len: data.len() }];
     let header = controls.header(&to, &mut vectors);

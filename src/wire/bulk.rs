@@ -15,7 +15,7 @@ use super::auth::{self, PrincipalKey, TAG_LEN};
 use super::bytes::{BodyWriter, Raw};
 use super::encryption::{ENCRYPTS, Encryption, NONCE_LEN};
 use super::envelope::{ClientEnvelope, Kind, Opened, open_either, seal_by};
-use super::{DropReason, Notice};
+use super::{DropReason, Notice, aegis};
 
 /// Message type of PAD.
 pub const PAD: u8 = 0x60;
@@ -35,6 +35,7 @@ impl Extras {
     const PAD: u8 = 4;
     const SINCE: u8 = 8;
     const DATA: u8 = 16;
+    const AEGIS: u8 = 0x80;
 
     /// What this release supports: PAD, SINCE, data, and the AES MAC if `has_aes`.
     #[must_use]
@@ -42,10 +43,17 @@ impl Extras {
         Self(Self::PAD | Self::SINCE | Self::DATA | if has_aes { Self::AES } else { 0 })
     }
 
+    /// What a client without a session supports.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn of_reader() -> Self {
+        Self(Self::PAD).with_aegis()
+    }
+
     /// The extensions announced in an opened datagram between a client and a server.
     #[must_use]
     pub fn of(datagram: &[u8]) -> Self {
-        Self(datagram.get(FLAGS_AT).map_or(0, |flags| flags & Self::offer(true).0))
+        Self(datagram.get(FLAGS_AT).map_or(0, |flags| flags & (Self::offer(true).0 | Self::AEGIS)))
     }
 
     /// Whether a body of this length should get the AES MAC.
@@ -75,7 +83,34 @@ impl Extras {
     #[inline]
     #[must_use]
     pub const fn nonce_len(self) -> usize {
-        if self.encrypts() { NONCE_LEN } else { 0 }
+        match (self.encrypts(), self.reads_aegis()) {
+            (false, _) => 0,
+            (true, false) => NONCE_LEN,
+            (true, true) => aegis::NONCE_LEN,
+        }
+    }
+
+    /// These extensions, and AEGIS if this build has it.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_aegis(self) -> Self {
+        Self(self.0 | if aegis::IS_BUILT { Self::AEGIS } else { 0 })
+    }
+
+    /// Whether the sender and this build both have AEGIS.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn reads_aegis(self) -> bool {
+        aegis::IS_BUILT && self.is_after_8ceff1d()
+    }
+
+    /// Whether the sender, a server, is of a release after `8ceff1d`. All of those have AEGIS.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn is_after_8ceff1d(self) -> bool {
+        self.0 & Self::AEGIS != 0
     }
 
     /// Whether PAD may be sent.

@@ -54,7 +54,7 @@ const IN_ORDER: u8 = 2;
 const _: () = {
     assert!(RequestNo::LEN + TxId::LEN + 4 == REQUEST_HEAD_LEN);
     let longest = 4 * SESSION_LEN + HEAD_LEN + REQUEST_HEAD_LEN + 4 * PARTICIPANTS_MAX;
-    assert!(longest + super::encryption::NONCE_LEN <= body_max(super::PAYLOAD_MIN));
+    assert!(longest + super::aegis::NONCE_LEN <= body_max(super::PAYLOAD_MIN));
 };
 
 impl Field for Refusal {

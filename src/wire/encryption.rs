@@ -6,6 +6,7 @@
 //! ```
 //!
 //! `docs/reference/wire.md` specifies keys, nonces and negotiation, and `docs/operate/security.md` has the argument.
+//! Every release that encrypts reads this cipher. Those that can also use a cheaper one, [`super::aegis`].
 //!
 //! **Why servers send no nonce.** Their envelope is unique already, and frames that were built before encryption was
 //! turned on must still fit a datagram.
@@ -16,6 +17,7 @@ use aes_gcm_siv::{AeadInOut as _, AesGcmSiv, KeyInit as _};
 use ordain_types::Principal;
 
 use super::address_validation::{FLAGS_AT, PROVES};
+use super::aegis;
 use super::anti_replay::Postmark;
 use super::auth::{ClusterKey, PrincipalKey, TAG_LEN};
 use super::bulk::Extras;
@@ -30,6 +32,8 @@ pub const NONCE_LEN: usize = 12;
 const KIND_PEER: u8 = 8;
 const KIND_CLIENT: u8 = 9;
 const KIND_SERVER: u8 = 10;
+/// With AEGIS, each of these kinds is so much higher.
+const WITH_AEGIS: u8 = 3;
 /// The flag of a client that can encrypt, and of a server that asks it to.
 pub(super) const ENCRYPTS: u8 = 0x20;
 /// The flag of a server that requires it.
@@ -75,7 +79,27 @@ impl Encryption {
 #[inline]
 #[must_use]
 pub fn is_encrypted(datagram: &[u8]) -> bool {
-    matches!(datagram.get(3), Some(KIND_PEER..=KIND_SERVER))
+    datagram.get(3).is_some_and(|kind| (KIND_PEER..=KIND_SERVER + WITH_AEGIS).contains(kind))
+}
+
+/// Whether a datagram that [`is_encrypted`] claims to be so with AEGIS.
+#[inline]
+#[must_use]
+pub fn is_aegis(datagram: &[u8]) -> bool {
+    datagram.get(3).is_some_and(|kind| *kind > KIND_SERVER)
+}
+
+/// Writes the envelope of a datagram between servers that [`aegis::Keys::seal`] is yet to encrypt. Returns its length.
+#[must_use]
+pub fn begin_aegis(
+    buf: &mut [u8],
+    envelope: &PeerEnvelope,
+    features: Features,
+    postmark: Postmark,
+    len: usize,
+) -> usize {
+    put_peer(buf, KIND_PEER + WITH_AEGIS, envelope, features, postmark);
+    OVERHEAD + aegis::NONCE_LEN + len
 }
 
 /// Whether the client that sealed this opened datagram says that it can encrypt.
@@ -95,10 +119,9 @@ impl Nonces {
         Self(first)
     }
 
-    fn take(&mut self) -> [u8; NONCE_LEN] {
-        let [nonce @ .., _, _, _, _] = self.0.to_le_bytes();
+    const fn take(&mut self) -> u128 {
         self.0 = self.0.wrapping_add(1);
-        nonce
+        self.0.wrapping_sub(1)
     }
 }
 
@@ -133,25 +156,31 @@ impl ClientHead {
 /// Sealing encrypts the `len` bytes at [`ENVELOPE_LEN`] in place, and returns the datagram's length. It panics if the
 /// buffer is too short. Opening writes the messages to `plain`.
 #[derive(Clone, Debug)]
-pub struct Cipher(AesGcmSiv<Aes128Enc>);
+pub struct Cipher(AesGcmSiv<Aes128Enc>, aegis::Keys);
 
 impl Cipher {
     /// The key between servers.
     #[must_use]
     pub fn of_peers(key: &ClusterKey) -> Self {
-        Self::derive("ordain 2026 peer encryption", key.expose())
+        Self::derive(["ordain 2026 peer encryption", "ordain 2026 peer aegis"], key.expose())
     }
 
     /// The key between a principal and the servers.
     #[must_use]
     pub fn of_principal(key: &PrincipalKey) -> Self {
-        Self::derive("ordain 2026 client encryption", key.expose())
+        Self::derive(["ordain 2026 client encryption", "ordain 2026 client aegis"], key.expose())
     }
 
-    fn derive(context: &str, key: &[u8]) -> Self {
+    fn derive([context, of_aegis]: [&str; 2], key: &[u8]) -> Self {
         let derived = blake3::derive_key(context, key);
         let half: [u8; 16] = core::array::from_fn(|at| derived[at]);
-        Self(AesGcmSiv::new(&half.into()))
+        Self(AesGcmSiv::new(&half.into()), aegis::Keys::derive(of_aegis, key))
+    }
+
+    /// Its keys for AEGIS.
+    #[must_use]
+    pub const fn aegis(&self) -> &aegis::Keys {
+        &self.1
     }
 
     /// Seals a datagram between servers.
@@ -169,35 +198,50 @@ impl Cipher {
         self.encrypt(&mut buf[..OVERHEAD + len], nonce, len)
     }
 
-    /// Seals a client's datagram.
+    /// Seals a client's datagram for a server that supports the extensions `to`.
     #[must_use]
     pub fn seal_client(
         &self,
         buf: &mut [u8],
         envelope: &ClientEnvelope,
-        head: ClientHead,
+        (head, to): (ClientHead, Extras),
         len: usize,
         nonces: &mut Nonces,
     ) -> usize {
-        put_client(buf, KIND_CLIENT, envelope, head.word());
-        self.encrypt_with_nonce(buf, nonces.take(), len)
+        self.seal_either(buf, (KIND_CLIENT, to), envelope, head.word(), len, nonces.take())
     }
 
-    /// Seals a datagram to a client.
+    /// Seals a datagram to a client that supports the extensions `to`.
     #[must_use]
     pub fn seal_server(
         &self,
         buf: &mut [u8],
         envelope: &ClientEnvelope,
-        (notice, offer): (Notice, Extras),
+        (notice, offer, to): (Notice, Extras, Extras),
         len: usize,
         nonces: &mut Nonces,
     ) -> usize {
-        put_client(buf, KIND_SERVER, envelope, notice.word() | u32::from(offer.0) << 16);
-        self.encrypt_with_nonce(buf, nonces.take(), len)
+        let word = notice.word() | u32::from(offer.0) << 16;
+        self.seal_either(buf, (KIND_SERVER, to), envelope, word, len, nonces.take())
     }
 
-    fn encrypt_with_nonce(&self, buf: &mut [u8], nonce: [u8; NONCE_LEN], len: usize) -> usize {
+    fn seal_either(
+        &self,
+        buf: &mut [u8],
+        (kind, to): (u8, Extras),
+        envelope: &ClientEnvelope,
+        word: u32,
+        len: usize,
+        count: u128,
+    ) -> usize {
+        if to.reads_aegis() {
+            put_client(buf, kind + WITH_AEGIS, envelope, word);
+            let datagram = &mut buf[..OVERHEAD + aegis::NONCE_LEN + len];
+            self.1.seal(datagram, count);
+            return datagram.len();
+        }
+        put_client(buf, kind, envelope, word);
+        let [nonce @ .., _, _, _, _] = count.to_le_bytes();
         buf[ENVELOPE_LEN + len..][..NONCE_LEN].copy_from_slice(&nonce);
         self.encrypt(&mut buf[..OVERHEAD + NONCE_LEN + len], nonce, len)
     }
@@ -214,12 +258,12 @@ impl Cipher {
     /// # Errors
     /// Why it is dropped.
     pub fn open_peer(&self, datagram: &[u8], plain: &mut [u8]) -> Result<(PeerEnvelope, usize), DropReason> {
-        let sealed = split(datagram, KIND_PEER)?;
+        let (sealed, nonce) = split_nonce(datagram, KIND_PEER)?;
         if sealed.version != VERSION {
             return Err(DropReason::Version);
         }
         let envelope = read_peer(&sealed.envelope).ok_or(DropReason::Place)?;
-        Ok((envelope, self.decrypt(&sealed, peer_nonce(datagram), plain)?.len()))
+        Ok((envelope, self.decrypt(&sealed, nonce, plain)?.len()))
     }
 
     /// Opens a client's datagram with the first of these keys that fits. Returns that key too, with its label.
@@ -231,7 +275,8 @@ impl Cipher {
         plain: &'a mut [u8],
         mut keys: impl Iterator<Item = (L, K)>,
     ) -> Result<(Opened<'a>, (L, K)), DropReason> {
-        let (sealed, envelope, nonce) = split_nonce(datagram, KIND_CLIENT)?;
+        let (sealed, nonce) = split_nonce(datagram, KIND_CLIENT)?;
+        let envelope = read_client(&sealed.envelope).ok_or(DropReason::TooShort)?;
         let key = keys.find(|(_, key)| key.borrow().decrypt(&sealed, nonce, plain).is_ok()).ok_or(DropReason::Tag)?;
         Ok((opened(sealed.version, envelope, &plain[..sealed.body.len()]), key))
     }
@@ -246,32 +291,51 @@ impl Cipher {
         me: Principal,
         plain: &'a mut [u8],
     ) -> Result<Opened<'a>, DropReason> {
-        let (sealed, envelope, nonce) = split_nonce(datagram, KIND_SERVER)?;
+        let (sealed, nonce) = split_nonce(datagram, KIND_SERVER)?;
+        let envelope = read_client(&sealed.envelope).ok_or(DropReason::TooShort)?;
         if envelope.principal != me {
             return Err(DropReason::Principal);
         }
         Ok(opened(sealed.version, envelope, self.decrypt(&sealed, nonce, plain)?))
     }
 
-    fn decrypt<'a>(
-        &self,
-        sealed: &Sealed<'_>,
-        nonce: [u8; NONCE_LEN],
-        plain: &'a mut [u8],
-    ) -> Result<&'a [u8], DropReason> {
+    fn decrypt<'a>(&self, sealed: &Sealed<'_>, nonce: Nonce, plain: &'a mut [u8]) -> Result<&'a [u8], DropReason> {
         let plain = plain.get_mut(..sealed.body.len()).ok_or(DropReason::TooLong)?;
-        let text = InOutBuf::new(sealed.body, plain).expect("the lengths are equal");
         let envelope = &sealed.covered[..ENVELOPE_LEN];
-        self.0.decrypt_inout_detached(&nonce.into(), envelope, text, sealed.mac.into()).or(Err(DropReason::Tag))?;
+        match nonce {
+            Nonce::Siv(nonce) => {
+                let (text, tag) =
+                    (InOutBuf::new(sealed.body, plain).expect("the lengths are equal"), sealed.mac.into());
+                self.0.decrypt_inout_detached(&nonce.into(), envelope, text, tag).or(Err(DropReason::Tag))?;
+            }
+            Nonce::Aegis(nonce) => {
+                plain.copy_from_slice(sealed.body);
+                self.1.open(envelope, plain, &nonce, sealed.mac)?;
+            }
+        }
         Ok(plain)
     }
 }
 
-fn split_nonce(datagram: &[u8], kind: u8) -> Result<(Sealed<'_>, ClientEnvelope, [u8; NONCE_LEN]), DropReason> {
-    let sealed = split(datagram, kind)?;
-    let envelope = read_client(&sealed.envelope).ok_or(DropReason::TooShort)?;
-    let (body, nonce) = sealed.body.split_last_chunk().ok_or(DropReason::TooShort)?;
-    Ok((Sealed { body, ..sealed }, envelope, *nonce))
+/// A datagram's nonce, which also says which cipher it has.
+#[derive(Clone, Copy)]
+enum Nonce {
+    Siv([u8; NONCE_LEN]),
+    Aegis([u8; aegis::NONCE_LEN]),
+}
+
+fn split_nonce(datagram: &[u8], kind: u8) -> Result<(Sealed<'_>, Nonce), DropReason> {
+    let is_aegis = is_aegis(datagram);
+    let sealed = split(datagram, if is_aegis { kind + WITH_AEGIS } else { kind })?;
+    let parts = if is_aegis {
+        sealed.body.split_last_chunk().map(|(body, nonce)| (body, Nonce::Aegis(*nonce)))
+    } else if kind == KIND_PEER {
+        Some((sealed.body, Nonce::Siv(peer_nonce(datagram))))
+    } else {
+        sealed.body.split_last_chunk().map(|(body, nonce)| (body, Nonce::Siv(*nonce)))
+    };
+    let (body, nonce) = parts.ok_or(DropReason::TooShort)?;
+    Ok((Sealed { body, ..sealed }, nonce))
 }
 
 /// Sender, addressee and era; then the random incarnation XOR the time of sending, which rises within an era.

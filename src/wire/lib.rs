@@ -39,6 +39,7 @@
 extern crate alloc;
 
 pub mod address_validation;
+pub mod aegis;
 pub mod answer;
 pub mod anti_replay;
 pub mod auth;

@@ -30,7 +30,7 @@ const _: () = {
     assert!(OrderNo::LEN + Timestamp::LEN + TxId::LEN + 4 == RECORD_HEAD_LEN);
     assert!(NodeId::LEN + ParticipantSeq::LEN == RECORD_PART_LEN);
     let one = HEAD_LEN + RECORDS_HEAD_LEN + RECORD_HEAD_LEN + RECORD_PART_LEN;
-    assert!(one + super::encryption::NONCE_LEN <= super::body_max(super::PAYLOAD_MIN));
+    assert!(one + super::aegis::NONCE_LEN <= super::body_max(super::PAYLOAD_MIN));
 };
 
 /// Which records to read with `Reader::page`.

@@ -1,10 +1,11 @@
-//! Encrypted datagrams are those of the manual's test vectors, which OpenSSL has computed, and no changed one opens.
+//! Encrypted datagrams are those of the manual's test vectors, which other implementations have computed, and no changed
+//! one opens.
 use ordain::types::{Incarnation, Instance, ServerId, SessionId, Timestamp};
 use ordain::wire::anti_replay::Postmark;
 use ordain::wire::auth::{ClusterKey, principal_id};
 use ordain::wire::bulk::Extras;
 use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, Features, Notice, Opened, PeerEnvelope};
-use ordain_wire::encryption::{Cipher, ClientHead, Encryption, Nonces};
+use ordain_wire::encryption::{Cipher, ClientHead, Encryption, Nonces, begin_aegis};
 
 const PAGE: &str = include_str!("../../docs/reference/wire.md");
 const WITH_NONCE: &[&str] = &["envelope", "encrypted", "nonce", "tag"];
@@ -49,10 +50,10 @@ fn datagrams_of_clients_match_the_vectors() {
     check(
         "# OPEN from alpha",
         WITH_NONCE,
-        |buf, len| cipher.seal_client(buf, &envelope, head, len, &mut nonces),
+        |buf, len| cipher.seal_client(buf, &envelope, (head, Extras::default()), len, &mut nonces),
         |datagram, plain| Some(len_of(Cipher::open_client(datagram, plain, [((), &cipher)].into_iter()).ok()?.0)),
     );
-    let says = (Notice::default(), Extras::default().with(Encryption::Required));
+    let says = (Notice::default(), Extras::default().with(Encryption::Required), Extras::default());
     check(
         "# CHALLENGE to alpha",
         WITH_NONCE,
@@ -72,4 +73,36 @@ fn a_datagram_between_servers_matches_the_vector() {
         |buf, len| cipher.seal_peer(buf, &envelope, Features::ENCRYPTS, Postmark::default(), len),
         |datagram, plain| Some(cipher.open_peer(datagram, plain).ok()?.1),
     );
+    check(
+        "# The same PAD with AEGIS",
+        WITH_NONCE,
+        |buf, len| {
+            let len = begin_aegis(buf, &envelope, Features::ENCRYPTS, Postmark::default(), len);
+            cipher.aegis().seal(&mut buf[..len], 0);
+            len
+        },
+        |datagram, plain| Some(cipher.open_peer(datagram, plain).ok()?.1),
+    );
+}
+
+/// A restored virtual machine has the same keys and counters as before.
+#[test]
+fn aegis_repeats_a_nonce_only_for_the_very_same_datagram() {
+    let principal = principal_id("alpha").unwrap();
+    let cipher = Cipher::of_principal(&cluster_key().principal(principal));
+    let nonce_of = |instance, messages: [u8; 40], count| {
+        let envelope = ClientEnvelope { instance: Instance::new(instance), principal, session: SessionId::default() };
+        let (mut buf, mut plain, to) = ([0; 112], [0; 40], Extras::default().with_aegis());
+        buf[ENVELOPE_LEN..][..40].copy_from_slice(&messages);
+        let len =
+            cipher.seal_client(&mut buf, &envelope, (ClientHead::default(), to), 40, &mut Nonces::starting_at(count));
+        let opened = Cipher::open_client(&buf[..len], &mut plain, [((), &cipher)].into_iter()).unwrap().0;
+        assert_eq!((len, opened), (buf.len(), Opened::Body(envelope, &messages)));
+        buf[80..96].to_vec()
+    };
+    let with_bit = |bit: usize| std::array::from_fn(|at| u8::from(at == bit / 8) << (bit % 8));
+    let mut nonces: std::collections::BTreeSet<_> = (0..320).map(|bit| nonce_of(1, with_bit(bit), 7)).collect();
+    nonces.extend([nonce_of(1, [0; 40], 7), nonce_of(2, [0; 40], 7), nonce_of(1, [0; 40], 8)]);
+    assert_eq!(nonces.len(), 323);
+    assert!(nonces.contains(&nonce_of(1, [0; 40], 7)));
 }

@@ -13,7 +13,7 @@ use super::outbox::Outbox;
 use super::{BACKOFF, OutcomeError, Ticket};
 
 pub(super) const OPEN_MAX: usize = 1 << 20;
-const BURST: usize = 256;
+const BURST: usize = 1_024;
 const FIRST_PAUSE_MAX: Span = Span::millis(100);
 /// The pauses grow until a question takes this long to go round all servers.
 const ROUND_NS: u64 = 750_000_000;
@@ -152,6 +152,9 @@ impl Questions {
             }
             let asker = Asker { id, ..Asker::default() };
             outbox.push(to, Relay { verb: Verb::Ask, subject, asker, bytes: &open.participants });
+            if open.asked.is_some() {
+                outbox.note_repeat(now);
+            }
             open.asked.get_or_insert(now);
             open.unattended.remove(to);
             open.due = if Fix::AskAgain.is_undone() { open.deadline } else { now.plus(open.pause).min(open.deadline) };

@@ -42,7 +42,7 @@ impl Shared {
     }
 
     fn ready_tasks(&mut self) -> Vec<Waker> {
-        let ended = self.outcomes.questions.ended.keys().filter_map(|id| self.askers.remove(id));
+        let ended = self.outcomes.sides.questions.ended.keys().filter_map(|id| self.askers.remove(id));
         let listeners = if self.outcomes.has_question() { self.listeners.len() } else { 0 };
         ended.chain(self.listeners.drain(..listeners)).collect()
     }
@@ -80,7 +80,7 @@ impl AsyncOutcomes {
     /// # Errors
     /// If the outcome cannot come.
     pub async fn wait(&self, ticket: &Ticket, participant: NodeId, number: u8) -> Result<Vec<u8>, OutcomeError> {
-        let id = lock(&self.shared).outcomes.questions.ask(ticket, participant, number, LocalTime::NEVER)?;
+        let id = lock(&self.shared).outcomes.sides.questions.ask(ticket, participant, number, LocalTime::NEVER)?;
         let (_asked, mut has_yielded) = (Asked(&self.shared, id), false);
         poll_fn(|context| {
             if !std::mem::replace(&mut has_yielded, true) {
@@ -94,7 +94,7 @@ impl AsyncOutcomes {
                 return Poll::Ready(result);
             }
             shared.askers.insert(id, context.waker().clone());
-            shared.outcomes.questions.poll(clock::monotonic(), &mut shared.outcomes.outbox);
+            shared.outcomes.sides.questions.poll(clock::monotonic(), &mut shared.outcomes.sides.outbox);
             shared.outcomes.flush();
             if shared.outcomes.due() < shared.sleeps_until {
                 shared.sleeps_until = LocalTime::default();

@@ -19,9 +19,9 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
+use ordain_os::net::gather::Gather;
 use ordain_os::{clock, poll};
 use ordain_types::{LocalTime, NodeId, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
-use ordain_wire::PAYLOAD_MIN;
 use ordain_wire::client::ToClient;
 use ordain_wire::data::relay::{Relay, Verb};
 
@@ -34,13 +34,11 @@ use self::responder::Responder;
 pub use self::ticket::Ticket;
 use crate::Connector;
 use crate::query::is_unreadable;
-use crate::query::link::{Heard, Link};
+use crate::query::link::{Buffers, Heard, Link};
 use crate::warnings::Warnings;
 
 /// The first pause before a question or a renewal is repeated, and the longest between renewals.
 const BACKOFF: (Span, Span) = (Span::millis(20), Span::millis(500));
-/// Maximum number of datagrams that are read in a row.
-const RECEIVE_MAX: usize = 8_192;
 
 /// Waits for the outcomes of transactions, and gives those of one participant. `docs/develop/outcomes.md` is the guide.
 ///
@@ -50,12 +48,21 @@ const RECEIVE_MAX: usize = 8_192;
 #[derive(Debug)]
 pub struct Outcomes {
     link: Link,
+    buffers: Buffers,
+    out: Gather,
+    sides: Sides,
+    warnings: Warnings,
+}
+
+/// Both sides, without I/O.
+#[derive(Debug)]
+struct Sides {
+    servers: usize,
     questions: Questions,
     responder: Option<Responder>,
     outbox: Outbox,
     /// The servers that last said that they cannot read RELAY.
     older: ServerSet,
-    warnings: Warnings,
 }
 
 impl Connector {
@@ -69,14 +76,15 @@ impl Connector {
         if !(1..=SERVERS_MAX).contains(&servers.len()) {
             return Err(OutcomeError::Servers(servers.len()));
         }
-        Ok(Outcomes {
-            link: Link::open::<OutcomeError>(self, servers[0])?,
+        let link = Link::open::<OutcomeError>(self, servers[0])?;
+        let sides = Sides {
+            servers: servers.len(),
             questions: Questions::new(servers.len(), crate::seed()),
             responder: participant.map(Responder::new),
             outbox: Outbox::default(),
             older: ServerSet::EMPTY,
-            warnings: self.warnings.clone(),
-        })
+        };
+        Ok(Outcomes { buffers: link.buffers(), out: link.gather(), link, sides, warnings: self.warnings.clone() })
     }
 }
 
@@ -110,17 +118,17 @@ impl Outcomes {
         number: u8,
         timeout: Span,
     ) -> Result<u32, OutcomeError> {
-        self.questions.ask(ticket, participant, number, clock::monotonic().plus(timeout))
+        self.sides.questions.ask(ticket, participant, number, clock::monotonic().plus(timeout))
     }
 
     /// Forgets a question, and its result.
     pub fn cancel(&mut self, id: u32) {
-        self.questions.cancel(id);
+        self.sides.questions.cancel(id);
     }
 
     /// The id and result of a question that has ended. It does no I/O.
     pub fn next_outcome(&mut self) -> Option<(u32, Result<Vec<u8>, OutcomeError>)> {
-        self.questions.ended.pop_first()
+        self.sides.questions.ended.pop_first()
     }
 
     /// Gives an outcome to those who wait for it, and keeps it in memory for a while. It does not block. Store the
@@ -140,12 +148,12 @@ impl Outcomes {
         &mut self,
         all: impl IntoIterator<Item = (&'a Ticket, u8, &'a [u8])>,
     ) -> Result<(), OutcomeError> {
-        let responder = self.responder.as_mut().ok_or(OutcomeError::NoParticipant)?;
+        let responder = self.sides.responder.as_mut().ok_or(OutcomeError::NoParticipant)?;
         let given = all
             .into_iter()
-            .try_for_each(|(ticket, number, bytes)| responder.give(ticket, number, bytes, &mut self.outbox));
+            .try_for_each(|(ticket, number, bytes)| responder.give(ticket, number, bytes, &mut self.sides.outbox));
         self.flush();
-        given.and(self.refusal().map_or(Ok(()), Err))
+        given.and(self.sides.refusal().map_or(Ok(()), Err))
     }
 
     /// A question that only the program's storage can answer, the lowest order number first. It does no I/O.
@@ -153,8 +161,8 @@ impl Outcomes {
     /// # Errors
     /// If this is no responder, or for as long as a majority of the servers refuses it.
     pub fn next_question(&mut self) -> Result<Option<Question>, OutcomeError> {
-        self.refusal().map_or(Ok(()), Err)?;
-        Ok(self.responder.as_mut().ok_or(OutcomeError::NoParticipant)?.questions.pop_first())
+        self.sides.refusal().map_or(Ok(()), Err)?;
+        Ok(self.sides.responder.as_mut().ok_or(OutcomeError::NoParticipant)?.questions.pop_first())
     }
 
     /// Sends, receives and answers. Waits at most `wait` until there is an outcome or a question to collect.
@@ -162,7 +170,7 @@ impl Outcomes {
     /// # Errors
     /// If the socket failed, or the wait was interrupted.
     pub fn poll(&mut self, wait: Span) -> io::Result<()> {
-        let is_ready = |it: &mut Self| (!it.questions.ended.is_empty() || it.has_question()).then_some(());
+        let is_ready = |it: &mut Self| (!it.sides.questions.ended.is_empty() || it.has_question()).then_some(());
         self.drive_until(clock::monotonic().plus(wait), is_ready).map(drop)
     }
 
@@ -184,31 +192,21 @@ impl Outcomes {
     /// The result of one question, if that has ended.
     #[doc(hidden)]
     pub fn take(&mut self, id: u32) -> Option<Result<Vec<u8>, OutcomeError>> {
-        self.questions.ended.remove(&id)
+        self.sides.questions.ended.remove(&id)
     }
 
     /// When it has something to send.
     #[doc(hidden)]
     #[must_use]
     pub fn due(&self) -> LocalTime {
-        self.questions.due().min(self.responder.as_ref().map_or(LocalTime::NEVER, |it| it.renew_at))
+        self.sides.questions.due().min(self.sides.responder.as_ref().map_or(LocalTime::NEVER, |it| it.renew_at))
     }
 
     /// Whether [`Outcomes::next_question`] has a question or a refusal.
     #[doc(hidden)]
     #[must_use]
     pub fn has_question(&self) -> bool {
-        self.responder.as_ref().is_some_and(|it| !it.questions.is_empty()) || self.refusal().is_some()
-    }
-
-    fn is_majority(&self, servers: ServerSet) -> bool {
-        servers.len() >= majority_of(self.link.cluster.servers.len())
-    }
-
-    fn refusal(&self) -> Option<OutcomeError> {
-        let responder = self.responder.as_ref()?;
-        let forbidden = self.is_majority(responder.refused).then_some(OutcomeError::MayNotAct(responder.id));
-        forbidden.or(self.is_majority(self.older).then_some(OutcomeError::Unsupported))
+        self.sides.responder.as_ref().is_some_and(|it| !it.questions.is_empty()) || self.sides.refusal().is_some()
     }
 
     fn drive_until<T>(&mut self, until: LocalTime, find: impl Fn(&mut Self) -> Option<T>) -> io::Result<Option<T>> {
@@ -224,9 +222,9 @@ impl Outcomes {
     }
 
     fn send(&mut self, now: LocalTime) {
-        self.questions.poll(now, &mut self.outbox);
-        if let Some(responder) = &mut self.responder {
-            responder.poll(now, self.link.cluster.servers.len(), &mut self.outbox);
+        self.sides.questions.poll(now, &mut self.sides.outbox);
+        if let Some(responder) = &mut self.sides.responder {
+            responder.poll(now, self.link.cluster.servers.len(), &mut self.sides.outbox);
             if self.warnings.is_due(responder.silence) {
                 let fix = "check the servers, their addresses, the key and `act.allowed`";
                 self.warnings.say(format_args!("no server takes the outcomes of participant {}; {fix}", responder.id));
@@ -236,23 +234,29 @@ impl Outcomes {
     }
 
     fn flush(&mut self) {
-        self.outbox.send(&mut self.link);
+        self.sides.outbox.send(clock::monotonic(), &mut self.link, &mut self.out);
     }
 
     fn receive(&mut self) -> io::Result<LocalTime> {
-        let (now, mut buffer, mut plain) = (clock::monotonic(), [0; PAYLOAD_MIN], [0; PAYLOAD_MIN]);
-        for _ in 0..RECEIVE_MAX {
-            let Some((from, datagram)) = self.link.receive(&mut buffer)? else { break };
-            let Some(server) = from else { continue };
-            match self.link.read(server, datagram, &mut plain) {
-                Heard::Messages(_, messages) => {
-                    messages.for_each(|(_, message)| self.on_message(now, server, &message))
-                }
-                Heard::OtherVersion(_) => self.on_older(server),
-                Heard::Challenge | Heard::Nothing => {}
-            }
-        }
+        let now = clock::monotonic();
+        self.link.receive_all(&mut self.buffers, |server, heard| match heard {
+            Heard::Messages(_, messages) => messages.for_each(|(_, it)| self.sides.on_message(now, server, &it)),
+            Heard::OtherVersion(_) => self.sides.on_older(server),
+            Heard::Challenge | Heard::Nothing => {}
+        })?;
         Ok(now)
+    }
+}
+
+impl Sides {
+    fn is_majority(&self, servers: ServerSet) -> bool {
+        servers.len() >= majority_of(self.servers)
+    }
+
+    fn refusal(&self) -> Option<OutcomeError> {
+        let responder = self.responder.as_ref()?;
+        let forbidden = self.is_majority(responder.refused).then_some(OutcomeError::MayNotAct(responder.id));
+        forbidden.or(self.is_majority(self.older).then_some(OutcomeError::Unsupported))
     }
 
     fn on_message(&mut self, now: LocalTime, server: ServerId, message: &ToClient<'_>) {

@@ -53,7 +53,8 @@ impl Waiter {
 #[derive(Debug, Default)]
 pub(super) struct Responder {
     pub(super) id: NodeId,
-    given: BTreeMap<Key, (Ticket, Vec<u8>)>,
+    /// Each outcome with its ticket, and whether it has been sent.
+    given: BTreeMap<Key, (Ticket, Vec<u8>, bool)>,
     by_age: VecDeque<Key>,
     waiters: BTreeMap<(Key, Asker), Waiter>,
     pub(super) questions: BTreeSet<Question>,
@@ -82,7 +83,7 @@ impl Responder {
             return Err(OutcomeError::TooLong(outcome.len()));
         }
         let key = key_of(ticket.landmark, number);
-        if let Some((_, given)) = self.given.get(&key) {
+        if let Some((_, given, _)) = self.given.get(&key) {
             return if given == outcome { Ok(()) } else { Err(OutcomeError::Changed) };
         }
         if self.by_age.len() == KEPT_MAX
@@ -90,7 +91,7 @@ impl Responder {
         {
             self.given.remove(&oldest);
         }
-        self.given.insert(key, (ticket.clone(), outcome.to_vec()));
+        let mut is_sent = false;
         self.by_age.push_back(key);
         self.questions.remove(&key.0);
         while let Some((&at, waiter)) =
@@ -98,7 +99,9 @@ impl Responder {
         {
             waiter.answer(at.1, ticket, outcome, outbox);
             self.waiters.remove(&at);
+            is_sent = true;
         }
+        self.given.insert(key, (ticket.clone(), outcome.to_vec(), is_sent));
         Ok(())
     }
 
@@ -107,7 +110,10 @@ impl Responder {
         let waiter =
             Waiter { server, subject, readable: Participants::new(bytes).get(0), expires: now.plus(WAITER_TTL) };
         let key = key_of(subject.landmark, subject.number);
-        if let Some((ticket, outcome)) = self.given.get(&key) {
+        if let Some((ticket, outcome, is_sent)) = self.given.get_mut(&key) {
+            if std::mem::replace(is_sent, true) {
+                outbox.note_repeat(now);
+            }
             return waiter.answer(asker, ticket, outcome, outbox);
         }
         if self.waiters.len() < KEPT_MAX {

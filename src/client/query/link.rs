@@ -5,13 +5,15 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 
 use ordain_os::clock;
+use ordain_os::net::gather::{Gather, Inbox};
 use ordain_os::net::portable::Udp;
-use ordain_types::{Instance, Principal, ServerId, SessionId};
+use ordain_types::{Instance, Principal, SERVERS_MAX, ServerId, SessionId};
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{NameError, principal_id};
+use ordain_wire::bulk::{Extras, pad};
 use ordain_wire::client::{ToClientMessages, parse_to_client};
-use ordain_wire::encryption::{ClientHead, Encryption, NONCE_LEN};
-use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Opened, PAYLOAD_MIN, body_max};
+use ordain_wire::encryption::{ClientHead, Encryption};
+use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Opened, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
 
 use crate::channel::Channel;
 use crate::cluster::Cluster;
@@ -21,6 +23,8 @@ use crate::seed;
 
 /// The receive buffer that is asked for.
 const BUFFER: usize = 4 << 20;
+/// About how many datagrams are read at once, so that a flood cannot keep the caller here.
+const RECEIVE_MAX: usize = 8_192;
 
 #[derive(Debug)]
 pub(crate) struct Link {
@@ -35,6 +39,16 @@ pub(crate) struct Link {
     names: Names,
     /// The instance of the last datagram sent. A server of another one is as good as silent.
     instance: Instance,
+    /// The extensions that each server has announced last.
+    offered: [Extras; SERVERS_MAX],
+}
+
+/// The memory of a client that reads all that has arrived at once.
+#[derive(Debug)]
+pub(crate) struct Buffers {
+    inbox: Inbox,
+    /// The messages of a decrypted datagram.
+    plain: Box<[u8]>,
 }
 
 /// What a datagram holds.
@@ -59,7 +73,65 @@ impl Link {
         let principal = principal_id(&cluster.name)?;
         let session = SessionId { nonce: seed(), ..SessionId::default() };
         let channel = Channel::new(principal, cluster.key);
-        Ok(Self { cluster, channel, buffer_bytes, session, principal, socket, names, instance: Instance::NONE })
+        let (instance, offered) = (Instance::NONE, Default::default());
+        Ok(Self { cluster, channel, buffer_bytes, session, principal, socket, names, instance, offered })
+    }
+
+    /// From now on, only [`Self::receive_all`] may receive.
+    pub(crate) fn buffers(&self) -> Buffers {
+        Buffers { inbox: Inbox::new(&self.socket, PAYLOAD_MAX), plain: vec![0; PAYLOAD_MAX].into() }
+    }
+
+    /// The memory for [`Self::send_all`].
+    pub(crate) fn gather(&self) -> Gather {
+        Gather::new(&self.socket, PAYLOAD_MIN)
+    }
+
+    /// Sends datagrams until `write` says that it has no more. They leave in batches, and ask for long replies, unless
+    /// the path `may_be_narrow` or the server is older. An error is a loss like any other.
+    pub(crate) fn send_all(
+        &mut self,
+        out: &mut Gather,
+        server: ServerId,
+        may_be_narrow: bool,
+        mut write: impl FnMut(&mut BodyWriter<'_>) -> bool,
+    ) {
+        let to = self.names.route(&mut self.cluster, server, clock::monotonic());
+        let offered = if may_be_narrow { Extras::default() } else { self.offered[server.index()] };
+        let is_bulk = offered.is_after_8ceff1d();
+        let reply_max = if is_bulk { self.cluster.payload_max.clamp(PAYLOAD_MIN, PAYLOAD_MAX) } else { PAYLOAD_MIN };
+        let (reply_max, mut has_more) = (u16::try_from(reply_max).unwrap_or(0), true);
+        while has_more || !out.is_empty() {
+            while has_more && out.has_room() {
+                out.push(to, is_bulk, |datagram| {
+                    self.seal(datagram, (server, offered), Instance::NONE, reply_max, |body, full| {
+                        has_more = write(body);
+                        if has_more && is_bulk {
+                            pad(body, full);
+                        }
+                    })
+                });
+            }
+            out.send_or_drop(&self.socket);
+        }
+    }
+
+    /// Writes a datagram that every path carries. `write` also gets the length of a full body.
+    fn seal(
+        &mut self,
+        datagram: &mut [u8],
+        (server, offered): (ServerId, Extras),
+        instance: Instance,
+        reply_max: u16,
+        write: impl FnOnce(&mut BodyWriter<'_>, usize),
+    ) -> usize {
+        let full = body_max(PAYLOAD_MIN - offered.with(Encryption::On).nonce_len());
+        let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..][..full]);
+        write(&mut body, full);
+        let (len, envelope) =
+            (body.len(), ClientEnvelope { instance, principal: self.principal, session: self.session });
+        let head = ClientHead { reply_max, proves: true, offer: Extras::of_reader(), serial: 0 };
+        self.channel.seal((server, offered), datagram, &envelope, head, len)
     }
 
     /// Sends one datagram. `reply_max` limits the size of the replies; 0 leaves it to the server.
@@ -83,13 +155,11 @@ impl Link {
         write: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>,
     ) -> io::Result<()> {
         let mut datagram = [0; PAYLOAD_MIN];
-        let mut body = BodyWriter::new(&mut datagram[ENVELOPE_LEN..ENVELOPE_LEN + body_max(PAYLOAD_MIN - NONCE_LEN)]);
-        let fits = write(&mut body);
-        debug_assert!(fits.is_ok(), "a batch of queries fits every datagram");
-        let len = body.len();
-        let envelope = ClientEnvelope { instance, principal: self.principal, session: self.session };
-        let head = ClientHead { reply_max, proves: true, ..ClientHead::default() };
-        let len = self.channel.seal(server, &mut datagram, &envelope, head, len);
+        // These few datagrams use no extension, so that a server of any release reads them.
+        let len = self.seal(&mut datagram, (server, Extras::default()), instance, reply_max, |body, _| {
+            let fits = write(body);
+            debug_assert!(fits.is_ok(), "a batch of queries fits every datagram");
+        });
         match self.socket.send_to(&datagram[..len], to) {
             Ok(_) => Ok(()),
             // A name may have no address, or a better one than this.
@@ -109,11 +179,32 @@ impl Link {
         }
     }
 
+    /// Passes on what the servers have sent. Does not block.
+    pub(crate) fn receive_all(
+        &mut self,
+        Buffers { inbox, plain }: &mut Buffers,
+        mut on_heard: impl FnMut(ServerId, Heard<'_>),
+    ) -> io::Result<()> {
+        let mut taken = 0;
+        while taken < RECEIVE_MAX {
+            let (from, datagrams) = match inbox.receive(&self.socket) {
+                Err(error) if is_transient(error.kind()) => break,
+                got => got?,
+            };
+            taken += datagrams.len().max(1);
+            if let Some(server) = self.names.server_at(&mut self.cluster, from) {
+                datagrams.for_each(|datagram| on_heard(server, self.read(server, datagram, plain)));
+            }
+        }
+        Ok(())
+    }
+
     /// Opens a datagram from the address of a server. An encrypted one is decrypted into `plain`.
     pub(crate) fn read<'a>(&mut self, server: ServerId, datagram: &'a [u8], plain: &'a mut [u8]) -> Heard<'a> {
         match self.channel.open(datagram, plain) {
             Ok(Opened::Body(envelope, body)) if envelope.session == self.session => {
                 self.channel.note(server, Encryption::of(datagram));
+                self.offered[server.index()] = Extras::of(datagram);
                 let Some(challenge) = Challenge::of(body) else {
                     if [Instance::NONE, envelope.instance].contains(&self.instance) {
                         self.names.on_reply(server);

@@ -5,6 +5,7 @@
 
 use ordain_types::{LocalTime, ServerId, SessionId};
 use ordain_wire::address_validation::Challenge;
+use ordain_wire::bulk::Extras;
 use ordain_wire::encryption::ClientHead;
 use ordain_wire::{BodyWriter, ENVELOPE_LEN, PAYLOAD_MIN};
 
@@ -22,6 +23,7 @@ impl Machine {
         self.challenges[server.index()].take()?.proof().put(&mut body).ok()?;
         let (len, envelope) = (body.len(), self.envelope(SessionId::default()));
         self.counters.sent += 1;
-        Some(self.auth.channel.seal(server, buf, &envelope, ClientHead { proves: true, ..ClientHead::default() }, len))
+        let head = ClientHead { proves: true, ..ClientHead::default() };
+        Some(self.auth.channel.seal((server, Extras::default()), buf, &envelope, head, len))
     }
 }

@@ -64,7 +64,7 @@ impl Authenticator {
     }
 
     const fn offer(&self) -> Extras {
-        Extras::offer(self.aes.is_some()).with(Encryption::On)
+        Extras::offer(self.aes.is_some()).with_aegis().with(Encryption::On)
     }
 
     /// What an encrypted datagram says in place of that.

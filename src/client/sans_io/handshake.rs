@@ -11,6 +11,7 @@
 use std::cmp::Reverse;
 
 use ordain_types::{Instance, LocalTime, OrderNo, ServerId, SessionId, Span, WINDOW};
+use ordain_wire::bulk::Extras;
 use ordain_wire::client::{Open, OpenedSession, put_end, put_session};
 use ordain_wire::encryption::{ClientHead, NONCE_LEN};
 use ordain_wire::{BodyWriter, ENVELOPE_LEN, PAYLOAD_MIN, body_max};
@@ -180,6 +181,6 @@ impl Machine {
         }
         let len = body.len();
         self.counters.sent += 1;
-        self.auth.channel.seal(server, buf, &envelope, ClientHead::default(), len)
+        self.auth.channel.seal((server, Extras::default()), buf, &envelope, ClientHead::default(), len)
     }
 }

@@ -6,7 +6,7 @@ use ordain_types::{LocalTime, ServerId, ServerSet, SessionId, Span};
 use ordain_wire::bulk::{Extras, pad};
 use ordain_wire::client::{RequestView, put_session};
 use ordain_wire::data::send::SendView;
-use ordain_wire::encryption::NONCE_LEN;
+use ordain_wire::encryption::Encryption;
 use ordain_wire::history::Landmark;
 use ordain_wire::since::put_since;
 use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MIN, Participants, body_max, serial};
@@ -47,15 +47,16 @@ impl Machine {
         let reply_max = if reply_max < full { u16::try_from(reply_max).unwrap_or(0) } else { 0 };
         // An OPEN holds no transaction. In clear, it also finds a server that has gone back to an older release.
         let encrypts = if opens { self.auth.channel.is_required() } else { self.auth.channel.encrypts(server) };
-        let payload = if encrypts { payload - NONCE_LEN } else { payload };
-        let mut session = self.connections[server.index()].packet().as_session();
-        let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(payload)]);
         // A retry uses no extension, so that a server of any release can read it.
         let offered = if is_retry { Extras::default() } else { self.auth.offered(now, server) };
+        let nonce_len = if encrypts { offered.with(Encryption::On).nonce_len() } else { 0 };
+        let payload = payload - nonce_len;
+        let mut session = self.connections[server.index()].packet().as_session();
+        let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(payload)]);
         if opens {
             self.put_handshake(now, server, &mut body);
         } else {
-            session = self.put_requests(now, server, &mut body);
+            session = self.put_requests(now, server, OVERHEAD + nonce_len, &mut body);
             if offered.reads_pad() && self.out[server.index()].first().is_some() && !self.sends_alone(server) {
                 pad(&mut body, body_max(payload));
             }
@@ -69,13 +70,19 @@ impl Machine {
         let (envelope, serial) = (self.envelope(session), serial::of_count(self.counters.sent));
         if encrypts {
             let head = self.auth.head(reply_max, serial);
-            return self.auth.channel.seal(server, buf, &envelope, head, len);
+            return self.auth.channel.seal((server, offered), buf, &envelope, head, len);
         }
         self.auth.seal(offered, len).with_serial(buf, &envelope, reply_max, serial, len)
     }
 
     /// Writes as many requests as fit, and returns the session for the envelope.
-    fn put_requests(&mut self, now: LocalTime, server: ServerId, body: &mut BodyWriter<'_>) -> SessionId {
+    fn put_requests(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        overhead: usize,
+        body: &mut BodyWriter<'_>,
+    ) -> SessionId {
         let Some(first) = self.out[server.index()].first() else { return SessionId::default() };
         let reads_data = self.auth.offered(now, server).reads_data();
         let packet = self.connections[server.index()].packet();
@@ -88,7 +95,6 @@ impl Machine {
         let fits = put_session(body, &mut in_force, packet.as_session());
         debug_assert!(fits.is_ok(), "the body is empty");
         let empty = body.len();
-        let overhead = OVERHEAD + if self.auth.channel.encrypts(server) { NONCE_LEN } else { 0 };
         // A landmark holds for the rest of the datagram, so after one each request needs its own.
         let (mut landmark, mut is_careful) =
             (Landmark::NONE, self.latest.check_silence(now) || self.before_loss.is_some());

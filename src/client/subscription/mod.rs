@@ -44,11 +44,9 @@ use self::machine::{Config, Machine, Outgoing};
 use self::search::Obstacle;
 use super::cluster::Cluster;
 use super::connector::Connector;
-use super::query::link::{Heard, Link};
+use super::query::link::{Buffers, Heard, Link};
 use super::warnings::Warnings;
 
-/// Maximum number of datagrams that are read in a row: more than credit allows, so it only bounds a flood.
-const RECEIVE_MAX: usize = 8_192;
 /// The longest that dropping a subscription waits for its acknowledgement.
 const DROP_WAIT: Span = Span::secs(2);
 
@@ -78,9 +76,7 @@ const DROP_WAIT: Span = Span::secs(2);
 pub struct Subscription {
     link: Link,
     machine: Machine,
-    buffer: Vec<u8>,
-    /// The messages of a decrypted datagram.
-    plain: Vec<u8>,
+    buffers: Buffers,
     warnings: Warnings,
     silence_limit: Option<Span>,
     /// How much of the present silence has been returned as an error.
@@ -128,10 +124,9 @@ impl Subscription {
         let (buffer, seed) = (link.buffer_bytes, super::seed());
         let config = Config { participant, position, may_skip, servers, payload_max, buffer, seed };
         Ok(Self {
+            buffers: link.buffers(),
             link,
             machine: Machine::new(&config, clock::monotonic()),
-            buffer: vec![0; PAYLOAD_MAX],
-            plain: vec![0; PAYLOAD_MAX],
             warnings: connector.warnings.clone(),
             silence_limit: None,
             silence_returned: Span::default(),
@@ -345,18 +340,14 @@ impl Subscription {
     fn receive(&mut self) -> io::Result<LocalTime> {
         let now = clock::monotonic();
         self.machine.advance(now);
-        for _ in 0..RECEIVE_MAX {
-            let Some((from, datagram)) = self.link.receive(&mut self.buffer)? else { break };
-            let Some(server) = from else { continue };
-            match self.link.read(server, datagram, &mut self.plain) {
-                Heard::Messages(instance, messages) => {
-                    messages.for_each(|(_, message)| self.machine.on_message(now, server, instance, &message));
-                }
-                Heard::OtherVersion(version) => self.machine.on_obstacle(server, Obstacle::Version(version)),
-                Heard::Challenge => self.machine.on_challenge(server),
-                Heard::Nothing => {}
+        self.link.receive_all(&mut self.buffers, |server, heard| match heard {
+            Heard::Messages(instance, messages) => {
+                messages.for_each(|(_, message)| self.machine.on_message(now, server, instance, &message));
             }
-        }
+            Heard::OtherVersion(version) => self.machine.on_obstacle(server, Obstacle::Version(version)),
+            Heard::Challenge => self.machine.on_challenge(server),
+            Heard::Nothing => {}
+        })?;
         self.silence_returned = self.silence_returned.min(self.machine.unserved());
         if self.warnings.is_due(self.machine.unserved()) {
             self.warn(&self.machine.why_unserved());

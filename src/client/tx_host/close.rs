@@ -48,10 +48,11 @@ impl Drop for Client {
     fn drop(&mut self) {
         let lost: Vec<_> = self.drain(DROP_WAIT).into_iter().filter_map(failure).collect();
         self.report_lost(&lost);
+        let mut datagram = [0; ordain_wire::PAYLOAD_MIN];
         while let Some(server) = self.machine.ends_at() {
-            let len = self.machine.fill_ends(&mut self.out);
+            let len = self.machine.fill_ends(&mut datagram);
             let to = self.names.for_socket(self.cluster.servers[server.index()]);
-            if len == 0 || self.socket.plain().send_to(&self.out[..len], to).is_err() {
+            if len == 0 || self.socket.plain().send_to(&datagram[..len], to).is_err() {
                 return;
             }
         }

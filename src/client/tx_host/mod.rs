@@ -30,6 +30,7 @@ use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
+use ordain_os::net::gather::{Gather, Inbox};
 use ordain_os::net::portable::{self, ClientSocket};
 use ordain_os::{clock, poll};
 use ordain_types::{Instance, LocalTime, PARTICIPANTS_MAX, Refusal, SERVERS_MAX, ServerId, Span, WINDOW};
@@ -382,10 +383,10 @@ pub struct Client {
     in_flight_max: usize,
     timeout: Span,
     results: TurnResults,
-    buffer: Vec<u8>,
-    /// A datagram whose send would have blocked: its server, its length, and when to try again.
-    unsent: Option<(ServerId, usize, LocalTime)>,
-    out: Vec<u8>,
+    inbox: Inbox,
+    out: Gather,
+    /// When to try again to send what a full send buffer has left in `out`.
+    send_at: LocalTime,
     counters: Counters,
     names: Names,
     warnings: Warnings,
@@ -414,6 +415,7 @@ impl Client {
         let new = if connector.is_in_order { Machine::in_order } else { Machine::new };
         let mut machine = new(sans_io::Config { receive_buffer: socket.receive_bytes(), ..config })?;
         cluster.measure_paths(&mut machine);
+        let (inbox, out) = (Inbox::new(socket.plain(), PAYLOAD_MAX), Gather::new(socket.plain(), PAYLOAD_MAX));
         let passes_on = options.provisional == Provisional::PassOn;
         Ok(Self {
             machine,
@@ -427,10 +429,9 @@ impl Client {
                 provisional: options.provisional,
                 ..TurnResults::default()
             },
-            // One byte more than any datagram of a server, so that a longer one is detected.
-            buffer: vec![0; PAYLOAD_MAX + 1],
-            unsent: None,
-            out: vec![0; PAYLOAD_MAX],
+            inbox,
+            out,
+            send_at: LocalTime::default(),
             counters: Counters::default(),
             names,
             warnings: connector.warnings.clone(),
@@ -574,11 +575,10 @@ impl Client {
     /// no timer is set. [`Client::sleep_max`] returns the same as a duration.
     #[must_use]
     pub fn deadline(&self) -> LocalTime {
-        match self.unsent {
-            Some((_, _, again)) => again.min(self.machine.deadline()),
-            None if self.machine.output().is_some() => LocalTime::default(),
-            None => self.machine.deadline(),
+        if !self.out.is_empty() {
+            return self.send_at.min(self.machine.deadline());
         }
+        if self.machine.output().is_some() { LocalTime::default() } else { self.machine.deadline() }
     }
 
     /// How long an event loop may sleep before the next [`Client::drive`] if no datagram arrives; `None` for no limit.
@@ -672,18 +672,21 @@ impl Client {
     /// Handles at most one batch of datagrams, then the timers; returns true if more may be queued. Reads the clock
     /// after each datagram has arrived, so that no answer is dated too early.
     fn receive(&mut self) -> io::Result<bool> {
-        let Self { machine, cluster, socket, results, buffer, counters, names, .. } = self;
+        let Self { machine, cluster, socket, results, inbox, counters, names, .. } = self;
         let mut taken = 0;
         while taken < RECEIVE_BATCH {
-            match socket.plain().recv_from(buffer) {
-                Ok((len, from)) => {
-                    taken += 1;
+            match inbox.receive(socket.plain()) {
+                Ok((from, datagrams)) => {
+                    let count = datagrams.len().max(1);
+                    taken += count;
                     let Some(server) = names.server_at(cluster, from) else {
-                        counters.foreign += 1;
+                        counters.foreign += count as u64;
                         continue;
                     };
                     let now = clock::monotonic();
-                    machine.receive(now, server, &buffer[..len], &mut |event| results.on_event(now, event));
+                    for datagram in datagrams {
+                        machine.receive(now, server, datagram, &mut |event| results.on_event(now, event));
+                    }
                     if names.is_following() && machine.other_instances().all(|(other, _)| other != server) {
                         names.on_reply(server);
                     }
@@ -696,7 +699,7 @@ impl Client {
         let now = clock::monotonic();
         machine.tick(now, &mut |event| results.on_event(now, event));
         self.report_silence(now);
-        Ok(taken == RECEIVE_BATCH)
+        Ok(taken >= RECEIVE_BATCH)
     }
 
     /// Without a session nothing is submitted, so no request would ever time out and tell why.
@@ -713,27 +716,29 @@ impl Client {
     /// Sends until nothing is left or the socket would block. A failed send counts as a lost datagram, so another
     /// server is asked.
     fn flush(&mut self) {
-        let Self { machine, cluster, socket, unsent, out, counters, names, .. } = self;
+        let Self { machine, cluster, socket, out, send_at, counters, names, .. } = self;
         let now = clock::monotonic();
         loop {
-            let (server, len) = match (unsent.take(), machine.output()) {
-                (Some((server, len, _)), _) => (server, len),
-                (None, Some(server)) => (server, machine.fill(now, server, out)),
-                (None, None) => return,
-            };
-            let to = names.route(cluster, server, now);
-            match socket.plain().send_to(&out[..len], to) {
-                Ok(_) => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    *unsent = Some((server, len, now.plus(SEND_RETRY)));
-                    return;
-                }
-                Err(error) if portable::is_too_long(&error) => {
+            while out.has_room()
+                && let Some(server) = machine.output()
+            {
+                let (to, may_batch) = (names.route(cluster, server, now), !machine.sends_alone(server));
+                out.push(to, may_batch, |buffer| machine.fill(now, server, buffer));
+            }
+            if out.is_empty() {
+                return;
+            }
+            // A datagram that fails is lost, and its requests are retried.
+            let is_taken = out.send(socket.plain(), |error, to, datagram| {
+                let is_too_long = portable::is_too_long(&error);
+                if is_too_long {
                     cluster.measure_paths(machine);
-                    let sent = socket.send_in_fragments(to, &out[..len]);
-                    counters.send_failed += u64::from(sent.is_err());
                 }
-                Err(_) => counters.send_failed += 1,
+                counters.send_failed += u64::from(!is_too_long || socket.send_in_fragments(to, datagram).is_err());
+            });
+            if !is_taken {
+                *send_at = now.plus(SEND_RETRY);
+                return;
             }
         }
     }

@@ -17,11 +17,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use ordain_os::clock;
 use ordain_os::net::Socket;
+use ordain_os::net::offload::GsoLimit;
 use ordain_os::route::Fragments;
 use ordain_types::LocalTime;
 
 pub(crate) use self::backoff::Backoff;
-use self::backoff::GsoLimit;
 use self::local_addresses::LocalAddresses;
 use self::message::Message;
 pub(crate) use self::outbox::{Outbox, Prepared, SEND_FLAGS, Sent};

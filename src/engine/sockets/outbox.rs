@@ -1,20 +1,18 @@
 #![expect(unsafe_code, reason = "memory the kernel reads: payloads, addresses, message headers")]
 //! The send queue. Datagrams to one destination are batched into one super-datagram (UDP GSO).
 //!
-//! **Why.** Most of a datagram's cost is its trip through the network stack. Several datagrams passed as one message
-//! with `UDP_SEGMENT` make that trip once, which halves the processor time for twenty of 1400 bytes. Datagrams to other
-//! destinations may be queued in between: a batch is a list of slots, turned into one I/O vector when it is sent.
-//! The slots of a broadcast share one payload.
+//! [`Segments`] says which datagrams may share a batch. Datagrams to other destinations may be queued in between: a
+//! batch is a list of slots, turned into one I/O vector when it is sent. The slots of a broadcast share one payload.
 //!
-//! **Invariants.** Datagrams to one destination leave in the order queued. A batch's segments are equal, only its last may
-//! be shorter: a longer one begins a new batch, a shorter one ends it. One datagram alone is a plain send. Memory is not
-//! handed out again before `release_all`; every pointer in an entry points into this, at an address that never changes.
-//! **Limits**: [`SEGMENTS_MAX`], [`BYTES_MAX`]; fixed at construction. **Not here**: when the kernel is done with a send,
-//! and what it refuses (`send_errors`). Source: udp(7), Linux Documentation/networking/segmentation-offloads.
+//! **Invariants.** Datagrams to one destination leave in the order queued. One datagram alone is a plain send. Memory is
+//! not handed out again before `release_all`; every pointer in an entry points into this, at an address that never changes.
+//! **Limits**: fixed at construction. **Not here**: when the kernel is done with a send, and what it refuses
+//! (`send_errors`).
 
 use std::net::{IpAddr, SocketAddr};
 use std::ptr;
 
+use ordain_os::net::offload::Segments;
 use ordain_os::route::{Address, Controls};
 
 use super::message::NO_HEADER;
@@ -22,10 +20,6 @@ use super::pages::{PAGE, Pages};
 use crate::backend::SocketId;
 use crate::uring::UringError;
 
-/// Maximum number of datagrams in one batch. Every kernel with GSO accepts this many.
-pub(crate) const SEGMENTS_MAX: u16 = 64;
-/// Maximum payload bytes in one batch: the longest UDP payload of IPv4.
-pub(crate) const BYTES_MAX: usize = 65_507;
 /// Log2 of the number of cached destinations. A datagram to an evicted destination begins a new batch.
 const RECENT_BITS: u32 = 6;
 /// Slots of `recent` that a destination may use: enough for all peers of a server, even if their hashes are equal.
@@ -71,11 +65,7 @@ struct Batch {
     to: SocketAddr,
     first: u16,
     last: u16,
-    count: u16,
-    /// Length of the first datagram. All have this length, except that the last may be shorter.
-    segment: usize,
-    bytes: usize,
-    ended: bool,
+    segments: Segments,
     address: Address,
     header: libc::msghdr,
     controls: Controls,
@@ -90,34 +80,25 @@ impl Batch {
             to: nobody,
             first: 0,
             last: 0,
-            count: 0,
-            segment: 0,
-            bytes: 0,
-            ended: false,
+            segments: Segments::default(),
             address: Address::from(nobody),
             header: NO_HEADER,
             controls: Controls::NONE,
         }
     }
 
-    fn begin(&mut self, socket: SocketId, to: SocketAddr, slot: u16, len: usize) {
+    fn begin(&mut self, socket: SocketId, to: SocketAddr, slot: u16, segments: Segments) {
         (self.socket, self.to, self.address) = (socket, to, Address::from(to));
-        (self.first, self.last, self.count) = (slot, slot, 1);
-        (self.segment, self.bytes, self.ended) = (len, len, false);
+        (self.first, self.last, self.segments) = (slot, slot, segments);
     }
 
     /// Whether it needs no control message.
     fn is_plain(&self) -> bool {
-        self.count == 1 && self.source.is_none()
+        self.segments.count == 1 && self.source.is_none()
     }
 
-    fn takes(&self, socket: SocketId, to: SocketAddr, len: usize) -> bool {
-        !self.ended
-            && self.socket == socket
-            && self.to == to
-            && len <= self.segment
-            && self.count < SEGMENTS_MAX
-            && self.bytes + len <= BYTES_MAX
+    fn add(&mut self, socket: SocketId, to: SocketAddr, len: usize) -> bool {
+        self.socket == socket && self.to == to && self.segments.add(len)
     }
 }
 
@@ -234,14 +215,12 @@ impl Outbox {
         let latest = usize::from(self.recent[cached]);
         // Never batch to port 0: anyone can forge that address, and its error looks like a refusal to split a batch.
         let may_batch = len < batch_below && to.port() != 0;
-        if may_batch && latest >= self.submitted && latest < self.begun && self.batches[latest].takes(socket, to, len) {
+        if may_batch && latest >= self.submitted && latest < self.begun && self.batches[latest].add(socket, to, len) {
             let batch = &mut self.batches[latest];
             self.slots[usize::from(batch.last)].next = slot;
-            (batch.last, batch.count, batch.bytes) = (slot, batch.count + 1, batch.bytes + len);
-            batch.ended = len < batch.segment;
+            batch.last = slot;
         } else {
-            self.batches[self.begun].begin(socket, to, slot, len);
-            self.batches[self.begun].ended = !may_batch;
+            self.batches[self.begun].begin(socket, to, slot, Segments::of(len, may_batch));
             self.recent[cached] = u16::try_from(self.begun).expect("no more batches than slots, counted in 16 bits");
             self.begun += 1;
         }
@@ -270,7 +249,7 @@ impl Outbox {
             return None;
         }
         let batch = &mut self.batches[self.submitted];
-        let segment = u16::try_from(batch.segment).expect("payloads are at most PAYLOAD_MAX");
+        let segment = u16::try_from(batch.segments.len).expect("payloads are at most PAYLOAD_MAX");
         batch.source = if batch.socket.local == 0 { None } else { source(batch.socket) };
         let entry = if batch.is_plain() {
             let data = self.data.at(self.slots[usize::from(batch.first)].start);
@@ -279,8 +258,8 @@ impl Outbox {
             let vectors = &mut self.vectors[self.vectors_used..];
             let used = fill_vectors(batch, &self.slots, &self.data, vectors);
             batch.controls = Controls::NONE;
-            if batch.count > 1 {
-                batch.controls.push(libc::SOL_UDP, libc::UDP_SEGMENT, &segment.to_ne_bytes());
+            if batch.segments.count > 1 {
+                batch.controls.push_segment(segment);
             }
             if let Some(source) = batch.source {
                 batch.controls.push_source(source);
@@ -290,7 +269,7 @@ impl Outbox {
         };
         let sent = Sent {
             socket: u8::try_from(batch.socket.get()).expect("`check` bounds the number of sockets"),
-            count: u8::try_from(batch.count).expect("a batch has at most SEGMENTS_MAX datagrams"),
+            count: u8::try_from(batch.segments.count).expect("a batch has at most SEGMENTS_MAX datagrams"),
             batch: u16::try_from(self.submitted).expect("no more batches than slots, counted in 16 bits"),
             segment,
         };
@@ -309,7 +288,7 @@ impl Outbox {
         let batch = self.batches[..self.submitted].get(usize::from(number))?;
         let slot = |index: u16| self.slots[usize::from(index)];
         let slots = std::iter::successors(Some(slot(batch.first)), move |before| Some(slot(before.next)));
-        Some((batch.source, batch.to, slots.take(batch.count.into()).map(|slot| self.payload(slot))))
+        Some((batch.source, batch.to, slots.take(batch.segments.count.into()).map(|slot| self.payload(slot))))
     }
 
     fn payload(&self, slot: Slot) -> &[u8] {
@@ -322,7 +301,7 @@ impl Outbox {
     pub(crate) fn divert(&mut self, bulk: u16, mut take: impl FnMut(SocketId, SocketAddr, &[u8]) -> bool) {
         let (mut kept, mut staying) = (self.submitted, 0_u64);
         for at in self.submitted..self.begun {
-            let Batch { socket, to, mut first, mut count, .. } = self.batches[at];
+            let Batch { socket, to, mut first, segments: Segments { mut count, .. }, .. } = self.batches[at];
             let destination = 1 << hash_slot(socket, to);
             if count < bulk && staying & destination == 0 {
                 while count > 0 && take(socket, to, self.payload(self.slots[usize::from(first)])) {
@@ -333,8 +312,8 @@ impl Outbox {
                 staying |= destination;
                 self.batches.swap(kept, at);
                 let batch = &mut self.batches[kept];
-                (batch.first, batch.count, batch.segment) = (first, count, self.slots[usize::from(first)].len);
-                (batch.ended, kept) = (true, kept + 1);
+                (batch.first, batch.segments) = (first, Segments::of(self.slots[usize::from(first)].len, false));
+                (batch.segments.count, kept) = (count, kept + 1);
             }
         }
         self.begun = kept;
@@ -354,7 +333,7 @@ impl Outbox {
 fn fill_vectors(batch: &Batch, slots: &[Slot], data: &Pages, vectors: &mut [libc::iovec]) -> usize {
     let (mut used, mut end) = (0, usize::MAX);
     let mut index = batch.first;
-    for _ in 0..batch.count {
+    for _ in 0..batch.segments.count {
         let slot = slots[usize::from(index)];
         if slot.start == end {
             vectors[used - 1].iov_len += slot.len;
@@ -385,7 +364,9 @@ fn hash_slot(socket: SocketId, to: SocketAddr) -> usize {
 mod tests {
     use std::net::SocketAddr;
 
-    use super::{BYTES_MAX, Outbox, Sent, hash_slot};
+    use ordain_os::net::offload::BYTES_MAX;
+
+    use super::{Outbox, Sent, hash_slot};
     use crate::backend::SocketId;
 
     fn to(port: u16) -> SocketAddr {

@@ -7,6 +7,7 @@
 use std::net::SocketAddr;
 
 use ordain_os::clock;
+use ordain_os::net::offload;
 use ordain_os::route::{self, Fragments};
 use ordain_types::Span;
 
@@ -17,8 +18,6 @@ pub(super) const REPORTS_MAX: usize = 64;
 /// would let short ones overtake. So on a path with a lower MTU, the socket allows fragments for [`FRAGMENT_FOR`].
 const PAYLOAD_MIN: usize = 592;
 const FRAGMENT_FOR: Span = Span::secs(60);
-/// The errors for a batch that the kernel cannot segment.
-const GSO_REFUSED: [i32; 4] = [libc::EINVAL, libc::EIO, libc::EOPNOTSUPP, libc::EMSGSIZE];
 /// The errors for a source address that the host does not have.
 const NO_SOURCE: [i32; 3] = [libc::EINVAL, libc::ENETUNREACH, libc::EADDRNOTAVAIL];
 
@@ -68,7 +67,7 @@ impl Sockets {
             counters.send_failed_too_long += count;
             return;
         }
-        if count > 1 && GSO_REFUSED.contains(&errno) {
+        if count > 1 && offload::is_refusal(errno) {
             counters.batches_refused += 1;
             port.gso.refused(sent.segment.into(), clock::monotonic());
         }

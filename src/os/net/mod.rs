@@ -1,13 +1,16 @@
 //! Creates UDP sockets. Errors say what to do.
 //!
-//! `linux` has the sockets of servers. `portable` has those of clients, which need only POSIX.
+//! `linux` has the sockets of servers. `portable` has those of clients, which need only POSIX. `gather` sends
+//! and receives them in batches, by the rules of `offload`.
 
 use std::error::Error;
 use std::net::SocketAddr;
 use std::{fmt, io};
 
+pub mod gather;
 #[cfg(target_os = "linux")]
 mod linux;
+pub mod offload;
 pub mod portable;
 
 #[cfg(target_os = "linux")]

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | path MTU | from the kernel; IP fragments only as a last resort | inferred from unanswered requests |
 //! | buffers | beyond the system's limit, if the process may | up to the system's limit |
+//! | many datagrams ([`super::gather`]) | one system call for a batch | one for each |
 //! | waits ([`crate::poll`]) | to the nanosecond | rounded up to milliseconds |
 //!
 //! With `ORDAIN_PLAIN_SOCKETS=1` in the environment, a client does without them on Linux too. Tests use that.
@@ -47,6 +48,12 @@ impl Udp {
         let socket = UdpSocket::bind(address)?;
         socket.set_nonblocking(true)?;
         receive_buffer(&socket, bytes).map(|got| (Self(Kind::Real(socket)), got))
+    }
+
+    /// The system's socket, if it may use Linux's extras.
+    #[cfg(target_os = "linux")]
+    pub(super) fn with_extras(&self) -> Option<&UdpSocket> {
+        if let Kind::Real(socket) = &self.0 { has_extras().then_some(socket) } else { None }
     }
 
     /// As [`UdpSocket::send_to`].

@@ -93,7 +93,8 @@ impl<W: Copy> Replica<W> {
         // After a jump, peers may have pulled frames that were then delivered and discarded before any broadcast.
         let discarded = FrameNo::new(self.streams[row].store.first().get() - 1);
         self.state.heartbeat.note_frames(self.state.heartbeat.sent_through().max(discarded));
-        let room = self.transport.broadcast_body_max() - header.len() - HEAD_LEN;
+        let full = self.transport.broadcast_body_max() - self.transport.trailer;
+        let room = full - header.len() - HEAD_LEN;
         let start = self.state.heartbeat.sent_through().next();
         let pads = start < last && self.all_support(Features::PAD, now);
         while self.state.heartbeat.sent_through() < last {
@@ -123,7 +124,7 @@ impl<W: Copy> Replica<W> {
                     }
                     assert!(fits.is_ok(), "frames {first} to {through} must fit a datagram");
                     if through < last && pads {
-                        pad(body, replica.transport.broadcast_body_max());
+                        pad(body, full);
                     }
                 },
             );

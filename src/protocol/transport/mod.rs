@@ -62,6 +62,8 @@ pub(crate) struct Transport {
     is_enabled: bool,
     /// The configured length of a body.
     body_max: usize,
+    /// The bytes that sealing may add to a body, and that a burst of frames leaves free for that.
+    pub(crate) trailer: usize,
     paths: [PathMtu; SERVERS_MAX],
     /// The peers that were sent a datagram longer than [`BASE_MTU`] since the last poll.
     sent_large: ServerSet,
@@ -85,6 +87,7 @@ impl Transport {
             quorum,
             is_enabled: settings.supports(Features::PATHS),
             body_max: settings.body_max,
+            trailer: 0,
             paths: core::array::from_fn(|_| PathMtu::new(settings.body_max + OVERHEAD, rng.u64(..))),
             sent_large: ServerSet::EMPTY,
             common_body_max: settings.body_max,
@@ -141,7 +144,7 @@ impl Transport {
     pub(crate) fn on_send(&mut self, to: To, len: usize) -> Option<ServerSet> {
         let quorum = self.quorum;
         let recipients = || to.one().map_or(quorum.peers(), ServerSet::of);
-        if len > body_max(BASE_MTU) {
+        if len + self.trailer > body_max(BASE_MTU) {
             self.sent_large |= recipients();
         }
         (!self.carries_whole(len)).then(|| recipients() & quorum.all())

@@ -498,8 +498,9 @@ settings! {
         /// Assigns roles to threads. `|` separates threads, `+` joins the roles of one thread, and `@` pins it to a
         /// processor: `order+ingress`, or `order@2 | ingress@3 | ingress@4`. Several `ingress` share the client port,
         /// and each serves some of the clients. `house` is the supervisor thread, which writes the log; it can be
-        /// pinned too: `order@2 | ingress@3 | house@0`. `auto`: chosen from the number of processors and of servers
-        /// that share them; nothing is pinned.
+        /// pinned too: `order@2 | ingress@3 | house@0`. `egress` adds a thread that encrypts and sends to the other
+        /// servers while `order` is busy: `order@2 | ingress@3 | egress@4`. `auto`: chosen from the number of processors
+        /// and of servers that share them; nothing is pinned.
         map: Option<Map> = "auto", Local, Kind::Map;
         /// `io_uring` and the slower `plain` use the kernel's network stack. `af_xdp` bypasses it, and with it the host's
         /// firewall. A server that cannot take the path that is named does not start. `auto`: `io_uring`, or with a warning

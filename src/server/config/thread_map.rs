@@ -3,11 +3,12 @@
 //! `|` separates workers, `+` separates the roles of one worker, and `@N` pins it to a processor:
 //! `order@2 | ingress@3 | ingress@4`, or all on one worker: `order+ingress`. `house` is the supervisor. It runs on the
 //! main thread, so it stands alone: `order | ingress | house@0`. `clock` runs with `order`: the kernel timestamps its
-//! datagrams, so a separate worker would gain nothing.
+//! datagrams, so a separate worker would gain nothing. `egress` stands alone too. It is a thread that encrypts and sends
+//! the datagrams to peers while `order` is busy.
 //!
 //! **Why one line.** It shows the whole machine at once, as printed at start. Separate keys for each role could
 //! contradict each other.
-//! **Invariants** of a map: exactly one `order`; 1 to [`INGRESS_MAX`] `ingress`; `house` at most once, alone.
+//! **Invariants** of a map: exactly one `order`; 1 to [`INGRESS_MAX`] `ingress`; `house` and `egress` at most once, alone.
 //! **Limits**: [`INGRESS_MAX`], [`CPU_MAX`]. **Not here**: starting them (`startup`).
 use std::fmt;
 
@@ -19,6 +20,8 @@ use super::value::{Field, Value};
 pub const INGRESS_MAX: usize = 8;
 /// Highest number of a processor.
 pub const CPU_MAX: usize = 1_023;
+/// The name of the thread that sends to peers.
+pub(crate) const EGRESS: &str = "egress";
 
 enum_with_text! {
     /// A role that the map assigns to a thread.
@@ -46,47 +49,64 @@ pub struct WorkerPlan {
 
 /// A checked map.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Map(Vec<WorkerPlan>);
+pub struct Map {
+    workers: Vec<WorkerPlan>,
+    /// It has no roles, because programs match exhaustively on [`Part`].
+    egress: Option<WorkerPlan>,
+}
 
 impl Map {
     /// The default map when `servers` servers share `cpus` processors. It has two workers if each gets a processor and
-    /// one is left for the system, and a second ingress if there are eight processors per server.
+    /// one is left for the system. With six processors per server it adds `egress`, and with eight a second ingress.
     #[must_use]
     pub fn auto(cpus: usize, servers: usize) -> Self {
         let worker = |roles: &[Part]| WorkerPlan { roles: roles.to_vec(), cpu: None };
         let apart = [worker(&[Part::Order]), worker(&[Part::Ingress]), worker(&[Part::Ingress])];
-        match cpus / servers.max(1) {
-            8.. => Self(apart.to_vec()),
-            2.. if cpus > 2 * servers => Self(apart[..2].to_vec()),
-            _ => Self(vec![worker(&[Part::Order, Part::Ingress])]),
-        }
+        let each = cpus / servers.max(1);
+        let workers = match each {
+            8.. => apart.to_vec(),
+            2.. if cpus > 2 * servers => apart[..2].to_vec(),
+            _ => vec![worker(&[Part::Order, Part::Ingress])],
+        };
+        Self { workers, egress: (each >= 6).then(|| worker(&[])) }
     }
 
     /// Parses a map; `None` if it is invalid.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let workers: Vec<WorkerPlan> = text.split('|').map(worker).collect::<Option<_>>()?;
+        let threads: Vec<WorkerPlan> = text.split('|').map(worker).collect::<Option<_>>()?;
+        let (mut egress, workers): (Vec<_>, Vec<_>) = threads.into_iter().partition(|thread| thread.roles.is_empty());
         let count = |part| workers.iter().flat_map(|worker| &worker.roles).filter(|role| **role == part).count();
         let alone = workers.iter().all(|worker| worker.roles.len() == 1 || !worker.roles.contains(&Part::House));
-        let counts = (count(Part::Order), count(Part::Ingress), count(Part::House));
-        (alone && matches!(counts, (1, 1..=INGRESS_MAX, 0 | 1))).then_some(Self(workers))
+        let counts = (count(Part::Order), count(Part::Ingress), count(Part::House), egress.len());
+        (alone && matches!(counts, (1, 1..=INGRESS_MAX, 0 | 1, 0 | 1))).then(|| Self { workers, egress: egress.pop() })
     }
 
-    /// The worker threads: all threads except the supervisor.
+    /// The thread `egress`, if there is one.
+    pub(crate) const fn egress(&self) -> Option<&WorkerPlan> {
+        self.egress.as_ref()
+    }
+
+    /// The worker threads, and `egress`.
+    pub(crate) fn threads(&self) -> impl Iterator<Item = &WorkerPlan> {
+        self.cores().chain(self.egress())
+    }
+
+    /// The worker threads: all threads except the supervisor and `egress`.
     pub fn cores(&self) -> impl Iterator<Item = &WorkerPlan> {
-        self.0.iter().filter(|worker| worker.roles != [Part::House])
+        self.workers.iter().filter(|worker| worker.roles != [Part::House])
     }
 
     /// How many ingress roles there are.
     #[must_use]
     pub fn ingresses(&self) -> usize {
-        self.0.iter().flat_map(|worker| &worker.roles).filter(|role| **role == Part::Ingress).count()
+        self.workers.iter().flat_map(|worker| &worker.roles).filter(|role| **role == Part::Ingress).count()
     }
 
     /// The processor of the supervisor.
     #[must_use]
     pub fn house_cpu(&self) -> Option<usize> {
-        self.0.iter().find(|worker| worker.roles == [Part::House])?.cpu
+        self.workers.iter().find(|worker| worker.roles == [Part::House])?.cpu
     }
 }
 
@@ -99,6 +119,9 @@ fn worker(text: &str) -> Option<WorkerPlan> {
             (roles, Some(cpu.parse().ok().filter(|cpu| digits && *cpu <= CPU_MAX)?))
         }
     };
+    if roles.trim() == EGRESS {
+        return Some(WorkerPlan { roles: Vec::new(), cpu });
+    }
     let role = |name: &str| Part::ALL.into_iter().find(|part| part.name() == name.trim());
     let mut roles: Vec<Part> = roles.split('+').map(role).collect::<Option<_>>()?;
     roles.sort_by_key(|role| *role != Part::Order);
@@ -107,9 +130,9 @@ fn worker(text: &str) -> Option<WorkerPlan> {
 
 impl fmt::Display for Map {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, worker) in self.0.iter().enumerate() {
-            let names: Vec<_> = worker.roles.iter().map(|role| role.name()).collect();
-            write!(f, "{}{}", if at == 0 { "" } else { " | " }, names.join("+"))?;
+        for (at, worker) in self.workers.iter().chain(self.egress()).enumerate() {
+            let names = worker.roles.iter().map(|role| role.name()).chain(worker.roles.is_empty().then_some(EGRESS));
+            write!(f, "{}{}", if at == 0 { "" } else { " | " }, names.collect::<Vec<_>>().join("+"))?;
             worker.cpu.map_or(Ok(()), |cpu| write!(f, "@{cpu}"))?;
         }
         Ok(())
@@ -133,7 +156,8 @@ mod tests {
 
     #[test]
     fn maps_read_back_as_written() {
-        for text in ["order+ingress", "order@2 | ingress@3 | ingress@4", "order+ingress+ingress@0 | house@1"] {
+        for text in ["order+ingress", "order@2 | ingress@3 | ingress@4", "order+ingress+ingress@0 | house@1 | egress@2"]
+        {
             assert_eq!(Map::parse(text).unwrap().to_string(), text);
         }
         let map = Map::parse(" ingress @ 1|order+ingress|house@7").unwrap();
@@ -144,9 +168,14 @@ mod tests {
     fn what_cannot_run_is_no_map() {
         let many = format!("order{}", "+ingress".repeat(9));
         let wrong = ["", "order", "ingress", "order+order+ingress", "order+ingress+house", "order|ingress@", &many];
-        for text in
-            wrong.into_iter().chain(["order|ingress@-1", "order|ingress@1024", "order|clerk", "order|ingress||"])
-        {
+        for text in wrong.into_iter().chain([
+            "order|ingress@-1",
+            "order|ingress@1024",
+            "order|clerk",
+            "order|ingress||",
+            "order+egress|ingress",
+            "order+ingress|egress|egress",
+        ]) {
             assert_eq!(Map::parse(text), None, "{text}");
         }
     }
@@ -159,6 +188,7 @@ mod tests {
         assert_eq!(auto(3, 1), "order | ingress");
         assert_eq!(auto(6, 3), "order+ingress");
         assert_eq!(auto(7, 3), "order | ingress");
-        assert_eq!(auto(8, 1), "order | ingress | ingress");
+        assert_eq!(auto(6, 1), "order | ingress | egress");
+        assert_eq!(auto(8, 1), "order | ingress | ingress | egress");
     }
 }

@@ -110,7 +110,8 @@ impl Packet {
         let len = if self.extras.encrypts() {
             metrics.client_encrypted.add(1);
             let cipher = keys.cipher(self.envelope.principal, slot);
-            cipher.seal_server(&mut self.bytes, &self.envelope, (notice, self.offer), self.len, &mut self.nonces)
+            let head = (notice, self.offer, self.extras);
+            cipher.seal_server(&mut self.bytes, &self.envelope, head, self.len, &mut self.nonces)
         } else {
             let key = keys.key(self.envelope.principal, slot);
             let wants_aes = self.extras.wants_aes(self.len) && self.offer.wants_aes(self.len);
@@ -162,7 +163,7 @@ impl Packets {
             trust: Trust::Unproved,
             grant: 0,
             extras: Extras::default(),
-            offer: Extras::offer(aes_mac::is_accelerated()),
+            offer: Extras::offer(aes_mac::is_accelerated()).with_aegis(),
             nonces: ordain_keys::nonces(),
             body_max: 0,
             is_narrow: false,
@@ -187,10 +188,10 @@ impl Packets {
         mut messages: &[u8],
         send: &mut impl FnMut(&mut Packet),
     ) {
+        // A replay can cause a reply in clear, which no other must join. The nonce's length tells the cipher.
         let same = |packet: &Packet| {
-            packet.address == reply.address && packet.envelope.principal == reply.principal && packet.key == reply.key
-// A replay can cause a reply in clear, which no other must join.
-&& packet.extras.encrypts() == reply.extras.encrypts()
+            (packet.address, packet.envelope.principal, packet.key) == (reply.address, reply.principal, reply.key)
+                && packet.extras.nonce_len() == reply.extras.nonce_len()
         };
         let at = self.open[..self.used].iter().position(same).unwrap_or_else(|| {
             if self.used == OPEN_MAX {

@@ -4,7 +4,7 @@
 use ordain_engine::backend::Received;
 use ordain_types::ServerId;
 use ordain_wire::encryption::{Encryption, is_encrypted};
-use ordain_wire::{DropReason, Features, PeerEnvelope};
+use ordain_wire::{DropReason, Features, PeerEnvelope, aegis};
 
 use super::Order;
 
@@ -12,6 +12,7 @@ impl Order {
     pub(crate) fn with_encryption(mut self, encryption: Encryption) -> Self {
         self.encryption = encryption;
         self.out.metrics.encryption.set(encryption as u64);
+        self.replica.set_trailer(if encryption == Encryption::Off { 0 } else { aegis::NONCE_LEN });
         self.use_keys();
         self
     }

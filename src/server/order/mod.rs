@@ -2,6 +2,7 @@
 //!
 //! - `runs` passes clients' requests to the replica.
 //! - `outbox` takes the replica's output; `delivery_budget` limits how long one turn delivers.
+//! - `peer_queue` sends the datagrams to peers, or hands them to the thread `egress`.
 //! - `authenticate` and `anti_replay` check peers' datagrams; `duplicate_id` notices a second process with a member's id.
 //! - [`peer_resolver`] tracks the peers' addresses; `source_addresses` chooses our own.
 //! - [`queries`] serves readers of the order: queries and subscribers.
@@ -67,8 +68,10 @@ mod authenticate;
 mod backlogs;
 pub(super) mod delivery_budget;
 mod duplicate_id;
+pub(super) mod egress;
 pub(super) mod journal;
 mod outbox;
+mod peer_queue;
 pub mod peer_resolver;
 mod publish_metrics;
 pub mod queries;
@@ -205,6 +208,9 @@ struct Out {
     /// Each queued datagram's destination, whether it probes the path MTU, and its start and end in `bytes`.
     waiting: Vec<(To, bool, usize, usize)>,
     bytes: Box<[u8]>,
+    /// The longest datagram, and the thread that sends them under load, if there is one.
+    payload_max: usize,
+    egress: Option<egress::Egress>,
     sealer: Sealer,
     macs: MacChoice,
     peers: [Option<SocketAddr>; SERVERS_MAX],
@@ -260,6 +266,11 @@ impl Order {
         Self { new_keys: reload.link_order(sleeper), ..self }
     }
 
+    pub(super) fn with_egress(mut self, egress: egress::Egress) -> Self {
+        self.out.egress = Some(egress);
+        self
+    }
+
     /// Names all the role's sockets. It then answers each peer from the address at which that peer asks.
     pub(super) fn with_sockets(mut self, sockets: Vec<PeerSocket>) -> Self {
         self.out.sources.set_sockets(sockets, &self.out.peers);
@@ -285,6 +296,8 @@ impl Order {
         let out = Out {
             waiting: Vec::with_capacity(OUT_MAX),
             bytes: vec![0; out_bytes(payload_max)].into_boxed_slice(),
+            payload_max,
+            egress: None,
             sealer: Sealer::new(keys.current()),
             macs: MacChoice::new(aes_mac::is_accelerated().then(|| keys.current_aes()), me, servers),
             peers,
@@ -612,6 +625,7 @@ impl Order {
         }
         self.received = arrival.came;
         self.out.macs.note(now.local, from.server, from.features());
+        self.out.sealer.note(from.server, from.features());
         let at = envelope.from.index();
         self.out.sources.on_datagram(envelope.from, got.socket, got.from, from.features(), now.local);
         let clock_view = self.clock.dial();

@@ -1,28 +1,28 @@
 //! Takes the replica's output: seals and queues datagrams for peers, and encodes replies into the rings to ingress.
 //!
-//! **Limits**: [`OUT_MAX`] queued datagrams. **Not here**: when they are sent (`super`).
+//! **Limits**: [`OUT_MAX`] queued datagrams. **Not here**: sending them (`peer_queue`).
 use std::net::SocketAddr;
 
-use ordain_engine::backend::{Io, SocketId};
+use ordain_engine::backend::SocketId;
 use ordain_journal::thread::Link;
 use ordain_os::clock;
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::{Answer, Event, LedgerPlan, Outbox, Refused, Sender, Standing, To};
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{Cause, Instance, Refusal, ServerId, ServerSet, Span, StreamId, Timestamp};
+use ordain_types::{Cause, Instance, Refusal, ServerId, Span, StreamId, Timestamp};
 use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{Confirmed, Refused as RefusedMessage};
 use ordain_wire::path::PathMessage;
 use ordain_wire::peer::SettingsMismatch;
-use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD};
+use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, aegis};
 
 use super::delivery_budget::{CHECK_EVERY, slots};
-use super::peer_resolver::NOWHERE;
 use super::simulated::Tap;
-use super::{OUT_MAX, Out, Waiter, wide};
+use super::{OUT_MAX, Out, Waiter};
 use crate::messages::{Outgoing, REPLY_MAX, Trust};
 use crate::startup::memory_check;
+use crate::time::sealer::Sealer;
 
 impl Outbox<Waiter> for Out {
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]) {
@@ -43,14 +43,20 @@ impl Outbox<Waiter> for Out {
 
     fn datagram_in_place(&mut self, to: To, sender: Sender, body_len: usize) {
         let start = self.queued_bytes();
-        let slot = &mut self.bytes[start..start + OVERHEAD + body_len];
+        let slot = &mut self.bytes[start..];
         let body = &slot[ENVELOPE_LEN..][..body_len];
         if let Some(tap) = &mut self.tap {
             tap.datagram(to, sender, body);
         }
         let is_probe = PathMessage::is_probe(body);
         let sender = Sender { speaks: sender.speaks.with(self.macs.offer()).with(self.sealer.offer), ..sender };
-        let len = if let Some(key) = self.macs.key(to.one(), body_len)
+        // Where a path's size matters, nothing may make a datagram longer than the replica has planned.
+        let has_room = !is_probe
+            && self.narrow.is_empty()
+            && OVERHEAD + aegis::NONCE_LEN + body_len <= self.payload_max.min(slot.len());
+        let len = if has_room && self.sealer.wants_aegis(sender, to.one(), body_len) {
+            Sealer::begin_aegis((&self.clock_view, self.anti_replay.marker()), slot, sender, to.one(), body_len)
+        } else if let Some(key) = self.macs.key(to.one(), body_len)
             && self.sealer.cipher(to.one()).is_none()
         {
             self.metrics.peer_aes_tags.add(1);
@@ -322,46 +328,5 @@ impl Out {
         let fits = SettingsMismatch { mine: 0, yours: 0, index: SettingsMismatch::SECOND }.put(&mut body);
         debug_assert!(fits.is_ok(), "the memory is of its size");
         self.datagram(To::One(server), me, &bytes);
-    }
-
-    /// Sends the queued datagrams, each to one peer or to all.
-    pub(super) fn send(&mut self, io: &mut dyn Io) -> usize {
-        let count = self.waiting.len();
-        self.metrics.out_high.raise(wide(count));
-        for (at, (to, is_probe, start, end)) in self.waiting.iter().enumerate() {
-            let datagram = &self.bytes[*start..*end];
-            let to_unknown = self.to_unknown.filter(|(which, ..)| *which == at).map(|(_, socket, to)| (socket, to));
-            let wanted = to.one().map_or(self.others, ServerSet::of);
-            // Rotate the set, so that the peer heard last comes first.
-            let mut left = wanted.bits().rotate_right(self.heard);
-            let mut is_queued = false;
-            while left != 0 {
-                let index = ((left.trailing_zeros() + self.heard) % u8::BITS) as usize;
-                left &= left - 1;
-                let Some(server) = ServerId::from_index(index) else { continue };
-                let address = to_unknown.or_else(|| self.peers[index].map(|peer| (self.sources.of(index), peer)));
-                let Some((socket, address)) = address.filter(|(_, address)| *address != NOWHERE) else { continue };
-                let mut fill = |buffer: &mut [u8]| {
-                    buffer[..datagram.len()].copy_from_slice(datagram);
-                    datagram.len()
-                };
-                let is_alone = self.narrow.contains(server) || *is_probe;
-                let sent = if is_alone {
-                    io.send_alone(socket, address, &mut fill)
-                } else if is_queued {
-                    io.send_again(socket, address, datagram)
-                } else {
-                    io.send(socket, address, &mut fill)
-                };
-                is_queued = sent.is_ok();
-                if sent.is_err() {
-                    self.metrics.peer_out_full.add(1);
-                }
-            }
-        }
-        self.waiting.clear();
-        self.to_unknown = None;
-        self.heard = 0;
-        count
     }
 }

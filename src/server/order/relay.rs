@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, Participants, Principal, Span};
+use ordain_wire::PAYLOAD_MIN;
 use ordain_wire::data::relay::{Asker, Relay, Verb};
 use ordain_wire::history::Fit;
 
@@ -163,7 +164,11 @@ impl Out {
         let asker = Asker { principal, nonce: from.reply.session.nonce, id: question.asker.id };
         let (readable, mut is_passed) = (readable.map(|id| id.get().to_le_bytes()), false);
         for at in self.relays.responders.of(id) {
-            let to = self.relays.responders.rows[at].to;
+            let mut to = self.relays.responders.rows[at].to;
+            // An asker that repeats its question asks for short datagrams. The loss may have been on this path too.
+            if usize::from(from.reply.room) == PAYLOAD_MIN {
+                to.reply.room = from.reply.room;
+            }
             if self.guard.rights.may_respond(to.reply.principal, id) {
                 self.relay(to, Relay { asker, bytes: readable.as_slice().as_flattened(), ..question });
                 is_passed = true;

@@ -26,7 +26,7 @@ use ordain_engine::ring::{Consumer, ring};
 use ordain_engine::stop::Stop;
 use ordain_engine::uring::UringError;
 use ordain_engine::waker::Sleeper;
-use ordain_engine::worker::{Role, Running, Worker, WorkerError, WorkerReport, WorkerStats};
+use ordain_engine::worker::{Role, Running, Worker, WorkerConfig, WorkerError, WorkerReport, WorkerStats};
 use ordain_keys::KeyError;
 use ordain_keys::accepted::{ClientKeys, PeerKeys};
 use ordain_keys::keyring::{KeyId, Keyring};
@@ -46,12 +46,13 @@ use self::quiet_time::QuietTime;
 use self::retry::with_retries;
 use self::sizing::{Plan, shares};
 use self::socket_buffers::Shortage;
-use super::config::thread_map::{Part, WorkerPlan};
+use super::config::thread_map::{EGRESS, Part, WorkerPlan};
 use super::config::{Config, shared};
 use super::ingress::{self, About, Ingress};
 use super::key_rotation::{Reload, usage};
 use super::messages::{Done, Outgoing, PageSlot, QuerySlot, RequestSlot, SavedInstance};
 use super::order::delivery_budget::SLICE;
+use super::order::egress::Egress;
 use super::order::peer_resolver::{NOWHERE, PeerResolver};
 use super::order::queries::{self, ReaderLink};
 use super::order::{self, IngressLink, Order, PeerSocket};
@@ -205,6 +206,7 @@ pub struct Assembly {
 /// What runs where: printed at start.
 struct Table {
     rows: Vec<Row>,
+    egress: Option<EgressRow>,
     /// The size of the ring to the journal's thread, if the journal is on.
     journal_ring: Option<usize>,
     /// With the `spare` ledger.
@@ -212,6 +214,9 @@ struct Table {
     spare: usize,
     pages: Advised,
 }
+
+/// How the thread `egress` was asked to run, and where it does.
+type EgressRow = (WorkerConfig, Placement);
 
 /// One role, with its worker, rings and socket.
 struct Row {
@@ -265,6 +270,7 @@ impl Assembly {
     pub fn refusals(&self) -> impl Iterator<Item = String> + '_ {
         let cores = self.cores.iter().map(|thread| (thread.name(), thread.placed()));
         cores
+            .chain(self.table.egress.iter().map(|(thread, placed)| (thread.name.as_str(), placed)))
             .chain([("house", &self.house)])
             .filter(|(_, placed)| !placed.is_granted())
             .map(|(name, placed)| format!("{name} runs on {placed}"))
@@ -290,6 +296,10 @@ impl fmt::Display for Assembly {
             if of.role == Part::Order {
                 row("clock", thread.name(), thread.placed(), &waiting, "", "that of order")?;
             }
+        }
+        if let Some((thread, placed)) = &self.table.egress {
+            let (waiting, ring) = (thread.waiting.to_string(), format!("from order {}", order::egress::SLOTS));
+            row(EGRESS, &thread.name, placed, &waiting, &ring, "that of order")?;
         }
         if let Some(bytes) = self.table.journal_ring {
             row("journal", "journal", &Placement::default(), "park", &format!("from order {} MiB", bytes >> 20), "")?;
@@ -467,7 +477,7 @@ fn rings(plan: &Plan<'_>, worker: &WorkerPlan, order: &Sleeper, own: &Sleeper) -
     }
     let (order, own) = (!worker.roles.contains(&Part::Order)).then_some((order, own)).unzip();
     let ((requests, asked), (told, replies)) = (to(order, plan.depth()), to(own, plan.depth()));
-    let ((queries, inquiries), (sheets, pages)) = (to(order, queries::QUERY_SLOTS), to(own, queries::PAGE_SLOTS));
+    let ((queries, inquiries), (sheets, pages)) = (to(order, queries::QUERY_SLOTS), to(own, plan.page_slots()));
     let link = IngressLink { asked, told, desk: ReaderLink { inquiries, sheets } };
     (link, IngressEnds { requests, replies, queries, pages })
 }
@@ -488,6 +498,15 @@ fn ingresses(
         (link, RoleWithSockets { role, sockets })
     });
     roles.unzip()
+}
+
+/// Gives `order` its sockets, and the thread `egress` if there is to be one. Also returns how that runs.
+fn connect(plan: &Plan<'_>, order: Order, sockets: &[Socket]) -> Result<(Order, Option<EgressRow>), StartError> {
+    let order = order.with_sockets(peer_sockets(plan));
+    let Some(thread) = plan.egress() else { return Ok((order, None)) };
+    let (egress, placed) = Egress::spawn(thread.clone(), sockets)
+        .map_err(|cause| StartError::System { what: "the thread `egress`", cause })?;
+    Ok((order.with_egress(egress), Some((thread, placed))))
 }
 
 /// Chooses the network path. Threads that start after this lack the capabilities that it needs.
@@ -605,7 +624,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     };
     let order = Order::resume(setup, started, ended).reloading(&mut reload, &sleepers[plan.order_worker()]);
     let order = order.with_slow_policy(plan.slow_policy()).with_encryption(encryption).with_runs(settings.wire.runs);
-    let order = order.with_sockets(peer_sockets(&plan)).watching(&settings.cluster.vm_clock);
+    let (order, egress) = connect(&plan, order.watching(&settings.cluster.vm_clock), &for_peers)?;
     quiet.end(ingresses.iter().flat_map(|ingress| &ingress.sockets));
     let roles = by_worker(&plan, RoleWithSockets { role: Box::new(order), sockets: for_peers }, ingresses);
     let (cores, pages, drops) = run(&plan, (sleepers, backends), roles, blocks.cores, &stop)?;
@@ -633,6 +652,6 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         lookout: resolver,
         reload,
         journal,
-        table: Table { rows, journal_ring: plan.journal().on.then(|| plan.journal_ring()), bytes, spare, pages },
+        table: Table { rows, egress, journal_ring: plan.used_ring(), bytes, spare, pages },
     })
 }

@@ -85,7 +85,7 @@ pub(super) fn start(
     }
     let order = sleepers[plan.order_worker()].waker();
     // A worker may spin at real-time priority, and every vote waits for this thread.
-    let pinned: Vec<usize> = plan.map.cores().filter_map(|worker| worker.cpu).collect();
+    let pinned: Vec<usize> = plan.map.threads().filter_map(|worker| worker.cpu).collect();
     let spawn = |job| affinity::away_from(&pinned, || thread::spawn(job, plan.journal_ring(), move || order.wake()));
     let link =
         job.map(spawn).transpose().map_err(|cause| StartError::System { what: "the journal's thread", cause })?;

@@ -32,7 +32,7 @@ use super::listen_addresses::{self, OwnAddress, with_port};
 use super::retry::with_retries;
 use super::{EVENTS, StartError};
 use crate::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
-use crate::config::thread_map::{Map, Part, WorkerPlan};
+use crate::config::thread_map::{EGRESS, Map, Part, WorkerPlan};
 use crate::config::{Config, schema, shared};
 use crate::messages::{Outgoing, PageSlot, QuerySlot, Reply, RequestSlot};
 use crate::order::peer_resolver::{NOWHERE, PeerAddresses, PeerResolver, track_peers};
@@ -84,6 +84,21 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// That size, if the journal is on.
+    pub(super) fn used_ring(&self) -> Option<usize> {
+        self.journal().on.then(|| self.journal_ring())
+    }
+
+    /// The slots for pages in the ring to an ingress. With many, each subscriber's pages leave in large batches.
+    pub(super) fn page_slots(&self) -> usize {
+        queries::PAGE_SLOTS * if self.config.settings().ledger.profile == schema::Profile::Laptop { 1 } else { 8 }
+    }
+
+    /// The thread `egress`, if the map has it and there are peers.
+    pub(super) fn egress(&self) -> Option<WorkerConfig> {
+        self.map.egress().filter(|_| self.config.servers().len() > 1).map(|thread| self.thread(EGRESS, thread.cpu))
+    }
+
     pub(super) fn data_limits(&self) -> DataLimits {
         self.config.data_limits()
     }
@@ -123,7 +138,7 @@ impl<'a> Plan<'a> {
 
     /// How the worker on `cpu` waits.
     fn waiting(&self, cpu: Option<usize>) -> Waiting {
-        let is_alone = self.local_servers() * self.map.cores().filter(|thread| thread.cpu == cpu).count() == 1;
+        let is_alone = self.local_servers() * self.map.threads().filter(|thread| thread.cpu == cpu).count() == 1;
         match self.engine().waiting {
             schema::Waiting::Spin => Waiting::Spin,
             schema::Waiting::Hybrid => Waiting::Hybrid { spin: HYBRID },
@@ -353,7 +368,7 @@ impl<'a> Plan<'a> {
     pub(super) fn bytes(&self, protocol: &Settings) -> usize {
         let each = self.depth() * (size_of::<RequestSlot>() + size_of::<Outgoing>())
             + queries::QUERY_SLOTS * (size_of::<QuerySlot>() + ingress::QUOTA_BYTES)
-            + queries::PAGE_SLOTS * size_of::<PageSlot>()
+            + self.page_slots() * size_of::<PageSlot>()
             + ingress::PROOF_BYTES
             + ingress::BACKLOG_BYTES
             + ingress::OPEN_MAX * self.payload()
@@ -363,6 +378,7 @@ impl<'a> Plan<'a> {
         let workers: usize = self.map.cores().map(|worker| self.uring().bytes(sockets(worker))).sum();
         let order = Replica::<Waiter>::memory(protocol) + order::out_bytes(self.payload()) + self.journal_ring();
         let order = order + queries::READERS_BYTES + order::relay::Relays::BYTES;
+        let order = order + self.egress().map_or(0, |_| order::egress::BYTES);
         let (stats, data) = (self.stats_file().memory(), self.data_limits().memory(protocol.servers));
         order + data + self.map.ingresses() * each + workers + EVENTS * size_of::<Option<Event>>() + stats
     }

@@ -70,6 +70,8 @@ with_counters! {
         peer_stale: Counter, "";
         /// Datagrams to peers that were sealed with the AES MAC.
         peer_aes_tags: Counter, "";
+        /// Datagrams to peers that the thread `egress` was given to send.
+        peer_handed_over: Counter, "";
         /// Anti-replay challenges and responses that were dropped because too many waited, or no buffer was free.
         checks_dropped: Counter, "";
         /// Copies of requests in flight that were ignored, because they came from another address that is not

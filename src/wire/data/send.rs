@@ -17,7 +17,7 @@ const COUNT_AT: usize = 26;
 
 const _: () = {
     let head = 2 * SESSION_LEN + HEAD_LEN + REQUEST_HEAD_LEN + 4 * PARTICIPANTS_MAX + PIECE_HEAD_LEN;
-    let head = head + crate::encryption::NONCE_LEN;
+    let head = head + crate::aegis::NONCE_LEN;
     assert!(head + DATA_MAX <= body_max(PAYLOAD_DEFAULT), "any SEND fits an Ethernet packet whole");
     assert!(head + DATA_MAX.div_ceil(6) <= body_max(PAYLOAD_MIN), "and any path in six pieces");
 };

@@ -77,7 +77,8 @@ fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_ou
     });
 }
 
-/// All that the fourth release puts in force stays in force, whichever servers are upgraded.
+/// All that the fourth release puts in force stays in force, whichever servers are upgraded or go back. The data makes
+/// datagrams long, so they change their cipher on the way.
 #[ignore = "long"]
 #[test]
 fn a_cluster_with_runs_cursors_and_encryption_is_upgraded_under_load() {
@@ -89,10 +90,11 @@ fn a_cluster_with_runs_cursors_and_encryption_is_upgraded_under_load() {
         let mut registry = registry_at(&cluster, None);
         let added = wait_for("the cursor", || registry.add_cursor(cursor, CursorOptions::default()).ok());
         let traces = ["old.trace", "new.trace"].map(|name| cluster.config().with_file_name(name));
-        let start = |program, trace| Load::endless_by(load::command(program, &cluster, &[]), 300, trace);
+        let start =
+            |program, trace| Load::endless_by(load::command(program, &cluster, &["--data-bytes", "500"]), 300, trace);
         let loads = [start(old(), &traces[0]), start(ordain(), &traces[1])];
-        for id in 1..=3 {
-            replace(&mut cluster, id, ordain(), &[]);
+        for (id, program) in [(1, ordain()), (2, ordain()), (3, ordain()), (1, old())] {
+            replace(&mut cluster, id, program, &[]);
             wait_all_durable(&cluster);
             assert!(cluster.log(id).contains("recovered instance"), "{}", cluster.log(id));
             wait_for("runs", || (metric(&cluster, id, "runs_in_force") == 1).then_some(()));

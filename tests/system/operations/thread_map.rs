@@ -1,7 +1,9 @@
 //! Roles on workers as an operator maps them: every mapping orders, says what runs where, and ends cleanly.
 use std::process::Command;
 
-use crate::support::{Cluster, RawClient, Reply, ordain};
+use crate::support::load::Load;
+use crate::support::status::{self, metric};
+use crate::support::{Cluster, RawClient, Reply, ordain, replace, wait_for};
 
 fn orders_and_ends(map: &str) -> String {
     let mut cluster = Cluster::start_with(3, &[&format!("engine.map={map}"), "ledger.profile=laptop"]);
@@ -62,6 +64,35 @@ fn two_ingresses_have_a_worker_each() {
     let log = orders_and_ends("ingress | order | ingress");
     let workers: Vec<_> = rows(&log, "ingress").into_iter().map(|[worker, _, _]| worker).collect();
     assert_eq!(workers, ["ingress-1", "ingress2-1"], "{log}");
+}
+
+#[test]
+fn egress_has_a_thread_of_its_own() {
+    let log = orders_and_ends("order | ingress | egress@0");
+    assert_eq!(rows(&log, "egress"), [["egress-1", "0", "normal"]], "{log}");
+}
+
+/// A restarted server also gets its snapshot through that thread.
+#[ignore = "long"]
+#[test]
+fn egress_encrypts_and_sends_under_load_and_through_a_restart() {
+    let settings = ["engine.map=order+ingress|egress", "ledger.profile=laptop", "encryption=required"];
+    let mut cluster = Cluster::start_with(3, &settings);
+    let trace = cluster.config().with_file_name("load.trace");
+    let load = Load::endless(&cluster, 2_000, &trace, &["--data-bytes", "1024"]);
+    let burst = ["--data-bytes", "1024", "--rate", "50000", "--duration", "100ms", "--warmup", "0s"];
+    wait_for("each server to hand over", || {
+        Load::start(&cluster, &burst).report();
+        cluster.ids().all(|id| metric(&cluster, id, "peer_handed_over") > 100).then_some(())
+    });
+    replace(&mut cluster, 3, ordain(), &[]);
+    load.assert_nothing_lost();
+    for id in cluster.ids() {
+        let metrics = &status::of(&cluster, id)["metrics"]["order"];
+        for counts in ["peer_unverified", "peer_unencrypted"].map(|name| metrics[name].to_string()) {
+            assert!(counts.contains('0') && !counts.contains(|it| ('1'..='9').contains(&it)), "{id}: {counts}");
+        }
+    }
 }
 
 /// Real-time priority where it is allowed, and a warning where it is not.

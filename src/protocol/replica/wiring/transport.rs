@@ -17,6 +17,12 @@ impl<W: Copy> Replica<W> {
         self.transport.mtu(server)
     }
 
+    /// Says that sealing may add so many bytes to a body that leaves room for them.
+    #[doc(hidden)]
+    pub const fn set_trailer(&mut self, bytes: usize) {
+        self.transport.trailer = bytes;
+    }
+
     /// The peers whose paths carry less than the configured size, as a bit mask of server indices.
     #[must_use]
     pub fn narrow_paths(&self) -> u8 {

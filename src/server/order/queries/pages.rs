@@ -4,11 +4,11 @@
 //! **Invariants**: a page fits its reader's path. The caller has checked that the ring has space.
 use ordain_protocol::ledger::{Filled, Ledger};
 use ordain_types::{Instance, PARTICIPANTS_MAX, updated};
+use ordain_wire::aegis::NONCE_LEN;
 use ordain_wire::backup::BackupRows;
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::Refused;
 use ordain_wire::data::read::{Cursor, Read, Transactions};
-use ordain_wire::encryption::NONCE_LEN;
 use ordain_wire::history::{Ancestry, History};
 use ordain_wire::records::{Lookup, Page, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RECORDS_HEAD_LEN, RecordsWriter};
 use ordain_wire::transaction::transaction_len;

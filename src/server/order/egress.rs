@@ -1,0 +1,169 @@
+//! The thread `egress`, which encrypts and sends the datagrams to peers while `order` is busy.
+//!
+//! **Why only then.** A hand-over costs a lone transaction more than it saves. So `order` sends a turn's datagrams
+//! itself if they are few and this thread has sent all earlier ones.
+//! **Why not receiving too.** The failure detector must know up to when all input was read, and each datagram would
+//! wake two threads.
+//! **Invariants**: datagrams to one peer leave in order, unless the ring is full.
+//! **Limits**: [`SLOTS`] batches. `order` sends what does not fit.
+use std::io;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{self, JoinHandle};
+
+use ordain_engine::affinity::{Placement, place, shorten_slice};
+use ordain_engine::ring::{Consumer, Producer, ring};
+use ordain_engine::worker::{Waiting, WorkerConfig};
+use ordain_os::net::Socket;
+use ordain_os::net::offload::{self, BYTES_MAX, GsoLimit, Segments};
+use ordain_os::{clock, route};
+use ordain_types::{SERVERS_MAX, Span};
+use ordain_wire::aegis;
+
+use crate::time::sealer::finish;
+
+/// How many batches can wait.
+pub(crate) const SLOTS: usize = 64;
+/// The memory of the ring.
+pub(crate) const BYTES: usize = SLOTS * (size_of::<Batch>() + BYTES_MAX);
+/// From so many datagrams in a turn on, they are handed over.
+const BULK: usize = 4;
+
+/// The index of a socket, the source address if the kernel is not to pick it, and the destination.
+pub(super) type Route = (usize, Option<IpAddr>, SocketAddr);
+
+/// Datagrams for the same peers.
+struct Batch {
+    routes: [Option<Route>; SERVERS_MAX],
+    keys: Option<aegis::Keys>,
+    segments: Segments,
+    bytes: Box<[u8]>,
+}
+
+impl Default for Batch {
+    fn default() -> Self {
+        let (routes, keys, segments) = Default::default();
+        Self { routes, keys, segments, bytes: vec![0; BYTES_MAX].into() }
+    }
+}
+
+#[derive(Default)]
+struct Shared {
+    /// The batches that have left, and the datagrams that the kernel has refused.
+    sent: AtomicU64,
+    failed: AtomicU64,
+    ends: AtomicBool,
+}
+
+/// The order thread's end. Dropping it waits until all is sent.
+pub(crate) struct Egress {
+    ring: Producer<Batch>,
+    pushed: u64,
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Egress {
+    /// Starts the thread, which sends through the sockets of `order`. Also returns where it runs.
+    pub(crate) fn spawn(config: WorkerConfig, sockets: &[Socket]) -> io::Result<(Self, Placement)> {
+        let duplicate = |socket: &Socket| Ok((socket.plain().try_clone()?, GsoLimit::new(socket.gathers())));
+        let sockets = sockets.iter().map(duplicate).collect::<io::Result<_>>()?;
+        let ((ring, batches), shared) = (ring(SLOTS), Arc::<Shared>::default());
+        let (sender, (tell, placed)) =
+            (Sender { sockets, shared: Arc::clone(&shared) }, std::sync::mpsc::sync_channel(1));
+        let thread = thread::Builder::new().name(config.name).spawn(move || {
+            shorten_slice();
+            let _the_start_may_have_failed = tell.send(place(config.cpu, config.fifo));
+            sender.run(batches, config.waiting);
+        })?;
+        Ok((Self { ring, pushed: 0, shared, thread: Some(thread) }, placed.recv().map_err(io::Error::other)?))
+    }
+
+    /// Whether a turn with so many datagrams hands them over.
+    #[inline]
+    pub(super) fn takes(&self, count: usize) -> bool {
+        // Acquire: pairs with `Sender::run`, so that the kernel has got all earlier datagrams.
+        count >= BULK || (count > 0 && self.shared.sent.load(Ordering::Acquire) < self.pushed)
+    }
+
+    /// Queues a batch, or returns false if the ring is full.
+    pub(super) fn push(
+        &mut self,
+        routes: [Option<Route>; SERVERS_MAX],
+        keys: Option<aegis::Keys>,
+        segments: Segments,
+        bytes: &[u8],
+    ) -> bool {
+        let pushed = self.ring.push_with(|batch| {
+            (batch.routes, batch.keys, batch.segments) = (routes, keys, segments);
+            batch.bytes[..bytes.len()].copy_from_slice(bytes);
+        });
+        self.pushed += u64::from(pushed.is_ok());
+        pushed.is_ok()
+    }
+
+    /// Wakes the thread. Returns how many datagrams the kernel has refused since the last call.
+    pub(super) fn flush(&self) -> u64 {
+        self.thread.iter().for_each(|thread| thread.thread().unpark());
+        self.shared.failed.swap(0, Ordering::Relaxed)
+    }
+}
+
+impl Drop for Egress {
+    fn drop(&mut self) {
+        // Release: pairs with `Sender::run`, so that it sees the last batch.
+        self.shared.ends.store(true, Ordering::Release);
+        self.flush();
+        drop(self.thread.take().map(JoinHandle::join));
+    }
+}
+
+struct Sender {
+    sockets: Vec<(UdpSocket, GsoLimit)>,
+    shared: Arc<Shared>,
+}
+
+impl Sender {
+    fn run(mut self, mut batches: Consumer<Batch>, waiting: Waiting) {
+        let spin = match waiting {
+            Waiting::Spin => Span::new(u64::MAX),
+            Waiting::Hybrid { spin } => spin,
+            Waiting::Park | Waiting::Auto => Span::default(),
+        };
+        let mut last_busy = clock::monotonic();
+        loop {
+            let ends = self.shared.ends.load(Ordering::Acquire);
+            if batches.pop_batch(1, |batch| self.send(batch)) > 0 {
+                self.shared.sent.fetch_add(1, Ordering::Release);
+                last_busy = clock::monotonic();
+            } else if ends {
+                return;
+            } else if clock::monotonic().since(last_busy) < spin {
+                std::hint::spin_loop();
+            } else {
+                thread::park();
+            }
+        }
+    }
+
+    /// A datagram that fails is lost, and the protocol repairs that.
+    fn send(&mut self, batch: &mut Batch) {
+        let (Segments { count, len, .. }, bytes) = (batch.segments, &mut batch.bytes[..batch.segments.bytes]);
+        bytes.chunks_mut(len).for_each(|datagram| finish(batch.keys.as_ref(), datagram));
+        for (socket, source, to) in batch.routes.into_iter().flatten() {
+            let (socket, limit) = &mut self.sockets[socket];
+            let mut is_refused = false;
+            if count > 1 && len < limit.below(clock::monotonic) {
+                let Err(error) = route::send_batch(socket, source, to, bytes, len) else { continue };
+                is_refused = error.raw_os_error().is_some_and(offload::is_refusal);
+            }
+            let failed =
+                bytes.chunks(len).filter(|datagram| route::send(socket, source, to, datagram).is_err()).count();
+            if failed == 0 && is_refused {
+                limit.refused(len, clock::monotonic());
+            }
+            self.shared.failed.fetch_add(failed as u64, Ordering::Relaxed);
+        }
+    }
+}
