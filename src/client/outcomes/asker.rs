@@ -3,7 +3,7 @@
 //! **Why a majority refuses.** One server may have older rights, or belong to another cluster.
 //! **Why the first pause adapts.** A busy participant answers late. Repeating all its questions would slow it further.
 //! **Limits**: [`OPEN_MAX`] questions and uncollected results; [`BURST`] questions a millisecond.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, ServerId, ServerSet, Span, majority_of};
@@ -39,7 +39,9 @@ struct Open {
 
 #[derive(Debug, Default)]
 pub(super) struct Questions {
-    open: BTreeMap<u32, Open>,
+    open: HashMap<u32, Open>,
+    /// The questions that have yet to leave, oldest first, and when the others are repeated.
+    new: VecDeque<u32>,
     timers: BTreeSet<(LocalTime, u32)>,
     pub(super) ended: BTreeMap<u32, Result<Vec<u8>, OutcomeError>>,
     last_id: u32,
@@ -76,7 +78,7 @@ impl Questions {
         let pause = self.first_pause();
         let open = Open { subject, participants, due, deadline, asked, pause, server, forbidden, lost, unattended };
         self.open.insert(id, open);
-        self.timers.insert((due, id));
+        self.new.push_back(id);
         self.last_id = id;
         Ok(id)
     }
@@ -93,18 +95,26 @@ impl Questions {
 
     pub(super) fn cancel(&mut self, id: u32) {
         self.ended.remove(&id);
-        if let Some(open) = self.open.remove(&id) {
+        self.close(id);
+    }
+
+    fn close(&mut self, id: u32) {
+        let Some(open) = self.open.remove(&id) else { return };
+        if open.asked.is_some() {
             self.timers.remove(&(open.due, id));
+        } else if let Some(at) = self.new.iter().rposition(|new| *new == id) {
+            self.new.remove(at);
         }
     }
 
     fn end(&mut self, id: u32, result: Result<Vec<u8>, OutcomeError>) {
-        self.cancel(id);
+        self.close(id);
         self.ended.insert(id, result);
     }
 
     pub(super) fn fail_all(&mut self, error: impl Fn() -> OutcomeError) {
         self.timers.clear();
+        self.new.clear();
         self.ended.extend(std::mem::take(&mut self.open).into_keys().map(|id| (id, Err(error()))));
     }
 
@@ -129,7 +139,8 @@ impl Questions {
     }
 
     pub(super) fn due(&self) -> LocalTime {
-        let due = self.timers.first().map_or(LocalTime::NEVER, |(due, _)| *due);
+        let repeat_at = self.timers.first().map_or(LocalTime::NEVER, |(due, _)| *due);
+        let due = if self.new.is_empty() { repeat_at } else { LocalTime::default() };
         if self.burst.1 == BURST { due.max(self.burst.0) } else { due }
     }
 
@@ -139,7 +150,7 @@ impl Questions {
         }
         let longest = Span::new((ROUND_NS / self.servers as u64).max(self.open.len() as u64 * PAUSE_EACH_NS));
         while self.due() <= now
-            && let Some((_, id)) = self.timers.pop_first()
+            && let Some(id) = self.new.pop_front().or_else(|| self.timers.pop_first().map(|(_, id)| id))
             && let Some(open) = self.open.get_mut(&id)
         {
             let (subject, to) = (open.subject, ServerId::from_index(open.server).unwrap_or_default());
@@ -147,6 +158,8 @@ impl Questions {
                 let unattended = (!open.unattended.is_empty()).then_some(subject.participant);
                 // With timeouts shorter than a pause, no question would ever leave a dead server.
                 self.preferred = open.server;
+                // It has left its queue already.
+                open.asked.get_or_insert(now);
                 self.end(id, Err(unattended.map_or(OutcomeError::Timeout, OutcomeError::Unattended)));
                 continue;
             }

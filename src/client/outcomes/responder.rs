@@ -2,7 +2,7 @@
 //!
 //! **Why it never says "there is none".** Another replica may be further, or may store more.
 //! **Limits**: [`KEPT_MAX`] each of outcomes, waiting askers, and questions for the program. Askers repeat what is dropped.
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet, Span};
@@ -28,10 +28,10 @@ pub struct Question {
 }
 
 /// With the landmark's stamp, since another history may have given the same order number.
-type Key = (Question, u64);
+type Key = (u64, u8, u64);
 
 fn key_of(Landmark { order, stamp }: Landmark, number: u8) -> Key {
-    (Question { order, number }, if Fix::MatchTicket.is_undone() { 0 } else { stamp })
+    (order.get(), number, if Fix::MatchTicket.is_undone() { 0 } else { stamp })
 }
 
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl Waiter {
 pub(super) struct Responder {
     pub(super) id: NodeId,
     /// Each outcome with its ticket, and whether it has been sent.
-    given: BTreeMap<Key, (Ticket, Vec<u8>, bool)>,
+    given: HashMap<Key, (Ticket, Vec<u8>, bool)>,
     by_age: VecDeque<Key>,
     waiters: BTreeMap<(Key, Asker), Waiter>,
     pub(super) questions: BTreeSet<Question>,
@@ -93,7 +93,7 @@ impl Responder {
         }
         let mut is_sent = false;
         self.by_age.push_back(key);
-        self.questions.remove(&key.0);
+        self.questions.remove(&Question { order: ticket.landmark.order, number });
         while let Some((&at, waiter)) =
             self.waiters.range((key, Asker::default())..).next().filter(|(at, _)| at.0 == key)
         {
@@ -120,7 +120,7 @@ impl Responder {
             self.waiters.insert((key, asker), waiter);
         }
         if self.questions.len() < KEPT_MAX {
-            self.questions.insert(key.0);
+            self.questions.insert(Question { order: subject.landmark.order, number: subject.number });
         }
     }
 
