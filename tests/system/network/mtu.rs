@@ -111,9 +111,14 @@ fn library_learns_that_its_path_mtu_has_fallen_and_loses_nothing() {
         set_mtu(net, &HOSTS, 1_280);
         let mut firsts = (1..).map(|round| 100 * round);
         wait_for("a datagram that is too long", || firsts.next().map(&mut burst).filter(|()| has_fragmented()));
-        let count = "nstat -as IpFragOKs | awk '/Frag/ { exit $2 > 1 }'";
+        let count = || {
+            let counted = std::process::Command::new("nstat").args(["-as", "IpFragOKs"]).output().unwrap().stdout;
+            String::from_utf8(counted).unwrap().split_whitespace().find_map(|word| word.parse::<u32>().ok()).unwrap()
+        };
+        // A batch is written before the kernel can refuse it. A burst fills five datagrams at most.
+        let of_first_batch = count();
         firsts.take(3).for_each(burst);
-        run("sh", &["-c", count]).expect("only the first such datagram is fragmented");
+        assert!(of_first_batch <= 5 && count() == of_first_batch, "{of_first_batch}, then {}", count());
     });
 }
 
