@@ -21,7 +21,7 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: TAGS,
         budget_in: None,
-        paths: "keys/ types/principal.rs wire/auth.rs wire/bulk.rs wire/encryption.rs wire/envelope.rs",
+        paths: "keys/ types/principal.rs wire/aegis.rs wire/auth.rs wire/bulk.rs wire/encryption.rs wire/envelope.rs",
     },
     Part { name: "client", budget_in: Some("src/client/sans_io/mod.rs"), paths: "client/ workload/" },
     Part {

@@ -134,7 +134,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     };
     let seed = match args.seed {
         Some(seed) => seed,
-        None => seed_of_environment()?.unwrap_or_else(|| clock::realtime().get() % 1_000_000_000),
+        None => seed_of_environment()?.unwrap_or_else(|| {
+            let seed = clock::realtime().get() % 1_000_000_000;
+            // A run that is interrupted prints nothing else.
+            out::note(format_args!("playing with --seed {seed}"));
+            seed
+        }),
     };
     let campaign =
         Campaign { seed, schedules, servers: Some(args.servers), faults, mode, restarts: 0, plant: Mutation::NONE };

@@ -211,7 +211,7 @@ impl Kind {
             Self::Path => "a path".to_owned(),
             Self::Map => {
                 "auto, or threads like `order@2 | ingress@3`: one order, 1 to 8 ingress, `+` between roles of one \
-                 thread, house and egress alone if named"
+                 thread; house and egress at most once, each on a thread of its own; all in lower case"
                     .to_owned()
             }
             Self::Weights => {

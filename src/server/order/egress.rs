@@ -133,6 +133,7 @@ impl Sender {
         };
         let mut last_busy = clock::monotonic();
         loop {
+            // Acquire: pairs with `drop`. Release: pairs with `Egress::takes`.
             let ends = self.shared.ends.load(Ordering::Acquire);
             if batches.pop_batch(1, |batch| self.send(batch)) > 0 {
                 self.shared.sent.fetch_add(1, Ordering::Release);
@@ -163,6 +164,7 @@ impl Sender {
             if failed == 0 && is_refused {
                 limit.refused(len, clock::monotonic());
             }
+            // Relaxed: it is only a count.
             self.shared.failed.fetch_add(failed as u64, Ordering::Relaxed);
         }
     }

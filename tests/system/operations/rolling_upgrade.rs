@@ -82,8 +82,10 @@ fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_ou
 #[ignore = "long"]
 #[test]
 fn a_cluster_with_runs_cursors_and_encryption_is_upgraded_under_load() {
+    // Histories are verified in full, so no record may leave retention.
+    let settings = [JOURNAL, "encryption=required", "ledger.retain_data=64MiB"];
     each_since(FOURTH, |old| {
-        let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL, "encryption=required"]].concat());
+        let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &settings].concat());
         (1..=3).for_each(|id| cluster.spawn_by(old(), id, &[]));
         wait_all_durable(&cluster);
         let cursor = CursorId::new(Some(NodeId::new(5_000)), "replica").unwrap();

@@ -89,8 +89,8 @@ fn egress_encrypts_and_sends_under_load_and_through_a_restart() {
     load.assert_nothing_lost();
     for id in cluster.ids() {
         let metrics = &status::of(&cluster, id)["metrics"]["order"];
-        for counts in ["peer_unverified", "peer_unencrypted"].map(|name| metrics[name].to_string()) {
-            assert!(counts.contains('0') && !counts.contains(|it| ('1'..='9').contains(&it)), "{id}: {counts}");
+        for counts in ["peer_unverified", "peer_unencrypted"].map(|name| metrics[name].as_object().unwrap()) {
+            assert!(counts.values().all(|count| count == 0), "{id}: {counts:?}");
         }
     }
 }
