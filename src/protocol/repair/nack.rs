@@ -25,6 +25,8 @@ pub(crate) struct Sources {
     gone: ServerSet,
     /// The PULLs that went unanswered so far.
     tries: u32,
+    /// The same, however often the backoff has begun again.
+    fruitless: u32,
 }
 
 impl Sources {
@@ -43,7 +45,15 @@ impl Sources {
             base_holders.with(writer) | view.acks.map_or(ServerSet::EMPTY, |acks| acks.installed())
         };
         let (gone, tries) = (stream.repair().gone_from(s), stream.repair().tries());
-        Self { writer, peers, suspects: view.suspects, holders, gone, tries }
+        Self {
+            writer,
+            peers,
+            suspects: view.suspects,
+            holders,
+            gone,
+            tries,
+            fruitless: stream.repair().fruitless_pulls(),
+        }
     }
 
     /// Whom to ask now. Retries cycle through the writer, the other holders by index, and then the suspected ones.
@@ -61,7 +71,7 @@ impl Sources {
     /// If only a snapshot can help now: the peers that replied GONE, which are able to send one.
     pub(crate) fn exhausted(&self, among: ServerSet) -> Option<ServerSet> {
         let left = (self.holders & self.peers & among) - self.suspects - self.gone;
-        (!self.gone.is_empty() && (left.is_empty() || self.tries >= PULLS_AFTER_GONE)).then_some(self.gone)
+        (!self.gone.is_empty() && (left.is_empty() || self.fruitless >= PULLS_AFTER_GONE)).then_some(self.gone)
     }
 }
 

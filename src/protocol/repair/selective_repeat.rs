@@ -72,6 +72,8 @@ pub(crate) struct SelectiveRepeat {
     timeout: PullTimeout,
     /// The next missing frame, and the peers that replied GONE for it.
     gone: (FrameNo, ServerSet),
+    /// The PULLs since the last new GONE. Unlike `tries`, that does not begin again with the backoff.
+    pulls_since_gone: u32,
 }
 
 impl SelectiveRepeat {
@@ -95,6 +97,11 @@ impl SelectiveRepeat {
     /// How often the missing frames have been pulled without a reply.
     pub(crate) fn tries(&self) -> u32 {
         if let Phase::Pulling { tries, .. } = self.phase { tries } else { 0 }
+    }
+
+    /// How many PULLs for a frame that is gone from some peer have brought nothing.
+    pub(crate) fn fruitless_pulls(&self) -> u32 {
+        self.tries().max(self.pulls_since_gone)
     }
 
     /// The peers that replied GONE for frame `s`, if that is the next missing frame.
@@ -137,6 +144,9 @@ impl SelectiveRepeat {
     pub(crate) fn on_gone(&mut self, s: FrameNo, peer: ServerId, now: LocalTime) {
         let before = self.gone_from(s);
         self.gone = (s, before.with(peer));
+        if !before.contains(peer) {
+            self.pulls_since_gone = 0;
+        }
         if let Phase::Pulling { due, tries, .. } = &mut self.phase
             && !before.contains(peer)
         {
@@ -152,6 +162,7 @@ impl SelectiveRepeat {
     /// The frames up to `to` were pulled.
     pub(crate) fn on_pull_sent(&mut self, to: FrameNo, now: LocalTime, eta: Span) {
         let tries = self.tries();
+        self.pulls_since_gone = self.pulls_since_gone.saturating_add(1);
         let due = now.plus(self.timeout.get(eta, tries));
         self.phase = Phase::Pulling { to, known: self.known, at: now, due, tries: tries + 1 };
     }
@@ -233,5 +244,23 @@ impl Sweep {
         }
         self.due = None;
         burst
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A holder that flaps resets the backoff whenever it is heard again, and is asked in vain if it is also deaf.
+    #[test]
+    fn pulls_after_a_gone_are_counted_across_resets_of_the_backoff() {
+        let (mut repair, frame, now) = (SelectiveRepeat::default(), FrameNo::new(1), LocalTime::default());
+        repair.on_gone(frame, ServerId::default(), now);
+        for _ in 0..6 {
+            repair.on_pull_sent(frame, now, Span::millis(1));
+            repair.on_gone(frame, ServerId::default(), now);
+            repair.reset_backoff(now);
+        }
+        assert_eq!((repair.tries(), repair.fruitless_pulls()), (0, 6));
     }
 }
