@@ -1,6 +1,6 @@
 //! Connections: what a refusal proves, however late a copy of the request comes (R-VERDICT).
 
-use ordain_types::{Cause, Refusal, SessionId, Span};
+use ordain_types::{Cause, Refusal, RequestNo, SessionId, Span};
 use ordain_wire::client::Refused;
 use ordain_wire::connection::Connection;
 
@@ -100,4 +100,26 @@ fn a_silent_server_that_has_left_a_request_undecided_does_not_get_its_retry() {
     assert_eq!(rig.notes.ended[&user], Ended::Unanswered);
     rig.submit();
     assert_ne!(rig.seen().remove(0).server, first.server);
+}
+
+/// Server 1 restarts between any two attempts, so it is always heard. Server 2 is dead, and server 3 is back.
+#[test]
+fn a_server_that_responds_but_never_answers_does_not_keep_a_request() {
+    let mut rig = Rig::open(|_| ());
+    let user = rig.submit();
+    let first = rig.seen().remove(0);
+    for server in [2, 3].map(server_id) {
+        rig.refuse(&Seen { server, request: RequestNo::new(9), ..first.clone() }, Refusal::NotMember, false, 0);
+    }
+    for millisecond in 0..2_500 {
+        rig.say(server_id(1), SessionId::default(), |_| ());
+        rig.pass(Span::millis(1));
+        for seen in rig.seen() {
+            assert!(seen.server == server_id(1) || millisecond >= 999, "an avoided server is asked before its probe");
+            if seen.server == server_id(3) {
+                rig.answer(seen.server, &seen, 1);
+            }
+        }
+    }
+    assert!(matches!(rig.notes.ended.get(&user), Some(Ended::Ordered(1, _))), "{:?}", rig.notes.ended);
 }

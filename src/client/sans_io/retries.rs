@@ -5,7 +5,9 @@
 //! program prefers it. Otherwise every retry of that transaction would be undecided too.
 //! **A slow request** is retried at the same server while that server is alive. There the retry is merged with the
 //! first attempt; at another server it would create one more entry for all servers. The request moves only after
-//! [`ATTEMPTS_HERE`] attempts. All these retries are charged to the retry budget.
+//! [`ATTEMPTS_HERE`] attempts. A server may respond and yet never answer, as one does that keeps restarting. So a
+//! request that all responding servers have had probes the avoided ones. All these retries are charged to the retry
+//! budget.
 //! **A silent server** has sent nothing for the length of the timeout (`server_health`). Its requests all fail over at
 //! once to servers that respond steadily. These moves are free, because the number of requests is bounded and each has
 //! one free move. While all servers are silent, a move would only add an entry, so it is charged.
@@ -221,6 +223,15 @@ impl Machine {
             }
             return Ok(asked);
         }
+        let has_had = |server: ServerId| server == asked || flight.once.contains(server);
+        if self.round_robin(asked).all(|server| self.health[server.index()].avoid || has_had(server))
+            && let Some(probed) = self.probe_due(now).filter(|probed| !self.is_eligible(*probed))
+        {
+            self.budget.pay(now, slot, ELSEWHERE)?;
+            let health = &mut self.health[probed.index()];
+            health.avoid(now);
+            return health.count_retry(now).map(|()| probed);
+        }
         let mut opens = None;
         for other in self.round_robin(asked).skip(1) {
             let (health, at) = (&self.health[other.index()], other.index());
@@ -272,13 +283,12 @@ impl Machine {
         self.enqueue(slot, Queue::Refused(u8::try_from(level).unwrap_or(0)));
     }
 
-    /// The avoided server whose probe is longest overdue. Those that refuse may be a minority, so the others need a
+    /// The avoided server whose probe is longest overdue. Those that respond may be a minority, so the others need a
     /// chance to show that they are back.
-    fn probe_target(&mut self, now: LocalTime) -> Option<ServerId> {
-        let is_open = |server: &ServerId| self.health[server.index()].avoid && self.opens_for_retry(*server) <= now;
-        let avoided = self.round_robin(ServerId::default()).filter(is_open);
-        let target = avoided.min_by_key(|server| self.health[server.index()].probe_at)?;
-        self.health[target.index()].probe(now).then_some(target)
+    fn probe_due(&self, now: LocalTime) -> Option<ServerId> {
+        let health = |server: &ServerId| &self.health[server.index()];
+        let is_due = |it: &ServerId| health(it).is_probe_due(now) && self.opens_for_retry(*it) <= now;
+        self.round_robin(ServerId::default()).filter(is_due).min_by_key(|server| health(server).probe_at)
     }
 
     /// Retries the refused requests that are due, as far as servers have credit; the longest waits come first.
@@ -286,7 +296,8 @@ impl Machine {
         for level in (0..REFUSED_LEVELS).rev() {
             while let Some(slot) = self.refused[level].first().filter(|slot| self.pool.get(*slot).expires <= now) {
                 let first = self.first_healthy(next(self.pool.get(slot).asked, self.config.servers));
-                let picked = self.probe_target(now).or_else(|| self.pick(first, now).ok());
+                let probed = self.probe_due(now).inspect(|probed| self.health[probed.index()].avoid(now));
+                let picked = probed.or_else(|| self.pick(first, now).ok());
                 let idle = || self.soonest_for_retry(first).filter(|(_, opens)| *opens <= now).map(|(to, _)| to);
                 let Some(server) = picked.or_else(idle) else { return };
                 self.resend(slot, server);

@@ -93,9 +93,13 @@ impl ServerHealth {
         self.probe_at = now.plus(PROBE);
     }
 
-    /// Whether the server is avoided and a probe is due. If so, schedules the next probe.
+    pub(super) fn is_probe_due(&self, now: LocalTime) -> bool {
+        self.avoid && self.probe_at <= now
+    }
+
+    /// Whether a probe is due. If so, schedules the next.
     pub(super) fn probe(&mut self, now: LocalTime) -> bool {
-        let due = self.avoid && self.probe_at <= now;
+        let due = self.is_probe_due(now);
         if due {
             self.avoid(now);
         }
