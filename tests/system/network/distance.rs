@@ -4,7 +4,7 @@ use ordain::types::{Refusal, Span};
 use crate::support::load::Load;
 use crate::support::network::{in_own_network, lose, on_wan};
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, Reply, assert_verified, wait_for};
+use crate::support::{Cluster, RawClient, Reply, assert_verified, ordain, wait_for};
 use crate::wan::CLIENTS;
 
 fn wait_until_whole(cluster: &Cluster) {
@@ -49,6 +49,23 @@ fn at_20_ms_a_cluster_forms_orders_and_survives_a_crash() {
 #[test]
 fn at_200_ms_a_cluster_forms_orders_and_survives_a_crash() {
     survives_at(200);
+}
+
+/// It comes in pieces, and together their round trips take longer than a reader waits for a silent server.
+#[test]
+fn a_transaction_that_is_longer_than_a_page_is_read_from_afar() {
+    on_wan(|wan| {
+        let cluster = Cluster::start_on(wan, 1, &["ledger.profile=laptop"]);
+        let (tx, data) = ("07".repeat(16), "x".repeat(1_024));
+        let run = |words: &[&str]| {
+            let output = ordain().args(words).arg("--config").arg(cluster.config()).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        run(&["order", "--tx", &tx, "--participants", "1-64", "--data", &data]);
+        wan.set(&[1], &[CLIENTS], Span::millis(100), 0.0).unwrap();
+        assert!(run(&["query", "tx", &tx]).contains(&data));
+    });
 }
 
 /// The clock sends from a port of its own, which a firewall may not know.
