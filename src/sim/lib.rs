@@ -188,6 +188,7 @@
 //! | S250 | the leader of a change is heard, but is deaf, and its disk hangs | R-LEAD | `scenarios` |
 //! | S251 | a bare majority with heirs changes its leader while it waits for one more | R-ONE-MORE | `scenarios` |
 //! | S252 | a member is in touch with a majority, of which too few acknowledge | `requests::admission` | `scenarios` |
+//! | S253 | a majority's suspicion needs a server that the leader does not hear, and another has a longer D | R-SUSPECT | `scenarios` |
 
 use std::fmt;
 

@@ -8,7 +8,7 @@
 use ordain_types::{DATA_MAX, Instance, PARTICIPANTS_MAX, ServerId, ServerSet, Span};
 use ordain_wire::peer::Reason;
 
-use super::paxos::Change;
+use super::choose::is_idle;
 use crate::configuration::{Configuration, Row};
 use crate::ledger::Participants;
 use crate::log::stream::Stream;
@@ -59,7 +59,10 @@ impl<W: Copy> Replica<W> {
         let was_heir = self.state.heirs.is_heir();
         self.state.configuration = Some(new);
         self.state.acks = Some(Acks::new(&new));
-        self.state.change = Change::default();
+        let joined = core::mem::take(&mut self.state.change).began_at().unwrap_or(now.local);
+        let is_idle = old.is_some_and(|old| new.follows(&old) && is_idle(&old, &new));
+        let idle_from = (is_idle && !self.settings.omits(RemovedRule::RestartAllTimeouts)).then_some(joined);
+        self.state.failure_detector.on_install(now.local, &new, idle_from);
         self.state.left = (self.state.left | stopping) - new.writers();
         self.notify_mechanisms(now, old.as_ref(), &new);
         // Acknowledge now: a ballot may be promised in this turn, and peers must know that the bases are held here.
@@ -105,7 +108,6 @@ impl<W: Copy> Replica<W> {
         self.state.no_vote -= replaced;
         self.state.history.on_install(*new, &self.state.peers);
         self.state.reopen.on_install(now.local, new);
-        self.state.failure_detector.on_install(now.local, new);
         self.drain.on_install(self.state.heartbeat.last_sent());
         self.slow_servers.forget(self.delays.on_install(new));
         self.state.retransmit.on_install(new);

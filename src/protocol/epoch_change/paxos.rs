@@ -596,6 +596,11 @@ impl Change {
         self.send_at = self.send_at.min(at);
     }
 
+    /// When this process promised its first ballot.
+    pub(super) fn began_at(&self) -> Option<LocalTime> {
+        self.began_at
+    }
+
     /// For how long this process has taken part in the change.
     pub(super) fn age(&self, now: LocalTime) -> Span {
         now.since(self.began_at.unwrap_or(now))

@@ -103,6 +103,8 @@ pub(crate) struct FailureDetector {
     silent: ServerSet,
     lagging: ServerSet,
     since: LocalTime,
+    /// By server: when its timeouts last restarted.
+    watched_since: [LocalTime; SERVERS_MAX],
     /// When this process resumed after its last few stalls in this configuration, the oldest first.
     stalls: [LocalTime; STALLS_EXCUSED],
     /// The earliest time at which anything can time out, also an entry that has not arrived yet.
@@ -139,7 +141,7 @@ impl FailureDetector {
         self.lagging
     }
 
-    /// When the configuration was installed, or this process last resumed after a stall. No timeout starts earlier.
+    /// When the configuration was installed, or this process last resumed after a stall.
     #[inline]
     pub(crate) fn since(&self) -> LocalTime {
         self.since
@@ -177,11 +179,20 @@ impl FailureDetector {
     }
 
     /// Restarts the timeouts. A server without an open stream stays suspected until it is heard.
-    pub(crate) fn on_install(&mut self, now: LocalTime, installed: &Configuration) {
-        self.suspects -= installed.writers();
-        self.silent -= installed.writers();
-        (self.waits, self.stalls) = Default::default();
-        self.restart(now);
+    ///
+    /// A change that has changed nothing, and that this server joined at `idle_from`, restarts only those that had
+    /// expired by then. Otherwise servers with a shorter D could keep this one from ever suspecting a dead peer (S253).
+    pub(crate) fn on_install(&mut self, now: LocalTime, installed: &Configuration, idle_from: Option<LocalTime>) {
+        let restarted = match idle_from {
+            Some(joined) => self.suspects.filter(|server| self.raised[server.index()].0 <= joined),
+            None => ServerSet::all(SERVERS_MAX),
+        };
+        self.suspects -= installed.writers() & restarted;
+        self.silent -= installed.writers() & restarted;
+        for server in restarted {
+            (self.watched_since[server.index()], self.waits[server.index()]) = (now, None);
+        }
+        (self.since, self.check_at, self.stalls) = (now, now, Default::default());
     }
 
     /// A server without an open stream was heard.
@@ -192,7 +203,7 @@ impl FailureDetector {
 
     /// Restarts the timeouts, because this server could not watch its peers until now.
     pub(crate) fn restart(&mut self, now: LocalTime) {
-        (self.since, self.check_at) = (now, now);
+        (self.since, self.check_at, self.watched_since) = (now, now, [now; SERVERS_MAX]);
     }
 
     /// A deadline may have come closer, so the next poll must check.
@@ -235,7 +246,7 @@ impl FailureDetector {
                 silent.insert(server);
                 continue;
             };
-            let silence = self.silent_since(view.heard(server)).plus(timeouts.silence());
+            let silence = self.silent_since(server, view).plus(timeouts.silence());
             let promise = self.promise_due(now, &streams[row], timeouts, view);
             let due = silence.min(promise);
             if due > self.read_until {
@@ -255,7 +266,7 @@ impl FailureDetector {
         }
         // A server without a stream blocks no entry, but promoting a successor depends on whether it is alive.
         for server in view.quorum.peers() - writers - vacant {
-            let due = self.silent_since(view.heard(server)).plus(timeouts.silence()).plus(view.grace(server));
+            let due = self.silent_since(server, view).plus(timeouts.silence()).plus(view.grace(server));
             if due <= self.read_until {
                 silent.insert(server);
             } else {
@@ -300,9 +311,10 @@ impl FailureDetector {
         (view.heard(server) > raised).then(|| Timeouts { d: d.min(view.timeouts.d), ..view.timeouts })
     }
 
-    /// From when the silence of a peer counts that was last `heard` then.
-    fn silent_since(&self, heard: LocalTime) -> LocalTime {
-        if heard < self.stalls[0] { self.stalls[0] } else { heard.max(self.since) }
+    /// From when the silence of a peer counts.
+    fn silent_since(&self, server: ServerId, view: &View<'_>) -> LocalTime {
+        let heard = view.heard(server);
+        if heard < self.stalls[0] { self.stalls[0] } else { heard.max(self.watched_since[server.index()]) }
     }
 
     /// When the first entry that waits for the promise of `awaited` times out. Any entry, not only the smallest: a
@@ -317,7 +329,8 @@ impl FailureDetector {
             let stamped = now.local.plus(ts.since(now.clock)).get().saturating_sub(now.clock.since(ts).get());
             accepted.max(LocalTime::new(stamped).min(accepted.plus(ahead_max)))
         });
-        begins.min().map_or(LocalTime::NEVER, |begin| begin.max(self.since).max(since).plus(timeouts.promise()))
+        let since = since.max(self.watched_since[awaited.id.server.index()]);
+        begins.min().map_or(LocalTime::NEVER, |begin| begin.max(since).plus(timeouts.promise()))
     }
 }
 

@@ -80,6 +80,8 @@ pub enum RemovedRule {
     CountOneWayLinks,
     /// R-ONE-MORE: each leader waits anew (S251).
     PatiencePerLeader,
+    /// R-SUSPECT: a change that changes nothing restarts all timeouts (S253).
+    RestartAllTimeouts,
     /// R-LEAD: a member leads no change that needs the votes of heirs (S168).
     LeaveItToHeirs,
     /// R-LEAD: a server that hears no majority takes over a change (S169).

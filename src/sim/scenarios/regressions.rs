@@ -1,6 +1,7 @@
 //! Faults that random schedules have found (S161 and on), each with its fix and without. A seed would not guard them: it
 //! plays another schedule as soon as the simulator or the protocol changes.
 use ordain_protocol::journal::Options;
+use ordain_protocol::replica::Insurance;
 use ordain_protocol::replica::mutations::RemovedRule;
 use ordain_types::{Principal, Refusal, SessionId, Span, Timestamp, TxId};
 use ordain_wire::Features;
@@ -281,5 +282,18 @@ fn s252_a_member_that_cannot_deliver_what_others_have_sends_its_clients_away() {
         let is_sent_away = matches!(sim.refusals[..], [(2, refused)] if refused.why == Refusal::NoQuorum);
         assert!(try_order(&mut sim, D, 2, LONG, all).is_some());
         is_sent_away
+    });
+}
+
+/// C is dead, and only D hears B. So D sees that A, B and E suspect C, and begins a change before its own, longer timeout.
+/// But A leads without B's report, finds two accusers, and closes nothing.
+#[test]
+fn s253_changes_that_close_nothing_do_not_put_off_a_suspicion() {
+    holds_only_with(RemovedRule::RestartAllTimeouts, |removed| {
+        let mut sim = Sim::formed(5, removed);
+        sim.set_failure_timeout(Span::millis(100));
+        sim.replicas[D].set_insurance(Insurance::Fixed(Span::millis(400)));
+        sim.down.push(C);
+        try_order(&mut sim, A, 1, Span::secs(2), |it| it.from != B || it.to == D).is_some()
     });
 }
