@@ -189,6 +189,8 @@
 //! | S251 | a bare majority with heirs changes its leader while it waits for one more | R-ONE-MORE | `scenarios` |
 //! | S252 | a member is in touch with a majority, of which too few acknowledge | `requests::admission` | `scenarios` |
 //! | S253 | a majority's suspicion needs a server that the leader does not hear, and another has a longer D | R-SUSPECT | `scenarios` |
+//! | S254 | a server crashes whenever it has been promoted | R-JOIN | `scenarios` |
+//! | S255 | a member follows the order, but gets no stream | `requests::admission` | `scenarios` |
 
 use std::fmt;
 

@@ -107,7 +107,8 @@ impl<W: Copy> Replica<W> {
         self.state.heirs.on_install(self.quorum, new, self.incarnation);
         self.state.no_vote -= replaced;
         self.state.history.on_install(*new, &self.state.peers);
-        self.state.reopen.on_install(now.local, new);
+        let is_named = new.incarnation(self.quorum.me()) == Some(self.incarnation);
+        self.state.reopen.on_install(now.local, new, is_named && self.streams.own_row().is_none());
         self.drain.on_install(self.state.heartbeat.last_sent());
         self.slow_servers.forget(self.delays.on_install(new));
         self.state.retransmit.on_install(new);

@@ -225,13 +225,14 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Whether this server has long failed to get as far as a peer: to its epoch (S245), or to its order number (S252).
-    /// Its clients must fail over, whatever the cause.
+    /// Or it has long been without a stream (S255). Its clients must fail over, whatever the cause.
     #[inline]
     pub(crate) fn is_left_behind(&self, now: LocalTime) -> bool {
         let history = &self.state.history;
-        now >= history.goal_due()
-            && !history.has_reached_goal((self.epoch(), self.ledger.last_order()))
-            && now.since(history.goal_due()).get() >= 4 * self.majority_round_trip().get()
+        let is_long_past = |due: LocalTime| now >= due && now.since(due).get() >= 4 * self.majority_round_trip().get();
+        let is_behind =
+            is_long_past(history.goal_due()) && !history.has_reached_goal((self.epoch(), self.ledger.last_order()));
+        (is_behind || self.state.reopen.lacks_stream_since.is_some_and(|at| is_long_past(at.plus(OVERDUE_AFTER))))
             && !self.settings.omits(RemovedRule::OverloadedWhileBehind)
     }
 

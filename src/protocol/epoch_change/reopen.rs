@@ -2,11 +2,12 @@
 //! stream of a member that stops or steps aside.
 //!
 //! **Why a back-off.** A change stalls all servers for about one and a half round trips, and a flapping server must
-//! cost only a bounded share of the time (S35). The first reopening after a quiet minute is immediate.
+//! cost only a bounded share of the time (S35). The first reopening after a quiet minute is immediate. Every
+//! crash stalls them for D, so the back-off also holds for the successor of a member that died soon after it came (S254).
 //! **Why it never delays recovery.** It holds only while a majority writes, keeps up and stays. Otherwise the order
 //! waits for the flapping server anyway, so that gets its stream at once (S64).
 //! **Limits**: the back-off doubles from 10 ms to 10 s, and halves with every quiet minute.
-use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span};
+use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span};
 
 use super::choose::Wishes;
 use super::roster::Roster;
@@ -17,6 +18,8 @@ use crate::replica::mutations::{Mutation, RemovedRule};
 const BACKOFF_MIN: Span = Span::millis(10);
 const BACKOFF_MAX: Span = Span::secs(10);
 const HALF_LIFE: Span = Span::secs(60);
+/// A stream that is closed sooner than this after it was opened counts against the promotion of a successor.
+const SHORT_LIFE: Span = Span::secs(1);
 
 /// The back-off of one server.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,10 +42,13 @@ impl Backoff {
 #[derive(Debug, Default)]
 pub(crate) struct Reopen {
     backoff: [Backoff; SERVERS_MAX],
+    /// Since when this process has been a member without a stream.
+    pub(super) lacks_stream_since: Option<LocalTime>,
 }
 
 impl Reopen {
-    pub(super) fn on_install(&mut self, now: LocalTime, installed: &Configuration) {
+    pub(super) fn on_install(&mut self, now: LocalTime, installed: &Configuration, lacks_stream: bool) {
+        self.lacks_stream_since = lacks_stream.then(|| self.lacks_stream_since.unwrap_or(now));
         for row in installed.rows() {
             let Some(backoff) = self.backoff.get_mut(row.stream.server.index()) else { continue };
             if !row.open {
@@ -66,20 +72,41 @@ impl Reopen {
         (!roster.lagging.contains(server)).then(|| closed_at.plus(wait))
     }
 
+    /// The learner that may replace `server`, and when.
+    fn admission(
+        &self,
+        server: ServerId,
+        (roster, learners): (&Roster, &Candidates),
+        mutation: Mutation,
+    ) -> Option<(Incarnation, LocalTime)> {
+        let (learner, ready_at) = learners[server.index()]?;
+        let Backoff { opened_at, closed_at, wait } = self.backoff[server.index()];
+        let can_wait = roster.has_enough_writers()
+            && roster.quorum.is_majority(roster.healthy() & roster.writers)
+            && !mutation.is(RemovedRule::PromoteWithoutBackoff);
+        let allowed_at = match opened_at.filter(|_| can_wait) {
+            Some(opened_at) if roster.writers.contains(server) => opened_at.plus(wait.min(SHORT_LIFE)),
+            Some(opened_at) if closed_at.since(opened_at) < SHORT_LIFE => closed_at.plus(wait),
+            _ => ready_at,
+        };
+        Some((learner, ready_at.max(allowed_at)))
+    }
+
     /// The openings, closings and promotions that a change proposed now should include.
     pub(crate) fn wishes(&self, now: LocalTime, roster: &Roster, learners: &Candidates, mutation: Mutation) -> Wishes {
         let may_open = |server| self.opens_at(server, roster, mutation).is_some_and(|at| at <= now);
-        Wishes {
-            open: roster.quorum.all().filter(may_open).bits(),
-            drain: roster.closable().bits(),
-            admit: learners.map(|learner| learner.filter(|(_, at)| *at <= now).unwrap_or_default().0),
+        let mut admit = [Incarnation::default(); SERVERS_MAX];
+        for server in roster.quorum.all() {
+            let admission = self.admission(server, (roster, learners), mutation);
+            admit[server.index()] = admission.filter(|(_, at)| *at <= now).unwrap_or_default().0;
         }
+        Wishes { open: roster.quorum.all().filter(may_open).bits(), drain: roster.closable().bits(), admit }
     }
 
     /// When the first request may be granted.
     pub(crate) fn due(&self, roster: &Roster, learners: &Candidates, mutation: Mutation) -> LocalTime {
-        let allowed_at =
-            |server| self.opens_at(server, roster, mutation).or(learners[server.index()].map(|(_, at)| at));
+        let admits_at = |server| self.admission(server, (roster, learners), mutation).map(|(_, at)| at);
+        let allowed_at = |server| self.opens_at(server, roster, mutation).or_else(|| admits_at(server));
         let closing = (!roster.closable().is_empty()).then(LocalTime::default);
         roster.quorum.all().into_iter().filter_map(allowed_at).chain(closing).min().unwrap_or(LocalTime::NEVER)
     }

@@ -82,6 +82,8 @@ pub enum RemovedRule {
     PatiencePerLeader,
     /// R-SUSPECT: a change that changes nothing restarts all timeouts (S253).
     RestartAllTimeouts,
+    /// R-JOIN: a server that keeps crashing is promoted as soon as it is back (S254).
+    PromoteWithoutBackoff,
     /// R-LEAD: a member leads no change that needs the votes of heirs (S168).
     LeaveItToHeirs,
     /// R-LEAD: a server that hears no majority takes over a change (S169).

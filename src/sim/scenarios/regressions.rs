@@ -292,8 +292,46 @@ fn s253_changes_that_close_nothing_do_not_put_off_a_suspicion() {
     holds_only_with(RemovedRule::RestartAllTimeouts, |removed| {
         let mut sim = Sim::formed(5, removed);
         sim.set_failure_timeout(Span::millis(100));
-        sim.replicas[D].set_insurance(Insurance::Fixed(Span::millis(400)));
+        sim.replicas[D].set_insurance(Insurance::Fixed(LONG));
         sim.down.push(C);
-        try_order(&mut sim, A, 1, Span::secs(2), |it| it.from != B || it.to == D).is_some()
+        let is_vote = |it: &PeerMessage<'_>| matches!(it, PeerMessage::Report(_) | PeerMessage::Prepare(_));
+        let order = try_order(&mut sim, A, 1, Span::secs(4), |it| it.from != B || (it.to == D && !it.has(is_vote)));
+        assert!(sim.epoch(A) > 2, "several changes have closed nothing");
+        order.is_some()
+    });
+}
+
+/// Each process of C dies as soon as it has a stream, and holds up the order for D. The next is ready by then.
+#[test]
+fn s254_a_server_that_keeps_crashing_holds_up_the_order_less_and_less() {
+    holds_only_with(RemovedRule::PromoteWithoutBackoff, |removed| {
+        let mut sim = Sim::formed(3, removed);
+        sim.set_failure_timeout(Span::millis(100));
+        let (end, mut crashes) = (sim.local + Span::secs(5).get(), 0);
+        while sim.local < end {
+            if sim.replicas[C].is_member() {
+                sim.restart(C);
+                crashes += 1;
+            }
+            sim.step(all);
+        }
+        assert!(crashes > 5, "C is promoted again and again");
+        crashes < 12
+    });
+}
+
+/// C's stream is closed, and its wish for another never arrives. Its timeout for a lost quorum is still running.
+#[test]
+fn s255_a_member_that_gets_no_stream_sends_its_clients_away() {
+    holds_only_with(RemovedRule::OverloadedWhileBehind, |removed| {
+        let mut sim = Sim::formed(3, removed);
+        sim.set_failure_timeout(Span::millis(100));
+        sim.run_until(|it| it.from != C, |sim| sim.epoch(C) == 1);
+        sim.run(Span::millis(1_100), |it| it.from != C);
+        assert!(sim.replicas[C].has_quorum(sim.at(C)) && sim.epoch(A) == 1);
+        ask(&mut sim, C, 1);
+        let is_sent_away = matches!(sim.refusals[..], [(1, refused)] if refused.why == Refusal::NoQuorum);
+        assert!(try_order(&mut sim, C, 1, LONG, all).is_some());
+        is_sent_away
     });
 }
