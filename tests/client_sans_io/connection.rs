@@ -111,7 +111,7 @@ fn a_server_that_responds_but_never_answers_does_not_keep_a_request() {
     for server in [2, 3].map(server_id) {
         rig.refuse(&Seen { server, request: RequestNo::new(9), ..first.clone() }, Refusal::NotMember, false, 0);
     }
-    for millisecond in 0..2_500 {
+    for millisecond in 0..4_000 {
         rig.say(server_id(1), SessionId::default(), |_| ());
         rig.pass(Span::millis(1));
         for seen in rig.seen() {
@@ -119,6 +119,21 @@ fn a_server_that_responds_but_never_answers_does_not_keep_a_request() {
             if seen.server == server_id(3) {
                 rig.answer(seen.server, &seen, 1);
             }
+        }
+    }
+    assert!(matches!(rig.notes.ended.get(&user), Some(Ended::Ordered(1, _))), "{:?}", rig.notes.ended);
+}
+
+/// Servers 4 and 5 are dead, and a probe of one of them is always due.
+#[test]
+fn probes_of_dead_servers_do_not_keep_a_request_from_the_others() {
+    let mut rig = Rig::open(|config| (config.servers, config.timeout) = (5, Span::secs(60)));
+    let user = rig.submit();
+    for millisecond in 0..21_100 {
+        [1, 2, 3].into_iter().for_each(|id| rig.say(server_id(id), SessionId::default(), |_| ()));
+        rig.pass(Span::millis(1));
+        for seen in rig.seen().iter().filter(|seen| seen.server.id() <= 3 && millisecond >= 20_000) {
+            rig.answer(seen.server, seen, 1);
         }
     }
     assert!(matches!(rig.notes.ended.get(&user), Some(Ended::Ordered(1, _))), "{:?}", rig.notes.ended);

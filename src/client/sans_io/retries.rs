@@ -224,8 +224,10 @@ impl Machine {
             return Ok(asked);
         }
         let has_had = |server: ServerId| server == asked || flight.once.contains(server);
-        if self.round_robin(asked).all(|server| self.health[server.index()].avoid || has_had(server))
-            && let Some(probed) = self.probe_due(now).filter(|probed| !self.is_eligible(*probed))
+        // One probe at a time, or a few dead servers would pass the request round for ever.
+        if is_alive
+            && self.round_robin(asked).all(|server| self.health[server.index()].avoid || has_had(server))
+            && let Some(probed) = self.probe_due(now)
         {
             self.budget.pay(now, slot, ELSEWHERE)?;
             let health = &mut self.health[probed.index()];
