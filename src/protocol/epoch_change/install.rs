@@ -116,6 +116,17 @@ impl<W: Copy> Replica<W> {
         self.flow.excuse(now.local);
     }
 
+    /// A peer says that it leaves. The change that closes its stream may have overtaken that word.
+    #[cold]
+    pub(crate) fn note_leaver(&mut self, server: ServerId, out: &mut impl Outbox<W>) {
+        let Some(installed) = &self.state.configuration else { return };
+        let is_listed = installed.rows().iter().any(|row| row.stream.server == server);
+        if is_listed && !(installed.writers() | self.state.left).contains(server) {
+            out.event(Event::Left { server, epoch: installed.epoch });
+            self.state.left.insert(server);
+        }
+    }
+
     /// This server if it was asked to stop, and the peers that say that they leave.
     fn stopping(&self) -> ServerSet {
         let leaves = |peer: ServerId| self.state.peers[peer.index()].status.leaves;

@@ -108,6 +108,9 @@ impl<W: Copy> Replica<W> {
         let is_current =
             header.epoch == configuration.epoch && configuration.incarnation(header.from) == Some(header.inc);
         if is_current || self.settings.omits(RemovedRule::CountForeignAcks) {
+            if header.flags.draining {
+                self.note_leaver(header.from, out);
+            }
             if is_direct {
                 self.sample_acks(now, header.from, header.acks.as_slice());
             }

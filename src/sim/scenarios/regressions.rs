@@ -1,8 +1,8 @@
 //! Faults that random schedules have found (S161 and on), each with its fix and without. A seed would not guard them: it
 //! plays another schedule as soon as the simulator or the protocol changes.
 use ordain_protocol::journal::Options;
-use ordain_protocol::replica::Insurance;
 use ordain_protocol::replica::mutations::RemovedRule;
+use ordain_protocol::replica::{Event, Insurance};
 use ordain_types::{Principal, Refusal, SessionId, Span, Timestamp, TxId};
 use ordain_wire::Features;
 use ordain_wire::path::PathMessage;
@@ -285,8 +285,8 @@ fn s252_a_member_that_cannot_deliver_what_others_have_sends_its_clients_away() {
     });
 }
 
-/// C is dead, and only D hears B. So D sees that A, B and E suspect C, and begins a change before its own, longer timeout.
-/// But A leads without B's report, finds two accusers, and closes nothing.
+/// C is dead, and only D hears B. So D sees that A, B and E suspect C, and begins a change before its own, longer
+/// timeout. But A leads without B's report, finds two accusers, and closes nothing.
 #[test]
 fn s253_changes_that_close_nothing_do_not_put_off_a_suspicion() {
     holds_only_with(RemovedRule::RestartAllTimeouts, |removed| {
@@ -334,4 +334,19 @@ fn s255_a_member_that_gets_no_stream_sends_its_clients_away() {
         assert!(try_order(&mut sim, C, 1, LONG, all).is_some());
         is_sent_away
     });
+}
+
+/// A closes the stream of B before C has heard that B leaves.
+#[test]
+fn a_graceful_stop_is_reported_also_if_its_change_overtakes_the_word_of_it() {
+    let mut sim = Sim::formed(3, None);
+    sim.set_failure_timeout(LONG);
+    sim.run(Span::millis(100), all);
+    sim.replicas[B].drain();
+    sim.run_until(|it| (it.from, it.to) != (B, C), |sim| sim.epoch(C) == 1);
+    let told =
+        |sim: &Sim| sim.events.iter().filter(|(at, event)| *at == C && matches!(event, Event::Left { .. })).count();
+    assert_eq!(told(&sim), 0);
+    sim.run(Span::millis(100), all);
+    assert_eq!(told(&sim), 1);
 }
