@@ -97,9 +97,12 @@ impl Machine {
     /// The landmark for a request's next attempt.
     #[inline(never)]
     pub(in crate::sans_io) fn landmark_for(&mut self, slot: u32) -> Landmark {
-        if let Some(token) = self.before_loss
-            && self.pool.token(slot).and_then(|own| self.cut_for(own)).is_none()
-        {
+        // The earlier cut counts, as in `takes_answer`. Otherwise the servers would repeat an answer that is not taken.
+        let last = |token| self.cut_for(token).map_or(u64::MAX, |cut| cut.order.get());
+        let is_stricter = |lost: &RetryToken| {
+            self.pool.token(slot).is_none_or(|own| self.cut_for(own).is_none() || last(*lost) < last(own))
+        };
+        if let Some(token) = self.before_loss.filter(is_stricter) {
             self.pool.set_token(slot, token);
         }
         let Some(token) = self.pool.token(slot) else { return self.latest.landmark };
@@ -193,5 +196,18 @@ mod tests {
             client.pool.set_token(0, RetryToken::new(of, OrderNo::new(2)));
             assert_eq!(client.takes_answer(0, OrderNo::new(order), Timestamp::new(1)), is_taken, "{order} of {of}");
         }
+    }
+
+    /// The client has followed a restore at 10. That is given up for another of the same parent, at 40.
+    #[test]
+    fn a_retry_asks_for_no_place_that_the_client_would_not_take() {
+        let mut machine = Machine::new(Config::new(3, "user".into(), PrincipalKey::from_bytes([1; 32]), 1)).unwrap();
+        let ([parent, branch], [early, late]) = ([1, 2].map(Instance::new), [10, 40].map(OrderNo::new));
+        machine.ancestry = Ancestry::default().then(Cut::new(parent, late, false)).with_branch(branch, early);
+        machine.before_loss = Some(RetryToken::new(branch, OrderNo::new(19)));
+        machine.pool.set_token(0, RetryToken::new(parent, OrderNo::new(5)));
+        let asked = machine.landmark_for(0);
+        assert!(machine.takes_answer(0, asked.order, Timestamp::new(1)), "{asked:?}");
+        assert_eq!(asked, Landmark::only_through(early));
     }
 }
