@@ -191,6 +191,7 @@
 //! | S253 | a majority's suspicion needs a server that the leader does not hear, and another has a longer D | R-SUSPECT | `scenarios` |
 //! | S254 | a server crashes whenever it has been promoted | R-JOIN | `scenarios` |
 //! | S255 | a member follows the order, but gets no stream | `requests::admission` | `scenarios` |
+//! | S256 | the clock error is seconds for a moment, and then a server dies | R-SUSPECT | `scenarios` |
 
 use std::fmt;
 

@@ -55,7 +55,7 @@ pub(crate) struct Timeouts<'a> {
 
 impl Timeouts<'_> {
     /// How long an entry may wait for a promise: D plus the clock error. D is doubled if the clock is not trusted.
-    fn promise(self) -> Span {
+    pub(crate) fn promise(self) -> Span {
         let d = if self.clock_is_trusted { self.d.get() } else { 2 * self.d.get() };
         Span::new(d + self.settings.eps.get())
     }

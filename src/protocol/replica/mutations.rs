@@ -82,6 +82,8 @@ pub enum RemovedRule {
     PatiencePerLeader,
     /// R-SUSPECT: a change that changes nothing restarts all timeouts (S253).
     RestartAllTimeouts,
+    /// R-SUSPECT: a timer that was set under a larger clock error runs to its end (S256).
+    KeepLongerTimeouts,
     /// R-JOIN: a server that keeps crashing is promoted as soon as it is back (S254).
     PromoteWithoutBackoff,
     /// R-LEAD: a member leads no change that needs the votes of heirs (S168).

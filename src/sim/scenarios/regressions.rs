@@ -350,3 +350,17 @@ fn a_graceful_stop_is_reported_also_if_its_change_overtakes_the_word_of_it() {
     sim.run(Span::millis(100), all);
     assert_eq!(told(&sim), 1);
 }
+
+/// B hears a peer whose clock is not synchronized yet. A majority's suspicion needs B.
+#[test]
+fn s256_a_clock_error_that_has_passed_does_not_put_off_a_suspicion() {
+    holds_only_with(RemovedRule::KeepLongerTimeouts, |removed| {
+        let mut sim = Sim::formed(3, removed);
+        sim.set_failure_timeout(Span::millis(100));
+        sim.replicas[B].set_clock(true, Span::secs(5));
+        sim.run(Span::millis(500), all);
+        sim.replicas[B].set_clock(true, Span::default());
+        sim.down.push(C);
+        try_order(&mut sim, A, 1, Span::secs(1), all).is_some()
+    });
+}

@@ -8,6 +8,7 @@ use crate::failure_detector::deadline_misses::{FrameArrival, Timing};
 use crate::failure_detector::timeout::BoundTerms;
 use crate::replica::Replica;
 use crate::replica::io::{Now, Outbox, Sender, Stamps, To};
+use crate::replica::mutations::RemovedRule;
 use crate::replica::settings::Insurance;
 
 impl<W: Copy> Replica<W> {
@@ -50,8 +51,13 @@ impl<W: Copy> Replica<W> {
     /// Sets whether cluster time is trusted here, and its maximum difference from a peer's. While it is untrusted,
     /// timeouts use the local clock alone and are doubled.
     pub fn set_clock(&mut self, trusted: bool, eps: Span) {
+        let before = self.timeouts().promise();
         self.delays.set_clock_synchronized(trusted);
         self.settings.eps = eps;
+        if self.timeouts().promise() < before && !self.settings.omits(RemovedRule::KeepLongerTimeouts) {
+            self.state.failure_detector.reset_timer();
+            self.fast_turn.invalidate();
+        }
     }
 
     fn check_clock(&mut self, now: Now) {
