@@ -100,3 +100,27 @@ fn an_older_server_that_is_kept_out_fails_nothing() {
     refuse(&mut rig, &seen[1], Refusal::Malformed, Fault::BadFlags.code(), true);
     assert_eq!((rig.seen()[0].server, rig.notes.ended.len()), (server_id(2), 1));
 }
+
+#[test]
+fn followers_that_are_lost_with_the_head_show_that_the_path_is_narrow() {
+    let mut rig = Rig::of(
+        |config| Machine::in_order(config).unwrap(),
+        |config| (config.servers, config.in_flight_max) = (1, 1_000),
+    );
+    rig.seen();
+    (0..500).for_each(|_| _ = rig.submit());
+    let mut answered = 0;
+    while rig.machine.in_flight() > 0 {
+        rig.pass(Span::millis(1));
+        rig.flush();
+        rig.sent.retain(|(_, datagram)| datagram.len() <= 600);
+        // After a loss, the rest is out of turn.
+        for seen in rig.seen() {
+            if seen.tx == tx(answered) {
+                answered += 1;
+                rig.answer(seen.server, &seen, answered);
+            }
+        }
+    }
+    assert_eq!(answered, 500, "the others have timed out");
+}

@@ -14,6 +14,8 @@
 //! size on the paths that they took drops to that of their last attempt. A large answer is lost in the same way, so the
 //! second retry asks for it in the smallest datagrams. Small ones can be too long together, so the third retry of any
 //! does the same, as does one that may be the last before the deadline, or that the others wait for.
+//! **A sender that keeps its order** retries only its oldest request, alone, and all that it sends behind a loss is
+//! wasted. So both sizes drop to the smallest as soon as a request that was held back is lost a second time.
 //! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
 //! **Not here**: how the server learns the size ([`ordain_wire::path`]).
 use ordain_os::simulated::Fix;
@@ -196,9 +198,23 @@ impl Machine {
     pub(super) fn suspect_size(&mut self, slot: u32, now: LocalTime) {
         let flight = self.pool.get(slot);
         let at = flight.asked.index();
+        if flight.was_held && flight.attempts > 1 && self.mtu[at].is_lost(&self.health[at], flight.resent, now) {
+            self.mtu[at].outbound.step_down(u32::MAX, now);
+            self.mtu[at].inbound.step_down(u32::MAX, now);
+        }
         if !self.health[at].avoid && self.mtu[at].is_lost(&self.health[at], flight.resent, now) {
-            self.mtu[at].outbound.missed(flight.datagram_len.into(), now);
-            self.mtu[at].inbound.missed(usize::MAX, now);
+            // Followers are held, not retried. But those in the head's datagram are lost too, and only they show its size.
+            let slots =
+                std::iter::successors(Some(slot), |slot| self.pool.ages.after(*slot).filter(|_| self.order.is_on));
+            let mut before = 0;
+            for lost in slots.map(|slot| self.pool.get(slot)) {
+                if lost.resent != flight.resent || std::mem::replace(&mut before, lost.datagram_len) > lost.datagram_len
+                {
+                    break;
+                }
+                self.mtu[at].outbound.missed(lost.datagram_len.into(), now);
+                self.mtu[at].inbound.missed(usize::MAX, now);
+            }
         }
     }
 }
