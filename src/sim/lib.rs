@@ -192,6 +192,7 @@
 //! | S254 | a server crashes whenever it has been promoted | R-JOIN | `scenarios` |
 //! | S255 | a member follows the order, but gets no stream | `requests::admission` | `scenarios` |
 //! | S256 | the clock error is seconds for a moment, and then a server dies | R-SUSPECT | `scenarios` |
+//! | S257 | a server has the votes for a value that it lacks, and the first voter dies | R-LEARN | `scenarios` |
 
 use std::fmt;
 

@@ -8,7 +8,7 @@
 //! **Invariants**: the value with the highest ballot in a majority's reports is adopted unchanged; no ballot below the
 //! promised one is accepted; votes count for one ballot only (S10).
 //! **Limits**: only the highest ACCEPT waits for its bases.
-use ordain_types::{ServerId, ServerSet};
+use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
 use ordain_wire::config::{CONFIG_LEN_MAX, ConfigBody};
 use ordain_wire::peer::{Accept, Accepted, Value, ValueRequest};
 
@@ -119,7 +119,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// R-LEARN: what a majority accepted under one ballot is the next configuration. Votes carry only its digest, so a
-    /// server that missed the ACCEPT asks a voter for the value.
+    /// server that missed the ACCEPT asks the voters for the value: all, since some may have died.
     fn try_decide(&mut self, now: Now, out: &mut impl Outbox<W>) {
         if self.state.change.decided().is_some() {
             return;
@@ -132,7 +132,10 @@ impl<W: Copy> Replica<W> {
         } else if self.state.change.is_send_due(now.local) {
             self.state.change.send_at(now.local.plus(self.retry_interval()));
             let request = ValueRequest { epoch: self.epoch(), digest };
-            self.send_message(To::One(voter), out, |body| request.put(body));
+            let asked = if self.settings.omits(RemovedRule::AskOneVoter) { 1 } else { SERVERS_MAX };
+            for voter in voters.into_iter().take(asked) {
+                self.send_message(To::One(voter), out, |body| request.put(body));
+            }
         }
     }
 

@@ -206,6 +206,8 @@ pub enum RemovedRule {
     KeepForFastest,
     /// R-DROP: a full backlog drops a cursor before its time (S191).
     DropEarly,
+    /// R-LEARN: a decided value is requested from its first voter alone (S257).
+    AskOneVoter,
     /// R-LIMITS: a server puts its own limits of data into the order, whatever the others offer (S140).
     OfferAlone,
     /// R-PROFILE: recovery skips the members' profiles (S141).

@@ -156,6 +156,22 @@ fn s244_an_heir_asks_for_a_snapshot_once_all_that_it_hears_lack_a_frame() {
     });
 }
 
+/// Only C gets the votes of A, D and E, and only C lacks their value. Then A dies.
+#[test]
+fn s257_a_decided_value_is_fetched_from_any_voter() {
+    holds_only_with(RemovedRule::AskOneVoter, |removed| {
+        let mut sim = cluster(5, ON, removed);
+        let arrives = |it: &Datagram| {
+            if it.to == C { !is_accept(it) } else { !it.has(|it| matches!(it, PeerMessage::Accepted(_))) }
+        };
+        sim.begin_change(B);
+        sim.run(Span::millis(5), |it| arrives(it) && !it.has(|it| matches!(it, PeerMessage::Value(_))));
+        sim.down.push(A);
+        sim.run(Span::millis(10), arrives);
+        sim.epoch(C) > 0
+    });
+}
+
 /// C promises a ballot and hears its peers, but never the outcome.
 #[test]
 fn s245_a_member_that_is_stuck_in_a_past_epoch_sends_its_clients_away() {
@@ -361,6 +377,7 @@ fn s256_a_clock_error_that_has_passed_does_not_put_off_a_suspicion() {
         sim.run(Span::millis(500), all);
         sim.replicas[B].set_clock(true, Span::default());
         sim.down.push(C);
-        try_order(&mut sim, A, 1, Span::secs(1), all).is_some()
+        sim.run(Span::secs(1), all);
+        sim.epoch(A) > 0
     });
 }
