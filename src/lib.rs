@@ -55,10 +55,11 @@
 // | `hist` | interval logs of latencies: write, read, merge, compare, plot | `types` |
 // | `engine` | pinned workers, rings, io_uring, plain sockets and AF_XDP | `os`, `stats`, `types` |
 // | `journal` | the journal on disk: blocks, files, and the thread that syncs them | `hist`, `os`, `protocol`, `types`, `wire` |
-// | `sim` | deterministic simulation of servers and clients, with checkers | `client`, `clock`, `flow`, `journal`, `keys`, `os`, `protocol`, `server`, `types`, `wire` |
+// | `archive` | the archive on disk: its files, their indices, and the thread that writes and reads them | `types`, `wire` |
+// | `sim` | deterministic simulation of servers and clients, with checkers | `archive`, `client`, `clock`, `flow`, `journal`, `keys`, `os`, `protocol`, `server`, `types`, `wire` |
 // | `client` | the client library: sessions, retries, failover, queries, the participant's gate | `keys`, `os`, `types`, `wire` |
 // | `workload` | the load generator, and the verifier of traces | `client`, `engine`, `hist`, `os`, `types`, `wire` |
-// | `server` | configuration, start-up, and the roles of a running server | `clock`, `engine`, `flow`, `hist`, `journal`, `keys`, `os`, `protocol`, `stats`, `types`, `wire` |
+// | `server` | configuration, start-up, and the roles of a running server | `archive`, `clock`, `engine`, `flow`, `hist`, `journal`, `keys`, `os`, `protocol`, `stats`, `types`, `wire` |
 // | `tune` | host tuning: inspect, apply and revert profiles | |
 // | `cli` | the commands | all |
 // | `bindings` | the clients for C, Python and Java: a workspace of their own | the public library |

@@ -8,21 +8,28 @@ use ordain_protocol::ledger::Ledger;
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::TransactionView;
 
+use super::restore::archives::Archives;
 use super::restore::sources::Sources;
 use super::{Error, Status, out, participant, query};
 
 pub(super) const HELP: &str = "Examples:
   ordain journal export d/state-1 --json > order.jsonl
+  ordain journal export d/archive-1 --json > order.jsonl
   ordain journal export d/state-1 d/state-2 monday.backup > /dev/null      which is the newest?
 
 Of the newest source, it prints the transactions as `ordain query stream` does: first those that only backlogs still hold, \
 then all retained ones. The registrations follow, as from `ordain participant list`. What each source holds, and what could \
 not be read, goes to stderr. Of a damaged journal, it reads the newest whole checkpoint and what \
-follows that, up to the next damage.
+follows that, up to the next damage. Of archives, it prints every transaction of each instance once, also those that a restore has cut off, and warns of numbers that none has.
 
 Exit status: 0 done; 1 a source is damaged, or none has a state; 2 usage, or unreadable; 77 permission.";
 
 pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<ExitCode, Error> {
+    match Archives::among(paths)? {
+        (archives, others) if others.is_empty() => return archives.export(json).map(Into::into),
+        (archives, _) if archives.is_empty() => {}
+        _ => return Err(Error::usage("export archives apart from journals and backups")),
+    }
     let Sources { remains, is_whole, .. } = Sources::read(paths, None, None)?;
     let (ledger, retained_from) = (remains.ledger(), remains.ledger().retained_from());
     let (backlogs, mut older): (Vec<_>, _) = (ledger.backlogs().collect(), BTreeMap::new());

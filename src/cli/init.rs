@@ -81,12 +81,10 @@ enum InitError {
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let loopback = || vec!["127.0.0.1".to_owned(); usize::from(args.servers)];
     let hosts = args.hosts.as_deref().map_or_else(loopback, hosts);
-    let mut set = Vec::new();
-    if args.hosts.is_none() {
-        set.push(("ledger.profile", "laptop"));
-    } else {
-        set.push(("load.test_ids", "true"));
-    }
+    let mut set = match args.hosts {
+        None => vec![("ledger.profile", "laptop"), ("archive.size", "256MiB")],
+        Some(_) => vec![("load.test_ids", "true"), ("archive.size", "100GiB")],
+    };
     let has_journal =
         !args.no_journal && (args.journal || args.production || !hosts.iter().all(|host| is_loopback(host)));
     if args.production {
@@ -104,6 +102,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     // State does not belong in /etc, and servers run by the systemd unit cannot write there.
     if std::path::absolute(&args.dir).is_ok_and(|dir| dir.starts_with("/etc")) {
         set.push(("state_dir", "/var/lib/ordain/state-{id}"));
+    } else if args.hosts.is_none() {
+        // Unlike a server's state, an archive may be copied, moved and put back.
+        set.push(("archive.dir", "archive-{id}"));
     }
     let text = text(&hosts, args.base_port, &set)?;
     let (config, key) = (args.dir.join("ordain.toml"), args.dir.join("cluster.key"));
@@ -134,6 +135,7 @@ fn say_what_follows(args: &Args, config: &Path, has_journal: bool) {
     } else {
         "The journal is off: the order survives a clean stop of all servers, but not a power cut of most. See [journal] in the file."
     });
+    out::note("The archive is on: each server keeps up to seven days of the order on disk. See [archive] in the file.");
     if args.production {
         out::note(format_args!(
             "No client has a right yet. Give each its key and its rights: ordain keygen --config {} --client NAME --write IDS --read IDS --act IDS FILE",

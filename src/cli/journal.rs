@@ -10,16 +10,18 @@ use ordain_journal::{Damage, Found, JournalError};
 use ordain_server::startup::holding::Holding;
 
 use super::backup::file;
+use super::restore::archives::Archives;
 use super::restore::sources::extent;
 use super::{Error, Status, export, out};
 
 const EXAMPLES: &str = "Examples:
   ordain journal check d/state-1
+  ordain journal check d/archive-1
   ordain journal check /var/lib/ordain/journal --json
 
 A torn tail is a last write that a crash interrupted. No vote depended on it, so the journal is still whole. A damaged \
 journal has lost data that was synced. An old copy looks whole, unless it lies in a state directory whose file \
-`lineage` shows its age.
+`lineage` shows its age. Of an archive or a copy of one, it checks every byte, and that no number is missing.
 
 Exit status: 0 whole; 1 damaged, outdated, no journal, or no complete checkpoint; 2 usage, or unreadable; 77 permission.";
 
@@ -35,19 +37,20 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Verify a journal or a backup, and show what it holds; changes nothing
+    /// Verify a journal, a backup or an archive, and show what it holds; changes nothing
     #[command(after_help = EXAMPLES)]
     Check {
-        /// A journal directory, a state directory, a journal that was moved aside, or a backup; - is standard input
+        /// A journal directory, a state directory, a journal that was moved aside, a backup, or an archive or one of its
+        /// files; - is standard input
         dir: PathBuf,
         /// Print one JSON object
         #[arg(long)]
         json: bool,
     },
-    /// Print the transactions, backlogs and registrations of a journal or a backup; changes nothing
+    /// Print the transactions, backlogs and registrations of a journal or a backup, or those of an archive; changes nothing
     #[command(after_help = export::HELP)]
     Export {
-        /// Journal directories, state directories, journals that were moved aside, or backups; - is standard input
+        /// Journal directories, state directories, journals that were moved aside, or backups; or else archives; - is standard input
         #[arg(value_name = "SOURCE", required = true)]
         sources: Vec<PathBuf>,
         /// Print one JSON object a line
@@ -89,6 +92,12 @@ struct Checkpoint {
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     let (dir, json) = match &args.command {
         Command::Export { sources, json } => return export::run(sources, *json),
+        Command::Check { dir, json }
+            if let (archive, others) = Archives::among(std::slice::from_ref(dir))?
+                && others.is_empty() =>
+        {
+            return archive.check(*json).map(Into::into);
+        }
         Command::Check { dir, json } if file::is_file(dir) => return check_backup(dir, *json),
         Command::Check { dir, json } => (dir, json),
     };

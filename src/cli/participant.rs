@@ -18,13 +18,14 @@ use super::target::{Target, number, span};
 use super::{Error, Status, out};
 
 const EXAMPLES: &str = "Examples:
-  ordain participant add 7 --quota 1MiB --config d/ordain.toml
+  ordain participant add 7 --config d/ordain.toml
   ordain participant list --config d/ordain.toml
   ordain participant ack 7 340 --config d/ordain.toml
   ordain participant remove 7 --config d/ordain.toml
 
-The servers keep every transaction that names a registered participant in its backlog, until it is acknowledged. Once \
-the backlog has reached its quota, transactions that name that participant are refused as `backlogged`, and no others. \
+The servers keep every transaction that names a registered participant, until it is acknowledged: in its backlog in \
+memory, and beyond that in their archives. Once those are full, or the backlog has reached a quota, transactions that \
+name that participant are refused as `backlogged`, and no others. \
 The key needs `act.allowed` to acknowledge, and `admin.allowed` to add or remove; both follow `read.allowed` by default.
 
 Exit status: 0 done, also if it was so already; 1 the servers decline, or the participant is not registered; 2 usage; \
@@ -37,7 +38,7 @@ const ADD: &str = "Examples:
   ordain participant add all --cursor audit --after 0 --config d/ordain.toml
 
 Add a participant before its first transaction. Otherwise its backlog begins with as many of its latest retained \
-transactions as fill half the quota. All quotas together must fit `ledger.backlog`.
+transactions as fill half of it. All backlogs together must fit `ledger.backlog`.
 
 Give each replica a named cursor. The backlog is kept for the slowest. Without --cursor, you add the cursor without a name, \
 which must be acknowledged like any other. To change the quota that named cursors share, name any of them.";
@@ -54,7 +55,7 @@ const LIST: &str = "Example:
 With --json, one object a cursor: participant, or null for the whole order; cursor, its name; drop_after_s, or null; \
 acked and last, sequence numbers; transactions and bytes in its backlog; \
 quota_bytes; share of the quota (0.5 is half); full: the next transaction may be refused; age_s of the oldest \
-transaction, by this host's clock, or null.";
+transaction, by this host's clock, or null; archived: the archives keep what the backlog cannot.";
 
 const REMOVE: &str = "Example:
   ordain participant remove 7 --config d/ordain.toml
@@ -75,8 +76,8 @@ enum Command {
     Add {
         #[command(flatten)]
         which: Which,
-        /// The most that its backlog may hold, such as 4MiB [default: its present quota, or a sixteenth of
-        /// ledger.backlog]
+        /// The most that is kept for it, such as 4MiB; or none, to lift that [default: as it is; for a new one, none, or
+        /// without archives a sixteenth of ledger.backlog]
         #[arg(long, value_name = "SIZE", value_parser = quota)]
         quota: Option<u64>,
         /// Start a new cursor after this sequence number [default: at the slowest cursor]
@@ -167,7 +168,10 @@ fn drop_after(text: &str) -> Result<Span, String> {
 }
 
 fn quota(text: &str) -> Result<u64, String> {
-    let allowed = format!("allowed: {} or more (bytes, or with KiB, MiB, GiB)", size(QUOTA_MIN as u64));
+    if text == "none" {
+        return Ok(CursorOptions::NO_QUOTA);
+    }
+    let allowed = format!("allowed: {} or more (bytes, or with KiB, MiB, GiB), or none", size(QUOTA_MIN as u64));
     let bytes = units::read(text, Measure::Size).map_err(|flaw| format!("{flaw}; {allowed}"))?;
     Some(bytes).filter(|bytes| *bytes >= QUOTA_MIN as u64).ok_or(allowed)
 }
@@ -192,13 +196,6 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             let state = registry.add_cursor(id, options)?;
             if after.is_some_and(|after| after != state.acked) {
                 out::note("ordain: the cursor exists already, and keeps its position; to set it back, remove it first");
-            }
-            let is_sibling =
-                |other: &BacklogState| other.cursor != id && other.cursor.participant() == id.participant();
-            if !id.is_named() && registry.cursors().is_ok_and(|all| all.iter().any(is_sibling)) {
-                out::note(
-                    "ordain: besides its named cursors, it has one without a name; remove that if nobody acknowledges it",
-                );
             }
             show(&state)?;
         }
@@ -240,9 +237,13 @@ fn require_name(registry: &mut Registry, id: CursorId) -> Result<(), Error> {
 fn show(state: &BacklogState) -> Result<(), Error> {
     let BacklogState { cursor, acked, bytes, quota, .. } = *state;
     let (from, bytes, quota) = (acked.get() + 1, size(bytes), size(quota));
+    let usage = if state.is_archived {
+        ", in memory and in the archives".to_owned()
+    } else {
+        format!("; {bytes} of {quota} are in use")
+    };
     Ok(out::line(format_args!(
-        "{cursor} is registered: its transactions are kept from sequence number {from} on; {bytes} of {quota} \
-         are in use"
+        "{cursor} is registered: its transactions are kept from sequence number {from} on{usage}"
     ))?)
 }
 

@@ -10,8 +10,10 @@ use base64::engine::general_purpose::STANDARD;
 use ordain_client::connector::Connector;
 use ordain_client::query::{QueryError, Reader, write_place};
 use ordain_client::subscription::{Batch, Position, Subscription, SubscriptionError};
-use ordain_protocol::ledger::ROWS_MAX;
-use ordain_types::{NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, TxId};
+use ordain_hist::time::Time;
+use ordain_os::clock;
+use ordain_server::config::units::{self, Measure};
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, Span, Timestamp, TxId};
 use ordain_wire::records::{Lookup, Page};
 use ordain_wire::transaction::TransactionView;
 
@@ -19,9 +21,6 @@ use super::load::Interrupt;
 use super::target::instance::Expected;
 use super::target::{Target, check_server, number, server_id, span, tx_id};
 use super::{Error, Status, out};
-
-/// The largest `--limit`: more than any server can be configured to retain.
-const LIMIT_MAX: u64 = ROWS_MAX as u64;
 
 /// The longest that `--follow` waits before it looks for an interrupt.
 const WAIT: Span = Span::millis(50);
@@ -31,6 +30,7 @@ const POLL_EVERY: Duration = Duration::from_millis(5);
 const EXAMPLES: &str = "Examples:
   ordain query tx 000102030405060708090a0b0c0d0e0f --config d/ordain.toml
   ordain query participant 7 --from 340 --limit 100 --config d/ordain.toml --json
+  ordain query participant 7 --since 2026-12-26T14:03 --config d/ordain.toml
   ordain query participant 7 --follow --config d/ordain.toml
   ordain query stream --follow --config d/ordain.toml --server 2 --json
 
@@ -91,8 +91,11 @@ enum What {
 
 #[derive(Debug, clap::Args)]
 struct Limit {
+    /// Begin at a time: in UTC, such as 2026-12-26T14:03:20, or so long ago, such as 15min
+    #[arg(long, value_name = "TIME", value_parser = since, conflicts_with = "from")]
+    since: Option<Timestamp>,
     /// Maximum number of records; all if not given
-    #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=LIMIT_MAX))]
+    #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     limit: Option<u64>,
     /// Subscribe: keep printing new records, until interrupted, at the limit, or no server answers for --timeout
     #[arg(long)]
@@ -119,6 +122,18 @@ struct At {
 
 fn first(text: &str) -> Result<u64, String> {
     number(text, 1..=u64::MAX)
+}
+
+/// How a time is written.
+pub(crate) const DATE: &str = "a date and a time in UTC, such as 2026-12-26T14:03:20";
+
+pub(crate) fn date(text: &str) -> Option<Timestamp> {
+    if let Time::At(time) = Time::of_clock(text.trim())? { Some(time) } else { None }
+}
+
+fn since(text: &str) -> Result<Timestamp, String> {
+    let ago = || Some(Timestamp::new(clock::realtime().get().saturating_sub(units::read(text, Measure::Time).ok()?)));
+    date(text).or_else(ago).ok_or_else(|| format!("give {DATE}, or how long ago, such as 15min"))
 }
 
 /// Runs the query and prints the records.
@@ -157,16 +172,27 @@ struct Listing<'a> {
     /// The number to print next; `None` for the oldest retained.
     next: Option<u64>,
     left: u64,
+    since: Option<Timestamp>,
     follows: bool,
     at: &'a At,
 }
 
 impl<'a> Listing<'a> {
     fn new(participant: Option<NodeId>, next: Option<u64>, limit: &Limit, at: &'a At) -> Self {
-        Self { participant, next, left: limit.limit.unwrap_or(u64::MAX), follows: limit.follow, at }
+        Self { participant, next, left: limit.limit.unwrap_or(u64::MAX), since: limit.since, follows: limit.follow, at }
     }
 
     fn run(mut self) -> Result<(), Error> {
+        if let Some(time) = self.since {
+            self.next = Some(match self.at.reader()?.0.bookmark_before(self.participant, time) {
+                Err(QueryError::Gone { from }) => {
+                    return Err(Error::no(format!(
+                        "--since: that time is past retention; the oldest that is left is --from {from}"
+                    )));
+                }
+                found => found?.position().seq.get() + 1,
+            });
+        }
         if !self.follows {
             return self.list(&mut self.at.reader()?.0);
         }

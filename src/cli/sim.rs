@@ -263,6 +263,10 @@ struct Outcome {
     cursors: u64,
     cursor_acks: u64,
     cursors_dropped: u64,
+    with_archives: u64,
+    archive_faults: u64,
+    left_to_archives: u64,
+    late_retries: u64,
     backlogged: u64,
     read: u64,
     read_past_retention: u64,
@@ -382,6 +386,10 @@ fn outcome(report: &Report, seed: u64, ms: u64) -> Outcome {
         cursors: tally.cursors,
         cursor_acks: tally.cursor_acks,
         cursors_dropped: tally.cursors_dropped,
+        with_archives: tally.with_archives,
+        archive_faults: tally.archive_faults,
+        left_to_archives: tally.left_to_archives,
+        late_retries: tally.late_retries,
         backlogged: tally.backlogged,
         read: tally.read,
         read_past_retention: tally.read_past_retention,
@@ -432,7 +440,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
     let Outcome {
         recovery_ms: Recovery { p50, p99, max, .. }, catch_ups, set_asides, slow_syncs, with_slow_disks, ..
     } = outcome;
-    let Outcome { cursors, cursor_acks, cursors_dropped, .. } = outcome;
+    let Outcome { cursors, cursor_acks, cursors_dropped, with_archives, archive_faults, late_retries, .. } = outcome;
     let Outcome { entries_with_data, registrations, acks, backlogged, read, read_past_retention, .. } = outcome;
     let Outcome { calls, places, without_place, undecided, failovers, client_restarts, operator_calls, .. } = outcome;
     let early = match campaign.mode {
@@ -457,6 +465,7 @@ fn text(outcome: &Outcome, campaign: &Campaign) -> String {
          failovers     {failovers:>12}   of clients; {client_restarts} restarts, {operator_calls} calls of registries and readers\n\
          with data     {entries_with_data:>12}   {registrations} changes of participants, {acks} acks, {backlogged} backlogged\n\
          cursors       {cursors:>12}   with names; {cursor_acks} acks, {cursors_dropped} dropped by their rules\n\
+         archives      {with_archives:>12}   schedules; {archive_faults} faults, {late_retries} late retries answered\n\
          read          {read:>12}   by subscribers; {read_past_retention} past retention\n\
          datagrams     {losses:>12}   lost; {duplicated} duplicated, {reordered} reordered\n\
          replays       {replays:>12}   of recorded datagrams; {moves} servers came back at another address\n\

@@ -47,6 +47,8 @@
 //! | I33 | an asker gets the outcome that a rightful responder gave for that very transaction; none for a transaction that the order lacks |
 //! | I35 | the calls of a client that keeps its order get their places in that order, and none passes a failure unless the program has resumed |
 //! | I37 | no majority has its turn for a checkpoint at once |
+//! | I38 | a majority of the archives has synced what a cursor needs and no backlog holds, unless their disks have lost it |
+//! | I39 | an archive holds only transactions of the order, also after a restore or a rollback, and fills its holes |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/internals/protocol.md`. Each scenario passes with all rules, and fails with its
@@ -193,6 +195,10 @@
 //! | S255 | a member follows the order, but gets no stream | `requests::admission` | `scenarios` |
 //! | S256 | the clock error is seconds for a moment, and then a server dies | R-SUSPECT | `scenarios` |
 //! | S257 | a server has the votes for a value that it lacks, and the first voter dies | R-LEARN | `scenarios` |
+//! | S260 | all servers are down for longer than a cursor's timeout | R-DROP | `protocol::ledger` |
+//! | S261 | one archive is ahead of the others | R-ARCHIVED | `mutations` |
+//! | S262 | an archive is full, and a cursor needs its oldest file | R-ARCHIVED | `mutations` |
+//! | S263 | a late retry reaches an archive that has a hole where its first attempt is | R-LATE | `mutations` |
 
 use std::fmt;
 
@@ -455,6 +461,16 @@ pub struct Tally {
     pub cursor_acks: u64,
     /// Cursors that their rules dropped.
     pub cursors_dropped: u64,
+    /// Schedules in which the servers have archives.
+    pub with_archives: u64,
+    /// Transactions that left a backlog because a majority had archived them.
+    pub left_to_archives: u64,
+    /// Retries that got their place from an archive.
+    pub late_retries: u64,
+    /// Archives that were wiped or damaged, or whose disks failed or froze.
+    pub archive_faults: u64,
+    /// Entries that were told to retry, because a full backlog was about to get room.
+    pub backlogs_waited: u64,
     /// Entries refused because a backlog was full.
     pub backlogged: u64,
     /// Transactions that subscribers read.
@@ -524,7 +540,8 @@ impl Tally {
             epochs snapshots restored ended_unrestored given_up catch_ups set_asides recovery_ns instances overloads
             places_in_order out_of_turn resumes
             distances marathons sessions_evicted with_lasting_faults with_releases with_high_numbers settings
-            cursors cursor_acks cursors_dropped
+            cursors cursor_acks cursors_dropped with_archives left_to_archives late_retries archive_faults
+            backlogs_waited
             with_data entries_with_data data_limits registrations acks backlogged read read_past_retention kept_out
             different_memory memory_refused refusals calls places without_place undecided failovers client_restarts
             outcomes lost_tickets

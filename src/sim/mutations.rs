@@ -66,6 +66,9 @@ impl Mutant {
             _ if world.is_slow() => false,
             Self::RemovedRule(RemovedRule::ForbidAdmitted) => world.has_disks(),
             Self::RemovedRule(RemovedRule::KeepForFastest | RemovedRule::DropEarly) => world.has_replicas(),
+            Self::RemovedRule(
+                RemovedRule::TrustOneArchive | RemovedRule::DeleteNeeded | RemovedRule::RetryAcrossHoles,
+            ) => world.has_archives(),
             Self::RemovedRule(RemovedRule::AllocateUnasked) => world.may_lack_memory(),
             Self::RemovedRule(RemovedRule::JumpWithoutBase) => world.lags_under_load(),
             Self::RemovedRule(RemovedRule::KeepStopFile) => world.has_journals_off(),
@@ -110,8 +113,9 @@ impl Mutant {
 /// mutation is about data.
 fn is_caught(mutant: Mutant, faults: Faults, most: usize, check: &str, words: &str) {
     let removes = |rule| mutant == Mutant::RemovedRule(rule);
-    let has_data = matches!(check, "I14" | "I15" | "I16" | "I17" | "I18" | "I22" | "I31" | "I32")
-        || removes(RemovedRule::IgnoreQuota);
+    let has_data = matches!(check, "I14" | "I15" | "I16" | "I17" | "I18" | "I22" | "I31" | "I32" | "I38")
+        || removes(RemovedRule::IgnoreQuota)
+        || removes(RemovedRule::RetryAcrossHoles);
     let has_data = has_data || check == "I33" || mutant == Mutant::Fix(Fix::AskAgain);
     let mode = if removes(RemovedRule::WithholdCorrections) { Mode::Deadline } else { Mode::Quorum };
     let schedules = (0..1_000_000).map(|at| {
@@ -229,6 +233,9 @@ caught! {
     s104_quotas_ignored: IgnoreQuota, All, 100, "assertion", "backlog of participant";
     s190_a_backlog_kept_for_the_fastest_cursor: KeepForFastest, All, 300, "I31", "has not kept";
     s191_a_cursor_dropped_before_its_time: DropEarly, All, 300, "I32", "has dropped";
+    s261_a_backlog_left_to_one_archive: TrustOneArchive, All, 100, "I38", "archives have";
+    s262_files_deleted_that_a_cursor_needs: DeleteNeeded, All, 300, "I38", "archives have";
+    s263_a_late_retry_across_a_hole: RetryAcrossHoles, All, 1_000, "I12", "which has";
     s140_an_offer_in_force_alone: OfferAlone, All, 100, "I17", "are in force";
     s143_allocation_without_asking: AllocateUnasked, All, 300, "I17", "grows";
     s232_checkpoints_before_the_echo: CheckpointUnechoed, All, 200, "I37", "turn";

@@ -1,7 +1,8 @@
 //! How far registered participants lag, in the same terms for the log, `ordain status` and Prometheus.
 //!
 //! **Limits**: a server reports the [`FULLEST`] cursors, so the size of its metrics does not depend on how many
-//! participants are registered. `ordain participant list` shows all.
+//! participants are registered. They include all that a verdict or an alert needs: the whole order if it is near its
+//! quota, the oldest cursor, and a full backlog if there is one. `ordain participant list` shows all.
 use std::time::Duration;
 
 use ordain_protocol::ledger::data::backlog::cells_of;
@@ -41,6 +42,8 @@ pub struct Lag {
     pub full: bool,
     /// The age of the oldest of them; null if there is none.
     pub age_s: Option<f64>,
+    /// Whether archives keep what the backlog cannot. `bytes` and the quota then tell only of memory.
+    pub archived: bool,
 }
 
 fn name<S: Serializer>(cursor: &CursorId, to: S) -> Result<S::Ok, S::Error> {
@@ -75,22 +78,56 @@ fn words(state: &BacklogState, now: Timestamp) -> Words {
     ]
 }
 
+fn share(state: &BacklogState) -> u64 {
+    (state.bytes << 20) / state.quota.max(1)
+}
+
+/// The cursors that matter most, each with its rank.
+#[derive(Default)]
+struct Ranking([Option<(Rank, BacklogState)>; FULLEST]);
+
+/// Whether it stops all, is full, is nearly full; and its share of the quota.
+type Rank = ([bool; 3], u64);
+
+impl Ranking {
+    fn offer(&mut self, state: BacklogState, is_slowest: bool) {
+        let stops_all = is_slowest && state.cursor.participant().is_none() && is_near(state.bytes, state.quota);
+        let is_full = state.quota.saturating_sub(state.bytes) < ROOM_LEAST;
+        let rank = ([stops_all, is_slowest && is_full, is_slowest && is_near(state.bytes, state.quota)], share(&state));
+        if let Some(at) = self.0.iter().position(|other| other.is_none_or(|(other, _)| other < rank)) {
+            self.0[at..].rotate_right(1);
+            self.0[at] = Some((rank, state));
+        }
+    }
+}
+
 /// Publishes how many participants are registered, and the fullest of these cursors, which come by id.
 pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &Order) {
-    let mut fullest: [Option<(u64, BacklogState)>; FULLEST] = [None; FULLEST];
-    let (mut cursors, mut count, mut quotas, mut before) = (0, 0, 0, None);
+    let (mut ranking, mut slowest, mut oldest) = (Ranking::default(), None::<BacklogState>, None::<BacklogState>);
+    let (mut cursors, mut count, mut quotas, mut last_of) = (0, 0, 0, None);
     for state in states {
         let of = state.cursor.participant();
-        if before.replace(of) != Some(of) {
+        match slowest.replace(state) {
+            Some(before) if before.cursor.participant() != of => ranking.offer(before, true),
+            Some(before) if before.acked > state.acked => ranking.offer(before, false),
+            Some(before) => ranking.offer(slowest.replace(before).unwrap_or(state), false),
+            None => {}
+        }
+        if last_of.replace(of) != Some(of) {
             (count, quotas) = (count + u64::from(of.is_some()), quotas + state.quota);
         }
         cursors += 1;
-        let share = (state.bytes << 20) / state.quota.max(1);
-        if let Some(at) = fullest.iter().position(|other| other.is_none_or(|(other, _)| other < share)) {
-            fullest[at..].rotate_right(1);
-            fullest[at] = Some((share, state));
+        if state.oldest.is_some_and(|ts| oldest.is_none_or(|it| it.oldest > Some(ts))) {
+            oldest = Some(state);
         }
     }
+    slowest.into_iter().for_each(|state| ranking.offer(state, true));
+    let mut fullest = ranking.0.map(|it| it.map(|(_, state)| state));
+    if oldest.is_some() && !fullest.contains(&oldest) {
+        fullest[FULLEST - 1] = oldest;
+    }
+    fullest
+        .sort_unstable_by_key(|it| std::cmp::Reverse(it.map(|state| (share(&state), std::cmp::Reverse(state.cursor)))));
     to.cursors.set(cursors);
     to.registered_participants.set(count);
     to.backlog_quotas_bytes.set(quotas);
@@ -103,9 +140,10 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
         &to.backlog_age_ms,
     ];
     for (at, one) in fullest.iter().enumerate() {
-        let words = one.map(|(_, state)| words(&state, now)).unwrap_or_default();
+        let words = one.map(|state| words(&state, now)).unwrap_or_default();
         gauges.iter().zip(words).for_each(|(gauge, word)| gauge[at].set(word));
-        let cursor = one.map(|(_, state)| state.cursor).unwrap_or_default();
+        to.backlog_archived[at].set(one.is_some_and(|state| state.is_archived).into());
+        let cursor = one.map(|state| state.cursor).unwrap_or_default();
         for (gauge, word) in to.backlog_cursor[at * NAME_WORDS..].iter().zip(cursor.padded().as_chunks().0) {
             gauge.set(u64::from_le_bytes(*word));
         }
@@ -116,7 +154,7 @@ impl Lag {
     /// How far a participant is behind at `now`.
     #[must_use]
     pub fn of(state: &BacklogState, now: Timestamp) -> Self {
-        Self::from_words(state.cursor, words(state, now))
+        Self { archived: state.is_archived, ..Self::from_words(state.cursor, words(state, now)) }
     }
 
     /// Its participant as commands name it.
@@ -129,7 +167,7 @@ impl Lag {
         let (share, full) = (real(bytes) / real(quota_bytes), quota_bytes.saturating_sub(bytes) < ROOM_LEAST);
         let age_s = (transactions > 0).then(|| Duration::from_millis(age_ms).as_secs_f64());
         let participant = cursor.participant().map(NodeId::get);
-        Self { participant, cursor, acked, transactions, bytes, quota_bytes, share, full, age_s }
+        Self { participant, cursor, acked, transactions, bytes, quota_bytes, share, full, age_s, archived: false }
     }
 
     /// The fullest backlogs, from a server's gauges by name and element; the fullest comes first.
@@ -145,7 +183,7 @@ impl Lag {
             // The gauges are not read at one instant, so a participant that moves up may show twice.
             let is_new = found.iter().all(|other| other.cursor != cursor);
             if !words.contains(&None) && lag.quota_bytes > 0 && is_new {
-                found.push(lag);
+                found.push(Self { archived: gauge("backlog_archived", at) == Some(1), ..lag });
             }
         }
         found
@@ -158,12 +196,20 @@ impl Lag {
         let lag @ Self { cursor, transactions, quota_bytes, share, full, .. } = *near.next()?;
         let (id, quota) = (lag.sequence(), size(quota_bytes));
         let name = if cursor.is_named() { format!(" --cursor {}", cursor.name()) } else { String::new() };
-        let what = if full {
+        let what = if lag.archived {
+            let state = if full { "is backlogged" } else { "will soon be backlogged" };
+            format!("{cursor} {state}, with {transactions} unacknowledged transactions")
+        } else if full {
             format!("{cursor} is backlogged: {transactions} unacknowledged transactions fill its quota of {quota}")
         } else {
             format!("{cursor} has used {:.0} % of its quota of {quota}", (share * 100.0).floor())
         };
         let more = if near.next().is_some() { ", and others are near theirs" } else { "" };
+        if lag.archived {
+            return Some(format!(
+                "{what}{more}, because the archives of a majority do not take more: see their state, or let it catch up"
+            ));
+        }
         let or_remove = if cursor.is_named() { "; if its reader is gone for good, remove the cursor" } else { "" };
         Some(format!(
             "{what}{more}: let it catch up, or raise the quota with `ordain participant add {id}{name} --quota \

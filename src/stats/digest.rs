@@ -175,6 +175,17 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "out_of_turn"),
     ("order", "differing_participant"),
     ("order", "differing_order"),
+    ("order", "archive_state"),
+    ("order", "archive_in_force"),
+    ("order", "archive_bytes"),
+    ("order", "archive_needed_bytes"),
+    ("order", "archive_limit_bytes"),
+    ("order", "archive_oldest"),
+    ("order", "archive_synced"),
+    ("order", "archive_reach_ns"),
+    ("order", "archive_missing"),
+    ("order", "archive_damaged"),
+    ("order", "backlog_archived"),
 ];
 
 /// Packs the metrics of a running server.

@@ -68,6 +68,7 @@ const LEFT_OUT: &[&str] = &[
     "backlog_quota_bytes",
     "backlog_age_ms",
     "backlog_cursor",
+    "backlog_archived",
 ];
 /// New names for metrics named after D, which Prometheus' own tool mistakes for days.
 const SPELT_OUT: &[(&str, &str)] = &[

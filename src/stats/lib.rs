@@ -60,6 +60,7 @@
 //! **Not here**: what is counted when (the roles), printing (`ordain status`).
 #![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
+pub mod archive;
 pub mod backlogs;
 pub mod cells;
 pub mod clock_probe;

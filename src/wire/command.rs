@@ -11,8 +11,16 @@
 //! | 4 ack | participant | position of its registration | sequence number, cell after it |
 //! | 5 named cursor | 0 | ignored | position at which the cursor (ack) or its backlog (add) was made, cell after the number |
 //! | 6 require | [`Features`] | 0 | 0, 0 |
+//! | 7 archives | 0 | what a majority of them is: 0 off, 1 working, 2 full | 0, 0 |
+//! | 8 archived | participant | 1 for the whole order | 0, 0 |
+//! | 9 placed | 0 | ignored | 0, 0 |
 //!
 //! Kind 5 has data: the payload of the client's [BACKLOG](crate::data::backlog), with id 0.
+//! An ack of a number before its backlog has 2^63 and a timestamp in place of the cell. An add whose start is archived
+//! has that timestamp as its position, and as its cell 2^63 and the order number up to which a majority has archived.
+//! Kinds 8 and 9 have 74 bytes of data, which begin with five words. For kind 8: the position of the backlog's last
+//! change, the number before its start, the number and the cell of its new start, and its oldest timestamp. For kind 9:
+//! the principal, the session (two words), the request number, and the order number.
 //! Kind 6 has flag 19: an older build would skip a command that it does not know, but cannot read past this one.
 //!
 //! Journals store these entries, so every later release must read them.
@@ -25,6 +33,10 @@ use crate::data::cursor::CursorId;
 pub const REGISTERED_MAX: usize = 1_024;
 /// The smallest quota, in bytes.
 pub const QUOTA_MIN: usize = 16 << 10;
+
+/// As a quota, this lifts the one that was given: the archives then keep what does not fit the backlog.
+#[doc(hidden)]
+pub const NO_QUOTA: u64 = u64::MAX;
 
 /// What a client wants changed about a participant, or about one of its cursors.
 ///
@@ -128,6 +140,8 @@ pub struct BacklogState {
     pub cursor: CursorId,
     /// How long it may stand still before a full backlog drops it; `None`: for ever.
     pub drop_after: Option<Span>,
+    /// The archives keep what does not fit, so `bytes` and `quota` tell only of the servers' memory.
+    pub is_archived: bool,
 }
 
 impl BacklogState {
@@ -141,7 +155,8 @@ impl BacklogState {
         quota: u64,
         oldest: Option<Timestamp>,
     ) -> Self {
-        Self { id, acked, last, bytes, quota, oldest, cursor: CursorId::unnamed(Some(id)), drop_after: None }
+        let cursor = CursorId::unnamed(Some(id));
+        Self { id, acked, last, bytes, quota, oldest, cursor, drop_after: None, is_archived: false }
     }
 }
 

@@ -26,7 +26,7 @@
 //! | | [`header`], [`frame`], [`builder`] | replication |
 //! | | [`config`], [`epoch_change`], [`bootstrap`] | configurations, the epoch change, and membership |
 //! | | [`command`] | entries about registered participants |
-//! | | [`snapshot`] | state transfer |
+//! | | [`snapshot`], `archive` | state transfer; what archives hold, and filling their holes |
 //! | | [`anti_replay`], [`path`] | replay protection; path MTU discovery and fragmentation |
 //! | | [`ping`], [`clock`] | detection of slow servers; clock synchronisation |
 //!
@@ -42,6 +42,8 @@ pub mod address_validation;
 pub mod aegis;
 pub mod answer;
 pub mod anti_replay;
+#[doc(hidden)]
+pub mod archive;
 pub mod auth;
 #[doc(hidden)]
 pub mod backup;

@@ -19,7 +19,7 @@
 //! | 46 | RECOVERED | [`Recovered`] | 47 | SET_BACK | [`SetBack`] |
 //! | 96 | PAD | [`super::bulk`] | 28 | SNAP_RANGE | [`SnapRange`] |
 //! | 44, 45 | PING, PONG | [`super::ping`] | 29 | HELD | [`Held`] |
-//! | 52 | PROFILE | [`Profile`] | | | |
+//! | 52 | PROFILE | [`Profile`] | 53, 54, 55 | ARCHIVE, FETCH, FETCHED | `archive` |
 //!
 //! `aux` is zero in all of them. Fields follow each other as in the diagrams, without padding. A **stream** is 8 bytes:
 //! server index `k` u8, three zeros, `g` u32.
@@ -39,6 +39,7 @@
 use ordain_types::{Epoch, FrameNo, ServerId, StreamId, Timestamp};
 
 use super::WireError;
+use super::archive::ArchiveMessage;
 pub use super::bootstrap::{
     Challenge, Exists, Hello, Join, Offer, Pledge, Profile, SETTINGS_MAX, SettingsMismatch, Terms,
 };
@@ -336,6 +337,7 @@ macro_rules! peer_messages {
                     $($plain::KIND => $plain::read(payload).map(Self::$plain),)+
                     Pull::KIND => read_pull(payload).map(Self::Pull),
                     ConfigView::KIND => ConfigView::read(&mut Reader::new(kind, payload)).map(Self::Config),
+                    _ if let Some(read) = ArchiveMessage::read(&raw) => read.map(Self::Archive),
                     _ => match PathMessage::read(&raw) {
                         Some(read) => read.map(Self::Path),
                         None => ClockMessage::read(&raw).map(Self::Clock),
@@ -363,6 +365,8 @@ peer_messages! {
     Clock(ClockMessage),
     /// PROBE, PROBED or PIECE.
     Path(PathMessage<'a>),
+    /// ARCHIVE, FETCH or FETCHED.
+    Archive(ArchiveMessage<'a>),
 }
 
 fn read_pull(payload: &[u8]) -> Result<Pull, WireError> {

@@ -1,6 +1,7 @@
 //! `ordain restore`: begins a successor from what is left of an instance. `docs/operate/recovery.md` is the runbook.
 //!
-//! - `sources` reads journals and backups; `site` finds what else runs and lies here; `outlook` tells the operator.
+//! - `sources` reads journals and backups, and `archives` continues them;
+//!   `site` finds what else runs and lies here; `outlook` tells the operator.
 //! - `install` is the command that gives servers a successor, and `receipts` remembers that; `stopped` changes their files.
 //!
 //! **Why a file in between.** Journals end at different places, and each restore draws a new instance. So there is one
@@ -18,6 +19,7 @@ use ordain_server::startup::holding::{Holding, unfinished, unfinished_path};
 use ordain_server::startup::permissions;
 use ordain_types::{Instance, ServerSet, majority_of};
 
+use self::archives::{Archives, Point};
 use self::install::Install;
 use self::site::{Beyond, Site};
 use self::sources::Sources;
@@ -25,6 +27,7 @@ use super::backup::file::{self, Draft};
 use super::target::{OneServer, instance};
 use super::{Error, Status, out};
 
+pub(super) mod archives;
 pub(super) mod install;
 mod outlook;
 mod receipts;
@@ -34,6 +37,7 @@ pub(super) mod stopped;
 
 const HELP: &str = "Examples:
   ordain restore monday.backup --config d/ordain.toml              says what would be lost; changes nothing
+  ordain restore monday.backup copy-of-archive --to 2026-12-26T14:03 --config d/ordain.toml --yes 00c0ffee00c0ffee
   ordain restore d/state-1 --config d/ordain.toml --yes 00c0ffee00c0ffee
   ordain restore d/state-* --config d/ordain.toml --lossless --yes 00c0ffee00c0ffee      to resize
 
@@ -41,7 +45,7 @@ With servers on several hosts, restore once, copy the file, and install it on ea
   ordain restore monday.backup --yes 00c0ffee00c0ffee --out successor
   ordain install-successor successor --id 2
 
-A successor is a new instance that continues its parent from a cut: the last number of the newest source. It has the servers \
+A successor is a new instance that continues its parent from a cut: the last number of the newest source. A copy of an archive takes that on, to its end or to --to. It has the servers \
 of the configuration, however many the parent had. It keeps numbers, sequences, remembered ids, registrations, backlogs and \
 revocations. A client that has got beyond the cut gets an error that names it.
 
@@ -71,7 +75,7 @@ impl Confirmed {
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(super) struct Args {
-    /// Backups, state directories or journals of the parent, of which the newest counts; - is standard input
+    /// Backups, state directories or journals of the parent, of which the newest counts, and copies of its archives; - is standard input
     #[arg(value_name = "SOURCE", required = true)]
     sources: Vec<PathBuf>,
     #[command(flatten)]
@@ -81,6 +85,9 @@ pub(super) struct Args {
     /// Lose nothing, or fail. You assert that the sources are the journals that a majority left when it last ran
     #[arg(long)]
     lossless: bool,
+    /// End with this order number, or with the last transaction at or before this time in UTC [default: the end]
+    #[arg(long, value_name = "NUMBER|TIME", value_parser = Point::parse, conflicts_with = "lossless")]
+    to: Option<Point>,
     /// Only write the file of the successor, to install on each host; - is standard output
     #[arg(long, value_name = "FILE", conflicts_with = "id")]
     out: Option<PathBuf>,
@@ -98,9 +105,9 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     if let Some((_, path)) = begun.find(|(of, path)| !restore.yes.contains(of) && !is_source(path)) {
         return restore.finish(&path).map(|()| Status::Done.into());
     }
-    let sources = Sources::read(&args.sources, Some(&site.config), None)?;
+    let (sources, archives) = restore.read(None)?;
     match sources.headers.iter().find(|it| it.parent != Instance::NONE && !restore.yes.contains(&it.instance)) {
-        None => restore.begin(sources, holdings)?,
+        None => restore.begin(sources, &archives, holdings)?,
         Some(header) if args.sources.len() == 1 && args.out.is_none() => {
             restore.install(header, &args.sources[0]).run(sources.remains)?;
         }
@@ -141,6 +148,26 @@ struct Restore<'a> {
 }
 
 impl Restore<'_> {
+    fn read(&self, only: Option<Instance>) -> Result<(Sources, Archives), Error> {
+        let (mut archives, others) = Archives::among(&self.args.sources)?;
+        if others.is_empty() {
+            return Err(unchanged(
+                Status::Usage,
+                "an archive has no cursors and not all sequences; give a backup too, however old",
+            ));
+        } else if self.args.lossless && !archives.is_empty() {
+            return Err(unchanged(
+                Status::Usage,
+                "--lossless takes only journals: an archive may lack the last transactions",
+            ));
+        }
+        let mut sources = Sources::read(&others, Some(&self.site.config), only)?;
+        if archives.continue_to(&mut sources.remains, self.args.to)? {
+            sources.newest = "the archive".into();
+        }
+        Ok((sources, archives))
+    }
+
     fn install<'a>(&'a self, header: &'a Header, file: &'a Path) -> Install<'a> {
         Install { site: self.site, server: &self.args.server, yes: self.yes, header, file }
     }
@@ -160,8 +187,8 @@ impl Restore<'_> {
         let (header, own) = file::read(path)?;
         let (cut, instance) = (own.ledger().ancestry().parent().unwrap_or_default(), header.instance);
         let is_newer = || {
-            let sources = Sources::read(&self.args.sources, Some(&self.site.config), Some(header.parent));
-            sources.is_ok_and(|sources| sources.remains.ledger().last_order() > cut.order)
+            let last = self.read(Some(header.parent)).map(|(sources, _)| sources.remains.ledger().last_order());
+            last.is_ok_and(|last| last > cut.order || (self.args.to.is_some() && last != cut.order))
         };
         let is_same =
             self.yes.contains(&header.parent) && self.args.out.is_none() && self.args.lossless == cut.is_lossless;
@@ -180,7 +207,7 @@ impl Restore<'_> {
         Ok(out::line(begun(instance, cut))?)
     }
 
-    fn begin(&self, sources: Sources, holdings: Vec<Holding>) -> Result<(), Error> {
+    fn begin(&self, sources: Sources, archives: &Archives, holdings: Vec<Holding>) -> Result<(), Error> {
         let (args, site, parent) = (self.args, self.site, sources.remains.instance());
         self.check_parent(&sources.remains, &holdings)?;
         self.check_lossless(&sources.remains)?;
@@ -201,7 +228,12 @@ impl Restore<'_> {
             Successor::in_place_of(&beyond.branches, remains, instance, site.servers(), args.lossless)
                 .expect("it was checked")
         };
-        let Some(out) = &args.out else { return self.install_here(&header, successor) };
+        let Some(out) = &args.out else { return self.install_here(&header, archives, successor) };
+        if !archives.is_empty() {
+            out::note(
+                "ordain: before the servers start, also copy the archive's files into archive.dir of at least one",
+            );
+        }
         let (begun, command) = (save(&successor(), &header, out)?, self.command(out));
         file::report(
             out,
@@ -209,12 +241,28 @@ impl Restore<'_> {
         )
     }
 
-    fn install_here(&self, header: &Header, successor: impl FnOnce() -> Successor) -> Result<(), Error> {
+    fn install_here(
+        &self,
+        header: &Header,
+        archives: &Archives,
+        successor: impl FnOnce() -> Successor,
+    ) -> Result<(), Error> {
         let dir = self.site.config.state_dir(Default::default());
         let file = unfinished_path(&dir, header.instance);
         let install = self.install(header, &file);
         let stopped = install.lock()?;
         let (steps, successor) = (install.plan(&stopped, &[], &[])?, successor());
+        let config = &self.site.config;
+        for id in ServerSet::all(self.site.servers()).filter(|_| !archives.is_empty()) {
+            let dir = config.archive_dir(id);
+            if config.settings().archive.size > 0 {
+                archives.copy_into(&dir).map_err(|cause| Error::file("archive.dir", &dir, &cause))?;
+            } else {
+                out::warning(format_args!(
+                    "ordain: warning: server {id} has no archive (archive.size), so it keeps only what its memory holds"
+                ));
+            }
+        }
         permissions::make_dir(&dir).map_err(|cause| Error::file("state_dir", &dir, &cause))?;
         let begun = save(&successor, header, &file)?;
         let unfinished = |error: Error| Error::new(error.status(), format!("{error}. Then repeat this command"));

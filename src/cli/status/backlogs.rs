@@ -81,19 +81,14 @@ pub(crate) fn table(lags: &[Lag]) -> String {
             + "\n"
     };
     let row = |lag: &Lag| {
-        let used = if lag.full { "full".to_owned() } else { format!("{:.0} %", (lag.share * 100.0).floor()) };
+        let (quota, used) = match (lag.archived, lag.full) {
+            (true, false) => ("archive".to_owned(), "-".to_owned()),
+            (_, true) => (size(lag.quota_bytes), "full".to_owned()),
+            (false, false) => (size(lag.quota_bytes), format!("{:.0} %", (lag.share * 100.0).floor())),
+        };
         let [acked, behind] = [lag.acked, lag.transactions].map(|number| number.to_string());
         let age = or_dash(lag.age_s.map(|seconds| long(seconds * 1e3)));
-        line([
-            lag.sequence(),
-            acked,
-            behind,
-            size(lag.bytes),
-            size(lag.quota_bytes),
-            used,
-            age,
-            lag.cursor.name().to_owned(),
-        ])
+        line([lag.sequence(), acked, behind, size(lag.bytes), quota, used, age, lag.cursor.name().to_owned()])
     };
     let cursor = if lags.iter().any(|lag| lag.cursor.is_named()) { "cursor" } else { "" };
     let headings = ["participant", "acknowledged", "behind", "backlog", "quota", "used", "oldest", cursor];

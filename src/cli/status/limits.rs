@@ -2,6 +2,7 @@
 //!
 //! **Not here**: which limits these are, and what is near ([`ordain_stats::warnings`]).
 use ordain_stats::warnings::{LIMITS, Limit};
+use ordain_wire::archive::Health;
 
 use super::condition::is_live;
 use super::report::Report;
@@ -19,6 +20,8 @@ pub(super) fn warnings(servers: &[Report]) -> Vec<String> {
     let near = |of: &Limit| {
         live().filter_map(|server| server.limits.get(of.name)).find_map(|it| of.warning((it.used, it.limit)))
     };
-    let retention = live().find_map(|server| server.retention.as_ref()?.warning());
+    // An archive answers the retries that come later.
+    let without_archive = live().filter(|server| server.archive.is_none_or(|it| it.health == Health::Off));
+    let retention = without_archive.filter_map(|server| server.retention.as_ref()?.warning()).take(1);
     LIMITS.iter().filter_map(near).chain(retention).collect()
 }

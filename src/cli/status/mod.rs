@@ -8,7 +8,7 @@
 //! |---|---|
 //! | collect | `collect`, from stats files (`background`) or over the network (`remote`); `other_instances` |
 //! | compute the fields | [`report`], [`fields`], `units` |
-//! | say what they mean | `condition`, `backlogs`, `journal`, [`keys`], `limits` |
+//! | say what they mean | `condition`, `archive`, `backlogs`, `journal`, [`keys`], `limits` |
 //! | judge the cluster's health | [`verdict`] |
 //! | print | `summary` for the cluster, `table` for one server |
 use std::process::ExitCode;
@@ -19,6 +19,7 @@ use serde_json::json;
 
 use super::{Error, Status, out};
 
+mod archive;
 mod background;
 pub(super) mod backlogs;
 mod collect;
@@ -125,6 +126,11 @@ unknown:
   backlogs       how many participants are registered; their quotas_bytes of
                  limit_bytes; fullest: at most eight, with the fields of
                  `ordain participant list --json`
+  archive        state: off; working; full; failed; waiting: for its disk.
+                 in_force: a majority has one, so backlogs need no quota; bytes
+                 of limit_bytes; needed_bytes: for cursors; oldest and synced:
+                 order numbers; reach_s: the age of the oldest; missing: numbers
+                 in between; lacks_needed: by a cursor; damaged: files found
   journal        state: off; synced; rewriting: it has no whole checkpoint yet;
                  stalled: a sync takes over a second; failed: until a restart.
                  survives_power_cut: of all servers, judged by members; durable:
@@ -221,6 +227,7 @@ pub(super) fn plain(seen: &ServerReports, details: bool) -> String {
     let overview = |servers| {
         summary::cluster(servers)
             + &journal::lines(servers)
+            + &archive::lines(servers)
             + &backlogs::lines(servers)
             + &keys::lines(servers)
             + encryption::line(servers)

@@ -8,7 +8,7 @@ use ordain_server::config::as_written;
 use super::report::{Latency, Report, STAGES};
 use super::units::{long, micros, or_dash};
 use super::verdict::Absence;
-use super::{backlogs, journal, limits};
+use super::{archive, backlogs, journal, limits};
 
 /// A server's page.
 pub(super) fn of(report: &Report) -> String {
@@ -77,6 +77,7 @@ fn head(report: &Report, page: &mut Page) {
     }
     backlogs::details(report).iter().for_each(|line| page.line(format_args!("  data       {line}")));
     journal::details(report).iter().for_each(|line| page.line(format_args!("  journal    {line}")));
+    report.archive.iter().for_each(|it| page.line(format_args!("  archive    {}", archive::words(it))));
     limits::lines(report).for_each(|line| page.line(format_args!("  in use     {line}")));
     settings(report, page);
     report.encryption.iter().for_each(|setting| page.line(format_args!("  encryption {setting}")));

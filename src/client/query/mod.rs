@@ -8,6 +8,7 @@
 //! | `registry` | [`Registry`]: adds, lists and removes registered participants |
 //! | [`pages`] | joins pages into records |
 //! | `with_data` | [`Reader::read`]: the same, with the transactions' data |
+//! | `by_time` | [`Reader::bookmark_before`]: where to start reading at a time |
 //! | `backup` | a snapshot of a server's whole ledger |
 //! | `link` | the socket, authentication and address validation |
 //! | `instances` | which instance to trust |
@@ -34,6 +35,7 @@ use super::connector::Connector;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod backup;
+mod by_time;
 mod instances;
 pub(super) mod link;
 pub mod pages;

@@ -10,7 +10,7 @@ use std::fmt;
 
 use ordain_os::{clock, poll};
 use ordain_types::{Instance, NodeId, ParticipantSeq, ServerSet, Span, majority_of};
-use ordain_wire::command::{BacklogState, Change, Declined, QUOTA_MIN, REGISTERED_MAX};
+use ordain_wire::command::{BacklogState, Change, Declined, NO_QUOTA, QUOTA_MIN, REGISTERED_MAX};
 use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead, BacklogsView};
 use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
 use ordain_wire::snapshot::CELL;
@@ -70,6 +70,8 @@ pub enum RegistryError {
     Unnamed,
     /// For a cursor of the whole order, this principal needs its right for all participants.
     OrderForbidden,
+    /// Only archives can take the place of a quota, and no majority of the servers has one.
+    NoArchive,
 }
 
 impl fmt::Display for RegistryError {
@@ -136,6 +138,9 @@ impl fmt::Display for RegistryError {
                 "for a cursor of the whole order, this principal needs `all` in `admin.allowed` to add or remove it, and \
                  in `act.allowed` to acknowledge"
             ),
+            Self::NoArchive => {
+                write!(f, "a quota can be lifted only if a majority of the servers has an archive: set archive.size")
+            }
             Self::Query(error) => write!(f, "{error}"),
         }
     }
@@ -161,12 +166,15 @@ pub struct CursorOptions {
     /// The quota in bytes, as for [`Registry::add`]. A participant's cursors share it.
     pub quota: Option<u64>,
     /// Lets a full backlog drop the cursor instead of refusing a transaction, if it has been behind for this long without
-    /// moving, and another cursor of its participant holds at most half the quota. One of the whole order needs no other.
+    /// moving, and another cursor of its participant keeps up. Full archives do the same. One of the whole order needs no other.
     /// Zero stands for never, which is the default of a new cursor.
     pub drop_after: Option<Span>,
 }
 
 impl CursorOptions {
+    /// As the quota, this lifts one that was given, so that the archives keep whatever the backlog cannot.
+    pub const NO_QUOTA: u64 = NO_QUOTA;
+
     /// Sets the start.
     #[must_use]
     pub const fn with_after(self, seq: ParticipantSeq) -> Self {
@@ -206,8 +214,9 @@ impl Reply {
 
 /// Registers participants with the servers, which then keep their transactions until they are acknowledged.
 ///
-/// A registered participant can stay away for any time and miss nothing. Once its backlog has reached its quota,
-/// transactions that name it are refused as `backlogged`. Registrations are part of the order, so they last as long as
+/// A registered participant can stay away for any time and miss nothing: the servers' archives keep what their memory
+/// cannot. Once those are full, or its backlog has reached a quota, transactions that name it are refused as
+/// `backlogged`. Registrations are part of the order, so they last as long as
 /// the instance. Every call blocks until it is in force, and is safe to repeat after an error. The principal needs
 /// `act.allowed` to acknowledge, and `admin.allowed` to add or remove; both follow `read.allowed` by default.
 /// `docs/operate/operating.md` is the guide.
@@ -218,9 +227,9 @@ impl Reply {
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let servers = vec!["10.0.0.1:7101".parse()?, "10.0.0.2:7101".parse()?, "10.0.0.3:7101".parse()?];
 /// let mut registry = Registry::open(Cluster::new(servers, &Identity::read("shard-12.key".as_ref())?))?;
-/// registry.add(NodeId::new(12), Some(16 << 20))?;
+/// registry.add(NodeId::new(12), None)?;
 /// for state in registry.list()? {
-///     println!("participant {} holds {} of {} bytes", state.id, state.bytes, state.quota);
+///     println!("participant {} has acknowledged {} of {}", state.id, state.acked, state.last);
 /// }
 /// # Ok(())
 /// # }
@@ -255,8 +264,9 @@ impl Registry {
         self.reader.instance
     }
 
-    /// Registers a participant, or changes its quota, in bytes, which is rounded up to a multiple of 64. Without one,
-    /// a new participant gets a sixteenth of `ledger.backlog`, and a registered one keeps its own.
+    /// Registers a participant, or changes its quota. A quota limits what is kept for it, in bytes, and is rounded up to
+    /// a multiple of 64. Without one, a registered participant stays as it is, and a new one is limited only by the
+    /// archives; if the servers have none, by a sixteenth of `ledger.backlog`.
     ///
     /// The backlog begins with as many of the participant's latest retained transactions as fill half the quota. Those
     /// up to [`BacklogState::acked`] are not kept, so register a participant before its first transaction.
@@ -288,9 +298,10 @@ impl Registry {
                 Change::Add { quota, seen }
             }
         };
-        let shown = self.ask(id, Action::Show)?;
+        let shown = self.show(id, "this adds one without a name, which must be acknowledged too")?;
         let is_granted = |state: &BacklogState| {
-            bytes.is_none_or(|bytes| bytes.div_ceil(CELL as u64) == state.quota / CELL as u64)
+            let is_capped = |bytes: u64| bytes.div_ceil(CELL as u64) == state.quota / CELL as u64 && !state.is_archived;
+            bytes.is_none_or(|bytes| if bytes == NO_QUOTA { state.is_archived } else { is_capped(bytes) })
                 && drop_after.is_none_or(|span| span == state.drop_after.unwrap_or_default())
         };
         self.change(id, shown, add, |state| state.filter(is_granted))
@@ -310,7 +321,7 @@ impl Registry {
     /// # Errors
     /// As [`Registry::ack`].
     pub fn ack_cursor(&mut self, id: CursorId, seq: ParticipantSeq) -> Result<BacklogState, RegistryError> {
-        let shown = self.ask(id, Action::Show)?;
+        let shown = self.show(id, "name the one to acknowledge")?;
         self.change(id, shown, |_| Change::Ack { seq }, |state| state.filter(|state| state.acked >= seq))
     }
 
@@ -327,7 +338,7 @@ impl Registry {
     /// # Errors
     /// As [`Registry::remove`].
     pub fn remove_cursor(&mut self, id: CursorId) -> Result<(), RegistryError> {
-        let shown = self.ask(id, Action::Show)?;
+        let shown = self.show(id, "name the one to remove")?;
         if shown.states.is_empty() {
             return Err(missing(id));
         }
@@ -404,6 +415,14 @@ impl Registry {
                 Some(Declined::NotRegistered) => return Err(missing(id)),
                 Some(Declined::Unsupported) => return Err(RegistryError::Unsupported),
                 Some(Declined::TooMany) => return Err(RegistryError::TooMany),
+                Some(Declined::NoMemory)
+                    if matches!(
+                        change,
+                        Change::Add { quota: NO_QUOTA, .. } | Change::AddCursor { quota: NO_QUOTA, .. }
+                    ) && (state.is_some() || reply.head.default_quota <= reply.head.free_quota) =>
+                {
+                    return Err(RegistryError::NoArchive);
+                }
                 Some(Declined::NoMemory) => {
                     return Err(RegistryError::NoMemory { most: reply.head.free_quota + quota });
                 }
@@ -421,6 +440,15 @@ impl Registry {
             pause = sum(pause, pause).clamp(BACKOFF.0, BACKOFF.1);
             reply = self.ask(id, Action::Change(change))?;
         }
+    }
+
+    /// The first step of a change. It warns if a cursor's name seems to be left out.
+    fn show(&mut self, id: CursorId, advice: &str) -> Result<Reply, RegistryError> {
+        let shown = self.ask(id, Action::Show)?;
+        if shown.head.default_quota == 0 {
+            self.reader.connector.warnings.say(format_args!("{id} has only named cursors: {advice}"));
+        }
+        Ok(shown)
     }
 
     fn ask(&mut self, id: CursorId, action: Action) -> Result<Reply, RegistryError> {

@@ -41,6 +41,9 @@ pub(super) struct Acks {
     is_forbidden: bool,
     /// The cursor has a name, and does not exist.
     is_missing: bool,
+    /// The cursor has none, and its participant has only named ones. The caller was told so.
+    lacks_name: bool,
+    is_warned: bool,
     is_urgent: bool,
     has_backlog: bool,
     /// The highest number whose refusal the caller was told.
@@ -94,6 +97,11 @@ impl Acks {
         self.is_refused() && std::mem::replace(&mut self.reported, self.sent) < self.sent
     }
 
+    /// Whether acknowledgements have just turned out to move nothing, since the subscription names no cursor.
+    pub(super) fn take_lack_of_name(&mut self) -> bool {
+        self.lacks_name && !std::mem::replace(&mut self.is_warned, true)
+    }
+
     pub(super) fn raise(&mut self, seq: ParticipantSeq) {
         if can_exist(self.cursor) {
             self.wanted = self.wanted.max(seq);
@@ -145,6 +153,7 @@ impl Acks {
         let is_absent = is_to_ack && reply.head.declined == Some(Declined::NotRegistered);
         (self.is_unregistered, self.is_missing) =
             (is_absent && !self.cursor.is_named(), is_absent && self.cursor.is_named());
+        self.lacks_name = self.is_unregistered && reply.head.default_quota == 0;
         self.is_forbidden = is_to_ack && reply.head.declined == Some(Declined::Forbidden);
         self.show_at = asked_at.map(|at| at.plus(RECHECK_EVERY)).or(self.show_at);
         self.has_backlog = reply.states().next().is_some();

@@ -285,7 +285,7 @@ impl Subscription {
         self.machine.check_history().and(Err(SubscriptionError::Unconfirmed { seq }))
     }
 
-    fn warn(&self, error: &SubscriptionError) {
+    fn warn(&self, error: impl std::fmt::Display) {
         let (sequence, Cluster { name, servers, .. }) = (self.machine.acks.cursor, &self.link.cluster);
         self.warnings.say(format_args!("{error} ({sequence}, principal {name}, servers {servers:?})"));
     }
@@ -349,8 +349,11 @@ impl Subscription {
             Heard::Nothing => {}
         })?;
         self.silence_returned = self.silence_returned.min(self.machine.unserved());
+        if self.machine.acks.take_lack_of_name() {
+            self.warn("acknowledgements move nothing, since the participant has only named cursors: subscribe with the name of this replica's");
+        }
         if self.warnings.is_due(self.machine.unserved()) {
-            self.warn(&self.machine.why_unserved());
+            self.warn(self.machine.why_unserved());
         }
         Ok(now)
     }
@@ -382,7 +385,7 @@ impl AsFd for Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         if let Err(error) = self.finish(DROP_WAIT) {
-            self.warn(&error);
+            self.warn(error);
         }
     }
 }

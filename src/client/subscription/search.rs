@@ -148,7 +148,11 @@ impl Search {
         let said = || self.obstacles.iter().flatten().copied().filter(is_current);
         let is_agreed =
             |one: &Obstacle| said().filter(|other| one.agrees(*other)).count() >= majority_of(self.servers.len());
-        said().filter(is_agreed).max().filter(|obstacle| match obstacle {
+        // What one server still has is not gone.
+        let least_gone = said().filter(|said| matches!(said, Obstacle::Gone(_))).min();
+        let agreed = said().filter(is_agreed).max();
+        least_gone.filter(|gone| agreed.is_some_and(|it| it.agrees(*gone))).or(agreed).filter(|obstacle| match obstacle
+        {
             Obstacle::Behind(_) => self.is_majority_behind_since(ROUNDS_TO_CATCH_UP),
             _ => self.rounds >= ROUNDS_FOR_SILENT || said().count() == self.servers.len(),
         })
@@ -170,7 +174,7 @@ mod tests {
         let mut search = Search::new(all, ServerId::default(), now);
         (0..ROUNDS_FOR_SILENT).for_each(|_| search.probe(now, all, true));
         all.into_iter().zip([17, 20]).for_each(|(server, from)| search.record(server, Some(Obstacle::Gone(from))));
-        assert_eq!([16, 17, 52].map(|next| search.verdict(next)), [Some(Obstacle::Gone(20)), None, None]);
+        assert_eq!([16, 17, 52].map(|next| search.verdict(next)), [Some(Obstacle::Gone(17)), None, None]);
     }
 
     #[test]

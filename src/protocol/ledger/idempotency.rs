@@ -45,8 +45,15 @@ impl Ledger {
     }
 
     /// Whether a transaction id is remembered, with its record or without.
-    pub(crate) fn has_id(&self, tx: TxId) -> bool {
+    #[must_use]
+    pub fn has_id(&self, tx: TxId) -> bool {
         self.records.find(tx).is_some()
+    }
+
+    /// Whether the ledger can tell that a transaction has no place after this number.
+    #[must_use]
+    pub fn is_unknown_since(&self, tx: TxId, since: OrderNo) -> bool {
+        since.next() >= self.ids_from() && !self.has_id(tx)
     }
 
     /// The oldest number whose transaction id is remembered; one past [`Ledger::last_order`] if none is.

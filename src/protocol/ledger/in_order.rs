@@ -5,7 +5,7 @@
 //! **Why no larger window.** Within a chain, all requests below the highest have a place, which their ids find.
 //! **Not here**: keeping hopeless requests out of the order (`requests::admission`), and sending them again (the client).
 
-use ordain_types::{Participants, Principal, RequestNo, SessionId, TxId};
+use ordain_types::{OrderNo, Participants, Principal, RequestNo, SessionId, TxId};
 use ordain_wire::Features;
 
 use super::sessions::RequestOutcome;
@@ -30,6 +30,17 @@ impl Ledger {
     #[inline(never)]
     fn is_answered(&self, row: u32, request: RequestNo) -> bool {
         matches!(self.sessions.recall(row, request), RequestOutcome::Answered(_))
+    }
+
+    /// R-LATE: a request has a place that only the archives still know.
+    pub(super) fn note_place(&mut self, principal: Principal, session: SessionId, request: RequestNo, order: OrderNo) {
+        if (1..=self.last_order().get()).contains(&order.get())
+            && let Ok(row) = self.sessions.enter(principal, session, self.time, self.counters.delivered)
+            && self.sessions.is_new(row, request)
+            && !self.is_out_of_turn(row, request)
+        {
+            self.sessions.remember(row, request, RequestOutcome::Answered(order));
+        }
     }
 
     /// Whether a session remembers a place for this request.

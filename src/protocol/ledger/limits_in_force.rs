@@ -94,6 +94,9 @@ impl Ledger {
         assert!(ts >= self.time, "delivered {ts} after {}", self.time);
         (self.time, self.required) = (ts, self.required.with(features));
         self.counters.delivered += 1;
+        if features.has(Features::AFTER_8CEFF1D) && !self.data.is_extended {
+            self.data.extend(ts, self.counters.delivered);
+        }
     }
 
     pub(super) fn apply(&mut self, limits: Limits) {

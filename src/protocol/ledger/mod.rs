@@ -19,6 +19,7 @@
 //!    is `window_exceeded`. The session remembers each of these outcomes.
 //! 5. Participants: each registered one must have room in its backlog, and all new ones must fit the table and the
 //!    principal's share (`quota`). Else `participants_full`, remembered; for a backlog, with the cause `backlogged`.
+//!    A backlog that is about to get room gives `overloaded`, which is not remembered.
 //! 6. The entry gets the next order number, and the next sequence number of each participant. Its data is retained,
 //!    and it is copied into the backlogs.
 //!
@@ -36,7 +37,7 @@
 //!
 //! | files | what they hold |
 //! |---|---|
-//! | `state` | the [`Ledger`], and the steps above; `state::run` takes the first three once for a run |
+//! | `state` | the [`Ledger`], and the steps above; `state::run` takes the first three once for a run; `state::replay` is for restores |
 //! | `sessions`, `session_tombstones` | the outcomes of each session's requests; the sessions that clients have ended |
 //! | `records`, `tx_index`, `simd` | the retained records, and their index by transaction id |
 //! | `participants`, `quota` | each participant's sequence; how many ids each principal has introduced |
@@ -69,7 +70,8 @@ mod speculation;
 mod state;
 mod tx_index;
 
-pub use data::commands::Command;
+pub use data::archived::Filling;
+pub use data::commands::{Command, InArchive};
 pub use data::limits::DataLimits;
 pub(crate) use hash::Format;
 pub use history::Seen;
@@ -77,7 +79,7 @@ pub use limits::{CREATED_AHEAD_MAX, Limits, LimitsError, ROWS_MAX};
 pub use ordain_types::{Participants, ParticipantsError, ParticipantsIter};
 /// A delivered request, in the form in which a stream stores it.
 pub use ordain_wire::frame::EntryView as Entry;
-pub use queries::{Filled, PAGE_RECORDS_MAX};
+pub use queries::{Filled, PAGE_RECORDS_MAX, put_record};
 pub use records::{History, Part, Record, RecordParts};
 pub use snapshot::{Overtaken, Snapshot, SnapshotError, SnapshotLoader};
 pub use speculation::{Prediction, Speculation};

@@ -70,7 +70,7 @@ enum Found<'a> {
 }
 
 /// Puts a record into a page from its part `first` on. Returns the part to go on with, unless it is whole.
-fn put(page: &mut RecordsWriter<'_>, record: &impl RecordSource, first: u8) -> Option<u8> {
+pub fn put_record(page: &mut RecordsWriter<'_>, record: &impl RecordSource, first: u8) -> Option<u8> {
     let total = record.total();
     // Start over if the record has fewer parts than the client has already read. Those must have come from another
     // ledger.
@@ -93,10 +93,10 @@ impl Ledger {
         let (at, looked) = self.scan(lookup, usize::from(limit).min(page.records_max()), |found, is_asked| {
             let first = if is_asked { part } else { 0 };
             cut = match found {
-                Found::Retained(record) => put(&mut page, &record, first),
+                Found::Retained(record) => put_record(&mut page, &record, first),
                 Found::Kept(bytes) => {
                     let view = TransactionView::split(bytes).ok().flatten();
-                    view.map_or(Some(0), |(transaction, _)| put(&mut page, &transaction, first))
+                    view.map_or(Some(0), |(transaction, _)| put_record(&mut page, &transaction, first))
                 }
             };
             cut.is_none()
@@ -196,6 +196,20 @@ impl Ledger {
             next += 1;
         }
         next
+    }
+
+    /// Whether the first transaction of a lookup has its place, and is neither retained nor in a backlog. For an id,
+    /// whether it may have.
+    #[must_use]
+    pub fn is_past_retention(&self, lookup: Lookup) -> bool {
+        let (of, number) = match lookup {
+            Lookup::Tx(tx) => return self.retained_from().get() > 1 && self.by_tx(tx).is_none(),
+            Lookup::Participant(id, seq) => (Some(id), seq.get().max(1)),
+            Lookup::Order(order) => (None, order.get().max(1)),
+        };
+        self.data.backlogs.get(of).is_none_or(|backlog| number <= backlog.row.gone.seq)
+            && number <= self.last_of(of)
+            && self.order_at(of, number).is_none_or(|order| order < self.retained_from())
     }
 
     /// The last number of a participant's sequence, or of the whole order.

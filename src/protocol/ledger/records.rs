@@ -637,7 +637,8 @@ impl<'a> Record<'a> {
     }
 
     /// The whole transaction, as readers get it.
-    pub(super) fn encode<'b>(&self, buf: &'b mut [u8; TRANSACTION_MAX]) -> &'b [u8] {
+    #[inline]
+    pub fn encode<'b>(&self, buf: &'b mut [u8; TRANSACTION_MAX]) -> &'b [u8] {
         let (sender, data) = self.records.data.get(self.row.data).unwrap_or_default();
         let parts = self.parts().map(|part| (part.id, part.seq));
         transaction::write(buf, (self.order, self.row.ts, self.row.tx), parts, sender, data)

@@ -37,6 +37,7 @@ use super::state::{Counters, INITIAL_HASH, Ledger, hash_slot};
 
 /// A session takes two rows: its fields with the first half of its window, then the second half.
 const SESSION_ROWS: u64 = 2;
+const NO_CURSOR: SnapshotError = SnapshotError::DoesNotFit("cursor");
 /// Rows that a record may need.
 const RECORD_ROWS: u64 = PARTICIPANTS_MAX.div_ceil(PIECE_PARTS) as u64;
 
@@ -451,14 +452,16 @@ impl SnapshotLoader {
             Row::Backlog(row) => self.data.backlog(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
             Row::Cells(row) => self.data.cells(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
             Row::Cursors(count, dropped) => self.data.cursors(ledger, *count, *dropped).ok_or(SnapshotError::OutOfTurn),
-            Row::Cursor(row) => self.data.cursor(ledger, row).ok_or(SnapshotError::DoesNotFit("cursor")),
+            Row::Cursor(row) => self.data.cursor(ledger, row, None).ok_or(NO_CURSOR),
+            Row::LongCursor((row, cap)) => self.data.cursor(ledger, row, Some(*cap)).ok_or(NO_CURSOR),
+            Row::Service(row) => self.data.service(ledger, row).ok_or(SnapshotError::OutOfTurn),
             Row::Ancestry(ancestry) => {
                 ledger.ancestry = *ancestry;
                 let fits = ancestry.cuts().iter().all(|cut| cut.order <= head.last);
                 fits.then_some(()).ok_or(SnapshotError::DoesNotFit("cut"))
             }
             Row::Required(features) => {
-                ledger.required = *features;
+                (ledger.required, ledger.data.is_extended) = (*features, features.has(Features::AFTER_8CEFF1D));
                 Features::ALL.has(*features).then_some(()).ok_or(SnapshotError::DoesNotFit("feature"))
             }
             Row::Ids(count) => {
@@ -568,7 +571,7 @@ const fn stage_of(row: &Row) -> u8 {
         Row::Ended(_) => 5,
         Row::Quota(_) => 6,
         Row::Backlog(_) | Row::Cells(_) => 7,
-        Row::Cursors(..) | Row::Cursor(_) => 8,
+        Row::Cursors(..) | Row::Service(_) | Row::Cursor(_) | Row::LongCursor(_) => 8,
         Row::Ancestry(_) => 9,
     }
 }

@@ -21,6 +21,7 @@ use super::sessions::{self, RequestOutcome, Sessions, Why};
 use super::simd::Avx2;
 use super::tx_index::{Scalar, Search};
 
+mod replay;
 mod run;
 
 /// How many of the last prefix hashes are kept for comparison with other servers.
@@ -39,7 +40,7 @@ pub enum Outcome {
     Numbered(OrderNo),
     /// The request, or its transaction, had a place already: that record is the answer. No number was used.
     Repeated(OrderNo),
-    /// No number, no sequence. Final for this body, unless it is `sessions_full` or a session too far ahead.
+    /// No number, no sequence. Final for this body, unless it is `overloaded`, `sessions_full` or a session too far ahead.
     Refused(Refusal),
 }
 
@@ -204,6 +205,9 @@ impl Ledger {
         self.time = ts;
         self.counters.delivered += 1;
         self.sessions.end(principal, session, ts);
+        if !self.data.backlogs.is_empty() {
+            self.data.tick(ts);
+        }
     }
 
     /// Delivers an entry that forgets idle participants: those named neither in a record after `through` nor in a
@@ -513,6 +517,7 @@ impl Ledger {
     fn remember(&mut self, row: u32, entry: &Entry<'_>, data: &[u8], outcome: Outcome) -> Outcome {
         let remembered = match outcome {
             Outcome::Numbered(order) | Outcome::Repeated(order) => RequestOutcome::Answered(order),
+            Outcome::Refused(Refusal::Overloaded) => return outcome,
             Outcome::Refused(refusal) => {
                 let why = (refusal, self.cause(refusal).map_or(0, Cause::detail));
                 RequestOutcome::Refused(why, hash::body(entry.tx, entry.participants, data))
@@ -586,10 +591,10 @@ impl Ledger {
             return Outcome::Refused(Refusal::WindowExceeded);
         }
         if !self.data.backlogs.is_empty()
-            && let Some(cause) = self.first_full(entry.participants, data.len())
+            && let Some((refusal, detail)) = self.first_full(entry.participants, data.len())
         {
-            self.detail = cause.detail();
-            return Outcome::Refused(Refusal::ParticipantsFull);
+            self.detail = detail;
+            return Outcome::Refused(refusal);
         }
         let (order, first_part) = (self.records.last().next(), self.records.parts_next());
         let head = prefix.head(self.hash, order, entry);

@@ -193,6 +193,10 @@ pub trait Outbox<W> {
     fn journal_append(&mut self, _head: &[u8], _body: &[u8]) {}
     /// Called at every server, in the total order, when an entry gets its number.
     fn delivered(&mut self, _order: OrderNo, _ledger: &Ledger) {}
+    /// Called after each run of entries, while its records are in the processor's cache.
+    #[doc(hidden)]
+    fn delivered_run(&mut self, _ledger: &Ledger) {}
+
     /// Called for every delivered entry, numbered or not, in the total order.
     fn merged(&mut self, _stream: StreamId, _ts: Timestamp) {}
     /// The same for the `count` entries that were delivered with the one at `head`.

@@ -10,6 +10,7 @@
 //! | `recovery` | rebuilds a predecessor's state from its journal |
 //! | `peer` | what the peers' headers have said |
 //! | `wiring/` | calls each mechanism, and sends what it returns |
+//! | `archive` | what the server's archive needs of it |
 //! | `fast_turn` | lets most turns at light load skip the polls |
 //! | `io`, `settings`, `events`, `counters`, `ledger_plan` | inputs and outputs |
 //! | `mutations` | rules that tests can remove |
@@ -48,6 +49,7 @@ use super::state_transfer::receiver::SnapshotReceiver;
 use super::state_transfer::sender::SnapshotSender;
 use super::transport::{Transport, frame_max};
 
+mod archive;
 pub mod counters;
 mod dispatch;
 pub(crate) mod events;

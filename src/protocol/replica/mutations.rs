@@ -208,6 +208,14 @@ pub enum RemovedRule {
     DropEarly,
     /// R-LEARN: a decided value is requested from its first voter alone (S257).
     AskOneVoter,
+    /// R-DROP: an outage counts against a cursor (S260).
+    CountOutages,
+    /// R-ARCHIVED: one archive is enough to free a backlog (S261).
+    TrustOneArchive,
+    /// R-ARCHIVED: an archive deletes what a cursor needs (S262).
+    DeleteNeeded,
+    /// R-LATE: a retry counts as new although the archive has a hole after its token (S263).
+    RetryAcrossHoles,
     /// R-LIMITS: a server puts its own limits of data into the order, whatever the others offer (S140).
     OfferAlone,
     /// R-PROFILE: recovery skips the members' profiles (S141).

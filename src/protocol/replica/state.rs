@@ -51,8 +51,8 @@ pub(crate) struct State {
 
     // Membership.
     pub(crate) bootstrap: Bootstrap,
-    /// It has coordinated the bootstrap, and all who voted support runs.
-    pub(crate) founded_with_runs: bool,
+    /// It has coordinated the bootstrap, and all who voted support these.
+    pub(crate) founded_with: ordain_wire::Features,
     /// A running instance that does not name this process, if a member has reported one.
     pub(crate) not_named: Option<Instance>,
     pub(crate) nonces: Nonces,

@@ -20,6 +20,7 @@ use crate::replica::Replica;
 use crate::replica::events::{Event, SnapshotReason};
 use crate::replica::io::{Now, Outbox, Refused};
 use crate::replica::mutations::RemovedRule;
+use crate::requests::admission::NO_ROOM;
 use crate::requests::answer::{Answer, Standing};
 use crate::requests::in_flight::AnswerState;
 use crate::state_transfer::receiver::MEMORY_EVERY;
@@ -243,6 +244,7 @@ impl<W: Copy> Replica<W> {
             out.merged_tail(stream, head.ts, more);
         }
         (before..self.ledger.last_order().get()).for_each(|order| out.delivered(OrderNo::new(order + 1), &self.ledger));
+        out.delivered_run(&self.ledger);
         if is_own && more > 0 {
             self.ledger.warm_answers(OrderNo::new(before + 1));
         }
@@ -362,16 +364,20 @@ impl<W: Copy> Replica<W> {
                 if cause.is_none() {
                     self.state.participant_expiry.on_refusal(why);
                 }
-                // Four refusals are not final: a full session table may have room later, a session from the future
+                // These are not final: a full session table or backlog may have room later, a session from the future
                 // becomes valid, a turn may come, and a request that has left the window may have been numbered.
                 let session = key.session;
                 let early = why == Refusal::SessionUnknown
                     && session.created > self.ledger.time()
                     && (!self.ledger.has_ended(session) || self.settings.omits(RemovedRule::RetryEndedSessions));
-                let is_final = !matches!(why, Refusal::SessionsFull | Refusal::WindowExceeded)
+                let is_final = !matches!(why, Refusal::SessionsFull | Refusal::WindowExceeded | Refusal::Overloaded)
                     && !early
                     && cause != Some(Cause::OutOfTurn);
-                let retry_after = if why == Refusal::SessionsFull || early { Span::secs(1) } else { Span::default() };
+                let retry_after = match why {
+                    Refusal::Overloaded => NO_ROOM,
+                    _ if why == Refusal::SessionsFull || early => Span::secs(1),
+                    _ => Span::default(),
+                };
                 let (grant, detail) = (self.flow.grant(waiting.share), cause.map_or(0, Cause::detail));
                 self.counters.count_refusal(why, detail);
                 out.refuse(waiter, &Refused { key, why, detail, is_final, retry_after, grant });

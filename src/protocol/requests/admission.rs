@@ -25,7 +25,7 @@ use crate::replica::io::{Now, Outbox, Refused, Request};
 use crate::replica::mutations::RemovedRule;
 
 /// The retry delays given to a client when there is no room for a frame, and when this server cannot order at all.
-const NO_ROOM: Span = Span::millis(5);
+pub(crate) const NO_ROOM: Span = Span::millis(5);
 const UNAVAILABLE: Span = Span::millis(50);
 /// The request number of an entry that ends a session.
 const END: RequestNo = RequestNo::new(u64::MAX);
@@ -303,7 +303,7 @@ impl<W: Copy> Replica<W> {
         if key.request.is_in_order() && !self.admits_in_order(now, key, waiter, out) {
             return;
         }
-        if self.streams.has_backlog() || self.in_flight.is_full() {
+        if self.streams.has_backlog() || self.in_flight.is_full() || self.commands.waits_for_archives {
             // Older requests have priority and are still waiting for room.
             self.refuse(key, waiter, Refusal::Overloaded, Some(NO_ROOM), out);
             return;
@@ -401,7 +401,7 @@ impl<W: Copy> Replica<W> {
         self.refuse_with(key, waiter, (why, 0), retry_after, out);
     }
 
-    fn refuse_with(
+    pub(crate) fn refuse_with(
         &mut self,
         key: RequestKey,
         waiter: W,

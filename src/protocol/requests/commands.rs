@@ -27,6 +27,8 @@ pub(crate) struct Commands {
     offers_until: LocalTime,
     pub(crate) barriers: Barriers,
     pub(crate) runs: Consent,
+    /// Backpressure: too few archives keep up.
+    pub(crate) waits_for_archives: bool,
     /// When the next small ack may be appended, by a cursor's place among all.
     ack_at: Box<[LocalTime]>,
 }
@@ -40,6 +42,7 @@ impl Commands {
             offers_until: LocalTime::default(),
             barriers: Barriers::default(),
             runs: Consent::Never,
+            waits_for_archives: false,
             ack_at: vec![LocalTime::default(); CURSORS_MAX].into(),
         }
     }

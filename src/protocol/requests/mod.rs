@@ -12,7 +12,7 @@
 //! | `barriers` | lets a reader see all that is in the order (R-BARRIER) |
 //! | `participant_expiry` | the time to live of participant ids |
 
-mod admission;
+pub(crate) mod admission;
 pub(crate) mod answer;
 #[doc(hidden)]
 pub mod barriers;

@@ -12,6 +12,7 @@ use ordain_types::{FrameNo, Instance, LocalTime, OrderNo, ServerId, ServerSet, S
 use ordain_wire::frame::{Entries, IdShare, Since};
 use ordain_wire::peer::SETTINGS_MAX;
 use ordain_wire::snapshot::{Row, rows};
+use ordain_wire::transaction::TransactionView;
 use ordain_wire::{Features, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
 use thiserror::Error;
 
@@ -72,13 +73,22 @@ pub struct Remains {
     delivered: Option<Position>,
     reports: Vec<Report>,
     frames: BTreeMap<(StreamId, FrameNo), Vec<u8>>,
+    is_replayed: bool,
 }
 
 impl Remains {
     /// What a backup holds.
     #[must_use]
     pub fn of_ledger(instance: Instance, servers: usize, ledger: Ledger) -> Self {
-        Self { instance, servers, ledger, delivered: None, reports: Vec::new(), frames: BTreeMap::new() }
+        Self {
+            instance,
+            servers,
+            ledger,
+            delivered: None,
+            reports: Vec::new(),
+            frames: BTreeMap::new(),
+            is_replayed: false,
+        }
     }
 
     /// Replays the journal of `server`, as [`Replica::recover`] does. `seed` lays out the hash tables.
@@ -113,6 +123,16 @@ impl Remains {
         let remains = Self { delivered, reports, frames, ..bare };
         // All that the only server has written down is decided.
         Ok(if remains.servers == 1 { remains.deliver_all() } else { remains })
+    }
+
+    /// Continues with the next transaction from an archive. Returns false if it does not follow. What journals hold
+    /// beyond the ledger is then given up.
+    pub fn replay(&mut self, next: &TransactionView<'_>) -> bool {
+        if !core::mem::replace(&mut self.is_replayed, true) {
+            self.ledger.settle_backlogs();
+            (self.delivered, self.reports, self.frames) = Default::default();
+        }
+        self.ledger.replay(next)
     }
 
     /// Notes that these journals have lost their ends, so they count towards no majority.

@@ -47,7 +47,7 @@ use toml::de::{DeTable, DeValue};
 use self::error::{ConfigFault, Faults, ValueSource};
 use self::schema::{Auth, SETTINGS, Scope, Settings, find, nearest};
 use self::server_list::{Server, ServerRows};
-use self::value::{Kind, Value, is_loopback, literal};
+use self::value::{Kind, Value, Wrong, is_loopback, literal};
 use super::startup::permissions::explain_public;
 
 /// Maximum size of a configuration file.
@@ -243,7 +243,17 @@ impl Config {
     /// The directory of a server's journal, and of the state that it writes at a clean stop.
     #[must_use]
     pub fn journal_dir(&self, id: ServerId) -> PathBuf {
-        let dir = with_id(&self.settings.journal.dir, id);
+        self.own_dir(&self.settings.journal.dir, id)
+    }
+
+    /// The directory of a server's archive.
+    #[must_use]
+    pub fn archive_dir(&self, id: ServerId) -> PathBuf {
+        self.own_dir(&self.settings.archive.dir, id)
+    }
+
+    fn own_dir(&self, setting: &Path, id: ServerId) -> PathBuf {
+        let dir = with_id(setting, id);
         dir.strip_prefix("{state_dir}").map_or_else(|_| self.resolve(&dir), |rest| self.state_dir(id).join(rest))
     }
 
@@ -370,6 +380,7 @@ impl Reader<'_> {
             check_fault_injection(path, &config.values, &mut faults);
             check_journal_dir(&config, &mut faults);
             check_encryption(&config, &mut faults);
+            check_archive(&config, &mut faults);
         }
         if faults.is_empty() { Ok(config) } else { Err(faults) }
     }
@@ -570,10 +581,7 @@ impl Config {
     #[must_use]
     pub fn shared_journal(&self) -> Option<ConfigFault> {
         let (dir, servers) = (&self.settings.journal.dir, self.servers());
-        let shares = |(a, b): &(&Server, &Server)| {
-            let is_neighbour = a.host == b.host || (is_loopback(&a.host) && is_loopback(&b.host));
-            a.id < b.id && is_neighbour && self.journal_dir(a.id) == self.journal_dir(b.id)
-        };
+        let shares = |(a, b): &(&Server, &Server)| a.is_beside(b) && self.journal_dir(a.id) == self.journal_dir(b.id);
         let pair = servers.iter().flat_map(|a| servers.iter().map(move |b| (a, b))).find(shares);
         let (a, b) = pair.filter(|_| !dir.starts_with("{state_dir}"))?;
         let place = source_of(&self.path, &self.values[find("journal.dir")?.0].1);
@@ -586,6 +594,37 @@ fn check_journal_dir(config: &Config, faults: &mut Faults) {
     let is_in_file = |fault: &ConfigFault| !matches!(fault, ConfigFault::SharedJournal { place: ValueSource::Set, .. });
     if let Some(fault) = config.shared_journal().filter(is_in_file) {
         faults.push(fault);
+    }
+}
+
+/// Rejects an archive that is too small for a few files, or that two servers of one host would share.
+fn check_archive(config: &Config, faults: &mut Faults) {
+    let (archive, servers) = (&config.settings.archive, config.servers());
+    let mut reject = |key: &str, why: &str, mend: &str| {
+        let Some((at, setting)) = find(key) else { return };
+        let (place, value) =
+            (source_of(&config.path, &config.values[at].1), literal(&setting.kind.show(&config.values[at].0)));
+        let (key, why, allowed, mend) =
+            (key.to_owned(), Wrong::Form(why.to_owned()), setting.kind.allowed(), mend.to_owned());
+        faults.push(ConfigFault::Value { place, key, value, why, allowed, mend });
+    };
+    if (1..1 << 20).contains(&archive.size) {
+        reject("archive.size", "an archive needs at least 1MiB", "write a unit, as in 100GiB, or 0 for no archive");
+    }
+    let is_in_file = find("archive.dir").is_some_and(|(at, _)| matches!(config.values[at].1, Origin::File(_)));
+    let shares = |a: &Server, b: &Server| a.is_beside(b) && config.archive_dir(a.id) == config.archive_dir(b.id);
+    if is_in_file
+        && !archive.dir.starts_with("{state_dir}")
+        && servers.iter().any(|a| servers.iter().any(|b| shares(a, b)))
+    {
+        reject("archive.dir", "servers on one host would share it", "put {id} into it");
+    }
+}
+
+impl Server {
+    /// Whether another server with a higher id is on the same host.
+    fn is_beside(&self, other: &Self) -> bool {
+        self.id < other.id && (self.host == other.host || (is_loopback(&self.host) && is_loopback(&other.host)))
     }
 }
 

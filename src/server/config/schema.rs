@@ -484,6 +484,16 @@ settings! {
         /// journal that was restored from a backup. It then trusts its journals. `never`: it waits until one comes.
         patience: Option<Span> = "30s", Local, Kind::DurationOrNever { min: 0, max: 86_400 * SECOND };
     }
+    /// The archive: the transactions of the last days on disk, for readers, late retries and restores.
+    archive("archive."): Archive {
+        /// The most disk space that a server's archive takes; the oldest transactions are deleted first, unless a
+        /// cursor needs them. `0`: no archive. Otherwise at least 1MiB.
+        size: u64 = "0", Local, Kind::Bytes { min: 0, max: 1 << 44 };
+        /// Older transactions are deleted, unless a cursor needs them. `none`: only `size` limits the archive.
+        age: Option<Span> = "7d", Local, Kind::DurationOrNone { min: SECOND, max: 36_500 * 86_400 * SECOND };
+        /// The directory of a server's archive. `{id}` stands for its id, and a leading `{state_dir}` for that setting.
+        dir: PathBuf = "{state_dir}/archive", Local, Kind::Path;
+    }
     /// Latency logs in `state_dir`: where requests spend their time, second by second (`ordain hist show`).
     hist("hist."): Hist {
         /// Maximum disk space; the oldest logs are deleted first. A busy server writes about 30 MiB a day. `0`: no

@@ -30,6 +30,9 @@ pub(super) const BASIC: &[&str] = &[
     "journal.on",
     "journal.dir",
     "journal.patience",
+    "archive.size",
+    "archive.age",
+    "archive.dir",
     "engine.path",
     "metrics.port",
     "metrics.listen",
@@ -84,12 +87,15 @@ pub fn render(entries: &[Entry], set: &[(&str, &str)]) -> String {
         if name.is_empty() {
             comment(&mut out, help);
         } else {
-            // Releases without a journal refuse even its empty section.
-            let is_unused = *name == "journal" && !set.iter().any(|(key, _)| key.starts_with("journal."));
+            // Older releases refuse even the empty sections.
+            let is_set = set.iter().any(|(key, _)| key.split_once('.').is_some_and(|(section, _)| section == *name));
+            let is_unused = ["journal", "archive"].contains(name) && !is_set;
             let mark = if is_unused { "# " } else { "" };
             line(&mut out, format_args!("{mark}[{name}] #{}", help.concat()));
             if is_unused {
-                out.push_str("# To use this section, remove the `#` before its name too. Releases without a journal refuse it.\n");
+                out.push_str(
+                    "# To use this section, remove the `#` before its name too. Releases without it refuse the name.\n",
+                );
             }
         }
         shown.into_iter().for_each(|setting| write_setting(&mut out, setting, value(setting), is_laptop));

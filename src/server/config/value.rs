@@ -21,6 +21,7 @@ use super::units::{self, Measure};
 
 /// The units used for display, in ascending order.
 const TIMES: [(&str, u64); 4] = [("ns", 1), ("us", 1_000), ("ms", 1_000_000), ("s", 1_000_000_000)];
+const DAY: u64 = 86_400_000_000_000;
 const SIZES: [(&str, u64); 3] = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
 
 /// A parsed value: nanoseconds, bytes, a count, or a word.
@@ -176,7 +177,8 @@ impl Kind {
         match (self, value) {
             (_, Value::Word(word)) => word.clone(),
             (Self::Duration { .. } | Self::DurationOrNone { .. } | Self::DurationOrNever { .. }, Value::Number(ns)) => {
-                largest_unit(*ns, &TIMES)
+                let has_days = *ns > DAY && ns.is_multiple_of(DAY);
+                if has_days { format!("{}d", ns / DAY) } else { largest_unit(*ns, &TIMES) }
             }
             (Self::Signed { .. } | Self::Shift { .. }, Value::Number(number)) => {
                 let (number, sign) = (number.cast_signed(), if number.cast_signed() < 0 { "-" } else { "" });

@@ -17,6 +17,7 @@ impl Order {
         if self.out.guard.is_changing()
             && let Some(_held_until_readers_let_go) = self.out.guard.change(now, admitted(&self.replica))
         {
+            self.out.forget_late_retries();
             self.readers.allow(self.out.guard.rights.to(Right::Read), self.replica.ledger());
         }
     }

@@ -9,7 +9,7 @@
 //! **Not here**: what a change does (`protocol`).
 use std::sync::Arc;
 
-use ordain_types::{Instance, LocalTime, Refusal, RequestNo, Span};
+use ordain_types::{Instance, LocalTime, OrderNo, Refusal, RequestNo, Span, Timestamp};
 use ordain_wire::client::Refused;
 use ordain_wire::command::{Change, Declined};
 use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead};
@@ -35,12 +35,21 @@ pub(super) struct Pending {
     waiter: Waiter,
     instance: Instance,
     message: Backlog,
+    /// The transaction after the number in a change.
+    next: Option<(OrderNo, Timestamp)>,
+    is_of_subscriber: bool,
 }
 
 impl Pending {
-    pub(super) fn new(ingress: usize, slot: &QuerySlot, message: Backlog) -> Self {
+    pub(super) fn new(ingress: usize, slot: &QuerySlot, message: Backlog, next: Option<(OrderNo, Timestamp)>) -> Self {
         let waiter = Waiter { ingress: u8::try_from(ingress).unwrap_or(u8::MAX), reply: slot.reply };
-        Self { waiter, instance: slot.instance, message }
+        Self { waiter, instance: slot.instance, message, next, is_of_subscriber: slot.seen.is_some() }
+    }
+
+    /// Every subscriber asks now and then what is in force. If it has no cursor, that is not worth a barrier each time,
+    /// so it is told nothing that it could take for a fact.
+    fn is_routine(&self) -> bool {
+        self.is_of_subscriber && matches!(self.message.action, Action::Change(Change::Ack { seq }) if seq.get() == 0)
     }
 }
 
@@ -108,7 +117,7 @@ impl Order {
             has_served = true;
             match self.why_not_backlog(now, &pending) {
                 Some(reason) => self.refuse_backlog(pending.waiter, reason),
-                None if !self.is_read(&pending.message) => self.answer_backlog(now, &pending),
+                None if pending.is_routine() || !self.is_read(&pending.message) => self.answer_backlog(now, &pending),
                 None => self.begin_read(now, pending),
             }
         }
@@ -187,11 +196,10 @@ impl Order {
 
     #[inline(never)]
     fn answer_backlog(&mut self, now: Now, pending: &Pending) {
-        let Self { replica, out, .. } = self;
-        let Pending { waiter, message: message @ Backlog { id, action, .. }, .. } = *pending;
+        let Pending { waiter, message: message @ Backlog { id, action, .. }, next, .. } = *pending;
         let (cursor, participant, is_long) =
             (message.subject(), message.subject().participant(), message.cursor.is_some());
-        let (principal, rights) = (waiter.reply.principal, Arc::clone(&out.guard.rights));
+        let (principal, rights) = (waiter.reply.principal, Arc::clone(&self.out.guard.rights));
         let may_see = |participant| rights.may_see(principal, participant);
         let lacks = |right| (!rights.to(right).names(principal, participant)).then_some(right);
         let missing = match action {
@@ -203,18 +211,30 @@ impl Order {
         };
         let declined = match action {
             _ if let Some(right) = missing => {
-                out.guard.denials.note(now.local, principal, waiter.reply.address, Why::Lacks(right, participant));
+                self.out.guard.denials.note(now.local, principal, waiter.reply.address, Why::Lacks(right, participant));
                 Some(Declined::Forbidden)
             }
             Action::List | Action::Show => None,
             Action::Change(_) if waiter.reply.trust != Trust::Proved => Some(Declined::Forbidden),
-            Action::Change(change) => replica.change_backlog(now, cursor, change).err(),
+            // The client asks again.
+            Action::Change(Change::Add { .. } | Change::AddCursor { .. }) if self.prepare_for_cursors(now).is_err() => {
+                None
+            }
+            Action::Change(change) => {
+                let declined =
+                    self.replica.change_cursor(now, cursor, change, next.map(|it| self.in_archive(it))).err();
+                declined.filter(|why| *why != Declined::NotRegistered || !pending.is_routine())
+            }
             _ => Some(Declined::Unsupported),
         };
+        let Self { replica, out, .. } = self;
         let ledger = replica.ledger();
         let limits = replica.data_limits_or_offer();
-        let (default_quota, free_quota) =
-            (wide(limits.default_quota()), wide(limits.backlog).saturating_sub(ledger.quotas()));
+        let is_shown = action != Action::List && declined != Some(Declined::Forbidden);
+        let lacks_name =
+            is_shown && !cursor.is_named() && ledger.backlog(cursor).is_none() && ledger.slowest(participant).is_some();
+        let default_quota = if lacks_name { 0 } else { ledger.default_quota(limits) };
+        let free_quota = wide(limits.backlog).saturating_sub(ledger.quotas());
         let head = BacklogsHead::from_parts(id, declined, ledger.delivered(), default_quota, free_quota);
         out.reply(waiter, replica.instance(), 0, |body| {
             let fits = if action == Action::List {

@@ -7,7 +7,7 @@
 //! - [`peer_resolver`] tracks the peers' addresses; `source_addresses` chooses our own.
 //! - [`queries`] serves readers of the order: queries and subscribers.
 //! - `backlogs` shows and changes the registrations of participants; `relay` passes their outcomes on.
-//! - `journal` connects the replica to the journal's thread.
+//! - `journal` connects the replica to the journal's thread, and `archive` to the archive's.
 //! - `spare_ledger` gets and frees the memory for a state transfer.
 //! - `publish_metrics` and `wait_timing` produce the role's metrics.
 //! - `simulated` runs it in the simulator.
@@ -43,6 +43,7 @@ use ordain_stats::file::Owner;
 use ordain_stats::metrics;
 use ordain_types::{Instance, LocalTime, RequestNo, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, WINDOW};
 use ordain_wire::anti_replay::Postmark;
+use ordain_wire::archive::ArchiveMessage;
 use ordain_wire::client::OpenedSession;
 use ordain_wire::encryption::Encryption;
 use ordain_wire::{Features, PAYLOAD_MAX, PeerEnvelope, since};
@@ -64,6 +65,8 @@ use super::time::{self, ClockView, Timekeeper, UNTRUSTED};
 
 mod access;
 mod anti_replay;
+#[doc(hidden)]
+pub mod archive;
 mod authenticate;
 mod backlogs;
 pub(super) mod delivery_budget;
@@ -177,6 +180,7 @@ pub struct Order {
     requests: Vec<Consumer<RequestSlot>>,
     readers: Readers,
     waiting_reads: backlogs::WaitingReads,
+    archive: Box<archive::Archive>,
     saved_instance: SavedInstance,
     done: Done,
     stop: Stop,
@@ -248,6 +252,9 @@ struct Out {
     relays: Box<relay::Relays>,
     anti_replay: AntiReplay<SocketAddr>,
     journal: Option<Link>,
+    /// Both are there if the archive is on.
+    feed: Option<Box<archive::feed::Feed>>,
+    late: Option<archive::retries::LateRetries>,
     builder: Option<spare_ledger::LedgerBuilder>,
     guard: Guard,
     tap: Option<Box<dyn simulated::Tap>>,
@@ -288,8 +295,7 @@ impl Order {
         let OrderSetup { settings, socket, peers, keys, payload_max, read, events, clock, .. } = setup;
         let OrderSetup { done, stop, slow, slice, .. } = setup;
         let clock = Timekeeper::new(clock, peers, keys.current());
-        let (requests, replies, reader_links) =
-            setup.gates.into_iter().map(|to| (to.asked, to.told, to.desk)).collect();
+        let (requests, replies, readers) = setup.gates.into_iter().map(|to| (to.asked, to.told, to.desk)).collect();
         let (me, servers) = (settings.me, settings.servers);
         replica.set_clock(false, Span::default());
         replica.consent_to_runs(Consent::IfNew);
@@ -323,17 +329,19 @@ impl Order {
             relays: relay::Relays::new(),
             anti_replay: AntiReplay::new(),
             journal: None,
+            feed: None,
+            late: None,
             builder: None,
             guard: Guard::default(),
             tap: None,
         };
-        let readers = Readers::new(reader_links, payload_max, read);
         Self {
             replica,
             out,
             requests,
-            readers,
+            readers: Readers::new(readers, payload_max, read),
             waiting_reads: backlogs::WaitingReads::new(),
+            archive: archive::Archive::new(me, servers),
             saved_instance: setup.kept,
             done,
             stop,
@@ -620,8 +628,9 @@ impl Order {
             return;
         }
         if Timekeeper::is_its(body) {
-            self.clock_datagram(from, body, came);
-            return;
+            return self.clock_datagram(from, body, came);
+        } else if ArchiveMessage::is_in(body) {
+            return self.archive_datagram(from, body, arrival.came);
         }
         self.received = arrival.came;
         self.out.macs.note(now.local, from.server, from.features());
@@ -679,10 +688,15 @@ impl Role for Order {
     }
 
     fn may_have_work(&self) -> bool {
-        self.has_requests() || self.readers.has_requests() || self.stop.is_requested() || self.has_journal_news()
+        self.has_requests()
+            || self.readers.has_requests()
+            || self.stop.is_requested()
+            || self.has_journal_news()
+            || self.has_archive_news()
     }
 
-    fn end(self: Box<Self>) {
+    fn end(mut self: Box<Self>) {
+        self.finish_archive();
         if let Some(ended) = self.ended {
             let _nobody_may_want_it = ended.send(LastState { replica: self.replica, link: self.out.journal });
         }
@@ -705,6 +719,9 @@ impl Role for Order {
         self.poll_anti_replay(now.local, io);
         if self.has_journal_news() {
             self.take_journal_news(now.local);
+        }
+        if self.has_archive_news() {
+            self.take_archive_news(now);
         }
         let taken = self.take_requests(now);
         let more = more_input || self.has_requests();
@@ -739,8 +756,7 @@ impl Role for Order {
         };
         let has_backlogs = read > 0 || !self.waiting_reads.is_empty();
         let wake = if has_backlogs && self.serve_backlogs(now) { LocalTime::default() } else { wake };
-        let wake = wake.min(self.poll_clock(began));
-        let wake = wake.min(self.publish_when_due(began, now));
+        let wake = wake.min(self.poll_archive(now)).min(self.poll_clock(began)).min(self.publish_when_due(began, now));
         if self.is_done(now) {
             return self.finish(began, now);
         }

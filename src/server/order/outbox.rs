@@ -132,6 +132,7 @@ impl Outbox<Waiter> for Out {
 
     fn refuse(&mut self, waiter: Waiter, refused: &Refused) {
         self.show(|tap| tap.refuse(waiter.into(), refused));
+        self.forget_late_retry(&refused.key);
         let lost = if refused.why == Refusal::NotMember { self.lost } else { Instance::NONE };
         let mut message = RefusedMessage {
             request: refused.key.request,
@@ -170,6 +171,13 @@ impl Outbox<Waiter> for Out {
         self.slice.add(count);
         if self.slow > Span::default() {
             (1..=count).for_each(|steps| self.slow_down(stream, head.plus(Span::new(steps.into()))));
+        }
+    }
+
+    #[inline(always)]
+    fn delivered_run(&mut self, ledger: &Ledger) {
+        if let Some(feed) = &mut self.feed {
+            feed.on_run(ledger);
         }
     }
 

@@ -24,6 +24,8 @@ const PUBLISH_EVERY: Span = Span::millis(25);
 /// How old they get at most. The default heartbeat comes sooner, so this causes no wake-up.
 const STALE_MAX: Span = Span::millis(50);
 
+const DROPPED_AT_ONCE: usize = 32;
+
 /// What was last published, and when.
 #[derive(Debug, Default)]
 pub(super) struct Published {
@@ -51,6 +53,8 @@ impl Order {
         self.out.metrics.insurance.set(self.replica.in_force(now) as u64);
         self.out.metrics.outage.set(Outage::of(&self.replica, now, self.may_number()).map_or(0, Outage::number));
         self.publish_retention(now.clock);
+        self.publish_archive(now);
+        self.publish_dropped_cursors();
         if now.local.since(self.published.usage) >= USAGE_EVERY {
             self.published.usage = now.local;
             self.publish_usage(now);
@@ -147,7 +151,7 @@ impl Order {
     }
 
     #[inline(never)]
-    fn publish_backlogs(&mut self, clock: Timestamp) {
+    fn publish_backlogs(&self, clock: Timestamp) {
         let (ledger, metrics) = (self.replica.ledger(), &self.out.metrics);
         let limits = ledger.data_limits();
         metrics.runs_in_force.set(self.replica.has_runs().into());
@@ -164,11 +168,17 @@ impl Order {
             }
         }
         backlogs::publish(ledger.backlogs(), clock.max(ledger.time()), metrics);
-        let ((dropped, last), before) = (ledger.dropped_cursors(), metrics.cursors_dropped.get());
-        metrics.cursors_dropped.set(dropped);
-        if let Some(last) = last.filter(|_| dropped > before) {
-            self.out.event(Event::CursorsDropped { last });
+    }
+
+    /// Names each dropped cursor in the log, a few at a time, since the ring to the log is short.
+    fn publish_dropped_cursors(&mut self) {
+        let (ledger, out) = (self.replica.ledger(), &mut self.out);
+        let (mut logged, all) = (ledger.dropped_cursors().0, ledger.dropped_after(out.metrics.cursors_dropped.get()));
+        for (count, last) in all.take(DROPPED_AT_ONCE) {
+            out.event(Event::CursorsDropped { last });
+            logged = count;
         }
+        out.metrics.cursors_dropped.set(logged);
     }
 
     fn publish_flow(&mut self, now: LocalTime) {

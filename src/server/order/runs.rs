@@ -78,5 +78,16 @@ fn submit_part(
             tail.limit(0);
         }
     }
+    if let Some(since) = slot.since.filter(|since| since.get() < replica.ledger().retained_from().get().wrapping_sub(1))
+        && out.late.is_some()
+    {
+        std::hint::cold_path();
+        if let Some(after) = replica.late_retry_after(&{ *head }, since, data) {
+            out.hold_late_retry(slot, (&{ *head }, data), after, waiter);
+            return 0;
+        }
+        // Any of the others may be late.
+        tail.limit(tail.clone().take_while(|it| replica.ledger().is_unknown_since(it.tx, since)).count());
+    }
     replica.request_run(now, (head, data, tail), digests, slot.since, waiter, out)
 }

@@ -138,6 +138,11 @@ impl Roles {
         Self { order, ingress, new_rights, sockets: Sockets(vec![0; PAYLOAD_MAX].into()) }
     }
 
+    /// Turns the archive on. The simulator takes the place of its thread.
+    pub fn start_archive(&mut self, link: ordain_archive::Link, buffers: super::archive::Buffers) {
+        self.order.start_archive(link, buffers);
+    }
+
     /// The tap, if it has this type.
     pub fn tap<T: Tap>(&mut self) -> Option<&mut T> {
         (self.order.out.tap.as_deref_mut()? as &mut dyn Any).downcast_mut()

@@ -4,6 +4,7 @@
 //! - `listen_addresses` chooses the addresses to bind; `retry` waits for a port or the network.
 //! - [`instance_file`] is the state that survives a restart; `permissions` keeps root's files usable for the service.
 //! - `recovery` reads the journal, and starts its thread; `quiet_time` lets datagrams for a predecessor die out.
+//! - `archive` starts the archive's thread.
 //! - `lineage_file` remembers which journal the server had; `first_start` decides whether it may begin an order.
 //! - `holding` tells the commands what all these files hold together.
 //! - [`memory_check`] checks for enough free memory; [`socket_buffers`] warns of buffers that are too small.
@@ -62,6 +63,7 @@ use super::supervisor::latency_logs::LatencyLogs;
 use super::supervisor::metrics_view::RoleMetrics;
 use super::supervisor::stats_file::{self, StatsFile};
 
+mod archive;
 pub mod first_start;
 pub mod holding;
 pub mod instance_file;
@@ -502,7 +504,7 @@ fn ingresses(
 
 /// Gives `order` its sockets, and the thread `egress` if there is to be one. Also returns how that runs.
 fn connect(plan: &Plan<'_>, order: Order, sockets: &[Socket]) -> Result<(Order, Option<EgressRow>), StartError> {
-    let order = order.with_sockets(peer_sockets(plan));
+    let order = order.with_sockets(peer_sockets(plan)).with_slow_policy(plan.slow_policy());
     let Some(thread) = plan.egress() else { return Ok((order, None)) };
     let (egress, placed) = Egress::spawn(thread.clone(), sockets)
         .map_err(|cause| StartError::System { what: "the thread `egress`", cause })?;
@@ -623,8 +625,8 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         slice: SLICE,
     };
     let order = Order::resume(setup, started, ended).reloading(&mut reload, &sleepers[plan.order_worker()]);
-    let order = order.with_slow_policy(plan.slow_policy()).with_encryption(encryption).with_runs(settings.wire.runs);
-    let (order, egress) = connect(&plan, order.watching(&settings.cluster.vm_clock), &for_peers)?;
+    let order = order.with_encryption(encryption).with_runs(settings.wire.runs).watching(&settings.cluster.vm_clock);
+    let (order, egress) = connect(&plan, order.with_archive(archive::start(&plan, &sleepers)?), &for_peers)?;
     quiet.end(ingresses.iter().flat_map(|ingress| &ingress.sockets));
     let roles = by_worker(&plan, RoleWithSockets { role: Box::new(order), sockets: for_peers }, ingresses);
     let (cores, pages, drops) = run(&plan, (sleepers, backends), roles, blocks.cores, &stop)?;

@@ -89,6 +89,13 @@ impl<'a> Plan<'a> {
         self.journal().on.then(|| self.journal_ring())
     }
 
+    /// The memory between the order thread and the archive's, if the archive is on.
+    pub(super) fn archive_buffers(&self) -> Option<order::archive::Buffers> {
+        let settings = self.config.settings();
+        let count = if settings.ledger.profile == schema::Profile::Laptop { 8 } else { 32 };
+        (settings.archive.size > 0).then_some(order::archive::Buffers { count, bytes: 256 << 10 })
+    }
+
     /// The slots for pages in the ring to an ingress. With many, each subscriber's pages leave in large batches.
     pub(super) fn page_slots(&self) -> usize {
         queries::PAGE_SLOTS * if self.config.settings().ledger.profile == schema::Profile::Laptop { 1 } else { 8 }
@@ -378,7 +385,9 @@ impl<'a> Plan<'a> {
         let workers: usize = self.map.cores().map(|worker| self.uring().bytes(sockets(worker))).sum();
         let order = Replica::<Waiter>::memory(protocol) + order::out_bytes(self.payload()) + self.journal_ring();
         let order = order + queries::READERS_BYTES + order::relay::Relays::BYTES;
-        let order = order + self.egress().map_or(0, |_| order::egress::BYTES);
+        let order = order
+            + self.egress().map_or(0, |_| order::egress::BYTES)
+            + self.archive_buffers().map_or(0, |it| it.memory());
         let (stats, data) = (self.stats_file().memory(), self.data_limits().memory(protocol.servers));
         order + data + self.map.ingresses() * each + workers + EVENTS * size_of::<Option<Event>>() + stats
     }

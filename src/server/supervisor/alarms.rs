@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use ordain_clock::Reason;
 use ordain_engine::worker::WorkerReport;
 use ordain_os::clock;
+use ordain_stats::archive::Archive;
 use ordain_stats::backlogs::Lag;
 use ordain_stats::metrics::{NAME_WORDS, Order, State};
 use ordain_stats::outage::Outage;
@@ -99,6 +100,8 @@ pub(crate) struct Alarms {
     disk: Lasting,
     limits: [Lasting; LIMITS.len()],
     backlogs: Lasting,
+    /// The archive is filling up, and it has stopped.
+    archive: [Lasting; 2],
     is_rolled_back: bool,
     /// The last sample: its time, the refusals by reason, and the number of stamped requests.
     counted: (LocalTime, [u64; Refusal::ALL.len()], u64),
@@ -126,6 +129,7 @@ impl Alarms {
         if now.since(self.counted.0) >= Span::secs(1) {
             self.check_limits(metrics, stats, now);
             self.check_backlogs(metrics, stats, now);
+            self.check_archive(metrics, stats, now);
             self.check_refusals(metrics, stats, now);
         }
         self.check_disk(stats, now);
@@ -183,6 +187,20 @@ impl Alarms {
                     warn!("{text} on all servers, before requests are refused");
                 }
                 (Change::Over(_), _) => info!("{} are well below their limit again", limit.what),
+                _ => {}
+            }
+        }
+    }
+
+    fn check_archive(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
+        let Some(archive) = Archive::read(|name| metrics.gauge(name, 0)) else { return };
+        let warning = archive.warning();
+        for (lasting, is_on) in self.archive.iter_mut().zip([warning.is_some(), archive.is_trouble()]) {
+            match (lasting.update(Some(is_on), now, WARNING_GRACE), &warning) {
+                (Change::Begun, Some(text)) => {
+                    return stats.warn("archive", &format!("the archive of server {} {text}", self.id));
+                }
+                (Change::Over(after), None) => info!("the archive has room and works again after {} s", seconds(after)),
                 _ => {}
             }
         }
@@ -248,6 +266,8 @@ impl Alarms {
         let of = &metrics.order;
         let [records, checked] = [&of.retention_ns, &of.retries_checked].map(|gauge| gauge.get());
         let least = if self.retention.is_logged { RETENTION_OVER } else { RETENTION_LEAST };
+        // An archive answers the retries that come later.
+        let records = if of.archive_state.get() == 0 { records } else { 0 };
         match self.retention.update(orders.then_some((1..least.get()).contains(&records)), now, Span::default()) {
             Change::Nothing => {}
             Change::Begun => {

@@ -177,7 +177,8 @@ impl EventLog {
         }
         let is_known =
             matches!(event, Event::Lost { instance } if std::mem::replace(&mut self.lost, instance) == instance);
-        if is_known || !self.admits(kind, now) {
+        // Each dropped cursor is named: an operator has to find its reader.
+        if is_known || !(matches!(event, Event::CursorsDropped { .. }) || self.admits(kind, now)) {
             return;
         }
         match level {
@@ -350,7 +351,7 @@ fn too_old_message(server: ServerId) -> String {
 
 fn dropped_message(last: ordain_wire::data::cursor::CursorId) -> String {
     format!(
-        "{last} was dropped by its rule, since it stood still and its backlog was full. Its reader may miss \
+        "{last} was dropped by its rule, since it stood still and its backlog or the archives were full. Its reader may miss \
          transactions, and must add it again; `ordain participant list` shows the cursors that are left"
     )
 }

@@ -50,12 +50,8 @@ impl Checks {
         let (Some(data), id) = (self.data_at(ledger), server + 1) else { return Ok(()) };
         let limits = ledger.data_limits().map(|limits| [limits.retain_data as u64, limits.backlog as u64]);
         hold!(limits == data.limits, "I15", "server {id} has the limits {limits:?}, not {:?}", data.limits);
-        let (held, same) =
-            (|| ledger.backlogs().collect::<Vec<_>>(), ledger.backlogs().map(|it| shown(&it)).eq(data.shown()));
-        hold!(same, "I15", "server {id} has the backlogs {:?}, not {data:?}", held());
-        hold!(ledger.has_named_cursors() == data.named_at.is_some(), "I31", "server {id} differs from {data:?}");
         for (of, registered) in &data.registered {
-            let mut next = data.slowest(*of).map_or(0, |it| it.acked) + 1;
+            let mut next = registered.start + 1;
             while next <= registered.last {
                 next = match of {
                     Some(participant) => self.read(server, ledger, *participant, next, usize::MAX)?.0.next,
@@ -63,6 +59,14 @@ impl Checks {
                 };
             }
         }
+        let (held, same) =
+            (|| ledger.backlogs().collect::<Vec<_>>(), ledger.backlogs().map(|it| shown(&it)).eq(data.shown()));
+        hold!(same, "I15", "server {id} has the backlogs {:?}, not {data:?}", held());
+        hold!(
+            ledger.has_named_cursors() == (data.named_at.is_some() || data.is_extended),
+            "I31",
+            "server {id} differs from {data:?}"
+        );
         Ok(())
     }
 
@@ -70,7 +74,7 @@ impl Checks {
     fn may_skip(&self, server: usize, ledger: &Ledger, of: Option<u32>, seq: u64) -> Result<(), Broken> {
         let (added_at, latest) = (|data: &Data| data.registered.get(&of).map(|it| it.added_at), &self.model.data);
         let is_kept = self.data_at(ledger).and_then(added_at) == added_at(latest)
-            && latest.slowest(of).is_some_and(|it| seq > it.acked);
+            && latest.registered.get(&of).is_some_and(|it| seq > it.start);
         hold!(!is_kept, "I31", "server {} has not kept number {seq} of {of:?} for {:?}", server + 1, latest.cursors);
         Ok(())
     }
@@ -131,9 +135,13 @@ impl Checks {
         let Ok(Some((read, []))) = TransactionView::split(bytes) else {
             return Err(Broken { rule: "I15", what: format!("{} bytes are no transaction", bytes.len()) });
         };
+        self.is_recorded(&read).map(|()| read.order.get())
+    }
+
+    /// The same for one that is parsed.
+    pub(crate) fn is_recorded(&self, read: &TransactionView<'_>) -> Result<(), Broken> {
         let parts: Vec<_> = read.parts().map(|(id, seq)| (id.get(), seq.get())).collect();
         self.record(read.order.get(), read.ts.get(), read.tx, &parts)?;
-        self.record_data(read.order, read.sender, read.data)?;
-        Ok(read.order.get())
+        self.record_data(read.order, read.sender, read.data)
     }
 }

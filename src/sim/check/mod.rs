@@ -17,7 +17,7 @@ use ordain_types::{Epoch, FrameNo, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, 
 use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since};
 
 use self::provisional::Given;
-use super::model::data::{Data, is_command};
+use super::model::data::{Data, is_command, placed_by};
 use super::model::{Body, Key, Model, Outcome};
 use super::outbox::StepOutput;
 use super::workload::Workload;
@@ -153,6 +153,7 @@ pub(super) struct Checks {
     data_states: Vec<Data>,
     /// Whether any server has stamped data or a command.
     pub(super) has_stamped_data: bool,
+    pub(super) has_archives: bool,
     /// Prefix hash by order number.
     hashes: Vec<u64>,
     views: [View; SERVERS_MAX],
@@ -184,6 +185,7 @@ impl Checks {
             model: Model::new(limits),
             data_states: Vec::new(),
             has_stamped_data: false,
+            has_archives: false,
             hashes: Vec::new(),
             views: Default::default(),
             voted: Default::default(),
@@ -498,6 +500,8 @@ impl Checks {
                     });
                 }
                 row.frames.push(Frame { bytes: frame.bytes().into(), first_ts: first });
+                // Its author has held it, even if the same step has cut it off.
+                self.ever[server][at] = self.ever[server][at].max(s.get());
             }
         }
         Ok(())
@@ -688,6 +692,9 @@ impl Checks {
         let outcome = self.model.deliver(ts, entry.key, &entry.body, entry.leaves);
         if matches!(outcome, Outcome::Numbered(_) | Outcome::Repeated(_)) {
             self.turns.check(&entry.key)?;
+        }
+        if let Some((key, _)) = placed_by(&entry.key, &entry.body).filter(|(key, _)| self.model.answer(key).is_some()) {
+            self.turns.check(&key)?;
         }
         if let Outcome::Numbered(order) = outcome {
             self.stays_without_place(&entry.key)?;

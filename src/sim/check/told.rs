@@ -42,7 +42,8 @@ impl Checks {
             return Ok(());
         }
         let order = place.order.get();
-        let is_its = keys.iter().any(|key| self.model.is_answer(key, order))
+        let is_archived = self.has_archives && self.model.archived_with(place.tx).any(|(other, _)| other == order);
+        let is_its = (is_archived || keys.iter().any(|key| self.model.is_answer(key, order)))
             && self.model.record(order).is_some_and(|record| record.body == ask.body);
         hold!(is_its, "I20", "{ask:?}, sent as {keys:?}, is told {place:?}");
         let parts: Vec<_> = place.parts().map(|part| (part.id.get(), part.seq.get())).collect();
@@ -109,13 +110,14 @@ impl Checks {
         self.record(record.order.get(), record.ts.get(), record.tx, &parts)
     }
 
-    /// I21: what a subscriber at `last` is said to have missed is neither retained nor kept for it.
+    /// I21: what a subscriber at `last` is said to have missed is neither retained, nor kept or archived for it.
     pub(crate) fn told_gone(&self, id: Option<u32>, last: u64, gone: Range<u64>) -> Result<(), Broken> {
-        let registered = self.model.data.slowest(id);
+        let (registered, archived) = (self.model.data.registered.get(&id), self.model.data.left_to_archives(id));
         let is_gone = gone.start == last + 1
             && !gone.is_empty()
             && self.model.order_at(id, gone.end - 1).is_some_and(|order| order < self.model.retained_from())
-            && registered.is_none_or(|it| it.acked >= gone.end - 1);
+            && registered.is_none_or(|it| it.start >= gone.end - 1)
+            && (archived.is_empty() || gone.end <= *archived.start());
         hold!(is_gone, "I21", "{gone:?} of {id:?} are said to be gone, after {last}; it is {registered:?}");
         Ok(())
     }

@@ -170,6 +170,12 @@ impl Model {
         usize::try_from(order.checked_sub(self.origin + 1)?).ok().and_then(|at| self.records.get(at))
     }
 
+    /// The bodies that have got a place with this id, and are not retained any more.
+    pub(super) fn archived_with(&self, tx: TxId) -> impl Iterator<Item = (u64, &Body)> {
+        let old = (self.origin + 1..self.retained_from()).zip(&self.records);
+        old.map(|(order, record)| (order, &record.body)).filter(move |(_, body)| body.tx == tx)
+    }
+
     /// The number that answers a request, if one was given or found.
     pub(super) fn answer(&self, key: &Key) -> Option<u64> {
         match self.sessions.get(&(key.0, key.1))?.outcomes.get(&key.2)? {
@@ -233,6 +239,7 @@ impl Model {
     fn evaluate(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Outcome {
         let (principal, session, request) = key;
         if data::is_requirement(&key) {
+            self.require(&key);
             return Outcome::Ended;
         }
         if data::is_command(&key) {
@@ -253,30 +260,44 @@ impl Model {
             Limits::of_entry(&entry).into_iter().for_each(|limits| self.limit(limits));
             return Outcome::Ended;
         }
-        let created = session.created.get();
-        let known = self.sessions.get_mut(&(principal, session));
         if body.participants.is_empty() {
-            known.into_iter().for_each(|held| held.ended = true);
+            self.sessions.entry((principal, session)).and_modify(|held| held.ended = true);
+            if !self.data.registered.is_empty() {
+                self.data.tick(ts);
+            }
             return Outcome::Ended;
         }
-        if known.is_some_and(|held| held.ended) {
-            return Outcome::Refused(Refusal::SessionUnknown);
-        }
-        let is_new = !self.sessions.contains_key(&(principal, session));
+        self.enter(ts, key).map_or_else(Outcome::Refused, |()| self.evaluate_in_session(ts, key, body, leaves))
+    }
+
+    /// Finds or begins the session of a request.
+    fn enter(&mut self, ts: u64, (principal, session, _): Key) -> Result<(), Refusal> {
+        let (created, known) = (session.created.get(), self.sessions.get(&(principal, session)));
         let too_old = created <= ts && ts - created >= self.limits.session_ttl.get();
-        if is_new && (too_old || created.saturating_sub(ts) > 1_000_000_000) {
-            return Outcome::Refused(Refusal::SessionUnknown);
+        if known.map_or(too_old || created.saturating_sub(ts) > 1_000_000_000, |held| held.ended) {
+            return Err(Refusal::SessionUnknown);
         }
-        if is_new && !self.make_room_for_session(principal, ts) {
-            return Outcome::Refused(Refusal::SessionsFull);
+        if known.is_none() && !self.make_room_for_session(principal, ts) {
+            return Err(Refusal::SessionsFull);
         }
-        self.evaluate_in_session(ts, key, body, leaves)
+        self.sessions.entry((principal, session)).or_default().used = (ts, self.delivered);
+        Ok(())
+    }
+
+    /// R-LATE: a session remembers a place that the archives have, if it is that request's turn.
+    fn note_place(&mut self, key @ (principal, session, request): Key, order: u64) {
+        if self.enter(self.time, key).is_ok()
+            && (request.is_multiple_of(CHAIN) || self.answer(&(principal, session, request - 1)).is_some())
+            && let Some(held) = self.sessions.get_mut(&(principal, session)).filter(|held| request > held.highest)
+        {
+            held.highest = request;
+            held.outcomes.insert(request, Ok(order));
+        }
     }
 
     fn evaluate_in_session(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Outcome {
         let (principal, session, request) = key;
         let held = self.sessions.entry((principal, session)).or_default();
-        held.used = (ts, self.delivered);
         let is_old = if is_in_order(&key) {
             request / CHAIN < held.highest / CHAIN
         } else {
@@ -310,8 +331,8 @@ impl Model {
         let outcome = self.number(ts, principal, body, leaves);
         let outcomes = match outcome {
             Outcome::Numbered(order) | Outcome::Repeated(order) => Ok(order),
+            Outcome::Ended | Outcome::Refused(Refusal::Overloaded) => return outcome,
             Outcome::Refused(_) | Outcome::Backlogged(_) => Err((outcome, body.clone())),
-            Outcome::Ended => return outcome,
         };
         if let Some(held) = self.sessions.get_mut(&(principal, session)) {
             held.highest = held.highest.max(request);
@@ -343,9 +364,10 @@ impl Model {
         if self.since.is_some_and(|since| since < self.forgotten || known.is_some_and(|order| order > self.forgotten)) {
             return Outcome::Refused(Refusal::WindowExceeded);
         }
-        if let Some(cause) = self.first_full(body) {
-            self.tally.backlogged += 1;
-            return Outcome::Backlogged(cause);
+        if let Some(refusal) = self.first_full(body) {
+            self.tally.backlogged += u64::from(matches!(refusal, Outcome::Backlogged(_)));
+            self.tally.backlogs_waited += u64::from(refusal == Outcome::Refused(Refusal::Overloaded));
+            return refusal;
         }
         let new = body.participants.iter().filter(|id| !self.known.contains_key(id)).count();
         let own = self.introduced.values().filter(|by| **by == principal).count();

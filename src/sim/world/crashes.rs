@@ -95,6 +95,7 @@ impl World {
 
     pub(super) fn end(&mut self, server: usize, is_clean: bool) {
         self.close_journal(server, is_clean);
+        self.close_archive(server, is_clean);
         self.servers[server].dead = true;
         self.servers[server].inbox.clear();
         self.add_counters(server);

@@ -80,6 +80,7 @@ impl World {
             .chain((random.u32(0..4) == 0).then_some(None))
             .for_each(|id| self.add_subscriber(CursorId::unnamed(id.map(NodeId::new))));
         self.begin_replicas();
+        self.begin_archives();
         self.enqueue(random.u64(0..2 * span_ns), Event::Upgrade);
         (0..self.servers.len()).for_each(|server| self.reserve_data(server));
         self.tally.with_data = 1;

@@ -17,6 +17,7 @@ use ordain_wire::auth::ClusterKey;
 use ordain_wire::peer::Terms;
 use ordain_wire::{Features, PAYLOAD_MIN};
 
+use self::archives::{ArchiveEvent, Archives};
 use self::conditions::Conditions;
 use self::data::DataUse;
 use self::datagrams::{BlackHoles, Datagram};
@@ -36,6 +37,7 @@ use super::outbox::StepOutput;
 use super::workload::Workload;
 use super::{Faults, Mode, Schedule, Tally};
 
+mod archives;
 mod bursts;
 mod conditions;
 mod crashes;
@@ -60,8 +62,9 @@ pub const FAULTS_END_NS: u64 = 2_000_000_000;
 /// After the faults stop, every request must be answered within this time. All servers must be back within it too,
 /// counted from the last step of a rolling restart if that is later. Distances add to it.
 pub const LIVENESS_NS: u64 = 3_000_000_000;
-/// The most that distances and slow disks add.
-pub(super) const LIVENESS_MORE_NS: u64 = distances::LIVENESS_MORE_NS + slow_disks::LIVENESS_MORE_NS;
+/// The most that distances, slow disks and archives add.
+pub(super) const LIVENESS_MORE_NS: u64 =
+    distances::LIVENESS_MORE_NS + slow_disks::LIVENESS_MORE_NS;
 /// The failure timeouts to draw from. The shortest D (listed twice) is below many datagrams' delay, so all servers
 /// are suspected and many lead changes at once.
 const FAILURE_TIMEOUTS: [Insurance; 8] = [
@@ -119,6 +122,7 @@ enum Event {
     Storm(storms::StormStep),
     Slow(slow::Slowdown),
     Disk(DiskEvent),
+    Archive(ArchiveEvent),
     Upgrade,
     Rights,
     /// An operator changes settings.
@@ -191,6 +195,7 @@ pub struct World {
     slow_disks: Option<SlowDisks>,
     disks: Option<Disks>,
     data: Option<DataUse>,
+    archives: Option<Archives>,
     splits: Option<bursts::Splits>,
     consent_to_runs: Consent,
 }
@@ -267,6 +272,7 @@ impl World {
             slowdowns,
             slow_disks: None,
             data,
+            archives: None,
             consent_to_runs: Consent::Never,
             splits: None,
             flapping: None,
@@ -316,6 +322,7 @@ impl World {
         self.draw_bursts();
         self.draw_origin();
         self.begin_releases();
+        self.draw_archives(resolution);
         for settings in servers {
             let clock = Clock::draw(&mut self.rng, resolution);
             let server = self.new_process(settings, clock);
@@ -418,8 +425,9 @@ impl World {
             && all_back()
             && self.is_settled()
             && self.is_data_settled()
+            && self.are_archives_filled()
         {
-            return Ok(true);
+            return self.check_archives().map(|()| true);
         }
         // Requests must be answered during a rolling restart. Only its end lets the servers come to rest.
         let rolled_at = if self.workload.open == 0 { self.rolled_at } else { 0 };
@@ -432,7 +440,10 @@ impl World {
                     self.draw_lasting_faults();
                 }
             }
-            Some(at) if self.now > at + self.distances.liveness() + self.time_for_slow_disks() => {
+            Some(at)
+                if self.now
+                    > at + self.distances.liveness() + self.time_for_slow_disks() =>
+            {
                 return Err(self.stuck("faults have ceased"));
             }
             Some(_) if self.tally.steps > STEPS_MAX + self.steps_for_slow_disks() => {
@@ -461,6 +472,7 @@ impl World {
         self.network.heal();
         self.conditions.end();
         self.heal_disks();
+        self.heal_archives();
         self.heal_users();
         self.set_slow_policies();
         self.holes.heal(self.conditions.is_upgrade());
@@ -493,6 +505,7 @@ impl World {
             Event::Restart { server } if self.stays_away(server) => self.enqueue(self.now + 50_000_000, what),
             Event::Restart { server } => self.restart(server)?,
             Event::Disk(what) => self.on_disk_event(what)?,
+            Event::Archive(what) => self.on_archive_event(what)?,
             Event::Upgrade => self.upgrade(),
             Event::Rights => self.change_rights(),
             Event::Lasting => self.prolong_faults()?,

@@ -87,9 +87,10 @@ impl World {
         let encryption =
             if encrypts { [Encryption::On, Encryption::Required][self.rng.usize(0..2)] } else { Encryption::Off };
         let (access, depth) = ((&self.keyring, encryption, self.writers()), [8, 16, 64][self.rng.usize(0..3)]);
-        let synchronization = clock_settings(&settings);
+        let (synchronization, speaks) = (clock_settings(&settings), settings.speaks);
         let mut roles = Roles::new(&mut host, (settings, synchronization), peers, access, depth, StepOutput::default());
         roles.consent_to_runs(self.consent_to_runs);
+        self.start_archive(&mut roles, speaks);
         Server {
             replica: Box::new(roles),
             host,
@@ -173,6 +174,7 @@ impl World {
         }
         self.split_runs(server);
         self.feed_disk(server)?;
+        self.feed_archive(server)?;
         self.check_checkpoints(server)?;
         self.tally.refusals += self.output.refusals.len() as u64;
         sent.drain(..).try_for_each(|(to, bytes)| self.send_if_readable(server, to, bytes))?;

@@ -28,6 +28,7 @@ impl World {
         lines.extend((users.len() > USERS_MAX).then(|| format!("{} more users wait", users.len() - USERS_MAX)));
         lines.extend(self.disks.iter().map(|disks| format!("{disks:?}")));
         lines.extend(self.slow_disks.iter().map(|disks| format!("{disks:?}")));
+        lines.extend(self.archives.iter().map(|archives| format!("{archives:?}")));
         Broken { rule: "stuck", what: lines.join("\n") }
     }
 
@@ -39,6 +40,7 @@ impl World {
             (!self.checks.is_level()).then(|| "the servers have not all delivered everything".to_owned()),
             (must_return && !self.all_back()).then(|| format!("the servers {unsafe_at:?} do not see all as healthy")),
             (must_return && self.is_any_aside()).then(|| self.why_aside()),
+            (!self.are_archives_filled()).then(|| "an archive has holes".to_owned()),
             (!self.is_settled()).then(|| "the new settings are not in force".to_owned()),
             (!self.are_data_limits_settled()).then(|| self.data_limits_and_offers()),
         ]

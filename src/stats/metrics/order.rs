@@ -277,6 +277,42 @@ with_counters! {
         share_part: Gauge of BUSIEST, "";
         /// The busiest principals' names, 8 bytes per word, padded with zeros.
         share_name: Gauge of NAMES, "";
+        /// This server's archive: 0: off; 1: working; 2: full; 3: its disk has failed; 4: it is starting or stalled.
+        archive_state: Gauge, "";
+        /// How many servers have a working archive, as far as this one hears.
+        archives_working: Gauge, "";
+        /// 1 if archives relieve the backlogs.
+        archive_in_force: Gauge, "";
+        /// The size of the archive's files.
+        archive_bytes: Gauge, "bytes";
+        /// How much of that cursors need, so that it cannot be deleted.
+        archive_needed_bytes: Gauge, "bytes";
+        /// The most that `archive.size` and the disk allow.
+        archive_limit_bytes: Gauge, "bytes";
+        /// The oldest order number in the archive; 0: none.
+        archive_oldest: Gauge, "";
+        /// The last order number that the archive has synced.
+        archive_synced: Gauge, "";
+        /// The age of the oldest transaction in the archive.
+        archive_reach_ns: Gauge, "ns";
+        /// How many transactions the archive lacks between its oldest and its newest.
+        archive_missing: Gauge, "";
+        /// 1 if a cursor needs older transactions than any archive has.
+        archive_lacks_needed: Gauge, "";
+        /// Transactions that the archive has fetched from other servers.
+        archive_fetched: Counter, "";
+        /// Damaged files that the archive has found.
+        archive_damaged: Counter, "";
+        /// Reads from the archive.
+        archive_reads: Counter, "";
+        /// How often a reader of the archive had to wait for a buffer, or was sent to another server.
+        archive_reads_refused: Counter, "";
+        /// Late retries that got their place from the archive.
+        late_retries_answered: Counter, "";
+        /// Late retries that were dropped because too many waited for the archive.
+        late_retries_dropped: Counter, "";
+        /// 1 for each of the listed cursors that archives relieve.
+        backlog_archived: Gauge of BACKLOGS, "";
         /// This server's journal: 0: off; 1: synced; 2: being rewritten; 3: its disk is stalled; 4: it has failed.
         journal_state: Gauge, "";
         /// How much of the journal waits for the disk.

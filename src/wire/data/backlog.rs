@@ -139,6 +139,8 @@ impl Backlog {
 /// Flags of a BACKLOGS.
 const MORE: u8 = 1;
 const LONG: u8 = 2;
+/// A flag in a quota, which is a multiple of 64. Older clients refuse any other new bit.
+const ARCHIVED: u64 = 1;
 
 impl BacklogState {
     const fn len(is_long: bool) -> usize {
@@ -148,7 +150,8 @@ impl BacklogState {
     fn read(r: &mut Reader<'_>, is_long: bool) -> Result<Self, WireError> {
         let (id, [acked, last], [bytes, quota]) = (r.field("participant")?, r.fields("seq")?, r.fields("bytes")?);
         let oldest = Some(r.field::<Timestamp>("oldest")?).filter(|ts| ts.get() != 0);
-        let mut state = Self::from_parts(id, acked, last, bytes, quota, oldest);
+        let mut state = Self::from_parts(id, acked, last, bytes, quota & !ARCHIVED, oldest);
+        state.is_archived = quota & ARCHIVED != 0;
         if is_long {
             state.cursor = CursorId::read_rest(r, id)?;
             state.drop_after = Some(Span::new(r.field("drop after")?)).filter(|span| span.get() != 0);
@@ -157,7 +160,8 @@ impl BacklogState {
     }
 
     fn write(self, f: &mut Fields<'_>, is_long: bool) {
-        f.field(self.id).field(self.acked).field(self.last).field(self.bytes).field(self.quota);
+        f.field(self.id).field(self.acked).field(self.last).field(self.bytes);
+        f.field(self.quota | if self.is_archived { ARCHIVED } else { 0 });
         f.field(self.oldest.unwrap_or_default());
         if is_long {
             self.cursor.write_rest(f).field(self.drop_after.map_or(0, Span::get));
@@ -176,7 +180,8 @@ pub struct BacklogsHead {
     pub declined: Option<Declined>,
     /// How many entries the server had delivered.
     pub seen: u64,
-    /// The quota of a participant that is added without one, in bytes.
+    /// The quota of a participant that is added without one, in bytes. It is 0 in the reply about a missing cursor
+    /// without a name, if its participant has named ones.
     pub default_quota: u64,
     /// The bytes of `ledger.backlog` that no quota has taken.
     pub free_quota: u64,

@@ -169,6 +169,63 @@ pub struct CursorRow {
     pub drop_after: Span,
     /// If it has such a rule: since when it has been behind, and has not moved.
     pub since: Timestamp,
+    /// When it last moved, or was added. Only row 25 has this and the next.
+    pub moved_at: Timestamp,
+    /// If it lies before its backlog: its next transaction has this timestamp, or a later one.
+    pub oldest: Timestamp,
+}
+
+/// What limits a backlog.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Cap {
+    /// Its quota was asked for, so no archive relieves it.
+    pub is_set: bool,
+    /// Since when it has been full.
+    pub full_since: Option<Timestamp>,
+}
+
+impl Field for (CursorRow, Cap) {
+    const LEN: usize = CursorRow::LEN + 26;
+
+    fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
+        let (row, [moved_at, oldest, full_since]) = (r.field(name)?, r.fields::<Timestamp, 3>(name)?);
+        let [is_full, is_set] = r.fields::<bool, 2>(name)?;
+        if !is_full && full_since != Timestamp::default() {
+            return Err(r.not_zero("since when a backlog with room is full"));
+        }
+        Ok((CursorRow { moved_at, oldest, ..row }, Cap { is_set, full_since: is_full.then_some(full_since) }))
+    }
+
+    fn write(self, f: &mut Fields<'_>) {
+        let (row, Cap { is_set, full_since }) = self;
+        f.field(row)
+            .all(&[row.moved_at, row.oldest, full_since.unwrap_or_default()])
+            .all(&[full_since.is_some(), is_set]);
+    }
+}
+
+/// Service time, which leaves out outages, and whether archives relieve the backlogs.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ServiceRow {
+    /// The timestamp of the last entry that counts.
+    pub last: Timestamp,
+    /// The nanoseconds of all outages.
+    pub paused: u64,
+    pub is_archiving: bool,
+}
+
+impl Field for ServiceRow {
+    const LEN: usize = 17;
+
+    fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
+        Ok(Self { last: r.field(name)?, paused: r.field(name)?, is_archiving: r.field(name)? })
+    }
+
+    fn write(self, f: &mut Fields<'_>) {
+        f.field(self.last).field(self.paused).field(self.is_archiving);
+    }
 }
 
 impl Field for CursorRow {
@@ -177,7 +234,14 @@ impl Field for CursorRow {
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
         let participant = r.field(name)?;
         let (id, added_at, acked) = (CursorId::read_rest(r, participant)?, r.field(name)?, r.field(name)?);
-        Ok(Self { id, added_at, acked, drop_after: Span::new(r.field(name)?), since: r.field(name)? })
+        Ok(Self {
+            id,
+            added_at,
+            acked,
+            drop_after: Span::new(r.field(name)?),
+            since: r.field(name)?,
+            ..Self::default()
+        })
     }
 
     fn write(self, f: &mut Fields<'_>) {

@@ -25,6 +25,8 @@
 //! | 21 | how many cursors follow, and how many were ever dropped; after the backlogs, and only once a cursor has had a name | 16 |
 //! | 22 | a cursor: participant, whole order, name, position of its add, mark, rule, since when it stands still | 77 |
 //! | 23 | the [`Features`] that are in force for good; right after the head, and only if there are any | 4 |
+//! | 24 | service time: the last timestamp, the length of all outages; whether archives relieve backlogs. After row 21, if the release after `8ceff1d` is required | 17 |
+//! | 25 | then in place of 22: the same; when it last moved; its timestamp in the archive; since when its backlog is full, whether it is, and whether its quota is a cap | 103 |
 //!
 //! **Why rows.** Tables have a different layout at every server (their seeds differ), so a table is sent as whole rows,
 //! one by one. **Invariants**: every row fits the smallest allowed datagram. **Limits**: [`ROW_MAX`] bytes.
@@ -41,7 +43,9 @@ use super::{Features, PAYLOAD_MIN, WireError, body_max};
 
 mod data;
 
-pub use data::{BacklogRow, CELL, CellsRow, CursorRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow};
+pub use data::{
+    BacklogRow, CELL, Cap, CellsRow, CursorRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, ServiceRow,
+};
 
 /// Message type of SNAP, for errors.
 const SNAP: u8 = 23;
@@ -257,6 +261,10 @@ pub enum Row {
     Cursors(u64, u64),
     /// One of them.
     Cursor(CursorRow),
+    /// Service time.
+    Service(ServiceRow),
+    /// A cursor after that row, and what limits its backlog.
+    LongCursor((CursorRow, Cap)),
     /// The instances that this one continues.
     Ancestry(Ancestry),
 }
@@ -286,6 +294,8 @@ impl Row {
             Self::Backlog(_) => BacklogRow::LEN,
             Self::Cursors(..) => 16,
             Self::Cursor(_) => CursorRow::LEN,
+            Self::Service(_) => ServiceRow::LEN,
+            Self::LongCursor(_) => <(CursorRow, Cap)>::LEN,
             Self::Cells(row) => Mark::LEN + row.bytes.len(),
             Self::Record(row) => RECORD_LEN + PART_LEN * row.parts.len(),
         }
@@ -330,6 +340,8 @@ impl Row {
             Self::Backlog(row) => f.field(if row.is_order { 20_u8 } else { 17 }).field(*row),
             Self::Cursors(count, dropped) => f.field(21_u8).field(*count).field(*dropped),
             Self::Cursor(row) => f.field(22_u8).field(*row),
+            Self::Service(row) => f.field(24_u8).field(*row),
+            Self::LongCursor(row) => f.field(25_u8).field(*row),
             Self::Cells(row) => row.bytes.write(f.field(18_u8).field(row.gone)),
             Self::Ancestry(ancestry) => ancestry.write(f.field(19_u8)),
             Self::Record(row) => {
@@ -475,7 +487,9 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         21 => Row::Cursors(r.field("cursors")?, r.field("dropped")?),
         22 => Row::Cursor(r.field("cursor")?),
         23 => Row::Required(r.field("features")?),
-        other => return Err(r.range("row type", other, 1, 23)),
+        24 => Row::Service(r.field("service time")?),
+        25 => Row::LongCursor(r.field("cursor")?),
+        other => return Err(r.range("row type", other, 1, 25)),
     })
 }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use ordain_protocol::replica::InForce;
+use ordain_stats::archive::Archive;
 use ordain_stats::cells::Distribution;
 use ordain_stats::commit::Commit;
 use ordain_stats::errors::Noted;
@@ -129,6 +130,8 @@ pub struct Report {
     pub data: Option<Data>,
     /// The registered participants; null for a server of an older version.
     pub backlogs: Option<Backlogs>,
+    /// Its archive; null for a server of an older version.
+    pub archive: Option<Archive>,
     /// Its journal, and whether a power cut would be survived; null for a server of an older version.
     pub journal: Option<Journal>,
     /// The limits beyond which requests are refused; empty for a server of an older version.
@@ -481,9 +484,8 @@ impl Report {
 
     fn of(view: &View<'_>) -> Self {
         let (read, of_order, running) = (view.read, view.read.block("order"), view.is_running());
-        let order = |name: &str| of_order.and_then(|order| order.value(name));
-        let [id, servers] = ["id", "servers"].map(|name| read.labels.get(name).and_then(Value::as_u64));
-        let (peers, runs, instance) = (view.peers(id, servers), running == Some(true), view.instance());
+        let (order, label) = (|name: &str| of_order?.value(name), |name| read.labels.get(name)?.as_u64());
+        let (id, servers, runs, instance) = (label("id"), label("servers"), running == Some(true), view.instance());
         Self {
             schema: 1,
             file: None,
@@ -495,7 +497,7 @@ impl Report {
             servers,
             epoch: instance.and_then(|_| order("epoch")),
             instance: instance.map(|instance| Instance::new(instance).to_string()),
-            state: order("state").and_then(|state| state_name(state, &peers, servers)),
+            state: order("state").and_then(|state| state_name(state, &view.peers(id, servers), servers)),
             running,
             frozen: runs.then(|| !view.is_fresh()),
             paused: !view.is_reply && read.process.is_paused(),
@@ -512,7 +514,7 @@ impl Report {
             waiting: view.of_workers("waiting"),
             n_ordered: order("ordered"),
             streams: view.streams(servers),
-            peers,
+            peers: view.peers(id, servers),
             d_ns: order("d_ns"),
             d_parts: BoundReport::of(order),
             eps_ns: order("eps_ns").filter(|_| order("clock_distrust") == Some(0)),
@@ -523,6 +525,7 @@ impl Report {
             retention: of_order.and_then(Retention::of),
             data: of_order.and_then(Data::of),
             backlogs: of_order.and_then(Backlogs::of),
+            archive: Archive::read(order),
             journal: Journal::of(read, runs),
             limits: Usage::all(order),
             keys: read.block("house").and_then(Keys::of),

@@ -14,7 +14,7 @@ use ordain_types::majority_of;
 use super::condition::{is_copying, is_heir, is_live, is_member, is_older, of_order, outage_of, slowness};
 use super::journal::{self, lost_vote};
 use super::report::{Peer, Report};
-use super::{backlogs, limits};
+use super::{archive, backlogs, limits};
 use crate::Status;
 
 mod absence;
@@ -75,7 +75,8 @@ impl Verdict {
         let mut verdict = Self::of_ordering(servers);
         // These do not change the status: it takes a rolling restart to raise a limit, to make room for a larger quota,
         // or to turn journals on.
-        let warnings = backlogs::warning(servers).into_iter().chain(limits::warnings(servers));
+        let warnings =
+            backlogs::warning(servers).into_iter().chain(archive::warning(servers)).chain(limits::warnings(servers));
         let warnings = warnings.chain(journal::warning(servers)).chain(journal::no_room(servers));
         let warnings = warnings.chain(findings::unresolved(servers, true)).chain(findings::resolved(servers));
         let warnings = warnings.chain(super::encryption::warning(servers)).chain(outcomes::warning(servers));

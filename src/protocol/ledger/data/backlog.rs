@@ -12,12 +12,12 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use ordain_types::prefetch::prefetch_item;
-use ordain_types::{NodeId, Timestamp};
+use ordain_types::{NodeId, OrderNo, Timestamp};
 use ordain_wire::command::REGISTERED_MAX;
-use ordain_wire::snapshot::{BacklogRow, CELL, Mark};
+use ordain_wire::snapshot::{BacklogRow, CELL, Cap, CursorRow, Mark};
 use ordain_wire::transaction::{TRANSACTION_MAX, len_of};
 
-use crate::replica::mutations::{Mutation, RemovedRule};
+use crate::replica::mutations::Mutation;
 
 const TAG_LEN: usize = 4;
 /// The bytes of a transaction in one cell.
@@ -56,11 +56,22 @@ pub(crate) struct Backlog {
     base: u64,
     /// Whether one of its cursors may be dropped.
     pub(super) has_rule: bool,
+    pub(super) cap: Cap,
 }
 
 impl Backlog {
     pub(super) const fn used(&self) -> u64 {
         self.row.end.cell - self.row.acked.cell
+    }
+
+    /// Whether a cursor needs transactions that have left the backlog. The cell of its mark then means nothing.
+    pub(super) const fn is_in_archive(&self, cursor: &CursorRow) -> bool {
+        cursor.acked.seq < self.row.acked.seq
+    }
+
+    /// The cells that a cursor needs.
+    pub(super) fn held_by(&self, cursor: &CursorRow) -> u64 {
+        self.row.end.cell - cursor.acked.max(self.row.acked).cell
     }
 
     fn slot(&self, cell: u64) -> usize {
@@ -119,11 +130,6 @@ impl Backlogs {
         &self.all
     }
 
-    /// Whether an add or a change of quota has overtaken a remove.
-    pub(super) fn is_overtaken(&self, backlog: &Backlog, seen: u64) -> bool {
-        seen < backlog.row.changed_at && !self.mutation.is(RemovedRule::RemoveUnseen)
-    }
-
     /// The sum of all quotas, in cells.
     pub(super) fn quotas(&self) -> u64 {
         self.all.last().map_or(0, |last| last.start as u64 + last.row.quota)
@@ -152,16 +158,27 @@ impl Backlogs {
         &mut self.all[at].row
     }
 
-    /// Frees all before the slowest cursor.
-    pub(super) fn follow(&mut self, at: usize, slowest: Mark, has_rule: bool) {
-        let backlog = &mut self.all[at];
-        (backlog.row.acked, backlog.row.gone, backlog.has_rule) = (slowest, backlog.row.gone.max(slowest), has_rule);
+    pub(super) fn cap_mut(&mut self, at: usize) -> &mut Cap {
+        &mut self.all[at].cap
     }
 
-    /// The timestamp of the first transaction after a mark that can be read.
-    pub(super) fn ts_after(&self, backlog: &Backlog, mark: Mark) -> Option<Timestamp> {
+    pub(super) fn set_has_rule(&mut self, at: usize, has_rule: bool) {
+        self.all[at].has_rule = has_rule;
+    }
+
+    /// Frees all before a mark.
+    pub(super) fn follow(&mut self, at: usize, start: Mark) {
+        let Backlog { row, cap, .. } = &mut self.all[at];
+        if start > row.acked {
+            (row.acked, row.gone, cap.full_since) = (start, row.gone.max(start), None);
+        }
+    }
+
+    /// The order number and the timestamp of the first transaction after a mark that can be read.
+    pub(super) fn head_after(&self, backlog: &Backlog, mark: Mark) -> Option<(OrderNo, Timestamp)> {
         let cell = Some(mark.cell.max(backlog.row.gone.cell)).filter(|cell| *cell < backlog.row.end.cell)?;
-        Some(Timestamp::new(u64::from_le_bytes(self.cell(backlog, cell)[TAG_LEN..].as_chunks().0[1])))
+        let word = |at: usize| u64::from_le_bytes(self.cell(backlog, cell)[TAG_LEN..].as_chunks().0[at]);
+        Some((OrderNo::new(word(0)), Timestamp::new(word(1))))
     }
 
     /// Appends the next transaction of a sequence, for which there is room.
@@ -257,7 +274,7 @@ impl Backlogs {
     pub(super) fn insert(&mut self, at: usize, row: BacklogRow) {
         let start = at.checked_sub(1).map_or(0, |before| self.all[before].start + narrow(self.all[before].row.quota));
         self.move_from(at, start + narrow(row.quota));
-        self.all.insert(at, Backlog { row, start, base: 0, has_rule: false });
+        self.all.insert(at, Backlog { row, start, base: 0, has_rule: false, cap: Cap::default() });
     }
 
     pub(super) fn remove(&mut self, at: usize) {
@@ -271,6 +288,7 @@ impl Backlogs {
         let oldest = old.slot(old.row.acked.cell) - old.start;
         self.arena[old.start..][..narrow(old.row.quota)].rotate_left(oldest);
         (self.all[at].base, self.all[at].row.quota) = (old.row.acked.cell % quota, quota);
+        self.all[at].cap.full_since = None;
         self.move_from(at + 1, old.start + narrow(quota));
     }
 

@@ -1,11 +1,14 @@
 //! Commands at delivery: a server's offer of limits, and adding, acknowledging and removing a registered participant
-//! (R-BACKLOG).
+//! (R-BACKLOG), and what the archives contribute (R-ARCHIVED, R-LATE).
 //!
 //! **Why no session.** A command says which state it was decided on (`seen`, or the registration that it acknowledges),
 //! and does nothing if that is outdated. So a duplicate is harmless at any time, and nothing has to remember it.
 //! **Why an ack names a cell.** A snapshot leaves out what was acknowledged while it was sent (`rows`). Its receiver
 //! must still count the same bytes as everyone else when it delivers that ack.
-use ordain_types::{NodeId, ParticipantSeq, Principal, ServerId, ServerSet, SessionId, Timestamp, TxId};
+use ordain_types::{
+    NodeId, OrderNo, ParticipantSeq, Principal, RequestNo, ServerId, ServerSet, SessionId, Timestamp, TxId,
+};
+use ordain_wire::archive::Health;
 use ordain_wire::command::{COMMAND_SESSION, Change};
 use ordain_wire::data::backlog::{Action, Backlog};
 use ordain_wire::data::cursor::CursorId;
@@ -24,6 +27,36 @@ pub struct CursorChange {
     /// For an ack, that of the cursor. For an add, that of the backlog, or 0 if the start was not in it.
     pub(super) added_at: u64,
     pub(super) cell: u64,
+}
+
+impl CursorChange {
+    /// No cell has this bit. With it, the change is about a number before the backlog.
+    pub(super) const FLAG: u64 = 1 << 63;
+
+    /// What stands in place of the cell then: a timestamp for an ack, and an order number for an add.
+    pub(super) fn flagged_cell(self) -> Option<u64> {
+        self.cell.checked_sub(Self::FLAG)
+    }
+}
+
+/// What a server's archive knows of the transaction after the number in a client's change.
+#[derive(Clone, Copy, Debug)]
+pub struct InArchive {
+    /// Its timestamp.
+    pub ts: Timestamp,
+    /// A majority has archived all from that transaction up to this number.
+    pub through: Option<OrderNo>,
+}
+
+/// The beginning of a backlog, which a majority has archived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Archived {
+    pub(super) of: Option<NodeId>,
+    /// The backlog's last change and its start, when this was decided.
+    pub(super) changed_at: u64,
+    pub(super) start: u64,
+    pub(super) through: Mark,
+    pub(super) oldest: Timestamp,
 }
 
 /// An entry of [`ordain_wire::command`].
@@ -65,6 +98,12 @@ pub enum Command {
     },
     /// Any of these three for a named cursor.
     Named(CursorChange),
+    /// What a majority of the archives is doing.
+    Archives(Health),
+    /// Frees the beginning of a backlog, and leaves its cursors where they are.
+    Archived(Archived),
+    /// Lets a session remember the place that an archive has for a request, so that the next in its order can follow.
+    Placed(Principal, SessionId, RequestNo, OrderNo),
 }
 
 /// The command that older builds know, if the cursor has no name.
@@ -82,10 +121,10 @@ impl From<CursorChange> for Command {
 }
 
 impl Command {
-    /// What it changes; `None` for an offer.
+    /// What it changes for a client.
     pub(super) fn change(self) -> Option<CursorChange> {
         let (id, change, added_at, cell) = match self {
-            Self::Offer { .. } => return None,
+            Self::Offer { .. } | Self::Archives(_) | Self::Archived(_) | Self::Placed(..) => return None,
             Self::Named(change) => return Some(change),
             Self::Add { id, quota, seen } => (id, Change::Add { quota, seen }, 0, 0),
             Self::Remove { id, seen } => (id, Change::Remove { seen }, 0, 0),
@@ -98,8 +137,17 @@ impl Command {
 
     /// The data of its entry.
     pub(crate) fn data(self) -> Option<[u8; Backlog::LONG_LEN]> {
-        let Self::Named(it) = self else { return None };
-        Some(Backlog::long(0, it.id, Action::Change(it.change)).long_payload())
+        let words = match self {
+            Self::Named(it) => return Some(Backlog::long(0, it.id, Action::Change(it.change)).long_payload()),
+            Self::Archived(it) => [it.changed_at, it.start, it.through.seq, it.through.cell, it.oldest.get()],
+            Self::Placed(principal, session, request, order) => {
+                [principal.get(), session.created.get(), session.nonce, request.get(), order.get()]
+            }
+            _ => return None,
+        };
+        let mut data = [0; Backlog::LONG_LEN];
+        data.as_chunks_mut().0.iter_mut().zip(words).for_each(|(bytes, word)| *bytes = word.to_le_bytes());
+        Some(data)
     }
 
     /// The fields of its entry.
@@ -115,6 +163,9 @@ impl Command {
                 let first = self.data().filter(|_| !is_ack).map_or(it.added_at, |data| hash::data(0, &data));
                 (5, 0, first, [it.added_at, it.cell])
             }
+            Self::Archives(health) => (7, 0, health as u64, [0, 0]),
+            Self::Archived(it) => (8, it.of.unwrap_or_default().get(), it.of.is_none().into(), [0, 0]),
+            Self::Placed(..) => (9, 0, self.data().map_or(0, |data| hash::data(0, &data)), [0, 0]),
         };
         let session = SessionId { created: COMMAND_SESSION, nonce: kind << 32 | u64::from(subject) };
         (Principal::new(first), session, TxId::new((u128::from(high) << 64 | u128::from(low)).to_le_bytes()))
@@ -125,6 +176,7 @@ impl Command {
         let subject = u32::try_from(entry.session.nonce & u64::from(u32::MAX)).ok()?;
         let (id, first) = (NodeId::new(subject), entry.principal.get());
         let [low, high] = hash::tx_words(entry.tx);
+        let words = data.as_chunks().0.first_chunk::<5>().map(|words| words.map(u64::from_le_bytes));
         Some(match entry.session.nonce >> 32 {
             1 => Self::Offer {
                 server: ServerId::from_index(usize::try_from(subject).ok()?)?,
@@ -139,6 +191,17 @@ impl Command {
                     return None;
                 };
                 Self::Named(CursorChange { id, change, added_at: low, cell: high })
+            }
+            7 => Self::Archives(*Health::ALL.get(usize::try_from(first).ok()?)?),
+            8 => {
+                let ([changed_at, start, seq, cell, oldest], of) = (words?, (first == 0).then_some(id));
+                let (through, oldest) = (Mark::from_parts(seq, cell), Timestamp::new(oldest));
+                Self::Archived(Archived { of, changed_at, start, through, oldest })
+            }
+            9 => {
+                let [principal, created, nonce, request, order] = words?;
+                let session = SessionId { created: Timestamp::new(created), nonce };
+                Self::Placed(Principal::new(principal), session, RequestNo::new(request), OrderNo::new(order))
             }
             _ => return None,
         })
@@ -168,8 +231,21 @@ impl Ledger {
         self.time = ts;
         self.counters.delivered += 1;
         self.data.cursors.are_named |= matches!(command, Some(Command::Named(_)));
-        if let Some(change) = command.and_then(Command::change) {
-            self.change_cursor(change);
+        let now = self.data.tick(ts);
+        match command {
+            Some(command) if let Some(change) = command.change() => self.change_cursor(change),
+            _ if !self.data.is_extended => {}
+            Some(Command::Archives(health)) => {
+                self.data.service.is_archiving = health != Health::Off;
+                if health == Health::Full {
+                    self.data.drop_from_archive(now, self.counters.delivered);
+                }
+            }
+            Some(Command::Archived(it)) => self.data.on_archived(it),
+            Some(Command::Placed(principal, session, request, order)) => {
+                self.note_place(principal, session, request, order)
+            }
+            _ => {}
         }
     }
 }

@@ -1,13 +1,12 @@
-//! Keeps each transaction for the cursors that need it, and drops those that leave no room (R-CURSOR, R-DROP).
+//! Keeps each transaction for the cursors that need it (R-CURSOR).
 //!
-//! **Invariants**: every backlog has a cursor, and begins at its slowest.
-use ordain_types::{Cause, NodeId, OrderNo, ParticipantSeq, Participants, Timestamp, updated};
+//! **Invariants**: every backlog has a cursor. It begins at its slowest, unless that is in the archive (`archived`).
+
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp, updated};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::snapshot::{BacklogRow, CELL, CursorRow};
-use ordain_wire::transaction::transaction_len;
 
-use super::backlog::cells_of;
 use super::state::DataState;
 use crate::ledger::state::Ledger;
 use crate::replica::mutations::RemovedRule;
@@ -15,49 +14,46 @@ use crate::replica::mutations::RemovedRule;
 impl DataState {
     /// Lets a backlog begin at its slowest cursor. Returns false if it has none.
     pub(super) fn follow_cursors(&mut self, at: usize) -> bool {
+        let of = self.backlogs.all()[at].row.participant();
+        let start = if self.backlogs.mutation.is(RemovedRule::KeepForFastest) {
+            self.cursors.of(of).iter().map(|it| it.acked).max()
+        } else {
+            self.cursors.slowest(of).map(|it| it.acked)
+        };
+        start.map(|start| self.backlogs.follow(at, start)).is_some()
+    }
+
+    /// The same after a backlog has got other cursors or rules, which are indexed already.
+    pub(super) fn follow_new_cursors(&mut self, at: usize) -> bool {
         let own = self.cursors.of(self.backlogs.all()[at].row.participant());
-        let (marks, has_rule) = (own.iter().map(|it| it.acked), own.iter().any(|it| it.drop_after.get() > 0));
-        let slowest = if self.backlogs.mutation.is(RemovedRule::KeepForFastest) { marks.max() } else { marks.min() };
-        slowest.map(|slowest| self.backlogs.follow(at, slowest, has_rule)).is_some()
+        self.backlogs.set_has_rule(at, own.iter().any(|it| it.drop_after.get() > 0));
+        self.follow_cursors(at)
     }
 
     /// Frees what only the cursors needed that the entry at `position` has removed.
     pub(super) fn on_removal(&mut self, at: usize, position: u64) {
+        self.cursors.reindex();
         self.backlogs.row_mut(at).changed_at = position;
-        if !self.follow_cursors(at) {
+        if !self.follow_new_cursors(at) {
             self.backlogs.remove(at);
             self.removed_at = position;
         }
     }
 
-    /// R-DROP: drops the cursors that leave no room for so many cells, if the rules of all of them allow it.
-    #[cold]
-    fn make_room(&mut self, at: usize, cells: u64, now: Timestamp, position: u64) -> bool {
-        let row = self.backlogs.all()[at].row;
-        let (range, held) = (self.cursors.range(row.participant()), |it: &CursorRow| row.end.cell - it.acked.cell);
-        let is_in_the_way = |it: &CursorRow| held(it) + cells > row.quota;
-        let is_early =
-            |it: &CursorRow| now.since(it.since) < it.drop_after && !self.backlogs.mutation.is(RemovedRule::DropEarly);
-        let own = &self.cursors.all[range.clone()];
-        // Unless one replica keeps up, dropping another helps nobody, and the participant could lose transactions.
-        let stops_others = row.is_order || own.iter().any(|it| held(it) <= row.quota / 2);
-        if !stops_others || own.iter().any(|it| is_in_the_way(it) && (it.drop_after.get() == 0 || is_early(it))) {
-            return false;
+    /// Removes a backlog with all its cursors.
+    pub(crate) fn remove_all(&mut self, of: Option<NodeId>, position: u64) {
+        if let Ok(at) = self.backlogs.index(of) {
+            self.cursors.all.retain(|it| it.id.participant() != of);
+            self.on_removal(at, position);
         }
-        for cursor in self.cursors.all.extract_if(range, |it| is_in_the_way(it)) {
-            (self.cursors.dropped, self.cursors.last_dropped) =
-                (self.cursors.dropped.saturating_add(1), Some(cursor.id));
-        }
-        self.on_removal(at, position);
-        true
     }
 
-    fn append(&mut self, of: Option<NodeId>, seq: u64, transaction: &[u8], now: Timestamp) {
+    fn append(&mut self, of: Option<NodeId>, seq: u64, transaction: &[u8], ts: Timestamp) {
         let Ok(at) = self.backlogs.index(of) else { return };
-        let backlog = &self.backlogs.all()[at];
+        let (backlog, now) = (&self.backlogs.all()[at], self.service_time(ts));
         if backlog.has_rule {
             // The time without transactions does not count against a cursor.
-            self.cursors.of_mut(of).iter_mut().filter(|it| it.acked == backlog.row.end).for_each(|it| it.since = now);
+            self.cursors.take_moved(of, |it| it.since = if it.acked == backlog.row.end { now } else { it.since });
         }
         self.backlogs.append(at, seq, transaction);
     }
@@ -66,30 +62,19 @@ impl DataState {
         let backlog = self.backlogs.get(cursor.id.participant()).expect("a cursor has a backlog");
         let BacklogRow { id, quota, end, .. } = backlog.row;
         let [acked, last] = [cursor.acked.seq, end.seq].map(ParticipantSeq::new);
-        let [bytes, quota] = [end.cell - cursor.acked.cell, quota].map(|cells| cells * CELL as u64);
-        let state =
-            BacklogState::from_parts(id, acked, last, bytes, quota, self.backlogs.ts_after(backlog, cursor.acked));
-        updated!(state, cursor = cursor.id, drop_after = Some(cursor.drop_after).filter(|span| span.get() > 0))
+        let [bytes, quota] = [backlog.held_by(cursor), quota].map(|cells| cells * CELL as u64);
+        let oldest = if backlog.is_in_archive(cursor) {
+            Some(cursor.oldest).filter(|ts| ts.get() > 0)
+        } else {
+            self.backlogs.head_after(backlog, cursor.acked).map(|(_, ts)| ts)
+        };
+        let (drop_after, is_archived) = (Some(cursor.drop_after).filter(|it| it.get() > 0), self.is_archived(backlog));
+        let state = BacklogState::from_parts(id, acked, last, bytes, quota, oldest);
+        updated!(state, cursor = cursor.id, drop_after, is_archived)
     }
 }
 
 impl Ledger {
-    /// Finds room in the backlogs for a transaction with `data_len` bytes of data, or says which is the first without.
-    #[inline(never)]
-    pub(crate) fn first_full(&mut self, participants: Participants<'_>, data_len: usize) -> Option<Cause> {
-        let (cells, data) = (cells_of(transaction_len(participants.len(), data_len)), &mut self.data);
-        let mut is_full = |of| {
-            data.backlogs.index(of).is_ok_and(|at| {
-                let backlog = &data.backlogs.all()[at];
-                backlog.used() + cells > backlog.row.quota
-                    && !data.make_room(at, cells, self.time, self.counters.delivered)
-            })
-        };
-        let first = participants.iter().zip(0..u8::MAX).find_map(|(id, index)| is_full(Some(id)).then_some(index));
-        let cause = first.map(Cause::Backlogged).or_else(|| is_full(None).then_some(Cause::OrderBacklogged));
-        cause.filter(|_| !data.backlogs.mutation.is(RemovedRule::IgnoreQuota))
-    }
-
     /// Copies a new record into the backlogs of its participants, and of the whole order.
     #[inline(never)]
     pub(crate) fn copy_to_backlogs(&mut self, order: OrderNo) {
@@ -110,7 +95,7 @@ impl Ledger {
     /// The same for the slowest cursor of a participant, or of the whole order.
     #[must_use]
     pub fn slowest(&self, of: Option<NodeId>) -> Option<BacklogState> {
-        self.data.cursors.of(of).iter().min_by_key(|cursor| cursor.acked).map(|cursor| self.data.state(cursor))
+        self.data.cursors.slowest(of).map(|cursor| self.data.state(cursor))
     }
 
     /// All cursors, by id.
@@ -135,12 +120,6 @@ impl Ledger {
     /// Whether named cursors are in force.
     #[must_use]
     pub const fn has_named_cursors(&self) -> bool {
-        self.data.cursors.are_named
-    }
-
-    /// How many cursors their rules have dropped, and the last, unless a snapshot came after it.
-    #[must_use]
-    pub const fn dropped_cursors(&self) -> (u64, Option<CursorId>) {
-        (self.data.cursors.dropped, self.data.cursors.last_dropped)
+        self.data.cursors.are_named || self.data.is_extended
     }
 }

@@ -11,14 +11,17 @@
 //! | `limits`, `in_force`, `state` | the limits; how they come into force; the fields of the ledger |
 //! | `ring` | the data of the retained records |
 //! | `backlog` | the unacknowledged transactions of registered participants |
-//! | `cursors`, `keeping` | who still needs them, and who is dropped when a backlog is full |
+//! | `cursors`, `keeping`, `dropping` | who still needs them; what is kept for them; what happens when a backlog is full |
+//! | `archived` | what a majority has archived leaves the backlogs |
 //! | `commands`, `changes` | the entries; how they add, acknowledge and remove cursors |
 //! | `rows` | all of this in a snapshot |
 
+pub(super) mod archived;
 pub mod backlog;
 mod changes;
 pub(super) mod commands;
 mod cursors;
+mod dropping;
 mod in_force;
 mod keeping;
 pub(super) mod limits;

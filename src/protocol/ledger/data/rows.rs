@@ -5,11 +5,11 @@
 //! **Why backlogs never overtake a snapshot.** A cell is overwritten only after it was acknowledged, and then nobody needs
 //! it. So the sender leaves it out, and says how much is `gone`. The receiver counts such cells until it delivers that
 //! ack itself, but never reads them.
-use ordain_types::{DATA_MAX, Principal};
+use ordain_types::{DATA_MAX, Principal, Timestamp};
 use ordain_wire::command::REGISTERED_MAX;
 use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
 use ordain_wire::snapshot::{
-    BacklogRow, CELL, CellsRow, CursorRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, Row,
+    BacklogRow, CELL, Cap, CellsRow, CursorRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, Row, ServiceRow,
 };
 
 use super::backlog::{Backlogs, narrow};
@@ -70,10 +70,13 @@ impl Backlogs {
 impl DataState {
     /// Copies the backlogs' rows and the cursors for a snapshot. Returns how many positions they take.
     fn keep(&mut self) -> u64 {
-        let cursors = &mut self.cursors;
-        cursors.kept.0.clone_from(&cursors.all);
-        cursors.kept.1 = cursors.dropped;
-        self.backlogs.keep() + if cursors.are_named { 1 + cursors.all.len() as u64 } else { 0 }
+        let Self { cursors, backlogs, .. } = self;
+        let with_cap = |it: &CursorRow| (*it, backlogs.get(it.id.participant()).map(|it| it.cap).unwrap_or_default());
+        cursors.kept.0.clear();
+        cursors.kept.0.extend(cursors.all.iter().map(with_cap));
+        (cursors.kept.1, self.kept_service) = (cursors.dropped, self.is_extended.then_some(self.service));
+        let heads = 1 + u64::from(self.is_extended);
+        backlogs.keep() + if cursors.are_named || self.is_extended { heads + cursors.all.len() as u64 } else { 0 }
     }
 
     /// The row at one of these positions.
@@ -82,7 +85,9 @@ impl DataState {
         match at.checked_sub(self.backlogs.kept.last().map_or(0, |(_, end)| *end)) {
             None => self.backlogs.kept_row(at),
             Some(0) => Some(Row::Cursors(cursors.len() as u64, *dropped)),
-            Some(at) => cursors.get(narrow(at - 1)).copied().map(Row::Cursor),
+            Some(at) if self.kept_service.is_none() => cursors.get(narrow(at - 1)).map(|(it, _)| Row::Cursor(*it)),
+            Some(1) => self.kept_service.map(Row::Service),
+            Some(at) => cursors.get(narrow(at - 2)).copied().map(Row::LongCursor),
         }
     }
 }
@@ -107,12 +112,26 @@ impl Ledger {
     /// a snapshot, nor a new offer of a server that it lacks.
     pub(crate) fn settle_data(&mut self, servers: usize) {
         self.data.offers = core::array::from_fn(|server| self.data.limits.filter(|_| server < servers));
-        for at in 0..self.data.backlogs.all().len() {
-            let row = self.data.backlogs.row_mut(at);
-            row.acked = row.gone.min(row.end);
-            row.gone = row.acked;
-            self.data.cursors.of_mut(row.participant()).iter_mut().for_each(|it| it.acked = it.acked.max(row.acked));
+        self.settle_backlogs();
+    }
+
+    /// Frees the cells that a snapshot has left out.
+    pub(crate) fn settle_backlogs(&mut self) {
+        let data = &mut self.data;
+        for at in 0..data.backlogs.all().len() {
+            let backlog = data.backlogs.all()[at];
+            let start = backlog.row.gone.min(backlog.row.end);
+            if data.is_archived(&backlog) {
+                // They may have been archived, and not acknowledged.
+                data.leave_to_archive(at, start, Timestamp::default());
+            } else {
+                let own = data.cursors.of_mut(backlog.row.participant()).iter_mut();
+                own.filter(|it| !backlog.is_in_archive(it)).for_each(|it| it.acked = it.acked.max(start));
+            }
+            let row = data.backlogs.row_mut(at);
+            (row.acked, row.gone) = (start, start);
         }
+        data.cursors.reindex();
     }
 
     /// The bytes that an empty ledger has to allocate when it loads this row.
@@ -220,14 +239,25 @@ impl DataLoader {
         Some(())
     }
 
-    pub(crate) fn cursor(&mut self, ledger: &mut Ledger, row: &CursorRow) -> Option<()> {
-        self.cursors = self.cursors.checked_sub(1)?;
-        let (cursors, of) = (&mut ledger.data.cursors, row.id.participant());
-        let BacklogRow { acked, gone, end, .. } = ledger.data.backlogs.get(of)?.row;
-        let mut marks = cursors.of(of).iter().map(|it| it.acked).chain([acked, gone, end]);
-        let is_ordered = marks.all(|mark| mark.seq.cmp(&row.acked.seq) == mark.cell.cmp(&row.acked.cell));
-        let is_next = cursors.all.last().is_none_or(|last| last.id < row.id);
-        (is_next && is_ordered && (acked..=end).contains(&row.acked)).then(|| cursors.all.push(*row))
+    pub(crate) fn service(&self, ledger: &mut Ledger, row: &ServiceRow) -> Option<()> {
+        (self.row.is_some() && ledger.data.is_extended).then(|| ledger.data.service = *row)
+    }
+
+    pub(crate) fn cursor(&mut self, ledger: &mut Ledger, row: &CursorRow, cap: Option<Cap>) -> Option<()> {
+        self.cursors = self.cursors.checked_sub(1).filter(|_| cap.is_some() == ledger.data.is_extended)?;
+        let (DataState { cursors, backlogs, .. }, of) = (&mut ledger.data, row.id.participant());
+        let at = backlogs.index(of).ok()?;
+        *backlogs.cap_mut(at) = cap.unwrap_or_default();
+        let backlog = &backlogs.all()[at];
+        let BacklogRow { acked, gone, end, .. } = backlog.row;
+        let others = cursors.of(of).iter().filter(|it| !backlog.is_in_archive(it));
+        let mut marks = others.map(|it| it.acked).chain([acked, gone, end]);
+        let fits = if backlog.is_in_archive(row) {
+            cap.is_some() && row.acked.cell <= acked.cell
+        } else {
+            row.acked <= end && marks.all(|mark| mark.seq.cmp(&row.acked.seq) == mark.cell.cmp(&row.acked.cell))
+        };
+        (fits && cursors.all.last().is_none_or(|last| last.id < row.id)).then(|| cursors.all.push(*row))
     }
 
     pub(crate) fn cells(&mut self, ledger: &mut Ledger, row: &CellsRow) -> Option<()> {
@@ -252,9 +282,10 @@ impl DataLoader {
     /// Checks that all has come, or says what differs.
     pub(crate) fn finish(&self, ledger: &mut Ledger) -> Result<(), &'static str> {
         let data = &mut ledger.data;
+        data.cursors.reindex();
         let begin_at_cursors = (0..data.backlogs.all().len()).all(|at| {
             let acked = data.backlogs.all()[at].row.acked;
-            data.follow_cursors(at) && data.backlogs.all()[at].row.acked == acked
+            data.follow_new_cursors(at) && data.backlogs.all()[at].row.acked == acked
         });
         if self.cursors > 0 || !begin_at_cursors {
             return Err("cursors");

@@ -1,5 +1,6 @@
 //! The ledger's fields for data and backlogs.
 use ordain_types::SERVERS_MAX;
+use ordain_wire::snapshot::ServiceRow;
 
 use super::backlog::Backlogs;
 use super::cursors::Cursors;
@@ -15,11 +16,16 @@ pub(crate) struct DataState {
     pub(super) removed_at: u64,
     pub(crate) backlogs: Backlogs,
     pub(super) cursors: Cursors,
+    /// The format of `archived` is in force.
+    pub(crate) is_extended: bool,
+    pub(super) service: ServiceRow,
+    /// `service` when the current snapshot began, if that has the format.
+    pub(super) kept_service: Option<ServiceRow>,
 }
 
 impl DataState {
     pub(crate) fn clear(&mut self) {
-        (self.limits, self.offers, self.removed_at) = Default::default();
+        (self.limits, self.offers, self.removed_at, self.is_extended, self.service) = Default::default();
         self.backlogs.clear();
         self.cursors.clear();
     }

@@ -7,6 +7,7 @@ use ordain_types::{
     Cause, DATA_MAX, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, ServerId, ServerSet, SessionId,
     Span, Timestamp, TxId,
 };
+use ordain_wire::archive::Health;
 use ordain_wire::command::{Change, Declined, QUOTA_MIN};
 use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
 use ordain_wire::frame::IdShare;
@@ -17,6 +18,7 @@ use ordain_wire::transaction::TransactionView;
 use super::commands::Command;
 use super::limits::{DataLimits, KIB};
 use crate::ledger::{Entry, Ledger, Limits, Outcome, Participants, Snapshot, SnapshotLoader};
+use crate::replica::mutations::{Mutation, RemovedRule};
 
 const IDS: u32 = 6;
 
@@ -173,7 +175,9 @@ impl Model {
                 self.offers.retain(|server, _| !vacant.contains(*server));
                 self.offers.insert(server, limits);
             }
-            Command::Named(_) => unreachable!("this model has no named cursors"),
+            Command::Named(_) | Command::Archives(_) | Command::Archived(_) | Command::Placed(..) => {
+                unreachable!("this model has neither named cursors nor archives")
+            }
             Command::Add { id, quota, seen } => self.add(id.get(), usize::try_from(quota).unwrap(), seen),
             Command::Remove { id, seen } => {
                 if self.registered.get(&id.get()).is_some_and(|kept| seen >= kept.changed_at) {
@@ -266,7 +270,7 @@ fn draw(random: &mut Rng, ledger: &Ledger, earlier: &[Step]) -> Option<Step> {
             return Some(Step::Send(Send { request, tx: seen, ids, data: (0..len).map(|_| random.u8(..)).collect() }));
         }
     };
-    ledger.command_for(id.into(), change, DataLimits::DEFAULT).ok()?.map(Step::Command)
+    ledger.command_for(id.into(), (change, None), DataLimits::DEFAULT).ok()?.map(Step::Command)
 }
 
 /// A snapshot that is sent as bytes while the order goes on.
@@ -388,7 +392,7 @@ fn cursor(of: Option<u32>, name: &str) -> CursorId {
 }
 
 fn change(ledger: &mut Ledger, id: CursorId, change: Change) -> Result<u64, Declined> {
-    if let Some(command) = ledger.command_for(id, change, DataLimits::LEAST)? {
+    if let Some(command) = ledger.command_for(id, (change, None), DataLimits::LEAST)? {
         deliver(ledger, &Step::Command(command));
     }
     Ok(ledger.backlog(id).unwrap().acked.get())
@@ -469,7 +473,7 @@ fn draw_for_cursor(random: &mut Rng, ledger: &Ledger) -> Option<Step> {
         3 => Change::Remove { seen },
         _ => Change::Ack { seq: ParticipantSeq::new(seq) },
     };
-    ledger.command_for(id, change, DataLimits::DEFAULT).ok()?.map(Step::Command)
+    ledger.command_for(id, (change, None), DataLimits::DEFAULT).ok()?.map(Step::Command)
 }
 
 #[test]
@@ -503,4 +507,78 @@ fn cursors_come_whole_through_snapshots_during_which_they_move_reach_back_and_ar
         dropped += ledger.dropped_cursors().0;
     }
     assert!(dropped > 20 && left_out > 20, "{dropped} dropped, {left_out} snapshots with cells left out");
+}
+
+/// A ledger with the archive's format, in which a test chooses the times.
+struct Timed(Ledger);
+
+impl Timed {
+    fn new(archives: Health) -> Self {
+        let mut it = Self(Ledger::new(limits()));
+        it.0.require(Timestamp::new(1), ordain_wire::Features::AFTER_8CEFF1D);
+        it.command(Command::Archives(archives));
+        it
+    }
+
+    fn command(&mut self, command: Command) {
+        self.0.deliver_command(self.0.time(), Some(command));
+    }
+
+    fn change(&mut self, id: CursorId, change: Change) {
+        let command = self.0.command_for(id, (change, None), DataLimits::LEAST).unwrap();
+        self.command(command.unwrap());
+    }
+
+    /// Offers a transaction for participant 1 so much later. Returns its refusal.
+    fn offer(&mut self, later: Span) -> Option<Refusal> {
+        let (number, ts) = (self.0.delivered(), Timestamp::new(self.0.time().get() + later.get()));
+        let (session, ids) = (SessionId { created: Timestamp::new(1), nonce: 1 }, [1_u32.to_le_bytes()]);
+        let (request, tx) = (RequestNo::new(number), TxId::new(u128::from(number).to_le_bytes()));
+        let entry =
+            Entry { ts, principal: Principal::new(7), session, request, tx, participants: Participants::held(&ids) };
+        if let Outcome::Refused(why) = self.0.deliver_data(&entry, IdShare::ALL, &[0; DATA_MAX]) {
+            Some(why)
+        } else {
+            None
+        }
+    }
+
+    fn fill(&mut self) -> Option<Refusal> {
+        (0..100).find_map(|_| self.offer(Span::default()))
+    }
+}
+
+#[test]
+fn s260_an_outage_does_not_count_against_a_cursor() {
+    for (mutation, counts) in [(Mutation::NONE, false), (Mutation::new(RemovedRule::CountOutages), true)] {
+        let mut ledger = Timed::new(Health::Off);
+        ledger.0.data.backlogs.mutation = mutation;
+        ledger.change(cursor(None, "audit"), add(None, Span::secs(20).get()));
+        assert_eq!(ledger.fill(), Some(Refusal::ParticipantsFull));
+        let is_dropped = ledger.offer(Span::secs(21)).is_none();
+        assert_eq!(is_dropped, counts);
+        assert!(is_dropped || (1..=20).find(|_| ledger.offer(Span::secs(1)).is_none()) == Some(20));
+    }
+}
+
+#[test]
+fn archives_relieve_a_backlog_only_while_a_majority_has_one_and_full_ones_drop_cursors_by_their_rules() {
+    let (mut ledger, audit) = (Timed::new(Health::Working), cursor(None, "audit"));
+    ledger.change(audit, add(None, Span::secs(5).get()));
+    assert_eq!(ledger.fill(), Some(Refusal::Overloaded));
+    let archived = Command::Archived(ledger.0.archived(None, ledger.0.last_order()).unwrap());
+    ledger.command(Command::Archives(Health::Off));
+    ledger.command(archived);
+    assert_eq!(ledger.fill(), Some(Refusal::ParticipantsFull));
+    ledger.command(Command::Archives(Health::Working));
+    ledger.command(archived);
+    assert_eq!((ledger.offer(Span::default()), ledger.0.keep_from()), (None, Some(Timestamp::new(1))));
+
+    for second in 0..5 {
+        ledger.command(Command::Archives(Health::Full));
+        assert_eq!(ledger.0.backlog(audit).map(|it| it.acked.get()), Some(0), "{second}");
+        ledger.offer(Span::secs(1));
+    }
+    ledger.command(Command::Archives(Health::Full));
+    assert_eq!((ledger.0.dropped_cursors(), ledger.0.keep_from()), ((1, Some(audit)), None));
 }

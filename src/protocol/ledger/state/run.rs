@@ -47,7 +47,7 @@ impl Ledger {
     }
 
     #[cold]
-    fn grow_for_data(&mut self, len: usize) {
+    pub(super) fn grow_for_data(&mut self, len: usize) {
         if self.data_limits().is_none() {
             self.apply_offers();
         }
@@ -57,7 +57,7 @@ impl Ledger {
     }
 
     #[inline(always)]
-    const fn note_delivery(&mut self, entry: &Entry<'_>) {
+    pub(super) const fn note_delivery(&mut self, entry: &Entry<'_>) {
         (self.time, self.counters.delivered) = (entry.ts, self.counters.delivered.wrapping_add(1));
     }
 

@@ -101,7 +101,8 @@ impl<W: Copy> Replica<W> {
         let instance = Instance::new(self.rng.u64(1..));
         let Some(first) = Configuration::genesis(instance, &members[..self.quorum.servers()]) else { return };
         self.install_first(now, first, out);
-        self.state.founded_with_runs = self.all_support(Features::RUNS, now);
+        let supported = [Features::RUNS, Features::AFTER_8CEFF1D].into_iter().filter(|it| self.all_support(*it, now));
+        self.state.founded_with = supported.fold(Features::NOTHING, Features::with);
         self.send_message(To::Others, out, |body| first.body().put(body));
     }
 

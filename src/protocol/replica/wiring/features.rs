@@ -83,7 +83,7 @@ impl<W: Copy> Replica<W> {
     pub fn poll_runs(&mut self, now: Now) {
         let is_wanted = || match self.commands.runs {
             Consent::Never => false,
-            Consent::IfNew => self.state.founded_with_runs,
+            Consent::IfNew => self.state.founded_with.has(Features::RUNS),
             Consent::Given => true,
         };
         // No client waits for this, so a member that is down and unknown is not taken to be upgraded.

@@ -6,7 +6,7 @@ use ordain_wire::frame::Since;
 use ordain_wire::history::{Fit, History, Landmark};
 use ordain_wire::{Features, StateFlags};
 
-use crate::ledger::{Command, DataLimits};
+use crate::ledger::{Command, DataLimits, InArchive};
 use crate::replica::Replica;
 use crate::replica::io::{Now, Sender};
 use crate::replica::mutations::RemovedRule;
@@ -18,7 +18,9 @@ impl<W: Copy> Replica<W> {
     #[inline]
     pub(crate) fn since_field(&self, now: Now, since: OrderNo) -> Option<Since> {
         let applies = self.ledger.checks_retries() || self.all_support_idempotency(now);
-        (applies && !self.idempotency.is_suspended(now.local)).then(|| Since::of(since))
+        // R-LATE relies on the rule, and the format of archives keeps out all builds for which it would be suspended.
+        ((applies && !self.idempotency.is_suspended(now.local)) || self.ledger.has_archive_format())
+            .then(|| Since::of(since))
     }
 
     /// A member that has just died must not keep the rule from beginning. So its successor's features count for it, and
@@ -102,7 +104,9 @@ impl<W: Copy> Replica<W> {
 
     #[inline]
     pub(crate) fn poll_participant_expiry(&mut self, now: Now) -> LocalTime {
-        let Some(ttl) = self.settings.participant_ttl.filter(|_| self.is_member()) else { return LocalTime::NEVER };
+        let Some(ttl) = self.settings.participant_ttl.filter(|_| self.is_member() && self.has_quorum(now)) else {
+            return LocalTime::NEVER;
+        };
         if let Some(through) = self.state.participant_expiry.poll(now.local, ttl, self.ledger.last_order()) {
             let session = SessionId { created: Timestamp::default(), nonce: through.get() };
             let key = RequestKey { session, ..RequestKey::default() };
@@ -170,14 +174,30 @@ impl<W: Copy> Replica<W> {
     /// # Errors
     /// Why the change is not made.
     pub fn change_backlog(&mut self, now: Now, id: impl Into<CursorId>, change: Change) -> Result<(), Declined> {
+        self.change_cursor(now, id.into(), change, None)
+    }
+
+    /// The same, where the archive knows of the number in the change.
+    ///
+    /// # Errors
+    /// Why the change is not made.
+    pub fn change_cursor(
+        &mut self,
+        now: Now,
+        id: CursorId,
+        change: Change,
+        archived: Option<InArchive>,
+    ) -> Result<(), Declined> {
         if !self.is_member() || self.is_catching_up() || !self.has_quorum(now) {
             return Err(Declined::NotNow);
         }
-        let (id, is_add) = (id.into(), matches!(change, Change::Add { .. } | Change::AddCursor { .. }));
+        let is_add = matches!(change, Change::Add { .. } | Change::AddCursor { .. });
         if is_add && self.are_data_limits_changing(now) {
             return Ok(());
         }
-        let Some(command) = self.ledger.command_for(id, change, self.data_limits_or_offer())? else { return Ok(()) };
+        let Some(command) = self.ledger.command_for(id, (change, archived), self.data_limits_or_offer())? else {
+            return Ok(());
+        };
         self.supports_data(now)?;
         if id.is_named() {
             self.require(now, Features::CURSORS)?;

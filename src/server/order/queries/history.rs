@@ -32,13 +32,14 @@ impl Readers {
         self.misfits.pop()
     }
 
-    /// Returns false if the reader fits, and is to be served.
+    /// Returns false if the reader fits, and is to be served. `archived`: what the archive has at its position.
     pub(super) fn answer_misfit(
         &mut self,
         source: Source<'_>,
         link: usize,
         slot: &QuerySlot,
         of: Option<Lookup>,
+        archived: Option<Landmark>,
     ) -> bool {
         let (Some(seen), Some(reading)) = (slot.seen, slot.reading) else { return false };
         if matches!(reading, Reading::Subscribe(subscribe) if subscribe.cancel) {
@@ -46,6 +47,7 @@ impl Readers {
         }
         let cut = cut_for(source, slot, of);
         let fit = source.ledger.fit_of_reader(participant_of(reading, of), seen, cut);
+        let fit = if fit == Fit::Held && archived.is_some_and(|own| own != seen.landmark) { Fit::Lost } else { fit };
         if cut.is_none() {
             if fit == Fit::Held {
                 return false;

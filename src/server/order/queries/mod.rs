@@ -2,6 +2,7 @@
 //!
 //! - `pages` builds the messages. `subscriber` is one subscription: its position, credit and timing.
 //! - `table` holds all of them, and finds those that an entry concerns and those that are due.
+//! - `archived` lets a request wait for the archive.
 //! - `backup` serves an operator who reads the whole ledger.
 //! - `history` answers the readers of an ancestor, and those that have seen what this order lacks.
 //! - `past_the_end` tells a reader whose position was never given from one that is ahead of this server.
@@ -14,7 +15,7 @@
 //! it gave credit for; a subscriber that is silent for [`SILENCE_MAX`] is dropped and counted.
 //! **Limits**: [`SUBSCRIBERS_MAX`] subscribers, more are refused; [`QUERY_SLOTS`] queued requests, more are refused by
 //! ingress; [`PAGES_A_TURN`] pages per turn for queries and as many for subscribers, or as many as the turn's entries
-//! call for; [`PAGE_SLOTS`] pages queued for ingress. What a lagging subscriber lacks stays in the ledger itself.
+//! call for; [`PAGE_SLOTS`] pages queued for ingress. What a lagging subscriber lacks stays where it is.
 //! **Not here**: finding records (`protocol::ledger`), the messages (`wire::records`, `wire::data::read`).
 use ordain_engine::link::Outlet;
 use ordain_engine::ring::Consumer;
@@ -26,11 +27,13 @@ use ordain_wire::data::read::Subscribe;
 use ordain_wire::history::{Fit, Landmark};
 use ordain_wire::records::{Follow, Lookup};
 
+use self::archived::Parked;
 use self::backup::Backups;
 use self::pages::{CUTS_MAX, Pager};
 use self::past_the_end::PastTheEnd;
 use self::subscriber::{Key, Subscriber};
 use self::table::Table;
+use super::archive::cache::Unread;
 use super::backlogs::Pending;
 use crate::config::acl::Allowed;
 use crate::config::schema::Read;
@@ -38,6 +41,7 @@ use crate::messages::{PAGE_MAX, PageSlot, QuerySlot, Reading, Reply, Trust};
 use crate::rights::Right;
 use crate::rights::denials::{Denials, Why};
 
+mod archived;
 mod backup;
 mod history;
 mod pages;
@@ -58,7 +62,7 @@ pub const PAGES_A_TURN: usize = 4;
 /// A subscriber that is silent for this long is dropped.
 pub const SILENCE_MAX: Span = Span::secs(5);
 /// Memory for subscribers.
-pub(crate) const READERS_BYTES: usize = Table::BYTES + PastTheEnd::BYTES + PAGE_MAX;
+pub(crate) const READERS_BYTES: usize = Table::BYTES + PastTheEnd::BYTES + Parked::BYTES + PAGE_MAX;
 /// How soon to check again for space in the ring to ingress.
 const RETRY_AFTER: Span = Span::micros(50);
 /// From this many entries per [`PERIOD`] on, delayed acknowledgements come within a few milliseconds.
@@ -66,6 +70,8 @@ const BUSY: u64 = 640;
 const PERIOD: Span = Span::millis(100);
 /// The answer to a principal that may not read what it asks for.
 const FORBIDDEN: Refused = Refused { detail: Refused::FORBIDDEN, ..refused(Refusal::Malformed, None) };
+/// The answer of a server that cannot tell, while another may.
+const ELSEWHERE: Refused = refused(Refusal::NotMember, Some(50_000));
 /// The answer to a subscriber for which there is no slot.
 const FULL: Refused = refused(Refusal::Overloaded, Some(1_000_000));
 
@@ -90,7 +96,7 @@ impl Standing {
     /// The refusal to send, if this server must not serve a reader that expects `instance`.
     fn refusal(self, instance: Instance) -> Option<Refused> {
         if !self.is_member {
-            return Some(refused(Refusal::NotMember, Some(50_000)));
+            return Some(ELSEWHERE);
         }
         (instance != Instance::NONE && instance != self.instance).then_some(refused(Refusal::WrongInstance, None))
     }
@@ -159,6 +165,7 @@ pub(crate) struct Readers {
     link: usize,
     /// A request that was taken from this link, and waits for an up-to-date ledger or for space for its reply.
     held: Option<(usize, QuerySlot)>,
+    parked: Parked,
     /// What the subscribers were last told.
     standing: Standing,
     /// Until when readers count as active: some have queried, or were sent something.
@@ -180,6 +187,7 @@ impl Readers {
             misfits: Vec::with_capacity(PAGES_A_TURN),
             link: 0,
             held: None,
+            parked: Parked::new(),
             standing: Standing::default(),
             active_until: LocalTime::default(),
             period: Default::default(),
@@ -209,7 +217,7 @@ impl Readers {
     /// Whether a request waits.
     #[inline]
     pub(crate) fn has_requests(&self) -> bool {
-        self.held.is_some() || self.pager.links.iter().any(|link| !link.inquiries.is_empty())
+        self.held.is_some() || self.parked.has_due() || self.pager.links.iter().any(|link| !link.inquiries.is_empty())
     }
 
     /// Whether there is no subscriber and no request.
@@ -239,6 +247,7 @@ impl Readers {
             self.standing = source.standing;
             self.table.update_all(Subscriber::notify);
         }
+        self.pager.cache.now = now;
         let pages = self.table.note_deliveries(source.ledger).max(PAGES_A_TURN);
         let (taken, take_at) = if self.has_requests() { self.take(source, now) } else { (0, LocalTime::NEVER) };
         let (sent, send_at) = self.push(source, now, pages);
@@ -252,7 +261,9 @@ impl Readers {
     #[inline(never)]
     fn take(&mut self, source: Source<'_>, now: LocalTime) -> (usize, LocalTime) {
         for taken in 0..PAGES_A_TURN {
-            let Some((link, slot)) = self.held.take().or_else(|| self.pop()) else { return (taken, LocalTime::NEVER) };
+            let Some((link, slot)) = self.held.take().or_else(|| self.parked.pop()).or_else(|| self.pop()) else {
+                return (taken, LocalTime::NEVER);
+            };
             // What a subscriber lacks is pushed later, so it need not wait.
             let is_query = !matches!(slot.reading, Some(Reading::Subscribe(_) | Reading::Backup(_)));
             let no_room = (!self.pager.has_room(link, CUTS_MAX)).then(|| now.plus(RETRY_AFTER));
@@ -303,7 +314,16 @@ impl Readers {
             self.denials.note(now, reply.principal, reply.address, Why::Lacks(Right::Read, id));
             return Some(FORBIDDEN);
         }
-        if self.answer_misfit(source, link, slot, lookup) {
+        let archived = match self.consult_archive(source, link, slot, lookup) {
+            Ok(archived) if archived.is_forbidden => return Some(FORBIDDEN),
+            Ok(archived) => archived,
+            Err(Unread::Elsewhere) => return Some(ELSEWHERE),
+            Err(Unread::Pending) => {
+                self.counters.refused += u64::from(!self.parked.push(link, slot, now));
+                return None;
+            }
+        };
+        if self.answer_misfit(source, link, slot, lookup, archived.landmark) {
             return None;
         }
         match reading {
@@ -314,7 +334,7 @@ impl Readers {
             Reading::Backup(request) => return self.take_backup(link, slot, request, now),
             // Its reply leaves out or declines each participant that the principal may not read.
             Reading::Backlog(backlog) => {
-                self.backlogs.push(Pending::new(link, slot, backlog));
+                self.backlogs.push(Pending::new(link, slot, backlog, archived.next));
                 return None;
             }
         }

@@ -2,7 +2,7 @@
 //! refusals.
 //!
 //! **Invariants**: a page fits its reader's path. The caller has checked that the ring has space.
-use ordain_protocol::ledger::{Filled, Ledger};
+use ordain_protocol::ledger::{Filled, Ledger, put_record};
 use ordain_types::{Instance, PARTICIPANTS_MAX, updated};
 use ordain_wire::aegis::NONCE_LEN;
 use ordain_wire::backup::BackupRows;
@@ -11,12 +11,13 @@ use ordain_wire::client::Refused;
 use ordain_wire::data::read::{Cursor, Read, Transactions};
 use ordain_wire::history::{Ancestry, History};
 use ordain_wire::records::{Lookup, Page, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RECORDS_HEAD_LEN, RecordsWriter};
-use ordain_wire::transaction::transaction_len;
+use ordain_wire::transaction::{TransactionView, transaction_len};
 use ordain_wire::{BodyWriter, PAYLOAD_MIN, body_max};
 
 use super::past_the_end::PastTheEnd;
 use super::{PAGE_SLOTS, ReaderLink, Source};
 use crate::messages::{Reply, Trust};
+use crate::order::archive::cache::{Cache, Unread};
 
 /// Maximum number of pages that one record is split into. The worst case is 64 parts in the shortest datagrams.
 pub(super) const CUTS_MAX: usize = 2;
@@ -44,11 +45,15 @@ pub(super) struct Pager {
     bytes: Box<[u8]>,
     len: usize,
     pub(super) past_the_end: PastTheEnd,
+    pub(super) cache: Cache,
+    /// A subscriber waits for the archive.
+    pub(super) has_blocked: bool,
 }
 
 impl Pager {
     pub(super) fn new(links: Vec<ReaderLink>, page_max: usize) -> Self {
-        Self { links, bytes: vec![0; page_max].into(), len: 0, past_the_end: PastTheEnd::new() }
+        let (bytes, past_the_end) = (vec![0; page_max].into(), PastTheEnd::new());
+        Self { links, bytes, len: 0, past_the_end, cache: Cache::default(), has_blocked: false }
     }
 
     pub(super) fn has_room(&mut self, link: usize, pages: usize) -> bool {
@@ -131,7 +136,7 @@ impl Pager {
     pub(super) fn answer_query(&mut self, source: Source<'_>, link: usize, mut to: Reply, query: &Query) {
         let (mut query, mut part) = (*query, 0);
         for _ in 0..CUTS_MAX {
-            let Some(filled) = self.send_records(source, link, to, &query, part) else { return };
+            let Ok(filled) = self.send_records(source, link, to, &query, part) else { return };
             (query.lookup, part) = (query.lookup.at(filled.page.next), filled.part);
             if part == 0 {
                 return;
@@ -149,13 +154,30 @@ impl Pager {
         to: Reply,
         query: &Query,
         part: u8,
-    ) -> Option<Filled> {
-        let mut filled = None;
-        self.send(source, link, to, |slot, _| {
-            let writer = RecordsWriter::message(slot, query.id);
-            filled.insert(source.ledger.page(query.lookup, part, query.limit, writer)).len
+    ) -> Result<Filled, Unread> {
+        let page_max = self.page_max(&to);
+        let mut writer = RecordsWriter::message(&mut self.bytes[..page_max], query.id);
+        let filled = if self.cache.is_concerned(source.ledger, query.lookup) {
+            let (mut cut, mut first) = (None, part);
+            let page = self.cache.read(source.ledger, query.lookup, query.limit.into(), |bytes| {
+                let record = TransactionView::split(bytes).ok().flatten();
+                cut = record.map_or(Some(0), |(it, _)| put_record(&mut writer, &it, std::mem::take(&mut first)));
+                cut.is_none()
+            })?;
+            if page.gone_below && part > 0 {
+                // The part was one of another record.
+                return self.send_records(source, link, to, query, 0);
+            }
+            Filled { count: writer.count(), len: writer.finish(&page), page, part: cut.unwrap_or(0), looked: 0 }
+        } else {
+            source.ledger.page(query.lookup, part, query.limit, writer)
+        };
+        self.len = filled.len;
+        self.send(source, link, to, |slot, page| {
+            slot[..page.len()].copy_from_slice(page);
+            page.len()
         });
-        filled
+        Ok(filled)
     }
 
     /// Sends a page without records, which only gives a position.
@@ -164,18 +186,24 @@ impl Pager {
     }
 
     pub(super) fn answer_read(&mut self, source: Source<'_>, link: usize, to: Reply, read: &Read) {
-        let (head, _) = self.fill(source.ledger, &to, read);
-        self.send_transactions(source, link, to, head);
+        if let Ok((head, _)) = self.fill(source.ledger, &to, read) {
+            self.send_transactions(source, link, to, head);
+        }
     }
 
     /// Builds a page of transactions, for [`Self::send_transactions`]. Returns its head, and the number of its bytes.
-    pub(super) fn fill(&mut self, ledger: &Ledger, to: &Reply, read: &Read) -> (Transactions<'static>, usize) {
+    pub(super) fn fill(
+        &mut self,
+        ledger: &Ledger,
+        to: &Reply,
+        read: &Read,
+    ) -> Result<(Transactions<'static>, usize), Unread> {
         let Read { query: Query { id, limit, lookup }, offset, .. } = *read;
         let room = self.page_max(to) - HEAD_LEN - Transactions::HEAD_LEN;
         // The first and the last may be there only in part.
         let most = usize::from(limit).min(room / transaction_len(1, 0) + 2);
         let (mut len, mut skipped, mut cut) = (0, 0, 0);
-        let page = ledger.read(lookup, most, |whole| {
+        let page = self.cache.read(ledger, lookup, most, |whole| {
             let start = if len == 0 && usize::from(offset) < whole.len() { offset } else { 0 };
             let rest = &whole[usize::from(start)..];
             let count = rest.len().min(room - len);
@@ -185,7 +213,7 @@ impl Pager {
                 cut = start + u16::try_from(count).unwrap_or(0);
             }
             count == rest.len()
-        });
+        })?;
         if page.gone_below && skipped > 0 {
             // The offset was into another transaction.
             return self.fill(ledger, to, &Read::new(read.query, 0));
@@ -193,13 +221,13 @@ impl Pager {
         self.len = len;
         let (from, next) = (Cursor::new(page.from, skipped), Cursor::new(page.next, cut));
         let (more, gone_below, end) = (page.more, page.gone_below, end_of(ledger, lookup));
-        (updated!(Transactions::default(), id, more, gone_below, from, next, end), len)
+        Ok((updated!(Transactions::default(), id, more, gone_below, from, next, end), len))
     }
 
     /// Sends the page that was just built, or else an empty one.
     pub(super) fn send_transactions(&mut self, source: Source<'_>, link: usize, to: Reply, head: Transactions<'_>) {
         let may_lag = head.from.number > head.end.max(1) && !self.past_the_end.is_certain(&to, head.from.number);
-        let (stalled, draining) = (source.standing.is_stalled || may_lag, source.standing.is_draining);
+        let (stalled, draining) = (source.standing.is_stalled || may_lag || head.stalled, source.standing.is_draining);
         self.send(source, link, to, |slot, bytes| {
             let mut body = BodyWriter::new(slot);
             let fits = updated!(head, stalled, draining, bytes).put(&mut body);

@@ -12,8 +12,9 @@ use ordain_wire::data::read::{Cursor, PAGE_CHARGE, Read, Subscribe, TAIL_PROBES,
 use ordain_wire::records::{Follow, Lookup, Page, Query};
 
 use super::pages::{Pager, end_of};
-use super::{SILENCE_MAX, Source};
+use super::{ELSEWHERE, SILENCE_MAX, Source};
 use crate::messages::{Reply, Trust};
+use crate::order::archive::cache::Unread;
 
 /// A partial page of records waits this long after the previous page.
 pub(super) const GATHER: Span = Span::millis(1);
@@ -21,6 +22,9 @@ pub(super) const GATHER: Span = Span::millis(1);
 /// only if its sequence grows by thousands a second.
 pub(super) const PACE: Span = Span::micros(250);
 pub(super) const BURST: u64 = 8;
+
+/// A subscriber that the archive cannot serve is tried again after this time, or when a chunk comes.
+const BLOCKED: Span = Span::millis(50);
 
 /// What identifies a subscription. That of a FOLLOW has no session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -71,6 +75,7 @@ pub(super) struct Subscriber {
     paced: LocalTime,
     /// From this many waiting records on, the next page counts as full.
     full: u64,
+    blocked_until: LocalTime,
 }
 
 impl Subscriber {
@@ -90,6 +95,7 @@ impl Subscriber {
             sent: LocalTime::default(),
             paced: LocalTime::default(),
             full: 0,
+            blocked_until: LocalTime::default(),
         }
     }
 
@@ -153,6 +159,14 @@ impl Subscriber {
         self.awaits_reply |= self.has_slot();
     }
 
+    pub(super) fn unblock(&mut self) {
+        self.blocked_until = LocalTime::default();
+    }
+
+    fn block(&mut self, pager: &mut Pager, now: LocalTime) {
+        (self.blocked_until, pager.has_blocked) = (now.plus(BLOCKED), true);
+    }
+
     /// How many records could be sent now, as far as the sequence and the credit go.
     fn waiting(&self) -> u64 {
         let end = match self.kind {
@@ -174,13 +188,14 @@ impl Subscriber {
             (waiting, _) if waiting >= self.full => self.sent,
             _ => self.sent.max(self.paced),
         };
-        page.min(self.expires)
+        page.max(self.blocked_until).min(self.expires)
     }
 
     /// Sends the next page. Without credit or news, it is empty and only gives the position. Returns whether the
     /// position has moved.
     pub(super) fn send(&mut self, pager: &mut Pager, source: Source<'_>, now: LocalTime) -> bool {
         let before = self.next;
+        self.unblock();
         (self.full, self.end) = (pager.full(), end_of(source.ledger, self.lookup));
         self.kind = match self.kind {
             Kind::Records { page_end } => {
@@ -191,7 +206,8 @@ impl Subscriber {
         if self.next.offset > 0 {
             self.full = 0;
         }
-        (self.sent, self.awaits_reply) = (now, false);
+        // One without a slot gets a single page for each request, which must not be an empty one.
+        (self.sent, self.awaits_reply) = (now, !self.has_slot() && self.blocked_until > now);
         self.next != before
     }
 
@@ -206,7 +222,12 @@ impl Subscriber {
             return None;
         }
         let query = Query { id: self.id, limit, lookup: self.lookup.at(from) };
-        let filled = pager.send_records(source, self.link, self.reply, &query, part)?;
+        let sent =
+            pager.send_records(source, self.link, self.reply, &query, part).inspect_err(|_| self.block(pager, now));
+        if sent == Err(Unread::Elsewhere) {
+            pager.refuse(source, self.link, self.reply, &ELSEWHERE);
+        }
+        let filled = sent.ok()?;
         // A subscriber that is past the end gets no records and keeps its position.
         self.next = Cursor::new(from.max(filled.page.next), filled.part.into());
         (filled.page.next > from).then_some(filled.page.next)
@@ -221,10 +242,16 @@ impl Subscriber {
     ) -> Kind {
         let (id, at, end) = (self.id, self.next, self.end);
         let mut head = updated!(Transactions::default(), id, more = at.number < end, from = at, next = at, end);
-        if self.waiting() > 0 {
-            let query = Query { id, limit: u16::MAX, lookup: self.lookup.at(at.number) };
-            let len;
-            (head, len) = pager.fill(source.ledger, &self.reply, &Read::new(query, at.offset));
+        let read = Read::new(Query { id, limit: u16::MAX, lookup: self.lookup.at(at.number) }, at.offset);
+        let filled = (self.waiting() > 0).then(|| pager.fill(source.ledger, &self.reply, &read));
+        if let Some(Err(unread)) = filled {
+            self.block(pager, now);
+            (head.stalled, head.more) = (unread == Unread::Elsewhere, unread == Unread::Pending);
+            if !head.stalled && !self.awaits_reply {
+                return Kind::Transactions { spent, probes };
+            }
+        } else if let Some(Ok((filled, len))) = filled {
+            head = filled;
             spent = spent.saturating_add(if len == 0 { 0 } else { len as u64 + PAGE_CHARGE });
             (self.next, probes) = (head.next, 0);
             if head.more {

@@ -15,8 +15,9 @@ use std::rc::Rc;
 use ordain_journal::Journal;
 use ordain_journal::memory::Memory;
 use ordain_protocol::restore::{Remains, Successor};
-use ordain_types::{Instance, NodeId, ServerSet, majority_of};
+use ordain_types::{Instance, NodeId, SERVERS_MAX, ServerSet, majority_of};
 use ordain_wire::history::{Ancestry, Landmark};
+use ordain_wire::transaction::TransactionView;
 
 use self::servers::Server;
 use self::users::User;
@@ -62,6 +63,8 @@ pub(crate) struct Disasters {
     instance: Instance,
     /// None while the power is off.
     servers: Vec<Server>,
+    /// The hosts keep them through a restore. In half of the rollbacks they go back too.
+    archives: [ordain_archive::Memory; SERVERS_MAX],
     users: Vec<User>,
     /// What the servers have delivered, and the histories that disasters have ended.
     order: Order,
@@ -95,6 +98,7 @@ impl Disasters {
             sent: 0,
             instance: Instance::NONE,
             servers: Vec::new(),
+            archives: Default::default(),
             users: User::all(&mut rng),
             order: Order::new(),
             ended: Vec::new(),
@@ -119,13 +123,24 @@ impl Disasters {
             self.run_until("every journal to be current", Self::are_all_durable)?;
             self.order_some()?;
             let snapshot = self.servers.iter().map(|server| server.disk.copy()).collect();
+            let archives = self.archives.each_ref().map(ordain_archive::Memory::synced);
             self.order_some()?;
-            self.strike(snapshot)?;
+            self.strike(snapshot, archives)?;
         }
         self.order_some()?;
         self.network.heal();
         self.is_healed = true;
         self.run_until("all users to have the whole order", |it| it.users.iter().all(|user| user.is_done(&it.order)))?;
+        let until = self.now + LIVENESS_NS;
+        while !self.are_archives_whole() {
+            hold!(
+                (self.now < until),
+                "I39",
+                "an archive lacks some of {} transactions, or has others",
+                self.order.len()
+            );
+            self.pause(20 * MS..40 * MS)?;
+        }
         let Tally { restores, lossless_restores, rollbacks, losses_told, .. } = self.tally;
         Ok(Tally { restores, lossless_restores, rollbacks, losses_told, ..Tally::default() })
     }
@@ -140,7 +155,7 @@ impl Disasters {
         self.pause(0..5 * MS)
     }
 
-    fn strike(&mut self, snapshot: Vec<Memory>) -> Result<(), Broken> {
+    fn strike(&mut self, snapshot: Vec<Memory>, archives: [ordain_archive::Memory; SERVERS_MAX]) -> Result<(), Broken> {
         let mut disks = self.cut_power();
         self.ended.push(self.order.clone());
         self.pause(110 * MS..300 * MS)?;
@@ -165,6 +180,9 @@ impl Disasters {
                 self.transit.clear();
                 self.order.clear();
                 self.tally.rollbacks += 1;
+                if self.rng.bool() {
+                    self.archives = archives;
+                }
                 snapshot
             }
         };
@@ -186,7 +204,16 @@ impl Disasters {
         is_lossless: bool,
         branches: &[(Instance, Ancestry)],
     ) -> Result<Vec<Memory>, Broken> {
-        let remains = self.remains(sources);
+        let mut remains = self.remains(sources);
+        if let Some(remains) = remains.as_mut().filter(|_| !is_lossless && self.tally.rollbacks == 0 && self.rng.bool())
+        {
+            // It goes on with one host's archive, up to some number.
+            let (instance, last) = (remains.instance(), self.rng.u64(0..=self.order.len() as u64));
+            let (next, files) = (remains.ledger().last_order().get() + 1, self.archives[0].synced());
+            let mut replay = |it: &TransactionView<'_>| it.order.get() <= last && remains.replay(it);
+            let mut copy = ordain_archive::offline::Copy::of(files).expect("the disk is sound");
+            copy.follow(next, &|name| name.instance == instance, &mut replay).expect("the disk is sound");
+        }
         if self.rng.u32(0..3) == 0 {
             self.schedule.servers = SERVERS[self.rng.usize(0..SERVERS.len())];
             // They need the new list.

@@ -1,4 +1,8 @@
 //! The servers of a disaster: real roles with journals, whose ledgers are compared after every step.
+use std::collections::BTreeMap;
+
+use ordain_archive::offline::Copy;
+use ordain_archive::{Kind, Memory as ArchiveDisk, Name, Worker};
 use ordain_journal::memory::{Loss, Memory};
 use ordain_journal::{Journal, JournalError, Known, Space, Writer};
 use ordain_keys::keyring::Keyring;
@@ -12,12 +16,13 @@ use ordain_wire::auth::ClusterKey;
 use ordain_wire::command::Change;
 use ordain_wire::encryption::Encryption;
 use ordain_wire::history::Landmark;
+use ordain_wire::transaction::TransactionView;
 
 use super::{Disasters, Endpoint, MS, REGISTERED, Transit, sequence};
 use crate::check::{Broken, hold};
 use crate::outbox::StepOutput;
-use crate::world::draw_settings;
 use crate::world::servers::clock_settings;
+use crate::world::{archives, draw_settings};
 use crate::{Mode, Schedule};
 
 const SPACE: Space = Space { reserved: 65_536, file_bytes: 32_768 };
@@ -31,6 +36,7 @@ pub(super) struct Server {
     clock_base: u64,
     pub(super) disk: Memory,
     writer: Writer<Memory>,
+    archive: Worker<ArchiveDisk>,
     written: u64,
     sync_at: u64,
     pub(super) wake_at: u64,
@@ -43,7 +49,12 @@ fn set_clocks(host: &mut Host, ns: u64) {
 }
 
 impl Server {
-    fn start(settings: Settings, disk: Memory, now: u64, rng: &mut fastrand::Rng) -> Result<Self, JournalError> {
+    fn start(
+        settings: Settings,
+        (disk, files): (Memory, ArchiveDisk),
+        now: u64,
+        rng: &mut fastrand::Rng,
+    ) -> Result<Self, JournalError> {
         let Settings { me, servers, remembered: instance, seed, .. } = settings;
         let (mut host, clock_base) = (Host { seed, ..Host::default() }, (1 << 40) + rng.u64(0..2 * MS));
         set_clocks(&mut host, clock_base + now);
@@ -53,6 +64,7 @@ impl Server {
         let tap = StepOutput { journal_room: JOURNAL_ROOM, ..StepOutput::default() };
         let mut roles = Box::new(Roles::new(&mut host, (settings, clock), std::array::from_fn(peer), access, 16, tap));
         roles.reserve_data(DATA);
+        let archive = archives::start(&mut roles, files, 1 << 20, rng);
         let checkpoint_bytes = [8_000, 1 << 20][rng.usize(0..2)];
         roles.set_journal(Options { is_on: true, checkpoint_bytes, patience: Some(Span::millis(50)) });
         // A rollback takes the lineage back too, so that tells nothing.
@@ -62,7 +74,18 @@ impl Server {
             read.map_err(|error| JournalError::of_recovery(journal.path(), error))
         })?;
         let writer = start.journal.expect("it is on").into_writer(SPACE, rng)?;
-        Ok(Self { roles, host, clock_base, disk, writer, written: 0, sync_at: u64::MAX, wake_at: now, checked: 0 })
+        Ok(Self {
+            roles,
+            host,
+            clock_base,
+            disk,
+            writer,
+            archive,
+            written: 0,
+            sync_at: u64::MAX,
+            wake_at: now,
+            checked: 0,
+        })
     }
 
     fn set_time(&mut self, now: u64) {
@@ -88,6 +111,7 @@ impl Server {
             let (time, add) = (self.roles.now(&self.host), Change::Add { quota: 64 << 10, seen: 0 });
             let _repeated_until_it_is_in_force = self.roles.change_backlog(time, REGISTERED, add);
         }
+        self.archive.step(&|| {});
         let again = self.roles.take_turns(&mut self.host, false).expect("nobody has stopped it");
         let output: &mut StepOutput = self.roles.tap().expect("that is its tap");
         if !output.journal.is_empty() {
@@ -98,6 +122,9 @@ impl Server {
         output.clear();
         output.journal_room = JOURNAL_ROOM;
         self.wake_at = again.get().saturating_sub(self.clock_base).max(now + 20_000).min(self.sync_at);
+        if self.archive.has_work() {
+            self.wake_at = self.wake_at.min(now + rng.u64(20_000..MS));
+        }
     }
 }
 
@@ -111,7 +138,7 @@ impl Disasters {
         for (me, disk) in ServerSet::all(disks.len()).into_iter().zip(disks) {
             let seed = self.rng.u64(..);
             let settings = Settings { me, seed, table_seed: seed, ..shared.clone() };
-            let server = Server::start(settings, disk, self.now, &mut self.rng);
+            let server = Server::start(settings, (disk, self.archives[me.index()].clone()), self.now, &mut self.rng);
             self.servers.push(server.map_err(|error| Broken { rule: "I13", what: format!("server {me}: {error}") })?);
         }
         Ok(())
@@ -128,7 +155,33 @@ impl Disasters {
         self.instance = self.servers[0].roles.instance();
         let disks: Vec<_> = self.servers.drain(..).map(|server| server.disk).collect();
         disks.iter().for_each(|disk| disk.cut_power(Loss::ALL[self.rng.usize(0..Loss::ALL.len())], &mut self.rng));
+        self.archives.iter().for_each(|files| files.cut_power(&mut self.rng));
         disks
+    }
+
+    /// I39: whether all archives have come to hold the same part of this history, up to its end, and nothing of another.
+    pub(super) fn are_archives_whole(&self) -> bool {
+        let ancestry = *self.servers[0].roles.ledger().ancestry();
+        let is_shared = |name: &Name| ancestry.cut_of(name.instance).is_some_and(|cut| name.most() <= cut.order.get());
+        let is_own = |name: &Name| {
+            name.kind != Kind::Lost && (name.instance == self.servers[0].roles.instance() || is_shared(name))
+        };
+        let held = |files: &ArchiveDisk| {
+            let (mut copy, mut all) = (Copy::of(files.clone()).expect("the disk is sound"), BTreeMap::new());
+            for name in copy.names.clone().into_iter().filter(is_own) {
+                let mut note = |it: &TransactionView<'_>| {
+                    all.insert(it.order, Landmark::of(it.order, it.ts, it.tx));
+                    true
+                };
+                copy.read(name, &mut note).expect("the disk is sound");
+            }
+            // It cannot know that a rollback has taken a number back until that is given again.
+            all.into_values().filter(|it| it.order.get() <= self.order.len() as u64).collect::<Vec<_>>()
+        };
+        let all: Vec<_> = self.archives[..self.servers.len()].iter().map(held).collect();
+        all.iter().all(|own| *own == all[0])
+            && all[0].last() == self.order.last().map(|(last, _)| last)
+            && all[0].iter().all(|it| self.order.iter().any(|(own, _)| own == it))
     }
 
     pub(super) fn step_server(&mut self, at: usize) -> Result<(), Broken> {

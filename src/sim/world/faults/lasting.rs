@@ -56,7 +56,7 @@ impl World {
         let can_be = self.schedule.faults.come_back() && self.servers.len() > 1 && self.slow_disks.is_none();
         // Data is refused for as long as a broken server is an older build.
         let needs_upgrade = self.data.is_some() && self.workload.may_lack_data;
-        if can_be && !needs_upgrade && random.u32(0..ONE_IN) == 0 {
+        if can_be && !needs_upgrade && !self.has_spoilt_archives() && random.u32(0..ONE_IN) == 0 {
             self.lasting = Some(Lasting { random, defects: Vec::new(), probes: 0, since: self.now, waited_at: 0 });
             self.enqueue(self.now, Event::Lasting);
         }

@@ -85,6 +85,7 @@ impl Releases {
                 PeerMessage::Held(_) => Features::JOURNAL,
                 PeerMessage::Recovered(_) | PeerMessage::SetBack(_) => Features::WITNESS,
                 PeerMessage::Profile(_) => Features::PROFILES,
+                PeerMessage::Archive(_) => Features::AFTER_8CEFF1D,
                 _ => Features::NOTHING,
             };
             hold!(build.has(needs), "features", "server {} with {build:?} is sent {message:?}", server + 1);

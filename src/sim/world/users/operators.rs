@@ -7,7 +7,7 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 use ordain_client::query::Record;
 use ordain_client::{Batch, CursorOptions, QueryError, Reader, Registry, RegistryError};
 use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, ServerId, Span, updated};
-use ordain_wire::command::{BacklogState, QUOTA_MIN};
+use ordain_wire::command::{BacklogState, NO_QUOTA, QUOTA_MIN};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::records::{Lookup, Page};
 
@@ -65,8 +65,9 @@ impl Call {
     fn is_met_by(self, state: &BacklogState) -> bool {
         match self {
             Self::Add(_, it) => {
-                it.quota.is_none_or(|quota| state.quota == quota.next_multiple_of(64))
-                    && it.drop_after.is_none_or(|span| state.drop_after == Some(span))
+                it.quota.is_none_or(|quota| {
+                    if quota == NO_QUOTA { state.is_archived } else { state.quota == quota.next_multiple_of(64) }
+                }) && it.drop_after.is_none_or(|span| state.drop_after == Some(span))
             }
             Self::Ack(_, seq) => state.acked >= seq,
             _ => true,
@@ -158,6 +159,12 @@ impl World {
             (3, 1 | 2) => Call::List,
             (3, 3 | 4) => Call::Page(lookup),
             (3, _) => Call::Read(lookup),
+            (_, quota @ 0..5) if self.checks.has_archives => {
+                Call::Add(id.into(), updated!(CursorOptions::default(), quota = (quota == 0).then_some(NO_QUOTA)))
+            }
+            (_, quota) if self.checks.has_archives => {
+                Call::Add(id.into(), CursorOptions::default().with_quota(least + quota as u64))
+            }
             (_, quota) => {
                 let quota = [least, least + 1, 20 * KIB, 30 * KIB, KIB].get(quota).copied();
                 Call::Add(id.into(), updated!(CursorOptions::default(), quota))
@@ -209,6 +216,7 @@ impl World {
             // A member may stay an older build to the end.
             (Err(RegistryError::Unsupported), Call::Add(id, _))
                 if id.is_named() && self.checks.model.data.named_at.is_none_or(|at| at > began) => {}
+            (Err(RegistryError::NoArchive), Call::Add(_, it)) if it.quota == Some(NO_QUOTA) => {}
             (Err(RegistryError::NoMemory { .. } | RegistryError::QuotaTooSmall { .. }), Call::Add(..)) => {}
             (Err(RegistryError::PastTheEnd { .. }), Call::Ack(id, _)) if self.checks.model.was_forgotten(id.get()) => {}
             (Err(RegistryError::Unsupported), _) if self.workload.may_lack_data => return Ok(false),

@@ -316,6 +316,9 @@ impl World {
             Ok(place) => {
                 self.checks.told_place(&self.workload.asks[call.ask], &call.keys, place)?;
                 self.tally.places += 1;
+                self.tally.late_retries += u64::from(
+                    !call.keys.iter().any(|key| self.checks.model.answer(key).is_some()) && self.checks.has_archives,
+                );
                 self.tally.places_in_order += u64::from(call.turn.is_some());
                 true
             }

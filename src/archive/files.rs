@@ -1,0 +1,57 @@
+//! What the archive needs of a disk, and what can go wrong there.
+
+use std::{fmt, io};
+
+use crate::name::Name;
+
+/// A directory of files.
+pub trait Files {
+    /// All of the archive's files, sorted.
+    fn list(&mut self) -> io::Result<Vec<Name>>;
+    fn size(&mut self, name: &Name) -> io::Result<u64>;
+    /// Fills `buf`, unless the file ends first. Returns how many bytes it has read.
+    fn read(&mut self, name: &Name, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
+    fn create(&mut self, name: &Name) -> io::Result<()>;
+    fn append(&mut self, name: &Name, bytes: &[u8]) -> io::Result<()>;
+    /// Makes a file's bytes and its name survive a power cut.
+    fn sync(&mut self, name: &Name) -> io::Result<()>;
+    /// The new name survives a power cut.
+    fn rename(&mut self, from: &Name, to: &Name) -> io::Result<()>;
+    fn remove(&mut self, name: &Name) -> io::Result<()>;
+    /// How many more bytes the archive may take of the disk.
+    fn room(&mut self) -> io::Result<u64>;
+}
+
+/// Why something could not be done.
+#[derive(Debug)]
+pub enum Fault {
+    /// A checksum in this file is wrong, it is cut short, or the disk cannot read it.
+    Damaged(Name),
+    Io(io::Error),
+}
+
+impl Fault {
+    #[must_use]
+    pub fn has_vanished(&self) -> bool {
+        matches!(self, Self::Io(cause) if cause.kind() == io::ErrorKind::NotFound)
+    }
+
+    pub(crate) fn of_read(name: &Name, cause: io::Error) -> Self {
+        if cause.raw_os_error() == Some(nix::libc::EIO) { Self::Damaged(*name) } else { Self::Io(cause) }
+    }
+}
+
+impl From<io::Error> for Fault {
+    fn from(cause: io::Error) -> Self {
+        Self::Io(cause)
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Damaged(name) => write!(f, "{name} is damaged"),
+            Self::Io(cause) => cause.fmt(f),
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! The archive: a server's copy of the numbered transactions on disk, for days rather than seconds.
+//!
+//! The order thread passes [jobs](Job) to a [`Worker`] and gets each back, so it neither waits nor allocates. The worker
+//! has no clock and no socket: all that it knows of the cluster comes in a [`View`]. So the simulator runs it too.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `format`, `name` | the bytes of a file, and its name |
+//! | `files`, `dir`, `memory` | what the archive needs of a disk; a directory; the simulator's disk |
+//! | `writer`, `segment`, `scan` | writing one file; looking something up in one; reading all of one |
+//! | `store` | all files: loading, appending, deleting, filling holes and reading |
+//! | `jobs`, `worker` | what passes between the threads; the archive's thread |
+//! | `offline` | reading a copy of the files, for the commands |
+//!
+//! **Not here**: when a backlog may rely on the archives (`protocol::ledger`), and all that servers say to each other
+//! (`server::order::archive`).
+#![expect(missing_docs, clippy::missing_errors_doc, reason = "an internal crate; its errors are those of the disk")]
+
+mod dir;
+mod files;
+mod format;
+mod jobs;
+mod memory;
+mod name;
+pub mod offline;
+mod scan;
+mod segment;
+mod store;
+#[cfg(test)]
+mod tests;
+mod worker;
+mod writer;
+
+pub use dir::Dir;
+pub use files::{Fault, Files};
+pub use jobs::{Ask, Batch, Chunk, Exchange, Found, Gaps, Job, Status, View, Wanted};
+pub use memory::Memory;
+pub use name::{Kind, Name};
+pub use store::Limits;
+pub use worker::{Link, Worker, link};

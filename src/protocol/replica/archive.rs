@@ -1,0 +1,134 @@
+//! What a server's archive needs of its replica: the commands of R-ARCHIVED and R-LATE, and the ticks of R-DROP.
+//!
+//! **Not here**: what the archives hold, and when each of these is due (`server::order::archive`).
+
+use ordain_types::{Cause, NodeId, OrderNo, Refusal, ServerId, Span};
+use ordain_wire::Features;
+use ordain_wire::archive::Health;
+use ordain_wire::command::Declined;
+
+use crate::ledger::Command;
+use crate::membership::features::Consent;
+use crate::replica::Replica;
+use crate::replica::io::{Now, Outbox, Request};
+use crate::replica::mutations::RemovedRule;
+use crate::requests::in_flight::RequestKey;
+
+/// How long service time may stand still while a rule waits. Each further server waits [`TICK_STAGGER`] longer.
+const TICK_AFTER: Span = Span::millis(200);
+const TICK_STAGGER: Span = Span::millis(50);
+
+impl<W: Copy> Replica<W> {
+    /// Puts the archive's format in force, and data with it. Succeeds once both are delivered here.
+    ///
+    /// # Errors
+    /// [`Declined::Unsupported`] if a member is too old, and [`Declined::NotNow`] until then.
+    pub fn require_archive_format(&mut self, now: Now) -> Result<(), Declined> {
+        self.require(now, Features::AFTER_8CEFF1D)?;
+        self.supports_data(now)?;
+        self.begin_data(now);
+        self.ledger.data_limits().map(drop).ok_or(Declined::NotNow)
+    }
+
+    /// Whether this process has founded the instance with servers that all have that format, and may use it.
+    #[must_use]
+    pub fn is_founded_with_archive_format(&self) -> bool {
+        self.commands.runs != Consent::Never && self.state.founded_with.has(Features::AFTER_8CEFF1D)
+    }
+
+    /// Whether the last process that was heard from a server reads the archive's messages.
+    #[must_use]
+    pub fn speaks_of_archives(&self, server: ServerId) -> bool {
+        self.settings.supports(Features::AFTER_8CEFF1D)
+            && self.state.features.of(server).features.has(Features::AFTER_8CEFF1D)
+    }
+
+    /// Whether the ledger has come past all that a predecessor of this process has delivered.
+    #[must_use]
+    pub fn is_past_predecessor(&self) -> bool {
+        self.streams.own().is_some_and(|own| self.ledger.time() > own.snapshot_row().ts0)
+    }
+
+    /// Whether a sequence may have begun again, so that an archive can hold one of its numbers twice.
+    #[must_use]
+    pub const fn may_renumber(&self) -> bool {
+        self.settings.participant_ttl.is_some() || self.counters.ids_forgotten > 0
+    }
+
+    /// Whether a test has removed this rule.
+    #[must_use]
+    pub fn omits(&self, rule: RemovedRule) -> bool {
+        self.settings.omits(rule)
+    }
+
+    /// Backpressure: while this holds, new requests are refused as `overloaded`.
+    pub const fn wait_for_archives(&mut self, waits: bool) {
+        self.commands.waits_for_archives = waits;
+    }
+
+    /// Orders what a majority of the archives is doing.
+    pub fn note_archives(&mut self, now: Now, health: Health) -> bool {
+        self.require_archive_format(now).is_ok() && self.append_command(now, Command::Archives(health))
+    }
+
+    /// R-ARCHIVED: frees a backlog up to an order number, if that is worth a command. Returns whether one is in flight.
+    pub fn note_archived(&mut self, now: Now, of: Option<NodeId>, last: OrderNo) -> bool {
+        self.ledger.archived(of, last).is_some_and(|it| self.append_command(now, Command::Archived(it)))
+    }
+
+    /// R-DROP: keeps service time running while the order is idle. Returns whether it has appended an entry.
+    pub fn tick(&mut self, now: Now) -> bool {
+        let idle = Span::new(TICK_AFTER.get() + u64::from(self.settings.me.byte()) * TICK_STAGGER.get());
+        self.ledger.needs_tick(now.clock, idle) && self.append_barrier(now)
+    }
+
+    /// R-LATE: if only an archive can tell whether a request with this token has a place, the number after which to look.
+    #[must_use]
+    pub fn late_retry_after(&mut self, request: &Request<'_>, since: OrderNo, data: &[u8]) -> Option<OrderNo> {
+        let (key, ledger) = (request.key(), &self.ledger);
+        let known = || ledger.known(key.principal, key.session, key.request, request.tx, request.participants, data);
+        let is_late = !ledger.is_unknown_since(request.tx, since)
+            && ledger.checks_retries()
+            && ledger.by_tx(request.tx).is_none()
+            && self.is_member()
+            && request.instance == self.instance()
+            && self.in_flight.position(&key).is_none()
+            && known().is_none_or(|known| known.is_err_and(|(why, _)| why == Refusal::WindowExceeded));
+        // An earlier place does not keep another copy of the request from being numbered.
+        is_late.then_some(since)
+    }
+
+    /// R-LATE: whether a request may be told the place that an archive has for it. If it keeps its sender's order, its
+    /// session must remember that first.
+    ///
+    /// # Errors
+    /// [`Declined::NotNow`] until then, [`Declined::Stale`] if it is out of turn, or why no command can be ordered.
+    pub fn confirm_place(&mut self, now: Now, key: RequestKey, order: OrderNo) -> Result<(), Declined> {
+        // Until older builds are kept out, R-ONCE may be suspended, and another copy numbered.
+        self.require_archive_format(now)?;
+        let RequestKey { principal, session, request } = key;
+        if !request.is_in_order() || self.ledger.has_place(principal, session, request) {
+            return Ok(());
+        }
+        if !self.ledger.is_new(principal, session, request) {
+            // Later requests have gone ahead, so none waits for this one.
+            return Ok(());
+        }
+        if request.predecessor().is_some_and(|before| !self.ledger.has_place(principal, session, before)) {
+            return Err(Declined::Stale);
+        }
+        self.require(now, Features::IN_ORDER)?;
+        self.append_command(now, Command::Placed(principal, session, request, order));
+        Err(Declined::NotNow)
+    }
+
+    /// R-LATE: refuses a request whose id the archive has with other contents, or else one that is out of turn.
+    pub fn refuse_late(&mut self, key: RequestKey, waiter: W, differs: bool, out: &mut impl Outbox<W>) {
+        if differs {
+            self.refuse_with(key, waiter, (Refusal::TxDiffers, 0), None, out);
+        } else {
+            let why = (Cause::OutOfTurn.refusal(), Cause::OutOfTurn.detail());
+            self.refuse_with(key, waiter, why, Some(Span::default()), out);
+        }
+    }
+}

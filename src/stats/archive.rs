@@ -1,0 +1,91 @@
+//! The state of a server's archive, in the same terms for the log and for `ordain status`.
+
+use std::time::Duration;
+
+use ordain_wire::archive::Health;
+use serde::Serialize;
+
+use super::backlogs::size;
+
+/// One server's archive.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Archive {
+    /// `off`, `working`, `full`, `failed` or `waiting`.
+    pub state: &'static str,
+    /// Its number.
+    #[serde(skip)]
+    pub health: Health,
+    /// Whether the archives of a majority relieve the backlogs.
+    pub in_force: bool,
+    /// The size of its files.
+    pub bytes: u64,
+    /// How much of that cursors need.
+    pub needed_bytes: u64,
+    /// The most that `archive.size` and the disk allow.
+    pub limit_bytes: u64,
+    /// The oldest order number; null if it is empty.
+    pub oldest: Option<u64>,
+    /// The last order number that it has synced.
+    pub synced: u64,
+    /// The age of the oldest transaction.
+    pub reach_s: f64,
+    /// How many transactions it lacks in between.
+    pub missing: u64,
+    /// Whether a cursor needs older transactions than any archive has.
+    pub lacks_needed: bool,
+    /// How many damaged files this process has found.
+    pub damaged: u64,
+}
+
+impl Archive {
+    /// From a server's gauges; `None` for a release without an archive.
+    pub fn read(gauge: impl Fn(&str) -> Option<u64>) -> Option<Self> {
+        let at = usize::try_from(gauge("archive_state")?).ok()?;
+        let value = |name: &str| gauge(&format!("archive_{name}")).unwrap_or(0);
+        Some(Self {
+            state: ["off", "working", "full", "failed", "waiting"].get(at)?,
+            health: *Health::ALL.get(at)?,
+            in_force: value("in_force") == 1,
+            bytes: value("bytes"),
+            needed_bytes: value("needed_bytes"),
+            limit_bytes: value("limit_bytes"),
+            oldest: Some(value("oldest")).filter(|order| *order > 0),
+            synced: value("synced"),
+            reach_s: Duration::from_nanos(value("reach_ns")).as_secs_f64(),
+            missing: value("missing"),
+            lacks_needed: value("lacks_needed") == 1,
+            damaged: value("damaged"),
+        })
+    }
+
+    /// Whether it has stopped archiving, or cannot serve a cursor.
+    #[must_use]
+    pub const fn is_trouble(&self) -> bool {
+        matches!(self.health, Health::Full | Health::Failed) || self.lacks_needed
+    }
+
+    /// What follows "the archive of server 1", if an operator should act. `docs/monitoring/alerts.yml` has the same half.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        const FIX: &str = "let the cursor that `ordain participant list` shows as oldest catch up, or remove it, or raise \
+                           archive.size and the free space of the disk";
+        let (needed, limit) = (size(self.needed_bytes), size(self.limit_bytes));
+        match self.health {
+            _ if self.lacks_needed => Some(
+                "lacks what a cursor needs, and so do the others: turn the archives on again, or copy the files into \
+                 archive.dir. If those are lost, remove the cursor that `ordain participant list` shows as oldest"
+                    .to_owned(),
+            ),
+            Health::Failed => Some("has failed: its log has the error".to_owned()),
+            Health::Full if self.needed_bytes == 0 => {
+                Some("is full, and stores nothing: free space on its disk".to_owned())
+            }
+            Health::Full => Some(format!("is full, and stores nothing more, since cursors need its {needed}: {FIX}")),
+            Health::Working if self.needed_bytes > self.limit_bytes / 2 => {
+                Some(format!("is more than half full with what cursors need, {needed} of {limit}: {FIX}"))
+            }
+            _ => None,
+        }
+    }
+}
