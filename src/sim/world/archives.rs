@@ -85,6 +85,15 @@ impl World {
         self.archives.iter().flat_map(|archives| &archives.of).any(|it| it.is_spoilt)
     }
 
+    /// What a schedule may take longer because full backlogs wait.
+    pub(super) const fn time_for_backlogs(&self) -> u64 {
+        match self.archives {
+            Some(_) => LIVENESS_MORE_NS,
+            None if self.checks.model.data.is_extended && self.checks.model.tally.backlogs_waited > 0 => GRACE_NS,
+            None => 0,
+        }
+    }
+
     pub(super) fn draw_archives(&mut self, resolution: Resolution) {
         let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ SALT);
         if self.data.is_none() || random.u32(0..3) > 0 {

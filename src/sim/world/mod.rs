@@ -64,7 +64,7 @@ pub const FAULTS_END_NS: u64 = 2_000_000_000;
 pub const LIVENESS_NS: u64 = 3_000_000_000;
 /// The most that distances, slow disks and archives add.
 pub(super) const LIVENESS_MORE_NS: u64 =
-    distances::LIVENESS_MORE_NS + slow_disks::LIVENESS_MORE_NS;
+    distances::LIVENESS_MORE_NS + slow_disks::LIVENESS_MORE_NS + archives::LIVENESS_MORE_NS;
 /// The failure timeouts to draw from. The shortest D (listed twice) is below many datagrams' delay, so all servers
 /// are suspected and many lead changes at once.
 const FAILURE_TIMEOUTS: [Insurance; 8] = [
@@ -442,7 +442,7 @@ impl World {
             }
             Some(at)
                 if self.now
-                    > at + self.distances.liveness() + self.time_for_slow_disks() =>
+                    > at + self.distances.liveness() + self.time_for_slow_disks() + self.time_for_backlogs() =>
             {
                 return Err(self.stuck("faults have ceased"));
             }

@@ -74,7 +74,7 @@ impl World {
             lasting.waited_at = self.now;
         }
         let patience = self.patience().filter(|_| lasting.waited_at >= lasting.since).unwrap_or_default().get();
-        if self.now > lasting.since + self.distances.liveness() + patience {
+        if self.now > lasting.since + self.distances.liveness() + patience + self.time_for_backlogs() {
             return Err(
                 self.stuck(&format!("a majority is sound beside {:?} at probe {}", lasting.defects, lasting.probes))
             );
