@@ -338,6 +338,11 @@ int ordain_query_participant(ordain_reader *reader, uint32_t participant, uint64
 int ordain_query_order(ordain_reader *reader, uint64_t first, uint32_t limit, const ordain_batch **batch,
                        ordain_error *error);
 
+/* The bookmark before a participant's first transaction at this time or later, in nanoseconds since 1970. Subscribe with
+ * it to start there. If `participant` is NULL, it is of the whole order. ORDAIN_GONE: the time is past retention. */
+int ordain_bookmark_before(ordain_reader *reader, const uint32_t *participant, uint64_t time_ns,
+                           char bookmark[ORDAIN_BOOKMARK_SIZE], ordain_error *error);
+
 /* Frees the reader, if it is not NULL. */
 void ordain_reader_close(ordain_reader *reader);
 

@@ -344,6 +344,22 @@ pub extern "C" fn ordain_query_order(
 }
 
 #[unsafe(no_mangle)]
+pub extern "C" fn ordain_bookmark_before(
+    reader: Option<&CReader>,
+    participant: Option<&u32>,
+    time_ns: u64,
+    bookmark: Out<'_, CBookmark>,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        let (bookmark, id) = (given(bookmark, "bookmark")?, participant.copied().map(NodeId::new));
+        let find = |reader: &mut Reader, _: &mut _| Ok(reader.bookmark_before(id, Timestamp::new(time_ns))?);
+        bookmark.write(to_text(given(reader, "reader")?.waiting(true, find)?));
+        Ok(())
+    })
+}
+
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn ordain_reader_interrupt(reader: *const CReader) {
     // SAFETY: the caller's promise.
     unsafe { Object::interrupt(reader) }

@@ -28,6 +28,7 @@ final class Native {
     static final int CURSORS = 43;
     static final int PRINCIPAL = 18;
     static final int BOOKMARK_AT = 19;
+    static final int BOOKMARK_BEFORE = 44;
 
     private Native() {}
 

@@ -46,6 +46,17 @@ public final class Reader implements AutoCloseable {
         return page(Native.QUERY_ORDER, ByteBuffer.allocate(12), first, limit);
     }
 
+    /**
+     * The bookmark before a participant's first transaction at this time or later, in nanoseconds since 1970. Subscribe
+     * with it to start there. It also takes {@link Registry#WHOLE_ORDER}.
+     */
+    public String bookmarkBefore(long participant, long timeNs) {
+        boolean isOrder = participant == Registry.WHOLE_ORDER;
+        ByteBuffer input = ByteBuffer.allocate(16).putLong(isOrder ? -1 : Integer.toUnsignedLong(Codec.participant(participant)));
+        input.putLong(OrdainException.within("timeNs", timeNs, 0, Long.MAX_VALUE));
+        return Codec.text(handle.run(Native.BOOKMARK_BEFORE, input));
+    }
+
     /** Runs a query on a thread of the reader: {@code reader.async(it -> it.tx(id))}. It can time out in line. */
     public <T> CompletableFuture<T> async(Function<Reader, T> query) {
         Objects.requireNonNull(query, "query");

@@ -37,6 +37,7 @@ mod op {
     pub(super) const CURSORS: i32 = 43;
     pub(super) const PRINCIPAL: i32 = 18;
     pub(super) const BOOKMARK_AT: i32 = 19;
+    pub(super) const BOOKMARK_BEFORE: i32 = 44;
 }
 
 pub(crate) enum Object {
@@ -82,6 +83,11 @@ pub(crate) fn call(object: Option<&Object>, operation: i32, input: &mut Input<'_
         (Some(Object::Outcomes(shared)), op::CLOSE) => shared.close(),
         (Some(Object::Outcomes(shared)), _) => outcomes::call(shared, operation, input, out)?,
         (Some(Object::Reader(reader)), op::CLOSE) => reader.close(),
+        (Some(Object::Reader(reader)), op::BOOKMARK_BEFORE) => {
+            let (id, time) = (input.optional()?.map(|id| NodeId::new(id as u32)), Timestamp::new(input.u64()?));
+            let bookmark = reader.call(no_check, |reader| Ok(reader.bookmark_before(id, time)?))?;
+            out.bytes(bookmark.to_string().as_bytes());
+        }
         (Some(Object::Reader(reader)), _) => {
             out.batch(&reader.call(no_check, |reader| query(operation, input)?.run(reader))?);
         }

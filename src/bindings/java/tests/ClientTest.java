@@ -140,6 +140,7 @@ public final class ClientTest {
             check(Arrays.equals(found.get(0).data(), new byte[1024]) && found.get(1).sender() == 0);
             check(reader.async(it -> it.tx(second.tx())).join().orElseThrow().order() == 2);
             check(reader.tx(UUID.randomUUID()).isEmpty() && reader.order(3, 1).isEmpty());
+            check(!reader.bookmarkBefore(5, 0).equals(reader.bookmarkBefore(5, Long.MAX_VALUE)));
         }
         try (var feed = Subscription.open(CONFIG, 5, new Position(place.instance() + 1, 0))) {
             fails(ErrorCode.INSTANCE_CHANGED, "instance", () -> feed.nextBatch(1, LONG));

@@ -146,6 +146,13 @@ impl Reader {
         self.query(py, Lookup::Order(OrderNo::new(number_or(first, "first", 0)?)), limit)
     }
 
+    #[pyo3(signature = (time_ns, participant = None))]
+    fn bookmark_before(&self, time_ns: &Bound<'_, PyAny>, participant: Option<&Bound<'_, PyAny>>) -> PyResult<String> {
+        let id = participant.map(|id| number(id, "participant")).transpose()?.map(NodeId::new);
+        let time = ordain::Timestamp::new(number(time_ns, "time_ns")?);
+        Ok(blocking(time_ns.py(), || self.0.call(check, |reader| Ok(reader.bookmark_before(id, time)?)))?.to_string())
+    }
+
     fn close(&self) {
         self.0.close();
     }

@@ -31,6 +31,9 @@ def test_place_retry_and_queries(cluster):
             (second, 2, b"", True),
         ]
         assert (reader.tx(second).order, reader.tx(uuid4()), reader.order(3)) == (2, None, [])
+        bookmark = reader.bookmark_before(found[1].ts_ns, 5)
+    with ordain.Subscription(*cluster.address, 5, position=bookmark) as feed:
+        assert [tx.tx for tx in feed.next_batch(timeout=60)] == [second]
     assert json.loads(cluster.run("query", "tx", first.hex, "--json"))["order"] == 1
 
 

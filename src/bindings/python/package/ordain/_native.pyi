@@ -208,6 +208,8 @@ class Reader:
         """A page of a sequence, from `first` or the oldest on. Ask again after its last, until one is empty."""
     def order(self, first: int = 0, limit: int = 1000) -> list[Transaction]:
         """The same for the whole order."""
+    def bookmark_before(self, time_ns: int, participant: int | None = None) -> str:
+        """The bookmark before the first transaction at this time or later. Subscribe with it to start there."""
     def close(self) -> None: ...
 
 class Outcomes:
