@@ -83,6 +83,8 @@ spec:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
             - {name: ORDAIN_SET_STATE_DIR, value: "/var/lib/ordain/state-{id}"}
+            # Raise it together with the volume below.
+            - {name: ORDAIN_SET_ARCHIVE_SIZE, value: 2GiB}
             - {name: ORDAIN_SET_METRICS_PORT, value: "7190"}
             - {name: ORDAIN_SET_METRICS_LISTEN, value: host}
           # It exists only for the first start, so that empty volumes never begin another order.

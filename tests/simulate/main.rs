@@ -84,6 +84,11 @@ fn assert_enough_data(tally: &Tally) {
     assert!(tally.data_limits >= some && tally.registrations >= some && tally.acks >= some, "{tally:?}");
     assert!(tally.backlogged >= some / 8 && tally.read >= 20 * some && tally.read_past_retention >= some, "{tally:?}");
     assert!(tally.cursors >= some / 4 && tally.cursor_acks >= some / 4 && tally.cursors_dropped > 0, "{tally:?}");
+    let some = tally.with_archives;
+    assert!(
+        some >= tally.with_data / 4 && tally.left_to_archives >= some && tally.late_retries >= some / 8,
+        "{tally:?}"
+    );
 }
 
 #[ignore = "long"]

@@ -17,12 +17,13 @@ use crate::support::network::on_wan;
 use crate::support::outage::{JOURNAL, wait_all_durable};
 use crate::support::probes::{check, get, metrics_port, status, wait_check};
 use crate::support::status::{objects, text, wait_all_safe, wait_status};
-use crate::support::{Cluster, RawClient, STEADY, UNLIMITED, free_ports, tx_id, wait_for};
+use crate::support::{Cluster, NO_ARCHIVE, RawClient, STEADY, UNLIMITED, free_ports, tx_id, wait_for};
 
 const TIMEOUT: Span = Span::secs(60);
 const QUOTA_MIN: u64 = command::QUOTA_MIN as u64;
 const RETAINED: u64 = 1_000;
-const SMALL: [&str; 4] = ["ledger.retain_entries=1000", "ledger.retain_data=1MiB", "ledger.backlog=1MiB", UNLIMITED];
+const SMALL: [&str; 5] =
+    ["ledger.retain_entries=1000", "ledger.retain_data=1MiB", "ledger.backlog=1MiB", UNLIMITED, NO_ARCHIVE];
 const AWAY: NodeId = NodeId::new(7);
 const OTHER: NodeId = NodeId::new(8);
 

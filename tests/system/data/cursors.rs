@@ -9,7 +9,7 @@ use crate::support::data::{connect, send, servers};
 use crate::support::probes::{get, metrics_port, wait_check};
 use crate::support::releases::{THIRD, only};
 use crate::support::status::{is_safe, status, text, wait_status};
-use crate::support::{Cluster, STEADY, free_ports, ordain, replace, wait_for};
+use crate::support::{Cluster, NO_ARCHIVE, STEADY, free_ports, ordain, replace, wait_for};
 
 const TIMEOUT: Span = Span::secs(60);
 const SHARD: NodeId = NodeId::new(1);
@@ -21,7 +21,7 @@ fn cursor(name: &str) -> CursorId {
 #[ignore = "long"]
 #[test]
 fn a_dead_replica_is_named_and_stops_its_twin_until_a_rule_drops_it() {
-    let cluster = Cluster::start_with(3, &[STEADY, &format!("metrics.port={}", free_ports(3))]);
+    let cluster = Cluster::start_with(3, &[STEADY, NO_ARCHIVE, &format!("metrics.port={}", free_ports(3))]);
     expect(&cluster, "add 1 --cursor live --quota 16KiB", 0, "cursor live of participant 1 is registered");
     expect(&cluster, "add 1 --cursor dead-replica", 0, "of 16 KiB");
     let (mut client, connector) = (connect(&cluster, "local"), Connector::from(servers(&cluster, "local")));
@@ -150,4 +150,15 @@ fn names_wait_for_the_last_upgrade_and_then_keep_the_older_release_out() {
         wait_for("a server to say why", || (1..=2).find(|id| cluster.log(*id).contains("3 is kept out")));
         assert_eq!(registry.cursors().unwrap(), [unnamed, named]);
     });
+}
+
+#[test]
+fn an_idle_subscriber_without_its_cursor_puts_nothing_into_the_order() {
+    let cluster = Cluster::start_with(1, &[STEADY]);
+    expect(&cluster, "add 1 --cursor a", 0, "is registered");
+    let delivered = || crate::support::status::fresh(&cluster, 1)["streams"][0]["frames"].as_u64().unwrap();
+    let before = delivered();
+    let mut feed = Connector::from(servers(&cluster, "local")).subscribe_at(cursor("b"), Bookmark::START).unwrap();
+    crate::support::keep_checking(Span::secs(3), || assert!(feed.next_batch(1, Span::millis(50)).unwrap().is_empty()));
+    assert_eq!(delivered(), before);
 }

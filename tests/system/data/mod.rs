@@ -1,5 +1,6 @@
 //! Data in transactions, subscriptions, and registered participants.
 
+mod archive;
 mod backlog;
 mod cursors;
 pub(crate) mod in_order;

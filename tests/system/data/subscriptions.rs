@@ -18,7 +18,7 @@ use crate::support::keys::command;
 use crate::support::outage::JOURNAL;
 use crate::support::releases::{FIRST, THIRD, each_between};
 use crate::support::status::{metric, objects, text, wait_all_safe};
-use crate::support::{Cluster, Running, STEADY, TIMEOUT, UNLIMITED, keep_checking, tx_id, wait_for};
+use crate::support::{Cluster, NO_ARCHIVE, Running, STEADY, TIMEOUT, UNLIMITED, keep_checking, tx_id, wait_for};
 use crate::untested::not_tested;
 
 const LONG: Span = Span::secs(TIMEOUT.as_secs());
@@ -292,7 +292,8 @@ fn the_widest_transactions_arrive_whole_in_datagrams_of_any_size() {
 #[ignore = "long"]
 #[test]
 fn what_ends_a_subscription_is_named_with_its_fix() {
-    let cluster = Cluster::start_with(3, &["ledger.retain_entries=1000", "read.allowed=shard=7", STEADY, UNLIMITED]);
+    let cluster =
+        Cluster::start_with(3, &["ledger.retain_entries=1000", "read.allowed=shard=7", STEADY, UNLIMITED, NO_ARCHIVE]);
     let mut client = connect(&cluster);
     send(&mut client, 1..=1_100);
     let at = |seq| Position::new(client.instance(), ParticipantSeq::new(seq));
@@ -400,7 +401,7 @@ fn follow_records(cluster: &Cluster, from: Option<u64>, new: RangeInclusive<u64>
 
 #[test]
 fn a_reader_follows_from_any_number_and_says_why_it_cannot() {
-    let mut cluster = Cluster::start_with(1, &["ledger.retain_entries=1024"]);
+    let mut cluster = Cluster::start_with(1, &["ledger.retain_entries=1024", NO_ARCHIVE]);
     let mut client = connect(&cluster);
     let mut order = |number| drop(client.order(tx_id(number), &[ME], 0).unwrap());
     assert_eq!(follow_records(&cluster, None, 1..=3, &mut order), 1);

@@ -16,13 +16,13 @@ use ordain::{
 };
 
 use crate::support::status::{fresh, is_safe, metric, wait_status};
-use crate::support::{Cluster, RawClient, Reply, ordain, replace, tx_id, wait_for};
+use crate::support::{Cluster, NO_ARCHIVE, RawClient, Reply, ordain, replace, tx_id, wait_for};
 
 const SMALL: [&str; 2] = ["ledger.retain_entries=1000", "ledger.retain_parts=1000"];
 const MINE: [NodeId; 1] = [NodeId::new(5_001)];
 
 fn start(settings: &[&str]) -> Cluster {
-    let cluster = Cluster::start_with(3, settings);
+    let cluster = Cluster::start_with(3, &[settings, &[NO_ARCHIVE]].concat());
     (1..=3).for_each(|id| drop(wait_status(&cluster, id, |server| server["retention"]["retries_checked"] == true)));
     cluster
 }

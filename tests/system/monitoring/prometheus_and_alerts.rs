@@ -53,7 +53,7 @@ fn remote_status_shows_every_server_and_a_lost_majority_is_reported_once() {
     let page = wait_for("the page of a healthy cluster", || {
         Some(text(&status(&cluster, &[], true).stdout)).filter(|page| page.starts_with("orders; any one server"))
     });
-    assert_eq!(page.lines().count(), 6, "{page}");
+    assert_eq!(page.lines().count(), 7, "{page}");
     assert!(page.lines().all(|line| line.len() <= 80), "{page}");
 
     cluster.kill(2);

@@ -12,7 +12,7 @@ use ordain::wire::client::ToClient;
 use ordain::wire::records::{Follow, Lookup, Page, Query};
 use serde_json::Value;
 
-use crate::support::{Cluster, RawClient, Reply, STEADY, TIMEOUT, UNLIMITED, ordain, tx_id, wait_for};
+use crate::support::{Cluster, NO_ARCHIVE, RawClient, Reply, STEADY, TIMEOUT, UNLIMITED, ordain, tx_id, wait_for};
 
 /// Order number and parts of a record.
 type Record = (u64, Vec<(u32, u64)>);
@@ -365,8 +365,8 @@ fn what_can_not_be_answered_is_reported_in_a_line() {
     says(&cluster, &["stream", "--from", "6"], 1, &["--from 6", "has come to order number 4", "next is 5"]);
     for (args, words) in [
         (&["stream", "--from", "0"][..], "allowed: a whole number from 1"),
-        (&["stream", "--limit", "0"], "allowed: a whole number from 1 to 1073741824"),
-        (&["stream", "--limit", "1073741825"], "allowed: a whole number from 1 to 1073741824"),
+        (&["stream", "--limit", "0"], "allowed: a whole number from 1 to"),
+        (&["stream", "--limit", "18446744073709551616"], "allowed: a whole number from 1 to"),
         (&["stream", "--from", "-3"], "-3"),
         (&["tx", "12"], "32 hexadecimal digits"),
         (&["participant", "4294967296"], "allowed: a whole number from 0 to 4294967295"),
@@ -406,7 +406,7 @@ fn a_reader_that_was_stopped_for_longer_than_its_timeout_retries() {
 #[ignore = "long"]
 #[test]
 fn retention_and_silence_end_a_subscription_with_a_reason() {
-    let cluster = Cluster::start_with(1, &["ledger.retain_entries=1000", UNLIMITED]);
+    let cluster = Cluster::start_with(1, &["ledger.retain_entries=1000", UNLIMITED, NO_ARCHIVE]);
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("followed");
     let mut behind = following(&cluster, &out, &[]);

@@ -25,7 +25,7 @@ mod wait;
 use std::ffi::OsStr;
 use std::process::Command;
 
-pub(crate) use cluster::{Cluster, STEADY, UNLIMITED, free_ports, replace};
+pub(crate) use cluster::{Cluster, NO_ARCHIVE, STEADY, UNLIMITED, free_ports, replace};
 pub(crate) use ordain_server::launch::Process as Running;
 pub(crate) use raw_client::{RawClient, Reply, tx_id};
 pub(crate) use wait::{TIMEOUT, keep_checking, poll_until, wait_for};

@@ -1,0 +1,246 @@
+//! The archive: readers, retries and restores that reach beyond memory.
+use std::fs;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+
+use ordain::{Ask, Bookmark, Client, Connector, NodeId, Place, SendError, Span, Subscription, Timestamp};
+
+use super::backlog::expect;
+use crate::support::data::{connect, data_of, servers};
+use crate::support::keys::command;
+use crate::support::outage::{JOURNAL, wait_all_durable};
+use crate::support::releases::{FOURTH, only};
+use crate::support::status::{metric, text, wait_all_safe, wait_status};
+use crate::support::{Cluster, NO_ARCHIVE, STEADY, UNLIMITED, ordain, replace, tx_id, wait_for};
+
+const TIMEOUT: Span = Span::secs(60);
+const AWAY: NodeId = NodeId::new(7);
+const LEN: usize = 256;
+/// Memory retains 1,000 records, and fewer in a backlog.
+const RETAINED: u64 = 1_000;
+const SMALL: [&str; 5] =
+    [STEADY, UNLIMITED, "ledger.retain_entries=1000", "ledger.retain_data=1MiB", "ledger.backlog=4MiB"];
+
+fn dir(cluster: &Cluster, id: u8) -> PathBuf {
+    cluster.config().with_file_name(format!("archive-{id}"))
+}
+
+/// Sends these transactions to the participant, 32 at a time, and returns their results by number.
+fn try_send(client: &mut Client, numbers: RangeInclusive<u64>) -> Vec<Result<Place, SendError>> {
+    let mut results = Vec::new();
+    for some in numbers.collect::<Vec<_>>().chunks(32) {
+        for number in some {
+            let ask = Ask { tx: tx_id(*number), participants: &[AWAY], depth: 0, user: *number };
+            while let Err(error) = client.try_send(&ask, &data_of(*number, LEN)) {
+                assert!(matches!(error, SendError::Submit(_)), "{error}");
+                client.poll(Span::millis(1)).unwrap();
+            }
+        }
+        let mut sent = Vec::new();
+        while sent.len() < some.len() {
+            client.poll(Span::millis(100)).unwrap();
+            sent.extend(std::iter::from_fn(|| client.next_sent()));
+        }
+        sent.sort_by_key(|it| it.user);
+        results.extend(sent.into_iter().map(|it| it.result));
+    }
+    results
+}
+
+fn send(client: &mut Client, numbers: RangeInclusive<u64>) -> Vec<Place> {
+    try_send(client, numbers).into_iter().map(Result::unwrap).collect()
+}
+
+/// Checks that a subscription brings exactly these transactions, each with its own data.
+fn assert_brings(feed: &mut Subscription, places: &[Place]) {
+    let mut places: Vec<_> = places.iter().collect();
+    places.sort_by_key(|place| place.order);
+    let mut rest = &places[..];
+    while !rest.is_empty() {
+        let batch = feed.next_batch(rest.len(), TIMEOUT).unwrap();
+        assert!(!batch.is_empty(), "{} are missing", rest.len());
+        for (tx, place) in batch.iter().zip(rest) {
+            let number = u64::try_from(u128::from_le_bytes(tx.tx.bytes())).unwrap();
+            assert_eq!((tx.order, tx.tx, tx.data), (place.order, place.tx, &data_of(number, LEN)[..]));
+        }
+        rest = &rest[batch.len()..];
+    }
+}
+
+fn subscribe(cluster: &Cluster) -> Subscription {
+    Connector::from(servers(cluster, "local")).subscribe(Some(AWAY), Bookmark::START).unwrap()
+}
+
+fn wait_archived(cluster: &Cluster, id: u8, last: u64) {
+    wait_status(cluster, id, |it| {
+        let it = &it["archive"];
+        it["oldest"] == 1 && it["missing"] == 0 && it["synced"].as_u64() >= Some(last)
+    });
+}
+
+/// Runs a command beside the configuration. Returns all that it has printed, which must contain `words`.
+#[track_caller]
+fn run(cluster: &Cluster, line: &str, status: i32, words: &str) -> String {
+    let output = command(cluster, line).output().unwrap();
+    let said = text(&output.stdout) + &text(&output.stderr);
+    assert!(output.status.code() == Some(status) && said.contains(words), "{line}: {:?}\n{said}", output.status);
+    said
+}
+
+#[ignore = "long"]
+#[test]
+fn a_participant_is_away_for_100_times_memory_while_servers_are_killed_and_an_archive_is_wiped() {
+    let mut cluster = Cluster::start_with(3, &SMALL);
+    expect(&cluster, "add 7", 0, "in memory and in the archives");
+    let (mut client, mut places) = (connect(&cluster, "local"), Vec::new());
+    for (round, id) in (0..5).zip([1, 2, 3, 1, 2]) {
+        let (first, half) = (20 * RETAINED * round + 1, 10 * RETAINED);
+        cluster.kill(id);
+        places.extend(send(&mut client, first..=first + half - 1));
+        if round == 2 {
+            fs::remove_dir_all(dir(&cluster, id)).unwrap();
+        }
+        cluster.spawn(id, &[]);
+        places.extend(send(&mut client, first + half..=first + 2 * half - 1));
+        wait_all_safe(&cluster);
+        wait_archived(&cluster, id, first + 2 * half - 1);
+    }
+    assert_eq!(cluster.ids().map(|id| metric(&cluster, id, "backlogged")).sum::<u64>(), 0);
+    // Only the archive that was wiped is left whole.
+    cluster.kill(1);
+    fs::remove_dir_all(dir(&cluster, 2)).unwrap();
+    let mut feed = subscribe(&cluster);
+    assert_brings(&mut feed, &places);
+    feed.acknowledge(feed.bookmark()).unwrap();
+    assert!(feed.wait_acked(TIMEOUT).unwrap() && feed.next_batch(1, Span::millis(100)).unwrap().is_empty());
+    wait_status(&cluster, 3, |it| it["archive"]["needed_bytes"] == 0);
+}
+
+#[test]
+fn all_hosts_are_lost_and_an_old_backup_with_a_copied_archive_restores_to_a_chosen_number() {
+    let mut cluster = Cluster::start_with(3, &[&SMALL[..], &[JOURNAL, "archive.size=32MiB"]].concat());
+    wait_all_durable(&cluster);
+    expect(&cluster, "add 7", 0, "is registered");
+    let mut client = connect(&cluster, "local");
+    let mut places = send(&mut client, 1..=100);
+    run(&cluster, "backup old.backup --config ordain.toml --timeout 60s", 0, "");
+    places.extend(send(&mut client, 101..=8_000));
+    wait_archived(&cluster, 1, 8_000);
+    let copy = cluster.config().with_file_name("copy");
+    fs::create_dir(&copy).unwrap();
+    let files = fs::read_dir(dir(&cluster, 1)).unwrap().map(|file| file.unwrap().path());
+    for file in files.filter(|file| file.extension().is_some_and(|it| it == "archive")) {
+        fs::copy(&file, copy.join(file.file_name().unwrap())).unwrap();
+    }
+    cluster.kill_all();
+    for id in cluster.ids() {
+        fs::remove_dir_all(dir(&cluster, id)).unwrap();
+        fs::remove_dir_all(cluster.config().with_file_name(format!("state-{id}"))).unwrap();
+    }
+
+    run(&cluster, "journal check copy", 0, "result    whole");
+    assert!(run(&cluster, "journal export copy --json", 0, "").lines().count() > 5_000);
+    let restore = format!("restore old.backup copy --config ordain.toml --yes {}", places[0].instance);
+    run(&cluster, &format!("{restore} --to 9000"), 1, "give a newer copy");
+    run(&cluster, &format!("{restore} --to 99"), 1, "give an older backup");
+    run(&cluster, &format!("{restore} --to 5000"), 0, "5000");
+    cluster.spawn_all();
+    places.retain(|place| place.order.get() <= 5_000);
+    places.extend(send(&mut connect(&cluster, "local"), 9_001..=9_001));
+    assert_eq!(places[5_000].order.get(), 5_001);
+    assert_brings(&mut subscribe(&cluster), &places);
+}
+
+#[test]
+fn a_late_retry_gets_its_place_or_a_new_one_and_a_reader_starts_at_a_time() {
+    let cluster = Cluster::start_with(3, &SMALL);
+    let mut client = connect(&cluster, "local");
+    let token = client.retry_token().unwrap();
+    let places = send(&mut client, 1..=5 * RETAINED);
+    let retry =
+        |number, len| connect(&cluster, "local").send_with(token, tx_id(number), &[AWAY], &data_of(number, len));
+    assert_eq!(retry(10, LEN).unwrap().order, places[9].order);
+    assert!(matches!(retry(10, 1), Err(SendError::Order(ordain::OrderError::TxDiffers))));
+    assert_eq!([(); 2].map(|()| retry(9_999, LEN).unwrap().order.get()), [5 * RETAINED + 1; 2]);
+
+    let connector = Connector::from(servers(&cluster, "local"));
+    let before = |time| connector.reader(TIMEOUT).unwrap().bookmark_before(Some(AWAY), time).unwrap();
+    assert_eq!([0, u64::MAX].map(|time| before(Timestamp::new(time)).position().seq.get()), [0, 5 * RETAINED + 1]);
+    assert_brings(
+        &mut connector.subscribe(Some(AWAY), before(places[63].ts.max(places[64].ts))).unwrap(),
+        &places[64..65],
+    );
+}
+
+#[test]
+fn a_full_archive_warns_at_half_and_refuses_only_its_participant_until_that_catches_up() {
+    let cluster = Cluster::start_with(1, &[&SMALL[..], &["archive.size=2MiB"]].concat());
+    expect(&cluster, "add 7", 0, "is registered");
+    let mut client = connect(&cluster, "local");
+    let mut places = send(&mut client, 1..=4_000);
+    wait_for("the warning", || cluster.log(1).contains("more than half full").then_some(()));
+    for first in (4_001..10_000).step_by(32) {
+        let (placed, refused): (Vec<_>, Vec<_>) =
+            try_send(&mut client, first..=first + 31).into_iter().partition(Result::is_ok);
+        places.extend(placed.into_iter().flatten());
+        assert!(refused.iter().all(|it| matches!(it, Err(SendError::Backlogged(AWAY)))), "{refused:?}");
+        if !refused.is_empty() {
+            break;
+        }
+    }
+    let status = wait_status(&cluster, 1, |it| it["archive"]["state"] == "full");
+    assert!(places.len() < 9_000 && status["archive"]["bytes"].as_u64() <= Some(2 << 20), "{status}");
+    client.send(tx_id(20_000), &[NodeId::new(8)], b"").unwrap();
+    let mut feed = subscribe(&cluster);
+    assert_brings(&mut feed, &places);
+    feed.acknowledge(feed.bookmark()).unwrap();
+    assert!(feed.wait_acked(TIMEOUT).unwrap());
+    wait_status(&cluster, 1, |it| it["archive"]["state"] == "working");
+    send(&mut client, 30_001..=33_000);
+}
+
+#[ignore = "long"]
+#[test]
+fn a_cluster_of_the_last_release_gets_archives_by_a_rolling_restart_and_its_reader_goes_on_from_them() {
+    only(FOURTH, |old| {
+        let mut cluster = Cluster::prepare_by(old(), 3, &SMALL);
+        cluster.ids().for_each(|id| cluster.spawn_by(old(), id, &[]));
+        cluster.ids().for_each(|id| cluster.wait_log(id, "ready: instance"));
+        expect(&cluster, "add 7", 0, "are in use");
+        let mut client = connect(&cluster, "local");
+        send(&mut client, 1..=100);
+        for id in cluster.ids() {
+            replace(&mut cluster, id, ordain(), &["archive.size=64MiB"]);
+            send(&mut client, u64::from(id) * 100 + 1..=u64::from(id) * 100 + 100);
+        }
+        wait_status(&cluster, 1, |it| it["archive"]["in_force"] == true);
+        send(&mut client, 401..=10 * RETAINED);
+        let read = old().args(["query", "participant", "7", "--config"]).arg(cluster.config()).output().unwrap();
+        assert_eq!(text(&read.stdout).lines().count() as u64, 10 * RETAINED, "{}", text(&read.stderr));
+    });
+}
+
+#[ignore = "long"]
+#[test]
+fn archives_that_come_later_take_what_only_a_backlog_has_and_are_missed_when_they_are_turned_off() {
+    let mut cluster = Cluster::start_with(3, &[&SMALL[..], &[NO_ARCHIVE]].concat());
+    expect(&cluster, "add 7 --quota none", 1, "set archive.size");
+    expect(&cluster, "add 7", 0, "are in use");
+    let (mut client, mut places) = (connect(&cluster, "local"), Vec::new());
+    for number in 1..=2 * RETAINED {
+        match number % 5 {
+            0 => places.extend(send(&mut client, number..=number)),
+            _ => drop(client.send(tx_id(number), &[NodeId::new(8)], b"").unwrap()),
+        }
+    }
+    cluster.ids().for_each(|id| replace(&mut cluster, id, ordain(), &["archive.size=64MiB"]));
+    wait_status(&cluster, 1, |it| it["archive"]["in_force"] == true);
+    places.extend(send(&mut client, 2 * RETAINED + 1..=6 * RETAINED));
+
+    cluster.ids().for_each(|id| replace(&mut cluster, id, ordain(), &[]));
+    wait_status(&cluster, 1, |it| it["archive"]["lacks_needed"] == true);
+    let mut feed = subscribe(&cluster);
+    assert!(feed.next_batch(1, Span::secs(2)).unwrap().is_empty());
+    replace(&mut cluster, 2, ordain(), &["archive.size=64MiB"]);
+    assert_brings(&mut feed, &places);
+}
