@@ -11,13 +11,14 @@ use runs::production::client;
 use runs::stages;
 use support::{Args, Failure, Measure, floor};
 
-const BENCHMARKS: [(&str, Measure, &str); 19] = [
+const BENCHMARKS: [(&str, Measure, &str); 20] = [
     ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
     ("case2", runs::case2::run, "the paper's Case 2: how often ordering at the deadline would be wrong"),
     ("clock", runs::clock::run, "cluster time against the true time, with drifting oscillators"),
     ("cost", runs::cost::run, "processor time a transaction at saturation, against an older program"),
     ("crash", runs::crash::run, "how long the loss of a server delays clients"),
     ("crossing", runs::crossing::run, "the paper's crossing point: Ordain against ordering among the participants"),
+    ("archive", runs::archive::run, "what the archive costs, and how fast it is read"),
     ("data", runs::data::run, "what data and subscribers cost"),
     ("journal", runs::journal::run, "what the journal costs, beside etcd, and how fast it is read"),
     ("light", runs::light::run, "latency and processor time at 1,000 a second, beside bare sockets"),

@@ -2,6 +2,7 @@
 //!
 //! **Not here**: processes, the floor, metrics (`support`).
 
+pub(super) mod archive;
 pub(super) mod bindings;
 pub(super) mod budget;
 pub(super) mod callgrind;
