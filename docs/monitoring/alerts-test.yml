@@ -293,6 +293,52 @@ tests:
               description: The servers' logs name it. Start its reader, and add the cursor again.
       - {eval_time: 40m, alertname: OrdainCursorDropped}
 
+  - name: an archive fills up, stops, and has damage
+    interval: 1m
+    input_series:
+      - {series: 'ordain_archive_needed_bytes{job="ordain",server="1"}', values: "10x4 60x20"}
+      - {series: 'ordain_archive_limit_bytes{job="ordain",server="1"}', values: "100x25"}
+      - {series: 'ordain_archive_state{job="ordain",server="1"}', values: "1x10 2x14"}
+      - {series: 'ordain_archive_damaged_total{job="ordain",server="1"}', values: "0x15 1x9"}
+      - {series: 'ordain_retention_seconds{job="ordain",server="1"}', values: "1x25"}
+      - {series: 'ordain_retention_least_seconds{job="ordain",server="1"}', values: "10x25"}
+      - {series: 'ordain_archive_lacks_needed{job="ordain",server="1"}', values: "0x10 1x14"}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: OrdainArchiveLacksNeeded}
+      - eval_time: 20m
+        alertname: OrdainArchiveLacksNeeded
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ordain}
+            exp_annotations:
+              summary: A cursor needs transactions that no archive has.
+              description: Turn the archives on again, or copy their files into archive.dir.
+      - {eval_time: 4m, alertname: OrdainArchiveFilling}
+      - {eval_time: 9m, alertname: OrdainArchiveStopped}
+      - {eval_time: 9m, alertname: OrdainArchiveDamaged}
+      - {eval_time: 9m, alertname: OrdainRetentionShort}
+      - eval_time: 9m
+        alertname: OrdainArchiveFilling
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, server: "1"}
+            exp_annotations:
+              summary: Cursors need 60% of the archive of server 1.
+              description: >-
+                Let the oldest cursor of `ordain participant list` catch up, or remove it, or raise archive.size.
+      - eval_time: 20m
+        alertname: OrdainArchiveStopped
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, server: "1"}
+            exp_annotations:
+              summary: The archive of server 1 stores nothing.
+              description: Its log and `ordain status` say why. Without a majority of archives, backlogs fill up.
+      - eval_time: 20m
+        alertname: OrdainArchiveDamaged
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, server: "1"}
+            exp_annotations:
+              summary: Server 1 has found a damaged file in its archive.
+              description: It fetches the transactions from the others. Check its disk.
+
   - name: journals that are off raise nothing
     interval: 5s
     input_series:

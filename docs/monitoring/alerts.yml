@@ -140,6 +140,7 @@ groups:
         expr: |
           min by (job) (
             0 < ordain_retention_seconds{job="ordain"} < 2 * ordain_retention_least_seconds{job="ordain"}
+              unless ordain_archive_state{job="ordain"} > 0
           )
         for: 1m
         labels:
@@ -170,6 +171,38 @@ groups:
           description: >-
             Its backlog is full{{ with $labels.cursor }} because of cursor {{ . }}{{ end }}.
             Start it, raise its quota, or remove it if it is gone for good.
+      - alert: OrdainArchiveFilling
+        expr: ordain_archive_needed_bytes{job="ordain"} / ordain_archive_limit_bytes{job="ordain"} > 0.5
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Cursors need {{ $value | humanizePercentage }} of the archive of server {{ $labels.server }}.
+          description: Let the oldest cursor of `ordain participant list` catch up, or remove it, or raise archive.size.
+      - alert: OrdainArchiveStopped
+        # It is full, has failed, or waits for its disk.
+        expr: ordain_archive_state{job="ordain"} > 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: The archive of server {{ $labels.server }} stores nothing.
+          description: Its log and `ordain status` say why. Without a majority of archives, backlogs fill up.
+      - alert: OrdainArchiveLacksNeeded
+        expr: max by (job) (ordain_archive_lacks_needed{job="ordain"}) == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: A cursor needs transactions that no archive has.
+          description: Turn the archives on again, or copy their files into archive.dir.
+      - alert: OrdainArchiveDamaged
+        expr: increase(ordain_archive_damaged_total{job="ordain"}[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Server {{ $labels.server }} has found a damaged file in its archive.
+          description: It fetches the transactions from the others. Check its disk.
       - alert: OrdainParticipantLags
         expr: max by (job, participant, cursor) (ordain_backlog_age_seconds{job="ordain"}) > 300
         for: 1m
