@@ -36,11 +36,32 @@ impl Ledger {
     pub(super) fn note_place(&mut self, principal: Principal, session: SessionId, request: RequestNo, order: OrderNo) {
         if (1..=self.last_order().get()).contains(&order.get())
             && let Ok(row) = self.sessions.enter(principal, session, self.time, self.counters.delivered)
-            && self.sessions.is_new(row, request)
+            && self.is_open(row, request)
             && !self.is_out_of_turn(row, request)
         {
             self.sessions.remember(row, request, RequestOutcome::Answered(order));
         }
+    }
+
+    /// Whether a copy of this request would still be evaluated.
+    fn is_open(&self, row: u32, request: RequestNo) -> bool {
+        self.sessions.is_new(row, request)
+            || (!request.is_in_order() && self.sessions.recall(row, request) == RequestOutcome::Open)
+    }
+
+    /// R-LATE: whether this place contradicts nothing that another copy of the request gets. `None` while that is open.
+    pub(crate) fn agrees_with_session(
+        &self,
+        (principal, session, request): (Principal, SessionId, RequestNo),
+        order: OrderNo,
+    ) -> Option<bool> {
+        let row = self.sessions.find(principal, session)?.ok().filter(|row| !self.is_open(*row, request))?;
+        Some(match self.sessions.recall(row, request) {
+            RequestOutcome::Answered(own) => own == order,
+            // Its followers are out of turn for good, so their client must hear of the failure.
+            RequestOutcome::Refused(..) => !request.is_in_order(),
+            RequestOutcome::Open | RequestOutcome::TooOld => true,
+        })
     }
 
     /// Whether a session remembers a place for this request.

@@ -18,6 +18,9 @@ use crate::requests::in_flight::RequestKey;
 const TICK_AFTER: Span = Span::millis(200);
 const TICK_STAGGER: Span = Span::millis(50);
 
+/// If so many entries have not told a session a place, there is no room for that session.
+const PLACED_MAX: u8 = 3;
+
 impl<W: Copy> Replica<W> {
     /// Puts the archive's format in force, and data with it. Succeeds once both are delivered here.
     ///
@@ -98,27 +101,37 @@ impl<W: Copy> Replica<W> {
         is_late.then_some(since)
     }
 
-    /// R-LATE: whether a request may be told the place that an archive has for it. If it keeps its sender's order, its
-    /// session must remember that first.
+    /// R-LATE: whether a request may be told the place that an archive has for it. Its session must remember that first,
+    /// since another copy of the request may find a later use of the id. `entries` counts those that tell the session.
     ///
     /// # Errors
     /// [`Declined::NotNow`] until then, [`Declined::Stale`] if it is out of turn, or why no command can be ordered.
-    pub fn confirm_place(&mut self, now: Now, key: RequestKey, order: OrderNo) -> Result<(), Declined> {
+    pub fn confirm_place(
+        &mut self,
+        now: Now,
+        key: RequestKey,
+        order: OrderNo,
+        entries: &mut u8,
+    ) -> Result<bool, Declined> {
         // Until older builds are kept out, R-ONCE may be suspended, and another copy numbered.
         self.require_archive_format(now)?;
         let RequestKey { principal, session, request } = key;
-        if !request.is_in_order() || self.ledger.has_place(principal, session, request) {
-            return Ok(());
+        if let Some(agrees) = self.ledger.agrees_with_session((principal, session, request), order) {
+            return Ok(agrees);
         }
-        if !self.ledger.is_new(principal, session, request) {
-            // Later requests have gone ahead, so none waits for this one.
-            return Ok(());
+        if request.is_in_order() {
+            if request.predecessor().is_some_and(|before| !self.ledger.has_place(principal, session, before)) {
+                return Err(Declined::Stale);
+            }
+            self.require(now, Features::IN_ORDER)?;
         }
-        if request.predecessor().is_some_and(|before| !self.ledger.has_place(principal, session, before)) {
-            return Err(Declined::Stale);
+        let command = Command::Placed(principal, session, request, order);
+        if !self.is_in_flight(command) {
+            if *entries == PLACED_MAX {
+                return Ok(false);
+            }
+            *entries += u8::from(self.append_command(now, command));
         }
-        self.require(now, Features::IN_ORDER)?;
-        self.append_command(now, Command::Placed(principal, session, request, order));
         Err(Declined::NotNow)
     }
 

@@ -286,11 +286,19 @@ impl Model {
 
     /// R-LATE: a session remembers a place that the archives have, if it is that request's turn.
     fn note_place(&mut self, key @ (principal, session, request): Key, order: u64) {
+        let is_open = |held: &&mut Session| {
+            request > held.highest
+                || (!is_in_order(&key)
+                    && request + WINDOW as u64 > held.highest
+                    && !held.outcomes.contains_key(&request))
+        };
         if self.enter(self.time, key).is_ok()
-            && (request.is_multiple_of(CHAIN) || self.answer(&(principal, session, request - 1)).is_some())
-            && let Some(held) = self.sessions.get_mut(&(principal, session)).filter(|held| request > held.highest)
+            && (!is_in_order(&key)
+                || request.is_multiple_of(CHAIN)
+                || self.answer(&(principal, session, request - 1)).is_some())
+            && let Some(held) = self.sessions.get_mut(&(principal, session)).filter(is_open)
         {
-            held.highest = request;
+            held.highest = held.highest.max(request);
             held.outcomes.insert(request, Ok(order));
         }
     }

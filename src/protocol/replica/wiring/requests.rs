@@ -232,6 +232,11 @@ impl<W: Copy> Replica<W> {
         self.in_flight.find(&key).is_some()
             || self.append_control_data(now, key, tx, command.data().as_slice().as_flattened())
     }
+
+    pub(crate) fn is_in_flight(&mut self, command: Command) -> bool {
+        let (principal, session, _) = command.fields();
+        self.in_flight.find(&RequestKey { principal, session, request: RequestNo::default() }).is_some()
+    }
 }
 
 /// Read barriers (R-BARRIER).

@@ -32,6 +32,8 @@ struct Waiting {
     /// The archive has no place for it up to this number.
     after: OrderNo,
     until: LocalTime,
+    /// Entries that were to tell its session the place.
+    entries: u8,
 }
 
 impl Waiting {
@@ -88,7 +90,7 @@ impl Out {
         waiter: Waiter,
     ) {
         let Some(LateRetries { waiting }) = &mut self.late else { return };
-        let mut new = Waiting { slot: slot.clone(), waiter, after, until: self.now.plus(WAIT_MAX) };
+        let mut new = Waiting { slot: slot.clone(), waiter, after, until: self.now.plus(WAIT_MAX), entries: 0 };
         (new.slot.number, new.slot.tx) = (request.request.get(), request.tx);
         new.slot.set_participants(request.participants.bytes());
         new.slot.set_run(data, |_| (0, 0));
@@ -160,11 +162,11 @@ impl Order {
                 runs::submit(replica, now, &it.slot, it.waiter, out);
                 return true;
             }
-            match is_same.then(|| replica.confirm_place(now, key, found.order)) {
-                Some(Ok(())) => out.answer_from_archive(it, &found),
+            match is_same.then(|| replica.confirm_place(now, key, found.order, &mut it.entries)) {
+                Some(Ok(true)) => out.answer_from_archive(it, &found),
                 Some(Err(Declined::NotNow)) => return false,
                 None | Some(Err(Declined::Stale)) => replica.refuse_late(key, it.waiter, !is_same, out),
-                Some(Err(_)) => runs::submit(replica, now, &it.slot, it.waiter, out),
+                Some(Ok(false) | Err(_)) => runs::submit(replica, now, &it.slot, it.waiter, out),
             }
             return true;
         }
