@@ -126,10 +126,11 @@ impl<W: Copy> Replica<W> {
             self.require(now, Features::IN_ORDER)?;
         }
         let command = Command::Placed(principal, session, request, order);
-        if !self.is_in_flight(command) {
+        if !self.is_being_placed(key) {
             if *entries == PLACED_MAX {
                 return Ok(false);
             }
+            self.commands.has_placed = true;
             *entries += u8::from(self.append_command(now, command));
         }
         Err(Declined::NotNow)

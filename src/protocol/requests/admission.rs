@@ -61,6 +61,13 @@ impl<W: Copy> Replica<W> {
         self.request_one(now, request, since, (data, Digests::default()), waiter, out);
     }
 
+    /// Whether it refuses every request as `not_member`, without a look at its earlier copies.
+    #[inline(always)]
+    #[must_use]
+    pub fn turns_requests_away(&self) -> bool {
+        !self.is_member() || self.is_draining() || self.is_catching_up() || self.steps_aside()
+    }
+
     fn request_one(
         &mut self,
         now: Now,
@@ -71,7 +78,7 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
     ) {
         let key = request.key();
-        if !self.is_member() || self.is_draining() || self.is_catching_up() || self.steps_aside() {
+        if self.turns_requests_away() {
             self.turn_away(key, waiter, out);
         } else if request.instance != Instance::NONE && request.instance != self.instance() {
             self.refuse(key, waiter, Refusal::WrongInstance, None, out);
@@ -409,6 +416,10 @@ impl<W: Copy> Replica<W> {
         retry_after: Option<Span>,
         out: &mut impl Outbox<W>,
     ) {
+        // R-LATE: that entry may yet give it a place, so the request is as good as in flight.
+        if self.commands.has_placed && self.is_being_placed(key) {
+            return;
+        }
         let (is_final, retry_after) = (retry_after.is_none(), retry_after.unwrap_or_default());
         self.counters.count_refusal(why, detail);
         let grant = self.flow.grant_of(key.principal);

@@ -29,6 +29,8 @@ pub(crate) struct Commands {
     pub(crate) runs: Consent,
     /// Backpressure: too few archives keep up.
     pub(crate) waits_for_archives: bool,
+    /// It has told a session a place (R-LATE). Until then no refusal looks for such an entry.
+    pub(crate) has_placed: bool,
     /// When the next small ack may be appended, by a cursor's place among all.
     ack_at: Box<[LocalTime]>,
 }
@@ -43,6 +45,7 @@ impl Commands {
             barriers: Barriers::default(),
             runs: Consent::Never,
             waits_for_archives: false,
+            has_placed: false,
             ack_at: vec![LocalTime::default(); CURSORS_MAX].into(),
         }
     }

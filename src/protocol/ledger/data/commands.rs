@@ -165,7 +165,11 @@ impl Command {
             }
             Self::Archives(health) => (7, 0, health as u64, [0, 0]),
             Self::Archived(it) => (8, it.of.unwrap_or_default().get(), it.of.is_none().into(), [0, 0]),
-            Self::Placed(..) => (9, 0, self.data().map_or(0, |data| hash::data(0, &data)), [0, 0]),
+            Self::Placed(principal, session, request, _) => {
+                // All for one request count as one.
+                let data = Self::Placed(principal, session, request, OrderNo::default()).data();
+                (9, 0, data.map_or(0, |data| hash::data(0, &data)), [0, 0])
+            }
         };
         let session = SessionId { created: COMMAND_SESSION, nonce: kind << 32 | u64::from(subject) };
         (Principal::new(first), session, TxId::new((u128::from(high) << 64 | u128::from(low)).to_le_bytes()))

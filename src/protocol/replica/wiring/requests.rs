@@ -233,8 +233,11 @@ impl<W: Copy> Replica<W> {
             || self.append_control_data(now, key, tx, command.data().as_slice().as_flattened())
     }
 
-    pub(crate) fn is_in_flight(&mut self, command: Command) -> bool {
-        let (principal, session, _) = command.fields();
+    /// Whether an entry of this server is about to tell a request's session a place.
+    #[cold]
+    pub(crate) fn is_being_placed(&mut self, key: RequestKey) -> bool {
+        let (principal, session, _) =
+            Command::Placed(key.principal, key.session, key.request, OrderNo::default()).fields();
         self.in_flight.find(&RequestKey { principal, session, request: RequestNo::default() }).is_some()
     }
 }

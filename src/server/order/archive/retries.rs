@@ -95,7 +95,8 @@ impl Out {
         new.slot.set_participants(request.participants.bytes());
         new.slot.set_run(data, |_| (0, 0));
         if let Some(known) = waiting.iter_mut().find(|it| it.key() == new.key()) {
-            *known = Waiting { after: if known.slot.tx == request.tx { known.after } else { after }, ..new };
+            let after = if known.slot.tx == request.tx { known.after } else { after };
+            *known = Waiting { after, entries: known.entries, ..new };
         } else if waiting.len() < waiting.capacity()
             && waiting.iter().filter(|it| it.slot.reply.principal == request.principal).count() < waiting.capacity() / 4
         {
@@ -145,12 +146,15 @@ impl Order {
     fn settle(&mut self, now: Now, it: &mut Waiting) -> bool {
         let (may_number, key) = (self.may_number(), it.key());
         let Self { replica, out, readers, .. } = self;
+        let serves = may_number && !replica.turns_requests_away() && it.slot.instance == replica.instance();
         let (bytes, found) = match readers.cache().find(it.slot.tx, Some(it.after)) {
             Err(Unread::Pending) => return false,
-            Ok(found) if may_number && it.slot.instance == replica.instance() => found.unwrap_or_default(),
+            Ok(found) if serves => found.unwrap_or_default(),
             _ => {
-                // Whatever an earlier attempt has begun here, only the replica may say that there is none.
-                return replica.waiter(&key).is_some() || (replica.turn_away(key, it.waiter, out), true).1;
+                // A refusal would say that nothing was begun here.
+                return it.entries > 0
+                    || replica.waiter(&key).is_some()
+                    || (replica.turn_away(key, it.waiter, out), true).1;
             }
         };
         // After a hole it may be a second use of the id.
