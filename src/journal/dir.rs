@@ -24,7 +24,7 @@ use nix::fcntl::{
 use nix::sys::stat::Mode;
 use nix::unistd::{UnlinkatFlags, Whence, geteuid, lseek, unlinkat};
 use ordain_hist::time::utc;
-use ordain_os::clock;
+use ordain_os::{clock, sandbox};
 
 use super::error::JournalError;
 use super::format::{file_name, file_number};
@@ -393,8 +393,10 @@ fn allocate(file: &File, len: u32) -> io::Result<()> {
     loop {
         match posix_fallocate(file, 0, len.into()) {
             Err(Errno::EINTR) => {}
-            Err(Errno::EOPNOTSUPP) => return file.set_len(len.into()),
-            allocated => return Ok(allocated?),
+            allocated => {
+                let what = "fallocate, so a full disk shows only when the journal is written";
+                return sandbox::call(what, allocated)?.map_or_else(|| file.set_len(len.into()), Ok);
+            }
         }
     }
 }

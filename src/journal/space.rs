@@ -6,6 +6,7 @@ use std::{fs, io};
 
 use nix::sys::statfs::statfs;
 use nix::sys::statvfs::statvfs;
+use ordain_os::sandbox;
 
 /// How the names of the directories begin that hold what was in the way.
 pub(super) const ASIDE: &str = "aside-";
@@ -23,7 +24,7 @@ pub fn nearest(path: &Path) -> &Path {
 
 /// The free space of the file system on which `path` is, or would be created.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
-    let found = statvfs(nearest(path))?;
+    let Some(found) = sandbox::call(sandbox::FREE_SPACE, statvfs(nearest(path)))? else { return Ok(u64::MAX) };
     // Some file systems do not say how large they are.
     Ok(if found.blocks() == 0 { u64::MAX } else { found.blocks_available().saturating_mul(found.fragment_size()) })
 }

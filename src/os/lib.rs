@@ -3,7 +3,7 @@
 //! - [`clock`] is the only reader of the system's clocks.
 //! - [`net`] creates UDP sockets; `route` sets a datagram's source address, and whether it may be fragmented.
 //! - [`poll`] waits for descriptors without io_uring; [`resolver`] resolves host names.
-//! - `simulated` replaces the kernel in the simulator.
+//! - `sandbox` notes what the host refuses, and a server does without; `simulated` replaces the kernel in the simulator.
 #![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
 pub mod clock;
@@ -12,6 +12,8 @@ pub mod poll;
 pub mod resolver;
 #[cfg(target_os = "linux")]
 pub mod route;
+#[doc(hidden)]
+pub mod sandbox;
 #[doc(hidden)]
 pub mod simulated;
 

@@ -19,6 +19,11 @@ use nix::{getsockopt_impl, sockopt_impl};
 
 use super::{SocketError, classify};
 use crate::route::{Fragments, MtuDiscovery};
+use crate::sandbox::option;
+
+const V6_ONLY: &str = "IPV6_V6ONLY, so its default decides whether an IPv6 socket also takes IPv4";
+const MTU_DISCOVER: &str = "IP_MTU_DISCOVER, so a datagram that is too long for its path is fragmented";
+const BUFFERS: &str = "SO_RCVBUF or SO_SNDBUF, so bursts may be lost";
 
 /// The options for a new socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -119,26 +124,27 @@ impl Socket {
         let other = |step, cause| SocketError::Other { step, address, cause };
         let failed = |step| move |errno: nix::Error| other(step, errno.into());
         if address.is_ipv6() {
-            setsockopt(&fd, sockopt::Ipv6V6Only, &true).map_err(failed("set up"))?;
+            option(V6_ONLY, setsockopt(&fd, sockopt::Ipv6V6Only, &true));
         }
         if address.ip().is_unspecified() {
             let set = match address {
                 SocketAddr::V4(_) => setsockopt(&fd, sockopt::Ipv4PacketInfo, &true),
                 SocketAddr::V6(_) => setsockopt(&fd, sockopt::Ipv6RecvPacketInfo, &true),
             };
-            set.map_err(failed("set up"))?;
+            option("IP_PKTINFO, so on a host with several addresses a reply may come from the wrong one", set);
         }
         if !is_here {
-            setsockopt(&fd, sockopt::IpFreebind, &true).map_err(failed("set up"))?;
+            option(
+                "IP_FREEBIND, so an address must exist before the start",
+                setsockopt(&fd, sockopt::IpFreebind, &true),
+            );
         }
         if options.shared_port {
             setsockopt(&fd, sockopt::ReusePort, &true).map_err(failed("share the port of"))?;
         }
-        let receive = buffer(&fd, options.receive_bytes, sockopt::RcvBufForce, sockopt::RcvBuf)
-            .map_err(failed("size the receive buffer of"))?;
-        let send = buffer(&fd, options.send_bytes, sockopt::SndBufForce, sockopt::SndBuf)
-            .map_err(failed("size the send buffer of"))?;
-        setsockopt(&fd, sockopt::RxqOvfl, &1).map_err(failed("count drops of"))?;
+        let receive = buffer(&fd, options.receive_bytes, sockopt::RcvBufForce, sockopt::RcvBuf);
+        let send = buffer(&fd, options.send_bytes, sockopt::SndBufForce, sockopt::SndBuf);
+        option("SO_RXQ_OVFL, so the kernel's drops may go uncounted", setsockopt(&fd, sockopt::RxqOvfl, &1));
         // A hardware timestamp comes in addition to the kernel's, if it is enabled on the device.
         let timestamping = TimestampingFlag::SOF_TIMESTAMPING_RX_SOFTWARE
             | TimestampingFlag::SOF_TIMESTAMPING_SOFTWARE
@@ -152,7 +158,9 @@ impl Socket {
         let socket = UdpSocket::from(fd);
         let local = socket.local_addr().map_err(|cause| other("read the address of", cause))?;
         let discovery = MtuDiscovery::of(&socket, local);
-        discovery.set(&socket, fragments).map_err(|cause| other("forbid fragments on", cause))?;
+        let is_set =
+            fragments == Fragments::Allowed || option(MTU_DISCOVER, discovery.set(&socket, fragments)).is_some();
+        let fragments = if is_set { fragments } else { Fragments::Allowed };
         Ok(Self { socket, local, receive, send, rx_timestamps, gso, gro, discovery, fragments })
     }
 
@@ -310,19 +318,19 @@ fn buffer(
     asked: Option<usize>,
     forced: impl SetSockOpt<Val = usize>,
     plain: impl SetSockOpt<Val = usize> + GetSockOpt<Val = usize>,
-) -> nix::Result<Granted> {
+) -> Granted {
     // The kernel doubles the size, and keeps it in an int.
     if let Some(bytes) = asked.map(|bytes| bytes.min((1 << 30) - 1)) {
-        setsockopt(fd, forced, &bytes).or_else(|_| setsockopt(fd, plain, &bytes))?;
+        option(BUFFERS, setsockopt(fd, forced, &bytes).or_else(|_| setsockopt(fd, plain, &bytes)));
     }
-    Ok(Granted { asked, got: getsockopt(fd, plain)? / 2 })
+    Granted { asked, got: option(BUFFERS, getsockopt(fd, plain)).map_or(asked.unwrap_or(0), |got| got / 2) }
 }
 
 /// A socket at a port that the system chooses. Bound to all IPv6 addresses, it also sends to IPv4.
 pub fn sender(host: IpAddr) -> io::Result<UdpSocket> {
     let fd = open(host)?;
     if host.is_ipv6() {
-        setsockopt(&fd, sockopt::Ipv6V6Only, &false)?;
+        option(V6_ONLY, setsockopt(&fd, sockopt::Ipv6V6Only, &false));
     }
     bind(&fd, SocketAddr::new(host, 0))?;
     Ok(fd.into())

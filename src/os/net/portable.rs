@@ -47,7 +47,8 @@ impl Udp {
         }
         let socket = UdpSocket::bind(address)?;
         socket.set_nonblocking(true)?;
-        receive_buffer(&socket, bytes).map(|got| (Self(Kind::Real(socket)), got))
+        let got = receive_buffer(&socket, bytes);
+        Ok((Self(Kind::Real(socket)), got))
     }
 
     /// The system's socket, if it may use Linux's extras.
@@ -99,15 +100,12 @@ impl ClientSocket {
         let failed = |step| move |cause| classify(step, address, cause);
         let (socket, receive_bytes) = Udp::bind(address, bytes).map_err(failed("bind"))?;
         let real = if let Kind::Real(real) = &socket.0 { Some(real) } else { None };
-        real.map_or(Ok(()), |real| buffer(real, sockopt::SndBuf, bytes / 2))
-            .map_err(failed("size the send buffer of"))?;
+        real.into_iter().for_each(|real| buffer(real, sockopt::SndBuf, bytes / 2));
         #[cfg(target_os = "linux")]
-        let discovery = real.filter(|_| has_extras()).map(|real| MtuDiscovery::of(real, address));
-        #[cfg(target_os = "linux")]
-        if let Some((real, discovery)) = real.zip(discovery) {
+        let discovery = real.filter(|_| has_extras()).and_then(|real| {
             let _needs_a_capability = setsockopt(real, sockopt::SndBufForce, &(bytes / 2));
-            discovery.set(real, Fragments::LastResort).map_err(failed("forbid fragments on"))?;
-        }
+            Some(MtuDiscovery::of(real, address)).filter(|it| it.set(real, Fragments::LastResort).is_ok())
+        });
         Ok(Self {
             socket,
             receive_bytes,
@@ -158,22 +156,20 @@ pub fn path_payload_max(to: SocketAddr) -> Option<usize> {
 }
 
 /// Asks for a receive buffer of `bytes`, and returns the size that it has got.
-fn receive_buffer(socket: &UdpSocket, bytes: usize) -> io::Result<usize> {
-    buffer(socket, sockopt::RcvBuf, bytes)?;
+fn receive_buffer(socket: &UdpSocket, bytes: usize) -> usize {
+    buffer(socket, sockopt::RcvBuf, bytes);
     #[cfg(target_os = "linux")]
     if has_extras() {
         let _needs_a_capability = setsockopt(socket, sockopt::RcvBufForce, &bytes);
     }
     // Linux reports twice the size, to allow for its own overhead.
-    Ok(getsockopt(socket, sockopt::RcvBuf)? / if cfg!(target_os = "linux") { 2 } else { 1 })
+    getsockopt(socket, sockopt::RcvBuf)
+        .map_or(bytes.min(64 << 10), |got| got / if cfg!(target_os = "linux") { 2 } else { 1 })
 }
 
-/// Linux caps a size that is too large, but the BSDs and macOS refuse it.
-fn buffer(socket: &UdpSocket, option: impl SetSockOpt<Val = usize> + Copy, mut bytes: usize) -> io::Result<()> {
-    loop {
-        match setsockopt(socket, option, &bytes) {
-            Err(Errno::ENOBUFS | Errno::EINVAL) if bytes > 1 << 16 => bytes /= 2,
-            set => return Ok(set?),
-        }
+/// Linux caps a size that is too large, but the BSDs and macOS refuse it. A sandbox may refuse any.
+fn buffer(socket: &UdpSocket, option: impl SetSockOpt<Val = usize> + Copy, mut bytes: usize) {
+    while matches!(setsockopt(socket, option, &bytes), Err(Errno::ENOBUFS | Errno::EINVAL)) && bytes > 1 << 16 {
+        bytes /= 2;
     }
 }

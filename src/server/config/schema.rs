@@ -332,6 +332,9 @@ settings! {
         /// `manual`: a server with an empty `state_dir` helps to begin an order only after `ordain new-instance`, so
         /// disks that are not mounted cannot restart the numbers. `auto`: it needs no such step.
         bootstrap: Bootstrap = "auto", Local, Kind::Choice(Bootstrap::WORDS);
+        /// How long a server that gets SIGTERM stays while the others are no majority without it. Its service manager
+        /// must wait 90 s longer than that.
+        stay: Span = "30s", Local, Kind::Duration { min: 30 * SECOND, max: 86_400 * SECOND };
         /// The absolute path of the device that shows when this virtual machine was restored from a snapshot. A host
         /// need not have it; `/dev/null` disables the check.
         vm_clock: PathBuf = "/dev/vmclock0", Local, Kind::Path;

@@ -175,6 +175,8 @@ pub struct Assembly {
     pub events: Consumer<Option<Event>>,
     /// Asks the server to stop.
     pub stop: Stop,
+    /// How long it stays after that, while the order needs it.
+    pub(crate) stay: Span,
     /// Its instance file: the state that survives a restart.
     pub memory: InstanceFile,
     saved_instance: SavedInstance,
@@ -412,9 +414,9 @@ fn run(
     plan: &Plan<'_>,
     (sleepers, mut backends): (Vec<Sleeper>, Backends),
     roles: Vec<Vec<RoleWithSockets>>,
-    stats: Vec<WorkerStats>,
+    (stats, file): (Vec<WorkerStats>, &mut StatsFile),
     stop: &Stop,
-) -> Result<(Vec<Running>, Advised, Drops), StartError> {
+) -> Result<(Vec<Running>, Advised), StartError> {
     let (mut workers, mut drops) = (Vec::new(), Drops::default());
     let named = plan.map.cores().zip(plan.worker_names());
     for ((((worker, name), sleeper), roles), counting) in named.zip(sleepers).zip(roles).zip(stats) {
@@ -434,7 +436,8 @@ fn run(
         tracing::warn!("engine.path = auto: {warning}");
     }
     let pages = huge_pages::advise();
-    Ok((workers.into_iter().map(|thread| thread.spawn(stop)).collect::<Result<_, _>>()?, pages, drops))
+    let running: Vec<_> = workers.into_iter().map(|thread| thread.spawn(stop)).collect::<Result<_, _>>()?;
+    publish(plan, file, &running, drops).map(|()| (running, pages))
 }
 
 /// An ingress' ends of its rings with `order`.
@@ -629,8 +632,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let (order, egress) = connect(&plan, order.with_archive(archive::start(&plan, &sleepers)?), &for_peers)?;
     quiet.end(ingresses.iter().flat_map(|ingress| &ingress.sockets));
     let roles = by_worker(&plan, RoleWithSockets { role: Box::new(order), sockets: for_peers }, ingresses);
-    let (cores, pages, drops) = run(&plan, (sleepers, backends), roles, blocks.cores, &stop)?;
-    publish(&plan, &mut blocks.file, &cores, drops)?;
+    let (cores, pages) = run(&plan, (sleepers, backends), roles, (blocks.cores, &mut blocks.file), &stop)?;
     Ok(Assembly {
         id,
         cores,
@@ -639,6 +641,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         done,
         events,
         stop,
+        stay: settings.cluster.stay,
         memory: instance_file,
         saved_instance: kept,
         before,

@@ -10,7 +10,7 @@
 //! **Why a separate thread.** The roles never format or block. They send small event values through a ring, and this
 //! otherwise idle thread logs them.
 //! **Invariants**: on SIGTERM or SIGINT the server drains: it admits no more requests, finishes those it holds, and
-//! ends once the order does not need it. A second signal, or [`STAY_MAX`], ends it at once. That is still a clean exit
+//! ends once the order does not need it. A second signal, or the setting `stay`, ends it at once. That is still a clean exit
 //! if it held nothing, but the log says what is at stake. Either way it leaves its state on disk.
 //! **Not here**: what the roles do.
 
@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use ordain_engine::affinity::place;
 use ordain_engine::worker::{Running, WorkerReport};
-use ordain_os::clock;
+use ordain_os::{clock, sandbox};
 use ordain_stats::metrics::{Ended, State};
 use ordain_types::{Instance, LocalTime, ServerId, ServerSet, Span};
 use tracing::{error, info, warn};
@@ -51,7 +51,7 @@ use super::startup::Assembly;
 
 /// How long a server may take to finish what it holds.
 pub const DRAIN_MAX: Span = Span::secs(5);
-/// How long a server may stay because too few would be left without it.
+/// How long a server may stay because too few would be left without it, unless `stay` says otherwise.
 pub const STAY_MAX: Span = Span::secs(30);
 /// Every stopping server is needed until its peers have answered. Only a longer stay is logged.
 const STAY_USUAL: Span = Span::millis(300);
@@ -115,6 +115,7 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         server.lookout.look(&server.counts, &mut server.figures, now);
         progress.poll(&mut server, &manager, now);
         report.poll(&mut server, &engine, progress.is_ready, now);
+        std::iter::from_fn(sandbox::next_line).for_each(|line| warn!("{line}"));
         let _nobody_has_asked = probes.poll();
         restorer.poll(&mut server, now);
         manager.poll(&server.counts, alarms.outage(&server.counts), now);
@@ -261,9 +262,9 @@ impl Progress {
     fn is_late(&mut self, server: &Assembly, ago: Span) -> bool {
         let is_needed = server.counts.order.needed.get() == 1;
         if is_needed && ago >= STAY_USUAL && !std::mem::replace(&mut self.logged_needed, true) {
-            warn!("{}", needed_message(server.id));
+            warn!("{}", needed_message(server.id, server.stay));
         }
-        ago >= STAY_MAX
+        ago >= server.stay
     }
 }
 
@@ -290,12 +291,12 @@ fn engine_counters(engine: &WorkerReport) -> String {
 }
 
 /// The log message for a server that was asked to stop but is still needed.
-fn needed_message(id: ServerId) -> String {
+fn needed_message(id: ServerId, stay: Span) -> String {
     format!(
         "server {id} stays for now: another one is down, silent, behind or stopping too, and without both nothing could \
          be ordered. It ends once a majority holds the order without it, or in {} s. To end it now, send a second \
          signal or run `ordain stop --all`",
-        STAY_MAX.get() / 1_000_000_000
+        stay.get() / 1_000_000_000
     )
 }
 

@@ -314,7 +314,8 @@ impl Draft {
     fn publish(&mut self, head: Vec<u8>) -> Result<(), FileError> {
         // The read-only mode prevents accidental writes. The server already has the file open.
         let mode = Permissions::from_mode(0o444);
-        let written = self.file.write_all_at(&head, 0).and_then(|()| self.file.set_permissions(mode));
+        let _some_file_systems_have_no_modes = self.file.set_permissions(mode);
+        let written = self.file.write_all_at(&head, 0);
         let named = written.and_then(|()| fs::rename(&self.hidden, &self.path));
         named.map_err(|cause| FileError::Make { path: self.path.clone(), cause })?;
         (self.published, self.head) = (true, head);

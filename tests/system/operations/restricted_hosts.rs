@@ -39,6 +39,27 @@ fn without_io_uring_the_cause_and_the_fix_are_reported() {
     }
 }
 
+#[test]
+fn what_a_sandbox_refuses_is_done_without_and_logged_once() {
+    for (call, errno, words) in [
+        (libc::SYS_setsockopt, libc::EOPNOTSUPP, "refuses IP_MTU_DISCOVER"),
+        (libc::SYS_getsockopt, libc::ENOPROTOOPT, "refuses SO_RCVBUF"),
+        (libc::SYS_fallocate, libc::EPERM, "refuses fallocate"),
+        (libc::SYS_statfs, libc::ENOSYS, "refuses statfs"),
+        (libc::SYS_fchmod, libc::EPERM, "ready: instance"),
+    ] {
+        let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop", "journal.on=true"]);
+        cluster.spawn_by(refusing(call, errno), 1, &[]);
+        cluster.wait_log(1, "ready: instance");
+        cluster.wait_log(1, words);
+        let mut order = refusing(call, errno);
+        order.args(["order", "--participants", "4200000001", "--timeout", "60s", "--config"]).arg(cluster.config());
+        let ordered = order.output().unwrap();
+        assert!(ordered.status.success(), "{words}: {ordered:?}");
+        assert_eq!(cluster.log(1).matches(words).count(), 1, "{}", cluster.log(1));
+    }
+}
+
 #[ignore = "long"]
 #[test]
 fn without_io_uring_auto_falls_back_and_says_so() {

@@ -1,7 +1,7 @@
 //! Connects the role `order` to the archive's thread, and to the archives of its peers.
 //!
 //! - `feed` passes the numbered transactions on.
-//! - [`cache`] gives readers what the ledger no longer has. `retries` answers late retries from it (R-LATE).
+//! - `cache` gives readers what the ledger no longer has. `retries` answers late retries from it (R-LATE).
 //! - `peers` knows what all archives hold. `fetch` fills this one's holes from the others.
 //! - `backlogs` frees the backlogs of what a majority has archived (R-ARCHIVED). `backfill` archives what only a
 //!   backlog still has.
