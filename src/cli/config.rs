@@ -13,7 +13,7 @@ use ordain_server::config::value::{Kind, literal, quoted};
 use ordain_server::config::{Config, environment};
 use ordain_server::startup::listen_addresses::is_here;
 use ordain_server::startup::preflight;
-use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
+use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW, typed};
 use serde_json::{Value as Json, json};
 
 use super::{Error, Status, out};
@@ -94,7 +94,9 @@ const VARIABLE: &str = "ORDAIN_CONFIG";
 /// If there is none, or the variable names no file. Another file is never taken in its place.
 pub(super) fn locate(given: Option<&Path>) -> Result<PathBuf, Error> {
     let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
-    match (given, std::env::var_os(VARIABLE).filter(|named| !named.is_empty()).map(PathBuf::from)) {
+    let named =
+        std::env::var_os(VARIABLE).map(|named| named.to_str().map_or(named.clone(), |it| typed::value(it).into()));
+    match (given, named.filter(|named| !named.is_empty()).map(PathBuf::from)) {
         (Some(path), _) => Ok(path.to_owned()),
         (None, Some(path)) if is_missing(&path) => {
             Err(Error::usage(format!("{VARIABLE}={}: there is no such file; correct or unset it", path.display())))
@@ -129,7 +131,8 @@ fn no_text(path: &Path) -> Option<Error> {
     Open::open(path).ok()?.take(BYTES_LOOKED_AT).read_to_end(&mut bytes).ok()?;
     // Accept a character that is cut off at the end: its error has no length.
     let is_text = std::str::from_utf8(&bytes).map_or_else(|error| error.error_len().is_none(), |_| true);
-    (!is_text).then(|| say("it is not text (UTF-8); give a configuration such as `ordain init DIR` writes"))
+    let is_text = is_text || ordain_keys::decode(&bytes).is_some();
+    (!is_text).then(|| say("it is not text (UTF-8 or UTF-16); give a configuration such as `ordain init DIR` writes"))
 }
 
 /// Number of bytes read to decide whether a file is text.

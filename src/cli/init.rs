@@ -15,7 +15,7 @@ use ordain_server::config::value::{Kind, Wrong, is_loopback};
 use ordain_server::config::{Config, template};
 use ordain_server::rights::Right;
 use ordain_server::startup::permissions;
-use ordain_types::{NodeId, SERVERS_MAX};
+use ordain_types::{NodeId, SERVERS_MAX, typed};
 
 use super::target::number;
 use super::{Error, keygen, out};
@@ -39,7 +39,7 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 3, conflicts_with = "hosts", value_parser = |text: &str| number(text, 0..=u8::MAX))]
     servers: u8,
     /// The servers' hosts, separated by commas: IP addresses or host names
-    #[arg(long, value_name = "A,B,C", value_delimiter = ',')]
+    #[arg(long, value_name = "A,B,C")]
     hosts: Option<Vec<String>>,
     /// First port; a server uses two, and servers on one host get consecutive ports
     #[arg(long, value_name = "PORT", default_value_t = template::BASE_PORT, value_parser = |text: &str| number(text, 1..=u16::MAX))]
@@ -178,7 +178,7 @@ fn is_ipv6(hosts: &[String]) -> Result<bool, Error> {
 /// Splits the list of hosts. Keeps an empty item so that it is refused: a shell variable may have been empty.
 fn hosts(list: &[String]) -> Vec<String> {
     let mut hosts = Vec::new();
-    for text in list {
+    for text in list.iter().flat_map(|text| typed::list(text)) {
         let before = hosts.len();
         hosts.extend(text.split_whitespace().map(str::to_owned));
         if hosts.len() == before {

@@ -147,7 +147,11 @@ struct Cli {
 
 /// The definition of all commands. The parser has no headings for commands, so their list is laid out here.
 fn definition() -> clap::Command {
-    let all = Cli::command();
+    fn in_any_case(command: clap::Command) -> clap::Command {
+        let takes_words = |arg: &clap::Arg| arg.get_action().takes_values();
+        command.mut_args(|arg| if takes_words(&arg) { arg.ignore_case(true) } else { arg }).mut_subcommands(in_any_case)
+    }
+    let all = in_any_case(Cli::command());
     let width = all.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
     let mut rows = all.get_subcommands().map(|command| {
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::{fmt, io};
 
 use ordain_keys::Identity;
-use ordain_types::{Instance, NodeId, SERVERS_MAX, Span, majority_of};
+use ordain_types::{Instance, NodeId, SERVERS_MAX, Span, majority_of, typed};
 use ordain_wire::data::cursor::CursorId;
 
 use super::cluster::Cluster;
@@ -253,18 +253,18 @@ impl Connector {
 }
 
 fn parse(servers: &str) -> Result<Vec<Host>, String> {
-    let count = if servers.trim().is_empty() { 0 } else { servers.split(',').count() };
+    let count = if typed::value(servers).is_empty() { 0 } else { typed::list(servers).count() };
     if !(1..=SERVERS_MAX).contains(&count) {
         return Err(format!("{count} servers: give the 1 to {SERVERS_MAX} addresses of a cluster"));
     }
     let host = |server: &str| {
-        let (name, port) = server.trim().rsplit_once(':')?;
+        let (name, port) = server.rsplit_once(':')?;
         let name = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
         let is_valid = !name.is_empty() && !name.contains([' ', '/', ';', '[', ']']);
         port.parse().ok().filter(|port| is_valid && *port > 0).map(|port| Host::new(name.to_owned(), port))
     };
     let invalid = |server| format!("server {server:?} is invalid; give HOST:PORT, and commas between servers");
-    servers.split(',').map(|server| host(server).ok_or_else(|| invalid(server))).collect()
+    typed::list(servers).map(|server| host(server).ok_or_else(|| invalid(server))).collect()
 }
 
 fn in_family(hosts: &[Host], is_ipv4: bool) -> Option<Vec<SocketAddr>> {

@@ -79,8 +79,10 @@ impl FromStr for RetryToken {
         let number = |digits: &str, radix| {
             u64::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with('+')).ok_or(RetryTokenError)
         };
-        let (instance, order) =
-            text.split_once('-').filter(|(instance, _)| instance.len() == 16).ok_or(RetryTokenError)?;
+        let (instance, order) = ordain_types::typed::value(text)
+            .split_once('-')
+            .filter(|(instance, _)| instance.len() == 16)
+            .ok_or(RetryTokenError)?;
         let (order, landmark) = match order.split_once('-') {
             Some((order, landmark)) => (order, Landmark::parse(landmark).ok_or(RetryTokenError)?),
             None => (order, Landmark::NONE),
@@ -118,6 +120,9 @@ mod tests {
         let landmark = Landmark { order: OrderNo::new(7), stamp: 9 };
         let text = largest.knowing(landmark).to_string();
         assert_eq!((text.len(), text.parse().map(|token: RetryToken| token.landmark)), (68, Ok(landmark)));
+        for stored in [format!("{text}\r\n"), format!(" {text:80}"), format!("\"{text}\"")] {
+            assert_eq!(stored.parse(), Ok(largest.knowing(landmark)), "{stored:?}");
+        }
         assert_eq!(text[..67].parse::<RetryToken>(), Err(RetryTokenError));
         for text in
             ["", "15", "1-15", "79a438a57ffd58d2-", "79a438a57ffd58dx-1", "79a438a57ffd58d2-+1", "79a438a57ffd58d2-1a"]

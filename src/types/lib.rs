@@ -31,6 +31,8 @@ mod random;
 mod refusal;
 mod round_trip;
 mod server_set;
+#[doc(hidden)]
+pub mod typed;
 
 #[cfg(not(test))]
 mod compat;

@@ -181,6 +181,8 @@ fn values_are_read_as_people_write_them() {
         ("ledger.sessions=20k", "ledger.sessions = 20000"),
         ("ledger.profile=Standard", "ledger.profile = \"standard\""),
         ("engine.fifo=yes", "engine.fifo = true"),
+        ("Engine.FIFO='1'", "engine.fifo = true"),
+        ("read.allowed=ALL", "read.allowed = \"all\""),
     ] {
         let run = set(setting);
         assert_eq!(run.status, 0, "{setting}: {}", run.err);
@@ -194,7 +196,7 @@ fn values_are_read_as_people_write_them() {
     ] {
         refused(dir.path(), &["config", "check", "d/ordain.toml", "--set", setting], 2, &[part]);
     }
-    assert_eq!(ordain(dir.path(), &["init", "e", "--hosts", "a, b,  c"]).status, 0);
+    assert_eq!(ordain(dir.path(), &["init", "e", "--hosts", "a, b,  c,"]).status, 0);
     refused(
         dir.path(),
         &["init", "f", "--hosts", "127.0.0.1,10.0.0.2,10.0.0.3"],
@@ -204,6 +206,26 @@ fn values_are_read_as_people_write_them() {
     assert_eq!(ordain(dir.path(), &["init", "v6", "--hosts", "fd00::1,fd00::2,fd00::3"]).status, 0);
     assert!(fs::read_to_string(dir.path().join("v6/ordain.toml")).unwrap().contains("\npayload = 1452"));
     refused(dir.path(), &["init", "f", "--hosts", "a,", "b,", "c"], 2, &["a list is one word: a,b,c"]);
+}
+
+#[test]
+fn a_right_is_written_into_a_file_in_utf_16_but_not_beneath_a_variable() {
+    let dir = scratch();
+    assert_eq!(ordain(dir.path(), &["init", "d", "--production"]).status, 0);
+    let path = dir.path().join("d/ordain.toml");
+    let text = format!("\u{feff}{}", fs::read_to_string(&path).unwrap().replace('\n', "\r\n"));
+    fs::write(&path, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+    let keygen = || {
+        let mut keygen = Command::new(env!("CARGO_BIN_EXE_ordain"));
+        keygen.current_dir(&dir).env("ORDAIN_CONFIG", "\"d/ordain.toml\"");
+        keygen.args(["keygen", "--client", "app", "--write", "7,8,", "--read", "ALL", "app.key"]);
+        keygen
+    };
+    let overridden = run_of(keygen().env("ORDAIN_SET_WRITE_ALLOWED", "none"));
+    assert!(overridden.status == 2 && overridden.err.contains("by ORDAIN_SET_WRITE_ALLOWED"), "{}", overridden.err);
+    assert_eq!(run_of(&mut keygen()).status, 0);
+    let shown = ordain(dir.path(), &["config", "show", "d/ordain.toml"]).out;
+    assert!(shown.contains("write.allowed = \"app=7+8\"") && shown.contains("read.allowed = \"app=all\""), "{shown}");
 }
 
 /// Control characters in names, files or arguments never reach the terminal.

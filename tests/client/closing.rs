@@ -69,7 +69,7 @@ fn bad_lists_of_servers_are_named() {
     for (servers, wanted) in [
         ("", "0 servers"),
         ("127.0.0.1", "give HOST:PORT"),
-        ("127.0.0.1:1,", "give HOST:PORT"),
+        ("127.0.0.1:1,,", "give HOST:PORT"),
         ("127.0.0.1:1 127.0.0.1:2", "commas"),
         ("127.0.0.1:1,[::1]:2", "one family"),
         ("127.0.0.1:1, 127.0.0.1:1", "twice"),

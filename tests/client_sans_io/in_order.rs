@@ -105,7 +105,7 @@ fn an_older_server_that_is_kept_out_fails_nothing() {
 fn followers_that_are_lost_with_the_head_show_that_the_path_is_narrow() {
     let mut rig = Rig::of(
         |config| Machine::in_order(config).unwrap(),
-        |config| (config.servers, config.in_flight_max) = (1, 1_000),
+        |config| (config.servers, config.sessions, config.in_flight_max) = (1, 16, 1_000),
     );
     rig.seen();
     (0..500).for_each(|_| _ = rig.submit());

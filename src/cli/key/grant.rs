@@ -1,14 +1,14 @@
 //! The rights that `ordain keygen` gives with a key: it writes them into the configuration's lists.
 //!
 //! **Invariants**: no other principal gains or loses a right, so a list that is `all` or `inherit` stays as it is. The
-//! rest of the file is kept byte for byte.
-use std::fs;
+//! rest of the text is kept as it is, in UTF-8.
 use std::path::Path;
 
 use ordain_keys::LOCAL;
 use ordain_server::config::acl::{self, Allowed, INHERIT};
 use ordain_server::config::{Config, Origin, Row, template};
 use ordain_server::rights::{Right, Rights};
+use ordain_types::typed;
 use ordain_wire::auth::MONITOR;
 
 use super::{ROLL_OUT, file, principals, reload};
@@ -34,13 +34,13 @@ pub(crate) struct Grants {
 
 /// Converts ids as people type them to the form of the lists.
 fn ids(text: &str) -> Result<String, String> {
-    let one = |typed: &str| {
-        let ids = typed.trim().replace('-', "..");
+    let one = |item: &str| {
+        let ids = item.trim().to_lowercase().replace('-', "..");
         let wrong =
-            || format!("`{typed}`: write ids up to {} and rising ranges, like 7,8,100-199, or all, or none", u32::MAX);
-        (text == "none" || acl::range(&ids).is_ok()).then_some(ids).ok_or_else(wrong)
+            || format!("`{item}`: write ids up to {} and rising ranges, like 7,8,100-199, or all, or none", u32::MAX);
+        (typed::is(text, "none") || acl::range(&ids).is_ok()).then_some(ids).ok_or_else(wrong)
     };
-    Ok(text.split([',', '+']).map(one).collect::<Result<Vec<_>, _>>()?.join("+"))
+    Ok(typed::list(text).flat_map(|item| item.split('+')).map(one).collect::<Result<Vec<_>, _>>()?.join("+"))
 }
 
 /// What in the lists of rights is probably not meant: a misspelt name, or a list that was left out beside the others.
@@ -75,15 +75,15 @@ impl Grants {
         if is_given && is_fixed {
             return Err(Error::usage(format!("the rights of {name} are fixed; choose another name")));
         }
-        let before = fs::read_to_string(path).map_err(|cause| Error::io(path.display(), &cause))?;
+        let before = Config::text(path)?;
         let (mut after, mut warnings) = (before.clone(), Vec::new());
         let in_file = Config::parse(path, &before, &[])?;
         for (((right, row), (_, in_force)), ids) in Right::rows(&in_file).zip(Right::rows(config)).zip(given) {
             let (key, list) = (row.key, row.value.as_str());
             let unfit = |why: &str| Error::usage(format!("{}: no key was made: {key} {why}", path.display()));
             let own = ids.filter(|ids| *ids != "none").map(|ids| format!("{name}={ids}"));
-            if ids.is_some() && in_force.origin == Origin::Set {
-                return Err(unfit("is set outside the file; give the right there"));
+            if ids.is_some() && matches!(in_force.origin, Origin::Set | Origin::Variable(_)) {
+                return Err(unfit(&format!("is set outside the file, by {}; give the right there", in_force.origin)));
             }
             if list == "all" || list == INHERIT {
                 let rights = Rights::new(Config::parse(path, &after, &[])?.settings());
@@ -121,7 +121,7 @@ impl Edit {
         if self.before == self.after {
             return Ok(());
         }
-        file::replace(path, |path: &Path| Ok(fs::read_to_string(path)? == self.before), &self.after)
+        file::replace(path, |path: &Path| Ok(Config::text(path).is_ok_and(|text| text == self.before)), &self.after)
             .map_err(|cause| Error::io(format!("no key was made: {}", path.display()), &cause))?;
         let reload = || {
             let running = reload::of_this_host(config, &Source::cluster(path, &[])?.collect().servers);

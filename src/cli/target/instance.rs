@@ -29,6 +29,7 @@ pub(crate) struct Expected {
 
 /// Reads an instance's id.
 pub(crate) fn parse(text: &str) -> Result<Instance, String> {
+    let text = ordain_types::typed::value(text);
     let is_hex = text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
     let number = u64::from_str_radix(text, 16).ok().filter(|number| is_hex && *number != 0);
     number.map(Instance::new).ok_or_else(|| "an instance's id has 16 hexadecimal digits, and not all are 0".to_owned())

@@ -21,7 +21,7 @@ use ordain_server::config::server_list::LOOKUP_TIMEOUT;
 use ordain_server::config::units::{self, Flaw, Measure};
 use ordain_server::config::value::{Kind, Value, Wrong};
 use ordain_server::config::{Config, template};
-use ordain_types::{SERVERS_MAX, ServerId, Span, TxId};
+use ordain_types::{SERVERS_MAX, ServerId, Span, TxId, typed};
 use ordain_wire::PAYLOAD_DEFAULT;
 
 use super::config::{load, locate};
@@ -132,7 +132,10 @@ pub fn confirm_wait(config: Option<&Config>) -> Span {
 
 /// Splits a list at any separator: `a,b`, `a, b`, `a b`.
 pub fn words(list: &[String]) -> impl Iterator<Item = &str> {
-    list.iter().flat_map(|text| text.split([',', ';', ' ', '\t', '\n'])).filter(|word| !word.is_empty())
+    list.iter()
+        .flat_map(|text| typed::list(text))
+        .flat_map(|text| text.split([';', ' ', '\t', '\r', '\n']))
+        .filter(|word| !word.is_empty())
 }
 
 /// A host and its port, `HOST:PORT` or `HOST` with the port that `ordain init` gives to clients.
@@ -175,7 +178,7 @@ fn reachable(found: Vec<io::Result<SocketAddr>>, host: impl Fn(usize) -> String)
 
 /// Reads a server's id.
 pub(super) fn server_id(text: &str) -> Result<ServerId, String> {
-    let id = text.parse::<usize>().ok().and_then(|id| id.checked_sub(1)).and_then(ServerId::from_index);
+    let id = typed::value(text).parse::<usize>().ok().and_then(|id| id.checked_sub(1)).and_then(ServerId::from_index);
     id.ok_or_else(|| "allowed: a server's id from 1".to_owned())
 }
 
@@ -220,7 +223,7 @@ pub fn number<T: FromStr + PartialOrd + Display>(text: &str, allowed: RangeInclu
 /// # Errors
 /// A message that says what is allowed.
 pub fn rate(text: &str, least: f64, most: f64) -> Result<f64, String> {
-    let lower = text.trim().replace('_', "").to_lowercase();
+    let lower = typed::value(text).replace('_', "").to_lowercase();
     let number = lower.strip_suffix("/s").unwrap_or(&lower).trim_end();
     let (number, factor) = match (number.strip_suffix('k'), number.strip_suffix('m')) {
         (Some(thousands), _) => (thousands, 1e3),
@@ -280,7 +283,7 @@ pub fn ids(text: &str, allowed: &RangeInclusive<u32>, most: usize) -> Result<Ids
 /// # Errors
 /// A message that says what is allowed.
 pub fn tx_id(text: &str) -> Result<TxId, String> {
-    let digits = text.trim();
+    let digits = typed::value(text);
     let parts: Vec<usize> = digits.split('-').map(str::len).collect();
     let digits = if parts == [8, 4, 4, 4, 12] { digits.replace('-', "") } else { digits.to_owned() };
     let allowed = || "a transaction id has 32 hexadecimal digits; a UUID may keep its hyphens".to_owned();

@@ -49,7 +49,10 @@ impl Ticket {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let ["t1", ids, sender, landmark] = text.trim().splitn(4, '-').collect::<Vec<_>>()[..] else { return None };
+        let ["t1", ids, sender, landmark] = ordain_types::typed::value(text).splitn(4, '-').collect::<Vec<_>>()[..]
+        else {
+            return None;
+        };
         let ids = ids.splitn(PARTICIPANTS_MAX, '.').map(|id| id.parse().ok()).collect::<Option<Vec<_>>>()?;
         let ticket = Self::new(Default::default(), u64::from_str_radix(sender, 16).ok()?, ids);
         Some(Self { landmark: Landmark::parse(landmark)?, ..ticket })

@@ -15,7 +15,7 @@
 //! second retry asks for it in the smallest datagrams. Small ones can be too long together, so the third retry of any
 //! does the same, as does one that may be the last before the deadline, or that the others wait for.
 //! **A sender that keeps its order** retries only its oldest request, alone, and all that it sends behind a loss is
-//! wasted. So both sizes drop to the smallest as soon as a request that was held back is lost a second time.
+//! wasted. So both sizes drop to the smallest as soon as a follower is lost a second time.
 //! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
 //! **Not here**: how the server learns the size ([`ordain_wire::path`]).
 use ordain_os::simulated::Fix;

@@ -130,10 +130,11 @@ impl FromStr for Bookmark {
     type Err = BookmarkError;
 
     fn from_str(text: &str) -> Result<Self, BookmarkError> {
-        if text.trim().is_empty() {
+        let text = ordain_types::typed::value(text);
+        if text.is_empty() {
             return Ok(Self::START);
         }
-        let checked = text.trim().rsplit_once('-').filter(|(body, sum)| checksum(body) == *sum);
+        let checked = text.rsplit_once('-').filter(|(body, sum)| checksum(body) == *sum);
         let fields = checked.ok_or(BookmarkError::Invalid)?.0.strip_prefix("b1-").ok_or(BookmarkError::Newer)?;
         Self::of_fields(fields).ok_or(BookmarkError::Invalid)
     }

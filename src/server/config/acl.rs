@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use ordain_keys::LOCAL;
 use ordain_protocol::ledger::Ledger;
-use ordain_types::{NodeId, Participants, Principal};
+use ordain_types::{NodeId, Participants, Principal, typed};
 use ordain_wire::auth::principal_id;
 use ordain_wire::records::Lookup;
 
@@ -41,7 +41,7 @@ impl Allowed {
 
     /// The same, but says which entry is wrong, and how to write it.
     pub fn read(text: &str) -> Result<Self, String> {
-        if text == "all" {
+        if typed::is(text, "all") {
             return Ok(Self::default());
         }
         let (mut ranges, mut before) = (Vec::new(), "");
@@ -143,7 +143,7 @@ fn has_all(all: &Ranges, principal: Principal, participants: Participants<'_>) -
 
 /// The entries of a list, each `NAME=IDS`.
 pub fn entries(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim).filter(move |_| text != "none")
+    typed::list(text).filter(move |_| !typed::is(text, "none"))
 }
 
 /// The principal of an entry.
@@ -165,7 +165,7 @@ fn why_no_entry(text: &str, before: &str) -> String {
 
 /// Reads `all`, `7` or `100..199`.
 pub fn range(text: &str) -> Result<RangeInclusive<u32>, String> {
-    if text == "all" {
+    if typed::is(text, "all") {
         return Ok(EVERYTHING);
     }
     let (first, last) = text.split_once("..").unwrap_or((text, text));
@@ -223,7 +223,7 @@ mod tests {
             ("a=7 8", "join ids with +"),
             ("a=1; b=2", "put a comma between principals"),
             ("a", "entry 1, `a`: write NAME=IDS"),
-            ("a=1,", "entry 2, ``: it is empty"),
+            ("a=1,,", "entry 2, ``: it is empty"),
             ("a/b=1", "position 1 of a principal's name"),
         ] {
             let error = Allowed::read(text).unwrap_err();
@@ -243,7 +243,7 @@ mod tests {
     fn only_names_with_participants_are_taken() {
         assert!(Allowed::parse("audit=all, shard-12 = 12,billing=7 + 100..199").is_some());
         let long = format!("a=1{}", "+1".repeat(RANGES_MAX));
-        for wrong in ["", "own", "a", "a=", "=1", "a=1,", "a=1+", "a=9..1", "a=1..", "a=4294967296", "a b=1", &long] {
+        for wrong in ["", "own", "a", "a=", "=1", "a=1,,", "a=1+", "a=9..1", "a=1..", "a=4294967296", "a b=1", &long] {
             assert_eq!(Allowed::parse(wrong), None, "{wrong:?}");
         }
     }

@@ -14,6 +14,16 @@ pub fn overrides(flags: &[String]) -> Vec<String> {
     all.filter(|text| text.starts_with(PREFIX)).chain(flags.iter().cloned()).collect()
 }
 
+/// What an env file or a shell seems to have left in a value. In a path, nothing else would notice it.
+pub(super) fn leftover(value: &str, place: &ValueSource) -> Option<&'static str> {
+    let has_lone = |quote| value.starts_with(quote) && value.matches(quote).count() % 2 == 1;
+    if matches!(place, ValueSource::Variable(_)) && value.contains(" #") {
+        Some("an env file has no comments behind a value")
+    } else {
+        ['"', '\''].into_iter().any(has_lone).then_some("a quote is not closed")
+    }
+}
+
 /// The key that a variable stands for.
 pub(super) fn key(variable: &str) -> Result<String, Box<ConfigFault>> {
     let name = variable.trim_start_matches(PREFIX).to_lowercase();

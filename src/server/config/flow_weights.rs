@@ -5,7 +5,7 @@
 //! **Limits**: [`NAMES_MAX`] names; weights from 1 to [`WEIGHT_MAX`]. **Not here**: how shares are enforced (`flow`).
 use std::fmt::Write as _;
 
-use ordain_types::Principal;
+use ordain_types::{Principal, typed};
 use ordain_wire::auth::principal_id;
 
 use super::value::{Field, Value};
@@ -21,11 +21,11 @@ pub struct Weights(pub Vec<(Principal, u16)>);
 
 /// Parses a list of names and weights; `None` if it is invalid.
 fn pairs(text: &str) -> Option<Vec<(&str, u16)>> {
-    if text == "none" {
+    if typed::is(text, "none") {
         return Some(Vec::new());
     }
     let mut found: Vec<(&str, u16)> = Vec::new();
-    for one in text.split(',') {
+    for one in typed::list(text) {
         let (name, weight) = one.split_once('=')?;
         let (name, weight) = (name.trim(), weight.trim().parse().ok()?);
         let is_new = found.iter().all(|(other, _)| *other != name);
@@ -63,10 +63,10 @@ mod tests {
     #[test]
     fn names_have_weights_and_nothing_else_is_taken() {
         assert_eq!(written("none").as_deref(), Some("none"));
-        assert_eq!(written(" billing = 4,reports=2 ").as_deref(), Some("billing=4, reports=2"));
+        assert_eq!(written(" billing = 4,reports=2, ").as_deref(), Some("billing=4, reports=2"));
         let weights = Weights::from_value(&Value::Word("billing=4, reports=2".to_owned())).unwrap();
         assert_eq!(weights.0, [(principal_id("billing").unwrap(), 4), (principal_id("reports").unwrap(), 2)]);
-        for wrong in ["", "billing", "billing=0", "billing=1001", "a=1,a=2", "a b=1", "a=1,", "a=x", "=3"] {
+        for wrong in ["", "billing", "billing=0", "billing=1001", "a=1,a=2", "a b=1", "a=1,,", "a=x", "=3"] {
             assert_eq!(written(wrong), None, "{wrong:?}");
         }
     }

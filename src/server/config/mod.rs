@@ -39,7 +39,7 @@ use ordain_keys::keyring::Keyring;
 use ordain_keys::{KeyError, regular};
 use ordain_protocol::ledger::{DataLimits, Limits};
 use ordain_stats::file_name;
-use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
+use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW, typed};
 use ordain_wire::auth::ClusterKey;
 use ordain_wire::encryption::Encryption;
 use toml::de::{DeTable, DeValue};
@@ -116,6 +116,15 @@ impl Config {
     /// # Errors
     /// Everything that is wrong with it.
     pub fn load(path: &Path, overrides: &[String]) -> Result<Self, Faults> {
+        Self::parse(path, &Self::text(path)?, overrides)
+    }
+
+    /// The text of a file, in UTF-8 or UTF-16.
+    ///
+    /// # Errors
+    /// If it cannot be read.
+    #[doc(hidden)]
+    pub fn text(path: &Path) -> Result<String, Faults> {
         let fail = |source: std::io::Error| match source.kind() {
             std::io::ErrorKind::NotFound => ConfigFault::Missing(path.to_owned()),
             std::io::ErrorKind::InvalidInput | std::io::ErrorKind::IsADirectory => {
@@ -124,12 +133,14 @@ impl Config {
             _ => ConfigFault::Read { path: path.to_owned(), source: explain_public(source, path) },
         };
         let file = regular::open(path).map_err(fail)?;
-        let mut text = String::new();
-        file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(fail)?;
-        if u64::try_from(text.len()).unwrap_or(u64::MAX) > FILE_BYTES_MAX {
+        let mut bytes = Vec::new();
+        file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(fail)?;
+        if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > FILE_BYTES_MAX {
             return Err(ConfigFault::TooLong { path: path.to_owned(), limit: FILE_BYTES_MAX }.into());
         }
-        Self::parse(path, &text, overrides)
+        let no_text =
+            || fail(std::io::Error::new(std::io::ErrorKind::InvalidData, "it is not text in UTF-8 or UTF-16"));
+        Ok(ordain_keys::decode(&bytes).ok_or_else(no_text)?)
     }
 
     /// Validates a file's text. `path` is used in messages and to resolve relative paths.
@@ -466,14 +477,18 @@ impl Reader<'_> {
             self.faults.push(ConfigFault::Override(text.to_owned()));
             return;
         };
-        let (key, value) = (key.trim(), value.trim());
-        let quoted = value.strip_prefix('"').and_then(|value| value.strip_suffix('"'));
-        let value = quoted.unwrap_or(value).to_owned();
+        let (key, value) = (key.trim(), typed::value(value).to_owned());
         let (key, place) = match key.starts_with(environment::PREFIX).then(|| environment::key(key)) {
-            None => (key.to_owned(), ValueSource::Set),
+            None => (key.to_lowercase(), ValueSource::Set),
             Some(Ok(named)) => (named, ValueSource::Variable(key.to_owned())),
             Some(Err(fault)) => return self.faults.push(*fault),
         };
+        if let Some(why) = environment::leftover(&value, &place) {
+            let (allowed, mend) =
+                ("the value alone, or in one pair of quotes".to_owned(), "remove the rest".to_owned());
+            let why = Wrong::Form(why.to_owned());
+            return self.faults.push(ConfigFault::Value { place, key, value: literal(&value), why, allowed, mend });
+        }
         match key.strip_prefix("server.") {
             Some(rest) => self.servers.set(rest, &value, place, &mut self.faults),
             None => self.written.push(Written { key, text: value, place }),

@@ -30,8 +30,12 @@ beat = "5ms"           # the setting broadcast.beat
 | override a value for one command | `--set broadcast.beat=5ms` |
 | the same from the environment; `--set` wins | `ORDAIN_SET_BROADCAST_BEAT=5ms`, `ORDAIN_SET_SERVER_1_HOST=db-1` |
 
-A duration needs a unit: `ns`, `us`, `ms`, `s`, `min` or `h`. A size is in bytes, `KiB`, `MiB` or `GiB`. A relative path
-starts at the directory of the file.
+A duration needs a unit: `ns`, `us`, `ms`, `s`, `min`, `h` or `d`. A size is in bytes, `KiB`, `MiB` or `GiB`. A relative
+path starts at the directory of the file, which may be in UTF-8 or UTF-16.
+
+A value reads the same in the file, after `--set` and in a variable. A flag is `true`, `yes`, `on` or `1`, or the
+opposite. Words such as `none` may be in any letter case, but names and paths keep theirs. One pair of quotes around a
+value is ignored, and so is a comma at the end of a list. A value with two possible meanings, such as `5m`, is refused.
 
 A server reads its settings at start, so [change them by a rolling restart](../operate/operating.md#change-a-setting).
 Only [the lists of rights](../operate/security.md#access-control) are also read at a reload.

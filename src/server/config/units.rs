@@ -107,7 +107,7 @@ impl fmt::Display for Flaw {
 /// # Errors
 /// What is wrong with the text.
 pub fn read(text: &str, measure: Measure) -> Result<u64, Flaw> {
-    let text = text.trim();
+    let text = ordain_types::typed::value(text);
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '_' && c != '.').unwrap_or(text.len());
     let (number, unit) = (&text[..end], text[end..].trim());
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));

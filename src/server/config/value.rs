@@ -12,7 +12,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use ordain_types::Span;
+use ordain_types::{Span, typed};
 
 use super::acl::{Allowed, INHERIT};
 use super::flow_weights;
@@ -133,7 +133,9 @@ impl Kind {
     /// # Errors
     /// If the text is malformed or out of range.
     pub fn read(&self, written: &str) -> Result<Value, Wrong> {
-        let text = written.trim();
+        let is_list = matches!(self, Self::Weights | Self::Allowed | Self::AllowedOrInherit);
+        let text = typed::value(written);
+        let text = text.strip_suffix(',').filter(|rest| is_list && !rest.contains(',')).unwrap_or(text);
         let is = |word: &str| text.eq_ignore_ascii_case(word);
         let word = |word: &str| Value::Word(word.to_owned());
         let number = |measure| Ok::<u64, Wrong>(units::read(text, measure)?);
@@ -155,17 +157,20 @@ impl Kind {
             Self::Signed { most, .. } => signed(text, most, Measure::Count),
             Self::Shift { most } => signed(text, most, Measure::Time),
             Self::Bytes { min, max } => within(number(Measure::Size)?, min, max),
-            Self::Flag if ["true", "yes", "on"].into_iter().any(is) => Ok(Value::Number(1)),
-            Self::Flag if ["false", "no", "off"].into_iter().any(is) => Ok(Value::Number(0)),
+            Self::Flag if ["true", "yes", "on", "1"].into_iter().any(is) => Ok(Value::Number(1)),
+            Self::Flag if ["false", "no", "off", "0"].into_iter().any(is) => Ok(Value::Number(0)),
             Self::Flag => Err(Wrong::NotAllowed),
             Self::Choice(words) => {
                 words.iter().find(|known| is(known)).map(|known| word(known)).ok_or(Wrong::NotAllowed)
             }
             Self::Path if text.is_empty() || text.contains(['\0', '\n']) => Err(Wrong::NotAllowed),
             Self::Path => Ok(word(written)),
-            Self::Map => Map::parse(text).map(|map| Value::Word(map.to_string())).ok_or(Wrong::NotAllowed),
+            Self::Map => {
+                Map::parse(&text.to_lowercase()).map(|map| Value::Word(map.to_string())).ok_or(Wrong::NotAllowed)
+            }
             Self::Weights => flow_weights::written(text).map(Value::Word).ok_or(Wrong::NotAllowed),
             Self::AllowedOrInherit if is(INHERIT) => Ok(word(INHERIT)),
+            Self::Allowed | Self::AllowedOrInherit if is("all") || is("none") => Ok(word(&text.to_lowercase())),
             Self::Allowed | Self::AllowedOrInherit => Allowed::read(text).map(|_| word(text)).map_err(Wrong::Form),
             Self::Host => host(text).map(word),
         }
@@ -213,7 +218,7 @@ impl Kind {
             Self::Path => "a path".to_owned(),
             Self::Map => {
                 "auto, or threads like `order@2 | ingress@3`: one order, 1 to 8 ingress, `+` between roles of one \
-                 thread; house and egress at most once, each on a thread of its own; all in lower case"
+                 thread; house and egress at most once, each on a thread of its own"
                     .to_owned()
             }
             Self::Weights => {
