@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use ordain_journal::{Damage, Found, JournalError};
+use ordain_server::config::units::{self, Measure};
 use ordain_server::startup::holding::Holding;
 
-use super::backup::file;
+use super::backup::{copy, file};
 use super::restore::archives::Archives;
 use super::restore::sources::extent;
 use super::{Error, Status, export, out};
@@ -57,6 +58,23 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Copy an archive's new files, or a stopped server's state, into another directory
+    #[command(after_help = copy::HELP)]
+    Copy {
+        /// An archive or a copy of one, or a state directory
+        source: PathBuf,
+        /// Where to
+        dir: PathBuf,
+        /// Keep only the newest archive files in DIR, up to this size, such as 500GiB
+        #[arg(long, value_name = "SIZE", value_parser = size)]
+        size: Option<u64>,
+    },
+}
+
+fn size(text: &str) -> Result<u64, String> {
+    let bytes = units::read(text, Measure::Size).map_err(|flaw| flaw.to_string())?;
+    // A number without its unit would delete nearly all.
+    if bytes >= 1 << 20 { Ok(bytes) } else { Err("give at least 1MiB, with its unit, such as 500GiB".to_owned()) }
 }
 
 /// The output of `--json`. Of a damaged journal, the numbers describe what can be salvaged.
@@ -91,6 +109,7 @@ struct Checkpoint {
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     let (dir, json) = match &args.command {
+        Command::Copy { source, dir, size } => return copy::run(source, dir, *size).map(|()| Status::Done.into()),
         Command::Export { sources, json } => return export::run(sources, *json),
         Command::Check { dir, json }
             if let (archive, others) = Archives::among(std::slice::from_ref(dir))?

@@ -164,10 +164,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         return Ok(Status::No.into());
     }
     if let Some(lacking) = lacks(&campaign, &report.tally) {
-        out::note(format_args!("ordain: {lacking}"));
         if campaign.schedules >= SCHEDULES_SIGNIFICANT {
-            return Ok(Status::No.into());
+            return Err(Error::no(lacking));
         }
+        out::note(format_args!(
+            "ordain: warning: {lacking}; below {SCHEDULES_SIGNIFICANT} schedules that may be chance"
+        ));
     }
     Ok(Status::Done.into())
 }

@@ -1,9 +1,9 @@
 //! `ordain backup`: writes a snapshot of a running server's ledger to a file.
 //!
-//! `file` writes and reads such files.
+//! `file` writes and reads such files, and `folder` keeps several. `copy` is for archives and journals.
 //! **Not here**: the format ([`ordain_journal::backup`]), the transfer (`client::query::backup`).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use ordain_client::query::backup::Incomplete;
@@ -17,14 +17,17 @@ use self::file::Draft;
 use super::config::{load, locate};
 use super::restore::site::Site;
 use super::target::instance::Expected;
-use super::target::{Target, check_server, server_id, span};
+use super::target::{Target, check_server, number, server_id, span};
 use super::{Error, Status, out};
 
+pub(super) mod copy;
 pub(super) mod file;
+pub(super) mod folder;
 
 const HELP: &str = "Examples:
   ordain backup monday.backup --config d/ordain.toml
   ordain backup last.backup --config d/ordain.toml --server 1      from the last survivor
+  ordain backup /mnt/copies --keep 14      names the file by the time, and deletes old ones
   ordain backup - | gpg --encrypt --recipient ops > monday.backup.gpg
 
 The file holds what the servers keep at one position of the order: records, data, sequences, remembered ids, registrations \
@@ -45,8 +48,11 @@ const SYNC_EVERY: usize = 512 << 10;
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(super) struct Args {
-    /// The file to create, or - for standard output
+    /// The file to create, a directory for a file that is named by the time, or - for standard output
     file: PathBuf,
+    /// In a directory, then delete the oldest backups, so that this many are left
+    #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=100_000_usize))]
+    keep: Option<usize>,
     /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -64,7 +70,17 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
-    file::check_is_free(&args.file)?;
+    let is_folder = args.file.is_dir() && !file::is_standard(&args.file);
+    if args.keep.is_some() && !is_folder {
+        return Err(Error::usage(format!("--keep: {} is no directory; make it first", args.file.display())));
+    }
+    let path = if is_folder { folder::next(&args.file) } else { args.file.clone() };
+    write(args, &path)?;
+    args.keep.map_or(Ok(()), |keep| folder::prune(&args.file, &path, keep)).map(|()| Status::Done.into())
+}
+
+fn write(args: &Args, path: &Path) -> Result<(), Error> {
+    file::check_is_free(path)?;
     let config = load(&locate(args.config.as_deref())?, &args.set)?;
     let (connector, _) = Target::of_config(config.path(), &args.set).connector()?;
     args.server.map_or(Ok(()), |server| check_server(connector.cluster(), server))?;
@@ -78,14 +94,13 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     let (mut problems, mut status, mut is_spent) = (Vec::new(), Status::No, false);
     for server in args.server.map_or(ServerSet::all(header.servers.len()), ServerSet::of) {
         let reader = || Ok(Reader::open_with(&connector, Some(server), args.timeout)?.with_instance(instance));
-        let problem = match from_server(args, &header, &mut is_spent, reader) {
+        let problem = match from_server(args, (path, &header), &mut is_spent, reader) {
             Ok(head) => {
-                let (file, last, records) = (args.file.display(), head.last, head.last.get() + 1 - head.first.get());
+                let (file, last, records) = (path.display(), head.last, head.last.get() + 1 - head.first.get());
                 let said = format!(
                     "{file}: instance {instance} up to number {last}, with {records} records, from server {server}"
                 );
-                file::report(&args.file, said)?;
-                return Ok(Status::Done.into());
+                return file::report(path, said);
             }
             Err(problem) => problem,
         };
@@ -93,7 +108,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             status = Status::Unreachable;
         }
         let why = match problem {
-            Incomplete::Store(cause) => return Err(Error::file("backup", &args.file, &cause)),
+            Incomplete::Store(cause) => return Err(Error::file("backup", path, &cause)),
             Incomplete::Unsupported => "runs a release without backups: upgrade it",
             Incomplete::Overtaken => {
                 "gave its snapshot up, for a peer or because records left retention faster than they were \
@@ -119,7 +134,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
 /// `is_spent` is set once standard output has a beginning, since no other attempt can follow that.
 fn from_server(
     args: &Args,
-    header: &Header,
+    to: (&Path, &Header),
     is_spent: &mut bool,
     reader: impl Fn() -> Result<Reader, QueryError>,
 ) -> Result<Head, Incomplete> {
@@ -131,20 +146,20 @@ fn from_server(
         ));
     }
     for _ in 1..ATTEMPTS {
-        match fetch(reader()?, args, header, is_spent) {
+        match fetch(reader()?, to, is_spent) {
             Err(Incomplete::Overtaken) if !*is_spent => {}
             result => return result,
         }
     }
-    fetch(reader()?, args, header, is_spent)
+    fetch(reader()?, to, is_spent)
 }
 
-fn fetch(reader: Reader, args: &Args, header: &Header, is_spent: &mut bool) -> Result<Head, Incomplete> {
-    let (mut draft, mut head, mut unsynced) = (Draft::new(&args.file, header)?, None, 0);
+fn fetch(reader: Reader, (path, header): (&Path, &Header), is_spent: &mut bool) -> Result<Head, Incomplete> {
+    let (mut draft, mut head, mut unsynced) = (Draft::new(path, header)?, None, 0);
     reader.backup(|chunk| {
         head =
             head.or_else(|| rows(chunk).find_map(|row| if let Ok(Row::Head(head)) = row { Some(head) } else { None }));
-        (unsynced, *is_spent) = (unsynced + chunk.len(), file::is_standard(&args.file));
+        (unsynced, *is_spent) = (unsynced + chunk.len(), file::is_standard(path));
         if unsynced >= SYNC_EVERY {
             unsynced = 0;
             draft.sync()?;

@@ -4,7 +4,7 @@
 //! travels under a key that may be stolen.
 //! **Invariants**: without `--force`, a step is refused if it would split the servers, lock out a client that may still
 //! be at work, or revoke a name that nobody is known to have.
-//! **Files**: `ready` checks that a step is safe, `file` replaces the key file, `reload` hands it to the servers, and
+//! **Files**: `ready` checks that a step is safe, also by a `piped` status; `file` replaces the key file, `reload` hands it to the servers, and
 //! `principals` lists who was given a key; `grant` gives it rights.
 //! **Not here**: the file's format, and what a step does to it ([`ordain_keys::keyring`]).
 use std::path::{Path, PathBuf};
@@ -17,6 +17,7 @@ use ordain_server::config::schema::{Auth, nearest};
 use ordain_types::Span;
 use ordain_wire::auth::MONITOR;
 
+use self::ready::Witness;
 use super::config::{load, locate};
 use super::status::Source;
 use super::target::span;
@@ -24,6 +25,7 @@ use super::{Error, out};
 
 mod file;
 pub(super) mod grant;
+mod piped;
 pub(super) mod principals;
 mod ready;
 mod reload;
@@ -36,6 +38,7 @@ const HELP: &str = "Examples:
   ordain key switch --config d/ordain.toml
   ordain key end --config d/ordain.toml
   ordain key revoke billing-7 --config d/ordain.toml
+  ssh host-1 ordain status --json | ordain key switch --config d/ordain.toml --stdin
 
 Each step rewrites the key file of this host, and keeps the previous one as FILE.previous. After each, copy the file to the \
 other hosts and reload the servers. Give clients and participants new keys between `switch` and `end`.";
@@ -58,6 +61,9 @@ enum Step {
     Switch {
         #[command(flatten)]
         which: Which,
+        /// Take the servers' keys from `ordain status --json` on standard input, if this host cannot reach them
+        #[arg(long, conflicts_with = "force")]
+        stdin: bool,
         /// Do not check that every server accepts the new key
         #[arg(long)]
         force: bool,
@@ -70,6 +76,9 @@ enum Step {
         /// For how long every server must have seen no old key; choose more than any client stays idle
         #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = span)]
         quiet_for: Span,
+        /// Take the servers' keys from `ordain status --json` on standard input, if this host cannot reach them
+        #[arg(long, conflicts_with = "force")]
+        stdin: bool,
         /// Do not check that the servers and clients use the new key
         #[arg(long)]
         force: bool,
@@ -126,24 +135,25 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     let (path, before) = (config.key_path(), config.keyring()?);
     let source = || Source::cluster(config.path(), &which.set);
+    let witness = |is_piped| if is_piped { Ok(Witness::Piped(&config)) } else { source().map(Witness::Servers) };
     let in_turn =
         |after: Result<Keyring, StepError>| after.map_err(|error| Error::usage(format!("{}: {error}", path.display())));
     let (after, done, then) = match &args.step {
         Step::Add(_) => {
             (in_turn(before.clone().add_key(generate()?))?, "added a new key".to_owned(), "run `ordain key switch`")
         }
-        Step::Switch { force, .. } => {
+        Step::Switch { force, stdin, .. } => {
             let after = in_turn(before.clone().switch())?;
             if !force {
-                ready::to_switch(&source()?, KeyId::of(after.current()))?;
+                ready::to_switch(&witness(*stdin)?, KeyId::of(after.current()))?;
             }
             let then = "give participants and clients new keys with `ordain keygen`, and run `ordain key end`";
             (after, "switched to the new key".to_owned(), then)
         }
-        Step::End { force, quiet_for, .. } => {
+        Step::End { force, stdin, quiet_for, .. } => {
             let after = in_turn(before.clone().end())?;
             if !force {
-                ready::to_end(&source()?, KeyId::of(after.current()), *quiet_for)?;
+                ready::to_end(&witness(*stdin)?, KeyId::of(after.current()), *quiet_for)?;
             }
             (after, "removed the old key".to_owned(), "remove the old keys from the participants")
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ordain_keys::keyring::KeyId;
 use ordain_os::clock;
+use ordain_server::config::Config;
 use ordain_types::Span;
 
 use crate::status::Source;
@@ -17,13 +18,19 @@ use crate::{Error, Status};
 /// How long a server may take to act on a SIGHUP that was sent just before this command.
 const RELOAD_TIMEOUT: Span = Span::millis(1_500);
 
+/// Who says what the servers hold.
+pub(super) enum Witness<'a> {
+    Servers(Source),
+    Piped(&'a Config),
+}
+
 /// Every server must accept the key that they are about to use.
-pub(super) fn to_switch(source: &Source, new: KeyId) -> Result<(), Error> {
+pub(super) fn to_switch(source: &Witness<'_>, new: KeyId) -> Result<(), Error> {
     all_servers(source, "accept", |keys| keys.ring.accepts(new)).map(drop)
 }
 
 /// Every server must use the new key, and must have heard no old one for the time `quiet`.
-pub(super) fn to_end(source: &Source, new: KeyId, quiet: Span) -> Result<(), Error> {
+pub(super) fn to_end(source: &Witness<'_>, new: KeyId, quiet: Span) -> Result<(), Error> {
     let servers = all_servers(source, "use", |keys| keys.ring.current.id == new)?;
     let quiet_ms = quiet.get() / 1_000_000;
     if let Some(users) = old_users(&servers, quiet_ms) {
@@ -47,10 +54,19 @@ pub(super) fn to_end(source: &Source, new: KeyId, quiet: Span) -> Result<(), Err
     }
 }
 
-fn all_servers(source: &Source, verb: &str, is_ready: impl Fn(&Keys) -> bool) -> Result<Vec<Report>, Error> {
+fn all_servers(source: &Witness<'_>, verb: &str, is_ready: impl Fn(&Keys) -> bool) -> Result<Vec<Report>, Error> {
     let until = clock::monotonic().plus(RELOAD_TIMEOUT);
     loop {
-        let servers = source.collect().servers;
+        let (servers, is_asked) = match source {
+            Witness::Servers(source) => (source.collect().servers, true),
+            Witness::Piped(config) => (super::piped::read(config)?, false),
+        };
+        if is_asked && servers.iter().all(|server| server.told_by.is_none() && server.stranger.is_none()) {
+            return Err(Error::unreachable(
+                "server 1 does not say which keys it has, and no other can be reached from this host. If they run, pipe \
+                 `ordain status --json` from one of their hosts or pods into this command, and add --stdin; if not, start them",
+            ));
+        }
         let checked = (1..).zip(&servers).try_for_each(|(id, server)| match held_by(server) {
             Some(keys) if is_ready(keys) => Ok(()),
             Some(_) => Err(Error::no(format!(
@@ -62,7 +78,7 @@ fn all_servers(source: &Source, verb: &str, is_ready: impl Fn(&Keys) -> bool) ->
             ))),
         });
         match checked {
-            Err(error) if error.status() == Status::No && clock::monotonic() < until => {
+            Err(error) if is_asked && error.status() == Status::No && clock::monotonic() < until => {
                 std::thread::park_timeout(Duration::from_millis(50));
             }
             checked => return checked.map(|()| servers),

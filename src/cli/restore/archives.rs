@@ -16,6 +16,7 @@ use ordain_stats::backlogs::size;
 use ordain_types::{Instance, Timestamp};
 use ordain_wire::transaction::TransactionView;
 
+use crate::backup::{copy, file, folder};
 use crate::{Error, Status, out, query};
 
 /// Where a restore ends.
@@ -41,6 +42,21 @@ impl Point {
             Self::Time(time) => time < ts,
         }
     }
+}
+
+/// The backup that a directory of them stands for: the newest that is sound, and does not lie after `to`.
+pub(super) fn backup_in(dir: &Path, to: Option<Point>) -> Option<PathBuf> {
+    let all = folder::list(dir);
+    // A name has the time of the host that wrote it, which may be wrong.
+    let reach = |path: &PathBuf| {
+        let (_, remains) =
+            file::read(path).inspect_err(|it| out::warning(format_args!("ordain: warning: {it}"))).ok()?;
+        let (ledger, last) = (remains.ledger(), remains.ledger().last_order());
+        let ts = ledger.record(last).map_or(Timestamp::default(), |last| last.ts());
+        (!to.is_some_and(|to| to.is_before(last.get(), ts))).then(|| (ledger.time(), path.clone()))
+    };
+    // If none is fit, the oldest one gives the error.
+    all.iter().filter_map(reach).max().map(|(_, path)| path).or_else(|| all.last().cloned())
 }
 
 /// The files of one instance: those in use, or those that a rollback has set aside.
@@ -227,9 +243,9 @@ impl Archives {
             is_same && !has_reached
         })?;
         let (end, time) = (next - 1, remains.ledger().time());
-        let is_newer = |name: &&Name| {
-            name.instance != instance && !ancestry.has(name.instance) && (name.ts > time || name.kind == Kind::Open)
-        };
+        let newer = self.newer_than(time, &|name| name.instance != instance && !ancestry.has(name.instance));
+        let is_cut_short = |name: &&Name| name.instance == instance && name.kind == Kind::Closed && name.last > end;
+        let later = later.or_else(|| self.names().filter(is_cut_short).map(|name| name.last + 1).min());
         if !self.is_empty() && !self.names().any(|name| name.instance == instance || ancestry.has(name.instance)) {
             return Err(refused(format!(
                 "the archive has no file of instance {instance}, or of an ancestor; is it another cluster's, or a successor's?"
@@ -244,7 +260,7 @@ impl Archives {
                 "the archive lacks numbers {next} to {}, or they are damaged. Give another server's archive too, or a newer backup; or restore with --to {end}",
                 later - 1
             ),
-            _ if let Some(name) = self.names().find(is_newer) => format!(
+            _ if let Some(name) = newer => format!(
                 "the archive has newer files of instance {}. If that is a successor of {instance}, give a backup of it, or \
                  its successor's file. To leave all that it has ordered behind, give --to with a number up to {end}",
                 name.instance
@@ -260,18 +276,31 @@ impl Archives {
         }))
     }
 
+    /// One of these files that has a transaction after `time`. An open one has no time in its name.
+    fn newer_than(&mut self, time: Timestamp, is_meant: &dyn Fn(&Name) -> bool) -> Option<Name> {
+        self.0.iter_mut().find_map(|(_, copy)| {
+            copy.names.clone().into_iter().filter(is_meant).find(|name| {
+                let mut is_newer = name.ts > time;
+                if name.kind == Kind::Open {
+                    let _as_far_as_it_is_sound = copy.read(*name, &mut |it| {
+                        is_newer |= it.ts > time;
+                        !is_newer
+                    });
+                }
+                is_newer
+            })
+        })
+    }
+
     /// Gives a server's archive the files that it lacks.
     pub(super) fn copy_into(&self, dir: &Path) -> io::Result<()> {
         permissions::make_dir(dir)?;
         for (path, copy) in &self.0 {
             let from = if path.is_dir() { path } else { path.parent().unwrap_or(path) };
             for name in copy.names.iter().map(ToString::to_string).filter(|name| !dir.join(name).exists()) {
-                let (from, draft) = (from.join(&name), dir.join(format!(".{name}")));
+                let from = from.join(&name);
                 if from.metadata()?.uid() != dir.metadata()?.uid() || fs::hard_link(&from, dir.join(&name)).is_err() {
-                    fs::copy(&from, &draft)?;
-                    permissions::hand_over(&draft, 0o600, 0);
-                    fs::File::open(&draft)?.sync_all()?;
-                    fs::rename(&draft, dir.join(&name))?;
+                    copy::file(&from, dir, &name)?;
                 }
             }
         }

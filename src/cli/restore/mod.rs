@@ -24,6 +24,7 @@ use self::install::Install;
 use self::site::{Beyond, Site};
 use self::sources::Sources;
 use super::backup::file::{self, Draft};
+use super::backup::folder;
 use super::target::{OneServer, instance};
 use super::{Error, Status, out};
 
@@ -75,7 +76,7 @@ impl Confirmed {
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(super) struct Args {
-    /// Backups, state directories or journals of the parent, of which the newest counts, and copies of its archives; - is standard input
+    /// Backups, directories of them, state directories or journals of the parent, of which the newest counts, and copies of its archives; - is standard input
     #[arg(value_name = "SOURCE", required = true)]
     sources: Vec<PathBuf>,
     #[command(flatten)]
@@ -94,7 +95,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
-    args.out.as_deref().map_or(Ok(()), |out| file::check_is_free(out).map_err(|error| exists(out, error)))?;
+    args.out.as_deref().map_or(Ok(()), |out| file::check_is_free(out).map_err(|error| exists(args, out, error)))?;
     // A ledger loads much faster into huge pages, and clients wait.
     huge_pages::gather();
     let site = Site::new(args.server.load()?)?;
@@ -126,9 +127,26 @@ fn unchanged(status: Status, why: impl std::fmt::Display) -> Error {
 }
 
 /// The error for an `--out` that exists. Advising another name would lead a repeat to a second successor.
-fn exists(out: &Path, error: Error) -> Error {
-    match (out.is_file() && !file::is_standard(out)).then(|| file::read(out)) {
-        Some(Ok((header, own))) if header.parent != Instance::NONE => unchanged(
+fn exists(args: &Args, out: &Path, error: Error) -> Error {
+    let reach = |parent| {
+        let site = Site::new(args.server.load().ok()?).ok()?;
+        let (sources, _) = Restore { args, site: &site, yes: &[] }.read(Some(parent)).ok()?;
+        Some(sources.remains.ledger().last_order())
+    };
+    match successor_in(out) {
+        Some((header, own))
+            if let Some(last) = reach(header.parent).filter(|last| *last > own.ledger().last_order()) =>
+        {
+            let (out, cut) = (out.display(), own.ledger().last_order());
+            unchanged(
+                Status::Usage,
+                format!(
+                    "{out} exists, and is OUT OF DATE: it ends at number {cut}, and the sources reach {last}. If a server has \
+                     installed it, go on with that restore. If not, never install it: delete it, or give --out another name"
+                ),
+            )
+        }
+        Some((header, own)) => unchanged(
             Status::Usage,
             format!(
                 "{} exists, and is whole: by it, {}. If you are repeating that restore, it is done: go on with `ordain \
@@ -141,6 +159,12 @@ fn exists(out: &Path, error: Error) -> Error {
     }
 }
 
+/// What a file holds, if it is a successor's.
+fn successor_in(path: &Path) -> Option<(Header, Remains)> {
+    let read = (path.is_file() && !file::is_standard(path)).then(|| file::read(path));
+    read?.ok().filter(|(header, _)| header.parent != Instance::NONE)
+}
+
 struct Restore<'a> {
     args: &'a Args,
     site: &'a Site,
@@ -149,7 +173,13 @@ struct Restore<'a> {
 
 impl Restore<'_> {
     fn read(&self, only: Option<Instance>) -> Result<(Sources, Archives), Error> {
-        let (mut archives, others) = Archives::among(&self.args.sources)?;
+        let (mut archives, mut others) = Archives::among(&self.args.sources)?;
+        let folders: Vec<_> = self.args.sources.iter().filter(|dir| !folder::list(dir).is_empty()).collect();
+        others.retain(|it| !folders.contains(&it));
+        // Until a successor has a backup of its own, its file takes the place of its parent's.
+        if !folders.is_empty() && others.iter().all(|it| successor_in(it).is_none()) {
+            others.extend(folders.iter().filter_map(|dir| archives::backup_in(dir, self.args.to)));
+        }
         if others.is_empty() {
             return Err(unchanged(
                 Status::Usage,

@@ -19,6 +19,7 @@ use ordain_os::clock;
 use ordain_os::net::SocketError;
 use ordain_server::config::error::{ConfigFault, Faults};
 use ordain_server::config::schema::Profile;
+use ordain_server::config::value::{Field as _, Kind};
 use ordain_server::startup::{StartError, permissions, retry, start_unless};
 use ordain_server::supervisor::{End, sighup, supervise};
 use ordain_stats::file::FileError;
@@ -34,6 +35,9 @@ use super::{Error, Status, out};
 const EXAMPLES: &str = "Examples:
   ordain serve --config d/ordain.toml --id 1
   ordain serve --config d/ordain.toml --id 1 --set engine.waiting=park
+
+With ORDAIN_HOLD=true in the environment, it starts no server and only waits for SIGTERM. That keeps a container \
+alive while `ordain restore` works on its volume.
 
 Exit status: 0 stopped gracefully; 1 it runs already, or failed while it ran; 2 usage or configuration; 77 permission; \
 69 a failure that may pass, such as a busy port or too little free memory, or it stopped with requests unanswered or its state unsaved. Starting \
@@ -152,11 +156,27 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let (since, signals) = (clock::monotonic(), count(&[SIGINT, SIGTERM])?);
     // Relaxed: only a count of signals; pairs with the handler's add.
     let is_stopped = || signals.load(Ordering::Relaxed) > 0;
+    if is_held()? {
+        out::note(format_args!("ordain: {HOLD} is set, so no server runs; this process only waits for SIGTERM"));
+        while !is_stopped() {
+            std::thread::park_timeout(std::time::Duration::from_millis(50));
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
     let ended = serve(args, &signals, &is_stopped);
     if ended.as_ref().is_err_and(|error| error.status() == Status::Unreachable) {
         retry::before_restart(since, &is_stopped);
     }
     ended
+}
+
+/// Keeps a container alive without a server, so that commands can work on its volume. The image has no `sleep`.
+const HOLD: &str = "ORDAIN_HOLD";
+
+fn is_held() -> Result<bool, Error> {
+    let Some(text) = std::env::var_os(HOLD).filter(|text| !text.is_empty()) else { return Ok(false) };
+    let flag = Kind::Flag.parse(&text.to_string_lossy()).as_ref().and_then(bool::from_value);
+    flag.ok_or_else(|| Error::usage(format!("{HOLD}={}: allowed is true or false", text.display())))
 }
 
 /// Gives status 69 to a configuration that a failing disk or a shortage kept from being read.

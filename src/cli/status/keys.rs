@@ -62,7 +62,7 @@ pub(crate) fn of_peers(config: &Config, me: ServerId, rings: [&Keyring; 2]) -> V
 
 /// Adds what this host knows: its key file, and the names of the users of old keys, from the list that `ordain keygen`
 /// keeps and from the names that flow control has heard.
-pub(super) fn name_users(servers: &mut [Report], config: &Config) {
+pub(crate) fn name_users(servers: &mut [Report], config: &Config) {
     let file = config.keyring().ok().map(|ring| RingDigest::of(&ring));
     servers.iter_mut().flat_map(|server| &mut server.keys).for_each(|keys| keys.file = file);
     if servers.iter().flat_map(|server| &server.keys).all(|keys| keys.old_users.is_empty()) {

@@ -244,3 +244,57 @@ fn archives_that_come_later_take_what_only_a_backlog_has_and_are_missed_when_the
     replace(&mut cluster, 2, ordain(), &["archive.size=64MiB"]);
     assert_brings(&mut feed, &places);
 }
+
+#[test]
+fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_right_ones() {
+    let mut cluster = Cluster::start_with(1, &[&SMALL[..], &[JOURNAL, "archive.size=32MiB"]].concat());
+    let (mut client, copies) = (connect(&cluster, "local"), cluster.config().with_file_name("copies"));
+    let named = |end: &str| {
+        let all = fs::read_dir(&copies).unwrap().map(|it| it.unwrap().path());
+        all.filter(|it| it.extension().is_some_and(|it| it == end)).collect::<Vec<_>>()
+    };
+    let backup = "backup copies --keep 2 --config ordain.toml --timeout 60s";
+    run(&cluster, backup, 2, "is no directory");
+    fs::create_dir(&copies).unwrap();
+    fs::write(copies.join("ordain-2001-01-01T000000Z.backup"), "").unwrap();
+    fs::write(copies.join("mine.backup"), "").unwrap();
+    let mut places = send(&mut client, 1..=100);
+    run(&cluster, "backup copies/ordain-2002-01-01T000000Z.backup --config ordain.toml --timeout 60s", 0, "");
+    places.extend(send(&mut client, 101..=3_000));
+    run(&cluster, backup, 0, "ordain-2001-01-01T000000Z.backup: deleted");
+    assert_eq!(named("backup").len(), 3, "two, and one of another name");
+    for last in [3_000, 8_000] {
+        places.extend(send(&mut client, places.len() as u64 + 1..=last));
+        wait_archived(&cluster, 1, last);
+        run(&cluster, "journal copy archive-1 copies", 0, "0 deleted");
+        assert!(named("open").len() <= 1, "{:?}", named("open"));
+    }
+    let newest = named("archive").into_iter().max().unwrap();
+    fs::File::options().write(true).open(newest).unwrap().set_len(100).unwrap();
+    run(&cluster, "restore copies --config ordain.toml", 1, "or they are damaged");
+    run(&cluster, "journal copy archive-1 copies", 0, "0 deleted");
+    run(&cluster, "journal check copies", 0, "numbers 1 to 8000");
+    for _ in 0..2 {
+        run(&cluster, "journal copy copies newest --size 2MiB", 0, "0 deleted");
+    }
+    assert!(!run(&cluster, "journal check newest", 0, " to 8000").contains("numbers 1 to"));
+    run(&cluster, "journal copy copies copies --size 2MiB", 2, "this is the source");
+    run(&cluster, "journal copy state-1 saved", 1, "");
+    cluster.kill_all();
+    run(&cluster, "journal copy state-1 saved", 0, "has the state");
+    run(&cluster, "journal copy state-1 saved", 2, "exists");
+    run(&cluster, "restore saved --lossless --config ordain.toml", 2, "8000");
+
+    fs::remove_dir_all(dir(&cluster, 1)).unwrap();
+    fs::remove_dir_all(cluster.config().with_file_name("state-1")).unwrap();
+    run(&cluster, "restore copies --config ordain.toml", 2, "8000");
+    let restore = format!("restore copies --config ordain.toml --yes {}", places[0].instance);
+    run(&cluster, &format!("{restore} --to 1000 --out early"), 0, "after number 1000");
+    run(&cluster, &format!("{restore} --to 1000 --out early"), 2, "it is done");
+    run(&cluster, &format!("{restore} --out early"), 2, "OUT OF DATE");
+    run(&cluster, "restore copies early --config ordain.toml", 2, "has ended, add --yes");
+    run(&cluster, &format!("{restore} --to 2000"), 0, "after number 2000");
+    cluster.spawn_all();
+    places.retain(|place| place.order.get() <= 2_000);
+    assert_brings(&mut subscribe(&cluster), &places);
+}

@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use crate::support::probes::{get, metrics_port};
 use crate::support::routed::on_routed;
-use crate::support::status::text;
+use crate::support::status::{text, wait_status};
 use crate::support::{Cluster, Running, ordain, wait_for};
 
 #[ignore = "long"]
@@ -22,7 +22,7 @@ fn each_server_answers_the_probes_for_itself() {
     (2..=3).for_each(|id| cluster.spawn(id, &[&port]));
     cluster.ids().for_each(|id| answers(&cluster, id, 200, "ok"));
     cluster.kill(3);
-    crate::support::status::wait_status(&cluster, 1, |server| server["safe_to_stop"] == false);
+    wait_status(&cluster, 1, |server| server["safe_to_stop"] == false);
     answers(&cluster, 1, 200, "ok");
     cluster.kill(2);
     answers(&cluster, 1, 503, "orders nothing");
@@ -62,6 +62,14 @@ fn the_environment_overrides_the_file_and_flags_override_both() {
         ("ORDAIN_SET_WIRE_PAYLOAD", "1300", 0, "wire.payload = 1400"),
         ("ORDAIN_SET_SERVER_1_PEER_PORT", "99", 0, "peer_port = 99"),
         ("ORDAIN_METRICS_PORT", "tcp://127.0.0.1:80", 0, "metrics.port = 0"),
+        ("ORDAIN_SET_JOURNAL_ON", "1", 0, "journal.on = true"),
+        ("ORDAIN_SET_JOURNAL_ON", "'0'\r", 0, "journal.on = false"),
+        ("ORDAIN_SET_WRITE_ALLOWED", "None,", 0, "write.allowed = \"none\""),
+        ("ORDAIN_SET_WRITE_ALLOWED", "\"audit=ALL, billing=7,\"", 0, "billing=7"),
+        ("ORDAIN_SET_FLOW_WEIGHTS", "billing=4,", 0, "flow.weights = \"billing=4\""),
+        ("ORDAIN_SET_STATE_DIR", "'/mnt/a'", 0, "state_dir = \"/mnt/a\""),
+        ("ORDAIN_SET_STATE_DIR", "\"/mnt/a", 2, "a quote is not closed"),
+        ("ORDAIN_SET_STATE_DIR", "/mnt/a # fast", 2, "no comments behind a value"),
         ("ORDAIN_SET_JOURNAL_ON", "perhaps", 2, "ORDAIN_SET_JOURNAL_ON: "),
         ("ORDAIN_SET_JORNAL_ON", "true", 2, "`ORDAIN_SET_JOURNAL_ON`"),
     ] {
@@ -71,4 +79,34 @@ fn the_environment_overrides_the_file_and_flags_override_both() {
         let reported = text(&output.stdout) + &text(&output.stderr);
         assert!(output.status.code() == Some(code) && reported.contains(words), "{name}: {reported}");
     }
+}
+
+#[test]
+fn a_key_step_takes_the_status_from_a_pipe_where_no_server_can_be_reached() {
+    let cluster = Cluster::start(3);
+    let step = |words: &str, status: &[u8], code, said: &str| {
+        let file = cluster.config().with_file_name("status");
+        fs::write(&file, status).unwrap();
+        let mut step = ordain();
+        step.args(words.split(' ')).arg("--config").arg(cluster.config()).arg("--set=state_dir=elsewhere-{id}");
+        step.args(cluster.ids().map(|id| format!("--set=server.{id}.host=127.0.9.{id}")));
+        let output = step.stdin(fs::File::open(file).unwrap()).output().unwrap();
+        assert!(output.status.code() == Some(code) && text(&output.stderr).contains(said), "{words}: {output:?}");
+    };
+    let status = || ordain().args(["status", "--json", "--config"]).arg(cluster.config()).output().unwrap().stdout;
+    let roll_out = |field: &str| {
+        cluster.ids().for_each(|id| cluster.signal(id, "-HUP"));
+        cluster.ids().for_each(|id| _ = wait_status(&cluster, id, |it| it["keys"][field].is_string()));
+    };
+    step("key add", b"", 0, "added");
+    step("key switch", b"", 69, "add --stdin");
+    step("key switch --stdin", b"", 2, "it has 0 reports");
+    step("key switch --stdin", b"orders", 2, "not JSON");
+    step("key switch --stdin", &status(), 1, "does not accept the new key yet");
+    roll_out("next");
+    step("key switch --stdin", &status(), 0, "switched");
+    step("key end --stdin", &status(), 1, "does not use the new key yet");
+    roll_out("old");
+    step("key end --stdin", &status(), 1, "--force");
+    step("key end --stdin --quiet-for 0s", &status(), 0, "removed the old key");
 }
