@@ -443,3 +443,28 @@ tests:
             exp_annotations:
               summary: The key file of server 2 is invalid or out of date.
               description: Its log says why. Copy the newest key file there, and reload.
+
+  - name: servers vanish from discovery, first one and then all
+    interval: 1m
+    input_series:
+      - {series: 'up{job="ordain",instance="a"}', values: "1x10 stale"}
+      - {series: 'up{job="ordain",instance="b"}', values: "1x10 stale"}
+      - {series: 'up{job="ordain",instance="c"}', values: "1x1 stale"}
+      - {series: 'ordain_servers{job="ordain",instance="a",server="1"}', values: "3x10 stale"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: OrdainServerMissing}
+      - {eval_time: 9m, alertname: OrdainNotScraped}
+      - eval_time: 9m
+        alertname: OrdainServerMissing
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ordain}
+            exp_annotations:
+              summary: Prometheus finds only 2 of the cluster's servers.
+              description: Look for a pod that is pending or gone, and stop no other server meanwhile.
+      - eval_time: 12m
+        alertname: OrdainNotScraped
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ordain}
+            exp_annotations:
+              summary: No server can be scraped, so the state of the cluster is unknown.
+              description: Run `ordain status --config FILE --check`. If all is well, check the metrics ports.

@@ -12,7 +12,8 @@ groups:
           summary: None of the scraped servers accepts requests.
           description: Run `ordain status --config FILE --check`. It names the cause and the fix.
       - alert: OrdainNotScraped
-        expr: max by (job) (up{job="ordain"}) == 0
+        # A target that discovery drops, such as a deleted pod, has no `up` at all.
+        expr: max by (job) (up{job="ordain"}) == 0 or absent(up{job="ordain"})
         for: 10s
         labels:
           severity: critical
@@ -41,6 +42,14 @@ groups:
         annotations:
           summary: The server at {{ $labels.instance }} cannot be scraped.
           description: It may still be running. Check with `ordain status`, and stop no other server meanwhile.
+      - alert: OrdainServerMissing
+        expr: count by (job) (up{job="ordain"}) < max by (job) (ordain_servers{job="ordain"})
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Prometheus finds only {{ $value }} of the cluster's servers.
+          description: Look for a pod that is pending or gone, and stop no other server meanwhile.
       - alert: OrdainNotRedundant
         expr: ordain_safe_to_stop{job="ordain"} == 0 and ordain_servers{job="ordain"} > 1
         for: 1m
