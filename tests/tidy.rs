@@ -392,6 +392,15 @@ fn the_changelog_begins_with_the_version_of_all_packages() {
     for manifest in ["Cargo.toml", "src/bindings/Cargo.toml"] {
         assert_eq!(after(manifest, "version = "), after("docs/reference/changelog.md", "## "), "{manifest}");
     }
+    for (file, start) in [
+        ("Containerfile", "org.opencontainers.image.version="),
+        ("kubernetes.yaml", "registry.example/ordain:"),
+        ("backups.yaml", "registry.example/ordain:"),
+    ] {
+        let text = fs::read_to_string(root().join("systemd/container").join(file)).unwrap();
+        let named: BTreeSet<_> = text.split(start).skip(1).filter_map(|rest| rest.split_whitespace().next()).collect();
+        assert_eq!(Vec::from_iter(named), [after("Cargo.toml", "version = ")], "{file}");
+    }
 }
 
 #[test]

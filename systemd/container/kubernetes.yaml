@@ -1,4 +1,4 @@
-# Three servers, for Kubernetes 1.28 or later. docs/operate/containers.md has the steps.
+# Three servers, for Kubernetes 1.29 or later. docs/operate/kubernetes.md has the steps.
 apiVersion: v1
 kind: Service
 metadata:
@@ -30,14 +30,16 @@ metadata:
   name: ordain
 spec:
   serviceName: ordain
-  # As many as ordain.toml has: a cluster cannot be scaled.
+  # As many as ordain.toml has: to change the number, follow the steps for a resize.
   replicas: 3
   ordinals:
     start: 1
-  # A cluster forms only when all servers run. Updates still go one by one.
+  # A cluster forms only when all servers run.
   podManagementPolicy: Parallel
-  # Clients learn a pod's new address once their DNS cache has expired.
-  minReadySeconds: 30
+  # Kubernetes' own rolling update ignores the budget above, and deletes a pod while another is down.
+  # `kube.sh rollout` evicts them instead.
+  updateStrategy:
+    type: OnDelete
   selector:
     matchLabels:
       app.kubernetes.io/name: ordain
@@ -45,9 +47,11 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: ordain
+      annotations:
+        kubectl.kubernetes.io/default-container: ordain
     spec:
-      # A server stays for up to 30 s while the majority depends on it, and then writes its state.
-      terminationGracePeriodSeconds: 120
+      # The time of ORDAIN_SET_STAY, and some more in which a server writes its state.
+      terminationGracePeriodSeconds: 720
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -56,6 +60,8 @@ spec:
         runAsGroup: 7100
         fsGroup: 7100
         fsGroupChangePolicy: OnRootMismatch
+        # The same as in backups.yaml. With a level of its own, a job would relabel the files that a server uses.
+        seLinuxOptions: {level: "s0:c710,c711"}
         seccompProfile:
           type: RuntimeDefault
       affinity:
@@ -83,6 +89,9 @@ spec:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
             - {name: ORDAIN_SET_STATE_DIR, value: "/var/lib/ordain/state-{id}"}
+            # The budget counts the pod of a dead node as ready for up to a minute. A server that is evicted then
+            # stays for this long, or until the majority does not need it.
+            - {name: ORDAIN_SET_STAY, value: 10min}
             # Raise it together with the volume below.
             - {name: ORDAIN_SET_ARCHIVE_SIZE, value: 2GiB}
             - {name: ORDAIN_SET_METRICS_PORT, value: "7190"}
@@ -94,18 +103,22 @@ spec:
             - {name: peers, containerPort: 7100, protocol: UDP}
             - {name: clients, containerPort: 7101, protocol: UDP}
             - {name: metrics, containerPort: 7190}
-          # The port opens once the server has its name, and has read its journal.
+          # The port opens once the server has its name, and has read its journal. A held pod opens none.
           startupProbe:
             httpGet: {path: /live, port: metrics}
             periodSeconds: 2
-            failureThreshold: 900
+            failureThreshold: 43200
           livenessProbe:
             httpGet: {path: /live, port: metrics}
             periodSeconds: 10
             timeoutSeconds: 5
+            terminationGracePeriodSeconds: 30
           readinessProbe:
             httpGet: {path: /ready, port: metrics}
             periodSeconds: 1
+            # Clients learn a pod's new address once their DNS cache has expired. Unlike minReadySeconds, this
+            # also makes drains wait.
+            successThreshold: 30
           # No limit for the processor: a throttled server stalls the others.
           resources:
             requests: {cpu: "2", memory: 2Gi}

@@ -1,10 +1,9 @@
-"""Does with the manifests what Compose and Kubernetes would, in namespaces of its own. `run.sh` starts it."""
+"""Containers of the image in runc, on a bridge with a name server. The work directory is the first argument."""
 
 import http.client
 import itertools
 import json
 import os
-import shutil
 import socket
 import subprocess
 import sys
@@ -12,11 +11,8 @@ import threading
 import time
 from pathlib import Path
 
-import yaml
-
 WORK, MANIFESTS = Path(sys.argv[1]), Path("systemd/container")
-IMAGE = json.loads((WORK / "image.json").read_text())["OCIv1"]["config"]
-USER, GROUP = map(int, IMAGE["User"].split(":"))
+ENTRYPOINT, USER, GROUP = ["/usr/bin/ordain"], 7100, 7100
 RUNC = ["runc", "--root", str(WORK / "runc")]
 NODE, DOMAIN = "10.77.0.1", "test"
 names, containers, numbers = {}, [], itertools.count(2)
@@ -79,7 +75,7 @@ class Container:
                 sh(f"cp -a {WORK}/root{path} {WORK / name}")
             mounts.append({"destination": path, "source": str(WORK / name), "options": ["bind", *options]})
         process = {
-            "args": IMAGE["Entrypoint"] + args,
+            "args": ENTRYPOINT + args,
             "env": [f"{name}={value}" for name, value in env.items()],
             "cwd": "/",
             "user": {"uid": USER, "gid": GROUP},
@@ -123,10 +119,6 @@ class Container:
             return None
 
 
-def order(run):
-    return json.loads(run("order", "--participants", "4200000001", "--timeout", "30s", "--json"))["order"]
-
-
 def remove_all():
     for container in containers:
         if container.process.poll() is None:
@@ -134,103 +126,23 @@ def remove_all():
             container.process.wait()
 
 
-def dev():
-    container = Container(["dev", "--json"], {}, ["tmp:/tmp"])
-    container.wait_log("instance", "out")
-    container.wait_log("falling back to plain sockets")
-    container.process.terminate()
-    container.output()
+def start_network():
+    sh(f"""ip link set lo up; ip link add switch up address 02:00:00:00:00:01 type bridge
+        ip addr add {NODE}/24 dev switch
+        printf 'nameserver {NODE}\\nsearch {DOMAIN}\\noptions ndots:5\\n' >{WORK}/resolv.conf""")
+    name_server = socket.socket(type=socket.SOCK_DGRAM)
+    name_server.bind((NODE, 53))
+    threading.Thread(target=serve_names, args=[name_server], daemon=True).start()
 
 
-def compose():
-    services = yaml.safe_load((MANIFESTS / "compose.yaml").read_text())["services"]
-    cli = services.pop("cli")
-
-    def run(*args):
-        return Container(list(args), cli["environment"], cli["volumes"]).output()
-
-    run("init", "/etc/ordain", "--hosts", ",".join(services))
-    servers = {name: Container(it["command"], it["environment"], it["volumes"]) for name, it in services.items()}
-    names.update({name: server.address for name, server in servers.items()})
-    for name, server in servers.items():
-        server.wait_log("ready: instance")
-        wait_for(
-            f"{name} to be healthy",
-            lambda server=server, name=name: server.passes(services[name]["healthcheck"]["test"][1:]),
-        )
-    assert order(run) == 1
-    run("keygen", "--client", "app", "/etc/ordain/app.key")
-
-
-def kubernetes():
-    spec = {it["kind"]: it["spec"] for it in yaml.safe_load_all((MANIFESTS / "kubernetes.yaml").read_text())}[
-        "StatefulSet"
-    ]
-    pod = spec["template"]["spec"]
-    [template], [secret], user = pod["containers"], pod["volumes"], pod["securityContext"]
-    assert (user["runAsUser"], user["runAsGroup"]) == (USER, GROUP)
-    ids = [spec["ordinals"]["start"] + n for n in range(spec["replicas"])]
-    hosts = {n: f"ordain-{n}.{spec['serviceName']}" for n in ids}
-    env = {it["name"]: it["value"] for it in template["env"] if "value" in it} | {"ORDAIN_SET_LEDGER_PROFILE": "laptop"}
-    paths = {it["name"]: it["mountPath"] for it in template["volumeMounts"]}
-    ports = {it["name"]: it["containerPort"] for it in template["ports"]}
-    config = f"secret:{paths['config']}:ro"
-
-    def run(*args):
-        return Container(list(args), env, [config]).output()
-
-    def start(n, **more):
-        sh(f"install -d -m 2775 -g {user['fsGroup']} {WORK}/claim-{n}")
-        args = [arg.replace("$(SERVER_ID)", str(n)) for arg in template["args"]]
-        return Container(args, env | more, [config, f"claim-{n}:{paths['state']}"])
-
-    def probe(n, kind):
-        get = template[f"{kind}Probe"]["httpGet"]
-        return pods[n].get(ports[get["port"]], get["path"])
-
-    def wait_ready(some):
-        wait_for(f"pods {some} to be ready", lambda: all(probe(n, "readiness") == 200 for n in some))
-
-    Container(["init", "/tmp/d", "--production", "--hosts", ",".join(hosts.values())], {}, ["tmp:/tmp"]).output()
-    sh(f"""mkdir -p {WORK}/secret/..1; cd {WORK}/secret; ln -s ..1 ..data
-        install -m {secret["secret"]["defaultMode"]:o} -g {user["fsGroup"]} ../tmp/d/* ..1; ln -s ..data/* .""")
-    pods = {n: start(n, ORDAIN_SET_BOOTSTRAP="auto") for n in ids}
-    for n in ids:
-        pods[n].wait_log("waiting for it")
-        assert n == ids[0] or (probe(ids[0], "liveness"), probe(ids[0], "readiness")) == (200, 503)
-        names[hosts[n]] = pods[n].address
-        wait_for(f"pod {n} to start", lambda n=n: probe(n, "startup") == 200)
-    wait_ready(ids)
-
-    # A rolling update. Each name lags behind its pod, and one pod loses its volume.
-    for number, n in enumerate(reversed(ids), 1):
-        pods[n].process.terminate()
-        pods[n].output()
-        if number == 2:
-            shutil.rmtree(WORK / f"claim-{n}")
-        pods[n] = start(n)
-        assert order(run) == number
-        wait_ready([other for other in ids if other != n])
-        pods[n].wait_log("waiting for it")
-        names[hosts[n]] = pods[n].address
-        wait_ready([n])
-    wait_for("a healthy cluster", lambda: pods[ids[0]].passes([*IMAGE["Entrypoint"], "status", "--check"]))
-    assert order(run) == len(ids) + 1
-
-
-sh(f"""ip link set lo up; ip link add switch up address 02:00:00:00:00:01 type bridge; ip addr add {NODE}/24 dev switch
-    printf 'nameserver {NODE}\\nsearch {DOMAIN}\\noptions ndots:5\\n' >{WORK}/resolv.conf""")
-name_server = socket.socket(type=socket.SOCK_DGRAM)
-name_server.bind((NODE, 53))
-threading.Thread(target=serve_names, args=[name_server], daemon=True).start()
-for play in [dev, compose, kubernetes]:
+def play(steps):
     containers.clear()
     try:
-        play()
-    except Exception:
-        for container in containers:
-            print(f"--- {container.name}", *(container.dir / "log").read_text().splitlines()[-20:], sep="\n")
+        steps()
+    except BaseException:
+        for container in containers[-8:]:
+            print(f"--- {container.name}", *(container.dir / "log").read_text().splitlines()[-12:], sep="\n")
         raise
     finally:
         remove_all()
-    print(f"{play.__name__}: ok", flush=True)
+    print(f"{steps.__name__}: ok", flush=True)

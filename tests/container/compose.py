@@ -1,0 +1,41 @@
+"""Does with the image what Docker and Compose would, in namespaces of its own. `run.sh image` starts it."""
+
+import json
+
+import yaml
+from runc import ENTRYPOINT, GROUP, MANIFESTS, USER, WORK, Container, names, play, start_network, wait_for
+
+
+def dev():
+    container = Container(["dev", "--json"], {}, ["tmp:/tmp"])
+    container.wait_log("instance", "out")
+    container.wait_log("falling back to plain sockets")
+    container.process.terminate()
+    container.output()
+
+
+def compose():
+    services = yaml.safe_load((MANIFESTS / "compose.yaml").read_text())["services"]
+    cli = services.pop("cli")
+
+    def run(*args):
+        return Container(list(args), cli["environment"], cli["volumes"]).output()
+
+    run("init", "/etc/ordain", "--hosts", ",".join(services))
+    servers = {name: Container(it["command"], it["environment"], it["volumes"]) for name, it in services.items()}
+    names.update({name: server.address for name, server in servers.items()})
+    for name, server in servers.items():
+        server.wait_log("ready: instance")
+        wait_for(
+            f"{name} to be healthy",
+            lambda server=server, name=name: server.passes(services[name]["healthcheck"]["test"][1:]),
+        )
+    assert json.loads(run("order", "--participants", "4200000001", "--timeout", "60s", "--json"))["order"] == 1
+    run("keygen", "--client", "app", "/etc/ordain/app.key")
+
+
+image = json.loads((WORK / "image.json").read_text())["OCIv1"]["config"]
+assert (image["Entrypoint"], image["User"]) == (ENTRYPOINT, f"{USER}:{GROUP}"), image
+start_network()
+play(dev)
+play(compose)
