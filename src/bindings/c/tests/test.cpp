@@ -114,10 +114,10 @@ static void places_retries_and_queries(ordain_client *client) {
     CHECK(batch->count == 1 && batch->transactions[0].order == 2 && batch->transactions[0].parts[0].seq == 2);
     OK(ordain_query_order(reader, 3, 10, &batch, &error));
     CHECK(batch->count == 0);
-    char first[ORDAIN_BOOKMARK_SIZE], last[ORDAIN_BOOKMARK_SIZE];
-    OK(ordain_bookmark_before(reader, nullptr, 0, first, &error));
-    OK(ordain_bookmark_before(reader, nullptr, UINT64_MAX, last, &error));
-    CHECK(std::string(first) != last);
+    char oldest[ORDAIN_BOOKMARK_SIZE], newest[ORDAIN_BOOKMARK_SIZE];
+    OK(ordain_bookmark_before(reader, nullptr, 0, oldest, &error));
+    OK(ordain_bookmark_before(reader, nullptr, UINT64_MAX, newest, &error));
+    CHECK(std::string(oldest) != newest);
     INVALID(ordain_query_order(reader, 1, 0, &batch, &error), "limit 0");
     INVALID(ordain_query_tx(reader, nullptr, &batch, &error), "tx is NULL");
     INVALID(ordain_query_order(nullptr, 1, 1, &batch, &error), "reader is NULL");

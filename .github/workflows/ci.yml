@@ -1,0 +1,19 @@
+name: CI
+on:
+  push:
+    branches: ["**"]
+  pull_request:
+permissions:
+  contents: read
+jobs:
+  run:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        # The upgrade tests build earlier releases.
+        with: {fetch-depth: 0, persist-credentials: false}
+      - uses: mamba-org/setup-micromamba@v2
+      - run: rustup toolchain install 1.95 --component clippy,rustfmt && rustup default 1.95
+      # The tests make namespaces, loop devices and containers.
+      - run: sudo --preserve-env env "PATH=$PATH" .ci/run
