@@ -756,7 +756,8 @@ impl Role for Order {
         };
         let has_backlogs = read > 0 || !self.waiting_reads.is_empty();
         let wake = if has_backlogs && self.serve_backlogs(now) { LocalTime::default() } else { wake };
-        let wake = wake.min(self.poll_archive(now)).min(self.poll_clock(began)).min(self.publish_when_due(began, now));
+        let wake_archive = self.poll_archive(now);
+        let wake = wake.min(wake_archive).min(self.poll_clock(began)).min(self.publish_when_due(began, now));
         if self.is_done(now) {
             return self.finish(began, now);
         }
@@ -764,7 +765,9 @@ impl Role for Order {
         self.out.metrics.turns.add(1);
         let wake = wake.min(wake_readers).min(now.local.plus(TURN_EVERY));
         let delivered = delivered.map_or(0, |(_, count)| usize::try_from(count).unwrap_or(0));
-        Turn::new(taken + sent + read + delivered, if more { LocalTime::default() } else { wake })
+        // It asks for the next turn at once only after it has queued something.
+        let archived = usize::from(wake_archive == LocalTime::default());
+        Turn::new(taken + sent + read + delivered + archived, if more { LocalTime::default() } else { wake })
     }
 }
 
