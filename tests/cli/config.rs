@@ -196,7 +196,8 @@ fn values_are_read_as_people_write_them() {
     ] {
         refused(dir.path(), &["config", "check", "d/ordain.toml", "--set", setting], 2, &[part]);
     }
-    assert_eq!(ordain(dir.path(), &["init", "e", "--hosts", "a, b,  c,"]).status, 0);
+    assert_eq!(ordain(dir.path(), &["init", "e", "--hosts", "a, b,  c"]).status, 0);
+    assert_eq!(ordain(dir.path(), &["init", "g", "--hosts", "a, b,  c,"]).status, 0);
     refused(
         dir.path(),
         &["init", "f", "--hosts", "127.0.0.1,10.0.0.2,10.0.0.3"],
