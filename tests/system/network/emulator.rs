@@ -62,14 +62,16 @@ fn the_emulator_loses_the_same_datagrams_with_the_same_seed() {
     on_wan(|wan| {
         let (client, server) = sockets();
         let send = |number: u8| assert_eq!(client.send_to(&[number], server.local_addr().unwrap()).unwrap(), 1);
+        // The end is marked on a path without loss. A mark on the tested path could take the next round's first dice.
+        let marker = UdpSocket::bind((Wan::address(2), 0)).unwrap();
+        wan.set_one_way(2, 1, Span::micros(1), 0.0).unwrap();
         let arrivals = || {
             wan.set_one_way(CLIENTS, 1, Span::default(), 0.25).unwrap();
             (0..200).for_each(send);
-            // These mark the end, and those that are left over are skipped next time.
-            [u8::MAX; 20].into_iter().for_each(send);
+            marker.send_to(&[u8::MAX], server.local_addr().unwrap()).unwrap();
             let mut number = [0];
             let numbers = std::iter::repeat_with(|| server.recv(&mut number).map(|_| number[0]).unwrap());
-            numbers.skip_while(|number| *number == u8::MAX).take_while(|number| *number != u8::MAX).collect::<Vec<_>>()
+            numbers.take_while(|number| *number != u8::MAX).collect::<Vec<_>>()
         };
         let first = arrivals();
         assert!((130..170).contains(&first.len()) && first.is_sorted(), "{first:?}");
