@@ -2,6 +2,7 @@
 //!
 //! **Why.** A delayed or replayed request may come from a process that is gone. It could take the server's seat in a
 //! configuration, or keep others from getting a snapshot.
+//! **Limits**: an echo counts for a second, so a process with a longer round trip cannot join.
 use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span};
 
 /// A nonce is replaced after this time, and stays valid for twice as long.
@@ -14,10 +15,17 @@ struct Issued {
     issued_at: LocalTime,
 }
 
+impl Issued {
+    fn is_echoed(self, now: LocalTime, echoed: u64) -> bool {
+        self.nonce != 0 && self.nonce == echoed && now.since(self.issued_at).get() < 2 * NONCE_TTL.get()
+    }
+}
+
 /// By server. Zero is no nonce.
 #[derive(Debug, Default)]
 pub(crate) struct Nonces {
-    issued: [Issued; SERVERS_MAX],
+    /// The newest, and the one before it, whose echoes may still be in flight.
+    issued: [[Issued; 2]; SERVERS_MAX],
     received: [u64; SERVERS_MAX],
 }
 
@@ -25,27 +33,27 @@ impl Nonces {
     /// The nonce to send to a peer: a new one, unless there is a recent one.
     pub(super) fn issue(&mut self, now: LocalTime, to: ServerId, rng: &mut fastrand::Rng) -> u64 {
         if self.needs_renewal(now, to) {
-            self.issued[to.index()] = Issued { nonce: rng.u64(1..), issued_at: now };
+            self.issued[to.index()] = [Issued { nonce: rng.u64(1..), issued_at: now }, self.issued[to.index()][0]];
         }
-        self.issued[to.index()].nonce
+        self.issued[to.index()][0].nonce
     }
 
     pub(super) fn needs_renewal(&self, now: LocalTime, peer: ServerId) -> bool {
-        let Issued { nonce, issued_at } = self.issued[peer.index()];
+        let Issued { nonce, issued_at } = self.issued[peer.index()][0];
         nonce == 0 || now.since(issued_at) >= NONCE_TTL
     }
 
     pub(crate) fn is_valid(&self, now: LocalTime, peer: ServerId, echoed: u64) -> bool {
-        let Issued { nonce, issued_at } = self.issued[peer.index()];
-        nonce != 0 && nonce == echoed && now.since(issued_at).get() < 2 * NONCE_TTL.get()
+        self.issued[peer.index()].iter().any(|issued| issued.is_echoed(now, echoed))
     }
 
     pub(crate) fn revoke(&mut self, peer: ServerId) {
-        self.issued[peer.index()].nonce = 0;
+        self.issued[peer.index()] = Default::default();
     }
 
-    pub(super) fn on_challenge(&mut self, from: ServerId, nonce: u64) {
-        self.received[from.index()] = nonce;
+    /// Returns whether the nonce is new.
+    pub(super) fn on_challenge(&mut self, from: ServerId, nonce: u64) -> bool {
+        core::mem::replace(&mut self.received[from.index()], nonce) != nonce
     }
 
     /// The nonce that a request to `peer` must echo.

@@ -154,8 +154,10 @@ impl<W: Copy> Replica<W> {
     }
 
     pub(crate) fn on_challenge(&mut self, now: Now, from: ServerId, Challenge { nonce }: Challenge) {
-        self.state.nonces.on_challenge(from, nonce);
-        self.state.promotion.join_now(now.local);
+        // Every JOIN in flight draws the same CHALLENGE. If each drew a JOIN to all members, they would multiply.
+        if self.state.nonces.on_challenge(from, nonce) {
+            self.state.promotion.join_now(now.local);
+        }
         self.snapshot_receiver.on_challenge(now.local, from, nonce, self.settings.plant);
     }
 
