@@ -195,6 +195,8 @@
 //! | S255 | a member follows the order, but gets no stream | `requests::admission` | `scenarios` |
 //! | S256 | the clock error is seconds for a moment, and then a server dies | R-SUSPECT | `scenarios` |
 //! | S257 | a server has the votes for a value that it lacks, and the first voter dies | R-LEARN | `scenarios` |
+//! | S258 | a learner's round trip is longer than the time for which a nonce is the newest | R-JOIN | `timed` |
+//! | S259 | a server turns slow while a dead member's successor waits for its promotion | R-ASIDE | `timed` |
 //! | S260 | all servers are down for longer than a cursor's timeout | R-DROP | `protocol::ledger` |
 //! | S261 | one archive is ahead of the others | R-ARCHIVED | `mutations` |
 //! | S262 | an archive is full, and a cursor needs its oldest file | R-ARCHIVED | `mutations` |

@@ -276,3 +276,35 @@ fn a_server_that_cannot_keep_up_costs_speed_or_its_stream_as_the_setting_says() 
         assert_eq!(timed.sim.replicas[A].flow().view().slowest == 2, keeps_vote);
     }
 }
+
+/// Nonces are replaced before their first echo arrives.
+#[test]
+fn s258_a_learner_with_a_long_round_trip_joins_without_a_storm() {
+    let mut timed = Timed::warm(5, None, Features::ALL);
+    timed.lose(E);
+    timed.until_writers(&[A], 0b01111);
+    timed.replace(E);
+    timed.load_until(&[A], |timed| timed.sim.replicas[E].configuration().is_some());
+    timed.move_to(E, 300 * MS);
+    timed.flying.retain(|_, datagram| datagram.from != E);
+    let end = timed.now + 10 * SECOND;
+    while !timed.sim.replicas[E].is_member() {
+        assert!(timed.now < end, "E does not join");
+        let in_flight = timed.flying.values().filter(|datagram| datagram.from == E).count();
+        assert!(in_flight < 5_000, "{in_flight} datagrams of E are in flight");
+        timed.run(timed.now + 10 * MS);
+    }
+}
+
+/// E's successor is heard, but hears nobody, so it is never promoted.
+#[test]
+fn s259_a_slow_server_is_set_aside_while_a_successor_waits() {
+    let mut timed = Timed::warm(5, None, Features::ALL);
+    timed.lose(E);
+    timed.until_writers(&[A], 0b01111);
+    timed.replace(E);
+    timed.move_to(D, FAR);
+    (A..E).for_each(|member| timed.delay[member][E] = None);
+    assert!(timed.until_aside(&[A], D) < 3 * SECOND);
+    assert!(!timed.sim.replicas[E].is_member());
+}

@@ -112,7 +112,9 @@ impl<W: Copy> Replica<W> {
     }
 
     fn tally_verdicts(&mut self, now: Now) {
-        let is_possible = self.bound().is_some() && self.is_member() && self.all_support(Features::SLOW, now);
+        // A dead member's successor speaks for it: its promotion may be waiting for the slow server to step aside.
+        let all_know = || self.members_support(Features::SLOW, now, |_, heard| heard.features.has(Features::SLOW));
+        let is_possible = self.bound().is_some() && self.is_member() && all_know();
         self.slow_servers.tally(is_possible);
     }
 
