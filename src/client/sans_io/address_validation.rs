@@ -14,7 +14,7 @@ use super::Machine;
 impl Machine {
     pub(super) fn on_challenge(&mut self, now: LocalTime, server: ServerId, challenge: Challenge) {
         self.challenges[server.index()] = Some(challenge);
-        self.on_heard(now, server.index());
+        self.on_handshake(now, server.index());
     }
 
     /// Writes the PROOF that this server waits for, if there is one. Returns the datagram's length.

@@ -51,7 +51,7 @@ impl Machine {
             self.counters.late += 1;
             return;
         }
-        self.on_heard(now, server.index());
+        self.on_handshake(now, server.index());
         // An earlier client at this address may have used higher numbers.
         let sent = old.sent.max(told.highest);
         let sent_before = if told.id == old.id { old.sent_before } else { sent };
@@ -63,6 +63,7 @@ impl Machine {
         let has_read_none = old.id == 0 && told.answers == 1;
         // This client's address has changed, so a late datagram from the old one may still be read.
         let has_two = old.id != 0 && told.process == old.process;
+        let has_restarted = old.id != 0 && !has_two;
         let mut next = self.age.first();
         while let Some(slot) = next {
             next = self.pool.ages.after(slot);
@@ -72,7 +73,13 @@ impl Machine {
             }
             flight.is_unsure |= has_two && flight.may_be_admitted_at().contains(server);
             if flight.asked == server && matches!(flight.queue, Queue::Wait(_)) {
-                self.resend(slot, server);
+                // A server that restarts again and again would keep the request for ever.
+                if has_restarted && flight.here > 1 {
+                    self.health[server.index()].avoid(now);
+                    self.resend(slot, self.first_healthy(server));
+                } else {
+                    self.resend(slot, server);
+                }
             }
         }
     }

@@ -531,6 +531,13 @@ impl Machine {
         self.retries_blocked_until = LocalTime::default();
     }
 
+    /// A CHALLENGE or a connection shows that a process runs, not that it serves: it may keep restarting.
+    fn on_handshake(&mut self, now: LocalTime, at: usize) {
+        let avoid = self.health[at].avoid;
+        self.on_heard(now, at);
+        self.health[at].avoid = avoid;
+    }
+
     const fn drop(&mut self, reason: DropReason) {
         self.counters.dropped[reason.index()] += 1;
     }
