@@ -7,6 +7,7 @@ use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
 use ordain_wire::Features;
 
 use super::World;
+use super::servers::Server;
 use crate::check::{Broken, hold};
 use crate::{Faults, Schedule};
 
@@ -117,7 +118,12 @@ impl World {
         let [least, most] =
             [usize::min, usize::max].map(|choose| offers.iter().fold(offers[0], |all, one| all.with(*one, choose)));
         let is_in_use = ledger.data_retained() > least.retain_data && limits.retain_data <= most.retain_data;
-        let is_backlog_right = limits.backlog as u64 == ledger.quotas().max(least.backlog as u64);
+        // `84588e9` writes its own offer whatever the quotas are, and nobody else overwrites it.
+        let is_older_offer = |(server, offer): (&Server, &DataLimits)| {
+            !server.replica.sender().supports(Features::PROFILES) && offer.backlog == limits.backlog
+        };
+        let is_backlog_right = limits.backlog as u64 == ledger.quotas().max(least.backlog as u64)
+            || (limits.backlog == least.backlog && self.servers.iter().zip(offers).any(is_older_offer));
         (is_backlog_right && (limits.retain_data == least.retain_data || is_in_use))
             || self.servers.iter().any(|server| server.dead)
     }
