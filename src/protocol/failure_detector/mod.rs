@@ -82,6 +82,8 @@ pub(crate) struct View<'a> {
     pub(crate) peers: &'a [Peer; SERVERS_MAX],
     pub(crate) round_trips: &'a RoundTrips,
     pub(crate) set_aside: ServerSet,
+    /// The peers of which an heir was heard last, and not the member.
+    pub(crate) inherited: ServerSet,
     /// No entry's wait for a promise counts before this time; `None` while no promises are expected.
     pub(crate) awaits_promises_since: Option<LocalTime>,
 }
@@ -246,8 +248,15 @@ impl FailureDetector {
                 silent.insert(server);
                 continue;
             };
+            // Its heir shows that it has ended, so D, which a slow third server may make long, need not pass (S260).
+            let timeouts =
+                if view.inherited.contains(server) { Timeouts { d: Span::default(), ..timeouts } } else { timeouts };
             let silence = self.silent_since(server, view).plus(timeouts.silence());
-            let promise = self.promise_due(now, &streams[row], timeouts, view);
+            let promise = if view.inherited.contains(server) {
+                LocalTime::NEVER
+            } else {
+                self.promise_due(now, &streams[row], timeouts, view)
+            };
             let due = silence.min(promise);
             if due > self.read_until {
                 next = next.min(due);

@@ -419,3 +419,13 @@ fn an_heir_that_lacks_bases_takes_a_snapshot_from_another() {
     assert!(!sim.replicas[B].is_heir() && sim.epoch(B) > CHAIN as u64);
     order_all(&mut sim, B, [4, 3, 2]);
 }
+
+/// A's stream is open, so nothing is delivered until the others suspect it.
+#[test]
+fn s260_a_restart_from_the_journal_costs_no_d() {
+    let mut sim = cluster(3, ON, None);
+    order(&mut sim, A, 1);
+    sim.set_failure_timeout(LONG);
+    sim.restart(A);
+    assert_eq!(try_order(&mut sim, B, 2, Span::new(LONG.get() / 4), all), Some(2));
+}

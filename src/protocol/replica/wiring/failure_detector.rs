@@ -1,5 +1,6 @@
 //! Connects the failure detector to the replica: builds its view, and counts and logs new suspicions.
 use ordain_types::{LocalTime, ServerId, ServerSet};
+use ordain_wire::StateFlags;
 
 use crate::failure_detector::{Timeouts, View};
 use crate::replica::Replica;
@@ -78,15 +79,21 @@ impl<W: Copy> Replica<W> {
     fn failure_detector_view(&self) -> Option<View<'_>> {
         // A server that is far behind cannot take promises, which is nobody else's fault.
         let awaits_promises = !self.delayed_acks.is_on() && !self.is_catching_up();
+        let configuration = self.state.configuration.as_ref()?;
+        let has_heir = |peer| {
+            let last = self.state.features.of(peer);
+            last.flags.has(StateFlags::HEIR) && configuration.incarnation(peer) != Some(last.incarnation)
+        };
         Some(View {
             quorum: self.quorum,
             timeouts: self.timeouts(),
-            configuration: self.state.configuration.as_ref()?,
+            configuration,
             streams: &self.streams,
             acks: self.state.acks.as_ref()?,
             peers: &self.state.peers,
             round_trips: self.transport.round_trips(),
             set_aside: self.set_aside(),
+            inherited: self.quorum.peers().filter(has_heir),
             awaits_promises_since: awaits_promises.then(|| self.delayed_acks.waits_from()),
         })
     }
