@@ -13,7 +13,6 @@ ADDRESS, DATA = (sys.argv[1], sys.argv[2]), bytes(200)
 
 
 class Driver:
-    is_undecided = False
     reader: ordain.AsyncReader | None = None
 
     async def run(self, words: list[str]) -> object:
@@ -29,11 +28,7 @@ class Driver:
             case ["token"]:
                 return await self.client.retry_token()
             case "retry", to, token, number:
-                return (await self.client.send(UUID(int=int(number)), [int(to)], DATA, retry_token=token)).ticket
-            case "call", to, token, number:
-                return (await self.client.call(UUID(int=int(number)), [int(to)], DATA, retry_token=token)).decode()
-            case ["undecided"]:
-                return int(self.is_undecided)
+                await self.client.send(UUID(int=int(number)), [int(to)], DATA, retry_token=token)
             case "submit", to, count:
                 self.sent = asyncio.gather(*(self.run(["send", to]) for _ in range(int(count))), return_exceptions=True)
             case "share", to, count, total:
@@ -94,7 +89,6 @@ async def main() -> None:
         try:
             print("ok", await driver.run(line.split()), flush=True)
         except ordain.OrdainError as error:
-            driver.is_undecided = error.may_have_place
             print("error", error.name, flush=True)
 
 

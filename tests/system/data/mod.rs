@@ -2,7 +2,6 @@
 
 mod archive;
 mod backlog;
-mod calls;
 mod cursors;
 pub(crate) mod in_order;
 mod limits;

@@ -15,17 +15,8 @@ pub struct Object<T, R> {
 impl<T, R: Default> Object<T, R> {
     /// Hands a new object to the caller.
     pub(crate) fn create(out: Out<'_, Option<Box<Self>>>, name: &str, open: impl FnOnce() -> Result<T>) -> Result<()> {
-        Self::create_with(out, name, || Ok((open()?, R::default())))
-    }
-
-    pub(crate) fn create_with(
-        out: Out<'_, Option<Box<Self>>>,
-        name: &str,
-        open: impl FnOnce() -> Result<(T, R)>,
-    ) -> Result<()> {
         let out = given(out, name)?.write(None);
-        let (object, returned) = open()?;
-        let own = UnsafeCell::new((Guarded::open(|| Ok(object))?, returned));
+        let own = UnsafeCell::new((Guarded::open(open)?, R::default()));
         *out = Some(Box::new(Self { interrupter: Interrupter::new()?, own }));
         Ok(())
     }

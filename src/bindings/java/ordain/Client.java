@@ -32,8 +32,6 @@ public final class Client implements AutoCloseable {
     private static final int NAMED_MAX = 8;
     /** Added to the slot of the first request after {@link #resume}. */
     private static final int RESUMES = 1 << 31;
-    /** Added to the slot of a call. */
-    private static final int CALLS = 1 << 30;
     private static final String UNDECIDED = "it may still be ordered, so retry it with the same id";
 
     private final Handle handle;
@@ -69,12 +67,8 @@ public final class Client implements AutoCloseable {
 
         private final UUID tx;
         private final boolean isAsync;
-        private final boolean isCall;
-        /** A call's result, which is set before the future is completed. */
-        private byte[] result;
 
-        Pending(UUID tx, boolean isAsync, boolean isCall) {
-            this.isCall = isCall;
+        Pending(UUID tx, boolean isAsync) {
             this.tx = tx;
             this.isAsync = isAsync;
         }
@@ -143,45 +137,7 @@ public final class Client implements AutoCloseable {
     /** Orders a transaction, and waits for its place. */
     public Place send(Request request) {
         long begun = System.nanoTime();
-        return await(begun, enqueue(request, false, false));
-    }
-
-    /** Like {@link #call(Request)}. */
-    public byte[] call(UUID tx, long[] participants, byte[] data) {
-        return call(new Request(tx, participants, data));
-    }
-
-    /**
-     * Orders a transaction, and waits for the result that its first participant gives, all within the timeout. A repeat
-     * with the same id is not applied again, and returns the same result.
-     */
-    public byte[] call(Request request) {
-        long begun = System.nanoTime();
-        Pending future = enqueue(request, false, true);
-        await(begun, future);
-        return future.result;
-    }
-
-    /** Like {@link #callAsync(Request)}. */
-    public CompletableFuture<byte[]> callAsync(UUID tx, long[] participants, byte[] data) {
-        return callAsync(new Request(tx, participants, data));
-    }
-
-    /** Queues a call, with the backpressure of {@link #sendAsync(Request)}. */
-    public CompletableFuture<byte[]> callAsync(Request request) {
-        Pending future = enqueue(request, true, true);
-        CompletableFuture<byte[]> result = new CompletableFuture<>();
-        future.whenComplete((place, error) -> {
-            if (error == null) {
-                result.complete(future.result);
-            } else {
-                result.completeExceptionally(error);
-            }
-        });
-        return result;
-    }
-
-    private Place await(long begun, Pending future) {
+        Pending future = enqueue(request, false);
         try {
             while (true) {
                 if (Thread.currentThread().isInterrupted() && !future.isDone()) {
@@ -223,7 +179,7 @@ public final class Client implements AutoCloseable {
      * it throws. A transaction whose future is cancelled may still be ordered.
      */
     public CompletableFuture<Place> sendAsync(Request request) {
-        return enqueue(request, true, false);
+        return enqueue(request, true);
     }
 
     /** Like {@link #sendAsync(Request)}, but never blocks: it throws {@link ErrorCode#FULL} instead. */
@@ -232,7 +188,7 @@ public final class Client implements AutoCloseable {
         if (!tryRoom()) {
             throw full();
         }
-        return put(request, true, false);
+        return put(request, true);
     }
 
     /** Lets a client that keeps its order go on after a failure. Wait for all earlier futures first. */
@@ -363,12 +319,12 @@ public final class Client implements AutoCloseable {
         return new OrdainException(ErrorCode.FULL, text, false, true);
     }
 
-    private Pending enqueue(Request request, boolean isAsync, boolean isCall) {
+    private Pending enqueue(Request request, boolean isAsync) {
         Objects.requireNonNull(request, "request");
         if (!tryRoom()) {
             awaitRoom();
         }
-        return put(request, isAsync, isCall);
+        return put(request, isAsync);
     }
 
     private void awaitRoom() {
@@ -393,8 +349,8 @@ public final class Client implements AutoCloseable {
     }
 
     /** Queues a request that has got room. */
-    private Pending put(Request request, boolean isAsync, boolean isCall) {
-        Pending future = new Pending(request.tx(), isAsync, isCall);
+    private Pending put(Request request, boolean isAsync) {
+        Pending future = new Pending(request.tx(), isAsync);
         boolean isFirst;
         synchronized (state) {
             try {
@@ -403,7 +359,7 @@ public final class Client implements AutoCloseable {
                     queued = ByteBuffer.allocate(2 * queued.capacity()).put(queued.flip());
                 }
                 isFirst = queued.position() == Long.BYTES;
-                Codec.put(queued, free[freeCount - 1] | (resumes ? RESUMES : 0) | (isCall ? CALLS : 0), request);
+                Codec.put(queued, free[freeCount - 1] | (resumes ? RESUMES : 0), request);
                 resumes = false;
             } catch (OrdainException refused) {
                 room.release();
@@ -510,7 +466,6 @@ public final class Client implements AutoCloseable {
         try {
             Place place = Codec.place(results);
             future.hasPlace = true;
-            future.result = future.isCall ? Codec.bytes(Codec.result(results)) : null;
             return () -> future.complete(place);
         } catch (OrdainException error) {
             return () -> future.completeExceptionally(error);

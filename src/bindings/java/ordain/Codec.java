@@ -86,11 +86,7 @@ final class Codec {
         boolean mayHavePlace = in.get() != 0;
         boolean retry = in.get() != 0;
         long participant = in.getLong();
-        var error = new OrdainException(ErrorCode.values()[code - 1], text(in), mayHavePlace, retry, participant);
-        for (int count = in.getInt(); count > 0; count--) {
-            error.facts.put(text(in), in.getLong());
-        }
-        throw error;
+        throw new OrdainException(ErrorCode.values()[code - 1], text(in), mayHavePlace, retry, participant);
     }
 
     static String text(ByteBuffer in) {

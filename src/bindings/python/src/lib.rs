@@ -7,7 +7,6 @@ mod outcomes;
 mod reading;
 mod registry;
 mod results;
-mod serve;
 
 use pyo3::prelude::*;
 
@@ -22,7 +21,5 @@ mod _native {
     #[pymodule_export]
     use super::registry::Registry;
     #[pymodule_export]
-    use super::results::{Batch, Outcome, Place, Reply, Transaction};
-    #[pymodule_export]
-    use super::serve::_serve;
+    use super::results::{Batch, Outcome, Place, Transaction};
 }
