@@ -138,3 +138,21 @@ fn probes_of_dead_servers_do_not_keep_a_request_from_the_others() {
     }
     assert!(matches!(rig.notes.ended.get(&user), Some(Ended::Ordered(1, _))), "{:?}", rig.notes.ended);
 }
+
+#[test]
+fn a_server_that_names_one_new_connection_after_another_loses_the_request_and_gets_no_more() {
+    let mut rig = Rig::open(|config| config.choice = ordain::Choice::Spread);
+    name(&mut rig, 1, (7, 1), 0);
+    let seen =
+        std::iter::repeat_with(|| (rig.submit(), rig.seen().remove(0)).1).take(9).find(|it| it.server == server_id(1));
+    let asked = [2, 3].map(|process| {
+        let answers = rig.packet.number;
+        name(&mut rig, answers, (6 + process, process), 0);
+        rig.seen().into_iter().find(|it| Some(it.tx) == seen.as_ref().map(|first| first.tx)).unwrap().server
+    });
+    assert_eq!(asked, [server_id(1), server_id(2)]);
+    for _ in 0..6 {
+        rig.submit();
+        assert_ne!(rig.seen().remove(0).server, server_id(1));
+    }
+}
