@@ -197,11 +197,11 @@
 //! | S257 | a server has the votes for a value that it lacks, and the first voter dies | R-LEARN | `scenarios` |
 //! | S258 | a learner's round trip is longer than the time for which a nonce is the newest | R-JOIN | `timed` |
 //! | S259 | a server turns slow while a dead member's successor waits for its promotion | R-ASIDE | `timed` |
-//! | S260 | a server restarts from its journal while a slow one makes D long | R-SUSPECT | `scenarios` |
 //! | S260 | all servers are down for longer than a cursor's timeout | R-DROP | `protocol::ledger` |
 //! | S261 | one archive is ahead of the others | R-ARCHIVED | `mutations` |
 //! | S262 | an archive is full, and a cursor needs its oldest file | R-ARCHIVED | `mutations` |
 //! | S263 | a late retry reaches an archive that has a hole where its first attempt is | R-LATE | `mutations` |
+//! | S270 | a server restarts from its journal while a slow one makes D long | R-SUSPECT | `scenarios` |
 
 use std::fmt;
 

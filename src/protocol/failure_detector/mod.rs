@@ -248,7 +248,7 @@ impl FailureDetector {
                 silent.insert(server);
                 continue;
             };
-            // Its heir shows that it has ended, so D, which a slow third server may make long, need not pass (S260).
+            // Its heir shows that it has ended, so D, which a slow third server may make long, need not pass (S270).
             let timeouts =
                 if view.inherited.contains(server) { Timeouts { d: Span::default(), ..timeouts } } else { timeouts };
             let silence = self.silent_since(server, view).plus(timeouts.silence());

@@ -422,10 +422,10 @@ fn an_heir_that_lacks_bases_takes_a_snapshot_from_another() {
 
 /// A's stream is open, so nothing is delivered until the others suspect it.
 #[test]
-fn s260_a_restart_from_the_journal_costs_no_d() {
+fn s270_a_restart_from_the_journal_costs_no_d() {
     let mut sim = cluster(3, ON, None);
     order(&mut sim, A, 1);
     sim.set_failure_timeout(LONG);
-    sim.restart(A);
+    sim.reboot(A);
     assert_eq!(try_order(&mut sim, B, 2, Span::new(LONG.get() / 4), all), Some(2));
 }
